@@ -133,6 +133,21 @@ impl User {
         Ok(())
     }
 
+    /// Returns, for each password, a value that only someone who knows the password's hash can compute. `salt` names the
+    /// receiver, which therefore cannot pass the values on to another.
+    pub fn password_proofs(&self, salt: &[u8]) -> Vec<Vec<u8>> {
+        self.passwords.iter().map(|known| hash(&[salt, known].concat()).to_vec()).collect()
+    }
+
+    /// Like [`User::accepts`], for the [`User::password_proofs`] of the same user on another server.
+    pub fn accepts_proofs(&self, salt: &[u8], proofs: &[Vec<u8>]) -> bool {
+        let is_proved = |known: &Hash| {
+            let expected = hash(&[salt, known].concat());
+            proofs.iter().filter_map(|proof| proof.first_chunk()).any(|proof| constant_time_eq(&expected, proof))
+        };
+        self.enabled && (self.nopass || self.passwords.iter().any(is_proved))
+    }
+
     /// Returns true if the user is enabled and accepts `password`. Always compares every stored password hash in full,
     /// to avoid a timing leak.
     pub fn accepts(&self, password: &[u8]) -> bool {

@@ -5,6 +5,7 @@
 
 pub(crate) mod buffered;
 pub(crate) mod bytes;
+pub(crate) mod codec;
 pub(crate) mod copy;
 pub mod crc64;
 pub(crate) mod errors;

@@ -119,6 +119,8 @@ pub enum WaitFor {
     Group,
     /// Nothing but `BlockOn::retry_at`. The command does its work in several steps.
     Retry,
+    /// The answers of other cluster nodes. The command changes nothing on this node when it runs again.
+    Nodes,
 }
 
 impl WaitFor {
@@ -128,7 +130,7 @@ impl WaitFor {
             WaitFor::List => "list",
             WaitFor::Zset => "zset",
             WaitFor::Stream | WaitFor::Group => "stream",
-            WaitFor::Retry => "none",
+            WaitFor::Retry | WaitFor::Nodes => "none",
         }
     }
 }

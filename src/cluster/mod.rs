@@ -14,6 +14,7 @@ pub mod admin;
 pub(crate) mod claims;
 pub mod config_file;
 pub mod core;
+pub(crate) mod coverage;
 pub(crate) mod data;
 pub(crate) mod election;
 mod epoch;

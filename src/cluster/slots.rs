@@ -8,6 +8,7 @@
 
 use std::fmt;
 
+use crate::base::codec::Codec;
 use crate::base::num;
 
 pub const SLOTS: usize = 16_384;
@@ -24,11 +25,12 @@ impl Slot {
     /// is hashed.
     #[inline]
     pub fn of(key: &[u8]) -> Slot {
-        let tag = key.iter().position(|b| *b == b'{').and_then(|open| {
-            let inside = &key[open + 1..];
-            inside.iter().position(|b| *b == b'}').filter(|len| *len > 0).map(|len| &inside[..len])
-        });
-        Slot(crc(tag.unwrap_or(key)) & (SLOTS - 1) as u16)
+        Slot(crc(hash_tag(key).unwrap_or(key)) & (SLOTS - 1) as u16)
+    }
+
+    /// Returns the slot of all keys that begin with `prefix`, if it contains a hash tag.
+    pub(crate) fn of_prefix(prefix: &[u8]) -> Option<Slot> {
+        hash_tag(prefix).map(|_| Slot::of(prefix))
     }
 
     #[inline]
@@ -94,6 +96,12 @@ fn crc(bytes: &[u8]) -> u16 {
         let first = CRC_TABLES[7][usize::from(block[0] ^ high)] ^ CRC_TABLES[6][usize::from(block[1] ^ low)];
         (2..BLOCK).fold(first, |sum, at| sum ^ CRC_TABLES[BLOCK - 1 - at][usize::from(block[at])])
     })
+}
+
+#[inline]
+fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let inside = &key[key.iter().position(|b| *b == b'{')? + 1..];
+    inside.iter().position(|b| *b == b'}').filter(|len| *len > 0).map(|len| &inside[..len])
 }
 
 /// A bitmap of slots in the bus format: slot 0 is the lowest bit of the first byte.
@@ -209,6 +217,16 @@ fn set_bit_positions(words: impl Iterator<Item = u64>) -> impl Iterator<Item = u
 impl Default for SlotSet {
     fn default() -> SlotSet {
         SlotSet(Box::new([0; SlotSet::BYTES]))
+    }
+}
+
+impl Codec for SlotSet {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.as_bytes());
+    }
+
+    fn take(input: &mut &[u8]) -> Option<SlotSet> {
+        input.split_off(..SlotSet::BYTES)?.first_chunk().map(SlotSet::from_bytes)
     }
 }
 

@@ -180,6 +180,7 @@ impl Cluster {
             // with persistence disabled. An empty dataset counts, because it may be newer than the master's snapshot.
             has_synced: facts.data_age.is_some() && !facts.is_loading && !self.data.is_foreign,
             needs_new_epoch: false,
+            has_shard_queries: true,
         }
     }
 

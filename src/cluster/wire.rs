@@ -46,7 +46,7 @@ const HAS_EXTENSIONS: u8 = 4;
 /// The number of reserved header bytes, which Redis and Valkey set to zero and ignore.
 const RESERVED: usize = 30;
 /// Marks a `LeaseHeader` in the reserved bytes of the message header. It is followed by a flags byte, the epoch of the
-/// voter configuration, the request time, the incarnation number and a CRC-16.
+/// voter configuration, the request time, the incarnation number, a CRC-16 and a second flags byte.
 const LEASE_MAGIC: &[u8; 2] = b"RS";
 const COMMITTED: u8 = 1;
 const GRANTED: u8 = 2;
@@ -56,6 +56,8 @@ const REVISION_2: u8 = 16;
 const ELIGIBLE: u8 = 32;
 const HAS_SYNCED: u8 = 64;
 const NEEDS_NEW_EPOCH: u8 = 128;
+/// In the second flags byte, which older releases leave zero.
+const SHARD_QUERIES: u8 = 1;
 /// Valkey's extension types for `cluster-announce-client-*`. Redis 8 uses type 4 for a secret, so these are never sent
 /// to Redis.
 const CLIENT_IPV4: u16 = 4;
@@ -123,6 +125,8 @@ pub struct LeaseHeader {
     /// In a reply: the sender has voted on the receiver's slots in a newer epoch. Under a voter configuration, it
     /// therefore refuses the receiver a write lease.
     pub needs_new_epoch: bool,
+    /// The sender takes part in search and time series queries over the cluster.
+    pub has_shard_queries: bool,
 }
 
 impl LeaseHeader {
@@ -144,6 +148,7 @@ impl LeaseHeader {
             is_eligible: bits & ELIGIBLE != 0,
             has_synced: bits & HAS_SYNCED != 0,
             needs_new_epoch: bits & NEEDS_NEW_EPOCH != 0,
+            has_shard_queries: bytes.get(LeaseHeader::BYTES).is_some_and(|bits| bits & SHARD_QUERIES != 0),
         })
     }
 
@@ -165,6 +170,7 @@ impl LeaseHeader {
         out.extend(self.request_time.to_be_bytes());
         out.extend(self.incarnation.to_be_bytes());
         put16(out, [checksum(&out[begin..])]);
+        out.push(pack_flags(&[(self.has_shard_queries, SHARD_QUERIES)]));
     }
 }
 

@@ -9,6 +9,7 @@
 //! Counterpart in C Redis: `RedisModuleCtx`.
 
 use super::search::Search;
+use super::shards::Role;
 use super::state::State;
 use super::timeseries::LabelIndex;
 use crate::call::{Call, CmdResult, DbId};
@@ -40,6 +41,23 @@ pub trait Permissions {
     fn may_configure(&self) -> bool;
 }
 
+/// The permissions of a caller that may do everything.
+pub struct Unrestricted;
+
+impl Permissions for Unrestricted {
+    fn may_read(&self, _: DbId, _: &[u8]) -> bool {
+        true
+    }
+
+    fn allows_prefix(&self, _: DbId, _: &[u8], _: KeyAccess) -> bool {
+        true
+    }
+
+    fn may_configure(&self) -> bool {
+        true
+    }
+}
+
 /// What only the server knows about a call.
 pub struct Environment<'a> {
     /// The clock for time limits. Unlike `Call::now`, it advances during the call.
@@ -47,8 +65,7 @@ pub struct Environment<'a> {
     pub permissions: &'a dyn Permissions,
     /// A command may change only the directives of its module, which the server need not apply.
     pub config: &'a mut Config,
-    /// True if other nodes of a cluster serve some of the keys.
-    pub is_sharded: bool,
+    pub role: Role<'a>,
 }
 
 /// What a [`ContextHandler`] can use besides its `Call`.

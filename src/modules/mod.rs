@@ -12,6 +12,7 @@ pub mod context;
 pub mod json;
 mod probabilistic;
 pub mod search;
+pub mod shards;
 pub mod state;
 pub mod timeseries;
 pub mod vectorset;

@@ -9,14 +9,14 @@
 
 use std::io::{self, Write};
 
-use super::context::Clock;
+use super::context::{Clock, ContextHandler};
 use super::search::deadline::Deadline;
 use super::search::persistence::LoadedSearch;
 use super::search::{INDEXED_DB, Search};
 use super::timeseries::LabelIndex;
 use crate::base::millis::Millis;
 use crate::base::progress::Amount;
-use crate::call::Garbage;
+use crate::call::{Effects, Garbage};
 use crate::keyspace::{Change, Db, Keyspace};
 use crate::rdb::Writer;
 use crate::value::module::{AuxPosition, AuxRecord};
@@ -37,6 +37,24 @@ pub(crate) struct InfoSection {
 impl State {
     pub(crate) const INFO: &[InfoSection] =
         &[InfoSection { title: "Search", fields: |state| state.search.statistics().to_vec() }];
+
+    /// Handles the [`State::notice`] of another master, or an answer to one. The notice is the handler's step.
+    pub(crate) const ON_NOTICE: ContextHandler = super::search::catalog::on_notice;
+
+    /// Returns the message that a master regularly sends to the other masters, if there is one.
+    pub(crate) fn notice(&mut self) -> Option<Vec<u8>> {
+        self.search.notice()
+    }
+
+    /// Called before a client empties database 0 of a master with slots.
+    pub(crate) fn before_cluster_flush(&mut self, fx: &mut Effects) {
+        self.search.drop_everywhere(fx);
+    }
+
+    /// Discards what applies only to the cluster to which this node has belonged.
+    pub(crate) fn leave_cluster(&mut self, fx: &mut Effects) {
+        self.search.leave_cluster(fx);
+    }
 
     /// Returns true if the state depends on the keys. A command, a change or a load can alter the answer.
     pub fn needs_changes(&self) -> bool {

@@ -66,6 +66,8 @@ pub(crate) struct Server {
     pub migrations: Migrations,
     pub watch: Watch,
     pub subscribers: ChangeSubscribers,
+    /// The commands of modules that wait for other cluster nodes.
+    pub coordinator: modules::Coordinator,
     pub blocking: Blocking,
     pub pubsub: PubSub,
     pub tracking: Tracking,

@@ -17,7 +17,8 @@ use redstart::command::FAMILIES;
 use redstart::command::spec::{DataHandler, MAY_REPLICATE, READONLY, Spec};
 use redstart::config::Config;
 use redstart::keyspace::Keyspace;
-use redstart::modules::context::{Clock, Context, ContextHandler, Environment, KeyAccess, Permissions};
+use redstart::modules::context::{Clock, Context, ContextHandler, Environment, Unrestricted};
+use redstart::modules::shards::Role;
 use redstart::modules::state::State;
 use redstart::modules::{COMMANDS, CONTEXT_COMMANDS};
 use redstart::resp::{Argv, Proto, ReplyBuf};
@@ -34,22 +35,6 @@ const CLOCK: Clock = || 0;
 enum Handler {
     Data(DataHandler),
     Context(ContextHandler),
-}
-
-struct Unrestricted;
-
-impl Permissions for Unrestricted {
-    fn may_read(&self, _: DbId, _: &[u8]) -> bool {
-        true
-    }
-
-    fn allows_prefix(&self, _: DbId, _: &[u8], _: KeyAccess) -> bool {
-        true
-    }
-
-    fn may_configure(&self) -> bool {
-        true
-    }
 }
 
 pub struct Executor {
@@ -144,12 +129,8 @@ impl Executor {
         let result = match handler {
             Handler::Data(run) => run(&mut self.ks, &mut call),
             Handler::Context(run) => {
-                let env = Environment {
-                    clock: CLOCK,
-                    permissions: &Unrestricted,
-                    config: &mut self.config,
-                    is_sharded: false,
-                };
+                let config = &mut self.config;
+                let env = Environment { clock: CLOCK, permissions: &Unrestricted, config, role: Role::Standalone };
                 run(&mut Context::new(&mut self.ks, &mut self.modules, env), &mut call)
             }
         };

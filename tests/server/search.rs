@@ -9,8 +9,7 @@ use std::process::Command;
 
 use redstart::base::rng::Rng;
 
-use crate::harness::{Client, Reply, Server, binary, bulk, encode_request, error, status, wait_until};
-use crate::nodes::Cluster;
+use crate::harness::{Client, Reply, Server, bulk, encode_request, error, status, wait_until};
 
 const CONFIG: &str = "save \"\"\nenable-debug-command yes\nrepl-diskless-sync-delay 0\nsearch-timeout 0\n";
 const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG n NUMERIC";
@@ -323,10 +322,4 @@ fn search_module_is_listed_and_accepts_its_configuration() {
     assert!(call(client, "MODULE LIST").list().iter().any(|module| module.list()[1] == bulk("search")));
     call(client, CREATE);
     assert_eq!(try_call(client, "FT.SEARCH i * LIMIT 0 6"), error("LIMIT exceeds maximum of 5"));
-}
-
-#[test]
-fn search_refuses_an_index_in_a_cluster_with_several_masters() {
-    let cluster = Cluster::form(vec![binary(); 2], 2);
-    assert!(try_call(&mut cluster.0[0].client(), CREATE).text().contains("cluster with several masters"));
 }

@@ -58,6 +58,7 @@ fn lease_header(rng: &mut Rng) -> LeaseHeader {
         is_eligible,
         has_synced,
         needs_new_epoch,
+        has_shard_queries: rng.below(2) == 0,
     }
 }
 

@@ -171,6 +171,7 @@ fn another_value(directive: &Directive, config: &Config) -> String {
             "ts-compaction-policy" => "avg:1M:7d",
             "ts-duplicate-policy" => "last",
             "ts-encoding" => "uncompressed",
+            "ts-query-scope" => "node",
             _ => "128",
         }
         .to_owned(),

@@ -4,7 +4,11 @@
 //!
 //! Counterpart in C Redis: `TimedOut_WithCounter` of RediSearch.
 
+use crate::call::CmdError;
 use crate::modules::context::Clock;
+
+pub(super) const TIMEOUT_MESSAGE: &str = "Timeout limit was reached";
+pub(super) const TIMEOUT: CmdError = CmdError::Fixed(TIMEOUT_MESSAGE);
 
 /// The length of one slice of background work. A slice ends with the document that exceeds this time, so the value
 /// leaves room below 2 ms.

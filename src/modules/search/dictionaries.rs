@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::catalog::{Subject, change};
 use super::commands::SPEC;
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
@@ -30,6 +31,10 @@ impl Dictionaries {
 
     pub(super) fn names(&self) -> impl Iterator<Item = &[u8]> {
         self.0.keys().map(Vec::as_slice)
+    }
+
+    pub(super) fn words(&self, name: &[u8]) -> impl Iterator<Item = &[u8]> {
+        self.0.get(name).into_iter().flatten().map(|word| &**word)
     }
 
     /// Adds words, and returns the number of those that are new.
@@ -134,16 +139,20 @@ pub(super) const COMMANDS: &[ContextCommand] = &[
 ];
 
 fn dictadd(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
-    let added = context.search.dictionaries.add(call.arg(1), call.args.from(2));
-    call.fx.dirty += added as u64;
-    call.reply.len_of(added);
-    Ok(())
+    change(context, call, Subject::Dictionary, |context, call| {
+        reply_changed(context.search.dictionaries.add(call.arg(1), call.args.from(2)), call)
+    })
 }
 
 fn dictdel(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
-    let removed = context.search.dictionaries.remove(call.arg(1), call.args.from(2));
-    call.fx.dirty += removed as u64;
-    call.reply.len_of(removed);
+    change(context, call, Subject::Dictionary, |context, call| {
+        reply_changed(context.search.dictionaries.remove(call.arg(1), call.args.from(2)), call)
+    })
+}
+
+fn reply_changed(words: usize, call: &mut Call<'_>) -> CmdResult {
+    call.fx.dirty += words as u64;
+    call.reply.len_of(words);
     Ok(())
 }
 

@@ -8,6 +8,7 @@
 //! | `document`, `text`, `chinese`, `geo` | reading values, and analysing them |
 //! | `aggregate/` | FT.AGGREGATE, its expressions and its cursors |
 //! | `suggestions`, `dictionaries` | the FT.SUG* and FT.DICT* commands |
+//! | `catalog/`, `cluster` | sharing definitions with the other masters of a cluster, and querying them |
 //! | `commands/` | the command handlers |
 //! | `persistence/` | definitions and HNSW graphs in RDB files |
 //!
@@ -18,7 +19,9 @@
 
 pub mod aggregate;
 mod args;
+pub(crate) mod catalog;
 mod chinese;
+mod cluster;
 pub(crate) mod commands;
 pub(crate) mod deadline;
 mod dictionaries;
@@ -37,6 +40,7 @@ mod text;
 use std::collections::BTreeMap;
 
 use self::aggregate::OpenCursors;
+use self::catalog::Versions;
 use self::deadline::Deadline;
 use self::dictionaries::Dictionaries;
 use self::index::Index;
@@ -64,6 +68,7 @@ pub struct Search {
     prefixes: Prefixes,
     cursors: OpenCursors,
     dictionaries: Dictionaries,
+    versions: Versions,
     /// Dropped indexes that the server has yet to pass to its background thread.
     garbage: Vec<Garbage>,
     /// True if an index may be scanning or there may be garbage.
@@ -116,6 +121,7 @@ impl Search {
     /// Drops everything that FLUSHALL drops.
     fn clear(&mut self) {
         self.dictionaries = Dictionaries::default();
+        self.versions.on_cleared();
         std::mem::take(&mut self.indexes).into_values().for_each(|index| self.discard(index));
     }
 

@@ -301,36 +301,47 @@ impl Rows for SeriesRows<'_> {
 }
 
 /// The rows of several series, merged by timestamp. Values with the same timestamp are reduced to one.
-pub(super) struct ReducedRows<'a> {
-    sources: Vec<SeriesRows<'a>>,
+pub(super) struct ReducedRows<R> {
+    /// Each source with the value of its next row.
+    sources: Vec<(R, f64)>,
     reducer: Aggregator,
+    direction: Direction,
     /// The next row of each source: its position in the order of the reply, the source's index, and its timestamp.
     queue: BinaryHeap<Reverse<(u64, usize, u64)>>,
     value: [f64; 1],
 }
 
-impl<'a> ReducedRows<'a> {
-    pub(super) fn new(sources: Vec<SeriesRows<'a>>, reducer: Aggregator) -> ReducedRows<'a> {
-        let mut rows = ReducedRows { sources, reducer, queue: BinaryHeap::new(), value: [0.0] };
+impl<R: Rows> ReducedRows<R> {
+    pub(super) fn new(sources: impl Iterator<Item = R>, reducer: Aggregator, direction: Direction) -> ReducedRows<R> {
+        let sources = sources.map(|source| (source, 0.0)).collect();
+        let mut rows = ReducedRows { sources, reducer, direction, queue: BinaryHeap::new(), value: [0.0] };
         (0..rows.sources.len()).for_each(|index| rows.advance(index));
         rows
     }
 
     fn advance(&mut self, index: usize) {
-        let is_forward = self.sources[index].query.direction == Direction::Forward;
-        if let Some((time, _)) = self.sources[index].next_row() {
-            self.queue.push(Reverse((if is_forward { time } else { !time }, index, time)));
+        let (source, value) = &mut self.sources[index];
+        if let Some((time, values)) = source.next_row() {
+            *value = values[0];
+            self.queue.push(Reverse((if self.direction == Direction::Forward { time } else { !time }, index, time)));
         }
     }
 }
 
-impl Rows for ReducedRows<'_> {
+/// Rows of one value each that another node has computed.
+impl Rows for std::slice::Iter<'_, (u64, f64)> {
+    fn next_row(&mut self) -> Option<Row<'_>> {
+        self.next().map(|(time, value)| (*time, std::slice::from_ref(value)))
+    }
+}
+
+impl<R: Rows> Rows for ReducedRows<R> {
     fn next_row(&mut self) -> Option<Row<'_>> {
         let Reverse((position, _, time)) = *self.queue.peek()?;
         let mut accumulator = Accumulator::new(self.reducer);
         while let Some(&Reverse((_, index, _))) = self.queue.peek().filter(|next| next.0.0 == position) {
             self.queue.pop();
-            accumulator.add(Sample { time, value: self.sources[index].values[0] }, Direction::Forward);
+            accumulator.add(Sample { time, value: self.sources[index].1 }, Direction::Forward);
             self.advance(index);
         }
         self.value = [accumulator.result().unwrap_or(if self.reducer.is_count() { 0.0 } else { f64::NAN })];

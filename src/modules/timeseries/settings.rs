@@ -17,7 +17,16 @@ pub(super) const MODULE: Module = Module {
     name: "timeseries",
     version: 11205,
     files: &["redistimeseries.so"],
-    directives: &[CHUNK_SIZE, COMPACTION_POLICY, DUPLICATE_POLICY, ENCODING, IGNORE_TIME, IGNORE_VALUE, RETENTION],
+    directives: &[
+        CHUNK_SIZE,
+        COMPACTION_POLICY,
+        DUPLICATE_POLICY,
+        ENCODING,
+        IGNORE_TIME,
+        IGNORE_VALUE,
+        QUERY_SCOPE,
+        RETENTION,
+    ],
     arguments: &[
         ("CHUNK_SIZE_BYTES", CHUNK_SIZE),
         ("CHUNK_TYPE", ENCODING),
@@ -33,6 +42,11 @@ pub(super) const MODULE: Module = Module {
 const CHUNK_SIZE: Directive = Directive::module_text("ts-chunk-size-bytes", "4096", |text| {
     let size = parse_chunk_size(text.as_bytes()).ok_or("argument must be a multiple of 8 between 48 and 1048576")?;
     Ok(size.to_string())
+});
+/// Whether TS.MGET, TS.MRANGE, TS.MREVRANGE and TS.QUERYINDEX cover the whole cluster or only the receiving node.
+pub(super) const QUERY_SCOPE: Directive = Directive::module_text("ts-query-scope", "cluster", |text| {
+    let scope = ["cluster", "node"].into_iter().find(|scope| scope.eq_ignore_ascii_case(text));
+    Ok(scope.ok_or("argument must be 'cluster' or 'node'")?.to_owned())
 });
 const COMPACTION_POLICY: Directive = Directive::module_text("ts-compaction-policy", "", |text| {
     parse_compaction_policy(text).ok_or("argument must be rules such as 'avg:1M:7d;max:1h:90d'")?;

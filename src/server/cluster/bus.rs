@@ -16,13 +16,13 @@ use crate::cluster::wire::Body;
 use crate::cluster::{Action, Address, Cluster, Host, Message, Peer, To, Via, wire};
 use crate::config::{Config, MasterAddr};
 use crate::net::Listener;
-use crate::server::Server;
 use crate::server::cluster::keys::slots_to_keep;
 use crate::server::cluster::{ClusterNode, Incoming, slot_migration};
 use crate::server::exec::execution_unit::Deferred;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
 use crate::server::runtime::event_loop::{Reactor, Route};
 use crate::server::runtime::links::{BATCH_BYTES, Event, Fallback, LinkId, Links, Owner, Target};
+use crate::server::{Server, modules};
 
 /// Identifies a cluster bus connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +156,11 @@ impl Server {
     fn read_bus(&mut self, link: LinkId, end: BusLink) {
         loop {
             let input = self.links.input(link);
+            if matches!(end, BusLink::Incoming(_)) && input.starts_with(modules::SIGNATURE) {
+                self.links.take(link, modules::SIGNATURE.len());
+                self.links.transfer(link, Owner::Modules);
+                return self.on_bus_link_change(link, end, false);
+            }
             let message = match wire::length(input) {
                 Ok(Some(length)) if length <= MESSAGE_MAX && input.len() >= length => {
                     Message::parse(&input[..length]).map(|message| (message, length))

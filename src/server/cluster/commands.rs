@@ -339,6 +339,7 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !is_master {
         flush_replica_data(srv, call);
     }
+    srv.subscribers.modules.leave_cluster(call.fx);
     run_admin_command(srv, call, |core, facts| {
         core.reset(facts, hard);
         Ok(())

@@ -24,8 +24,8 @@ use crate::call::{Args, BlockOn, Caller, ClientIndex, ClientRef, CmdError, DbId,
 use crate::keyspace::Keyspace;
 use crate::resp::{Argv, ReplyBuf};
 use crate::server::Server;
-use crate::server::client::Flags;
 use crate::server::client::acl::no_permission;
+use crate::server::client::{Client, Flags};
 use crate::server::persistence::aof::PendingAck;
 use crate::sys::clock::Clock;
 
@@ -63,6 +63,13 @@ impl Blocked {
 
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().map(|key| &**key)
+    }
+}
+
+impl Client {
+    /// Returns true if the client is blocked until other cluster nodes have answered.
+    pub fn waits_for_nodes(&self) -> bool {
+        self.blocked.as_ref().is_some_and(|blocked| blocked.wait_for == WaitFor::Nodes)
     }
 }
 
@@ -294,7 +301,7 @@ impl Server {
 
     /// Reruns a blocked command. If it still finds no data, the client stays blocked and keeps its position in each
     /// key's queue.
-    fn rerun_blocked(&mut self, client_ref: ClientRef, key: &[u8]) {
+    pub fn rerun_blocked(&mut self, client_ref: ClientRef, key: &[u8]) {
         let client_index = client_ref.index;
         if self.unblock_if_denied(client_ref) {
             return;
@@ -377,15 +384,15 @@ impl Server {
     fn retry_blocked(&mut self, client_ref: ClientRef, now: Millis) {
         /// How long to delay the retry of a blocked command while writes are paused.
         const PAUSED_RETRY_MS: i64 = 100;
-        let later = self.pause.is_on().then(|| now.plus(PAUSED_RETRY_MS));
         let Some(blocked) = self.clients.find_any(client_ref).and_then(|client| client.blocked.as_mut()) else {
             return;
         };
+        let later = (self.pause.is_on() && blocked.wait_for != WaitFor::Nodes).then(|| now.plus(PAUSED_RETRY_MS));
         self.blocking.set_retry_time(client_ref, blocked, later);
         if later.is_none() {
             let keys: Vec<Key> = blocked.keys.iter().map(|key| (blocked.db, key.clone())).collect();
             match blocked.wait_for {
-                WaitFor::Retry => self.rerun_blocked(client_ref, b""),
+                WaitFor::Retry | WaitFor::Nodes => self.rerun_blocked(client_ref, b""),
                 _ => keys.iter().for_each(|key| self.serve_blocked_client(client_ref, key)),
             }
             self.serve_blocked();

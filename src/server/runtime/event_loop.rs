@@ -17,13 +17,13 @@ use crate::call::ClientIndex;
 use crate::config::Config;
 use crate::net::stream::is_loopback;
 use crate::net::{self, Listener, Stream};
-use crate::server::Server;
 use crate::server::client::acl::AclState;
 use crate::server::client::{Client, Flags};
 use crate::server::cluster::slot_migration;
 use crate::server::diagnostics::metrics;
 use crate::server::exec::execution_unit::may_deliver;
 use crate::server::keys::flush_wait;
+use crate::server::{Server, modules};
 use crate::sys::clock::{monotonic_ns, ns_since, ticks};
 
 /// The source of an I/O event. A number in a variant is the index of the client, listener or link in its own table.
@@ -210,7 +210,7 @@ impl Server {
     }
 
     fn on_timers(&mut self) {
-        if !self.blocking.is_empty() {
+        if self.blocking.timer_count() > 0 {
             self.handle_blocked_timeouts(self.clock.steady());
         }
         if self.pause.is_on() {
@@ -218,6 +218,9 @@ impl Server {
         }
         self.time_out_ack_waits();
         self.serve_links();
+        if self.coordinator.has_work() {
+            modules::continue_commands(self);
+        }
         self.tick_cluster();
         self.tick_sentinel();
         self.poll_rdb_validator();
@@ -229,13 +232,12 @@ impl Server {
         }
         self.continue_eviction();
         if self.subscribers.modules.has_work() {
-            crate::server::modules::work(self);
+            modules::work(self);
         }
         self.handle_stop_signal();
     }
 
-    /// Delivers the pending events of links to other servers to the owning subsystem: replication, cluster bus or
-    /// Sentinel.
+    /// Delivers the pending events of links to other servers to the owning subsystem.
     pub fn serve_links(&mut self) {
         self.links.tick(&mut self.net, self.clock.mono_us());
         for _ in 0..LINK_EVENTS_PER_ITERATION {
@@ -246,6 +248,7 @@ impl Server {
                 Owner::Master => self.on_master_link(id, event),
                 Owner::Bus(end) => self.on_bus_link(id, end, event),
                 Owner::Migration(name) => slot_migration::export::on_link_event(self, name, event),
+                Owner::Modules => modules::on_link_event(self, id, event),
                 Owner::Watched(link) => self.on_sentinel_link(id, link, event),
             }
         }
@@ -253,7 +256,7 @@ impl Server {
 
     /// Returns how long the process may sleep: until the next timer, or 0 if work is pending.
     fn sleep_us(&self) -> u64 {
-        if self.exec.units.has_events() || self.subscribers.modules.has_work() {
+        if self.exec.units.has_events() || self.subscribers.modules.has_work() || self.coordinator.has_work() {
             return 0;
         }
         let waits = self.blocking.has_resumed() || self.pause.has_released() || self.tracking.keys.has_unregistered();

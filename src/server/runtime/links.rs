@@ -36,6 +36,8 @@ pub enum Owner {
     Bus(crate::server::cluster::BusLink),
     /// `cluster::slot_migration::export`: the link to the other node of the job with this name.
     Migration(crate::cluster::slot_migration::JobName),
+    /// `modules::links`: a link to or from another cluster node, for queries over the cluster.
+    Modules,
     /// `sentinel::driver`: a link to a monitored instance or to another sentinel.
     Watched(crate::sentinel::LinkId),
 }
@@ -238,6 +240,14 @@ impl Links {
             }
         }
         Ok(id)
+    }
+
+    /// Passes an established link to another owner, which receives `Event::Up` and finds the unconsumed input.
+    pub fn transfer(&mut self, id: LinkId, owner: Owner) {
+        if let Some(link) = self.find(id) {
+            (link.owner, link.state) = (owner, State::Connected);
+            self.enqueue(id);
+        }
     }
 
     /// Closes a link without generating an event. Does nothing if the link is already gone.

@@ -5,6 +5,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use super::StartupError;
@@ -45,7 +46,6 @@ pub(crate) fn build(
     let mut rng = Rng::new(RandomState::new().hash_one(std::process::id()));
     let mut net = reactor()?;
     if let Some(fd) = signals::wake_fd() {
-        use std::os::fd::AsRawFd;
         net.add_fd(fd.as_raw_fd(), Route::Wake).map_err(|e| format!("Can't watch for signals: {}", reason(&e)))?;
     }
     let mut registry = Registry::new(mode);
@@ -78,6 +78,7 @@ pub(crate) fn build(
         links: Default::default(),
         watch: Default::default(),
         subscribers: Default::default(),
+        coordinator: Default::default(),
         blocking: Default::default(),
         pubsub: Default::default(),
         tracking: Tracking { keys: Keys::new(rng.next_u64()), ..Tracking::default() },

@@ -7,6 +7,8 @@ mod addresses;
 mod databases;
 mod failover;
 mod fixture;
+mod queries;
+mod query_model;
 mod resharding;
 mod restarts;
 mod scan;

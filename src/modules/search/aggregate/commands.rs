@@ -3,9 +3,10 @@
 //! Invariants: a command writes its reply only after all its rows are computed, so an error is the whole reply. A
 //! cursor is closed by its last row and by an error.
 
+use super::cluster::{self, Fetch};
 use super::cursors::{CursorLimits, Cursors};
 use super::limits::{Meter, TIMEOUT};
-use super::pipeline::{Batch, Pipeline};
+use super::pipeline::{Batch, NoDocuments, Pipeline};
 use super::plan::{Load, Plan, Stage};
 use super::request::{CursorOptions, Request, Step};
 use super::source::{IndexCatalog, LiveMatches, Loader, SavedMatches};
@@ -15,9 +16,12 @@ use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::modules::context::{Context, ContextCommand};
 use crate::modules::search::args::{self, ArgCursor, shown};
+use crate::modules::search::cluster::SpreadIndex;
 use crate::modules::search::commands::{Profile, SPEC, no_such_index};
 use crate::modules::search::deadline::Deadline;
-use crate::modules::search::query::{self, QueryOptions};
+use crate::modules::search::index::Index;
+use crate::modules::search::query::{self, Matches, QueryOptions, TRUNCATED};
+use crate::modules::search::schema::Definition;
 use crate::modules::search::{INDEXED_DB, settings};
 use crate::modules::{self};
 
@@ -63,11 +67,48 @@ pub(crate) type OpenCursors = Cursors<Aggregation>;
 /// An aggregation whose remaining rows a cursor returns.
 #[derive(Debug)]
 pub(crate) struct Aggregation {
-    pipeline: Pipeline,
-    matches: SavedMatches,
-    count: usize,
-    dialect: u32,
-    timeout_ms: u64,
+    pub(super) pipeline: Pipeline,
+    pub(super) matches: SavedMatches,
+    pub(super) count: usize,
+    pub(super) dialect: u32,
+    pub(super) timeout_ms: u64,
+}
+
+/// A plan, and the matches that it runs on.
+pub(super) struct Prepared<'a> {
+    pub plan: Plan,
+    pub matches: Matches<'a>,
+}
+
+pub(super) fn make_plan(
+    ks: &Keyspace,
+    definition: &Definition,
+    request: &Request<'_>,
+    options: &QueryOptions<'_>,
+    distances: Vec<&[u8]>,
+) -> Result<Plan, CmdError> {
+    let mut plan = Plan::new(request, &IndexCatalog { definition, options, distances })?;
+    plan.stages.push(Stage::Limit { skip: 0, take: modules::integer(ks, &settings::MAX_AGGREGATE_RESULTS) as usize });
+    Ok(plan)
+}
+
+impl<'a> Prepared<'a> {
+    /// Runs the query of `call`, and plans the request.
+    pub(super) fn new(
+        index: &'a Index,
+        ks: &Keyspace,
+        call: &Call<'_>,
+        (request, options): (&Request<'_>, &QueryOptions<'_>),
+        deadline: &mut Deadline,
+    ) -> Result<Prepared<'a>, CmdError> {
+        let mut matches = query::run(index, call.arg(2), options, request.adds_scores, call.now, deadline)?;
+        let plan = make_plan(ks, &index.definition, request, options, matches.distance_names().collect())?;
+        // Only a query that is prepared for scoring can report its terms.
+        if !request.adds_scores && plan.loads.iter().any(|(_, load)| *load == Load::MatchedTerms) {
+            matches = query::run(index, call.arg(2), options, true, call.now, deadline)?;
+        }
+        Ok(Prepared { plan, matches })
+    }
 }
 
 fn parse<'a>(ks: &Keyspace, words: &'a [&'a [u8]]) -> Result<(Request<'a>, QueryOptions<'a>), CmdError> {
@@ -88,21 +129,17 @@ fn parse<'a>(ks: &Keyspace, words: &'a [&'a [u8]]) -> Result<(Request<'a>, Query
 pub(crate) fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>, profile: &mut Profile) -> CmdResult {
     let words = args::collect(call.args, 3);
     let (request, options) = parse(context.ks, &words)?;
+    if let Some(task) = context.task()? {
+        return cluster::answer(context, call, task, (request, options));
+    } else if let Some(index) = context.spread_index(call.arg(1))? {
+        return aggregate_over_cluster(context, call, &index, (&request, &options), profile);
+    }
     let mut rng = Rng::new(context.ks.rng.next_u64());
     let clock = context.env.clock;
     let mut deadline = Deadline::after_ms(clock, options.timeout_ms);
     let (index, ks) = context.open(call.arg(1), call.now, &mut deadline)?;
-    let matches = query::run(index, call.arg(2), &options, request.adds_scores, call.now, &mut deadline)?;
-
-    let definition = &index.definition;
-    let catalog = IndexCatalog { definition, options: &options, distances: matches.distance_names().collect() };
-    let mut plan = Plan::new(&request, &catalog)?;
-    plan.stages.push(Stage::Limit { skip: 0, take: modules::integer(ks, &settings::MAX_AGGREGATE_RESULTS) as usize });
-    // Only a query that is prepared for scoring can report its terms.
-    let needs_terms = !request.adds_scores && plan.loads.iter().any(|(_, load)| *load == Load::MatchedTerms);
-    let matches =
-        if needs_terms { query::run(index, call.arg(2), &options, true, call.now, &mut deadline)? } else { matches };
-    let warning = matches.is_truncated.then_some("Max prefix expansions limit was reached");
+    let Prepared { plan, matches } = Prepared::new(index, ks, call, (&request, &options), &mut deadline)?;
+    let (definition, warning) = (&index.definition, matches.is_truncated.then_some(TRUNCATED));
     profile.end_stage("Index", matches.docs.len());
 
     let (meter, loads) = (&mut Meter::new(deadline), plan.loads.clone());
@@ -131,11 +168,49 @@ pub(crate) fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>, profile:
     // The first batch may have used up the time. That must shorten the batch, but not prevent the cursor.
     let meter = &mut Meter::new(Deadline::after_ms(clock, options.timeout_ms));
     let matches = if pipeline.reads_documents() { documents.save(meter)? } else { SavedMatches::default() };
-    let (name, limits) = (definition.name.clone(), cursor_limits(ks, cursor));
-    let memory = pipeline.memory() + matches.memory;
     let state = Aggregation { pipeline, matches, count, dialect: options.dialect, timeout_ms: options.timeout_ms };
-    let (id, state) = context.search.cursors.open(&name, (state, memory), limits, call.now, &mut rng)?;
-    reply_with_cursor(&state.pipeline, &batch, id, call);
+    open_cursor(context, call, state, cursor, &batch)
+}
+
+fn aggregate_over_cluster(
+    context: &mut Context<'_>,
+    call: &mut Call<'_>,
+    index: &SpreadIndex,
+    (request, options): (&Request<'_>, &QueryOptions<'_>),
+    profile: &mut Profile,
+) -> CmdResult {
+    let meter = &mut Meter::new(Deadline::after_ms(context.env.clock, options.timeout_ms));
+    let (pipeline, matches) = cluster::start(context, call, index, (request, options), meter)?;
+    let count = request.cursor.map_or(usize::MAX, |cursor| cursor.count.unwrap_or(DEFAULT_CURSOR_COUNT));
+    let mut state = Aggregation { pipeline, matches, count, dialect: options.dialect, timeout_ms: options.timeout_ms };
+    let batch = if state.pipeline.reads_documents() {
+        let fetched = state.next_fetch().run(context, index)?;
+        state.read_fetched(fetched, meter)?
+    } else {
+        state.pipeline.read(count, &mut NoDocuments, meter)?
+    };
+    profile.end_stage("Network", batch.rows.len() as u64);
+    match request.cursor {
+        None if batch.has_timed_out => return Err(TIMEOUT),
+        None => state.pipeline.reply(&batch, call.reply),
+        Some(_) if batch.is_last => reply_with_cursor(&state.pipeline, &batch, 0, call),
+        Some(cursor) => return open_cursor(context, call, state, cursor, &batch),
+    }
+    Ok(())
+}
+
+/// Stores an aggregation in a new cursor, and replies with its first batch.
+fn open_cursor(
+    context: &mut Context<'_>,
+    call: &mut Call<'_>,
+    state: Aggregation,
+    options: CursorOptions,
+    batch: &Batch,
+) -> CmdResult {
+    let (name, limits) = (context.index(call.arg(1))?.definition.name.clone(), cursor_limits(context.ks, options));
+    let memory = state.pipeline.memory() + state.matches.memory;
+    let (id, state) = context.search.cursors.open(&name, (state, memory), limits, call.now, &mut context.ks.rng)?;
+    reply_with_cursor(&state.pipeline, batch, id, call);
     Ok(())
 }
 
@@ -154,6 +229,9 @@ fn reply_with_cursor(pipeline: &Pipeline, batch: &Batch, id: u64, call: &mut Cal
 }
 
 fn cursor(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    if let Some((fetch, portion)) = context.task::<Fetch>()? {
+        return fetch.answer(context, call, &portion);
+    }
     let index = context.index(call.arg(2))?.definition.name.clone();
     let id = call.args.int(3).map_err(|_| CmdError::Fixed("Bad cursor ID"))? as u64;
     let cursors = &mut context.search.cursors;
@@ -177,15 +255,24 @@ fn read_cursor(context: &mut Context<'_>, index: &[u8], id: u64, call: &mut Call
     if let Some(word) = args.peek() {
         return Err(CmdError::text(format!("Unknown argument `{}`", shown(word))));
     }
-    let definition = &context.search.indexes.get(index).ok_or_else(|| no_such_index(index))?.definition;
-    let state = context.search.cursors.resume(index, id, call.now);
-    let state = state.ok_or_else(|| CmdError::text(format!("Cursor not found, id: {id}")))?;
+    let not_found = || CmdError::text(format!("Cursor not found, id: {id}"));
+    let spread = context.spread_index(index)?;
+    let state = context.search.cursors.resume(index, id, call.now).ok_or_else(not_found)?;
     state.count = options.count.unwrap_or(state.count);
+    let fetched = match spread.filter(|_| state.pipeline.reads_documents()) {
+        Some(spread) => Some(state.next_fetch().run(context, &spread)?),
+        None => None,
+    };
 
+    let definition = &context.search.indexes.get(index).ok_or_else(|| no_such_index(index))?.definition;
+    let state = context.search.cursors.resume(index, id, call.now).ok_or_else(not_found)?;
     let (loads, width) = (state.pipeline.plan.loads.clone(), state.pipeline.plan.width);
     let loader = Loader::new((&loads, width), definition, context.ks.db(INDEXED_DB), state.dialect, call.now);
     let meter = &mut Meter::new(Deadline::after_ms(context.env.clock, state.timeout_ms));
-    let batch = state.pipeline.read(state.count, &mut (&mut state.matches, loader), meter);
+    let batch = match fetched {
+        Some(fetched) => state.read_fetched(fetched, meter),
+        None => state.pipeline.read(state.count, &mut (&mut state.matches, loader), meter),
+    };
     if let Ok(batch) = &batch {
         reply_with_cursor(&state.pipeline, batch, id, call);
     }

@@ -11,6 +11,7 @@ use super::value::Value;
 use super::{Row, row_memory};
 use crate::base::rng::Rng;
 use crate::call::CmdError;
+use crate::modules::shards::MALFORMED;
 
 #[derive(Debug)]
 pub(super) struct Grouping {
@@ -81,6 +82,36 @@ impl<'a> Groups<'a> {
         self.positions.insert(self.identity.clone(), self.groups.len());
         self.groups.push((key.cloned().collect(), (0..reducers).map(|_| Accumulator::default()).collect()));
         Ok(self.groups.len() - 1)
+    }
+
+    /// Returns each group's key and the states of its reducers, for [`Groups::merge`] on another node.
+    pub(super) fn into_states(self) -> Vec<(Row, Vec<Accumulator>)> {
+        self.groups
+    }
+
+    /// Adds a group that another node has formed from its documents.
+    pub(super) fn merge(
+        &mut self,
+        key: Row,
+        states: Vec<Accumulator>,
+        rng: &mut Rng,
+        meter: &mut Meter,
+    ) -> Result<(), CmdError> {
+        if (key.len(), states.len()) != (self.grouping.keys.len(), self.grouping.reducers.len()) {
+            return Err(MALFORMED);
+        }
+        let (held_before, mut identity) = (meter.held(), Vec::new());
+        key.iter().for_each(|value| value.write_identity(&mut identity));
+        let position = *self.positions.entry(identity).or_insert(self.groups.len());
+        if position == self.groups.len() {
+            meter.hold(2 * row_memory(&key) + size_of_val(states.as_slice()) + 2 * ENTRY_OVERHEAD)?;
+            self.groups.push((key, states.iter().map(|_| Accumulator::default()).collect()));
+        }
+        for ((reducer, state), other) in self.grouping.reducers.iter().zip(&mut self.groups[position].1).zip(states) {
+            reducer.merge(state, other, rng, meter)?;
+        }
+        self.held += meter.held().saturating_sub(held_before);
+        Ok(())
     }
 
     /// Returns one row for each group. The meter then holds the rows instead of the groups.

@@ -5,6 +5,7 @@
 
 use crate::call::CmdError;
 use crate::modules::search::deadline::Deadline;
+pub(super) use crate::modules::search::deadline::{TIMEOUT, TIMEOUT_MESSAGE};
 
 /// The longest expression in bytes, including the values of its parameters.
 pub(super) const MAX_EXPRESSION_LEN: usize = 64 << 10;
@@ -25,9 +26,6 @@ pub(super) const MAX_SAMPLE: usize = 1000;
 const WORK_PER_CLOCK_READING: usize = 64 << 10;
 /// The work that one row may still take after the timeout, before the request fails in the middle of that row.
 const WORK_AFTER_TIMEOUT: usize = 16 << 20;
-
-pub(super) const TIMEOUT_MESSAGE: &str = "Timeout limit was reached";
-pub(super) const TIMEOUT: CmdError = CmdError::Fixed(TIMEOUT_MESSAGE);
 
 pub(super) fn too_many_properties() -> CmdError {
     CmdError::text(format!("A row has more than {MAX_PROPERTIES} properties"))

@@ -1,12 +1,13 @@
 //! FT.AGGREGATE: turns the documents that match a query into rows, and transforms, groups and sorts the rows.
 //!
-//! `request` parses the arguments into steps, `plan` resolves their property names, and `pipeline` runs the plan. Only
-//! `commands` and `source` know the index and the keyspace.
+//! `request` parses the arguments into steps, `plan` resolves their property names, and `pipeline` runs the plan. `cluster`
+//! divides a plan among the masters of a cluster.
 //!
 //! Invariants: the time and the memory that a request takes are bounded; see `limits`.
 //!
 //! Counterpart in RediSearch: `AREQ`.
 
+mod cluster;
 mod commands;
 mod cursors;
 mod expr;

@@ -33,6 +33,19 @@ pub(super) trait Documents {
     fn recycle(&mut self, _row: Row) {}
 }
 
+/// The documents of a pipeline that already has its rows.
+pub(super) struct NoDocuments;
+
+impl Documents for NoDocuments {
+    fn remaining(&self) -> usize {
+        0
+    }
+
+    fn next(&mut self, _: &mut Meter) -> Result<Option<Row>, CmdError> {
+        Ok(None)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Pipeline {
     pub plan: Plan,
@@ -61,25 +74,54 @@ pub(super) struct Batch {
 
 impl Pipeline {
     pub(super) fn start(
-        mut plan: Plan,
+        plan: Plan,
         documents: &mut dyn Documents,
         rng: &mut Rng,
         meter: &mut Meter,
     ) -> Result<Pipeline, CmdError> {
-        let (mut input, mut first_stage) = (Input { rows: None, total: documents.remaining() }, 0);
+        Pipeline::of_documents(plan, documents.remaining()).run_blocking_stages(documents, rng, meter)
+    }
+
+    /// Returns a pipeline for `total` documents, of which no stage has run.
+    pub(super) fn of_documents(plan: Plan, total: usize) -> Pipeline {
+        Pipeline { plan, warning: None, input: Input { rows: None, total }, first_stage: 0 }
+    }
+
+    /// Like [`Pipeline::start`], for `rows` that have passed the stages before `first_stage`.
+    pub(super) fn resume(
+        plan: Plan,
+        first_stage: usize,
+        total: usize,
+        rows: Vec<Row>,
+        rng: &mut Rng,
+        meter: &mut Meter,
+    ) -> Result<Pipeline, CmdError> {
+        let input = Input { rows: Some(rows.into()), total };
+        Pipeline { plan, warning: None, input, first_stage }.run_blocking_stages(&mut NoDocuments, rng, meter)
+    }
+
+    fn run_blocking_stages(
+        self,
+        documents: &mut dyn Documents,
+        rng: &mut Rng,
+        meter: &mut Meter,
+    ) -> Result<Pipeline, CmdError> {
+        let Pipeline { mut plan, mut input, mut first_stage, .. } = self;
         while let Some(len) = plan.stages[first_stage..].iter().position(Stage::is_blocking) {
             let (stages, following) = plan.stages[first_stage..].split_at_mut(len);
             let rows = match &following[0] {
                 Stage::Group(grouping) => {
                     let mut groups = Groups::new(grouping);
-                    input.drain(stages, documents, meter, |row, meter| groups.add(row, rng, meter))?;
+                    input.drain(stages, documents, usize::MAX, meter, |row, meter| groups.add(row, rng, meter))?;
                     let rows = groups.finish(meter)?;
                     input.total = rows.len();
                     rows
                 }
                 Stage::Sort { keys, capacity } => {
                     let mut top = TopRows::new(keys, *capacity);
-                    input.drain(stages, documents, meter, |row, meter| top.add(std::mem::take(row), meter))?;
+                    input.drain(stages, documents, usize::MAX, meter, |row, meter| {
+                        top.add(std::mem::take(row), meter)
+                    })?;
                     top.finish(meter)?
                 }
                 _ => unreachable!("only SORTBY and GROUPBY are blocking"),
@@ -94,6 +136,11 @@ impl Pipeline {
     /// Returns true if `read` takes rows from the documents.
     pub(super) fn reads_documents(&self) -> bool {
         self.input.rows.is_none()
+    }
+
+    /// Returns true if a LIMIT lets no further row pass.
+    pub(super) fn has_reached_limit(&self) -> bool {
+        self.plan.stages[self.first_stage..].iter().any(Stage::is_exhausted)
     }
 
     /// Returns the next `count` rows, or fewer at the end and after a timeout.
@@ -169,28 +216,43 @@ impl Pipeline {
     }
 }
 
+/// Passes the first `wanted` rows that pass `stages` to `consume`. Returns the number of documents, minus the rows that
+/// FILTER has dropped.
+pub(super) fn feed(
+    stages: &mut [Stage],
+    documents: &mut dyn Documents,
+    wanted: usize,
+    meter: &mut Meter,
+    consume: impl FnMut(&mut Row, &mut Meter) -> Result<(), CmdError>,
+) -> Result<usize, CmdError> {
+    let mut input = Input { rows: None, total: documents.remaining() };
+    input.drain(stages, documents, wanted, meter, consume).map(|()| input.total)
+}
+
 impl Input {
     /// Returns true if no further row can pass `stages`.
     fn is_finished(&self, stages: &[Stage], documents: &dyn Documents) -> bool {
         self.rows.as_ref().map_or_else(|| documents.remaining(), VecDeque::len) == 0
-            || stages.iter().any(|stage| matches!(stage, Stage::Limit { take: 0, .. }))
+            || stages.iter().any(Stage::is_exhausted)
     }
 
-    /// Passes every row that passes `stages` to `consume`.
+    /// Passes the rows that pass `stages` to `consume`, but at most `wanted`.
     fn drain(
         &mut self,
         stages: &mut [Stage],
         documents: &mut dyn Documents,
+        mut wanted: usize,
         meter: &mut Meter,
         mut consume: impl FnMut(&mut Row, &mut Meter) -> Result<(), CmdError>,
     ) -> Result<(), CmdError> {
-        while !self.is_finished(stages, documents) {
+        while wanted > 0 && !self.is_finished(stages, documents) {
             if meter.has_timed_out() {
                 return Err(TIMEOUT);
             }
             if let Some(mut row) = self.pull(stages, documents, meter)? {
                 consume(&mut row, meter)?;
                 documents.recycle(row);
+                wanted -= 1;
             }
         }
         Ok(())

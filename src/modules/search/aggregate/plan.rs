@@ -13,6 +13,7 @@ use super::limits::{MAX_PROPERTIES, too_many_properties};
 use super::reducers::Reducer;
 use super::request::{Arrange, Reduce, Request, Step, without_at};
 use super::sort::SortKey;
+use crate::base::codec::codec;
 use crate::call::CmdError;
 use crate::modules::search::args::shown;
 
@@ -55,6 +56,17 @@ pub(super) enum Load {
     /// An array with the name and the value of each field.
     AllFields,
     MatchedTerms,
+}
+codec!(enum Load {
+    0 => Key, 1 => Score, 2 => Distance(position), 3 => Field { name, in_lowercase }, 4 => AllMatches(path),
+    5 => AllFields, 6 => MatchedTerms,
+});
+
+impl Load {
+    /// Returns true if the value comes from the query, and not from the document.
+    pub(super) fn is_from_query(&self) -> bool {
+        matches!(self, Load::Score | Load::Distance(_) | Load::MatchedTerms)
+    }
 }
 
 #[derive(Debug)]
@@ -103,6 +115,11 @@ impl Stage {
     pub(super) fn is_blocking(&self) -> bool {
         matches!(self, Stage::Sort { .. } | Stage::Group(_))
     }
+
+    /// Returns true if the stage lets no further row pass.
+    pub(super) fn is_exhausted(&self) -> bool {
+        matches!(self, Stage::Limit { take: 0, .. })
+    }
 }
 
 impl Plan {
@@ -117,6 +134,18 @@ impl Plan {
         request.steps.iter().try_for_each(|step| planner.add(step))?;
         planner.finish_row_layout();
         Ok(planner.plan)
+    }
+
+    /// Adds the key to the rows of documents, and returns its position.
+    pub(super) fn load_key(&mut self) -> usize {
+        self.loads.push((self.width, Load::Key));
+        self.width += 1;
+        self.width - 1
+    }
+
+    /// Returns true if `loads` and `width`, which come from another node, can be those of a plan.
+    pub(super) fn is_valid_layout(loads: &[(usize, Load)], width: usize) -> bool {
+        width.max(loads.len()) <= MAX_PROPERTIES && loads.iter().all(|(slot, _)| *slot < width)
     }
 
     /// Returns true if the result depends on the order of the documents. They must then be supplied in the order of

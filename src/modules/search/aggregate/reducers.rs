@@ -10,6 +10,7 @@ use std::collections::HashSet;
 use super::limits::{MAX_SAMPLE, Meter};
 use super::sort::SortKey;
 use super::value::Value;
+use crate::base::codec::{Codec, codec};
 use crate::base::float::parse_f64;
 use crate::base::num::parse_u64;
 use crate::base::rng::Rng;
@@ -51,12 +52,25 @@ pub(super) struct Accumulator {
     squares: f64,
     kept: Option<Box<KeptValues>>,
 }
+codec!(struct Accumulator { count, number, squares, kept });
 
 #[derive(Debug, Default)]
 struct KeptValues {
     values: Vec<Value>,
     /// The identities of the distinct values.
     seen: HashSet<Vec<u8>>,
+}
+
+impl Codec for KeptValues {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.values.put(out);
+        self.seen.len().put(out);
+        self.seen.iter().for_each(|identity| identity.put(out));
+    }
+
+    fn take(input: &mut &[u8]) -> Option<KeptValues> {
+        Some(KeptValues { values: Vec::take(input)?, seen: Vec::take(input)?.into_iter().collect() })
+    }
 }
 
 impl Reducer {
@@ -178,6 +192,51 @@ impl Reducer {
         Ok(())
     }
 
+    /// Adds the state that the same reducer has reached on other rows. The reducer must not depend on their order.
+    pub(super) fn merge(
+        &self,
+        state: &mut Accumulator,
+        other: Accumulator,
+        rng: &mut Rng,
+        meter: &mut Meter,
+    ) -> Result<(), CmdError> {
+        let KeptValues { values, seen } = other.kept.map(|kept| *kept).unwrap_or_default();
+        let (own_count, other_count) = (state.count, other.count);
+        state.count = own_count.saturating_add(other_count);
+        match self.kind {
+            Kind::FirstValue(_) if state.kept.is_none() => {
+                values.iter().try_for_each(|value| state.keep(value, meter))?
+            }
+            _ if other_count == 0 => {}
+            Kind::Min | Kind::Max if own_count == 0 => state.number = other.number,
+            Kind::Min => state.number = state.number.min(other.number),
+            Kind::Max => state.number = state.number.max(other.number),
+            Kind::Sum | Kind::Average => state.number += other.number,
+            Kind::StandardDeviation => {
+                // The squares are relative to each part's mean, so the distance between the two means adds to them.
+                let (difference, share) = (other.number - state.number, other_count as f64 / state.count as f64);
+                state.number += difference * share;
+                state.squares += other.squares + own_count as f64 * share * difference * difference;
+            }
+            Kind::CountDistinct => {
+                meter.hold(seen.iter().map(|identity| identity.len() + ENTRY_OVERHEAD).sum())?;
+                state.kept(meter)?.seen.extend(seen);
+                state.count = state.kept(meter)?.seen.len() as u64;
+            }
+            Kind::Quantile(_) => {
+                values.iter().try_for_each(|value| state.keep(value, meter))?;
+                state.count = state.kept(meter)?.values.len() as u64;
+            }
+            Kind::RandomSample(size) => {
+                meter.hold(values.iter().map(Value::memory).sum())?;
+                let sample = &mut state.kept(meter)?.values;
+                *sample = merge_samples([(std::mem::take(sample), own_count), (values, other_count)], size, rng);
+            }
+            Kind::Count | Kind::FirstValue(_) | Kind::ToList => {}
+        }
+        Ok(())
+    }
+
     /// Returns the result for a group.
     pub(super) fn finish(&self, state: Accumulator) -> Value {
         let (count, mut values) = (state.count as f64, state.kept.map(|kept| kept.values).unwrap_or_default());
@@ -198,6 +257,18 @@ impl Reducer {
             Kind::FirstValue(_) => return values.into_iter().next().filter(|v| !v.is_absent()).unwrap_or(Value::Null),
         })
     }
+}
+
+/// Combines two random samples, each given with the number of values that it was drawn from. Every one of those values
+/// has the same chance to be in the result.
+fn merge_samples(mut samples: [(Vec<Value>, u64); 2], size: usize, rng: &mut Rng) -> Vec<Value> {
+    let draw = |_| {
+        let total = Some(samples[0].1.saturating_add(samples[1].1)).filter(|total| *total > 0)?;
+        let (values, population) = &mut samples[usize::from(rng.below(total) >= samples[0].1)];
+        *population -= 1;
+        (!values.is_empty()).then(|| values.swap_remove(rng.below(values.len() as u64) as usize))
+    };
+    (0..size).map_while(draw).collect()
 }
 
 impl Accumulator {

@@ -7,7 +7,7 @@
 //! Invariants: [`SavedMatches`] refers to documents by key, so it stays valid when the index changes.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 
 use roaring::RoaringBitmap;
 use roaring::bitmap::IntoIter;
@@ -145,7 +145,7 @@ impl<'a> Loader<'a> {
 
     /// Fills `row` for a key. Returns `None` if the key no longer holds a document, which is impossible if the caller
     /// has its `record`. `from_query` supplies the values that are not in the document, in the order of the loads.
-    fn row(
+    pub(super) fn row(
         &self,
         mut row: Row,
         (key, record): (&[u8], Option<&Record>),
@@ -335,5 +335,66 @@ impl Documents for (&mut SavedMatches, Loader<'_>) {
         let Some(Reverse((key, first))) = saved.keys.pop() else { return Ok(None) };
         let mut values = saved.values[first..].iter_mut();
         loader.row(Row::new(), (&key, None), |_| values.next().map(std::mem::take).unwrap_or_default(), meter)
+    }
+}
+
+impl SavedMatches {
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Returns each key with its values from the query.
+    pub(super) fn into_list(self) -> Vec<(Vec<u8>, Vec<Value>)> {
+        let width = self.values.len().checked_div(self.keys.len()).unwrap_or(0);
+        let entry = |Reverse((key, first)): SavedKey| (key.into_vec(), self.values[first..first + width].to_vec());
+        self.keys.into_iter().map(entry).collect()
+    }
+
+    pub(super) fn from_list(
+        list: impl Iterator<Item = (Vec<u8>, Vec<Value>)>,
+        meter: &mut Meter,
+    ) -> Result<SavedMatches, CmdError> {
+        let (mut keys, mut values, held_before) = (Vec::new(), Vec::new(), meter.held());
+        for (key, from_query) in list {
+            meter.hold(size_of::<SavedKey>() + key.len() + from_query.iter().map(Value::memory).sum::<usize>())?;
+            keys.push(Reverse((key.into(), values.len())));
+            values.extend(from_query);
+        }
+        Ok(SavedMatches { keys: keys.into(), values, memory: meter.held() - held_before })
+    }
+
+    /// Returns the next `count` keys without consuming them.
+    pub(super) fn next_keys(&mut self, count: usize) -> Vec<Vec<u8>> {
+        let next: Vec<SavedKey> = std::iter::from_fn(|| self.keys.pop()).take(count).collect();
+        let keys = next.iter().map(|Reverse((key, _))| key.to_vec()).collect();
+        next.into_iter().for_each(|entry| self.keys.push(entry));
+        keys
+    }
+}
+
+/// The next `len` of some saved matches, whose documents other nodes have read.
+pub(super) struct FetchedMatches<'a> {
+    pub saved: &'a mut SavedMatches,
+    pub loads: &'a [(usize, Load)],
+    /// The rows by key, without the values from the query.
+    pub rows: BTreeMap<Vec<u8>, Row>,
+    pub len: usize,
+}
+
+impl Documents for FetchedMatches<'_> {
+    fn remaining(&self) -> usize {
+        self.len
+    }
+
+    fn next(&mut self, meter: &mut Meter) -> Result<Option<Row>, CmdError> {
+        self.len = self.len.saturating_sub(1);
+        let Some(Reverse((key, first))) = self.saved.keys.pop() else { return Ok(None) };
+        let Some(mut row) = self.rows.remove(&*key) else { return Ok(None) };
+        let from_query = self.loads.iter().filter(|(_, load)| load.is_from_query());
+        from_query
+            .zip(&mut self.saved.values[first..])
+            .for_each(|((slot, _), value)| row[*slot] = std::mem::take(value));
+        meter.hold(row.iter().map(Value::memory).sum())?;
+        Ok(Some(row))
     }
 }

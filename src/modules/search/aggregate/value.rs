@@ -7,11 +7,14 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use crate::base::codec::Codec;
 use crate::base::float::parse_f64;
 use crate::resp::ReplyBuf;
 
 /// The significant digits of a number that is not an integer.
 const DIGITS: i32 = 12;
+/// The deepest nesting of arrays that another node may send. Only GROUPBY nests them, and the coordinator finishes that.
+const MAX_ENCODED_DEPTH: usize = 8;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Value {
@@ -24,6 +27,28 @@ pub enum Value {
     Array(Vec<Value>),
 }
 
+impl Codec for Value {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Value::Missing => out.push(0),
+            Value::Null => out.push(1),
+            Value::Number(number) => (2u8, *number).put(out),
+            Value::String(bytes) => {
+                out.push(3);
+                bytes.put(out);
+            }
+            Value::Array(items) => {
+                out.push(4);
+                items.put(out);
+            }
+        }
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Value> {
+        Value::take_nested(input, MAX_ENCODED_DEPTH)
+    }
+}
+
 impl From<bool> for Value {
     fn from(value: bool) -> Value {
         Value::Number(f64::from(u8::from(value)))
@@ -31,6 +56,19 @@ impl From<bool> for Value {
 }
 
 impl Value {
+    fn take_nested(input: &mut &[u8], depth: usize) -> Option<Value> {
+        Some(match u8::take(input)? {
+            0 => Value::Missing,
+            1 => Value::Null,
+            2 => Value::Number(f64::take(input)?),
+            3 => Value::String(Vec::take(input)?),
+            _ => {
+                let (len, depth) = (usize::take(input)?, depth.checked_sub(1)?);
+                Value::Array((0..len).map(|_| Value::take_nested(input, depth)).collect::<Option<_>>()?)
+            }
+        })
+    }
+
     /// Returns true if the value is missing or null.
     pub(super) fn is_absent(&self) -> bool {
         matches!(self, Value::Missing | Value::Null)

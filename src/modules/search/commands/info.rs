@@ -2,17 +2,19 @@
 //!
 //! Counterpart in C Redis: `info_command.c` of RediSearch.
 
+use roaring::RoaringBitmap;
+
 use super::SPEC;
-use crate::base::millis::Millis;
+use super::figures::{FailureFigures, Figures};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::Db;
 use crate::modules::context::{Context, ContextCommand};
 use crate::modules::search::INDEXED_DB;
 use crate::modules::search::args::shown;
+use crate::modules::search::cluster::Portion;
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::document::format_number;
-use crate::modules::search::index::{Failures, FieldContents, Index};
+use crate::modules::search::index::FieldContents;
 use crate::modules::search::schema::{Definition, Field, FieldKind};
 use crate::modules::search::text::Language;
 use crate::resp::{Proto, ReplyBuf};
@@ -54,18 +56,37 @@ fn list(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
 }
 
 fn tag_values(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
-    let (index, _) = context.open(call.arg(1), call.now, &mut { Deadline::NEVER })?;
+    if let Some((_, Portion { name, foreign })) = context.task::<bool>()? {
+        let tags = own_tags(context, call, &name, foreign)?;
+        return context.answer(&tags);
+    }
+    let mut tags = match context.spread_index(call.arg(1))? {
+        Some(index) => context.ask_about::<_, Vec<Vec<u8>>>(&index, call.args, 0, || true)?.concat(),
+        None => own_tags(context, call, call.arg(1), RoaringBitmap::new())?,
+    };
+    tags.sort();
+    tags.dedup();
+    call.reply.set(tags.len());
+    tags.iter().for_each(|tag| call.reply.bulk(tag));
+    Ok(())
+}
+
+/// Returns the tags of this server's documents, other than `foreign`.
+fn own_tags(
+    context: &mut Context<'_>,
+    call: &Call<'_>,
+    name: &[u8],
+    foreign: RoaringBitmap,
+) -> Result<Vec<Vec<u8>>, CmdError> {
+    let (index, _) = context.open(name, call.now, &mut { Deadline::NEVER })?;
     let (number, field) = index.definition.field(call.arg(2)).ok_or(CmdError::Fixed("No such field"))?;
     let (FieldKind::Tag { .. }, FieldContents::Terms(dictionary)) = (field.kind, &index.fields()[number].contents)
     else {
         return Err(CmdError::Fixed("Not a tag field"));
     };
-    let expired = index.expired_docs(call.now);
-    let tags: Vec<_> =
-        dictionary.with_prefix(b"").filter(|(_, id)| !dictionary.postings(*id).is_subset(&expired)).collect();
-    call.reply.set(tags.len());
-    tags.iter().for_each(|(tag, _)| call.reply.bulk(tag));
-    Ok(())
+    let hidden = index.expired_docs(call.now) | foreign;
+    let tags = dictionary.with_prefix(b"").filter(|(_, id)| !dictionary.postings(*id).is_subset(&hidden));
+    Ok(tags.map(|(tag, _)| tag.to_vec()).collect())
 }
 
 fn synonyms(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
@@ -140,29 +161,46 @@ impl Item<'_> {
     }
 }
 
+/// Returns the figures of this server's documents, other than `foreign`.
+fn own_figures(context: &mut Context<'_>, call: &Call<'_>, name: &[u8], foreign: &RoaringBitmap) -> Figures {
+    let Some(index) = context.search.indexes.get_mut(name) else { return Figures::default() };
+    let db = context.ks.db(INDEXED_DB);
+    index.expire_fields(db, call.now, &mut Deadline::slice(context.env.clock));
+    let figures = Figures::of_documents(index, &(foreign & index.docs()), call.now);
+    let is_referral = context.env.role.scope().is_some_and(|scope| scope.is_referral);
+    if is_referral { figures } else { figures.with_storage(index, db, context.search.is_paused) }
+}
+
 fn info(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    if let Some((_, Portion { name, foreign })) = context.task::<bool>()? {
+        let figures = own_figures(context, call, &name, &foreign);
+        return context.answer(&figures);
+    }
     let name = call.arg(1);
     // Clients look for any of the three phrases, and some only at the start or the end.
     let unknown = || CmdError::text(format!("Unknown index name. Index not found: {}: no such index", shown(name)));
     let name = context.find(name)?.ok_or_else(unknown)?.definition.name.clone();
-    let (index, db) = (context.search.indexes.get_mut(&name).ok_or_else(unknown)?, context.ks.db(INDEXED_DB));
-    index.expire_fields(db, call.now, &mut Deadline::slice(context.env.clock));
-    let definition = &index.definition;
+    let figures = match context.spread_index(&name)? {
+        Some(index) => {
+            context.ask_about(&index, call.args, 0, || true)?.into_iter().fold(Figures::default(), Figures::add)
+        }
+        None => own_figures(context, call, &name, &RoaringBitmap::new()),
+    };
+    let definition = &context.search.indexes.get(&name).ok_or_else(unknown)?.definition;
     let mut pairs = vec![
         ("index_name", Item::Word(&definition.name)),
         ("index_options", Item::List(definition.option_names().into_iter().map(word).collect())),
         ("index_definition", describe_keys(definition)),
         ("attributes", Item::List(definition.fields.iter().map(describe_field).collect())),
     ];
-    pairs.extend(statistics(index, db, call.now));
+    pairs.extend(statistics(&figures));
     if let Some(words) = &definition.stop_words {
         pairs.push(("stopwords_list", Item::List(words.iter().map(|word| Item::Bulk(word)).collect())));
     }
-    let mut errors = describe_failures(&index.failures);
-    let is_paused = context.search.is_paused && index.is_scanning();
-    errors.push(("background indexing status", word(if is_paused { "paused at maxmemory" } else { "OK" })));
-    let fields = definition.fields.iter().zip(index.fields()).map(|(field, contents)| {
-        let errors = ("Index Errors", Item::Map(describe_failures(&contents.failures)));
+    let mut errors = describe_failures(&figures.failures);
+    errors.push(("background indexing status", word(if figures.is_paused { "paused at maxmemory" } else { "OK" })));
+    let fields = definition.fields.iter().zip(&figures.field_failures).map(|(field, failures)| {
+        let errors = ("Index Errors", Item::Map(describe_failures(failures)));
         Item::Map(vec![("identifier", Item::Word(&field.path)), ("attribute", Item::Word(&field.name)), errors])
     });
     pairs.extend([("Index Errors", Item::Map(errors)), ("field statistics", Item::List(fields.collect()))]);
@@ -215,53 +253,39 @@ fn describe_field(field: &Field) -> Item<'_> {
     Item::Field(pairs, field.option_names().collect())
 }
 
-fn describe_failures(failures: &Failures) -> Pairs<'_> {
-    let (reason, key) = failures.last.as_ref().map_or(("N/A", &b"N/A"[..]), |(reason, key)| (reason, key));
+fn describe_failures(failures: &FailureFigures) -> Pairs<'_> {
+    let (reason, key) = failures.last.as_ref().map_or((&b"N/A"[..], &b"N/A"[..]), |(reason, key)| (reason, key));
     vec![
         ("indexing failures", Item::Count(failures.count)),
-        ("last indexing error", word(reason)),
+        ("last indexing error", Item::Word(reason)),
         ("last indexing error key", Item::Bulk(key)),
     ]
 }
 
-fn statistics(index: &Index, db: &Db, now: Millis) -> Pairs<'static> {
-    let (mut terms, mut records, mut vector_bytes) = (0, 0, 0);
-    for (field, contents) in index.definition.fields.iter().zip(index.fields()) {
-        match &contents.contents {
-            FieldContents::Terms(dictionary) => {
-                terms += if field.is_text() { dictionary.len() } else { 0 };
-                records += dictionary.pairs();
-            }
-            FieldContents::Numbers(ranges) | FieldContents::Points(ranges) => records += ranges.len(),
-            FieldContents::Vectors(vectors) => {
-                records += vectors.graph.len();
-                vector_bytes += vectors.memory();
-            }
-            FieldContents::Nothing => {}
-        }
-    }
-    let inverted_bytes = index.memory() - index.document_memory() - vector_bytes;
+fn statistics(figures: &Figures) -> Pairs<'static> {
+    let Figures { terms, records, vector_bytes, document_bytes, total_bytes, .. } = *figures;
+    let inverted_bytes = total_bytes.saturating_sub(document_bytes + vector_bytes);
     vec![
-        ("num_docs", Item::Count(index.len() as u64 - index.expired_docs(now).len())),
-        ("max_doc_id", Item::Count(index.docs().max().map_or(0, |doc| u64::from(doc) + 1))),
+        ("num_docs", Item::Count(figures.documents)),
+        ("max_doc_id", Item::Count(figures.max_doc_id)),
         ("num_terms", Item::Count(terms as u64)),
         ("num_records", Item::Count(records as u64)),
         ("inverted_sz_mb", megabytes(inverted_bytes)),
         ("vector_index_sz_mb", megabytes(vector_bytes)),
-        ("doc_table_size_mb", megabytes(index.document_memory())),
+        ("doc_table_size_mb", megabytes(document_bytes)),
         // These structures of RediSearch do not exist here, or are part of the document table.
         ("offset_vectors_sz_mb", megabytes(0)),
         ("sortable_values_size_mb", megabytes(0)),
         ("key_table_size_mb", megabytes(0)),
-        ("total_index_memory_sz_mb", megabytes(index.memory())),
-        ("records_per_doc_avg", Item::Number(records as f64 / index.len().max(1) as f64)),
+        ("total_index_memory_sz_mb", megabytes(total_bytes)),
+        ("records_per_doc_avg", Item::Number(records as f64 / figures.stored_documents.max(1) as f64)),
         ("bytes_per_record_avg", Item::Number(inverted_bytes as f64 / records.max(1) as f64)),
         ("offsets_per_term_avg", Item::Number(0.0)),
         ("offset_bits_per_record_avg", Item::Number(0.0)),
-        ("hash_indexing_failures", Item::Count(index.failures.count)),
-        ("indexing", Item::Count(index.is_scanning().into())),
-        ("percent_indexed", Item::Number(index.scan_progress(db))),
-        ("number_of_uses", Item::Count(index.uses)),
+        ("hash_indexing_failures", Item::Count(figures.failures.count)),
+        ("indexing", Item::Count(figures.is_scanning.into())),
+        ("percent_indexed", Item::Number(1.0 - figures.unscanned)),
+        ("number_of_uses", Item::Count(figures.uses)),
         ("cleaning", Item::Count(0)),
     ]
 }

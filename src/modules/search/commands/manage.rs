@@ -4,7 +4,7 @@
 //!
 //! Counterpart in C Redis: `CreateIndexCommand`, `DropIndexCommand` and their neighbours in `module.c` of RediSearch.
 
-use super::{SHARDED, SPEC, no_such_index};
+use super::{SPEC, no_such_index};
 use crate::call::effects::Replicate;
 use crate::call::{BlockOn, Call, CmdError, CmdResult, Origin, WaitFor};
 use crate::command::spec::*;
@@ -12,6 +12,7 @@ use crate::keyspace::event;
 use crate::modules::context::{Context, ContextCommand, ContextHandler, KeyAccess};
 use crate::modules::search::INDEXED_DB;
 use crate::modules::search::args::{self, ArgCursor, unsupported};
+use crate::modules::search::catalog::{Subject, change};
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::index::Index;
 use crate::modules::search::schema::{self, Field, IndexOptions};
@@ -87,7 +88,6 @@ const fn named(name: &'static str, run: ContextHandler, spec: Spec) -> ContextCo
     Command::new(run, Spec { name, ..spec })
 }
 
-/// The names with `_` are those that RediSearch propagates. Redis 8 puts another `_` in front.
 const DELETE: Spec = Spec {
     arity: -3,
     flags: WRITE,
@@ -97,30 +97,41 @@ const DELETE: Spec = Spec {
     ..SPEC
 };
 
+/// Returns a handler that applies `$handler` to the whole cluster, if there is one.
+macro_rules! changing {
+    ($subject:expr, $handler:expr) => {
+        |context, call| change(context, call, $subject, $handler)
+    };
+}
+
+const DROPS: Subject = Subject::DroppedIndex { deletes_by_default: false };
+const DROPS_WITH_DOCUMENTS: Subject = Subject::DroppedIndex { deletes_by_default: true };
+
+/// The names with `_` are those that RediSearch propagates. Redis 8 puts another `_` in front.
 pub(super) const COMMANDS: &[ContextCommand] = &[
     named("ft.del", delete, DELETE),
-    named("ft.create", create::<false>, CREATE),
-    named("ft._createifnx", create::<true>, CREATE),
-    named("_ft._createifnx", create::<true>, CREATE),
-    named("ft.alter", alter::<false>, ALTER),
-    named("ft._alterifnx", alter::<true>, ALTER),
-    named("_ft._alterifnx", alter::<true>, ALTER),
-    named("ft.dropindex", drop_index::<false, false>, DROP_INDEX),
-    named("ft._dropindexifx", drop_index::<true, false>, DROP_INDEX),
-    named("_ft._dropindexifx", drop_index::<true, false>, DROP_INDEX),
-    named("ft.drop", drop_index::<false, true>, DROP),
-    named("ft._dropifx", drop_index::<true, true>, DROP),
-    named("_ft._dropifx", drop_index::<true, true>, DROP),
-    named("ft.aliasadd", add_alias::<false>, ALIAS_ADD),
-    named("ft._aliasaddifnx", add_alias::<true>, ALIAS_ADD),
-    named("_ft._aliasaddifnx", add_alias::<true>, ALIAS_ADD),
-    named("ft.aliasupdate", update_alias, ALIAS_UPDATE),
-    named("_ft.aliasupdate", update_alias, ALIAS_UPDATE),
-    named("ft.aliasdel", delete_alias::<false>, ALIAS_DELETE),
-    named("ft._aliasdelifx", delete_alias::<true>, ALIAS_DELETE),
-    named("_ft._aliasdelifx", delete_alias::<true>, ALIAS_DELETE),
-    named("ft.synupdate", update_synonyms, SYNONYM_UPDATE),
-    named("_ft.synupdate", update_synonyms, SYNONYM_UPDATE),
+    named("ft.create", changing!(Subject::NewIndex, create::<false>), CREATE),
+    named("ft._createifnx", changing!(Subject::NewIndex, create::<true>), CREATE),
+    named("_ft._createifnx", changing!(Subject::NewIndex, create::<true>), CREATE),
+    named("ft.alter", changing!(Subject::Index, alter::<false>), ALTER),
+    named("ft._alterifnx", changing!(Subject::Index, alter::<true>), ALTER),
+    named("_ft._alterifnx", changing!(Subject::Index, alter::<true>), ALTER),
+    named("ft.dropindex", changing!(DROPS, drop_index::<false, false>), DROP_INDEX),
+    named("ft._dropindexifx", changing!(DROPS, drop_index::<true, false>), DROP_INDEX),
+    named("_ft._dropindexifx", changing!(DROPS, drop_index::<true, false>), DROP_INDEX),
+    named("ft.drop", changing!(DROPS_WITH_DOCUMENTS, drop_index::<false, true>), DROP),
+    named("ft._dropifx", changing!(DROPS_WITH_DOCUMENTS, drop_index::<true, true>), DROP),
+    named("_ft._dropifx", changing!(DROPS_WITH_DOCUMENTS, drop_index::<true, true>), DROP),
+    named("ft.aliasadd", changing!(Subject::Alias, add_alias::<false>), ALIAS_ADD),
+    named("ft._aliasaddifnx", changing!(Subject::Alias, add_alias::<true>), ALIAS_ADD),
+    named("_ft._aliasaddifnx", changing!(Subject::Alias, add_alias::<true>), ALIAS_ADD),
+    named("ft.aliasupdate", changing!(Subject::Alias, update_alias), ALIAS_UPDATE),
+    named("_ft.aliasupdate", changing!(Subject::Alias, update_alias), ALIAS_UPDATE),
+    named("ft.aliasdel", changing!(Subject::Alias, delete_alias::<false>), ALIAS_DELETE),
+    named("ft._aliasdelifx", changing!(Subject::Alias, delete_alias::<true>), ALIAS_DELETE),
+    named("_ft._aliasdelifx", changing!(Subject::Alias, delete_alias::<true>), ALIAS_DELETE),
+    named("ft.synupdate", changing!(Subject::Index, update_synonyms), SYNONYM_UPDATE),
+    named("_ft.synupdate", changing!(Subject::Index, update_synonyms), SYNONYM_UPDATE),
 ];
 
 /// Replies OK, and propagates the command under the name `name`.
@@ -157,8 +168,6 @@ fn create<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>
     let (name, must_obey) = (call.arg(1), call.caller.must_obey());
     if call.db() != INDEXED_DB {
         return Err(CmdError::Fixed("Cannot create index on db != 0"));
-    } else if context.env.is_sharded && !must_obey {
-        return Err(SHARDED);
     } else if context.search.indexes.contains_key(name) {
         return already_done::<IDEMPOTENT>("Index already exists", call);
     }
@@ -206,16 +215,8 @@ fn drop_index<const IDEMPOTENT: bool, const DELETES_BY_DEFAULT: bool>(
     context: &mut Context<'_>,
     call: &mut Call<'_>,
 ) -> CmdResult {
-    let mut deletes = DELETES_BY_DEFAULT;
-    for option in call.args.from(2) {
-        deletes = match &option.to_ascii_uppercase()[..] {
-            b"DD" => true,
-            b"KEEPDOCS" | b"_FORCEKEEPDOCS" => false,
-            // Clients send an empty argument in place of an option.
-            b"" => deletes,
-            _ => return Err(CmdError::Fixed("Unknown argument")),
-        };
-    }
+    // The coordinator has had the documents deleted before it asks the leader to drop the index.
+    let deletes = deletes_documents(call, DELETES_BY_DEFAULT)? && context.env.role.scope().is_none();
     let Some(index) = context.find(call.arg(1))? else {
         return already_done::<IDEMPOTENT>("Unknown Index name", call);
     };
@@ -226,7 +227,8 @@ fn drop_index<const IDEMPOTENT: bool, const DELETES_BY_DEFAULT: bool>(
     }
     if deletes {
         context.check_access(&prefixes, KeyAccess::Delete)?;
-        if !delete_documents(context, &name, call) {
+        let is_large = context.ks.db(INDEXED_DB).len() > MAX_KEYS_INDEXED_AT_ONCE;
+        if !delete_slice(context, &name, call, is_large && call.caller.origin == Origin::Client) {
             call.fx.replicate = Replicate::Rewritten;
             let wait = BlockOn::new(WaitFor::Retry, [&name[..]].into_iter(), None);
             // Later slices use the name of the index, because an alias can move to another index meanwhile.
@@ -244,6 +246,17 @@ fn drop_index<const IDEMPOTENT: bool, const DELETES_BY_DEFAULT: bool>(
     Ok(())
 }
 
+/// Returns true if the options of FT.DROPINDEX or FT.DROP ask for the deletion of the documents.
+pub(crate) fn deletes_documents(call: &Call<'_>, by_default: bool) -> Result<bool, CmdError> {
+    call.args.from(2).try_fold(by_default, |deletes, option| match &option.to_ascii_uppercase()[..] {
+        b"DD" => Ok(true),
+        b"KEEPDOCS" | b"_FORCEKEEPDOCS" => Ok(false),
+        // Clients send an empty argument in place of an option.
+        b"" => Ok(deletes),
+        _ => Err(CmdError::Fixed("Unknown argument")),
+    })
+}
+
 fn delete(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     context.index(call.arg(1))?;
     let key = call.arg(2);
@@ -257,13 +270,13 @@ fn delete(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// Deletes the keys of an index, or one slice of them if the caller can be blocked. Returns true if none is left.
-fn delete_documents(context: &mut Context<'_>, name: &[u8], call: &mut Call<'_>) -> bool {
+pub(crate) fn delete_slice(context: &mut Context<'_>, name: &[u8], call: &mut Call<'_>, may_block: bool) -> bool {
     let Some(index) = context.search.indexes.get_mut(name) else { return true };
     index.is_being_dropped = true;
-    let may_block = call.caller.origin == Origin::Client && context.ks.db(INDEXED_DB).len() > MAX_KEYS_INDEXED_AT_ONCE;
     let mut deadline = if may_block { Deadline::slice(context.env.clock) } else { Deadline::NEVER };
     index.continue_scan(context.ks.db(INDEXED_DB), &mut deadline);
-    for doc in index.docs().clone() {
+    let foreign = context.env.role.scope().map(|scope| index.docs_outside(scope)).unwrap_or_default();
+    for doc in index.docs() - foreign {
         let key = index.key(doc).to_vec();
         if context.ks.delete_in(INDEXED_DB, &key, call) {
             call.modified_in(INDEXED_DB, &key, event::DEL, 1);
@@ -317,6 +330,11 @@ fn update_alias(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
 }
 
 fn delete_alias<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    if call.caller.must_obey() && context.search.versions.apply_marker(call.arg(1), call.fx) {
+        call.fx.replicate = Replicate::Rewritten;
+        call.reply.ok();
+        return Ok(());
+    }
     match remove_alias(context, call.arg(1))? {
         true => succeed_as("FT._ALIASDELIFX", call),
         false => already_done::<IDEMPOTENT>("Alias does not exist", call),

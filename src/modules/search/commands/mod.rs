@@ -7,8 +7,9 @@
 //! Counterpart in C Redis: `module.c` of RediSearch.
 
 mod config;
+mod figures;
 mod info;
-mod manage;
+pub(super) mod manage;
 mod profile;
 mod search;
 
@@ -44,7 +45,7 @@ pub(super) fn no_such_index(name: &[u8]) -> CmdError {
 }
 
 impl Context<'_> {
-    fn check_access(&self, prefixes: &[Vec<u8>], access: KeyAccess) -> CmdResult {
+    pub(super) fn check_access(&self, prefixes: &[Vec<u8>], access: KeyAccess) -> CmdResult {
         let error = CmdError::Fixed("NOPERM User does not have the required permissions to query the index");
         let is_allowed = |prefix: &Vec<u8>| self.env.permissions.allows_prefix(INDEXED_DB, prefix, access);
         if prefixes.iter().all(is_allowed) { Ok(()) } else { Err(error) }
@@ -70,20 +71,12 @@ impl Context<'_> {
         deadline: &mut Deadline,
     ) -> Result<(&Index, &Keyspace), CmdError> {
         let name = self.index(name)?.definition.name.clone();
-        if self.env.is_sharded {
-            return Err(SHARDED);
-        }
         let index = self.search.indexes.get_mut(&name).ok_or_else(|| no_such_index(&name))?;
         index.uses += 1;
         index.expire_fields(self.ks.db(INDEXED_DB), now, deadline);
         Ok((index, self.ks))
     }
 }
-
-const SHARDED: CmdError = CmdError::Fixed(
-    "ERR search indexes are not supported in a cluster with several masters, because a query would see only the keys \
-     of one node",
-);
 
 /// Clients detect a missing command by the words "unknown command".
 fn reject(_: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {

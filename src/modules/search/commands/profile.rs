@@ -94,7 +94,9 @@ fn profile(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let (caller, now) = (call.caller, call.now);
     let mut inner = Call { args: Args::of(&argv), caller, now, woken_by: None, reply: &mut results, fx: call.fx };
     let clock = context.env.clock;
-    let (mut profile, start_ns) = (Profile { clock: Some(clock), stages: Vec::new() }, clock());
+    // Over a cluster, this handler runs again after each step.
+    let start_ns = if context.needs_shards(None) { context.remember(|_| Ok(clock()))? } else { clock() };
+    let mut profile = Profile { clock: Some(clock), stages: Vec::new() };
     run(context, &mut inner, &mut profile)?;
     let end_ns = clock();
 

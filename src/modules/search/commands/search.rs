@@ -2,9 +2,11 @@
 //!
 //! FT.SEARCH parses its `options`, runs the query and resolves the field names that the options contain. `ranking` then
 //! selects the best matches, and `reply` writes them. `highlight` and `passages` rewrite their text on request.
+//! `cluster` divides this work among the masters of a cluster.
 //!
 //! Counterpart in C Redis: `aggregate_exec.c` of RediSearch.
 
+mod cluster;
 mod highlight;
 mod options;
 mod passages;
@@ -20,14 +22,14 @@ use super::{Profile, SPEC};
 use crate::base::millis::Millis;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::Db;
+use crate::keyspace::{Db, Keyspace};
 use crate::modules::context::{Context, ContextCommand};
 use crate::modules::search::INDEXED_DB;
 use crate::modules::search::args::{self, shown};
-use crate::modules::search::deadline::Deadline;
+use crate::modules::search::deadline::{Deadline, TIMEOUT, TIMEOUT_MESSAGE};
 use crate::modules::search::document::{Document, FieldPath};
 use crate::modules::search::index::Index;
-use crate::modules::search::query::{self, Matches};
+use crate::modules::search::query::{self, Matches, TRUNCATED};
 use crate::modules::search::schema::Field;
 
 const EXPLAIN: Spec = Spec {
@@ -99,30 +101,47 @@ struct Results<'a> {
 pub(super) fn search(context: &mut Context<'_>, call: &mut Call<'_>, profile: &mut Profile) -> CmdResult {
     let words = args::collect(call.args, 3);
     let request = Request::parse(context.ks, &words)?;
+    if let Some(task) = context.task()? {
+        return cluster::answer(context, call, task, request);
+    } else if let Some(index) = context.spread_index(call.arg(1))? {
+        return cluster::coordinate(context, call, (&index, &request), profile);
+    }
     let mut deadline = Deadline::after_ms(context.env.clock, request.options.timeout_ms);
     let (index, ks) = context.open(call.arg(1), call.now, &mut deadline)?;
-    let needs_scores = request.count > 0 && (request.with_scores || request.sort_by.is_none());
-    let matches = query::run(index, call.arg(2), &request.options, needs_scores, call.now, &mut deadline)?;
-    let highlighter = Highlighter::new(index, call.arg(2), &request, &mut deadline)?;
-    let (db, now) = (ks.db(INDEXED_DB), call.now);
-    let mut results =
-        Results { request: &request, index, db, now, matches, sort_source: None, columns: Vec::new(), highlighter };
-    results.resolve_names()?;
+    let mut results = Results::find(index, ks, call, &request, &mut deadline)?;
     let total = results.matches.docs.len();
     profile.end_stage("Index", total);
     let hits = results.rank(&mut deadline);
     profile.end_stage("Sorter", hits.len() as u64);
     let warning = match deadline.has_passed() {
-        true if request.options.fails_on_timeout => return Err(CmdError::Fixed("Timeout limit was reached")),
-        true => Some("Timeout limit was reached"),
-        false => results.matches.is_truncated.then_some("Max prefix expansions limit was reached"),
+        true if request.options.fails_on_timeout => return Err(TIMEOUT),
+        true => Some(TIMEOUT_MESSAGE),
+        false => results.matches.is_truncated.then_some(TRUNCATED),
     };
-    results.write(total, hits.get(request.offset..).unwrap_or_default(), warning, call.reply);
-    profile.end_stage("Loader", hits.len().saturating_sub(request.offset) as u64);
+    let page = hits.get(request.offset..).unwrap_or_default();
+    request.write_reply(total, page, warning, call.reply, |hit, reply| results.write_hit(hit, reply));
+    profile.end_stage("Loader", page.len() as u64);
     Ok(())
 }
 
 impl<'a> Results<'a> {
+    /// Runs the query of `call`.
+    fn find(
+        index: &'a Index,
+        ks: &'a Keyspace,
+        call: &Call<'_>,
+        request: &'a Request<'a>,
+        deadline: &mut Deadline,
+    ) -> Result<Results<'a>, CmdError> {
+        let (text, db, now) = (call.arg(2), ks.db(INDEXED_DB), call.now);
+        let matches = query::run(index, text, &request.options, request.needs_scores(), now, deadline)?;
+        let highlighter = Highlighter::new(index, text, request, deadline)?;
+        let mut results =
+            Results { request, index, db, now, matches, sort_source: None, columns: Vec::new(), highlighter };
+        results.resolve_names()?;
+        Ok(results)
+    }
+
     fn source(&self, name: &'a [u8]) -> Source<'a> {
         let definition = &self.index.definition;
         let in_document = || Source::Document(FieldPath::resolve(definition, name), definition.field(name));

@@ -15,6 +15,7 @@ pub(super) mod ranges;
 pub(super) mod record;
 mod scan;
 mod slab;
+mod slots;
 mod sorted;
 pub(super) mod vectors;
 
@@ -26,6 +27,7 @@ use self::ranges::{ExpiryQueue, RangeIndex, number_key};
 use self::record::Record;
 use self::scan::Scan;
 use self::slab::Slab;
+use self::slots::DocSlots;
 use self::sorted::{Items, Position, SortedList};
 use self::vectors::VectorField;
 use super::deadline::Deadline;
@@ -81,6 +83,7 @@ pub(crate) struct Index {
     /// The documents in the order of their keys. A search in it reads many records, so lookups use `by_key`.
     key_order: SortedList<DocId>,
     docs: RoaringBitmap,
+    slots: Option<DocSlots>,
     key_expiry: ExpiryQueue,
     /// For each hash, the time at which the next of its fields expires.
     field_expiry: ExpiryQueue,
@@ -168,6 +171,7 @@ impl Index {
             by_key: SortedList::default(),
             key_order: SortedList::default(),
             docs: RoaringBitmap::new(),
+            slots: None,
             key_expiry: ExpiryQueue::default(),
             field_expiry: ExpiryQueue::default(),
             total_length: 0,
@@ -228,8 +232,9 @@ impl Index {
         }
     }
 
-    pub(super) fn average_length(&self) -> f64 {
-        self.total_length as f64 / self.len().max(1) as f64
+    /// Returns the sum of the documents' lengths.
+    pub(super) fn total_length(&self) -> u64 {
+        self.total_length
     }
 
     /// Estimates the bytes that the records and the table of keys take.
@@ -310,6 +315,7 @@ impl Index {
             self.by_key.insert(at, (hash_of(key), doc));
             self.key_order.insert(self.position_in_key_order(key), doc);
             self.docs.insert(doc);
+            self.slots.iter_mut().for_each(|slots| slots.add(doc, key));
             doc
         });
         self.store(doc, extracted);

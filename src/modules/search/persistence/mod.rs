@@ -17,6 +17,7 @@ use std::io::{self, Write};
 use self::graphs::SavedGraph;
 use super::Search;
 use super::args::shown;
+use super::catalog::{self, Versions};
 use super::deadline::Deadline;
 use super::dictionaries::{self, Dictionaries};
 use super::index::{FieldContents, Index};
@@ -61,6 +62,9 @@ impl Search {
                 .values()
                 .try_for_each(|index| graphs::save(index, &mut |name, value| writer.aux(name, value)))?;
         }
+        if let Some(versions) = self.versions.to_aux_field().filter(|_| position == AuxPosition::BeforeKeys) {
+            writer.aux(catalog::AUX_FIELD, &versions)?;
+        }
         if position == AuxPosition::AfterKeys && !self.dictionaries.is_empty() {
             writer
                 .module_aux(dictionaries::NAME, dictionaries::VERSION, position, |out| self.dictionaries.save(out))?;
@@ -70,12 +74,16 @@ impl Search {
 
     /// Returns the commands that recreate the state. They must run in database 0, before the keys are created.
     pub(crate) fn to_commands(&self) -> impl Iterator<Item = Vec<Vec<u8>>> {
-        self.indexes.values().flat_map(|index| index.definition.to_commands()).chain(self.dictionaries.to_commands())
+        let definitions = self.indexes.values().flat_map(|index| index.definition.to_commands());
+        // The versions of dropped indexes alone must not keep a server without search from loading the file.
+        let versions = self.versions.to_commands().filter(|_| !self.is_empty());
+        definitions.chain(self.dictionaries.to_commands()).chain(versions)
     }
 
     /// Adds what a load has built. Loaded indexes replace those of the same name.
     pub(crate) fn install(&mut self, loaded: LoadedSearch) {
         self.dictionaries.merge(loaded.search.dictionaries);
+        self.versions = loaded.search.versions;
         loaded.search.indexes.into_values().for_each(|index| self.insert(index));
     }
 }
@@ -130,6 +138,7 @@ impl LoadedSearch {
             }
             graphs::NODES => graph.into_iter().for_each(|graph| graph.add_nodes(value)),
             graphs::LINKS => graph.into_iter().for_each(|graph| graph.add_links(value)),
+            catalog::AUX_FIELD => self.search.versions = Versions::from_aux_field(value),
             _ => return false,
         }
         true

@@ -13,6 +13,7 @@ mod fuzzy;
 mod lexer;
 mod options;
 mod parser;
+mod part;
 mod plan;
 mod proximity;
 mod score;
@@ -20,10 +21,14 @@ mod terms;
 mod tree;
 mod words;
 
+use std::collections::BTreeSet;
+
 use roaring::RoaringBitmap;
 
 pub(crate) use self::bounds::ScoreBounds;
 pub(crate) use self::options::{FieldFilter, QueryOptions};
+use self::part::{Expansion, Statistics};
+pub(crate) use self::part::{Survey, Totals};
 use self::plan::{Distances, Operator, Plan, Planner};
 use self::score::{Scorer, Scoring};
 use self::terms::Resolver;
@@ -36,6 +41,9 @@ use super::schema::{Definition, Field};
 use super::text::STEM_MARK;
 use crate::base::millis::Millis;
 use crate::call::CmdError;
+
+/// The warning for [`Matches::is_truncated`].
+pub(crate) const TRUNCATED: &str = "Max prefix expansions limit was reached";
 
 /// The documents that match a query.
 #[derive(Debug)]
@@ -51,6 +59,8 @@ pub(crate) struct Matches<'a> {
     scoring: Scoring,
     /// The factor that every score is multiplied with.
     scale: f64,
+    /// The highest score before scaling, if the scorer needs it.
+    highest_score: f64,
     /// The distances that have a name. Those of the KNN clause come first.
     distances: Vec<Distances>,
 }
@@ -71,6 +81,59 @@ pub(crate) fn explain(definition: &Definition, text: &[u8], options: &QueryOptio
         .ok_or(CmdError::Fixed("ERR the query is too large to explain"))
 }
 
+/// A plan, and what the planner has found on the way.
+struct Planned<'a> {
+    plan: Plan<'a>,
+    is_truncated: bool,
+    /// The distances of the VECTOR_RANGE clauses.
+    distances: Vec<Distances>,
+    /// The following two are set only for a [`part`] of an index.
+    expansions: Vec<Expansion>,
+    word_documents: Vec<u64>,
+}
+
+fn make_plan<'a>(
+    index: &'a Index,
+    query: &Query,
+    options: &QueryOptions<'_>,
+    needs_scores: bool,
+    deadline: &mut Deadline,
+) -> Result<Planned<'a>, CmdError> {
+    let resolver = Resolver::new(index, options, deadline);
+    let mut planner = Planner { resolver, needs_scores, distances: Vec::new(), word_documents: Vec::new() };
+    let plan = planner.plan(&query.root)?;
+    let Planner { resolver: Resolver { is_truncated, expansions, .. }, distances, word_documents, .. } = planner;
+    Ok(Planned { plan, is_truncated, distances, expansions, word_documents })
+}
+
+/// Returns the matching documents, and their distances if the query has a KNN clause.
+fn select(
+    index: &Index,
+    query: &Query,
+    plan: &Plan<'_>,
+    options: &QueryOptions<'_>,
+    now: Millis,
+    deadline: &mut Deadline,
+) -> (RoaringBitmap, Option<Distances>) {
+    let totals = options.totals();
+    let listed: Option<RoaringBitmap> = match totals.and_then(|totals| totals.only_keys.as_ref()) {
+        Some(keys) => Some(keys.iter().filter_map(|key| index.find(key)).collect()),
+        None => options.in_keys.map(|keys| keys.iter().filter_map(|key| index.find(key)).collect()),
+    };
+    let mut hidden = index.expired_docs(now);
+    options.part.iter().for_each(|part| hidden |= &part.foreign);
+    let Some(knn) = &query.knn else { return (plan.select(index, listed.as_ref(), deadline) - hidden, None) };
+    if let Some(nearest) = totals.and_then(|totals| totals.nearest.as_ref()) {
+        let distances = Distances::of_keys(index, knn, nearest);
+        let chosen = listed.map_or_else(|| distances.docs(), |listed| listed & distances.docs());
+        return (plan.select(index, Some(&chosen), deadline) - hidden, Some(distances));
+    }
+    let is_unfiltered = matches!(plan.operator, Operator::All) && listed.is_none() && hidden.is_empty();
+    let candidates = (!is_unfiltered).then(|| plan.select(index, listed.as_ref(), deadline) - hidden);
+    let distances = Distances::compute(index, knn, candidates.as_ref(), deadline);
+    (distances.docs(), Some(distances))
+}
+
 /// Parses and evaluates a query. [`Matches::score`] may be used only if `needs_scores` is true. If the deadline passes,
 /// the result lacks some documents, and `deadline.has_passed()` returns true.
 pub(crate) fn run<'a>(
@@ -82,35 +145,32 @@ pub(crate) fn run<'a>(
     deadline: &mut Deadline,
 ) -> Result<Matches<'a>, CmdError> {
     let query = parse(text, &index.definition, options)?;
-    let resolver = Resolver { index, options, deadline, is_truncated: false };
-    let mut planner = Planner { resolver, needs_scores, distances: Vec::new() };
-    let plan = planner.plan(&query.root)?;
-    let Planner { resolver: Resolver { is_truncated, .. }, mut distances, .. } = planner;
-
-    let listed = options.in_keys.map(|keys| keys.iter().filter_map(|key| index.find(key)).collect::<RoaringBitmap>());
-    let expired = index.expired_docs(now);
-    let is_wildcard = matches!(plan.operator, Operator::All);
-    let is_unfiltered_knn = query.knn.is_some() && is_wildcard && listed.is_none() && expired.is_empty();
-    let mut docs = (!is_unfiltered_knn).then(|| plan.select(index, listed.as_ref(), deadline) - expired);
-    if let Some(knn) = &query.knn {
-        distances.insert(0, Distances::compute(index, knn, docs.as_ref(), deadline));
-        docs = Some(distances[0].docs());
-    }
+    let Planned { plan, is_truncated, mut distances, .. } = make_plan(index, &query, options, needs_scores, deadline)?;
+    let (docs, nearest) = select(index, &query, &plan, options, now, deadline);
+    distances.splice(..0, nearest);
     distances.retain(|distances| distances.name.is_some());
     check_distance_names(&index.definition, &distances)?;
 
+    let is_wildcard = matches!(plan.operator, Operator::All);
+    let (totals, own_statistics) = (options.totals(), Statistics::of(index));
+    let statistics = totals.and_then(|totals| totals.statistics.as_ref()).unwrap_or(&own_statistics);
     let mut matches = Matches {
-        docs: docs.unwrap_or_default(),
+        docs,
         is_truncated,
         score_cost: plan.size(),
         index,
         plan,
-        scoring: Scoring::new(options.scorer, index),
+        scoring: Scoring::new(options.scorer, statistics),
+        highest_score: 0.0,
         scale: if is_wildcard && query.knn.is_some() && options.scorer != Scorer::DocumentScore { 0.0 } else { 1.0 },
         distances,
     };
     if needs_scores && options.scorer == Scorer::Bm25Normalized {
-        matches.normalize_scores(deadline);
+        let known = totals.and_then(|totals| totals.highest_score);
+        matches.highest_score = known.unwrap_or_else(|| matches.find_highest_score(deadline));
+        if matches.highest_score.is_normal() {
+            matches.scale = matches.highest_score.recip();
+        }
     }
     Ok(matches)
 }
@@ -155,7 +215,7 @@ impl<'a> Matches<'a> {
         has_equal_statistics && self.distances.is_empty() && self.plan.is_uniform()
     }
 
-    fn normalize_scores(&mut self, deadline: &mut Deadline) {
+    fn find_highest_score(&mut self, deadline: &mut Deadline) -> f64 {
         let (docs, mut highest) = (self.docs.clone(), 0.0f64);
         let mut bounds = self.score_bounds(&docs);
         for doc in &docs {
@@ -165,9 +225,7 @@ impl<'a> Matches<'a> {
                 highest = self.score(doc).max(highest);
             }
         }
-        if highest.is_normal() {
-            self.scale = highest.recip();
-        }
+        highest
     }
 
     /// Iterates over the names under which the query's vector clauses yield distances.
@@ -185,12 +243,18 @@ impl<'a> Matches<'a> {
         let (mut found, mut plans) = (Vec::new(), vec![&self.plan]);
         while let Some(plan) = plans.pop() {
             match &plan.operator {
-                Operator::Terms(terms) => terms.for_each_in(self.index.record(doc), |term, _| {
-                    let text = &terms.words[term.word].text;
-                    let text =
-                        text.strip_prefix(&[STEM_MARK]).map_or_else(|| text.clone(), |stem| [b"+", stem].concat());
-                    found.extend((term.is_selected && !found.contains(&text)).then_some(text));
-                }),
+                Operator::Terms(terms) => {
+                    // A record lists its terms by id, and ids depend on the order of writes.
+                    let mut words = BTreeSet::new();
+                    terms.for_each_in(self.index.record(doc), |term, _| {
+                        words.extend(term.is_selected.then_some(term.word))
+                    });
+                    for text in words.into_iter().map(|word| &terms.words[word].text) {
+                        let text =
+                            text.strip_prefix(&[STEM_MARK]).map_or_else(|| text.clone(), |stem| [b"+", stem].concat());
+                        found.extend((!found.contains(&text)).then_some(text));
+                    }
+                }
                 Operator::And(operands, _) | Operator::Or(operands) => plans.extend(operands.iter().rev()),
                 Operator::Optional(operand) => plans.push(operand),
                 _ => {}

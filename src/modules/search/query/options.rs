@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use super::part::Part;
 use super::score::Scorer;
 use super::tree::{Kind, Node, NumberRange, Proximity};
 use crate::call::CmdError;
@@ -43,6 +44,8 @@ pub(crate) struct QueryOptions<'a> {
     pub(super) max_expansions: usize,
     /// The fewest bytes of a prefix, a suffix or an infix.
     pub(super) min_affix: usize,
+    /// Set if the query covers only one master's part of the index.
+    pub(super) part: Option<Box<Part>>,
 }
 
 impl<'a> QueryOptions<'a> {
@@ -63,6 +66,7 @@ impl<'a> QueryOptions<'a> {
             in_keys: None,
             max_expansions: modules::integer(ks, &settings::MAX_EXPANSIONS) as usize,
             min_affix: modules::integer(ks, &settings::MIN_PREFIX) as usize,
+            part: None,
         }
     }
 

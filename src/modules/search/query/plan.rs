@@ -35,7 +35,7 @@ pub(crate) struct Distances {
     /// The name under which results have the distance, if they have it.
     pub name: Option<Vec<u8>>,
     /// Sorted by document.
-    by_doc: Vec<(DocId, f64)>,
+    pub(super) by_doc: Vec<(DocId, f64)>,
 }
 
 impl Distances {
@@ -61,6 +61,14 @@ impl Distances {
                 VectorLimit::Radius(radius) => search.within(radius, clause.epsilon.unwrap_or(epsilon), deadline),
             };
         }
+        by_doc.sort_unstable_by_key(|(doc, _)| *doc);
+        Distances { name: clause.alias.clone(), by_doc }
+    }
+
+    /// Returns the distances of a KNN clause whose documents the coordinator has selected.
+    pub(super) fn of_keys(index: &Index, clause: &VectorClause, nearest: &[(Vec<u8>, f64)]) -> Distances {
+        let mut by_doc: Vec<_> =
+            nearest.iter().filter_map(|(key, distance)| Some((index.find(key)?, *distance))).collect();
         by_doc.sort_unstable_by_key(|(doc, _)| *doc);
         Distances { name: clause.alias.clone(), by_doc }
     }
@@ -112,6 +120,8 @@ pub(super) struct Planner<'a, 'q> {
     pub resolver: Resolver<'a, 'q>,
     pub needs_scores: bool,
     pub distances: Vec<Distances>,
+    /// For a part of an index, the number of documents of each word that has been planned.
+    pub word_documents: Vec<u64>,
 }
 
 impl<'a> Planner<'a, '_> {
@@ -170,9 +180,23 @@ impl<'a> Planner<'a, '_> {
             _ => return Ok(Operator::Or(Vec::new())),
         };
         if self.needs_scores {
-            terms.count_documents(self.resolver.deadline);
+            self.count_documents(&mut terms);
         }
         Ok(Operator::Terms(terms))
+    }
+
+    fn count_documents(&mut self, terms: &mut TermSet<'a>) {
+        let Some(part) = &self.resolver.options.part else {
+            return terms.count_documents(&RoaringBitmap::new(), self.resolver.deadline);
+        };
+        match &part.totals.statistics {
+            Some(statistics) => {
+                let counts = statistics.word_documents.get(self.word_documents.len()..).unwrap_or_default();
+                terms.words.iter_mut().zip(counts).for_each(|(word, count)| word.documents = *count);
+            }
+            None => terms.count_documents(&part.foreign, self.resolver.deadline),
+        }
+        self.word_documents.extend(terms.words.iter().map(|word| word.documents));
     }
 }
 

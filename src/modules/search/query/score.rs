@@ -5,12 +5,13 @@
 //!
 //! Counterpart in C Redis: `ext/default.c` of RediSearch.
 
+use super::part;
 use super::plan::{Operator, Plan, position_lists};
 use super::proximity::distance_penalty;
 use super::terms::{TermSet, Word};
 use super::tree::Proximity;
+use crate::modules::search::index::DocId;
 use crate::modules::search::index::record::{Record, Statistics};
-use crate::modules::search::index::{DocId, Index};
 
 /// RediSearch has this constant in single precision, which shows in the last digits of scores.
 const K1: f64 = 1.2f32 as f64;
@@ -64,8 +65,9 @@ pub(super) struct Scoring {
 }
 
 impl Scoring {
-    pub(super) fn new(scorer: Scorer, index: &Index) -> Scoring {
-        Scoring { scorer, documents: index.len() as f64, average_length: index.average_length(), scratch: Vec::new() }
+    pub(super) fn new(scorer: Scorer, index: &part::Statistics) -> Scoring {
+        let average_length = index.total_length as f64 / index.documents.max(1) as f64;
+        Scoring { scorer, documents: index.documents as f64, average_length, scratch: Vec::new() }
     }
 
     /// Returns the score of a document that matches `plan`.

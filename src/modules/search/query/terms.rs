@@ -11,8 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roaring::RoaringBitmap;
 
+use super::part::Expansion;
 use super::tree::{FieldMask, Pattern};
 use super::{QueryOptions, fuzzy};
+use crate::base::codec::Codec;
 use crate::base::glob::{self, Case};
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::index::dictionary::{Dictionary, Postings, TermId};
@@ -79,9 +81,15 @@ pub(super) struct Resolver<'a, 'q> {
     pub deadline: &'q mut Deadline,
     /// True if a pattern had more expansions than the limit allows.
     pub is_truncated: bool,
+    /// For a part of an index, the expansions that were looked up in it.
+    pub expansions: Vec<Expansion>,
 }
 
-impl<'a> Resolver<'a, '_> {
+impl<'a, 'q> Resolver<'a, 'q> {
+    pub(super) fn new(index: &'a Index, options: &'q QueryOptions<'q>, deadline: &'q mut Deadline) -> Self {
+        Resolver { index, options, deadline, is_truncated: false, expansions: Vec::new() }
+    }
+
     fn field_terms(&self, number: usize) -> Option<FieldTerms<'a>> {
         let FieldContents::Terms(dictionary) = &self.index.fields()[number].contents else { return None };
         Some(FieldTerms { number, field: &self.index.definition.fields[number], dictionary, terms: Vec::new() })
@@ -108,8 +116,9 @@ impl<'a> Resolver<'a, '_> {
                 Pattern::Exact(word) => _ = words.insert(word.clone(), false),
                 _ => {
                     let selected = fields.iter().enumerate().filter(|(bit, _)| is_in_mask(*bit));
-                    let found = self.expand_pattern(pattern, selected.map(|(_, field)| field));
-                    words.extend(found.into_iter().map(|word| (word.to_vec(), false)));
+                    let found = self.expand(pattern, &selected.map(|(_, field)| field).collect::<Vec<_>>());
+                    self.is_truncated |= found.len() > self.options.max_expansions;
+                    words.extend(found.into_iter().take(self.options.max_expansions).map(|word| (word, false)));
                 }
             }
         }
@@ -127,19 +136,23 @@ impl<'a> Resolver<'a, '_> {
         TermSet { words, fields, are_alternatives: !matches!(patterns, [Pattern::Word(_)]) }
     }
 
-    /// Returns the words of `fields` that match a pattern for several words, up to the limit on expansions.
-    fn expand_pattern<'f>(
-        &mut self,
-        pattern: &Pattern,
-        fields: impl Iterator<Item = &'f FieldTerms<'a>>,
-    ) -> Vec<&'a [u8]>
-    where
-        'a: 'f,
-    {
+    /// Like [`Resolver::find_words`], but for the whole index if this server has only a part of it.
+    fn expand(&mut self, pattern: &Pattern, fields: &[&FieldTerms<'a>]) -> Vec<Vec<u8>> {
+        let Some(totals) = self.options.totals() else { return self.find_words(pattern, fields) };
+        let identity = (pattern.clone(), fields.iter().map(|field| field.number).collect::<Vec<_>>()).encode();
+        totals.expansion(&identity).cloned().unwrap_or_else(|| {
+            let words = self.find_words(pattern, fields);
+            self.expansions.push((identity, words.clone()));
+            words
+        })
+    }
+
+    /// Returns the words of `fields` that match a pattern for several words, up to one more than the limit on expansions.
+    fn find_words(&mut self, pattern: &Pattern, fields: &[&FieldTerms<'a>]) -> Vec<Vec<u8>> {
         if matches!(pattern, Pattern::Affix { text, .. } if text.len() < self.options.min_affix) {
             return Vec::new();
         }
-        let (matcher, limit) = (Matcher::new(pattern), self.options.max_expansions);
+        let (matcher, limit) = (Matcher::new(pattern), self.options.max_expansions.min(usize::MAX - 1));
         let mut words = BTreeSet::new();
         for field in fields {
             let terms = matcher.candidates(field.dictionary);
@@ -147,8 +160,7 @@ impl<'a> Resolver<'a, '_> {
             let terms = terms.take_while(|text| !is_stem(text) && !self.deadline.charge(1 + text.len() / 64));
             words.extend(terms.filter(|text| matcher.matches(text)).take(limit + 1));
         }
-        self.is_truncated |= words.len() > limit;
-        words.into_iter().take(limit).collect()
+        words.into_iter().take(limit + 1).map(<[u8]>::to_vec).collect()
     }
 }
 
@@ -245,18 +257,18 @@ impl<'a> TermSet<'a> {
         docs
     }
 
-    /// Sets the number of documents of each word.
-    pub(super) fn count_documents(&mut self, deadline: &mut Deadline) {
+    /// Sets the number of documents of each word, without those in `foreign`.
+    pub(super) fn count_documents(&mut self, foreign: &RoaringBitmap, deadline: &mut Deadline) {
         let mut lists = vec![Vec::new(); self.words.len()];
         for field in &self.fields {
             field.terms.iter().for_each(|term| lists[term.word].push(field.dictionary.postings(term.id)));
         }
         for (word, lists) in self.words.iter_mut().zip(lists) {
             word.documents = lists.iter().map(|postings| postings.len()).max().unwrap_or(0) as u64;
-            if lists.len() > 1 && !deadline.charge(word.documents as usize) {
+            if (lists.len() > 1 || !foreign.is_empty()) && !deadline.charge(word.documents as usize) {
                 let mut docs = RoaringBitmap::new();
                 lists.iter().for_each(|postings| postings.add_to(&mut docs, None));
-                word.documents = docs.len();
+                word.documents = docs.difference_len(foreign);
             }
         }
     }

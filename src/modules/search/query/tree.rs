@@ -6,6 +6,7 @@
 
 use std::ops::Bound;
 
+use crate::base::codec::codec;
 use crate::modules::search::geo::Circle;
 
 /// A set of TEXT fields. Bit n stands for the nth TEXT field of the schema.
@@ -60,6 +61,10 @@ pub(super) enum Pattern {
     /// A pattern with `*`, `?` and backslashes.
     Wildcard(Vec<u8>),
 }
+codec!(enum Pattern {
+    0 => Word(text), 1 => Exact(text), 2 => Affix { text, open_start, open_end }, 3 => Fuzzy(text, distance),
+    4 => Wildcard(text),
+});
 
 /// Constraints on the positions at which the operands of an intersection match.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -73,7 +73,7 @@ impl QueryWords {
         deadline: &mut Deadline,
     ) -> Result<QueryWords, CmdError> {
         let (query, mut words) = (super::parse(text, &index.definition, options)?, QueryWords::default());
-        words.add(&query.root, &mut Resolver { index, options, deadline, is_truncated: false });
+        words.add(&query.root, &mut Resolver::new(index, options, deadline));
         Ok(words)
     }
 

@@ -16,6 +16,7 @@ use super::args::shown;
 use super::document::FieldPath;
 use super::filter;
 use super::text::{self, Language};
+use crate::cluster::slots::Slot;
 pub(super) use parse::{parse_definition, parse_fields};
 
 pub(super) const MAX_FIELDS: usize = 1024;
@@ -313,6 +314,12 @@ impl Definition {
     /// Returns true if `key` has one of the index's prefixes.
     pub(super) fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Returns the hash slot of all keys that the index can cover, if its prefixes contain a hash tag.
+    pub(super) fn slot(&self) -> Option<Slot> {
+        let mut slots = self.prefixes.iter().map(|prefix| Slot::of_prefix(prefix));
+        slots.next()?.filter(|first| slots.all(|slot| slot == Some(*first)))
     }
 
     pub(super) fn is_stop_word(&self, word: &[u8]) -> bool {

@@ -1,5 +1,8 @@
 //! The commands that select series by label. They take a context, because they need the label index.
 //!
+//! In a cluster, each master formats its own series, and the coordinator merges them by key. For GROUPBY, the masters send
+//! the samples instead.
+//!
 //! Invariants: a handler reaches series only through [`Context`], which checks the caller's key permissions.
 //!
 //! Counterpart in C Redis: `TSDB_queryindex`, `TSDB_mget`, `TSDB_generic_mrange` and `resultset.c`.
@@ -8,13 +11,17 @@ use std::collections::BTreeMap;
 
 use super::options::Options;
 use super::{READ_SPEC, reply};
+use crate::base::codec::{Codec, codec};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
+use crate::modules;
 use crate::modules::context::{Context, ContextCommand};
+use crate::modules::shards::{Audience, render};
 use crate::modules::timeseries::aggregator::Aggregator;
 use crate::modules::timeseries::labels::{Filter, Labels};
-use crate::modules::timeseries::query::{Query, ReducedRows, SeriesRows};
+use crate::modules::timeseries::query::{Query, ReducedRows, Rows, SeriesRows};
 use crate::modules::timeseries::series::Series;
+use crate::modules::timeseries::settings::QUERY_SCOPE;
 use crate::modules::timeseries::{Direction, Sample, find_by_name};
 use crate::resp::{Proto, ReplyBuf};
 
@@ -30,6 +37,8 @@ const SPEC: Spec =
 
 /// The most names after SELECTED_LABELS. Each is repeated in the reply for every series.
 const MAX_SELECTED_LABELS: usize = 50;
+/// The most samples that a master sends for a query with GROUPBY. They take 512 MiB.
+const MAX_SENT_SAMPLES: usize = 32 << 20;
 
 /// A series that matches a filter.
 struct Match<'a> {
@@ -42,10 +51,21 @@ struct Match<'a> {
 impl<'a> Context<'a> {
     fn matching_keys(&self, filter: &Filter<'_>, call: &Call<'_>) -> Vec<&'a [u8]> {
         let (db, mut keys) = (self.ks.db(call.db()), self.labels.candidates(call.db(), filter));
-        // Another node serves the hidden keys of a slot migration, and a client merges the replies of both nodes.
-        keys.retain(|key| !db.entries.is_hidden(key));
+        // Another node serves the hidden keys of a slot migration.
+        keys.retain(|key| !db.entries.is_hidden(key) && self.env.role.scope().is_none_or(|scope| scope.contains(key)));
         keys.retain(|key| Series::peek(db, key, call.now).is_some_and(|series| filter.matches(&series.labels)));
         keys
+    }
+
+    /// Returns the answers of all masters for their series, sorted by key, or `None` if this node answers alone.
+    fn gather<T: Codec>(&mut self, call: &Call<'_>) -> Result<Option<Vec<(Vec<u8>, T)>>, CmdError> {
+        if !self.needs_shards(None) || modules::text(self.ks, &QUERY_SCOPE) == "node" {
+            return Ok(None);
+        }
+        let answers: Vec<Vec<(Vec<u8>, T)>> = self.ask(call.args, Audience::Keys(None), 0, || true)?;
+        let mut all: Vec<_> = answers.into_iter().flatten().collect();
+        all.sort_by(|left, right| left.0.cmp(&right.0));
+        Ok(Some(all))
     }
 
     /// Returns the matching series, sorted by key. Fails if the caller may not read one of them.
@@ -63,6 +83,30 @@ impl<'a> Context<'a> {
         };
         Ok(keys.into_iter().filter_map(open).collect())
     }
+}
+
+/// The parts of a reply that belong to single series, each with its key.
+type Formatted = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// Writes a reply that has one entry for each of `matches`. For a coordinator, returns the entries instead.
+fn write_entries(
+    out: &mut ReplyBuf,
+    is_for_coordinator: bool,
+    matches: &[Match<'_>],
+    write: impl Fn(&mut ReplyBuf, &Match<'_>),
+) -> Result<Formatted, CmdError> {
+    if is_for_coordinator {
+        return matches.iter().map(|found| Ok((found.key.to_vec(), render(out, |out| write(out, found))?))).collect();
+    }
+    reply::entries(out, matches.len());
+    matches.iter().for_each(|found| write(out, found));
+    Ok(Vec::new())
+}
+
+fn write_gathered(out: &mut ReplyBuf, entries: &Formatted) -> CmdResult {
+    reply::entries(out, entries.len());
+    entries.iter().for_each(|(_, entry)| out.raw(entry));
+    Ok(())
 }
 
 /// The labels that a reply shows for each series.
@@ -117,10 +161,16 @@ const QUERYINDEX: Spec = Spec {
 };
 
 fn queryindex(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
-    let mut keys = context.matching_keys(&Filter::parse(call.args.from(1))?, call);
-    keys.retain(|key| context.env.permissions.may_read(call.db(), key));
+    let filter = Filter::parse(call.args.from(1))?;
+    let keys = context.gather(call)?.unwrap_or_else(|| {
+        let keys = context.matching_keys(&filter, call).into_iter();
+        keys.filter(|key| context.env.permissions.may_read(call.db(), key)).map(|key| (key.to_vec(), true)).collect()
+    });
+    if context.env.role.scope().is_some() {
+        return context.answer(&keys);
+    }
     call.reply.set(keys.len());
-    keys.iter().for_each(|key| call.reply.bulk(key));
+    keys.iter().for_each(|(key, _)| call.reply.bulk(key));
     Ok(())
 }
 
@@ -136,14 +186,17 @@ fn mget(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let options = Options { args: call.args, start: 1 };
     let at = options.find("FILTER").ok_or(CmdError::Arity("ts.mget".into()))?;
     let (shown, filter) = (Shown::parse(options)?, Filter::parse(call.args.from(at + 1))?);
-    let matches = context.select(&filter, options.has("LATEST"), call)?;
-    reply::entries(call.reply, matches.len());
-    for Match { key, series, latest } in matches {
-        reply::entry(call.reply, key, 2);
-        shown.reply(call.reply, &series.labels);
-        reply::sample(call.reply, latest.or(series.samples.last()));
+    if let Some(entries) = context.gather(call)? {
+        return write_gathered(call.reply, &entries);
     }
-    Ok(())
+    let is_for_coordinator = context.env.role.scope().is_some();
+    let matches = context.select(&filter, options.has("LATEST"), call)?;
+    let entries = write_entries(call.reply, is_for_coordinator, &matches, |out, Match { key, series, latest }| {
+        reply::entry(out, key, 2);
+        shown.reply(out, &series.labels);
+        reply::sample(out, latest.or(series.samples.last()));
+    })?;
+    context.answer(&entries)
 }
 
 const MRANGE: Spec = Spec {
@@ -185,16 +238,65 @@ fn range(context: &mut Context<'_>, call: &mut Call<'_>, direction: Direction) -
     }
     let filter = Filter::parse(call.args.from(start).take(end - start))?;
     let grouping = (end < call.args.len()).then(|| parse_grouping(options, end, &query)).transpose()?;
-    let mut budget = context.ks.reply_budget();
+    let writer = RangeWriter { query: &query, shown };
+    match grouping {
+        None => {
+            if let Some(entries) = context.gather(call)? {
+                return write_gathered(call.reply, &entries);
+            }
+        }
+        Some(grouping) => {
+            if let Some(members) = context.gather::<GroupMember>(call)? {
+                let members = members.iter().map(|(key, member)| (&member.group[..], &key[..], member.samples.iter()));
+                writer.groups(call.reply, members, grouping);
+                return Ok(());
+            }
+        }
+    }
+
+    let (mut budget, is_for_coordinator) = (context.ks.reply_budget(), context.env.role.scope().is_some());
     let mut matches = context.select(&filter, options.has("LATEST"), call)?;
     matches.retain(|found| grouping.is_none_or(|(label, _)| found.series.labels.get(label).is_some()));
     matches.iter().try_for_each(|found| query.claim_empty_buckets(found.series, found.latest, &mut budget))?;
-    let mut writer = RangeWriter { out: call.reply, query: &query, shown };
-    match grouping {
-        Some((label, reducer)) => writer.groups(&matches, label, reducer),
-        None => writer.each_series(&matches),
+    let Some(grouping) = grouping else {
+        let entries = write_entries(call.reply, is_for_coordinator, &matches, |out, found| writer.series(out, found))?;
+        return context.answer(&entries);
+    };
+    let members = matches.iter().filter_map(|found| {
+        Some((found.series.labels.get(grouping.0)?, found.key, SeriesRows::new(found.series, found.latest, &query)))
+    });
+    if is_for_coordinator {
+        let members = GroupMember::collect(members, query.count)?;
+        return context.answer(&members);
     }
+    writer.groups(call.reply, members, grouping);
     Ok(())
+}
+
+/// A series of a query with GROUPBY, as a master sends it.
+struct GroupMember {
+    /// The value of the grouping label.
+    group: Vec<u8>,
+    samples: Vec<(u64, f64)>,
+}
+codec!(struct GroupMember { group, samples });
+
+impl GroupMember {
+    /// Reads the first `count` rows of each series, which is given as its group, its key and its rows.
+    fn collect<'a>(
+        series: impl Iterator<Item = (&'a [u8], &'a [u8], SeriesRows<'a>)>,
+        count: u64,
+    ) -> Result<Vec<(Vec<u8>, GroupMember)>, CmdError> {
+        let (mut members, mut room) = (Vec::new(), MAX_SENT_SAMPLES);
+        for (group, key, mut rows) in series {
+            let samples = std::iter::from_fn(|| rows.next_row().map(|(time, values)| (time, values[0])));
+            let samples: Vec<_> = samples.take(count.min(room as u64 + 1) as usize).collect();
+            let too_many = CmdError::Fixed("ERR TSDB: too many samples for GROUPBY over a cluster. Use AGGREGATION");
+            room = room.checked_sub(samples.len()).ok_or(too_many)?;
+            members.push((key.to_vec(), GroupMember { group: group.to_vec(), samples }));
+        }
+        Ok(members)
+    }
 }
 
 /// Parses the label and the reducer that follow the keyword GROUPBY at position `at`.
@@ -212,56 +314,49 @@ fn parse_grouping<'a>(options: Options<'a>, at: usize, query: &Query) -> Result<
 
 /// Writes the reply of TS.MRANGE or TS.MREVRANGE.
 struct RangeWriter<'a> {
-    out: &'a mut ReplyBuf,
     query: &'a Query,
     shown: Shown<'a>,
 }
 
-impl<'a> RangeWriter<'a> {
-    fn rows(&self, found: &Match<'a>) -> SeriesRows<'a> {
-        SeriesRows::new(found.series, found.latest, self.query)
+/// Appends a map from `name` to a list, which only RESP3 has.
+fn write_metadata(out: &mut ReplyBuf, name: &str, list: &[&[u8]]) {
+    if out.proto == Proto::Resp3 {
+        out.map(1);
+        out.bulk(name.as_bytes());
+        out.array(list.len());
+        list.iter().for_each(|item| out.bulk(item));
     }
+}
 
-    /// Appends a map from `name` to a list, which only RESP3 has.
-    fn metadata(&mut self, name: &str, list: &[&[u8]]) {
-        if self.out.proto == Proto::Resp3 {
-            self.out.map(1);
-            self.out.bulk(name.as_bytes());
-            self.out.array(list.len());
-            list.iter().for_each(|item| self.out.bulk(item));
-        }
-    }
-
-    fn each_series(&mut self, matches: &[Match<'a>]) {
+impl RangeWriter<'_> {
+    fn series(&self, out: &mut ReplyBuf, found: &Match<'_>) {
         let aggregators = self.query.aggregation.iter().flat_map(|aggregation| &aggregation.aggregators);
         let names: Vec<&[u8]> = aggregators.map(|aggregator| aggregator.name().as_bytes()).collect();
-        let fields = if self.out.proto == Proto::Resp3 { 3 } else { 2 };
-        reply::entries(self.out, matches.len());
-        for found in matches {
-            let rows = self.rows(found);
-            reply::entry(self.out, found.key, fields);
-            self.shown.reply(self.out, &found.series.labels);
-            self.metadata("aggregators", &names);
-            reply::rows(self.out, rows, self.query.count);
-        }
+        reply::entry(out, found.key, if out.proto == Proto::Resp3 { 3 } else { 2 });
+        self.shown.reply(out, &found.series.labels);
+        write_metadata(out, "aggregators", &names);
+        reply::rows(out, SeriesRows::new(found.series, found.latest, self.query), self.query.count);
     }
 
-    fn groups(&mut self, matches: &[Match<'a>], label: &[u8], reducer: Aggregator) {
-        let mut groups = BTreeMap::<&[u8], Vec<&Match<'a>>>::new();
-        for (value, found) in matches.iter().filter_map(|found| Some((found.series.labels.get(label)?, found))) {
-            groups.entry(value).or_default().push(found);
-        }
-        let (is_resp3, reducer_name) = (self.out.proto == Proto::Resp3, reducer.name().as_bytes());
-        reply::entries(self.out, groups.len());
+    /// `series` yields the group, the key and the rows of each series, in the order of the keys.
+    fn groups<'a, R: Rows>(
+        &self,
+        out: &mut ReplyBuf,
+        series: impl Iterator<Item = (&'a [u8], &'a [u8], R)>,
+        (label, reducer): (&[u8], Aggregator),
+    ) {
+        let mut groups = BTreeMap::<&[u8], Vec<(&[u8], R)>>::new();
+        series.for_each(|(value, key, rows)| groups.entry(value).or_default().push((key, rows)));
+        let (is_resp3, reducer_name) = (out.proto == Proto::Resp3, reducer.name().as_bytes());
+        reply::entries(out, groups.len());
         for (value, members) in groups {
-            let sources = members.iter().map(|found| self.rows(found)).collect();
-            let keys: Vec<&[u8]> = members.iter().map(|found| found.key).collect();
+            let (keys, sources): (Vec<&[u8]>, Vec<R>) = members.into_iter().unzip();
             let labels = [(label, value), (b"__reducer__", reducer_name), (b"__source__", &keys.join(&b','))];
-            reply::entry(self.out, &[label, b"=", value].concat(), if is_resp3 { 4 } else { 2 });
-            self.shown.reply(self.out, &labels.into_iter().take(if is_resp3 { 1 } else { 3 }).collect());
-            self.metadata("reducers", &[reducer_name]);
-            self.metadata("sources", &keys);
-            reply::rows(self.out, ReducedRows::new(sources, reducer), self.query.count);
+            reply::entry(out, &[label, b"=", value].concat(), if is_resp3 { 4 } else { 2 });
+            self.shown.reply(out, &labels.into_iter().take(if is_resp3 { 1 } else { 3 }).collect());
+            write_metadata(out, "reducers", &[reducer_name]);
+            write_metadata(out, "sources", &keys);
+            reply::rows(out, ReducedRows::new(sources.into_iter(), reducer, self.query.direction), self.query.count);
         }
     }
 }

@@ -64,6 +64,10 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
+    pub(super) fn needs_scores(&self) -> bool {
+        self.count > 0 && (self.with_scores || self.sort_by.is_none())
+    }
+
     fn parse_option(&mut self, args: &mut ArgCursor<'a, 'a>) -> CmdResult {
         let option = args.take().unwrap_or_default();
         match &option.to_ascii_uppercase()[..] {

@@ -63,7 +63,7 @@ impl SortValue<'_> {
 
 impl Request<'_> {
     /// Orders two results as the reply does.
-    fn compare(&self, left: &Hit<'_>, right: &Hit<'_>) -> Ordering {
+    pub(super) fn compare(&self, left: &Hit<'_>, right: &Hit<'_>) -> Ordering {
         let by_score = if self.sort_by.is_some() { Ordering::Equal } else { right.score.total_cmp(&left.score) };
         let by_key = || if self.is_descending { right.key.cmp(left.key) } else { left.key.cmp(right.key) };
         by_score.then_with(|| left.value.compare(&right.value, self.is_descending)).then_with(by_key)

@@ -62,38 +62,8 @@ impl<'a> Results<'a> {
         }))
     }
 
-    pub(super) fn write(&self, total: u64, hits: &[Hit<'_>], warning: Option<&str>, reply: &mut ReplyBuf) {
-        let Request { has_content, with_scores, with_payloads, with_sort_keys, .. } = *self.request;
-        let parts =
-            1 + [has_content, with_scores, with_payloads, with_sort_keys].into_iter().filter(|is_on| *is_on).count();
-        if reply.proto == Proto::Resp2 {
-            reply.array(1 + hits.len() * parts);
-            reply.int(total as i64);
-            hits.iter().for_each(|hit| self.write_hit(hit, reply));
-            return;
-        }
-        reply.map(5);
-        reply.status("attributes");
-        reply.array(0);
-        reply.status("format");
-        reply.status("STRING");
-        reply.status("results");
-        reply.array(hits.len());
-        for hit in hits {
-            reply.map(parts + 1);
-            self.write_hit(hit, reply);
-            reply.status("values");
-            reply.array(0);
-        }
-        reply.status("total_results");
-        reply.int(total as i64);
-        reply.status("warning");
-        reply.array(warning.iter().len());
-        warning.into_iter().for_each(|warning| reply.status(warning));
-    }
-
     /// Writes the parts of one result. In RESP3, each is preceded by its name.
-    fn write_hit(&self, hit: &Hit<'_>, reply: &mut ReplyBuf) {
+    pub(super) fn write_hit(&self, hit: &Hit<'_>, reply: &mut ReplyBuf) {
         if reply.is_full() {
             return;
         }
@@ -126,5 +96,44 @@ impl<'a> Results<'a> {
                 write_optional(value, reply);
             }
         }
+    }
+}
+
+impl Request<'_> {
+    pub(super) fn write_reply<H>(
+        &self,
+        total: u64,
+        hits: &[H],
+        warning: Option<&str>,
+        reply: &mut ReplyBuf,
+        write_hit: impl Fn(&H, &mut ReplyBuf),
+    ) {
+        let Request { has_content, with_scores, with_payloads, with_sort_keys, .. } = *self;
+        let parts =
+            1 + [has_content, with_scores, with_payloads, with_sort_keys].into_iter().filter(|is_on| *is_on).count();
+        if reply.proto == Proto::Resp2 {
+            reply.array(1 + hits.len() * parts);
+            reply.int(total as i64);
+            hits.iter().for_each(|hit| write_hit(hit, reply));
+            return;
+        }
+        reply.map(5);
+        reply.status("attributes");
+        reply.array(0);
+        reply.status("format");
+        reply.status("STRING");
+        reply.status("results");
+        reply.array(hits.len());
+        for hit in hits {
+            reply.map(parts + 1);
+            write_hit(hit, reply);
+            reply.status("values");
+            reply.array(0);
+        }
+        reply.status("total_results");
+        reply.int(total as i64);
+        reply.status("warning");
+        reply.array(warning.iter().len());
+        warning.into_iter().for_each(|warning| reply.status(warning));
     }
 }

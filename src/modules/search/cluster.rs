@@ -1,0 +1,143 @@
+//! What the queries over a cluster share: deciding whether other masters are needed, and the surveys of `query::part`.
+//!
+//! Invariants: a master answers only with the coordinator's definition of the index. A master that runs out of time
+//! fails the query.
+
+use roaring::RoaringBitmap;
+
+use super::INDEXED_DB;
+use super::catalog::IndexRef;
+use super::deadline::{Deadline, TIMEOUT};
+use super::index::Index;
+use super::query::{QueryOptions, Survey, Totals};
+use crate::base::codec::{Codec, codec};
+use crate::call::{Args, Call, CmdError};
+use crate::cluster::slots::Slot;
+use crate::keyspace::Keyspace;
+use crate::modules::context::Context;
+use crate::modules::shards::{Audience, MALFORMED, Role};
+
+/// An index whose documents are on other masters too.
+pub(super) struct SpreadIndex {
+    index: IndexRef,
+    slot: Option<Slot>,
+}
+
+/// A step of a command that reads an index.
+struct Step {
+    index: IndexRef,
+    /// What the command asks for, in its own encoding.
+    task: Vec<u8>,
+}
+codec!(struct Step { index, task });
+
+/// The task of a step of FT.SEARCH or FT.AGGREGATE.
+pub(super) struct QueryTask {
+    totals: Totals,
+    /// Without a survey, the master runs the query.
+    survey: Option<Survey>,
+    /// False if the master need not read the documents that it finds.
+    pub needs_contents: bool,
+}
+codec!(struct QueryTask { totals, survey, needs_contents });
+
+/// A query whose surveys are complete.
+pub(super) struct PreparedQuery<'a> {
+    index: &'a SpreadIndex,
+    pub totals: Totals,
+    timeout_ms: u64,
+}
+
+/// A master's part of an index.
+pub(super) struct Portion {
+    pub name: Vec<u8>,
+    /// The documents that other masters answer for.
+    pub foreign: RoaringBitmap,
+}
+
+impl Context<'_> {
+    /// Returns the index with this name or alias if a query of it needs other masters.
+    pub(super) fn spread_index(&mut self, name: &[u8]) -> Result<Option<SpreadIndex>, CmdError> {
+        if !self.needs_shards(None) {
+            return Ok(None);
+        }
+        let slot = self.find(name)?.map(|index| index.definition.slot());
+        let Some(slot) = slot.filter(|slot| self.needs_shards(*slot)) else { return Ok(None) };
+        let index = self.index_ref(name)?;
+        self.depend_on(&index);
+        Ok(Some(SpreadIndex { index, slot }))
+    }
+
+    /// Returns the answers of the masters that have documents of `spread`.
+    pub(super) fn ask_about<T: Codec, A: Codec>(
+        &mut self,
+        spread: &SpreadIndex,
+        args: Args<'_>,
+        timeout_ms: u64,
+        task: impl FnOnce() -> T,
+    ) -> Result<Vec<A>, CmdError> {
+        let step = || Step { index: spread.index.clone(), task: task().encode() };
+        self.ask(args, Audience::Keys(spread.slot), timeout_ms, step)
+    }
+
+    /// On a master, returns the task that [`Context::ask_about`] has sent, and the documents that it concerns.
+    pub(super) fn task<T: Codec>(&mut self) -> Result<Option<(T, Portion)>, CmdError> {
+        let Some(Step { index, task }) = self.step()? else { return Ok(None) };
+        self.expect_index(&index)?;
+        self.index(&index.name)?;
+        let (Role::Shard(shard), Some(own)) = (&self.env.role, self.search.indexes.get_mut(&index.name)) else {
+            return Err(MALFORMED);
+        };
+        let portion = Portion { foreign: own.docs_outside(&shard.scope), name: index.name };
+        Ok(Some((T::decode(&task).ok_or(MALFORMED)?, portion)))
+    }
+
+    /// Runs the surveys that the query of `call` needs.
+    pub(super) fn prepare_query<'a>(
+        &mut self,
+        index: &'a SpreadIndex,
+        call: &Call<'_>,
+        options: &QueryOptions<'_>,
+        needs_scores: bool,
+    ) -> Result<PreparedQuery<'a>, CmdError> {
+        let surveys = Survey::needed_for(&self.index(call.arg(1))?.definition, call.arg(2), options, needs_scores)?;
+        let (mut totals, timeout_ms) = (Totals::new(options), options.timeout_ms);
+        for survey in surveys {
+            let task = || QueryTask { totals: totals.clone(), survey: Some(survey), needs_contents: false };
+            let answers = self.ask_about(index, call.args, timeout_ms, task)?;
+            totals.add(survey, answers);
+        }
+        Ok(PreparedQuery { index, totals, timeout_ms })
+    }
+
+    /// Runs a query on all masters.
+    pub(super) fn run_query<A: Codec>(
+        &mut self,
+        query: &PreparedQuery<'_>,
+        call: &Call<'_>,
+        needs_contents: bool,
+    ) -> Result<Vec<A>, CmdError> {
+        let task = || QueryTask { totals: query.totals.clone(), survey: None, needs_contents };
+        self.ask_about(query.index, call.args, query.timeout_ms, task)
+    }
+
+    /// On a master, restricts `options` to its part, and answers if the task is a survey. Otherwise returns the index, on
+    /// which the caller must run the query.
+    pub(super) fn begin_query(
+        &mut self,
+        (task, portion): (QueryTask, Portion),
+        call: &Call<'_>,
+        options: &mut QueryOptions<'_>,
+    ) -> Result<Option<(&Index, &Keyspace, Deadline)>, CmdError> {
+        options.set_part(portion.foreign, task.totals);
+        let mut deadline = Deadline::after_ms(self.env.clock, options.timeout_ms);
+        let Some(survey) = task.survey else {
+            let (index, ks) = self.open(&portion.name, call.now, &mut deadline)?;
+            return Ok(Some((index, ks, deadline)));
+        };
+        let index = self.search.indexes.get_mut(&portion.name).ok_or(MALFORMED)?;
+        index.expire_fields(self.ks.db(INDEXED_DB), call.now, &mut deadline);
+        let answer = survey.answer(index, call.arg(2), options, call.now, &mut deadline)?;
+        if deadline.has_passed() { Err(TIMEOUT) } else { self.answer(&answer).map(|()| None) }
+    }
+}

@@ -1,0 +1,217 @@
+//! How a module's command uses the other masters of a cluster. See docs/internals/cluster-queries.md.
+//!
+//! The node that receives the command is its *coordinator*. The handler there sends a *step* to the masters with
+//! [`Context::ask`]. Each master runs the same handler, which finds the step in [`Context::step`] and calls
+//! [`Context::answer`].
+//!
+//! A handler cannot wait, so `ask` first fails with an error that the server intercepts. The server blocks the client,
+//! collects the answers, and runs the handler again from its start. This time `ask` returns the answers, and the handler
+//! continues to its next `ask` or to its reply.
+//!
+//! Invariants: on the coordinator, a handler changes nothing before its last `ask`, and makes the same calls of `ask` and
+//! `remember` in the same order in every run.
+
+use super::context::Context;
+use crate::base::codec::Codec;
+use crate::call::{Args, CmdError, CmdResult};
+use crate::cluster::slots::{Slot, SlotSet};
+use crate::resp::ReplyBuf;
+
+pub(crate) const MALFORMED: CmdError = CmdError::Fixed("ERR another node has sent a malformed message");
+/// Makes the handler return while the server collects answers. No client sees this error.
+const WAITING: CmdError = CmdError::Fixed("ERR the command is waiting for other nodes");
+
+/// The part that this server plays in a command.
+pub enum Role<'a> {
+    /// The server is not a cluster node.
+    Standalone,
+    Coordinator(&'a dyn Topology, &'a mut Exchange),
+    Shard(&'a mut ShardCall),
+}
+
+/// What a coordinator knows about its cluster.
+pub trait Topology {
+    /// Returns true if this node has every key of `slot`, or of the whole cluster if no slot is given.
+    fn has_all_keys(&self, slot: Option<Slot>) -> bool;
+    /// Returns true if another master can be asked.
+    fn has_peers(&self) -> bool;
+    /// Fails with the name of a master that has slots and runs a server that cannot be asked.
+    fn check_masters(&self) -> CmdResult;
+}
+
+/// The nodes that receive a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    /// The masters that have the keys of this slot, or of all slots. The command fails unless all of them answer.
+    Keys(Option<Slot>),
+    /// One master, which is the same for all coordinators while the cluster is stable.
+    Leader,
+    /// Every master that answers in time.
+    AvailableMasters,
+}
+
+/// A step that the server must send.
+#[derive(Debug)]
+pub(crate) struct Question {
+    pub audience: Audience,
+    /// The command whose handler answers, and against which the caller's ACL rules are checked.
+    pub args: Vec<Vec<u8>>,
+    pub step: Vec<u8>,
+    /// The time limit in milliseconds, or 0 for `cluster-node-timeout`.
+    pub timeout_ms: u64,
+}
+
+/// What a coordinator's command has learned in its earlier runs.
+#[derive(Debug, Default)]
+pub struct Exchange {
+    /// The result of each call of `ask` and `remember`.
+    rounds: Vec<Vec<Vec<u8>>>,
+    /// The number of rounds that the current run has used.
+    position: usize,
+    pub(crate) question: Option<Question>,
+}
+
+impl Exchange {
+    /// Prepares for another run of the handler.
+    pub(crate) fn rewind(&mut self) {
+        self.position = 0;
+    }
+
+    /// Stores the answers to the last question.
+    pub(crate) fn record(&mut self, answers: Vec<Vec<u8>>) {
+        self.rounds.push(answers);
+    }
+
+    fn next_round<T: Codec>(&mut self) -> Option<Result<Vec<T>, CmdError>> {
+        let answers = self.rounds.get(self.position)?;
+        self.position += 1;
+        Some(answers.iter().map(|bytes| T::decode(bytes).ok_or(MALFORMED)).collect())
+    }
+}
+
+/// A step that this master must answer.
+#[derive(Debug, Default)]
+pub struct ShardCall {
+    pub(crate) step: Vec<u8>,
+    pub(crate) scope: Scope,
+    pub(crate) answer: Vec<u8>,
+    /// If set, the coordinator asks again shortly, and reports this reason when its time is up.
+    pub(crate) obstacle: Option<&'static str>,
+}
+
+/// The keys for which a master answers.
+#[derive(Debug, Default)]
+pub(crate) struct Scope {
+    pub slots: SlotSet,
+    /// Keys in these slots for which another master has answered. Sorted.
+    pub skipped_keys: Vec<Vec<u8>>,
+    /// True if another master has referred to this one, which may therefore answer the step twice.
+    pub is_referral: bool,
+}
+
+impl Scope {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.slots.has(Slot::of(key)) && self.skipped_keys.binary_search_by(|skipped| skipped[..].cmp(key)).is_err()
+    }
+}
+
+impl Role<'_> {
+    /// Returns the keys for which this master answers, or `None` if it does not answer a step.
+    pub(crate) fn scope(&self) -> Option<&Scope> {
+        if let Role::Shard(shard) = self { Some(&shard.scope) } else { None }
+    }
+}
+
+impl Context<'_> {
+    /// Returns true if this node coordinates the command, and other nodes have keys of `slot`, or of any slot.
+    pub(super) fn needs_shards(&self, slot: Option<Slot>) -> bool {
+        matches!(&self.env.role, Role::Coordinator(cluster, _) if !cluster.has_all_keys(slot))
+    }
+
+    fn exchange(&mut self) -> &mut Exchange {
+        let Role::Coordinator(_, exchange) = &mut self.env.role else { unreachable!("only a coordinator asks") };
+        exchange
+    }
+
+    /// Returns the answers of `audience` to the step that `step` builds, in no particular order. The handler of the command
+    /// `args` answers it.
+    pub(super) fn ask<S: Codec, A: Codec>(
+        &mut self,
+        args: Args<'_>,
+        audience: Audience,
+        timeout_ms: u64,
+        step: impl FnOnce() -> S,
+    ) -> Result<Vec<A>, CmdError> {
+        let exchange = self.exchange();
+        exchange.next_round().unwrap_or_else(|| {
+            let args = args.iter().map(<[u8]>::to_vec).collect();
+            exchange.question = Some(Question { audience, args, step: step().encode(), timeout_ms });
+            Err(WAITING)
+        })
+    }
+
+    /// Discards the answers that `ask` has just returned, so that the next `ask` sends its step.
+    pub(super) fn forget_answers(&mut self) {
+        let exchange = self.exchange();
+        exchange.position -= 1;
+        exchange.rounds.truncate(exchange.position);
+    }
+
+    /// Returns the result of `compute`, which is called only in the first run that reaches this call.
+    pub(super) fn remember<T: Codec>(
+        &mut self,
+        compute: impl FnOnce(&mut Self) -> Result<T, CmdError>,
+    ) -> Result<T, CmdError> {
+        if let Some(values) = self.exchange().next_round() {
+            return values?.pop().ok_or(MALFORMED);
+        }
+        let value = compute(self)?;
+        self.depend_on(&value);
+        Ok(value)
+    }
+
+    /// Declares that the following steps depend on `value`. If it has changed since the last run, they are sent again.
+    pub(super) fn depend_on(&mut self, value: &impl Codec) {
+        let (exchange, round) = (self.exchange(), vec![value.encode()]);
+        if exchange.rounds.get(exchange.position) != Some(&round) {
+            exchange.rounds.truncate(exchange.position);
+            exchange.rounds.push(round);
+        }
+        exchange.position += 1;
+    }
+
+    /// Returns the step that this master must answer, or `None` if it runs a whole command.
+    pub(super) fn step<S: Codec>(&self) -> Result<Option<S>, CmdError> {
+        let Role::Shard(shard) = &self.env.role else { return Ok(None) };
+        S::decode(&shard.step).map(Some).ok_or(MALFORMED)
+    }
+
+    pub(super) fn answer(&mut self, answer: &impl Codec) -> CmdResult {
+        if let Role::Shard(shard) = &mut self.env.role {
+            shard.answer = answer.encode();
+        }
+        Ok(())
+    }
+
+    /// Returns an error after which the coordinator asks again. `reason` must describe a condition that ends by itself.
+    pub(super) fn not_ready(&mut self, reason: &'static str) -> CmdError {
+        if let Role::Shard(shard) = &mut self.env.role {
+            shard.obstacle = Some(reason);
+        }
+        CmdError::Fixed(reason)
+    }
+}
+
+/// Returns what `write` appends to `reply`, and removes it from there. A master uses this to format its part of a reply,
+/// which the coordinator then only copies.
+pub(super) fn render(reply: &mut ReplyBuf, write: impl FnOnce(&mut ReplyBuf)) -> Result<Vec<u8>, CmdError> {
+    let start = reply.len();
+    write(reply);
+    if reply.is_full() {
+        return Err(CmdError::Fixed("ERR the reply is too large for a query over a cluster"));
+    }
+    let bytes = reply.split_off(start);
+    // The limit applies to the sum of the parts.
+    reply.limit -= bytes.len();
+    Ok(bytes)
+}

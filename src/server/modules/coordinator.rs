@@ -1,0 +1,241 @@
+//! [`Coordinator`]: sends the steps of this node's commands to the masters, and collects their answers.
+//!
+//! A *round* consists of the requests for one step. Its client stays blocked until the round has ended, and the command
+//! then runs again.
+//!
+//! Invariants: every round ends by its deadline. A round about keys yields either answers for all keys or an error. A
+//! reply to a request of a round that has ended is ignored.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::messages::{Command, Message, Reply, Request};
+use super::peers::{self, Network, Peers};
+use crate::call::{ClientRef, CmdError};
+use crate::cluster::NodeId;
+use crate::cluster::coverage::Assignment;
+use crate::modules::shards::{Audience, Exchange};
+
+/// The pause before a step is sent again to nodes that were not ready.
+const RETRY_US: u64 = 5_000;
+/// The most referrals in a row. More mean that nodes refer to each other, until the cluster bus has updated them.
+const MAX_REFERRALS: u32 = 4;
+const SLOTS_UNSETTLED: &[u8] = b"the masters disagree about the owner of a slot";
+
+#[derive(Default)]
+pub struct Coordinator {
+    pub(super) peers: Peers,
+    commands: BTreeMap<ClientRef, BlockedCommand>,
+    /// The requests without a reply, by id.
+    requests: BTreeMap<u64, SentRequest>,
+    last_id: u64,
+    /// The requests that this node has sent to itself.
+    pub(super) own_requests: VecDeque<(u64, Box<Request>)>,
+    /// The clients whose round has ended.
+    pub(super) ready: VecDeque<ClientRef>,
+    /// The node that has last been sent a periodic notice, and when the next notice is due.
+    pub(super) last_notified: Option<NodeId>,
+    pub(super) next_notice_us: u64,
+}
+
+/// The state of a command between two runs of its handler.
+#[derive(Default)]
+pub(super) struct BlockedCommand {
+    pub exchange: Exchange,
+    pub deadline_us: Option<u64>,
+    /// True if each step has a time limit of its own, and false if all steps share one.
+    pub limits_each_step: bool,
+    phase: Phase,
+}
+
+#[derive(Default)]
+enum Phase {
+    #[default]
+    Runnable,
+    Waiting(Box<Round>),
+    /// A node was not ready for this reason. The handler runs again at this time.
+    Pausing(Vec<u8>, u64),
+    Failed(CmdError),
+}
+
+struct Round {
+    command: Command,
+    /// True if the round goes on without the nodes that fail.
+    is_optional: bool,
+    /// The ids of the requests without a reply.
+    open: Vec<u64>,
+    answers: Vec<Vec<u8>>,
+}
+
+struct SentRequest {
+    client: ClientRef,
+    to: NodeId,
+    referrals: u32,
+}
+
+/// What the server must do with a blocked command.
+pub(super) enum Progress {
+    Run(BlockedCommand),
+    /// Keep the client blocked, at most until this time.
+    Wait(u64),
+    Fail(CmdError),
+}
+
+impl Coordinator {
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        !self.own_requests.is_empty() || !self.ready.is_empty()
+    }
+
+    /// Forgets the commands of the clients for which `is_blocked` returns false.
+    pub(super) fn retain(&mut self, mut is_blocked: impl FnMut(ClientRef) -> bool) {
+        self.commands.retain(|client, _| is_blocked(*client));
+        self.requests.retain(|_, request| self.commands.contains_key(&request.client));
+    }
+
+    /// Forgets a client's command. CLIENT UNBLOCK may have ended it.
+    pub(super) fn remove(&mut self, client: ClientRef) -> Option<BlockedCommand> {
+        let command = self.commands.remove(&client)?;
+        if let Phase::Waiting(round) = &command.phase {
+            round.open.iter().for_each(|id| _ = self.requests.remove(id));
+        }
+        Some(command)
+    }
+
+    /// Returns how a client's command continues. Unless it must wait, the coordinator forgets it.
+    pub(super) fn progress(&mut self, network: &Network<'_>, client: ClientRef) -> Progress {
+        let Some(command) = self.commands.get(&client) else { return Progress::Run(BlockedCommand::default()) };
+        let deadline_us = command.deadline_us.unwrap_or(0);
+        let is_late = network.now_us >= deadline_us;
+        let error = match &command.phase {
+            Phase::Waiting(_) if !is_late => return Progress::Wait(deadline_us),
+            Phase::Waiting(round) if !round.is_optional => {
+                let silent = round.open.first().and_then(|id| self.requests.get(id));
+                let node = silent.map(|request| peers::describe(network.cluster, request.to)).unwrap_or_default();
+                Some(CmdError::text(format!("Timeout limit was reached: the node {node} has not answered")))
+            }
+            Phase::Pausing(reason, _) if is_late => Some(CmdError::text([b"TRYAGAIN ", &reason[..]].concat())),
+            Phase::Pausing(_, until_us) if network.now_us < *until_us => return Progress::Wait(*until_us),
+            Phase::Failed(error) => Some(error.clone()),
+            _ => None,
+        };
+        let mut command = self.remove(client).unwrap_or_default();
+        if let Phase::Waiting(round) = std::mem::take(&mut command.phase) {
+            command.exchange.record(round.answers);
+        }
+        command.exchange.rewind();
+        error.map_or_else(|| Progress::Run(command), Progress::Fail)
+    }
+
+    /// Starts a round.
+    pub(super) fn ask(
+        &mut self,
+        network: &mut Network<'_>,
+        client: ClientRef,
+        mut blocked: BlockedCommand,
+        audience: Audience,
+        command: Command,
+    ) -> Result<(), CmdError> {
+        let cluster = network.cluster;
+        let receivers: Vec<(NodeId, Option<Assignment>)> = match audience {
+            Audience::Keys(slot) => {
+                let assigned = cluster.assignments(slot).ok_or(CmdError::Fixed("CLUSTERDOWN Hash slot not served"))?;
+                assigned.into_iter().map(|(id, assignment)| (id, Some(assignment))).collect()
+            }
+            Audience::Leader => vec![(cluster.query_leader(), None)],
+            Audience::AvailableMasters => {
+                cluster.query_peers().chain([cluster.nodes().me()]).map(|node| (node.id, None)).collect()
+            }
+        };
+        let is_optional = audience == Audience::AvailableMasters;
+        blocked.phase = Phase::Waiting(Box::new(Round { command, is_optional, open: Vec::new(), answers: Vec::new() }));
+        self.commands.insert(client, blocked);
+        for (to, assignment) in receivers {
+            if let Err(error) = self.send(network, SentRequest { client, to, referrals: 0 }, assignment)
+                && !is_optional
+            {
+                self.remove(client);
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    fn round(&mut self, client: ClientRef) -> Option<&mut Round> {
+        if let Phase::Waiting(round) = &mut self.commands.get_mut(&client)?.phase { Some(round) } else { None }
+    }
+
+    /// Adds a request to the round of its client.
+    fn send(
+        &mut self,
+        network: &mut Network<'_>,
+        sent: SentRequest,
+        assignment: Option<Assignment>,
+    ) -> Result<(), CmdError> {
+        let Some(command) = self.round(sent.client).map(|round| round.command.clone()) else { return Ok(()) };
+        self.last_id += 1;
+        let (id, sender, receiver) = (self.last_id, network.cluster.nodes().me().id, sent.to);
+        let user = network.users.by_name(&command.user);
+        let proofs = user.map(|user| user.password_proofs(receiver.as_bytes())).unwrap_or_default();
+        let request = Box::new(Request { sender, receiver, command, proofs, assignment });
+        if receiver == sender {
+            self.own_requests.push_back((id, request));
+        } else {
+            self.peers.send(network, receiver, &Message::Request(id, request))?;
+        }
+        self.round(sent.client).into_iter().for_each(|round| round.open.push(id));
+        self.requests.insert(id, sent);
+        Ok(())
+    }
+
+    /// Returns true if the request with this id still needs a reply, and was sent to `node`.
+    pub(super) fn awaits(&self, id: u64, node: NodeId) -> bool {
+        self.requests.get(&id).is_some_and(|request| request.to == node)
+    }
+
+    pub(super) fn on_reply(&mut self, network: &mut Network<'_>, id: u64, reply: Reply) {
+        let Some(SentRequest { client, referrals: depth, .. }) = self.requests.remove(&id) else { return };
+        let Some(round) = self.round(client) else { return };
+        round.open.retain(|open| *open != id);
+        let retry_us = network.now_us + RETRY_US;
+        match reply {
+            Reply::Done { referrals, .. } if depth == MAX_REFERRALS && !referrals.is_empty() => {
+                return self.end_round(client, Phase::Pausing(SLOTS_UNSETTLED.to_vec(), retry_us));
+            }
+            Reply::Done { answer, referrals } => {
+                round.answers.extend(answer);
+                for (to, assignment) in referrals {
+                    let sent = SentRequest { client, to, referrals: depth + 1 };
+                    if let Err(error) = self.send(network, sent, Some(assignment)) {
+                        return self.end_round(client, Phase::Failed(error));
+                    }
+                }
+            }
+            _ if round.is_optional => {}
+            Reply::NotReady(reason) => return self.end_round(client, Phase::Pausing(reason, retry_us)),
+            Reply::Failed(error) => return self.end_round(client, Phase::Failed(CmdError::Text(error))),
+        }
+        if let Some(command) = self.commands.get_mut(&client)
+            && let Phase::Waiting(round) = &mut command.phase
+            && round.open.is_empty()
+        {
+            command.exchange.record(std::mem::take(&mut round.answers));
+            command.deadline_us.take_if(|_| command.limits_each_step);
+            self.end_round(client, Phase::Runnable);
+        }
+    }
+
+    fn end_round(&mut self, client: ClientRef, phase: Phase) {
+        if let Some(command) = self.remove(client) {
+            self.commands.insert(client, BlockedCommand { phase, ..command });
+            self.ready.push_back(client);
+        }
+    }
+
+    /// Fails the requests to a node whose link has been closed.
+    pub(super) fn on_link_lost(&mut self, network: &mut Network<'_>, node: NodeId) {
+        let lost = self.requests.iter().filter(|(_, request)| request.to == node).map(|(id, _)| *id);
+        for id in lost.collect::<Vec<_>>() {
+            self.on_reply(network, id, peers::unreachable(network.cluster, node).into());
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! The driver of the modules' state: it runs the commands that use the state, and the state's background work.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `coordinator` | the commands of this node that wait for other cluster nodes |
+//! | `shard` | answering such a command |
+//! | `messages`, `peers`, `links` | the messages between nodes, and sending and receiving them |
+//!
+//! Invariants: no file of the server names an individual module. Background work runs in slices, one per event loop
+//! iteration.
+//!
+//! Counterpart in C Redis: the module API, as far as RediSearch and RedisTimeSeries use it.
+
+mod coordinator;
+mod links;
+mod messages;
+mod peers;
+mod shard;
+
+pub use self::coordinator::Coordinator;
+use self::coordinator::{BlockedCommand, Progress};
+pub(super) use self::links::{continue_commands, on_link_event};
+use self::messages::Command;
+pub(super) use self::messages::SIGNATURE;
+use self::peers::Network;
+use crate::acl::selector::Access;
+use crate::acl::{Commands, Request, User, UserId};
+use crate::call::{Args, BlockOn, Call, Caller, CmdError, CmdResult, DbId, Effects, Garbage, Origin, WaitFor};
+use crate::cluster::{Cluster, Slot};
+use crate::command::spec::WRITE;
+use crate::keyspace::Keyspace;
+use crate::modules::context::{Context, ContextHandler, Environment, KeyAccess, Permissions};
+use crate::modules::shards::{Question, Role, ShardCall, Topology};
+use crate::modules::state::LoadedState;
+use crate::resp::{Proto, ReplyBuf};
+use crate::server::Server;
+use crate::server::client::acl::AclState;
+use crate::server::keys::changes::ChangeSubscribers;
+use crate::server::keys::evict;
+use crate::sys::bio::{Bio, Job};
+use crate::sys::clock::monotonic_ns;
+use crate::sys::preload;
+
+const CANNOT_WAIT: CmdError =
+    CmdError::Fixed("ERR the command needs other cluster nodes, so it cannot run in a transaction or script");
+
+enum CallerPermissions<'a> {
+    Unrestricted,
+    /// The rules of a user. A user that has been deleted is `None`, and may access nothing.
+    Of(Option<&'a User>, &'a Commands),
+}
+
+impl CallerPermissions<'_> {
+    fn allow(&self, check: impl FnOnce(&User) -> bool) -> bool {
+        match self {
+            CallerPermissions::Unrestricted => true,
+            CallerPermissions::Of(user, _) => user.is_some_and(check),
+        }
+    }
+}
+
+impl Permissions for CallerPermissions<'_> {
+    fn may_read(&self, db: DbId, key: &[u8]) -> bool {
+        self.allow(|user| user.reads_key(db, key))
+    }
+
+    fn allows_prefix(&self, db: DbId, prefix: &[u8], access: KeyAccess) -> bool {
+        self.allow(|user| user.allows_prefix(db, prefix, Access { read: true, write: access == KeyAccess::Delete }))
+    }
+
+    fn may_configure(&self) -> bool {
+        let CallerPermissions::Of(_, commands) = self else { return true };
+        let Some(command) = commands.find(b"config|set") else { return false };
+        let request = Request { command, first_arg: None, databases: vec![], keys: vec![], channels: vec![] };
+        self.allow(|user| user.check(commands, &request).is_ok())
+    }
+}
+
+impl AclState {
+    fn permissions_of(&self, user: Option<UserId>) -> CallerPermissions<'_> {
+        match user.map(|id| self.users.get(id)) {
+            Some(user) if !user.is_some_and(User::is_unrestricted) => CallerPermissions::Of(user, &self.commands),
+            _ => CallerPermissions::Unrestricted,
+        }
+    }
+}
+
+impl Topology for Cluster {
+    fn has_all_keys(&self, slot: Option<Slot>) -> bool {
+        Cluster::has_all_keys(self, slot)
+    }
+
+    fn has_peers(&self) -> bool {
+        self.query_peers().next().is_some()
+    }
+
+    fn check_masters(&self) -> CmdResult {
+        let mut others = self.nodes().slot_owners().filter(|(_, node)| node.id != self.nodes().me().id);
+        others.find(|(_, node)| node.lacks_shard_queries()).map_or(Ok(()), |(_, node)| Err(peers::unsupported(node)))
+    }
+}
+
+impl ChangeSubscribers {
+    fn run_handler(
+        &mut self,
+        ks: &mut Keyspace,
+        handler: ContextHandler,
+        env: Environment<'_>,
+        call: &mut Call<'_>,
+    ) -> CmdResult {
+        let result = handler(&mut Context::new(ks, &mut self.modules, env), call);
+        preload::start(self.modules.preload());
+        self.refresh(ks);
+        result
+    }
+}
+
+/// Returns the coordinator with what it needs of the server, if this is a cluster node.
+fn coordination(srv: &mut Server) -> Option<(&mut Coordinator, Network<'_>)> {
+    let Server { cluster, acl, links, net, config, tls, clock, coordinator, .. } = srv;
+    let cluster = &cluster.as_ref()?.core;
+    Some((coordinator, Network { cluster, users: &acl.users, links, net, config, tls, now_us: clock.mono_us() }))
+}
+
+/// Runs a command that needs the state. In a cluster, this may block the client until other nodes have answered.
+pub fn run(srv: &mut Server, handler: ContextHandler, call: &mut Call<'_>) -> CmdResult {
+    let (client, now_us) = (call.caller.client, srv.clock.mono_us());
+    let wait_until = |until_us: u64, call: &mut Call<'_>| {
+        let retry_at = Some(call.now.plus((until_us.saturating_sub(now_us) / 1000 + 1) as i64));
+        call.block_on(BlockOn { retry_at, ..BlockOn::new(WaitFor::Nodes, [].into_iter(), None) });
+        Ok(())
+    };
+    let mut blocked = match coordination(srv).filter(|_| call.woken_by.is_some()) {
+        Some((coordinator, network)) => match coordinator.progress(&network, client) {
+            Progress::Run(blocked) => blocked,
+            Progress::Wait(until_us) => return wait_until(until_us, call),
+            Progress::Fail(error) => return Err(error),
+        },
+        None => BlockedCommand::default(),
+    };
+
+    let user = srv.clients.get(client.index).filter(|_| !call.caller.must_obey()).and_then(|client| client.user);
+    let role =
+        srv.cluster.as_ref().map_or(Role::Standalone, |node| Role::Coordinator(&node.core, &mut blocked.exchange));
+    let env =
+        Environment { clock: monotonic_ns, permissions: &srv.acl.permissions_of(user), config: &mut srv.config, role };
+    let start = call.reply.len();
+    let result = srv.subscribers.run_handler(&mut srv.ks, handler, env, call);
+    let Some(Question { audience, args, step, timeout_ms }) = blocked.exchange.question.take() else { return result };
+    call.reply.truncate(start);
+
+    let timeout_ms = if timeout_ms == 0 { srv.config.cluster_node_timeout } else { timeout_ms };
+    let deadline_us = *blocked.deadline_us.get_or_insert(now_us.saturating_add(timeout_ms.saturating_mul(1000)));
+    blocked.limits_each_step =
+        srv.registry.lookup(call.args).is_ok_and(|id| srv.registry.entry(id).spec.flags.has(WRITE));
+    let user = user.and_then(|id| srv.acl.users.get(id)).filter(|_| call.caller.origin == Origin::Client);
+    let user = user.ok_or(CANNOT_WAIT)?.name.to_vec();
+    let command = Command { user, db: call.db().0, is_resp3: call.reply.proto == Proto::Resp3, args, step };
+    let (coordinator, mut network) = coordination(srv).ok_or(CANNOT_WAIT)?;
+    coordinator.remove(client);
+    coordinator.ask(&mut network, client, blocked, audience, command)?;
+    wait_until(deadline_us, call)
+}
+
+/// Runs a handler for another node, or for this node's coordinator, and applies its effects.
+fn run_internally(
+    srv: &mut Server,
+    handler: ContextHandler,
+    (args, db): (Args<'_>, DbId),
+    user: Option<UserId>,
+    shard: &mut ShardCall,
+    reply: &mut ReplyBuf,
+) -> CmdResult {
+    srv.clock.refresh();
+    let caller = Caller { db, origin: Origin::Internal, ..Caller::default() };
+    let mut fx = Effects { mask: srv.exec.effect_mask, ..Effects::default() };
+    let mut call = Call { args, caller: &caller, now: srv.clock.now(), woken_by: None, reply, fx: &mut fx };
+    let env = Environment {
+        clock: monotonic_ns,
+        permissions: &srv.acl.permissions_of(user),
+        config: &mut srv.config,
+        role: Role::Shard(shard),
+    };
+    let result = srv.subscribers.run_handler(&mut srv.ks, handler, env, &mut call);
+    srv.stats.flush_counts(&mut fx);
+    srv.drain_server_side(&mut fx);
+    result
+}
+
+/// Runs one slice of background work. Like a write, it first evicts keys if necessary, and does not run if the server
+/// stays above `maxmemory`.
+#[cold]
+pub fn work(srv: &mut Server) {
+    srv.perform_evictions(None);
+    let ignores_limit = srv.replication.is_replica() && srv.config.replica_ignore_maxmemory;
+    let can_make_room = evict::is_active(srv) && !srv.evict.out_of_memory;
+    let must_pause = !ignores_limit && !can_make_room && srv.excess_memory().is_some();
+    let modules = &mut srv.subscribers.modules;
+    free(&srv.bio, if must_pause { modules.pause() } else { modules.work(&srv.ks, monotonic_ns) });
+}
+
+/// Runs the periodic tasks.
+pub fn cron(srv: &mut Server) {
+    free(&srv.bio, srv.subscribers.modules.cron(srv.clock.now()));
+    links::cron(srv);
+}
+
+fn free(bio: &Bio, garbage: Vec<Garbage>) {
+    for Garbage { what, objects, bytes, .. } in garbage {
+        bio.submit(Job::Drop { value: what, objects, bytes });
+    }
+}
+
+/// Adds the state of a completed load to the server's.
+pub fn install(srv: &mut Server, loaded: LoadedState) {
+    // The changes that the load itself has made are already part of the loaded state.
+    srv.subscribers.deliver(&mut srv.ks);
+    srv.subscribers.modules.install(loaded);
+    srv.subscribers.refresh(&mut srv.ks);
+}
