@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Cluster, MYSELF, Node, NodeId, Peer, Slot, SlotSet};
+use super::{Cluster, MYSELF, Node, NodeId, Peer, SLOTS, Slot, SlotSet};
 use crate::base::codec::codec;
 
 /// The keys for which a master is asked to answer.
@@ -31,8 +31,19 @@ codec!(struct Assignment { slots, source, covered_keys, is_referral });
 pub(crate) struct Coverage {
     /// The slots for which this node answers with the keys that it has.
     pub own: SlotSet,
-    /// The nodes that must be asked next.
-    pub referrals: Vec<(NodeId, Assignment)>,
+    /// Those of these slots whose keys are moving to another node.
+    pub migrating: SlotSet,
+    referrals: Vec<(NodeId, Assignment)>,
+}
+
+impl Coverage {
+    /// Returns the nodes that must be asked next. `covered_keys` are the keys in `migrating` that this node has covered.
+    pub(crate) fn into_referrals(mut self, covered_keys: &[Vec<u8>]) -> Vec<(NodeId, Assignment)> {
+        for (_, rest) in &mut self.referrals {
+            rest.covered_keys.extend(covered_keys.iter().filter(|key| rest.slots.has(Slot::of(key))).cloned());
+        }
+        self.referrals
+    }
 }
 
 impl Node {
@@ -49,7 +60,8 @@ impl Cluster {
         let Some(slot) = slot else {
             let is_alone = self.nodes[shard].owns_slots() || self.nodes.len() == 1;
             let has_other_owner = self.nodes.slot_owners().any(|(peer, _)| peer != shard);
-            return is_alone && !has_other_owner && self.owners.migrating.is_empty();
+            let lacks_slots = self.settings.require_full_coverage && (1..SLOTS).contains(&self.owners.unowned());
+            return is_alone && !has_other_owner && !lacks_slots && self.owners.migrating.is_empty();
         };
         self.has_all_keys(None) || self.owners.of(slot) == Some(shard) && !self.owners.migrating.contains_key(&slot)
     }
@@ -69,9 +81,8 @@ impl Cluster {
         Some(by_owner.into_iter().map(|(owner, assignment)| (self.nodes[owner].id, assignment)).collect())
     }
 
-    /// Divides an assignment that this node has received. `keys_in` returns this node's keys of a slot. Returns `None`
-    /// if a slot has no owner.
-    pub(crate) fn cover(&self, assignment: &Assignment, keys_in: impl Fn(Slot) -> Vec<Vec<u8>>) -> Option<Coverage> {
+    /// Divides an assignment that this node has received. Returns `None` if a slot has no owner.
+    pub(crate) fn cover(&self, assignment: &Assignment) -> Option<Coverage> {
         let (mut own, mut foreign) = (assignment.slots.clone(), assignment.slots.clone());
         foreign.subtract(&self.owners.slots_of(MYSELF));
         own.subtract(&foreign);
@@ -99,10 +110,10 @@ impl Cluster {
                 is_referral: true,
             });
             referral.slots.insert(*slot);
-            referral.covered_keys.extend(keys_in(*slot));
         }
+        let migrating_slots = migrating.values().flat_map(|referral| referral.slots.iter()).collect();
         let referrals = moved.into_iter().chain(migrating).map(|(peer, rest)| Some((self.nodes.get(peer)?.id, rest)));
-        Some(Coverage { own, referrals: referrals.collect::<Option<_>>()? })
+        Some(Coverage { own, migrating: migrating_slots, referrals: referrals.collect::<Option<_>>()? })
     }
 
     /// Returns true if this node is a master, and is not about to be replaced because it has restarted with older data.

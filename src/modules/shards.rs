@@ -35,6 +35,8 @@ pub trait Topology {
     fn has_all_keys(&self, slot: Option<Slot>) -> bool;
     /// Returns true if another master can be asked.
     fn has_peers(&self) -> bool;
+    /// Fails if the cluster is down, because this node may then have missed changes.
+    fn check_state(&self) -> CmdResult;
     /// Fails with the name of a master that has slots and runs a server that cannot be asked.
     fn check_masters(&self) -> CmdResult;
 }
@@ -95,6 +97,8 @@ pub struct ShardCall {
     pub(crate) step: Vec<u8>,
     pub(crate) scope: Scope,
     pub(crate) answer: Vec<u8>,
+    /// The keys in [`Scope::migrating`] that the answer covers. The target of the migration skips them.
+    pub(crate) covered_keys: Vec<Vec<u8>>,
     /// If set, the coordinator asks again shortly, and reports this reason when its time is up.
     pub(crate) obstacle: Option<&'static str>,
 }
@@ -103,6 +107,8 @@ pub struct ShardCall {
 #[derive(Debug, Default)]
 pub(crate) struct Scope {
     pub slots: SlotSet,
+    /// Those of `slots` whose keys are moving to another master, which is asked afterwards.
+    pub migrating: SlotSet,
     /// Keys in these slots for which another master has answered. Sorted.
     pub skipped_keys: Vec<Vec<u8>>,
     /// True if another master has referred to this one, which may therefore answer the step twice.

@@ -42,13 +42,13 @@ impl State {
     pub(crate) const ON_NOTICE: ContextHandler = super::search::catalog::on_notice;
 
     /// Returns the message that a master regularly sends to the other masters, if there is one.
-    pub(crate) fn notice(&mut self) -> Option<Vec<u8>> {
-        self.search.notice()
+    pub(crate) fn notice(&mut self, has_slots: bool) -> Option<Vec<u8>> {
+        self.search.notice(has_slots)
     }
 
     /// Called before a client empties database 0 of a master with slots.
-    pub(crate) fn before_cluster_flush(&mut self, fx: &mut Effects) {
-        self.search.drop_everywhere(fx);
+    pub(crate) fn before_cluster_flush(&mut self, now: Millis, fx: &mut Effects) {
+        self.search.drop_everywhere(now, fx);
     }
 
     /// Discards what applies only to the cluster to which this node has belonged.

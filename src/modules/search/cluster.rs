@@ -11,7 +11,7 @@ use super::deadline::{Deadline, TIMEOUT};
 use super::index::Index;
 use super::query::{QueryOptions, Survey, Totals};
 use crate::base::codec::{Codec, codec};
-use crate::call::{Args, Call, CmdError};
+use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::cluster::slots::Slot;
 use crate::keyspace::Keyspace;
 use crate::modules::context::Context;
@@ -85,11 +85,23 @@ impl Context<'_> {
         let Some(Step { index, task }) = self.step()? else { return Ok(None) };
         self.expect_index(&index)?;
         self.index(&index.name)?;
-        let (Role::Shard(shard), Some(own)) = (&self.env.role, self.search.indexes.get_mut(&index.name)) else {
+        let (Role::Shard(shard), Some(own)) = (&mut self.env.role, self.search.indexes.get_mut(&index.name)) else {
             return Err(MALFORMED);
         };
         let portion = Portion { foreign: own.docs_outside(&shard.scope), name: index.name };
+        shard.covered_keys = own.keys_in(&shard.scope.migrating);
         Ok(Some((T::decode(&task).ok_or(MALFORMED)?, portion)))
+    }
+
+    /// On a master, fails if it lacks documents that the client has no reason to expect to be missing.
+    pub(super) fn require_indexed(&mut self, name: &[u8]) -> CmdResult {
+        match self.search.indexes.get(name).filter(|index| index.is_scanning()) {
+            Some(_) if self.search.is_paused => {
+                Err(CmdError::Fixed("OOM a master has stopped indexing its keys, because it has reached 'maxmemory'"))
+            }
+            Some(index) if index.is_catching_up => Err(self.not_ready("a master is still indexing its keys")),
+            _ => Ok(()),
+        }
     }
 
     /// Runs the surveys that the query of `call` needs.
@@ -129,6 +141,7 @@ impl Context<'_> {
         call: &Call<'_>,
         options: &mut QueryOptions<'_>,
     ) -> Result<Option<(&Index, &Keyspace, Deadline)>, CmdError> {
+        self.require_indexed(&portion.name)?;
         options.set_part(portion.foreign, task.totals);
         let mut deadline = Deadline::after_ms(self.env.clock, options.timeout_ms);
         let Some(survey) = task.survey else {

@@ -265,6 +265,9 @@ impl Server {
     /// Handles EOF. The client stops blocking and receives no more messages, but pending replies are still sent because
     /// the peer may have closed only its write side.
     pub(super) fn handle_eof(&mut self, client_index: ClientIndex) {
+        if self.clients[client_index].defer_eof() {
+            return;
+        }
         if self.drain_master_input(client_index) {
             return;
         }

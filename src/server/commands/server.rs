@@ -78,7 +78,7 @@ fn flushall(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 fn flush(srv: &mut Server, call: &mut Call<'_>, which: Range<usize>, lazy: bool) -> u64 {
     let owns_slots = srv.cluster.as_ref().is_some_and(|node| node.core.nodes().me().owns_slots());
     if owns_slots && which.contains(&0) && !call.caller.must_obey() {
-        srv.subscribers.modules.before_cluster_flush(call.fx);
+        srv.subscribers.modules.before_cluster_flush(call.now, call.fx);
     }
     let queued = call.fx.garbage.len();
     let removed = srv.empty_databases(which, lazy, call.fx);

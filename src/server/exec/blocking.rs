@@ -43,6 +43,8 @@ pub struct Blocked {
     deadline: Option<Millis>,
     /// When to retry the command even if no key was modified.
     retry_at: Option<Millis>,
+    /// True if the client has closed its side of the connection, and that is handled when the command has ended.
+    has_deferred_eof: bool,
 }
 
 impl Blocked {
@@ -70,6 +72,12 @@ impl Client {
     /// Returns true if the client is blocked until other cluster nodes have answered.
     pub fn waits_for_nodes(&self) -> bool {
         self.blocked.as_ref().is_some_and(|blocked| blocked.wait_for == WaitFor::Nodes)
+    }
+
+    /// Returns true if the end of the client's input must wait. A single server would have answered before it noticed.
+    pub fn defer_eof(&mut self) -> bool {
+        let blocked = self.blocked.as_mut().filter(|blocked| blocked.wait_for == WaitFor::Nodes);
+        blocked.map(|blocked| blocked.has_deferred_eof = true).is_some()
     }
 }
 
@@ -225,7 +233,17 @@ impl Server {
         let to_monotonic = |at| self.clock.to_steady(at);
         let (wait_for, deadline, retry_at) =
             (on.wait_for, on.deadline.map(to_monotonic), on.retry_at.map(to_monotonic));
-        let blocked = Blocked { ticket, command_id, argv, db: caller.db, wait_for, keys, deadline, retry_at };
+        let blocked = Blocked {
+            ticket,
+            command_id,
+            argv,
+            db: caller.db,
+            wait_for,
+            keys,
+            deadline,
+            retry_at,
+            has_deferred_eof: false,
+        };
         self.blocking.deadlines.extend(blocked.due().map(|at| (at, client_ref)));
         client.blocked = Some(Box::new(blocked));
         self.refresh_effect_mask();
@@ -238,6 +256,9 @@ impl Server {
         self.clients.unpark(client_ref.index);
         self.blocking.forget(client_ref, &blocked);
         self.blocking.resumed.push_back(client_ref);
+        if blocked.has_deferred_eof {
+            self.clients.schedule_read(client_ref.index);
+        }
         self.refresh_effect_mask();
         Some(blocked)
     }
@@ -402,6 +423,12 @@ impl Server {
     /// Unblocks a client with the reply that matches `why`. Returns false if the client was not blocked.
     pub fn unblock(&mut self, client_ref: ClientRef, why: UnblockReason) -> bool {
         let Some(blocked) = self.release_blocked(client_ref) else { return self.end_ack_wait(client_ref, why) };
+        // A null would read as an empty result of the query.
+        let why = if blocked.wait_for == WaitFor::Nodes && why == UnblockReason::Timeout {
+            UnblockReason::Error
+        } else {
+            why
+        };
         self.reply_to_blocked(client_ref.index, |_, reply| match why {
             UnblockReason::Timeout => reply.null_array(),
             UnblockReason::Error => reply.error(UNBLOCKED),

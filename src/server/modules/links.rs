@@ -97,7 +97,8 @@ pub(super) fn cron(srv: &mut Server) {
     else {
         return;
     };
-    let (me, is_master, is_new) = (nodes.me().id, nodes.me().is_master(), nodes.len() == 1 && !nodes.me().owns_slots());
+    let (me, is_master, has_slots) = (nodes.me().id, nodes.me().is_master(), nodes.me().owns_slots());
+    let is_new = nodes.len() == 1 && !has_slots;
     srv.coordinator.retain(|client| srv.clients.find(client).is_some_and(|client| client.waits_for_nodes()));
     if is_new && !srv.pause.freezes_dataset() {
         let mut fx = Effects { mask: srv.exec.effect_mask, ..Effects::default() };
@@ -105,7 +106,7 @@ pub(super) fn cron(srv: &mut Server) {
         srv.drain_server_side(&mut fx);
     }
     let is_due = is_master && srv.clock.mono_us() >= srv.coordinator.next_notice_us;
-    let notice = is_due.then(|| srv.subscribers.modules.notice()).flatten();
+    let notice = is_due.then(|| srv.subscribers.modules.notice(has_slots)).flatten();
     let Some((coordinator, mut network)) = coordination(srv) else { return };
     for node in coordinator.peers.close_failing(&mut network) {
         coordinator.on_link_lost(&mut network, node);

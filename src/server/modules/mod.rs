@@ -41,6 +41,7 @@ use crate::sys::bio::{Bio, Job};
 use crate::sys::clock::monotonic_ns;
 use crate::sys::preload;
 
+const CLUSTER_IS_DOWN: CmdError = CmdError::Fixed("CLUSTERDOWN The cluster is down");
 const CANNOT_WAIT: CmdError =
     CmdError::Fixed("ERR the command needs other cluster nodes, so it cannot run in a transaction or script");
 
@@ -92,6 +93,10 @@ impl Topology for Cluster {
 
     fn has_peers(&self) -> bool {
         self.query_peers().next().is_some()
+    }
+
+    fn check_state(&self) -> CmdResult {
+        if self.state().is_ok { Ok(()) } else { Err(CLUSTER_IS_DOWN) }
     }
 
     fn check_masters(&self) -> CmdResult {

@@ -6,11 +6,11 @@
 //! Invariants: a step runs only if the client could have connected to this node as that user, and run the command here.
 
 use super::messages::{Command, MAX_LEN, Reply, Request};
-use super::run_internally;
+use super::{CLUSTER_IS_DOWN, run_internally};
 use crate::acl::UserId;
 use crate::call::{Args, CmdError};
+use crate::cluster::Cluster;
 use crate::cluster::coverage::Coverage;
-use crate::cluster::{Cluster, Slot};
 use crate::command::spec::WRITE;
 use crate::config::Config;
 use crate::modules::shards::{MALFORMED, Scope, ShardCall};
@@ -81,14 +81,13 @@ pub(super) fn serve(srv: &mut Server, request: Request, sender: Sender) -> Resul
         Some(assignment) => {
             let allows_reads = srv.config.cluster_allow_reads_when_down && !cluster.may_have_old_data();
             if !cluster.state().is_ok && (is_write || !allows_reads) {
-                return Err(CmdError::Fixed("CLUSTERDOWN The cluster is down"));
+                return Err(CLUSTER_IS_DOWN);
             }
-            let keys_in = |slot: Slot| srv.some_keys_in_slot(db, slot, usize::MAX).into_iter().map(Vec::from).collect();
-            let Some(coverage) = cluster.cover(&assignment, keys_in) else {
+            let Some(coverage) = cluster.cover(&assignment) else {
                 return Ok(Reply::NotReady(b"a slot has no owner".to_vec()));
             };
             if coverage.own.is_empty() {
-                return Ok(Reply::Done { answer: None, referrals: coverage.referrals });
+                return Ok(Reply::Done { answer: None, referrals: coverage.into_referrals(&[]) });
             }
             (coverage, assignment.covered_keys)
         }
@@ -108,13 +107,16 @@ pub(super) fn serve(srv: &mut Server, request: Request, sender: Sender) -> Resul
     }
 
     skipped_keys.sort_unstable();
-    let scope = Scope { slots: coverage.own, skipped_keys, is_referral };
+    let scope = Scope { slots: coverage.own.clone(), migrating: coverage.migrating.clone(), skipped_keys, is_referral };
     let mut shard = ShardCall { step, scope, ..ShardCall::default() };
     let mut reply = ReplyBuf::new(if is_resp3 { Proto::Resp3 } else { Proto::Resp2 });
     reply.limit = MAX_LEN / 2;
     let result = run_internally(srv, handler, (args, db), Some(user), &mut shard, &mut reply);
     match shard.obstacle {
         Some(reason) => Ok(Reply::NotReady(reason.into())),
-        None => result.map(|()| Reply::Done { answer: Some(shard.answer), referrals: coverage.referrals }),
+        None => result.map(|()| Reply::Done {
+            answer: Some(shard.answer),
+            referrals: coverage.into_referrals(&shard.covered_keys),
+        }),
     }
 }

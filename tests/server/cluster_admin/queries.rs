@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use nix::sys::signal::Signal;
 
-use super::fixture::{LONG_TIMEOUT, form_from, form_with, is_error, node};
+use super::fixture::{LONG_TIMEOUT, form_from, form_with, is_error, node, slot_of};
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Client, Reply, binary, status};
 use crate::nodes::{Cluster, DEFAULT_NODE_TIMEOUT, Node};
@@ -64,6 +64,8 @@ fn definitions_take_effect_on_all_masters_before_the_reply() {
     cluster[1].ok("FT.DROPINDEX alias DD");
     assert!(cluster.running().all(|node| names(node, "FT._LIST") == ["other"] && node.run("DBSIZE") == Reply::Int(0)));
     cluster[2].ok("FLUSHALL");
+    cluster[2].ok("FT.CREATE other SCHEMA again TAG");
+    cluster[2].ok("FLUSHALL");
     cluster.wait("the flush drops the index everywhere", || cluster.running().all(|n| names(n, "FT._LIST").is_empty()));
 }
 
@@ -117,6 +119,69 @@ fn node_from_another_cluster_does_not_drop_an_index() {
 }
 
 #[test]
+fn empty_node_that_joins_does_not_replace_a_definition_of_unknown_age() {
+    // A node without slots and peers discards its versions, as if its definitions came from an older release.
+    let mut nodes = [node(LONG_TIMEOUT), node(LONG_TIMEOUT)];
+    nodes.iter_mut().for_each(Node::start);
+    nodes[0].ok(CREATE);
+    nodes[1].ok("FT.CREATE i PREFIX 1 other: SCHEMA a TEXT b TEXT c TEXT");
+    nodes[1].ok("FT.CREATE stray SCHEMA t TEXT");
+    nodes.iter().for_each(|node| node.ok("CLUSTER RESET"));
+    nodes[0].ok("CLUSTER ADDSLOTSRANGE 0 16383");
+    nodes[0].ok(&format!("CLUSTER MEET 127.0.0.1 {}", nodes[1].port));
+    let cluster = Cluster(nodes.into());
+    let has_field = |node: &Node| !matches!(node.run("FT.EXPLAIN i @t:x DIALECT 2"), Reply::Error(_));
+    cluster.wait("the definition of the cluster spreads", || cluster.running().all(has_field));
+    assert_eq!(names(&cluster[0], "FT._LIST"), ["i"]);
+}
+
+#[test]
+fn masters_agree_on_an_alias_that_both_have_added_and_on_a_flush_after_many_drops() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    add_documents(&cluster);
+    cluster[0].ok(CREATE);
+    cluster[0].ok("FT.CREATE j PREFIX 1 none: SCHEMA t TEXT");
+    for (node, index) in cluster.running().zip(["i", "j"]) {
+        node.run(&format!("EVAL return(redis.pcall('FT.ALIASADD','x','{index}')) 0"));
+    }
+    let count = |node: usize| cluster[node].run("FT.SEARCH x * LIMIT 0 0");
+    cluster.wait("the alias has one meaning", || count(0) == count(1) && !is_error(&count(0), "TRYAGAIN"));
+
+    let script = "for n = 1, 1030 do redis.call('FT.DICTADD', n, 'x') redis.call('FT.DICTDEL', n, 'x') end";
+    assert_eq!(cluster[1].call(&["EVAL", script, "0"]), Reply::Nil);
+    cluster[1].client().wait_server_ms(2);
+    cluster[1].ok("FLUSHALL");
+    cluster.wait("the flush drops the indexes", || cluster.running().all(|node| names(node, "FT._LIST").is_empty()));
+}
+
+#[test]
+fn query_fails_while_a_master_cannot_index_its_keys_or_its_slots_have_no_owner() {
+    let mut cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    let script = "for n = 1, 20000 do redis.call('HSET', 'd:{a}' .. n, 't', 'word' .. n) end";
+    assert_eq!(cluster[1].call(&["EVAL", script, "0"]), Reply::Nil);
+    cluster[1].ok("CONFIG SET maxmemory 1");
+    cluster[0].ok(CREATE);
+    cluster.wait("the query fails", || is_error(&cluster[0].run(COUNT), "OOM"));
+    cluster[1].ok("CONFIG SET maxmemory 0");
+    cluster.wait("indexing ends", || cluster[0].run(COUNT) == total(20000));
+
+    // go-redis sends FT.CURSOR to the owner of the slot of the cursor's id.
+    for _ in 0..8 {
+        let reply = cluster[0].run("FT.AGGREGATE i word1|word2 WITHCURSOR COUNT 1");
+        let Reply::Int(id) = reply.list()[1] else { panic!("{reply:?}") };
+        assert_eq!(cluster[0].owner_of(slot_of(&id.to_string())), Some(cluster[0].id()));
+    }
+
+    let lost = cluster[1].id();
+    cluster[1].kill();
+    cluster[0].ok(&format!("CLUSTER FORGET {lost}"));
+    cluster.wait("the cluster is down", || cluster[0].cluster_info("cluster_state") == "fail");
+    for command in [COUNT, "TS.QUERYINDEX a=b", "FT.ALIASADD x i"] {
+        assert!(is_error(&cluster[0].run(command), "CLUSTERDOWN"), "{command}");
+    }
+}
+
+#[test]
 fn only_an_index_with_a_hash_tag_can_be_queried_in_a_transaction_or_script() {
     let mut cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     add_documents(&cluster);
@@ -145,14 +210,15 @@ fn query_fails_at_its_timeout_if_a_master_is_frozen() {
     add_documents(&cluster);
     cluster[0].ok(CREATE);
     cluster[1].signal(Signal::SIGSTOP);
-    let (patient, gone) = (&mut cluster[0].client(), &mut cluster[0].client());
+    let (patient, half_closed) = (&mut cluster[0].client(), &mut cluster[0].client());
     patient.send(&["FT.SEARCH", "i", "*", "LIMIT", "0", "0"]);
-    gone.send(&["FT.SEARCH", "i", "*"]);
-    gone.half_close();
+    (0..2).for_each(|_| half_closed.send(&["FT.SEARCH", "i", "*", "LIMIT", "0", "0"]));
+    half_closed.half_close();
     cluster[0].ok("CLIENT PAUSE 600000 WRITE");
     assert_error(&cluster[0].run(&format!("{COUNT} TIMEOUT 50")), "Timeout limit was reached");
     cluster[1].signal(Signal::SIGCONT);
     assert_eq!(patient.reply(), total(2));
+    assert_eq!(half_closed.read_until_closed(), b"*1\r\n:2\r\n".repeat(2));
 }
 
 #[test]

@@ -12,6 +12,7 @@ use super::request::{CursorOptions, Request, Step};
 use super::source::{IndexCatalog, LiveMatches, Loader, SavedMatches};
 use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
+use crate::cluster::slots::Slot;
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::modules::context::{Context, ContextCommand};
@@ -23,6 +24,7 @@ use crate::modules::search::index::Index;
 use crate::modules::search::query::{self, Matches, QueryOptions, TRUNCATED};
 use crate::modules::search::schema::Definition;
 use crate::modules::search::{INDEXED_DB, settings};
+use crate::modules::shards::Role;
 use crate::modules::{self};
 
 /// The rows per reply of a cursor without COUNT.
@@ -209,9 +211,21 @@ fn open_cursor(
 ) -> CmdResult {
     let (name, limits) = (context.index(call.arg(1))?.definition.name.clone(), cursor_limits(context.ks, options));
     let memory = state.pipeline.memory() + state.matches.memory;
-    let (id, state) = context.search.cursors.open(&name, (state, memory), limits, call.now, &mut context.ks.rng)?;
+    let new_id = || cursor_id(&mut context.ks.rng, &context.env.role);
+    let (id, state) = context.search.cursors.open(&name, (state, memory), limits, call.now, new_id)?;
     reply_with_cursor(&state.pipeline, batch, id, call);
     Ok(())
+}
+
+/// Returns a random id for a cursor. Some clients keep it in a signed 32-bit integer. go-redis sends FT.CURSOR to the owner
+/// of the id's hash slot, so a cluster node prefers an id of its own slots.
+fn cursor_id(rng: &mut Rng, role: &Role<'_>) -> u64 {
+    const ATTEMPTS: usize = 1000;
+    let is_own = |id: &u64| match role {
+        Role::Coordinator(cluster, _) => cluster.has_all_keys(Some(Slot::of(id.to_string().as_bytes()))),
+        _ => true,
+    };
+    (0..ATTEMPTS).map(|_| rng.below(1 << 31)).find(is_own).unwrap_or_else(|| rng.below(1 << 31))
 }
 
 fn cursor_limits(ks: &Keyspace, options: CursorOptions) -> CursorLimits {

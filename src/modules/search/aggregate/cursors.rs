@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use crate::base::millis::Millis;
-use crate::base::rng::Rng;
 use crate::call::CmdError;
 
 /// The most cursors of all indexes together.
@@ -63,7 +62,7 @@ impl<T> Cursors<T> {
         (state, memory): (T, usize),
         CursorLimits { per_index, max_idle_ms }: CursorLimits,
         now: Millis,
-        rng: &mut Rng,
+        mut new_id: impl FnMut() -> u64,
     ) -> Result<(u64, &T), CmdError> {
         self.expire(now);
         if self.count(index) >= per_index {
@@ -73,10 +72,9 @@ impl<T> Cursors<T> {
             let limits = format!("{MAX_CURSORS} cursors or {} MiB", MAX_MEMORY >> 20);
             return Err(CmdError::text(format!("Too many open cursors: the limit is {limits}")));
         }
-        // Some clients keep the id in a signed 32-bit integer.
         let mut id = 0;
         while id == 0 || self.open.contains_key(&id) {
-            id = rng.below(1 << 31);
+            id = new_id();
         }
         let max_idle_ms = i64::from(max_idle_ms);
         let expires_at = now.plus(max_idle_ms);
@@ -130,13 +128,14 @@ impl<T> Cursors<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::rng::Rng;
 
     const LIMITS: CursorLimits = CursorLimits { per_index: 3, max_idle_ms: 100 };
 
     #[test]
     fn cursor_expires_unless_it_is_read() {
         let (mut cursors, rng) = (Cursors::default(), &mut Rng::new(1));
-        let id = cursors.open(b"a", ((), 10), LIMITS, Millis(0), rng).unwrap().0;
+        let id = cursors.open(b"a", ((), 10), LIMITS, Millis(0), || rng.next_u64()).unwrap().0;
         assert!(cursors.resume(b"other", id, Millis(1)).is_none());
         assert!(cursors.resume(b"a", id, Millis(99)).is_some());
         assert_eq!(cursors.expire(Millis(198)), 0);
@@ -147,7 +146,9 @@ mod tests {
     #[test]
     fn cursors_are_limited_in_number_and_memory() {
         let (mut cursors, rng) = (Cursors::default(), &mut Rng::new(1));
-        let mut open = |index: &[u8], memory, now| cursors.open(index, ((), memory), LIMITS, Millis(now), rng).is_ok();
+        let mut open = |index: &[u8], memory, now| {
+            cursors.open(index, ((), memory), LIMITS, Millis(now), || rng.next_u64()).is_ok()
+        };
         assert!((0..LIMITS.per_index).all(|_| open(b"a", 1, 0)));
         assert!(!open(b"a", 1, 0) && !open(b"b", MAX_MEMORY, 0) && open(b"b", 1, 0));
         assert!(open(b"a", MAX_MEMORY, 100));

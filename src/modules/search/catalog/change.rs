@@ -5,7 +5,7 @@
 //! or script cannot wait for that, so it changes its own node, and `sync` spreads the result.
 
 use super::sync::store;
-use super::{Entry, IndexRef, Name, Version};
+use super::{Entry, IndexRef, Name};
 use crate::base::codec::codec;
 use crate::call::effects::Replicate;
 use crate::call::{Call, CmdError, CmdResult, Origin};
@@ -33,13 +33,13 @@ pub(crate) enum Subject {
 }
 
 enum Step {
-    /// The leader runs the command.
-    Run,
+    /// The leader runs the command. Before that it stores these entries, which a flush has dropped on the coordinator.
+    Run(Vec<Entry>),
     Store(Vec<Entry>),
     /// Each master deletes some of its documents, and answers whether none is left.
     DeleteDocuments(IndexRef),
 }
-codec!(enum Step { 0 => Run, 1 => Store(entries), 2 => DeleteDocuments(index) });
+codec!(enum Step { 0 => Run(dropped), 1 => Store(entries), 2 => DeleteDocuments(index) });
 
 /// The leader's answer.
 struct Outcome {
@@ -57,7 +57,8 @@ pub(crate) fn change(
 ) -> CmdResult {
     match context.step()? {
         None => coordinate(context, call, subject, handler),
-        Some(Step::Run) => {
+        Some(Step::Run(dropped)) => {
+            store(context, call, dropped)?;
             let changed = run_here(context, call, subject, handler)?;
             context.answer(&Outcome { reply: call.reply.split_off(0), changed })
         }
@@ -76,8 +77,11 @@ fn coordinate(context: &mut Context<'_>, call: &mut Call<'_>, subject: Subject, 
     let (Role::Coordinator(cluster, _), false) = (&context.env.role, call.caller.must_obey()) else {
         return run_here(context, call, subject, handler).map(drop);
     };
-    if subject == Subject::NewIndex && !cluster.has_all_keys(None) && call.woken_by.is_none() {
-        cluster.check_masters()?;
+    if !cluster.has_all_keys(None) && call.woken_by.is_none() {
+        cluster.check_state()?;
+        if subject == Subject::NewIndex {
+            cluster.check_masters()?;
+        }
     }
     let mut uses_leader = call.woken_by.is_some() || cluster.has_peers() && call.caller.origin == Origin::Client;
     if let Subject::DroppedIndex { deletes_by_default } = subject
@@ -88,8 +92,13 @@ fn coordinate(context: &mut Context<'_>, call: &mut Call<'_>, subject: Subject, 
     if !uses_leader {
         return run_here(context, call, subject, handler).map(drop);
     }
+    let names = [Name::Index, Name::Dictionary].map(|name| name(call.arg(1).to_vec()));
+    let dropped = Vec::from_iter(names.into_iter().filter_map(|name| {
+        let version = *context.search.versions.0.get(&name).filter(|version| version.is_dropped())?;
+        Some(Entry { name, version, commands: Vec::new() })
+    }));
     let Outcome { reply, changed } =
-        context.ask(call.args, Audience::Leader, 0, || Step::Run)?.pop().ok_or(MALFORMED)?;
+        context.ask(call.args, Audience::Leader, 0, || Step::Run(dropped))?.pop().ok_or(MALFORMED)?;
     if !changed.is_empty() {
         context.ask::<_, bool>(call.args, Audience::AvailableMasters, STORE_TIMEOUT_MS, || Step::Store(changed))?;
     }
@@ -142,12 +151,7 @@ fn run_here(
     let mut changed = Vec::new();
     for name in names {
         let previous = context.search.versions.0.remove(&name).map_or(0, |version| version.number);
-        if is_versioned {
-            let commands = context.search.commands_of(&name);
-            let version = Version::of(previous.saturating_add(1).max(call.now.0 as u64), &commands);
-            context.search.versions.publish(name.clone(), version, call.fx);
-            changed.push(Entry { name, version, commands });
-        }
+        changed.extend(is_versioned.then(|| context.search.renew(name, previous, call)));
     }
     Ok(changed)
 }

@@ -17,7 +17,8 @@ pub(super) use self::change::{Subject, change};
 pub(crate) use self::sync::on_notice;
 use super::{INDEXED_DB, Search};
 use crate::base::codec::{Codec, codec};
-use crate::call::{CmdError, CmdResult, Effects};
+use crate::base::millis::Millis;
+use crate::call::{Call, CmdError, CmdResult, Effects};
 use crate::modules::context::Context;
 
 /// The aux field of an RDB file that holds the versions.
@@ -41,14 +42,16 @@ codec!(enum Name { 0 => Index(name), 1 => Dictionary(name) });
 /// Versions compare by their fields in this order, so different contents never have equal versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Version {
-    /// The time of the change in milliseconds, but higher than the entry's previous number. 0 if it is unknown.
+    /// The time of the change in milliseconds, but higher than the entry's previous number. If that time is
+    /// unknown, the number is 1 once a master with slots has had the entry, and 0 before.
     number: u64,
-    is_dropped: bool,
+    /// When the entry was dropped, in milliseconds.
+    dropped_at: Option<u64>,
     /// The length and the hash of the entry's commands.
     size: u64,
     hash: u64,
 }
-codec!(struct Version { number, is_dropped, size, hash });
+codec!(struct Version { number, dropped_at, size, hash });
 
 #[derive(Clone, Debug)]
 struct Entry {
@@ -71,10 +74,14 @@ codec!(struct IndexRef { name, hash });
 pub(super) struct Versions(BTreeMap<Name, Version>);
 
 impl Version {
-    fn of(number: u64, commands: &Vec<Words>) -> Version {
+    fn of(number: u64, commands: &Vec<Words>, now: Millis) -> Version {
         let bytes = commands.encode();
         let hash = twox_hash::XxHash3_64::oneshot(&bytes);
-        Version { number, is_dropped: commands.is_empty(), size: bytes.len() as u64, hash }
+        Version { number, dropped_at: commands.is_empty().then_some(now.0 as u64), size: bytes.len() as u64, hash }
+    }
+
+    fn is_dropped(&self) -> bool {
+        self.dropped_at.is_some()
     }
 }
 
@@ -93,10 +100,10 @@ impl Versions {
         let record = (name, version);
         propagate_marker(&record.encode(), fx);
         self.0.insert(record.0, version);
-        let dropped = || self.0.iter().filter(|(_, version)| version.is_dropped);
-        if version.is_dropped
+        let dropped = || self.0.iter().filter(|(_, version)| version.is_dropped());
+        if version.is_dropped()
             && dropped().count() > MAX_DROPPED
-            && let Some((oldest, _)) = dropped().min_by_key(|(_, version)| version.number)
+            && let Some((oldest, _)) = dropped().min_by_key(|(_, version)| version.dropped_at)
         {
             self.0.remove(&oldest.clone());
         }
@@ -122,7 +129,7 @@ impl Versions {
 
     /// Removes the versions of the entries that exist, after the database has been emptied.
     pub(super) fn on_cleared(&mut self) {
-        self.0.retain(|_, version| version.is_dropped);
+        self.0.retain(|_, version| version.is_dropped());
     }
 
     fn known(&self) -> impl Iterator<Item = (Name, Version)> {
@@ -166,18 +173,27 @@ impl Search {
         if let Some(version) = self.versions.0.get(name) {
             return Some(*version);
         }
-        let version = Some(Version::of(0, &self.commands_of(name))).filter(|version| !version.is_dropped)?;
+        let version =
+            Some(Version::of(0, &self.commands_of(name), Millis(0))).filter(|version| !version.is_dropped())?;
         self.versions.0.insert(name.clone(), version);
         Some(version)
+    }
+
+    /// Gives an entry that has just changed a number above `previous`, and returns it.
+    fn renew(&mut self, name: Name, previous: u64, call: &mut Call<'_>) -> Entry {
+        let commands = self.commands_of(&name);
+        let version = Version::of(previous.saturating_add(1).max(call.now.0 as u64), &commands, call.now);
+        self.versions.publish(name.clone(), version, call.fx);
+        Entry { name, version, commands }
     }
 
     /// Marks all entries as dropped in the whole cluster, before a client's FLUSHALL removes them from this node.
     ///
     /// The new numbers do not depend on the clock, so that they cannot override an index that the client creates next.
-    pub(crate) fn drop_everywhere(&mut self, fx: &mut Effects) {
+    pub(crate) fn drop_everywhere(&mut self, now: Millis, fx: &mut Effects) {
         for name in self.existing_names() {
             let number = self.version(&name).map_or(0, |version| version.number).saturating_add(1);
-            self.versions.publish(name, Version::of(number, &Vec::new()), fx);
+            self.versions.publish(name, Version::of(number, &Vec::new(), now), fx);
         }
     }
 

@@ -31,14 +31,25 @@ enum Notice {
 codec!(enum Notice { 0 => Digest(hash), 1 => Versions(versions), 2 => Entries(entries) });
 
 impl Search {
-    fn all_versions(&mut self) -> Vec<(Name, Version)> {
-        self.existing_names().iter().for_each(|name| _ = self.version(name));
-        self.versions.0.iter().map(|(name, version)| (name.clone(), *version)).collect()
+    /// Returns the versions that this node offers to others.
+    fn offered_versions(&self) -> Vec<(Name, Version)> {
+        self.versions.known().collect()
+    }
+
+    /// Returns the name of an entry's index, unless that index is scanning the existing keys.
+    fn idle_index(&self, name: &Name) -> Option<Vec<u8>> {
+        let Name::Index(name) = name else { return None };
+        self.indexes.get(name).is_none_or(|index| !index.is_scanning()).then(|| name.clone())
     }
 
     /// Returns the periodic notice for another master, or `None` if this node has nothing to offer.
-    pub(crate) fn notice(&mut self) -> Option<Vec<u8>> {
-        let versions = self.all_versions();
+    pub(crate) fn notice(&mut self, has_slots: bool) -> Option<Vec<u8>> {
+        // An empty node that joins may bring definitions of its own. They must not replace those of the cluster.
+        if has_slots {
+            self.existing_names().iter().for_each(|name| _ = self.version(name));
+            self.versions.0.values_mut().for_each(|version| version.number = version.number.max(1));
+        }
+        let versions = self.offered_versions();
         (!versions.is_empty()).then(|| Notice::Digest(digest(&versions)).encode())
     }
 }
@@ -49,7 +60,7 @@ fn digest(versions: &Vec<(Name, Version)>) -> u64 {
 
 /// Handles another master's notice, which is the step. The answer, if there is one, is a notice for that master.
 pub(crate) fn on_notice(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
-    let own = context.search.all_versions();
+    let own = context.search.offered_versions();
     match context.step()?.ok_or(MALFORMED)? {
         Notice::Digest(hash) if hash == digest(&own) => Ok(()),
         Notice::Digest(_) => context.answer(&Notice::Versions(own)),
@@ -60,7 +71,14 @@ pub(crate) fn on_notice(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdRe
             let entries: Vec<Entry> = newer.map(entry).collect();
             if entries.is_empty() { Ok(()) } else { context.answer(&Notice::Entries(entries)) }
         }
-        Notice::Entries(entries) => store(context, call, entries),
+        Notice::Entries(entries) => {
+            let idle: Vec<_> = entries.iter().filter_map(|entry| context.search.idle_index(&entry.name)).collect();
+            store(context, call, entries)?;
+            for name in idle {
+                context.search.indexes.get_mut(&name).into_iter().for_each(|index| index.is_catching_up = true);
+            }
+            Ok(())
+        }
     }
 }
 
@@ -79,7 +97,15 @@ pub(super) fn store(context: &mut Context<'_>, call: &mut Call<'_>, mut entries:
     for words in edits.iter().flat_map(|edit| &edit.removals).chain(edits.iter().flat_map(|edit| &edit.additions)) {
         replay(context, call, words)?;
     }
-    entries.into_iter().for_each(|entry| context.search.versions.publish(entry.name, entry.version, call.fx));
+    for Entry { name, version, commands } in entries {
+        // Two masters may have given one alias to different indexes. The others must learn which of them has it here.
+        let has_aliases = named(&commands, &[ADD_ALIAS]).next().is_some();
+        if has_aliases && named(&context.search.commands_of(&name), &[ADD_ALIAS]).ne(named(&commands, &[ADD_ALIAS])) {
+            context.search.renew(name, version.number, call);
+        } else {
+            context.search.versions.publish(name, version, call.fx);
+        }
+    }
     Ok(())
 }
 

@@ -5,7 +5,7 @@
 use roaring::RoaringBitmap;
 
 use super::SPEC;
-use super::figures::{FailureFigures, Figures};
+use super::stats::{FailureStats, IndexStats};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::modules::context::{Context, ContextCommand};
@@ -57,6 +57,7 @@ fn list(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
 
 fn tag_values(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     if let Some((_, Portion { name, foreign })) = context.task::<bool>()? {
+        context.require_indexed(&name)?;
         let tags = own_tags(context, call, &name, foreign)?;
         return context.answer(&tags);
     }
@@ -161,30 +162,30 @@ impl Item<'_> {
     }
 }
 
-/// Returns the figures of this server's documents, other than `foreign`.
-fn own_figures(context: &mut Context<'_>, call: &Call<'_>, name: &[u8], foreign: &RoaringBitmap) -> Figures {
-    let Some(index) = context.search.indexes.get_mut(name) else { return Figures::default() };
+/// Returns the statistics of this server's documents, other than `foreign`.
+fn own_stats(context: &mut Context<'_>, call: &Call<'_>, name: &[u8], foreign: &RoaringBitmap) -> IndexStats {
+    let Some(index) = context.search.indexes.get_mut(name) else { return IndexStats::default() };
     let db = context.ks.db(INDEXED_DB);
     index.expire_fields(db, call.now, &mut Deadline::slice(context.env.clock));
-    let figures = Figures::of_documents(index, &(foreign & index.docs()), call.now);
+    let stats = IndexStats::of_documents(index, &(foreign & index.docs()), call.now);
     let is_referral = context.env.role.scope().is_some_and(|scope| scope.is_referral);
-    if is_referral { figures } else { figures.with_storage(index, db, context.search.is_paused) }
+    if is_referral { stats } else { stats.with_storage(index, db, context.search.is_paused) }
 }
 
 fn info(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     if let Some((_, Portion { name, foreign })) = context.task::<bool>()? {
-        let figures = own_figures(context, call, &name, &foreign);
-        return context.answer(&figures);
+        let stats = own_stats(context, call, &name, &foreign);
+        return context.answer(&stats);
     }
     let name = call.arg(1);
     // Clients look for any of the three phrases, and some only at the start or the end.
     let unknown = || CmdError::text(format!("Unknown index name. Index not found: {}: no such index", shown(name)));
     let name = context.find(name)?.ok_or_else(unknown)?.definition.name.clone();
-    let figures = match context.spread_index(&name)? {
+    let stats = match context.spread_index(&name)? {
         Some(index) => {
-            context.ask_about(&index, call.args, 0, || true)?.into_iter().fold(Figures::default(), Figures::add)
+            context.ask_about(&index, call.args, 0, || true)?.into_iter().fold(IndexStats::default(), IndexStats::add)
         }
-        None => own_figures(context, call, &name, &RoaringBitmap::new()),
+        None => own_stats(context, call, &name, &RoaringBitmap::new()),
     };
     let definition = &context.search.indexes.get(&name).ok_or_else(unknown)?.definition;
     let mut pairs = vec![
@@ -193,13 +194,13 @@ fn info(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
         ("index_definition", describe_keys(definition)),
         ("attributes", Item::List(definition.fields.iter().map(describe_field).collect())),
     ];
-    pairs.extend(statistics(&figures));
+    pairs.extend(statistics(&stats));
     if let Some(words) = &definition.stop_words {
         pairs.push(("stopwords_list", Item::List(words.iter().map(|word| Item::Bulk(word)).collect())));
     }
-    let mut errors = describe_failures(&figures.failures);
-    errors.push(("background indexing status", word(if figures.is_paused { "paused at maxmemory" } else { "OK" })));
-    let fields = definition.fields.iter().zip(&figures.field_failures).map(|(field, failures)| {
+    let mut errors = describe_failures(&stats.failures);
+    errors.push(("background indexing status", word(if stats.is_paused { "paused at maxmemory" } else { "OK" })));
+    let fields = definition.fields.iter().zip(&stats.field_failures).map(|(field, failures)| {
         let errors = ("Index Errors", Item::Map(describe_failures(failures)));
         Item::Map(vec![("identifier", Item::Word(&field.path)), ("attribute", Item::Word(&field.name)), errors])
     });
@@ -253,7 +254,7 @@ fn describe_field(field: &Field) -> Item<'_> {
     Item::Field(pairs, field.option_names().collect())
 }
 
-fn describe_failures(failures: &FailureFigures) -> Pairs<'_> {
+fn describe_failures(failures: &FailureStats) -> Pairs<'_> {
     let (reason, key) = failures.last.as_ref().map_or((&b"N/A"[..], &b"N/A"[..]), |(reason, key)| (reason, key));
     vec![
         ("indexing failures", Item::Count(failures.count)),
@@ -262,12 +263,12 @@ fn describe_failures(failures: &FailureFigures) -> Pairs<'_> {
     ]
 }
 
-fn statistics(figures: &Figures) -> Pairs<'static> {
-    let Figures { terms, records, vector_bytes, document_bytes, total_bytes, .. } = *figures;
+fn statistics(stats: &IndexStats) -> Pairs<'static> {
+    let IndexStats { terms, records, vector_bytes, document_bytes, total_bytes, .. } = *stats;
     let inverted_bytes = total_bytes.saturating_sub(document_bytes + vector_bytes);
     vec![
-        ("num_docs", Item::Count(figures.documents)),
-        ("max_doc_id", Item::Count(figures.max_doc_id)),
+        ("num_docs", Item::Count(stats.documents)),
+        ("max_doc_id", Item::Count(stats.max_doc_id)),
         ("num_terms", Item::Count(terms as u64)),
         ("num_records", Item::Count(records as u64)),
         ("inverted_sz_mb", megabytes(inverted_bytes)),
@@ -278,14 +279,14 @@ fn statistics(figures: &Figures) -> Pairs<'static> {
         ("sortable_values_size_mb", megabytes(0)),
         ("key_table_size_mb", megabytes(0)),
         ("total_index_memory_sz_mb", megabytes(total_bytes)),
-        ("records_per_doc_avg", Item::Number(records as f64 / figures.stored_documents.max(1) as f64)),
+        ("records_per_doc_avg", Item::Number(records as f64 / stats.stored_documents.max(1) as f64)),
         ("bytes_per_record_avg", Item::Number(inverted_bytes as f64 / records.max(1) as f64)),
         ("offsets_per_term_avg", Item::Number(0.0)),
         ("offset_bits_per_record_avg", Item::Number(0.0)),
-        ("hash_indexing_failures", Item::Count(figures.failures.count)),
-        ("indexing", Item::Count(figures.is_scanning.into())),
-        ("percent_indexed", Item::Number(1.0 - figures.unscanned)),
-        ("number_of_uses", Item::Count(figures.uses)),
+        ("hash_indexing_failures", Item::Count(stats.failures.count)),
+        ("indexing", Item::Count(stats.is_scanning.into())),
+        ("percent_indexed", Item::Number(1.0 - stats.unscanned)),
+        ("number_of_uses", Item::Count(stats.uses)),
         ("cleaning", Item::Count(0)),
     ]
 }

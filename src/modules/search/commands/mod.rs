@@ -7,11 +7,11 @@
 //! Counterpart in C Redis: `module.c` of RediSearch.
 
 mod config;
-mod figures;
 mod info;
 pub(super) mod manage;
 mod profile;
 mod search;
+mod stats;
 
 pub(super) use self::profile::Profile;
 use super::args::{shown, unsupported};

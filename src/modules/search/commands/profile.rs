@@ -1,6 +1,6 @@
 //! FT.PROFILE: runs the handler of FT.SEARCH or FT.AGGREGATE, and adds the times of its stages to the reply.
 //!
-//! Invariants: every figure is measured on the run whose results are returned. The reply has the shape of Redis 8.
+//! Invariants: every time is measured on the run whose results are returned. The reply has the shape of Redis 8.
 //!
 //! Counterpart in C Redis: `profile.c` of RediSearch.
 

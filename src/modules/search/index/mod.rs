@@ -94,6 +94,8 @@ pub(crate) struct Index {
     pub uses: u64,
     /// True if FT.DROPINDEX has begun to delete the documents.
     pub is_being_dropped: bool,
+    /// True if the scan was started because this master had missed a change of the definition.
+    pub is_catching_up: bool,
 }
 
 fn hash_of(key: &[u8]) -> u32 {
@@ -180,6 +182,7 @@ impl Index {
             failures: Failures::default(),
             uses: 0,
             is_being_dropped: false,
+            is_catching_up: false,
         }
     }
 
@@ -365,6 +368,7 @@ impl Index {
 
     /// Starts indexing the existing keys, from the beginning.
     pub(super) fn start_scan(&mut self) {
+        self.is_catching_up &= self.is_scanning();
         self.scan = Some(Scan::START);
     }
 

@@ -27,6 +27,16 @@ impl DocSlots {
 }
 
 impl Index {
+    /// Returns the keys of the documents in `slots`. [`Index::docs_outside`] must have been called before.
+    pub(crate) fn keys_in(&self, slots: &SlotSet) -> Vec<Vec<u8>> {
+        let Some(table) = self.slots.as_ref().filter(|table| table.used.intersects(slots)) else { return Vec::new() };
+        self.docs
+            .iter()
+            .filter(|doc| slots.has(table.by_doc[*doc as usize]))
+            .map(|doc| self.key(doc).to_vec())
+            .collect()
+    }
+
     /// Returns the documents whose keys are not in `scope`.
     pub(crate) fn docs_outside(&mut self, scope: &Scope) -> RoaringBitmap {
         let slots = self.slots.get_or_insert_with(|| {

@@ -13,10 +13,11 @@ use super::options::Options;
 use super::{READ_SPEC, reply};
 use crate::base::codec::{Codec, codec};
 use crate::call::{Call, CmdError, CmdResult};
+use crate::cluster::slots::Slot;
 use crate::command::spec::*;
 use crate::modules;
 use crate::modules::context::{Context, ContextCommand};
-use crate::modules::shards::{Audience, render};
+use crate::modules::shards::{Audience, Role, render};
 use crate::modules::timeseries::aggregator::Aggregator;
 use crate::modules::timeseries::labels::{Filter, Labels};
 use crate::modules::timeseries::query::{Query, ReducedRows, Rows, SeriesRows};
@@ -66,6 +67,15 @@ impl<'a> Context<'a> {
         let mut all: Vec<_> = answers.into_iter().flatten().collect();
         all.sort_by(|left, right| left.0.cmp(&right.0));
         Ok(Some(all))
+    }
+
+    /// On a master, answers with something for each of its series. Does nothing otherwise.
+    fn answer_series<T: Codec>(&mut self, series: &Vec<(Vec<u8>, T)>) -> CmdResult {
+        if let Role::Shard(shard) = &mut self.env.role {
+            let keys = series.iter().map(|(key, _)| key);
+            shard.covered_keys = keys.filter(|key| shard.scope.migrating.has(Slot::of(key))).cloned().collect();
+        }
+        self.answer(series)
     }
 
     /// Returns the matching series, sorted by key. Fails if the caller may not read one of them.
@@ -167,7 +177,7 @@ fn queryindex(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
         keys.filter(|key| context.env.permissions.may_read(call.db(), key)).map(|key| (key.to_vec(), true)).collect()
     });
     if context.env.role.scope().is_some() {
-        return context.answer(&keys);
+        return context.answer_series(&keys);
     }
     call.reply.set(keys.len());
     keys.iter().for_each(|(key, _)| call.reply.bulk(key));
@@ -196,7 +206,7 @@ fn mget(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
         shown.reply(out, &series.labels);
         reply::sample(out, latest.or(series.samples.last()));
     })?;
-    context.answer(&entries)
+    context.answer_series(&entries)
 }
 
 const MRANGE: Spec = Spec {
@@ -260,14 +270,14 @@ fn range(context: &mut Context<'_>, call: &mut Call<'_>, direction: Direction) -
     matches.iter().try_for_each(|found| query.claim_empty_buckets(found.series, found.latest, &mut budget))?;
     let Some(grouping) = grouping else {
         let entries = write_entries(call.reply, is_for_coordinator, &matches, |out, found| writer.series(out, found))?;
-        return context.answer(&entries);
+        return context.answer_series(&entries);
     };
     let members = matches.iter().filter_map(|found| {
         Some((found.series.labels.get(grouping.0)?, found.key, SeriesRows::new(found.series, found.latest, &query)))
     });
     if is_for_coordinator {
         let members = GroupMember::collect(members, query.count)?;
-        return context.answer(&members);
+        return context.answer_series(&members);
     }
     writer.groups(call.reply, members, grouping);
     Ok(())

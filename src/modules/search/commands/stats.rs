@@ -1,4 +1,4 @@
-//! [`Figures`]: the statistics of an index that FT.INFO reports, for one server or added up over a cluster.
+//! [`IndexStats`]: the statistics of an index that FT.INFO reports, for one server or added up over a cluster.
 
 use roaring::RoaringBitmap;
 
@@ -8,7 +8,7 @@ use crate::keyspace::Db;
 use crate::modules::search::index::{Failures, FieldContents, Index};
 
 #[derive(Debug, Default)]
-pub(super) struct Figures {
+pub(super) struct IndexStats {
     /// The documents that a query can find.
     pub documents: u64,
     /// All documents, also those that are expired or belong to another master.
@@ -24,43 +24,46 @@ pub(super) struct Figures {
     pub is_paused: bool,
     /// The share of the existing keys that has not been scanned yet.
     pub unscanned: f64,
-    pub failures: FailureFigures,
-    pub field_failures: Vec<FailureFigures>,
+    pub failures: FailureStats,
+    pub field_failures: Vec<FailureStats>,
 }
-codec!(struct Figures {
+codec!(struct IndexStats {
     documents, stored_documents, max_doc_id, terms, records, vector_bytes, document_bytes, total_bytes, uses, is_scanning,
     is_paused, unscanned, failures, field_failures,
 });
 
 #[derive(Debug, Default)]
-pub(super) struct FailureFigures {
+pub(super) struct FailureStats {
     pub count: u64,
     /// The reason and the key of the latest failure.
     pub last: Option<(Vec<u8>, Vec<u8>)>,
 }
-codec!(struct FailureFigures { count, last });
+codec!(struct FailureStats { count, last });
 
-impl FailureFigures {
-    fn of(failures: &Failures) -> FailureFigures {
+impl FailureStats {
+    fn of(failures: &Failures) -> FailureStats {
         let last = failures.last.as_ref().map(|(reason, key)| (reason.as_bytes().to_vec(), key.clone()));
-        FailureFigures { count: failures.count, last }
+        FailureStats { count: failures.count, last }
     }
 
-    fn add(&mut self, other: FailureFigures) {
+    fn add(&mut self, other: FailureStats) {
         self.count += other.count;
         self.last = self.last.take().max(other.last);
     }
 }
 
-impl Figures {
+impl IndexStats {
     /// Returns only the number of documents. `foreign` are those that other masters answer for.
-    pub(super) fn of_documents(index: &Index, foreign: &RoaringBitmap, now: Millis) -> Figures {
-        Figures { documents: index.len() as u64 - index.expired_docs(now).union_len(foreign), ..Figures::default() }
+    pub(super) fn of_documents(index: &Index, foreign: &RoaringBitmap, now: Millis) -> IndexStats {
+        IndexStats {
+            documents: index.len() as u64 - index.expired_docs(now).union_len(foreign),
+            ..IndexStats::default()
+        }
     }
 
-    /// Adds the figures of everything that this server stores for the index.
-    pub(super) fn with_storage(self, index: &Index, db: &Db, is_paused: bool) -> Figures {
-        let mut figures = Figures {
+    /// Adds the statistics of everything that this server stores for the index.
+    pub(super) fn with_storage(self, index: &Index, db: &Db, is_paused: bool) -> IndexStats {
+        let mut stats = IndexStats {
             stored_documents: index.len() as u64,
             max_doc_id: index.docs().max().map_or(0, |doc| u64::from(doc) + 1),
             document_bytes: index.document_memory(),
@@ -69,29 +72,29 @@ impl Figures {
             is_scanning: index.is_scanning(),
             is_paused: is_paused && index.is_scanning(),
             unscanned: 1.0 - index.scan_progress(db),
-            failures: FailureFigures::of(&index.failures),
-            field_failures: index.fields().iter().map(|field| FailureFigures::of(&field.failures)).collect(),
+            failures: FailureStats::of(&index.failures),
+            field_failures: index.fields().iter().map(|field| FailureStats::of(&field.failures)).collect(),
             ..self
         };
         for (field, contents) in index.definition.fields.iter().zip(index.fields()) {
             match &contents.contents {
                 FieldContents::Terms(dictionary) => {
-                    figures.terms += if field.is_text() { dictionary.len() } else { 0 };
-                    figures.records += dictionary.pairs();
+                    stats.terms += if field.is_text() { dictionary.len() } else { 0 };
+                    stats.records += dictionary.pairs();
                 }
-                FieldContents::Numbers(ranges) | FieldContents::Points(ranges) => figures.records += ranges.len(),
+                FieldContents::Numbers(ranges) | FieldContents::Points(ranges) => stats.records += ranges.len(),
                 FieldContents::Vectors(vectors) => {
-                    figures.records += vectors.graph.len();
-                    figures.vector_bytes += vectors.memory();
+                    stats.records += vectors.graph.len();
+                    stats.vector_bytes += vectors.memory();
                 }
                 FieldContents::Nothing => {}
             }
         }
-        figures
+        stats
     }
 
-    /// Combines the figures of two masters.
-    pub(super) fn add(mut self, other: Figures) -> Figures {
+    /// Combines the statistics of two masters.
+    pub(super) fn add(mut self, other: IndexStats) -> IndexStats {
         self.documents += other.documents;
         self.stored_documents += other.stored_documents;
         self.max_doc_id += other.max_doc_id;
