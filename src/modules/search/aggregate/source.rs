@@ -21,8 +21,9 @@ use crate::base::millis::Millis;
 use crate::call::CmdError;
 use crate::keyspace::Db;
 use crate::modules::search::document::{Document, FieldPath, FieldValue};
+use crate::modules::search::index::prefetch::{Prefetching, RecordPart};
 use crate::modules::search::index::record::Record;
-use crate::modules::search::index::{DocId, DocsByKey, PREFETCH_DISTANCE};
+use crate::modules::search::index::{DocId, DocsByKey};
 use crate::modules::search::query::{Matches, QueryOptions};
 use crate::modules::search::schema::{Definition, FieldKind, FieldOptions, KeyType};
 
@@ -208,8 +209,8 @@ fn query_value(matches: &mut Matches<'_>, doc: DocId, load: &Load) -> Option<Val
 
 /// The matches that have not been read yet.
 enum Remaining<'a> {
-    /// In the order of their ids. The second iterator is ahead of the first, to prefetch records.
-    Unordered(Box<[IntoIter; 2]>),
+    /// In the order of their ids.
+    Unordered(Box<Prefetching<'a, IntoIter>>),
     /// In the order of their keys, if few documents match. A heap sorts only as many keys as are read.
     Heap(BinaryHeap<Reverse<(&'a [u8], DocId)>>),
     /// In the order of their keys, if many documents match: those documents of the index that are in the set.
@@ -239,9 +240,7 @@ impl<'a> LiveMatches<'a> {
         let (docs, index) = (std::mem::take(&mut matches.docs), matches.index());
         let len = docs.len() as usize;
         let remaining = if !plan.depends_on_order() {
-            let mut ahead = docs.clone().into_iter();
-            ahead.nth(PREFETCH_DISTANCE - 1);
-            Remaining::Unordered(Box::new([docs.into_iter(), ahead]))
+            Remaining::Unordered(Box::new(Prefetching::new(index, docs.into_iter(), RecordPart::Values)))
         } else if len * SKIPS_PER_HEAP_ENTRY >= index.len() {
             Remaining::Filtered(index.docs_by_key(), docs)
         } else {
@@ -257,10 +256,7 @@ impl<'a> LiveMatches<'a> {
         let Some(len) = self.len.checked_sub(1) else { return Ok(None) };
         self.len = len;
         match &mut self.remaining {
-            Remaining::Unordered(iterators) => {
-                iterators[1].next().into_iter().for_each(|doc| self.matches.index().record(doc).prefetch_values());
-                Ok(iterators[0].next())
-            }
+            Remaining::Unordered(docs) => Ok(docs.next()),
             Remaining::Heap(heap) => Ok(heap.pop().map(|Reverse((_, doc))| doc)),
             Remaining::Filtered(all, docs) => loop {
                 match all.next() {

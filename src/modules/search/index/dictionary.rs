@@ -13,7 +13,7 @@ use roaring::RoaringBitmap;
 
 use super::DocId;
 use super::slab::Slab;
-use super::sorted::{Position, SortedList};
+use super::sorted::{Abbreviated, Position, SortedList};
 
 pub(crate) type TermId = u32;
 
@@ -99,6 +99,12 @@ impl Postings {
         }
     }
 
+    /// Returns the number of documents that are also in `docs`.
+    pub(crate) fn count_in(&self, docs: &RoaringBitmap) -> u64 {
+        let count = |list: &[DocId]| list.iter().filter(|doc| docs.contains(**doc)).count() as u64;
+        self.parts().map_or_else(|bitmap| bitmap.intersection_len(docs), count)
+    }
+
     /// Returns true if all documents are in `docs`.
     pub(crate) fn is_subset(&self, docs: &RoaringBitmap) -> bool {
         self.parts().map_or_else(|bitmap| bitmap.is_subset(docs), |list| list.iter().all(|doc| docs.contains(*doc)))
@@ -151,22 +157,10 @@ struct Term {
     postings: Postings,
 }
 
-/// A term in the sorted list. Its first bytes decide most comparisons, which saves reading the term itself.
-#[derive(Clone, Copy, Debug)]
-struct Entry {
-    start: [u8; 8],
-    id: TermId,
-}
-
-/// Returns the first bytes of `text`, padded with zeros. If they differ for two texts, they sort like the texts.
-fn start_of(text: &[u8]) -> [u8; 8] {
-    std::array::from_fn(|at| text.get(at).copied().unwrap_or(0))
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Dictionary {
     terms: Slab<Term>,
-    order: SortedList<Entry>,
+    order: SortedList<Abbreviated>,
     /// The number of pairs of a term and a document.
     pairs: usize,
 }
@@ -182,25 +176,21 @@ impl Dictionary {
 
     /// Estimates the heap usage in bytes.
     pub(crate) fn memory(&self) -> usize {
-        self.len() * (size_of::<Term>() + size_of::<Entry>()) + (self.pairs - self.len()) * size_of::<u16>()
+        self.len() * (size_of::<Term>() + size_of::<Abbreviated>()) + (self.pairs - self.len()) * size_of::<u16>()
     }
 
-    fn position(&self, text: &[u8]) -> Position {
-        let start = u64::from_be_bytes(start_of(text));
-        self.order.lower_bound(|entry| match u64::from_be_bytes(entry.start) {
-            other if other == start => self.terms[entry.id].text.bytes() < text,
-            other => other < start,
-        })
-    }
-
-    /// Returns the term at `at` if it is `text`.
-    fn term_at(&self, at: Position, text: &[u8]) -> Option<TermId> {
-        let entry = self.order.get(at)?;
-        (entry.start == start_of(text) && self.terms[entry.id].text.bytes() == text).then_some(entry.id)
+    fn search(&self, text: &[u8]) -> (Position, Option<TermId>) {
+        self.order.search(text, |id| self.terms[id].text.bytes())
     }
 
     pub(crate) fn find(&self, text: &[u8]) -> Option<TermId> {
-        self.term_at(self.position(text), text)
+        self.search(text).1
+    }
+
+    /// Asks the CPU to load a term that is about to be changed.
+    #[inline]
+    pub(super) fn prefetch(&self, term: TermId) {
+        self.terms.prefetch(term);
     }
 
     pub(crate) fn postings(&self, term: TermId) -> &Postings {
@@ -209,7 +199,7 @@ impl Dictionary {
 
     /// Iterates in byte order over the terms that do not sort before `first`.
     pub(crate) fn terms_from<'a>(&'a self, first: &[u8]) -> impl Iterator<Item = (&'a [u8], TermId)> + use<'a> {
-        self.order.iter_from(self.position(first)).map(|Entry { id, .. }| (self.terms[id].text.bytes(), id))
+        self.order.iter_from(self.search(first).0).map(|Abbreviated { id, .. }| (self.terms[id].text.bytes(), id))
     }
 
     /// Iterates in byte order over the terms that start with `prefix`.
@@ -219,13 +209,13 @@ impl Dictionary {
 
     /// Records that `doc` contains `text`, which may be known already. Returns the id of the term.
     pub(super) fn add(&mut self, text: &[u8], doc: DocId) -> TermId {
-        let at = self.position(text);
-        if let Some(id) = self.term_at(at, text) {
+        let (at, found) = self.search(text);
+        if let Some(id) = found {
             self.pairs += usize::from(self.terms[id].postings.insert(doc));
             return id;
         }
         let id = self.terms.insert(Term { text: TermText::new(text), postings: Postings::from_sorted(&[doc]) });
-        self.order.insert(at, Entry { start: start_of(text), id });
+        self.order.insert(at, Abbreviated::new(text, id));
         self.pairs += 1;
         id
     }
@@ -235,7 +225,7 @@ impl Dictionary {
         self.terms[term].postings.remove(doc);
         self.pairs -= 1;
         if matches!(self.terms[term].postings, Postings::Inline(0, _)) {
-            self.order.remove(self.position(self.terms[term].text.bytes()));
+            self.order.remove(self.search(self.terms[term].text.bytes()).0);
             self.terms.remove(term);
         }
     }

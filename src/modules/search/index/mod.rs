@@ -10,6 +10,7 @@
 
 pub(super) mod dictionary;
 mod extract;
+pub(super) mod prefetch;
 pub(super) mod prefixes;
 pub(super) mod ranges;
 pub(super) mod record;
@@ -28,7 +29,7 @@ use self::record::Record;
 use self::scan::Scan;
 use self::slab::Slab;
 use self::slots::DocSlots;
-use self::sorted::{Items, Position, SortedList};
+use self::sorted::{Abbreviated, Items, Position, SortedList};
 use self::vectors::VectorField;
 use super::deadline::Deadline;
 use super::document::Document;
@@ -38,10 +39,7 @@ use crate::base::millis::Millis;
 use crate::keyspace::{Db, EntryRef};
 
 pub(crate) type DocId = u32;
-pub(crate) type DocsByKey<'a> = Items<'a, DocId>;
-
-/// A loop over documents prefetches the record that it will read this many steps later.
-pub(crate) const PREFETCH_DISTANCE: usize = 8;
+pub(crate) type DocsByKey<'a> = std::iter::Map<Items<'a, Abbreviated>, fn(Abbreviated) -> DocId>;
 
 /// The time as of which a changed key is indexed. No hash field has expired by then, because a replica must keep
 /// expired fields until its master deletes them. [`Index::expire_fields`] removes them before a query.
@@ -80,8 +78,11 @@ pub(crate) struct Index {
     records: Slab<Record>,
     /// The documents with the hash of their key, ordered by that hash and then by the key.
     by_key: SortedList<(u32, DocId)>,
-    /// The documents in the order of their keys. A search in it reads many records, so lookups use `by_key`.
-    key_order: SortedList<DocId>,
+    /// The documents in the order of their keys. If keys differ only late, a search reads many records, so lookups
+    /// use `by_key`.
+    key_order: SortedList<Abbreviated>,
+    /// The number of bytes that all prefixes have in common. `key_order` abbreviates the rest of each key.
+    shared_bytes: usize,
     docs: RoaringBitmap,
     slots: Option<DocSlots>,
     key_expiry: ExpiryQueue,
@@ -121,6 +122,7 @@ impl FieldIndex {
         match (&mut self.contents, values) {
             (_, Values::Unchanged) => out.extend_from_slice(old.field_bytes(number)),
             (FieldContents::Terms(dictionary), values) => {
+                old.occurrences(number).iter().for_each(|occurrence| dictionary.prefetch(record::term_of(occurrence)));
                 let mut occurrences = Vec::new();
                 if let Values::Terms(terms) = values {
                     for (text, positions) in terms {
@@ -166,7 +168,10 @@ impl FieldIndex {
 
 impl Index {
     pub(super) fn new(definition: Definition) -> Index {
+        let first = definition.prefixes.first().map_or(&[][..], Vec::as_slice);
+        let in_common = |prefix: &Vec<u8>| prefix.iter().zip(first).take_while(|(a, b)| a == b).count();
         Index {
+            shared_bytes: definition.prefixes.iter().map(in_common).min().unwrap_or(0),
             fields: definition.fields.iter().map(FieldIndex::new).collect(),
             definition,
             records: Slab::default(),
@@ -213,14 +218,7 @@ impl Index {
 
     /// Iterates over all documents in the order of their keys.
     pub(super) fn docs_by_key(&self) -> DocsByKey<'_> {
-        self.key_order.iter()
-    }
-
-    /// Iterates over `docs`, and calls `prefetch` with each record a few steps earlier. Its cache misses then overlap
-    /// with the work on other documents.
-    pub(super) fn prefetching(&self, docs: &RoaringBitmap, prefetch: impl Fn(&Record)) -> impl Iterator<Item = DocId> {
-        let mut ahead = docs.iter().skip(PREFETCH_DISTANCE);
-        docs.iter().inspect(move |_| ahead.next().into_iter().for_each(|doc| prefetch(self.record(doc))))
+        self.key_order.iter().map(|item| item.id)
     }
 
     pub(super) fn fields(&self) -> &[FieldIndex] {
@@ -242,7 +240,7 @@ impl Index {
 
     /// Estimates the bytes that the records and the table of keys take.
     pub(super) fn document_memory(&self) -> usize {
-        self.record_bytes + self.len() * (size_of::<(u32, DocId)>() + size_of::<DocId>())
+        self.record_bytes + self.len() * (size_of::<(u32, DocId)>() + size_of::<Abbreviated>())
     }
 
     /// Estimates the heap usage in bytes.
@@ -258,7 +256,7 @@ impl Index {
     }
 
     fn position_in_key_order(&self, key: &[u8]) -> Position {
-        self.key_order.lower_bound(|doc| self.key(*doc) < key)
+        self.key_order.search(&key[self.shared_bytes..], |doc| &self.key(doc)[self.shared_bytes..]).0
     }
 
     pub(super) fn find(&self, key: &[u8]) -> Option<DocId> {
@@ -316,7 +314,7 @@ impl Index {
             let doc = self.records.insert(Record::of_key(key));
             self.record_bytes += self.records[doc].memory();
             self.by_key.insert(at, (hash_of(key), doc));
-            self.key_order.insert(self.position_in_key_order(key), doc);
+            self.key_order.insert(self.position_in_key_order(key), Abbreviated::new(&key[self.shared_bytes..], doc));
             self.docs.insert(doc);
             self.slots.iter_mut().for_each(|slots| slots.add(doc, key));
             doc

@@ -23,6 +23,7 @@ use crate::ds::table::prefetch;
 use crate::modules::search::geo::Point;
 
 const CACHE_LINE: usize = 64;
+const FIRST_OCCURRENCES: usize = CACHE_LINE / size_of::<Occurrence>();
 
 /// One occurrence of a term. The term id is in the high bits of a big-endian integer, so the bytes sort by term.
 pub(crate) type Occurrence = [u8; 8];
@@ -44,7 +45,15 @@ pub(crate) fn position_of(occurrence: &Occurrence) -> u32 {
 /// Returns the part of `occurrences` that belongs to `term`.
 #[inline]
 pub(crate) fn occurrences_of(occurrences: &[Occurrence], term: TermId) -> &[Occurrence] {
-    let rest = &occurrences[occurrences.partition_point(|other| term_of(other) < term)..];
+    // Frequent terms appear early in the life of an index and get low ids, so the first cache line often decides.
+    let mut start = 0;
+    while start < FIRST_OCCURRENCES && occurrences.get(start).is_some_and(|other| term_of(other) < term) {
+        start += 1;
+    }
+    if start == FIRST_OCCURRENCES {
+        start += occurrences[start..].partition_point(|other| term_of(other) < term);
+    }
+    let rest = &occurrences[start..];
     match rest {
         [_, second, ..] if term_of(second) == term => &rest[..rest.partition_point(|other| term_of(other) == term)],
         _ => &rest[..usize::from(rest.first().is_some_and(|first| term_of(first) == term))],
@@ -124,19 +133,21 @@ impl Record {
         size_of::<Record>() + self.bytes.len()
     }
 
-    /// Asks the CPU to load the key and the terms, or their beginning if they are many.
-    #[inline]
-    pub(crate) fn prefetch_terms(&self) {
-        self.bytes.iter().step_by(CACHE_LINE).take(8).for_each(|byte| prefetch(std::ptr::from_ref(byte) as u64));
+    /// Asks the CPU to load the start of the record, which often holds the frequent terms.
+    pub(super) fn prefetch_terms(&self) {
+        self.prefetch([0, CACHE_LINE, 2 * CACHE_LINE]);
     }
 
     /// Asks the CPU to load both ends of the record, which hold the key, the sort strings and often the numbers.
+    pub(super) fn prefetch_values(&self) {
+        self.prefetch([0, CACHE_LINE / 2, self.bytes.len().saturating_sub(CACHE_LINE), self.bytes.len() - 1]);
+    }
+
     #[inline]
-    pub(crate) fn prefetch_values(&self) {
-        let (start, last) = (self.bytes.as_ptr() as u64, self.bytes.len() - 1);
-        [0, last.min(CACHE_LINE / 2), last.saturating_sub(CACHE_LINE), last]
-            .into_iter()
-            .for_each(|offset| prefetch(start + offset as u64));
+    fn prefetch<const N: usize>(&self, offsets: [usize; N]) {
+        for offset in offsets {
+            prefetch(self.bytes.as_ptr().wrapping_add(offset) as u64);
+        }
     }
 
     /// Returns the position in `bytes` at which a section ends.

@@ -8,6 +8,8 @@
 
 use roaring::RoaringBitmap;
 
+use crate::ds::table::prefetch;
+
 const PAGE_SLOTS: usize = 256;
 
 #[derive(Debug)]
@@ -33,6 +35,12 @@ impl<T> Default for Slab<T> {
 impl<T> Slab<T> {
     pub(super) fn len(&self) -> usize {
         self.len
+    }
+
+    /// Asks the CPU to load a value, without waiting for it.
+    #[inline]
+    pub(super) fn prefetch(&self, id: u32) {
+        prefetch(self.pages[id as usize / PAGE_SLOTS].slots.as_ptr().wrapping_add(id as usize % PAGE_SLOTS) as u64);
     }
 
     pub(super) fn insert(&mut self, value: T) -> u32 {

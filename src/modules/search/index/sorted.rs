@@ -119,6 +119,33 @@ impl<T: Copy> SortedList<T> {
     }
 }
 
+/// The id of a string, with the string's first bytes. They decide most comparisons, which saves reading the string.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Abbreviated {
+    /// Padded with zeros. If these bytes differ for two strings, they sort like the strings.
+    start: [u8; 8],
+    pub id: u32,
+}
+
+impl Abbreviated {
+    #[inline]
+    pub(super) fn new(text: &[u8], id: u32) -> Abbreviated {
+        Abbreviated { start: std::array::from_fn(|at| text.get(at).copied().unwrap_or(0)), id }
+    }
+}
+
+impl SortedList<Abbreviated> {
+    /// Returns the position of the first string that does not sort before `text`, and its id if it equals `text`.
+    pub(super) fn search<'a>(&self, text: &[u8], text_of: impl Fn(u32) -> &'a [u8]) -> (Position, Option<u32>) {
+        let start = Abbreviated::new(text, 0).start;
+        let at = self.lower_bound(|item| match item.start == start {
+            true => text_of(item.id) < text,
+            false => u64::from_be_bytes(item.start) < u64::from_be_bytes(start),
+        });
+        (at, self.get(at).filter(|item| item.start == start && text_of(item.id) == text).map(|item| item.id))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

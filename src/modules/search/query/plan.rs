@@ -18,6 +18,7 @@ use super::tree::{Kind, Node, NumberRange, Proximity, VectorClause, VectorLimit}
 use crate::call::CmdError;
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::geo::Circle;
+use crate::modules::search::index::prefetch::{Prefetching, RecordPart};
 use crate::modules::search::index::ranges::{RangeIndex, number_key};
 use crate::modules::search::index::record::{self, Record};
 use crate::modules::search::index::vectors::VectorSearch;
@@ -214,15 +215,15 @@ fn collect(docs: impl Iterator<Item = DocId>, deadline: &mut Deadline) -> Roarin
     all
 }
 
-/// Returns those of `docs` whose records pass a test, which costs `cost` steps of the deadline.
+/// Returns those of `docs` whose records pass a test, which reads `part` and costs `cost` steps of the deadline.
 fn retain(
     index: &Index,
     docs: &RoaringBitmap,
-    cost: usize,
+    (part, cost): (RecordPart, usize),
     deadline: &mut Deadline,
     mut keep: impl FnMut(DocId, &Record) -> bool,
 ) -> RoaringBitmap {
-    let docs = index.prefetching(docs, Record::prefetch_terms).take_while(|_| !deadline.charge(cost));
+    let docs = Prefetching::new(index, docs.iter(), part).take_while(|_| !deadline.charge(cost));
     docs.filter(|doc| keep(*doc, index.record(*doc))).collect()
 }
 
@@ -243,12 +244,12 @@ impl Plan<'_> {
             Operator::All | Operator::Optional(_) => universe.clone(),
             Operator::Terms(terms) => terms.select(within, deadline),
             Operator::Numeric(..) | Operator::Geo(..) if tests_records => {
-                retain(index, universe, 1, deadline, |doc, record| self.matches(doc, record))
+                retain(index, universe, (RecordPart::Values, 1), deadline, |doc, record| self.matches(doc, record))
             }
             Operator::Numeric(_, ranges, keys) => collect(ranges.docs(keys.clone()), deadline) & universe,
             Operator::Geo(_, ranges, circle) => {
                 let near = collect(circle.key_ranges().flat_map(|keys| ranges.docs(keys)), deadline) & universe;
-                retain(index, &near, 1, deadline, |doc, record| self.matches(doc, record))
+                retain(index, &near, (RecordPart::Values, 1), deadline, |doc, record| self.matches(doc, record))
             }
             Operator::Missing(docs) => *docs & universe,
             Operator::Near(docs) => docs & universe,
@@ -370,7 +371,7 @@ fn select_all(
         return docs;
     }
     let mut lists = vec![Vec::new(); plans.len()];
-    retain(index, &docs, plans.iter().map(Plan::size).sum(), deadline, |doc, record| {
+    retain(index, &docs, (RecordPart::Terms, plans.iter().map(Plan::size).sum()), deadline, |doc, record| {
         let is_found = plans.iter().zip(&mut lists).all(|(plan, positions)| {
             positions.clear();
             let is_found = plan.add_positions(doc, record, positions);

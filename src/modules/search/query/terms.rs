@@ -259,16 +259,20 @@ impl<'a> TermSet<'a> {
 
     /// Sets the number of documents of each word, without those in `foreign`.
     pub(super) fn count_documents(&mut self, foreign: &RoaringBitmap, deadline: &mut Deadline) {
-        let mut lists = vec![Vec::new(); self.words.len()];
+        let mut lists = vec![Vec::<&Postings>::new(); self.words.len()];
         for field in &self.fields {
             field.terms.iter().for_each(|term| lists[term.word].push(field.dictionary.postings(term.id)));
         }
-        for (word, lists) in self.words.iter_mut().zip(lists) {
-            word.documents = lists.iter().map(|postings| postings.len()).max().unwrap_or(0) as u64;
-            if (lists.len() > 1 || !foreign.is_empty()) && !deadline.charge(word.documents as usize) {
-                let mut docs = RoaringBitmap::new();
-                lists.iter().for_each(|postings| postings.add_to(&mut docs, None));
-                word.documents = docs.difference_len(foreign);
+        for (word, mut lists) in self.words.iter_mut().zip(lists) {
+            // The longest list is not copied. Only the documents that the others add to it are counted.
+            lists.sort_by_key(|postings| postings.len());
+            let Some(longest) = lists.pop() else { continue };
+            word.documents = longest.len() as u64 - if foreign.is_empty() { 0 } else { longest.count_in(foreign) };
+            if !lists.is_empty() && !deadline.charge(longest.len()) {
+                let mut others = RoaringBitmap::new();
+                lists.iter().for_each(|postings| postings.add_to(&mut others, None));
+                others -= foreign;
+                word.documents += others.len() - longest.count_in(&others);
             }
         }
     }

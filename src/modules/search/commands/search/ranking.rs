@@ -17,8 +17,9 @@ use super::options::Request;
 use super::{Results, Source};
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::document::FieldValue;
+use crate::modules::search::index::prefetch::{Prefetching, RecordPart};
 use crate::modules::search::index::ranges::number_key;
-use crate::modules::search::index::record::{Record, SortString};
+use crate::modules::search::index::record::SortString;
 use crate::modules::search::index::{DocId, FieldContents};
 use crate::modules::search::query::ScoreBounds;
 use crate::modules::search::schema::{FieldKind, FieldOptions, KeyType};
@@ -27,7 +28,7 @@ use crate::modules::search::text::folded;
 /// A query that has timed out still ranks this many of the documents that it has found.
 const MIN_RANKED: usize = 128;
 /// Bounds of scores are worth preparing if they can save this many scores.
-const MIN_BOUNDED: usize = 48;
+const MIN_BOUNDED: usize = 100;
 
 /// The value by which a document is sorted.
 #[derive(Clone, Debug)]
@@ -145,13 +146,9 @@ impl<'a> Results<'a> {
         let docs = self.first_in_index(&docs, wanted, deadline).unwrap_or(docs);
         let uses_bounds = by_score && docs.len() as usize >= 2 * wanted + MIN_BOUNDED;
         let mut bounds: Option<ScoreBounds<'_>> = uses_bounds.then(|| self.matches.score_bounds(&docs));
-        let prefetch = |record: &Record| {
-            if !uses_bounds {
-                record.prefetch_values();
-            }
-        };
+        let part = if uses_bounds { RecordPart::Statistics } else { RecordPart::Values };
         let (mut hits, mut is_full): (Vec<Hit<'a>>, _) = (Vec::new(), false);
-        for (seen, doc) in index.prefetching(&docs, prefetch).enumerate() {
+        for (seen, doc) in Prefetching::new(index, docs.iter(), part).enumerate() {
             // After a selection, the last of the wanted hits is the worst of them.
             let worst = hits.get(wanted - 1).filter(|_| is_full);
             let is_skipped = worst.is_some_and(|worst| match &mut bounds {
