@@ -78,15 +78,25 @@ impl State {
         self.search.has_work()
     }
 
-    /// Runs one slice of background work. Returns what the caller must free.
-    pub fn work(&mut self, ks: &Keyspace, clock: Clock) -> Vec<Garbage> {
-        self.search.work(ks.db(INDEXED_DB), &mut Deadline::slice(clock))
+    /// Runs one slice of background work. The caller must have taken the garbage.
+    pub fn work(&mut self, ks: &Keyspace, clock: Clock) {
+        self.search.work(ks.db(INDEXED_DB), &mut Deadline::slice(clock));
     }
 
-    /// Takes the place of [`State::work`] while the server is out of memory. The work that needs memory is then not
-    /// reported until the next [`State::cron`]. Returns what the caller must free.
-    pub fn pause(&mut self) -> Vec<Garbage> {
+    /// Returns true if [`State::work`] would need memory.
+    pub fn needs_memory(&self) -> bool {
+        self.search.is_scanning()
+    }
+
+    /// Takes the place of [`State::work`] while the server is out of memory. [`State::has_work`] then returns false until
+    /// the next [`State::cron`]. Returns true the first time that this work is paused.
+    pub fn pause(&mut self) -> bool {
         self.search.pause()
+    }
+
+    /// Returns what the caller must free.
+    pub fn take_garbage(&mut self) -> Vec<Garbage> {
+        self.search.take_garbage()
     }
 
     /// Runs the periodic tasks. Returns what the caller must free.

@@ -37,7 +37,7 @@ mod settings;
 mod suggestions;
 mod text;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::aggregate::OpenCursors;
 use self::catalog::Versions;
@@ -75,6 +75,7 @@ pub struct Search {
     has_work: bool,
     /// True if the scans wait until the server is below `maxmemory`.
     is_paused: bool,
+    has_been_paused: bool,
 }
 
 impl Search {
@@ -157,10 +158,20 @@ impl Search {
         self.indexes.get(name).or_else(by_alias).map(|index| &index.definition.name)
     }
 
-    /// Stops the scans until [`Search::work`] is called again. Returns the dropped indexes, which the caller must free.
-    pub(crate) fn pause(&mut self) -> Vec<Garbage> {
-        (self.has_work, self.is_paused) = (false, self.indexes.values().any(Index::is_scanning));
+    /// Returns true if an index has not indexed all existing keys yet.
+    pub(crate) fn is_scanning(&self) -> bool {
+        self.indexes.values().any(Index::is_scanning)
+    }
+
+    /// Returns the dropped indexes, which the caller must free.
+    pub(crate) fn take_garbage(&mut self) -> Vec<Garbage> {
         std::mem::take(&mut self.garbage)
+    }
+
+    /// Pauses the scans. Returns true the first time since they began.
+    pub(crate) fn pause(&mut self) -> bool {
+        (self.has_work, self.is_paused) = (false, true);
+        !std::mem::replace(&mut self.has_been_paused, true)
     }
 
     /// Makes paused scans count as work again, so that the caller checks whether they can continue.
@@ -168,13 +179,15 @@ impl Search {
         self.has_work |= self.is_paused;
     }
 
-    /// Indexes existing keys until the deadline. Returns the dropped indexes, which the caller must free.
-    pub(crate) fn work(&mut self, db: &Db, deadline: &mut Deadline) -> Vec<Garbage> {
+    /// Indexes existing keys until the deadline.
+    pub(crate) fn work(&mut self, db: &Db, deadline: &mut Deadline) {
         self.is_paused = false;
         // The indexes that are at the same point, as all are after a load, share one pass over the keys.
         while let Some(start) = self.indexes.values().find_map(|index| index.scan.clone()) {
             let takes_part = |index: &&mut Index| index.scan.as_ref() == Some(&start);
-            let is_covered = |key: &[u8]| self.prefixes.indexes_of(key).next().is_some();
+            let scanning = self.indexes.iter().filter(|(_, index)| index.scan.as_ref() == Some(&start));
+            let names: BTreeSet<Vec<u8>> = scanning.map(|(name, _)| name.clone()).collect();
+            let is_covered = |key: &[u8]| self.prefixes.indexes_of(key).any(|name| names.contains(name));
             let rest = start.clone().advance(db, deadline, is_covered, |key| {
                 for name in self.prefixes.indexes_of(key) {
                     if let Some(index) = self.indexes.get_mut(name).filter(takes_part) {
@@ -187,8 +200,8 @@ impl Search {
                 break;
             }
         }
-        self.has_work = self.indexes.values().any(Index::is_scanning);
-        std::mem::take(&mut self.garbage)
+        self.has_work = self.is_scanning();
+        self.has_been_paused &= self.has_work;
     }
 
     /// Returns the fields of INFO's section `search`.

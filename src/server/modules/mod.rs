@@ -196,12 +196,20 @@ fn run_internally(
 /// stays above `maxmemory`.
 #[cold]
 pub fn work(srv: &mut Server) {
-    srv.perform_evictions(None);
-    let ignores_limit = srv.replication.is_replica() && srv.config.replica_ignore_maxmemory;
-    let can_make_room = evict::is_active(srv) && !srv.evict.out_of_memory;
-    let must_pause = !ignores_limit && !can_make_room && srv.excess_memory().is_some();
-    let modules = &mut srv.subscribers.modules;
-    free(&srv.bio, if must_pause { modules.pause() } else { modules.work(&srv.ks, monotonic_ns) });
+    // Eviction takes into account what the background thread is about to free.
+    free(&srv.bio, srv.subscribers.modules.take_garbage());
+    if srv.subscribers.modules.needs_memory() {
+        srv.perform_evictions(None);
+        let ignores_limit = srv.replication.is_replica() && srv.config.replica_ignore_maxmemory;
+        let can_make_room = evict::is_active(srv) && !srv.evict.out_of_memory;
+        if !ignores_limit && !can_make_room && srv.excess_memory().is_some() {
+            if srv.subscribers.modules.pause() {
+                log::warn!("Indexing for search is paused at 'maxmemory'. Raise the limit, or drop the index.");
+            }
+            return;
+        }
+    }
+    srv.subscribers.modules.work(&srv.ks, monotonic_ns);
 }
 
 /// Runs the periodic tasks.

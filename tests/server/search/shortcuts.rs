@@ -5,7 +5,7 @@
 
 use redstart::base::rng::Rng;
 
-use super::{call, start};
+use super::{CREATE as CREATE_SMALL, call, found, start};
 use crate::harness::{Client, Reply, status, wait_until};
 
 const KEYS: usize = 400;
@@ -181,4 +181,28 @@ fn search_analyses_unchanged_text_again_if_its_language_or_the_schema_changes() 
     assert_eq!(count(client, "run"), Reply::Int(1));
     call(client, "FT.ALTER i SCHEMA ADD u TEXT");
     assert_eq!(count(client, "run·boat"), Reply::Int(1));
+}
+
+/// An unseeded XXH3 ignores the second eight bytes of a 32-byte value with this start.
+#[test]
+fn changed_text_is_indexed_again_even_if_a_public_hash_of_it_is_equal() {
+    let (_server, client) = &mut start("");
+    let script = "for _, word in ipairs({'hello', 'world'}) do \
+                  redis.call('HSET', 'd:1', 't', '\\184\\254l9#\\164K\\190 ' .. word .. '  and sixteen more') end";
+    call(client, CREATE_SMALL);
+    assert_eq!(client.call(&["EVAL", script, "0"]), Reply::Nil);
+    assert_eq!([found(client, "hello"), found(client, "world")], ["", "d:1"]);
+}
+
+#[test]
+fn dropped_index_causes_no_eviction() {
+    let (_server, client) = &mut start("maxmemory-policy allkeys-lru\n");
+    let script = "for n = 1, 1000 do local tags = {} for k = 1, 50 do tags[k] = n .. 'x' .. k end \
+                  redis.call('HSET', 'd:' .. n, 'g', table.concat(tags, ',')) end";
+    call(client, CREATE_SMALL);
+    assert_eq!(client.call(&["EVAL", script, "0"]), Reply::Nil);
+    let limit = client.info("used_memory").parse::<u64>().unwrap() + 200_000;
+    call(client, &format!("CONFIG SET maxmemory {limit}; MULTI; FT.DROPINDEX i; SETRANGE big 700000 x; EXEC"));
+    wait_until("the index to be freed", || client.info("lazyfreed_objects") != "0");
+    assert_eq!(client.info("evicted_keys"), "0");
 }

@@ -63,6 +63,14 @@ impl Context<'_> {
         self.find(name)?.ok_or_else(|| no_such_index(name))
     }
 
+    /// Returns the warning for the queries of an index that has stopped indexing the existing keys.
+    pub(super) fn pause_warning(&self, name: &[u8]) -> Option<&'static str> {
+        let name = self.search.resolve(name).filter(|_| self.search.is_paused)?;
+        self.search.indexes[name]
+            .is_scanning()
+            .then_some("Index contains partial data: indexing is paused at maxmemory")
+    }
+
     /// Prepares an index for a query at the time `now`. Returns it with the keyspace, from which documents are read.
     pub(super) fn open(
         &mut self,

@@ -107,6 +107,7 @@ pub(super) fn search(context: &mut Context<'_>, call: &mut Call<'_>, profile: &m
         return cluster::coordinate(context, call, (&index, &request), profile);
     }
     let mut deadline = Deadline::after_ms(context.env.clock, request.options.timeout_ms);
+    let pause_warning = context.pause_warning(call.arg(1));
     let (index, ks) = context.open(call.arg(1), call.now, &mut deadline)?;
     let mut results = Results::find(index, ks, call, &request, &mut deadline)?;
     let total = results.matches.docs.len();
@@ -116,7 +117,7 @@ pub(super) fn search(context: &mut Context<'_>, call: &mut Call<'_>, profile: &m
     let warning = match deadline.has_passed() {
         true if request.options.fails_on_timeout => return Err(TIMEOUT),
         true => Some(TIMEOUT_MESSAGE),
-        false => results.matches.is_truncated.then_some(TRUNCATED),
+        false => results.matches.is_truncated.then_some(TRUNCATED).or(pause_warning),
     };
     let page = hits.get(request.offset..).unwrap_or_default();
     request.write_reply(total, page, warning, call.reply, |hit, reply| results.write_hit(hit, reply));

@@ -7,11 +7,12 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-
-use twox_hash::XxHash3_64;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 use super::record::{Record, SortString, Statistics};
 use crate::base::float;
+use crate::base::hash::HashSeed;
 use crate::modules::json::{Budget, Json, JsonRef};
 use crate::modules::search::chinese;
 use crate::modules::search::document::{Document, FieldPath, bytes_of};
@@ -25,9 +26,13 @@ const POSITION_GAP: u32 = 100;
 /// The most words, tags, numbers and points of one document. It keeps the size of a record within 32 bits.
 const MAX_VALUES: usize = 1 << 26;
 const TOO_MANY_VALUES: &str = "The document has too many values to index";
-/// The most bytes of a sort string. A text is mostly sorted, which its start decides. Grouping needs a whole tag.
+/// The most bytes of a sort string. TEXT fields are mostly used for sorting, which the first bytes usually decide. TAG
+/// fields are also used for grouping, which needs the whole value.
 const SORTED_TEXT_BYTES: usize = 16;
 const SORTED_TAG_BYTES: usize = 48;
+
+/// Secret, so that a client cannot choose two texts with the same fingerprint. Fingerprints are never saved.
+static FINGERPRINT_SEED: LazyLock<HashSeed> = LazyLock::new(|| HashSeed::new(RandomState::new().hash_one(0)));
 
 /// Terms, each with its positions.
 type Terms = BTreeMap<Vec<u8>, Vec<u32>>;
@@ -96,7 +101,7 @@ pub(super) fn extract(
     let values = (0..definition.fields.len())
         .map(|field| extractor.field(field, document).map_err(|reason| Rejection { field, reason }))
         .collect::<Result<Vec<_>, _>>();
-    // A record has more terms than its text has words, so only the text can show that there are too many.
+    // The old record also counts stems, so it can exceed the limit although the text does not. Get the exact count.
     if same_text.is_some() && extractor.values > MAX_VALUES {
         return extract(definition, document, None);
     }
@@ -115,8 +120,8 @@ fn text_fingerprint(definition: &Definition, document: Document<'_>, language: L
     for (number, field) in fields.filter(|(_, field)| field.is_text() && !field.has(FieldOptions::NO_INDEX)) {
         let Some(source) = Source::of(definition, field, document)? else { continue };
         for string in source.strings(false)? {
-            let parts = [fingerprint, number as u64, XxHash3_64::oneshot(string)].map(u64::to_le_bytes);
-            fingerprint = XxHash3_64::oneshot(parts.as_flattened());
+            let parts = [fingerprint, number as u64, FINGERPRINT_SEED.hash(string)].map(u64::to_le_bytes);
+            fingerprint = FINGERPRINT_SEED.hash(parts.as_flattened());
         }
     }
     Ok(fingerprint)

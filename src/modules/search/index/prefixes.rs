@@ -31,7 +31,8 @@ impl Prefixes {
     /// Iterates over the names of the indexes that cover `key`.
     ///
     /// Each step takes the last entry that does not sort after the key. Every prefix of the key that is still to be
-    /// found is also a prefix of that entry, so the search continues with the bytes that the two have in common.
+    /// found is also a prefix of that entry, so the search continues with the bytes that the two have in common. With
+    /// the entries `a` and `ab1`, the key `ab2` finds `ab1`, continues with `ab`, and then finds `a`.
     pub(crate) fn indexes_of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Vec<u8>> {
         let mut rest = Some(key);
         let next_prefix = move || loop {

@@ -10,7 +10,8 @@
 //! The sum of the factors therefore gives a bound. It is computed for a window of document ids at a time, by adding the
 //! factor of each term to the documents in the term's list. Most words occur once or twice, so the bound is close.
 //!
-//! Invariants: a bound is never below the score, but it can be NaN. It uses the same word counts and averages as the score.
+//! Invariants: a bound is never below the score. It can be NaN, and the document is then not skipped. It uses the same word
+//! counts and averages as the score.
 //!
 //! Counterpart in C Redis: none. RediSearch scores every match.
 
@@ -26,7 +27,7 @@ use crate::modules::search::index::{DocId, Index};
 
 /// The number of document ids in a window.
 const WINDOW: u32 = 4096;
-/// A term counts for every match if it has this many times more documents, because its list would take too long to read.
+/// A term with over this many documents per match is assumed to be in every match. Its list would take too long to read.
 const MAX_DOCS_PER_MATCH: usize = 16;
 /// The lists of this many terms can be searched for a window in the time that scoring one document takes.
 const TERMS_PER_SCORE: usize = 8;
@@ -103,6 +104,7 @@ impl<'a> ScoreBounds<'a> {
             matches += 1;
         });
         for (postings, factor) in &self.terms {
+            // With few matches, or after the timeout, give up the bounds of this window.
             if matches * TERMS_PER_SCORE < self.terms.len() || deadline.charge(1 + matches / 16) {
                 return self.docs.range(window).for_each(|doc| self.sums[(doc - start) as usize] = f64::INFINITY);
             }
@@ -119,7 +121,7 @@ impl<'a> ScoreBounds<'a> {
         });
         let statistics = self.index.record(doc).statistics();
         let frequency = if self.has_text { statistics.max_frequency.max(1) } else { 1 };
-        // The highest frequency saturates, but the frequencies of a score do not.
+        // `max_frequency` is capped at `u32::MAX`, and is then not an upper bound.
         frequency < u32::MAX
             && self.scale * self.scoring.bound(self.sums[offset as usize], frequency, statistics) * MARGIN < score
     }

@@ -2,7 +2,8 @@
 //!
 //! A term is read one character at a time by a Levenshtein automaton. Its state records, for each number of edits, which
 //! prefixes of the word can be turned into the characters read so far. Once none can, no term that starts with these
-//! characters matches. The dictionary is sorted, so one search skips to the next character that would keep a state alive.
+//! characters matches. The dictionary is sorted, so one search skips to the next character that could still match.
+//! For "cat" with one edit, no term that starts with "bb" can match, so the search continues at "bc".
 //!
 //! Invariants: only terms that cannot match are skipped. The caller tests the others.
 //!
@@ -37,6 +38,7 @@ impl Automaton {
         (2 << self.word.len()) - 1
     }
 
+    /// Reads one character. A shift to the left moves on by one character of the word.
     fn step(&self, old: State, character: char) -> State {
         let equal = self.word.iter().rev().fold(0, |bits, other| bits << 1 | u64::from(*other == character));
         let mut new = old.map(|prefixes| (prefixes & equal) << 1);
@@ -47,7 +49,7 @@ impl Automaton {
         new
     }
 
-    /// Returns a text after `term` such that no term from `term` up to that text matches, or `None` if `term` may match.
+    /// Returns a string after `term` such that no term from `term` up to that string matches, or `None` if `term` may match.
     fn skip(&self, term: &[u8]) -> Option<Vec<u8>> {
         let mut state: State = std::array::from_fn(|edits| ((2 << edits) - 1) & self.prefixes());
         let start = &term[..term.len().min(4 * MAX_CHARACTERS)];
