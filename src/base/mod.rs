@@ -17,6 +17,7 @@ pub mod hash;
 pub(crate) mod histogram;
 pub mod ids;
 pub(crate) mod longdouble;
+pub(crate) mod lz4;
 pub mod lzf;
 pub mod millis;
 pub(crate) mod murmur;

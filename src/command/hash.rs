@@ -12,7 +12,7 @@ use super::spec::*;
 use crate::call::effects::Subkeys;
 use crate::call::{Call, Class, CmdError, Event};
 use crate::ds::element::Elem;
-use crate::keyspace::{EntryRef, Keyspace, ValueGuard, View, event};
+use crate::keyspace::{EntryRef, Keyspace, ValueGuard, event};
 use crate::resp::ReplyBuf;
 use crate::value::{Hash, HashRef, ValueRef};
 
@@ -87,8 +87,8 @@ fn delete_expired_fields<'f>(
 /// value.
 pub(super) fn expire_field_if_needed(ks: &mut Keyspace, key: &[u8], field: &[u8], call: &mut Call<'_>) {
     let now = Keyspace::field_clock(call);
-    let is_expired = match ks.inspect_in(call.db(), key, call).map(EntryRef::view) {
-        Some(View::Object(ValueRef::Hash(hash))) => hash.is_expired(field, now),
+    let is_expired = match ks.inspect_in(call.db(), key, call).and_then(EntryRef::collection) {
+        Some(ValueRef::Hash(hash)) => hash.is_expired(field, now),
         _ => false,
     };
     if is_expired && let Ok(Some(mut hash)) = ks.write_typed::<Hash>(key, call) {

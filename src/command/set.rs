@@ -11,7 +11,7 @@
 use super::spec::*;
 use crate::call::{Call, Class, CmdError, Event};
 use crate::ds::element::Elem;
-use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, RemovedValue, View, discard, event};
+use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, RemovedValue, discard, event};
 use crate::resp::ReplyBuf;
 use crate::value::{Set, SetRef, Typed, ValueRef};
 
@@ -78,8 +78,8 @@ fn read_sets<'a>(
         visible.push(ks.read_typed::<Set>(key, call)?.is_some());
     }
     let entries = &ks.db(call.db()).entries;
-    let borrow = |key: &[u8]| match entries.get(entries.hash(key), key).map(EntryRef::view) {
-        Some(View::Object(ValueRef::Set(set))) => Some(set),
+    let borrow = |key: &[u8]| match entries.get(entries.hash(key), key).and_then(EntryRef::collection) {
+        Some(ValueRef::Set(set)) => Some(set),
         _ => None,
     };
     Ok(keys.zip(visible).map(|(key, visible)| if visible { borrow(key) } else { None }).collect())

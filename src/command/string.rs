@@ -10,10 +10,9 @@
 //! Counterpart in C Redis: `t_string.c`.
 
 use super::spec::*;
-use crate::base::num::{self, IntBuf};
 use crate::base::shared_bytes::SHARED_MIN;
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
-use crate::keyspace::{EntryRef, View};
+use crate::keyspace::{EntryRef, ValueBuf, View};
 use crate::resp::ReplyBuf;
 
 mod compare;
@@ -67,7 +66,7 @@ pub(super) const SET_EVENT: Event = Event::new(Class::STRING, "set");
 /// returns WRONGTYPE without writing a reply.
 #[inline(always)]
 fn reply_string(reply: &mut ReplyBuf, entry: EntryRef<'_>) -> CmdResult {
-    match entry.view() {
+    match entry.view(&mut ValueBuf::new()) {
         View::Int(i) => reply.bulk_int(i),
         View::Str(bytes) if bytes.len() >= SHARED_MIN => reply_large_string(reply, entry, bytes),
         View::Str(bytes) => reply.bulk(bytes),
@@ -84,21 +83,13 @@ fn reply_large_string(reply: &mut ReplyBuf, entry: EntryRef<'_>, bytes: &[u8]) {
     }
 }
 
-/// Returns the bytes of a string value. An integer is formatted into `digits`.
-pub(super) fn bytes_of<'a>(value: View<'a>, digits: &'a mut IntBuf) -> Result<&'a [u8], CmdError> {
-    match value {
-        View::Int(i) => Ok(num::format_i64(i, digits)),
-        View::Str(bytes) => Ok(bytes),
-        View::Object(_) => Err(CmdError::WrongType),
-    }
+/// Returns the bytes of a string value, or WRONGTYPE.
+pub(super) fn bytes_of<'a>(entry: EntryRef<'a>, buf: &'a mut ValueBuf) -> Result<&'a [u8], CmdError> {
+    entry.string(buf).ok_or(CmdError::WrongType)
 }
 
-fn len_of(value: View<'_>) -> Result<usize, CmdError> {
-    match value {
-        View::Int(i) => Ok(num::digits10_i64(i)),
-        View::Str(bytes) => Ok(bytes.len()),
-        View::Object(_) => Err(CmdError::WrongType),
-    }
+fn len_of(entry: EntryRef<'_>) -> Result<usize, CmdError> {
+    entry.string_len().ok_or(CmdError::WrongType)
 }
 
 /// Returns an error if `len + added` exceeds `limit`. Commands from the master or the AOF are exempt, because they were

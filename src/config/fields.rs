@@ -178,6 +178,8 @@ config! {
     /// The cgroup's memory limit, or else the machine's memory, in bytes. Not a directive: the server fills it in.
     available_memory: u64 = 0,
     maxmemory_close_unread_clients: bool = true,
+    value_compression: bool = false,
+    value_compression_always: bool = false,
     maxmemory_policy: MaxmemoryPolicy = MaxmemoryPolicy::Noeviction,
     import_mode: bool = false,
     maxmemory_samples: u32 = 5,

@@ -72,7 +72,7 @@ impl Keyspace {
         self.room_after_evicting(self.settings.memory_limit.evictable)
     }
 
-    fn room_after_evicting(&self, evictable: Option<KeyScope>) -> u64 {
+    pub(super) fn room_after_evicting(&self, evictable: Option<KeyScope>) -> u64 {
         let limit = &self.settings.memory_limit;
         let used = || ((limit.allocated)().saturating_sub(self.spare_bytes() + limit.not_counted)) as u64;
         match evictable {

@@ -232,7 +232,7 @@ mod tests {
             let expire_at = (n % 3 == 0).then(|| Millis(5_000 + i64::from(n)));
             assert_eq!((entry.expires_at(), entry.access()), (expire_at, n & 0xffff));
             let mut actual = Vec::new();
-            match entry.view() {
+            match entry.view(&mut crate::keyspace::ValueBuf::new()) {
                 crate::keyspace::View::Int(number) => crate::base::num::write_i64(&mut actual, number),
                 crate::keyspace::View::Str(bytes) => actual.extend_from_slice(bytes),
                 crate::keyspace::View::Object(_) => panic!("a string was put there"),

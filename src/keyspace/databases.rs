@@ -62,6 +62,8 @@ impl Keyspace {
                 self.changes.record_database(DbChange::Loaded(DbId(index as u32)));
             }
             new.entries.hide_slots(&db.entries.hidden_slots());
+            // The mode may have changed during the load.
+            new.entries.set_compression_mode(db.entries.compression_mode());
             *db = new;
         }
         self.enable_changes_for_loaded_values();

@@ -130,7 +130,7 @@ impl Db {
         self.wheel.memory_usage() + self.hashes.memory_usage()
     }
 
-    /// Returns an empty database with the same hash seed and cluster setting.
+    /// Returns an empty database with the same hash seed, cluster setting and compression mode.
     pub(crate) fn empty_like(&self) -> Db {
         Db::with_entries(self.entries.empty_like())
     }

@@ -11,11 +11,14 @@
 //! Counterpart in C Redis: `db->dict`.
 #![allow(unsafe_code)]
 
+pub(super) mod compression;
+
 use std::collections::VecDeque;
 use std::ptr::NonNull;
 
+use self::compression::Compression;
 use super::by_slot::{FINGERPRINT_BITS, KeysBySlot, SLOTS, SlotOf, position_of};
-use super::entry::{self, EntryCell, EntryRef, ExpireMeta, NewValue, RemovedValue, View};
+use super::entry::{self, EntryCell, EntryRef, ExpireMeta, NewValue, RemovedValue, ValueBuf};
 use crate::base::bytes::is_same;
 use crate::base::hash::HashSeed;
 use crate::base::rng::Rng;
@@ -35,6 +38,7 @@ pub struct Entries {
     spare_in_values: usize,
     /// The index of keys by hash slot. Present only in cluster mode.
     by_slot: Option<Box<(SlotOf, KeysBySlot)>>,
+    compression: Option<Box<Compression>>,
 }
 
 /// Converts an entry's address to the handle stored in the table.
@@ -51,11 +55,12 @@ fn pointer_of(handle: Handle) -> NonNull<u8> {
 /// Returns the entry that a handle points to.
 ///
 /// # Safety
-/// The handle must come from the table of an `Entries` that is borrowed for `'a`.
+/// The handle must come from the table of the `Entries` that `compression` is borrowed from, and the entry must not
+/// change while the result is in use.
 #[inline]
-unsafe fn entry_of<'a>(handle: Handle) -> EntryRef<'a> {
+unsafe fn entry_of(handle: Handle, compression: &Option<Box<Compression>>) -> EntryRef<'_> {
     // SAFETY: every handle in the table points to an initialised entry.
-    unsafe { EntryRef::from_ptr(pointer_of(handle)) }
+    unsafe { EntryRef::new(pointer_of(handle), compression) }
 }
 
 impl Entries {
@@ -68,12 +73,14 @@ impl Entries {
             arrays: 0,
             spare_in_values: 0,
             by_slot: None,
+            compression: None,
         }
     }
 
-    /// Returns an empty `Entries` with the same hash seed and cluster setting.
+    /// Returns an empty `Entries` with the same hash seed, cluster setting and compression mode.
     pub(crate) fn empty_like(&self) -> Entries {
         let mut fresh = Entries::new(self.seed);
+        fresh.compression = Compression::new(self.compression_mode());
         if let Some(by_slot) = &self.by_slot {
             fresh.enable_slot_index(by_slot.0);
             fresh.hide_slots(&self.hidden_slots());
@@ -124,7 +131,7 @@ impl Entries {
             }
             self.table.for_each_candidate(fingerprint, FINGERPRINT_BITS, |handle| {
                 // SAFETY: the handle comes from this table, which is borrowed with `self`.
-                let entry: EntryRef<'a> = unsafe { entry_of(handle) };
+                let entry: EntryRef<'a> = unsafe { entry_of(handle, &self.compression) };
                 let has_fingerprint = self.seed.hash(entry.key()) as u32 & ((1 << FINGERPRINT_BITS) - 1) == fingerprint;
                 if has_fingerprint && slot_of(entry.key()) == slot {
                     *budget = budget.saturating_sub(1);
@@ -218,14 +225,14 @@ impl Entries {
     #[inline]
     fn slot(&self, hash: u64, key: &[u8]) -> Option<Slot> {
         // SAFETY: the handles come from this table, so they point to live entries.
-        self.table.find(hash, |h| is_same(unsafe { entry_of(h) }.key(), key))
+        self.table.find(hash, |h| is_same(unsafe { entry_of(h, &self.compression) }.key(), key))
     }
 
     #[inline]
     pub fn get(&self, hash: u64, key: &[u8]) -> Option<EntryRef<'_>> {
         let slot = self.slot(hash, key)?;
         // SAFETY: the handle comes from this table, which is borrowed with `self`.
-        Some(unsafe { entry_of(slot.handle()) })
+        Some(unsafe { entry_of(slot.handle(), &self.compression) })
     }
 
     #[inline]
@@ -248,7 +255,7 @@ impl Entries {
     /// `record` is the record's id.
     pub(crate) fn by_record(&mut self, partial: u64, record: u16) -> Option<EntryMut<'_>> {
         // SAFETY: the handles come from this table, so they point to live entries.
-        let predicate = |h| unsafe { entry_of(h) }.expire_meta().is_some_and(|s| s.record == record);
+        let predicate = |h| unsafe { entry_of(h, &self.compression) }.expire_meta().is_some_and(|s| s.record == record);
         let slot = self.table.find(partial, predicate)?;
         let at = pointer_of(slot.handle());
         Some(EntryMut { entries: self, slot, at })
@@ -258,9 +265,9 @@ impl Entries {
     /// timing wheel record. The record's id is not checked.
     pub(crate) fn find_volatile(&self, partial: u64) -> Option<EntryRef<'_>> {
         // SAFETY: the handles come from this table, so they point to live entries.
-        let slot = self.table.find(partial, |h| unsafe { entry_of(h) }.expire_meta().is_some())?;
+        let slot = self.table.find(partial, |h| unsafe { entry_of(h, &self.compression) }.expire_meta().is_some())?;
         // SAFETY: the handle comes from this table, which is borrowed with `self`.
-        Some(unsafe { entry_of(slot.handle()) })
+        Some(unsafe { entry_of(slot.handle(), &self.compression) })
     }
 
     /// Returns the entry that satisfies `predicate`, given the low 40 bits of its key's hash (`partial`).
@@ -270,13 +277,21 @@ impl Entries {
         predicate: impl Fn(EntryRef<'_>) -> bool,
     ) -> Option<EntryMut<'_>> {
         // SAFETY: the handles come from this table, so they point to live entries.
-        let slot = self.table.find(partial, |h| predicate(unsafe { entry_of(h) }))?;
+        let slot = self.table.find(partial, |h| predicate(unsafe { entry_of(h, &self.compression) }))?;
         let at = pointer_of(slot.handle());
         Some(EntryMut { entries: self, slot, at })
     }
 
     /// Inserts a key, which must not exist yet.
+    #[inline(always)]
     pub fn insert(&mut self, hash: u64, key: &[u8], meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) {
+        match self.compression {
+            None => self.insert_verbatim(hash, key, meta, access, value),
+            Some(_) => self.insert_compressing(hash, key, meta, access, value),
+        }
+    }
+
+    fn insert_verbatim(&mut self, hash: u64, key: &[u8], meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) {
         self.external_count += value.owns_external() as usize;
         self.arrays += usize::from(value.is_array());
         self.spare_in_values += value.spare_bytes();
@@ -285,7 +300,7 @@ impl Entries {
         unsafe { entry::write(at, key, meta, access, value) };
         let seed = &self.seed;
         // SAFETY: the handles come from this table, so they point to live entries.
-        self.table.insert(hash, handle_of(at), |h| seed.hash(unsafe { entry_of(h) }.key()));
+        self.table.insert(hash, handle_of(at), |h| seed.hash(unsafe { entry_of(h, &self.compression) }.key()));
         if let Some(by_slot) = &mut self.by_slot {
             by_slot.1.insert(by_slot.0(key), hash);
         }
@@ -310,14 +325,14 @@ impl Entries {
 
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
         // SAFETY: the handles come from this table, which is borrowed with `self`.
-        self.table.iter().map(|h| unsafe { entry_of(h) })
+        self.table.iter().map(|h| unsafe { entry_of(h, &self.compression) })
     }
 
     /// Like [`Entries::iter`], for a caller that reads all entries in full, such as a snapshot. The small entries come
     /// first, in the order of their pages, so that their cost is about the same whether or not they fit in the CPU cache.
     pub(crate) fn iter_by_address(&self) -> impl Iterator<Item = EntryRef<'_>> {
         // SAFETY: every live block holds an initialised entry, and the arena is borrowed with `self`.
-        let small = self.blocks.small_blocks().map(|at| unsafe { EntryRef::from_ptr(at) });
+        let small = self.blocks.small_blocks().map(|at| unsafe { EntryRef::new(at, &self.compression) });
         small.chain(self.large_entries())
     }
 
@@ -329,7 +344,7 @@ impl Entries {
         let is_large = self.blocks.large_block_test();
         let handles = self.table.handles().filter(move |h| is_large(pointer_of(*h))).take(self.blocks.large_blocks());
         // SAFETY: the handles come from this table, which is borrowed with `self`.
-        let mut entries = handles.inspect(|h| h.prefetch()).map(|h| unsafe { entry_of(h) });
+        let mut entries = handles.inspect(|h| h.prefetch()).map(|h| unsafe { entry_of(h, &self.compression) });
         let mut window: VecDeque<EntryRef<'_>> = entries.by_ref().take(2 * DISTANCE).collect();
         std::iter::from_fn(move || {
             let next = window.pop_front()?;
@@ -344,27 +359,27 @@ impl Entries {
     /// Runs one step of SCAN: calls `visit` for each entry of a bucket. Returns the next cursor, or 0 at the end.
     pub fn scan<'a>(&'a self, cursor: u64, mut visit: impl FnMut(EntryRef<'a>)) -> u64 {
         // SAFETY: the handles come from this table, which is borrowed with `self`.
-        self.table.scan(cursor, |h| visit(unsafe { entry_of(h) }))
+        self.table.scan(cursor, |h| visit(unsafe { entry_of(h, &self.compression) }))
     }
 
     /// Returns an approximately uniformly chosen entry. `random` supplies random bits.
     pub fn random(&self, random: impl FnMut() -> u64) -> Option<EntryRef<'_>> {
         // SAFETY: the handle comes from this table, which is borrowed with `self`.
-        self.table.random(random).map(|h| unsafe { entry_of(h) })
+        self.table.random(random).map(|h| unsafe { entry_of(h, &self.compression) })
     }
 
     /// Visits the entries of one random table bucket.
     pub(crate) fn sample_bucket(&self, draws: &mut BucketDraws, rng: &mut Rng, mut visit: impl FnMut(EntryRef<'_>)) {
         // SAFETY: the handles come from this table, which is borrowed with `self`.
-        self.table.sample_bucket(draws, rng, |h| visit(unsafe { entry_of(h) }));
+        self.table.sample_bucket(draws, rng, |h| visit(unsafe { entry_of(h, &self.compression) }));
     }
 
     /// Returns an entry whose key has this 64-bit hash.
     pub(crate) fn with_hash(&self, hash: u64) -> Option<EntryRef<'_>> {
         // SAFETY: the handles come from this table, so they point to live entries.
-        let slot = self.table.find(hash, |h| self.hash(unsafe { entry_of(h) }.key()) == hash)?;
+        let slot = self.table.find(hash, |h| self.hash(unsafe { entry_of(h, &self.compression) }.key()) == hash)?;
         // SAFETY: the handle comes from this table, which is borrowed with `self`.
-        Some(unsafe { entry_of(slot.handle()) })
+        Some(unsafe { entry_of(slot.handle(), &self.compression) })
     }
 
     /// Presizes the table for `expected` keys, before a file of known size is loaded.
@@ -377,7 +392,7 @@ impl Entries {
     pub fn rebalance(&mut self, steps: usize) -> bool {
         let seed = &self.seed;
         // SAFETY: the handles come from this table, so they point to live entries.
-        self.table.rebalance(steps, |h| seed.hash(unsafe { entry_of(h) }.key()))
+        self.table.rebalance(steps, |h| seed.hash(unsafe { entry_of(h, &self.compression) }.key()))
     }
 
     /// Runs one defragmentation step ([`Value::compact`]) on a large collection in the bucket at this SCAN cursor.
@@ -389,7 +404,7 @@ impl Entries {
         let mut shrunk = Vec::new();
         self.table.scan(cursor, |handle| {
             // SAFETY: the handles come from this table, so they point to live entries.
-            let spare = unsafe { entry_of(handle) }.object().map_or(0, Value::spare_bytes);
+            let spare = unsafe { entry_of(handle, &self.compression) }.object().map_or(0, Value::spare_bytes);
             shrunk.extend((spare > 0).then_some((handle, spare)));
         });
         shrunk.into_iter().any(|(handle, before)| {
@@ -410,7 +425,7 @@ impl Entries {
             let at = pointer_of(handle);
             // SAFETY: the handles come from this table. Each entry moves at most once, and nothing else changes during
             // the loop.
-            let entry: EntryRef<'_> = unsafe { entry_of(handle) };
+            let entry: EntryRef<'_> = unsafe { entry_of(handle, &self.compression) };
             // SAFETY: the block came from this arena for an entry of this length.
             let Some(better) = (unsafe { self.blocks.alloc_for_relocation(at, entry.block_len(), boundary) }) else {
                 continue;
@@ -482,7 +497,7 @@ impl Drop for Entries {
             // SAFETY: each entry is visited once and never read again. Small blocks are freed with the arena; a large
             // block is freed here, with the length it was allocated with.
             unsafe {
-                let len = entry_of(handle).block_len();
+                let len = entry_of(handle, &self.compression).block_len();
                 drop(EntryCell::from_ptr(at).take_external());
                 if len > crate::ds::blocks::SMALL_MAX {
                     self.blocks.free(at, len);
@@ -514,13 +529,21 @@ impl<'a> EntryMut<'a> {
     #[inline]
     pub fn entry(&self) -> EntryRef<'_> {
         // SAFETY: the entry lives while `entries` is borrowed and `self` is not changed.
-        unsafe { EntryRef::from_ptr(self.at) }
+        unsafe { EntryRef::new(self.at, &self.entries.compression) }
     }
 
     #[inline]
     pub(crate) fn into_entry(self) -> EntryRef<'a> {
         // SAFETY: the exclusive borrow is converted to a shared borrow with the same lifetime.
-        unsafe { EntryRef::from_ptr(self.at) }
+        unsafe { EntryRef::new(self.at, &self.entries.compression) }
+    }
+
+    /// Returns the stored bytes of a compressed string together with the owner of its dictionary.
+    #[inline]
+    fn compressed_and_owner(&mut self) -> Option<(&[u8], &mut Compression)> {
+        let compression = self.entries.compression.as_deref_mut()?;
+        // SAFETY: the entry cannot change while `self` is borrowed, and is not part of `compression`.
+        Some((unsafe { EntryRef::from_ptr(self.at) }.compressed()?, compression))
     }
 
     #[inline]
@@ -552,24 +575,26 @@ impl<'a> EntryMut<'a> {
 
     /// Calls `edit` on the string's heap buffer. An integer or inline string is first moved to such a buffer.
     pub(crate) fn edit_string<R>(&mut self, edit: impl FnOnce(&mut Vec<u8>) -> R) -> R {
-        let own = match self.entry().view() {
-            View::Int(i) => {
-                let mut digits = Vec::new();
-                crate::base::num::write_i64(&mut digits, i);
-                Some(digits)
-            }
-            View::Str(s) if self.entry().external_len() == 0 => Some(s.to_vec()),
-            _ => None,
-        };
-        if let Some(buffer) = own {
+        if self.entry().external_len() == 0 {
+            let buffer = self.entry().string(&mut ValueBuf::new()).expect("the value is a string").to_vec();
             let (meta, access) = (self.entry().expire_meta(), self.entry().access());
-            self.replace(meta, access, NewValue::Owned(buffer));
+            self.release_dictionary();
+            self.replace_verbatim(meta, access, NewValue::Owned(buffer));
         }
         self.cell().edit_buffer(edit).expect("the value was just given a buffer")
     }
 
     /// Replaces the entry's value, TTL and LRU/LFU bits. Returns the old value's heap allocations.
+    #[inline(always)]
     pub fn replace(&mut self, meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) -> RemovedValue {
+        match self.entries.compression {
+            None => self.replace_verbatim(meta, access, value),
+            Some(_) => self.replace_compressing(meta, access, value),
+        }
+    }
+
+    /// Like [`EntryMut::replace`], but does not compress. The caller must have released the old value's dictionary.
+    fn replace_verbatim(&mut self, meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) -> RemovedValue {
         match (self.entry().is_array(), value.is_array()) {
             (false, true) => self.entries.arrays += 1,
             (true, false) => self.entries.arrays -= 1,
@@ -617,6 +642,7 @@ impl<'a> EntryMut<'a> {
     /// Like [`EntryMut::remove`], but also returns the borrow of the `Entries`.
     pub(super) fn remove_and_release(mut self) -> (RemovedValue, &'a mut Entries) {
         self.entries.arrays -= usize::from(self.entry().is_array());
+        self.release_dictionary();
         let removed = self.take_external();
         let len = self.entry().block_len();
         let entries = self.entries;

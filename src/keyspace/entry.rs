@@ -9,7 +9,7 @@
 //! 1 | 4       key length
 //! n           key
 //! value       Int:    8 bytes, an i64
-//!             Inline: 1 | 4 bytes of length, the bytes
+//!             Inline: 1 | 4 bytes of length, the bytes; bit 6 marks a compressed string (see `value::compression`)
 //!             Raw:    24 bytes, `BufferParts`: a string that is large or was edited in place (bit 6)
 //!             Object: 8 bytes, a Box<Value>
 //!             Small:  1 | 4 bytes of length, the bytes of a small list, set, hash or sorted set (InlineEncoding);
@@ -26,15 +26,17 @@
 
 mod buffer;
 
-use std::marker::PhantomData;
 use std::ptr::NonNull;
 
 use self::buffer::{BufferParts, RAW_PARTS};
+use super::entries::compression::{CompressedBytes, Compression};
 use crate::base::copy;
 use crate::base::millis::Millis;
+use crate::base::num::{self, IntBuf};
 use crate::base::shared_bytes::SharedBytes;
 use crate::ds::blocks::{Blocks, SMALL_MAX};
 use crate::ds::table::prefetch;
+use crate::value::compression::plain_len;
 use crate::value::{InlineEncoding, Typed, Value, ValueRef};
 
 pub use crate::value::View;
@@ -64,11 +66,15 @@ const FIELD_TTLS: u8 = GROWN;
 const MODULE: u8 = GROWN;
 /// Entry flag that turns the kind `ZSET` into an inline array.
 const ARRAY: u8 = GROWN;
+/// Entry flag that turns the kind `INLINE` into a compressed string.
+const COMPRESSED: u8 = GROWN;
 
 const HEAD: usize = 4;
 const EXPIRE_META_LEN: usize = 10;
 /// The maximum length of a string stored inside the entry. Longer strings get their own buffer.
 pub(super) const INLINE_MAX: usize = 4096;
+/// The maximum length of a string whose encoding is reported as `embstr`.
+pub(super) const EMBSTR_MAX: usize = 44;
 /// The maximum size in bytes of a collection stored inside the entry. Kept small because every modification copies the
 /// collection out and back.
 const SMALL_VALUE_MAX: usize = 512;
@@ -82,6 +88,8 @@ pub enum NewValue<'a> {
     Owned(Vec<u8>),
     /// A large string whose buffer no other key holds. The entry takes this reference.
     Shared(SharedBytes),
+    /// A compressed string, which is stored inside the entry whatever its length.
+    Compressed(CompressedBytes<'a>),
     /// The encoded bytes of a collection that is small enough to store inline.
     Small(InlineEncoding, &'a [u8]),
     /// A collection, which is copied into the entry if it is small enough.
@@ -107,7 +115,7 @@ impl NewValue<'_> {
     /// Returns true if an entry with this value owns memory outside its block.
     pub(super) fn owns_external(&self) -> bool {
         match self {
-            NewValue::Int(_) | NewValue::Small(..) => false,
+            NewValue::Int(_) | NewValue::Compressed(_) | NewValue::Small(..) => false,
             NewValue::Bytes(bytes) => bytes.len() > INLINE_MAX,
             NewValue::Owned(_) | NewValue::Shared(_) => true,
             NewValue::Object(value) => small(value).is_none(),
@@ -174,23 +182,48 @@ impl ExpireMeta {
     }
 }
 
+/// Space for the bytes of a string that its entry stores in another form.
+#[derive(Default)]
+pub struct ValueBuf {
+    digits: IntBuf,
+    decompressed: Vec<u8>,
+}
+
+impl ValueBuf {
+    #[inline(always)]
+    pub fn new() -> ValueBuf {
+        ValueBuf::default()
+    }
+}
+
 /// A read-only entry, borrowed from the [`super::entries::Entries`] that owns it.
 #[derive(Clone, Copy)]
 pub struct EntryRef<'a> {
     at: NonNull<u8>,
-    life: PhantomData<&'a u8>,
+    /// The dictionaries of the entry's database.
+    compression: &'a Option<Box<Compression>>,
 }
 
 impl<'a> EntryRef<'a> {
     /// # Safety
     /// `at` must point to a block initialised by [`write`](fn@write) that is neither freed nor modified during `'a`.
+    #[inline]
+    pub(super) unsafe fn new(at: NonNull<u8>, compression: &'a Option<Box<Compression>>) -> EntryRef<'a> {
+        EntryRef { at, compression }
+    }
+
+    /// Returns an entry whose value cannot be decompressed, for code that needs only its layout.
+    ///
+    /// # Safety
+    /// Same as for [`EntryRef::new`].
+    #[inline]
     pub(super) unsafe fn from_ptr(at: NonNull<u8>) -> EntryRef<'a> {
-        EntryRef { at, life: PhantomData }
+        EntryRef { at, compression: &None }
     }
 
     #[inline]
     fn flags(self) -> u8 {
-        // SAFETY: `from_ptr` requires a valid entry, and byte 0 holds its flags.
+        // SAFETY: the constructors require a valid entry, and byte 0 holds its flags.
         unsafe { self.at.read() }
     }
 
@@ -249,8 +282,89 @@ impl<'a> EntryRef<'a> {
         self.slice(at, len)
     }
 
+    /// Returns the value. A compressed string is decompressed into `buf`.
     #[inline(always)]
-    pub fn view(self) -> View<'a> {
+    pub fn view<'b>(self, buf: &'b mut ValueBuf) -> View<'b>
+    where
+        'a: 'b,
+    {
+        self.view_in(&mut buf.decompressed)
+    }
+
+    #[inline(always)]
+    fn view_in<'b>(self, decompressed: &'b mut Vec<u8>) -> View<'b>
+    where
+        'a: 'b,
+    {
+        match self.stored_view() {
+            View::Str(stored) if self.is_compressed() => {
+                *decompressed = self.decompress(stored);
+                View::Str(decompressed)
+            }
+            view => view,
+        }
+    }
+
+    #[inline(never)]
+    fn decompress(self, stored: &[u8]) -> Vec<u8> {
+        self.compression.as_ref().expect("a compressed value has a dictionary").compressor.decompress(stored)
+    }
+
+    /// Returns the bytes of a string, or `None` for another type. An integer is formatted into `buf`.
+    #[inline]
+    pub fn string<'b>(self, buf: &'b mut ValueBuf) -> Option<&'b [u8]>
+    where
+        'a: 'b,
+    {
+        match self.view_in(&mut buf.decompressed) {
+            View::Int(i) => Some(num::format_i64(i, &mut buf.digits)),
+            View::Str(bytes) => Some(bytes),
+            View::Object(_) => None,
+        }
+    }
+
+    /// Returns the length of a string, or `None` for another type.
+    #[inline]
+    pub fn string_len(self) -> Option<usize> {
+        match self.stored_view() {
+            View::Int(i) => Some(num::digits10_i64(i)),
+            View::Str(stored) if self.is_compressed() => Some(plain_len(stored)),
+            View::Str(bytes) => Some(bytes.len()),
+            View::Object(_) => None,
+        }
+    }
+
+    /// Returns the value unless it is a string.
+    #[inline(always)]
+    pub fn collection(self) -> Option<ValueRef<'a>> {
+        if let View::Object(value) = self.stored_view() { Some(value) } else { None }
+    }
+
+    /// Returns the value if it is a string in a buffer of its own.
+    pub(crate) fn string_buffer(self) -> Option<&'a [u8]> {
+        match self.stored_view() {
+            View::Str(bytes) if self.kind() == RAW => Some(bytes),
+            _ => None,
+        }
+    }
+
+    #[inline(always)]
+    fn is_compressed(self) -> bool {
+        self.flags() & (KIND | COMPRESSED) == INLINE | COMPRESSED
+    }
+
+    /// Returns the stored bytes of a compressed string.
+    #[inline]
+    pub(super) fn compressed(self) -> Option<&'a [u8]> {
+        self.is_compressed().then(|| {
+            let (at, len) = self.inline_span();
+            self.slice(at, len)
+        })
+    }
+
+    /// Like [`EntryRef::view`], but returns a compressed string as it is stored.
+    #[inline(always)]
+    fn stored_view(self) -> View<'a> {
         match self.kind() {
             INT => View::Int(i64::from_ne_bytes(self.load(self.value_at()))),
             INLINE => {
@@ -355,9 +469,10 @@ impl<'a> EntryRef<'a> {
 
     /// Returns the name reported by OBJECT ENCODING.
     pub fn encoding(self) -> &'static str {
-        match self.view() {
+        let is_edited = self.flags() & (KIND | GROWN) == RAW | GROWN;
+        match self.stored_view() {
             View::Int(_) => "int",
-            View::Str(s) if s.len() <= 44 && self.flags() & GROWN == 0 => "embstr",
+            View::Str(_) if self.string_len() <= Some(EMBSTR_MAX) && !is_edited => "embstr",
             View::Str(_) => "raw",
             View::Object(value) => value.encoding(),
         }
@@ -365,10 +480,7 @@ impl<'a> EntryRef<'a> {
 
     /// Returns the name reported by TYPE.
     pub fn type_name(self) -> &'static str {
-        match self.view() {
-            View::Object(value) => value.type_name(),
-            _ => "string",
-        }
+        self.collection().map_or("string", ValueRef::type_name)
     }
 
     /// Returns the size of the entry's block in bytes, rounded up to its size class.
@@ -428,6 +540,7 @@ pub(super) fn encoded_len(key: &[u8], has_ttl: bool, value: &NewValue<'_>) -> us
         NewValue::Int(_) => 8,
         NewValue::Bytes(b) if b.len() <= INLINE_MAX => len_field(b.len()) + b.len(),
         NewValue::Bytes(_) | NewValue::Owned(_) | NewValue::Shared(_) => RAW_PARTS,
+        NewValue::Compressed(stored) => len_field(stored.get().len()) + stored.get().len(),
         NewValue::Small(_, bytes) => len_field(bytes.len()) + bytes.len(),
         NewValue::Object(value) => small(value).map_or(8, |(_, bytes)| len_field(bytes.len()) + bytes.len()),
     }
@@ -487,6 +600,7 @@ pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], meta: Option<ExpireMeta>
         NewValue::Bytes(b) if b.len() <= INLINE_MAX => INLINE | long(b),
         NewValue::Bytes(_) | NewValue::Shared(_) => RAW,
         NewValue::Owned(_) => RAW | GROWN,
+        NewValue::Compressed(stored) => INLINE | COMPRESSED | long(stored.get()),
         NewValue::Small(encoding, bytes) => small_kind(*encoding) | long(bytes),
         NewValue::Object(value) => small(value).map_or(OBJECT, |(encoding, bytes)| small_kind(encoding) | long(bytes)),
     };
@@ -506,6 +620,7 @@ pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], meta: Option<ExpireMeta>
             NewValue::Bytes(b) => put_parts(&mut writer, BufferParts::of_vec(b.to_vec())),
             NewValue::Owned(v) => put_parts(&mut writer, BufferParts::of_vec(v)),
             NewValue::Shared(shared) => put_parts(&mut writer, BufferParts::of_shared(shared)),
+            NewValue::Compressed(stored) => writer.put_length_prefixed(stored.get()),
             NewValue::Small(_, bytes) => writer.put_length_prefixed(bytes),
             NewValue::Object(o) => match small(&o) {
                 Some((_, bytes)) => writer.put_length_prefixed(bytes),
@@ -554,7 +669,7 @@ pub(super) struct EntryCell(NonNull<u8>);
 
 impl EntryCell {
     /// # Safety
-    /// Same as for [`EntryRef::from_ptr`], and nothing else may read the entry while the cell exists.
+    /// Same as for [`EntryRef::new`], and nothing else may read the entry while the cell exists.
     pub(super) unsafe fn from_ptr(at: NonNull<u8>) -> EntryCell {
         EntryCell(at)
     }
@@ -698,7 +813,7 @@ mod tests {
         };
         assert_eq!((entry.key(), entry.expire_meta(), entry.access()), (key, meta, 0xABCDEF));
         assert_eq!(entry.block_len(), size);
-        check(entry.view());
+        check(entry.view(&mut ValueBuf::new()));
         cell.set_access(7);
         assert_eq!((entry.access(), entry.expire_meta()), (7, meta));
         // Adding or removing the TTL leaves all other fields unchanged.
@@ -712,7 +827,7 @@ mod tests {
             (EntryRef::from_ptr(at), EntryCell::from_ptr(at))
         };
         assert_eq!((copy.key(), copy.expire_meta(), copy.access(), copy.block_len()), (key, other, 7, size));
-        check(copy.view());
+        check(copy.view(&mut ValueBuf::new()));
         drop(cell.take_external());
     }
 

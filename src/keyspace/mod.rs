@@ -16,6 +16,7 @@ pub(crate) mod budget;
 pub(crate) mod by_slot;
 pub(crate) mod changes;
 pub(crate) mod compact;
+pub(crate) mod compression;
 mod databases;
 pub(crate) mod db;
 pub(crate) mod entries;
@@ -30,7 +31,7 @@ pub use budget::{MemoryBudget, MemoryLimit};
 pub use changes::{Change, DbChange, Removal};
 pub use db::{Db, Expire, ExpireStep, FieldExpireStep, KeyEntry, LookupResult, Replaced};
 pub use entries::{Entries, EntryMut};
-pub use entry::{EntryRef, NewValue, RemovedValue, View};
+pub use entry::{EntryRef, NewValue, RemovedValue, ValueBuf, View};
 pub use value_guard::ValueGuard;
 
 use std::collections::BTreeMap;
@@ -297,10 +298,10 @@ impl Keyspace {
         key: &[u8],
         call: &mut Call<'_>,
     ) -> Result<Option<T::Ref<'_>>, CmdError> {
-        match self.read(key, call).map(EntryRef::view) {
+        match self.read(key, call).map(EntryRef::collection) {
             None => Ok(None),
-            Some(View::Object(value)) => T::of(value).map(Some).ok_or(CmdError::WrongType),
-            Some(_) => Err(CmdError::WrongType),
+            Some(Some(value)) => T::of(value).map(Some).ok_or(CmdError::WrongType),
+            Some(None) => Err(CmdError::WrongType),
         }
     }
 
@@ -323,9 +324,9 @@ impl Keyspace {
     /// Returns whether `key` exists, or `WRONGTYPE` if it does not hold a `T`. Looks the key up like
     /// [`Keyspace::write_typed`], but does not copy a small value out of its entry.
     pub(crate) fn exists_for_write<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<bool, CmdError> {
-        match self.write(key, call).map(|entry| entry.into_entry().view()) {
+        match self.write(key, call).map(|entry| entry.into_entry().collection()) {
             None => Ok(false),
-            Some(View::Object(value)) if T::of(value).is_some() => Ok(true),
+            Some(Some(value)) if T::of(value).is_some() => Ok(true),
             Some(_) => Err(CmdError::WrongType),
         }
     }
@@ -592,7 +593,11 @@ impl Keyspace {
     pub fn flush(&mut self, which: std::ops::Range<usize>, lazy: bool, fx: &mut Effects) -> u64 {
         which.clone().for_each(|index| self.changes.record_database(DbChange::Flushed(DbId(index as u32))));
         let mut removed = 0;
-        for db in self.dbs[which].iter_mut().filter(|db| !db.is_empty() || !db.wheel_is_empty()) {
+        for db in &mut self.dbs[which] {
+            if db.is_empty() && db.wheel_is_empty() {
+                db.entries.reset_compression();
+                continue;
+            }
             let gone = db.take();
             removed += gone.len() as u64;
             if !lazy && gone.len() <= SYNC_FREE_KEYS && !gone.entries.needs_walk() {

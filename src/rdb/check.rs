@@ -14,7 +14,7 @@ use super::reader::{Checksum, Item, Reader};
 use super::{Loaded, ReadOptions, Unsupported};
 use crate::base::millis::Millis;
 use crate::base::num;
-use crate::value::ValueRef;
+use crate::value::{ValueRef, View};
 
 /// An item of an RDB file, other than a loaded key, that redis-check-rdb reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +33,8 @@ pub enum CheckNote {
 pub enum CheckEvent<'a> {
     Note(CheckNote),
     Key(KeyInfo<'a>),
+    /// The value of the following `Key`, if it is a string other than an integer.
+    String(&'a [u8]),
 }
 
 /// Information about a key in the file.
@@ -119,6 +121,9 @@ fn step<R: Read>(
     stats.items += 1;
     let note = match item {
         Item::Entry(entry) => {
+            if let View::Str(string) = entry.value.as_ref() {
+                on_event(from, CheckEvent::String(string));
+            }
             let ((type_name, elements), expire) = (type_and_len(&entry.value), entry.expire);
             report_key(
                 reader,

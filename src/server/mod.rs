@@ -74,6 +74,7 @@ pub(crate) struct Server {
     pub script_run: ScriptRunState,
     pub ldb: scripting::ldb::LdbState,
     pub defrag: keys::defrag::Defrag,
+    pub conversion: keys::conversion::Conversion,
     pub scripts: Scripts,
     pub functions: Functions,
     pub pause: Pause,

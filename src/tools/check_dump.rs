@@ -10,6 +10,7 @@
 //!
 //! Counterpart in C Redis: `redis-check-rdb.c`; `redis-check-dump.c` up to 3.0.
 
+mod compression;
 mod loadable;
 mod release;
 mod stats;
@@ -26,6 +27,7 @@ use super::{LibraryCheck, printable, version_line};
 use crate::base::millis::Millis;
 use crate::rdb::{self, CheckEvent, CheckFailure, CheckNote, CheckStats, Checksum, KeyInfo, RdbErrorKind, ReadOptions};
 use crate::sys::clock;
+use compression::Estimate;
 use loadable::LoadCheck;
 use release::Release;
 use stats::{Format, Stats};
@@ -38,6 +40,7 @@ pub(super) struct Extra {
     /// Whether to print the final lines of redis-check-dump.
     pub opcodes: bool,
     pub stats: Option<Format>,
+    pub compression: bool,
     /// True if the snapshot is the base file of an AOF. The server then loads even its expired keys.
     pub is_aof_base: bool,
 }
@@ -56,6 +59,7 @@ struct Options<'a> {
     file: Option<&'a [u8]>,
     keys: bool,
     stats: bool,
+    compression: bool,
     format: Format,
     output: Option<&'a [u8]>,
     target: Option<&'a [u8]>,
@@ -71,6 +75,7 @@ impl<'a> Options<'a> {
             match arg {
                 b"--keys" => options.keys = true,
                 b"--stats" => options.stats = true,
+                b"--compression" => options.compression = true,
                 b"--format" => options.format = Format::from_name(rest.next()?)?,
                 b"--output" => options.output = Some(rest.next()?),
                 b"--target" => options.target = Some(rest.next()?),
@@ -117,7 +122,8 @@ pub fn run(argv: &[OsString], version: &str, check_libraries: LibraryCheck, out:
     let out = output.as_mut().map_or(out, |file| file as &mut dyn Write);
     let opcodes = Path::new(program).file_name().is_some_and(|name| contains(name.as_bytes(), b"check-dump"));
     let stats = options.stats.then_some(options.format);
-    let extra = Extra { summary: true, keys: options.keys && release.is_none(), opcodes, stats, is_aof_base: false };
+    let (keys, compression) = (options.keys && release.is_none(), options.compression);
+    let extra = Extra { summary: true, keys, opcodes, stats, compression, is_aof_base: false };
     let good = match open(Path::new(OsStr::from_bytes(file))) {
         Ok((_, None)) if release.is_some() => {
             eprintln!("--target reads the snapshot twice, so {} must be a regular file", printable(file));
@@ -151,6 +157,7 @@ fn usage(program: &OsStr) -> String {
 const OPTIONS_HELP: &str = "       --keys                        print a line for each key
        --stats                       print statistics for each type and database
        --format table|csv|info       the format of the statistics
+       --compression                 estimate the memory that value-compression would save
        --output <file-name>          write to this new file instead of standard output
        --target <release>            say whether that release can load the file, and name what it cannot load:
                                      redis-X.Y, valkey-X.Y or redstart-X.Y. With --keys, name all of it
@@ -189,13 +196,14 @@ pub(super) fn check_rdb(
     let options = ReadOptions { limit: size, ..ReadOptions::default() };
     let now = Millis(clock::wall_us() / 1000);
     let (totals, stats) = (Totals::default(), Stats::default());
-    let mut report = Report { out, written: Ok(()), extra, totals, stats, now, checksum: None };
+    let estimate = extra.compression.then(Estimate::new);
+    let mut report = Report { out, written: Ok(()), extra, totals, stats, estimate, now, checksum: None };
     let mut load_check = LoadCheck::new((!extra.is_aof_base).then_some(now));
     let checked = rdb::check(input, options, now, |offset, passed| {
         load_check.record(&passed);
         report.record(offset, passed);
     });
-    let Report { out, written, totals, mut stats, checksum, .. } = report;
+    let Report { out, written, totals, mut stats, estimate, checksum, .. } = report;
     written?;
     match checked {
         Ok(checked) => {
@@ -216,6 +224,9 @@ pub(super) fn check_rdb(
             }
             if let Some(format) = extra.stats {
                 stats.write(format, out)?;
+            }
+            if let Some(estimate) = estimate {
+                estimate.write(out)?;
             }
             if extra.opcodes {
                 let sum = if checksum == Some(Checksum::Verified) { CHECKSUM_BYTES } else { 0 };
@@ -250,6 +261,7 @@ struct Report<'o> {
     extra: Extra,
     totals: Totals,
     stats: Stats,
+    estimate: Option<Estimate>,
     now: Millis,
     checksum: Option<Checksum>,
 }
@@ -266,10 +278,14 @@ impl Report<'_> {
                 }
                 self.extra.keys.then(|| key_line(&key))
             }
+            CheckEvent::String(string) => return self.estimate.iter_mut().for_each(|estimate| estimate.add(string)),
             CheckEvent::Note(note) => {
                 match note {
                     CheckNote::Checksum(checksum) => self.checksum = Some(checksum),
-                    CheckNote::SelectDb(id) => self.stats.add_database(id),
+                    CheckNote::SelectDb(id) => {
+                        self.stats.add_database(id);
+                        self.estimate.iter_mut().for_each(Estimate::end_database);
+                    }
                     _ => {}
                 }
                 note_line(&note).map(|text| format!("[offset {offset}] {text}"))

@@ -10,6 +10,7 @@
 //! Counterpart in C Redis: `robj` and the data structure code in `t_*.c`.
 
 pub mod array;
+pub mod compression;
 mod dup_filter;
 pub mod hash;
 pub(crate) mod hll;

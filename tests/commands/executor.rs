@@ -22,6 +22,7 @@ use redstart::modules::shards::Role;
 use redstart::modules::state::State;
 use redstart::modules::{COMMANDS, CONTEXT_COMMANDS};
 use redstart::resp::{Argv, Proto, ReplyBuf};
+use redstart::value::compression::CompressionMode;
 
 use crate::reply;
 
@@ -72,6 +73,10 @@ impl Executor {
         };
         executor.ks.access.tick(START);
         executor
+    }
+
+    pub fn set_compression_mode(&mut self, mode: CompressionMode) {
+        self.ks.set_compression_mode(mode);
     }
 
     pub fn advance(&mut self, ms: i64) -> Outcome {

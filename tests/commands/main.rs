@@ -19,6 +19,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use executor::{Executor, Outcome};
+use redstart::value::compression::CompressionMode;
 use transcript::{Action, Block, Step};
 
 fn files() -> Vec<PathBuf> {
@@ -38,9 +39,14 @@ struct Findings {
 }
 
 fn replay(name: &str, blocks: &[Block]) -> Findings {
+    replay_with(CompressionMode::Off, name, blocks)
+}
+
+fn replay_with(mode: CompressionMode, name: &str, blocks: &[Block]) -> Findings {
     let mut findings = Findings::default();
     for block in blocks {
         let mut executor = Executor::new(block.resp3);
+        executor.set_compression_mode(mode);
         for step in &block.steps {
             let outcome = match &step.action {
                 Action::Request(line) => executor.request(line),
@@ -93,6 +99,15 @@ fn transcripts_match_actual_behavior() {
         }
     }
     assert!(differences.is_empty(), "{} difference(s)\n{}\n", differences.len(), differences.join("\n"));
+}
+
+#[test]
+fn transcripts_match_with_every_string_compressed() {
+    for path in files() {
+        let blocks = transcript::parse(&fs::read_to_string(&path).unwrap()).unwrap();
+        let differences = replay_with(CompressionMode::Always, &path.to_string_lossy(), &blocks).differences;
+        assert!(differences.is_empty(), "{}", differences.join("\n"));
+    }
 }
 
 #[test]

@@ -28,6 +28,7 @@ mod cluster_keys;
 mod cluster_master_link;
 mod cluster_routes;
 mod compat_version;
+mod compression;
 mod conditional_exec;
 mod config;
 mod config_atomicity;

@@ -24,6 +24,8 @@ pub const UNSAFE: &[&str] = &[
     // These files use `unsafe` for fast copies of short strings.
     "src/base/copy.rs",
     "src/resp/reply.rs",
+    // Calls the C library LZ4.
+    "src/base/lz4.rs",
     // Requests to Valgrind are inline assembly.
     "src/base/valgrind.rs",
     // These files use `unsafe` for SIMD instructions.

@@ -177,3 +177,20 @@ fn version_names_redstart_after_the_redis_version() {
     let server = TempDir::new().run(SERVER, &["--version"], "").out;
     assert!(server.ends_with(&format!(" build=redstart-{REDSTART_VERSION}\n")), "{server}");
 }
+
+#[test]
+fn compression_option_estimates_the_saving() {
+    let (mut file, mut rng, mut value) = (b"REDIS0009\xfe\0".to_vec(), redstart::base::rng::Rng::new(1), [0; 400]);
+    rng.fill(&mut value);
+    for key in 0..5_000u16 {
+        rng.fill(&mut value[360..]);
+        file.extend([&[0, 2][..], &key.to_le_bytes(), &(0x4000u16 | 400).to_be_bytes(), &value].concat());
+    }
+    file.extend(b"\xff\0\0\0\0\0\0\0\0");
+    let dir = TempDir::with(&[("alike.rdb", &file)]);
+    let out = dir.run(CHECK_DUMP, &["--compression", "alike.rdb"], "").out;
+    assert!(out.contains("\n[compression] 5000 strings of 2000000 bytes"), "{out}");
+    let percent = out.split_once("% of the strings").and_then(|(before, _)| before.rsplit(' ').next());
+    assert!((70..90).contains(&percent.unwrap().parse::<u32>().unwrap()), "{out}");
+    assert!(!dir.run(CHECK_DUMP, &["alike.rdb"], "").out.contains("[compression]"));
+}

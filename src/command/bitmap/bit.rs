@@ -10,7 +10,7 @@ use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::string::{bytes_of, make_room};
-use crate::keyspace::{Expire, Keyspace, NewValue};
+use crate::keyspace::{Expire, Keyspace, NewValue, ValueBuf};
 
 pub(crate) const SETBIT: DataCommand = Command::new(
     setbit,
@@ -77,9 +77,9 @@ pub(crate) const GETBIT: DataCommand = Command::new(
 
 fn getbit(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let offset = bit_offset(call.arg(2), None, ks.settings.max_string, call)?;
-    let mut digits = [0; num::MAX_DECIMAL_LEN];
+    let mut buf = ValueBuf::new();
     let bytes = match ks.read(call.arg(1), call) {
-        Some(entry) => bytes_of(entry.view(), &mut digits)?,
+        Some(entry) => bytes_of(entry, &mut buf)?,
         None => b"",
     };
     let byte = bytes.get((offset >> 3) as usize).copied().unwrap_or(0);

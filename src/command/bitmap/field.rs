@@ -10,7 +10,7 @@ use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::string::{bytes_of, make_room};
-use crate::keyspace::{Expire, Keyspace, NewValue};
+use crate::keyspace::{Expire, Keyspace, NewValue, ValueBuf};
 use crate::resp::ReplyBuf;
 
 const FIELD_SPEC: Spec = Spec { arity: -2, complexity: "O(N) for N operations.", ..BITMAP_SPEC };
@@ -76,9 +76,9 @@ fn bitfield(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResul
     let key = call.arg(1);
     let writes = operations.iter().filter(|operation| operation.action != Action::Get);
     let Some(len) = writes.map(|operation| operation.field.end_byte()).max() else {
-        let mut digits = [0; num::MAX_DECIMAL_LEN];
+        let mut buf = ValueBuf::new();
         let bytes = match ks.read(key, call) {
-            Some(entry) => bytes_of(entry.view(), &mut digits)?,
+            Some(entry) => bytes_of(entry, &mut buf)?,
             None => b"",
         };
         call.reply.array(operations.len());

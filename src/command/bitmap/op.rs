@@ -8,11 +8,10 @@
 //! Counterpart in C Redis: `bitopCommand`.
 
 use super::{BITMAP_SPEC, words};
-use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::string::{SET_EVENT, bytes_of};
-use crate::keyspace::{Expire, Keyspace, NewValue, event};
+use crate::keyspace::{Expire, Keyspace, NewValue, ValueBuf, event};
 
 pub(crate) const BITOP: DataCommand = Command::new(
     bitop,
@@ -165,9 +164,9 @@ fn bitop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (mut result, mut first, mut once) = (Vec::new(), Vec::new(), ExactlyOne::default());
     let folded = if operation.is_asymmetric() { Operation::Or } else { operation };
     for (i, key) in call.args.from(3).enumerate() {
-        let mut digits = [0; num::MAX_DECIMAL_LEN];
+        let mut buf = ValueBuf::new();
         let source = match ks.read(key, call) {
-            Some(entry) => bytes_of(entry.view(), &mut digits)?,
+            Some(entry) => bytes_of(entry, &mut buf)?,
             None => b"",
         };
         match i {

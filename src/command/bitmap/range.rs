@@ -8,11 +8,10 @@
 use std::ops::RangeInclusive;
 
 use super::{BITMAP_SPEC, words};
-use crate::base::num;
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::string::bytes_of;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, ValueBuf};
 
 const UNIT_HISTORY: &[(&str, &str)] = &[("7.0.0", "The range may be given in bytes or bits, with `BYTE` or `BIT`.")];
 
@@ -37,9 +36,9 @@ fn bitcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         4 | 5 => Some((call.args.int(2)?, call.args.int(3)?, unit_is_bit(call.args, 4)?)),
         _ => return Err(CmdError::Syntax),
     };
-    let mut digits = [0; num::MAX_DECIMAL_LEN];
+    let mut buf = ValueBuf::new();
     let bytes = match ks.read(call.arg(1), call) {
-        Some(entry) => bytes_of(entry.view(), &mut digits)?,
+        Some(entry) => bytes_of(entry, &mut buf)?,
         None => b"",
     };
     let count = match range {
@@ -83,9 +82,9 @@ fn bitpos(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         }
         _ => return Err(CmdError::Syntax),
     };
-    let mut digits = [0; num::MAX_DECIMAL_LEN];
+    let mut buf = ValueBuf::new();
     let bytes = match ks.read(call.arg(1), call) {
-        Some(entry) => bytes_of(entry.view(), &mut digits)?,
+        Some(entry) => bytes_of(entry, &mut buf)?,
         None => {
             call.reply.int(if bit { -1 } else { 0 });
             return Ok(());

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use crate::base::millis::Millis;
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, Removal, View, discard, event};
+use crate::keyspace::{Expire, Keyspace, NewValue, Removal, ValueBuf, View, discard, event};
 use crate::rdb::RdbErrorKind::{BadModuleValue, ModuleType};
 use crate::rdb::{self, DowngradedPayload, PayloadError, RdbError, ValueOwned};
 use crate::resp::Argv;
@@ -41,8 +41,8 @@ pub(crate) const DUMP: DataCommand = Command::new(
 
 fn dump(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let compress = ks.settings.compress_dumps;
-    match ks.read(call.arg(1), call).map(EntryRef::view) {
-        Some(view) => call.reply.bulk(&rdb::dump_payload(view, compress)),
+    match ks.read(call.arg(1), call) {
+        Some(entry) => call.reply.bulk(&rdb::dump_payload(entry.view(&mut ValueBuf::new()), compress)),
         None => call.reply.null(),
     }
     Ok(())
@@ -246,7 +246,7 @@ fn propagate(ks: &mut Keyspace, call: &mut Call<'_>, expire_at: Option<Millis>, 
         DowngradedPayload::NewFooter(payload) => Some(payload),
         DowngradedPayload::NeedsRedump => {
             let compress = ks.settings.compress_dumps;
-            ks.inspect_in(call.db(), call.arg(1), call).map(|entry| match entry.view() {
+            ks.inspect_in(call.db(), call.arg(1), call).map(|entry| match entry.view(&mut ValueBuf::new()) {
                 View::Object(ValueRef::Hash(hash)) if hash.first_expire().is_some() => {
                     expiring = expiring_fields(hash);
                     rdb::dump_without_field_expiry(hash, compress)

@@ -7,7 +7,7 @@
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help;
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Keyspace, View};
+use crate::keyspace::{EntryRef, Keyspace, ValueBuf, View};
 
 pub(crate) const OBJECT: DataCommand = Command::new(
     |_, call| Err(help::unknown_subcommand(call)),
@@ -72,7 +72,7 @@ pub(crate) const REFCOUNT: DataCommand = Command::new(
 fn refcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let shared = 0..ks.settings.shared_integers;
     if let Some(entry) = lookup_or_reply_null(ks, call) {
-        let is_shared = matches!(entry.view(), View::Int(i) if shared.contains(&i));
+        let is_shared = matches!(entry.view(&mut ValueBuf::new()), View::Int(i) if shared.contains(&i));
         call.reply.int(if is_shared { i32::MAX as i64 } else { 1 });
     }
     Ok(())

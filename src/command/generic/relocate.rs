@@ -12,7 +12,7 @@ use crate::base::num;
 use crate::call::effects::Replicate;
 use crate::call::{Call, Class, CmdError, CmdResult, DbId, Event, Origin};
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, Removal, RemovedValue, View, discard, event};
+use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, Removal, RemovedValue, ValueBuf, View, discard, event};
 use crate::rdb;
 use crate::value::{InlineEncoding, Value, ValueRef};
 
@@ -217,11 +217,11 @@ const MAX_RESTORED_COPY_BYTES: usize = 16 << 20;
 fn propagate_copy_of_vector_set(ks: &mut Keyspace, to: DbId, call: &mut Call<'_>) {
     let (key, compress) = (call.arg(2), ks.settings.compress_dumps);
     let Some(entry) = ks.inspect_in(to, key, call) else { return };
-    if let View::Object(value @ ValueRef::Module(module)) = entry.view()
+    if let Some(value @ ValueRef::Module(module)) = entry.collection()
         && module.type_name() == "vectorset"
         && value.memory() <= MAX_RESTORED_COPY_BYTES
     {
-        let payload = rdb::dump_payload(entry.view(), compress);
+        let payload = rdb::dump_payload(View::Object(value), compress);
         let expire_at = entry.expires_at().map_or(0, |at| at.0).to_string();
         call.fx.replicate = Replicate::Rewritten;
         call.fx.also_propagate(to, &[b"RESTORE", key, expire_at.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
@@ -230,7 +230,7 @@ fn propagate_copy_of_vector_set(ks: &mut Keyspace, to: DbId, call: &mut Call<'_>
 
 /// Returns true if the entry is a hash whose fields have all expired but have not been deleted yet.
 fn all_fields_expired(entry: EntryRef<'_>, now: Millis) -> bool {
-    matches!(entry.view(), View::Object(ValueRef::Hash(hash)) if hash.at(now).is_empty())
+    matches!(entry.collection(), Some(ValueRef::Hash(hash)) if hash.at(now).is_empty())
 }
 
 fn copy_options(ks: &mut Keyspace, call: &Call<'_>) -> Result<(DbId, bool), CmdError> {
@@ -253,7 +253,7 @@ fn copy_options(ks: &mut Keyspace, call: &Call<'_>) -> Result<(DbId, bool), CmdE
 /// Returns a copy of the entry's value. `buf` holds the bytes of a small value that will be stored inside the new key's
 /// entry.
 fn duplicate<'t>(entry: EntryRef<'_>, buf: &'t mut Vec<u8>) -> NewValue<'t> {
-    match entry.view() {
+    match entry.view(&mut ValueBuf::new()) {
         View::Int(i) => NewValue::Int(i),
         View::Str(s) if entry.external_len() == 0 => {
             buf.extend_from_slice(s);

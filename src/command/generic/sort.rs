@@ -21,7 +21,7 @@ use crate::command::scanning::tagged_prefix;
 use crate::command::spec::*;
 use crate::command::zset::store::propagate_result;
 use crate::ds::element::Elem;
-use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, View, event};
+use crate::keyspace::{Expire, Keyspace, NewValue, ValueBuf, View, event};
 use crate::value::list::End;
 use crate::value::{List, Typed, ValueRef, Zset};
 
@@ -107,7 +107,8 @@ impl<'a> Pattern<'a> {
         if let (true, Some(field)) = (store, field) {
             expire_field_if_needed(ks, &key, field, call);
         }
-        let found = match (ks.read(&key, call).map(EntryRef::view), field) {
+        let mut buf = ValueBuf::new();
+        let found = match (ks.read(&key, call).map(|entry| entry.view(&mut buf)), field) {
             (Some(View::Int(value)), None) => Some(Elem::Int(value)),
             (Some(View::Str(bytes)), None) => Some(Elem::Str(bytes)),
             (Some(View::Object(ValueRef::Hash(hash))), Some(field)) => hash.at(now).get(field),
@@ -385,7 +386,8 @@ fn load(
     let key = call.arg(1);
     let (for_script, limits) = (call.caller.origin == Origin::Script, ks.settings.limits);
     let mut elements = Elements::default();
-    let is_zset = match ks.read(key, call).map(EntryRef::view) {
+    let mut buf = ValueBuf::new();
+    let is_zset = match ks.read(key, call).map(|entry| entry.view(&mut buf)) {
         None => false,
         Some(View::Object(ValueRef::List(list))) => {
             if options.unsorted {

@@ -8,7 +8,7 @@
 use super::{ADDED, HLL_SPEC, hll_of};
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, NewValue};
+use crate::keyspace::{Expire, Keyspace, NewValue, ValueBuf};
 use crate::value::hll::{self, Corrupt, Encoding, REGISTERS};
 
 pub(crate) const PFADD: DataCommand = Command::new(
@@ -43,7 +43,7 @@ fn pfadd(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     let changes = match ks.write(key, call) {
         Some(mut entry) => {
-            hll_of(entry.entry().view())?;
+            hll_of(entry.entry().view(&mut ValueBuf::new()))?;
             entry.edit_string(add_all)?
         }
         None => {
@@ -80,7 +80,7 @@ fn pfcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         let mut registers = [0; REGISTERS];
         for key in call.args.from(1) {
             if let Some(entry) = ks.read(key, call) {
-                hll::merge(&mut registers, hll_of(entry.view())?.0)?;
+                hll::merge(&mut registers, hll_of(entry.view(&mut ValueBuf::new()))?.0)?;
             }
         }
         call.reply.int(hll::count_registers(&registers) as i64);
@@ -91,7 +91,7 @@ fn pfcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         call.reply.int(0);
         return Ok(());
     };
-    let cached = hll::cached_estimate(hll_of(entry.view())?.0);
+    let cached = hll::cached_estimate(hll_of(entry.view(&mut ValueBuf::new()))?.0);
     let is_embstr = entry.encoding() == "embstr";
     let estimate = match cached {
         Some(estimate) if !is_embstr => estimate,
@@ -142,7 +142,8 @@ fn pfmerge(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let mut dense = false;
     for key in call.args.from(1) {
         if let Some(entry) = ks.read(key, call) {
-            let (bytes, encoding) = hll_of(entry.view())?;
+            let mut buf = ValueBuf::new();
+            let (bytes, encoding) = hll_of(entry.view(&mut buf))?;
             dense |= encoding == Encoding::Dense;
             hll::merge(&mut registers, bytes)?;
         }

@@ -8,7 +8,7 @@ use super::{HLL_SPEC, hll_of};
 use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{EntryMut, Keyspace};
+use crate::keyspace::{EntryMut, Keyspace, ValueBuf};
 use crate::value::hll::{self, Corrupt, DENSE_LEN, Encoding, HEADER, REGISTER_MAX, REGISTERS};
 
 pub(crate) const PFDEBUG: DataCommand = Command::new(
@@ -30,19 +30,20 @@ fn pfdebug(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let Some(mut entry) = ks.write(key, call) else {
         return Err(CmdError::Fixed("ERR The specified key does not exist"));
     };
-    let encoding = hll_of(entry.entry().view())?.1;
+    let mut buf = ValueBuf::new();
+    let encoding = hll_of(entry.entry().view(&mut buf))?.1;
     let is = |word: &str| subcommand.eq_ignore_ascii_case(word.as_bytes());
     if is("getreg") {
         let converted = make_dense(&mut entry)?;
         call.fx.dirty += converted as u64;
-        let bytes = hll_of(entry.entry().view())?.0;
+        let bytes = hll_of(entry.entry().view(&mut buf))?.0;
         call.reply.array(REGISTERS);
         (0..REGISTERS).for_each(|i| call.reply.int(hll::dense_register(&bytes[HEADER..], i) as i64));
     } else if is("decode") {
         if encoding != Encoding::Sparse {
             return Err(CmdError::Fixed("ERR HLL encoding is not sparse"));
         }
-        let words = hll::runs(hll_of(entry.entry().view())?.0).map(|(_, run)| match run.value {
+        let words = hll::runs(hll_of(entry.entry().view(&mut buf))?.0).map(|(_, run)| match run.value {
             0 if run.is_long() => format!("Z:{}", run.len),
             0 => format!("z:{}", run.len),
             value => format!("v:{value},{}", run.len),

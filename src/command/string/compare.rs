@@ -11,10 +11,9 @@
 use twox_hash::XxHash3_64;
 
 use super::{STRING_SPEC, bytes_of};
-use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{EntryMut, Keyspace, event};
+use crate::keyspace::{EntryMut, Keyspace, ValueBuf, event};
 
 /// An IFEQ, IFNE, IFDEQ or IFDNE condition of SET or DELEX, which compares the stored string or its digest with an
 /// operand.
@@ -74,10 +73,10 @@ fn parse_digest(arg: &[u8]) -> Result<Option<u64>, CmdError> {
 
 pub(crate) const DIGEST: DataCommand = Command::new(
     |ks, call| {
-        let mut digits = [0; num::MAX_DECIMAL_LEN];
+        let mut buf = ValueBuf::new();
         match ks.read(call.arg(1), call) {
             Some(entry) => {
-                let digest = digest(bytes_of(entry.view(), &mut digits)?);
+                let digest = digest(bytes_of(entry, &mut buf)?);
                 call.reply.bulk(format!("{digest:016x}").as_bytes());
             }
             None => call.reply.null(),
@@ -118,7 +117,7 @@ fn delex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         4 => true,
         _ => return Err(CmdError::Arity("delex".into())),
     };
-    let mut digits = [0; num::MAX_DECIMAL_LEN];
+    let mut buf = ValueBuf::new();
     let met = match ks.write(call.arg(1), call).map(EntryMut::into_entry) {
         None => false,
         Some(_) if !has_condition => true,
@@ -128,7 +127,7 @@ fn delex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         Some(_) if !Comparison::is_keyword(call.arg(2)) => {
             return Err(CmdError::Fixed("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"));
         }
-        Some(entry) => Comparison::new(call.arg(2), call.arg(3)).holds(Some(bytes_of(entry.view(), &mut digits)?))?,
+        Some(entry) => Comparison::new(call.arg(2), call.arg(3)).holds(Some(bytes_of(entry, &mut buf)?))?,
     };
     delete_if(met, ks, call);
     Ok(())
@@ -149,9 +148,9 @@ pub(crate) const DELIFEQ: DataCommand = Command::new(
 );
 
 fn delifeq(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
-    let mut digits = [0; num::MAX_DECIMAL_LEN];
+    let mut buf = ValueBuf::new();
     let equal = match ks.write(call.arg(1), call).map(EntryMut::into_entry) {
-        Some(entry) => bytes_of(entry.view(), &mut digits)? == call.arg(2),
+        Some(entry) => bytes_of(entry, &mut buf)? == call.arg(2),
         None => false,
     };
     delete_if(equal, ks, call);

@@ -10,7 +10,7 @@ use crate::base::longdouble::LongDouble;
 use crate::base::num;
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
-use crate::keyspace::{EntryMut, Expire, Keyspace, NewValue, View, discard};
+use crate::keyspace::{EntryMut, EntryRef, Expire, Keyspace, NewValue, ValueBuf, View, discard};
 
 /// The keyspace event of all commands that increment an integer, including DECR and DECRBY.
 pub(super) const INCREMENTED: Event = Event::new(Class::STRING, "incrby");
@@ -77,7 +77,7 @@ fn add(ks: &mut Keyspace, call: &mut Call<'_>, delta: i64) -> CmdResult {
     let key = call.arg(1);
     let sum = match ks.write(key, call) {
         Some(mut entry) => {
-            let old = integer(entry.entry().view())?;
+            let old = integer(entry.entry())?;
             let sum = old.checked_add(delta).ok_or(CmdError::Overflow)?;
             if !entry.set_int(sum) {
                 replace(entry, NewValue::Int(sum), call);
@@ -95,8 +95,9 @@ fn add(ks: &mut Keyspace, call: &mut Call<'_>, delta: i64) -> CmdResult {
 }
 
 /// Parses a string value as an integer.
-pub(super) fn integer(value: View<'_>) -> Result<i64, CmdError> {
-    match value {
+#[inline]
+pub(super) fn integer(entry: EntryRef<'_>) -> Result<i64, CmdError> {
+    match entry.view(&mut ValueBuf::new()) {
         View::Int(i) => Ok(i),
         View::Str(bytes) => num::parse_i64(bytes).ok_or(CmdError::NotInteger),
         View::Object(_) => Err(CmdError::WrongType),
@@ -104,8 +105,8 @@ pub(super) fn integer(value: View<'_>) -> Result<i64, CmdError> {
 }
 
 /// Parses a string value as a floating-point number.
-pub(super) fn float(value: View<'_>) -> Result<LongDouble, CmdError> {
-    match value {
+pub(super) fn float(entry: EntryRef<'_>) -> Result<LongDouble, CmdError> {
+    match entry.view(&mut ValueBuf::new()) {
         View::Int(i) => Ok(LongDouble::from_i64(i)),
         View::Str(bytes) => LongDouble::parse(bytes).ok_or(CmdError::NotFloat),
         View::Object(_) => Err(CmdError::WrongType),
@@ -134,7 +135,7 @@ pub(crate) const INCRBYFLOAT: DataCommand = Command::new(
 fn incrbyfloat(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     let entry = ks.write(key, call);
-    let old = entry.as_ref().map_or(Ok(LongDouble::from_i64(0)), |entry| float(entry.entry().view()))?;
+    let old = entry.as_ref().map_or(Ok(LongDouble::from_i64(0)), |entry| float(entry.entry()))?;
     let delta = LongDouble::parse(call.arg(2)).ok_or(CmdError::NotFloat)?;
     let sum = old.add(delta);
     if !sum.is_finite() {

@@ -124,10 +124,10 @@ struct Numbers {
 impl Numbers {
     /// Parses the key's current value as an integer or as a float, matching the type of the increment.
     fn old(&self, entry: Option<EntryRef<'_>>) -> Result<LongDouble, CmdError> {
-        let old = match entry.map(EntryRef::view) {
+        let old = match entry {
             None => LongDouble::from_i64(0),
-            Some(value) if self.is_float => float(value)?,
-            Some(value) => LongDouble::from_i64(integer(value)?),
+            Some(entry) if self.is_float => float(entry)?,
+            Some(entry) => LongDouble::from_i64(integer(entry)?),
         };
         if old.is_finite() { Ok(old) } else { Err(CmdError::Fixed("ERR value cannot be Infinity")) }
     }

@@ -8,10 +8,9 @@
 //! same runs.
 
 use super::{STRING_SPEC, bytes_of};
-use crate::base::num;
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, ValueBuf};
 use crate::resp::ReplyBuf;
 
 pub(crate) const LCS: DataCommand = Command::new(
@@ -52,10 +51,10 @@ fn lcs(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 /// Returns the string stored at the key in argument `i`. A missing key counts as an empty string.
 fn string_of(ks: &mut Keyspace, call: &mut Call<'_>, i: usize) -> Result<Vec<u8>, CmdError> {
-    let mut digits = [0; num::MAX_DECIMAL_LEN];
+    let mut buf = ValueBuf::new();
     match ks.read(call.arg(i), call) {
         None => Ok(Vec::new()),
-        Some(entry) => bytes_of(entry.view(), &mut digits)
+        Some(entry) => bytes_of(entry, &mut buf)
             .map(<[u8]>::to_vec)
             .map_err(|_| CmdError::Fixed("ERR The specified keys must contain string values")),
     }

@@ -6,10 +6,9 @@
 //! Counterpart in C Redis: `appendCommand`, `getrangeCommand`, `setrangeCommand`, `strlenCommand`.
 
 use super::{STRING_SPEC, bytes_of, check_len, len_of};
-use crate::base::num;
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, NewValue, string_arg};
+use crate::keyspace::{Expire, Keyspace, NewValue, ValueBuf, string_arg};
 
 const APPENDED: Event = Event::new(Class::STRING, "append");
 const RANGE_SET: Event = Event::new(Class::STRING, "setrange");
@@ -38,7 +37,7 @@ fn append(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let limit = ks.settings.max_string;
     let len = match ks.write(key, call) {
         Some(mut entry) => {
-            let len = len_of(entry.entry().view())?;
+            let len = len_of(entry.entry())?;
             check_len(len, tail.len(), limit, call)?;
             entry.edit_string(|bytes| {
                 make_room(bytes, len + tail.len());
@@ -87,7 +86,7 @@ fn setrange(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let limit = ks.settings.max_string;
     let entry = ks.write(key, call);
     let len = match &entry {
-        Some(entry) => len_of(entry.entry().view())?,
+        Some(entry) => len_of(entry.entry())?,
         None => 0,
     };
     if part.is_empty() {
@@ -144,9 +143,9 @@ pub(crate) const SUBSTR: DataCommand = Command::new(
 
 fn getrange(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (start, end) = (call.args.int(2)?, call.args.int(3)?);
-    let mut digits = [0; num::MAX_DECIMAL_LEN];
+    let mut buf = ValueBuf::new();
     let bytes = match ks.read(call.arg(1), call) {
-        Some(entry) => bytes_of(entry.view(), &mut digits)?,
+        Some(entry) => bytes_of(entry, &mut buf)?,
         None => b"",
     };
     call.reply.bulk(substring(bytes, start, end));
@@ -182,7 +181,7 @@ pub(crate) const STRLEN: DataCommand = Command::new(
 
 fn strlen(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let len = match ks.read(call.arg(1), call) {
-        Some(entry) => len_of(entry.view())?,
+        Some(entry) => len_of(entry)?,
         None => 0,
     };
     call.reply.len_of(len);

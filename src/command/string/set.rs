@@ -12,7 +12,7 @@ use crate::base::num;
 use crate::call::options::{ExpireUnit, expire_arg};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{EntryMut, EntryRef, Expire, Keyspace, event, string_arg};
+use crate::keyspace::{EntryMut, Expire, Keyspace, ValueBuf, event, string_arg};
 use crate::resp::Argv;
 
 pub(crate) const SET: DataCommand = Command::new(
@@ -154,11 +154,10 @@ fn check_condition(options: &Options<'_>, ks: &mut Keyspace, call: &mut Call<'_>
     let key = call.arg(1);
     // SET counts as a read, for the keyspace hit and miss statistics and the `keymiss` event, only with the GET option.
     let entry = if options.get { ks.read(key, call) } else { ks.write(key, call).map(EntryMut::into_entry) };
-    let old = entry.map(EntryRef::view);
-    let mut digits = [0; num::MAX_DECIMAL_LEN];
-    let met = options.exists.is_none_or(|exists| exists == old.is_some())
+    let mut buf = ValueBuf::new();
+    let met = options.exists.is_none_or(|exists| exists == entry.is_some())
         && match options.comparison {
-            Some(comparison) => comparison.holds(old.map(|old| bytes_of(old, &mut digits)).transpose()?)?,
+            Some(comparison) => comparison.holds(entry.map(|old| bytes_of(old, &mut buf)).transpose()?)?,
             None => true,
         };
     match entry {

@@ -10,7 +10,7 @@ use super::{BASE, event, int_at_least, pair, pairs_head};
 use crate::base::float;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Keyspace, View};
+use crate::keyspace::{EntryRef, Keyspace};
 use crate::value::{ValueRef, Zset};
 
 const READ_SPEC: Spec = Spec {
@@ -157,9 +157,9 @@ impl<'a> Inputs<'a> {
 }
 
 fn source_of(entry: EntryRef<'_>) -> Option<Source<'_>> {
-    match entry.view() {
-        View::Object(ValueRef::Zset(zset)) => Some(Source::Zset(zset)),
-        View::Object(ValueRef::Set(set)) => Some(Source::Set(set)),
+    match entry.collection() {
+        Some(ValueRef::Zset(zset)) => Some(Source::Zset(zset)),
+        Some(ValueRef::Set(set)) => Some(Source::Set(set)),
         _ => None,
     }
 }

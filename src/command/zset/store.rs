@@ -3,7 +3,7 @@
 //! Counterpart in C Redis: the end of `zunionInterDiffGenericCommand`, and `zrangeResultFinalizeStore`.
 
 use crate::call::{Call, Event};
-use crate::keyspace::{Expire, Keyspace, NewValue, event};
+use crate::keyspace::{Expire, Keyspace, NewValue, ValueBuf, event};
 use crate::rdb;
 use crate::value::{Typed, Zset};
 
@@ -35,7 +35,8 @@ pub(in crate::command) fn propagate_result(ks: &mut Keyspace, key: &[u8], call: 
         return;
     }
     let compress = ks.settings.compress_dumps;
-    let payload = ks.inspect_in(call.db(), key, call).map(|entry| rdb::dump_payload(entry.view(), compress));
+    let payload =
+        ks.inspect_in(call.db(), key, call).map(|entry| rdb::dump_payload(entry.view(&mut ValueBuf::new()), compress));
     match payload {
         Some(payload) => call.replicate_as(&[b"RESTORE", key, b"0", &payload, b"REPLACE"]),
         None => call.replicate_as(&[b"DEL", key]),

@@ -17,6 +17,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     number!("maxmemory-eviction-tenacity", maxmemory_eviction_tenacity, 0, 100),
     number!("maxmemory-clients", maxmemory_clients, -100, i64::MAX, NumberFormat::MemoryOrPercent),
     yes_no!("maxmemory-close-unread-clients", maxmemory_close_unread_clients),
+    yes_no!("value-compression", value_compression),
+    yes_no!("value-compression-always", value_compression_always).flags(Flags::HIDDEN),
     number!("lfu-log-factor", lfu_log_factor, 0, i32::MAX),
     number!("lfu-decay-time", lfu_decay_time, 0, i32::MAX),
     yes_no!("lazyfree-lazy-eviction", lazyfree_lazy_eviction).flags(Flags::DEBUG),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
 /// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
-const EXTENSIONS: [&str; 35] = [
+const EXTENSIONS: [&str; 36] = [
     "aof-checksum",
     "array-slice-size",
     "array-sparse-kmax",
@@ -44,10 +44,11 @@ const EXTENSIONS: [&str; 35] = [
     "stream-idmp-maxsize",
     "tls-auth-clients-user",
     "tls-auto-reload-interval",
+    "value-compression",
 ];
 
-/// Hidden parameters that come from Valkey.
-const HIDDEN_EXTENSIONS: [&str; 2] = ["cluster-databases", "cluster-ping-interval"];
+/// Hidden parameters that come from Valkey or exist for tests.
+const HIDDEN_EXTENSIONS: [&str; 3] = ["cluster-databases", "cluster-ping-interval", "value-compression-always"];
 
 struct RedisDirective {
     name: &'static str,

@@ -13,7 +13,7 @@
 use super::{Db, Entries, ExpireIndex, HIDDEN_RETRY_MS, sweep};
 use crate::base::millis::Millis;
 use crate::ds::wheel::{Fired, SlotId, Wheel};
-use crate::keyspace::entry::{EntryRef, NewValue, RemovedValue, View};
+use crate::keyspace::entry::{EntryRef, NewValue, RemovedValue};
 use crate::value::{Hash, InlineEncoding, Typed, Value, ValueRef};
 
 /// The timing wheel for hashes with field TTLs.
@@ -105,8 +105,8 @@ impl HashWheel {
 /// Returns the id of the timing wheel record that schedules the entry's field expiry, if the entry is a hash that has
 /// one.
 fn record_id(entry: EntryRef<'_>) -> Option<u16> {
-    match entry.view() {
-        View::Object(ValueRef::Hash(hash)) => hash.wheel_record().map(|(_, record)| record),
+    match entry.collection() {
+        Some(ValueRef::Hash(hash)) => hash.wheel_record().map(|(_, record)| record),
         _ => None,
     }
 }

@@ -12,7 +12,7 @@ use super::schema::{Definition, KeyType};
 use crate::base::float;
 use crate::base::millis::Millis;
 use crate::ds::element::Elem;
-use crate::keyspace::{Db, EntryRef, View};
+use crate::keyspace::{Db, EntryRef};
 use crate::modules::json::{self, Budget, Json, JsonRef, Number, Path};
 use crate::value::Typed;
 use crate::value::hash::{Hash, HashRef};
@@ -118,7 +118,7 @@ pub(super) fn bytes_of(elem: Elem<'_>) -> Cow<'_, [u8]> {
 impl<'a> Document<'a> {
     /// Returns the value of `entry` as of `now`, or `None` if it is not of the type `key_type`.
     pub(crate) fn of(entry: EntryRef<'a>, key_type: KeyType, now: Millis) -> Option<Document<'a>> {
-        let View::Object(value) = entry.view() else { return None };
+        let value = entry.collection()?;
         match key_type {
             KeyType::Hash => Hash::of(value).map(|hash| hash.at(now)).filter(|hash| !hash.is_empty()).map(Self::Hash),
             KeyType::Json => json::Document::of(value).map(Document::Json),

@@ -12,7 +12,7 @@ use super::rule::{Edit, Rule};
 use super::samples::Samples;
 use crate::base::millis::Millis;
 use crate::call::CmdError;
-use crate::keyspace::{Db, EntryRef, View};
+use crate::keyspace::{Db, EntryRef};
 use crate::value::Typed;
 
 /// What happens to a sample whose timestamp is in use. The discriminants are those of RDB files.
@@ -113,7 +113,7 @@ impl Series {
     }
 
     pub(super) fn in_entry(entry: EntryRef<'_>) -> Option<&Series> {
-        if let View::Object(value) = entry.view() { <Series as Typed>::of(value) } else { None }
+        entry.collection().and_then(<Series as Typed>::of)
     }
 
     /// Returns the series under `key` unless it has expired. Does not count as an access.

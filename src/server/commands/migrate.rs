@@ -16,8 +16,7 @@ use std::time::Duration;
 use super::{ServerCommand, ServerHandler};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::keyspace::{EntryRef, event};
+use crate::keyspace::{Keyspace, ValueBuf, event};
 use crate::net::tls::Connector;
 use crate::rdb::{View, dump_for_valkey, dump_payload};
 use crate::resp::reader::{self, Element};
@@ -275,12 +274,9 @@ fn encode_restores(
     let (mut found, mut out) = (Vec::new(), Vec::new());
     for (index, key) in keys.iter().enumerate() {
         let now = call.now;
-        let Some((view, at)) = srv.ks.read(key, call).map(|entry: EntryRef<'_>| (entry.view(), entry.expires_at()))
-        else {
-            continue;
-        };
-        let ttl = at.map_or(0, |at| at.since(now).max(1)).to_string();
-        let Some(payload) = dump(view, compress) else { continue };
+        let Some(entry) = srv.ks.read(key, call) else { continue };
+        let ttl = entry.expires_at().map_or(0, |at| at.since(now).max(1)).to_string();
+        let Some(payload) = dump(entry.view(&mut ValueBuf::new()), compress) else { continue };
         let mut words = vec![name, key, ttl.as_bytes(), &payload];
         if options.replace {
             words.push(b"REPLACE");

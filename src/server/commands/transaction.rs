@@ -6,11 +6,10 @@
 //! Counterpart in C Redis: `multi.c`.
 
 use super::{ServerCommand, ServerHandler};
-use crate::base::num;
 use crate::call::effects::Replicate;
 use crate::call::{Args, Call, Caller, ClientIndex, CmdError, CmdResult, Origin};
 use crate::command::spec::*;
-use crate::keyspace::{EntryRef, Keyspace, View};
+use crate::keyspace::{Keyspace, ValueBuf};
 use crate::server::Server;
 use crate::server::client::Flags as ClientFlags;
 use crate::spec::conditions::{self, Condition};
@@ -154,12 +153,10 @@ fn exec(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 /// Returns true if all conditions hold. Like WATCH, this neither touches the keys nor counts keyspace hits.
 fn all_hold(conditions: &[Condition<'_>], ks: &mut Keyspace, call: &mut Call<'_>) -> Result<bool, CmdError> {
     for condition in conditions {
-        let result = match (ks.inspect(call.arg(condition.key_at), call).map(EntryRef::view), condition.value) {
+        let result = match (ks.inspect(call.arg(condition.key_at), call), condition.value) {
             (None, _) => false,
             (Some(_), None) => true,
-            (Some(View::Int(stored)), Some(value)) => num::format_i64(stored, &mut [0; num::MAX_DECIMAL_LEN]) == value,
-            (Some(View::Str(stored)), Some(value)) => stored == value,
-            (Some(View::Object(_)), Some(_)) => return Err(CmdError::WrongType),
+            (Some(entry), Some(value)) => entry.string(&mut ValueBuf::new()).ok_or(CmdError::WrongType)? == value,
         };
         if result != condition.expected {
             return Ok(false);

@@ -23,6 +23,7 @@ use crate::server::diagnostics::metrics;
 use crate::server::keys::evict;
 use crate::server::runtime::cron;
 use crate::sys::{crash, log as server_log, title};
+use crate::value::compression::CompressionMode;
 
 /// A function that updates part of the server to match the current configuration. It cannot fail.
 type ApplyFn = fn(&mut Server);
@@ -100,6 +101,9 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
         crash::set_exit_on_panic(srv.config.use_exit_on_panic);
     }),
     rule(&["watchdog-period"], |srv| cron::feed_watchdog(&srv.config)),
+    rule(&["value-compression", "value-compression-always"], |srv| {
+        srv.ks.set_compression_mode(compression_mode(&srv.config));
+    }),
     rule(&["maxmemory"], update_memory_flag),
     on_change(&["maxmemory"], shrink_to_limit),
     rule(
@@ -380,6 +384,14 @@ fn set_keyspace_settings(srv: &mut Server) {
     settings.memory_limit.allocated = crate::sys::alloc::used_memory;
     settings.module_values.clone_from(&config.module_values);
     settings.module_texts.clone_from(&config.module_texts);
+}
+
+fn compression_mode(config: &Config) -> CompressionMode {
+    match (config.value_compression, config.value_compression_always) {
+        (false, _) => CompressionMode::Off,
+        (true, false) => CompressionMode::On,
+        (true, true) => CompressionMode::Always,
+    }
 }
 
 fn set_value_limits(srv: &mut Server) {

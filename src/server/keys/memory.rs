@@ -124,7 +124,7 @@ impl Server {
         let aof_buffer = self.persistence.aof.buffer_memory() as u64;
         let (scripts, functions) = (self.scripts.cache().memory() as u64, self.functions.libraries().memory() as u64);
         let cluster_links = self.bus_memory() as u64;
-        let indexes = grown_tables + self.ks.eviction_history.memory() as u64;
+        let indexes = grown_tables + self.ks.eviction_history.memory() as u64 + self.ks.compression_stats().memory;
         let not_data = startup + clients + cluster_links + indexes + stream.total + aof_buffer + scripts + functions;
         let overhead = not_data.min(used);
         let Footprint { mut allocator, rss } = self.stats.footprint(self.clock.mono_us());

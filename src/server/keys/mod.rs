@@ -1,6 +1,7 @@
 //! Work on keys outside command handlers: expiry, eviction, defragmentation, memory accounting and notifications.
 
 pub mod changes;
+pub mod conversion;
 pub mod db_replaced;
 pub mod defrag;
 pub mod evict;

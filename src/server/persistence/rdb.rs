@@ -20,7 +20,7 @@ use crate::base::errors::reason;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 use crate::config::Config;
-use crate::keyspace::{EntryRef, Keyspace};
+use crate::keyspace::{EntryRef, Keyspace, ValueBuf};
 use crate::modules::state::State;
 use crate::rdb::{
     ARRAY_VERSION, Access, AuxFields, EXPIRING_VERSION, PRODUCERS_VERSION, ReplicationAux, VALKEY_VERSION, VERSION,
@@ -256,7 +256,12 @@ impl<'a> Snapshot<'a> {
         for (id, db) in dbs.iter().enumerate() {
             writer.begin_db(id as u64, db.len() as u64, db.volatile() as u64)?;
             for entry in db.entries.iter_by_address() {
-                writer.entry(entry.key(), entry.view(), entry.expires_at(), self.access_of(entry))?;
+                writer.entry(
+                    entry.key(),
+                    entry.view(&mut ValueBuf::new()),
+                    entry.expires_at(),
+                    self.access_of(entry),
+                )?;
                 self.release(entry);
                 delay.pause();
                 if let Some(done) = writer.progress_every(REPORT_KEYS, REPORT_BYTES) {

@@ -11,8 +11,8 @@
 use crate::ds::element::Elem;
 use crate::keyspace::EntryRef;
 use crate::sys::fork::PageReleaser;
+use crate::value::ValueRef;
 use crate::value::stream::StreamId;
-use crate::value::{ValueRef, View};
 
 /// A value or an element below this size is unlikely to cover a whole page.
 const RELEASE_MIN: usize = 4096;
@@ -20,10 +20,10 @@ const RELEASE_MIN: usize = 4096;
 /// Releases the pages of a value that the child has written completely.
 #[inline]
 pub(super) fn release_value(pages: PageReleaser, entry: EntryRef<'_>) {
-    match entry.view() {
-        View::Str(bytes) if bytes.len() >= RELEASE_MIN => pages.release(bytes),
-        View::Object(value) if entry.object().is_some() => release_collection(pages, value),
-        _ => {}
+    if let Some(value) = entry.object() {
+        release_collection(pages, value.as_ref());
+    } else if let Some(bytes) = entry.string_buffer().filter(|bytes| bytes.len() >= RELEASE_MIN) {
+        pages.release(bytes);
     }
 }
 

@@ -16,7 +16,7 @@ use crate::aof::rewrite;
 use crate::base::errors::reason;
 use crate::cluster::slot_migration::JobName;
 use crate::cluster::{Slot, SlotSet};
-use crate::keyspace::{EntryRef, View};
+use crate::keyspace::{EntryRef, ValueBuf, View};
 use crate::rdb::{self, WriteOptions};
 use crate::server::Server;
 use crate::server::exec::execution_unit::NoOpenUnit;
@@ -103,17 +103,19 @@ struct Output<W> {
 
 impl<W: Write> Output<W> {
     fn entry(&mut self, snapshot: &Snapshot<'_>, entry: EntryRef<'_>) -> io::Result<()> {
-        let size = match entry.view() {
+        let mut buf = ValueBuf::new();
+        let value = entry.view(&mut buf);
+        let size = match value {
             View::Int(_) => 0,
             View::Str(bytes) => bytes.len(),
             View::Object(value) => value.memory(),
         };
         if !self.uses_batches || size >= BATCH_BYTES {
-            return self.commands.moved_entry(entry.key(), entry.view(), entry.expires_at());
+            return self.commands.moved_entry(entry.key(), value, entry.expires_at());
         }
         let options = WriteOptions { compress: false, checksum: false, version: rdb::MAX_VERSION };
         let batch = self.batch.get_or_insert_with(|| rdb::Writer::new(Vec::new(), options));
-        batch.entry(entry.key(), entry.view(), entry.expires_at(), snapshot.access_of(entry))?;
+        batch.entry(entry.key(), value, entry.expires_at(), snapshot.access_of(entry))?;
         if batch.progress().bytes >= BATCH_BYTES as u64 { self.end_batch() } else { Ok(()) }
     }
 

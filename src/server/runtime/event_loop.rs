@@ -230,6 +230,9 @@ impl Server {
         if self.clock.mono_us() >= self.defrag.due_us {
             self.defrag_slice();
         }
+        if self.clock.mono_us() >= self.conversion.due_us {
+            self.conversion.run_slice(&mut self.ks, &self.persistence, self.clock.mono_us());
+        }
         self.continue_eviction();
         if self.subscribers.modules.has_work() {
             modules::work(self);
@@ -273,8 +276,8 @@ impl Server {
             .as_ref()
             .map_or(u64::MAX, |node| node.due_us(self.clock.mono_us()).saturating_sub(self.clock.mono_us()));
         let watch = self.sentinel.as_ref().map_or(u64::MAX, |node| node.due_us().saturating_sub(self.clock.mono_us()));
-        let defrag = self.defrag.due_us.saturating_sub(self.clock.mono_us());
-        let mut sleep = cron.min(links).min(node).min(watch).min(defrag).min(SLEEP_MAX_US);
+        let slices = self.defrag.due_us.min(self.conversion.due_us).saturating_sub(self.clock.mono_us());
+        let mut sleep = cron.min(links).min(node).min(watch).min(slices).min(SLEEP_MAX_US);
         if let Some(at) = self.blocking.next_deadline() {
             sleep = sleep.min(until(at));
         }

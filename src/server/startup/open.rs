@@ -85,6 +85,7 @@ pub(crate) fn build(
         script_run: Default::default(),
         ldb: Default::default(),
         defrag: Default::default(),
+        conversion: Default::default(),
         scripts: Default::default(),
         functions: Default::default(),
         pause: Default::default(),

@@ -13,7 +13,7 @@ use crate::base::float;
 use crate::base::num;
 use crate::call::{Call, CmdResult, DbId};
 use crate::ds::element::{DigitBuf, Elem};
-use crate::keyspace::EntryRef;
+use crate::keyspace::{EntryRef, ValueBuf};
 use crate::server::Server;
 use crate::value::module::ItemWriter;
 use crate::value::stream::StreamId;
@@ -75,7 +75,9 @@ fn add_value(digest: &mut Digest, entry: EntryRef<'_>) {
 }
 
 fn add_content(digest: &mut Digest, entry: EntryRef<'_>) {
-    let kind: u32 = match entry.view() {
+    let mut buf = ValueBuf::new();
+    let value = entry.view(&mut buf);
+    let kind: u32 = match value {
         View::Int(_) | View::Str(_) => 0,
         View::Object(ValueRef::List(_)) => 1,
         View::Object(ValueRef::Set(_)) => 2,
@@ -86,7 +88,7 @@ fn add_content(digest: &mut Digest, entry: EntryRef<'_>) {
         View::Object(ValueRef::Array(_)) => 7,
     };
     digest.append(&kind.to_be_bytes());
-    match entry.view() {
+    match value {
         View::Int(i) => digest.append(num::format_i64(i, &mut [0; 20])),
         View::Str(bytes) => digest.append(bytes),
         View::Object(ValueRef::List(list)) => list.for_each(|element| digest.append(element.to_bytes(&mut [0; 24]))),
@@ -121,7 +123,7 @@ fn add_content(digest: &mut Digest, entry: EntryRef<'_>) {
 pub(super) fn of_whole_value(entry: EntryRef<'_>) -> Digest {
     let mut digest = Digest::default();
     add_content(&mut digest, entry);
-    match entry.view() {
+    match entry.view(&mut ValueBuf::new()) {
         View::Object(ValueRef::Hash(hash)) => hash.iter().for_each(|(field, _)| {
             let mut buf = DigitBuf::default();
             let field = field.to_bytes(&mut buf);

@@ -15,7 +15,7 @@ use crate::ds::listpack::Listpack;
 use crate::ds::pack::ForwardListpackRef;
 use crate::ds::quicklist::PackRun;
 use crate::ds::table::TableStats;
-use crate::keyspace::{EntryRef, View};
+use crate::keyspace::{EntryRef, ValueBuf, View};
 use crate::rdb::dump_payload;
 use crate::server::Server;
 use crate::server::keys::memory::entry_bytes;
@@ -32,7 +32,8 @@ const PAYLOAD_FRAME: usize = 1 + 2 + 8;
 
 pub(super) fn object(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
-    let value = entry.view();
+    let mut buf = ValueBuf::new();
+    let value = entry.view(&mut buf);
     // Report the same refcount as OBJECT REFCOUNT. Redstart never shares values, but imitates Redis, which reports the
     // maximum refcount for its shared small integers.
     let shared = matches!(value, View::Int(i) if (0..srv.ks.settings.shared_integers).contains(&i));
@@ -68,7 +69,7 @@ fn list_stats(list: ListRef<'_>, limits: &Limits) -> String {
 /// Implements DEBUG QUICKLIST, which prints the nodes of a list to stdout.
 pub(super) fn quicklist(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
-    let View::Object(ValueRef::List(list)) = entry.view() else {
+    let Some(ValueRef::List(list)) = entry.collection() else {
         return Err(CmdError::Fixed("ERR Not a quicklist encoded object."));
     };
     let full = call.args.opt(3).is_some_and(|arg| num::parse_i64(arg).is_some_and(|n| n != 0));
@@ -124,7 +125,8 @@ fn print_out(text: &str) {
 pub(super) fn string_lengths(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let db = srv.ks.db(call.db());
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
-    let View::Str(value) = entry.view() else {
+    let mut buf = ValueBuf::new();
+    let View::Str(value) = entry.view(&mut buf) else {
         return Err(CmdError::Fixed("ERR Not an sds encoded string."));
     };
     // Only a value with its own buffer has spare capacity. An inline value shares the key's allocation and reports
@@ -170,7 +172,7 @@ fn write_table_stats(stats: &TableStats, text: &mut String) {
 
 pub(super) fn htstats_key(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
-    let stats = match entry.view() {
+    let stats = match entry.view(&mut ValueBuf::new()) {
         View::Object(ValueRef::Hash(hash)) => hash.dict().map(|dict| dict.stats()),
         View::Object(ValueRef::Set(SetRef::Table(dict))) => Some(dict.stats()),
         View::Object(ValueRef::Zset(ZsetRef::Tree(ranked))) => Some(ranked.table().stats()),

@@ -50,6 +50,15 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
         ("lazyfree_pending_objects", srv.bio.pending_objects() as u64),
         ("lazyfreed_objects", srv.bio.dropped_objects() - srv.stats.lazyfreed_before),
     ]);
+    let compression = srv.ks.compression_stats();
+    out.numbers(&[
+        ("compressed_values", compression.compressed.values),
+        ("compressed_values_bytes", compression.compressed.stored_bytes),
+        ("compression_saved_bytes", compression.compressed.saved_bytes()),
+        ("compression_dictionaries", compression.dictionaries),
+        ("compression_conversion_in_progress", u64::from(srv.ks.conversion_pass().is_some())),
+        ("mem_compression", compression.memory),
+    ]);
 }
 
 /// Writes the memory fields of the Lua states, scripts and functions.

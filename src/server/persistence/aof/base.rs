@@ -12,6 +12,7 @@ use super::super::rdb::{KeyDelay, REPORT_BYTES, REPORT_KEYS, Sink, Snapshot, cre
 use super::incr_file::checksum_path;
 use crate::aof::ChecksumWriter;
 use crate::aof::rewrite::Writer;
+use crate::keyspace::ValueBuf;
 use crate::server::cluster::slot_records::start_marker;
 
 /// Number of bytes of the base file that are written between two checksum records.
@@ -52,7 +53,7 @@ impl Snapshot<'_> {
         for (id, db) in self.ks.dbs().iter().enumerate() {
             writer.begin_db(id as u64, db.len() as u64)?;
             for entry in db.entries.iter_by_address() {
-                writer.entry(entry.key(), entry.view(), entry.expires_at())?;
+                writer.entry(entry.key(), entry.view(&mut ValueBuf::new()), entry.expires_at())?;
                 self.release(entry);
                 delay.pause();
                 if let Some(done) = writer.progress_every(REPORT_KEYS, REPORT_BYTES) {

@@ -1,0 +1,138 @@
+//! LZ4 block compression with a dictionary, through the C library.
+//!
+//! A dictionary is text that the compressor treats as if it preceded the input, so that even a short input finds matches.
+//! [`Encoder`] indexes a dictionary once and reuses the index for every input.
+//!
+//! Invariants: the library reads a dictionary only while the caller has it borrowed. All memory is allocated here, so it
+//! counts as used memory.
+//!
+//! Counterpart in C Redis: none.
+#![allow(unsafe_code)]
+
+use std::ffi::c_int;
+
+// Links the library. The crate does not declare the dictionary functions.
+use lz4_sys as _;
+
+/// The longest useful dictionary, because a match can refer only this far back.
+pub(crate) const DICTIONARY_MAX: usize = 64 * 1024;
+/// `LZ4_STREAM_MINSIZE`, in words.
+const STREAM_WORDS: usize = (16 * 1024 + 32) / 8;
+
+unsafe extern "C" {
+    fn LZ4_initStream(buffer: *mut u64, size: usize) -> *mut u64;
+    fn LZ4_loadDictSlow(stream: *mut u64, dictionary: *const u8, len: c_int) -> c_int;
+    fn LZ4_resetStream_fast(stream: *mut u64);
+    fn LZ4_attach_dictionary(stream: *mut u64, dictionary_stream: *const u64);
+    fn LZ4_compress_fast_continue(
+        stream: *mut u64,
+        input: *const u8,
+        output: *mut u8,
+        len: c_int,
+        capacity: c_int,
+        acceleration: c_int,
+    ) -> c_int;
+    fn LZ4_decompress_safe_usingDict(
+        block: *const u8,
+        output: *mut u8,
+        len: c_int,
+        capacity: c_int,
+        dictionary: *const u8,
+        dictionary_len: c_int,
+    ) -> c_int;
+}
+
+fn c_len(len: usize) -> c_int {
+    c_int::try_from(len).expect("inputs and dictionaries are short")
+}
+
+/// Returns an initialised `LZ4_stream_t`.
+fn new_stream() -> Box<[u64]> {
+    let mut stream = vec![0; STREAM_WORDS].into_boxed_slice();
+    // SAFETY: the buffer has the given size. The function returns null if the size or the alignment does not suffice.
+    let initialised = unsafe { LZ4_initStream(stream.as_mut_ptr(), STREAM_WORDS * 8) };
+    assert!(!initialised.is_null(), "the buffer fits an LZ4 stream");
+    stream
+}
+
+/// The state for compressing with one dictionary.
+pub(crate) struct Encoder {
+    /// The index of the dictionary, which holds the dictionary's address.
+    indexed: Box<[u64]>,
+    working: Box<[u64]>,
+    /// The address and length of the dictionary.
+    dictionary: (usize, usize),
+}
+
+impl Encoder {
+    /// The heap memory of an encoder, in bytes.
+    pub(crate) const MEMORY: usize = 2 * STREAM_WORDS * 8;
+
+    pub(crate) fn new(dictionary: &[u8]) -> Encoder {
+        let mut indexed = new_stream();
+        // SAFETY: the stream is initialised, and the dictionary is readable for its length.
+        unsafe { LZ4_loadDictSlow(indexed.as_mut_ptr(), dictionary.as_ptr(), c_len(dictionary.len())) };
+        Encoder { indexed, working: new_stream(), dictionary: (dictionary.as_ptr() as usize, dictionary.len()) }
+    }
+
+    /// Appends the compressed block to `out`. Panics unless `dictionary` is the slice that [`Encoder::new`] received.
+    pub(crate) fn compress(&mut self, dictionary: &[u8], input: &[u8], out: &mut Vec<u8>) {
+        assert!(self.dictionary == (dictionary.as_ptr() as usize, dictionary.len()), "the dictionary has not moved");
+        let bound = input.len() + input.len() / 255 + 16;
+        out.reserve(bound);
+        let (stream, output) = (self.working.as_mut_ptr(), out.spare_capacity_mut().as_mut_ptr().cast());
+        // SAFETY: both streams are initialised, and the dictionary that `indexed` points to is borrowed. The reset
+        // removes the pointer to the previous input. `out` has room for `bound` bytes.
+        let written = unsafe {
+            LZ4_resetStream_fast(stream);
+            LZ4_attach_dictionary(stream, self.indexed.as_ptr());
+            LZ4_compress_fast_continue(stream, input.as_ptr(), output, c_len(input.len()), c_len(bound), 1)
+        };
+        assert!(written > 0, "every input fits the worst-case bound");
+        // SAFETY: the library has written this many bytes.
+        unsafe { out.set_len(out.len() + written as usize) };
+    }
+}
+
+/// Returns the `len` bytes that `block` was compressed from, or `None` if the block is invalid.
+pub(crate) fn decompress(dictionary: &[u8], block: &[u8], len: usize) -> Option<Vec<u8>> {
+    let mut out = Vec::with_capacity(len);
+    // SAFETY: the function stays within the three buffers, whatever the block contains.
+    let written = unsafe {
+        LZ4_decompress_safe_usingDict(
+            block.as_ptr(),
+            out.as_mut_ptr(),
+            c_len(block.len()),
+            c_len(len),
+            dictionary.as_ptr(),
+            c_len(dictionary.len()),
+        )
+    };
+    if written != c_len(len) {
+        return None;
+    }
+    // SAFETY: the library has written this many bytes.
+    unsafe { out.set_len(len) };
+    Some(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::rng::Rng;
+
+    #[test]
+    fn lz4_round_trips_with_any_dictionary_size() {
+        let (mut rng, mut text) = (Rng::new(1), vec![0; 2 * DICTIONARY_MAX]);
+        rng.fill(&mut text);
+        for dictionary in [0, 3, 100, DICTIONARY_MAX].map(|len| text[..len].to_vec()) {
+            let mut encoder = Encoder::new(&dictionary);
+            for len in [0, 1, 12, 13, 400, 4096, 4097, 32_768, 400] {
+                let (input, mut block) = (&text[rng.index(text.len() - len)..][..len], Vec::new());
+                encoder.compress(&dictionary, input, &mut block);
+                assert_eq!(decompress(&dictionary, &block, len).as_deref(), Some(input));
+                assert_eq!(decompress(&dictionary, &block, len + 1), None);
+            }
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Schedules the conversion passes of value compression in short time slices.
+//!
+//! A pass compresses or decompresses the existing values of a database (`crate::keyspace::compression`).
+//!
+//! Invariants: nothing is converted while a child process exists, because that would trigger copy-on-write.
+//!
+//! Counterpart in C Redis: none.
+
+use crate::keyspace::Keyspace;
+use crate::keyspace::compression::PassReason;
+use crate::server::persistence::Persistence;
+use crate::sys::clock::{ns_since, ticks};
+
+const SLICE_US: u64 = 500;
+
+#[derive(Debug)]
+pub struct Conversion {
+    /// When the next time slice is due, in monotonic microseconds, or `u64::MAX` if no pass can run.
+    pub due_us: u64,
+}
+
+impl Default for Conversion {
+    fn default() -> Conversion {
+        Conversion { due_us: u64::MAX }
+    }
+}
+
+/// Returns the share of one CPU that a pass may use, in percent. A pass for a new dictionary was not requested by anyone
+/// and can recur, so it must be cheap.
+fn cpu_percent(reason: PassReason) -> u64 {
+    match reason {
+        PassReason::ModeChanged => 25,
+        PassReason::DictionaryChanged => 2,
+    }
+}
+
+impl Conversion {
+    /// Starts the passes that are needed, and resumes those that were suspended. Called ten times per second.
+    pub fn schedule(&mut self, ks: &mut Keyspace, now_us: u64) {
+        ks.start_conversions();
+        if self.due_us == u64::MAX && ks.conversion_pass().is_some() {
+            self.due_us = now_us;
+        }
+    }
+
+    pub fn run_slice(&mut self, ks: &mut Keyspace, persistence: &Persistence, now_us: u64) {
+        self.due_us = u64::MAX;
+        let Some((reason, db)) = ks.conversion_pass() else { return };
+        if persistence.child.is_some() || persistence.loading.is_some() || ks.lacks_room_to_decompress() {
+            return;
+        }
+        let began = ticks();
+        while ks.convert_step(db) && ns_since(began) / 1000 < SLICE_US {}
+        self.due_us = now_us + ns_since(began) / 1000 * 100 / cpu_percent(reason);
+    }
+}
