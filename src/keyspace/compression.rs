@@ -39,8 +39,12 @@ impl Keyspace {
         entries.conversion_pass().is_some()
     }
 
-    /// Returns true if a conversion pass would decompress values although memory has reached `maxmemory`.
+    /// Returns true if a conversion pass would decompress values although less than a tenth of `maxmemory` is free.
+    /// Using that memory would evict keys or make writes fail.
     pub(crate) fn lacks_room_to_decompress(&self) -> bool {
-        self.dbs[0].entries.compression_mode() == CompressionMode::Off && self.room_after_evicting(None) == 0
+        let limit = self.settings.memory_limit.bytes;
+        limit > 0
+            && self.dbs[0].entries.compression_mode() == CompressionMode::Off
+            && self.room_after_evicting(None) <= limit / 10
     }
 }

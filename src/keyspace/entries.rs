@@ -26,6 +26,7 @@ use crate::ds::arena::DefragContext;
 use crate::ds::blocks::{Blocks, EvacuationBoundary};
 use crate::ds::table::{BucketDraws, Handle, Slot, Table};
 use crate::value::Value;
+use crate::value::compression::dictionary_id;
 
 pub struct Entries {
     table: Table,
@@ -330,7 +331,22 @@ impl Entries {
 
     /// Like [`Entries::iter`], for a caller that reads all entries in full, such as a snapshot. The small entries come
     /// first, in the order of their pages, so that their cost is about the same whether or not they fit in the CPU cache.
+    ///
+    /// The values of each major compression dictionary come together, in a pass of their own. A server that loads them
+    /// compresses with one dictionary at a time, and would need more memory if the kinds of values were mixed.
     pub(crate) fn iter_by_address(&self) -> impl Iterator<Item = EntryRef<'_>> {
+        let major = self.compression.as_ref().map(|compression| compression.compressor.major_dictionaries());
+        let major = major.unwrap_or_default();
+        (0..major.len().max(1)).flat_map(move |pass| {
+            let major = major.clone();
+            self.all_by_address().filter(move |entry| {
+                let position = |stored| major.iter().position(|id| *id == dictionary_id(stored));
+                major.is_empty() || entry.compressed().and_then(position).unwrap_or(0) == pass
+            })
+        })
+    }
+
+    fn all_by_address(&self) -> impl Iterator<Item = EntryRef<'_>> {
         // SAFETY: every live block holds an initialised entry, and the arena is borrowed with `self`.
         let small = self.blocks.small_blocks().map(|at| unsafe { EntryRef::new(at, &self.compression) });
         small.chain(self.large_entries())

@@ -89,7 +89,7 @@ pub struct CompressionStats {
 }
 
 struct Dictionary {
-    text: Box<[u8]>,
+    bytes: Box<[u8]>,
     users: Sizes,
     /// True if the dictionary was made in [`CompressionMode::Always`]. See [`pad`].
     has_padded_values: bool,
@@ -124,6 +124,11 @@ fn parse(stored: &[u8]) -> (u8, usize, &[u8]) {
         [id, high, low, block @ ..] => (*id, usize::from(u16::from_be_bytes([high & 0x7f, *low])) + 0x80, block),
         _ => unreachable!("a compressed value has a header"),
     }
+}
+
+/// Returns the id of a compressed value's dictionary.
+pub(crate) fn dictionary_id(stored: &[u8]) -> u8 {
+    parse(stored).0
 }
 
 /// Returns the uncompressed length of a compressed value.
@@ -190,9 +195,9 @@ impl Compressor {
         self.set_current(None);
         if mode == CompressionMode::Always {
             // With an empty dictionary, even the first value is compressed.
-            let text: Box<[u8]> = Box::default();
-            let encoder = Encoder::new(&text);
-            self.add_dictionary(text, encoder, 1.0);
+            let bytes: Box<[u8]> = Box::default();
+            let encoder = Encoder::new(&bytes);
+            self.add_dictionary(bytes, encoder, 1.0);
         }
     }
 
@@ -229,8 +234,8 @@ impl Compressor {
         let Some(Current { id, encoder, .. }) = self.current.as_mut().filter(|_| self.mode.accepts(plain.len())) else {
             return false;
         };
-        let Dictionary { text, has_padded_values, .. } = dictionary(&self.dictionaries, *id);
-        let is_smaller = encode(*id, encoder, text, plain, out);
+        let Dictionary { bytes, has_padded_values, .. } = dictionary(&self.dictionaries, *id);
+        let is_smaller = encode(*id, encoder, bytes, plain, out);
         if *has_padded_values {
             pad(out, plain.len());
         }
@@ -239,9 +244,9 @@ impl Compressor {
 
     pub(crate) fn decompress(&self, stored: &[u8]) -> Vec<u8> {
         let (id, len, block) = parse(stored);
-        let Dictionary { text, has_padded_values, .. } = dictionary(&self.dictionaries, id);
+        let Dictionary { bytes, has_padded_values, .. } = dictionary(&self.dictionaries, id);
         let padding = block.last_chunk().filter(|_| *has_padded_values).map_or(0, |end| u16::from_le_bytes(*end));
-        lz4::decompress(text, &block[..block.len() - usize::from(padding)], len).expect("a stored value is intact")
+        lz4::decompress(bytes, &block[..block.len() - usize::from(padding)], len).expect("a stored value is intact")
     }
 
     /// Counts a value as a user of its dictionary. Must be called before the next value is compressed.
@@ -277,8 +282,8 @@ impl Compressor {
     /// Returns true if the value's dictionary should be freed: compression is off, or the dictionary is an earlier one
     /// that saves less than its own size.
     pub(crate) fn has_obsolete_dictionary(&self, stored: &[u8]) -> bool {
-        let Dictionary { text, users, .. } = dictionary(&self.dictionaries, stored[0]);
-        self.mode == CompressionMode::Off || !self.is_current(stored[0]) && users.saved_bytes() <= text.len() as u64
+        let Dictionary { bytes, users, .. } = dictionary(&self.dictionaries, stored[0]);
+        self.mode == CompressionMode::Off || !self.is_current(stored[0]) && users.saved_bytes() <= bytes.len() as u64
     }
 
     /// Returns true if the value has an earlier dictionary and is larger than the current one would suggest.
@@ -286,6 +291,14 @@ impl Compressor {
         let (id, len, _) = parse(stored);
         let is_better = |current: &Current| stored.len() as f64 > len as f64 * current.expected * 1.15;
         self.current.as_ref().is_some_and(|current| current.id != id && is_better(current))
+    }
+
+    /// Returns the ids of the dictionaries that hold at least a sixteenth of the values' bytes, if there are several.
+    pub(crate) fn major_dictionaries(&self) -> Vec<u8> {
+        let sizes = || (0..=u8::MAX).zip(&self.dictionaries).filter_map(|(id, slot)| Some((id, slot.as_ref()?.users)));
+        let total: u64 = sizes().map(|(_, users)| users.plain_bytes).sum();
+        let major: Vec<u8> = sizes().filter(|(_, users)| users.plain_bytes > total / 16).map(|(id, _)| id).collect();
+        if major.len() > 1 { major } else { Vec::new() }
     }
 
     pub(crate) fn has_dictionaries(&self) -> bool {
@@ -300,17 +313,17 @@ impl Compressor {
     /// Makes the sample, or an earlier dictionary, the current dictionary if it is clearly better on the sample's trial
     /// values.
     #[cold]
-    fn choose_dictionary(&mut self, Sample { text, trial_values }: Sample) {
-        let mut encoder = Encoder::new(&text);
-        let fraction = trial(&mut encoder, &text, &trial_values);
+    fn choose_dictionary(&mut self, Sample { bytes, trial_values }: Sample) {
+        let mut encoder = Encoder::new(&bytes);
+        let fraction = trial(&mut encoder, &bytes, &trial_values);
         if self.mode == CompressionMode::Always {
-            return self.add_dictionary(text, encoder, fraction);
+            return self.add_dictionary(bytes, encoder, fraction);
         }
         // The required gain grows with the number of dictionaries, so that slowly drifting data cannot use up the ids.
         let count = self.dictionaries.iter().flatten().count();
         let good_enough = fraction * (1.06 + count as f64 / 200.0);
         let present = self.current.as_mut().map_or(1.0, |Current { id, encoder, .. }| {
-            trial(encoder, &dictionary(&self.dictionaries, *id).text, &trial_values)
+            trial(encoder, &dictionary(&self.dictionaries, *id).bytes, &trial_values)
         });
         if present <= good_enough {
             return;
@@ -321,18 +334,18 @@ impl Compressor {
             .collect();
         earlier.sort_by_key(|(_, earlier)| Reverse(earlier.users.saved_bytes()));
         let reused = earlier.into_iter().take(REUSE_CANDIDATES).find_map(|(id, earlier)| {
-            let mut encoder = Encoder::new(&earlier.text);
-            let expected = trial(&mut encoder, &earlier.text, &trial_values);
+            let mut encoder = Encoder::new(&earlier.bytes);
+            let expected = trial(&mut encoder, &earlier.bytes, &trial_values);
             (expected <= good_enough).then_some(Current { id, encoder, expected })
         });
         match reused {
             Some(reused) => self.set_current(Some(reused)),
-            None => self.add_dictionary(text, encoder, fraction),
+            None => self.add_dictionary(bytes, encoder, fraction),
         }
     }
 
     /// Adds a dictionary and makes it current, unless all ids are in use.
-    fn add_dictionary(&mut self, text: Box<[u8]>, encoder: Encoder, expected: f64) {
+    fn add_dictionary(&mut self, bytes: Box<[u8]>, encoder: Encoder, expected: f64) {
         let id = self.dictionaries.iter().position(Option::is_none).unwrap_or(self.dictionaries.len());
         if id == MAX_DICTIONARIES {
             // Reporting a change makes the owner look for obsolete dictionaries, whose ids then become free.
@@ -343,7 +356,7 @@ impl Compressor {
             self.dictionaries.push(None);
         }
         let has_padded_values = self.mode == CompressionMode::Always;
-        self.dictionaries[id] = Some(Dictionary { text, users: Sizes::default(), has_padded_values });
+        self.dictionaries[id] = Some(Dictionary { bytes, users: Sizes::default(), has_padded_values });
         self.set_current(Some(Current { id: id as u8, encoder, expected }));
     }
 
@@ -358,12 +371,12 @@ impl Compressor {
 
     /// Adds this compressor's totals to `stats`.
     pub(crate) fn add_stats(&self, stats: &mut CompressionStats) {
-        for Dictionary { text, users, .. } in self.dictionaries.iter().flatten() {
+        for Dictionary { bytes, users, .. } in self.dictionaries.iter().flatten() {
             stats.compressed.values += users.values;
             stats.compressed.plain_bytes += users.plain_bytes;
             stats.compressed.stored_bytes += users.stored_bytes;
             stats.dictionaries += 1;
-            stats.memory += text.len() as u64;
+            stats.memory += bytes.len() as u64;
         }
         stats.memory += (self.sampler.memory() + self.current.as_ref().map_or(0, |_| Encoder::MEMORY)) as u64;
     }

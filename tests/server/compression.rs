@@ -84,6 +84,36 @@ fn decompression_waits_at_maxmemory() {
 }
 
 #[test]
+fn decompression_evicts_no_keys() {
+    let server = Server::with_config(&format!("{PLAIN}value-compression yes\nmaxmemory-policy allkeys-lru\n"));
+    let mut client = server.client();
+    fill(&mut client, 1);
+    wait_for_number(&mut client, "compressed_values", KEYS);
+    let limit = (number(&mut client, "used_memory") + 500_000).to_string();
+    client.call(&["CONFIG", "SET", "maxmemory", &limit, "value-compression", "no"]);
+    wait_until("the conversion to wait", || server.log().contains("Decompression waits for memory"));
+    assert_eq!(number(&mut client, "evicted_keys"), 0);
+}
+
+#[test]
+fn each_of_many_kinds_of_values_is_compressed_also_after_a_reload() {
+    let server = Server::with_config(&format!("{PLAIN}value-compression yes\n"));
+    let mut client = server.client();
+    let mut rng = Rng::new(0);
+    for kind in 1..=10 {
+        let set = |n| request(&format!("SET {kind}:{n} {}", value(kind, &mut rng)));
+        run(&mut client, &(0..KEYS).map(set).collect::<Vec<_>>());
+    }
+    wait_for_number(&mut client, "compression_conversion_in_progress", 0);
+    assert!(number(&mut client, "compressed_values") > 8 * KEYS);
+    // The transaction reads the count before a conversion pass can run.
+    let replies = run(&mut client, &["MULTI", "DEBUG RELOAD", "INFO memory", "EXEC"].map(request));
+    let info = replies[3].list()[1].text();
+    let count = info.lines().find_map(|line| line.strip_prefix("compressed_values:")).unwrap();
+    assert!(count.parse::<u64>().unwrap() > 7 * KEYS, "{count}");
+}
+
+#[test]
 fn compression_dictionaries_are_replaced_and_flushed() {
     let server = Server::with_config(&format!("{PLAIN}value-compression yes\n"));
     let mut client = server.client();

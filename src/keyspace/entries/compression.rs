@@ -183,7 +183,7 @@ impl EntryMut<'_> {
         removed
     }
 
-    /// Stores the string in the smallest form that the mode allows, without an obsolete dictionary.
+    /// Stores the string in as few bytes as the mode allows, without an obsolete dictionary.
     fn convert(&mut self, reason: PassReason) {
         let entry = self.entry();
         let (meta, access) = (entry.expire_meta(), entry.access());

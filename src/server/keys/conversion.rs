@@ -12,21 +12,24 @@ use crate::server::persistence::Persistence;
 use crate::sys::clock::{ns_since, ticks};
 
 const SLICE_US: u64 = 500;
+/// The longest time between two slices. A stall within a slice must not count as its work.
+const MAX_PAUSE_US: u64 = 100_000;
 
 #[derive(Debug)]
 pub struct Conversion {
     /// When the next time slice is due, in monotonic microseconds, or `u64::MAX` if no pass can run.
     pub due_us: u64,
+    has_logged_wait: bool,
 }
 
 impl Default for Conversion {
     fn default() -> Conversion {
-        Conversion { due_us: u64::MAX }
+        Conversion { due_us: u64::MAX, has_logged_wait: false }
     }
 }
 
-/// Returns the share of one CPU that a pass may use, in percent. A pass for a new dictionary was not requested by anyone
-/// and can recur, so it must be cheap.
+/// Returns the share of one CPU that a pass may use, in percent. The operator has not requested a pass for a new
+/// dictionary, and it can recur, so it must be cheap.
 fn cpu_percent(reason: PassReason) -> u64 {
     match reason {
         PassReason::ModeChanged => 25,
@@ -38,6 +41,7 @@ impl Conversion {
     /// Starts the passes that are needed, and resumes those that were suspended. Called ten times per second.
     pub fn schedule(&mut self, ks: &mut Keyspace, now_us: u64) {
         ks.start_conversions();
+        self.has_logged_wait &= ks.conversion_pass().is_some();
         if self.due_us == u64::MAX && ks.conversion_pass().is_some() {
             self.due_us = now_us;
         }
@@ -46,11 +50,19 @@ impl Conversion {
     pub fn run_slice(&mut self, ks: &mut Keyspace, persistence: &Persistence, now_us: u64) {
         self.due_us = u64::MAX;
         let Some((reason, db)) = ks.conversion_pass() else { return };
-        if persistence.child.is_some() || persistence.loading.is_some() || ks.lacks_room_to_decompress() {
+        if persistence.child.is_some() || persistence.loading.is_some() {
+            return;
+        } else if ks.lacks_room_to_decompress() {
+            if !std::mem::replace(&mut self.has_logged_wait, true) {
+                let bytes = ks.compression_stats().compressed.saved_bytes();
+                log::warn!(
+                    "Decompression waits for memory: the remaining values need over {bytes} bytes. Raise 'maxmemory'."
+                );
+            }
             return;
         }
         let began = ticks();
-        while ks.convert_step(db) && ns_since(began) / 1000 < SLICE_US {}
-        self.due_us = now_us + ns_since(began) / 1000 * 100 / cpu_percent(reason);
+        while ks.convert_step(db) && ns_since(began) / 1000 < SLICE_US && !ks.lacks_room_to_decompress() {}
+        self.due_us = now_us + (ns_since(began) / 1000 * 100 / cpu_percent(reason)).min(MAX_PAUSE_US);
     }
 }

@@ -5,7 +5,7 @@
 //! that in two ways: the compression ratio falls, or a *probe*, which is a few consecutive values compressed together
 //! without a dictionary, shrinks more than the values do now. The probe is needed if the ratio was already low.
 //!
-//! Invariants: a sample's trial values were written after its text, and are not part of it. A sample holds at most
+//! Invariants: a sample's trial values were written after its dictionary's values, and are not part of it. A sample holds at most
 //! 192 KiB.
 //!
 //! Counterpart in C Redis: none.
@@ -14,10 +14,10 @@ use super::{CompressionMode, Sizes};
 use crate::base::lz4::DICTIONARY_MAX;
 use crate::base::rng::Rng;
 
-/// The trial values take at least a quarter of the text's size, and there are at least this many.
+/// The trial values take at least a quarter of the dictionary's size, and there are at least this many.
 const MIN_TRIAL_VALUES: usize = 4;
-/// The length of a sample's text in [`CompressionMode::Always`].
-const SHORT_TEXT: usize = 256;
+/// The length of a sample's dictionary in [`CompressionMode::Always`].
+const SHORT_DICTIONARY: usize = 256;
 const MAX_STRIDE: u64 = 128;
 /// The compression ratio is measured over windows of at least this many bytes and values.
 const WINDOW_BYTES: u64 = 32 * 1024;
@@ -25,28 +25,32 @@ const WINDOW_VALUES: u64 = 16;
 /// The kind has changed if the values of a window are larger than usual, or than a probe, by this factor.
 const CHANGE_FACTOR: f64 = 1.3;
 const WINDOWS_PER_PROBE: u64 = 8;
+/// A kind of values that lasts this long is worth a dictionary of its own.
+const LASTING_WINDOWS: u64 = 2 * WINDOWS_PER_PROBE;
 /// A probe has at least this many bytes, and takes at most a quarter of them from one value.
 const PROBE_BYTES: usize = 4096;
 
 pub(super) struct Sample {
     /// The concatenated values that would be the dictionary.
-    pub text: Box<[u8]>,
+    pub bytes: Box<[u8]>,
     /// The values on which dictionaries are compared.
     pub trial_values: Vec<Box<[u8]>>,
 }
 
 pub(super) struct Sampler {
-    text: Vec<u8>,
-    text_len: usize,
+    bytes: Vec<u8>,
+    dictionary_len: usize,
     trial_values: Vec<Box<[u8]>>,
     trial_bytes: usize,
     /// One value in this many is sampled on average. The gaps are random, because writes often repeat a pattern.
     stride: u64,
     gap: u64,
     rng: Rng,
-    /// The stride after the next change of kind. It grows with each change, so that a workload that alternates between
-    /// kinds of values gets a sample with all of them.
+    /// The stride after the next change of kind. It grows while changes follow each other quickly, so that a workload
+    /// that alternates between kinds of values gets a sample with all of them.
     stride_after_change: u64,
+    /// The value of `windows` at the last change of kind.
+    changed_at: u64,
     /// True if the present sample is the first or was started by a change of kind. A change does not restart it.
     pub follows_change: bool,
     window: Sizes,
@@ -59,14 +63,15 @@ pub(super) struct Sampler {
 impl Sampler {
     pub(super) fn new(mode: CompressionMode) -> Sampler {
         Sampler {
-            text: Vec::new(),
-            text_len: if mode == CompressionMode::Always { SHORT_TEXT } else { DICTIONARY_MAX },
+            bytes: Vec::new(),
+            dictionary_len: if mode == CompressionMode::Always { SHORT_DICTIONARY } else { DICTIONARY_MAX },
             trial_values: Vec::new(),
             trial_bytes: 0,
             stride: 1,
             gap: 0,
             rng: Rng::new(1),
             stride_after_change: 1,
+            changed_at: 0,
             follows_change: true,
             window: Sizes::default(),
             usual: None,
@@ -90,16 +95,16 @@ impl Sampler {
 
     fn add(&mut self, value: &[u8]) -> Option<Sample> {
         self.gap = self.rng.below(2 * self.stride - 1);
-        if self.text.len() < self.text_len {
-            let part = &value[..value.len().min(self.text_len - self.text.len())];
+        if self.bytes.len() < self.dictionary_len {
+            let part = &value[..value.len().min(self.dictionary_len - self.bytes.len())];
             // Growing in powers of two ends exactly at the full length.
-            self.text.reserve_exact((self.text.len() + part.len()).next_power_of_two() - self.text.len());
-            self.text.extend_from_slice(part);
+            self.bytes.reserve_exact((self.bytes.len() + part.len()).next_power_of_two() - self.bytes.len());
+            self.bytes.extend_from_slice(part);
             return None;
         }
         self.trial_values.push(value.into());
         self.trial_bytes += value.len();
-        if self.trial_bytes < self.text_len / 4 || self.trial_values.len() < MIN_TRIAL_VALUES {
+        if self.trial_bytes < self.dictionary_len / 4 || self.trial_values.len() < MIN_TRIAL_VALUES {
             return None;
         }
         if !self.follows_change && self.stride >= (16 * self.stride_after_change).min(MAX_STRIDE) {
@@ -111,7 +116,7 @@ impl Sampler {
     /// Starts a new sample and returns the present one.
     fn restart(&mut self, stride: u64, follows_change: bool) -> Sample {
         (self.stride, self.gap, self.follows_change, self.trial_bytes) = (stride, 0, follows_change, 0);
-        Sample { text: std::mem::take(&mut self.text).into(), trial_values: std::mem::take(&mut self.trial_values) }
+        Sample { bytes: std::mem::take(&mut self.bytes).into(), trial_values: std::mem::take(&mut self.trial_values) }
     }
 
     /// Records the size with which `count` values are stored, and restarts the sample if the ratio has fallen.
@@ -153,6 +158,9 @@ impl Sampler {
     }
 
     fn on_change_of_kind(&mut self) {
+        if self.windows - std::mem::replace(&mut self.changed_at, self.windows) >= LASTING_WINDOWS {
+            self.stride_after_change = 1;
+        }
         if !self.follows_change {
             self.restart(self.stride_after_change, true);
             self.stride_after_change = (2 * self.stride_after_change).min(MAX_STRIDE);
@@ -165,6 +173,6 @@ impl Sampler {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.text.capacity() + self.trial_bytes
+        self.bytes.capacity() + self.trial_bytes
     }
 }
