@@ -1,6 +1,6 @@
 //! LZ4 block compression with a dictionary, through the C library.
 //!
-//! A dictionary is text that the compressor treats as if it preceded the input, so that even a short input finds matches.
+//! A dictionary is a byte string that the compressor treats as if it preceded the input, so that even a short input finds matches.
 //! [`Encoder`] indexes a dictionary once and reuses the index for every input.
 //!
 //! Invariants: the library reads a dictionary only while the caller has it borrowed. All memory is allocated here, so it

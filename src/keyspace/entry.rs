@@ -182,7 +182,7 @@ impl ExpireMeta {
     }
 }
 
-/// Space for the bytes of a string that its entry stores in another form.
+/// Space for the bytes of a string that its entry stores as an integer or compressed.
 #[derive(Default)]
 pub struct ValueBuf {
     digits: IntBuf,
