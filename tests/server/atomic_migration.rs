@@ -184,7 +184,8 @@ fn takeover_deletes_the_keys_of_an_unfinished_import() {
 
 #[test]
 fn time_series_of_an_unfinished_import_are_not_found_by_label() {
-    let (mut master, server) = Master::with_replica(true, "", REDIS_HEADER);
+    // The other masters of this cluster do not run.
+    let (mut master, server) = Master::with_replica(true, "ts-query-scope node\n", REDIS_HEADER);
     let mut replica = server.client();
     let [own, imported] = ["TS.ADD {b} 1 1 LABELS kind t", "TS.ADD {a} 1 1 LABELS kind t"];
     master.run(&mut replica, &["SELECT 0", own, &redis_update("import:none", 15495), imported]);

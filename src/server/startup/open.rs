@@ -61,9 +61,7 @@ pub(crate) fn build(
         Mode::Sentinel => Some(Box::new(SentinelNode::read(&config, &clock, &mut rng)?)),
     };
     let tls = Tls::read(&config).map_err(|reason| format!("Failed to configure TLS: {reason}"))?.log_warnings();
-    let list = &config.bio_cpulist;
-    let bio = Bio::start(list, |error| log::warn!("{}", affinity::failure_message("bio_cpulist", list, &error)))
-        .map_err(|e| format!("Can't start the background thread: {}", reason(&e)))?;
+    let bio = background_threads(&config.bio_cpulist)?;
     let mut srv = Box::new(Server {
         ks,
         clients: Default::default(),
@@ -104,6 +102,11 @@ pub(crate) fn build(
     });
     srv.apply_all_config();
     Ok(srv)
+}
+
+fn background_threads(cpu_list: &str) -> Result<Bio, String> {
+    Bio::start(cpu_list, |error| log::warn!("{}", affinity::failure_message("bio_cpulist", cpu_list, &error)))
+        .map_err(|e| format!("Can't start the background thread: {}", reason(&e)))
 }
 
 fn reactor() -> Result<Reactor, String> {
