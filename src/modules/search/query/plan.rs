@@ -290,7 +290,9 @@ impl Plan<'_> {
             Operator::Terms(terms) if terms.is_text() => {
                 let start = out.len();
                 terms.for_each_in(record, |term, occurrences| {
-                    out.extend(occurrences.iter().filter(|_| term.is_selected).map(record::position_of));
+                    if term.is_selected {
+                        out.extend(occurrences.iter().map(record::position_of));
+                    }
                 });
                 out.len() > start
             }

@@ -155,10 +155,16 @@ impl<'a, 'q> Resolver<'a, 'q> {
         let (matcher, limit) = (Matcher::new(pattern), self.options.max_expansions.min(usize::MAX - 1));
         let mut words = BTreeSet::new();
         for field in fields {
-            let terms = matcher.candidates(field.dictionary);
             let is_stem = |text: &[u8]| field.field.is_text() && text.first() == Some(&STEM_MARK);
-            let terms = terms.take_while(|text| !is_stem(text) && !self.deadline.charge(1 + text.len() / 64));
-            words.extend(terms.filter(|text| matcher.matches(text)).take(limit + 1));
+            let continues = |text: &&[u8]| !is_stem(text) && !self.deadline.charge(1 + text.len() / 64);
+            let matches = |text: &&[u8]| matcher.matches(text);
+            if let Matcher::Fuzzy(text, distance) = matcher {
+                let terms = fuzzy::candidates(field.dictionary, text, distance);
+                words.extend(terms.take_while(continues).filter(matches).take(limit + 1));
+            } else {
+                let terms = field.dictionary.with_prefix(matcher.prefix()).map(|(text, _)| text);
+                words.extend(terms.take_while(continues).filter(matches).take(limit + 1));
+            }
         }
         words.into_iter().take(limit + 1).map(<[u8]>::to_vec).collect()
     }
@@ -204,14 +210,6 @@ impl<'p> Matcher<'p> {
             Matcher::Prefix(text) => text,
             Matcher::Glob(text) => text.split(|byte| b"*?\\".contains(byte)).next().unwrap_or_default(),
             _ => b"",
-        }
-    }
-
-    /// Iterates in byte order over the terms that may match.
-    fn candidates<'a: 's, 's>(&'s self, dictionary: &'a Dictionary) -> Box<dyn Iterator<Item = &'a [u8]> + 's> {
-        match *self {
-            Matcher::Fuzzy(text, distance) => Box::new(fuzzy::candidates(dictionary, text, distance)),
-            _ => Box::new(dictionary.with_prefix(self.prefix()).map(|(text, _)| text)),
         }
     }
 
@@ -278,12 +276,16 @@ impl<'a> TermSet<'a> {
     }
 
     /// Calls `visit` with each term that the document contains, and its occurrences.
+    #[inline]
     pub(super) fn for_each_in(&self, record: &Record, mut visit: impl FnMut(&Term, &[Occurrence])) {
         for FieldTerms { number, terms, .. } in &self.fields {
             let occurrences = record.occurrences(*number);
             if terms.len() <= occurrences.len() {
-                let found = terms.iter().map(|term| (term, record::occurrences_of(occurrences, term.id)));
-                found.filter(|(_, group)| !group.is_empty()).for_each(|(term, group)| visit(term, group));
+                for term in terms {
+                    if let group @ [_, ..] = record::occurrences_of(occurrences, term.id) {
+                        visit(term, group);
+                    }
+                }
             } else {
                 for group in occurrences.chunk_by(|a, b| record::term_of(a) == record::term_of(b)) {
                     let found = terms.binary_search_by_key(&record::term_of(&group[0]), |term| term.id);
