@@ -235,7 +235,9 @@ fn compare_with_plain_server(seed: u64, config: &str) {
             }
         }
     }
-    assert!(most_dictionaries > 2, "seed {seed}: the dictionaries did not change");
+    // Otherwise a conversion pass may free each old dictionary before it is counted.
+    let expected = if config.contains("always") { 3 } else { 1 };
+    assert!(most_dictionaries >= expected, "seed {seed}: only {most_dictionaries} dictionaries");
     // A wrong count of a dictionary's users would leave it behind.
     tested.call(&["CONFIG", "SET", "value-compression", "no"]);
     wait_for_number(&mut tested, "mem_compression", 0);
