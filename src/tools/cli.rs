@@ -8,8 +8,11 @@
 
 mod client;
 mod cluster;
+mod compare;
 mod completion;
 mod debugger;
+mod definitions;
+mod deployment;
 mod escape;
 mod format;
 pub mod help;
@@ -27,6 +30,7 @@ mod peek;
 mod pipe;
 mod preferences;
 mod pretty;
+mod progress;
 mod prompt;
 mod pubsub;
 mod repl;
@@ -34,6 +38,7 @@ mod replica;
 mod reply;
 mod server_commands;
 mod snapshot;
+mod source_options;
 mod stdio;
 mod terminal;
 mod transfer;
@@ -54,7 +59,8 @@ use stdio::eprint_line;
 use crate::base::errors::reason;
 use crate::base::text_file;
 
-/// A fatal error. The program prints `text` to standard error, unless it is empty, and exits with code 1.
+/// A fatal error. The program prints `text` to standard error, unless it is empty, and exits with code 1 (with
+/// `--compare`, 2).
 pub struct CliError {
     text: String,
 }
@@ -93,7 +99,12 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
     }
     version.clone_into(&mut options.version);
     options.cluster.yes = env_var("CLUSTER_YES").is_some_and(|value| value == "1");
-    let done = match options.parse(&argv) {
+    options.source.server.login.password = env_var("SOURCE_AUTH").map(OsStringExt::into_vec);
+    // With `--compare`, the exit code 1 means that the data differs, so even a usage error needs another code.
+    let is_comparison = |options: &Options| options.mode == Mode::Compare;
+    let parsed = options.parse(&argv);
+    let compares = parsed.as_ref().map_or_else(|_| argv.iter().any(|arg| arg == b"--compare"), is_comparison);
+    let done = match parsed {
         Ok(options) => run(options),
         Err(EarlyExit::Usage) => print_text(&include_str!("cli/usage.txt").replace("VERSION", version)),
         Err(EarlyExit::Version) => print_text(&super::version_line("redis-cli", version)),
@@ -103,7 +114,7 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
         if !text.is_empty() {
             eprint_line(text);
         }
-        1
+        if compares { compare::CANNOT_COMPARE } else { 1 }
     })
 }
 
@@ -135,8 +146,15 @@ fn run(mut options: Options) -> Result<i32, CliError> {
     if options.ask_password {
         options.server.login.password = Some(ask_password("Please input password: ")?);
     }
-    options.server.tls.install().map_err(CliError::new)?;
+    if options.source.ask_password {
+        options.source.server.login.password = Some(ask_password("Please input the password of the source: ")?);
+    }
+    match options.mode {
+        Mode::Compare => source_options::prepare(&mut options)?,
+        _ => options.server.tls.install().map_err(CliError::new)?,
+    }
     match &options.mode {
+        Mode::Compare => compare::run(&options),
         Mode::Command if options.args.is_empty() => lines::run(&options),
         Mode::Command => run_command(&options),
         Mode::Replica => replica::run(&options),

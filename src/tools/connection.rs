@@ -22,6 +22,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{SockaddrStorage, connect as connect_fd, setsockopt, sockopt};
 
 use crate::base::{errors, num};
+use crate::net::tls::Connector;
 use crate::net::{Stream, connect};
 use crate::resp::encode;
 use crate::resp::reader::{self, Element};
@@ -141,6 +142,8 @@ pub struct ConnectOptions {
     pub v6_first: Option<bool>,
     /// Whether to use Multipath TCP, if the server supports it.
     pub multipath: bool,
+    /// The TLS connector of a `Session`, in place of the process-wide one.
+    pub connector: Option<&'static Connector>,
 }
 
 impl ConnectOptions {
@@ -337,7 +340,7 @@ impl Session {
                 let stream = options.connect((host, *port))?;
                 stream.set_nodelay(true)?;
                 let resolved_addr = ResolvedAddr::Tcp { address: stream.peer_addr()?, multipath: options.multipath };
-                match tls::connector() {
+                match options.connector.or(tls::connector()) {
                     None => (Socket::Tcp(stream), resolved_addr),
                     Some(connector) => (Socket::Tls(Box::new(TlsStream::connect(stream, connector)?)), resolved_addr),
                 }
@@ -345,6 +348,11 @@ impl Session {
             Endpoint::Unix(path) => (Socket::Unix(UnixStream::connect(path)?), ResolvedAddr::Unix(path.clone())),
         };
         Ok(Session { stream: BufReader::new(socket), resolved_addr })
+    }
+
+    /// Sets the timeout for each later read or write.
+    pub fn set_timeout(&self, limit: Duration) -> io::Result<()> {
+        self.stream.get_ref().set_timeout(Some(limit))
     }
 
     /// Returns the address that this session is connected to.

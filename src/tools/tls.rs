@@ -1,7 +1,7 @@
 //! TLS for the client tools.
 //!
-//! Provides the shared TLS options and a blocking TLS connection. The setting is process-wide, so a tool uses TLS for
-//! all nodes of a cluster or for none.
+//! Provides the shared TLS options and a blocking TLS connection. An installed setting is process-wide, so a tool uses
+//! TLS for all nodes of a cluster or for none. A mode with a source and a target builds a connector for each instead.
 //!
 //! Invariants: decrypted data is returned as soon as it is available, without waiting for more.
 //!
@@ -63,19 +63,24 @@ impl Options {
 
     /// If TLS is enabled, installs the connector that all later connections of this process use.
     pub fn install(&self) -> Result<(), String> {
-        if self.enabled {
-            let context = self.settings.read()?;
-            if context.trusted.is_empty() && !self.insecure {
-                // Without a trusted CA no server can be verified. Print the warnings, which explain why none was
-                // loaded.
-                context.warnings.iter().for_each(|warning| eprintln!("{warning}."));
-            }
-            let certified_key =
-                (!self.identity.is_empty()).then(|| context.load_identity(&self.identity)).transpose()?;
-            let connector = context.connector(certified_key.as_ref(), self.sni.as_deref(), self.insecure)?;
+        if let Some(connector) = self.build()? {
             CONNECTOR.get_or_init(|| connector);
         }
         Ok(())
+    }
+
+    /// Returns the connector for these options, or `None` if TLS is disabled.
+    pub fn build(&self) -> Result<Option<Connector>, String> {
+        if !self.enabled {
+            return Ok(None);
+        }
+        let context = self.settings.read()?;
+        if context.trusted.is_empty() && !self.insecure {
+            // Without a trusted CA no server can be verified. Print the warnings, which explain why none was loaded.
+            context.warnings.iter().for_each(|warning| eprintln!("{warning}."));
+        }
+        let certified_key = (!self.identity.is_empty()).then(|| context.load_identity(&self.identity)).transpose()?;
+        context.connector(certified_key.as_ref(), self.sni.as_deref(), self.insecure).map(Some)
     }
 }
 

@@ -27,6 +27,7 @@ mod cluster_config_file;
 mod cluster_keys;
 mod cluster_master_link;
 mod cluster_routes;
+mod compare_tool;
 mod compat_version;
 mod compression;
 mod conditional_exec;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::cluster::ClusterOptions;
 use super::escape::Charset;
 use super::format::{Output, Style};
+use super::source_options::SourceOptions;
 use super::stdio::eprint_line;
 use crate::base::quote;
 use crate::tools::connection::Server;
@@ -22,6 +23,7 @@ pub enum Mode {
     Eval(Vec<u8>),
     /// `--cluster`, with its subcommand and the subcommand's arguments.
     Cluster(Vec<Vec<u8>>),
+    Compare,
     Scan,
     Pipe,
     /// Saves an RDB snapshot to `file`. If `functions` is true, it contains only the functions.
@@ -96,6 +98,7 @@ pub struct Options {
     /// The debugger mode. Only valid with `Mode::Eval`.
     pub debugging: Option<DebugMode>,
     pub cluster: ClusterOptions,
+    pub source: SourceOptions,
     /// The command and its arguments.
     pub args: Vec<Vec<u8>>,
 }
@@ -142,6 +145,7 @@ impl Options {
             mode: Mode::Command,
             debugging: None,
             cluster: ClusterOptions::default(),
+            source: SourceOptions::default(),
             args: Vec::new(),
         }
     }
@@ -247,7 +251,7 @@ impl Options {
             "--mptcp" => self.server.connect_options.multipath = true,
             "--ldb" => self.debugging = self.debugging.or(Some(DebugMode::Forked)),
             "--ldb-sync-mode" => self.debugging = Some(DebugMode::Sync),
-            _ if self.server.tls.flag(name) => {}
+            _ if self.server.tls.flag(name) || self.source.parse_flag(name) => {}
             _ => return Ok(self.cluster.parse_flag(name)),
         }
         Ok(true)
@@ -282,6 +286,7 @@ impl Options {
                 None => return usage_error("Invalid quoted string specified for --quoted-pattern."),
             },
             "--cluster" => self.mode = Mode::Cluster(vec![value.to_vec()]),
+            "--compare" => self.set_source(Mode::Compare, value)?,
             "--eval" => self.mode = Mode::Eval(value.to_vec()),
             "--rdb" | "--functions-rdb" => {
                 self.mode = Mode::Snapshot { file: value.to_vec(), functions: name == "--functions-rdb" };
@@ -300,9 +305,16 @@ impl Options {
             }
             "--lru-test" => self.mode = Mode::LruTest(u64::try_from(parse_int(value)).unwrap_or(0)),
             "--intrinsic-latency" => self.mode = Mode::IntrinsicLatency(u64::try_from(parse_int(value)).unwrap_or(0)),
+            _ if self.source.parse_value_option(name, value).map_err(EarlyExit::Error)? => {}
             _ => return Ok(self.cluster.parse_value_option(name, value)),
         }
         Ok(true)
+    }
+
+    fn set_source(&mut self, mode: Mode, uri: &[u8]) -> Result<(), EarlyExit> {
+        self.mode = mode;
+        self.warn_about_password |= uri.contains(&b'@');
+        self.source.server.option("-u", uri).unwrap_or(Ok(())).map_err(EarlyExit::Error)
     }
 }
 

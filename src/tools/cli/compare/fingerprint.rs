@@ -1,0 +1,404 @@
+//! `Fingerprint`, a summary of a key's decoded value and expire times, and the commands that compute it.
+//!
+//! A key is read in steps. The reply to a step can add further steps, such as the next piece of a list. The steps of
+//! all keys of a batch share one pipeline.
+//!
+//! Invariants: a digest is a sum of hashes, so it depends neither on the order of the steps nor on the size of the
+//! pieces. The hash of an ordered element includes its position.
+//!
+//! Counterpart in C Redis: `xorObjectDigest`, which runs in the server and omits consumer groups.
+
+use std::time::Instant;
+
+use twox_hash::XxHash3_64;
+
+use crate::base::crc64;
+use crate::tools::cli::deployment::{Deployment, Failure, bytes_of, is_unknown, text_of};
+use crate::tools::cli::reply::Reply;
+use crate::tools::printable;
+
+/// The numbers of elements and of string bytes that all steps of one pipeline ask for together. They bound the size
+/// of the replies, which count as used memory in the server.
+const PIPELINE_ELEMENTS: usize = 4096;
+const PIPELINE_BYTES: usize = 1 << 20;
+const PIECE_ELEMENTS_MIN: usize = 16;
+/// The highest index of an array.
+const ARRAY_END: &[u8] = b"18446744073709551614";
+/// The version and checksum at the end of a DUMP payload.
+const DUMP_FOOTER_BYTES: usize = 10;
+
+/// The earliest and latest possible expire time, in milliseconds on this program's clock. The server computed the TTL
+/// at some time between the request and the reply. Its own clock plays no part.
+#[derive(Clone, Copy, Debug)]
+struct Expiry(i64, i64);
+
+impl Expiry {
+    fn is_near(self, other: Expiry, tolerance_ms: u64) -> bool {
+        let gap = self.0.saturating_sub(other.1).max(other.0.saturating_sub(self.1));
+        gap <= 0 || gap.unsigned_abs() <= tolerance_ms
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Fingerprint {
+    /// The reply of TYPE.
+    pub kind: String,
+    value: u64,
+    groups: u64,
+    expiry: Option<Expiry>,
+    /// The hash of each field that has a TTL, in ascending order, with its expire time.
+    field_expiries: Vec<(u64, Expiry)>,
+    /// Whether `value` is a hash of the DUMP payload. Equal data can have different payloads.
+    is_opaque: bool,
+    /// The error with which the server refused a step.
+    error: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    Missing,
+    Extra,
+    Type,
+    Value,
+    Groups,
+    Ttl,
+    FieldTtl,
+    /// The data may or may not be equal, for this reason.
+    NotComparable(String),
+}
+
+impl Fingerprint {
+    /// Returns the fingerprint of a key that does not exist.
+    pub fn absent() -> Fingerprint {
+        Fingerprint { kind: "none".to_owned(), ..Fingerprint::default() }
+    }
+
+    /// Returns the first way in which `target` differs from this key of the source.
+    pub fn mismatch(&self, target: &Fingerprint, tolerance_ms: u64) -> Option<Mismatch> {
+        let is_near = |a: Option<Expiry>, b: Option<Expiry>| match (a, b) {
+            (Some(a), Some(b)) => a.is_near(b, tolerance_ms),
+            _ => a.is_none() && b.is_none(),
+        };
+        let mut fields = self.field_expiries.iter().zip(&target.field_expiries);
+        let same_fields = self.field_expiries.len() == target.field_expiries.len()
+            && fields.all(|(a, b)| a.0 == b.0 && a.1.is_near(b.1, tolerance_ms));
+        let has_types = !self.kind.is_empty() && !target.kind.is_empty();
+        Some(match self.error.as_ref().or(target.error.as_ref()) {
+            _ if has_types && self.kind != target.kind => match (self.kind.as_str(), target.kind.as_str()) {
+                ("none", _) => Mismatch::Extra,
+                (_, "none") => Mismatch::Missing,
+                _ => Mismatch::Type,
+            },
+            Some(error) => Mismatch::NotComparable(error.clone()),
+            None if self.kind == "none" => return None,
+            None if self.value != target.value && !self.is_opaque => Mismatch::Value,
+            None if self.groups != target.groups => Mismatch::Groups,
+            None if !is_near(self.expiry, target.expiry) => Mismatch::Ttl,
+            None if !same_fields => Mismatch::FieldTtl,
+            None if self.value != target.value => {
+                Mismatch::NotComparable(format!("the DUMP payloads of the type {} differ", self.kind))
+            }
+            None => return None,
+        })
+    }
+
+    /// Returns true if two readings of one key on one side found the same.
+    pub fn is_unchanged(&self, later: &Fingerprint, tolerance_ms: u64) -> bool {
+        self.mismatch(later, tolerance_ms).is_none() || (self.error.is_some() && self.error == later.error)
+    }
+}
+
+/// One command on a key. Where a step has a position, it is that of the piece to read.
+enum Step {
+    Type,
+    Ttl,
+    Bytes { offset: usize, checksum: u64 },
+    List(usize),
+    SortedSet(usize),
+    Set(Vec<u8>),
+    Hash(Vec<u8>),
+    FieldTtls(Vec<Vec<u8>>),
+    Entries(Vec<u8>),
+    StreamInfo,
+    Groups,
+    Pending { group: Vec<u8>, start: Vec<u8> },
+    Array(Vec<u8>),
+    ArrayCursor,
+    Json,
+    Samples(Vec<u8>),
+    SeriesInfo,
+    VectorNames(Vec<u8>),
+    Vector(Vec<u8>),
+    VectorAttributes(Vec<u8>),
+    Dump,
+}
+
+/// The sizes of the pieces in one pipeline, and the times at which it was sent and answered.
+struct Round {
+    elements: usize,
+    bytes: usize,
+    window: Expiry,
+}
+
+pub struct Reader {
+    started: Instant,
+    /// Whether the digest of a consumer group includes how often each pending entry was delivered.
+    has_delivery_counts: bool,
+}
+
+impl Reader {
+    pub fn new(has_delivery_counts: bool) -> Reader {
+        Reader { started: Instant::now(), has_delivery_counts }
+    }
+
+    /// Returns the fingerprints of `keys` in the database `db`.
+    pub fn read(&self, side: &mut Deployment<'_>, db: u64, keys: &[&[u8]]) -> Result<Vec<Fingerprint>, Failure> {
+        if !side.try_select(db)? {
+            return Ok(vec![Fingerprint::absent(); keys.len()]);
+        }
+        let now = || self.started.elapsed().as_millis() as i64;
+        let mut prints = vec![Fingerprint::default(); keys.len()];
+        let mut steps: Vec<(usize, Step)> = (0..keys.len()).map(|at| (at, Step::Type)).collect();
+        while !steps.is_empty() {
+            let elements = (PIPELINE_ELEMENTS / steps.len()).max(PIECE_ELEMENTS_MIN);
+            let mut round = Round { elements, bytes: PIPELINE_BYTES.div_ceil(steps.len()), window: Expiry(now(), 0) };
+            steps.iter().for_each(|(at, step)| queue(side, keys[*at], step, &round));
+            let replies = side.exchange()?;
+            round.window.1 = now() + 1;
+            for ((at, step), reply) in std::mem::take(&mut steps).into_iter().zip(&replies) {
+                self.apply(&mut prints[at], step, reply, &round, &mut |next| steps.push((at, next)));
+            }
+        }
+        for print in &mut prints {
+            print.field_expiries.sort_by_key(|(field, _)| *field);
+        }
+        Ok(prints)
+    }
+
+    /// Adds the reply of `step` to `print`, and passes the steps that follow from it to `next`.
+    fn apply(&self, print: &mut Fingerprint, step: Step, reply: &Reply, round: &Round, next: &mut dyn FnMut(Step)) {
+        let expiry = |ttl: &Reply| {
+            let ttl = ttl.int().filter(|ttl| *ttl >= 0)?;
+            Some(Expiry(round.window.0.saturating_add(ttl), round.window.1.saturating_add(ttl)))
+        };
+        match (step, reply.error()) {
+            // A server without HPTTL has no field TTLs.
+            (Step::FieldTtls(_), Some(_)) if is_unknown(reply) => {}
+            (_, Some(text)) => print.error = Some(printable(text)),
+            (Step::Type, _) => {
+                print.kind = text_of(reply);
+                first_steps(&print.kind).into_iter().for_each(next);
+            }
+            (Step::Ttl, _) => print.expiry = expiry(reply),
+            (Step::FieldTtls(fields), _) => {
+                let ttls = fields.iter().zip(reply.elements());
+                print.field_expiries.extend(ttls.filter_map(|(field, ttl)| Some((hash(0, field), expiry(ttl)?))));
+            }
+            (Step::Groups, _) => {
+                // The other fields of a group differ between a Redis master and its replica.
+                for group in reply.elements() {
+                    add(&mut print.groups, hash_fields(group, &["name", "last-delivered-id"]));
+                    let group = group.field("name").map(bytes_of).unwrap_or_default();
+                    next(Step::Pending { group, start: b"-".to_vec() });
+                }
+            }
+            (Step::Pending { group, .. }, _) => {
+                for entry in reply.elements() {
+                    let [id, consumer, _idle, deliveries] = entry.elements() else { continue };
+                    let deliveries = if self.has_delivery_counts { deliveries } else { &Reply::Nil };
+                    add(&mut print.groups, [id, consumer, deliveries].into_iter().fold(hash(0, &group), hash_reply));
+                }
+                if let Some(id) = last_position(reply, round) {
+                    next(Step::Pending { group, start: after(&id) });
+                }
+            }
+            (step, _) => {
+                print.is_opaque |= matches!(step, Step::Dump);
+                apply_value(&mut print.value, step, reply, round, next);
+            }
+        }
+    }
+}
+
+fn first_steps(kind: &str) -> Vec<Step> {
+    let (zero, lowest) = (b"0".to_vec(), b"-".to_vec());
+    let mut steps = match kind {
+        "none" => return Vec::new(),
+        "string" => vec![Step::Bytes { offset: 0, checksum: 0 }],
+        "list" => vec![Step::List(0)],
+        "zset" => vec![Step::SortedSet(0)],
+        "set" => vec![Step::Set(zero)],
+        "hash" => vec![Step::Hash(zero)],
+        "stream" => vec![Step::Entries(lowest), Step::StreamInfo, Step::Groups],
+        "array" => vec![Step::Array(zero), Step::ArrayCursor],
+        "ReJSON-RL" => vec![Step::Json],
+        "TSDB-TYPE" => vec![Step::Samples(lowest), Step::SeriesInfo],
+        "vectorset" => vec![Step::VectorNames(lowest)],
+        _ => vec![Step::Dump],
+    };
+    steps.push(Step::Ttl);
+    steps
+}
+
+fn queue(side: &mut Deployment<'_>, key: &[u8], step: &Step, round: &Round) {
+    let text = |number: usize| number.to_string().into_bytes();
+    let count = || text(round.elements);
+    let mut send = |args: &[&[u8]]| side.queue(key, args);
+    match step {
+        Step::Type => send(&[b"TYPE", key]),
+        Step::Ttl => send(&[b"PTTL", key]),
+        Step::Bytes { offset, .. } => send(&[b"GETRANGE", key, &text(*offset), &text(offset + round.bytes - 1)]),
+        Step::List(at) => send(&[b"LRANGE", key, &text(*at), &text(at + round.elements - 1)]),
+        Step::SortedSet(at) => send(&[b"ZRANGE", key, &text(*at), &text(at + round.elements - 1), b"WITHSCORES"]),
+        Step::Set(cursor) => send(&[b"SSCAN", key, cursor, b"COUNT", &count()]),
+        Step::Hash(cursor) => send(&[b"HSCAN", key, cursor, b"COUNT", &count()]),
+        Step::FieldTtls(fields) => {
+            let count = text(fields.len());
+            let head: [&[u8]; 4] = [b"HPTTL", key, b"FIELDS", &count];
+            send(&head.into_iter().chain(fields.iter().map(Vec::as_slice)).collect::<Vec<_>>());
+        }
+        Step::Entries(start) => send(&[b"XRANGE", key, start, b"+", b"COUNT", &count()]),
+        Step::StreamInfo => send(&[b"XINFO", b"STREAM", key]),
+        Step::Groups => send(&[b"XINFO", b"GROUPS", key]),
+        Step::Pending { group, start } => send(&[b"XPENDING", key, group, start, b"+", &count()]),
+        Step::Array(start) => send(&[b"ARSCAN", key, start, ARRAY_END, b"LIMIT", &count()]),
+        Step::ArrayCursor => send(&[b"ARNEXT", key]),
+        Step::Json => send(&[b"JSON.GET", key]),
+        Step::Samples(start) => send(&[b"TS.RANGE", key, start, b"+", b"COUNT", &count()]),
+        Step::SeriesInfo => send(&[b"TS.INFO", key]),
+        Step::VectorNames(start) => send(&[b"VRANGE", key, start, b"+", &count()]),
+        Step::Vector(name) => send(&[b"VEMB", key, name]),
+        Step::VectorAttributes(name) => send(&[b"VGETATTR", key, name]),
+        Step::Dump => send(&[b"DUMP", key]),
+    }
+}
+
+/// Like `Reader::apply`, for the steps that read the value.
+fn apply_value(digest: &mut u64, step: Step, reply: &Reply, round: &Round, next: &mut dyn FnMut(Step)) {
+    let (items, text) = (reply.elements(), reply.text().unwrap_or_default());
+    match step {
+        Step::Bytes { offset, checksum } => match (offset + text.len(), crc64::update(checksum, text)) {
+            (offset, checksum) if text.len() == round.bytes => next(Step::Bytes { offset, checksum }),
+            (len, checksum) => add(digest, hash(len as u64, &checksum.to_le_bytes())),
+        },
+        Step::List(start) => {
+            items.iter().zip(start..).for_each(|(item, at)| add(digest, hash_reply(at as u64, item)));
+            if items.len() == round.elements {
+                next(Step::List(start + items.len()));
+            }
+        }
+        Step::SortedSet(start) => {
+            items.chunks_exact(2).for_each(|pair| add(digest, hash_number(hash_reply(0, &pair[0]), &pair[1])));
+            if items.len() == 2 * round.elements {
+                next(Step::SortedSet(start + round.elements));
+            }
+        }
+        Step::Set(_) | Step::Hash(_) => {
+            let [cursor, page] = items else { return };
+            let is_hash = matches!(step, Step::Hash(_));
+            let entries = page.elements().chunks(if is_hash { 2 } else { 1 });
+            entries.clone().for_each(|entry| add(digest, entry.iter().fold(0, hash_reply)));
+            if is_hash && entries.len() > 0 {
+                next(Step::FieldTtls(entries.map(|entry| bytes_of(&entry[0])).collect()));
+            }
+            if let Some(cursor) = cursor.text().filter(|cursor| *cursor != b"0").map(<[u8]>::to_vec) {
+                next(if is_hash { Step::Hash(cursor) } else { Step::Set(cursor) });
+            }
+        }
+        Step::Entries(_) => {
+            items.iter().for_each(|entry| add(digest, hash_reply(0, entry)));
+            last_position(reply, round).into_iter().for_each(|id| next(Step::Entries(after(&id))));
+        }
+        Step::Array(_) => {
+            items.iter().for_each(|cell| add(digest, hash_reply(0, cell)));
+            let last = last_position(reply, round).filter(|index| index != ARRAY_END);
+            last.and_then(|index| successor(&index)).into_iter().for_each(|index| next(Step::Array(index)));
+        }
+        Step::Samples(_) => {
+            items.iter().for_each(|sample| add(digest, hash_sample(sample)));
+            let last = last_position(reply, round);
+            last.and_then(|time| successor(&time)).into_iter().for_each(|time| next(Step::Samples(time)));
+        }
+        Step::VectorNames(_) => {
+            for name in items.iter().map(bytes_of) {
+                next(Step::Vector(name.clone()));
+                next(Step::VectorAttributes(name));
+            }
+            let last = items.last().filter(|_| items.len() == round.elements);
+            last.into_iter().for_each(|name| next(Step::VectorNames(after(&bytes_of(name)))));
+        }
+        Step::Vector(name) => add(digest, items.iter().fold(hash(0, &name), hash_number)),
+        Step::VectorAttributes(name) => add(digest, hash_reply(hash(1, &name), reply)),
+        Step::StreamInfo => add(digest, hash_fields(reply, &["last-generated-id"])),
+        Step::SeriesInfo => add(digest, hash_series_settings(reply)),
+        // Parsing removes differences in the order of members and in the notation of numbers.
+        Step::Json => match serde_json::from_slice::<serde_json::Value>(text) {
+            Ok(document) => add(digest, hash(0, document.to_string().as_bytes())),
+            Err(_) => add(digest, hash(0, text)),
+        },
+        Step::Dump => add(digest, hash(0, &text[..text.len().saturating_sub(DUMP_FOOTER_BYTES)])),
+        _ => add(digest, hash_reply(0, reply)),
+    }
+}
+
+/// Returns the ID, index or timestamp of the last element of a full piece, or `None` if no further piece follows.
+fn last_position(reply: &Reply, round: &Round) -> Option<Vec<u8>> {
+    let last = reply.elements().last().filter(|_| reply.elements().len() >= round.elements)?;
+    // No range can start after the highest stream ID.
+    last.elements().first().map(bytes_of).filter(|id| id != b"18446744073709551615-18446744073709551615")
+}
+
+/// Returns the exclusive start of a range.
+fn after(position: &[u8]) -> Vec<u8> {
+    [b"(", position].concat()
+}
+
+fn successor(number: &[u8]) -> Option<Vec<u8>> {
+    Some(str::from_utf8(number).ok()?.parse::<u64>().ok()?.checked_add(1)?.to_string().into_bytes())
+}
+
+fn add(digest: &mut u64, hash: u64) {
+    *digest = digest.wrapping_add(hash);
+}
+
+fn hash(seed: u64, bytes: &[u8]) -> u64 {
+    // Hash twice, because XXH3 can give related results for short inputs with related seeds.
+    XxHash3_64::oneshot([seed, XxHash3_64::oneshot(bytes)].map(u64::to_le_bytes).as_flattened())
+}
+
+fn hash_reply(seed: u64, reply: &Reply) -> u64 {
+    match reply {
+        Reply::Array(parts) => parts.iter().fold(hash(!seed, &(parts.len() as u64).to_le_bytes()), hash_reply),
+        Reply::Int(_) => hash(seed, &bytes_of(reply)),
+        _ => hash(seed, reply.text().unwrap_or_default()),
+    }
+}
+
+/// Hashes the value of a floating-point number, because releases print different numbers of digits.
+fn hash_number(seed: u64, reply: &Reply) -> u64 {
+    match text_of(reply).parse::<f64>() {
+        // Adding zero turns -0 into 0. The compact encodings of Redis do not keep the sign of zero.
+        Ok(number) if !number.is_nan() => hash(seed, &(number + 0.0).to_le_bytes()),
+        _ => hash(seed, b"nan"),
+    }
+}
+
+fn hash_sample(sample: &Reply) -> u64 {
+    let [time, value] = sample.elements() else { return 0 };
+    hash_number(hash_reply(0, time), value)
+}
+
+fn hash_fields(reply: &Reply, names: &[&str]) -> u64 {
+    names.iter().map(|name| reply.field(name).unwrap_or(&Reply::Nil)).fold(0, hash_reply)
+}
+
+fn hash_series_settings(info: &Reply) -> u64 {
+    let mut digest = hash_fields(info, &["retentionTime", "sourceKey"]);
+    for name in ["labels", "rules"] {
+        let items = info.field(name).map_or(&[][..], Reply::elements);
+        items.iter().for_each(|item| add(&mut digest, hash_reply(0, item)));
+    }
+    // Older releases show no policy if the default applies.
+    let policy = info.field("duplicatePolicy").and_then(Reply::text).unwrap_or(b"block");
+    hash(digest, policy)
+}

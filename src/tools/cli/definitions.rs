@@ -1,0 +1,189 @@
+//! The data outside the keys: function libraries and search indexes.
+//!
+//! Reads each definition as the commands that create it, so that one form serves for comparing and for copying.
+//!
+//! Counterpart in C Redis: none.
+
+use std::collections::BTreeMap;
+
+use super::deployment::{Deployment, Failure, Node, bytes_of, is_unknown, text_of};
+use super::reply::Reply;
+use crate::tools::printable;
+
+/// The library that marks a target as an unfinished copy. It is not part of the data.
+pub const MARKER_LIBRARY: &str = "redstart_migration";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Class {
+    Library,
+    Index,
+}
+
+impl Class {
+    pub fn name(self) -> &'static str {
+        match self {
+            Class::Library => "library",
+            Class::Index => "index",
+        }
+    }
+}
+
+pub type Command = Vec<Vec<u8>>;
+
+#[derive(Default)]
+pub struct Definitions {
+    /// The commands that create each library and index, by class and name.
+    pub commands: BTreeMap<(Class, Vec<u8>), Vec<Command>>,
+    /// The classes that the server refuses to list, each with its error.
+    pub unreadable: BTreeMap<Class, String>,
+}
+
+impl Definitions {
+    /// Returns the definitions of each master.
+    pub fn of_masters(side: &mut Deployment<'_>) -> Result<Vec<Definitions>, Failure> {
+        side.select(0)?;
+        side.masters.iter_mut().map(Definitions::read).collect()
+    }
+
+    /// Returns the definitions that any of `masters` has.
+    pub fn union(masters: &[Definitions]) -> Definitions {
+        Definitions {
+            commands: masters.iter().flat_map(|master| master.commands.clone()).collect(),
+            unreadable: masters.iter().flat_map(|master| master.unreadable.clone()).collect(),
+        }
+    }
+
+    pub fn read(node: &mut Node) -> Result<Definitions, Failure> {
+        let mut found = Definitions::default();
+        for library in found.list(node, Class::Library, &[b"FUNCTION", b"LIST", b"WITHCODE"])?.elements() {
+            let (name, code) = (field(library, "library_name"), field(library, "library_code"));
+            if name != MARKER_LIBRARY.as_bytes() {
+                let command = words(&[b"FUNCTION", b"LOAD", b"REPLACE", &code]);
+                found.commands.insert((Class::Library, name), vec![command]);
+            }
+        }
+        for name in found.list(node, Class::Index, &[b"FT._LIST"])?.elements().iter().map(bytes_of) {
+            let info = found.list(node, Class::Index, &[b"FT.INFO", &name])?;
+            if info.error().is_none() {
+                let mut commands = vec![create_command(&name, &info)];
+                commands.extend(synonym_commands(&name, &found.list(node, Class::Index, &[b"FT.SYNDUMP", &name])?));
+                found.commands.insert((Class::Index, name), commands);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Runs a command that describes definitions, and records an error unless the server lacks the feature.
+    fn list(&mut self, node: &mut Node, class: Class, args: &[&[u8]]) -> Result<Reply, Failure> {
+        let reply = node.try_call(args)?;
+        if let Some(text) = reply.error().filter(|_| !is_unknown(&reply)) {
+            self.unreadable.insert(class, printable(text));
+        }
+        Ok(reply)
+    }
+}
+
+fn words(args: &[&[u8]]) -> Command {
+    args.iter().map(|arg| arg.to_vec()).collect()
+}
+
+fn field(reply: &Reply, name: &str) -> Vec<u8> {
+    reply.field(name).map(bytes_of).unwrap_or_default()
+}
+
+/// Returns a number in a form that does not depend on how the server prints it.
+fn number(reply: &Reply) -> Vec<u8> {
+    text_of(reply).parse::<f64>().map_or_else(|_| bytes_of(reply), |number| number.to_string().into_bytes())
+}
+
+/// Returns `keyword`, the number of `items`, and the items.
+fn counted(keyword: &[u8], items: Command) -> Command {
+    [words(&[keyword, items.len().to_string().as_bytes()]), items].concat()
+}
+
+/// Returns the FT.CREATE command for the index that `info`, a reply of FT.INFO, describes.
+fn create_command(name: &[u8], info: &Reply) -> Command {
+    let list = |reply: &Reply| reply.elements().iter().map(bytes_of).collect::<Command>();
+    let keys = info.field("index_definition").unwrap_or(&Reply::Nil);
+    let mut command = words(&[b"FT.CREATE", name, b"ON", &field(keys, "key_type")]);
+    command.extend(keys.field("prefixes").into_iter().flat_map(|prefixes| counted(b"PREFIX", list(prefixes))));
+    for (name, keyword) in [
+        ("filter", "FILTER"),
+        ("default_language", "LANGUAGE"),
+        ("language_field", "LANGUAGE_FIELD"),
+        ("score_field", "SCORE_FIELD"),
+        ("payload_field", "PAYLOAD_FIELD"),
+    ] {
+        let value = field(keys, name);
+        // Only some releases list these defaults.
+        let is_default = match name {
+            "default_language" => value == b"english",
+            _ => value == format!("__{}", name.trim_end_matches("_field")).as_bytes(),
+        };
+        if !value.is_empty() && !is_default {
+            command.extend([keyword.into(), value]);
+        }
+    }
+    command.extend(keys.field("default_score").into_iter().flat_map(|score| [b"SCORE".to_vec(), number(score)]));
+    command.extend(info.field("index_options").into_iter().flat_map(list));
+    if let Some(mut stop_words) = info.field("stopwords_list").map(list) {
+        stop_words.sort();
+        command.extend(counted(b"STOPWORDS", stop_words));
+    }
+    command.push(b"SCHEMA".to_vec());
+    command.extend(info.field("attributes").map_or(&[][..], Reply::elements).iter().flat_map(schema_field));
+    command
+}
+
+/// Returns the arguments of FT.CREATE for one element of the `attributes` of FT.INFO.
+fn schema_field(attribute: &Reply) -> Command {
+    let mut args = words(&[&field(attribute, "identifier"), b"AS", &field(attribute, "attribute")]);
+    let (mut algorithm, mut vector) = (None, Vec::new());
+    let mut rest = attribute.elements().iter();
+    while let Some(name) = rest.next().map(bytes_of) {
+        let mut value = || rest.next().unwrap_or(&Reply::Nil);
+        match &name[..] {
+            b"identifier" | b"attribute" => {
+                value();
+            }
+            b"type" | b"coord_system" => args.push(bytes_of(value())),
+            b"WEIGHT" => args.extend([name, number(value())]),
+            b"SEPARATOR" => {
+                // The TAG fields of a JSON index have no separator by default.
+                let separator = bytes_of(value());
+                if !separator.is_empty() {
+                    args.extend([name, separator]);
+                }
+            }
+            b"algorithm" => algorithm = Some(bytes_of(value())),
+            b"data_type" => vector.extend([b"TYPE".to_vec(), bytes_of(value())]),
+            b"dim" | b"distance_metric" | b"M" | b"ef_construction" => {
+                vector.extend([name.to_ascii_uppercase(), bytes_of(value())]);
+            }
+            _ => args.push(name),
+        }
+    }
+    if let Some(algorithm) = algorithm {
+        args.splice(4.min(args.len())..4.min(args.len()), counted(&algorithm, vector));
+    }
+    // FT.INFO and FT.CREATE differ in their order: FT.CREATE takes the options that all types share last.
+    let shared: [&[u8]; 3] = [b"SORTABLE", b"UNF", b"NOINDEX"];
+    let start = 3.min(args.len());
+    args[start..].sort_by_key(|arg| shared.contains(&arg.as_slice()));
+    args
+}
+
+/// Returns the FT.SYNUPDATE commands for `dump`, a reply of FT.SYNDUMP.
+fn synonym_commands(name: &[u8], dump: &Reply) -> Vec<Command> {
+    let mut groups: BTreeMap<Vec<u8>, Command> = BTreeMap::new();
+    for pair in dump.elements().chunks_exact(2) {
+        for group in pair[1].elements() {
+            groups.entry(bytes_of(group)).or_default().push(bytes_of(&pair[0]));
+        }
+    }
+    let command = |(group, mut terms): (Vec<u8>, Command)| {
+        terms.sort();
+        [words(&[b"FT.SYNUPDATE", name, &group]), terms].concat()
+    };
+    groups.into_iter().map(command).collect()
+}

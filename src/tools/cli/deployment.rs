@@ -1,0 +1,275 @@
+//! `Deployment`, the source or the target of a comparison or migration: a single server, the masters of a cluster, or
+//! the master of a Sentinel group.
+//!
+//! Finds the masters, sends each key's commands to the master of its slot, and scans the keys.
+//!
+//! Invariants: redirections are never followed. They are transient failures, after which the caller starts again.
+//!
+//! Counterpart in C Redis: none.
+
+mod node;
+
+use std::collections::BTreeMap;
+
+use super::cluster::nodes::NodeInfo;
+use super::options::Options;
+use super::reply::Reply;
+use crate::cluster::slots::{Slot, SlotSet};
+use crate::tools::connection::{Endpoint, Server};
+pub use node::{Failure, Info, Node, bytes_of, is_unknown, text_of};
+
+/// The number of keys that one SCAN call asks for, and that one pipeline handles.
+pub const BATCH_KEYS: usize = 256;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Single,
+    Cluster,
+    Sentinel,
+}
+
+struct Master {
+    /// The node ID in a cluster, and otherwise the address.
+    id: String,
+    endpoint: Endpoint,
+    slots: SlotSet,
+}
+
+impl Master {
+    fn without_slots(endpoint: Endpoint) -> Master {
+        Master { id: endpoint.to_string(), endpoint, slots: SlotSet::default() }
+    }
+}
+
+pub struct Layout {
+    masters: Vec<Master>,
+    /// The replicas that a failover can promote.
+    pub replicas: Vec<Endpoint>,
+}
+
+/// The two sides of a comparison or migration.
+pub struct Pair<'a> {
+    pub source: Deployment<'a>,
+    pub target: Deployment<'a>,
+}
+
+impl<'a> Pair<'a> {
+    pub fn open(options: &'a Options) -> Result<Pair<'a>, Failure> {
+        let source = Deployment::open("source", &options.source.server, options.source.master_name.as_deref())?;
+        Ok(Pair { source, target: Deployment::open("target", &options.server, None)? })
+    }
+}
+
+pub struct Deployment<'a> {
+    side: &'static str,
+    pub server: &'a Server,
+    master_name: Option<&'a [u8]>,
+    pub kind: Kind,
+    pub layout: Layout,
+    /// The connections to the masters of `layout`, in the same order.
+    pub masters: Vec<Node>,
+    database: u64,
+    /// The master of each queued command.
+    order: Vec<usize>,
+}
+
+/// The position of a scan over all masters and databases.
+pub struct KeyScan {
+    /// The pairs of a master and a database that are not finished. The last one is being scanned.
+    remaining: Vec<(usize, u64)>,
+    cursor: Vec<u8>,
+    /// The number of keys when the scan began.
+    pub total: u64,
+}
+
+/// Some keys of one database.
+pub struct Batch {
+    pub db: u64,
+    pub keys: Vec<Vec<u8>>,
+}
+
+impl<'a> Deployment<'a> {
+    fn open(side: &'static str, server: &'a Server, master_name: Option<&'a [u8]>) -> Result<Self, Failure> {
+        let mut entry = Node::open(side, server, &server.endpoint())?;
+        let info = entry.info("server")?;
+        let kind = match [info.text("redis_mode"), info.text("server_mode")] {
+            modes if modes.contains(&"cluster") => Kind::Cluster,
+            modes if modes.contains(&"sentinel") => Kind::Sentinel,
+            _ => Kind::Single,
+        };
+        let layout = read_layout(&mut entry, kind, master_name)?;
+        let masters = layout.masters.iter().map(|master| Node::open(side, server, &master.endpoint));
+        let masters = masters.collect::<Result<_, _>>()?;
+        Ok(Deployment { side, server, master_name, kind, layout, masters, database: 0, order: Vec::new() })
+    }
+
+    /// Opens another connection to one of the servers.
+    pub fn connect(&self, endpoint: &Endpoint) -> Result<Node, Failure> {
+        Node::open(self.side, self.server, endpoint)
+    }
+
+    /// Returns this section of each master's INFO.
+    pub fn infos(&mut self, section: &str) -> Result<Vec<Info>, Failure> {
+        self.masters.iter_mut().map(|node| node.info(section)).collect()
+    }
+
+    /// Returns the number of keys in each database that has any.
+    pub fn databases(&mut self) -> Result<BTreeMap<u64, u64>, Failure> {
+        let mut counts = BTreeMap::new();
+        for (db, keys) in self.infos("keyspace")?.iter().flat_map(Info::databases) {
+            *counts.entry(db).or_default() += keys;
+        }
+        Ok(counts)
+    }
+
+    pub fn select(&mut self, db: u64) -> Result<(), Failure> {
+        if db != self.database {
+            for node in &mut self.masters {
+                node.call(&[b"SELECT", db.to_string().as_bytes()])?;
+            }
+            self.database = db;
+        }
+        Ok(())
+    }
+
+    /// Like `select`, but returns false if the servers have no such database.
+    pub fn try_select(&mut self, db: u64) -> Result<bool, Failure> {
+        match self.select(db) {
+            Err(Failure::Fatal(text)) if text.contains("out of range") || text.contains("cluster mode") => Ok(false),
+            selected => selected.map(|()| true),
+        }
+    }
+
+    /// Returns the index of the master that serves `key`.
+    pub fn master_of(&self, key: &[u8]) -> usize {
+        let slot = Slot::of(key);
+        self.layout.masters.iter().position(|master| master.slots.has(slot)).unwrap_or(0)
+    }
+
+    /// Queues a command for the master that serves `key`.
+    pub fn queue(&mut self, key: &[u8], args: &[&[u8]]) {
+        let at = self.master_of(key);
+        self.masters[at].queue(args);
+        self.order.push(at);
+    }
+
+    /// Sends the queued commands and returns their replies in the same order.
+    pub fn exchange(&mut self) -> Result<Vec<Reply>, Failure> {
+        self.masters.iter_mut().try_for_each(Node::flush)?;
+        self.order.drain(..).map(|at| self.masters[at].read()).collect()
+    }
+
+    pub fn start_scan(&mut self) -> Result<KeyScan, Failure> {
+        let mut scan = KeyScan { remaining: Vec::new(), cursor: b"0".to_vec(), total: 0 };
+        for (at, info) in self.infos("keyspace")?.iter().enumerate() {
+            for (db, keys) in info.databases() {
+                scan.remaining.insert(0, (at, db));
+                scan.total += keys;
+            }
+        }
+        Ok(scan)
+    }
+
+    /// Returns the next keys of `scan`, or `None` at its end.
+    pub fn next_batch(&mut self, scan: &mut KeyScan) -> Result<Option<Batch>, Failure> {
+        let Some(&(at, db)) = scan.remaining.last() else { return Ok(None) };
+        self.select(db)?;
+        let node = &mut self.masters[at];
+        let reply = node.call(&[b"SCAN", &scan.cursor, b"COUNT", BATCH_KEYS.to_string().as_bytes()])?;
+        let [cursor, keys] = reply.elements() else {
+            return Err(Failure::Fatal(format!("Unexpected reply to SCAN from {}.", node.name)));
+        };
+        scan.cursor = bytes_of(cursor);
+        if scan.cursor == b"0" {
+            scan.remaining.pop();
+        }
+        Ok(Some(Batch { db, keys: keys.elements().iter().map(bytes_of).collect() }))
+    }
+
+    /// Returns a transient failure if the masters or their slots have changed. Otherwise updates the replicas.
+    pub fn check_layout(&mut self) -> Result<(), Failure> {
+        let mut layouts = Vec::new();
+        match self.kind {
+            Kind::Single => {}
+            Kind::Sentinel => {
+                layouts.push(read_layout(&mut self.connect(&self.server.endpoint())?, self.kind, self.master_name)?);
+            }
+            // Only the two masters of a slot migration know about it, so ask all of them.
+            Kind::Cluster => {
+                for node in &mut self.masters {
+                    layouts.push(read_cluster(node)?);
+                }
+            }
+        }
+        for layout in layouts {
+            let is_known = |master: &Master| {
+                self.layout.masters.iter().any(|known| known.id == master.id && known.slots == master.slots)
+            };
+            let is_idle = |master: &Master| self.kind == Kind::Cluster && master.slots.is_empty();
+            if !layout.masters.iter().all(|master| is_known(master) || is_idle(master)) {
+                return Err(Failure::Transient(format!("The masters of the {} have changed.", self.side)));
+            }
+            self.layout.replicas = layout.replicas;
+        }
+        Ok(())
+    }
+}
+
+fn read_layout(entry: &mut Node, kind: Kind, master_name: Option<&[u8]>) -> Result<Layout, Failure> {
+    match kind {
+        Kind::Single => Ok(Layout { masters: vec![Master::without_slots(entry.endpoint.clone())], replicas: vec![] }),
+        Kind::Cluster => read_cluster(entry),
+        Kind::Sentinel => read_group(entry, master_name),
+    }
+}
+
+fn read_cluster(node: &mut Node) -> Result<Layout, Failure> {
+    let text = text_of(&node.call(&[b"CLUSTER", b"NODES"])?);
+    let mut layout = Layout { masters: Vec::new(), replicas: Vec::new() };
+    for line in text.lines().filter_map(NodeInfo::parse) {
+        if !line.migrating.is_empty() || !line.importing.is_empty() {
+            return Err(Failure::Transient(format!("A slot is being migrated to or from {}.", node.name)));
+        }
+        if line.slots.is_empty() && ["noaddr", "handshake"].iter().any(|flag| line.has(flag)) {
+            continue;
+        }
+        let endpoint = match line.addr.rsplit_once(':') {
+            Some((host, port)) if !host.is_empty() => endpoint_of(host, port),
+            _ => node.endpoint.clone(),
+        };
+        if !line.is_master() || (line.slots.is_empty() && line.has("fail")) {
+            layout.replicas.push(endpoint);
+        } else {
+            layout.masters.push(Master { id: line.id, endpoint, slots: line.slots });
+        }
+    }
+    match layout.masters.iter().any(|master| !master.slots.is_empty()) {
+        true => Ok(layout),
+        false => Err(Failure::Fatal(format!("The cluster of {} serves no slots.", node.name))),
+    }
+}
+
+fn read_group(sentinel: &mut Node, name: Option<&[u8]>) -> Result<Layout, Failure> {
+    let field = |reply: &Reply, name: &str| reply.field(name).map(text_of).unwrap_or_default();
+    let address = |reply: &Reply| endpoint_of(&field(reply, "ip"), &field(reply, "port"));
+    let masters = sentinel.call(&[b"SENTINEL", b"MASTERS"])?;
+    let is_wanted = |master: &&Reply| name.is_none_or(|name| field(master, "name").as_bytes() == name);
+    let [master] = masters.elements().iter().filter(is_wanted).collect::<Vec<_>>()[..] else {
+        let names: Vec<String> = masters.elements().iter().map(|master| field(master, "name")).collect();
+        return Err(Failure::Fatal(format!(
+            "Cannot choose among the masters of {}, which is a sentinel: {names:?}. For the source, use \
+             --source-master NAME. For the target, give the address of the master.",
+            sentinel.name
+        )));
+    };
+    if field(master, "flags").contains("failover_in_progress") {
+        return Err(Failure::Transient(format!("A failover is in progress at {}.", sentinel.name)));
+    }
+    let replicas = sentinel.call(&[b"SENTINEL", b"SLAVES", field(master, "name").as_bytes()])?;
+    let replicas = replicas.elements().iter().map(address).collect();
+    Ok(Layout { masters: vec![Master::without_slots(address(master))], replicas })
+}
+
+fn endpoint_of(host: &str, port: &str) -> Endpoint {
+    Endpoint::Tcp { host: host.to_owned(), port: port.parse().unwrap_or(0) }
+}

@@ -1,0 +1,83 @@
+//! The options of the modes that have a source and a target. The ordinary connection options describe the target.
+//!
+//! Invariants: neither side is sent the password or the client certificate of the other side.
+//!
+//! Counterpart in C Redis: none.
+
+use super::CliError;
+use super::options::Options;
+use crate::base::num;
+use crate::tools::connection::Server;
+
+pub struct SourceOptions {
+    pub server: Server,
+    pub ask_password: bool,
+    /// The name of the master, if the source's URI is that of a sentinel.
+    pub master_name: Option<Vec<u8>>,
+    /// The comparison ends after this many differences.
+    pub max_differences: usize,
+    pub ttl_tolerance_ms: u64,
+}
+
+impl Default for SourceOptions {
+    fn default() -> SourceOptions {
+        SourceOptions {
+            server: Server::new(None),
+            ask_password: false,
+            master_name: None,
+            max_differences: 1000,
+            ttl_tolerance_ms: 1000,
+        }
+    }
+}
+
+/// Returns `--cacert` for `--source-cacert`.
+fn without_prefix(name: &str) -> Option<String> {
+    name.strip_prefix("--source-").map(|rest| format!("--{rest}"))
+}
+
+impl SourceOptions {
+    /// Applies an option without a value. Returns false if `name` is not such an option.
+    pub fn parse_flag(&mut self, name: &str) -> bool {
+        match name {
+            "--source-askpass" => self.ask_password = true,
+            _ => return without_prefix(name).is_some_and(|name| self.server.tls.flag(&name)),
+        }
+        true
+    }
+
+    /// Applies an option with a value. Returns false if `name` is not such an option.
+    pub fn parse_value_option(&mut self, name: &str, value: &[u8]) -> Result<bool, String> {
+        let at_least = |least: u64| {
+            num::parse_u64(value).filter(|number| *number >= least).ok_or_else(|| format!("Invalid value for {name}."))
+        };
+        match name {
+            "--source-master" => self.master_name = Some(value.to_vec()),
+            "--max-differences" => self.max_differences = usize::try_from(at_least(1)?).unwrap_or(usize::MAX),
+            "--ttl-tolerance" => self.ttl_tolerance_ms = at_least(0)?,
+            _ => {
+                return Ok(without_prefix(name)
+                    .and_then(|name| self.server.option(&name, value))
+                    .transpose()?
+                    .is_some());
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Checks the options of both sides, and gives each side a TLS connector of its own.
+pub fn prepare(options: &mut Options) -> Result<(), CliError> {
+    if !options.args.is_empty() {
+        return Err(CliError::new("This mode takes no command. The target is given with -u, or with -h and -p."));
+    }
+    options.source.server.connect_options = options.server.connect_options;
+    for server in [&mut options.server, &mut options.source.server] {
+        if server.login.database != 0 {
+            return Err(CliError::new("This mode covers all databases. Remove the database number."));
+        }
+        let connector = server.tls.build().map_err(CliError::new)?;
+        server.connect_options.connector = connector.map(|connector| &*Box::leak(Box::new(connector)));
+    }
+    Ok(())
+}
