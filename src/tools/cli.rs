@@ -24,6 +24,7 @@ mod keystats;
 mod latency;
 mod lines;
 mod load;
+mod migrate;
 mod options;
 mod pager;
 mod peek;
@@ -150,11 +151,12 @@ fn run(mut options: Options) -> Result<i32, CliError> {
         options.source.server.login.password = Some(ask_password("Please input the password of the source: ")?);
     }
     match options.mode {
-        Mode::Compare => source_options::prepare(&mut options)?,
+        Mode::Compare | Mode::Migrate => source_options::prepare(&mut options)?,
         _ => options.server.tls.install().map_err(CliError::new)?,
     }
     match &options.mode {
         Mode::Compare => compare::run(&options),
+        Mode::Migrate => migrate::run(&options),
         Mode::Command if options.args.is_empty() => lines::run(&options),
         Mode::Command => run_command(&options),
         Mode::Replica => replica::run(&options),

@@ -63,6 +63,7 @@ mod master_and_replica;
 mod memory_pressure;
 mod metrics;
 mod migrate;
+mod migration_tool;
 mod modules;
 mod name_service;
 mod netns;

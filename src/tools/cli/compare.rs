@@ -22,7 +22,8 @@ use super::format::Output;
 use super::options::Options;
 use super::progress::Progress;
 use fingerprint::{Fingerprint, Mismatch, Reader};
-use report::{Finding, Report, Subject};
+pub use report::Report;
+use report::{Finding, Subject};
 
 /// The exit code if the data may or may not be equal.
 pub const CANNOT_COMPARE: i32 = 2;

@@ -24,6 +24,7 @@ pub enum Mode {
     /// `--cluster`, with its subcommand and the subcommand's arguments.
     Cluster(Vec<Vec<u8>>),
     Compare,
+    Migrate,
     Scan,
     Pipe,
     /// Saves an RDB snapshot to `file`. If `functions` is true, it contains only the functions.
@@ -196,6 +197,9 @@ impl Options {
         if self.last_from_stdin && self.tag_from_stdin.is_some() {
             return usage_error("Options -x and -X are mutually exclusive.");
         }
+        if self.source.cutover && self.mode != Mode::Migrate {
+            return usage_error("Option --cutover requires --migrate-from.");
+        }
         if self.debugging.is_some() {
             if !matches!(self.mode, Mode::Eval(_)) {
                 return usage_error(
@@ -287,6 +291,7 @@ impl Options {
             },
             "--cluster" => self.mode = Mode::Cluster(vec![value.to_vec()]),
             "--compare" => self.set_source(Mode::Compare, value)?,
+            "--migrate-from" => self.set_source(Mode::Migrate, value)?,
             "--eval" => self.mode = Mode::Eval(value.to_vec()),
             "--rdb" | "--functions-rdb" => {
                 self.mode = Mode::Snapshot { file: value.to_vec(), functions: name == "--functions-rdb" };

@@ -17,6 +17,9 @@ pub struct SourceOptions {
     /// The comparison ends after this many differences.
     pub max_differences: usize,
     pub ttl_tolerance_ms: u64,
+    pub cutover: bool,
+    pub no_psync: bool,
+    pub allow_eviction: bool,
 }
 
 impl Default for SourceOptions {
@@ -27,6 +30,9 @@ impl Default for SourceOptions {
             master_name: None,
             max_differences: 1000,
             ttl_tolerance_ms: 1000,
+            cutover: false,
+            no_psync: false,
+            allow_eviction: false,
         }
     }
 }
@@ -41,6 +47,9 @@ impl SourceOptions {
     pub fn parse_flag(&mut self, name: &str) -> bool {
         match name {
             "--source-askpass" => self.ask_password = true,
+            "--cutover" => self.cutover = true,
+            "--no-psync" => self.no_psync = true,
+            "--allow-eviction" => self.allow_eviction = true,
             _ => return without_prefix(name).is_some_and(|name| self.server.tls.flag(&name)),
         }
         true

@@ -158,6 +158,10 @@ impl Info {
         self.text(name).parse().unwrap_or(0)
     }
 
+    pub fn is_replica(&self) -> bool {
+        self.text("role") == "slave"
+    }
+
     /// For each field such as `db3:keys=5,expires=0` with the prefix `db`, returns the rest of the name and the first
     /// number, here `("3", 5)`.
     pub fn counts<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, u64)> {

@@ -1,0 +1,111 @@
+//! The copy by replication: the target is an ordinary replica of the source until the cutover.
+//!
+//! Invariants: an offset counts only together with its replication ID.
+//!
+//! Counterpart in C Redis: `failoverCommand`, which also waits for the replica's offset.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::checks::{self, Address};
+use super::{Copier, ownership};
+use crate::tools::cli::compare::Follower;
+use crate::tools::cli::deployment::{Failure, Node, Pair};
+use crate::tools::cli::progress::Progress;
+use crate::tools::connection::Login;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Replication is given up after the link has shown an error at this many polls.
+const LINK_ERRORS_MAX: u32 = 40;
+/// The longest time for which a target that lags may apply nothing.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
+pub struct Replica;
+
+impl Replica {
+    /// Makes the target a replica of the source, and waits for the end of the full sync.
+    pub fn start(pair: &mut Pair<'_>, [host, port]: &Address) -> Result<Replica, Failure> {
+        let mut progress = Progress::new(pair.source.databases()?.values().sum());
+        let (source, target) = (&mut pair.source.masters[0], &mut pair.target.masters[0]);
+        set_master_login(target, &pair.source.server.login)?;
+        target.call(&[b"REPLICAOF", host.as_bytes(), port.as_bytes()])?;
+        let mut errors = 0;
+        loop {
+            let info = target.info("default")?;
+            let error = info.text("master_link_error");
+            if info.text("master_link_status") == "up" {
+                drop(progress);
+                return Replica.catch_up(pair).map(|()| Replica);
+            }
+            let is_syncing = info.number("master_sync_in_progress") + info.number("loading") > 0;
+            errors += u32::from(!error.is_empty() && !is_syncing);
+            if errors == LINK_ERRORS_MAX || !info.is_replica() {
+                return Err(Failure::Transient(format!("The target cannot replicate the source: {error}")));
+            }
+            // This also keeps the connection from becoming idle.
+            source.call(&[b"PING"])?;
+            let state = format!("{} MB received", info.number("total_net_repl_input_bytes") >> 20);
+            progress.show(info.databases().map(|(_, keys)| keys).sum(), &state);
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+/// Sets the credentials with which `node` logs in to its master.
+pub fn set_master_login(node: &mut Node, login: &Login) -> Result<(), Failure> {
+    let (user, password) = (login.user.as_deref().unwrap_or_default(), login.password.as_deref().unwrap_or_default());
+    node.call(&[b"CONFIG", b"SET", b"masteruser", user, b"masterauth", password]).map(drop)
+}
+
+impl Follower for Replica {
+    fn keep_up(&mut self, _: &mut Pair<'_>) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn catch_up(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
+        let source = pair.source.masters[0].info("replication")?;
+        let (mut last_offset, mut last_advance) = (0, Instant::now());
+        loop {
+            let target = pair.target.masters[0].info("replication")?;
+            let (offset, wanted) = (target.number("slave_repl_offset"), source.number("master_repl_offset"));
+            if target.number("slave_skipped_commands") > 0 {
+                return Err(Failure::Fatal(
+                    "The source has run a command that the target does not support. The target's log names it. \
+                     --no-psync copies the data without replaying commands."
+                        .to_owned(),
+                ));
+            }
+            let is_following = target.text("master_link_status") == "up"
+                && target.text("master_replid") == source.text("master_replid");
+            if !is_following || source.is_replica() || last_advance.elapsed() > STALL_MAX {
+                return Err(Failure::Transient("The target does not follow the source.".to_owned()));
+            }
+            if offset >= wanted {
+                return Ok(());
+            }
+            if offset != last_offset {
+                (last_offset, last_advance) = (offset, Instant::now());
+            }
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+impl Copier for Replica {
+    fn finish(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
+        let sources = pair.source.infos("default")?;
+        let target = &mut pair.target.masters[0];
+        let info = target.info("everything")?;
+        // A replica ignores maxmemory.
+        if checks::free_memory(&info) == 0 {
+            return Err(Failure::Fatal("The data exceeds the target's maxmemory.".to_owned()));
+        }
+        // Send both commands at once, so that the target is a replica or has the marker whenever this program ends.
+        target.queue(&[b"REPLICAOF", b"NO", b"ONE"]);
+        let promoted =
+            target.try_call(&[b"FUNCTION", b"LOAD", b"REPLACE", ownership::marker(&sources, &info).as_bytes()])?;
+        let marked = target.read()?;
+        target.accept(b"REPLICAOF", promoted)?;
+        target.accept(b"FUNCTION", marked).map(drop)
+    }
+}

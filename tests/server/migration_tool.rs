@@ -1,0 +1,291 @@
+//! `redis-cli --migrate-from` loses no acknowledged write, can be run again, and never overwrites other data.
+//!
+//! `scripts/check-migration` runs it against Redis and Valkey.
+
+use std::io::Write;
+use std::process::{Child, Command, Stdio};
+use std::thread;
+
+use crate::compare_tool::{CASES, compare, load_library, redis_cli, run, uri};
+use crate::evict::SET_BACK;
+use crate::harness::running::{ProcessOutput, RunningProcess};
+use crate::harness::{Client, Reply, Server, TempDir, binary, build_preload_library, bulk, status, wait_until};
+use crate::nodes::Cluster;
+use crate::sentinel::redstart_sentinel;
+
+fn command(target: u16, source: u16, options: &[&str]) -> Command {
+    let mut command = redis_cli(&["-u", &uri(target), "--migrate-from", &uri(source)]);
+    command.args(options);
+    command
+}
+
+fn migrate(target: u16, source: u16, options: &[&str]) -> ProcessOutput {
+    RunningProcess::new(&mut command(target, source, options), b"").wait_for_exit()
+}
+
+#[track_caller]
+fn assert_says(output: &ProcessOutput, code: i32, text: &str) {
+    assert!(output.code == Some(code) && (output.out.contains(text) || output.error.contains(text)), "{output:?}");
+}
+
+fn start() -> Server {
+    Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n")
+}
+
+/// Starts a source with keys of all types in two databases, a library and an index. `rules` restrict its user.
+fn start_source(rules: &str) -> Server {
+    let source = start();
+    let mut client = source.client();
+    for db in ["3", "0"] {
+        run(&mut client, "SELECT @", db);
+        CASES.iter().enumerate().for_each(|(number, case)| run(&mut client, case.0, &format!("key:{number}")));
+    }
+    load_library(&mut client, "library", 1);
+    let fields = "t TEXT WEIGHT 2 NOSTEM SORTABLE g AS tags TAG SEPARATOR | CASESENSITIVE INDEXEMPTY SORTABLE \
+        n NUMERIC SORTABLE v VECTOR HNSW 8 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 M 8 INDEXMISSING";
+    run(&mut client, "FT.CREATE index PREFIX 2 a: b: LANGUAGE german NOFREQS STOPWORDS 1 the SCHEMA @", fields);
+    run(&mut client, "FT.SYNUPDATE index group car auto; FT.CREATE json ON JSON SCHEMA $.t AS t TAG", "");
+    run(&mut client, "ACL SETUSER default @", rules);
+    source
+}
+
+/// Increments `counter` and delivers an entry of the stream `jobs`, until the source rejects a write. Returns how often
+/// it has acknowledged each.
+fn write_until_rejected(mut client: Client) -> (i64, i64) {
+    let (mut counter, mut deliveries) = (0, 0);
+    while let Some(Reply::Int(value)) = client.try_call(&[&["INCR", "{a}counter"]]) {
+        counter = value;
+        // This command changes the stream without an invalidation.
+        if let Some(Reply::Array(_)) = client.try_call(&[&["XCLAIM", "{a}jobs", "g", "c", "0", "1-1"]]) {
+            deliveries += 1;
+        }
+    }
+    (counter, deliveries)
+}
+
+/// Cuts over while a client writes to `writer`, and checks that `reader` then has every acknowledged write.
+fn cut_over_under_writes(target: u16, source: u16, writer: u16, reader: u16) -> ProcessOutput {
+    let mut client = Client::connect(writer);
+    run(&mut client, "XADD @ 1-1 a b; XGROUP CREATE @ g 0; XREADGROUP GROUP g c STREAMS @ >", "{a}jobs");
+    let writes = thread::spawn(|| write_until_rejected(client));
+    let output = migrate(target, source, &["--cutover"]);
+    assert_says(&output, 0, "The migration is complete");
+    let ((counter, deliveries), mut client) = (writes.join().unwrap(), Client::connect(reader));
+    assert_eq!(client.call(&["INCR", "{a}counter"]), Reply::Int(counter + 1));
+    let pending = client.call(&["XPENDING", "{a}jobs", "g", "-", "+", "1"]);
+    assert_eq!(pending.list()[0].list()[3], Reply::Int(deliveries + 1));
+    assert_eq!(client.call(&["FUNCTION", "LIST", "LIBRARYNAME", "redstart*"]).list(), []);
+    output
+}
+
+#[test]
+fn migration_loses_no_write_and_makes_the_source_a_replica() {
+    for (rules, method) in [("on", "Copying by replication"), ("-psync -sync -config", "Copying by scan")] {
+        let (source, target) = (start_source(rules), start());
+        let output = cut_over_under_writes(target.port, source.port, source.port, target.port);
+        assert_says(&output, 0, method);
+        assert!(!output.out.contains("Not comparable"), "{output:?}");
+        assert_eq!(target.client().call(&["FCALL", "library", "0"]), Reply::Int(1));
+        wait_until("the source to follow", || source.client().info("master_link_status") == "up");
+        assert_says(&migrate(target.port, source.port, &["--cutover"]), 1, "Nothing was changed");
+    }
+}
+
+#[test]
+fn migration_moves_a_cluster_into_another_number_of_masters() {
+    let (source, target) = (Cluster::form(vec![binary(); 2], 1), Cluster::form(vec![binary(); 2], 2));
+    (0..50).for_each(|key| run(&mut source[0].client(), "SET @ 1", &key.to_string()));
+    // The slot of {a} belongs to the second half.
+    cut_over_under_writes(target[0].port, source[1].port, source[0].port, target[1].port);
+    assert_eq!(source[1].client().config("min-replicas-to-write"), "1000000", "a promoted replica rejects writes");
+    let single = start();
+    assert_says(&migrate(single.port, target[0].port, &[]), 0, "Keys read: 52. Differences: 0.");
+}
+
+#[test]
+fn migration_finds_the_master_of_a_sentinel_group_and_keeps_its_role() {
+    let (source, target) = (start(), start());
+    let sentinel = redstart_sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", source.port));
+    assert_says(&cut_over_under_writes(target.port, sentinel.port, source.port, target.port), 0, "NOREPLICAS");
+    assert_eq!(source.client().info("role"), "master");
+}
+
+#[test]
+fn migration_leaves_a_source_paused_that_allows_nothing_else() {
+    let (source, target) = (start_source("-psync -config -replicaof"), start());
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "stay paused for 24 hours");
+    let mut writer = source.client();
+    writer.send(&["SET", "late", "1"]);
+    wait_until("the write to wait", || source.client().info("blocked_clients") == "1");
+    run(&mut source.client(), "CLIENT UNPAUSE", "");
+    assert_eq!(writer.reply(), status("OK"));
+    // The source is still a master, but the target no longer counts as a copy.
+    assert_says(&migrate(target.port, source.port, &[]), 1, "which is not empty");
+}
+
+#[test]
+fn cutover_starts_again_if_another_client_lifts_the_pause() {
+    let (source, target) = (start(), start());
+    run(&mut source.client(), "CONFIG SET repl-ping-replica-period 3600; SET early 1", "");
+    assert_says(&migrate(target.port, source.port, &[]), 0, "keeps following");
+    // This holds the cutover between its short pause and its commit, where it writes the marker.
+    run(&mut target.client(), "CLIENT PAUSE 600000 WRITE", "");
+    let cutover = RunningProcess::new(&mut command(target.port, source.port, &["--cutover"]), b"");
+    wait_until("the promotion", || target.client().info("role") == "master");
+    run(&mut source.client(), "CLIENT UNPAUSE; SET late 1", "");
+    run(&mut target.client(), "CLIENT UNPAUSE", "");
+    assert_says(&cutover.wait_for_exit(), 0, "Starting again");
+    assert_eq!(target.client().call(&["GET", "late"]), bulk("1"));
+}
+
+#[test]
+fn migration_copies_by_scan_if_the_link_does_not_come_up() {
+    let (source, gone) = (start_source("on"), TempDir::new());
+    // The target cannot store a snapshot in a directory that no longer exists.
+    let target = Server::with_config(&format!("save \"\"\ndir {}\n", gone.path().display()));
+    drop(gone);
+    let output = migrate(target.port, source.port, &[]);
+    assert_says(&output, 0, "The target cannot replicate the source");
+    assert_says(&output, 0, "Copying by scan");
+}
+
+#[test]
+fn failover_returns_to_a_source_with_another_password() {
+    let (source, target) = (start(), start());
+    let (mut old, mut new) = (source.client(), target.client());
+    run(&mut old, "CONFIG SET requirepass first-secret", "");
+    run(&mut new, "CONFIG SET requirepass second-secret", "");
+    let mut command = command(target.port, source.port, &["--cutover"]);
+    command.env("REDISCLI_SOURCE_AUTH", "first-secret").env("REDISCLI_AUTH", "second-secret");
+    let output = RunningProcess::new(&mut command, b"").wait_for_exit();
+    assert!(output.code == Some(0) && !format!("{output:?}").contains("secret"), "{output:?}");
+    wait_until("the source to follow", || new.call(&["INFO", "replication"]).text().contains("state=online"));
+    run(&mut new, "SET later 1; FAILOVER", "");
+    wait_until("the source to be a master", || old.info("role") == "master");
+    assert_eq!(old.call(&["GET", "later"]), bulk("1"));
+}
+
+/// A migration that has asked the user to stop the writers. It is killed on drop.
+struct Waiting(Child, TempDir);
+
+impl Waiting {
+    fn start(target: &Server, source: &Server) -> Waiting {
+        let dir = TempDir::new();
+        let out = std::fs::File::create_new(dir.join("out")).unwrap();
+        let mut command = command(target.port, source.port, &["--cutover"]);
+        let child = command.stdin(Stdio::piped()).stderr(out.try_clone().unwrap()).stdout(out).spawn().unwrap();
+        let waiting = Waiting(child, dir);
+        waiting.wait_for_question(1);
+        waiting
+    }
+
+    fn wait_for_question(&self, number: usize) {
+        wait_until("the question", || self.1.read("out").matches("type 'yes'").count() == number);
+    }
+
+    fn confirm(mut self) -> ProcessOutput {
+        self.0.stdin.take().unwrap().write_all(b"yes\n").unwrap();
+        ProcessOutput { code: self.0.wait().unwrap().code(), out: self.1.read("out"), error: String::new() }
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn killed_migration_leaves_the_source_unchanged_and_can_be_run_again() {
+    for rules in ["-client|pause", "-client|pause -psync"] {
+        let (source, target) = (start_source(rules), start());
+        let first = Waiting::start(&target, &source);
+        assert_says(&migrate(target.port, source.port, &[]), 1, "Another migration is connected");
+        drop(first);
+        wait_until("its connections to end", || {
+            !target.client().call(&["CLIENT", "LIST"]).text().contains("migration")
+        });
+        run(&mut source.client(), "DEL key:0; SET new 1", "");
+        assert_says(&Waiting::start(&target, &source).confirm(), 0, "The migration is complete");
+        assert_eq!(target.client().info("role"), "master");
+        assert_says(&compare(target.port, source.port, &[]), 0, "Differences: 0.");
+    }
+}
+
+#[test]
+fn migration_scans_again_after_a_lost_feed_or_a_flush() {
+    let (source, target) = (start_source("-client|pause -psync"), start());
+    let (waiting, mut client) = (Waiting::start(&target, &source), source.client());
+    run(&mut client, "MULTI; CLIENT KILL TYPE normal; DEL key:0; EXEC", "");
+    waiting.wait_for_question(2);
+    run(&mut client, "SELECT 3; FLUSHDB", "");
+    waiting.wait_for_question(3);
+    run(&mut client, "SELECT 7; SET new 1; SELECT 0; XACK key:14 g 1-1; FT.DROPINDEX json", "");
+    assert_says(&waiting.confirm(), 0, "The migration is complete");
+    assert_says(&compare(target.port, source.port, &[]), 0, "Differences: 0.");
+}
+
+#[test]
+fn migration_never_overwrites_other_data() {
+    let (source, other) = (start_source("-psync"), start());
+    for (commands, from, reason) in [
+        ("SET mine 1", &source, "another client has written"),
+        ("SET mine 1; CONFIG RESETSTAT", &source, "another client has written"),
+        ("", &other, "a copy of another source"),
+        ("FT.CREATE mine SCHEMA t TEXT", &source, "index \"mine\" is not the source's"),
+    ] {
+        let target = start();
+        assert_says(&migrate(target.port, source.port, &[]), 0, "Differences: 0.");
+        run(&mut target.client(), commands, "");
+        let keys = target.client().call(&["DBSIZE"]);
+        assert_says(&migrate(target.port, from.port, &["--cutover"]), 1, reason);
+        assert_eq!(target.client().call(&["DBSIZE"]), keys);
+    }
+}
+
+#[test]
+fn cutover_fails_if_another_client_has_written_to_the_target() {
+    let (source, target) = (start_source("-client|pause -psync"), start());
+    let waiting = Waiting::start(&target, &source);
+    run(&mut target.client(), "SET mine 1", "");
+    assert_says(&waiting.confirm(), 1, "Another client has written");
+    assert_eq!(source.client().call(&["SET", "new", "1"]), status("OK"));
+}
+
+#[test]
+fn migration_changes_nothing_if_a_check_fails() {
+    for (rules, on_source, target_config, reason) in [
+        ("-psync -client|tracking", "", "", "CLIENT TRACKING"),
+        ("-psync -dump", "", "", "DUMP failed on the source"),
+        ("on", "CONFIG SET maxmemory 4mb", "", "--allow-eviction"),
+        ("on", "SETRANGE large 9000000 a", "maxmemory 8mb", "the target's maxmemory"),
+        ("on", "", "databases 2", "database 3"),
+        ("on", "", "replicaof 127.0.0.1 0", "must be a master"),
+    ] {
+        let (source, target) = (start_source(rules), Server::with_config(&format!("save \"\"\n{target_config}\n")));
+        run(&mut source.client(), on_source, "");
+        let output = migrate(target.port, source.port, &["--cutover"]);
+        assert_says(&output, 1, reason);
+        assert_says(&output, 1, "Nothing was changed");
+        assert_eq!(target.client().info("rdb_changes_since_last_save"), "0");
+    }
+}
+
+#[test]
+fn migration_keeps_ttls_if_the_clocks_differ() {
+    let dir = TempDir::new();
+    let Some(library) = build_preload_library(&dir, SET_BACK) else { return };
+    let set_back = dir.write("set-back", "");
+    let args = |_: &TempDir, port: u16| ["--port", &port.to_string(), "--save", ""].map(str::to_owned).to_vec();
+    let source = Server::launch(dir, args, &[("LD_PRELOAD", library.as_str()), ("SET_BACK", set_back.as_str())]);
+    // Without a correction, these expire times would be in the target's past.
+    run(&mut source.client(), "SET key 1 EX 1000; HSET hash f v; HEXPIRE hash 1000 FIELDS 1 f", "");
+    let target = start();
+    assert_says(&migrate(target.port, source.port, &[]), 0, "the clocks differ");
+    let mut client = target.client();
+    assert_eq!(client.call(&["HGET", "hash", "f"]), bulk("v"));
+    for ttl in [client.call(&["TTL", "key"]), client.call(&["HTTL", "hash", "FIELDS", "1", "f"]).list()[0].clone()] {
+        assert!(matches!(ttl, Reply::Int(1..=1001)), "{ttl:?}");
+    }
+}
