@@ -17,9 +17,20 @@ use crate::server::runtime::links::{Event, LinkId};
 const NOTICE_INTERVAL_US: u64 = 250_000;
 
 pub(in crate::server) fn on_link_event(srv: &mut Server, link: LinkId, event: Event) {
-    while matches!(event, Event::Up | Event::Input(_)) {
+    let is_open = matches!(event, Event::Up | Event::Input(_)) && read_messages(srv, link);
+    if let Some((coordinator, mut network)) = coordination(srv).filter(|_| !is_open)
+        && let Some(node) = coordinator.peers.node_of(link)
+    {
+        coordinator.peers.remove(node);
+        coordinator.on_link_lost(&mut network, node);
+    }
+}
+
+/// Handles the complete messages that a link has received. Returns false if it has closed the link.
+fn read_messages(srv: &mut Server, link: LinkId) -> bool {
+    loop {
         let message = match Message::from_frame(srv.links.input(link)) {
-            Ok(None) => return,
+            Ok(None) => return true,
             Ok(Some((message, len))) => {
                 srv.links.take(link, len);
                 message
@@ -27,7 +38,7 @@ pub(in crate::server) fn on_link_event(srv: &mut Server, link: LinkId, event: Ev
             Err(_) => {
                 log::warn!("Invalid search or time series message from another node. Closing the connection.");
                 srv.links.close(&mut srv.net, link);
-                break;
+                return false;
             }
         };
         match message {
@@ -49,12 +60,6 @@ pub(in crate::server) fn on_link_event(srv: &mut Server, link: LinkId, event: Ev
             }
             Message::Notice(sender, bytes) => on_notice(srv, sender, bytes),
         }
-    }
-    if let Some((coordinator, mut network)) = coordination(srv)
-        && let Some(node) = coordinator.peers.node_of(link)
-    {
-        coordinator.peers.remove(node);
-        coordinator.on_link_lost(&mut network, node);
     }
 }
 

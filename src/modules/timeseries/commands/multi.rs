@@ -59,18 +59,18 @@ impl<'a> Context<'a> {
     }
 
     /// Returns the answers of all masters for their series, sorted by key, or `None` if this node answers alone.
-    fn gather<T: Codec>(&mut self, call: &Call<'_>) -> Result<Option<Vec<(Vec<u8>, T)>>, CmdError> {
+    fn gather<T: Codec>(&mut self, call: &Call<'_>) -> Result<Option<ByKey<T>>, CmdError> {
         if !self.needs_shards(None) || modules::text(self.ks, &QUERY_SCOPE) == "node" {
             return Ok(None);
         }
-        let answers: Vec<Vec<(Vec<u8>, T)>> = self.ask(call.args, Audience::Keys(None), 0, || true)?;
+        let answers: Vec<ByKey<T>> = self.ask(call.args, Audience::Keys(None), 0, || true)?;
         let mut all: Vec<_> = answers.into_iter().flatten().collect();
         all.sort_by(|left, right| left.0.cmp(&right.0));
         Ok(Some(all))
     }
 
     /// On a master, answers with something for each of its series. Does nothing otherwise.
-    fn answer_series<T: Codec>(&mut self, series: &Vec<(Vec<u8>, T)>) -> CmdResult {
+    fn answer_series<T: Codec>(&mut self, series: &ByKey<T>) -> CmdResult {
         if let Role::Shard(shard) = &mut self.env.role {
             let keys = series.iter().map(|(key, _)| key);
             shard.covered_keys = keys.filter(|key| shard.scope.migrating.has(Slot::of(key))).cloned().collect();
@@ -95,8 +95,10 @@ impl<'a> Context<'a> {
     }
 }
 
-/// The parts of a reply that belong to single series, each with its key.
-type Formatted = Vec<(Vec<u8>, Vec<u8>)>;
+/// One value for each series, with the series' key.
+type ByKey<T> = Vec<(Vec<u8>, T)>;
+/// The parts of a reply that belong to single series.
+type Formatted = ByKey<Vec<u8>>;
 
 /// Writes a reply that has one entry for each of `matches`. For a coordinator, returns the entries instead.
 fn write_entries(
@@ -296,7 +298,7 @@ impl GroupMember {
     fn collect<'a>(
         series: impl Iterator<Item = (&'a [u8], &'a [u8], SeriesRows<'a>)>,
         count: u64,
-    ) -> Result<Vec<(Vec<u8>, GroupMember)>, CmdError> {
+    ) -> Result<ByKey<GroupMember>, CmdError> {
         let (mut members, mut room) = (Vec::new(), MAX_SENT_SAMPLES);
         for (group, key, mut rows) in series {
             let samples = std::iter::from_fn(|| rows.next_row().map(|(time, values)| (time, values[0])));

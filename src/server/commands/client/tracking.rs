@@ -8,6 +8,7 @@ use super::{USER_SPEC, caller, command};
 use crate::call::{Args, Call, ClientId, ClientRef, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::server::Server;
+use crate::server::client::clients::Clients;
 use crate::server::client::{Client, Flags as ClientFlags};
 use crate::server::commands::ServerCommand;
 
@@ -62,7 +63,7 @@ fn parse<'a>(srv: &Server, args: Args<'a>) -> Result<TrackingArgs<'a>, CmdError>
             if parsed.redirect.is_some() {
                 return Err(CmdError::Fixed("ERR A client can only redirect to a single other client"));
             }
-            parsed.redirect = redirect(srv, args.int(at)?)?;
+            parsed.redirect = redirect(&srv.clients, args.int(at)?)?;
         } else if args.is(at, "PREFIX") && at + 1 < args.len() {
             at += 1;
             parsed.prefixes.push(args.get(at));
@@ -74,10 +75,10 @@ fn parse<'a>(srv: &Server, args: Args<'a>) -> Result<TrackingArgs<'a>, CmdError>
     Ok(parsed)
 }
 
-fn redirect(srv: &Server, id: i64) -> Result<Option<ClientRef>, CmdError> {
-    let client_index = u64::try_from(id).ok().and_then(|id| srv.clients.by_id(ClientId(id)));
+fn redirect(clients: &Clients, id: i64) -> Result<Option<ClientRef>, CmdError> {
+    let client_index = u64::try_from(id).ok().and_then(|id| clients.by_id(ClientId(id)));
     match client_index {
-        Some(client_index) => Ok(Some(srv.clients[client_index].reference(client_index))),
+        Some(client_index) => Ok(Some(clients[client_index].reference(client_index))),
         None => Err(CmdError::Fixed("ERR The client ID you want redirect to does not exist")),
     }
 }
