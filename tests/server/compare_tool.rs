@@ -174,6 +174,8 @@ fn compare_exits_with_2_if_it_cannot_compare() {
     let (source, target) = (Server::start(), Server::start());
     assert_eq!(compare(target.port, free_port(), &[]).code, Some(2));
     assert_eq!(compare(target.port, source.port, &["--no-such-option"]).code, Some(2));
+    assert_eq!(compare(source.port, source.port, &[]).code, Some(2));
+    assert_eq!(compare(target.port, source.port, &["-a", "wrong"]).code, Some(2));
     [&source, &target].iter().for_each(|server| run(&mut server.client(), "RPUSH list a", ""));
     run(&mut source.client(), "ACL SETUSER default -lrange", "");
     let output = compare(target.port, source.port, &[]);
@@ -209,4 +211,28 @@ fn compare_keeps_the_tls_settings_and_passwords_of_the_sides_apart() {
     assert_eq!(attempt("first-secret").code, Some(0));
     let output = attempt("wrong-secret");
     assert!(output.code == Some(2) && !format!("{output:?}").contains("secret"), "{output:?}");
+}
+
+#[test]
+fn compare_does_not_count_changing_keys_as_equal() {
+    let (source, target) = (Server::start(), Server::start());
+    let (mut first, mut second) = (source.client(), target.client());
+    run(&mut first, "SET counter 0; SET type 0", "");
+    run(&mut second, "SET counter 1000000000; HSET type n 0", "");
+    let is_done = AtomicBool::new(false);
+    let output = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                run(&mut first, "INCR counter; INCR type", "");
+                run(&mut second, "INCR counter; HINCRBY type n 1", "");
+                thread::sleep(std::time::Duration::from_millis(5));
+            }
+        });
+        let output = compare(target.port, source.port, &["--json"]);
+        is_done.store(true, Ordering::Relaxed);
+        output
+    });
+    // If the writer stalls, the counter is reported as a different value.
+    let found = findings(&output);
+    assert!(found.len() == 2 && found.contains("key type type"), "{output:?}");
 }

@@ -6,6 +6,8 @@ use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
+use nix::sys::signal::Signal;
+
 use crate::compare_tool::{CASES, compare, load_library, redis_cli, run, uri};
 use crate::evict::SET_BACK;
 use crate::harness::running::{ProcessOutput, RunningProcess};
@@ -79,14 +81,16 @@ fn cut_over_under_writes(target: u16, source: u16, writer: u16, reader: u16) -> 
 }
 
 #[test]
-fn migration_loses_no_write_and_makes_the_source_a_replica() {
-    for (rules, method) in [("on", "Copying by replication"), ("-psync -sync -config", "Copying by scan")] {
+fn migration_loses_no_write_and_demotes_the_source_only_after_replication() {
+    for (rules, method, role) in
+        [("on", "Copying by replication", "slave"), ("-psync -sync", "Copying by scan", "master")]
+    {
         let (source, target) = (start_source(rules), start());
         let output = cut_over_under_writes(target.port, source.port, source.port, target.port);
         assert_says(&output, 0, method);
         assert!(!output.out.contains("Not comparable"), "{output:?}");
         assert_eq!(target.client().call(&["FCALL", "library", "0"]), Reply::Int(1));
-        wait_until("the source to follow", || source.client().info("master_link_status") == "up");
+        assert_eq!(source.client().info("role"), role);
         assert_says(&migrate(target.port, source.port, &["--cutover"]), 1, "Nothing was changed");
     }
 }
@@ -117,6 +121,7 @@ fn migration_leaves_a_source_paused_that_allows_nothing_else() {
     let mut writer = source.client();
     writer.send(&["SET", "late", "1"]);
     wait_until("the write to wait", || source.client().info("blocked_clients") == "1");
+    assert_says(&migrate(start().port, source.port, &["--cutover"]), 1, "already paused");
     run(&mut source.client(), "CLIENT UNPAUSE", "");
     assert_eq!(writer.reply(), status("OK"));
     // The source is still a master, but the target no longer counts as a copy.
@@ -288,4 +293,91 @@ fn migration_keeps_ttls_if_the_clocks_differ() {
     for ttl in [client.call(&["TTL", "key"]), client.call(&["HTTL", "hash", "FIELDS", "1", "f"]).list()[0].clone()] {
         assert!(matches!(ttl, Reply::Int(1..=1001)), "{ttl:?}");
     }
+}
+
+#[test]
+fn cutover_keeps_the_source_a_master_if_following_the_target_could_empty_it() {
+    for (on_source, on_target, text) in [
+        ("", "CONFIG SET replica-announce-port 1", "The source does not follow the target"),
+        ("CONFIG SET appendonly yes", "", "A restart of the target will lose the data"),
+    ] {
+        let (source, target) = (start(), start());
+        run(&mut source.client(), on_source, "");
+        run(&mut target.client(), on_target, "");
+        let output = migrate(target.port, source.port, &["--cutover"]);
+        ["Copying by replication", "NOREPLICAS", text].iter().for_each(|text| assert_says(&output, 0, text));
+        assert_eq!(source.client().info("role"), "master");
+    }
+}
+
+#[test]
+fn migration_refuses_a_writable_replica_and_warns_about_a_configured_one() {
+    let source = start();
+    let target =
+        Server::with_config(&format!("save \"\"\nreplica-read-only no\nreplicaof 127.0.0.1 {}\n", source.port));
+    wait_until("the link to be up", || target.client().info("master_link_status") == "up");
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 1, "writable replica");
+    run(&mut target.client(), "CONFIG SET replica-read-only yes", "");
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "CONFIG REWRITE");
+}
+
+#[test]
+fn migration_fails_if_it_may_not_read_the_keys() {
+    let (source, target) = (start_source("-@read +scan +type"), start());
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 1, "NOPERM");
+    assert_eq!(source.client().call(&["SET", "new", "1"]), status("OK"));
+}
+
+/// Makes `source` a cache with 10 MB of free memory.
+fn limit_memory(source: &Server) {
+    let mut client = source.client();
+    let limit = client.info("used_memory").parse::<u64>().unwrap() + (10 << 20);
+    run(&mut client, "CONFIG SET maxmemory-policy allkeys-lru maxmemory @", &limit.to_string());
+}
+
+#[test]
+fn comparison_of_large_elements_evicts_nothing() {
+    let (source, target) = (start(), start());
+    let fill = "for i = 1, 300 do redis.call('rpush', 'list', string.rep('x', 100000)) end";
+    for server in [&source, &target] {
+        assert_eq!(server.client().call(&["EVAL", fill, "0"]), Reply::Nil);
+    }
+    limit_memory(&source);
+    let peak = || source.client().info("used_memory_peak").parse::<u64>().unwrap();
+    let before = peak();
+    assert_says(&compare(target.port, source.port, &[]), 0, "Differences: 0.");
+    assert!(peak() < before + (8 << 20));
+    assert_eq!(source.client().info("evicted_keys"), "0");
+}
+
+#[test]
+fn stalled_target_does_not_make_the_source_evict() {
+    let (source, target) = (start_source("-client|pause -psync"), start());
+    limit_memory(&source);
+    let (waiting, mut client) = (Waiting::start(&target, &source), source.client());
+    target.signal(Signal::SIGSTOP);
+    // The names in the feed add up to 30 MB.
+    let name = "k".repeat(100_000);
+    for _ in 0..300 {
+        client.call(&["SET", &name, "1"]);
+        wait_until("the feed to be read", || {
+            let clients = client.call(&["CLIENT", "LIST"]).text();
+            clients.lines().filter(|line| line.contains(" resp=3")).all(|line| line.contains(" omem=0 "))
+        });
+    }
+    target.signal(Signal::SIGCONT);
+    assert_says(&waiting.confirm(), 0, "The migration is complete");
+    assert_eq!(client.info("evicted_keys"), "0");
+}
+
+#[test]
+fn cutover_fails_if_the_source_has_evicted_keys() {
+    let (source, target) = (start(), start());
+    let mut client = source.client();
+    run(&mut client, "SET key 1; ACL SETUSER default -client|pause", "");
+    let waiting = Waiting::start(&target, &source);
+    run(&mut client, "CONFIG SET maxmemory-policy allkeys-lru maxmemory 1", "");
+    wait_until("an eviction", || client.info("evicted_keys") == "1");
+    run(&mut client, "CONFIG SET maxmemory 0", "");
+    assert_says(&waiting.confirm(), 1, "The source has evicted 1 keys");
 }

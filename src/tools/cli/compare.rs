@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use super::CliError;
 use super::definitions::Definitions;
-use super::deployment::{BATCH_KEYS, Batch, Failure, Kind, Pair};
+use super::deployment::{BATCH_KEYS, Batch, Deployment, Failure, Kind, Pair};
 use super::format::Output;
 use super::options::Options;
 use super::progress::Progress;
@@ -35,6 +35,9 @@ const STABLE_CHECKS: u32 = 6;
 /// The number of checks after which a suspect that keeps changing is given up.
 const CHECKS_MAX: u32 = 15;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long one check reads a batch of keys that keep changing, and the first check that does so.
+const SAMPLING_TIME: Duration = Duration::from_millis(100);
+const FIRST_SAMPLING_CHECK: u32 = 3;
 /// The longest wait for a target that is a replica of the source, before each check.
 const REPLICA_WAIT: Duration = Duration::from_secs(10);
 
@@ -71,7 +74,9 @@ impl Follower for Observer {
 }
 
 pub fn run(options: &Options) -> Result<i32, CliError> {
-    let report = compare(options, &mut Pair::open(options)?, &mut Observer, true)?;
+    let mut pair = Pair::open(options)?;
+    pair.check_distinct()?;
+    let report = compare(options, &mut pair, &mut Observer, true)?;
     let is_json = matches!(options.output, Output::Json | Output::QuotedJson);
     writeln!(io::stdout(), "{}", if is_json { report.json() } else { report.text(options.style.charset) })?;
     Ok(report.exit_code())
@@ -108,8 +113,22 @@ struct Suspect {
     source: Fingerprint,
     target: Fingerprint,
     has_source_changed: bool,
+    /// Whether the types have differed in every check.
+    has_other_type: bool,
     /// The number of consecutive checks in which the target's copy was unchanged.
     stable_checks: u32,
+}
+
+/// Reads the keys of `batch` repeatedly, and returns all fingerprints of each.
+fn sample(reader: &Reader, side: &mut Deployment<'_>, batch: &[Suspect]) -> Result<Vec<Vec<Fingerprint>>, Failure> {
+    let keys: Vec<&[u8]> = batch.iter().map(|suspect| suspect.key.as_slice()).collect();
+    let (begun, mut samples) = (Instant::now(), vec![Vec::new(); keys.len()]);
+    while begun.elapsed() < SAMPLING_TIME {
+        for (states, state) in samples.iter_mut().zip(reader.read(side, batch[0].db, &keys)?) {
+            states.push(state);
+        }
+    }
+    Ok(samples)
 }
 
 struct Comparison<'a, 'b> {
@@ -157,10 +176,19 @@ impl Comparison<'_, '_> {
     }
 
     fn check_batch(&mut self, Batch { db, keys }: Batch) -> Result<(), Failure> {
-        let prints = self.read_both(db, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
-        for (key, (source, target)) in keys.into_iter().zip(prints) {
-            if source.mismatch(&target, self.tolerance_ms).is_some() {
-                self.suspects.push(Suspect { db, key, source, target, has_source_changed: false, stable_checks: 0 });
+        let fingerprints = self.read_both(db, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        for (key, (source, target)) in keys.into_iter().zip(fingerprints) {
+            if let Some(mismatch) = source.mismatch(&target, self.tolerance_ms) {
+                let has_other_type = mismatch == Mismatch::Type;
+                self.suspects.push(Suspect {
+                    db,
+                    key,
+                    source,
+                    target,
+                    has_source_changed: false,
+                    has_other_type,
+                    stable_checks: 0,
+                });
             }
         }
         if self.suspects.len() >= SUSPECTS_MAX { self.resolve_suspects() } else { Ok(()) }
@@ -176,15 +204,43 @@ impl Comparison<'_, '_> {
                 thread::sleep(CHECK_INTERVAL);
             }
             self.follower.catch_up(self.pair)?;
-            let (suspects, mut prints) = (std::mem::take(&mut self.suspects), Vec::new());
+            if check >= FIRST_SAMPLING_CHECK {
+                self.clear_by_sampling()?;
+            }
+            let (suspects, mut fingerprints) = (std::mem::take(&mut self.suspects), Vec::new());
             for batch in suspects.chunk_by(|a, b| a.db == b.db).flat_map(|run| run.chunks(BATCH_KEYS)) {
                 let keys: Vec<&[u8]> = batch.iter().map(|suspect| suspect.key.as_slice()).collect();
-                prints.extend(self.read_both(batch[0].db, &keys)?);
+                fingerprints.extend(self.read_both(batch[0].db, &keys)?);
             }
-            for (suspect, (source, target)) in suspects.into_iter().zip(prints) {
+            for (suspect, (source, target)) in suspects.into_iter().zip(fingerprints) {
                 self.judge(suspect, source, target, check == CHECKS_MAX);
             }
         }
+        Ok(())
+    }
+
+    /// Clears the changing suspects that pass through the same state on both sides. A key that changes faster than it
+    /// can be read twice never looks equal otherwise, so both sides are read repeatedly and at the same time.
+    fn clear_by_sampling(&mut self) -> Result<(), Failure> {
+        let is_changing = |suspect: &Suspect| suspect.has_source_changed && suspect.stable_checks == 0;
+        let (changing, others): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.suspects).into_iter().partition(is_changing);
+        let (reader, tolerance, mut matches) = (&self.reader, self.tolerance_ms, Vec::new());
+        for batch in changing.chunk_by(|a, b| a.db == b.db).flat_map(|run| run.chunks(BATCH_KEYS)) {
+            self.follower.keep_up(self.pair)?;
+            let Pair { source, target } = &mut *self.pair;
+            let (sources, targets) = thread::scope(|scope| {
+                let sources = scope.spawn(|| sample(reader, source, batch));
+                let targets = sample(reader, target, batch);
+                (sources.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), targets)
+            });
+            matches.extend(sources?.iter().zip(&targets?).map(|(sources, targets)| {
+                sources.iter().any(|source| targets.iter().any(|target| source.mismatch(target, tolerance).is_none()))
+            }));
+        }
+        self.suspects = others;
+        self.suspects
+            .extend(changing.into_iter().zip(matches).filter(|(_, matches)| !matches).map(|(suspect, _)| suspect));
         Ok(())
     }
 
@@ -199,9 +255,10 @@ impl Comparison<'_, '_> {
         }
         suspect.has_source_changed |= !suspect.source.is_unchanged(&source, tolerance);
         suspect.stable_checks = if is_stable { suspect.stable_checks + 1 } else { 0 };
+        suspect.has_other_type &= mismatch == Mismatch::Type;
         let is_stale = suspect.stable_checks >= STABLE_CHECKS;
         if is_stale || is_last_check {
-            let mismatch = (is_stale || !suspect.has_source_changed).then_some(mismatch);
+            let mismatch = (is_stale || suspect.has_other_type || !suspect.has_source_changed).then_some(mismatch);
             self.report.add(Finding { subject: Subject::Key(suspect.db), name: suspect.key, mismatch });
         } else {
             self.suspects.push(Suspect { source, target, ..suspect });

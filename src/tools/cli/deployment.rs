@@ -20,6 +20,11 @@ pub use node::{Failure, Info, Node, bytes_of, is_unknown, text_of};
 
 /// The number of keys that one SCAN call asks for, and that one pipeline handles.
 pub const BATCH_KEYS: usize = 256;
+/// The size of the values that one pipeline reads, unless a single value is larger.
+pub const PIPELINE_BYTES: u64 = 1 << 20;
+const PIPELINE_KEYS: usize = 4096;
+/// The size of a key that is assumed if the server refuses MEMORY USAGE.
+const ASSUMED_BYTES: u64 = 32 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -57,6 +62,16 @@ impl<'a> Pair<'a> {
     pub fn open(options: &'a Options) -> Result<Pair<'a>, Failure> {
         let source = Deployment::open("source", &options.source.server, options.source.master_name.as_deref())?;
         Ok(Pair { source, target: Deployment::open("target", &options.server, None)? })
+    }
+
+    /// Fails if both sides lead to the same server.
+    pub fn check_distinct(&mut self) -> Result<(), Failure> {
+        let (sources, targets) = (self.source.infos("server")?, self.target.infos("server")?);
+        let mut ids = sources.iter().map(|info| info.text("run_id")).filter(|id| !id.is_empty());
+        match ids.any(|id| targets.iter().any(|target| target.text("run_id") == id)) {
+            true => Err(Failure::Fatal("The source and the target are the same server.".to_owned())),
+            false => Ok(()),
+        }
     }
 }
 
@@ -99,7 +114,11 @@ impl<'a> Deployment<'a> {
         };
         let layout = read_layout(&mut entry, kind, master_name)?;
         let masters = layout.masters.iter().map(|master| Node::open(side, server, &master.endpoint));
-        let masters = masters.collect::<Result<_, _>>()?;
+        let mut masters = masters.collect::<Result<Vec<_>, _>>()?;
+        for node in &mut masters {
+            // Reading every key would otherwise change which keys are evicted. Redis 7.0 lacks this command.
+            node.try_call(&[b"CLIENT", b"NO-TOUCH", b"ON"])?;
+        }
         Ok(Deployment { side, server, master_name, kind, layout, masters, database: 0, order: Vec::new() })
     }
 
@@ -213,6 +232,26 @@ impl<'a> Deployment<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns the size of a key, given the reply of MEMORY USAGE.
+pub fn estimated_bytes(usage: &Reply) -> u64 {
+    if usage.error().is_some() { ASSUMED_BYTES } else { usage.int().unwrap_or(0) as u64 }
+}
+
+/// Splits `items` into pipelines of limited size, because the replies count as used memory in the source.
+pub fn pipelines<T>(mut items: &[T], bytes: impl Fn(&T) -> u64) -> impl Iterator<Item = &[T]> {
+    std::iter::from_fn(move || {
+        let mut total = 0;
+        let fits = |item: &&T| {
+            total += bytes(item);
+            total <= PIPELINE_BYTES
+        };
+        let len = items.iter().take(PIPELINE_KEYS).take_while(fits).count().max(1);
+        let (pipeline, rest) = items.split_at_checked(len)?;
+        items = rest;
+        Some(pipeline)
+    })
 }
 
 fn read_layout(entry: &mut Node, kind: Kind, master_name: Option<&[u8]>) -> Result<Layout, Failure> {

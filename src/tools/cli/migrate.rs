@@ -10,6 +10,7 @@
 
 mod checks;
 mod cutover;
+mod feed;
 mod ownership;
 mod replication;
 mod scan;
@@ -38,11 +39,11 @@ trait Copier: Follower {
 
 pub fn run(options: &Options) -> Result<i32, CliError> {
     let (mut copies, mut retry_until, mut may_replicate) = (0, None, !options.source.no_psync);
-    let mut last_reason = String::new();
+    let (mut last_reason, mut baseline) = (String::new(), checks::Baseline::default());
     loop {
         let outcome = Pair::open(options).and_then(|mut pair| {
             retry_until.get_or_insert_with(|| Instant::now() + RETRY_WINDOW);
-            let plan = checks::run(options, &mut pair, may_replicate)?;
+            let plan = checks::run(options, &mut pair, may_replicate, &mut baseline)?;
             copies += 1;
             let outcome = migrate(options, &mut pair, &plan, &mut may_replicate);
             retry_until = Some(Instant::now() + RETRY_WINDOW);
@@ -54,7 +55,7 @@ pub fn run(options: &Options) -> Result<i32, CliError> {
                 if copies < COPIES_MAX && retry_until.is_some_and(|end| Instant::now() < end) =>
             {
                 if reason != last_reason {
-                    output::warn(format!("{reason} Starting again."));
+                    output::warn(format!("{reason}\nStarting again."));
                 }
                 last_reason = reason;
                 thread::sleep(RETRY_INTERVAL);
@@ -85,6 +86,14 @@ fn migrate(options: &Options, pair: &mut Pair<'_>, plan: &Plan, may_replicate: &
     // Redis does not replicate the delivery count of an entry that a consumer reads again.
     let report = compare::compare(options, pair, copier, plan.master_address.is_none())?;
     output::line(report.text(options.style.charset));
+    if let Some(evictions) = checks::check_memory(pair, plan)? {
+        output::warn(evictions);
+    }
+    if report.is_denied {
+        return Err(Failure::Fatal(
+            "The comparison was denied some data. Allow the commands that it names.".to_owned(),
+        ));
+    }
     if report.differences > 0 {
         return Err(Failure::Fatal("The copy differs from the source.".to_owned()));
     }

@@ -176,6 +176,9 @@ impl Options {
                     }
                     _ if name == "-h" => return Err(EarlyExit::Usage),
                     _ if name.starts_with('-') => {
+                        // The rest may be a password.
+                        let name =
+                            name.split_once('=').map_or_else(|| name.to_string(), |(name, _)| format!("{name}=..."));
                         return usage_error(format!("Unrecognized option or bad number of args for: '{name}'"));
                     }
                     _ => break,
@@ -365,6 +368,7 @@ mod tests {
     fn invalid_options_give_specific_errors() {
         for (line, words) in [
             ("--foo", "Unrecognized option or bad number of args for: '--foo'"),
+            ("--pass=secret", "Unrecognized option or bad number of args for: '--pass=...'"),
             ("-X", "Unrecognized option or bad number of args for: '-X'"),
             ("-x -X tag", "Options -x and -X are mutually exclusive."),
             ("-c -s /run/s", "Options -c and -s are mutually exclusive."),

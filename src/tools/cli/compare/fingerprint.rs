@@ -13,15 +13,17 @@ use std::time::Instant;
 use twox_hash::XxHash3_64;
 
 use crate::base::crc64;
-use crate::tools::cli::deployment::{Deployment, Failure, bytes_of, is_unknown, text_of};
+use crate::tools::cli::deployment::{
+    Deployment, Failure, PIPELINE_BYTES, bytes_of, estimated_bytes, is_unknown, pipelines, text_of,
+};
 use crate::tools::cli::reply::Reply;
 use crate::tools::printable;
 
-/// The numbers of elements and of string bytes that all steps of one pipeline ask for together. They bound the size
-/// of the replies, which count as used memory in the server.
+/// The number of elements that all steps of one pipeline ask for together, unless each would get too few.
 const PIPELINE_ELEMENTS: usize = 4096;
-const PIPELINE_BYTES: usize = 1 << 20;
 const PIECE_ELEMENTS_MIN: usize = 16;
+/// The number of elements in the first piece of a key that is known to be small.
+const SMALL_KEY_ELEMENTS: usize = 128;
 /// The highest index of an array.
 const ARRAY_END: &[u8] = b"18446744073709551614";
 /// The version and checksum at the end of a DUMP payload.
@@ -156,27 +158,59 @@ impl Reader {
         if !side.try_select(db)? {
             return Ok(vec![Fingerprint::absent(); keys.len()]);
         }
+        keys.iter().for_each(|key| side.queue(key, &[b"MEMORY", b"USAGE", key]));
+        let sized: Vec<(&[u8], Reply)> = keys.iter().copied().zip(side.exchange()?).collect();
+        let mut fingerprints = Vec::new();
+        for group in pipelines(&sized, |(_, usage)| estimated_bytes(usage)) {
+            let is_small =
+                group.iter().all(|(_, usage)| usage.error().is_none() && estimated_bytes(usage) <= PIPELINE_BYTES);
+            let keys: Vec<&[u8]> = group.iter().map(|(key, _)| *key).collect();
+            fingerprints.extend(self.read_group(side, &keys, if is_small { SMALL_KEY_ELEMENTS } else { 1 })?);
+        }
+        Ok(fingerprints)
+    }
+
+    /// Reads keys in shared pipelines, beginning with pieces of `piece` elements. Replies count as used memory in the
+    /// server, so the size of each further piece follows from the bytes of the previous replies.
+    fn read_group(
+        &self,
+        side: &mut Deployment<'_>,
+        keys: &[&[u8]],
+        mut piece: usize,
+    ) -> Result<Vec<Fingerprint>, Failure> {
+        let budget = PIPELINE_BYTES as usize;
         let now = || self.started.elapsed().as_millis() as i64;
-        let mut prints = vec![Fingerprint::default(); keys.len()];
+        let mut fingerprints = vec![Fingerprint::default(); keys.len()];
         let mut steps: Vec<(usize, Step)> = (0..keys.len()).map(|at| (at, Step::Type)).collect();
         while !steps.is_empty() {
-            let elements = (PIPELINE_ELEMENTS / steps.len()).max(PIECE_ELEMENTS_MIN);
-            let mut round = Round { elements, bytes: PIPELINE_BYTES.div_ceil(steps.len()), window: Expiry(now(), 0) };
+            let elements = (PIPELINE_ELEMENTS / steps.len()).max(PIECE_ELEMENTS_MIN).min(piece);
+            let mut round = Round { elements, bytes: budget.div_ceil(steps.len()), window: Expiry(now(), 0) };
             steps.iter().for_each(|(at, step)| queue(side, keys[*at], step, &round));
             let replies = side.exchange()?;
             round.window.1 = now() + 1;
+            if !matches!(steps[0].1, Step::Type) {
+                let bytes: usize = replies.iter().map(reply_bytes).sum();
+                piece = (elements.saturating_mul(budget) / bytes.max(1)).clamp(1, 2 * elements);
+            }
             for ((at, step), reply) in std::mem::take(&mut steps).into_iter().zip(&replies) {
-                self.apply(&mut prints[at], step, reply, &round, &mut |next| steps.push((at, next)));
+                self.apply(&mut fingerprints[at], step, reply, &round, &mut |next| steps.push((at, next)));
             }
         }
-        for print in &mut prints {
-            print.field_expiries.sort_by_key(|(field, _)| *field);
+        for fingerprint in &mut fingerprints {
+            fingerprint.field_expiries.sort_by_key(|(field, _)| *field);
         }
-        Ok(prints)
+        Ok(fingerprints)
     }
 
-    /// Adds the reply of `step` to `print`, and passes the steps that follow from it to `next`.
-    fn apply(&self, print: &mut Fingerprint, step: Step, reply: &Reply, round: &Round, next: &mut dyn FnMut(Step)) {
+    /// Adds the reply of `step` to `fingerprint`, and passes the steps that follow from it to `next`.
+    fn apply(
+        &self,
+        fingerprint: &mut Fingerprint,
+        step: Step,
+        reply: &Reply,
+        round: &Round,
+        next: &mut dyn FnMut(Step),
+    ) {
         let expiry = |ttl: &Reply| {
             let ttl = ttl.int().filter(|ttl| *ttl >= 0)?;
             Some(Expiry(round.window.0.saturating_add(ttl), round.window.1.saturating_add(ttl)))
@@ -184,20 +218,20 @@ impl Reader {
         match (step, reply.error()) {
             // A server without HPTTL has no field TTLs.
             (Step::FieldTtls(_), Some(_)) if is_unknown(reply) => {}
-            (_, Some(text)) => print.error = Some(printable(text)),
+            (_, Some(text)) => fingerprint.error = Some(printable(text)),
             (Step::Type, _) => {
-                print.kind = text_of(reply);
-                first_steps(&print.kind).into_iter().for_each(next);
+                fingerprint.kind = text_of(reply);
+                first_steps(&fingerprint.kind).into_iter().for_each(next);
             }
-            (Step::Ttl, _) => print.expiry = expiry(reply),
+            (Step::Ttl, _) => fingerprint.expiry = expiry(reply),
             (Step::FieldTtls(fields), _) => {
                 let ttls = fields.iter().zip(reply.elements());
-                print.field_expiries.extend(ttls.filter_map(|(field, ttl)| Some((hash(0, field), expiry(ttl)?))));
+                fingerprint.field_expiries.extend(ttls.filter_map(|(field, ttl)| Some((hash(0, field), expiry(ttl)?))));
             }
             (Step::Groups, _) => {
                 // The other fields of a group differ between a Redis master and its replica.
                 for group in reply.elements() {
-                    add(&mut print.groups, hash_fields(group, &["name", "last-delivered-id"]));
+                    add(&mut fingerprint.groups, hash_fields(group, &["name", "last-delivered-id"]));
                     let group = group.field("name").map(bytes_of).unwrap_or_default();
                     next(Step::Pending { group, start: b"-".to_vec() });
                 }
@@ -206,18 +240,26 @@ impl Reader {
                 for entry in reply.elements() {
                     let [id, consumer, _idle, deliveries] = entry.elements() else { continue };
                     let deliveries = if self.has_delivery_counts { deliveries } else { &Reply::Nil };
-                    add(&mut print.groups, [id, consumer, deliveries].into_iter().fold(hash(0, &group), hash_reply));
+                    add(
+                        &mut fingerprint.groups,
+                        [id, consumer, deliveries].into_iter().fold(hash(0, &group), hash_reply),
+                    );
                 }
                 if let Some(id) = last_position(reply, round) {
                     next(Step::Pending { group, start: after(&id) });
                 }
             }
             (step, _) => {
-                print.is_opaque |= matches!(step, Step::Dump);
-                apply_value(&mut print.value, step, reply, round, next);
+                fingerprint.is_opaque |= matches!(step, Step::Dump);
+                apply_value(&mut fingerprint.value, step, reply, round, next);
             }
         }
     }
+}
+
+/// Returns the approximate size of a reply in the server's output buffer.
+fn reply_bytes(reply: &Reply) -> usize {
+    8 + reply.text().map_or(0, <[u8]>::len) + reply.elements().iter().map(reply_bytes).sum::<usize>()
 }
 
 fn first_steps(kind: &str) -> Vec<Step> {

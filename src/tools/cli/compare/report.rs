@@ -52,6 +52,8 @@ pub struct Report {
     pub differences: usize,
     pub not_comparable: usize,
     changing: usize,
+    /// Whether a server has denied the permission to read something.
+    pub is_denied: bool,
     /// At most `limit` findings of each of the three counted kinds.
     findings: Vec<Finding>,
 }
@@ -76,6 +78,8 @@ impl Report {
             Some(Mismatch::NotComparable(_)) => &mut self.not_comparable,
             Some(_) => &mut self.differences,
         };
+        self.is_denied |=
+            matches!(&finding.mismatch, Some(Mismatch::NotComparable(text)) if text.starts_with("NOPERM"));
         *count += 1;
         if *count <= self.limit {
             self.findings.push(finding);
@@ -83,7 +87,7 @@ impl Report {
     }
 
     pub fn exit_code(&self) -> i32 {
-        match (self.differences, self.not_comparable) {
+        match (self.differences, self.not_comparable + self.changing) {
             (0, 0) => 0,
             (0, _) => CANNOT_COMPARE,
             _ => 1,

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::resp::{encode, reader};
 use crate::tools::cli::CliError;
@@ -49,6 +49,7 @@ pub struct Node {
     pub name: String,
     pub session: Session,
     queued: Vec<u8>,
+    deadline: Option<Instant>,
 }
 
 impl Node {
@@ -60,15 +61,30 @@ impl Node {
             .map_err(|error| {
                 Failure::Transient(format!("Cannot connect to {name}: {}.", connection::reason(&error)))
             })?;
-        let mut node = Node { endpoint: endpoint.clone(), name, session, queued: Vec::new() };
+        let mut node = Node { endpoint: endpoint.clone(), name, session, queued: Vec::new(), deadline: None };
         if let Some(auth) = server.login.auth() {
             let reply = node.try_call(&auth)?;
             // A sentinel often needs no password although its master does.
-            if reply.error().is_some() && node.try_call(&[b"PING"])?.error().is_some() {
+            if reply.error().is_some() && !text_of(&node.try_call(&[b"INFO", b"server"])?).contains("_mode:sentinel") {
                 return Err(Failure::Fatal(format!("Cannot log in to {}: wrong user or password.", node.name)));
             }
         }
         Ok(node)
+    }
+
+    /// Makes reads and writes fail from `deadline` on. `None` restores the ordinary timeout.
+    pub fn set_deadline(&mut self, deadline: Option<Instant>) {
+        self.deadline = deadline;
+        // A socket that refuses this fails at its next use.
+        let _ = self.session.set_timeout(TIMEOUT);
+    }
+
+    fn apply_deadline(&self) -> Result<(), Failure> {
+        let Some(deadline) = self.deadline else { return Ok(()) };
+        match deadline.saturating_duration_since(Instant::now()) {
+            Duration::ZERO => Err(self.lost(&ErrorKind::WouldBlock.into())),
+            rest => self.session.set_timeout(rest).map_err(|error| self.lost(&error)),
+        }
     }
 
     pub fn queue(&mut self, args: &[&[u8]]) {
@@ -77,12 +93,14 @@ impl Node {
 
     /// Sends the queued commands.
     pub fn flush(&mut self) -> Result<(), Failure> {
+        self.apply_deadline()?;
         let queued = std::mem::take(&mut self.queued);
         self.session.send(&queued).map_err(|error| self.lost(&error))
     }
 
     /// Reads the next reply or push message. An error reply is a `Failure` only if it is transient.
     pub fn read(&mut self) -> Result<Reply, Failure> {
+        self.apply_deadline()?;
         let bytes = reader::read(self.session.input(), usize::MAX).map_err(|error| self.lost(&error))?;
         match Reply::parse(&bytes).ok_or_else(|| self.lost(&ErrorKind::InvalidData.into()))? {
             Reply::Error(text) if TRANSIENT_ERRORS.iter().any(|code| text.starts_with(code)) => {
@@ -94,6 +112,9 @@ impl Node {
 
     fn lost(&self, error: &io::Error) -> Failure {
         let reason = match error.kind() {
+            ErrorKind::WouldBlock if self.deadline.is_some() => {
+                return Failure::Fatal(format!("The last changes did not reach {} within the pause.", self.name));
+            }
             ErrorKind::WouldBlock => format!("No reply within {} seconds", TIMEOUT.as_secs()),
             _ => ConnectionError::from_io(error).0,
         };

@@ -4,13 +4,15 @@
 //!
 //! Counterpart in C Redis: none.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::{Duration, Instant};
 
 use nix::sys::socket::{SockaddrStorage, getsockname};
 
-use super::{ownership, scan};
+use super::feed::Feed;
+use super::ownership;
 use crate::tools::cli::cluster::output;
 use crate::tools::cli::definitions::{Class, Definitions};
 use crate::tools::cli::deployment::{Deployment, Failure, Info, Kind, Node, Pair, bytes_of, is_unknown, text_of};
@@ -23,14 +25,33 @@ pub const MEMORY_MARGIN: u64 = 8 << 20;
 /// Clocks that differ by less count as equal. It is half of the default tolerance of the comparison.
 const CLOCK_TOLERANCE_MS: i64 = 500;
 
+/// How long a command must wait to count as paused.
+const PAUSE_PROBE_TIME: Duration = Duration::from_secs(1);
+
+pub const REPLICAOF_WARNING: &str = "The target was a replica before this run. If its configuration file or command line has \
+    'replicaof', remove it at the cutover (CONFIG REWRITE does so for the file). Otherwise its next restart discards its \
+    writes.";
+
+/// What the first attempt found, before this program could have changed it.
+#[derive(Clone, Default)]
+pub struct Baseline {
+    /// The `evicted_keys` of the source's masters, by run ID.
+    evictions: BTreeMap<String, u64>,
+    pub was_target_replica: bool,
+}
+
 /// A host and a port, as arguments of REPLICAOF.
 pub type Address = [String; 2];
 
 pub struct Plan {
     /// The source's address, if the target is to replicate it. Otherwise the data is copied by scan.
     pub master_address: Option<Address>,
-    /// The target's address, if the source is to replicate it after the cutover.
+    /// The target's address, if the source could replicate it after the cutover.
     pub rollback_address: Option<Address>,
+    /// Whether the source saves its data and the target does not.
+    pub loses_persistence: bool,
+    pub baseline: Baseline,
+    allow_eviction: bool,
     /// Why the cutover cannot pause the source, if it cannot.
     pub pause_obstacle: Option<&'static str>,
     /// How far the clock of each master is ahead of an arbitrary common clock, in milliseconds.
@@ -43,11 +64,21 @@ pub fn clock_shift(source: i64, target: i64) -> i64 {
     Some(target - source).filter(|shift| shift.abs() > CLOCK_TOLERANCE_MS).unwrap_or(0)
 }
 
-pub fn run(options: &Options, pair: &mut Pair<'_>, may_replicate: bool) -> Result<Plan, Failure> {
+pub fn run(
+    options: &Options,
+    pair: &mut Pair<'_>,
+    may_replicate: bool,
+    baseline: &mut Baseline,
+) -> Result<Plan, Failure> {
+    pair.check_distinct()?;
     let (sources, targets) = (pair.source.infos("everything")?, pair.target.infos("everything")?);
     check_servers(pair, &sources, &targets)?;
     ownership::check_exclusive(&mut pair.target)?;
-    // A replica has no data of its own, and cannot answer while it loads the source's.
+    baseline.was_target_replica |= baseline.evictions.is_empty() && targets[0].is_replica();
+    for info in &sources {
+        baseline.evictions.entry(info.text("run_id").to_owned()).or_insert(info.number("evicted_keys"));
+    }
+    // A read-only replica has no data of its own, and cannot answer while it loads the source's.
     if !targets[0].is_replica() {
         ownership::check_keys(&mut pair.target, &sources)?;
         ownership::check_definitions(pair)?;
@@ -59,6 +90,10 @@ pub fn run(options: &Options, pair: &mut Pair<'_>, may_replicate: bool) -> Resul
     let mut plan = Plan {
         master_address: None,
         rollback_address: None,
+        loses_persistence: is_persistent(&mut pair.source, &sources)? == Some(true)
+            && is_persistent(&mut pair.target, &targets)? == Some(false),
+        baseline: baseline.clone(),
+        allow_eviction: options.source.allow_eviction,
         pause_obstacle: find_pause_obstacle(&mut pair.source, source_has_sentinels)?,
         source_clocks: read_clocks(&mut pair.source, epoch)?,
         target_clocks: read_clocks(&mut pair.target, epoch)?,
@@ -81,7 +116,11 @@ pub fn run(options: &Options, pair: &mut Pair<'_>, may_replicate: bool) -> Resul
         }
     }
     check_permissions(pair, &plan)?;
+    if options.source.cutover && plan.pause_obstacle.is_none() {
+        check_not_paused(&mut pair.source)?;
+    }
     name_omissions(pair, &plan)?;
+    name_risks(&plan, &sources, &targets);
     if let Some(obstacle) = plan.pause_obstacle.filter(|_| options.source.cutover) {
         output::warn(format!("The cutover will ask you to stop the writers, because {obstacle}."));
     }
@@ -95,9 +134,6 @@ fn check_servers(pair: &mut Pair<'_>, sources: &[Info], targets: &[Info]) -> Res
         let major = info.text("redis_version").split('.').next().and_then(|major| major.parse::<u32>().ok());
         if major < Some(7) && info.text("redstart_version").is_empty() {
             return fatal(format!("This command needs Redis 7.0 or later, or Valkey, but {} is older.", node.name));
-        }
-        if targets.iter().any(|target| target.text("run_id") == info.text("run_id")) {
-            return fatal("The source and the target are the same server.".to_owned());
         }
         if info.is_replica() {
             let text = format!("The source must be a master, but {} is a replica.", node.name);
@@ -114,6 +150,13 @@ fn check_servers(pair: &mut Pair<'_>, sources: &[Info], targets: &[Info]) -> Res
             master == pair.source.masters[0].endpoint || info.text("master_replid") == sources[0].text("master_replid");
         if info.is_replica() && !(is_source && pair.source.kind == Kind::Single && pair.target.kind == Kind::Single) {
             return fatal(format!("The target must be a master, but {} is a replica of {master}.", node.name));
+        }
+        if info.is_replica() && info.number("slave_read_only") != 1 {
+            return fatal(format!(
+                "Refusing to overwrite {}, which is a writable replica and may have keys of its own. If you do not \
+                 need them, set its replica-read-only to yes.",
+                node.name
+            ));
         }
     }
     Ok(())
@@ -162,6 +205,91 @@ fn check_capacity(options: &Options, pair: &mut Pair<'_>, sources: &[Info], targ
     Ok(())
 }
 
+/// Fails if the copy has filled the target or may have made the source evict keys. If the user allows evictions, returns
+/// a description of them instead.
+pub fn check_memory(pair: &mut Pair<'_>, plan: &Plan) -> Result<Option<String>, Failure> {
+    // The first check only had an estimate, and a replica ignores maxmemory.
+    if pair.target.infos("memory")?.iter().any(|info| free_memory(info) == 0) {
+        return Err(Failure::Fatal("The data exceeds the target's maxmemory.".to_owned()));
+    }
+    let growth = |info: &Info| {
+        let before = plan.baseline.evictions.get(info.text("run_id"));
+        before.map_or(0, |before| info.number("evicted_keys").saturating_sub(*before))
+    };
+    let evicted: u64 = pair.source.infos("default")?.iter().map(growth).sum();
+    let text = format!("The source has evicted {evicted} keys during this run, which the target lacks as well.");
+    if evicted > 0 && !plan.allow_eviction {
+        return Err(Failure::Fatal(format!(
+            "{text} The copy may have caused that. Raise the source's maxmemory, or use --allow-eviction."
+        )));
+    }
+    Ok((evicted > 0).then_some(text))
+}
+
+/// Fails if the source's writes are paused. A server has only one pause, so the cutover would lift that one too.
+pub fn check_not_paused(source: &mut Deployment<'_>) -> Result<(), Failure> {
+    for (at, info) in source.infos("default")?.iter().enumerate() {
+        let is_paused = match info.text("paused_actions") {
+            "" => probe_pause(source.connect(&source.masters[at].endpoint)?, &mut source.masters[at])?,
+            actions => actions != "none",
+        };
+        if is_paused {
+            return Err(Failure::Fatal(format!(
+                "The writes of {} are already paused, by an earlier cutover or by another client. If it should accept \
+                 writes, run CLIENT UNPAUSE there.",
+                source.masters[at].name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if a command that a write pause delays gets no reply on `probe`, while `other` is served.
+fn probe_pause(mut probe: Node, other: &mut Node) -> Result<bool, Failure> {
+    // The commands never run, because closing the connection discards the transaction. The user may be denied one.
+    probe.call(&[b"MULTI"])?;
+    let commands: [&[&[u8]]; 2] = [&[b"PUBLISH", b"redis-cli", b"probe"], &[b"PFCOUNT", b"probe"]];
+    for command in commands {
+        probe.queue(command);
+        probe.flush()?;
+        let mut is_silent = || matches!(probe.session.wait(false, Some(PAUSE_PROBE_TIME)), Ok(None));
+        if is_silent() && other.call(&[b"PING"]).is_ok() && is_silent() {
+            return Ok(true);
+        }
+        // A redirection is also a reply.
+        let _ = probe.read();
+    }
+    Ok(false)
+}
+
+/// Returns whether the first master saves its data, or `None` if it does not show that.
+fn is_persistent(side: &mut Deployment<'_>, infos: &[Info]) -> Result<Option<bool>, Failure> {
+    if infos[0].number("aof_enabled") == 1 {
+        return Ok(Some(true));
+    }
+    Ok(config(&mut side.masters[0], "save")?.map(|points| !points.is_empty()))
+}
+
+fn name_risks(plan: &Plan, sources: &[Info], targets: &[Info]) {
+    if plan.loses_persistence {
+        output::warn(
+            "The source saves its data, but the target has neither 'save' nor 'appendonly'. A restart of the \
+             target will lose the data.",
+        );
+    }
+    if plan.baseline.was_target_replica {
+        output::warn(REPLICAOF_WARNING);
+    }
+    for (side, infos, unnoticed) in [
+        ("source", sources, "SWAPDB, CLIENT UNPAUSE, or writers that you were asked to stop"),
+        ("target", targets, "the writes of other clients"),
+    ] {
+        if infos.iter().any(|info| info.counts("cmdstat_").next().is_none()) {
+            output::warn(format!("The {side} hides INFO commandstats, so this program cannot detect {unnoticed}."));
+        }
+    }
+}
+
 fn has_sentinels(side: &mut Deployment<'_>) -> Result<bool, Failure> {
     let reply = side.masters[0].try_call(&[b"PUBSUB", b"NUMSUB", b"__sentinel__:hello"])?;
     Ok(side.kind == Kind::Sentinel || reply.elements().get(1).and_then(|count| count.int()) > Some(0))
@@ -200,6 +328,11 @@ fn find_pause_obstacle(source: &mut Deployment<'_>, has_sentinels: bool) -> Resu
         return Ok(Some("sentinels monitor the source and could fail it over (give the URI of a sentinel instead)"));
     }
     for node in &mut source.masters {
+        if !permits(node, &[b"PING"])? {
+            return Ok(Some(
+                "the source does not allow MULTI, which is needed to test the permission for CLIENT PAUSE",
+            ));
+        }
         if !permits(node, &[b"CLIENT", b"PAUSE", b"0", b"WRITE"])? || !permits(node, &[b"CLIENT", b"UNPAUSE"])? {
             return Ok(Some("the source does not allow CLIENT PAUSE and CLIENT UNPAUSE"));
         }
@@ -260,7 +393,7 @@ fn find_replication_obstacle(
     } else if !config(target, "masterauth")?.is_some_and(|own| own.is_empty() || own == password) {
         "the target has a masterauth of its own"
     } else if config(target, "tls-replication")?.as_deref() != Some(tls.as_bytes()) {
-        "the target's tls-replication does not suit the source's port"
+        "the target's tls-replication must be yes if the source's URI has TLS, and no otherwise"
     } else {
         return Ok(None);
     }))
@@ -291,7 +424,7 @@ fn check_permissions(pair: &mut Pair<'_>, plan: &Plan) -> Result<(), Failure> {
     }
     match plan.master_address {
         Some(_) => Ok(()),
-        None => scan::open_feeds(&pair.source).map(drop),
+        None => Feed::open_all(&pair.source).map(drop),
     }
 }
 
@@ -316,7 +449,15 @@ fn name_omissions(pair: &mut Pair<'_>, plan: &Plan) -> Result<(), Failure> {
     if plan.master_address.is_none() {
         let definitions = Definitions::union(&Definitions::of_masters(&mut pair.source)?);
         for (class, error) in &definitions.unreadable {
-            output::warn(format!("No {} can move, because the source does not list them: {error}", class.name()));
+            let (what, commands) = match class {
+                Class::Library => ("Function libraries", "FUNCTION LIST"),
+                Class::Index => ("Search indexes", "FT._LIST, FT.INFO or FT.SYNDUMP"),
+            };
+            let text = format!("{what} cannot be copied, because the source refuses {commands}: {error}");
+            if error.starts_with("NOPERM") {
+                return Err(Failure::Fatal(text));
+            }
+            output::warn(text);
         }
         if definitions.commands.keys().any(|(class, _)| *class == Class::Index) {
             output::warn("Index aliases, dictionaries, and the options that FT.INFO does not show do not move.");

@@ -7,7 +7,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::checks::{self, Address};
+use super::checks::Address;
 use super::{Copier, ownership};
 use crate::tools::cli::compare::Follower;
 use crate::tools::cli::deployment::{Failure, Node, Pair};
@@ -17,6 +17,8 @@ use crate::tools::connection::Login;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Replication is given up after the link has shown an error at this many polls.
 const LINK_ERRORS_MAX: u32 = 40;
+/// Replication is given up after the source has begun more full syncs than this, for any of its replicas.
+const FULL_SYNCS_MAX: u64 = 5;
 /// The longest time for which a target that lags may apply nothing.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
@@ -27,6 +29,7 @@ impl Replica {
     pub fn start(pair: &mut Pair<'_>, [host, port]: &Address) -> Result<Replica, Failure> {
         let mut progress = Progress::new(pair.source.databases()?.values().sum());
         let (source, target) = (&mut pair.source.masters[0], &mut pair.target.masters[0]);
+        let earlier_syncs = source.info("stats")?.number("sync_full");
         set_master_login(target, &pair.source.server.login)?;
         target.call(&[b"REPLICAOF", host.as_bytes(), port.as_bytes()])?;
         let mut errors = 0;
@@ -40,10 +43,13 @@ impl Replica {
             let is_syncing = info.number("master_sync_in_progress") + info.number("loading") > 0;
             errors += u32::from(!error.is_empty() && !is_syncing);
             if errors == LINK_ERRORS_MAX || !info.is_replica() {
-                return Err(Failure::Transient(format!("The target cannot replicate the source: {error}")));
+                let error = error.trim_end_matches('.');
+                return Err(Failure::Transient(format!("The target cannot replicate the source: {error}.")));
             }
             // This also keeps the connection from becoming idle.
-            source.call(&[b"PING"])?;
+            if source.info("stats")?.number("sync_full") > earlier_syncs + FULL_SYNCS_MAX {
+                return Err(Failure::Transient("The target's full sync keeps failing.".to_owned()));
+            }
             let state = format!("{} MB received", info.number("total_net_repl_input_bytes") >> 20);
             progress.show(info.databases().map(|(_, keys)| keys).sum(), &state);
             thread::sleep(POLL_INTERVAL);
@@ -96,10 +102,6 @@ impl Copier for Replica {
         let sources = pair.source.infos("default")?;
         let target = &mut pair.target.masters[0];
         let info = target.info("everything")?;
-        // A replica ignores maxmemory.
-        if checks::free_memory(&info) == 0 {
-            return Err(Failure::Fatal("The data exceeds the target's maxmemory.".to_owned()));
-        }
         // Send both commands at once, so that the target is a replica or has the marker whenever this program ends.
         target.queue(&[b"REPLICAOF", b"NO", b"ONE"]);
         let promoted =

@@ -5,18 +5,19 @@
 //!
 //! Counterpart in C Redis: `migrateCommand`, which copies a key in the same way.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use twox_hash::XxHash3_64;
 
 use super::checks::{self, MEMORY_MARGIN, Plan};
+use super::feed::Feed;
 use super::{Copier, ownership};
 use crate::base::hash::HashSeed;
 use crate::rdb::{self, ValueOwned, View};
 use crate::tools::cli::compare::Follower;
 use crate::tools::cli::definitions::{Class, Definitions};
-use crate::tools::cli::deployment::{BATCH_KEYS, Deployment, Failure, Info, Node, Pair, bytes_of};
+use crate::tools::cli::deployment::{BATCH_KEYS, Failure, Info, Node, Pair, estimated_bytes, pipelines};
 use crate::tools::cli::escape::Charset;
 use crate::tools::cli::options::Options;
 use crate::tools::cli::progress::Progress;
@@ -24,11 +25,6 @@ use crate::tools::cli::reply::Reply;
 use crate::tools::printable;
 use crate::value::{Limits, Value};
 
-/// The size of the values that one pipeline dumps, unless a single value is larger.
-const PIPELINE_BYTES: u64 = 1 << 20;
-const PIPELINE_KEYS: usize = 4096;
-/// The size that is assumed if the source refuses MEMORY USAGE.
-const ASSUMED_BYTES: u64 = 32 << 10;
 /// The shortest time between two readings of the feeds.
 const FEED_INTERVAL: Duration = Duration::from_millis(50);
 /// An expire time in the past. RESTORE with it deletes the key.
@@ -57,7 +53,7 @@ impl StreamCopy {
 pub struct ScanCopy<'a> {
     plan: &'a Plan,
     allow_eviction: bool,
-    feeds: Vec<Node>,
+    feeds: Vec<Feed>,
     /// Each database in which the source has had keys. An invalidation does not name one.
     databases: BTreeSet<u64>,
     /// The streams of each database. Commands for consumer groups send no invalidation.
@@ -72,25 +68,10 @@ pub struct ScanCopy<'a> {
     lag: usize,
 }
 
-/// Opens a connection to each master of the source, on which it announces every key that changes.
-pub fn open_feeds(source: &Deployment<'_>) -> Result<Vec<Node>, Failure> {
-    let open = |master: &Node| {
-        let mut feed = source.connect(&master.endpoint)?;
-        match feed.call(&[b"HELLO", b"3"]).and_then(|_| feed.call(&[b"CLIENT", b"TRACKING", b"ON", b"BCAST"])) {
-            Err(Failure::Fatal(text)) => Err(Failure::Fatal(format!(
-                "{text}\nWithout replication, only HELLO 3 and CLIENT TRACKING can report the source's changes. Allow \
-                 these commands, or load a snapshot of the source instead."
-            ))),
-            opened => opened.map(|_| feed),
-        }
-    };
-    source.masters.iter().map(open).collect()
-}
-
 impl<'a> ScanCopy<'a> {
     /// Replaces the target's data with the source's. The checks must have shown that it may be replaced.
     pub fn start(options: &Options, pair: &mut Pair<'_>, plan: &'a Plan) -> Result<ScanCopy<'a>, Failure> {
-        let feeds = open_feeds(&pair.source)?;
+        let feeds = Feed::open_all(&pair.source)?;
         let sources = pair.source.infos("everything")?;
         let mut copy = ScanCopy {
             plan,
@@ -119,31 +100,12 @@ impl<'a> ScanCopy<'a> {
         Ok(copy)
     }
 
-    /// Returns the names of the keys that have changed since the previous call.
-    fn read_feeds(&mut self) -> Result<Vec<Vec<u8>>, Failure> {
-        let mut names = HashSet::new();
-        // A server sends invalidations at the end of an event loop iteration, so they can follow the first PONG.
-        for _ in 0..2 {
-            for feed in &mut self.feeds {
-                let mut reply = feed.try_call(&[b"PING"])?;
-                while let Reply::Push(parts) = &reply {
-                    match parts.get(1) {
-                        Some(Reply::Array(keys)) => names.extend(keys.iter().map(bytes_of)),
-                        _ => {
-                            return Err(Failure::Transient("The source has flushed or swapped a database.".to_owned()));
-                        }
-                    }
-                    reply = feed.read()?;
-                }
-                feed.accept(b"PING", reply)?;
-            }
-        }
-        Ok(names.into_iter().collect())
-    }
-
     /// Copies the keys that the feeds have named.
     fn copy_changes(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
-        let (begun, names) = (Instant::now(), self.read_feeds()?);
+        let (begun, mut names) = (Instant::now(), Vec::new());
+        for feed in &self.feeds {
+            names.extend(feed.take_names()?);
+        }
         for (at, info) in pair.source.infos("everything")?.iter().enumerate() {
             // Redis and Valkey send no invalidation for SWAPDB. A master that became a replica loads data without any.
             let swaps = |info: &Info| info.counts("cmdstat_swapdb").map(|(_, calls)| calls).sum::<u64>();
@@ -179,7 +141,7 @@ impl<'a> ScanCopy<'a> {
         let replies = pair.source.exchange()?;
         let items = keys.iter().zip(replies.chunks_exact(2)).map(|(key, replies)| Item {
             key,
-            bytes: if replies[1].error().is_some() { ASSUMED_BYTES } else { replies[1].int().unwrap_or(0) as u64 },
+            bytes: estimated_bytes(&replies[1]),
             is_stream: replies[0].text() == Some(b"stream"),
         });
         pair.target.select(db)?;
@@ -233,21 +195,6 @@ impl<'a> ScanCopy<'a> {
         }
         Ok(())
     }
-}
-
-/// Splits `items` into pipelines of limited size, because the replies count as used memory in the source.
-fn pipelines<T>(mut items: &[T], bytes: impl Fn(&T) -> u64) -> impl Iterator<Item = &[T]> {
-    std::iter::from_fn(move || {
-        let mut total = 0;
-        let fits = |item: &&T| {
-            total += bytes(item);
-            total <= PIPELINE_BYTES
-        };
-        let len = items.iter().take(PIPELINE_KEYS).take_while(fits).count().max(1);
-        let (pipeline, rest) = items.split_at_checked(len)?;
-        items = rest;
-        Some(pipeline)
-    })
 }
 
 impl Follower for ScanCopy<'_> {
