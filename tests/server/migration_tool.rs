@@ -99,8 +99,10 @@ fn migration_loses_no_write_and_demotes_the_source_only_after_replication() {
 fn migration_moves_a_cluster_into_another_number_of_masters() {
     let (source, target) = (Cluster::form(vec![binary(); 2], 1), Cluster::form(vec![binary(); 2], 2));
     (0..50).for_each(|key| run(&mut source[0].client(), "SET @ 1", &key.to_string()));
+    source[0].call_ok(&["FT.CREATE", "i", "PREFIX", "1", "d:", "SCHEMA", "t", "TEXT"]);
     // The slot of {a} belongs to the second half.
     cut_over_under_writes(target[0].port, source[1].port, source[0].port, target[1].port);
+    assert!(target.0.iter().all(|node| node.call(&["FT._LIST"]).list() == [status("i")]));
     assert_eq!(source[1].client().config("min-replicas-to-write"), "1000000", "a promoted replica rejects writes");
     let single = start();
     assert_says(&migrate(single.port, target[0].port, &[]), 0, "Keys read: 52. Differences: 0.");
