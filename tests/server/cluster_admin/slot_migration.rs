@@ -359,6 +359,7 @@ fn write_that_propagates_as_a_renamed_command_fails_the_export() {
 #[test]
 fn label_queries_skip_imported_series() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
+    (0..2).for_each(|index| cluster[index].ok("CONFIG SET ts-query-scope node"));
     cluster[0].ok("TS.CREATE {b} LABELS room 1");
     start_and_hold(&cluster);
     assert!(cluster[1].run("TS.QUERYINDEX room=1").list().is_empty());
