@@ -295,6 +295,7 @@ config! {
     repl_diskless_load: ReplDisklessLoad = ReplDisklessLoad::Disabled,
     min_replicas_to_write: u32 = 0,
     min_replicas_max_lag: u32 = 10,
+    min_replicas_to_ack: u32 = 0,
 
     // Cluster directives.
     cluster_enabled: bool = false,
@@ -334,6 +335,14 @@ impl Config {
     /// Returns the port to show where there is room for only one: `port`, or `tls-port` if `port` is 0.
     pub(crate) fn main_port(&self) -> u16 {
         if self.port == 0 { self.tls_port } else { self.port }
+    }
+
+    /// Returns why `min-replicas-to-ack` cannot be used with this configuration, if it is set and cannot.
+    pub(crate) fn ack_group_conflict(&self) -> Option<&'static str> {
+        (self.cluster_enabled && self.min_replicas_to_ack > 0).then_some(
+            "min-replicas-to-ack is not supported in cluster mode, because a cluster failover can promote a replica \
+             that lacks acknowledged writes",
+        )
     }
 
     /// Returns `maxmemory-clients` in bytes, resolving a percentage against `maxmemory`. 0 means no limit.

@@ -311,12 +311,21 @@ impl Loader {
             self.ignore_dataset_directives();
         }
         if self.config.cluster_enabled && self.config.replicaof.is_some() {
-            let given = self.origins.iter().rev().find(|(directive, _)| directive.name == "replicaof");
-            let origin = given.map(|(_, origin)| origin.clone()).unwrap_or_default();
+            let origin = self.origin_of("replicaof");
             let advice = "remove this line; a cluster node becomes a replica with CLUSTER REPLICATE";
             self.add_error(&origin, "replicaof directive not allowed in cluster mode", Some(advice.to_owned()));
         }
+        if let Some(conflict) = self.config.ack_group_conflict() {
+            let origin = self.origin_of("min-replicas-to-ack");
+            self.add_error(&origin, conflict, Some("remove this line".to_owned()));
+        }
         LoadedConfig { config: self.config, findings: self.findings, origins: self.origins }
+    }
+
+    /// Returns where a directive was last given.
+    fn origin_of(&self, name: &str) -> Origin {
+        let given = self.origins.iter().rev().find(|(directive, _)| directive.name == name);
+        given.map(|(_, origin)| origin.clone()).unwrap_or_default()
     }
 
     /// Warns about `save`, `appendonly` and the other `DATASET_DIRECTIVES` and disables them, because a sentinel has no

@@ -2,7 +2,7 @@
 //!
 //! [`Backlog`] stores the replication stream. [`Ids`] holds the replication ids and decides on partial resyncs.
 //! [`MasterLink`] is a replica's link to its master, [`Replicas`] is a master's view of its replicas, and [`Failover`]
-//! implements FAILOVER. The time is passed in as `now: Millis`. Results are return values or queued actions, which the
+//! implements FAILOVER. `group` has the protocol of `min-replicas-to-ack`. The time is passed in as `now: Millis`. Results are return values or queued actions, which the
 //! driver (`server/replication/`) executes in order.
 //!
 //! Invariants: an *offset* is always a count of stream bytes: offset 0 is before the first byte, and
@@ -13,6 +13,7 @@
 
 pub mod backlog;
 pub mod failover;
+pub mod group;
 pub mod ids;
 pub mod master;
 pub mod replica;

@@ -24,6 +24,7 @@ pub mod transfer;
 use std::collections::VecDeque;
 use std::fmt;
 
+use super::group::Hello;
 use super::{LogLine, command};
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
@@ -182,6 +183,8 @@ pub enum CloseReason {
     /// This replica closed the connection after the master sent an invalid command. The two datasets may differ, so a
     /// full sync follows.
     InvalidStream(String),
+    /// This replica closed the connection because it cannot write its group file.
+    GroupFile(String),
     /// Closed locally, for example by CLIENT KILL.
     Killed,
 }
@@ -274,6 +277,8 @@ pub struct MasterLink {
     /// The replication offset just before the first command from the master that this replica could not execute. Only a
     /// full sync clears it.
     pub skipped_at: Option<u64>,
+    /// What the next or current handshake tells the master, if `min-replicas-to-ack` is set.
+    pub group_hello: Option<Hello>,
     /// The cluster node that is expected at the master's address. `None` outside cluster mode.
     node: Option<MasterNode>,
     state: State,
@@ -315,6 +320,7 @@ impl MasterLink {
             failover: false,
             on_disk: None,
             skipped_at: None,
+            group_hello: None,
             node: None,
             state: State::Stopped,
             resume,
@@ -350,6 +356,11 @@ impl MasterLink {
         self.connect(now, "Connecting to MASTER", "");
     }
 
+    /// Closes the connection and connects to the same master again.
+    pub fn reconnect(&mut self, now: Millis) {
+        self.retarget(self.address.clone(), now);
+    }
+
     /// Records which cluster node is expected at the master's address. If the node id changes, or the cluster bus finds
     /// a different node at that address, the link reconnects to verify the node again.
     pub fn expect_node(&mut self, node: MasterNode, now: Millis) {
@@ -359,7 +370,7 @@ impl MasterLink {
         if needs_recheck && self.is_loading() {
             self.node = Some(before);
         } else if needs_recheck && self.phase() != Phase::Connecting {
-            self.retarget(self.address.clone(), now);
+            self.reconnect(now);
         }
     }
 
@@ -413,6 +424,7 @@ impl MasterLink {
             CloseReason::Eof => "connection lost".to_string(),
             CloseReason::Killed => "closed by this server".to_string(),
             CloseReason::Io(text) | CloseReason::Tls(text) | CloseReason::InvalidStream(text) => text.clone(),
+            CloseReason::GroupFile(text) => text.clone(),
         };
         let retry = match &mut self.state {
             State::Waiting { .. } | State::Stopped => return,
@@ -446,6 +458,7 @@ impl MasterLink {
         let cause = match lost {
             CloseReason::InvalidStream(text) => Cause::InvalidStream(text),
             CloseReason::Tls(text) => Cause::Tls(text),
+            CloseReason::GroupFile(text) => Cause::GroupFile(text),
             _ => Cause::ConnectionLost { phase: self.phase(), how },
         };
         self.disconnect(now, false);

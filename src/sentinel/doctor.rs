@@ -52,8 +52,15 @@ impl Sentinel {
         if let Some((duplicate, _)) = self.duplicate_id.as_ref().filter(|(_, at)| is_recent(*at)) {
             reasons.push(format!("the sentinel at {duplicate} has the same id as this one"));
         }
-        let best = self.select_replica(facts, master);
-        if best.is_none() {
+        let election = master.is_ack_group().then(|| self.predict_election(facts, key, true));
+        let best = match &election {
+            Some(Ok(InstanceId::Replica(_, replica))) => Some(*replica),
+            Some(_) => None,
+            None => self.select_replica(facts, master),
+        };
+        if let Some(Err(why)) = &election {
+            reasons.push(format!("it could lose acknowledged writes (min-replicas-to-ack): {why}"));
+        } else if best.is_none() {
             reasons.extend(self.master_is_replica_message(master));
             let ineligible = master.replicas.values().filter_map(|replica| {
                 let why = self.ineligible_reason(facts, master, replica)?;
@@ -71,7 +78,7 @@ impl Sentinel {
             Some(best) => {
                 let best = &master.replicas[&best].server;
                 let address = self.display_address(&best.address);
-                match self.data_gap(master, best) {
+                match self.data_gap(master, best).filter(|_| election.is_none()) {
                     Some(gap) => (false, format!("could lose data: {address} would take over, but it {gap}")),
                     None => (true, format!("would succeed: {address} would take over")),
                 }
@@ -161,7 +168,9 @@ impl Sentinel {
         let Some(master) = self.master(name).filter(|master| !master.server.info.is_cluster_node) else {
             return Ok(text);
         };
+        let guarantee = self.find_master(name).and_then(|key| self.guarantee_report(key));
         text += &match self.lease_status(master).strip_prefix("off: ") {
+            _ if guarantee.is_some() => format!("\n{}", guarantee.unwrap_or_default()),
             Some(why) => format!(
                 "\n\
                  The old master would accept writes until it learns of the failover, because it has no lease: \

@@ -67,6 +67,7 @@ impl Sentinel {
             let wait = down_after + self.times.info_period * 2;
             is_down |= server.role == Role::Replica && facts.now.since(server.role_since) > wait;
             is_down |= self.is_behind_replica(facts, master);
+            is_down |= master.awaits_election();
             is_down |= self.has_unannounced_successor(facts, master);
             let is_over = |at: Millis| facts.now.since(at) > master.config.reboot_down_after;
             is_down |= master.rebooted_at.is_some_and(is_over);

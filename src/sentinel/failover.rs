@@ -10,6 +10,7 @@
 //!
 //! Counterpart in C Redis: `sentinelFailoverStateMachine`.
 
+use super::ack_group::{Ballot, Step};
 use super::core::{Action, Facts, Level, Refusal, Sentinel};
 use super::election::Outcome;
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Reconf, Replica, Role, Server};
@@ -76,6 +77,8 @@ pub struct Failover {
     pub(super) is_handed_over: bool,
     /// True once the promoted replica has acknowledged REPLICAOF NO ONE.
     pub(super) is_promotion_acked: bool,
+    /// The election among the servers, once they have been asked for a fence (`min-replicas-to-ack`).
+    pub(super) ballot: Option<Ballot>,
 }
 
 impl Failover {
@@ -124,8 +127,11 @@ impl Sentinel {
         let master = &self.masters[&key];
         let Some(since) = master.odown_since.filter(|_| master.failover.is_none()) else { return false };
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
-        let cannot_succeed =
-            usable < master.majority() || (master.failures > 0 && self.select_replica(facts, master).is_none());
+        let has_candidate = || match master.is_ack_group() {
+            true => self.predict_election(facts, key, false).is_ok(),
+            false => self.select_replica(facts, master).is_some(),
+        };
+        let cannot_succeed = usable < master.majority() || (master.failures > 0 && !has_candidate());
         // A sentinel that reaches no replica is the last to start an election: it could not promote a replica, so if it
         // won, the failover would only be delayed.
         let is_reachable = |replica: &Replica| replica.server.down_since.is_none() && self.is_up(&replica.server);
@@ -162,6 +168,7 @@ impl Sentinel {
             since: now,
             is_handed_over: false,
             is_promotion_acked: false,
+            ballot: None,
         });
         // Replica selection needs a current INFO from every server.
         for replica in master.replicas.values_mut() {
@@ -195,6 +202,9 @@ impl Sentinel {
         match failover.state {
             State::WaitStart if failover.is_forced => self.on_elected(facts, key),
             State::WaitStart => self.wait_for_votes(facts, key, failover.clone()),
+            State::SelectReplica if self.needs_election(&self.masters[&key]) => {
+                self.elect_candidate(facts, key, failover.clone());
+            }
             State::SelectReplica => self.select_candidate(facts, key, failover.clone()),
             State::HandOver
                 if facts.now.since(failover.since) > REPLY_MS || !self.is_up(&self.masters[&key].server) =>
@@ -266,6 +276,35 @@ impl Sentinel {
         self.replaces_healthy_master(master) && has_lost_link(replica) && !is_ahead(&replica.info, &master.server.info)
     }
 
+    /// Returns true if the failover must hold an election among the servers. A healthy master hands over instead.
+    fn needs_election(&self, master: &Master) -> bool {
+        let has_begun = master.failover.as_ref().is_some_and(|failover| failover.ballot.is_some());
+        has_begun || master.is_ack_group() && !self.replaces_healthy_master(master)
+    }
+
+    fn elect_candidate(&mut self, facts: &Facts, key: Key, failover: Failover) {
+        let why = match self.advance_election(facts, key, failover.started) {
+            Step::Waiting => return,
+            Step::Promote(replica) => return self.on_selected(facts, key, replica),
+            Step::MasterElected => return self.reinstate_master(facts, key),
+            Step::Impossible(why) => why,
+        };
+        self.set_ballot(key, None);
+        let master = &self.masters[&key];
+        let name = &master.name;
+        if let Some(replica) = self.select_replica(facts, master).filter(|_| failover.is_forced) {
+            let text = format!("SENTINEL FAILOVER of '{name}' ends the guarantee of min-replicas-to-ack: {why}.");
+            self.log(Level::Warning, text);
+            return self.on_selected(facts, key, replica);
+        }
+        let text = format!(
+            "No failover of '{name}', because it could lose acknowledged writes (min-replicas-to-ack): {why}. To accept \
+             that, run 'SENTINEL FAILOVER {name}', or 'REPLICAOF NO ONE' on the master."
+        );
+        self.log(Level::Warning, text);
+        self.abort_failover(facts, key, "-failover-abort-no-good-slave", None);
+    }
+
     fn select_candidate(&mut self, facts: &Facts, key: Key, failover: Failover) {
         let (master, waited) = (&self.masters[&key], facts.now.since(failover.since));
         let is_healthy = self.replaces_healthy_master(master);
@@ -283,6 +322,10 @@ impl Sentinel {
             None if is_healthy => return self.abort_to_keep_writes(facts, key),
             None => return self.abort_failover(facts, key, "-failover-abort-no-good-slave", None),
         };
+        self.on_selected(facts, key, replica);
+    }
+
+    fn on_selected(&mut self, facts: &Facts, key: Key, replica: Key) {
         let instance = InstanceId::Replica(key, replica);
         self.emit(Level::Warning, "+selected-slave", instance, "");
         let master = self.masters.get_mut(&key).expect("master exists");
@@ -298,7 +341,8 @@ impl Sentinel {
     /// sent.
     fn request_handover(&mut self, key: Key, replica: Key) -> bool {
         let master = &self.masters[&key];
-        let Some(failover) = master.failover.as_ref().filter(|_| self.replaces_healthy_master(master)) else {
+        let may_hand_over = |failover: &&Failover| failover.ballot.is_none() && self.replaces_healthy_master(master);
+        let Some(failover) = master.failover.as_ref().filter(may_hand_over) else {
             return false;
         };
         if has_lost_link(&master.replicas[&replica].server) {
@@ -404,6 +448,9 @@ impl Sentinel {
         let Some(replica) = failover.promoted else { return };
         let waited = facts.now.since(failover.since);
         let master = &self.masters[&key];
+        if failover.ballot.is_some_and(|ballot| ballot.is_lost_by(&master.replicas[&replica].server)) {
+            return self.abort_failover(facts, key, "-failover-abort-slave-timeout", None);
+        }
         // FAILOVER TO can stall after the master has sent all its writes and stepped down, for example if the master
         // cannot authenticate to the replica.
         let is_stuck = master.server.role == Role::Replica && facts.now.since(master.server.role_since) > TAKEOVER_MS;
@@ -462,9 +509,10 @@ impl Sentinel {
         let Some(failover) = master.failover.as_mut().filter(|it| it.state == State::WaitPromotion) else { return };
         master.config_epoch = failover.epoch;
         failover.enter(State::ReconfReplicas, facts.now);
-        let is_handed_over = failover.is_handed_over;
+        let (is_handed_over, started) = (failover.is_handed_over, failover.started);
+        let has_voted = failover.ballot.is_some() && master.server.info_at >= Some(started);
         let (old, new) = (master.server.address.clone(), master.replicas[&replica].server.address.clone());
-        let is_old_reachable = master.server.down_since.is_none() || master.server.role == Role::Replica;
+        let is_old_reachable = master.server.down_since.is_none() || master.server.role == Role::Replica || has_voted;
         self.push_action(Action::Save { sync: true });
         self.emit(Level::Warning, "+promoted-slave", InstanceId::Replica(key, replica), "");
         if self.simulated.crash_after_promotion {

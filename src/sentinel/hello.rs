@@ -77,6 +77,12 @@ impl Sentinel {
             address.port,
             master.config_epoch
         );
+        if let InstanceId::Peer(_, peer) = instance
+            && master.has_ack_reports()
+            && master.peers.get(&peer).is_some_and(|peer| peer.holds_elections != Some(true))
+        {
+            self.probe_lease_support(instance);
+        }
         self.before_hello(facts, instance);
         if self.send_request(
             instance,
@@ -208,6 +214,7 @@ impl Sentinel {
             } else {
                 let peer = master.peers.get_mut(&peer).expect("peer was found above");
                 (peer.id, peer.vote, peer.supports_leases) = (new.to_string(), Vote::default(), None);
+                peer.holds_elections = None;
             }
         }
         for (link, instance) in duplicates {

@@ -7,6 +7,7 @@
 use super::instance::Role;
 use super::lease_command::NOT_OFFERED;
 use crate::base::num;
+use crate::repl::group::{self, Report};
 
 /// A parsed INFO reply of Redis 2.8 or later. Older versions are supported as far as they have the fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +43,9 @@ pub struct Info {
     /// True if a sentinel has offered this master a write lease, or if its lease file says that it needed one before a
     /// restart.
     pub uses_lease: bool,
+    /// The state of a server that has `min-replicas-to-ack` set, and why it says that the guarantee does not hold.
+    pub ack_report: Option<Report>,
+    pub ack_problem: Option<String>,
 }
 
 impl Default for Info {
@@ -66,6 +70,8 @@ impl Default for Info {
             is_loading: false,
             has_skipped: false,
             uses_lease: false,
+            ack_report: None,
+            ack_problem: None,
         }
     }
 }
@@ -99,6 +105,8 @@ impl Info {
                 b"master_failover_state" => info.is_handing_over = value != b"no-failover",
                 b"slave_skipped_commands" => info.has_skipped = value == b"1",
                 b"loading" => info.is_loading = value == b"1",
+                b"ack_group_report" => info.ack_report = group::parse(value),
+                b"ack_guarantee_reason" => info.ack_problem = Some(string()),
                 b"sentinel_lease" => info.uses_lease = true,
                 b"sentinel_lease_reason" => info.uses_lease = value != NOT_OFFERED.as_bytes(),
                 _ if name.starts_with(b"db") => info.keys = info.keys.saturating_add(keys(value).unwrap_or(0)),

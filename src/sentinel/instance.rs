@@ -145,6 +145,8 @@ pub struct Master {
     pub(super) odown_since: Option<Millis>,
     /// When a restart of the master was detected. Cleared when the master replies PONG.
     pub(super) rebooted_at: Option<Millis>,
+    /// Since when the master has needed an election among the servers (`min-replicas-to-ack`).
+    pub(super) needs_election_since: Option<Millis>,
     pub(super) failover: Option<Failover>,
     /// No automatic failover starts until this backoff ends.
     pub(super) backoff: Option<FailoverBackoff>,
@@ -261,6 +263,8 @@ pub struct Peer {
     pub(super) vote: Vote,
     /// Whether this other sentinel supports granting write leases to masters; `None` if not known yet.
     pub(super) supports_leases: Option<bool>,
+    /// Whether this other sentinel holds the elections of `min-replicas-to-ack`; `None` if not known yet.
+    pub(super) holds_elections: Option<bool>,
 }
 
 impl Peer {
@@ -278,6 +282,7 @@ impl Peer {
             answered_at: None,
             vote: Vote::default(),
             supports_leases: None,
+            holds_elections: None,
         }
     }
 

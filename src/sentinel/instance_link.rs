@@ -17,7 +17,7 @@ use crate::base::millis::Millis;
 use crate::resp::reader::{self, Element};
 
 /// The Pub/Sub channel for hello messages.
-pub(crate) const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
+pub const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 
 /// An instance with this many unanswered requests is no longer polled.
 const MAX_PENDING_REQUESTS: usize = 100;

@@ -67,7 +67,9 @@ impl Sentinel {
         // with the replica that another sentinel is promoting.
         let has_voted = master.backoff.as_ref().is_some_and(|backoff| facts.now < backoff.until);
         let is_undecided = master.failover.is_some() || master.epoch_conflict_since().is_some() || has_voted;
+        // With `min-replicas-to-ack`, such a master counts as down and only an election promotes it.
         if self.has_no_leader(facts, master)
+            && !master.is_ack_group()
             && has_newest_data
             && !is_undecided
             && self.has_recent_majority(facts, master)

@@ -50,6 +50,7 @@ impl Sentinel {
             vote: Vote::default(),
             odown_since: None,
             rebooted_at: None,
+            needs_election_since: None,
             failover: None,
             backoff: None,
             failures: 0,
@@ -132,7 +133,7 @@ impl Sentinel {
         let master = self.masters.get_mut(&key).expect("master exists");
         master.server = Server::new(master.server.address.clone(), instance_link, Role::Master, facts.now);
         master.vote.leader = None;
-        (master.odown_since, master.rebooted_at) = (None, None);
+        (master.odown_since, master.rebooted_at, master.needs_election_since) = (None, None, None);
         (master.failover, master.backoff, master.failures) = (None, None, 0);
         (master.reconfirmation, master.epoch_conflict) = (None, None);
         master.grants.reset();

@@ -7,6 +7,7 @@
 //!
 //! Counterpart in C Redis: `sentinel.c`.
 
+mod ack_group;
 pub mod admin;
 pub mod config_file;
 pub mod core;
@@ -40,7 +41,7 @@ pub use doctor::Diagnosis;
 pub use election::IsMasterDownReply;
 pub use hello::hello_sender;
 pub use instance::{Master, Peer, Replica};
-pub use instance_link::Certainty;
+pub use instance_link::{Certainty, HELLO_CHANNEL};
 pub use lease::Lease;
 pub use settings::{Settings, Times};
 pub use views::{Fields, Instance, Summary};

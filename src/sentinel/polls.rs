@@ -54,11 +54,14 @@ impl Sentinel {
         let is_new_epoch = self.epoch_change.1.is_some_and(|at| facts.now.since(at) < self.times.info_period);
         let normal = if is_new_epoch { self.times.info_period.min(1_000) } else { self.times.info_period };
         let Some(master) = self.masters.get(&instance.master()) else { return normal };
+        let normal = if master.has_ack_reports() { normal.min(1_000) } else { normal };
         let failover = master.failover.as_ref();
+        let is_electing = failover.is_some_and(|it| it.state == State::SelectReplica && it.ballot.is_some());
         let is_awaited = failover.is_some_and(|failover| failover.state == State::WaitPromotion);
         let is_new = |since: Millis| (0..1_000).contains(&facts.now.since(since));
         match instance {
-            _ if self.awaits_release(facts, instance) => URGENT_MS,
+            _ if self.awaits_release(facts, instance) || is_electing => URGENT_MS,
+            InstanceId::Master(_) if master.needs_election_since.is_some() => 2 * URGENT_MS,
             InstanceId::Master(_) if is_awaited && failover.is_some_and(|failover| failover.is_handed_over) => {
                 URGENT_MS
             }

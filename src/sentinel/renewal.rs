@@ -330,11 +330,13 @@ impl Sentinel {
             Element::Error(text) if text.to_ascii_lowercase().starts_with(b"err unknown") => false,
             _ => return,
         };
-        let id = self.masters.get(&key).and_then(|master| master.peers.get(&peer)).map(|peer| peer.id.clone());
+        let Some(it) = self.masters.get_mut(&key).and_then(|master| master.peers.get_mut(&peer)) else { return };
+        // The diagnosis of a sentinel that holds elections mentions the directive if a server has it set.
+        let mentions_directive = |text: &[u8]| memchr::memmem::find(text, b"min-replicas-to-ack").is_some();
+        it.holds_elections = Some(matches!(reply, Element::Bulk(text) if mentions_directive(text)));
+        let id = it.id.clone();
         let peers = self.masters.values_mut().flat_map(|master| master.peers.values_mut());
-        peers
-            .filter(|peer| Some(&peer.id) == id.as_ref())
-            .for_each(|peer| peer.supports_leases = Some(supports_leases));
+        peers.filter(|peer| peer.id == id).for_each(|peer| peer.supports_leases = Some(supports_leases));
     }
 
     /// Announces to a server that it is about to be promoted. After an automatic failover, the server must wait for a

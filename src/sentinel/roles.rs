@@ -58,6 +58,7 @@ impl Sentinel {
             self.release_lease(instance, role);
             self.learn_role(facts, instance, role);
         }
+        self.check_master_term(facts, instance.master());
         if self.tilt_since.is_some() {
             return;
         }
@@ -107,7 +108,8 @@ impl Sentinel {
     fn on_replica_reports_master(&mut self, facts: &Facts, key: Key, replica: Key) {
         let master = &self.masters[&key];
         if let Some(failover) = &master.failover {
-            if failover.promoted == Some(replica) {
+            let has_won = failover.ballot.is_none_or(|ballot| ballot.is_won_by(&master.replicas[&replica].server));
+            if failover.promoted == Some(replica) && has_won {
                 self.on_promoted(facts, key, replica);
             }
             return;
@@ -236,13 +238,18 @@ impl Sentinel {
     /// clients are disconnected, so that they ask for the master's address again. Returns true if the commands were
     /// sent.
     pub(super) fn send_replicaof(&mut self, instance: InstanceId, master: Option<&Address>) -> bool {
-        let (host, port) = match master {
-            Some(master) => (self.display_host(master).into_owned(), master.port.to_string()),
-            None => ("NO".to_string(), "ONE".to_string()),
+        let lead = self.masters.get(&instance.master()).and_then(Master::lead_command);
+        let role_change = match (master, lead) {
+            (Some(master), _) => {
+                vec!["SLAVEOF".into(), self.display_host(master).into_owned(), master.port.to_string()]
+            }
+            (None, Some(lead)) => lead,
+            (None, None) => vec!["SLAVEOF".into(), "NO".into(), "ONE".into()],
         };
+        let role_change: Vec<&str> = role_change.iter().map(String::as_str).collect();
         let requests: [&[&str]; 6] = [
             &["MULTI"],
-            &["SLAVEOF", &host, &port],
+            &role_change,
             &["CONFIG", "REWRITE"],
             &["CLIENT", "KILL", "TYPE", "normal"],
             &["CLIENT", "KILL", "TYPE", "pubsub"],

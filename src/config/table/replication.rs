@@ -32,4 +32,5 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     choice!("repl-diskless-load", repl_diskless_load).flags(Flags::DEBUG).flags(Flags::DENY_LOADING),
     number!("min-replicas-to-write", min_replicas_to_write, 0, i32::MAX).alias("min-slaves-to-write"),
     number!("min-replicas-max-lag", min_replicas_max_lag, 0, i32::MAX).alias("min-slaves-max-lag"),
+    number!("min-replicas-to-ack", min_replicas_to_ack, 0, 100).flags(Flags::DENY_LOADING),
 ];

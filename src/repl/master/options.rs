@@ -7,6 +7,7 @@
 use crate::base::ids::RunId;
 use crate::base::num;
 use crate::base::quote::split_args;
+use crate::repl::group::{self, Hello};
 use crate::repl::replica::ANNOUNCED_VALKEY_VERSION;
 
 /// The maximum length of `ip-address`, one byte less than the buffer in C Redis.
@@ -46,6 +47,8 @@ pub struct Options {
     pub valkey: bool,
     /// The replica's cluster node id. A replica that sends it understands `CLUSTER FAILOVER REPLICAID`.
     pub node_id: Option<RunId>,
+    /// `ack-group`: the state of a replica that has `min-replicas-to-ack` set.
+    pub group: Option<Hello>,
 }
 
 /// The offsets reported by REPLCONF ACK.
@@ -91,6 +94,7 @@ impl Options {
                     self.valkey = value != ANNOUNCED_VALKEY_VERSION && major(value) >= FIRST_VALKEY_WITH_FIELD_TTLS
                 }
                 b"set-cluster-node-id" => self.node_id = Some(RunId::parse(value).ok_or("Invalid node id")?),
+                b"ack-group" => self.group = Some(group::parse(value).ok_or("Invalid ack-group")?),
                 b"ack" => return Ok(Replconf::Ack(acked(args))),
                 b"getack" => return Ok(Replconf::GetAck),
                 b"rdb-only" => match integer(value)? {

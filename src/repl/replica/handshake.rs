@@ -33,6 +33,7 @@ pub enum Step {
     Ip,
     Capa,
     Version,
+    Group,
     /// The reply to CLUSTER MYID: an error, or the length line of the id.
     NodeIdHeader,
     NodeId,
@@ -82,6 +83,7 @@ impl MasterLink {
             Step::Capa => self.on_optional(step, "capa", line),
             // Only Valkey supports REPLCONF version, so an error reply is expected and not logged.
             Step::Version => self.next_step(step),
+            Step::Group => self.on_group_reply(now, line),
             Step::NodeIdHeader => self.on_node_id_header(now, line),
             Step::NodeId => self.on_node_id(now, line),
             Step::Psync if line.is_empty() => {}
@@ -110,6 +112,9 @@ impl MasterLink {
                 self.send(&[b"REPLCONF", b"version", ANNOUNCED_VALKEY_VERSION, b"set-cluster-node-id", id.as_bytes()])
             }
             None => self.send(&[b"REPLCONF", b"version", ANNOUNCED_VALKEY_VERSION]),
+        }
+        if let Some(hello) = self.group_hello.as_ref().map(ToString::to_string) {
+            self.send(&[b"REPLCONF", b"ack-group", hello.as_bytes()]);
         }
         self.sent_myid = self.node.is_some();
         if self.sent_myid {
@@ -141,6 +146,19 @@ impl MasterLink {
 
     fn is_address_lost(&self) -> bool {
         self.node.is_some_and(|node| node.address_lost)
+    }
+
+    /// Handles the reply to REPLCONF ack-group. A master that rejects it does not check this replica's promise either.
+    fn on_group_reply(&mut self, now: Millis, line: &[u8]) {
+        let has_promised = self.group_hello.as_ref().is_some_and(|hello| !hello.report.record.promised.is_none());
+        if line.first() == Some(&b'+') || !has_promised {
+            return self.on_optional(Step::Group, "ack-group", line);
+        }
+        let cause = match cause_of(line) {
+            Cause::Rejected(_) => Cause::OutsideGroup("it does not support min-replicas-to-ack".to_owned()),
+            other => other,
+        };
+        self.abort_handshake(now, cause, Retry::Delayed);
     }
 
     fn on_node_id_header(&mut self, now: Millis, line: &[u8]) {
@@ -191,9 +209,10 @@ impl MasterLink {
             Step::Port if self.sent_ip => Step::Ip,
             Step::Port | Step::Ip => Step::Capa,
             Step::Capa => Step::Version,
-            Step::Version if self.sent_myid => Step::NodeIdHeader,
+            Step::Version if self.group_hello.is_some() => Step::Group,
+            Step::Version | Step::Group if self.sent_myid => Step::NodeIdHeader,
             Step::NodeIdHeader => Step::NodeId,
-            Step::Version | Step::NodeId | Step::Psync => Step::Psync,
+            Step::Version | Step::Group | Step::NodeId | Step::Psync => Step::Psync,
         };
         self.state = State::Handshake(next);
         if next == Step::Psync {
@@ -328,6 +347,9 @@ impl MasterLink {
 /// Returns the most likely cause of an unexpected reply.
 fn cause_of(line: &[u8]) -> Cause {
     let Some(error) = line.strip_prefix(b"-") else { return Cause::NotRedis(quote(line)) };
+    if let Some(why) = error.strip_prefix(b"NOMASTERLINK min-replicas-to-ack: ") {
+        return Cause::OutsideGroup(format!("it has replied '{}'", quote(why)));
+    }
     let code = error.split(|b| *b == b' ').next().unwrap_or(b"");
     match code {
         b"NOAUTH" => Cause::NeedsPassword,

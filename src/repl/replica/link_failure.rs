@@ -48,6 +48,9 @@ pub enum Cause {
     InvalidStream(String),
     /// This server could not store the received RDB.
     Storage(String),
+    /// This replica has `min-replicas-to-ack` set, and the master may lack acknowledged writes.
+    OutsideGroup(String),
+    GroupFile(String),
 }
 
 /// The phase that an attempt to sync with the master had reached when it failed.
@@ -120,6 +123,11 @@ impl Cause {
             Cause::BadSnapshot(what) => format!("the RDB sent by {at} cannot be loaded: {what}"),
             Cause::InvalidStream(what) => format!("the replication stream from {at} is invalid: {what}"),
             Cause::Storage(what) => format!("the RDB from {at} cannot be stored locally: {what}"),
+            Cause::OutsideGroup(why) => format!(
+                "this replica keeps its data and does not sync with {at}, because {why}; to sync anyway set \
+                 min-replicas-to-ack to 0 on this replica"
+            ),
+            Cause::GroupFile(what) => format!("this replica cannot join the group of {at}: {what}"),
         }
     }
 
@@ -135,7 +143,7 @@ impl Cause {
     /// Returns true if the master's data was invalid or could not be stored, so an immediate retry would probably fail
     /// in the same way.
     pub fn is_data_error(&self) -> bool {
-        matches!(self, Cause::BadSnapshot(_) | Cause::InvalidStream(_) | Cause::Storage(_))
+        matches!(self, Cause::BadSnapshot(_) | Cause::InvalidStream(_) | Cause::Storage(_) | Cause::GroupFile(_))
     }
 }
 
@@ -229,6 +237,8 @@ impl Cause {
             | Cause::BadSnapshot(text)
             | Cause::InvalidStream(text)
             | Cause::Storage(text)
+            | Cause::OutsideGroup(text)
+            | Cause::GroupFile(text)
             | Cause::WrongNode { found: text, .. }
             | Cause::ConnectionLost { how: text, .. } => *text = quote(text.as_bytes()),
             Cause::Refused

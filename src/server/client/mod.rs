@@ -326,9 +326,9 @@ impl Server {
     /// Writes a client's pending output, up to `WRITE_MAX` bytes. Without that cap, a fast reader of a large reply
     /// would starve other clients.
     pub fn write_client(&mut self, client_index: ClientIndex) {
-        self.write_some(client_index, usize::MAX, WRITE_MAX);
+        let waits_for_replicas = self.write_some(client_index, usize::MAX, WRITE_MAX);
         let client = &self.clients[client_index];
-        if client.output_len() > 0 && !client.executing {
+        if client.output_len() > 0 && !client.executing && !waits_for_replicas {
             self.clients.schedule_write(client_index);
         }
     }
@@ -339,17 +339,26 @@ impl Server {
         self.write_some(client_index, end, usize::MAX);
     }
 
-    fn write_some(&mut self, client_index: ClientIndex, end: usize, at_most: usize) {
+    /// Returns true if all remaining output waits for replicas. The write is scheduled again when they have answered.
+    fn write_some(&mut self, client_index: ClientIndex, end: usize, at_most: usize) -> bool {
         let client = &mut self.clients[client_index];
         client.flags.remove(Flags::WRITE_PENDING);
         if client.executing {
             // A running command has taken the client's reply buffer, and output added since must be sent after the
             // replies in that buffer. `restore_reply` schedules the write again.
-            return;
+            return false;
+        }
+        let mut sendable = client.reply.len();
+        if self.replication.group.held.is_on() {
+            let last_write = (!self.exec.units.is_open()).then(|| self.replication.last_write_offset());
+            sendable = self.replication.group.held.sendable(client, client_index, last_write, self.clock.steady());
+            if sendable == client.reply.sent && client.output_len() > 0 {
+                return true;
+            }
         }
         self.stats.writes_processed += 1;
         let now_ms = self.clock.mono_us() / 1000;
-        let upto = end.min(client.reply.len());
+        let upto = end.min(sendable);
         let mut left = upto.saturating_sub(client.reply.sent).min(at_most);
         if client.discards_replies() {
             client.reply.advance(upto.saturating_sub(client.reply.sent));
@@ -370,21 +379,25 @@ impl Server {
                         client.stalled_since_ms = now_ms.max(1);
                     }
                 }
-                Err(_) if client.deferred.is_some() => return self.clients.disconnect_suspended(client_index),
+                Err(_) if client.deferred.is_some() => {
+                    self.clients.disconnect_suspended(client_index);
+                    return false;
+                }
                 Err(error) => {
                     log::debug!("Error writing to client: {} {}", reason(&error), self.describe(client_index));
                     self.clients.close_asap(client_index);
-                    return;
+                    return false;
                 }
             }
         }
+        let waits_for_replicas = client.reply.sent == sendable && client.output_len() > 0;
         if client.output_len() == 0 {
             client.soft_limit_since_ms = 0;
             self.exec.buffers.recycle(&mut client.reply);
             if client.flags.contains(Flags::CLOSE_AFTER_REPLY) {
                 self.clients.close_asap(client_index);
             }
-        } else if client.reply.sent == upto {
+        } else if client.reply.sent == upto && !waits_for_replicas {
             client.flags.insert(Flags::WRITE_PENDING);
         }
         if self.clients[client_index].deferred.is_some() {
@@ -394,5 +407,6 @@ impl Server {
             self.write_replica(client_index);
         }
         self.memory_changed(client_index);
+        waits_for_replicas
     }
 }

@@ -87,7 +87,7 @@ impl Client {
         self.deferred.get_or_insert_default().push_front(rest);
     }
 
-    pub(super) fn discards_replies(&self) -> bool {
+    pub(in crate::server) fn discards_replies(&self) -> bool {
         self.deferred.as_ref().is_some_and(|deferred| deferred.discards_replies)
     }
 }

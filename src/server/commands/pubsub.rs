@@ -12,6 +12,7 @@ use crate::call::{Call, ClientIndex, CmdError, CmdResult, Origin};
 use crate::command::spec::*;
 use crate::pubsub::Kind;
 use crate::resp::ReplyBuf;
+use crate::sentinel::HELLO_CHANNEL;
 use crate::server::Server;
 use crate::server::client::Flags as ClientFlags;
 use crate::server::sentinel::commands as sentinel;
@@ -229,7 +230,11 @@ fn publish(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     }
     srv.observe_hello(call.arg(1), call.arg(2));
     let receivers = srv.publish(call.arg(1), call.arg(2));
-    propagate_publish(srv, call, false);
+    // With `min-replicas-to-ack`, a propagated hello would be a write that all later replies wait for. Sentinels publish
+    // to each replica themselves.
+    if !(srv.replication.group.is_on() && call.arg(1) == HELLO_CHANNEL) {
+        propagate_publish(srv, call, false);
+    }
     call.reply.len_of(receivers);
     Ok(())
 }

@@ -10,6 +10,7 @@ use crate::config::number::parse_lenient;
 use crate::server::Server;
 use crate::server::client::Flags as ClientFlags;
 use crate::server::exec::execution_unit::Deferred;
+use crate::server::replication::group::roles;
 
 pub const COMMANDS: &[ServerCommand] = &[REPLICAOF, SLAVEOF];
 
@@ -56,6 +57,7 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         if srv.stop_following() {
             log::info!("MASTER MODE enabled (user request from '{client_info}')");
         }
+        roles::force_promotion(srv);
         call.reply.ok();
         return Ok(());
     }

@@ -10,11 +10,12 @@
 use crate::base::errors::reason;
 use crate::call::{Args, ClientIndex, CmdError};
 use crate::command::spec::{
-    ALLOW_BUSY, DENYOOM, Flags as CommandFlags, LOADING, MAY_REPLICATE, NO_ASYNC_LOADING, NO_AUTH, NO_MULTI, READONLY,
-    STALE, Spec, WRITE,
+    ALLOW_BUSY, DENYOOM, Flags as CommandFlags, LOADING, MAY_REPLICATE, NO_ASYNC_LOADING, NO_AUTH, NO_MANDATORY_KEYS,
+    NO_MULTI, READONLY, STALE, Spec, WRITE,
 };
 use crate::config::CompatVersion;
 use crate::resp::Proto;
+use crate::sentinel::HELLO_CHANNEL;
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::acl::no_permission;
@@ -33,7 +34,23 @@ struct CheckContext<'a> {
     args: Args<'a>,
 }
 
-impl CheckContext<'_> {
+impl<'a> CheckContext<'a> {
+    fn new(srv: &'a Server, client_index: ClientIndex, command_id: CommandId, args: Args<'a>) -> CheckContext<'a> {
+        let spec = srv.registry.entry(command_id).spec;
+        CheckContext { srv, client_index, command_id, spec, flags: srv.effective_flags(command_id, args), args }
+    }
+
+    /// Returns true if the command's reply can depend on the dataset, or the command adds to the replication stream.
+    fn uses_data(&self) -> bool {
+        // Scripts and functions have the flag `NO_MANDATORY_KEYS`.
+        const USES_DATA: CommandFlags = WRITE.or(READONLY).or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
+        match self.spec.name {
+            "publish" => self.args.opt(1) != Some(HELLO_CHANNEL),
+            "exec" => self.has_conditions() || self.srv.queued_flags(self.client_index).has(USES_DATA),
+            _ => self.flags.has(USES_DATA),
+        }
+    }
+
     /// Returns true if the command has any of `flags`. For EXEC, the queued commands count too.
     fn has_any(&self, flags: CommandFlags) -> bool {
         self.flags.has(flags)
@@ -67,6 +84,7 @@ const CHECKS: &[Check] = &[
     memory,
     disk_error,
     min_replicas,
+    ack_group,
     read_only,
     leased,
     pubsub_context,
@@ -110,6 +128,8 @@ bitflags::bitflags! {
         const CLUSTER = 1 << 13;
         /// The write lease that sentinels grant to this master has expired, so they may have failed it over.
         const LEASE = 1 << 14;
+        /// This server is a master with `min-replicas-to-ack`, so its output waits for replicas.
+        const ACK_GROUP = 1 << 15;
     }
 }
 
@@ -120,32 +140,28 @@ pub fn run_checks(
     command_id: CommandId,
     args: Args<'_>,
 ) -> Result<(), CmdError> {
-    let context = CheckContext {
-        srv,
-        client_index,
-        command_id,
-        spec: srv.registry.entry(command_id).spec,
-        flags: srv.effective_flags(command_id, args),
-        args,
-    };
+    let context = CheckContext::new(srv, client_index, command_id, args);
     CHECKS.iter().try_for_each(|check| check(&context)).map_err(|error| match srv.config.compat_version {
         CompatVersion::Redis3 => to_legacy_wording(error),
         _ => error,
     })
 }
 
+/// Returns true if the reply to a command must wait for replicas (`min-replicas-to-ack`).
+pub fn uses_data(srv: &Server, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) -> bool {
+    CheckContext::new(srv, client_index, command_id, args).uses_data()
+}
+
 /// Panics if a command that takes the fast path would fail a pre-execution check. Changes no state.
 #[cfg(debug_assertions)]
 pub fn assert_fast_path_passes(srv: &Server, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) {
-    let spec = srv.registry.entry(command_id).spec;
-    let context =
-        CheckContext { srv, client_index, command_id, spec, flags: srv.effective_flags(command_id, args), args };
+    let context = CheckContext::new(srv, client_index, command_id, args);
     // A disabled DEBUG or MODULE command may take the fast path, because its handler rejects it.
     if protected_command(&context).is_err() {
         return;
     }
     if let Some(error) = CHECKS.iter().find_map(|check| check(&context).err()) {
-        panic!("{} took the fast path but fails a check: {}", spec.name, error.message().escape_ascii());
+        panic!("{} took the fast path but fails a check: {}", context.spec.name, error.message().escape_ascii());
     }
 }
 
@@ -288,6 +304,15 @@ fn min_replicas(v: &CheckContext<'_>) -> Result<(), CmdError> {
         return Ok(());
     }
     if v.has_any(WRITE) { Err(CmdError::Fixed("NOREPLICAS Not enough good replicas to write.")) } else { Ok(()) }
+}
+
+/// Rejects the commands whose replies would only wait for replicas that are missing (`min-replicas-to-ack`).
+fn ack_group(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    let group = &v.srv.replication.group;
+    if !group.rejects_writes() || !v.uses_data() {
+        return Ok(());
+    }
+    group.check_access(v.has_any(WRITE) || ["publish", "spublish"].contains(&v.spec.name))
 }
 
 fn async_loading(v: &CheckContext<'_>) -> Result<(), CmdError> {

@@ -6,9 +6,10 @@
 //! Counterpart in C Redis: `processCommand`.
 
 use crate::call::{Args, ClientIndex, CmdError, Effects};
-use crate::command::spec::{Flags as CommandFlags, MAY_REPLICATE, NO_MANDATORY_KEYS, WRITE};
+use crate::command::spec::{Flags as CommandFlags, MAY_REPLICATE, NO_MANDATORY_KEYS, READONLY, WRITE};
 use crate::config::{AppendFsync, Config};
-use crate::resp::ReplyBuf;
+use crate::resp::{Proto, ReplyBuf};
+use crate::sentinel::HELLO_CHANNEL;
 use crate::server::Server;
 use crate::server::client::acl::context_of;
 use crate::server::client::{Flags, Transaction};
@@ -38,7 +39,8 @@ pub fn dispatch(
     let server_allows_fast_path = srv.exec.slow_path_flags.is_empty()
         || srv.memory_fast_path_ok()
         || srv.replica_fast_path_ok(command_id)
-        || srv.is_cluster_fast_path(command_id, args);
+        || srv.is_cluster_fast_path(command_id, args)
+        || srv.ack_group_fast_path_ok(command_id);
     let client = &mut srv.clients[client_index];
     client.last_command = Some(command_id);
     let use_fast_path = server_allows_fast_path
@@ -114,6 +116,18 @@ fn dispatch_slow_path(
     // Push messages generated before the command runs must precede its reply.
     srv.clients.append_pending_pushes(client_index, reply);
     let before = reply.len();
+    let holds_replies = srv.exec.has_flag(SlowPathFlags::ACK_GROUP);
+    let mut subscribes_to_hellos = false;
+    if holds_replies {
+        let uses_data = passed.is_ok() && checks::uses_data(srv, client_index, command_id, args);
+        let name = srv.registry.entry(command_id).spec.name;
+        subscribes_to_hellos = name == "subscribe"
+            && args.from(1).eq([HELLO_CHANNEL])
+            && !srv.clients[client_index].flags.contains(Flags::SUBSCRIBED)
+            && reply.proto == Proto::Resp2
+            && passed.is_ok();
+        srv.replication.group.held.begin_command(&srv.clients[client_index], client_index, reply, uses_data);
+    }
     if let Err(error) = passed {
         if matches!(error, CmdError::NoPermission(_)) {
             let client = &srv.clients[client_index];
@@ -145,6 +159,9 @@ fn dispatch_slow_path(
     clear_caching_flag(srv, client_index, command_id);
     clear_asking_flag(srv, client_index, Some(command_id));
     apply_reply_mode(srv, client_index, before, reply);
+    if holds_replies {
+        srv.replication.group.held.end_command(&srv.clients[client_index], client_index, reply, subscribes_to_hellos);
+    }
 }
 
 /// Ends the transaction of a rejected EXEC and returns the error to reply with. A redirection is returned unchanged.
@@ -295,6 +312,15 @@ impl Server {
         const MAY_CHANGE: CommandFlags = WRITE.or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
         self.exec.slow_path_flags == SlowPathFlags::READ_ONLY
             && !self.registry.entry(command_id).spec.flags.has(MAY_CHANGE)
+    }
+
+    /// Returns true if a command may skip the pre-execution checks under `min-replicas-to-ack`. A command that does not
+    /// use the dataset takes the slow path, which exempts its reply from waiting for replicas.
+    #[inline]
+    fn ack_group_fast_path_ok(&self, command_id: CommandId) -> bool {
+        self.exec.slow_path_flags == SlowPathFlags::ACK_GROUP
+            && !self.replication.group.rejects_writes()
+            && self.registry.entry(command_id).spec.flags.has(WRITE.or(READONLY))
     }
 }
 

@@ -195,7 +195,8 @@ impl Server {
         self.ks.settings.hide_expired = self.pause.is_on()
             || self.config.import_mode
             || self.replication.is_replica()
-            || self.replication.lease.rejects_writes();
+            || self.replication.lease.rejects_writes()
+            || self.replication.group.rejects_writes();
     }
 
     pub fn end_elapsed_pauses(&mut self) {

@@ -1,7 +1,7 @@
 //! The driver of the replication cores in `repl`.
 //!
 //! Holds the state ([`Replication`]) and feeds this server's writes into the replication stream. `master` serves
-//! replicas, and `replica` replicates from a master. All decisions are made in `repl`.
+//! replicas, and `replica` replicates from a master. `group` implements `min-replicas-to-ack`. All decisions are made in `repl`.
 //!
 //! Invariants: the stream is generated here only while this server is a master. A replica forwards its master's stream
 //! byte for byte.
@@ -17,6 +17,7 @@ use crate::server::cluster::slot_records::SlotRecords;
 use crate::server::exec::propagate::{Feed, Wrap};
 use crate::server::sentinel::lease::LeaseState;
 
+pub mod group;
 pub mod master;
 pub mod replica;
 
@@ -34,6 +35,7 @@ pub struct Replication {
     /// The state of the write lease that sentinels grant to this master. It determines whether the master may accept
     /// writes.
     pub lease: LeaseState,
+    pub group: group::AckGroup,
     /// The state of the connections to this server's replicas.
     pub master: master::Master,
     /// On a replica, the state of the link to the master.
@@ -64,6 +66,7 @@ impl Replication {
             replicas: Replicas::new(now),
             failover: Failover::default(),
             lease: LeaseState::default(),
+            group: group::AckGroup::default(),
             master: master::Master::default(),
             replica_state: None,
             resume_at_start: None,

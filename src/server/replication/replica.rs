@@ -32,6 +32,7 @@ use crate::server::config::set_oom_score;
 use crate::server::exec::blocking::UnblockReason;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::replication::Replication;
+use crate::server::replication::group::roles;
 use crate::server::runtime::links::{LinkId, Released};
 use crate::server::startup::notify_supervisor;
 use crate::sys::log::{Role, set_role};
@@ -151,6 +152,7 @@ impl Server {
         self.config.replicaof = Some(master);
         if self.replication.replica_state.is_none() {
             self.update_lease_on_demotion();
+            roles::on_demotion(self);
         }
         self.unblock_for_new_master();
         if let Some(replica) = &mut self.replication.replica_state {
@@ -227,6 +229,7 @@ impl Server {
         if !self.replication.replica {
             self.replication.local_expires.clear(&self.bio);
         }
+        roles::on_role_changed(self);
         self.refresh_replica_slow_path_flags();
         self.update_disk_error_flag();
         self.refresh_hide_expired();
@@ -333,7 +336,7 @@ impl Server {
     }
 
     /// Executes the actions that the `MasterLink` state machine has queued, until none is left.
-    fn run_master_link_actions(&mut self) {
+    pub(super) fn run_master_link_actions(&mut self) {
         while let Some(action) = self.replication.replica_state.as_mut().and_then(|replica| replica.link.take_action())
         {
             self.run_master_link_action(action);
@@ -376,6 +379,7 @@ impl Server {
                 self.ks.rng.fill(&mut bytes);
                 self.drop_replicas();
                 let replication = &mut self.replication;
+                replication.on_group_dataset_replaced();
                 replication.ids.adopt(id.unwrap_or_else(|| RunId::from_bytes(&bytes)));
                 replication.backlog.restart_at(offset);
                 replication.backlog.activate();

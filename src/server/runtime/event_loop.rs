@@ -23,6 +23,7 @@ use crate::server::cluster::slot_migration;
 use crate::server::diagnostics::metrics;
 use crate::server::exec::execution_unit::may_deliver;
 use crate::server::keys::flush_wait;
+use crate::server::replication::group;
 use crate::server::{Server, modules};
 use crate::sys::clock::{monotonic_ns, ns_since, ticks};
 
@@ -321,6 +322,9 @@ impl Server {
         self.run_released();
         if self.tracking.prefixes.has_pending() {
             self.broadcast_invalidations();
+        }
+        if self.replication.group.is_on() {
+            group::update(self);
         }
         // Flush the AOF before sending the replies that acknowledge its writes.
         let replies_wait = self.flush_aof_before_sleep();

@@ -281,6 +281,7 @@ impl Server {
         self.stop_listening();
         if saved {
             self.record_equal_snapshot();
+            self.replication.record_final_snapshot(&self.config);
         }
         crate::server::startup::notify_supervisor("STOPPING=1\n");
         log::warn!("{} is now ready to exit, bye bye...", if self.sentinel.is_some() { "Sentinel" } else { "Redis" });

@@ -486,6 +486,7 @@ fn min_replicas(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
     let srv = &host.srv;
     let few =
         srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !srv.replication.has_enough_replicas(&srv.clock, &srv.config);
+    let few = few || srv.replication.group.rejects_writes();
     if few && host.may_refuse_write(flags) { Err(CmdError::NoReplicas) } else { Ok(()) }
 }
 

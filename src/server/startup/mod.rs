@@ -200,6 +200,7 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
     }
     srv.join_cluster()?;
     srv.replication.expect_role(srv.config.replicaof.is_some());
+    srv.replication.group.prepare(&srv.config, &srv.clock, &mut srv.ks.rng);
     srv.load_at_start()?;
     if srv.event_loop.exit.is_some() {
         // A shutdown was requested during loading.
@@ -207,7 +208,11 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
     }
     srv.cluster_loaded()?;
     set_cpu_affinity(&srv.config);
+    srv.replication.group.restore(&srv.config, &srv.clock, &srv.persistence.aof);
     srv.follow_configured_master();
+    if srv.replication.group.is_on() {
+        crate::server::replication::group::update(srv);
+    }
     srv.resume_lease();
     banner::log_ready(&srv.config);
     notify_supervisor(if srv.replication.is_replica() {

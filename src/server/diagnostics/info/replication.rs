@@ -32,6 +32,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
             out.line("sentinel_lease_reason", why);
         }
     }
+    replication.write_group_info(&srv.config, out);
     out.line("master_replid", replication.ids.id.as_str());
     out.line("master_replid2", replication.ids.second_id().as_str());
     let backlog = &replication.backlog;

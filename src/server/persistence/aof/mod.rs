@@ -178,6 +178,17 @@ impl Aof {
         self.rewrites.consecutive_failures = 0;
     }
 
+    /// Returns the offset up to which the AOF has been written to its files, with or without an fsync.
+    pub fn written_offset(&self) -> AofOffset {
+        self.journal.written_offset()
+    }
+
+    /// Returns the path of the file that is being appended to, if the AOF describes the whole dataset.
+    pub fn complete_file(&self) -> Option<&std::path::Path> {
+        let is_complete = self.state() == State::On && self.error().is_none();
+        self.journal.current_incr().filter(|_| is_complete).map(|file| file.path.as_path())
+    }
+
     pub fn buffer_len(&self) -> usize {
         self.journal.buffer().len() + self.group_commit.bytes()
     }

@@ -87,7 +87,7 @@ impl Server {
     fn expire_backlog(&mut self) {
         // Without a backlog, a snapshot has no offset. After a restart, even a long disconnected replica would then
         // appear to have newer data.
-        if self.cluster.as_ref().is_some_and(|node| node.core.has_replicas()) {
+        if self.cluster.as_ref().is_some_and(|node| node.core.has_replicas()) || self.replication.group.is_on() {
             return;
         }
         let replication = &mut self.replication;

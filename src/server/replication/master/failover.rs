@@ -9,12 +9,14 @@ use crate::base::millis::Millis;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::config::MasterAddr;
 use crate::repl::failover::{Candidate, Command, FailoverAction, FailoverFacts};
+use crate::repl::group::Hello;
 use crate::repl::master::PeerState;
 use crate::repl::replica::Address;
 use crate::server::Server;
 use crate::server::client::clients::Clients;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
 use crate::server::replication::Replication;
+use crate::server::replication::group::roles;
 use crate::sys::clock::Clock;
 
 impl Replication {
@@ -43,6 +45,9 @@ impl Server {
         }
         if call.args.is(1, "lease") {
             return self.failover_lease(call);
+        }
+        if call.args.is(1, "fence") || call.args.is(1, "lead") {
+            return roles::election_command(self, call);
         }
         let args: Vec<&[u8]> = call.args.from(1).collect();
         let candidates = self.replication.failover_candidates(&self.clients);
@@ -114,7 +119,7 @@ impl Server {
     }
 
     /// Handles `PSYNC ... FAILOVER`, by which the master asks this replica to take over.
-    pub(super) fn on_psync_failover(&mut self, call: &Call<'_>) -> CmdResult {
+    pub(super) fn on_psync_failover(&mut self, call: &Call<'_>, hello: Option<&Hello>) -> CmdResult {
         let id = call.arg(1);
         log::warn!("Failover request received for replid {}.", id.escape_ascii());
         if !self.replication.is_replica() {
@@ -123,7 +128,7 @@ impl Server {
         if !id.eq_ignore_ascii_case(self.replication.ids.id.as_bytes()) {
             return Err(CmdError::Fixed("ERR PSYNC FAILOVER replid must match my replid."));
         }
-        self.stop_following();
+        roles::take_over(self, hello)?;
         let client_info = self.describe(call.caller.client.index);
         log::info!("MASTER MODE enabled (failover request from '{client_info}')");
         Ok(())

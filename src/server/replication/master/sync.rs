@@ -13,6 +13,7 @@ use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
 use crate::server::persistence::{ChildPurpose, Persistence};
+use crate::server::replication::group::roles;
 use crate::server::replication::master::Master;
 
 const BAD_OFFSET: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
@@ -78,10 +79,13 @@ impl Server {
                 "NOMASTERLINK Can't SYNC: this master has restarted, and a replica may have newer data",
             ));
         }
-        if psync && call.args.opt(3).is_some_and(|word| word.eq_ignore_ascii_case(b"failover")) {
-            self.on_psync_failover(call)?;
-        }
         let options = self.clients[client_index].link.get_or_insert_default().options.clone();
+        if psync && call.args.opt(3).is_some_and(|word| word.eq_ignore_ascii_case(b"failover")) {
+            self.on_psync_failover(call, options.group.as_ref())?;
+        }
+        if psync || options.group.is_some() {
+            roles::admit_replica(self, options.group.as_ref())?;
+        }
         let facts = SyncFacts {
             failing_over: self.replication.failover.is_active(),
             master_link_down: self.replication.replica_state.as_ref().is_some_and(|replica| !replica.link.is_online()),
@@ -142,7 +146,7 @@ impl Server {
     }
 
     /// Creates the backlog under a new replication id if there is none yet.
-    fn ensure_backlog(&mut self) {
+    pub(in crate::server::replication) fn ensure_backlog(&mut self) {
         let id = RunId::random(&mut self.ks.rng);
         let replication = &mut self.replication;
         if let Some(line) = create_backlog(&mut replication.ids, &mut replication.backlog, id) {

@@ -45,8 +45,9 @@ impl Replication {
 impl Server {
     pub(super) fn connect_to_master(&mut self, address: &Address) {
         let settings = self.config.link_settings();
+        let hello = self.replication.group_hello(&self.config, &mut self.ks.rng);
         let Some(replica) = &mut self.replication.replica_state else { return };
-        replica.link.settings = settings;
+        (replica.link.settings, replica.link.group_hello) = (settings, hello);
         let source = self.config.bind_source_addr.parse().ok();
         // No connect timeout is set here, because `MasterLink` enforces `repl-timeout`.
         let tls = self.tls.connector.as_ref().filter(|_| self.config.tls_replication);

@@ -1,0 +1,74 @@
+//! The choice of the next master from the reports of the nodes that have stopped acknowledging the old one.
+//!
+//! A candidate may become the master if an election quorum of its membership is known not to be ahead of it. Every
+//! acknowledged write is on one of those nodes, so the candidate has it too. Positions compare by term first, and by
+//! offset only within one term.
+
+use std::cmp::Reverse;
+
+use super::{NodeId, Report, Term};
+
+/// A node that takes part in an election.
+#[derive(Clone, Copy, Debug)]
+pub struct Voter<'a> {
+    pub report: &'a Report,
+    /// Breaks ties between equally new nodes: the lowest value wins. `None` if the node must not be promoted.
+    pub priority: Option<i64>,
+}
+
+/// Returns the index of the voter to promote, or the reason why none may be promoted.
+pub fn choose(voters: &[Voter<'_>]) -> Result<usize, String> {
+    // An administrator can replace a master's files while it is down, so they count only if nothing else is enough.
+    newest_with_quorum(voters, false)
+        .or_else(|| newest_with_quorum(voters, true))
+        .or_else(|| forced_master(voters))
+        .ok_or_else(|| shortfall(voters))
+}
+
+fn newest_with_quorum(voters: &[Voter<'_>], trusts_files: bool) -> Option<usize> {
+    let offset = |voter: &Voter<'_>| voter.report.offset.filter(|offset| trusts_files || *offset != Report::RESTORED);
+    // Returns the highest position that a voter can have acknowledged. No node is ahead of the master of its term.
+    let position = |voter: &Voter<'_>| -> (Term, u64) {
+        let term = voter.report.record.term;
+        let masters = voters.iter().filter(|it| it.report.record.has_led && it.report.record.term == term);
+        (term, masters.chain([voter]).filter_map(offset).min().unwrap_or(u64::MAX))
+    };
+    let has_quorum = |candidate: &Voter<'_>| {
+        let is_covered = |id: NodeId| {
+            voters.iter().any(|voter| voter.report.record.id == id && position(voter) <= position(candidate))
+        };
+        candidate.report.record.membership.has_election_quorum(is_covered)
+    };
+    let candidates = voters.iter().enumerate().filter(|(_, it)| it.priority.is_some() && offset(it).is_some());
+    let best = candidates
+        .filter(|(_, it)| has_quorum(it))
+        .min_by_key(|(_, it)| (Reverse(position(it)), it.priority, it.report.record.id));
+    best.map(|(index, _)| index)
+}
+
+/// Returns a master that an administrator has promoted and that has no members yet.
+fn forced_master(voters: &[Voter<'_>]) -> Option<usize> {
+    let is_forced = |voter: &Voter<'_>| {
+        let Report { record, offset, .. } = voter.report;
+        record.has_led && record.membership.is_empty() && !record.term.is_first() && offset.is_some()
+    };
+    let forced = voters.iter().enumerate().filter(|(_, voter)| voter.priority.is_some() && is_forced(voter));
+    forced.max_by_key(|(_, voter)| voter.report.record.term).map(|(index, _)| index)
+}
+
+fn shortfall(voters: &[Voter<'_>]) -> String {
+    let records = || voters.iter().map(|voter| &voter.report.record);
+    let newest = records().filter(|record| !record.membership.is_empty()).max_by_key(|record| record.term);
+    let Some(newest) = newest else { return "no member of the group answers".to_owned() };
+    for set in &newest.membership.0 {
+        let answering = set.nodes.iter().filter(|id| records().any(|record| record.id == **id)).count();
+        let (needed, all) = (set.election_quorum(), set.nodes.len());
+        if answering < needed {
+            return format!(
+                "{needed} of the group's {all} members must answer to find all acknowledged writes, but only \
+                 {answering} can be reached"
+            );
+        }
+    }
+    "the members that may have the latest acknowledged writes have restarted, are syncing or have priority 0".to_owned()
+}

@@ -1,0 +1,180 @@
+//! What the nodes of an acknowledgement group store and tell each other, and the text form of each.
+//!
+//! Every text is a list of words separated by spaces. A parser ignores words after the last one that it knows, so that
+//! a later version can add some.
+
+use std::fmt;
+use std::num::ParseIntError;
+use std::str::{FromStr, Split};
+
+use super::{Membership, NodeId, Term};
+
+/// The error for a text that cannot be parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InvalidText;
+
+impl From<ParseIntError> for InvalidText {
+    fn from(_: ParseIntError) -> InvalidText {
+        InvalidText
+    }
+}
+
+/// The state of a node that survives a restart.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    pub id: NodeId,
+    /// The node replicates from no master of a lower term than this.
+    pub promised: Term,
+    /// The latest term in which the node has been the master or has acknowledged writes.
+    pub term: Term,
+    /// True if the node was the master of `term`.
+    pub has_led: bool,
+    pub membership: Membership,
+}
+
+/// The state of a node, which sentinels read from INFO.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    pub record: Record,
+    /// The replication offset in `record.term` up to which the node has all writes. `None` if the node may have lost
+    /// writes that it has acknowledged, for example in a restart.
+    pub offset: Option<u64>,
+    /// True while the node is the master of `record.term`.
+    pub is_leading: bool,
+}
+
+/// What a replica tells its master before PSYNC.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hello {
+    /// A random value that identifies this connection in a [`Marker`].
+    pub session: u64,
+    /// False for a replica with priority 0, which never becomes a member.
+    pub is_eligible: bool,
+    pub report: Report,
+}
+
+/// An entry in the replication stream that states the master's term and the membership from there on. A marker without
+/// a term says that the master has switched the guarantee off.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Marker {
+    pub term: Term,
+    pub membership: Membership,
+    /// The sessions of the connected replicas. A replica that finds its own session knows that it has caught up with
+    /// everything that it can have acknowledged over an earlier connection.
+    pub sessions: Vec<u64>,
+}
+
+impl Record {
+    /// Returns the record of a node that has never been in a group.
+    pub fn new(id: NodeId) -> Record {
+        let none = Term::default();
+        Record { id, promised: none, term: none, has_led: false, membership: Membership::default() }
+    }
+}
+
+impl Report {
+    /// The offset that a restarted master reports if its files hold every write of its term.
+    pub const RESTORED: u64 = u64::MAX;
+}
+
+struct Words<'a>(Split<'a, char>);
+
+impl<'a> Words<'a> {
+    fn text(&mut self) -> Result<&'a str, InvalidText> {
+        self.0.next().ok_or(InvalidText)
+    }
+
+    fn value<T: FromStr>(&mut self) -> Result<T, InvalidText> {
+        self.text()?.parse().map_err(|_| InvalidText)
+    }
+
+    fn flag(&mut self) -> Result<bool, InvalidText> {
+        Ok(self.value::<u8>()? != 0)
+    }
+
+    fn record(&mut self) -> Result<Record, InvalidText> {
+        Ok(Record {
+            id: self.value()?,
+            promised: self.value()?,
+            term: self.value()?,
+            has_led: self.flag()?,
+            membership: self.value()?,
+        })
+    }
+
+    fn report(&mut self) -> Result<Report, InvalidText> {
+        let record = self.record()?;
+        let offset = match self.text()? {
+            "-" => None,
+            number => Some(number.parse()?),
+        };
+        Ok(Report { record, offset, is_leading: self.flag()? })
+    }
+}
+
+impl fmt::Display for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {} {} {}", self.id, self.promised, self.term, u8::from(self.has_led), self.membership)
+    }
+}
+
+impl FromStr for Record {
+    type Err = InvalidText;
+
+    fn from_str(text: &str) -> Result<Record, InvalidText> {
+        Words(text.split(' ')).record()
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let offset = self.offset.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
+        write!(f, "{} {offset} {}", self.record, u8::from(self.is_leading))
+    }
+}
+
+impl FromStr for Report {
+    type Err = InvalidText;
+
+    fn from_str(text: &str) -> Result<Report, InvalidText> {
+        Words(text.split(' ')).report()
+    }
+}
+
+impl fmt::Display for Hello {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.session, u8::from(self.is_eligible), self.report)
+    }
+}
+
+impl FromStr for Hello {
+    type Err = InvalidText;
+
+    fn from_str(text: &str) -> Result<Hello, InvalidText> {
+        let mut words = Words(text.split(' '));
+        Ok(Hello { session: words.value()?, is_eligible: words.flag()?, report: words.report()? })
+    }
+}
+
+impl fmt::Display for Marker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "group {} {} {}", self.term, self.membership, self.sessions.len())?;
+        self.sessions.iter().try_for_each(|session| write!(f, " {session}"))
+    }
+}
+
+impl FromStr for Marker {
+    type Err = InvalidText;
+
+    fn from_str(text: &str) -> Result<Marker, InvalidText> {
+        let mut words = Words(text.strip_prefix("group ").ok_or(InvalidText)?.split(' '));
+        let (term, membership, count) = (words.value()?, words.value()?, words.value::<usize>()?);
+        let sessions = (0..count).map(|_| words.value()).collect::<Result<_, _>>()?;
+        Ok(Marker { term, membership, sessions })
+    }
+}
+
+/// Parses an argument of a command or the value of an INFO field.
+pub fn parse<T: FromStr>(bytes: &[u8]) -> Option<T> {
+    std::str::from_utf8(bytes).ok()?.parse().ok()
+}

@@ -1,0 +1,233 @@
+//! The driver of `repl::group`, which implements `min-replicas-to-ack`.
+//!
+//! This file holds the state and does the work of each event loop iteration. Of the submodules, `roles` handles
+//! startup, elections and other changes of the role, `held_replies` delays output, `file` stores the record, and
+//! `status` reports.
+//!
+//! Invariants: output is held exactly while the directive is set and this server is a master. A master that cannot
+//! commit writes does not change its dataset.
+//!
+//! Counterpart in C Redis: none.
+
+mod file;
+mod held_replies;
+pub(in crate::server) mod roles;
+mod status;
+
+use crate::base::millis::Millis;
+use crate::call::{CmdError, CmdResult};
+use crate::config::{AppendFsync, Config};
+use crate::repl::group::{Follower, Group, LeaderFacts, Marker};
+use crate::repl::master::PeerState;
+use crate::repl::{Replicas, command};
+use crate::server::Server;
+use crate::server::exec::checks::SlowPathFlags;
+use crate::server::persistence::aof::{Aof, AofOffset};
+use crate::server::replication::Replication;
+use file::GroupFile;
+pub use held_replies::HeldReplies;
+
+/// How long replies wait for replicas if `min-replicas-max-lag` is 0.
+const DEFAULT_WAIT_MS: i64 = 10_000;
+/// The interval at which the server checks whether the AOF has moved to a new file.
+const AOF_CHECK_MS: i64 = 100;
+
+const NOT_COMMITTED: CmdError = CmdError::Fixed(
+    "MASTERDOWN Too few replicas confirm this master's data (min-replicas-to-ack). See ack_guarantee_reason in INFO.",
+);
+
+/// The commands that a master can serve.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Access {
+    #[default]
+    All,
+    /// Too few replicas are connected, but all writes so far are committed.
+    Reads,
+    Nothing,
+}
+
+/// How much of an acknowledged write the AOF keeps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum AofMode {
+    #[default]
+    Unusable,
+    Written,
+    Fsynced,
+}
+
+#[derive(Debug, Default)]
+pub struct AckGroup {
+    /// Present while `min-replicas-to-ack` is set.
+    core: Option<Group>,
+    file: GroupFile,
+    pub held: HeldReplies,
+    access: Access,
+    /// The online replicas that take part, as of the last event loop iteration.
+    followers: Vec<Follower>,
+    aof: AofProgress,
+    /// On a replica, the offset of the last ACK that was sent without a request.
+    acked: u64,
+}
+
+/// Tracks which writes have reached the AOF file. A master waits for that too, even if the disk is slow, so that its
+/// files hold every acknowledged write when all nodes restart.
+#[derive(Debug, Default)]
+struct AofProgress {
+    mode: AofMode,
+    next_check: Millis,
+    /// The replication offset up to which the writes are in the file.
+    written: u64,
+    /// An AOF offset that is not written yet, and the replication offset that it corresponds to.
+    pending: Option<(AofOffset, u64)>,
+}
+
+impl AofProgress {
+    /// Returns the replication offset up to which the AOF does not delay replies.
+    fn advance(&mut self, aof: &Aof, last_write: u64) -> u64 {
+        if self.mode == AofMode::Unusable || aof.written_offset() >= aof.end_offset() {
+            (self.written, self.pending) = (last_write, None);
+            return u64::MAX;
+        }
+        if let Some((_, offset)) = self.pending.take_if(|(end, _)| aof.written_offset() >= *end) {
+            self.written = offset;
+        }
+        self.pending.get_or_insert((aof.end_offset(), last_write));
+        self.written
+    }
+}
+
+impl Config {
+    /// Returns how long a reply waits for replicas before its client is closed.
+    fn ack_wait_ms(&self) -> i64 {
+        if self.min_replicas_max_lag == 0 { DEFAULT_WAIT_MS } else { i64::from(self.min_replicas_max_lag) * 1_000 }
+    }
+}
+
+impl AckGroup {
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.core.is_some()
+    }
+
+    #[inline]
+    pub fn rejects_writes(&self) -> bool {
+        self.access != Access::All
+    }
+
+    /// Returns the error for a command that uses the dataset, if this master cannot serve it now.
+    pub fn check_access(&self, is_write: bool) -> CmdResult {
+        match self.access {
+            Access::Reads | Access::Nothing if is_write => Err(CmdError::NoReplicas),
+            Access::Nothing => Err(NOT_COMMITTED),
+            Access::All | Access::Reads => Ok(()),
+        }
+    }
+
+    fn collect_followers(&mut self, replicas: &Replicas, now: Millis) {
+        let online = replicas.iter().filter(|peer| peer.state == PeerState::Online);
+        self.followers.clear();
+        self.followers.extend(online.filter_map(|peer| {
+            let hello = peer.options.group.as_ref()?;
+            Some(Follower {
+                id: hello.report.record.id,
+                session: hello.session,
+                is_eligible: hello.is_eligible,
+                acked: peer.ack_offset,
+                silent_ms: now.since(peer.ack_time),
+            })
+        }));
+    }
+
+    /// Keeps the `data` line of the group file current. `applied` is the result of `Replication::applied_offset`.
+    fn track_aof(&mut self, aof: &Aof, config: &Config, applied: Option<u64>, now: Millis) {
+        let Some(core) = &self.core else { return };
+        let mode = match () {
+            () if core.offset(applied).is_none() || aof.complete_file().is_none() => AofMode::Unusable,
+            () if config.appendfsync == AppendFsync::Always && !config.no_appendfsync_on_rewrite => AofMode::Fsynced,
+            () => AofMode::Written,
+        };
+        if std::mem::replace(&mut self.aof.mode, mode) == mode && now < self.aof.next_check {
+            return;
+        }
+        self.aof.next_check = now.plus(AOF_CHECK_MS);
+        let path = aof.complete_file().filter(|_| mode != AofMode::Unusable);
+        self.file.set_data(path.and_then(|path| file::aof_identity(path, mode == AofMode::Fsynced)), core.record());
+    }
+}
+
+/// Encodes a marker. Redis and Valkey replicas answer it with an ACK and ignore its text.
+fn marker_command(marker: &Marker) -> Vec<u8> {
+    command(&[b"REPLCONF", b"GETACK", marker.to_string().as_bytes()])
+}
+
+impl Replication {
+    /// Returns the offset of the dataset in the replication stream, or `None` if the dataset matches no offset.
+    fn applied_offset(&self) -> Option<u64> {
+        let Some(replica) = &self.replica_state else { return Some(self.last_write_offset()) };
+        replica.link.offset().filter(|_| !replica.link.is_loading() && replica.link.skipped_at.is_none())
+    }
+
+    /// Commits the writes that enough replicas have acknowledged, and returns the commands that can be served.
+    fn advance_group(&mut self, config: &Config, now: Millis) -> Access {
+        self.group.collect_followers(&self.replicas, now);
+        let (AckGroup { core: Some(core), file, followers, .. }, backlog) = (&mut self.group, &mut self.backlog) else {
+            return Access::All;
+        };
+        let facts = LeaderFacts { now, acks: config.min_replicas_to_ack as usize, followers };
+        core.advance(&facts, file, |marker| {
+            backlog.append(&marker_command(marker));
+            backlog.offset()
+        });
+        let (accepts_writes, committed) = (core.accepts_writes(&facts, config.ack_wait_ms()), core.committed());
+        match () {
+            () if accepts_writes => Access::All,
+            () if committed >= Some(self.last_write_offset()) => Access::Reads,
+            () => Access::Nothing,
+        }
+    }
+}
+
+/// Sends a replica's ACK, or releases a master's committed replies. Called before the AOF and the replies are written.
+pub(in crate::server) fn update(srv: &mut Server) {
+    let (now, applied) = (srv.clock.steady(), srv.replication.applied_offset());
+    let replication = &mut srv.replication;
+    replication.group.track_aof(&srv.persistence.aof, &srv.config, applied, now);
+    if let Some(replica) = &mut replication.replica_state {
+        let offset = replication.group.core.as_ref().and_then(|core| core.offset(applied));
+        if let Some(offset) = offset.filter(|offset| *offset != replication.group.acked) {
+            replication.group.acked = offset;
+            replica.link.send_ack(now);
+            srv.run_master_link_actions();
+        }
+        return set_access(srv, Access::All);
+    }
+    let access = replication.advance_group(&srv.config, now);
+    let last_write = replication.last_write_offset();
+    let group = &mut replication.group;
+    let written = group.aof.advance(&srv.persistence.aof, last_write);
+    let committed = group.core.as_ref().and_then(Group::committed);
+    group.held.release(&mut srv.clients, committed.map(|offset| offset.min(written).min(last_write)));
+    let closed = group.held.close_late(&mut srv.clients, now.plus(-srv.config.ack_wait_ms()));
+    if closed > 0 {
+        log::warn!(
+            "Closed {closed} client connections, because too few replicas have acknowledged their writes in time \
+             (min-replicas-to-ack). Those writes may be lost."
+        );
+    }
+    set_access(srv, access);
+}
+
+fn set_access(srv: &mut Server, access: Access) {
+    srv.exec.set_flag(SlowPathFlags::ACK_GROUP, srv.replication.group.held.is_on());
+    let rejected = srv.replication.group.rejects_writes();
+    srv.replication.group.access = access;
+    if rejected == srv.replication.group.rejects_writes() {
+        return;
+    }
+    srv.refresh_hide_expired();
+    match srv.replication.group_problem(&srv.config).filter(|_| !rejected) {
+        Some(problem) => log::warn!("Rejecting writes (min-replicas-to-ack): {problem}."),
+        None if srv.replication.group.held.is_on() => log::info!("Accepting writes (min-replicas-to-ack)."),
+        None => {}
+    }
+}

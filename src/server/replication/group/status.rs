@@ -1,0 +1,68 @@
+//! The INFO fields of `min-replicas-to-ack`, and the reason why the guarantee does not hold.
+
+use super::Access;
+use crate::config::Config;
+use crate::repl::group::Group;
+use crate::server::diagnostics::info::InfoWriter;
+use crate::server::replication::Replication;
+
+impl Replication {
+    pub(in crate::server) fn write_group_info(&self, config: &Config, out: &mut InfoWriter) {
+        let Some(core) = &self.group.core else { return };
+        let problem = self.group_problem(config);
+        out.line("min_replicas_to_ack", config.min_replicas_to_ack);
+        out.flag("ack_guarantee", problem.is_none());
+        if let Some(problem) = problem {
+            out.line("ack_guarantee_reason", problem.replace(['\r', '\n', '='], " "));
+        }
+        out.flag("ack_rejects_writes", self.group.rejects_writes());
+        out.line("ack_held_replies", self.group.held.count());
+        out.line("ack_group_members", core.record().membership.0.last().map_or(0, |set| set.nodes.len()));
+        out.line("ack_group_report", core.report(self.applied_offset()).to_string());
+    }
+
+    /// Returns the reason why writes are not being acknowledged under the guarantee, if there is one.
+    pub(super) fn group_problem(&self, config: &Config) -> Option<String> {
+        let core = self.group.core.as_ref()?;
+        let problem = match &self.replica_state {
+            Some(replica) if !replica.is_up() => Some("this replica is not connected to its master".to_owned()),
+            Some(_) if core.offset(self.applied_offset()).is_none() => {
+                Some("this replica's master does not use min-replicas-to-ack, or has not admitted it yet".to_owned())
+            }
+            Some(_) => None,
+            None => self.master_problem(core, config),
+        };
+        match (problem, &self.group.file.error) {
+            (Some(problem), Some(error)) => Some(format!("{problem}; {error}")),
+            (problem, error) => problem.or_else(|| error.clone()),
+        }
+    }
+
+    fn master_problem(&self, core: &Group, config: &Config) -> Option<String> {
+        let (acks, followers) = (config.min_replicas_to_ack as usize, &self.group.followers);
+        let usable = followers.iter().filter(|it| it.is_eligible && it.silent_ms <= config.ack_wait_ms()).count();
+        let is_foreign = |peer: &&crate::repl::master::Peer| {
+            peer.options.group.is_none() && !peer.old_protocol && !peer.options.rdb_only
+        };
+        let foreign = self.replicas.iter().find(is_foreign).map(|peer| {
+            format!("replica {} is a Redis or Valkey server or does not have min-replicas-to-ack", peer.name)
+        });
+        let problem = match () {
+            () if !core.is_leading() && core.record().promised.is_none() => {
+                "this master waits for its first replica, or for an election if it has lost its files".to_owned()
+            }
+            () if !core.is_leading() => "this master has restarted or is being replaced and waits for an election; \
+                                         without sentinels run REPLICAOF NO ONE"
+                .to_owned(),
+            () if core.is_forced() => format!(
+                "this master was promoted by force and does not wait for replicas until {acks} of them are connected"
+            ),
+            () if self.group.access == Access::All => return foreign,
+            () if usable < acks => format!("eligible replicas are missing: {usable} of {acks} are connected"),
+            () => "too few of the connected replicas are members of the group; if the members are gone for good set \
+                   min-replicas-to-ack to 0 and back"
+                .to_owned(),
+        };
+        Some(foreign.map_or(problem.clone(), |foreign| format!("{problem}; {foreign}")))
+    }
+}
