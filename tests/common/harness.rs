@@ -550,7 +550,12 @@ impl Client {
 
     /// Connects with `limit` as the read and write timeout. Returns `None` if the connection fails.
     pub fn try_connect(port: u16, limit: Duration) -> Option<Client> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+        Client::try_connect_to("127.0.0.1", port, limit)
+    }
+
+    /// Like `try_connect`, but to the given host.
+    pub fn try_connect_to(host: &str, port: u16, limit: Duration) -> Option<Client> {
+        let stream = TcpStream::connect((host, port)).ok()?;
         stream.set_read_timeout(Some(limit)).ok()?;
         stream.set_write_timeout(Some(limit)).ok()?;
         stream.set_nodelay(true).ok()?;

@@ -6,6 +6,7 @@
 #[path = "../common/harness.rs"]
 mod harness;
 
+mod ack_group_faults;
 mod acl;
 mod aggregate;
 mod aof;

@@ -4,7 +4,8 @@
 
 #![allow(unsafe_code, reason = "creating a network namespace requires unshare(2)")]
 
-use std::process::Command;
+use std::io::Write;
+use std::process::{Command, Stdio};
 
 use crate::harness::skip_missing;
 
@@ -35,21 +36,32 @@ pub fn with_netns(addresses: &[&str], test: impl FnOnce() + Send) {
 /// Silently drops all packets between the two addresses.
 #[track_caller]
 pub fn cut_link(one: &str, other: &str) {
-    update_blackhole_rules("add", [one, other]);
+    cut_routes(&[(one, other), (other, one)]);
 }
 
 #[track_caller]
 pub fn restore_link(one: &str, other: &str) {
-    update_blackhole_rules("del", [one, other]);
+    restore_routes(&[(one, other), (other, one)]);
 }
 
-/// Adds or deletes routing rules that blackhole packets between two addresses. The rules take precedence over the local
+/// Silently drops all packets from the first address of each pair to the second.
+#[track_caller]
+pub fn cut_routes(routes: &[(&str, &str)]) {
+    update_blackhole_rules("add", routes);
+}
+
+#[track_caller]
+pub fn restore_routes(routes: &[(&str, &str)]) {
+    update_blackhole_rules("del", routes);
+}
+
+/// Adds or deletes routing rules that blackhole packets between addresses. The rules take precedence over the local
 /// table.
 #[track_caller]
-fn update_blackhole_rules(action: &str, [one, other]: [&str; 2]) {
-    for (from, to) in [(one, other), (other, one)] {
-        let words = ["rule", action, "pref", "1", "from", from, "to", to, "lookup", "77"];
-        let status = Command::new("ip").args(words).status().unwrap();
-        assert!(status.success(), "ip {words:?}");
-    }
+fn update_blackhole_rules(action: &str, routes: &[(&str, &str)]) {
+    let rule = |(from, to): &(&str, &str)| format!("rule {action} pref 1 from {from} to {to} lookup 77\n");
+    let rules: String = routes.iter().map(rule).collect();
+    let mut ip = Command::new("ip").args(["-batch", "-"]).stdin(Stdio::piped()).spawn().unwrap();
+    ip.stdin.take().unwrap().write_all(rules.as_bytes()).unwrap();
+    assert!(ip.wait().unwrap().success(), "ip rejects one of these commands:\n{rules}");
 }

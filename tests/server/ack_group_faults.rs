@@ -1,0 +1,110 @@
+//! Fault tests for `min-replicas-to-ack 1` with real processes: a master, two replicas and three sentinels, each with
+//! its own address in a network namespace. `ack_group.rs` has the tests that need no partitions.
+//!
+//! Clients write throughout each test, and every test ends with the checks in `history`. The pauses of the writes are
+//! printed (use `--nocapture`), but not asserted. These variables control the seeded run:
+//!
+//! | variable | default | meaning |
+//! |---|---|---|
+//! | `REDSTART_ACK_SEED` | 1 | the first seed |
+//! | `REDSTART_ACK_RUNS` | 1 | the number of seeds |
+//! | `REDSTART_ACK_FAULTS` | 3 | the number of faults in each run |
+//! | `REDSTART_ACK_REPLICAS` | 1 | `min-replicas-to-ack`. With 0, the checks must report lost writes |
+
+mod deployment;
+mod faults;
+mod history;
+mod workload;
+
+use redstart::base::rng::Rng;
+
+use crate::crash::env_number;
+use crate::harness::{status, wait_until};
+use crate::netns::with_netns;
+use deployment::{ADDRESSES, Deployment, SENTINELS, Settings};
+use faults::{Fault, Run};
+
+/// The timeout is long enough that a busy machine causes no failover before the fault.
+const SCRIPTED: Settings = Settings { acks: 1, down_after_ms: 3_000 };
+
+/// Starts a deployment and its clients, calls `scenario`, repairs all faults and checks the history.
+fn with_run(settings: Settings, seed: u64, scenario: impl FnOnce(&mut Run) + Send) {
+    with_netns(&ADDRESSES, || {
+        let mut run = Run::start(Deployment::start(settings), Rng::new(seed));
+        scenario(&mut run);
+        run.finish();
+    });
+}
+
+#[test]
+fn partitioned_master_loses_no_acknowledged_write() {
+    with_run(SCRIPTED, 1, |run| {
+        let old = run.master;
+        run.inject(Fault::CutMaster);
+        assert_ne!(run.master, old);
+    });
+}
+
+#[test]
+fn lagging_replica_with_better_priority_is_not_promoted() {
+    with_run(SCRIPTED, 1, |run| {
+        let [current, _lagging] = run.replicas()[..] else { panic!("the group has two replicas") };
+        run.inject(Fault::CutMasterWithLaggingReplica);
+        assert_eq!(run.master, current);
+    });
+}
+
+#[test]
+fn master_partitioned_with_one_replica_is_not_replaced() {
+    with_run(SCRIPTED, 1, |run| {
+        let (master, majority) = (run.master, &SENTINELS[1..]);
+        run.nodes.isolate(&[master, run.replicas()[0], SENTINELS[0]]);
+        let reason = "No failover of 'main', because it could lose acknowledged writes (min-replicas-to-ack): 2 of the \
+                      group's 3 members must answer to find all acknowledged writes, but only 1 can be reached";
+        wait_until("a sentinel to refuse the failover", || {
+            majority.iter().any(|sentinel| run.nodes.log(*sentinel).contains(reason))
+        });
+        // The master and its replica are still a write quorum.
+        run.wait_for_writes(20);
+        for sentinel in SENTINELS {
+            assert_eq!(run.nodes.reported_master(sentinel), Some(master));
+        }
+    });
+}
+
+#[test]
+fn master_that_restarts_empty_loses_no_acknowledged_write() {
+    with_run(SCRIPTED, 1, |run| {
+        let old = run.master;
+        run.inject(Fault::RestartMasterWithoutData);
+        assert_ne!(run.master, old);
+        let old = run.master;
+        run.inject(Fault::RestartMasterWithoutDirectory);
+        assert_ne!(run.master, old);
+    });
+}
+
+#[test]
+fn sentinel_failover_of_healthy_master_keeps_the_guarantee() {
+    with_run(SCRIPTED, 1, |run| {
+        let old = run.master;
+        assert_eq!(run.nodes.call(SENTINELS[0], &["SENTINEL", "FAILOVER", "main"]), Some(status("OK")));
+        wait_until("a new master", || run.nodes.reported_master(SENTINELS[0]).is_some_and(|new| new != old));
+        // `Run::finish` checks that no log reports the end of the guarantee.
+    });
+}
+
+#[test]
+fn seeded_faults_lose_no_acknowledged_write() {
+    let settings = Settings { acks: env_number("REDSTART_ACK_REPLICAS", 1), down_after_ms: 1_000 };
+    let first = env_number("REDSTART_ACK_SEED", 1);
+    for seed in first..first + env_number("REDSTART_ACK_RUNS", 1) {
+        println!("REDSTART_ACK_SEED={seed}");
+        with_run(settings, seed, |run| {
+            for _ in 0..env_number("REDSTART_ACK_FAULTS", 3) {
+                let fault = run.pick(&Fault::ALL);
+                run.inject(fault);
+            }
+        });
+    }
+}
