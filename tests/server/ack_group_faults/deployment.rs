@@ -9,7 +9,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::signal::Signal;
 
-use crate::harness::{Client, Reply, Server, TEST_TIMEOUT, TempDir, binary, poll_until, wait_until};
+use crate::harness::{
+    Client, Reply, Server, TEST_TIMEOUT, TempDir, binary, bulk, encode_request, poll_until, wait_until,
+};
 use crate::netns::{cut_routes, restore_routes};
 
 pub const ADDRESSES: [&str; 7] = ["10.9.0.1", "10.9.0.2", "10.9.0.3", "10.9.0.4", "10.9.1.1", "10.9.1.2", "10.9.1.3"];
@@ -51,7 +53,7 @@ pub fn connect(node: usize, timeout: Duration) -> Option<Client> {
 
 /// Sends a command. Returns `None` if no complete reply arrives.
 pub fn request(client: &mut Client, words: &[&str]) -> Option<Reply> {
-    client.try_send(&crate::harness::encode_request(words)).ok()?;
+    client.try_send(&encode_request(words)).ok()?;
     client.try_reply().ok()
 }
 
@@ -69,6 +71,14 @@ pub fn trace(event: &str) {
 
 fn field<'a>(info: &'a str, name: &str) -> &'a str {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or("")
+}
+
+/// Returns true if `text` is one of the strings in the reply, at any depth.
+fn mentions(reply: &Reply, text: &str) -> bool {
+    match reply {
+        Reply::Array(items) => items.iter().any(|item| mentions(item, text)),
+        other => *other == bulk(text),
+    }
 }
 
 fn routes(cuts: &BTreeSet<(usize, usize)>) -> Vec<(&'static str, &'static str)> {
@@ -193,6 +203,22 @@ impl Deployment {
 
     pub fn reported_master(&self, sentinel: usize) -> Option<usize> {
         ask_for_master(sentinel, TEST_TIMEOUT)
+    }
+
+    /// Makes the server follow the current master until a sentinel knows the server.
+    pub fn introduce_to_sentinels(&self, node: usize) {
+        let lists_node = |sentinel: usize, what| {
+            let reply = self.call(sentinel, &["SENTINEL", what, "main"]);
+            reply.is_some_and(|reply| mentions(&reply, ADDRESSES[node]))
+        };
+        wait_until("a sentinel to discover the server", || {
+            let is_known = SENTINELS.into_iter().any(|it| lists_node(it, "REPLICAS") || lists_node(it, "MASTER"));
+            if let Some(master) = self.reported_master(SENTINELS[0]).filter(|_| !is_known) {
+                self.call(node, &["REPLICAOF", ADDRESSES[master], &PORT.to_string()]);
+                self.call(node, &["CONFIG", "REWRITE"]);
+            }
+            is_known
+        });
     }
 
     pub fn log(&self, node: usize) -> String {

@@ -173,14 +173,7 @@ impl Run {
             }
             Fault::AddOrRemoveReplica if replicas.len() > 2 => self.nodes.remove(replica),
             Fault::AddOrRemoveReplica => self.add_replica(),
-            Fault::AddReplicaAndKillMaster => {
-                self.add_replica();
-                self.prolong(2);
-                self.nodes.kill(master);
-                // The sentinels may not have discovered the new member, without which there is no election quorum.
-                self.prolong(3);
-                self.nodes.restart(master);
-            }
+            Fault::AddReplicaAndKillMaster => self.add_replica_and_kill_master(),
             Fault::KillSentinelAndMaster => [sentinel, master].into_iter().for_each(|node| self.nodes.kill(node)),
             Fault::RestartAll => self.restart_all(),
             Fault::Overlapping => self.overlap_faults(),
@@ -200,6 +193,20 @@ impl Run {
         let servers = self.nodes.servers();
         if let Some(spare) = SERVERS.into_iter().find(|node| !servers.contains(node)) {
             self.nodes.add_server(spare, Some(self.master));
+        }
+    }
+
+    fn add_replica_and_kill_master(&mut self) {
+        self.add_replica();
+        self.prolong(2);
+        self.nodes.kill(self.master);
+        // The sentinels may not have discovered the new member, without which there is no election quorum.
+        self.prolong(3);
+        self.nodes.restart(self.master);
+        self.wait_for_writes(20);
+        // As in Redis, an administrator must point a replica to the new master if no sentinel has discovered it.
+        for node in self.nodes.servers() {
+            self.nodes.introduce_to_sentinels(node);
         }
     }
 
