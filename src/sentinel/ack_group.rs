@@ -228,12 +228,17 @@ impl Sentinel {
             )
         });
         let mut reasons: Vec<String> = foreign.chain(peers).collect();
-        if reasons.is_empty() {
+        if master.server.down_since.is_some() {
+            reasons.push("the master is down or waits for an election".to_owned());
+        } else if reasons.is_empty() {
             reasons.extend(master.server.info.ack_problem.clone());
         }
         Some(match reasons.is_empty() {
             true => "The guarantee of min-replicas-to-ack holds: a failover loses no acknowledged write.".to_owned(),
-            false => format!("The guarantee of min-replicas-to-ack does not hold: {}.", reasons.join("; ")),
+            false => format!(
+                "Writes are not being acknowledged under the guarantee of min-replicas-to-ack: {}.",
+                reasons.join("; ")
+            ),
         })
     }
 }

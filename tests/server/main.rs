@@ -6,6 +6,7 @@
 #[path = "../common/harness.rs"]
 mod harness;
 
+mod ack_group;
 mod acl;
 mod aggregate;
 mod aof;

@@ -1,1 +1,144 @@
-//! Tests.
+//! Tests of the rules of an acknowledgement group. The simulation in `tests/sim` runs them together with sentinels.
+
+use super::*;
+
+const FIRST: &str = "1.1.0";
+const SECOND: &str = "2.1.0";
+const THREE_MEMBERS: &str = "1+1+2+3";
+
+struct Disk {
+    is_full: bool,
+}
+
+impl Store for Disk {
+    fn save(&mut self, _: &Record) -> bool {
+        !self.is_full
+    }
+}
+
+fn disk() -> Disk {
+    Disk { is_full: false }
+}
+
+fn term(text: &str) -> Term {
+    text.parse().unwrap()
+}
+
+/// Returns the report of a replica in a group of three. An `offset` of `-` is unknown.
+fn replica(id: u64, term: &str, offset: &str) -> Report {
+    format!("{id:x} 9.1.0 {term} 0 {THREE_MEMBERS} {offset} 0").parse().unwrap()
+}
+
+fn master(id: u64, term: &str, offset: &str) -> Report {
+    let report = replica(id, term, offset);
+    Report { record: Record { has_led: true, ..report.record }, ..report }
+}
+
+/// Returns the id of the elected node. A higher id has a better priority.
+fn elect(reports: &[Report]) -> Option<u64> {
+    let voters: Vec<Voter<'_>> =
+        reports.iter().map(|report| Voter { report, priority: Some(-(report.record.id.0 as i64)) }).collect();
+    choose(&voters).ok().map(|index| reports[index].record.id.0)
+}
+
+#[test]
+fn newest_node_wins_and_priority_only_breaks_ties() {
+    assert_eq!(elect(&[replica(2, FIRST, "20"), replica(3, FIRST, "10")]), Some(2));
+    assert_eq!(elect(&[replica(2, FIRST, "20"), replica(3, FIRST, "20")]), Some(3));
+    assert_eq!(elect(&[replica(2, SECOND, "5"), replica(3, FIRST, "900")]), Some(2));
+}
+
+#[test]
+fn election_needs_a_quorum_of_distinct_members_with_known_positions() {
+    assert_eq!(elect(&[replica(2, FIRST, "20")]), None);
+    assert_eq!(elect(&[replica(2, FIRST, "20"), replica(2, FIRST, "20")]), None);
+    assert_eq!(elect(&[replica(2, FIRST, "20"), replica(4, FIRST, "20")]), None);
+    assert_eq!(elect(&[replica(2, FIRST, "20"), replica(3, FIRST, "-")]), None);
+    assert_eq!(elect(&[replica(2, FIRST, "20"), master(1, FIRST, "-")]), None);
+    assert_eq!(elect(&[replica(2, SECOND, "20"), replica(3, FIRST, "-")]), Some(2));
+    assert_eq!(elect(&[master(1, FIRST, "20"), replica(3, FIRST, "-")]), Some(1));
+}
+
+#[test]
+fn restored_master_wins_only_if_the_replicas_are_not_enough() {
+    let restored = master(1, FIRST, &Report::RESTORED.to_string());
+    assert_eq!(elect(&[restored.clone(), replica(2, FIRST, "20"), replica(3, FIRST, "10")]), Some(2));
+    assert_eq!(elect(&[restored.clone(), replica(2, FIRST, "-")]), Some(1));
+    assert_eq!(elect(&[restored, replica(2, SECOND, "-")]), None);
+}
+
+#[test]
+fn terms_are_ordered_so_that_a_handover_cannot_override_an_election() {
+    let current = term(FIRST);
+    assert!(current < current.after_handover() && current.after_handover() < current.next(0));
+    assert!(current.forced(0, 0) > current && current.forced(1_000, 0) > term("999.ff.9"));
+    assert!(Term::first(2).admits(Term::default()) && Term::first(2).after_handover().admits(Term::first(2)));
+    assert!(!Term::first(2).admits(Term::first(1)));
+}
+
+#[test]
+fn texts_survive_a_round_trip_and_damaged_ones_are_rejected() {
+    let hello = Hello { session: 7, is_eligible: true, report: master(1, FIRST, "20") };
+    assert_eq!(format!("{hello} more").parse(), Ok(hello));
+    let marker = Marker { term: term(FIRST), membership: "1+1+2/2+1+2+3".parse().unwrap(), sessions: vec![4, 5] };
+    assert_eq!(marker.to_string().parse(), Ok(marker));
+    for text in ["*", "group", "group 1.1 - 0", "group 1.1.0 1 0", "group 1.1.0 - 99999999999 1"] {
+        assert_eq!(text.parse::<Marker>(), Err(InvalidText), "{text}");
+    }
+}
+
+/// Returns a replica of the first term that has caught up in session 7.
+fn joined_replica() -> Group {
+    let mut group = Group::start(Record::new(NodeId(2)), false, Millis(0));
+    group.hello(7, true, None);
+    let marker = Marker { term: term(FIRST), membership: THREE_MEMBERS.parse().unwrap(), sessions: vec![7] };
+    group.on_marker(&marker, &mut disk()).unwrap();
+    group
+}
+
+#[test]
+fn restarted_replica_has_no_position_before_the_marker_of_its_own_session() {
+    let mut group = Group::start(joined_replica().record().clone(), true, Millis(0));
+    group.hello(8, true, Some(10));
+    let mut marker = Marker { term: term(FIRST), membership: THREE_MEMBERS.parse().unwrap(), sessions: vec![7] };
+    group.on_marker(&marker, &mut disk()).unwrap();
+    assert_eq!(group.offset(Some(10)), None);
+    marker.sessions = vec![8];
+    group.on_marker(&marker, &mut disk()).unwrap();
+    assert_eq!(group.offset(Some(30)), Some(30));
+}
+
+#[test]
+fn node_leads_only_the_term_that_it_has_promised_and_saved() {
+    let (mut group, elected) = (joined_replica(), (term(FIRST), 20));
+    assert_eq!(group.fence(term(SECOND), 0, &mut Disk { is_full: true }), Err(Refusal::Unsaved));
+    assert_eq!(group.lead(term(SECOND), elected, Some(20), &mut disk()), Err(Refusal::OtherTerm));
+    assert_eq!(group.fence(term(SECOND), 0, &mut disk()), Ok(true));
+    assert_eq!(group.lead(term(SECOND), elected, Some(19), &mut disk()), Err(Refusal::MissingData));
+    assert_eq!(group.lead(term(SECOND), elected, Some(20), &mut disk()), Ok(()));
+    group.step_down(25);
+    assert_eq!(group.lead(term(SECOND), elected, Some(25), &mut disk()), Err(Refusal::NotLeading));
+}
+
+#[test]
+fn new_replica_counts_only_after_the_old_members_have_committed_the_change() {
+    let mut group = joined_replica();
+    group.fence(term(SECOND), 0, &mut disk()).unwrap();
+    group.lead(term(SECOND), (term(FIRST), 20), Some(20), &mut disk()).unwrap();
+    let (mut end, mut now) = (20, 0);
+    let mut advance = |group: &mut Group, ids: &[u64]| {
+        let follower =
+            |id: &u64| Follower { id: NodeId(*id), session: *id, is_eligible: true, acked: end, silent_ms: 0 };
+        let followers: Vec<Follower> = ids.iter().map(follower).collect();
+        now += 1_000;
+        group.advance(&LeaderFacts { now: Millis(now), acks: 1, followers: &followers }, &mut disk(), |_| {
+            end += 10;
+            end
+        });
+    };
+    (0..5).for_each(|_| advance(&mut group, &[4]));
+    assert_eq!(group.committed(), Some(0));
+    (0..5).for_each(|_| advance(&mut group, &[3, 4]));
+    assert_eq!(group.record().membership, "1+2+3+4".parse().unwrap());
+    assert_eq!(group.committed(), Some(end));
+}

@@ -229,7 +229,8 @@ fn persistence(pair: &SamplePair<'_>) -> Vec<Verdict> {
     found
 }
 
-/// Returns a verdict for each replication problem that makes the server reject client commands.
+/// Returns a verdict for each replication problem that makes the server reject client commands, or that voids the
+/// guarantee of `min-replicas-to-ack`.
 fn replication_refusals(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let (info, probes, mut found) = (&pair.now.info, &pair.now.probes, Vec::new());
     if probes.ping.as_deref().is_some_and(|reply| reply.starts_with("MASTERDOWN")) {
@@ -242,12 +243,19 @@ fn replication_refusals(pair: &SamplePair<'_>) -> Vec<Verdict> {
         let what = format!("writes are refused: too few good replicas ({good}) for min-replicas-to-write (NOREPLICAS)");
         found.push(Verdict::critical(what, "restore the replicas, or lower min-replicas-to-write"));
     }
+    let why = info.text("ack_guarantee_reason").unwrap_or_default();
+    let remedy = "check that the sentinels and replicas run and can reach this master (SENTINEL DOCTOR)";
+    if info.is("ack_rejects_writes", "1") {
+        found.push(Verdict::critical(format!("writes are refused by min-replicas-to-ack (NOREPLICAS): {why}"), remedy));
+    } else if info.is("ack_guarantee", "0") {
+        let what = format!("the guarantee of min-replicas-to-ack does not hold: {why}");
+        found.push(Verdict::new(Level::Warning, what, remedy));
+    }
     let lease = match info.text("sentinel_lease") {
         Some("lost") => Some("writes are refused: the master has lost its sentinel lease (READONLY)"),
         Some("awaited") => Some("writes are paused: the master is waiting for its sentinel lease"),
         _ => None,
     };
-    let remedy = "check that the sentinels and replicas run and can reach this master (SENTINEL DOCTOR)";
     found.extend(lease.map(|what| Verdict::critical(what, remedy)));
     found
 }
@@ -422,6 +430,9 @@ mod tests {
             ("aof_last_write_status:err".to_owned(), Status::Critical),
             ("sentinel_lease:awaited".to_owned(), Status::Critical),
             ("sentinel_lease:replicas".to_owned(), Status::Ok),
+            ("ack_guarantee:0 ack_rejects_writes:1".to_owned(), Status::Critical),
+            ("ack_guarantee:0 ack_rejects_writes:0".to_owned(), Status::Warning),
+            ("ack_guarantee:1 ack_rejects_writes:0".to_owned(), Status::Ok),
             ("master_failover_state:waiting-for-sync".to_owned(), Status::Critical),
             ("shutdown_in_milliseconds:900".to_owned(), Status::Critical),
             ("paused_actions:write".to_owned(), Status::Critical),

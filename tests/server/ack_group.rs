@@ -1,0 +1,282 @@
+//! `min-replicas-to-ack` on a master and its replicas: held output, rejections, restarts and the two election commands.
+//!
+//! The tests act as the sentinel themselves. `ack_group_faults` has the tests with sentinels and partitions.
+
+use std::fs;
+use std::process::Command;
+
+use nix::sys::signal::Signal;
+
+use crate::harness::{
+    Client, Reply, Server, TempDir, binary, bulk, encode_request, free_port, run, status, wait_until,
+};
+
+/// Starts a server with `min-replicas-to-ack 1`. `options` has further arguments, separated by spaces.
+fn start(dir: TempDir, port: u16, options: &str) -> Server {
+    let mut command = Command::new(binary());
+    command.args(["--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", "0"]);
+    command.args(["--min-replicas-to-ack", "1", "--min-replicas-max-lag", "600"]).args(options.split_whitespace());
+    let server = Server::on_port(dir, &mut command, port).unwrap_or_else(|(_, ended)| panic!("{}", ended.output));
+    wait_for(&server, "loading", "0");
+    server
+}
+
+fn replica_of(master: &Server, options: &str) -> Server {
+    start(TempDir::new(), free_port(), &format!("--replicaof 127.0.0.1 {} {options}", master.port))
+}
+
+/// Returns a master and its replicas, once all of them are members.
+fn group(replicas: usize, options: &str) -> (Server, Vec<Server>) {
+    let master = start(TempDir::new(), free_port(), options);
+    let all: Vec<Server> = (0..replicas).map(|_| replica_of(&master, options)).collect();
+    for server in all.iter().chain([&master]) {
+        wait_for(server, "ack_guarantee", "1");
+        wait_until("the final membership", || {
+            let membership = &report(server)[4];
+            !membership.contains('/') && membership.matches('+').count() == replicas + 1
+        });
+    }
+    (master, all)
+}
+
+#[track_caller]
+fn wait_for(server: &Server, field: &str, value: &str) {
+    let mut client = server.client();
+    wait_until(&format!("{field} is {value}"), || client.info(field) == value);
+}
+
+#[track_caller]
+fn wait_for_text(server: &Server, text: &str) {
+    let mut client = server.client();
+    wait_until(text, || client.call(&["INFO", "replication"]).text().contains(text));
+}
+
+fn call(server: &Server, line: &str) -> Reply {
+    server.client().call(&line.split(' ').collect::<Vec<_>>())
+}
+
+#[track_caller]
+fn assert_error(reply: Reply, start: &str) {
+    assert!(matches!(&reply, Reply::Error(text) if text.starts_with(start)), "{reply:?}");
+}
+
+/// Returns the words of `ack_group_report`: id, promised term, term, whether it has led, membership, offset, whether it
+/// is leading.
+fn report(server: &Server) -> Vec<String> {
+    server.client().info("ack_group_report").split(' ').map(str::to_owned).collect()
+}
+
+/// Fences a server for `term` and promotes it, as a sentinel would.
+fn elect(server: &Server, term: &str) -> Reply {
+    assert_eq!(call(server, &format!("FAILOVER FENCE {term}")), status("OK"));
+    let report = report(server);
+    call(server, &format!("FAILOVER LEAD {term} {} {}", report[2], report[5].replace('-', "0")))
+}
+
+/// Kills a server and returns its directory and port.
+fn kill(mut server: Server) -> (TempDir, u16) {
+    server.signal(Signal::SIGKILL);
+    server.wait();
+    let port = server.port;
+    (server.into_dir(), port)
+}
+
+/// Sends a command whose reply the master holds, and returns the client.
+fn held(master: &Server, line: &str) -> Client {
+    let before: usize = master.client().info("ack_held_replies").parse().unwrap();
+    let mut client = master.client();
+    client.send(&line.split(' ').collect::<Vec<_>>());
+    let mut observer = master.client();
+    wait_until("the reply is held", || observer.info("ack_held_replies").parse::<usize>().unwrap() > before);
+    client
+}
+
+#[test]
+fn all_output_that_can_depend_on_a_write_waits_for_a_replica() {
+    let (master, replicas) = group(1, "--notify-keyspace-events KA");
+    let (mut subscriber, mut blocked) = (master.client(), master.client());
+    subscriber.call(&["SUBSCRIBE", "__keyspace@0__:list"]);
+    blocked.send(&["BLPOP", "list", "0"]);
+    wait_for(&master, "blocked_clients", "1");
+    replicas[0].signal(Signal::SIGSTOP);
+    let mut clients = vec![held(&master, "RPUSH list a b"), subscriber, blocked];
+    clients.extend(["LLEN list", "EVAL return(1) 0", "PUBLISH channel text"].map(|line| held(&master, line)));
+    assert_eq!(call(&master, "PING"), status("PONG"));
+    assert_eq!(call(&master, "PUBLISH __sentinel__:hello text"), Reply::Int(0));
+    // A demotion closes the clients, which shows that they have received nothing.
+    assert_eq!(call(&master, &format!("REPLICAOF 127.0.0.1 {}", replicas[0].port)), status("OK"));
+    clients.iter_mut().for_each(|client| assert_eq!(client.read_until_closed(), b""));
+}
+
+#[test]
+fn held_replies_are_sent_in_order_once_a_replica_has_the_writes() {
+    let (master, replicas) = group(1, "--appendonly yes");
+    replicas[0].signal(Signal::SIGSTOP);
+    let large = "x".repeat(3 << 20);
+    let mut client = held(&master, "INCR n");
+    let requests: [&[&str]; 4] = [&["PING"], &["SET", "large", &large], &["GET", "large"], &["INCR", "n"]];
+    client.send_raw(&requests.map(encode_request).concat());
+    replicas[0].signal(Signal::SIGCONT);
+    for expected in [Reply::Int(1), status("PONG"), status("OK"), bulk(&large), Reply::Int(2)] {
+        assert!(client.reply() == expected);
+    }
+    assert_eq!(call(&replicas[0], "GET n"), bulk("2"));
+}
+
+#[test]
+fn one_of_two_replicas_is_enough_unless_two_are_required() {
+    let (master, replicas) = group(2, "");
+    replicas[0].signal(Signal::SIGSTOP);
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    replicas[0].signal(Signal::SIGCONT);
+    assert_eq!(call(&master, "CONFIG SET min-replicas-to-ack 2"), status("OK"));
+    wait_until("two acks", || report(&replicas[0])[4].starts_with("2+"));
+    replicas[0].signal(Signal::SIGSTOP);
+    let mut client = held(&master, "SET b 1");
+    replicas[0].signal(Signal::SIGCONT);
+    assert_eq!(client.reply(), status("OK"));
+}
+
+#[test]
+fn master_without_replicas_rejects_writes_until_the_directive_is_switched_off() {
+    let (master, replicas) = group(1, "");
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    drop(replicas);
+    wait_for(&master, "ack_rejects_writes", "1");
+    for write in ["SET a 2", "PUBLISH channel text", "EVAL return(redis.call('del','a')) 0"] {
+        assert_error(call(&master, write), "NOREPLICAS");
+    }
+    assert_eq!(call(&master, "GET a"), bulk("1"));
+    assert_eq!(master.client().info("ack_guarantee_reason"), "eligible replicas are missing: 0 of 1 are connected");
+    assert_eq!(call(&master, "CONFIG SET min-replicas-to-ack 0"), status("OK"));
+    assert_eq!(call(&master, "SET a 2"), status("OK"));
+    assert!(master.log().contains("The guarantee of min-replicas-to-ack has ended"));
+}
+
+#[test]
+fn client_is_closed_if_its_write_is_not_acknowledged_in_time() {
+    let (master, replicas) = group(1, "");
+    replicas[0].signal(Signal::SIGSTOP);
+    let mut client = held(&master, "SET a 1");
+    assert_eq!(call(&master, "CONFIG SET min-replicas-max-lag 1"), status("OK"));
+    assert_eq!(client.read_until_closed(), b"");
+    wait_for(&master, "ack_rejects_writes", "1");
+    assert_error(call(&master, "GET a"), "MASTERDOWN");
+}
+
+#[test]
+fn replicas_without_the_directive_or_with_priority_zero_do_not_count() {
+    let master = start(TempDir::new(), free_port(), "");
+    let replicas = ["--min-replicas-to-ack 0", "--replica-priority 0"].map(|options| replica_of(&master, options));
+    replicas.iter().for_each(|replica| wait_for(replica, "master_link_status", "up"));
+    assert_error(call(&master, "SET a 1"), "NOREPLICAS");
+    assert_eq!(call(&replicas[1], "CONFIG SET replica-priority 1"), status("OK"));
+    wait_for(&master, "ack_rejects_writes", "0");
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    assert!(master.client().info("ack_guarantee_reason").contains("does not have min-replicas-to-ack"));
+    assert_eq!(call(&replicas[0], "CONFIG SET min-replicas-to-ack 1"), status("OK"));
+    wait_for(&master, "ack_guarantee", "1");
+}
+
+#[test]
+fn master_that_restarts_empty_serves_nothing_and_keeps_its_replica_from_syncing() {
+    for keeps_directory in [true, false] {
+        let (master, replicas) = group(1, "");
+        assert_eq!(call(&master, "SET a 1"), status("OK"));
+        let (dir, port) = kill(master);
+        let master = start(if keeps_directory { dir } else { TempDir::new() }, port, "");
+        wait_for_text(&replicas[0], "keeps its data and does not sync");
+        assert_error(call(&master, "GET a"), "MASTERDOWN");
+        assert_error(elect(&master, "5.1.0"), "ERR min-replicas-to-ack: this server may lack");
+        assert_eq!(call(&replicas[0], "GET a"), bulk("1"));
+
+        assert_eq!(call(&master, "REPLICAOF NO ONE"), status("OK"));
+        assert_eq!(call(&master, "SET b 1"), status("OK"));
+        assert!(master.log().contains("The guarantee of min-replicas-to-ack has ended"));
+        wait_for(&master, "ack_guarantee", "1");
+        wait_until("the replica has synced", || call(&replicas[0], "GET b") == bulk("1"));
+    }
+}
+
+#[test]
+fn restarted_master_can_be_elected_only_with_the_files_that_it_has_written() {
+    let restored = u64::MAX.to_string();
+    let (master, _replicas) = group(1, "--appendonly yes");
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    let (dir, port) = kill(master);
+    let master = start(dir, port, "--appendonly yes");
+    assert_eq!(report(&master)[5], restored);
+    assert_eq!(elect(&master, "1.1.0"), status("OK"));
+    wait_for(&master, "ack_guarantee", "1");
+    assert_eq!(call(&master, "GET a"), bulk("1"));
+
+    assert_eq!(call(&master, "CONFIG SET appendonly no"), status("OK"));
+    let mut master = master;
+    master.client().send(&["SHUTDOWN", "SAVE", "NOW"]);
+    assert_eq!(master.wait(), Some(0));
+    let master = start(master.into_dir(), port, "");
+    assert_eq!(report(&master)[5], restored);
+    assert_eq!(elect(&master, "2.1.0"), status("OK"));
+    wait_for(&master, "ack_guarantee", "1");
+    assert_eq!(call(&master, "SET a 2"), status("OK"));
+    // Both the snapshot and the AOF are out of date now.
+    let (dir, port) = kill(master);
+    assert_eq!(report(&start(dir, port, "--appendonly yes"))[5], "-");
+}
+
+#[test]
+fn fence_survives_a_restart_and_a_copied_group_file_is_ignored() {
+    let (master, mut replicas) = group(1, "");
+    let options = format!("--replicaof 127.0.0.1 {}", master.port);
+    assert_eq!(call(&replicas[0], "FAILOVER FENCE 3.1.0"), status("OK"));
+    assert_error(call(&replicas[0], "FAILOVER FENCE 2.1.0"), "ERR min-replicas-to-ack: another election");
+    let id = report(&replicas[0])[0].clone();
+    let (dir, port) = kill(replicas.remove(0));
+    let replica = start(dir, port, &options);
+    wait_for_text(&replica, "this master may have been replaced");
+    assert_error(call(&master, "SET a 1"), "NOREPLICAS");
+
+    let (dir, port) = kill(replica);
+    let file = dir.join(&format!("ack-group-{port}"));
+    fs::copy(&file, dir.join("copy")).and_then(|_| fs::rename(dir.join("copy"), &file)).unwrap();
+    let replica = start(dir, port, &options);
+    wait_for_text(&master, "too few of the connected replicas are members");
+    assert_ne!(report(&replica)[0], id);
+    assert_error(call(&master, "SET a 1"), "NOREPLICAS");
+}
+
+#[test]
+fn elected_replica_replies_only_after_another_member_follows_it() {
+    let (master, replicas) = group(2, "");
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    wait_until("the replica has the write", || call(&replicas[0], "GET a") == bulk("1"));
+    assert_eq!(elect(&replicas[0], "1.1.0"), status("OK"));
+    assert_error(call(&replicas[0], "GET a"), "MASTERDOWN");
+    assert_eq!(call(&replicas[1], &format!("REPLICAOF 127.0.0.1 {}", replicas[0].port)), status("OK"));
+    wait_for(&replicas[0], "ack_guarantee", "1");
+    assert_eq!(call(&replicas[0], "INCR a"), Reply::Int(2));
+    assert_eq!(call(&replicas[1], &format!("REPLICAOF 127.0.0.1 {}", master.port)), status("OK"));
+    wait_for_text(&replicas[1], "this master may have been replaced");
+    assert_eq!(call(&replicas[1], "GET a"), bulk("2"));
+}
+
+#[test]
+fn failover_command_keeps_the_guarantee() {
+    let (master, replicas) = group(1, "");
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    assert_eq!(call(&master, "FAILOVER"), status("OK"));
+    wait_for(&replicas[0], "role", "master");
+    wait_for(&replicas[0], "ack_guarantee", "1");
+    assert_eq!(call(&replicas[0], "INCR a"), Reply::Int(2));
+    assert_eq!(call(&master, "GET a"), bulk("2"));
+    assert!(!replicas[0].log().contains("has ended"));
+}
+
+#[test]
+fn cluster_node_refuses_the_directive() {
+    let refusal = "min-replicas-to-ack is not supported in cluster mode";
+    let ended = run(&TempDir::new(), &["--cluster-enabled", "yes", "--min-replicas-to-ack", "1"]);
+    assert!(ended.output.contains(refusal), "{}", ended.output);
+    let reply = call(&Server::cluster_nodes(1)[0], "CONFIG SET min-replicas-to-ack 1");
+    assert!(matches!(&reply, Reply::Error(text) if text.contains(refusal)), "{reply:?}");
+}
