@@ -10,6 +10,7 @@
 //! | `REDSTART_ACK_RUNS` | 1 | the number of seeds |
 //! | `REDSTART_ACK_FAULTS` | 3 | the number of faults in each run |
 //! | `REDSTART_ACK_REPLICAS` | 1 | `min-replicas-to-ack`. With 0, the checks must report lost writes |
+//! | `REDSTART_ACK_LOGS` | 0 | with 1, the logs of all nodes are printed after each run |
 
 mod deployment;
 mod faults;

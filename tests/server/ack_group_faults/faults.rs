@@ -11,6 +11,7 @@ use redstart::base::rng::Rng;
 use super::deployment::{ADDRESSES, Deployment, Loss, SENTINELS, SERVERS, trace};
 use super::history::{LIST, Outcome, REGISTERS, check_list, check_register};
 use super::workload::Workload;
+use crate::crash::env_number;
 use crate::harness::{Reply, wait_until};
 
 #[derive(Clone, Copy, Debug)]
@@ -266,6 +267,9 @@ impl Run {
         let registers = REGISTERS.iter().zip(data[1].list());
         problems.extend(registers.filter_map(|(key, last)| check_register(&writes, key, last)));
         let logs = nodes.all_logs();
+        if env_number("REDSTART_ACK_LOGS", 0) > 0 {
+            println!("{logs}");
+        }
         let ends_guarantee =
             |line: &&str| line.contains("min-replicas-to-ack has ended") || line.contains("ends the guarantee");
         problems.extend(logs.lines().filter(ends_guarantee).map(str::to_owned));
