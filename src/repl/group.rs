@@ -43,6 +43,7 @@ pub enum Refusal {
     /// The node does not have the data that the request assumes.
     MissingData,
     NotLeading,
+    IsReplica,
     Unsaved,
 }
 
@@ -52,6 +53,7 @@ impl Refusal {
             Refusal::OtherTerm => "another election has taken place, and this master may have been replaced",
             Refusal::MissingData => "this server may lack acknowledged writes",
             Refusal::NotLeading => "this server is not the elected master of its group",
+            Refusal::IsReplica => "this server is a replica, and a member of a group replicates only from the master",
             Refusal::Unsaved => "the group file cannot be written",
         }
     }
@@ -85,8 +87,7 @@ impl Group {
     /// Returns the state of a node that has just started. `is_restored` is true if it has loaded the files that it had
     /// written as a master.
     pub fn start(record: Record, is_restored: bool, now: Millis) -> Group {
-        // A master that never had members has acknowledged nothing under the guarantee, and nobody could elect it.
-        let record = if record.has_led && record.membership.is_empty() { Record::new(record.id) } else { record };
+        let record = if record.is_lone_master() { record.after_leaving() } else { record };
         let data = if is_restored && record.has_led { Data::Led(Report::RESTORED) } else { Data::Unknown };
         let may_start_at = Some(now.plus(DISCOVERY_MS));
         Group { record, data, leader: None, is_forced: false, may_start_at, session: None }
@@ -145,6 +146,14 @@ impl Group {
     pub fn step_down(&mut self, last_write: u64) {
         if self.leader.take().is_some() {
             self.data = Data::Led(last_write);
+        }
+    }
+
+    /// Ends this node's term because it becomes a replica.
+    pub fn demote(&mut self, last_write: u64, store: &mut impl Store) {
+        self.step_down(last_write);
+        if self.record.is_lone_master() {
+            self.leave(store);
         }
     }
 
@@ -282,14 +291,10 @@ impl Group {
         Ok(())
     }
 
-    /// Applies the marker with which the master switches the guarantee off, if it is meant for this replica. Returns true
-    /// if the replica has left the group.
-    pub fn on_switched_off(&mut self, marker: &Marker, new_id: NodeId, store: &mut impl Store) -> bool {
-        let is_named = self.session.is_some_and(|session| marker.sessions.contains(&session));
-        if is_named {
-            (self.record, self.data) = (Record::new(new_id), Data::Unknown);
-            store.save(&self.record);
-        }
-        is_named
+    /// Forgets the group and takes a new id. The caller must have closed the link to the master.
+    pub fn leave(&mut self, store: &mut impl Store) {
+        (self.record, self.data, self.is_forced) = (self.record.after_leaving(), Data::Unknown, false);
+        // After a failure the old record stays on disk, which only makes the node more cautious at its next start.
+        store.save(&self.record);
     }
 }

@@ -130,6 +130,8 @@ pub enum Action {
     /// that the target refused and this link is dropped.
     FailoverAccepted,
     FailoverRejected,
+    /// The master does not use `min-replicas-to-ack`, so this replica must leave its group before it connects again.
+    LeaveGroup,
     Log(LogLine),
 }
 

@@ -13,6 +13,7 @@ use super::instance::{FailoverBackoff, InstanceId, Key, Master, Server};
 use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
 use crate::repl::group::{Report, Term, Voter, choose};
+use crate::resp::reader::Element;
 
 /// A server counts as reachable for this long after its last INFO, which is requested every second.
 const REACHABLE_MS: i64 = 2_000;
@@ -54,8 +55,16 @@ impl Master {
         self.server.info.ack_report.is_some() || self.replicas.values().any(|it| it.server.info.ack_report.is_some())
     }
 
-    /// Returns true if writes may have been acknowledged under the guarantee, so that a failover needs an election.
+    /// Returns true if writes may have been acknowledged under the guarantee, so that a failover needs an election. A
+    /// server that is loading or has lost its files reports no members, so the directive alone is enough, unless the
+    /// master is known to run without it.
     pub(super) fn is_ack_group(&self) -> bool {
+        let is_off = self.server.info_at.is_some() && self.server.info.ack_report.is_none();
+        self.has_members() || self.has_ack_reports() && !is_off
+    }
+
+    /// Returns true if the master or a running replica reports that the group has members.
+    pub(super) fn has_members(&self) -> bool {
         let is_member = |server: &Server| {
             server.info.ack_report.as_ref().is_some_and(|report| !report.record.membership.is_empty())
         };
@@ -68,11 +77,16 @@ impl Master {
         self.needs_election_since.is_some_and(|since| self.server.info_at >= Some(since.plus(GRACE_MS)))
     }
 
-    /// Returns the command that promotes the chosen server, if the running failover has held an election.
-    pub(super) fn lead_command(&self) -> Option<Vec<String>> {
-        let ballot = self.failover.as_ref()?.ballot?;
+    /// Returns the command to send instead of REPLICAOF NO ONE, which would end the guarantee. After a handover the
+    /// server is the master already, and must not be promoted again if it has lost that role since.
+    pub(super) fn promotion_command(&self) -> Option<Vec<String>> {
+        let failover = self.failover.as_ref()?;
+        if failover.is_handed_over && self.is_ack_group() {
+            return Some(vec!["PING".into()]);
+        }
+        let ballot = failover.ballot?;
         let (term, offset) = ballot.elected?;
-        Some(vec!["FAILOVER".into(), "LEAD".into(), ballot.term.to_string(), term.to_string(), offset.to_string()])
+        Some(vec!["SLAVEOF".into(), "LEAD".into(), format!("{} {term} {offset}", ballot.term)])
     }
 }
 
@@ -102,18 +116,20 @@ impl Sentinel {
         key: Key,
         takes_part: impl Fn(InstanceId, &Server, &Report) -> bool,
     ) -> Result<(InstanceId, &Report), String> {
+        // SENTINEL FAILOVER asks for another master.
+        let is_forced = self.masters[&key].failover.as_ref().is_some_and(|failover| failover.is_forced);
         let (mut instances, mut voters) = (Vec::new(), Vec::new());
         for (instance, server) in self.masters[&key].servers(key) {
             let Some(report) = server.info.ack_report.as_ref().filter(|it| takes_part(instance, server, it)) else {
                 continue;
             };
-            // On a tie the master stays, so that no client has to move.
-            let priority = match instance {
-                InstanceId::Master(_) => Some(i64::MIN),
-                _ => Some(server.info.priority).filter(|priority| *priority != 0),
+            let is_master = instance == InstanceId::Master(key);
+            let priority = match is_master {
+                true => (!is_forced).then_some(0),
+                false => Some(server.info.priority).filter(|priority| *priority != 0),
             };
             instances.push(instance);
-            voters.push(Voter { report, priority });
+            voters.push(Voter { report, priority, is_master });
         }
         choose(&voters).map(|index| (instances[index], voters[index].report))
     }
@@ -135,7 +151,7 @@ impl Sentinel {
                 self.is_reachable(facts, server) && promised.is_some_and(|it| !own.record.term.admits(it))
             };
             let has_fenced_replica = master.replicas.values().any(|replica| is_fenced(&replica.server));
-            master.is_ack_group()
+            master.has_members()
                 && (!own.is_leading || has_fenced_replica && self.predict_election(facts, key, false).is_ok())
         });
         let master = self.masters.get_mut(&key).expect("master exists");
@@ -188,11 +204,18 @@ impl Sentinel {
         let instances: Vec<InstanceId> = reports().map(|(instance, _)| instance).collect();
         let term = highest.next(self.rng.next_u64());
         for instance in instances {
-            let request = vec![b"FAILOVER".to_vec(), b"FENCE".to_vec(), term.to_string().into_bytes()];
-            self.send_request(instance, PendingRequest::Ignored, request);
+            let request = vec![b"SLAVEOF".to_vec(), b"FENCE".to_vec(), term.to_string().into_bytes()];
+            self.send_request(instance, PendingRequest::Fence, request);
         }
         self.set_ballot(key, Some(Ballot { term, since: facts.now, elected: None }));
         Step::Waiting
+    }
+
+    pub(super) fn on_fence_reply(&mut self, instance: InstanceId, reply: Element<'_>) {
+        if let (Element::Error(text), Some(server)) = (reply, self.server(instance)) {
+            let (address, text) = (self.display_address(&server.address), text.escape_ascii());
+            self.log(Level::Warning, format!("{address} does not take part in the election: {text}"));
+        }
     }
 
     pub(super) fn set_ballot(&mut self, key: Key, ballot: Option<Ballot>) {
@@ -217,9 +240,12 @@ impl Sentinel {
     pub(super) fn guarantee_report(&self, key: Key) -> Option<String> {
         let master = self.masters.get(&key).filter(|master| master.has_ack_reports())?;
         let known = master.servers(key).filter(|(_, it)| it.info_at.is_some() && it.down_since.is_none());
-        let foreign = known.filter(|(_, it)| it.info.ack_report.is_none()).map(|(_, server)| {
+        let problems = known.filter_map(|(_, server)| {
             let address = self.display_address(&server.address);
-            format!("{address} is a Redis or Valkey server or does not have the directive")
+            match &server.info.ack_report {
+                None => Some(format!("{address} is a Redis or Valkey server or does not have the directive")),
+                Some(_) => server.info.ack_problem.as_ref().map(|problem| format!("{address} says: {problem}")),
+            }
         });
         let peers = master.peers.values().filter(|peer| peer.holds_elections == Some(false)).map(|peer| {
             format!(
@@ -227,18 +253,13 @@ impl Sentinel {
                 self.display_address(&peer.address)
             )
         });
-        let mut reasons: Vec<String> = foreign.chain(peers).collect();
+        let mut reasons: Vec<String> = problems.chain(peers).collect();
         if master.server.down_since.is_some() {
             reasons.push("the master is down or waits for an election".to_owned());
-        } else if reasons.is_empty() {
-            reasons.extend(master.server.info.ack_problem.clone());
         }
         Some(match reasons.is_empty() {
             true => "The guarantee of min-replicas-to-ack holds: a failover loses no acknowledged write.".to_owned(),
-            false => format!(
-                "Writes are not being acknowledged under the guarantee of min-replicas-to-ack: {}.",
-                reasons.join("; ")
-            ),
+            false => format!("The guarantee of min-replicas-to-ack needs attention: {}.", reasons.join("; ")),
         })
     }
 }

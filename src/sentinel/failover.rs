@@ -79,6 +79,8 @@ pub struct Failover {
     pub(super) is_promotion_acked: bool,
     /// The election among the servers, once they have been asked for a fence (`min-replicas-to-ack`).
     pub(super) ballot: Option<Ballot>,
+    /// False once the failover has turned to an election among the servers instead of FAILOVER TO.
+    pub(super) may_hand_over: bool,
 }
 
 impl Failover {
@@ -169,6 +171,7 @@ impl Sentinel {
             is_handed_over: false,
             is_promotion_acked: false,
             ballot: None,
+            may_hand_over: true,
         });
         // Replica selection needs a current INFO from every server.
         for replica in master.replicas.values_mut() {
@@ -278,11 +281,13 @@ impl Sentinel {
 
     /// Returns true if the failover must hold an election among the servers. A healthy master hands over instead.
     fn needs_election(&self, master: &Master) -> bool {
-        let has_begun = master.failover.as_ref().is_some_and(|failover| failover.ballot.is_some());
+        let has_begun = master.failover.as_ref().is_some_and(|failover| !failover.may_hand_over);
         has_begun || master.is_ack_group() && !self.replaces_healthy_master(master)
     }
 
     fn elect_candidate(&mut self, facts: &Facts, key: Key, failover: Failover) {
+        let master = self.masters.get_mut(&key).expect("master exists");
+        master.failover.iter_mut().for_each(|failover| failover.may_hand_over = false);
         let why = match self.advance_election(facts, key, failover.started) {
             Step::Waiting => return,
             Step::Promote(replica) => return self.on_selected(facts, key, replica),
@@ -292,7 +297,9 @@ impl Sentinel {
         self.set_ballot(key, None);
         let master = &self.masters[&key];
         let name = &master.name;
-        if let Some(replica) = self.select_replica(facts, master).filter(|_| failover.is_forced) {
+        let has_directive = |server: &Server| server.info.ack_report.is_some();
+        let best = self.select_among(facts, master, has_directive).or_else(|| self.select_replica(facts, master));
+        if let Some(replica) = best.filter(|_| failover.is_forced) {
             let text = format!("SENTINEL FAILOVER of '{name}' ends the guarantee of min-replicas-to-ack: {why}.");
             self.log(Level::Warning, text);
             return self.on_selected(facts, key, replica);
@@ -315,7 +322,13 @@ impl Sentinel {
         if waited < limit && (awaits_replica || is_healthy && is_awaited(&master.server)) {
             return;
         }
-        let accepts = |server: &Server| (!is_healthy || is_current(server)) && !self.would_lose_writes(master, server);
+        let has_members = master.has_members();
+        let is_in_group = |server: &Server| server.info.ack_report.as_ref().is_some_and(|it| it.offset.is_some());
+        let accepts = |server: &Server| {
+            (!is_healthy || is_current(server))
+                && !self.would_lose_writes(master, server)
+                && (!has_members || is_in_group(server) && server.info.is_link_up)
+        };
         let replica = match self.select_among(facts, master, accepts) {
             Some(replica) => replica,
             None if is_healthy && waited < LINK_MS => return,
@@ -333,6 +346,9 @@ impl Sentinel {
         self.emit(Level::Notice, "+failover-state-send-slaveof-noone", instance, "");
         self.announce_promotion(instance);
         let state = if self.request_handover(key, replica) { State::HandOver } else { State::SendReplicaofNoOne };
+        if state == State::SendReplicaofNoOne && self.elect_instead_of_handover(facts, key) {
+            return;
+        }
         self.enter_failover_state(facts, key, state);
         self.advance_failover(facts, key);
     }
@@ -341,7 +357,7 @@ impl Sentinel {
     /// sent.
     fn request_handover(&mut self, key: Key, replica: Key) -> bool {
         let master = &self.masters[&key];
-        let may_hand_over = |failover: &&Failover| failover.ballot.is_none() && self.replaces_healthy_master(master);
+        let may_hand_over = |failover: &&Failover| failover.may_hand_over && self.replaces_healthy_master(master);
         let Some(failover) = master.failover.as_ref().filter(may_hand_over) else {
             return false;
         };
@@ -414,9 +430,26 @@ impl Sentinel {
         self.abort_failover(facts, key, "-failover-abort-no-good-slave", None);
     }
 
+    /// Returns to the selection of a replica, now by an election, if a direct promotion would end the guarantee of
+    /// `min-replicas-to-ack`. Returns false if it would not, or if the failover has already tried an election.
+    fn elect_instead_of_handover(&mut self, facts: &Facts, key: Key) -> bool {
+        let master = self.masters.get_mut(&key).expect("master exists");
+        let is_ack_group = master.is_ack_group();
+        let Some(failover) = master.failover.as_mut().filter(|it| is_ack_group && it.may_hand_over) else {
+            return false;
+        };
+        (failover.may_hand_over, failover.is_handed_over, failover.promoted) = (false, false, None);
+        failover.started = facts.now;
+        failover.enter(State::SelectReplica, facts.now);
+        true
+    }
+
     /// Promotes the selected replica directly, as the fallback when FAILOVER TO is not possible. Pauses the master's
     /// writes first.
     fn skip_handover(&mut self, facts: &Facts, key: Key) {
+        if self.elect_instead_of_handover(facts, key) {
+            return;
+        }
         let master = &self.masters[&key];
         let selected = master.failover.as_ref().and_then(|failover| master.replicas.get(&failover.promoted?));
         if selected.is_some_and(|it| self.would_lose_writes(master, &it.server)) {

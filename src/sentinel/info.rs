@@ -106,6 +106,7 @@ impl Info {
                 b"slave_skipped_commands" => info.has_skipped = value == b"1",
                 b"loading" => info.is_loading = value == b"1",
                 b"ack_group_report" => info.ack_report = group::parse(value),
+                b"ack_refused_replicas" => info.replicas.extend(addresses(&string())),
                 b"ack_guarantee_reason" => info.ack_problem = Some(string()),
                 b"sentinel_lease" => info.uses_lease = true,
                 b"sentinel_lease_reason" => info.uses_lease = value != NOT_OFFERED.as_bytes(),
@@ -126,6 +127,12 @@ impl Info {
 /// Parses the value of `db0:keys=3,expires=0,avg_ttl=0`.
 fn keys(value: &[u8]) -> Option<u64> {
     num::parse_u64(value.strip_prefix(b"keys=")?.split(|byte| *byte == b',').next()?)
+}
+
+/// Parses a list of hosts and ports that are all separated by spaces.
+fn addresses(text: &str) -> Vec<(String, u16)> {
+    let words: Vec<&str> = text.split(' ').collect();
+    words.chunks_exact(2).filter_map(|pair| Some((pair[0].to_owned(), pair[1].parse().ok()?))).collect()
 }
 
 /// Returns false for the all-zero replication id, which means that there is none.

@@ -50,6 +50,8 @@ pub(super) enum PendingRequest {
     /// SENTINEL DOCTOR, sent to another sentinel to detect whether it supports write leases. Only Redstart sentinels
     /// know this subcommand.
     LeaseProbe,
+    /// REPLICAOF FENCE, the first step of an election among the servers.
+    Fence,
     /// FAILOVER LEASE, which either grants the server a write lease or only exchanges lease state with it.
     Lease {
         is_granted: bool,
@@ -419,6 +421,7 @@ impl Sentinel {
             }
             PendingRequest::IsDown { ip, port } => self.on_is_master_down_reply(facts, instance, (ip, port), &elements),
             PendingRequest::Lease { is_granted } => self.on_lease_reply(facts, instance, is_granted, &elements),
+            PendingRequest::Fence => self.on_fence_reply(instance, *first),
             PendingRequest::LeaseProbe => self.on_lease_probe_reply(instance, *first),
             PendingRequest::Promote { epoch } => self.on_promotion_reply(instance, epoch, &elements),
             PendingRequest::HandOver { epoch } => self.on_handover_reply(facts, instance, epoch, *first),

@@ -56,7 +56,7 @@ impl Sentinel {
         let Some(master) = self.masters.get(&instance.master()) else { return normal };
         let normal = if master.has_ack_reports() { normal.min(1_000) } else { normal };
         let failover = master.failover.as_ref();
-        let is_electing = failover.is_some_and(|it| it.state == State::SelectReplica && it.ballot.is_some());
+        let is_electing = failover.is_some_and(|it| it.state == State::SelectReplica && master.is_ack_group());
         let is_awaited = failover.is_some_and(|failover| failover.state == State::WaitPromotion);
         let is_new = |since: Millis| (0..1_000).contains(&facts.now.since(since));
         match instance {

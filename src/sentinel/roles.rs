@@ -238,7 +238,7 @@ impl Sentinel {
     /// clients are disconnected, so that they ask for the master's address again. Returns true if the commands were
     /// sent.
     pub(super) fn send_replicaof(&mut self, instance: InstanceId, master: Option<&Address>) -> bool {
-        let lead = self.masters.get(&instance.master()).and_then(Master::lead_command);
+        let lead = self.masters.get(&instance.master()).and_then(Master::promotion_command);
         let role_change = match (master, lead) {
             (Some(master), _) => {
                 vec!["SLAVEOF".into(), self.display_host(master).into_owned(), master.port.to_string()]

@@ -68,9 +68,9 @@ fn report(server: &Server) -> Vec<String> {
 
 /// Fences a server for `term` and promotes it, as a sentinel would.
 fn elect(server: &Server, term: &str) -> Reply {
-    assert_eq!(call(server, &format!("FAILOVER FENCE {term}")), status("OK"));
+    assert_eq!(call(server, &format!("REPLICAOF FENCE {term}")), status("OK"));
     let report = report(server);
-    call(server, &format!("FAILOVER LEAD {term} {} {}", report[2], report[5].replace('-', "0")))
+    server.client().call(&["REPLICAOF", "LEAD", &format!("{term} {} {}", report[2], report[5].replace('-', "0"))])
 }
 
 /// Kills a server and returns its directory and port.
@@ -81,11 +81,11 @@ fn kill(mut server: Server) -> (TempDir, u16) {
     (server.into_dir(), port)
 }
 
-/// Sends a command whose reply the master holds, and returns the client.
+/// Sends inline commands whose last reply the master holds, and returns the client.
 fn held(master: &Server, line: &str) -> Client {
     let before: usize = master.client().info("ack_held_replies").parse().unwrap();
     let mut client = master.client();
-    client.send(&line.split(' ').collect::<Vec<_>>());
+    client.send_raw(format!("{line}\r\n").as_bytes());
     let mut observer = master.client();
     wait_until("the reply is held", || observer.info("ack_held_replies").parse::<usize>().unwrap() > before);
     client
@@ -101,7 +101,9 @@ fn all_output_that_can_depend_on_a_write_waits_for_a_replica() {
     replicas[0].signal(Signal::SIGSTOP);
     let mut clients = vec![held(&master, "RPUSH list a b"), subscriber, blocked];
     clients.extend(["LLEN list", "EVAL return(1) 0", "PUBLISH channel text"].map(|line| held(&master, line)));
+    clients.push(held(&master, "CLIENT REPLY OFF\r\nINCR n\r\nCLIENT REPLY ON"));
     assert_eq!(call(&master, "PING"), status("PONG"));
+    assert_error(call(&master, "CLIENT UNKNOWN"), "ERR unknown subcommand");
     assert_eq!(call(&master, "PUBLISH __sentinel__:hello text"), Reply::Int(0));
     // A demotion closes the clients, which shows that they have received nothing.
     assert_eq!(call(&master, &format!("REPLICAOF 127.0.0.1 {}", replicas[0].port)), status("OK"));
@@ -143,10 +145,17 @@ fn master_without_replicas_rejects_writes_until_the_directive_is_switched_off() 
     assert_eq!(call(&master, "SET a 1"), status("OK"));
     drop(replicas);
     wait_for(&master, "ack_rejects_writes", "1");
-    for write in ["SET a 2", "PUBLISH channel text", "EVAL return(redis.call('del','a')) 0"] {
+    for write in [
+        "SET a 2",
+        "PUBLISH channel text",
+        "EVAL return(redis.call('del','a')) 0",
+        "EVAL return(redis.call('publish','a','b')) 0",
+    ] {
         assert_error(call(&master, write), "NOREPLICAS");
     }
+    assert_eq!(call(&master, "CONFIG SET maxmemory-policy allkeys-lru maxmemory 1"), status("OK"));
     assert_eq!(call(&master, "GET a"), bulk("1"));
+    assert_eq!(call(&master, "CONFIG SET maxmemory 0"), status("OK"));
     assert_eq!(master.client().info("ack_guarantee_reason"), "eligible replicas are missing: 0 of 1 are connected");
     assert_eq!(call(&master, "CONFIG SET min-replicas-to-ack 0"), status("OK"));
     assert_eq!(call(&master, "SET a 2"), status("OK"));
@@ -185,7 +194,8 @@ fn master_that_restarts_empty_serves_nothing_and_keeps_its_replica_from_syncing(
         assert_eq!(call(&master, "SET a 1"), status("OK"));
         let (dir, port) = kill(master);
         let master = start(if keeps_directory { dir } else { TempDir::new() }, port, "");
-        wait_for_text(&replicas[0], "keeps its data and does not sync");
+        wait_for_text(&replicas[0], "this replica keeps its data");
+        assert_eq!(master.client().info("ack_refused_replicas"), format!("127.0.0.1 {}", replicas[0].port));
         assert_error(call(&master, "GET a"), "MASTERDOWN");
         assert_error(elect(&master, "5.1.0"), "ERR min-replicas-to-ack: this server may lack");
         assert_eq!(call(&replicas[0], "GET a"), bulk("1"));
@@ -214,7 +224,7 @@ fn restarted_master_can_be_elected_only_with_the_files_that_it_has_written() {
     let mut master = master;
     master.client().send(&["SHUTDOWN", "SAVE", "NOW"]);
     assert_eq!(master.wait(), Some(0));
-    let master = start(master.into_dir(), port, "");
+    let master = start(kill(start(master.into_dir(), port, "")).0, port, "");
     assert_eq!(report(&master)[5], restored);
     assert_eq!(elect(&master, "2.1.0"), status("OK"));
     wait_for(&master, "ack_guarantee", "1");
@@ -228,8 +238,8 @@ fn restarted_master_can_be_elected_only_with_the_files_that_it_has_written() {
 fn fence_survives_a_restart_and_a_copied_group_file_is_ignored() {
     let (master, mut replicas) = group(1, "");
     let options = format!("--replicaof 127.0.0.1 {}", master.port);
-    assert_eq!(call(&replicas[0], "FAILOVER FENCE 3.1.0"), status("OK"));
-    assert_error(call(&replicas[0], "FAILOVER FENCE 2.1.0"), "ERR min-replicas-to-ack: another election");
+    assert_eq!(call(&replicas[0], "REPLICAOF FENCE 3.1.0"), status("OK"));
+    assert_error(call(&replicas[0], "REPLICAOF FENCE 2.1.0"), "ERR min-replicas-to-ack: another election");
     let id = report(&replicas[0])[0].clone();
     let (dir, port) = kill(replicas.remove(0));
     let replica = start(dir, port, &options);
@@ -270,6 +280,32 @@ fn failover_command_keeps_the_guarantee() {
     assert_eq!(call(&replicas[0], "INCR a"), Reply::Int(2));
     assert_eq!(call(&master, "GET a"), bulk("2"));
     assert!(!replicas[0].log().contains("has ended"));
+}
+
+#[test]
+fn replicas_leave_and_join_again_when_the_master_switches_the_directive_off_and_on() {
+    let (master, replicas) = group(1, "");
+    assert_eq!(call(&master, "CONFIG SET min-replicas-to-ack 0"), status("OK"));
+    wait_for(&replicas[0], "ack_group_members", "0");
+    assert!(replicas[0].log().contains("has ended: this replica's master does not use it"));
+    assert_eq!(call(&master, "CONFIG SET min-replicas-to-ack 1"), status("OK"));
+    wait_for(&replicas[0], "ack_guarantee", "1");
+    assert!(report(&master)[4].contains(&report(&replicas[0])[0]));
+
+    let (dir, port) = kill(master);
+    let master = start(dir, port, "--min-replicas-to-ack 0");
+    assert!(master.log().contains("has ended: this server was started without it"));
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    wait_until("the replica has synced", || call(&replicas[0], "GET a") == bulk("1"));
+}
+
+#[test]
+fn server_can_set_the_directive_before_it_becomes_a_replica() {
+    let (master, _replicas) = group(1, "");
+    let new = start(TempDir::new(), free_port(), "--min-replicas-to-ack 0");
+    assert_eq!(call(&new, "CONFIG SET min-replicas-to-ack 1"), status("OK"));
+    assert_eq!(call(&new, &format!("REPLICAOF 127.0.0.1 {}", master.port)), status("OK"));
+    wait_for(&master, "ack_group_members", "3");
 }
 
 #[test]

@@ -47,7 +47,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
     ("tracking", &["base", "ds", "call"]),
     ("script", &["base", "resp", "call"]),
     ("repl", &["base", "resp"]),
-    ("sentinel", &["base", "resp"]),
+    ("sentinel", &["base", "resp", "repl"]),
     ("metrics", &["base"]),
     ("sys", &["base"]),
     ("net", &["base", "sys"]),

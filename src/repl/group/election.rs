@@ -14,6 +14,8 @@ pub struct Voter<'a> {
     pub report: &'a Report,
     /// Breaks ties between equally new nodes: the lowest value wins. `None` if the node must not be promoted.
     pub priority: Option<i64>,
+    /// True for the node that clients know as the master. It wins a tie, so that they need not move.
+    pub is_master: bool,
 }
 
 /// Returns the index of the voter to promote, or the reason why none may be promoted.
@@ -42,18 +44,17 @@ fn newest_with_quorum(voters: &[Voter<'_>], trusts_files: bool) -> Option<usize>
     let candidates = voters.iter().enumerate().filter(|(_, it)| it.priority.is_some() && offset(it).is_some());
     let best = candidates
         .filter(|(_, it)| has_quorum(it))
-        .min_by_key(|(_, it)| (Reverse(position(it)), it.priority, it.report.record.id));
+        .min_by_key(|(_, it)| (Reverse(position(it)), !it.is_master, it.priority, it.report.record.id));
     best.map(|(index, _)| index)
 }
 
-/// Returns a master that an administrator has promoted and that has no members yet.
+/// Returns the current master if an administrator has promoted it and it has no members yet.
 fn forced_master(voters: &[Voter<'_>]) -> Option<usize> {
-    let is_forced = |voter: &Voter<'_>| {
+    voters.iter().position(|voter| {
         let Report { record, offset, .. } = voter.report;
-        record.has_led && record.membership.is_empty() && !record.term.is_first() && offset.is_some()
-    };
-    let forced = voters.iter().enumerate().filter(|(_, voter)| voter.priority.is_some() && is_forced(voter));
-    forced.max_by_key(|(_, voter)| voter.report.record.term).map(|(index, _)| index)
+        let is_forced = record.is_lone_master() && !record.term.is_first();
+        voter.is_master && voter.priority.is_some() && is_forced && offset.is_some()
+    })
 }
 
 fn shortfall(voters: &[Voter<'_>]) -> String {
@@ -65,8 +66,8 @@ fn shortfall(voters: &[Voter<'_>]) -> String {
         let (needed, all) = (set.election_quorum(), set.nodes.len());
         if answering < needed {
             return format!(
-                "{needed} of the group's {all} members must answer to find all acknowledged writes, but only \
-                 {answering} can be reached"
+                "{needed} of the group's {all} members must take part to find all acknowledged writes, but only \
+                 {answering} can"
             );
         }
     }

@@ -53,9 +53,8 @@ pub struct Hello {
     pub report: Report,
 }
 
-/// An entry in the replication stream that states the master's term and the membership from there on. A marker without
-/// a term says that the master has switched the guarantee off.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// An entry in the replication stream that states the master's term and the membership from there on.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marker {
     pub term: Term,
     pub membership: Membership,
@@ -69,6 +68,17 @@ impl Record {
     pub fn new(id: NodeId) -> Record {
         let none = Term::default();
         Record { id, promised: none, term: none, has_led: false, membership: Membership::default() }
+    }
+
+    /// Returns the record of this node once it has forgotten its promises, for which it needs a new id.
+    pub(super) fn after_leaving(&self) -> Record {
+        Record::new(NodeId(self.id.0.wrapping_add(1)))
+    }
+
+    /// Returns true for a master whose group has never had members. It has acknowledged nothing under the guarantee, and
+    /// no other node knows its term.
+    pub(super) fn is_lone_master(&self) -> bool {
+        self.has_led && self.membership.is_empty()
     }
 }
 

@@ -36,8 +36,10 @@ fn master(id: u64, term: &str, offset: &str) -> Report {
 
 /// Returns the id of the elected node. A higher id has a better priority.
 fn elect(reports: &[Report]) -> Option<u64> {
-    let voters: Vec<Voter<'_>> =
-        reports.iter().map(|report| Voter { report, priority: Some(-(report.record.id.0 as i64)) }).collect();
+    let voters: Vec<Voter<'_>> = reports
+        .iter()
+        .map(|report| Voter { report, priority: Some(-(report.record.id.0 as i64)), is_master: false })
+        .collect();
     choose(&voters).ok().map(|index| reports[index].record.id.0)
 }
 
@@ -65,6 +67,14 @@ fn restored_master_wins_only_if_the_replicas_are_not_enough() {
     assert_eq!(elect(&[restored.clone(), replica(2, FIRST, "20"), replica(3, FIRST, "10")]), Some(2));
     assert_eq!(elect(&[restored.clone(), replica(2, FIRST, "-")]), Some(1));
     assert_eq!(elect(&[restored, replica(2, SECOND, "-")]), None);
+}
+
+#[test]
+fn replica_that_was_promoted_by_force_does_not_replace_the_members() {
+    let mut forced = master(3, "1000.1.0", "10");
+    forced.record.membership = Membership::default();
+    assert_eq!(elect(&[replica(2, FIRST, "20"), forced.clone()]), None);
+    assert_eq!(choose(&[Voter { report: &forced, priority: Some(1), is_master: true }]), Ok(0));
 }
 
 #[test]

@@ -148,17 +148,18 @@ impl MasterLink {
         self.node.is_some_and(|node| node.address_lost)
     }
 
-    /// Handles the reply to REPLCONF ack-group. A master that rejects it does not check this replica's promise either.
+    /// Handles the reply to REPLCONF ack-group. A master that does not use `min-replicas-to-ack` replies `+OFF`, or does
+    /// not know the option.
     fn on_group_reply(&mut self, now: Millis, line: &[u8]) {
         let has_promised = self.group_hello.as_ref().is_some_and(|hello| !hello.report.record.promised.is_none());
-        if line.first() == Some(&b'+') || !has_promised {
+        if line == b"+OK" || !has_promised {
             return self.on_optional(Step::Group, "ack-group", line);
         }
-        let cause = match cause_of(line) {
-            Cause::Rejected(_) => Cause::OutsideGroup("it does not support min-replicas-to-ack".to_owned()),
-            other => other,
-        };
-        self.abort_handshake(now, cause, Retry::Delayed);
+        if line != b"+OFF" && !line.starts_with(b"-ERR Unrecognized REPLCONF option") {
+            return self.abort_handshake(now, cause_of(line), Retry::Delayed);
+        }
+        self.actions.push_back(Action::LeaveGroup);
+        self.reconnect(now);
     }
 
     fn on_node_id_header(&mut self, now: Millis, line: &[u8]) {
@@ -348,7 +349,7 @@ impl MasterLink {
 fn cause_of(line: &[u8]) -> Cause {
     let Some(error) = line.strip_prefix(b"-") else { return Cause::NotRedis(quote(line)) };
     if let Some(why) = error.strip_prefix(b"NOMASTERLINK min-replicas-to-ack: ") {
-        return Cause::OutsideGroup(format!("it has replied '{}'", quote(why)));
+        return Cause::RefusedByGroup(quote(why));
     }
     let code = error.split(|b| *b == b' ').next().unwrap_or(b"");
     match code {

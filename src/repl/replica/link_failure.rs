@@ -48,8 +48,8 @@ pub enum Cause {
     InvalidStream(String),
     /// This server could not store the received RDB.
     Storage(String),
-    /// This replica has `min-replicas-to-ack` set, and the master may lack acknowledged writes.
-    OutsideGroup(String),
+    /// The master has `min-replicas-to-ack` set and may lack acknowledged writes.
+    RefusedByGroup(String),
     GroupFile(String),
 }
 
@@ -123,10 +123,9 @@ impl Cause {
             Cause::BadSnapshot(what) => format!("the RDB sent by {at} cannot be loaded: {what}"),
             Cause::InvalidStream(what) => format!("the replication stream from {at} is invalid: {what}"),
             Cause::Storage(what) => format!("the RDB from {at} cannot be stored locally: {what}"),
-            Cause::OutsideGroup(why) => format!(
-                "this replica keeps its data and does not sync with {at}, because {why}; to sync anyway set \
-                 min-replicas-to-ack to 0 on this replica"
-            ),
+            Cause::RefusedByGroup(why) => {
+                format!("this replica keeps its data, because {at} refuses to sync (min-replicas-to-ack): {why}")
+            }
             Cause::GroupFile(what) => format!("this replica cannot join the group of {at}: {what}"),
         }
     }
@@ -237,7 +236,7 @@ impl Cause {
             | Cause::BadSnapshot(text)
             | Cause::InvalidStream(text)
             | Cause::Storage(text)
-            | Cause::OutsideGroup(text)
+            | Cause::RefusedByGroup(text)
             | Cause::GroupFile(text)
             | Cause::WrongNode { found: text, .. }
             | Cause::ConnectionLost { how: text, .. } => *text = quote(text.as_bytes()),

@@ -441,7 +441,7 @@ impl World {
                 }
                 Action::Online(start) => self.online(at, start),
                 Action::Offline => self.nodes[at].input.clear(),
-                Action::FailoverAccepted | Action::FailoverRejected => {
+                Action::FailoverAccepted | Action::FailoverRejected | Action::LeaveGroup => {
                     let accepted = action == Action::FailoverAccepted;
                     self.nodes[at].failover.on_psync_reply(accepted);
                     self.failover_actions(at);

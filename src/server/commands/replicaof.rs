@@ -48,6 +48,11 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.config.cluster_enabled {
         return Err(CmdError::Fixed("ERR REPLICAOF not allowed in cluster mode."));
     }
+    // A term contains dots, so it cannot be the port of a host with one of these names.
+    let is_election_step = |name: &str| call.args.is(1, name) && call.arg(2).contains(&b'.');
+    if is_election_step("FENCE") || is_election_step("LEAD") && !srv.replication.failover.is_active() {
+        return roles::election_command(srv, call);
+    }
     if srv.replication.failover.is_active() {
         return Err(CmdError::Fixed("ERR REPLICAOF not allowed while failing over."));
     }

@@ -99,6 +99,7 @@ fn replconf(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let client = &mut srv.clients[client_index];
     let link = client.link.get_or_insert_default();
     match link.options.apply(&args).map_err(|text| CmdError::text(format!("ERR {text}")))? {
+        Replconf::Ok if call.args.is(1, "ack-group") && !srv.replication.group.is_on() => call.reply.status("OFF"),
         Replconf::Ok => call.reply.ok(),
         Replconf::Ack(Some(acked)) if client.flags.contains(ClientFlags::REPLICA) => {
             srv.replica_acked(client_index, acked)

@@ -46,6 +46,7 @@ impl<'a> CheckContext<'a> {
         const USES_DATA: CommandFlags = WRITE.or(READONLY).or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
         match self.spec.name {
             "publish" => self.args.opt(1) != Some(HELLO_CHANNEL),
+            "function|list" | "function|dump" => true,
             "exec" => self.has_conditions() || self.srv.queued_flags(self.client_index).has(USES_DATA),
             _ => self.flags.has(USES_DATA),
         }
@@ -128,7 +129,7 @@ bitflags::bitflags! {
         const CLUSTER = 1 << 13;
         /// The write lease that sentinels grant to this master has expired, so they may have failed it over.
         const LEASE = 1 << 14;
-        /// This server is a master with `min-replicas-to-ack`, so its output waits for replicas.
+        /// `min-replicas-to-ack` is set, so the output of a master waits for replicas.
         const ACK_GROUP = 1 << 15;
     }
 }
@@ -312,7 +313,7 @@ fn ack_group(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if !group.rejects_writes() || !v.uses_data() {
         return Ok(());
     }
-    group.check_access(v.has_any(WRITE) || ["publish", "spublish"].contains(&v.spec.name))
+    group.check_access(v.has_any(WRITE) || ["publish", "spublish", "pfcount"].contains(&v.spec.name))
 }
 
 fn async_loading(v: &CheckContext<'_>) -> Result<(), CmdError> {

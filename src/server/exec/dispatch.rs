@@ -65,7 +65,10 @@ fn reject_unknown(srv: &mut Server, client_index: ClientIndex, unknown: Unknown,
     if srv.clients[client_index].flags.contains(Flags::IMPORT) {
         return import::reject(srv, client_index, args, &error);
     }
-    let before = reply.len();
+    let (before, holds_replies) = (reply.len(), srv.exec.has_flag(SlowPathFlags::ACK_GROUP));
+    if holds_replies {
+        begin_held_command(srv, client_index, None, args, reply);
+    }
     begin_reply_mode(srv, client_index);
     let is_replica = srv.clients[client_index].flags.contains(Flags::REPLICA);
     reject(srv, client_index, None, &error, reply);
@@ -78,6 +81,9 @@ fn reject_unknown(srv: &mut Server, client_index: ClientIndex, unknown: Unknown,
         flags.remove(Flags::TRACKING_CACHING);
     }
     apply_reply_mode(srv, client_index, before, reply);
+    if holds_replies {
+        srv.replication.group.held.end_command(&srv.clients[client_index], client_index, reply, false);
+    }
 }
 
 /// Returns true if the command name is the start of an HTTP POST request line or of a Host header.
@@ -117,17 +123,8 @@ fn dispatch_slow_path(
     srv.clients.append_pending_pushes(client_index, reply);
     let before = reply.len();
     let holds_replies = srv.exec.has_flag(SlowPathFlags::ACK_GROUP);
-    let mut subscribes_to_hellos = false;
-    if holds_replies {
-        let uses_data = passed.is_ok() && checks::uses_data(srv, client_index, command_id, args);
-        let name = srv.registry.entry(command_id).spec.name;
-        subscribes_to_hellos = name == "subscribe"
-            && args.from(1).eq([HELLO_CHANNEL])
-            && !srv.clients[client_index].flags.contains(Flags::SUBSCRIBED)
-            && reply.proto == Proto::Resp2
-            && passed.is_ok();
-        srv.replication.group.held.begin_command(&srv.clients[client_index], client_index, reply, uses_data);
-    }
+    let subscribes_to_hellos =
+        holds_replies && begin_held_command(srv, client_index, passed.is_ok().then_some(command_id), args, reply);
     if let Err(error) = passed {
         if matches!(error, CmdError::NoPermission(_)) {
             let client = &srv.clients[client_index];
@@ -162,6 +159,24 @@ fn dispatch_slow_path(
     if holds_replies {
         srv.replication.group.held.end_command(&srv.clients[client_index], client_index, reply, subscribes_to_hellos);
     }
+}
+
+/// Decides whether the reply to a command waits for replicas. `accepted` is `None` if the command is rejected. Returns
+/// true if the command subscribes a sentinel to the hello channel.
+fn begin_held_command(
+    srv: &mut Server,
+    client_index: ClientIndex,
+    accepted: Option<CommandId>,
+    args: Args<'_>,
+    reply: &ReplyBuf,
+) -> bool {
+    let uses_data = accepted.is_some_and(|command_id| checks::uses_data(srv, client_index, command_id, args));
+    let client = &srv.clients[client_index];
+    srv.replication.group.held.begin_command(client, client_index, reply, uses_data);
+    accepted.is_some_and(|command_id| srv.registry.entry(command_id).spec.name == "subscribe")
+        && args.from(1).eq([HELLO_CHANNEL])
+        && !client.flags.contains(Flags::SUBSCRIBED)
+        && reply.proto == Proto::Resp2
 }
 
 /// Ends the transaction of a rejected EXEC and returns the error to reply with. A redirection is returned unchanged.
@@ -304,12 +319,14 @@ fn clip(bytes: &[u8], max: usize) -> &[u8] {
     &bytes[..bytes.len().min(max)]
 }
 
+/// The flags of the commands that a read-only replica must check.
+const MAY_CHANGE: CommandFlags = WRITE.or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
+
 impl Server {
     /// Returns true if a command may skip the pre-execution checks on a read-only replica: the only slow-path flag is
     /// `READ_ONLY`, and the command cannot write. Scripts and functions (`NO_MANDATORY_KEYS`) still need the checks.
     #[inline]
     fn replica_fast_path_ok(&self, command_id: CommandId) -> bool {
-        const MAY_CHANGE: CommandFlags = WRITE.or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
         self.exec.slow_path_flags == SlowPathFlags::READ_ONLY
             && !self.registry.entry(command_id).spec.flags.has(MAY_CHANGE)
     }
@@ -318,9 +335,13 @@ impl Server {
     /// use the dataset takes the slow path, which exempts its reply from waiting for replicas.
     #[inline]
     fn ack_group_fast_path_ok(&self, command_id: CommandId) -> bool {
-        self.exec.slow_path_flags == SlowPathFlags::ACK_GROUP
-            && !self.replication.group.rejects_writes()
-            && self.registry.entry(command_id).spec.flags.has(WRITE.or(READONLY))
+        let (state, flags) = (self.exec.slow_path_flags, || self.registry.entry(command_id).spec.flags);
+        if state == SlowPathFlags::ACK_GROUP {
+            return !self.replication.group.rejects_writes() && flags().has(WRITE.or(READONLY));
+        }
+        state == SlowPathFlags::ACK_GROUP | SlowPathFlags::READ_ONLY
+            && flags().has(READONLY)
+            && !flags().has(MAY_CHANGE)
     }
 }
 

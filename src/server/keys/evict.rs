@@ -134,7 +134,8 @@ pub(in crate::server) fn has_evictable_keys(ks: &Keyspace, config: &Config) -> b
 /// client pause, the dataset must not change.
 pub(in crate::server) fn is_active(srv: &Server) -> bool {
     let left_to_master = srv.replication.is_replica() && srv.config.replica_ignore_maxmemory;
-    let writes_paused = srv.pause.is_on() || srv.exec.has_flag(SlowPathFlags::LEASE);
+    let writes_paused =
+        srv.pause.is_on() || srv.exec.has_flag(SlowPathFlags::LEASE) || srv.replication.group.rejects_writes();
     !(srv.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || left_to_master)
 }
 

@@ -17,7 +17,7 @@ mod status;
 use crate::base::millis::Millis;
 use crate::call::{CmdError, CmdResult};
 use crate::config::{AppendFsync, Config};
-use crate::repl::group::{Follower, Group, LeaderFacts, Marker};
+use crate::repl::group::{Follower, Group, LeaderFacts, Report};
 use crate::repl::master::PeerState;
 use crate::repl::{Replicas, command};
 use crate::server::Server;
@@ -64,6 +64,8 @@ pub struct AckGroup {
     access: Access,
     /// The online replicas that take part, as of the last event loop iteration.
     followers: Vec<Follower>,
+    /// The host and port of each replica that this master has refused since it was last leading.
+    refused: Vec<String>,
     aof: AofProgress,
     /// On a replica, the offset of the last ACK that was sent without a request.
     acked: u64,
@@ -100,6 +102,11 @@ impl Config {
     /// Returns how long a reply waits for replicas before its client is closed.
     fn ack_wait_ms(&self) -> i64 {
         if self.min_replicas_max_lag == 0 { DEFAULT_WAIT_MS } else { i64::from(self.min_replicas_max_lag) * 1_000 }
+    }
+
+    /// Returns how long a replica counts without sending an ACK. An idle replica sends one only about once a second.
+    fn max_silence_ms(&self) -> i64 {
+        self.ack_wait_ms() + 999
     }
 }
 
@@ -141,6 +148,10 @@ impl AckGroup {
     /// Keeps the `data` line of the group file current. `applied` is the result of `Replication::applied_offset`.
     fn track_aof(&mut self, aof: &Aof, config: &Config, applied: Option<u64>, now: Millis) {
         let Some(core) = &self.core else { return };
+        if core.offset(applied) == Some(Report::RESTORED) && self.held.is_on() && !config.appendonly {
+            // The dataset of a restarted master equals its snapshot until the election.
+            return;
+        }
         let mode = match () {
             () if core.offset(applied).is_none() || aof.complete_file().is_none() => AofMode::Unusable,
             () if config.appendfsync == AppendFsync::Always && !config.no_appendfsync_on_rewrite => AofMode::Fsynced,
@@ -153,11 +164,6 @@ impl AckGroup {
         let path = aof.complete_file().filter(|_| mode != AofMode::Unusable);
         self.file.set_data(path.and_then(|path| file::aof_identity(path, mode == AofMode::Fsynced)), core.record());
     }
-}
-
-/// Encodes a marker. Redis and Valkey replicas answer it with an ACK and ignore its text.
-fn marker_command(marker: &Marker) -> Vec<u8> {
-    command(&[b"REPLCONF", b"GETACK", marker.to_string().as_bytes()])
 }
 
 impl Replication {
@@ -175,10 +181,11 @@ impl Replication {
         };
         let facts = LeaderFacts { now, acks: config.min_replicas_to_ack as usize, followers };
         core.advance(&facts, file, |marker| {
-            backlog.append(&marker_command(marker));
+            // Redis and Valkey replicas answer this with an ACK and ignore its text.
+            backlog.append(&command(&[b"REPLCONF", b"GETACK", marker.to_string().as_bytes()]));
             backlog.offset()
         });
-        let (accepts_writes, committed) = (core.accepts_writes(&facts, config.ack_wait_ms()), core.committed());
+        let (accepts_writes, committed) = (core.accepts_writes(&facts, config.max_silence_ms()), core.committed());
         match () {
             () if accepts_writes => Access::All,
             () if committed >= Some(self.last_write_offset()) => Access::Reads,
@@ -206,6 +213,9 @@ pub(in crate::server) fn update(srv: &mut Server) {
     let group = &mut replication.group;
     let written = group.aof.advance(&srv.persistence.aof, last_write);
     let committed = group.core.as_ref().and_then(Group::committed);
+    if committed.is_some() {
+        group.refused.clear();
+    }
     group.held.release(&mut srv.clients, committed.map(|offset| offset.min(written).min(last_write)));
     let closed = group.held.close_late(&mut srv.clients, now.plus(-srv.config.ack_wait_ms()));
     if closed > 0 {
@@ -218,7 +228,7 @@ pub(in crate::server) fn update(srv: &mut Server) {
 }
 
 fn set_access(srv: &mut Server, access: Access) {
-    srv.exec.set_flag(SlowPathFlags::ACK_GROUP, srv.replication.group.held.is_on());
+    srv.exec.set_flag(SlowPathFlags::ACK_GROUP, true);
     let rejected = srv.replication.group.rejects_writes();
     srv.replication.group.access = access;
     if rejected == srv.replication.group.rejects_writes() {

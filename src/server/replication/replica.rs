@@ -357,6 +357,7 @@ impl Server {
             Action::Offline => self.replication.forget_unapplied(),
             Action::FailoverAccepted => self.on_failover_psync_reply(true),
             Action::FailoverRejected => self.on_failover_psync_reply(false),
+            Action::LeaveGroup => self.replication.group.leave(),
         }
     }
 

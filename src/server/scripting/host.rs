@@ -486,8 +486,12 @@ fn min_replicas(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
     let srv = &host.srv;
     let few =
         srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !srv.replication.has_enough_replicas(&srv.clock, &srv.config);
-    let few = few || srv.replication.group.rejects_writes();
-    if few && host.may_refuse_write(flags) { Err(CmdError::NoReplicas) } else { Ok(()) }
+    let cannot_commit = srv.replication.group.rejects_writes() && flags.has(WRITE.or(MAY_REPLICATE));
+    if few && host.may_refuse_write(flags) || cannot_commit && host.may_refuse_write(WRITE) {
+        Err(CmdError::NoReplicas)
+    } else {
+        Ok(())
+    }
 }
 
 fn memory(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {

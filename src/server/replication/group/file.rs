@@ -84,12 +84,13 @@ impl GroupFile {
         }
     }
 
-    pub fn remove(&self) {
-        if let Err(error) = std::fs::remove_file(&self.path)
-            && error.kind() != io::ErrorKind::NotFound
-        {
+    /// Removes the file, and returns true if there was one.
+    pub fn remove(&self) -> bool {
+        let exists = self.path.exists();
+        if exists && let Err(error) = std::fs::remove_file(&self.path) {
             log::warn!("Can't remove '{}': {}.", self.path.display(), reason(&error));
         }
+        exists
     }
 
     fn write(&self, record: &Record) -> io::Result<()> {

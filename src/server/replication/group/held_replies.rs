@@ -24,6 +24,9 @@ struct Progress {
     tagged: u64,
     /// True if the client has subscribed to the sentinels' hello channel and to nothing else.
     reads_hellos: bool,
+    /// True if the client has used the dataset since its output was last tagged. With CLIENT REPLY OFF, the reply to a
+    /// later command is the only acknowledgement.
+    has_used_data: bool,
 }
 
 /// Output that waits for a replication offset to be committed.
@@ -88,6 +91,7 @@ impl HeldReplies {
         let end = position(client, reply, reply.len());
         let is_committed = last_write.is_some() && last_write <= self.committed;
         let progress = self.progress(client_ref);
+        progress.has_used_data &= last_write.is_none() || progress.tagged >= end;
         if is_committed || progress.reads_hellos || client.flags.contains(Flags::REPLICA) || client.discards_replies() {
             (progress.released, progress.tagged) = (end, end);
             return reply.len();
@@ -109,9 +113,11 @@ impl HeldReplies {
     /// client is held, `end_command` releases the command's reply.
     pub fn begin_command(&mut self, client: &Client, index: ClientIndex, reply: &ReplyBuf, uses_data: bool) {
         let (client_ref, start) = (client.reference(index), position(client, reply, reply.len()));
+        let is_on = self.is_on;
         let progress = self.progress(client_ref);
+        progress.has_used_data |= uses_data && is_on;
         let is_clear = std::mem::take(&mut progress.reads_hellos) || progress.released >= start || start == client.sent;
-        self.exempt = (is_clear && !uses_data).then_some(client_ref);
+        self.exempt = (is_clear && !uses_data && !progress.has_used_data).then_some(client_ref);
     }
 
     /// Call after a command has run. `subscribes_to_hellos` is true if it was the SUBSCRIBE command of a sentinel.
@@ -120,7 +126,7 @@ impl HeldReplies {
         if self.exempt.take() == Some(client_ref) {
             let end = position(client, reply, reply.len());
             *self.progress(client_ref) =
-                Progress { client: client.id, released: end, tagged: end, reads_hellos: subscribes_to_hellos };
+                Progress { released: end, tagged: end, reads_hellos: subscribes_to_hellos, ..Progress::new(client.id) };
         }
     }
 
@@ -186,6 +192,6 @@ impl HeldReplies {
 
 impl Progress {
     fn new(client: ClientId) -> Progress {
-        Progress { client, released: 0, tagged: 0, reads_hellos: false }
+        Progress { client, released: 0, tagged: 0, reads_hellos: false, has_used_data: false }
     }
 }

@@ -2,7 +2,7 @@
 //! promotions and demotions, and the connection of a replica.
 
 use super::file::{self, GroupFile};
-use super::{Access, AckGroup, marker_command, set_access, update};
+use super::{Access, AckGroup, set_access, update};
 use crate::base::rng::Rng;
 use crate::call::{Call, ClientIndex, CmdError, CmdResult};
 use crate::config::Config;
@@ -10,9 +10,13 @@ use crate::repl::group::{Group, Hello, Marker, NodeId, Record, Refusal, Store, T
 use crate::repl::replica::CloseReason;
 use crate::server::Server;
 use crate::server::client::clients::Clients;
+use crate::server::exec::checks::SlowPathFlags;
 use crate::server::persistence::aof::Aof;
 use crate::server::replication::Replication;
 use crate::sys::clock::Clock;
+
+/// The maximum number of refused replicas that INFO lists.
+const REFUSED_MAX: usize = 32;
 
 fn refused(refusal: Refusal) -> CmdError {
     CmdError::text(format!("ERR min-replicas-to-ack: {}", refusal.text()))
@@ -32,7 +36,10 @@ impl AckGroup {
     pub fn restore(&mut self, config: &Config, clock: &Clock, aof: &Aof) {
         let Some(core) = &mut self.core else {
             // The writes from now on are outside the guarantee, so the record would be wrong at a later start.
-            return GroupFile::new(config).remove();
+            if GroupFile::new(config).remove() {
+                log::warn!("The guarantee of min-replicas-to-ack has ended: this server was started without it.");
+            }
+            return;
         };
         let (record, data) = self.file.read().unwrap_or_else(|| (core.record().clone(), None));
         let loaded = match aof.complete_file() {
@@ -46,6 +53,23 @@ impl AckGroup {
         self.file.save(core.record());
         if config.replicaof.is_none() {
             self.held.switch_on();
+        }
+    }
+
+    /// Leaves the group, because this replica's master does not use `min-replicas-to-ack`.
+    pub(in crate::server::replication) fn leave(&mut self) {
+        if let Some(core) = &mut self.core {
+            log::warn!("The guarantee of min-replicas-to-ack has ended: this replica's master does not use it.");
+            core.leave(&mut self.file);
+        }
+    }
+
+    /// Remembers a replica that may not sync, so that sentinels can discover it for the election.
+    pub(in crate::server::replication) fn record_refused(&mut self, (host, port): (String, i64)) {
+        let is_plain = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:-_%".contains(&byte));
+        let address = format!("{host} {port}");
+        if is_plain && port > 0 && self.refused.len() < REFUSED_MAX && !self.refused.contains(&address) {
+            self.refused.push(address);
         }
     }
 }
@@ -76,15 +100,10 @@ impl Replication {
         clients: &mut Clients,
         master: ClientIndex,
         text: &[u8],
-        rng: &mut Rng,
     ) {
         let AckGroup { core: Some(core), file, .. } = &mut self.group else { return };
         let Some(marker) = parse::<Marker>(text) else { return };
-        if marker.term.is_none() {
-            if core.on_switched_off(&marker, NodeId(rng.next_u64()), file) {
-                log::warn!("The guarantee of min-replicas-to-ack has ended: the master has switched it off.");
-            }
-        } else if core.on_marker(&marker, file).is_err() {
+        if core.on_marker(&marker, file).is_err() {
             let error = file.error.clone().unwrap_or_default();
             self.record_master_close_reason(clients, master, CloseReason::GroupFile(error));
             clients.close_asap(master);
@@ -106,16 +125,14 @@ pub(in crate::server) fn apply_config(srv: &mut Server) {
         }
     } else if was_on && !is_on {
         log::warn!("The guarantee of min-replicas-to-ack has ended: the directive was set to 0.");
-        if !replication.is_replica() && replication.is_propagating() {
-            let sessions = replication.replicas.iter().filter_map(|peer| Some(peer.options.group.as_ref()?.session));
-            let marker = Marker { sessions: sessions.collect(), ..Marker::default() };
-            replication.backlog.append(&marker_command(&marker));
-        }
         replication.group.held.switch_off(&mut srv.clients);
         replication.group.file.remove();
-        set_access(srv, Access::All);
-        srv.replication.group = AckGroup::default();
+        replication.group = AckGroup::default();
+        srv.refresh_hide_expired();
+        // The replicas learn of the change when they reconnect.
+        srv.drop_replicas();
     }
+    srv.exec.set_flag(SlowPathFlags::ACK_GROUP, is_on);
     let Some(replica) = &mut srv.replication.replica_state else { return };
     let announced = replica.link.group_hello.as_ref().map(|hello| hello.is_eligible);
     if announced != is_on.then_some(srv.config.replica_priority != 0) && !replica.link.is_loading() {
@@ -140,8 +157,7 @@ pub(in crate::server) fn force_promotion(srv: &mut Server) {
     if srv.replication.group.core.as_ref().is_some_and(|core| !core.is_leading()) {
         log::warn!(
             "The guarantee of min-replicas-to-ack has ended: this server became the master without an election, so it \
-             may lack acknowledged writes. The guarantee applies again once {} replicas follow it.",
-            srv.config.min_replicas_to_ack
+             may lack acknowledged writes. The guarantee applies again once enough replicas follow it."
         );
         start_group(srv, true);
     }
@@ -167,7 +183,7 @@ pub(in crate::server::replication) fn on_demotion(srv: &mut Server) {
     update(srv);
     let last_write = srv.replication.last_write_offset();
     let group = &mut srv.replication.group;
-    group.core.iter_mut().for_each(|core| core.step_down(last_write));
+    group.core.iter_mut().for_each(|core| core.demote(last_write, &mut group.file));
     let closed = group.held.close_uncommitted(&mut srv.clients, last_write);
     if closed > 0 {
         log::warn!("This master was replaced. Closed {closed} client connections whose writes may be lost.");
@@ -190,6 +206,7 @@ pub(in crate::server::replication) fn admit_replica(srv: &mut Server, hello: Opt
     let admitted = match srv.replication.group.core.as_ref().filter(|_| !is_replica) {
         Some(core) => core.admit(promised),
         None if promised.is_none() => Ok(()),
+        None if is_replica => Err(Refusal::IsReplica),
         None => Err(Refusal::NotLeading),
     };
     admitted.map_err(|refusal| CmdError::text(format!("NOMASTERLINK min-replicas-to-ack: {}", refusal.text())))
@@ -210,7 +227,8 @@ pub(in crate::server::replication) fn take_over(srv: &mut Server, hello: Option<
     Ok(())
 }
 
-/// Handles FAILOVER FENCE and FAILOVER LEAD, the two steps of a sentinel's election.
+/// Handles `REPLICAOF FENCE term` and `REPLICAOF LEAD "term elected-term elected-offset"`, the two steps of a sentinel's
+/// election. They are forms of REPLICAOF because every sentinel's ACL user may run that command.
 pub(in crate::server) fn election_command(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.persistence.loading.is_some() {
         return Err(CmdError::Loading);
@@ -219,8 +237,9 @@ pub(in crate::server) fn election_command(srv: &mut Server, call: &mut Call<'_>)
     let AckGroup { core: Some(core), file, .. } = &mut srv.replication.group else {
         return Err(CmdError::Fixed("ERR min-replicas-to-ack is not set on this server"));
     };
-    let term_at = |at: usize| call.args.opt(at).and_then(parse::<Term>).ok_or(CmdError::Syntax);
-    let term = term_at(2)?;
+    let word = |at: usize| call.arg(2).split(|byte| *byte == b' ').nth(at);
+    let term_at = |at: usize| word(at).and_then(parse::<Term>).ok_or(CmdError::Syntax);
+    let term = term_at(0)?;
     if call.args.is(1, "fence") {
         if core.fence(term, last_write, file).map_err(refused)? {
             log::warn!("A sentinel has started an election for term {term}. This server ignores older masters now.");
@@ -229,7 +248,7 @@ pub(in crate::server) fn election_command(srv: &mut Server, call: &mut Call<'_>)
             srv.drop_replicas();
         }
     } else {
-        let elected = (term_at(3)?, call.args.opt(4).and_then(parse).ok_or(CmdError::Syntax)?);
+        let elected = (term_at(1)?, word(2).and_then(parse).ok_or(CmdError::Syntax)?);
         let was_leading = core.is_leading();
         core.lead(term, elected, applied, file).map_err(refused)?;
         if !was_leading {

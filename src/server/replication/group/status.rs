@@ -18,6 +18,9 @@ impl Replication {
         out.flag("ack_rejects_writes", self.group.rejects_writes());
         out.line("ack_held_replies", self.group.held.count());
         out.line("ack_group_members", core.record().membership.0.last().map_or(0, |set| set.nodes.len()));
+        if !self.is_replica() && !self.group.refused.is_empty() {
+            out.line("ack_refused_replicas", self.group.refused.join(" "));
+        }
         out.line("ack_group_report", core.report(self.applied_offset()).to_string());
     }
 
@@ -40,7 +43,7 @@ impl Replication {
 
     fn master_problem(&self, core: &Group, config: &Config) -> Option<String> {
         let (acks, followers) = (config.min_replicas_to_ack as usize, &self.group.followers);
-        let usable = followers.iter().filter(|it| it.is_eligible && it.silent_ms <= config.ack_wait_ms()).count();
+        let usable = followers.iter().filter(|it| it.is_eligible && it.silent_ms <= config.max_silence_ms()).count();
         let is_foreign = |peer: &&crate::repl::master::Peer| {
             peer.options.group.is_none() && !peer.old_protocol && !peer.options.rdb_only
         };
@@ -54,9 +57,10 @@ impl Replication {
             () if !core.is_leading() => "this master has restarted or is being replaced and waits for an election; \
                                          without sentinels run REPLICAOF NO ONE"
                 .to_owned(),
-            () if core.is_forced() => format!(
-                "this master was promoted by force and does not wait for replicas until {acks} of them are connected"
-            ),
+            () if core.is_forced() => {
+                "this master was promoted by force and does not wait for replicas until enough of them are connected"
+                    .to_owned()
+            }
             () if self.group.access == Access::All => return foreign,
             () if usable < acks => format!("eligible replicas are missing: {usable} of {acks} are connected"),
             () => "too few of the connected replicas are members of the group; if the members are gone for good set \

@@ -46,9 +46,6 @@ impl Server {
         if call.args.is(1, "lease") {
             return self.failover_lease(call);
         }
-        if call.args.is(1, "fence") || call.args.is(1, "lead") {
-            return roles::election_command(self, call);
-        }
         let args: Vec<&[u8]> = call.args.from(1).collect();
         let candidates = self.replication.failover_candidates(&self.clients);
         let facts = self.replication.failover_facts(&self.clock, &candidates);

@@ -84,7 +84,9 @@ impl Server {
             self.on_psync_failover(call, options.group.as_ref())?;
         }
         if psync || options.group.is_some() {
-            roles::admit_replica(self, options.group.as_ref())?;
+            let address = self.clients[client_index].replica_address();
+            let admitted = roles::admit_replica(self, options.group.as_ref());
+            admitted.inspect_err(|_| self.replication.group.record_refused(address))?;
         }
         let facts = SyncFacts {
             failing_over: self.replication.failover.is_active(),
