@@ -147,7 +147,9 @@ impl Sentinel {
         let master = &self.masters[&key];
         let needs_election = master.server.info.ack_report.as_ref().is_some_and(|own| {
             let is_fenced = |server: &Server| {
-                let promised = server.info.ack_report.as_ref().map(|report| report.record.promised);
+                // A replica that was promoted by force forgets its term when it is made a replica again.
+                let report = server.info.ack_report.as_ref().filter(|report| !report.record.is_lone_master());
+                let promised = report.map(|report| report.record.promised);
                 self.is_reachable(facts, server) && promised.is_some_and(|it| !own.record.term.admits(it))
             };
             let has_fenced_replica = master.replicas.values().any(|replica| is_fenced(&replica.server));

@@ -77,7 +77,7 @@ impl Record {
 
     /// Returns true for a master whose group has never had members. It has acknowledged nothing under the guarantee, and
     /// no other node knows its term.
-    pub(super) fn is_lone_master(&self) -> bool {
+    pub fn is_lone_master(&self) -> bool {
         self.has_led && self.membership.is_empty()
     }
 }
