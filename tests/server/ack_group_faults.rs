@@ -61,7 +61,7 @@ fn master_partitioned_with_one_replica_is_not_replaced() {
         let (master, majority) = (run.master, &SENTINELS[1..]);
         run.nodes.isolate(&[master, run.replicas()[0], SENTINELS[0]]);
         let reason = "No failover of 'main', because it could lose acknowledged writes (min-replicas-to-ack): 2 of the \
-                      group's 3 members must answer to find all acknowledged writes, but only 1 can be reached";
+                      group's 3 members must take part to find all acknowledged writes, but only 1 can";
         wait_until("a sentinel to refuse the failover", || {
             majority.iter().any(|sentinel| run.nodes.log(*sentinel).contains(reason))
         });
