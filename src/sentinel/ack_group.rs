@@ -55,7 +55,16 @@ impl Master {
     }
 
     /// Returns true if writes may have been acknowledged under the guarantee, so that a failover needs an election.
+    ///
+    /// A server without a record does not show that no group exists: it may be loading or may have lost its files, while
+    /// the members are unreachable. Only a master that is known not to have the directive shows that.
     pub(super) fn is_ack_group(&self) -> bool {
+        let lacks_directive = self.server.info_at.is_some() && self.server.info.ack_report.is_none();
+        self.has_ack_members() || self.has_ack_reports() && !lacks_directive
+    }
+
+    /// Returns true if the master or a replica that is not down reports that the group has formed.
+    fn has_ack_members(&self) -> bool {
         let is_member = |server: &Server| {
             server.info.ack_report.as_ref().is_some_and(|report| !report.record.membership.is_empty())
         };
@@ -135,7 +144,7 @@ impl Sentinel {
                 self.is_reachable(facts, server) && promised.is_some_and(|it| !own.record.term.admits(it))
             };
             let has_fenced_replica = master.replicas.values().any(|replica| is_fenced(&replica.server));
-            master.is_ack_group()
+            master.has_ack_members()
                 && (!own.is_leading || has_fenced_replica && self.predict_election(facts, key, false).is_ok())
         });
         let master = self.masters.get_mut(&key).expect("master exists");
