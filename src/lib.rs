@@ -32,3 +32,6 @@ pub mod tools;
 pub(crate) mod tracking;
 pub mod value;
 pub mod vector;
+
+/// The core of `min-replicas-to-ack`, for the simulation.
+pub use repl::group as ack_group;

@@ -19,6 +19,7 @@ use redstart::sentinel::{
     Action, Address, Certainty, Facts, Level, LinkEvent, LinkId, Sentinel, UNSAVED, config_file, hello_sender,
 };
 
+use super::ack_group::{Network, Nodes, STEP_MS};
 use super::checks::Ledger;
 use super::server::{PORT, Server, View};
 
@@ -89,6 +90,8 @@ impl SimSentinel {
 pub struct World {
     pub now: i64,
     pub servers: Vec<Server>,
+    /// The servers' data and replication in a group with `min-replicas-to-ack`. It replaces that part of `servers`.
+    pub ack_group: Option<Nodes>,
     pub sentinels: Vec<SimSentinel>,
     start_counts: Vec<u32>,
     paused_until: Vec<i64>,
@@ -131,11 +134,11 @@ impl Drop for World {
 
 const BEGIN: i64 = 1_000_000;
 
-fn ip(machine: usize) -> IpAddr {
+pub fn ip(machine: usize) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, machine as u8 + 1))
 }
 
-fn machine(host: &str) -> Option<usize> {
+pub fn machine(host: &str) -> Option<usize> {
     let ip: Ipv4Addr = host.parse().ok()?;
     Some(usize::from(ip.octets()[3]) - 1)
 }
@@ -146,12 +149,13 @@ fn words(texts: &[&str]) -> Vec<Vec<u8>> {
 
 impl World {
     /// Creates a master with its replicas, and sentinels that know only the master.
-    fn new(servers: usize, sentinels: usize, seed: u64, has_lease: bool) -> World {
+    pub fn new(servers: usize, sentinels: usize, seed: u64, has_lease: bool) -> World {
         let mut rng = Rng::new(seed);
         let models = (0..servers).map(|number| Server::new((number > 0).then_some(0), &mut rng)).collect();
         let mut world = World {
             now: BEGIN,
             servers: models,
+            ack_group: None,
             sentinels: Vec::new(),
             start_counts: vec![0; servers + sentinels],
             paused_until: vec![0; servers + sentinels],
@@ -317,7 +321,7 @@ impl World {
     }
 
     /// Appends a line to the trace. Machines are numbered as in `cuts`.
-    fn add_trace(&mut self, machine: usize, text: &str) {
+    pub fn add_trace(&mut self, machine: usize, text: &str) {
         let kind = if machine < self.servers.len() { "server" } else { "sentinel" };
         self.trace.push(format!("{:>7} {kind} {machine}: {text}", self.now - BEGIN));
     }
@@ -460,6 +464,9 @@ impl World {
         let clock = self.clock(number);
         let text = |at: usize| String::from_utf8_lossy(&words[at]).into_owned();
         let is_loading = now < self.servers[number].loads_until;
+        if self.ack_group.as_mut().is_some_and(|nodes| nodes.execute(now, number, words, reply)) {
+            return self.mirror_ack_group();
+        }
         match words[0].to_ascii_uppercase().as_slice() {
             b"PING" if is_loading => reply.error(b"LOADING Redis is loading the dataset in memory"),
             b"PING" => reply.status("PONG"),
@@ -584,6 +591,11 @@ impl World {
 
     /// Simulates one step of the data servers: client writes, replication, held replies and FAILOVER progress.
     fn copy_all(&mut self) {
+        if let Some(nodes) = &mut self.ack_group {
+            nodes.step(self.now, &Network { cuts: &self.cuts, paused_until: &self.paused_until, loss: self.loss });
+            self.schedule(STEP_MS, Event::Copy);
+            return self.mirror_ack_group();
+        }
         self.schedule(TICK / 5, Event::Copy);
         self.write();
         for number in 0..self.servers.len() {

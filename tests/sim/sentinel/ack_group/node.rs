@@ -1,0 +1,281 @@
+//! The state of one model server: its dataset, its replication stream, its files and its `Group` core.
+//!
+//! Each entry of the replication stream advances the offset by one.
+
+use std::collections::VecDeque;
+
+use redstart::ack_group::{Group, Hello, Marker, NodeId, Record, Store};
+use redstart::base::ids::RunId;
+use redstart::base::millis::Millis;
+use redstart::base::rng::Rng;
+
+#[derive(Clone, Debug)]
+pub enum Entry {
+    Write(u64),
+    Marker(Marker),
+    Ping,
+}
+
+/// What a server finds on disk at its next start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restart {
+    /// All writes, but no replication id or offset.
+    Aof,
+    /// The snapshot of a clean shutdown.
+    FinalSnapshot,
+    /// The last periodic snapshot, which lacks the latest writes.
+    OldSnapshot,
+    /// The group file, but no data.
+    Empty,
+    /// Neither data nor the group file.
+    NoFiles,
+}
+
+/// The writes of a server, and their position in the replication stream.
+#[derive(Clone, Debug, Default)]
+pub struct Dataset {
+    pub writes: Vec<u64>,
+    /// `None` on a replica whose dataset matches no position.
+    pub replid: Option<RunId>,
+    pub offset: u64,
+}
+
+#[derive(Default)]
+pub struct GroupFile {
+    pub record: Option<Record>,
+    /// True if the file has a `data` line.
+    names_data: bool,
+    /// True if the next write of a master's record includes a `data` line.
+    has_complete_data: bool,
+    pub is_failing: bool,
+}
+
+impl Store for GroupFile {
+    fn save(&mut self, record: &Record) -> bool {
+        if !self.is_failing {
+            (self.record, self.names_data) = (Some(record.clone()), self.has_complete_data && record.has_led);
+        }
+        !self.is_failing
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkState {
+    Handshake,
+    /// The master prepares or sends a snapshot. The replica still has its old dataset.
+    Transfer,
+    /// The replica has discarded its dataset and loads the snapshot.
+    Loading,
+    Online,
+}
+
+/// A replica's connection to its master.
+#[derive(Clone, Copy)]
+pub struct Link {
+    pub session: u64,
+    pub state: LinkState,
+    pub received_at: i64,
+    /// The offset and the time of the last ACK.
+    pub acked: (u64, i64),
+}
+
+/// A master's connection to a replica.
+pub struct Peer {
+    pub number: usize,
+    pub hello: Hello,
+    pub full_sync: Option<FullSync>,
+    /// The offset up to which the stream has been sent.
+    pub sent: u64,
+    pub acked: u64,
+    pub acked_at: i64,
+}
+
+pub struct FullSync {
+    pub snapshot: Dataset,
+    /// When the replica discards its dataset. `None` once that message has been sent.
+    pub loads_at: Option<i64>,
+    pub ends_at: i64,
+}
+
+/// The progress of FAILOVER TO.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Handover {
+    WaitsForSync { to: usize, deadline: i64 },
+    InProgress,
+}
+
+/// A reply that waits for an offset to be committed.
+pub struct HeldReply {
+    pub write: u64,
+    pub offset: u64,
+    pub since: i64,
+}
+
+pub struct Node {
+    pub is_up: bool,
+    pub run_id: RunId,
+    pub acks: usize,
+    pub priority: i64,
+    pub master: Option<usize>,
+    /// The `replicaof` directive in the configuration file.
+    pub configured_master: Option<usize>,
+    /// The `replicaof` directive before any CONFIG REWRITE.
+    pub original_master: Option<usize>,
+    pub core: Group,
+    pub file: GroupFile,
+    pub data: Dataset,
+    /// True once a full sync has discarded the dataset that the server loaded at its start.
+    was_replaced: bool,
+    pub snapshot: Dataset,
+    pub restart: Restart,
+    /// The end of the load at startup, while it lasts.
+    pub loads_until: Option<i64>,
+    /// The previous replication id and the offset at which it ended.
+    pub previous: Option<(RunId, u64)>,
+    /// The entries that end at the current offset.
+    pub backlog: Vec<Entry>,
+    /// The offset after the last entry that is not one of this server's own PINGs.
+    pub last_write: u64,
+    pub link: Option<Link>,
+    pub connects_at: i64,
+    pub down_since: i64,
+    pub has_synced: bool,
+    pub peers: Vec<Peer>,
+    pub held: VecDeque<HeldReply>,
+    pub accepts_writes: bool,
+    pub handover: Option<Handover>,
+    pub paused_until: i64,
+    /// The additional delay of the replication messages to this server, and of those from it.
+    pub lag: (i64, i64),
+}
+
+impl Node {
+    /// Returns a stopped server without files.
+    pub fn new(master: Option<usize>, priority: i64, acks: usize) -> Node {
+        Node {
+            is_up: false,
+            run_id: RunId::ZERO,
+            acks,
+            priority,
+            master,
+            configured_master: master,
+            original_master: master,
+            core: Group::start(Record::new(NodeId(0)), false, Millis(0)),
+            file: GroupFile::default(),
+            data: Dataset::default(),
+            was_replaced: false,
+            snapshot: Dataset::default(),
+            restart: Restart::NoFiles,
+            loads_until: None,
+            previous: None,
+            backlog: Vec::new(),
+            last_write: 0,
+            link: None,
+            connects_at: 0,
+            down_since: 0,
+            has_synced: false,
+            peers: Vec::new(),
+            held: VecDeque::new(),
+            accepts_writes: false,
+            handover: None,
+            paused_until: 0,
+            lag: (0, 0),
+        }
+    }
+
+    /// Starts the process. Until it has loaded its dataset, it reports a new id and no record (`AckGroup::prepare`).
+    pub fn start(&mut self, now: i64, rng: &mut Rng) {
+        let old = std::mem::replace(self, Node::new(self.configured_master, self.priority, self.acks));
+        (self.is_up, self.run_id, self.down_since) = (true, RunId::random(rng), now);
+        (self.file, self.restart, self.lag, self.original_master) =
+            (old.file, old.restart, old.lag, old.original_master);
+        self.core = Group::start(Record::new(NodeId(rng.next_u64())), false, Millis(now));
+        self.loads_until = Some(old.loads_until.unwrap_or(0).max(now + rng.below(300) as i64));
+        self.data = match self.restart {
+            Restart::Aof => Dataset { writes: old.data.writes, ..Dataset::default() },
+            Restart::FinalSnapshot if old.loads_until.is_none() => old.data,
+            Restart::FinalSnapshot | Restart::OldSnapshot => old.snapshot,
+            Restart::Empty | Restart::NoFiles => Dataset::default(),
+        };
+        (self.snapshot, self.last_write) = (self.data.clone(), self.data.offset);
+        if self.master.is_none() {
+            self.shift_replid(RunId::random(rng));
+        }
+    }
+
+    /// Changes the files as `restart` says.
+    pub fn stop(&mut self, restart: Restart) {
+        (self.is_up, self.restart) = (false, restart);
+        self.file.names_data &= matches!(restart, Restart::Aof | Restart::FinalSnapshot);
+        self.file.record.take_if(|_| restart == Restart::NoFiles);
+    }
+
+    /// Reads the group file after the load (`AckGroup::restore`).
+    pub fn restore(&mut self, now: i64) {
+        let is_restored = self.file.names_data && self.file.record.is_some();
+        let record = self.file.record.clone().unwrap_or_else(|| self.core.record().clone());
+        (self.core, self.loads_until) = (Group::start(record, is_restored, Millis(now)), None);
+        self.file.has_complete_data = is_restored;
+        self.file.save(self.core.record());
+    }
+
+    /// Keeps the `data` line current (`AckGroup::track_aof`).
+    pub fn track_aof(&mut self) {
+        let is_complete = self.core.offset(self.applied()).is_some();
+        let was_complete = std::mem::replace(&mut self.file.has_complete_data, is_complete);
+        let record = self.core.record();
+        if was_complete != is_complete && record.has_led && !self.file.save(record) && was_complete {
+            self.file.record = None;
+        }
+    }
+
+    /// Returns the offset of the dataset, as `Replication::applied_offset` does.
+    pub fn applied(&self) -> Option<u64> {
+        if self.master.is_none() {
+            return Some(self.last_write);
+        }
+        // A replica that has loaded an AOF has no position in the stream, but its dataset is intact.
+        (self.data.replid.is_some() || !self.was_replaced).then_some(self.data.offset)
+    }
+
+    pub fn link_state(&self) -> Option<LinkState> {
+        self.link.map(|link| link.state)
+    }
+
+    pub fn is_online(&self) -> bool {
+        self.link_state() == Some(LinkState::Online)
+    }
+
+    pub fn is_loading(&self) -> bool {
+        self.loads_until.is_some() || self.link_state() == Some(LinkState::Loading)
+    }
+
+    pub fn shift_replid(&mut self, new: RunId) {
+        self.previous = self.data.replid.replace(new).map(|old| (old, self.data.offset));
+    }
+
+    pub fn replace_dataset(&mut self, data: Dataset) {
+        (self.last_write, self.previous, self.was_replaced) = (data.offset, None, true);
+        self.backlog.clear();
+        self.data = data;
+    }
+
+    /// Applies an entry and adds it to the stream.
+    pub fn append(&mut self, entry: Entry) {
+        self.data.offset += 1;
+        if let Entry::Write(write) = entry {
+            self.data.writes.push(write);
+        }
+        if self.master.is_some() || !matches!(entry, Entry::Ping) {
+            self.last_write = self.data.offset;
+        }
+        self.backlog.push(entry);
+    }
+
+    /// Returns true if a partial resync is possible from this position, with a backlog of `limit` entries.
+    pub fn can_continue(&self, (replid, offset): (RunId, u64), limit: usize) -> bool {
+        let is_previous = self.previous.is_some_and(|(id, end)| id == replid && offset <= end);
+        let is_kept = |missing: u64| missing as usize <= self.backlog.len().min(limit);
+        (self.data.replid == Some(replid) || is_previous) && self.data.offset.checked_sub(offset).is_some_and(is_kept)
+    }
+}

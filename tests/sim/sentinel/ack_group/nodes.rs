@@ -1,0 +1,405 @@
+//! [`Nodes`]: the data servers of a group, with their clients, the commands of the sentinels and the changes of role.
+//!
+//! A function that is named after one in `src/server/replication` calls the `Group` core in the same order. Every server
+//! has the directive set, and every write reaches the AOF at once.
+
+use redstart::ack_group::{Follower, LeaderFacts, NodeId, Refusal, Term, parse};
+use redstart::base::ids::RunId;
+use redstart::base::millis::Millis;
+use redstart::base::rng::Rng;
+use redstart::resp::ReplyBuf;
+
+use super::super::server::PORT;
+use super::super::world::{ip, machine};
+use super::ledger::Ledger;
+use super::node::{Entry, Handover, HeldReply, LinkState, Node, Restart};
+use super::replication::{Network, Wire};
+use super::rule_mutations::Mutation;
+
+/// The interval between two event loop iterations of the servers.
+pub const STEP_MS: i64 = 10;
+/// The value of `min-replicas-max-lag`.
+pub const MAX_LAG_MS: i64 = 4_000;
+const PING_MS: i64 = 1_000;
+const SNAPSHOT_MS: i64 = 2_000;
+
+pub struct Nodes {
+    pub all: Vec<Node>,
+    pub ledger: Ledger,
+    /// The rule that the servers break, if any.
+    pub mutation: Option<Mutation>,
+    /// If true, clients send unique writes to every server that accepts them.
+    pub has_clients: bool,
+    /// The number of the last write that a client has sent.
+    pub last_sent: u64,
+    /// The number of entries that a replica can miss without a full sync.
+    pub backlog_limit: usize,
+    pub full_syncs: usize,
+    pub partial_syncs: usize,
+    pub log: Vec<(usize, String)>,
+    pub(super) wires: Vec<Wire>,
+    pub(super) now: i64,
+    pub(super) rng: Rng,
+}
+
+impl Nodes {
+    /// Returns a running master, a running replica for each priority, and one stopped replica.
+    pub fn new(now: i64, priorities: &[i64], acks: usize, seed: u64) -> Nodes {
+        let replicas = priorities.iter().chain(&[100]).map(|priority| Node::new(Some(0), *priority, acks));
+        let mut nodes = Nodes {
+            all: [Node::new(None, 100, acks)].into_iter().chain(replicas).collect(),
+            ledger: Ledger::default(),
+            mutation: None,
+            has_clients: true,
+            last_sent: 0,
+            backlog_limit: 1_000,
+            full_syncs: 0,
+            partial_syncs: 0,
+            log: Vec::new(),
+            wires: Vec::new(),
+            now,
+            rng: Rng::new(seed),
+        };
+        (0..=priorities.len()).for_each(|number| nodes.start(number));
+        nodes
+    }
+
+    pub fn start(&mut self, number: usize) {
+        self.all[number].start(self.now, &mut self.rng);
+    }
+
+    pub fn stop(&mut self, number: usize, restart: Restart) {
+        self.log.push((number, format!("stops and keeps: {restart:?}")));
+        self.disconnect(number, 0);
+        self.drop_replicas(number);
+        self.all[number].stop(restart);
+    }
+
+    /// Runs one event loop iteration of each server.
+    pub fn step(&mut self, now: i64, network: &Network<'_>) {
+        self.now = now;
+        self.deliver(network);
+        for number in 0..self.all.len() {
+            let node = &mut self.all[number];
+            if !node.is_up || network.paused_until[number] > now || node.loads_until.is_some_and(|end| now < end) {
+                continue;
+            }
+            if node.loads_until.is_some() {
+                node.restore(now);
+                if self.mutation == Some(Mutation::RestartedMasterLeads) && node.master.is_none() {
+                    self.start_forced_term(number, false);
+                }
+            }
+            self.run_timers(number);
+            self.write(number);
+            self.update(number);
+            self.send_stream(number);
+        }
+    }
+
+    fn run_timers(&mut self, number: usize) {
+        let (node, now) = (&mut self.all[number], self.now);
+        if now % SNAPSHOT_MS < STEP_MS && !node.is_loading() {
+            node.snapshot = node.data.clone();
+        }
+        if now % PING_MS < STEP_MS && !node.peers.is_empty() && node.handover.is_none() {
+            node.append(Entry::Ping);
+        }
+        if let Some(Handover::WaitsForSync { to, deadline }) = node.handover {
+            if now >= deadline {
+                node.handover = None;
+            } else if node.peers.iter().any(|peer| peer.number == to && peer.acked >= node.last_write) {
+                node.handover = Some(Handover::InProgress);
+                self.follow_master(number, to);
+            }
+        }
+        self.maintain_links(number);
+    }
+
+    fn write(&mut self, number: usize) {
+        let node = &mut self.all[number];
+        let is_paused = node.handover.is_some() || self.now < node.paused_until;
+        if self.has_clients && node.master.is_none() && node.accepts_writes && !is_paused && self.rng.below(2) == 0 {
+            self.last_sent += 1;
+            node.append(Entry::Write(self.last_sent));
+            node.held.push_back(HeldReply { write: self.last_sent, offset: node.last_write, since: self.now });
+        }
+    }
+
+    /// Commits a master's writes and releases their replies.
+    pub(super) fn update(&mut self, number: usize) {
+        let (node, now) = (&mut self.all[number], self.now);
+        node.track_aof();
+        if node.master.is_some() {
+            return;
+        }
+        let online = node.peers.iter().filter(|peer| peer.full_sync.is_none());
+        let followers: Vec<Follower> = online
+            .map(|peer| Follower {
+                id: peer.hello.report.record.id,
+                session: peer.hello.session,
+                is_eligible: peer.hello.is_eligible,
+                acked: peer.acked,
+                silent_ms: now - peer.acked_at,
+            })
+            .collect();
+        let facts = LeaderFacts { now: Millis(now), acks: node.acks, followers: &followers };
+        let mut appended = None;
+        node.core.advance(&facts, &mut node.file, |marker| {
+            appended = Some(marker.clone());
+            node.data.offset + 1
+        });
+        if let Some(marker) = appended {
+            self.log.push((number, format!("appends at {} a marker with {}", node.data.offset + 1, marker.membership)));
+            node.append(Entry::Marker(marker));
+        }
+        node.accepts_writes = node.core.accepts_writes(&facts, MAX_LAG_MS);
+        let mut committed = node.core.committed();
+        let falls_back = self.mutation == Some(Mutation::AsynchronousFallback) && !node.accepts_writes;
+        if node.core.is_leading() && (falls_back || self.mutation == Some(Mutation::ReplyBeforeCommit)) {
+            (committed, node.accepts_writes) = (Some(u64::MAX), node.accepts_writes || falls_back);
+        }
+        while let Some(reply) = node.held.front().filter(|reply| Some(reply.offset) <= committed) {
+            self.ledger.record_acknowledgement(reply.write, node.core.record().term);
+            node.held.pop_front();
+        }
+        node.held.retain(|reply| now - reply.since <= MAX_LAG_MS);
+    }
+}
+
+/// Changes of the role.
+impl Nodes {
+    pub fn follow_master(&mut self, number: usize, master: usize) {
+        if self.all[number].master == Some(master) {
+            return;
+        }
+        self.log.push((number, format!("follows {master}")));
+        if self.all[number].master.is_none() {
+            self.update(number);
+            self.drop_replicas(number);
+            let node = &mut self.all[number];
+            node.core.step_down(node.last_write);
+            node.held.clear();
+            // A master that has written nothing since its start resumes from the position of its snapshot.
+            if let Some((replid, _)) = node.previous.take_if(|_| node.backlog.is_empty() && !node.has_synced) {
+                node.data.replid = Some(replid);
+            }
+            (node.has_synced, node.accepts_writes) = (false, false);
+        }
+        self.disconnect(number, 0);
+        self.all[number].master = Some(master);
+    }
+
+    pub(super) fn stop_following(&mut self, number: usize) {
+        if self.all[number].master.is_some() {
+            self.disconnect(number, 0);
+            self.all[number].master = None;
+            self.all[number].shift_replid(RunId::random(&mut self.rng));
+        }
+    }
+
+    pub(super) fn force_promotion(&mut self, number: usize) {
+        if !self.all[number].core.is_leading() {
+            self.ledger.record_forced_promotion(number);
+            self.start_forced_term(number, true);
+        }
+    }
+
+    fn start_forced_term(&mut self, number: usize, is_forced: bool) {
+        let node = &mut self.all[number];
+        let term = node.core.record().promised.forced(self.now as u64, self.rng.next_u64());
+        node.core.start_group(term, node.last_write, is_forced, &mut node.file);
+        self.record_leader(number, "by force");
+        self.update(number);
+    }
+
+    pub(super) fn record_leader(&mut self, number: usize, how: &str) {
+        let (node, term) = (&self.all[number], self.all[number].core.record().term);
+        self.log.push((number, format!("leads term {term} {how}")));
+        self.ledger.record_leader(number, term, &node.data.writes);
+    }
+
+    /// Applies CONFIG SET replica-priority.
+    pub fn set_priority(&mut self, number: usize, priority: i64) {
+        let node = &mut self.all[number];
+        let was_eligible = std::mem::replace(&mut node.priority, priority) != 0;
+        if was_eligible != (priority != 0) && !node.is_loading() {
+            self.disconnect(number, 0);
+        }
+    }
+}
+
+/// The commands of the sentinels.
+impl Nodes {
+    /// Executes a command. Returns false if the command does not depend on this model.
+    pub fn execute(&mut self, now: i64, number: usize, words: &[Vec<u8>], reply: &mut ReplyBuf) -> bool {
+        self.now = now;
+        let words: Vec<&str> = words.iter().map(|word| std::str::from_utf8(word).unwrap()).collect();
+        let node = &mut self.all[number];
+        let result = match words[..] {
+            ["INFO"] => {
+                reply.bulk(self.info(number).as_bytes());
+                return true;
+            }
+            ["FAILOVER", "LEASE", ..] => return false,
+            ["PING" | "SLAVEOF" | "FAILOVER", ..] if node.is_loading() => Err("LOADING the dataset".to_owned()),
+            ["SLAVEOF", ..] if node.handover.is_some() => Err("ERR REPLICAOF not allowed while failing over".into()),
+            ["SLAVEOF", host, _] => {
+                self.replicaof(number, machine(host));
+                Ok(())
+            }
+            ["CONFIG", "REWRITE"] => {
+                node.configured_master = node.master;
+                Ok(())
+            }
+            ["CLIENT", "PAUSE", ms, _] => {
+                node.paused_until = now + ms.parse::<i64>().unwrap();
+                Ok(())
+            }
+            ["FAILOVER", ..] => {
+                let result = self.failover(number, &words[1..]);
+                self.log.push((number, format!("{}: {result:?}, {}", words.join(" "), self.report(number))));
+                result
+            }
+            _ => return false,
+        };
+        match result {
+            Ok(()) => reply.ok(),
+            Err(text) => reply.error(text.as_bytes()),
+        }
+        true
+    }
+
+    fn replicaof(&mut self, number: usize, master: Option<usize>) {
+        let Some(master) = master else {
+            self.stop_following(number);
+            return self.force_promotion(number);
+        };
+        self.follow_master(number, master);
+    }
+
+    fn failover(&mut self, number: usize, words: &[&str]) -> Result<(), String> {
+        let term = |text: &str| parse::<Term>(text.as_bytes()).unwrap();
+        let refused = |refusal: Refusal| format!("ERR {}", refusal.text());
+        let node = &mut self.all[number];
+        match *words {
+            ["FENCE", new] => {
+                let is_new = node.core.fence(term(new), node.last_write, &mut node.file).map_err(refused)?;
+                if is_new && self.mutation != Some(Mutation::FenceKeepsLinks) {
+                    self.disconnect(number, 0);
+                    self.drop_replicas(number);
+                }
+            }
+            ["LEAD", new, old, offset] => {
+                let (elected, was_leading) = ((term(old), offset.parse().unwrap()), node.core.is_leading());
+                node.core.lead(term(new), elected, node.applied(), &mut node.file).map_err(refused)?;
+                if !was_leading {
+                    // An election ends an unfinished handover, which would keep the writes paused.
+                    node.handover = None;
+                    self.stop_following(number);
+                    self.record_leader(number, "after an election");
+                }
+            }
+            ["ABORT"] => {
+                node.handover.take().ok_or("ERR No failover in progress.")?;
+                self.stop_following(number);
+            }
+            ["TO", host, _, "TIMEOUT", ms] => {
+                let to = machine(host).unwrap();
+                let is_online = node.peers.iter().any(|peer| peer.number == to && peer.full_sync.is_none());
+                if node.handover.is_some() || !is_online {
+                    return Err("ERR FAILOVER target replica is not online.".to_owned());
+                }
+                node.handover = Some(Handover::WaitsForSync { to, deadline: self.now + ms.parse::<i64>().unwrap() });
+            }
+            _ => panic!("unexpected arguments of FAILOVER: {words:?}"),
+        }
+        self.update(number);
+        Ok(())
+    }
+
+    pub fn report(&self, number: usize) -> String {
+        let node = &self.all[number];
+        let mut report = node.core.report(node.applied());
+        if self.mutation == Some(Mutation::RestartedReplicaCounts) {
+            report.offset.get_or_insert(node.data.offset);
+        }
+        report.to_string()
+    }
+
+    fn info(&self, number: usize) -> String {
+        let (node, offset) = (&self.all[number], self.all[number].data.offset);
+        let mut text = format!("run_id:{}\r\nloading:{}\r\n", node.run_id, u8::from(node.is_loading()));
+        if let Some(master) = node.master {
+            let status = if node.is_online() { "up" } else { "down" };
+            let is_syncing = matches!(node.link_state(), Some(LinkState::Transfer | LinkState::Loading));
+            text += &format!("role:slave\r\nmaster_host:{}\r\nmaster_port:{PORT}\r\n", ip(master));
+            text += &format!("master_link_status:{status}\r\nmaster_sync_in_progress:{}\r\n", u8::from(is_syncing));
+            text += &format!("slave_repl_offset:{offset}\r\nslave_priority:{}\r\n", node.priority);
+            if !node.is_online() {
+                let seconds = if node.has_synced { (self.now - node.down_since) / 1_000 } else { -1 };
+                text += &format!("master_link_down_since_seconds:{seconds}\r\n");
+            }
+        } else {
+            text += &format!("role:master\r\nmaster_repl_offset:{offset}\r\n");
+        }
+        for (at, peer) in node.peers.iter().enumerate() {
+            text += &format!("slave{at}:ip={},port={PORT}\r\n", ip(peer.number));
+        }
+        if node.handover.is_some() {
+            text += "master_failover_state:failover-in-progress\r\n";
+        }
+        let previous = node.previous.map_or(RunId::ZERO, |(replid, _)| replid);
+        text += &format!("master_replid:{}\r\nmaster_replid2:{previous}\r\n", node.data.replid.unwrap_or(node.run_id));
+        if self.mutation != Some(Mutation::NoElection) {
+            text += &format!("ack_group_report:{}\r\n", self.report(number));
+        }
+        text + &format!("db0:keys={},expires=0\r\n", node.data.writes.len())
+    }
+}
+
+/// Queries for the tests.
+impl Nodes {
+    pub fn running(&self) -> impl Iterator<Item = (usize, &Node)> {
+        self.all.iter().enumerate().filter(|(_, node)| node.is_up)
+    }
+
+    /// Returns the running master with the highest term.
+    pub fn leader(&self) -> Option<usize> {
+        let leaders = self.running().filter(|(_, node)| node.core.is_leading());
+        leaders.max_by_key(|(_, node)| node.core.record().term).map(|(number, _)| number)
+    }
+
+    /// Returns the master if it accepts writes under the configured K, all running servers have its term and its
+    /// membership, and the running members are exactly the master and its eligible replicas.
+    pub fn stable_leader(&self) -> Option<usize> {
+        let leader = self.leader()?;
+        let (master, record) = (&self.all[leader], self.all[leader].core.record());
+        let [set] = &record.membership.0[..] else { return None };
+        let has_joined = |(number, node): (usize, &Node)| {
+            let own = node.core.record();
+            (own.promised, own.term, &own.membership) == (record.term, record.term, &record.membership)
+                && set.nodes.contains(&own.id) == (number == leader || node.priority != 0)
+                && node.core.offset(node.applied()).is_some()
+                && node.handover.is_none()
+        };
+        (master.accepts_writes && set.acks == master.acks && self.running().all(has_joined)).then_some(leader)
+    }
+
+    /// Returns the number of members that do not run, and the number of those that do.
+    pub fn absent_and_present_members(&self, leader: usize) -> (usize, usize) {
+        let members = &self.all[leader].core.record().membership.0[0].nodes;
+        let is_running = |id: &&NodeId| self.running().any(|(_, node)| node.core.record().id == **id);
+        let present = members.iter().filter(is_running).count();
+        (members.len() - present, present)
+    }
+
+    pub fn have_same_data(&self) -> bool {
+        self.running().zip(self.running().skip(1)).all(|((_, a), (_, b))| a.data.writes == b.data.writes)
+    }
+
+    /// Returns the number of acknowledged writes that a server lacks.
+    pub fn lost_writes(&self, number: usize) -> usize {
+        self.ledger.missing_from(&self.all[number].data.writes)
+    }
+}

@@ -1,0 +1,255 @@
+//! Scripted faults in a group with two replicas and K = 1. Server 2 has the better priority.
+
+use super::super::seeds;
+use super::super::world::{DOWN_AFTER, NAME, World};
+use super::SENTINELS;
+use super::node::{Handover, Restart};
+
+/// The longest interruption of writes after a single fault.
+const OUTAGE_MS: i64 = DOWN_AFTER + 3_000;
+
+fn groups(count: u64) -> impl Iterator<Item = World> {
+    seeds(count).map(|seed| World::with_ack_group(&[100, 10], 1, seed))
+}
+
+pub fn isolate_master(world: &mut World) {
+    world.split(&[0]);
+}
+
+/// Lets server 2 miss the writes of half a second.
+fn delay_preferred_replica(world: &mut World) {
+    world.cuts.insert((0, 2));
+    world.run(500);
+}
+
+pub fn isolate_master_while_preferred_replica_lags(world: &mut World) {
+    delay_preferred_replica(world);
+    world.split(&[0]);
+}
+
+pub fn isolate_master_with_replica(world: &mut World) {
+    world.split(&[0, 1]);
+}
+
+pub fn separate_master_from_sentinels(world: &mut World) {
+    for number in 0..SENTINELS {
+        let sentinel = world.sentinel_machine(number);
+        world.cuts.extend([(0, sentinel), (sentinel, 0)]);
+    }
+}
+
+pub fn restart_master_empty(world: &mut World) {
+    world.restart_server(0, Restart::Empty);
+}
+
+/// Leaves only server 2 with a known offset. The latest acknowledged writes are in the stopped master's AOF alone.
+pub fn lose_master_and_newest_replica(world: &mut World) {
+    delay_preferred_replica(world);
+    world.stop_server(0, Restart::Aof);
+    world.restart_server(1, Restart::Empty);
+}
+
+fn restart_sentinels(world: &mut World) {
+    for number in 0..SENTINELS {
+        world.kill(world.sentinel_machine(number));
+        world.start(world.sentinel_machine(number));
+    }
+}
+
+/// Ends the partitions, starts the original servers and checks the recovery.
+#[track_caller]
+fn repair(world: &mut World) {
+    world.cuts.clear();
+    (0..3).for_each(|number| world.start_server(number));
+    world.check_recovery(40_000);
+}
+
+#[test]
+fn isolated_master_is_replaced_without_loss() {
+    for mut world in groups(5) {
+        isolate_master(&mut world);
+        world.until_writes_resume(OUTAGE_MS);
+        assert_ne!(world.nodes().leader(), Some(0));
+        repair(&mut world);
+    }
+}
+
+#[test]
+fn newest_replica_wins_over_lagging_replica_with_better_priority() {
+    for mut world in groups(5) {
+        isolate_master_while_preferred_replica_lags(&mut world);
+        world.until_writes_resume(OUTAGE_MS);
+        assert_eq!(world.nodes().leader(), Some(1));
+        repair(&mut world);
+    }
+}
+
+#[test]
+fn priority_decides_between_equally_new_replicas() {
+    for mut world in groups(5) {
+        world.nodes_mut().has_clients = false;
+        world.until("the streams are idle", 2_000, |w| w.now % 1_000 / 100 == 5 && w.nodes().have_same_data());
+        world.stop_server(0, Restart::Aof);
+        world.nodes_mut().has_clients = true;
+        world.until_writes_resume(OUTAGE_MS);
+        assert_eq!(world.nodes().leader(), Some(2));
+    }
+}
+
+#[test]
+fn master_that_is_isolated_with_a_replica_is_not_replaced() {
+    for mut world in groups(5) {
+        isolate_master_with_replica(&mut world);
+        world.run(8_000);
+        world.until_writes_resume(200);
+        assert_eq!((world.nodes().leader(), world.nodes().ledger.terms), (Some(0), 1));
+        assert!(world.sentinels.iter().any(|it| it.has_logged("2 of the group's 3 members must answer")));
+        repair(&mut world);
+    }
+}
+
+#[test]
+fn master_that_restarts_empty_is_replaced_without_loss() {
+    for restart in [Restart::Empty, Restart::NoFiles, Restart::OldSnapshot] {
+        for mut world in groups(3) {
+            world.restart_server(0, restart);
+            world.until_writes_resume(OUTAGE_MS);
+            assert_ne!(world.nodes().leader(), Some(0));
+            repair(&mut world);
+        }
+    }
+}
+
+#[test]
+fn failover_waits_for_the_only_copy_of_a_write() {
+    for mut world in groups(3) {
+        lose_master_and_newest_replica(&mut world);
+        world.run(8_000);
+        assert_eq!(world.nodes().leader(), None);
+        repair(&mut world);
+    }
+}
+
+/// The restarted sentinels reach no member, so no report shows them that the group has formed.
+#[test]
+fn replica_without_record_is_not_promoted_while_members_are_unreachable() {
+    for mut world in groups(3) {
+        isolate_master_with_replica(&mut world);
+        world.restart_server(2, Restart::NoFiles);
+        restart_sentinels(&mut world);
+        world.run(8_000);
+        assert_eq!(world.nodes().all[2].master, Some(0));
+        repair(&mut world);
+    }
+}
+
+#[test]
+fn last_master_leads_after_all_machines_restart() {
+    for restart in [Restart::Aof, Restart::FinalSnapshot] {
+        for mut world in groups(3) {
+            (0..3).for_each(|number| world.restart_server(number, restart));
+            restart_sentinels(&mut world);
+            world.until_writes_resume(OUTAGE_MS);
+            assert_eq!(world.nodes().leader(), Some(0));
+            repair(&mut world);
+        }
+    }
+}
+
+#[test]
+fn last_master_leads_after_all_servers_restart_with_their_original_config() {
+    for mut world in groups(3) {
+        isolate_master(&mut world);
+        world.until_writes_resume(OUTAGE_MS);
+        repair(&mut world);
+        let leader = world.nodes().leader();
+        for number in 0..3 {
+            world.restore_original_config(number);
+            world.restart_server(number, Restart::Aof);
+        }
+        world.until("the last master leads", OUTAGE_MS, |w| w.nodes().leader() == leader);
+        repair(&mut world);
+    }
+}
+
+/// The target of the handover and the sentinel that has requested it stop, so no FAILOVER ABORT reaches the master.
+#[test]
+fn master_that_is_elected_during_its_handover_accepts_writes() {
+    for mut world in groups(3) {
+        world.apply(1, |core, facts| core.failover(facts, NAME)).unwrap();
+        world.until("the master steps down", 1_000, |w| w.nodes().all[0].handover == Some(Handover::InProgress));
+        world.stop_server(2, Restart::Aof);
+        world.kill(world.sentinel_machine(1));
+        world.until_writes_resume(OUTAGE_MS);
+        assert_eq!(world.nodes().leader(), Some(0));
+        repair(&mut world);
+    }
+}
+
+#[test]
+fn manual_failover_of_healthy_master_keeps_the_guarantee() {
+    for mut world in groups(5) {
+        world.apply(1, |core, facts| core.failover(facts, NAME)).unwrap();
+        world.until("the master hands over", 1_000, |w| w.nodes().leader() == Some(2));
+        world.until_writes_resume(1_000);
+        repair(&mut world);
+        assert_eq!((world.nodes().leader(), world.nodes().ledger.forced_promotions), (Some(2), 0));
+    }
+}
+
+#[test]
+fn manual_failover_without_election_quorum_promotes_by_force() {
+    for mut world in groups(3) {
+        isolate_master_with_replica(&mut world);
+        world.run(3_000);
+        world.nodes_mut().ledger.allows_force = true;
+        world.until("no failover runs", 5_000, |w| !w.is_failing_over(0));
+        world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
+        world.until("the replica leads", 3_000, |w| w.nodes().leader() == Some(2));
+        assert!(world.sentinels[0].has_logged("ends the guarantee"));
+        repair(&mut world);
+    }
+}
+
+type Fault = fn(&mut World, usize);
+
+const SINGLE_FAULTS: [(&str, Fault); 11] = [
+    ("kill", |world, number| world.stop_server(number, Restart::Aof)),
+    ("freeze", |world, number| world.pause(number, 20_000)),
+    ("partition", |world, number| world.split(&[number])),
+    ("loss of output", |world, number| world.cuts.extend((0..7).map(|other| (number, other)))),
+    ("loss of input", |world, number| world.cuts.extend((0..7).map(|other| (other, number)))),
+    ("restart with the AOF", |world, number| world.restart_server(number, Restart::Aof)),
+    ("clean restart", |world, number| world.restart_server(number, Restart::FinalSnapshot)),
+    ("restart with an old snapshot", |world, number| world.restart_server(number, Restart::OldSnapshot)),
+    ("restart without data", |world, number| world.restart_server(number, Restart::Empty)),
+    ("restart without files", |world, number| world.restart_server(number, Restart::NoFiles)),
+    ("kill of a sentinel", |world, number| world.kill(world.sentinel_machine(number))),
+];
+
+/// Injects each single fault at a server, and checks the longest interval without an acknowledged write after it.
+fn check_single_faults(number: usize, count: u64, limit: i64) {
+    for (name, fault) in SINGLE_FAULTS {
+        let mut longest = 0;
+        for mut world in groups(count) {
+            fault(&mut world, number);
+            let end = world.now + OUTAGE_MS;
+            while world.now < end {
+                longest = longest.max(world.until_writes_resume(limit));
+            }
+        }
+        println!("{name} at server {number}: writes stop for at most {longest} ms");
+        assert!(longest <= limit);
+    }
+}
+
+#[test]
+fn writes_resume_in_time_after_each_fault_of_the_master() {
+    check_single_faults(0, 4, OUTAGE_MS);
+}
+
+/// The limit covers the clients' random pauses between writes.
+#[test]
+fn writes_continue_after_each_fault_of_a_replica() {
+    check_single_faults(2, 1, 300);
+}
