@@ -112,12 +112,16 @@ impl Sentinel {
         takes_part: impl Fn(InstanceId, &Server, &Report) -> bool,
     ) -> Result<(InstanceId, &Report), String> {
         let (mut instances, mut voters) = (Vec::new(), Vec::new());
+        let reports = self.masters[&key].servers(key).filter_map(|(_, server)| server.info.ack_report.as_ref());
+        let newest_term = reports.map(|report| report.record.term).max().unwrap_or_default();
         for (instance, server) in self.masters[&key].servers(key) {
             let Some(report) = server.info.ack_report.as_ref().filter(|it| takes_part(instance, server, it)) else {
                 continue;
             };
             // On a tie the master stays, so that no client has to move.
             let priority = match instance {
+                // A master that was promoted by force needs no quorum, so it must not win after a later term has begun.
+                _ if report.record.membership.is_empty() && report.record.term < newest_term => None,
                 InstanceId::Master(_) => Some(i64::MIN),
                 _ => Some(server.info.priority).filter(|priority| *priority != 0),
             };

@@ -10,6 +10,8 @@
 //! - Two servers that have no promise at the same time. They can start a new group while the others are unreachable,
 //!   which is the documented limit of the first term.
 //! - A change of K that the running replicas cannot satisfy, because the master must then reject writes.
+//! - The stop of a master that an administrator has promoted by force and that has no members yet. It drops its record,
+//!   and its full syncs may have emptied the former members, so the administrator may have to promote it again.
 //! - Sentinels that lose their configuration. They forget the replicas, which only a working master lists again.
 
 use std::collections::BTreeSet;
@@ -123,7 +125,8 @@ impl Episode<'_> {
         let restart = if self.damage == Damage::None { Restart::Aof } else { RESTARTS[self.below(5) as usize] };
         let node = &self.world.nodes().all[number];
         let loses_id = restart == Restart::NoFiles || node.file.record.is_none();
-        if !node.is_up || loses_id && !self.others_have_promised(number) {
+        let is_forced = node.core.record().has_led && node.core.record().membership.is_empty();
+        if !node.is_up || is_forced || loses_id && !self.others_have_promised(number) {
             return;
         }
         if self.damage == Damage::None || self.try_damage(number, loses_id) {

@@ -197,16 +197,44 @@ fn manual_failover_of_healthy_master_keeps_the_guarantee() {
     }
 }
 
+/// Isolates the other servers and promotes server 2 with SENTINEL FAILOVER.
+fn force_promotion(world: &mut World) {
+    isolate_master_with_replica(world);
+    world.run(3_000);
+    world.nodes_mut().ledger.allows_force = true;
+    world.until("no failover runs", 5_000, |w| !w.is_failing_over(0));
+    world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
+    world.until("the replica leads", 3_000, |w| w.nodes().leader() == Some(2));
+}
+
 #[test]
 fn manual_failover_without_election_quorum_promotes_by_force() {
     for mut world in groups(3) {
-        isolate_master_with_replica(&mut world);
-        world.run(3_000);
-        world.nodes_mut().ledger.allows_force = true;
-        world.until("no failover runs", 5_000, |w| !w.is_failing_over(0));
-        world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
-        world.until("the replica leads", 3_000, |w| w.nodes().leader() == Some(2));
+        force_promotion(&mut world);
         assert!(world.sentinels[0].has_logged("ends the guarantee"));
+        repair(&mut world);
+    }
+}
+
+/// The members elect a master again while the forced master is unreachable. The writes of that term are under the
+/// guarantee, so the forced master must not take over when only it is reachable.
+#[test]
+fn forced_master_is_not_elected_after_a_later_term() {
+    for mut world in groups(2) {
+        force_promotion(&mut world);
+        world.run(2_000);
+        world.cuts.clear();
+        world.split(&[2]);
+        world.until("the members have a master again", 10_000, |w| {
+            (0..SENTINELS).all(|number| w.advertised_master(number).is_some_and(|it| it != 2))
+                && w.advertised_master(0) == w.nodes().leader()
+        });
+        world.run(3_000);
+        let leader = world.nodes().leader();
+        world.cuts.clear();
+        isolate_master_with_replica(&mut world);
+        world.run(10_000);
+        assert_eq!(world.nodes().leader(), leader);
         repair(&mut world);
     }
 }
