@@ -56,8 +56,8 @@ impl Master {
 
     /// Returns true if writes may have been acknowledged under the guarantee, so that a failover needs an election.
     ///
-    /// A server without a record does not show that no group exists: it may be loading or may have lost its files, while
-    /// the members are unreachable. Only a master that is known not to have the directive shows that.
+    /// A server without a record does not show that no group exists: it may be loading or may have lost its files,
+    /// while the members are unreachable. Only a master that is known not to have the directive shows that.
     pub(super) fn is_ack_group(&self) -> bool {
         let lacks_directive = self.server.info_at.is_some() && self.server.info.ack_report.is_none();
         self.has_ack_members() || self.has_ack_reports() && !lacks_directive

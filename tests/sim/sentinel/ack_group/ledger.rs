@@ -1,7 +1,8 @@
 //! The safety check: every acknowledged write is in the data with which the master of each higher term began.
 //!
-//! Terms, not times, order the masters. A delayed FAILOVER LEAD can start a term that a higher one has already replaced,
-//! and a delayed ACK can commit a write after the next term has begun. The check covers both orders of events.
+//! Terms, not times, order the masters. A delayed FAILOVER LEAD can start a term that a higher one has already
+//! replaced, and a delayed ACK can commit a write after the next term has begun. The check covers both orders of
+//! events.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! [`Nodes`]: the data servers of a group, with their clients, the commands of the sentinels and the changes of role.
 //!
-//! A function that is named after one in `src/server/replication` calls the `Group` core in the same order. Every server
-//! has the directive set, and every write reaches the AOF at once.
+//! A function that is named after one in `src/server/replication` calls the `Group` core in the same order. Every
+//! server has the directive set, and every write reaches the AOF at once.
 
 use redstart::ack_group::{Follower, LeaderFacts, NodeId, Refusal, Term, parse};
 use redstart::base::ids::RunId;

@@ -28,14 +28,15 @@ use super::rule_mutations::Mutation;
 const SHAPES: [(usize, usize); 8] = [(2, 1), (1, 1), (3, 1), (4, 2), (2, 1), (2, 2), (3, 2), (4, 1)];
 const RESTARTS: [Restart; 5] =
     [Restart::Aof, Restart::FinalSnapshot, Restart::OldSnapshot, Restart::Empty, Restart::NoFiles];
-/// The time in which a group must recover. It covers a sentinel's longest backoff, twice `failover-timeout`, followed by
-/// the `failover-timeout` after which it corrects a replica.
+/// The time in which a group must recover. It covers a sentinel's longest backoff, twice `failover-timeout`, followed
+/// by the `failover-timeout` after which it corrects a replica.
 const RECOVERY_MS: i64 = 90_000;
 
 /// The copies of the data that an episode may destroy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Damage {
-    /// Any number of servers restart, also all at once, but each one keeps its AOF. The last master can then be elected.
+    /// Any number of servers restart, also all at once, but each one keeps its AOF. The last master can then be
+    /// elected.
     None,
     /// At most K members are absent or cannot prove their position, because an election needs the other N - K. That
     /// counts restarts of every kind, failing disks, full syncs, removed replicas, members whose priority becomes 0,
@@ -105,13 +106,26 @@ impl Episode<'_> {
         let victims: BTreeSet<usize> = unproven.map(|(other, _)| other).chain([number]).collect();
         let is_allowed = self.victims.union(&victims).count() <= self.max_victims
             && !self.replaced.contains(&number)
-            && (!leaves || self.spare_members > 0);
+            && (!leaves || self.spare_members > 0 && self.keeps_write_quorums(number));
         if is_allowed {
             self.victims.insert(number);
             self.spare_members -= usize::from(leaves);
             self.replaced.extend(leaves.then_some(number));
         }
         is_allowed
+    }
+
+    /// Returns true if each recorded set that has this server keeps a write quorum without it. The master removes
+    /// absent members, so such a set can be smaller than the one at the start of the episode.
+    fn keeps_write_quorums(&self, number: usize) -> bool {
+        let all = &self.world.nodes().all;
+        let id = all[number].file.record.as_ref().unwrap_or(all[number].core.record()).id;
+        let records = || all.iter().filter_map(|node| node.file.record.as_ref());
+        let mut sets = records().flat_map(|record| &record.membership.0).filter(|set| set.nodes.contains(&id));
+        sets.all(|set| {
+            let remaining = records().filter(|record| record.id != id && set.nodes.contains(&record.id));
+            remaining.count() > set.acks.max(self.next_acks)
+        })
     }
 
     /// Returns true if every server of the group except `number` has a promise on disk.
@@ -227,8 +241,8 @@ impl Episode<'_> {
         }
     }
 
-    /// Lets some replicas fall behind, then stops or isolates the master and perhaps restarts one of the other replicas.
-    /// The election then has to find writes that only few servers have.
+    /// Lets some replicas fall behind, then stops or isolates the master and perhaps restarts one of the other
+    /// replicas. The election then has to find writes that only few servers have.
     fn lose_master_while_replicas_lag(&mut self) {
         let Some(leader) = self.world.nodes().leader() else { return };
         let mut replicas: Vec<usize> = self.world.nodes().all[leader].peers.iter().map(|peer| peer.number).collect();
