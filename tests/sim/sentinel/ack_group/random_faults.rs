@@ -338,7 +338,7 @@ impl Episode<'_> {
 /// Returns a group whose shape, priorities and backlog size depend on the seed.
 fn random_group(seed: u64) -> World {
     let (replicas, acks) = SHAPES[seed as usize % SHAPES.len()];
-    let mut priorities: Vec<i64> = (0..replicas).map(|at| if seed >> (3 + at) & 1 == 0 { 100 } else { 10 }).collect();
+    let mut priorities: Vec<i64> = (0..replicas).map(|at| if (seed >> (3 + at)) & 1 == 0 { 100 } else { 10 }).collect();
     priorities.extend(seed.is_multiple_of(5).then_some(0));
     let mut world = World::with_ack_group(&priorities, acks, seed);
     world.nodes_mut().backlog_limit = [20, 200, 10_000][world.rng.index(3)];
