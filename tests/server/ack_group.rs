@@ -235,6 +235,29 @@ fn restarted_master_can_be_elected_only_with_the_files_that_it_has_written() {
 }
 
 #[test]
+fn last_master_can_be_elected_if_it_restarts_with_its_original_replicaof() {
+    let (master, _replicas) = group(1, "--appendonly yes");
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    let (dir, port) = kill(master);
+    let master = start(dir, port, &format!("--appendonly yes --replicaof 127.0.0.1 {}", free_port()));
+    assert_eq!(elect(&master, "1.1.0"), status("OK"));
+    wait_for(&master, "ack_guarantee", "1");
+    assert_eq!(call(&master, "INCR a"), Reply::Int(2));
+}
+
+#[test]
+fn election_ends_an_unfinished_handover() {
+    let (master, replicas) = group(1, "");
+    replicas[0].signal(Signal::SIGSTOP);
+    let _client = held(&master, "SET a 1");
+    assert_eq!(call(&master, "FAILOVER"), status("OK"));
+    assert_eq!(elect(&master, "1.1.0"), status("OK"));
+    replicas[0].signal(Signal::SIGCONT);
+    wait_for(&master, "ack_guarantee", "1");
+    assert_eq!(call(&master, "INCR a"), Reply::Int(2));
+}
+
+#[test]
 fn fence_survives_a_restart_and_a_copied_group_file_is_ignored() {
     let (master, mut replicas) = group(1, "");
     let options = format!("--replicaof 127.0.0.1 {}", master.port);

@@ -21,10 +21,7 @@ pub struct Voter<'a> {
 /// Returns the index of the voter to promote, or the reason why none may be promoted.
 pub fn choose(voters: &[Voter<'_>]) -> Result<usize, String> {
     // An administrator can replace a master's files while it is down, so they count only if nothing else is enough.
-    newest_with_quorum(voters, false)
-        .or_else(|| newest_with_quorum(voters, true))
-        .or_else(|| forced_master(voters))
-        .ok_or_else(|| shortfall(voters))
+    newest_with_quorum(voters, false).or_else(|| newest_with_quorum(voters, true)).ok_or_else(|| shortfall(voters))
 }
 
 fn newest_with_quorum(voters: &[Voter<'_>], trusts_files: bool) -> Option<usize> {
@@ -46,15 +43,6 @@ fn newest_with_quorum(voters: &[Voter<'_>], trusts_files: bool) -> Option<usize>
         .filter(|(_, it)| has_quorum(it))
         .min_by_key(|(_, it)| (Reverse(position(it)), !it.is_master, it.priority, it.report.record.id));
     best.map(|(index, _)| index)
-}
-
-/// Returns the current master if an administrator has promoted it and it has no members yet.
-fn forced_master(voters: &[Voter<'_>]) -> Option<usize> {
-    voters.iter().position(|voter| {
-        let Report { record, offset, .. } = voter.report;
-        let is_forced = record.is_lone_master() && !record.term.is_first();
-        voter.is_master && voter.priority.is_some() && is_forced && offset.is_some()
-    })
 }
 
 fn shortfall(voters: &[Voter<'_>]) -> String {

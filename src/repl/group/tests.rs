@@ -73,8 +73,7 @@ fn restored_master_wins_only_if_the_replicas_are_not_enough() {
 fn replica_that_was_promoted_by_force_does_not_replace_the_members() {
     let mut forced = master(3, "1000.1.0", "10");
     forced.record.membership = Membership::default();
-    assert_eq!(elect(&[replica(2, FIRST, "20"), forced.clone()]), None);
-    assert_eq!(choose(&[Voter { report: &forced, priority: Some(1), is_master: true }]), Ok(0));
+    assert_eq!(elect(&[replica(2, FIRST, "20"), forced]), None);
 }
 
 #[test]

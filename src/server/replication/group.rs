@@ -148,7 +148,7 @@ impl AckGroup {
     /// Keeps the `data` line of the group file current. `applied` is the result of `Replication::applied_offset`.
     fn track_aof(&mut self, aof: &Aof, config: &Config, applied: Option<u64>, now: Millis) {
         let Some(core) = &self.core else { return };
-        if core.offset(applied) == Some(Report::RESTORED) && self.held.is_on() && !config.appendonly {
+        if core.offset(applied) == Some(Report::RESTORED) && !config.appendonly {
             // The dataset of a restarted master equals its snapshot until the election.
             return;
         }
@@ -170,7 +170,10 @@ impl Replication {
     /// Returns the offset of the dataset in the replication stream, or `None` if the dataset matches no offset.
     fn applied_offset(&self) -> Option<u64> {
         let Some(replica) = &self.replica_state else { return Some(self.last_write_offset()) };
-        replica.link.offset().filter(|_| !replica.link.is_loading() && replica.link.skipped_at.is_none())
+        // A master that restarts from its AOF as a replica has no offset, but it has all its writes until it syncs.
+        let is_restored = self.group.core.as_ref().is_some_and(|core| core.offset(Some(0)) == Some(Report::RESTORED));
+        let restored = (is_restored && !replica.has_begun_full_sync).then_some(0);
+        replica.link.offset().or(restored).filter(|_| !replica.link.is_loading() && replica.link.skipped_at.is_none())
     }
 
     /// Commits the writes that enough replicas have acknowledged, and returns the commands that can be served.

@@ -49,6 +49,8 @@ pub struct ReplicaState {
     /// The first bytes of the replication stream, received together with the PSYNC reply or the end of the RDB.
     head: Vec<u8>,
     receiving: Option<IncomingRdb>,
+    /// True once an RDB transfer has begun, which may have replaced the dataset.
+    pub(super) has_begun_full_sync: bool,
     /// True if the stream has selected a database that does not exist on this server.
     lacks_database: bool,
     /// Why the connection to the master is being closed, if known.
@@ -182,6 +184,7 @@ impl Server {
             last_reached: None,
             head: Vec::new(),
             receiving: None,
+            has_begun_full_sync: false,
             lacks_database: false,
             close_reason: None,
             unapplied: Vec::new(),
@@ -350,7 +353,10 @@ impl Server {
             Action::Connect(address) => self.connect_to_master(&address),
             Action::Send(bytes) => self.send_to_master(&bytes),
             Action::Close => self.close_master_connection(),
-            Action::BeginTransfer(kind) => self.begin_transfer(kind),
+            Action::BeginTransfer(kind) => {
+                self.replication.replica_state.iter_mut().for_each(|replica| replica.has_begun_full_sync = true);
+                self.begin_transfer(kind);
+            }
             Action::AbortTransfer => self.replication.abort_transfer(),
             Action::Load => self.end_transfer_file(),
             Action::Online(start) => self.go_online(start),

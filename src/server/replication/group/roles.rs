@@ -252,6 +252,10 @@ pub(in crate::server) fn election_command(srv: &mut Server, call: &mut Call<'_>)
         let was_leading = core.is_leading();
         core.lead(term, elected, applied, file).map_err(refused)?;
         if !was_leading {
+            // An unfinished FAILOVER of this server would keep its writes paused.
+            if srv.replication.failover.abort().is_ok() {
+                srv.run_failover_actions();
+            }
             srv.stop_following();
             srv.ensure_backlog();
             log::info!("MASTER MODE enabled (elected for term {term})");
