@@ -159,7 +159,7 @@ impl Db {
 
     /// Like [`Db::put`], but takes the key's hash and reports what was replaced. `access` maps the key's old LRU/LFU
     /// bits to the new ones.
-    #[inline]
+    #[inline(always)]
     pub fn set(
         &mut self,
         hash: u64,

@@ -431,7 +431,7 @@ mod tests {
             ("sentinel_lease:awaited".to_owned(), Status::Critical),
             ("sentinel_lease:replicas".to_owned(), Status::Ok),
             ("ack_guarantee:0 ack_rejects_writes:1".to_owned(), Status::Critical),
-            ("ack_guarantee:0 ack_rejects_writes:0".to_owned(), Status::Warning),
+            ("ack_guarantee:0 ack_rejects_writes:0".to_owned(), Status::Failed),
             ("ack_guarantee:1 ack_rejects_writes:0".to_owned(), Status::Ok),
             ("master_failover_state:waiting-for-sync".to_owned(), Status::Critical),
             ("shutdown_in_milliseconds:900".to_owned(), Status::Critical),

@@ -103,7 +103,7 @@ fn master_that_is_isolated_with_a_replica_is_not_replaced() {
         world.run(8_000);
         world.until_writes_resume(200);
         assert_eq!((world.nodes().leader(), world.nodes().ledger.terms), (Some(0), 1));
-        assert!(world.sentinels.iter().any(|it| it.has_logged("2 of the group's 3 members must answer")));
+        assert!(world.sentinels.iter().any(|it| it.has_logged("2 of the group's 3 members must take part")));
         repair(&mut world);
     }
 }
