@@ -68,6 +68,7 @@ impl Cluster {
 
     /// Assigns unassigned slots to this node.
     pub fn add_slots(&mut self, facts: &Facts, slots: &SlotSet) -> Result<(), String> {
+        self.check_slots_may_change()?;
         if let Some(busy) = slots.iter().find(|slot| self.owners.of(*slot).is_some()) {
             return Err(format!("Slot {busy} is already busy"));
         }
@@ -83,6 +84,7 @@ impl Cluster {
 
     /// Marks these slots as unassigned.
     pub fn delete_slots(&mut self, facts: &Facts, slots: &SlotSet) -> Result<(), String> {
+        self.check_slots_may_change()?;
         if let Some(free) = slots.iter().find(|slot| self.owners.of(*slot).is_none()) {
             return Err(format!("Slot {free} is already unassigned"));
         }
@@ -112,6 +114,7 @@ impl Cluster {
             return Err("Please use SETSLOT only with masters.".to_owned());
         }
         self.migrations.check_setslot(slot, action)?;
+        self.check_group_setslot(slot, action)?;
         let owner = self.owners.of(slot);
         let master = |cluster: &Cluster, id, error_prefix| match cluster.find_member(id, error_prefix)? {
             peer if cluster.nodes[peer].is_master() => Ok(peer),
@@ -221,12 +224,7 @@ impl Cluster {
             self.send(facts, To::Peers(vec![to]), handoff);
         }
         if was_mine && self.nodes.me().slots == 0 && self.settings.allow_migration {
-            let text = format!(
-                "Configuration change detected. Reconfiguring myself as a replica of {}",
-                self.nodes[to].display_name()
-            );
-            self.log(Level::Notice, text);
-            self.become_replica_of(facts, to, false);
+            self.follow_new_master(facts, to, false);
         }
     }
 
@@ -291,6 +289,7 @@ impl Cluster {
             self.push_action(Action::Promote);
             self.nodes.me_mut().shard = Some(RunId::random(&mut self.rng));
         }
+        self.leave_group();
         self.end_election();
         self.reset_manual_failover(facts);
         self.data.is_foreign = false;

@@ -310,6 +310,8 @@ impl Cluster {
             self.owners.update_released(claimant, claim);
         }
         let shard = self.shard_master();
+        let is_distrusted = self.distrusts_claims_of(facts, claimant);
+        let is_successor = is_distrusted && self.is_claim_of_successor(claimant, epoch, claim);
         let (mut lost, mut taken_over, mut changed) = (SlotSet::default(), 0, false);
         let mut changed_owners = BTreeSet::new();
         for slot in claim.iter() {
@@ -319,7 +321,9 @@ impl Cluster {
             let is_importing = shard != claimant
                 && self.owners.importing.contains_key(&slot)
                 && !owner.is_some_and(|owner| self.owners.slots_of(owner).iter().all(|slot| claim.has(slot)));
-            if owner == Some(claimant) || is_importing {
+            let is_kept =
+                is_distrusted && !is_successor && owner == Some(MYSELF) && !self.owners.migrating.contains_key(&slot);
+            if owner == Some(claimant) || is_importing || is_kept {
                 continue;
             }
             let is_released = self.owners.released.has(slot);
@@ -338,6 +342,12 @@ impl Cluster {
         if !changed {
             return;
         }
+        // With `min-replicas-to-ack`, a new master leaves the slots that its shard may have handed over to their target.
+        let is_replaced =
+            |owner: &&Peer| **owner != MYSELF && self.nodes[**owner].successor == Some(self.nodes[claimant].id);
+        if let Some(old) = changed_owners.iter().find(is_replaced).filter(|_| self.nodes[claimant].has_ack_group()) {
+            self.owners.update_released(*old, &SlotSet::default());
+        }
         // A node that has taken over a whole shard also takes over its open slot migrations.
         changed_owners.retain(|owner| self.nodes[*owner].slots == 0);
         let moves = self.owners.migrating.values_mut().chain(self.owners.importing.values_mut());
@@ -348,20 +358,25 @@ impl Cluster {
         // migration can learn of that successor first, and of the target's claim last. Without a successor, follow the
         // claimant if it has only this shard's slots, or if `cluster-allow-replica-migration` is on.
         let may_follow_claimant = taken_over == claim.len() || self.settings.allow_migration;
-        if taken_over > 0
+        if is_successor {
+            self.follow_new_master(facts, claimant, true);
+        } else if taken_over > 0
             && self.nodes[shard].slots == 0
+            && !is_distrusted
             && let Some(master) = self.successor_of(shard).or(may_follow_claimant.then_some(claimant))
         {
-            let text = format!(
-                "Configuration change detected. Reconfiguring myself as a replica of {}",
-                self.nodes[master].display_name()
-            );
-            self.log(Level::Notice, text);
-            self.become_replica_of(facts, master, master == claimant && taken_over == claim.len());
+            self.follow_new_master(facts, master, master == claimant && taken_over == claim.len());
         } else if !lost.is_empty() {
             self.push_action(Action::DropKeys(lost));
         }
         self.update_state(facts);
+    }
+
+    /// Like `become_replica_of`, for a change that no admin command on this node has requested.
+    pub(super) fn follow_new_master(&mut self, facts: &Facts, master: Peer, is_same_dataset: bool) {
+        let name = self.nodes[master].display_name();
+        self.log(Level::Notice, format!("Configuration change detected. Reconfiguring myself as a replica of {name}"));
+        self.become_replica_of(facts, master, is_same_dataset);
     }
 
     /// Returns the former replica that has replaced `master`, if it still owns slots.
@@ -412,6 +427,7 @@ impl Cluster {
         me.flags.set(Flags::REPLICA, true);
         me.shard = shard.or(me.shard);
         self.nodes.set_master(MYSELF, Some(master));
+        self.on_shard_master_changed(facts);
         self.owners.migrating.clear();
         self.owners.importing.clear();
         self.unassign_slots_of(MYSELF);

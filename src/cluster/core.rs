@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use super::NodeId;
+use super::ack_group::GroupState;
 use super::addresses::{ClientAddress, announced_address};
 use super::claims::Owners;
 use super::data::DataState;
@@ -59,6 +60,8 @@ pub struct Settings {
     pub allow_migration: bool,
     pub require_full_coverage: bool,
     pub voters: Policy,
+    /// `min-replicas-to-ack` is set.
+    pub has_ack_group: bool,
     /// `tls-cluster`.
     pub is_tls: bool,
     /// The announced address. The host is `cluster-announce-ip`; if it is empty, peers use the address that they see.
@@ -146,6 +149,7 @@ pub struct Cluster {
     pub(super) stall_detector: StallDetector,
     pub(super) no_vote_until: Option<Millis>,
     pub(super) voters: Voters,
+    pub(super) group: GroupState,
     /// This node has learned its non-loopback IP address from an incoming connection since it started.
     pub(super) knows_own_host: bool,
     actions: VecDeque<Action>,
@@ -175,6 +179,7 @@ impl Cluster {
             stall_detector: StallDetector::new(now),
             no_vote_until: None,
             voters: Voters::new(seed),
+            group: GroupState::default(),
             knows_own_host: false,
             actions: VecDeque::new(),
             unsaved: true,
@@ -331,6 +336,7 @@ impl Cluster {
             Body::Voters(reconfig) => self.on_reconfig_message(facts, sender, message, reconfig),
             Body::Update { node, slots, .. } if *node == self.nodes.me().id => self.on_handoff(facts, sender, slots),
             Body::Update { node, config_epoch, slots } => self.on_update(facts, *node, *config_epoch, slots),
+            Body::AckGroup(report) => self.on_group_message(facts, sender, message, report),
             Body::ManualFailover => self.on_manual_failover_request(facts, sender, message),
             Body::Module | Body::Ping(_) | Body::Pong(_) | Body::Meet(_) => {}
         }
@@ -427,6 +433,7 @@ impl Cluster {
     /// Runs the periodic tasks. Must be called ten times per second.
     pub fn tick(&mut self, facts: &Facts) {
         self.record_tick(facts.now);
+        self.tick_group();
         self.announce(facts);
         self.update_data_state(facts);
         self.tick_restart_check(facts);

@@ -118,7 +118,7 @@ impl Cluster {
 
     /// Returns true if this node is a master, and is not about to be replaced because it has restarted with older data.
     pub(crate) fn is_settled_master(&self) -> bool {
-        self.nodes.me().is_master() && !self.may_have_old_data()
+        self.nodes.me().is_master() && !self.may_have_old_data() && !self.awaits_term()
     }
 
     /// Returns the other masters that take part in queries over the cluster and can be reached.

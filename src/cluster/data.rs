@@ -140,7 +140,8 @@ impl Cluster {
         // A current AOF may have fsynced writes that no replica has received, so a failover could lose data.
         let has_current_aof = self.data.has_aof && !self.data.is_aof_stale;
         let may_lack_writes = !has_current_aof && (self.data.had_keys || facts.has_keys);
-        if may_lack_writes && self.nodes.me().owns_slots() && self.has_replicas() {
+        // With `min-replicas-to-ack`, the group's election replaces this check.
+        if may_lack_writes && !self.settings.has_ack_group && self.nodes.me().owns_slots() && self.has_replicas() {
             self.begin_restart_check(facts.now, facts.offset);
         }
     }
@@ -149,7 +150,8 @@ impl Cluster {
     /// node, it is marked as importing, so that `redis-cli --cluster check` reports it and an administrator can move or
     /// delete the keys.
     pub(crate) fn claim_slots_with_keys(&mut self, filled: &SlotSet) {
-        if !self.nodes.me().is_master() {
+        // The record of an acknowledgement group names the shard's slots.
+        if !self.nodes.me().is_master() || self.recorded_slots().is_some() {
             return;
         }
         let (mut taken, mut foreign) = (SlotSet::default(), SlotSet::default());

@@ -74,6 +74,9 @@ impl Cluster {
             }
             return;
         }
+        if !is_manual && self.would_lose_group_election() {
+            return;
+        }
         match self.election.starts_at {
             Some(begins) if facts.now.since(begins) <= self.election_ms() => {}
             _ => return self.schedule_election(facts, master, is_manual),
@@ -104,6 +107,10 @@ impl Cluster {
         }
         if facts.is_loading {
             return Some("This replica is loading its data.");
+        }
+        // The age of the data does not matter if the group's election finds all acknowledged writes in it.
+        if self.needs_group_election() {
+            return self.group_election_blocker();
         }
         let (factor, timeout) = (self.settings.validity_factor, self.settings.node_timeout);
         // With `cluster-replica-validity-factor 0`, Redis promotes even an empty replica. Redstart does that only if
@@ -201,8 +208,9 @@ impl Cluster {
         let Some(master) = self.nodes.me().master else { return };
         self.update_slots_lost_by_master();
         self.set_master_role(MYSELF);
+        self.on_shard_master_changed(facts);
         for slot in self.owners.slots_of(master).iter() {
-            let owner = (!self.migrations.lost_by_master.has(slot)).then_some(MYSELF);
+            let owner = (!self.migrations.lost_by_master.has(slot) && self.inherits_slot(slot)).then_some(MYSELF);
             self.owners.assign(&mut self.nodes, slot, owner);
         }
         self.log(Level::Notice, format!("configEpoch set to {epoch} after successful failover"));

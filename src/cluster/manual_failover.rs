@@ -101,6 +101,7 @@ impl Cluster {
         }
         self.reset_manual_failover(facts);
         self.end_election();
+        self.set_failover_forced(facts, mode != FailoverMode::Default);
         let ends = facts.now.plus(TIMEOUT_MS);
         match mode {
             FailoverMode::Default => {
@@ -161,6 +162,7 @@ impl Cluster {
         if let Err(reason) = self.fail_over(facts, FailoverMode::Force) {
             self.log(Level::Warning, format!("The master has exited, but this replica can't take over: {reason}"));
         }
+        self.set_failover_forced(facts, false);
         if let ManualFailover::Ready { master_has_exited, .. } = &mut self.manual_failover {
             *master_has_exited = true;
         }
@@ -171,15 +173,21 @@ impl Cluster {
         if self.has_voter_config() { self.run_voter_election(facts) } else { self.stand_for_election(facts) }
     }
 
+    /// Starts or prolongs the forced failover that this replica's master has requested, and logs `reason`.
+    pub(super) fn take_over_on_request(&mut self, facts: &Facts, reason: &str) {
+        if !self.manual_failover.can_start_election() {
+            self.log(Level::Warning, reason);
+            self.end_election();
+        }
+        self.force_failover(facts, facts.now.plus(REQUEST_MS));
+    }
+
     pub(super) fn on_manual_failover_request(&mut self, facts: &Facts, from: Peer, message: &Message) {
         let is_from_restarted_master =
             self.nodes.me().master == Some(from) && message.lease_header.is_some_and(|header| header.is_released);
         if is_from_restarted_master {
-            if !self.manual_failover.can_start_election() {
-                self.log(Level::Warning, "The master has restarted with older data. Starting a forced failover.");
-                self.end_election();
-            }
-            return self.force_failover(facts, facts.now.plus(REQUEST_MS));
+            let reason = "The master has restarted with older data. Starting a forced failover.";
+            return self.take_over_on_request(facts, reason);
         }
         if !self.nodes.me().is_master() || self.nodes[from].master != Some(MYSELF) {
             return;

@@ -21,6 +21,10 @@ impl Cluster {
     }
 
     pub(super) fn migrate_to_orphan_if_needed(&mut self, facts: &Facts) {
+        // An acknowledgement group needs its spare replica for elections, and an orphan could not admit a new member.
+        if self.settings.has_ack_group {
+            return;
+        }
         let mut replicas: BTreeMap<Peer, usize> = BTreeMap::new();
         for master in self.nodes.iter().filter(|(_, node)| !node.has_failed()).filter_map(|(_, node)| node.master) {
             *replicas.entry(master).or_default() += 1;

@@ -5,7 +5,8 @@
 //! [`Progress`]. `docs/internals/slot-migration.md` describes the protocol.
 //!
 //! Invariants: the source accepts no write to the slots while the target may claim them. The target accepts none
-//! until the source has released them. Slots change their owner only in [`Cluster::poll_migration`].
+//! until the source has released them. Slots change their owner only in [`Cluster::poll_migration`] or, with
+//! `min-replicas-to-ack`, in [`Cluster::advance_group`].
 //!
 //! Counterpart in Valkey: the state machines of `cluster_migrateslots.c`.
 
@@ -486,6 +487,7 @@ impl Cluster {
         let is_other = owner.is_some_and(|owner| Some(self.nodes[owner].id) == job.other);
         let failure = match job.state {
             State::Granted if is_other => return Some((Outcome::Success, "")),
+            State::Claimed if self.has_recorded(&job.slots) => None,
             _ if job.is_export || job.state == State::Claimed => {
                 (owner != Some(MYSELF)).then_some("Slots are no longer owned by myself")
             }
@@ -503,6 +505,7 @@ impl Cluster {
             match job.state {
                 State::Claimed if self.is_from_successor(job, message) => self.on_source_message(facts, at, message),
                 _ if job.other != Some(message.sender) => {}
+                State::Granted if self.settings.has_ack_group => {}
                 State::Granted => self.on_target_message(facts, at, via, message),
                 State::Claimed => self.on_source_message(facts, at, message),
                 _ => {}
@@ -525,6 +528,13 @@ impl Cluster {
         self.migrations.active.push(job);
     }
 
+    /// Ends the job with this name, if it is running.
+    pub(super) fn end_job(&mut self, facts: &Facts, name: JobName, outcome: Outcome, message: &str) {
+        if let Some(at) = self.migrations.position(name) {
+            self.finish_job(facts, at, outcome, message);
+        }
+    }
+
     fn finish_job(&mut self, facts: &Facts, at: usize, outcome: Outcome, message: &str) {
         let mut job = self.migrations.active.remove(at);
         let (outcome, message) = match outcome {
@@ -543,6 +553,7 @@ impl Cluster {
             Outcome::Cancelled => self.log(Level::Notice, format!("{what} was cancelled.")),
             Outcome::Failed => self.log(Level::Warning, format!("{what} failed: {message}")),
         }
+        self.on_job_ended(facts, job.name);
         self.migrations.finished.push_front(job);
         self.migrations.reservation = None;
     }

@@ -28,8 +28,10 @@ use super::nodes::{Address, Flags, Host};
 use super::slots::{Slot, SlotSet};
 use super::voters::ConfigVersion;
 
+mod ack_group;
 pub mod voters;
 
+pub use ack_group::{GroupMessage, GroupRequest};
 pub use voters::ReconfigMsg;
 
 /// The length of the header, which is also the minimum length of a message.
@@ -58,6 +60,7 @@ const HAS_SYNCED: u8 = 64;
 const NEEDS_NEW_EPOCH: u8 = 128;
 /// In the second flags byte, which older releases leave zero.
 const SHARD_QUERIES: u8 = 1;
+const ACK_GROUP: u8 = 2;
 /// Valkey's extension types for `cluster-announce-client-*`. Redis 8 uses type 4 for a secret, so these are never sent
 /// to Redis.
 const CLIENT_IPV4: u16 = 4;
@@ -127,6 +130,8 @@ pub struct LeaseHeader {
     pub needs_new_epoch: bool,
     /// The sender takes part in search and time series queries over the cluster.
     pub has_shard_queries: bool,
+    /// The sender has `min-replicas-to-ack` set.
+    pub has_ack_group: bool,
 }
 
 impl LeaseHeader {
@@ -136,7 +141,7 @@ impl LeaseHeader {
         let mut fields = Fields(bytes.get(..LeaseHeader::BYTES)?.strip_prefix(LEASE_MAGIC)?);
         let [bits] = *fields.array().ok()?;
         let (epoch, request_time, incarnation) = (fields.u64().ok()?, fields.u64().ok()?, fields.u32().ok()?);
-        let sum = fields.u16().ok()?;
+        let (sum, more_bits) = (fields.u16().ok()?, bytes.get(LeaseHeader::BYTES).copied().unwrap_or(0));
         (sum == checksum(&bytes[..LeaseHeader::BYTES - 2])).then_some(LeaseHeader {
             config_version: ConfigVersion { epoch, is_committed: bits & COMMITTED != 0 },
             request_time,
@@ -148,7 +153,8 @@ impl LeaseHeader {
             is_eligible: bits & ELIGIBLE != 0,
             has_synced: bits & HAS_SYNCED != 0,
             needs_new_epoch: bits & NEEDS_NEW_EPOCH != 0,
-            has_shard_queries: bytes.get(LeaseHeader::BYTES).is_some_and(|bits| bits & SHARD_QUERIES != 0),
+            has_shard_queries: more_bits & SHARD_QUERIES != 0,
+            has_ack_group: more_bits & ACK_GROUP != 0,
         })
     }
 
@@ -170,7 +176,7 @@ impl LeaseHeader {
         out.extend(self.request_time.to_be_bytes());
         out.extend(self.incarnation.to_be_bytes());
         put16(out, [checksum(&out[begin..])]);
-        out.push(pack_flags(&[(self.has_shard_queries, SHARD_QUERIES)]));
+        out.push(pack_flags(&[(self.has_shard_queries, SHARD_QUERIES), (self.has_ack_group, ACK_GROUP)]));
     }
 }
 
@@ -210,6 +216,8 @@ pub enum Body {
     /// A message between Redstart nodes that changes the set of voting nodes. Redis and Valkey see it as a message for
     /// an unknown module.
     Voters(ReconfigMsg),
+    /// A message between nodes that have `min-replicas-to-ack` set. It is sent as a module message too.
+    AckGroup(Box<GroupMessage>),
     /// A module message, which Redstart ignores.
     Module,
 }
@@ -294,7 +302,7 @@ impl Body {
             Body::Vote => 6,
             Body::Update { .. } => 7,
             Body::ManualFailover => 8,
-            Body::Module | Body::Voters(_) => 9,
+            Body::Module | Body::Voters(_) | Body::AckGroup(_) => 9,
             Body::Publish { is_sharded: true, .. } => 10,
         }
     }
@@ -480,6 +488,7 @@ fn parse_body(kind: u16, count: u16, extensions: u16, fields: &mut Fields<'_>) -
             Body::Update { node: fields.node()?, config_epoch, slots: fields.slots()? }
         }
         8 => Body::ManualFailover,
+        9 if fields.0.starts_with(ack_group::MODULE) => ack_group::parse(fields)?.map_or(Body::Module, Body::AckGroup),
         9 => voters::parse(fields)?.map_or(Body::Module, Body::Voters),
         _ => return Err(WireError::UnknownType(kind)),
     })
@@ -617,6 +626,7 @@ impl Body {
                 out.extend(slots.as_bytes());
             }
             Body::Voters(reconfig) => reconfig.put(out),
+            Body::AckGroup(message) => message.put(out),
             Body::VoteRequest | Body::Vote | Body::ManualFailover | Body::Module => {}
         }
     }

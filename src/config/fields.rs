@@ -337,14 +337,6 @@ impl Config {
         if self.port == 0 { self.tls_port } else { self.port }
     }
 
-    /// Returns why `min-replicas-to-ack` cannot be used with this configuration, if it is set and cannot.
-    pub(crate) fn ack_group_conflict(&self) -> Option<&'static str> {
-        (self.cluster_enabled && self.min_replicas_to_ack > 0).then_some(
-            "min-replicas-to-ack is not supported in cluster mode, because a cluster failover can promote a replica \
-             that lacks acknowledged writes",
-        )
-    }
-
     /// Returns `maxmemory-clients` in bytes, resolving a percentage against `maxmemory`. 0 means no limit.
     pub(crate) fn maxmemory_clients_bytes(&self) -> u64 {
         match u64::try_from(self.maxmemory_clients) {

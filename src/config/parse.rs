@@ -315,10 +315,6 @@ impl Loader {
             let advice = "remove this line; a cluster node becomes a replica with CLUSTER REPLICATE";
             self.add_error(&origin, "replicaof directive not allowed in cluster mode", Some(advice.to_owned()));
         }
-        if let Some(conflict) = self.config.ack_group_conflict() {
-            let origin = self.origin_of("min-replicas-to-ack");
-            self.add_error(&origin, conflict, Some("remove this line".to_owned()));
-        }
         LoadedConfig { config: self.config, findings: self.findings, origins: self.origins }
     }
 

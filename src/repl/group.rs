@@ -1,8 +1,9 @@
 //! [`Group`]: one node's state in the protocol behind `min-replicas-to-ack`, without I/O.
 //!
 //! An *acknowledgement group* is a master and its eligible replicas. The master acknowledges a write once K replicas
-//! have it. A sentinel replaces the master in two steps: it *fences* nodes, which then ignore older masters, and it
-//! tells the newest of them to *lead*. `docs/internals/ack-group.md` explains why this loses no acknowledged write.
+//! have it. A sentinel or a cluster node replaces the master in two steps: it *fences* nodes, which then ignore older
+//! masters, and it tells the newest of them to *lead*. `docs/internals/ack-group.md` explains why this loses no
+//! acknowledged write.
 //!
 //! Invariants: a [`Record`] is on disk before the node acts on it. A node leads only after an election, a handover or an
 //! administrator's command, or as the first master of a new group. A restart always ends its term.
@@ -66,8 +67,8 @@ enum Data {
     Unknown,
     /// The dataset has the replication stream up to the node's current offset.
     Current,
-    /// The dataset has all writes of the node's own term, the last of which ends at this offset.
-    Led(u64),
+    /// The node no longer follows or leads its term. The dataset has that term's writes up to this offset.
+    Ended(u64),
 }
 
 #[derive(Debug)]
@@ -88,7 +89,7 @@ impl Group {
     /// written as a master.
     pub fn start(record: Record, is_restored: bool, now: Millis) -> Group {
         let record = if record.is_lone_master() { record.after_leaving() } else { record };
-        let data = if is_restored && record.has_led { Data::Led(Report::RESTORED) } else { Data::Unknown };
+        let data = if is_restored && record.has_led { Data::Ended(Report::RESTORED) } else { Data::Unknown };
         let may_start_at = Some(now.plus(DISCOVERY_MS));
         Group { record, data, leader: None, is_forced: false, may_start_at, session: None }
     }
@@ -116,7 +117,7 @@ impl Group {
         match self.data {
             Data::Unknown => None,
             Data::Current => applied,
-            Data::Led(end) => applied.and(Some(end)),
+            Data::Ended(end) => applied.and(Some(end)),
         }
     }
 
@@ -145,7 +146,7 @@ impl Group {
     /// Ends this node's term, if it is leading. `last_write` is the offset at the end of its last write.
     pub fn step_down(&mut self, last_write: u64) {
         if self.leader.take().is_some() {
-            self.data = Data::Led(last_write);
+            self.data = Data::Ended(last_write);
         }
     }
 
@@ -154,6 +155,13 @@ impl Group {
         self.step_down(last_write);
         if self.record.is_lone_master() {
             self.leave(store);
+        }
+    }
+
+    /// Fixes the position of a replica that becomes a master. Until it leads, its stream belongs to no term.
+    pub fn stop_replicating(&mut self, applied: Option<u64>) {
+        if !self.is_leading() {
+            self.data = self.offset(applied).map_or(Data::Unknown, Data::Ended);
         }
     }
 
@@ -213,6 +221,12 @@ impl Group {
         }
         self.record.promised.is_none() && self.may_start_at.is_some_and(|at| now >= at)
     }
+
+    /// Makes this master a node that has never been in a group. The caller must close its replication links.
+    pub fn reset(&mut self, now: Millis, store: &mut impl Store) {
+        *self = Group::start(self.record.after_leaving(), false, now);
+        store.save(&self.record);
+    }
 }
 
 /// The master's side.
@@ -239,6 +253,21 @@ impl Group {
         self.is_leading() && (self.is_forced || has_acks && self.record.membership.has_write_quorum(is_counted))
     }
 
+    /// Changes the attachment, which must have no spaces. The next call of `advance` appends a marker with it.
+    pub fn attach(&mut self, attachment: String, store: &mut impl Store) -> Result<(), Refusal> {
+        if !self.is_leading() {
+            return Err(Refusal::NotLeading);
+        }
+        self.persist(Record { attachment, ..self.record.clone() }, store)?;
+        self.leader.iter_mut().for_each(|leader| leader.attachment_end = None);
+        Ok(())
+    }
+
+    /// Returns true if this master's attachment is committed, so that every later master starts with it or a newer one.
+    pub fn is_attachment_committed(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.attachment_end.is_some_and(|end| end <= leader.committed))
+    }
+
     /// Processes the replicas' ACKs. Calls `append` if a marker must be added to the replication stream; it returns the
     /// offset at the end of that marker.
     pub fn advance(&mut self, facts: &LeaderFacts<'_>, store: &mut impl Store, append: impl FnOnce(&Marker) -> u64) {
@@ -246,13 +275,16 @@ impl Group {
         leader.commit(&self.record, facts.followers);
         let next = leader.next_membership(&self.record, facts);
         let next = next.map(|membership| Record { membership, ..self.record.clone() });
+        let has_new_attachment = leader.attachment_end.is_none() && !self.record.attachment.is_empty();
         if let Some(record) = next.filter(|record| store.save(record)) {
             (self.record, self.is_forced, leader.membership_end) = (record, false, None);
-        } else if self.record.membership.is_empty() || !leader.has_new_follower(facts.followers) {
+        } else if self.record.membership.is_empty() || !(has_new_attachment || leader.has_new_follower(facts.followers))
+        {
             return;
         }
         let sessions = facts.followers.iter().map(|follower| follower.session).collect();
-        let end = append(&Marker { term: self.record.term, membership: self.record.membership.clone(), sessions });
+        let Record { term, membership, attachment, .. } = self.record.clone();
+        let end = append(&Marker { term, membership, sessions, attachment });
         leader.on_marker(facts.followers, end);
     }
 }
@@ -283,6 +315,7 @@ impl Group {
             term: marker.term,
             has_led: false,
             membership: marker.membership.clone(),
+            attachment: marker.attachment.clone(),
         };
         // The partial resync after a failure skips the marker, so the offset no longer matches the record.
         self.data = Data::Unknown;

@@ -363,6 +363,13 @@ impl MasterLink {
         self.retarget(self.address.clone(), now);
     }
 
+    /// Connects again at once, unless the master has accepted a sync.
+    pub fn retry(&mut self, now: Millis) {
+        if matches!(self.phase(), Phase::Connecting | Phase::Handshake) {
+            self.reconnect(now);
+        }
+    }
+
     /// Records which cluster node is expected at the master's address. If the node id changes, or the cluster bus finds
     /// a different node at that address, the link reconnects to verify the node again.
     pub fn expect_node(&mut self, node: MasterNode, now: Millis) {

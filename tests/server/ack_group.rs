@@ -7,9 +7,7 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
-use crate::harness::{
-    Client, Reply, Server, TempDir, binary, bulk, encode_request, free_port, run, status, wait_until,
-};
+use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, encode_request, free_port, status, wait_until};
 
 /// Starts a server with `min-replicas-to-ack 1`. `options` has further arguments, separated by spaces.
 fn start(dir: TempDir, port: u16, options: &str) -> Server {
@@ -329,13 +327,4 @@ fn server_can_set_the_directive_before_it_becomes_a_replica() {
     assert_eq!(call(&new, "CONFIG SET min-replicas-to-ack 1"), status("OK"));
     assert_eq!(call(&new, &format!("REPLICAOF 127.0.0.1 {}", master.port)), status("OK"));
     wait_for(&master, "ack_group_members", "3");
-}
-
-#[test]
-fn cluster_node_refuses_the_directive() {
-    let refusal = "min-replicas-to-ack is not supported in cluster mode";
-    let ended = run(&TempDir::new(), &["--cluster-enabled", "yes", "--min-replicas-to-ack", "1"]);
-    assert!(ended.output.contains(refusal), "{}", ended.output);
-    let reply = call(&Server::cluster_nodes(1)[0], "CONFIG SET min-replicas-to-ack 1");
-    assert!(matches!(&reply, Reply::Error(text) if text.contains(refusal)), "{reply:?}");
 }

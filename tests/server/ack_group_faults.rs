@@ -1,5 +1,6 @@
-//! Fault tests for `min-replicas-to-ack 1` with real processes: a master, two replicas and three sentinels, each with
-//! its own address in a network namespace. `ack_group.rs` has the tests that need no partitions.
+//! Fault tests for `min-replicas-to-ack 1` with real processes: a master, two replicas and three sentinels, or a cluster
+//! with two replicas in each shard. Each process has its own address in a network namespace. `ack_group.rs` and
+//! `ack_group_cluster.rs` have the tests that need no partitions.
 //!
 //! Clients write throughout each test, and every test ends with the checks in `history`. The pauses of the writes are
 //! printed (use `--nocapture`), but not asserted. These variables control the seeded run:
@@ -12,6 +13,7 @@
 //! | `REDSTART_ACK_REPLICAS` | 1 | `min-replicas-to-ack`. With 0, the checks must report lost writes |
 //! | `REDSTART_ACK_LOGS` | 0 | with 1, the logs of all nodes are printed after each run |
 
+mod cluster;
 mod deployment;
 mod faults;
 mod history;
@@ -22,11 +24,11 @@ use redstart::base::rng::Rng;
 use crate::crash::env_number;
 use crate::harness::{status, wait_until};
 use crate::netns::with_netns;
-use deployment::{ADDRESSES, Deployment, SENTINELS, Settings};
+use deployment::{ADDRESSES, Deployment, Layout, SENTINELS, Settings};
 use faults::{Fault, Run};
 
 /// The timeout is long enough that a busy machine causes no failover before the fault.
-const SCRIPTED: Settings = Settings { acks: 1, down_after_ms: 3_000 };
+const SCRIPTED: Settings = Settings { layout: Layout::Sentinel, acks: 1, down_after_ms: 3_000 };
 
 /// Starts a deployment and its clients, calls `scenario`, repairs all faults and checks the history.
 fn with_run(settings: Settings, seed: u64, scenario: impl FnOnce(&mut Run) + Send) {
@@ -95,17 +97,38 @@ fn sentinel_failover_of_healthy_master_keeps_the_guarantee() {
     });
 }
 
-#[test]
-fn seeded_faults_lose_no_acknowledged_write() {
-    let settings = Settings { acks: env_number("REDSTART_ACK_REPLICAS", 1), down_after_ms: 1_000 };
+/// Runs random faults for each seed, in the layout that `layout_of` returns for that seed.
+fn run_seeds(layout_of: impl Fn(u64) -> Layout, faults: &[Fault]) {
     let first = env_number("REDSTART_ACK_SEED", 1);
     for seed in first..first + env_number("REDSTART_ACK_RUNS", 1) {
         println!("REDSTART_ACK_SEED={seed}");
-        with_run(settings, seed, |run| {
+        let acks = env_number("REDSTART_ACK_REPLICAS", 1);
+        with_run(Settings { layout: layout_of(seed), acks, down_after_ms: 1_000 }, seed, |run| {
             for _ in 0..env_number("REDSTART_ACK_FAULTS", 3) {
-                let fault = run.pick(&Fault::ALL);
+                let fault = run.pick(faults);
                 run.inject(fault);
             }
         });
     }
+}
+
+#[test]
+fn seeded_faults_lose_no_acknowledged_write() {
+    run_seeds(|_| Layout::Sentinel, &Fault::ALL);
+}
+
+#[test]
+fn seeded_faults_in_a_cluster_lose_no_acknowledged_write() {
+    let faults = [&Fault::ALL[..], &[Fault::MoveSlot; 5]].concat();
+    run_seeds(|seed| Layout::Cluster { has_third_master: seed % 2 == 0 }, &faults);
+}
+
+#[test]
+fn cluster_loses_no_acknowledged_write_in_partitions_and_slot_moves() {
+    with_run(Settings { layout: Layout::Cluster { has_third_master: true }, ..SCRIPTED }, 1, |run| {
+        let [current, _lagging] = run.replicas()[..] else { panic!("the shard has two replicas") };
+        run.inject(Fault::CutMasterWithLaggingReplica);
+        assert_eq!(run.master, current);
+        run.inject(Fault::MoveSlot);
+    });
 }

@@ -7,6 +7,7 @@
 mod harness;
 
 mod ack_group;
+mod ack_group_cluster;
 mod ack_group_faults;
 mod acl;
 mod aggregate;

@@ -3,6 +3,7 @@
 //! They cover formation, failover, partitions and restarts, and are reproducible from a seed. Tests with real sockets
 //! and processes are in `tests/server/`.
 
+mod ack_groups;
 mod cases;
 mod epochs;
 mod migrations;

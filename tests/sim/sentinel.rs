@@ -1,7 +1,7 @@
 //! Guarantees of a Sentinel group with a master and its replicas: one scenario per test, and randomized fault
 //! injection.
 
-mod ack_group;
+pub mod ack_group;
 mod administration;
 mod checks;
 mod server;

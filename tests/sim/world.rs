@@ -18,6 +18,7 @@ use redstart::cluster::{
     Action, Address, Cluster, Facts, Host, Message, Peer, SLOTS, Settings, Slot, SlotSet, To, Via,
 };
 
+pub mod ack_group_driver;
 mod checks;
 mod excuses;
 pub mod migration_driver;
@@ -158,6 +159,8 @@ pub struct World {
     /// The current input comes from the test, as an admin command does, and not from a timer or the network.
     is_command: bool,
     disabled_rule: Option<Rule>,
+    /// The nodes have `min-replicas-to-ack`, so a write lease alone does not let them acknowledge writes.
+    has_ack_groups: bool,
 }
 
 fn settings(number: usize, node_timeout: i64) -> Settings {
@@ -170,6 +173,7 @@ fn settings(number: usize, node_timeout: i64) -> Settings {
         migration_barrier: 1,
         allow_migration: true,
         require_full_coverage: true,
+        has_ack_group: false,
         voters: Policy::Auto,
         is_tls: false,
         address: Address { port: number as u16, bus_port: number as u16 + 10_000, ..Address::default() },
@@ -218,6 +222,7 @@ impl World {
             excuses: excuses::Excuses::default(),
             is_command: false,
             disabled_rule: None,
+            has_ack_groups: false,
         };
         (0..count).for_each(|_| _ = world.add_node(None));
         world

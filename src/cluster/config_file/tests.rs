@@ -19,6 +19,7 @@ fn settings() -> Settings {
         migration_barrier: 1,
         allow_migration: true,
         require_full_coverage: true,
+        has_ack_group: false,
         voters: Policy::Auto,
         is_tls: false,
         address: Address { host: Host::default(), port: 7_000, secondary_port: 0, bus_port: 17_000 },

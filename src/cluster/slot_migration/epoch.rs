@@ -33,7 +33,7 @@ impl Cluster {
     }
 
     /// Like `outranks`, but otherwise works towards a higher epoch. The caller repeats the call.
-    pub(super) fn try_to_outrank(&mut self, facts: &Facts, other: Option<NodeId>) -> bool {
+    pub(in crate::cluster) fn try_to_outrank(&mut self, facts: &Facts, other: Option<NodeId>) -> bool {
         // A new epoch would also renew this node's claim to slots whose handover is not settled.
         let is_unsettled =
             self.migrations.active.iter().any(|job| matches!(job.state, State::Granted | State::Claimed));

@@ -42,6 +42,7 @@ impl Cluster {
     pub fn start_export(&mut self, facts: &Facts, name: JobName, target: NodeId, slots: SlotSet) -> Result<(), String> {
         self.check_export(&slots)?;
         let peer = self.export_target(target)?;
+        self.check_group_migration(peer, &slots)?;
         if self.migrations.position(name).is_some() {
             return Err(format!("A migration with the name {name} is already running"));
         }
@@ -59,6 +60,10 @@ impl Cluster {
             (State::Streaming, Signal::RequestPause) => {
                 job.enter(facts, State::WaitingToPause);
                 job.best_progress = u64::MAX;
+            }
+            (State::Paused, Signal::RequestFailover) if may_grant && self.settings.has_ack_group => {
+                job.enter(facts, State::Granted);
+                self.request_handover();
             }
             (State::Paused, Signal::RequestFailover) if may_grant => {
                 self.migrations.advance(facts, at, State::Granted, Step::Send(Signal::FailoverGranted));
@@ -108,6 +113,10 @@ impl Cluster {
             State::Paused if waited > PAUSE_MS => {
                 self.finish_job(facts, at, Outcome::Failed, "Timed out before streaming completed");
             }
+            State::Granted if self.settings.has_ack_group && waited >= GRANT_MS + self.settings.node_timeout => {
+                self.finish_job(facts, at, Outcome::Failed, "The target has not confirmed the handover in time");
+            }
+            State::Granted if self.settings.has_ack_group => {}
             State::Granted if waited >= GRANT_MS => self.resolve_grant(facts, at),
             _ => {}
         }

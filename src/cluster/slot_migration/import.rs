@@ -29,6 +29,7 @@ impl Cluster {
         if source == MYSELF {
             return Err("this node is already the owner of the slot range".to_owned());
         }
+        self.check_group_migration(source, &slots)?;
         self.add_job(Job::new(facts, name, Some(self.nodes[source].id), slots, State::Requested));
         self.migrations.steps.push_back((name, Step::Connect(source)));
         Ok(())
@@ -44,6 +45,7 @@ impl Cluster {
         if self.sole_owner(&slots)? != peer {
             return Err("Target node does not agree about current slot ownership".to_owned());
         }
+        self.check_group_migration(peer, &slots)?;
         let jobs = &mut self.migrations;
         if jobs.find(name).is_some_and(|job| job.state == State::Finished(Outcome::Cancelled)) {
             return Err("The import was cancelled on the target".to_owned());
@@ -88,6 +90,8 @@ impl Cluster {
             }
             _ => false,
         };
+        // With `min-replicas-to-ack`, no timeout lets the handover begin before the replicas have the keys.
+        let awaits_commit = self.settings.has_ack_group && !(progress.is_persisted && self.can_commit());
         let (jobs, waited) = (&mut self.migrations, facts.now.since(since));
         match state {
             State::Preparing if progress.is_prepared => jobs.advance(facts, at, State::WaitingForAck, Step::Accept),
@@ -95,6 +99,10 @@ impl Cluster {
                 self.finish_job(facts, at, Outcome::Failed, "Too few voting nodes are reachable to take over");
             }
             State::PersistingSnapshot | State::PersistingWrites if !outranks_source => {}
+            State::PersistingSnapshot | State::PersistingWrites if awaits_commit && waited > PERSIST_SNAPSHOT_MS => {
+                self.finish_job(facts, at, Outcome::Failed, "Too few replicas have acknowledged the imported keys");
+            }
+            State::PersistingSnapshot | State::PersistingWrites if awaits_commit => {}
             State::PersistingSnapshot if progress.is_persisted || waited > PERSIST_SNAPSHOT_MS => {
                 jobs.advance(facts, at, State::WaitingForPaused, Step::Send(Signal::RequestPause));
                 if !progress.is_persisted {
@@ -120,12 +128,22 @@ impl Cluster {
     }
 
     fn claim_slots(&mut self, facts: &Facts, at: usize) {
-        let job = &mut self.migrations.active[at];
-        for slot in job.slots.iter() {
+        let Job { name, slots, .. } = self.migrations.active[at].clone();
+        self.set_job_claimed(facts, name);
+        self.assign_and_announce(facts, &slots);
+    }
+
+    pub(in crate::cluster) fn set_job_claimed(&mut self, facts: &Facts, name: JobName) {
+        if let Some(at) = self.migrations.position(name) {
+            self.migrations.active[at].enter(facts, State::Claimed);
+        }
+    }
+
+    /// Makes this master the owner of `slots`, and tells all nodes.
+    pub(in crate::cluster) fn assign_and_announce(&mut self, facts: &Facts, slots: &SlotSet) {
+        for slot in slots.iter() {
             self.owners.assign(&mut self.nodes, slot, Some(MYSELF));
         }
-        job.enter(facts, State::Claimed);
-        job.sent_at = facts.now.plus(-PING_INTERVAL_MS);
         // Write nodes.conf before the claim is sent, so that this node still owns the slots if the process is killed.
         self.push_action(Action::SaveConfig { sync: false });
         // Tell the replicas first. One that took over without knowing of the claim would not serve the slots.
@@ -133,7 +151,13 @@ impl Cluster {
         self.broadcast_pong(facts, |node| node.master != Some(MYSELF));
         self.request_lease(facts);
         self.owners_changed(facts);
-        self.ping_other_node(facts, at);
+        for at in 0..self.migrations.active.len() {
+            let job = &mut self.migrations.active[at];
+            if job.state == State::Claimed && job.slots.intersects(slots) {
+                job.sent_at = facts.now.plus(-PING_INTERVAL_MS);
+                self.ping_other_node(facts, at);
+            }
+        }
     }
 
     /// Returns true if the sender of `message` has replaced the job's source, which then cannot take the slots back.

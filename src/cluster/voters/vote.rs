@@ -72,6 +72,7 @@ impl Cluster {
         let limit = self.settings.node_timeout;
         let is_recent = |at: Option<Millis>| at.is_some_and(|at| facts.now.since(at) <= limit);
         if self.is_awaiting_voter_config()
+            || shard != MYSELF && !is_manual && self.would_lose_group_election()
             || !is_manual && self.voters.candidate.blocked_at.is_some_and(|at| facts.now.since(at) < ELIGIBLE_DELAY_MS)
             || !self.is_majority(|peer| {
                 self.is_valid_voter(peer) && (peer == MYSELF || is_recent(self.nodes[peer].data_received))

@@ -59,6 +59,17 @@ fn lease_header(rng: &mut Rng) -> LeaseHeader {
         has_synced,
         needs_new_epoch,
         has_shard_queries: rng.below(2) == 0,
+        has_ack_group: rng.below(2) == 0,
+    }
+}
+
+fn group_message(rng: &mut Rng) -> GroupMessage {
+    let fence = GroupRequest::Fence("3.a.0".parse().unwrap());
+    GroupMessage {
+        report: "2 3.a.0 2.b.1 1 1+2+5 70 0 @slots".parse().unwrap(),
+        is_committed: rng.below(2) == 0,
+        is_eligible: rng.below(2) == 0,
+        request: [GroupRequest::None, GroupRequest::Report, fence, GroupRequest::TakeOver][rng.index(4)],
     }
 }
 
@@ -99,6 +110,7 @@ fn message(rng: &mut Rng) -> Message {
         6 => Body::Vote,
         7 => Body::Update { node: RunId::random(rng), config_epoch: rng.next_u64(), slots: slots(rng) },
         8 => Body::ManualFailover,
+        9 if rng.below(2) == 0 => Body::AckGroup(Box::new(group_message(rng))),
         9 => Body::Voters(reconfig_message(rng)),
         _ => Body::Module,
     };

@@ -41,12 +41,14 @@ pub(super) struct Leader {
     greetings: Vec<(u64, u64)>,
     /// The offset at the end of the marker that must be committed before the membership changes again.
     pub membership_end: Option<u64>,
+    /// The offset at the end of the first marker of this term with the current attachment.
+    pub attachment_end: Option<u64>,
     next_review: Option<Millis>,
 }
 
 impl Leader {
     pub fn new(committed: u64) -> Leader {
-        Leader { committed, greetings: Vec::new(), membership_end: None, next_review: None }
+        Leader { committed, greetings: Vec::new(), membership_end: None, attachment_end: None, next_review: None }
     }
 
     fn greeting_end(&self, follower: &Follower) -> Option<u64> {
@@ -66,6 +68,7 @@ impl Leader {
         let greeting = |follower: &Follower| (follower.session, self.greeting_end(follower).unwrap_or(end));
         self.greetings = followers.iter().map(greeting).collect();
         self.membership_end.get_or_insert(end);
+        self.attachment_end.get_or_insert(end);
     }
 
     /// Raises the committed offset to the highest one that a write quorum has acknowledged.

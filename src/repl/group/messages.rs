@@ -30,6 +30,8 @@ pub struct Record {
     /// True if the node was the master of `term`.
     pub has_led: bool,
     pub membership: Membership,
+    /// A word that the master sets and that travels like the membership. A cluster stores a shard's slots in it.
+    pub attachment: String,
 }
 
 /// The state of a node, which sentinels read from INFO.
@@ -61,13 +63,14 @@ pub struct Marker {
     /// The sessions of the connected replicas. A replica that finds its own session knows that it has caught up with
     /// everything that it can have acknowledged over an earlier connection.
     pub sessions: Vec<u64>,
+    pub attachment: String,
 }
 
 impl Record {
     /// Returns the record of a node that has never been in a group.
     pub fn new(id: NodeId) -> Record {
-        let none = Term::default();
-        Record { id, promised: none, term: none, has_led: false, membership: Membership::default() }
+        let (none, membership) = (Term::default(), Membership::default());
+        Record { id, promised: none, term: none, has_led: false, membership, attachment: String::new() }
     }
 
     /// Returns the record of this node once it has forgotten its promises, for which it needs a new id.
@@ -102,6 +105,12 @@ impl<'a> Words<'a> {
         Ok(self.value::<u8>()? != 0)
     }
 
+    /// Reads the optional last word, which begins with `@`.
+    fn attachment(&mut self) -> String {
+        self.0.next().and_then(|word| word.strip_prefix('@')).unwrap_or_default().to_owned()
+    }
+
+    /// Reads a record without its attachment.
     fn record(&mut self) -> Result<Record, InvalidText> {
         Ok(Record {
             id: self.value()?,
@@ -109,6 +118,7 @@ impl<'a> Words<'a> {
             term: self.value()?,
             has_led: self.flag()?,
             membership: self.value()?,
+            attachment: String::new(),
         })
     }
 
@@ -118,13 +128,23 @@ impl<'a> Words<'a> {
             "-" => None,
             number => Some(number.parse()?),
         };
-        Ok(Report { record, offset, is_leading: self.flag()? })
+        let is_leading = self.flag()?;
+        Ok(Report { record: Record { attachment: self.attachment(), ..record }, offset, is_leading })
     }
+}
+
+fn write_record(f: &mut fmt::Formatter<'_>, record: &Record) -> fmt::Result {
+    write!(f, "{} {} {} {} {}", record.id, record.promised, record.term, u8::from(record.has_led), record.membership)
+}
+
+fn write_attachment(f: &mut fmt::Formatter<'_>, attachment: &str) -> fmt::Result {
+    if attachment.is_empty() { Ok(()) } else { write!(f, " @{attachment}") }
 }
 
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {} {} {}", self.id, self.promised, self.term, u8::from(self.has_led), self.membership)
+        write_record(f, self)?;
+        write_attachment(f, &self.attachment)
     }
 }
 
@@ -132,14 +152,18 @@ impl FromStr for Record {
     type Err = InvalidText;
 
     fn from_str(text: &str) -> Result<Record, InvalidText> {
-        Words(text.split(' ')).record()
+        let mut words = Words(text.split(' '));
+        let record = words.record()?;
+        Ok(Record { attachment: words.attachment(), ..record })
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let offset = self.offset.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
-        write!(f, "{} {offset} {}", self.record, u8::from(self.is_leading))
+        write_record(f, &self.record)?;
+        write!(f, " {offset} {}", u8::from(self.is_leading))?;
+        write_attachment(f, &self.record.attachment)
     }
 }
 
@@ -169,7 +193,8 @@ impl FromStr for Hello {
 impl fmt::Display for Marker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "group {} {} {}", self.term, self.membership, self.sessions.len())?;
-        self.sessions.iter().try_for_each(|session| write!(f, " {session}"))
+        self.sessions.iter().try_for_each(|session| write!(f, " {session}"))?;
+        write_attachment(f, &self.attachment)
     }
 }
 
@@ -180,7 +205,7 @@ impl FromStr for Marker {
         let mut words = Words(text.strip_prefix("group ").ok_or(InvalidText)?.split(' '));
         let (term, membership, count) = (words.value()?, words.value()?, words.value::<usize>()?);
         let sessions = (0..count).map(|_| words.value()).collect::<Result<_, _>>()?;
-        Ok(Marker { term, membership, sessions })
+        Ok(Marker { term, membership, sessions, attachment: words.attachment() })
     }
 }
 

@@ -89,7 +89,12 @@ fn terms_are_ordered_so_that_a_handover_cannot_override_an_election() {
 fn texts_survive_a_round_trip_and_damaged_ones_are_rejected() {
     let hello = Hello { session: 7, is_eligible: true, report: master(1, FIRST, "20") };
     assert_eq!(format!("{hello} more").parse(), Ok(hello));
-    let marker = Marker { term: term(FIRST), membership: "1+1+2/2+1+2+3".parse().unwrap(), sessions: vec![4, 5] };
+    let marker = Marker {
+        term: term(FIRST),
+        membership: "1+1+2/2+1+2+3".parse().unwrap(),
+        sessions: vec![4, 5],
+        attachment: "slots".to_owned(),
+    };
     assert_eq!(marker.to_string().parse(), Ok(marker));
     for text in ["*", "group", "group 1.1 - 0", "group 1.1.0 1 0", "group 1.1.0 - 99999999999 1"] {
         assert_eq!(text.parse::<Marker>(), Err(InvalidText), "{text}");
@@ -100,7 +105,12 @@ fn texts_survive_a_round_trip_and_damaged_ones_are_rejected() {
 fn joined_replica() -> Group {
     let mut group = Group::start(Record::new(NodeId(2)), false, Millis(0));
     group.hello(7, true, None);
-    let marker = Marker { term: term(FIRST), membership: THREE_MEMBERS.parse().unwrap(), sessions: vec![7] };
+    let marker = Marker {
+        term: term(FIRST),
+        membership: THREE_MEMBERS.parse().unwrap(),
+        sessions: vec![7],
+        attachment: String::new(),
+    };
     group.on_marker(&marker, &mut disk()).unwrap();
     group
 }
@@ -109,7 +119,12 @@ fn joined_replica() -> Group {
 fn restarted_replica_has_no_position_before_the_marker_of_its_own_session() {
     let mut group = Group::start(joined_replica().record().clone(), true, Millis(0));
     group.hello(8, true, Some(10));
-    let mut marker = Marker { term: term(FIRST), membership: THREE_MEMBERS.parse().unwrap(), sessions: vec![7] };
+    let mut marker = Marker {
+        term: term(FIRST),
+        membership: THREE_MEMBERS.parse().unwrap(),
+        sessions: vec![7],
+        attachment: String::new(),
+    };
     group.on_marker(&marker, &mut disk()).unwrap();
     assert_eq!(group.offset(Some(10)), None);
     marker.sessions = vec![8];

@@ -113,12 +113,13 @@ impl MasterLink {
             }
             None => self.send(&[b"REPLCONF", b"version", ANNOUNCED_VALKEY_VERSION]),
         }
-        if let Some(hello) = self.group_hello.as_ref().map(ToString::to_string) {
-            self.send(&[b"REPLCONF", b"ack-group", hello.as_bytes()]);
-        }
         self.sent_myid = self.node.is_some();
         if self.sent_myid {
             self.send(&[b"CLUSTER", b"MYID"]);
+        }
+        // This follows CLUSTER MYID, because only the reply of the real master may make this replica leave its group.
+        if let Some(hello) = self.group_hello.as_ref().map(ToString::to_string) {
+            self.send(&[b"REPLCONF", b"ack-group", hello.as_bytes()]);
         }
         self.sent_ip = self.settings.announce_ip.is_some();
         self.next_step(Step::Pong);
@@ -149,7 +150,7 @@ impl MasterLink {
     }
 
     /// Handles the reply to REPLCONF ack-group. A master that does not use `min-replicas-to-ack` replies `+OFF`, or does
-    /// not know the option.
+    /// not know the option. The master of another cluster shard replies `+OFF` too.
     fn on_group_reply(&mut self, now: Millis, line: &[u8]) {
         let has_promised = self.group_hello.as_ref().is_some_and(|hello| !hello.report.record.promised.is_none());
         if line == b"+OK" || !has_promised {
@@ -210,9 +211,9 @@ impl MasterLink {
             Step::Port if self.sent_ip => Step::Ip,
             Step::Port | Step::Ip => Step::Capa,
             Step::Capa => Step::Version,
-            Step::Version if self.group_hello.is_some() => Step::Group,
-            Step::Version | Step::Group if self.sent_myid => Step::NodeIdHeader,
+            Step::Version if self.sent_myid => Step::NodeIdHeader,
             Step::NodeIdHeader => Step::NodeId,
+            Step::Version | Step::NodeId if self.group_hello.is_some() => Step::Group,
             Step::Version | Step::Group | Step::NodeId | Step::Psync => Step::Psync,
         };
         self.state = State::Handshake(next);

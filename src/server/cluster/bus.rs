@@ -20,6 +20,7 @@ use crate::server::cluster::keys::slots_to_keep;
 use crate::server::cluster::{ClusterNode, Incoming, slot_migration};
 use crate::server::exec::execution_unit::Deferred;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
+use crate::server::replication::group::cluster::ELECTION_PAUSE_MS;
 use crate::server::runtime::event_loop::{Reactor, Route};
 use crate::server::runtime::links::{BATCH_BYTES, Event, Fallback, LinkId, Links, Owner, Target};
 use crate::server::{Server, modules};
@@ -272,6 +273,10 @@ impl Server {
                     let filled = slots_to_keep(self);
                     self.cluster.iter_mut().for_each(|node| node.core.claim_slots_with_keys(&filled));
                     self.run_or_defer_cluster_action(Deferred::Promote);
+                    if self.replication.group.is_on() {
+                        let until = self.clock.steady().plus(ELECTION_PAUSE_MS);
+                        self.pause_clients(PausePurpose::Election, PauseScope::Writes, until);
+                    }
                 }
                 Action::PauseWrites { until } => {
                     let rest = until.since(self.cluster_facts().now);

@@ -124,6 +124,7 @@ impl Server {
             node.dropping = None;
             return slot_records::hide_foreign_keys(self);
         }
+        let may_change = may_change && !node.core.awaits_term();
         let Some(dropping) = &mut node.dropping else { return };
         dropping.can_continue = may_change;
         if may_change && !dropping.is_published {

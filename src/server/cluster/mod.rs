@@ -136,6 +136,7 @@ pub fn settings(config: &Config) -> Settings {
             ClusterVoters::Masters => Policy::Masters,
             ClusterVoters::Nodes(nodes) => Policy::Explicit(nodes.clone()),
         },
+        has_ack_group: config.min_replicas_to_ack > 0,
         is_tls: config.tls_cluster,
         address: Address {
             host: host(&config.cluster_announce_ip),
@@ -264,7 +265,9 @@ impl Server {
         let had_keys = facts.has_keys || self.persistence.rdb_last_load_keys_expired > 0;
         let saved_offset = self.replication.ids.offset_of_second_id().filter(|_| had_keys);
         facts.offset = saved_offset.map_or(0, |offset| offset.max(1));
-        let lost = self.replication.slot_records.lost_since_snapshot(&node.core);
+        self.replication.group.core().into_iter().for_each(|group| node.core.read_group(group, None));
+        let mut lost = self.replication.slot_records.lost_since_snapshot(&node.core);
+        lost.subtract(&node.core.recorded_slots().unwrap_or_default());
         filled.subtract(&lost);
         node.core.loaded(&facts, &filled);
         self.drop_keys_of(&lost);

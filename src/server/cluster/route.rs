@@ -140,7 +140,7 @@ impl Server {
     /// Returns true if a quick check, limited to commands with fixed key positions, shows that this node serves the
     /// request. Otherwise `check_cluster_redirect` decides.
     #[inline]
-    fn is_served_locally_fast(&self, command_id: CommandId, args: Args<'_>) -> bool {
+    pub(in crate::server) fn is_served_locally_fast(&self, command_id: CommandId, args: Args<'_>) -> bool {
         let (Some(node), command) = (&self.cluster, self.registry.entry(command_id)) else { return false };
         let (first, last, step) = command.key_range;
         if first == 0 {

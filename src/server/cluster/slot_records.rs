@@ -265,8 +265,11 @@ pub(super) fn hide_foreign_keys(srv: &mut Server) {
 /// because this node's former master had begun to delete them.
 pub(super) fn outdated_slots(srv: &Server) -> SlotSet {
     let Some(core) = srv.cluster.as_ref().map(|node| &node.core) else { return SlotSet::default() };
-    let owners = core.owners();
+    let (owners, recorded) = (core.owners(), core.recorded_slots());
     let is_outdated = |slot: &Slot| {
+        if let Some(recorded) = &recorded {
+            return !recorded.has(*slot);
+        }
         let is_foreign = owners.of(*slot).is_some_and(|owner| owner != MYSELF);
         let is_partial = owners.of(*slot).is_none()
             && core.migrations.lost_by_master.has(*slot)
@@ -283,8 +286,8 @@ pub(super) fn publish(srv: &mut Server) {
     if srv.replication.is_replica() || !node.core.nodes().me().is_master() {
         return srv.replication.slot_records.by_name.values_mut().for_each(|record| record.is_own = false);
     }
-    // The replication offset must not advance during a pause.
-    if srv.pause.freezes_dataset() {
+    // The replication offset must not advance during a pause. A master without a term may have outdated records.
+    if srv.pause.freezes_dataset() || node.core.awaits_term() {
         return;
     }
     if srv.replication.slot_records.by_name.values().any(|record| !record.is_own) {
@@ -303,7 +306,7 @@ pub(super) fn publish(srv: &mut Server) {
     let imports = srv.cluster.iter().flat_map(|node| node.core.migrations.active()).filter(|job| job.is_importing());
     let needed = imports.map(|job| (job.name.as_bytes().to_vec(), &job.slots)).chain(handovers(srv));
     let unrecorded = needed.filter(|(name, _)| !srv.replication.slot_records.has(name));
-    for (name, slots) in unrecorded.map(|(name, slots)| (name, slots.clone())).collect::<Vec<_>>() {
+    for (name, slots) in unrecorded.map(|(name, slots)| (name, slots.clone())).collect::<BTreeMap<_, _>>() {
         start_own_record(srv, &name, &slots);
     }
 }
@@ -311,7 +314,10 @@ pub(super) fn publish(srv: &mut Server) {
 /// Returns the record name and the slots of each export that is in its handover.
 fn handovers(srv: &Server) -> impl Iterator<Item = (Vec<u8>, &SlotSet)> {
     let exports = srv.cluster.iter().flat_map(|node| node.core.migrations.pausing()).filter(|job| job.is_export);
-    exports.map(|job| ([HANDOVER, job.name.as_bytes()].concat(), &job.slots))
+    // With `min-replicas-to-ack`, a handover can outlast its job.
+    let open = srv.cluster.iter().filter_map(|node| node.core.open_handover());
+    let all = exports.map(|job| (job.name, &job.slots)).chain(open);
+    all.map(|(name, slots)| ([HANDOVER, name.as_bytes()].concat(), slots))
 }
 
 fn start_own_record(srv: &mut Server, name: &[u8], slots: &SlotSet) {

@@ -99,7 +99,13 @@ fn replconf(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let client = &mut srv.clients[client_index];
     let link = client.link.get_or_insert_default();
     match link.options.apply(&args).map_err(|text| CmdError::text(format!("ERR {text}")))? {
-        Replconf::Ok if call.args.is(1, "ack-group") && !srv.replication.group.is_on() => call.reply.status("OFF"),
+        Replconf::Ok if call.args.is(1, "ack-group") => {
+            let mut cluster_and_hello = srv.cluster.iter().zip(&link.options.group);
+            let is_foreign = cluster_and_hello.any(|(node, hello)| node.core.is_of_other_shard(&hello.report.record));
+            // A server that is loading does not know its record yet.
+            let is_foreign = is_foreign && srv.persistence.loading.is_none();
+            call.reply.status(if is_foreign || !srv.replication.group.is_on() { "OFF" } else { "OK" });
+        }
         Replconf::Ok => call.reply.ok(),
         Replconf::Ack(Some(acked)) if client.flags.contains(ClientFlags::REPLICA) => {
             srv.replica_acked(client_index, acked)

@@ -84,7 +84,6 @@ const PREPARE_RULES: &[Rule<PrepareFn>] = &[
     rule(&["oom-score-adj", "oom-score-adj-values"], |srv, new_config| prepare::oom_score(srv, new_config)),
     rule(&["jemalloc-bg-thread"], prepare::allocator_thread),
     on_change(&["maxclients"], prepare::file_limit),
-    on_change(&["min-replicas-to-ack"], |_, new_config| prepare::ack_group(new_config)),
     rule(&["locale-collate"], prepare::locale),
 ];
 
@@ -200,7 +199,10 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["hz", "dynamic-hz"], reschedule_cron),
     on_change(&["stop-writes-on-bgsave-error", "save"], update_disk_flag),
     rule(&["min-replicas-to-write", "min-replicas-max-lag"], |srv| srv.exec.refresh_min_replicas(&srv.config)),
-    on_change(&["min-replicas-to-ack", "replica-priority"], crate::server::replication::group::roles::apply_config),
+    on_change(
+        &["min-replicas-to-ack", "replica-priority", "cluster-replica-no-failover"],
+        crate::server::replication::group::roles::apply_config,
+    ),
     on_change(&["repl-backlog-size"], |srv| {
         srv.config.repl_backlog_size = srv.config.repl_backlog_size.max(BACKLOG_MIN);
         srv.replication.backlog.resize(srv.config.repl_backlog_size);

@@ -64,11 +64,6 @@ impl<F: FnMut()> Drop for UndoGuard<F> {
     }
 }
 
-/// Refuses `min-replicas-to-ack` on a cluster node.
-pub fn ack_group(new_config: &Config) -> Result<PreparedChange, String> {
-    new_config.ack_group_conflict().map_or_else(|| Ok(nothing_to_do()), |conflict| Err(conflict.to_owned()))
-}
-
 /// Raises the open file limit to fit `maxclients`. The limit is never lowered, not even if the rest of the
 /// configuration change fails, because a higher limit is harmless.
 pub fn file_limit(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {

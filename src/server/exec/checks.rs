@@ -310,7 +310,8 @@ fn min_replicas(v: &CheckContext<'_>) -> Result<(), CmdError> {
 /// Rejects the commands whose replies would only wait for replicas that are missing (`min-replicas-to-ack`).
 fn ack_group(v: &CheckContext<'_>) -> Result<(), CmdError> {
     let group = &v.srv.replication.group;
-    if !group.rejects_writes() || !v.uses_data() {
+    // The pause postpones the command, and it is checked again afterwards.
+    if !group.rejects_writes() || !v.uses_data() || v.srv.pause.is_on_for(super::pause::PausePurpose::Election) {
         return Ok(());
     }
     group.check_access(v.has_any(WRITE) || ["publish", "spublish", "pfcount"].contains(&v.spec.name))

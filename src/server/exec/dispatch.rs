@@ -40,7 +40,7 @@ pub fn dispatch(
         || srv.memory_fast_path_ok()
         || srv.replica_fast_path_ok(command_id)
         || srv.is_cluster_fast_path(command_id, args)
-        || srv.ack_group_fast_path_ok(command_id);
+        || srv.ack_group_fast_path_ok(command_id, args);
     let client = &mut srv.clients[client_index];
     client.last_command = Some(command_id);
     let use_fast_path = server_allows_fast_path
@@ -334,10 +334,12 @@ impl Server {
     /// Returns true if a command may skip the pre-execution checks under `min-replicas-to-ack`. A command that does not
     /// use the dataset takes the slow path, which exempts its reply from waiting for replicas.
     #[inline]
-    fn ack_group_fast_path_ok(&self, command_id: CommandId) -> bool {
+    fn ack_group_fast_path_ok(&self, command_id: CommandId, args: Args<'_>) -> bool {
         let (state, flags) = (self.exec.slow_path_flags, || self.registry.entry(command_id).spec.flags);
-        if state == SlowPathFlags::ACK_GROUP {
-            return !self.replication.group.rejects_writes() && flags().has(WRITE.or(READONLY));
+        if state.difference(SlowPathFlags::CLUSTER) == SlowPathFlags::ACK_GROUP {
+            return !self.replication.group.rejects_writes()
+                && flags().has(WRITE.or(READONLY))
+                && (self.cluster.is_none() || self.is_served_locally_fast(command_id, args));
         }
         state == SlowPathFlags::ACK_GROUP | SlowPathFlags::READ_ONLY
             && flags().has(READONLY)

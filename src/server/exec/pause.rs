@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use super::checks::SlowPathFlags;
+use super::checks::{SlowPathFlags, uses_data};
 use super::registry::CommandId;
 use crate::base::millis::Millis;
 use crate::call::{Args, ClientIndex, ClientRef};
@@ -42,16 +42,20 @@ pub enum PausePurpose {
     Lease,
     /// An atomic slot migration is handing over slots. Only commands that could change these slots are postponed.
     Handover,
+    /// This promoted cluster node is waiting for its term and its first replicas (`min-replicas-to-ack`). Reads are
+    /// postponed too.
+    Election,
 }
 
 impl PausePurpose {
-    const ALL: [PausePurpose; 6] = [
+    const ALL: [PausePurpose; 7] = [
         PausePurpose::Command,
         PausePurpose::Shutdown,
         PausePurpose::Failover,
         PausePurpose::Majority,
         PausePurpose::Lease,
         PausePurpose::Handover,
+        PausePurpose::Election,
     ];
 
     /// Returns the value of `paused_reason` in INFO. The names are Valkey's, except those for write leases.
@@ -59,7 +63,7 @@ impl PausePurpose {
         match self {
             PausePurpose::Command => "client_pause",
             PausePurpose::Shutdown => "shutdown_in_progress",
-            PausePurpose::Failover => "failover_in_progress",
+            PausePurpose::Failover | PausePurpose::Election => "failover_in_progress",
             PausePurpose::Majority => "cluster_majority",
             PausePurpose::Lease => "sentinel_lease",
             PausePurpose::Handover => "slot_migration_in_progress",
@@ -227,6 +231,9 @@ impl Server {
         }
         match scope {
             PauseScope::Everything => true,
+            _ if self.pause.is_on_for(PausePurpose::Election) && uses_data(self, client_index, command_id, args) => {
+                true
+            }
             PauseScope::Writes if !self.pause.freezes_dataset() && !may_change_paused_slot(self, command_id, args) => {
                 false
             }

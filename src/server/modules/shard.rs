@@ -83,6 +83,9 @@ pub(super) fn serve(srv: &mut Server, request: Request, sender: Sender) -> Resul
             if !cluster.state().is_ok && (is_write || !allows_reads) {
                 return Err(CLUSTER_IS_DOWN);
             }
+            if cluster.awaits_term() {
+                return Ok(Reply::NotReady(b"a master waits for an election".to_vec()));
+            }
             let Some(coverage) = cluster.cover(&assignment) else {
                 return Ok(Reply::NotReady(b"a slot has no owner".to_vec()));
             };
@@ -99,6 +102,7 @@ pub(super) fn serve(srv: &mut Server, request: Request, sender: Sender) -> Resul
             return Ok(Reply::NotReady(b"a master does not accept writes".to_vec()));
         }
         check_disk_error(srv)?;
+        srv.replication.group.check_access(true)?;
         if srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS)
             && !srv.replication.has_enough_replicas(&srv.clock, &srv.config)
         {

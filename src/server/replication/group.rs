@@ -1,14 +1,15 @@
 //! The driver of `repl::group`, which implements `min-replicas-to-ack`.
 //!
 //! This file holds the state and does the work of each event loop iteration. Of the submodules, `roles` handles
-//! startup, elections and other changes of the role, `held_replies` delays output, `file` stores the record, and
-//! `status` reports.
+//! startup, elections and other changes of the role, `held_replies` delays output, `file` stores the record,
+//! `status` reports, and `cluster` serves the cluster state machine.
 //!
 //! Invariants: output is held exactly while the directive is set and this server is a master. A master that cannot
 //! commit writes does not change its dataset.
 //!
 //! Counterpart in C Redis: none.
 
+pub(in crate::server) mod cluster;
 mod file;
 mod held_replies;
 pub(in crate::server) mod roles;
@@ -67,6 +68,8 @@ pub struct AckGroup {
     /// The host and port of each replica that this master has refused since it was last leading.
     refused: Vec<String>,
     aof: AofProgress,
+    /// The result of `Cluster::group_problem`.
+    cluster_problem: Option<String>,
     /// On a replica, the offset of the last ACK that was sent without a request.
     acked: u64,
 }
@@ -99,6 +102,11 @@ impl AofProgress {
 }
 
 impl Config {
+    /// Returns false for a replica that is never promoted automatically, and therefore is no member of its group.
+    fn is_eligible_replica(&self) -> bool {
+        if self.cluster_enabled { !self.cluster_replica_no_failover } else { self.replica_priority != 0 }
+    }
+
     /// Returns how long a reply waits for replicas before its client is closed.
     fn ack_wait_ms(&self) -> i64 {
         if self.min_replicas_max_lag == 0 { DEFAULT_WAIT_MS } else { i64::from(self.min_replicas_max_lag) * 1_000 }
@@ -114,6 +122,10 @@ impl AckGroup {
     #[inline]
     pub fn is_on(&self) -> bool {
         self.core.is_some()
+    }
+
+    pub fn core(&self) -> Option<&Group> {
+        self.core.as_ref()
     }
 
     #[inline]

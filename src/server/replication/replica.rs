@@ -199,6 +199,7 @@ impl Server {
         self.exec.cancel_deferred_role_change();
         self.config.replicaof = None;
         let now = self.clock.steady();
+        self.replication.fix_group_position();
         let Some(replica) = &mut self.replication.replica_state else {
             self.update_lease_on_promotion(true);
             return false;
@@ -363,7 +364,7 @@ impl Server {
             Action::Offline => self.replication.forget_unapplied(),
             Action::FailoverAccepted => self.on_failover_psync_reply(true),
             Action::FailoverRejected => self.on_failover_psync_reply(false),
-            Action::LeaveGroup => self.replication.group.leave(),
+            Action::LeaveGroup => self.replication.group.leave(&self.config),
         }
     }
 

@@ -325,6 +325,9 @@ impl Server {
         }
         if self.replication.group.is_on() {
             group::update(self);
+            if self.cluster.is_some() {
+                group::cluster::advance(self);
+            }
         }
         // Flush the AOF before sending the replies that acknowledge its writes.
         let replies_wait = self.flush_aof_before_sleep();

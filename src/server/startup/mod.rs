@@ -206,9 +206,9 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
         // A shutdown was requested during loading.
         return Ok(());
     }
+    srv.replication.group.restore(&srv.config, &srv.clock, &srv.persistence.aof);
     srv.cluster_loaded()?;
     set_cpu_affinity(&srv.config);
-    srv.replication.group.restore(&srv.config, &srv.clock, &srv.persistence.aof);
     srv.follow_configured_master();
     if srv.replication.group.is_on() {
         crate::server::replication::group::update(srv);

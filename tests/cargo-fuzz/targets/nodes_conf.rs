@@ -19,6 +19,7 @@ fn load_and_save(file: &[u8]) -> Result<String, String> {
         migration_barrier: 1,
         allow_migration: true,
         require_full_coverage: true,
+        has_ack_group: false,
         voters: Policy::Auto,
         is_tls: false,
         address: Default::default(),

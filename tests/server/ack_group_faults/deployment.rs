@@ -1,4 +1,5 @@
-//! [`Deployment`]: the servers and sentinels of one group, and the operations that break and repair them.
+//! [`Deployment`]: the servers and sentinels of one group or the nodes of a cluster, and the operations that break and
+//! repair them. `cluster` has the parts that only a cluster needs.
 //!
 //! A *node* is an index into `ADDRESSES`. Partitions separate only nodes: clients always reach every server, so a
 //! deposed master has every chance to acknowledge a write.
@@ -14,21 +15,34 @@ use crate::harness::{
 };
 use crate::netns::{cut_routes, restore_routes};
 
-pub const ADDRESSES: [&str; 7] = ["10.9.0.1", "10.9.0.2", "10.9.0.3", "10.9.0.4", "10.9.1.1", "10.9.1.2", "10.9.1.3"];
+pub const ADDRESSES: [&str; 8] =
+    ["10.9.0.1", "10.9.0.2", "10.9.0.3", "10.9.0.4", "10.9.1.1", "10.9.1.2", "10.9.1.3", "10.9.2.1"];
 /// The last server is a spare that is not part of the initial group. A later server has a better `replica-priority`.
 pub const SERVERS: [usize; 4] = [0, 1, 2, 3];
 pub const SENTINELS: [usize; 3] = [4, 5, 6];
 /// The port of all servers and sentinels.
-const PORT: u16 = 6379;
+pub const PORT: u16 = 6379;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Layout {
+    Sentinel,
+    /// `SERVERS` are the first shard, and a second shard runs in place of the sentinels. With two masters the replicas
+    /// vote too. A third master has one slot and no replicas.
+    Cluster {
+        has_third_master: bool,
+    },
+}
 
 #[derive(Clone, Copy)]
 pub struct Settings {
+    pub layout: Layout,
     /// The value of `min-replicas-to-ack`.
     pub acks: u64,
+    /// The value of `down-after-milliseconds` or `cluster-node-timeout`.
     pub down_after_ms: u64,
 }
 
-/// The files that a server loses while it is down. Its configuration file always remains.
+/// The files that a server loses while it is down. Its configuration file and nodes.conf always remain.
 #[derive(Clone, Copy, Debug)]
 pub enum Loss {
     /// The AOF and the snapshot, but not the group file.
@@ -69,7 +83,7 @@ pub fn trace(event: &str) {
     println!("{:02}:{:02}.{:03} {event}", ms / 60_000 % 60, ms / 1_000 % 60, ms % 1_000);
 }
 
-fn field<'a>(info: &'a str, name: &str) -> &'a str {
+pub fn field<'a>(info: &'a str, name: &str) -> &'a str {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or("")
 }
 
@@ -90,6 +104,10 @@ impl Deployment {
     pub fn start(settings: Settings) -> Deployment {
         let (running, killed, removed, frozen, cuts) = Default::default();
         let mut nodes = Deployment { settings, running, killed, removed, frozen, cuts };
+        if let Layout::Cluster { has_third_master } = settings.layout {
+            nodes.form_cluster(has_third_master);
+            return nodes;
+        }
         nodes.add_server(0, None);
         nodes.add_server(1, Some(0));
         nodes.add_server(2, Some(0));
@@ -111,8 +129,23 @@ impl Deployment {
             100 - node,
             self.settings.acks
         );
+        if self.is_cluster() {
+            let timeout = self.settings.down_after_ms;
+            text +=
+                &format!("cluster-enabled yes\ncluster-config-file ../nodes.conf\ncluster-node-timeout {timeout}\n");
+            self.add_node(node, &text);
+            return master.into_iter().for_each(|master| self.join_shard(node, master));
+        }
         text.extend(master.map(|master| format!("replicaof {} {PORT}\n", ADDRESSES[master])));
         self.add_node(node, &text);
+    }
+
+    pub fn is_cluster(&self) -> bool {
+        self.settings.layout != Layout::Sentinel
+    }
+
+    pub fn running(&self) -> Vec<usize> {
+        self.running.keys().copied().collect()
     }
 
     fn add_node(&mut self, node: usize, text: &str) {
@@ -124,7 +157,11 @@ impl Deployment {
     }
 
     pub fn remove(&mut self, node: usize) {
+        let id = self.is_cluster().then(|| self.node_id(node));
         self.kill(node);
+        if let Some(id) = id {
+            self.running().into_iter().for_each(|other| _ = self.call(other, &["CLUSTER", "FORGET", &id]));
+        }
         self.removed.extend(self.killed.remove(&node));
     }
 
@@ -142,7 +179,9 @@ impl Deployment {
         trace(&format!("start {}", ADDRESSES[node]));
         std::fs::create_dir_all(dir.join("data")).unwrap();
         let mut command = Command::new(binary());
-        command.arg(dir.join("node.conf")).args(SENTINELS.contains(&node).then_some("--sentinel"));
+        command
+            .arg(dir.join("node.conf"))
+            .args((SENTINELS.contains(&node) && !self.is_cluster()).then_some("--sentinel"));
         let process = Server::on_port(dir, &mut command, PORT)
             .unwrap_or_else(|(_, ended)| panic!("{} does not start: {}", ADDRESSES[node], ended.output));
         self.running.insert(node, process);
@@ -231,7 +270,7 @@ impl Deployment {
         dirs.map(|dir| dir.read("stdout")).collect()
     }
 
-    fn info(&self, node: usize) -> String {
+    pub fn info(&self, node: usize) -> String {
         self.call(node, &["INFO", "replication"]).map(|reply| reply.text()).unwrap_or_default()
     }
 
@@ -249,8 +288,18 @@ impl Deployment {
 
     /// Returns the master if all servers and sentinels agree on it and all replicas have caught up.
     fn check_health(&self) -> Result<usize, String> {
+        if self.is_cluster() {
+            return self.check_cluster_health();
+        }
         let master = self.reported_master(SENTINELS[0]).ok_or("the first sentinel does not reply")?;
-        let (master_info, servers) = (self.info(master), self.servers());
+        self.check_group(master, &self.servers())?;
+        SENTINELS.iter().try_for_each(|sentinel| self.check_sentinel(*sentinel, master))?;
+        Ok(master)
+    }
+
+    /// Checks that `servers` are the members of the group of `master`, and have caught up.
+    pub fn check_group(&self, master: usize, servers: &[usize]) -> Result<(), String> {
+        let master_info = self.info(master);
         if field(&master_info, "role") != "master" {
             return Err(format!("{} is not a master:\n{master_info}", ADDRESSES[master]));
         }
@@ -264,8 +313,7 @@ impl Deployment {
                 return Err(format!("{} reports:\n{info}\nThe master reports:\n{master_info}", ADDRESSES[node]));
             }
         }
-        SENTINELS.iter().try_for_each(|sentinel| self.check_sentinel(*sentinel, master))?;
-        Ok(master)
+        Ok(())
     }
 
     /// Checks that the sentinel reaches all other nodes and could replace `master`.

@@ -2,17 +2,18 @@
 //!
 //! Each fault begins in a healthy group. If a quorum remains, writes must resume before the fault is repaired. After
 //! the repair, the group must become healthy again without an administrator. The seed determines the faults and their
-//! durations, but not the timing of the processes.
+//! durations, but not the timing of the processes. In a cluster, a node of the second shard fails in place of a sentinel.
 
 use std::time::{Duration, Instant};
 
 use redstart::base::rng::Rng;
 
-use super::deployment::{ADDRESSES, Deployment, Loss, SENTINELS, SERVERS, trace};
+use super::cluster::SECOND_SHARD;
+use super::deployment::{ADDRESSES, Deployment, Loss, SENTINELS, SERVERS, connect, request, trace};
 use super::history::{LIST, Outcome, REGISTERS, check_list, check_register};
 use super::workload::Workload;
 use crate::crash::env_number;
-use crate::harness::{Reply, wait_until};
+use crate::harness::{Reply, TEST_TIMEOUT, wait_until};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
@@ -42,6 +43,8 @@ pub enum Fault {
     RestartAll,
     /// Random cuts, kills, freezes and restarts overlap, so that they also interrupt elections.
     Overlapping,
+    /// In a cluster, the clients' slot moves to the second shard and back. Each time, a master fails during the move.
+    MoveSlot,
 }
 
 impl Fault {
@@ -82,7 +85,7 @@ pub struct Run {
 impl Run {
     pub fn start(nodes: Deployment, mut rng: Rng) -> Run {
         let master = nodes.wait_until_healthy();
-        let run = Run { workload: Workload::start(&mut rng), nodes, master, rng };
+        let run = Run { workload: Workload::start(nodes.settings.layout, &mut rng), nodes, master, rng };
         run.wait_for_writes(20);
         run
     }
@@ -96,7 +99,7 @@ impl Run {
         self.nodes.servers().into_iter().filter(|node| *node != self.master).collect()
     }
 
-    /// Waits until the clients that follow the sentinels have sent `count` new writes that were acknowledged.
+    /// Waits until the clients that follow the master have sent `count` new writes that were acknowledged.
     #[track_caller]
     pub fn wait_for_writes(&self, count: usize) {
         let since = Instant::now();
@@ -144,6 +147,7 @@ impl Run {
         let (master, replicas) = (self.master, self.replicas());
         let (replica, sentinel) = (self.pick(&replicas), self.pick(&SENTINELS));
         match fault {
+            Fault::CutMaster if self.nodes.is_cluster() => self.nodes.isolate(&[master]),
             Fault::CutMaster => self.nodes.isolate(&[master, sentinel][..1 + self.rng.index(2)]),
             Fault::CutMasterWithLaggingReplica => {
                 let lagging = replicas[replicas.len() - 1];
@@ -178,6 +182,12 @@ impl Run {
             Fault::KillSentinelAndMaster => [sentinel, master].into_iter().for_each(|node| self.nodes.kill(node)),
             Fault::RestartAll => self.restart_all(),
             Fault::Overlapping => self.overlap_faults(),
+            Fault::MoveSlot => (0..2).for_each(|_| self.move_slot()),
+        }
+        // A cluster stops its writes when too few voters remain, and a master in a minority partition does too.
+        if self.nodes.is_cluster() && matches!(fault, Fault::CutMasterAndReplica | Fault::KillSentinelAndMaster) {
+            self.prolong(3);
+            self.nodes.repair();
         }
         if matches!(fault, Fault::CutReplica | Fault::CutReplicaOneWay | Fault::KillReplica | Fault::FreezeReplica) {
             self.prolong(4);
@@ -206,8 +216,40 @@ impl Run {
         self.nodes.restart(self.master);
         self.wait_for_writes(20);
         // As in Redis, an administrator must point a replica to the new master if no sentinel has discovered it.
-        for node in self.nodes.servers() {
+        for node in self.nodes.servers().into_iter().filter(|_| !self.nodes.is_cluster()) {
             self.nodes.introduce_to_sentinels(node);
+        }
+    }
+
+    /// Moves the clients' slot to the other shard. The first attempt meets a fault.
+    fn move_slot(&mut self) {
+        let (first, second) = (self.nodes.servers(), SECOND_SHARD.to_vec());
+        let owner = |nodes: &Deployment| nodes.slot_owner().expect("the cluster is healthy");
+        let (from, to) = if first.contains(&owner(&self.nodes)) { (first, second) } else { (second, first) };
+        let mut has_fault = true;
+        while from.contains(&owner(&self.nodes)) {
+            let (source, target) = (owner(&self.nodes), self.nodes.master_of(&to).expect("the cluster is healthy"));
+            // Without its replicas the source cannot commit its offer, so the fault can be timed to meet the handover.
+            let meets_handover = has_fault && self.rng.below(3) > 0;
+            from.iter().filter(|node| meets_handover && **node != source).for_each(|node| self.nodes.freeze(*node));
+            self.nodes.start_migration(source, &self.nodes.node_id(target));
+            if meets_handover {
+                let is_granted = || self.nodes.job_states(source).iter().any(|state| state == "failover-granted");
+                wait_until("the handover", || is_granted() || !self.nodes.is_migrating(source));
+                self.nodes.repair();
+            }
+            if std::mem::take(&mut has_fault) {
+                std::thread::sleep(Duration::from_micros(self.rng.below(if meets_handover { 10_000 } else { 60_000 })));
+                let node = self.pick(&[source, target]);
+                match self.rng.below(4) {
+                    0 => self.nodes.kill(node),
+                    1 => self.nodes.freeze(node),
+                    2 => self.nodes.isolate(&[node]),
+                    _ => self.nodes.restart_without(node, Loss::DataFiles),
+                }
+                self.wait_for_writes(20);
+            }
+            self.recover();
         }
     }
 
@@ -254,7 +296,10 @@ impl Run {
         let (nodes, writes) = (self.nodes, self.workload.finish());
         let read = |node| -> Option<Vec<Reply>> {
             let commands = [vec!["LRANGE", LIST, "0", "-1"], [&["MGET"][..], &REGISTERS].concat()];
-            let replies = commands.map(|words| nodes.call(node, &words).filter(|it| matches!(it, Reply::Array(_))));
+            let mut client = connect(node, TEST_TIMEOUT)?;
+            // A cluster replica needs this, and any other server refuses it.
+            request(&mut client, &["READONLY"])?;
+            let replies = commands.map(|words| request(&mut client, &words).filter(|it| matches!(it, Reply::Array(_))));
             replies.into_iter().collect()
         };
         let mut data = None;

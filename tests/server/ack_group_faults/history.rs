@@ -10,8 +10,10 @@ use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
 use crate::harness::{Reply, TEST_TIMEOUT, bulk};
 
-pub const LIST: &str = "list";
-pub const REGISTERS: [&str; 3] = ["a", "b", "c"];
+/// In a cluster, the hash tag puts all keys into the slot `SLOT`.
+pub const LIST: &str = "{b}list";
+pub const REGISTERS: [&str; 3] = ["{b}1", "{b}2", "{b}3"];
+pub const SLOT: &str = "3300";
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
@@ -27,7 +29,7 @@ pub struct Write {
     pub key: &'static str,
     pub value: String,
     pub server: usize,
-    pub follows_sentinels: bool,
+    pub follows_master: bool,
     pub sent: Instant,
     pub ended: Instant,
     pub outcome: Outcome,
@@ -129,7 +131,7 @@ fn sequential_writes(key: &'static str, outcomes: &[Outcome]) -> Vec<Write> {
         key,
         value: number.to_string(),
         server: 0,
-        follows_sentinels: true,
+        follows_master: true,
         sent: at(2 * number),
         ended: at(2 * number + 1),
         outcome: outcome.clone(),

@@ -2,14 +2,14 @@
 //!
 //! `node` holds one server's state, `nodes` and `replication` drive it as `src/server/replication/group` does, and
 //! `ledger` checks safety. `scenarios`, `rule_mutations` and `random_faults` contain the tests. This file connects the
-//! model to `World`.
+//! model to `World`. The cluster's simulation (`world::ack_group_driver`) uses the same model servers.
 
 mod ledger;
-mod node;
+pub mod node;
 mod nodes;
 mod random_faults;
 mod replication;
-mod rule_mutations;
+pub mod rule_mutations;
 mod scenarios;
 
 use redstart::sentinel::Replica;

@@ -592,7 +592,15 @@ impl World {
     /// Simulates one step of the data servers: client writes, replication, held replies and FAILOVER progress.
     fn copy_all(&mut self) {
         if let Some(nodes) = &mut self.ack_group {
-            nodes.step(self.now, &Network { cuts: &self.cuts, paused_until: &self.paused_until, loss: self.loss });
+            nodes.step(
+                self.now,
+                &Network {
+                    cuts: &self.cuts,
+                    paused_until: &self.paused_until,
+                    loss: self.loss,
+                    is_of_other_shard: &|_, _| false,
+                },
+            );
             self.schedule(STEP_MS, Event::Copy);
             return self.mirror_ack_group();
         }

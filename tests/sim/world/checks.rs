@@ -61,7 +61,7 @@ impl World {
         if self.excuse() == Excuse::None && std::mem::take(&mut self.is_unchecked) {
             self.check_owners();
         }
-        let has_two_writers = self.check_writers(ms);
+        let has_two_writers = !self.has_ack_groups && self.check_writers(ms);
         self.update_excuses(ms, has_two_writers);
     }
 

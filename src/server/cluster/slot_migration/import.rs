@@ -171,8 +171,9 @@ pub(super) fn report(srv: &mut Server, name: JobName, progress: &mut Progress) {
         srv.cluster.iter().flat_map(|node| &node.dropping).any(|lost| lost.slots.intersects(&incoming.slots));
     progress.is_prepared = !is_dropping && srv.replication.slot_records.has(name.as_bytes());
     // A failover chooses the replica with the most data, so one replica suffices.
-    let replicas = &srv.replication.replicas;
+    let (replicas, group) = (&srv.replication.replicas, &srv.replication.group);
     progress.is_persisted = incoming.persist.is_some_and(|position| match replicas.count_acks(0) {
+        _ if group.is_on() => group.held.is_committed(position.stream),
         0 => position.aof.is_none_or(|offset| srv.persistence.aof.is_durable(offset)),
         _ => replicas.count_acks(position.stream) > 0,
     });
@@ -288,6 +289,7 @@ fn check_may_write(srv: &mut Server, client_index: ClientIndex, needs_memory: bo
     if !of_client(srv, client_index).is_some_and(|incoming| incoming.accepts_writes) || srv.replication.is_replica() {
         return Err(CmdError::Fixed("ERR this node accepts no keys at this stage of the import"));
     }
+    srv.replication.group.check_access(true)?;
     srv.perform_evictions(None);
     if needs_memory && srv.exec.has_flag(SlowPathFlags::MEMORY) && srv.evict.out_of_memory {
         return Err(CmdError::Oom);

@@ -67,6 +67,11 @@ impl HeldReplies {
         self.is_on = true;
     }
 
+    /// Returns true if the writes up to `offset` are committed and in the AOF.
+    pub fn is_committed(&self, offset: u64) -> bool {
+        Some(offset) <= self.committed
+    }
+
     /// Returns the number of pieces of output that wait for replicas.
     pub fn count(&self) -> usize {
         self.holds.len()

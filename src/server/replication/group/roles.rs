@@ -11,6 +11,7 @@ use crate::repl::replica::CloseReason;
 use crate::server::Server;
 use crate::server::client::clients::Clients;
 use crate::server::exec::checks::SlowPathFlags;
+use crate::server::exec::pause::PausePurpose;
 use crate::server::persistence::aof::Aof;
 use crate::server::replication::Replication;
 use crate::sys::clock::Clock;
@@ -56,10 +57,17 @@ impl AckGroup {
         }
     }
 
-    /// Leaves the group, because this replica's master does not use `min-replicas-to-ack`.
-    pub(in crate::server::replication) fn leave(&mut self) {
+    /// Leaves the group, because this replica's master does not use `min-replicas-to-ack` or is in another shard.
+    pub(in crate::server::replication) fn leave(&mut self, config: &Config) {
         if let Some(core) = &mut self.core {
-            log::warn!("The guarantee of min-replicas-to-ack has ended: this replica's master does not use it.");
+            if config.cluster_enabled {
+                log::warn!(
+                    "This replica leaves its group, because its master belongs to another shard or does not use \
+                     min-replicas-to-ack."
+                );
+            } else {
+                log::warn!("The guarantee of min-replicas-to-ack has ended: this replica's master does not use it.");
+            }
             core.leave(&mut self.file);
         }
     }
@@ -87,7 +95,13 @@ impl Replication {
     /// Returns what this replica tells its master on a new connection.
     pub(in crate::server::replication) fn group_hello(&mut self, config: &Config, rng: &mut Rng) -> Option<Hello> {
         let applied = self.applied_offset();
-        Some(self.group.core.as_mut()?.hello(rng.next_u64(), config.replica_priority != 0, applied))
+        Some(self.group.core.as_mut()?.hello(rng.next_u64(), config.is_eligible_replica(), applied))
+    }
+
+    /// Call before this replica becomes a master.
+    pub(in crate::server::replication) fn fix_group_position(&mut self) {
+        let applied = self.applied_offset();
+        self.group.core.iter_mut().for_each(|core| core.stop_replicating(applied));
     }
 
     pub(in crate::server::replication) fn on_group_dataset_replaced(&mut self) {
@@ -111,7 +125,7 @@ impl Replication {
     }
 }
 
-/// Applies a change of `min-replicas-to-ack` or `replica-priority`.
+/// Applies a change of `min-replicas-to-ack`, `replica-priority` or `cluster-replica-no-failover`.
 pub(in crate::server) fn apply_config(srv: &mut Server) {
     let (was_on, is_on) = (srv.replication.group.is_on(), srv.config.min_replicas_to_ack > 0);
     let replication = &mut srv.replication;
@@ -133,9 +147,13 @@ pub(in crate::server) fn apply_config(srv: &mut Server) {
         srv.drop_replicas();
     }
     srv.exec.set_flag(SlowPathFlags::ACK_GROUP, is_on);
+    if was_on != is_on && srv.cluster.is_some() {
+        srv.unpause_clients(PausePurpose::Election);
+        srv.announce_to_cluster();
+    }
     let Some(replica) = &mut srv.replication.replica_state else { return };
     let announced = replica.link.group_hello.as_ref().map(|hello| hello.is_eligible);
-    if announced != is_on.then_some(srv.config.replica_priority != 0) && !replica.link.is_loading() {
+    if announced != is_on.then_some(srv.config.is_eligible_replica()) && !replica.link.is_loading() {
         replica.link.reconnect(srv.clock.steady());
         srv.run_master_link_actions();
     }

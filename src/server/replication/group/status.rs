@@ -35,10 +35,8 @@ impl Replication {
             Some(_) => None,
             None => self.master_problem(core, config),
         };
-        match (problem, &self.group.file.error) {
-            (Some(problem), Some(error)) => Some(format!("{problem}; {error}")),
-            (problem, error) => problem.or_else(|| error.clone()),
-        }
+        let all = [problem, self.group.cluster_problem.clone(), self.group.file.error.clone()];
+        all.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
     }
 
     fn master_problem(&self, core: &Group, config: &Config) -> Option<String> {
@@ -53,6 +51,9 @@ impl Replication {
         let problem = match () {
             () if !core.is_leading() && core.record().promised.is_none() => {
                 "this master waits for its first replica, or for an election if it has lost its files".to_owned()
+            }
+            () if !core.is_leading() && config.cluster_enabled => {
+                "this master has restarted or was just promoted and waits for an election".to_owned()
             }
             () if !core.is_leading() => "this master has restarted or is being replaced and waits for an election; \
                                          without sentinels run REPLICAOF NO ONE"

@@ -172,6 +172,7 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
     }
     problems.extend(masterauth_problem(node_facts, all).map(str::to_owned));
     problems.extend(databases_problem(node_facts, all));
+    problems.extend(guarantee_problem(node_facts, all));
     let is_this_node = |line: &&NodeInfo| line.id == node.myself.id;
     let disconnected_peers: Vec<&str> = cluster
         .nodes
@@ -211,6 +212,17 @@ fn databases_problem(node: &Facts, all: &[Facts]) -> Option<String> {
     (own < most).then(|| format!("cluster-databases is {own} on this node, but {most} on another: use the same value"))
 }
 
+/// Checks that the node has the same `min-replicas-to-ack` as the others, and that its guarantee holds.
+fn guarantee_problem(node: &Facts, all: &[Facts]) -> Option<String> {
+    let acks = |facts: &Facts| field(&facts.info, "min_replicas_to_ack").unwrap_or(0);
+    let (own, most) = (acks(node), all.iter().map(acks).max()?);
+    if own < most {
+        return Some(format!("min-replicas-to-ack is {own} on this node, but {most} on another: use the same value"));
+    }
+    let reason = node.info_field("ack_guarantee_reason")?;
+    Some(format!("The guarantee of min-replicas-to-ack does not hold: {reason}"))
+}
+
 /// Checks the node's `masterauth` against the passwords of all nodes, since it may become the replica of any of them.
 fn masterauth_problem(node: &Facts, all: &[Facts]) -> Option<&'static str> {
     let mut passwords = all.iter().filter_map(|facts| facts.password.as_ref()).filter(|password| !password.is_empty());
@@ -230,13 +242,16 @@ fn masterauth_problem(node: &Facts, all: &[Facts]) -> Option<&'static str> {
 /// Returns a description of whether a failover is possible now, and the cluster-wide problems.
 fn check_cluster(cluster: &Cluster<'_>, facts: &[Facts], known: &[NodeInfo]) -> (String, Vec<String>) {
     let mut problems = Vec::new();
-    let failover = match quorum(cluster, facts, known) {
+    let mut failover = match quorum(cluster, facts, known) {
         Ok(text) => text,
         Err(text) => {
             problems.push(text);
             "no failover is possible if a master fails now".to_owned()
         }
     };
+    if facts.iter().all(|facts| facts.info_field("ack_guarantee") == Some("1")) {
+        failover.push_str(", and the guarantee of min-replicas-to-ack holds");
+    }
     let uncovered = cluster.uncovered();
     if !uncovered.is_empty() {
         problems.push(format!("No reachable node owns the slots {}", ranges(&uncovered)));

@@ -2,7 +2,7 @@
 //!
 //! Each entry of the replication stream advances the offset by one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use redstart::ack_group::{Group, Hello, Marker, NodeId, Record, Store};
 use redstart::base::ids::RunId;
@@ -12,6 +12,8 @@ use redstart::base::rng::Rng;
 #[derive(Clone, Debug)]
 pub enum Entry {
     Write(u64),
+    /// Removes writes, because their slot has moved to another shard.
+    Delete(BTreeSet<u64>),
     Marker(Marker),
     Ping,
 }
@@ -263,8 +265,10 @@ impl Node {
     /// Applies an entry and adds it to the stream.
     pub fn append(&mut self, entry: Entry) {
         self.data.offset += 1;
-        if let Entry::Write(write) = entry {
-            self.data.writes.push(write);
+        match &entry {
+            Entry::Write(write) => self.data.writes.push(*write),
+            Entry::Delete(writes) => self.data.writes.retain(|write| !writes.contains(write)),
+            Entry::Marker(_) | Entry::Ping => {}
         }
         if self.master.is_some() || !matches!(entry, Entry::Ping) {
             self.last_write = self.data.offset;

@@ -46,8 +46,14 @@ impl Nodes {
     /// Returns a running master, a running replica for each priority, and one stopped replica.
     pub fn new(now: i64, priorities: &[i64], acks: usize, seed: u64) -> Nodes {
         let replicas = priorities.iter().chain(&[100]).map(|priority| Node::new(Some(0), *priority, acks));
-        let mut nodes = Nodes {
-            all: [Node::new(None, 100, acks)].into_iter().chain(replicas).collect(),
+        let mut nodes = Nodes::stopped(now, [Node::new(None, 100, acks)].into_iter().chain(replicas).collect(), seed);
+        (0..=priorities.len()).for_each(|number| nodes.start(number));
+        nodes
+    }
+
+    pub fn stopped(now: i64, all: Vec<Node>, seed: u64) -> Nodes {
+        Nodes {
+            all,
             ledger: Ledger::default(),
             mutation: None,
             has_clients: true,
@@ -59,9 +65,7 @@ impl Nodes {
             wires: Vec::new(),
             now,
             rng: Rng::new(seed),
-        };
-        (0..=priorities.len()).for_each(|number| nodes.start(number));
-        nodes
+        }
     }
 
     pub fn start(&mut self, number: usize) {
@@ -127,7 +131,7 @@ impl Nodes {
     }
 
     /// Commits a master's writes and releases their replies.
-    pub(super) fn update(&mut self, number: usize) {
+    pub fn update(&mut self, number: usize) {
         let (node, now) = (&mut self.all[number], self.now);
         node.track_aof();
         if node.master.is_some() {
@@ -190,8 +194,10 @@ impl Nodes {
         self.all[number].master = Some(master);
     }
 
-    pub(super) fn stop_following(&mut self, number: usize) {
+    pub fn stop_following(&mut self, number: usize) {
         if self.all[number].master.is_some() {
+            let applied = self.all[number].applied();
+            self.all[number].core.stop_replicating(applied);
             self.disconnect(number, 0);
             self.all[number].master = None;
             self.all[number].shift_replid(RunId::random(&mut self.rng));
@@ -205,7 +211,7 @@ impl Nodes {
         }
     }
 
-    fn start_forced_term(&mut self, number: usize, is_forced: bool) {
+    pub fn start_forced_term(&mut self, number: usize, is_forced: bool) {
         let node = &mut self.all[number];
         let term = node.core.record().promised.forced(self.now as u64, self.rng.next_u64());
         node.core.start_group(term, node.last_write, is_forced, &mut node.file);

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use redstart::ack_group::{Hello, Refusal, Term};
+use redstart::ack_group::{Hello, Record, Refusal, Term};
 use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
 
@@ -24,6 +24,8 @@ pub struct Network<'a> {
     pub paused_until: &'a [i64],
     /// One in this many messages breaks its link. 0 disables loss.
     pub loss: u64,
+    /// Returns true if a master sees from a replica's record that it comes from another cluster shard.
+    pub is_of_other_shard: &'a dyn Fn(usize, &Record) -> bool,
 }
 
 enum Message {
@@ -35,6 +37,8 @@ enum Message {
     },
     Ack(u64),
     Refused,
+    /// The reply `+OFF` to REPLCONF ack-group.
+    OtherShard,
     Continue(RunId),
     FullResync,
     SnapshotStart,
@@ -68,7 +72,7 @@ impl Nodes {
     }
 
     /// Closes a replica's link, if it has one. The replica connects again after `delay` ms.
-    pub(super) fn disconnect(&mut self, number: usize, delay: i64) {
+    pub fn disconnect(&mut self, number: usize, delay: i64) {
         let node = &mut self.all[number];
         if node.is_online() {
             node.down_since = self.now;
@@ -79,7 +83,7 @@ impl Nodes {
         }
     }
 
-    pub(super) fn drop_replicas(&mut self, number: usize) {
+    pub fn drop_replicas(&mut self, number: usize) {
         for peer in std::mem::take(&mut self.all[number].peers) {
             self.close(peer.hello.session, number, peer.number);
         }
@@ -100,6 +104,9 @@ impl Nodes {
                 }
                 match message {
                     Message::Psync { .. } if !self.all[to].is_up => self.close(session, to, from),
+                    Message::Psync { hello, .. } if (network.is_of_other_shard)(to, &hello.report.record) => {
+                        self.send(session, to, from, Message::OtherShard);
+                    }
                     Message::Psync { hello, position, is_failover } => {
                         self.on_psync(to, from, hello, position, is_failover);
                     }
@@ -246,6 +253,10 @@ impl Nodes {
             }
             Message::Refused if node.handover.take().is_some() => return self.stop_following(number),
             Message::Refused => return self.disconnect(number, RETRY_MS),
+            Message::OtherShard => {
+                node.core.leave(&mut node.file);
+                return self.disconnect(number, 0);
+            }
             Message::Continue(replid) => {
                 if node.data.replid != Some(replid) {
                     node.shift_replid(replid);
@@ -278,7 +289,7 @@ impl Nodes {
         let node = &mut self.all[number];
         let result = match &entry {
             Entry::Marker(marker) => Some(node.core.on_marker(marker, &mut node.file)),
-            Entry::Write(_) | Entry::Ping => None,
+            Entry::Write(_) | Entry::Delete(_) | Entry::Ping => None,
         };
         node.append(entry);
         match result {

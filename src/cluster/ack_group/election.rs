@@ -1,0 +1,272 @@
+//! The group's election, which a shard's master runs whenever it has no term: after a failover and after a restart.
+//!
+//! The master does what a sentinel does for its group. It fences its replicas and leads if none of them has newer data.
+//! Otherwise it asks the newest to take over, and that node runs the election again. A replica of a failed master asks
+//! for the cluster's votes only if it expects to win this election too.
+//!
+//! Invariant: a master fences only if it expects to win, because a fence stops a working replication link.
+
+use super::{GroupContext, GroupEvent, GroupRequest};
+use crate::base::millis::Millis;
+use crate::cluster::core::{Cluster, Facts, Level};
+use crate::cluster::manual_failover::TIMEOUT_MS;
+use crate::cluster::nodes::{MYSELF, Node, Peer};
+use crate::cluster::slots::Slot;
+use crate::repl::group::{Report, Store, Term, Voter, choose};
+
+/// How long a master waits for the reports of all nodes that may be running.
+const DISCOVERY_MS: i64 = 500;
+/// How long a master waits for a newer replica to take over, if the other nodes are enough to elect the master.
+const TAKEOVER_MS: i64 = 2_000;
+/// How long a master that was promoted by force tries to win an election, before it begins a term without one.
+const FORCE_MS: i64 = 1_000;
+
+#[derive(Default)]
+pub(super) struct Election {
+    /// Since when this master has needed a term, or this replica's master has been unresponsive.
+    since: Option<Millis>,
+    /// The term for which this master fences its replicas.
+    term: Option<Term>,
+    /// The replica that this master asks to take over.
+    successor: Option<Peer>,
+    /// This replica expects to win.
+    may_stand: bool,
+    /// Why no node can be elected.
+    problem: Option<String>,
+    /// The end of this replica's CLUSTER FAILOVER FORCE or TAKEOVER.
+    forced_until: Option<Millis>,
+    /// That command has promoted this master.
+    is_forced: bool,
+}
+
+impl Election {
+    pub fn is_running(&self) -> bool {
+        self.since.is_some()
+    }
+
+    pub fn is_forced(&self) -> bool {
+        self.is_forced
+    }
+
+    pub fn problem(&self) -> Option<&str> {
+        self.problem.as_deref()
+    }
+
+    pub fn request_for(&self, peer: Peer) -> GroupRequest {
+        match self.successor {
+            Some(successor) if successor == peer => GroupRequest::TakeOver,
+            Some(_) => GroupRequest::Report,
+            None => self.term.map_or(GroupRequest::Report, GroupRequest::Fence),
+        }
+    }
+}
+
+/// The inputs from the cluster's election.
+impl Cluster {
+    /// Returns true if this replica may replace its master only with the consent of the group.
+    pub(in crate::cluster) fn needs_group_election(&self) -> bool {
+        self.settings.has_ack_group && (self.group.has_members || !self.nodes[self.shard_master()].lacks_ack_group())
+    }
+
+    /// Returns the reason why this replica could not win the group's election, whatever the other nodes report.
+    pub(in crate::cluster) fn group_election_blocker(&self) -> Option<&'static str> {
+        (!self.group.has_position).then_some(
+            "This replica may lack acknowledged writes, because it has not synchronized with its master since it \
+             started (min-replicas-to-ack).",
+        )
+    }
+
+    /// Returns true if this replica must not ask for votes, because it would lose the group's election.
+    pub(in crate::cluster) fn would_lose_group_election(&self) -> bool {
+        self.needs_group_election() && !self.group.election.may_stand
+    }
+
+    /// Records whether an administrator has forced the manual failover that begins now.
+    pub(in crate::cluster) fn set_failover_forced(&mut self, facts: &Facts, is_forced: bool) {
+        self.group.election.forced_until = is_forced.then(|| facts.now.plus(TIMEOUT_MS));
+    }
+
+    /// Ends the election, because this node is promoted or gets another master.
+    pub(in crate::cluster) fn on_shard_master_changed(&mut self, facts: &Facts) {
+        let is_forced = self.group.election.forced_until.is_some_and(|until| facts.now <= until);
+        self.group.election = Election { is_forced: is_forced && self.nodes.me().is_master(), ..Election::default() };
+        (self.group.is_leading, self.group.is_committed, self.group.must_poll) = (false, false, true);
+    }
+
+    /// Returns true if this newly promoted node takes over a slot that the slot table assigns to its old master.
+    pub(in crate::cluster) fn inherits_slot(&self, slot: Slot) -> bool {
+        self.group.record.as_ref().is_none_or(|record| match self.group.election.is_forced {
+            // The record may be outdated, because this node need not have the newest data.
+            true => !self.owners.is_released(slot) && !record.handover.as_ref().is_some_and(|it| it.slots.has(slot)),
+            false => record.slots.has(slot),
+        })
+    }
+}
+
+impl Cluster {
+    pub(super) fn run_group_election(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
+        let (own, master) = (cx.group.report(cx.applied), self.shard_master());
+        let is_needed = match master {
+            MYSELF => !own.is_leading || self.has_fenced_replica(&own),
+            _ => self.needs_group_election() && (self.nodes[master].is_failing() || !self.is_responsive(facts, master)),
+        };
+        let election = &mut self.group.election;
+        if !is_needed {
+            *election = Election { forced_until: election.forced_until, ..Election::default() };
+            return;
+        }
+        self.group.must_poll |= election.since.is_none();
+        let waited = facts.now.since(*election.since.get_or_insert(facts.now));
+        if master != MYSELF {
+            return self.predict_election(facts, &own, waited);
+        }
+        let is_awaited = |(peer, node): (Peer, &Node)| {
+            let may_run = node.acked_ping_sent.is_none() || self.is_responsive(facts, peer);
+            may_run && !node.is_failing() && !self.group.reports.contains_key(&peer)
+        };
+        if waited < DISCOVERY_MS && self.shard_peers().any(is_awaited) {
+            return;
+        }
+        let is_forced = self.group.election.is_forced;
+        let mut winner = self.elect(&own, |_| true, !is_forced);
+        if waited > TAKEOVER_MS {
+            winner = self.elect(&own, |_| true, false).or(winner);
+        }
+        match winner {
+            _ if is_forced && (winner.is_err() || waited > FORCE_MS) => self.begin_forced_term(facts, cx),
+            Ok(MYSELF) => self.fence_and_lead(cx),
+            Ok(replica) => self.ask_to_take_over(replica),
+            Err(why) => {
+                self.group.election.successor = None;
+                let has_group = self.group.has_members || self.group_reports().any(|(_, it)| it.0.offset.is_some());
+                self.set_election_problem((has_group && !own.is_leading && waited >= DISCOVERY_MS).then_some(why));
+            }
+        }
+    }
+
+    /// Returns the reports of the other nodes of this group, and whether each may be promoted.
+    fn group_reports(&self) -> impl Iterator<Item = (Peer, (&Report, bool))> {
+        let own_group = self.group.reports.iter().filter(|(peer, report)| self.is_in_own_group(**peer, report));
+        own_group.map(|(peer, report)| (*peer, (&report.message.report, report.message.is_eligible)))
+    }
+
+    /// Returns true if an election that this master did not win has made a replica refuse it.
+    fn has_fenced_replica(&self, own: &Report) -> bool {
+        // A node that was promoted by force forgets its term when it becomes a replica again.
+        let refuses =
+            |report: &Report| !report.record.is_lone_master() && !own.record.term.admits(report.record.promised);
+        self.group_reports().any(|(_, (report, _))| refuses(report))
+    }
+
+    /// Applies the election rules to this node and to the others whose reports satisfy `takes_part`. This node wins a
+    /// tie. Without `may_choose_other`, it is the only candidate.
+    fn elect(
+        &self,
+        own: &Report,
+        takes_part: impl Fn(&Report) -> bool,
+        may_choose_other: bool,
+    ) -> Result<Peer, String> {
+        let (mut peers, mut voters) = (vec![MYSELF], vec![Voter { report: own, priority: Some(0), is_master: true }]);
+        for (peer, (report, is_eligible)) in self.group_reports().filter(|(_, (report, _))| takes_part(report)) {
+            let is_candidate = may_choose_other && is_eligible && peer != self.shard_master();
+            peers.push(peer);
+            voters.push(Voter { report, priority: is_candidate.then_some(0), is_master: false });
+        }
+        choose(&voters).map(|index| peers[index])
+    }
+
+    /// Decides whether this replica should replace its unresponsive master.
+    fn predict_election(&mut self, facts: &Facts, own: &Report, waited: i64) {
+        let (master, winner) = (self.shard_master(), self.elect(own, |_| true, true));
+        self.group.election.may_stand = winner == Ok(MYSELF);
+        self.set_election_problem(winner.err().filter(|_| self.nodes[master].is_failing() && waited >= DISCOVERY_MS));
+        if self.group.election.may_stand && self.is_eligible(facts) && self.nodes[master].has_failed() {
+            self.replace_master_without_slots(facts, master);
+        }
+    }
+
+    /// Promotes this replica if its master has no slots, for which the cluster holds no election. The shard still needs
+    /// a master with a term, because it may be the target of a handover.
+    fn replace_master_without_slots(&mut self, facts: &Facts, master: Peer) -> bool {
+        let has_no_slots = self.nodes[master].slots == 0 && self.nodes[master].is_master();
+        if has_no_slots {
+            self.log(Level::Notice, "Replacing the master, which has no slots (min-replicas-to-ack).");
+            let epoch = self.new_epoch(1);
+            self.take_over(facts, epoch);
+        }
+        has_no_slots
+    }
+
+    pub(super) fn take_over_from_older_master(&mut self, facts: &Facts, master: Peer) {
+        if !self.replace_master_without_slots(facts, master) {
+            self.take_over_on_request(facts, "The master may lack acknowledged writes. Starting a forced failover.");
+        }
+    }
+
+    fn ask_to_take_over(&mut self, replica: Peer) {
+        self.set_election_problem(None);
+        if self.group.election.successor.replace(replica) != Some(replica) {
+            let name = self.nodes[replica].display_name();
+            self.log(Level::Warning, format!("Replica {name} has the newest data. Asking it to take over."));
+            self.group.must_poll = true;
+        }
+    }
+
+    fn fence_and_lead(&mut self, cx: &mut GroupContext<'_, impl Store>) {
+        self.set_election_problem(None);
+        self.group.election.successor = None;
+        let promises = self.group_reports().map(|(_, (report, _))| report.record.promised);
+        let highest = promises.fold(cx.group.record().promised, Term::max);
+        if self.group.election.term != Some(highest) {
+            let term = highest.next(self.rng.next_u64());
+            if cx.group.fence(term, cx.last_write, cx.store).is_err() {
+                return;
+            }
+            self.log(Level::Notice, format!("Starting an election for term {term} (min-replicas-to-ack)."));
+            (self.group.election.term, self.group.must_poll) = (Some(term), true);
+            self.group.events.push(GroupEvent::Fenced);
+        }
+        let own = cx.group.report(cx.applied);
+        let term = own.record.promised;
+        let has_won = self.elect(&own, |report| report.record.promised == term, false).is_ok();
+        let position = own.offset.filter(|_| has_won).map(|offset| (own.record.term, offset));
+        if position.is_some_and(|position| cx.group.lead(term, position, cx.applied, cx.store).is_ok()) {
+            self.log(
+                Level::Notice,
+                format!("This master has all acknowledged writes, and is elected for term {term}."),
+            );
+            self.on_term_begun();
+        }
+        self.read_group(cx.group, cx.applied);
+    }
+
+    fn begin_forced_term(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
+        let text = "The guarantee of min-replicas-to-ack has ended: this node became the master without an election, so \
+                    it may lack acknowledged writes. The guarantee applies again once enough replicas follow it.";
+        self.log(Level::Warning, text);
+        let term = cx.group.record().promised.forced(facts.wall.0.max(0) as u64, self.rng.next_u64());
+        cx.group.start_group(term, cx.last_write, true, cx.store);
+        if let Some(mut record) = self.group.record.take() {
+            record.slots = self.owners.slots_of(MYSELF);
+            // After a failure, `update_shard_record` creates a new record.
+            _ = cx.group.attach(record.to_string(), cx.store);
+        }
+        self.group.attachment.clear();
+        self.on_term_begun();
+        self.read_group(cx.group, cx.applied);
+    }
+
+    fn on_term_begun(&mut self) {
+        (self.group.election, self.group.polled_at) = (Election::default(), None);
+        self.group.events.push(GroupEvent::Leads);
+    }
+
+    fn set_election_problem(&mut self, problem: Option<String>) {
+        if let Some(why) = problem.as_ref().filter(|_| problem != self.group.election.problem) {
+            let what = if self.nodes.me().is_master() { "This master serves no data" } else { "No failover" };
+            let text = format!("{what}, because it could lose acknowledged writes (min-replicas-to-ack): {why}.");
+            self.log(Level::Warning, text);
+        }
+        self.group.election.problem = problem;
+    }
+}

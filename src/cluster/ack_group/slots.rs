@@ -1,0 +1,297 @@
+//! Keeps a shard's record and its master's slot table in agreement, and decides the handovers of slot migrations.
+//!
+//! A handover is a two-phase commit between two groups. The source commits an offer, and stops serving the slots. The
+//! target commits a verdict, which accepts the offer only if the target's replicas have the keys. Each side acts only on
+//! what the other has committed, so a later master of either shard can complete the handover.
+//!
+//! Invariants: a slot is in the committed `slots` of at most one group. A master with a record never gives up a slot
+//! because of the claim of another node that has `min-replicas-to-ack`, since that claim may be outdated.
+
+use std::collections::BTreeSet;
+
+use super::record::{Handover, ShardRecord, Verdict};
+use super::{GroupContext, PeerReport};
+use crate::cluster::NodeId;
+use crate::cluster::admin::SetSlotAction;
+use crate::cluster::core::{Action, Cluster, Facts, Level};
+use crate::cluster::nodes::{MYSELF, Peer};
+use crate::cluster::slot_migration::{Job, JobName, Outcome, State};
+use crate::cluster::slots::{Slot, SlotSet};
+use crate::repl::group::Store;
+
+const AWAITS_TERM: &str = "This master waits for a replica or for an election (min-replicas-to-ack)";
+
+impl PeerReport {
+    fn committed_record(&self) -> Option<&ShardRecord> {
+        self.record.as_ref().filter(|_| self.message.is_committed)
+    }
+}
+
+fn without(slots: &SlotSet, others: &SlotSet) -> SlotSet {
+    let mut rest = slots.clone();
+    rest.subtract(others);
+    rest
+}
+
+/// The queries of the other modules.
+impl Cluster {
+    /// Returns the slots whose keys this shard must keep, if it has a record.
+    pub fn recorded_slots(&self) -> Option<SlotSet> {
+        let record = self.group.record.as_ref()?;
+        let mut slots = record.slots.clone();
+        record.handover.iter().for_each(|handover| slots.add_all(&handover.slots));
+        Some(slots)
+    }
+
+    /// Returns the job and the slots of the handover whose verdict this shard waits for.
+    pub fn open_handover(&self) -> Option<(JobName, &SlotSet)> {
+        self.group.record.as_ref()?.handover.as_ref().map(|handover| (handover.job, &handover.slots))
+    }
+
+    /// Returns true if this master's record has these slots, even if the slot table does not show that yet.
+    pub(in crate::cluster) fn has_recorded(&self, slots: &SlotSet) -> bool {
+        self.nodes.me().is_master() && self.group.record.as_ref().is_some_and(|record| record.slots.intersects(slots))
+    }
+
+    /// Returns true if this master's writes are being committed, so that it can commit a verdict.
+    pub(in crate::cluster) fn can_commit(&self) -> bool {
+        self.group.is_committed
+    }
+
+    /// Returns true if the claims of `claimant` neither take slots from this node nor give it a master of another shard.
+    pub(in crate::cluster) fn distrusts_claims_of(&self, facts: &Facts, claimant: Peer) -> bool {
+        // At startup, the record is read only after the dataset.
+        let may_have_record = self.group.record.is_some() || self.settings.has_ack_group && facts.is_loading;
+        may_have_record && !self.nodes[claimant].lacks_ack_group()
+    }
+
+    /// Returns true if this claim shows that `claimant` is the new master of this node's shard.
+    pub(in crate::cluster) fn is_claim_of_successor(&self, claimant: Peer, epoch: u64, claim: &SlotSet) -> bool {
+        let (master, node) = (self.shard_master(), &self.nodes[claimant]);
+        self.group.record.as_ref().is_some_and(|record| {
+            let is_in_shard = node.shard == Some(record.shard) || self.nodes[master].successor == Some(node.id);
+            is_in_shard
+                && claimant != master
+                && epoch > self.nodes[master].config_epoch
+                && claim.intersects(&record.slots)
+        })
+    }
+
+    /// Returns an error if this master cannot record a change of its slots now.
+    pub(in crate::cluster) fn check_slots_may_change(&self) -> Result<(), String> {
+        if self.awaits_term() && self.group.record.is_some() { Err(AWAITS_TERM.to_owned()) } else { Ok(()) }
+    }
+
+    /// Returns an error if CLUSTER SETSLOT would move a slot key by key. A failover could then lose the moved keys.
+    pub(in crate::cluster) fn check_group_setslot(&self, slot: Slot, action: SetSlotAction) -> Result<(), String> {
+        let is_served_elsewhere = |owner: Peer| {
+            let is_given_up = self.owners.is_released(slot) || self.nodes[owner].has_failed();
+            owner != MYSELF && !is_given_up && !self.owners.importing.contains_key(&slot)
+        };
+        let moves_slot = match action {
+            SetSlotAction::Migrating(_) | SetSlotAction::Importing(_) => true,
+            SetSlotAction::Node(id) => {
+                id == self.nodes.me().id && self.owners.of(slot).is_some_and(is_served_elsewhere)
+            }
+            SetSlotAction::Stable => false,
+        };
+        if self.settings.has_ack_group && moves_slot {
+            return Err(
+                "With min-replicas-to-ack, slots move only by atomic slot migration. Use CLUSTER MIGRATESLOTS, \
+                        or the redis-cli of Redstart"
+                    .to_owned(),
+            );
+        }
+        self.check_slots_may_change()
+    }
+
+    /// Returns an error if a migration of `slots` between this node and `other` could not keep the guarantee.
+    pub(in crate::cluster) fn check_group_migration(&self, other: Peer, slots: &SlotSet) -> Result<(), String> {
+        let is_open = self.open_handover().is_some_and(|(_, offered)| offered.intersects(slots));
+        let refusal = match () {
+            () if !self.settings.has_ack_group => return Ok(()),
+            () if self.nodes[other].lacks_ack_group() => "min-replicas-to-ack must be set on both nodes or on neither",
+            () if !self.group.is_leading || !self.group.has_members => AWAITS_TERM,
+            () if is_open => "The outcome of an earlier migration of these slots is not known yet",
+            () => return Ok(()),
+        };
+        Err(refusal.to_owned())
+    }
+
+    /// Makes `advance_group` offer the slots of a job that has reached `State::Granted`.
+    pub(in crate::cluster) fn request_handover(&mut self) {
+        self.group.must_poll = true;
+    }
+
+    /// Stops serving the slots of a job that ends before its verdict is known. Their keys stay.
+    pub(in crate::cluster) fn on_job_ended(&mut self, facts: &Facts, name: JobName) {
+        if let Some((_, slots)) = self.open_handover().filter(|(job, _)| *job == name) {
+            self.unassign_own_slots(facts, &slots.clone());
+        }
+    }
+}
+
+impl Cluster {
+    /// Returns the nodes with which this master has a handover to settle.
+    pub(super) fn handover_peers(&self) -> BTreeSet<Peer> {
+        let Some(record) = self.group.record.as_ref().filter(|_| self.group.is_leading) else { return BTreeSet::new() };
+        let mut peers: BTreeSet<Peer> = self.offers_to(record).map(|(peer, ..)| peer).collect();
+        peers.extend(self.granted_jobs().filter_map(|job| self.nodes.find(job.other?)));
+        // Once the job has ended, only the masters' replies show which of them is the target's.
+        if self.open_handover().is_some_and(|(name, _)| self.granted_jobs().all(|job| job.name != name)) {
+            peers.extend(self.linked_peers(|node| node.is_master() && !node.lacks_ack_group()));
+        }
+        peers
+    }
+
+    fn granted_jobs(&self) -> impl Iterator<Item = &Job> {
+        self.migrations.active().iter().filter(|job| job.state == State::Granted)
+    }
+
+    /// Returns each node that has committed an offer to this group, with its record and the offer.
+    fn offers_to<'a>(&'a self, own: &'a ShardRecord) -> impl Iterator<Item = (Peer, &'a ShardRecord, &'a Handover)> {
+        self.group.reports.iter().filter_map(|(peer, report)| {
+            let source = report.committed_record()?;
+            Some((*peer, source, source.handover.as_ref().filter(|offer| offer.target == own.group)?))
+        })
+    }
+
+    pub(super) fn update_shard_record(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
+        if self.group.is_leading && self.record_slot_changes(cx) {
+            self.apply_verdict(facts, cx);
+            self.offer_slots(facts, cx);
+            self.judge_offers(facts, cx);
+        }
+        let Some(record) = self.group.record.as_ref().filter(|_| self.nodes.me().is_master()) else { return };
+        let (shard, own) = (record.shard, self.owners.slots_of(MYSELF));
+        let (unclaimed, mut unrecorded) = (without(&record.slots, &own), without(&own, &record.slots));
+        if self.nodes.me_mut().shard.replace(shard) != Some(shard) {
+            self.save_later();
+        }
+        if self.group.is_committed && !unclaimed.is_empty() && self.has_seen_slots(&own) {
+            self.assign_and_announce(facts, &unclaimed);
+        } else if !self.group.is_leading && !self.group.election.is_forced() {
+            self.granted_jobs().for_each(|job| unrecorded.subtract(&job.slots));
+            self.unassign_own_slots(facts, &unrecorded);
+        }
+    }
+
+    fn has_seen_slots(&self, own: &SlotSet) -> bool {
+        self.group.seen_slots.as_ref().is_some_and(|(_, seen)| seen == own)
+    }
+
+    /// Stores a new record, and returns true if that has succeeded.
+    fn store_record(&mut self, cx: &mut GroupContext<'_, impl Store>, record: &ShardRecord) -> bool {
+        let is_stored = cx.group.attach(record.to_string(), cx.store).is_ok();
+        self.read_group(cx.group, cx.applied);
+        is_stored
+    }
+
+    /// Records the slots that admin commands have added or removed in this term. Returns true if the record is current.
+    fn record_slot_changes(&mut self, cx: &mut GroupContext<'_, impl Store>) -> bool {
+        let (term, own) = (cx.group.record().term, self.owners.slots_of(MYSELF));
+        let mut record = self.group.record.clone().unwrap_or_else(|| {
+            ShardRecord::new(self.rng.next_u64(), self.nodes.me().shard.unwrap_or(NodeId::ZERO), own.clone())
+        });
+        if let Some((_, seen)) = self.group.seen_slots.as_ref().filter(|(seen_in, _)| *seen_in == term) {
+            let added = without(&own, seen);
+            record.slots.add_all(&added);
+            record.slots.subtract(&without(seen, &own));
+            record.handover.iter_mut().for_each(|handover| handover.slots.subtract(&added));
+            record.handover.take_if(|handover| handover.slots.is_empty());
+        }
+        let is_current = self.group.record.as_ref() == Some(&record) || self.store_record(cx, &record);
+        if is_current {
+            self.group.seen_slots = Some((term, own));
+        }
+        is_current
+    }
+
+    /// On the source, offers the slots of the next job that is ready.
+    fn offer_slots(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
+        let Some(record) = self.group.record.as_ref().filter(|it| it.handover.is_none()) else { return };
+        let handover = self.granted_jobs().find_map(|job| {
+            let target = self.group.reports.get(&self.nodes.find(job.other?)?)?.record.as_ref()?.group;
+            let is_owned = without(&job.slots, &record.slots).is_empty();
+            is_owned.then(|| Handover { target, job: job.name, slots: job.slots.clone() })
+        });
+        let Some(handover) = handover.filter(|_| self.group.is_leading) else { return };
+        // The time keeps the numbers rising after a forced promotion of a replica with an old record.
+        let last_number = (record.last_number + 1).max(facts.wall.0.max(0) as u64);
+        let slots = without(&record.slots, &handover.slots);
+        self.store_record(cx, &ShardRecord { slots, last_number, handover: Some(handover), ..record.clone() });
+    }
+
+    /// On the target, accepts an offer if its job is still running, and refuses it otherwise.
+    fn judge_offers(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
+        let Some(mut record) = self.group.record.clone().filter(|_| self.group.is_leading) else { return };
+        let is_new =
+            |source: &ShardRecord| record.verdicts.get(&source.group).is_none_or(|it| it.number < source.last_number);
+        let Some((_, source, offer)) = self.offers_to(&record).find(|(_, source, _)| is_new(source)) else { return };
+        let (group, number, offer) = (source.group, source.last_number, offer.clone());
+        let is_ready = |job: &&Job| job.name == offer.job && job.state == State::FailoverRequested;
+        let other = self.migrations.active().iter().find(is_ready).map(|job| job.other);
+        // The other nodes accept this master's claim at once only if it has the higher config epoch.
+        if other.is_some_and(|other| !self.try_to_outrank(facts, other)) {
+            return;
+        }
+        // A forced promotion can forget a verdict and still keep the slots.
+        let is_accepted = other.is_some() || record.slots.intersects(&offer.slots);
+        record.add_verdict(group, Verdict { number, is_accepted });
+        if other.is_some() {
+            record.slots.add_all(&offer.slots);
+        }
+        if self.store_record(cx, &record) && other.is_some() {
+            self.set_job_claimed(facts, offer.job);
+        }
+    }
+
+    /// On the source, ends the handover if the target has committed its verdict.
+    fn apply_verdict(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
+        let Some(mut record) = self.group.record.clone() else { return };
+        let Some(Handover { target, job, slots }) = record.handover.take() else { return };
+        let verdict = self.group.reports.iter().find_map(|(peer, report)| {
+            let verdict = report.committed_record().filter(|it| it.group == target)?.verdicts.get(&record.group)?;
+            (verdict.number >= record.last_number).then_some((*peer, *verdict))
+        });
+        let Some((peer, verdict)) = verdict else { return };
+        // A verdict on a later handover reaches only a master that has been replaced and can commit nothing more.
+        let is_accepted = verdict.is_accepted && verdict.number == record.last_number;
+        if !is_accepted {
+            record.slots.add_all(&slots);
+        }
+        if !self.store_record(cx, &record) {
+            return;
+        }
+        if !is_accepted {
+            self.log(Level::Notice, format!("The target has not taken over the slots {slots}. This shard keeps them."));
+            return self.end_job(facts, job, Outcome::Failed, "The target did not take over");
+        }
+        for slot in slots.iter() {
+            if self.owners.of(slot).is_none_or(|owner| owner == MYSELF) && self.nodes[peer].is_master() {
+                self.owners.assign(&mut self.nodes, slot, Some(peer));
+            }
+        }
+        self.unassign_own_slots(facts, &slots);
+        self.end_job(facts, job, Outcome::Success, "");
+        if record.slots.is_empty() && self.settings.allow_migration && self.nodes[peer].is_master() {
+            return self.follow_new_master(facts, peer, false);
+        }
+        self.push_action(Action::DropKeys(slots));
+        self.owners_changed(facts);
+        // The target accepts writes once it sees that this master no longer claims the slots.
+        self.ping(facts, peer);
+    }
+
+    fn unassign_own_slots(&mut self, facts: &Facts, slots: &SlotSet) {
+        let own: SlotSet = slots.iter().filter(|slot| self.owners.is_own(*slot)).collect();
+        if !own.is_empty() {
+            self.log(
+                Level::Notice,
+                format!("No longer serving the slots {own}, which may have moved to another shard."),
+            );
+            own.iter().for_each(|slot| _ = self.owners.assign(&mut self.nodes, slot, None));
+            self.owners_changed(facts);
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! Clusters with `min-replicas-to-ack 1`: single faults, interrupted handovers, broken rules and random faults.
+
+use redstart::cluster::manual_failover::FailoverMode;
+use redstart::cluster::slot_migration::State;
+
+use crate::scenarios::seeds;
+use crate::sentinel::ack_group::STEP_MS;
+use crate::sentinel::ack_group::node::Restart;
+use crate::sentinel::ack_group::rule_mutations::Mutation;
+use crate::world::ack_group_driver::{Shards, TRACKED, tracked_slot};
+use crate::world::{TIMEOUT, World};
+
+const RECOVERY_MS: i64 = 40_000;
+const LOSSES: [Restart; 5] =
+    [Restart::Aof, Restart::FinalSnapshot, Restart::OldSnapshot, Restart::Empty, Restart::NoFiles];
+
+/// Returns a cluster with two replicas for each master. With two masters, the replicas vote too.
+fn cluster(masters: usize, seed: u64, mutation: Option<Mutation>) -> Shards {
+    println!("REDSTART_SIM_SEED={seed}");
+    let mut shards = Shards::new(World::formed(masters, 2, seed), mutation);
+    shards.run(500 + seed as i64 % 50 * STEP_MS);
+    shards
+}
+
+/// Returns the master of the tracked slots and its two replicas.
+fn shard(shards: &Shards) -> (usize, [usize; 2]) {
+    let master = shards.owner(0).unwrap();
+    (master, shards.replicas_of(master).try_into().unwrap())
+}
+
+fn restart(shards: &mut Shards, node: usize, restart: Restart) {
+    shards.stop(node, restart);
+    shards.start(node);
+}
+
+fn isolate_master(shards: &mut Shards) {
+    shards.world.split(&[shard(shards).0]);
+}
+
+fn isolate_master_with_replica(shards: &mut Shards) {
+    let (master, [replica, other]) = shard(shards);
+    shards.world.cuts.insert((master, other));
+    shards.run(300);
+    shards.world.split(&[master, replica]);
+}
+
+fn restart_master_empty(shards: &mut Shards) {
+    restart(shards, shard(shards).0, Restart::Empty);
+}
+
+#[test]
+fn writes_resume_within_the_node_timeout_plus_three_seconds_after_any_single_fault() {
+    let faults: [fn(&mut Shards); 8] = [
+        isolate_master,
+        restart_master_empty,
+        |shards| shards.stop(shard(shards).0, Restart::Aof),
+        |shards| shards.world.pause(shard(shards).0, 10_000),
+        |shards| restart(shards, shard(shards).0, Restart::Aof),
+        |shards| restart(shards, shard(shards).0, Restart::NoFiles),
+        |shards| shards.stop(shard(shards).1[0], Restart::Empty),
+        |shards| shards.world.fail_over(shard(shards).1[0], FailoverMode::Default).unwrap(),
+    ];
+    let mut longest = 0;
+    for seed in seeds(4) {
+        for fault in faults {
+            let mut shards = cluster(2 + seed as usize % 2, seed, None);
+            fault(&mut shards);
+            longest = longest.max(shards.until_writes_resume(TIMEOUT + 3_000));
+            shards.repair();
+            shards.check_recovery(RECOVERY_MS);
+        }
+    }
+    println!("the longest outage was {longest} ms");
+}
+
+#[test]
+fn replica_does_not_replace_a_master_that_is_cut_off_with_the_other_replica() {
+    let mut shards = cluster(3, 1, None);
+    let (_, [_, alone]) = shard(&shards);
+    isolate_master_with_replica(&mut shards);
+    shards.run(5 * TIMEOUT);
+    let core = &shards.world.nodes[alone].core;
+    assert!(!core.nodes().me().is_master());
+    assert!(core.group_problem().unwrap().starts_with("2 of the group's 3 members must take part"));
+    shards.repair();
+    shards.check_recovery(RECOVERY_MS);
+}
+
+#[test]
+fn forced_failover_resumes_writes_without_a_quorum() {
+    for mode in [FailoverMode::Force, FailoverMode::Takeover] {
+        let mut shards = cluster(3, 1, None);
+        let (master, [replica, alone]) = shard(&shards);
+        [master, replica].into_iter().for_each(|node| shards.stop(node, Restart::Aof));
+        shards.allows_loss = true;
+        shards.run(3 * TIMEOUT);
+        shards.world.fail_over(alone, mode).unwrap();
+        shards.until_writes_resume(2_000);
+        assert!(shards.world.nodes[alone].log.iter().any(|line| line.contains("min-replicas-to-ack has ended")));
+        shards.repair();
+        shards.until("the group forms again", RECOVERY_MS, Shards::is_healthy);
+        assert_eq!(shards.owner(0), Some(alone));
+    }
+}
+
+/// Stops or isolates either master at each moment of a handover.
+#[test]
+fn handover_survives_the_failure_of_either_master() {
+    let (mut moved, mut interrupted) = (0, 0);
+    for (seed, delay) in (0..12).map(|step| (step, step as i64 * STEP_MS)) {
+        for fails_source in [true, false] {
+            let mut shards = cluster(2 + seed as usize % 2, seed, None);
+            let (source, target) = (shard(&shards).0, 0);
+            let name = shards.migrate(source, target, (0..2).map(tracked_slot).collect()).unwrap();
+            while shards.job_state(source, name) != Some(State::Granted) {
+                shards.run(STEP_MS);
+            }
+            shards.run(delay);
+            let failing = if fails_source { source } else { target };
+            if seed % 3 == 0 {
+                shards.world.split(&[failing])
+            } else {
+                shards.stop(failing, Restart::Empty)
+            }
+            shards.until_writes_resume(10_000);
+            shards.check_owners();
+            shards.repair();
+            shards.check_recovery(RECOVERY_MS);
+            moved += usize::from(shards.owner(0) != shards.owner(2));
+            interrupted += shards.migration_counts().1;
+        }
+    }
+    assert!((1..24).contains(&moved) && interrupted > 0, "{moved} slots moved, {interrupted} handovers interrupted");
+}
+
+/// Returns true if an acknowledged write is lost after the fault.
+fn loses_writes(mutation: Option<Mutation>, fault: fn(&mut Shards), seed: u64) -> bool {
+    let mut shards = cluster(3, seed, mutation);
+    fault(&mut shards);
+    shards.run(4_000);
+    shards.repair();
+    shards.run(3_000);
+    shards.check_owners();
+    shards.violation.is_some()
+}
+
+#[test]
+fn breaking_any_rule_loses_writes() {
+    let cases: [(_, fn(&mut Shards)); 4] = [
+        (Mutation::ReplyBeforeCommit, isolate_master),
+        (Mutation::NoElection, isolate_master_with_replica),
+        (Mutation::RestartedMasterLeads, restart_master_empty),
+        (Mutation::AsynchronousFallback, isolate_master),
+    ];
+    for (mutation, fault) in cases {
+        assert!(!loses_writes(None, fault, 1));
+        assert!((1..4).any(|seed| loses_writes(Some(mutation), fault, seed)), "no write is lost with {mutation:?}");
+    }
+}
+
+/// What the restarts of one episode may lose.
+#[derive(Clone, Copy, PartialEq)]
+enum Damage {
+    /// Any node restarts with its AOF.
+    None,
+    /// Only this node restarts, with or without its files, or moves to another shard.
+    Node(usize),
+    /// Any node loses any files, so the cluster need not recover.
+    Unlimited,
+}
+
+fn pick<T: Copy>(shards: &mut Shards, items: &[T]) -> T {
+    items[shards.world.rng.index(items.len())]
+}
+
+/// Starts a migration of some tracked slots, and often runs until its handover. Returns one of its masters.
+fn move_slots(shards: &mut Shards) -> Option<usize> {
+    let first = shards.world.rng.index(TRACKED);
+    let source = shards.owner(first)?;
+    let count = 1 + shards.world.rng.index(TRACKED - first);
+    let slots = (first..first + count).filter(|index| shards.owner(*index) == Some(source)).map(tracked_slot).collect();
+    let target = pick(shards, &shards.masters());
+    let name = shards.migrate(source, target, slots).ok()?;
+    for _ in 0..shards.world.rng.below(4) * 50 {
+        if matches!(shards.job_state(source, name), Some(State::Granted | State::Finished(_))) {
+            break;
+        }
+        shards.run(STEP_MS);
+    }
+    let steps = shards.world.rng.below(12) as i64;
+    shards.run(steps * STEP_MS);
+    Some(pick(shards, &[source, target]))
+}
+
+/// Moves a replica to another shard with CLUSTER REPLICATE, if two replicas remain in its own.
+fn move_replica(shards: &mut Shards, node: usize) {
+    let master = pick(shards, &shards.masters());
+    if shards.servers.all[node].master.is_some_and(|own| own != master && shards.replicas_of(own).len() > 2) {
+        shards.note(node, &format!("moves to {master}"));
+        let id = shards.world.id(master);
+        _ = shards.world.apply(node, |core, facts| core.replicate(facts, id, false));
+    }
+}
+
+fn inject_fault(shards: &mut Shards, damage: Damage) {
+    let all: Vec<usize> = (0..shards.world.nodes.len()).collect();
+    let (any, other) = (pick(shards, &all), pick(shards, &all));
+    let index = shards.world.rng.index(TRACKED);
+    // Most faults affect the shard of a tracked slot, or a migration.
+    let node = match shards.world.rng.below(6) {
+        0 | 1 => move_slots(shards),
+        2 | 3 => shards.owner(index),
+        4 => shards.owner(index).and_then(|owner| shards.replicas_of(owner).last().copied()),
+        _ => None,
+    };
+    let node = node.unwrap_or(any);
+    let (stopped, loss) = match damage {
+        Damage::None => (node, Restart::Aof),
+        Damage::Node(only) => (only, pick(shards, &LOSSES)),
+        Damage::Unlimited => (node, pick(shards, &LOSSES)),
+    };
+    let (kind, ms) = (shards.world.rng.below(13), shards.world.rng.below(3 * TIMEOUT as u64) as i64);
+    shards.note(node, &format!("fault {kind} with node {other} and {ms} ms"));
+    match kind {
+        0 => shards.world.split(&[node]),
+        1 => shards.world.split(&[node, other]),
+        2 => shards.world.cuts.extend([(node, other), (other, node)]),
+        3 => shards.world.pause(node, ms),
+        4 | 5 => shards.stop(stopped, loss),
+        6 | 7 => restart(shards, stopped, loss),
+        8 => shards.servers.all[node].lag = pick(shards, &[(ms / 4, 0), (0, ms / 4)]),
+        9 => shards.world.loss = 300,
+        10 if shards.world.nodes[other].is_up => _ = shards.world.fail_over(other, FailoverMode::Default),
+        11 if damage == Damage::None => all.iter().for_each(|node| shards.stop(*node, Restart::Aof)),
+        _ => shards.repair(),
+    }
+    let wait = pick(shards, &[ms / 20, ms]);
+    shards.run(wait);
+}
+
+fn run_episode(shards: &mut Shards, damage: Damage) {
+    if let Damage::Node(node) = damage
+        && shards.world.rng.below(3) == 0
+    {
+        move_replica(shards, node);
+    }
+    for _ in 0..2 + shards.world.rng.below(5) {
+        inject_fault(shards, damage);
+    }
+    shards.repair();
+}
+
+/// Returns a cluster with a spare replica, and for some seeds a further shard without slots.
+fn random_cluster(seed: u64) -> Shards {
+    println!("REDSTART_SIM_SEED={seed}");
+    let mut world = World::formed(2 + seed as usize % 2, 2, seed);
+    let spare = world.nodes.len();
+    let masters =
+        if seed.is_multiple_of(3) { vec![Some(1), None, Some(spare + 1), Some(spare + 1)] } else { vec![Some(1)] };
+    for master in masters {
+        let node = world.join_empty_master();
+        if let Some(id) = master.map(|master| world.id(master)) {
+            world.apply(node, |core, facts| core.replicate(facts, id, false).unwrap());
+        }
+    }
+    world.disk_ms = [0, 0, 20][world.rng.index(3)];
+    Shards::new(world, None)
+}
+
+#[test]
+fn cluster_loses_no_write_and_recovers_after_random_faults() {
+    let mut totals = [0; 4];
+    for seed in seeds(20) {
+        let mut shards = random_cluster(seed);
+        for _ in 0..2 {
+            let candidates = [shards.owner(0).unwrap(), shards.world.rng.index(shards.world.nodes.len())];
+            let node = pick(&mut shards, &candidates);
+            let damage = pick(&mut shards, &[Damage::None, Damage::Node(node)]);
+            run_episode(&mut shards, damage);
+            shards.check_recovery(RECOVERY_MS);
+        }
+        run_episode(&mut shards, Damage::Unlimited);
+        shards.run(4 * TIMEOUT);
+        shards.check_owners();
+        let (moves, interrupted) = shards.migration_counts();
+        let counts = [shards.acknowledged_count(), shards.terms, moves, interrupted];
+        totals.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
+    }
+    let [writes, terms, moves, interrupted] = totals;
+    println!(
+        "{writes} acknowledged writes, {terms} elections, {moves} migrations, {interrupted} interrupted handovers"
+    );
+}
