@@ -187,18 +187,12 @@ impl Clients {
         }
     }
 
-    /// Adds a client to the queue of pending writes again. Unlike `Clients::schedule_write`, this works when
-    /// `WRITE_PENDING` is already set.
-    pub fn requeue_write(&mut self, client_index: ClientIndex) {
-        self.to_write.push(client_index);
-    }
-
     /// Returns the length of the queue of clients with pending writes.
     pub fn writers(&self) -> usize {
         self.to_write.len()
     }
 
-    pub fn take_writers(&mut self) -> Vec<ClientIndex> {
+    fn take_writers(&mut self) -> Vec<ClientIndex> {
         std::mem::take(&mut self.to_write)
     }
 

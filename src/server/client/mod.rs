@@ -12,6 +12,7 @@ pub mod clients;
 mod close;
 mod cron;
 mod flags;
+pub mod held_replies;
 mod input;
 mod limits;
 mod memory;
@@ -326,21 +327,35 @@ impl Server {
     /// Writes a client's pending output, up to `WRITE_MAX` bytes. Without that cap, a fast reader of a large reply
     /// would starve other clients.
     pub fn write_client(&mut self, client_index: ClientIndex) {
-        let waits_for_replicas = self.write_some(client_index, usize::MAX, WRITE_MAX);
+        let is_held = self.write_some(client_index);
         let client = &self.clients[client_index];
-        if client.output_len() > 0 && !client.executing && !waits_for_replicas {
+        if client.output_len() > 0 && !client.executing && !is_held {
             self.clients.schedule_write(client_index);
         }
     }
 
-    /// Writes a client's pending output only up to offset `end` of its reply buffer. Later replies are held back and
-    /// stay at the same offsets in the buffer.
-    pub fn write_client_upto(&mut self, client_index: ClientIndex, end: usize) {
-        self.write_some(client_index, end, usize::MAX);
+    /// Returns the index in the client's reply buffer up to which no `HeldReplies` holds its output.
+    #[inline]
+    fn sendable_output(&mut self, client_index: ClientIndex) -> usize {
+        let (client, replication) = (&self.clients[client_index], &mut self.replication);
+        let (aof, next_batch) = self.persistence.aof.held_replies();
+        let mut sendable = client.reply.len();
+        if aof.is_on() || replication.lease.held.is_on() || replication.group.held.is_on() {
+            let last_write = (!self.exec.units.is_open()).then(|| replication.last_write_offset());
+            let all = [
+                (aof, Some(next_batch)),
+                (&mut replication.lease.held, Some(0)),
+                (&mut replication.group.held, last_write),
+            ];
+            for (held, offset) in all.into_iter().filter(|(held, _)| held.is_on()) {
+                sendable = sendable.min(held.sendable(client, client_index, offset, self.clock.steady()));
+            }
+        }
+        sendable
     }
 
-    /// Returns true if all remaining output waits for replicas. The write is scheduled again when they have answered.
-    fn write_some(&mut self, client_index: ClientIndex, end: usize, at_most: usize) -> bool {
+    /// Returns true if all remaining output is held. The write is scheduled again when it is released.
+    fn write_some(&mut self, client_index: ClientIndex) -> bool {
         let client = &mut self.clients[client_index];
         client.flags.remove(Flags::WRITE_PENDING);
         if client.executing {
@@ -348,20 +363,16 @@ impl Server {
             // replies in that buffer. `restore_reply` schedules the write again.
             return false;
         }
-        let mut sendable = client.reply.len();
-        if self.replication.group.held.is_on() {
-            let last_write = (!self.exec.units.is_open()).then(|| self.replication.last_write_offset());
-            sendable = self.replication.group.held.sendable(client, client_index, last_write, self.clock.steady());
-            if sendable == client.reply.sent && client.output_len() > 0 {
-                return true;
-            }
+        let sendable = self.sendable_output(client_index);
+        let client = &mut self.clients[client_index];
+        if sendable == client.reply.sent && client.output_len() > 0 {
+            return true;
         }
         self.stats.writes_processed += 1;
         let now_ms = self.clock.mono_us() / 1000;
-        let upto = end.min(sendable);
-        let mut left = upto.saturating_sub(client.reply.sent).min(at_most);
+        let mut left = sendable.saturating_sub(client.reply.sent).min(WRITE_MAX);
         if client.discards_replies() {
-            client.reply.advance(upto.saturating_sub(client.reply.sent));
+            client.reply.advance(sendable.saturating_sub(client.reply.sent));
             left = 0;
         }
         while left > 0 && !client.flags.intersects(Flags::CANNOT_WRITE) {
@@ -390,15 +401,13 @@ impl Server {
                 }
             }
         }
-        let waits_for_replicas = client.reply.sent == sendable && client.output_len() > 0;
+        let is_held = client.reply.sent == sendable && client.output_len() > 0;
         if client.output_len() == 0 {
             client.soft_limit_since_ms = 0;
             self.exec.buffers.recycle(&mut client.reply);
             if client.flags.contains(Flags::CLOSE_AFTER_REPLY) {
                 self.clients.close_asap(client_index);
             }
-        } else if client.reply.sent == upto && !waits_for_replicas {
-            client.flags.insert(Flags::WRITE_PENDING);
         }
         if self.clients[client_index].deferred.is_some() {
             self.clients.resume_if_read(client_index);
@@ -407,6 +416,6 @@ impl Server {
             self.write_replica(client_index);
         }
         self.memory_changed(client_index);
-        waits_for_replicas
+        is_held
     }
 }

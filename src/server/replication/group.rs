@@ -1,8 +1,8 @@
 //! The driver of `repl::group`, which implements `min-replicas-to-ack`.
 //!
 //! This file holds the state and does the work of each event loop iteration. Of the submodules, `roles` handles
-//! startup, elections and other changes of the role, `held_replies` delays output, `file` stores the record,
-//! `status` reports, and `cluster` serves the cluster state machine.
+//! startup, elections and other changes of the role, `file` stores the record, `status` reports, and
+//! `cluster` serves the cluster state machine.
 //!
 //! Invariants: output is held exactly while the directive is set and this server is a master. A master that cannot
 //! commit writes does not change its dataset.
@@ -11,7 +11,6 @@
 
 pub(in crate::server) mod cluster;
 mod file;
-mod held_replies;
 pub(in crate::server) mod roles;
 mod status;
 
@@ -22,11 +21,11 @@ use crate::repl::group::{Follower, Group, LeaderFacts, Report};
 use crate::repl::master::PeerState;
 use crate::repl::{Replicas, command};
 use crate::server::Server;
+use crate::server::client::held_replies::HeldReplies;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::persistence::aof::{Aof, AofOffset};
 use crate::server::replication::Replication;
 use file::GroupFile;
-pub use held_replies::HeldReplies;
 
 /// How long replies wait for replicas if `min-replicas-max-lag` is 0.
 const DEFAULT_WAIT_MS: i64 = 10_000;

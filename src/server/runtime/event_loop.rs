@@ -349,6 +349,12 @@ impl Server {
     pub fn write_replies(&mut self) {
         self.flush_cluster_config();
         self.persistence.aof.release_replies(&mut self.clients);
+        self.write_scheduled_clients();
+    }
+
+    /// Writes the output of all clients that have any, except what is held.
+    #[inline]
+    pub fn write_scheduled_clients(&mut self) {
         let writers = self.clients.take_writers_in_order();
         writers.iter().for_each(|client_index| self.write_client(*client_index));
         self.clients.return_writers(writers);

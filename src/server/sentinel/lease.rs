@@ -22,8 +22,8 @@ use crate::repl::master::{Peer, PeerState};
 use crate::sentinel::lease_command::LeaseCommand;
 use crate::sentinel::{Lease, hello_sender};
 use crate::server::Server;
-use crate::server::client::Flags;
 use crate::server::client::clients::Clients;
+use crate::server::client::held_replies::HeldReplies;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
 use crate::server::replication::Replication;
@@ -47,9 +47,8 @@ pub struct LeaseState {
     core: Lease,
     /// The clients that will be sent a reply to a write at the end of this event loop iteration.
     writers: Vec<ClientRef>,
-    /// The clients whose replies to writes are held back because the write lease is late or expired. They have
-    /// `WRITE_PENDING` set but are in none of the write lists of `Clients`.
-    held: Vec<ClientRef>,
+    /// The output of the clients whose replies to writes are held back because the write lease is late or expired.
+    pub held: HeldReplies,
     /// The connections of sentinels. Replies to them are never held back, because sentinels renew this master's write
     /// lease over these connections.
     sentinels: Vec<ClientRef>,
@@ -81,7 +80,7 @@ impl Default for LeaseState {
         LeaseState {
             core: Lease::default(),
             writers: Vec::new(),
-            held: Vec::new(),
+            held: HeldReplies::default(),
             sentinels: Vec::new(),
             held_offset: 0,
             held_since: Millis(0),
@@ -137,7 +136,7 @@ impl LeaseState {
     /// Returns true if a reply to a write has been held back for `WRITE_WAIT_MS` because a connected replica has not
     /// acknowledged the write.
     fn is_ack_late(&self, now: Millis) -> bool {
-        !self.held.is_empty() && now.since(self.held_since) >= WRITE_WAIT_MS
+        self.held.count() > 0 && now.since(self.held_since) >= WRITE_WAIT_MS
     }
 
     /// Records that this client has a pending reply to a write, which may have to be held back if the write lease is
@@ -148,27 +147,21 @@ impl LeaseState {
         }
     }
 
-    fn release_held_writers(&mut self, clients: &mut Clients) {
-        for client_ref in std::mem::take(&mut self.held) {
-            if clients.find(client_ref).is_some_and(|client| client.flags.contains(Flags::WRITE_PENDING)) {
-                clients.requeue_write(client_ref.index);
-            }
-        }
+    fn hold_writers(&mut self) {
+        self.held_since = now();
+        self.writers.drain(..).for_each(|client| self.held.hold_client(client, self.held_since));
     }
 
     /// Disconnects the clients whose replies are held back, because their writes may be lost and must not be
     /// acknowledged.
     fn close_held_writers(&mut self, clients: &mut Clients) {
-        let held = std::mem::take(&mut self.held);
-        let connected: Vec<_> = held.into_iter().filter(|client_ref| clients.find(*client_ref).is_some()).collect();
-        if !connected.is_empty() {
+        let closed = self.held.close_late(clients, Millis(i64::MAX));
+        if closed > 0 {
             log::warn!(
-                "This master may have been replaced. Closed {} client connections with unacknowledged writes; \
-                 those writes may be lost.",
-                connected.len()
+                "This master may have been replaced. Closed {closed} client connections with unacknowledged writes; \
+                 those writes may be lost."
             );
         }
-        connected.iter().for_each(|client_ref| clients.close_asap(client_ref.index));
     }
 }
 
@@ -182,8 +175,7 @@ impl Replication {
         if lease.writers.is_empty() {
             return;
         }
-        lease.held.append(&mut lease.writers);
-        lease.held_since = now();
+        lease.hold_writers();
         self.lease.held_offset = self.last_write_offset();
     }
 
@@ -258,8 +250,7 @@ impl Server {
     pub(in crate::server) fn update_lease_on_demotion(&mut self) {
         let lease = &mut self.replication.lease;
         if lease.core.is_on() && !lease.core.is_on_time(now()) {
-            let writers = std::mem::take(&mut lease.writers);
-            lease.held.extend(writers);
+            lease.hold_writers();
             self.replication.lease.close_held_writers(&mut self.clients);
         }
         let now = self.clock.mono_ms();
@@ -344,7 +335,7 @@ impl Server {
             (expired.since, expired.is_covered, expired.rejects_writes) = (since, is_covered, rejects_writes);
         }
         self.exec.set_flag(SlowPathFlags::LEASE, rejects_writes);
-        if (is_covered || rejects_writes) && self.replication.lease.held.is_empty() {
+        if (is_covered || rejects_writes) && self.replication.lease.held.count() == 0 {
             self.unpause_clients(PausePurpose::Lease);
         }
         self.refresh_hide_expired();
@@ -357,7 +348,7 @@ impl Server {
         if self.replication.lease.expired.take().is_some_and(|expired| expired.rejects_writes || expired.is_covered) {
             log::info!("The lease no longer restricts writes. Resuming normal operation.");
         }
-        self.replication.lease.release_held_writers(&mut self.clients);
+        self.replication.lease.held.switch_off(&mut self.clients);
         self.exec.set_flag(SlowPathFlags::LEASE, false);
         self.unpause_clients(PausePurpose::Lease);
         self.refresh_hide_expired();
@@ -378,7 +369,7 @@ impl Server {
     /// Holds back the replies to writes if the write lease has expired or the sentinels are late in renewing it. Called
     /// before replies are sent.
     pub(in crate::server) fn hold_writers(&mut self) {
-        if self.replication.lease.writers.is_empty() && self.replication.lease.held.is_empty() {
+        if self.replication.lease.writers.is_empty() && self.replication.lease.held.count() == 0 {
             return;
         }
         // Send to the replicas before reading the clock. If the process stalls before the clock read, the write lease
@@ -387,25 +378,23 @@ impl Server {
         let lease = &mut self.replication.lease;
         if !lease.core.is_on() || lease.core.is_on_time(now()) {
             lease.writers.clear();
-            self.replication.lease.release_held_writers(&mut self.clients);
+            self.replication.lease.held.switch_off(&mut self.clients);
             return;
         }
         if !lease.writers.is_empty() {
             self.replication.move_writers_to_held();
             if self.replication.candidates_have_acked(&self.clients, self.replication.lease.held_offset) {
-                return self.replication.lease.release_held_writers(&mut self.clients);
+                return self.replication.lease.held.switch_off(&mut self.clients);
             }
             // Pause new writes until the replicas have acknowledged the earlier ones, or they might never catch up.
             self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
             self.probe_replicas();
         } else if self.replication.candidates_have_acked(&self.clients, self.replication.lease.held_offset) {
-            self.replication.lease.release_held_writers(&mut self.clients);
+            self.replication.lease.held.switch_off(&mut self.clients);
             if self.replication.lease.expired.as_ref().is_none_or(|expired| expired.is_covered) {
                 self.unpause_clients(PausePurpose::Lease);
             }
-            return;
         }
-        self.exclude_held_writers();
     }
 
     /// Like `hold_writers`, but during a long-running script. Sentinels cannot renew the write lease then, so replies
@@ -417,24 +406,11 @@ impl Server {
         }
         if lease.core.is_on_time(now()) {
             lease.writers.clear();
-            return self.replication.lease.release_held_writers(&mut self.clients);
+            return self.replication.lease.held.switch_off(&mut self.clients);
         }
         self.replication.move_writers_to_held();
         if self.replication.candidates_have_acked(&self.clients, self.replication.lease.held_offset) {
-            return self.replication.lease.release_held_writers(&mut self.clients);
-        }
-        self.exclude_held_writers();
-    }
-
-    /// Removes the clients whose replies are held back from the list of clients that are about to be written to.
-    fn exclude_held_writers(&mut self) {
-        self.persistence.aof.release_replies(&mut self.clients);
-        let all = self.clients.take_writers();
-        for client_index in all {
-            let client_ref = self.clients.get(client_index).map(|client| client.reference(client_index));
-            if client_ref.is_some_and(|client_ref| !self.replication.lease.held.contains(&client_ref)) {
-                self.clients.requeue_write(client_index);
-            }
+            self.replication.lease.held.switch_off(&mut self.clients);
         }
     }
 }

@@ -10,7 +10,7 @@
 //!
 //! Invariants: at most one batch is in progress, and nothing else writes to the file meanwhile. A reply is sent only
 //! after all earlier changes of all clients have completed. Replies produced before a batch was submitted are released
-//! with that batch (`ReplyMark`), and later replies with the next one.
+//! with that batch, and later replies with the next one.
 //!
 //! Counterpart in C Redis: none. Redis blocks the event loop (`always`) or keeps the changes in memory (`everysec`).
 
@@ -21,11 +21,10 @@ use super::pending_acks::PendingAcks;
 use super::write::MAX_REUSED_BUFFER;
 use super::{AofOffset, State};
 use crate::base::errors::reason;
-use crate::call::ClientRef;
 use crate::config::AppendFsync;
 use crate::server::Server;
 use crate::server::client::clients::Clients;
-use crate::server::client::{Client, Flags};
+use crate::server::client::held_replies::HeldReplies;
 use crate::server::persistence::aof::Aof;
 use crate::server::runtime::event_loop::Route;
 use crate::sys::appender::{AppendRequest, AppendResult, Appender};
@@ -42,9 +41,6 @@ const STUCK_NS: u64 = 2_000_000_000;
 /// 7.0.
 const RETRY_NS: u64 = 1_000_000_000;
 
-/// A client, and the offset in its reply buffer up to which replies may be sent once an AOF write batch completes.
-type ReplyMark = (ClientRef, usize);
-
 /// The state of AOF group commit: the batch that the writer thread is writing, and the replies that are held back.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
@@ -53,11 +49,11 @@ pub(super) struct GroupCommit {
     /// nanoseconds.
     disabled_until: u64,
     current: Option<WriteBatch>,
-    /// Clients whose replies wait for the next AOF write batch. They have `WRITE_PENDING` set, but are not in any list
-    /// of `Clients`.
-    held: Vec<ClientRef>,
-    /// Clients whose AOF write batch has completed, so that their held replies can be sent.
-    completed: Vec<ReplyMark>,
+    /// The output that waits for a batch. Its offsets are the numbers of the batches.
+    held: HeldReplies,
+    /// The number of the last batch that was submitted, and of the last one whose replies may be sent.
+    submitted: u64,
+    completed: u64,
     pacer: CommitPacer,
     /// An empty buffer kept for reuse.
     spare: Vec<u8>,
@@ -70,7 +66,9 @@ struct WriteBatch {
     /// The AOF offset at which this batch of writes ends.
     upto: AofOffset,
     bytes: usize,
-    marks: Vec<ReplyMark>,
+    number: u64,
+    /// The number of clients whose replies wait for this batch.
+    clients: usize,
     pending_acks: PendingAcks,
     began: u64,
     /// Whether the batch includes an fsync.
@@ -82,7 +80,7 @@ struct WriteBatch {
 impl GroupCommit {
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.current.is_none() && self.held.is_empty() && self.completed.is_empty()
+        self.current.is_none() && !self.held.is_on()
     }
 
     pub fn in_progress(&self) -> bool {
@@ -94,7 +92,11 @@ impl GroupCommit {
     }
 
     fn clients_in_batch(&self) -> usize {
-        self.current.as_ref().map_or(0, |batch| batch.marks.len())
+        self.current.as_ref().map_or(0, |batch| batch.clients)
+    }
+
+    fn clients_in_next_batch(&self) -> usize {
+        self.held.clients_waiting_for(self.submitted + 1)
     }
 
     /// Returns the time, in monotonic nanoseconds, at which the event loop must wake up even without events.
@@ -115,7 +117,13 @@ impl Aof {
 
     /// Returns the number of clients whose replies wait for the next AOF write batch, not for the one being written.
     pub(super) fn waiting_clients(&self, clients: &Clients) -> usize {
-        self.group_commit.held.len() + clients.writers()
+        self.group_commit.clients_in_next_batch() + clients.writers()
+    }
+
+    /// Returns the held output, and the number of the batch that new output must wait for.
+    #[inline]
+    pub(in crate::server) fn held_replies(&mut self) -> (&mut HeldReplies, u64) {
+        (&mut self.group_commit.held, self.group_commit.submitted + 1)
     }
 
     /// Releases all replies that are held for an AOF write. The caller guarantees that none of them has to wait for the
@@ -127,14 +135,10 @@ impl Aof {
             self.resolve_pending_acks(clients, false);
         }
         let group_commit = &mut self.group_commit;
-        if group_commit.held.is_empty() && group_commit.completed.is_empty() {
-            return;
-        }
-        let completed = group_commit.completed.drain(..).map(|(client_ref, _)| client_ref);
-        for client_ref in completed.chain(group_commit.held.drain(..)) {
-            if clients.find(client_ref).is_some_and(|c| c.flags.contains(Flags::WRITE_PENDING)) {
-                clients.requeue_write(client_ref.index);
-            }
+        if group_commit.held.is_on() {
+            group_commit.held.switch_off(clients);
+            // Skip the number that the released clients have waited for, so that they no longer count as waiting.
+            group_commit.submitted += 1;
         }
     }
 
@@ -143,9 +147,9 @@ impl Aof {
         let waiting = self.waiting_clients(clients);
         let Some(batch) = self.group_commit.current.take() else { return };
         if batch.sync {
-            self.group_commit.pacer.on_batch_released(now, sync_ns, batch.marks.len(), waiting);
+            self.group_commit.pacer.on_batch_released(now, sync_ns, batch.clients, waiting);
         }
-        self.group_commit.completed.extend(batch.marks);
+        self.group_commit.completed = batch.number;
         if self.disk.errno != 0 {
             // The write or fsync failed, so track this batch's replies again, together with all later ones, as not yet
             // durable.
@@ -278,44 +282,24 @@ impl Server {
         }
         let (upto, began) = (aof.end_offset(), clock::monotonic_ns());
         let pending_acks = aof.pending_acks.take(upto);
-        Some(WriteBatch { upto, bytes: len, marks: Vec::new(), pending_acks, began, sync, timed_out: false })
+        let number = aof.group_commit.submitted + 1;
+        Some(WriteBatch { upto, bytes: len, number, clients: 0, pending_acks, began, sync, timed_out: false })
     }
 
     /// Holds back the replies of this event loop iteration, and sends the replies whose AOF write batch has completed.
     /// If `batch` has just been submitted, the held replies will be released when it completes.
     fn hold_replies(&mut self, batch: Option<WriteBatch>) {
-        let writers = self.clients.take_writers();
         let group_commit = &mut self.persistence.aof.group_commit;
-        for &client_index in &writers {
-            // Skip clients that have been freed or are about to be.
-            if let Some(client) = self.clients.get(client_index).filter(|c| c.flags.contains(Flags::WRITE_PENDING)) {
-                group_commit.held.push(client.reference(client_index));
-            }
+        group_commit.held.switch_on();
+        group_commit.held.release(&mut self.clients, Some(group_commit.completed));
+        self.write_scheduled_clients();
+        let group_commit = &mut self.persistence.aof.group_commit;
+        if let Some(batch) = batch {
+            let clients = group_commit.clients_in_next_batch();
+            group_commit.submitted = batch.number;
+            group_commit.current = Some(WriteBatch { clients, ..batch });
         }
-        self.clients.return_writers(writers);
-        let mut completed = std::mem::take(&mut group_commit.completed);
-        for (client_ref, upto) in completed.drain(..) {
-            let pending = |c: &mut Client| c.flags.contains(Flags::WRITE_PENDING);
-            if !self.clients.find(client_ref).is_some_and(pending) {
-                continue;
-            }
-            self.write_client_upto(client_ref.index, upto);
-            // The client may have further replies that belong to later batches.
-            if self.clients.find(client_ref).is_some_and(pending) {
-                self.persistence.aof.group_commit.held.push(client_ref);
-            }
-        }
-        let (group_commit, clients) = (&mut self.persistence.aof.group_commit, &mut self.clients);
-        group_commit.completed = completed;
-        if let Some(mut batch) = batch {
-            let ends = group_commit
-                .held
-                .drain(..)
-                .filter_map(|client_ref| clients.find(client_ref).map(|c| (client_ref, c.reply.len())));
-            batch.marks.extend(ends);
-            group_commit.current = Some(batch);
-        }
-        let waiting = group_commit.held.len() + group_commit.clients_in_batch();
+        let waiting = group_commit.clients_in_next_batch() + group_commit.clients_in_batch();
         group_commit.pacer.observe_waiting(clock::monotonic_ns(), waiting);
     }
 
@@ -338,8 +322,6 @@ impl Server {
             return true;
         }
         batch.timed_out = true;
-        let marks = std::mem::take(&mut batch.marks);
-        self.persistence.aof.group_commit.completed.extend(marks);
         true
     }
 

@@ -139,7 +139,7 @@ pub(in crate::server) fn apply_config(srv: &mut Server) {
         }
     } else if was_on && !is_on {
         log::warn!("The guarantee of min-replicas-to-ack has ended: the directive was set to 0.");
-        replication.group.held.switch_off(&mut srv.clients);
+        replication.group.held.reset(&mut srv.clients);
         replication.group.file.remove();
         replication.group = AckGroup::default();
         srv.refresh_hide_expired();
@@ -188,7 +188,7 @@ pub(in crate::server::replication) fn on_role_changed(srv: &mut Server) {
         group.held.switch_on();
         set_access(srv, Access::Nothing);
     } else if group.is_on() {
-        group.held.switch_off(&mut srv.clients);
+        group.held.reset(&mut srv.clients);
         set_access(srv, Access::All);
     }
 }

@@ -1,8 +1,16 @@
-//! [`HeldReplies`]: holds a master's output to its clients until enough replicas have all earlier writes.
+//! [`HeldReplies`]: holds output to clients until the writes that precede it are safe.
 //!
-//! Output is held by default, whatever produced it: a reply, a message or a notification. When the server is about to
-//! write a client's output, the output is tagged with the offset of the latest write, and it is released when that
-//! offset is committed. Only the replies to commands that do not use the dataset are released without waiting.
+//! Three features use it, each with its own instance and its own kind of offset. A client gets only the output that all
+//! three allow.
+//!
+//! | Feature | Held output | Released |
+//! |---|---|---|
+//! | AOF group commit | All | When the next write batch is on disk |
+//! | `min-replicas-to-ack` | All, except replies that do not use the dataset | When the replication offset is committed |
+//! | Sentinel lease | All output of the clients that have written | When the lease is renewed or the replicas have the writes |
+//!
+//! When the server is about to write a client's output, that output is tagged with the latest offset, whatever produced
+//! it: a reply, a message or a notification. It is released when that offset is committed.
 //!
 //! A *position* counts the bytes of a client's output since it connected, so it stays valid when the buffer is reused.
 
@@ -14,6 +22,9 @@ use crate::resp::ReplyBuf;
 use crate::server::client::clients::Clients;
 use crate::server::client::{Client, Flags};
 
+/// The value of `Progress::tagged` for a client whose entire output is held.
+const ALL_OUTPUT: u64 = u64::MAX;
+
 /// The state of one client's output.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
@@ -22,6 +33,8 @@ struct Progress {
     released: u64,
     /// The position up to which the output is released or has a [`Hold`].
     tagged: u64,
+    /// The offset of the client's latest [`Hold`].
+    offset: u64,
     /// True if the client has subscribed to the sentinels' hello channel and to nothing else.
     reads_hellos: bool,
     /// True if the client has used the dataset since its output was last tagged. With CLIENT REPLY OFF, the reply to a
@@ -29,7 +42,7 @@ struct Progress {
     has_used_data: bool,
 }
 
-/// Output that waits for a replication offset to be committed.
+/// Output that waits for an offset to be committed.
 #[derive(Clone, Copy, Debug)]
 struct Hold {
     client: ClientRef,
@@ -46,6 +59,8 @@ pub struct HeldReplies {
     progress: Vec<Progress>,
     /// In order of offset and of time.
     holds: VecDeque<Hold>,
+    /// The offset of the latest hold, and the number of clients that wait for exactly that offset.
+    newest: (u64, usize),
     /// The clients that got output during a script. The offset of the script's writes is known only when it ends.
     untagged: Vec<ClientRef>,
     /// The client that runs a command that does not use the dataset, if none of its earlier output is held.
@@ -67,14 +82,28 @@ impl HeldReplies {
         self.is_on = true;
     }
 
-    /// Returns true if the writes up to `offset` are committed and in the AOF.
+    /// Returns true if output that waits for `offset` has been released.
     pub fn is_committed(&self, offset: u64) -> bool {
         Some(offset) <= self.committed
     }
 
-    /// Returns the number of pieces of output that wait for replicas.
+    /// Returns the number of pieces of output that are held.
     pub fn count(&self) -> usize {
         self.holds.len()
+    }
+
+    /// Returns the number of clients that wait for `offset`, if no output waits for a higher one.
+    pub fn clients_waiting_for(&self, offset: u64) -> usize {
+        if self.newest.0 == offset { self.newest.1 } else { 0 }
+    }
+
+    /// Holds all of a client's output, including what follows, until [`HeldReplies::switch_off`]. The other clients'
+    /// output stays free, if it is passed to `sendable` with the offset 0.
+    pub fn hold_client(&mut self, client: ClientRef, now: Millis) {
+        (self.is_on, self.committed) = (true, Some(0));
+        if std::mem::replace(&mut self.progress(client).tagged, ALL_OUTPUT) != ALL_OUTPUT {
+            self.holds.push_back(Hold { client, end: 0, offset: u64::MAX, since: now });
+        }
     }
 
     fn progress(&mut self, client: ClientRef) -> &mut Progress {
@@ -89,13 +118,16 @@ impl HeldReplies {
         progress
     }
 
-    /// Returns the index in the client's reply buffer up to which output may be sent. `last_write` is the offset of the
-    /// latest write, or `None` while a script runs.
+    /// Returns the index in the client's reply buffer up to which output may be sent. `last_write` is the offset that new
+    /// output must wait for, or `None` while a script runs and that offset is unknown.
     pub fn sendable(&mut self, client: &Client, index: ClientIndex, last_write: Option<u64>, now: Millis) -> usize {
         let (client_ref, reply) = (client.reference(index), &client.reply);
         let end = position(client, reply, reply.len());
         let is_committed = last_write.is_some() && last_write <= self.committed;
         let progress = self.progress(client_ref);
+        if progress.tagged == ALL_OUTPUT {
+            return reply.sent;
+        }
         progress.has_used_data &= last_write.is_none() || progress.tagged >= end;
         if is_committed || progress.reads_hellos || client.flags.contains(Flags::REPLICA) || client.discards_replies() {
             (progress.released, progress.tagged) = (end, end);
@@ -106,6 +138,8 @@ impl HeldReplies {
             _ if progress.tagged >= end => {}
             Some(offset) => {
                 progress.tagged = end;
+                let is_first = std::mem::replace(&mut progress.offset, offset) != offset;
+                self.newest = (offset, self.clients_waiting_for(offset) + usize::from(is_first));
                 self.holds.push_back(Hold { client: client_ref, end, offset, since: now });
             }
             None if self.untagged.contains(&client_ref) => {}
@@ -143,6 +177,9 @@ impl HeldReplies {
             if clients.find(hold.client).is_some() {
                 let progress = self.progress(hold.client);
                 progress.released = progress.released.max(hold.end);
+                if progress.tagged == ALL_OUTPUT {
+                    progress.tagged = progress.released;
+                }
                 clients.schedule_write(hold.client.index);
             }
         }
@@ -191,12 +228,18 @@ impl HeldReplies {
     /// Releases all output and holds no more.
     pub fn switch_off(&mut self, clients: &mut Clients) {
         self.release(clients, Some(u64::MAX));
+        (self.is_on, self.committed) = (false, None);
+    }
+
+    /// Like `switch_off`, but also forgets which clients have used the dataset.
+    pub fn reset(&mut self, clients: &mut Clients) {
+        self.switch_off(clients);
         *self = HeldReplies::default();
     }
 }
 
 impl Progress {
     fn new(client: ClientId) -> Progress {
-        Progress { client, released: 0, tagged: 0, reads_hellos: false, has_used_data: false }
+        Progress { client, released: 0, tagged: 0, offset: 0, reads_hellos: false, has_used_data: false }
     }
 }
