@@ -39,6 +39,8 @@ pub struct GroupContext<'a, S: Store> {
     pub applied: Option<u64>,
     /// The replication offset at the end of the last write.
     pub last_write: u64,
+    /// This master has a term, and enough of its replicas are connected to commit writes.
+    pub accepts_writes: bool,
 }
 
 /// A change that the server must act on before it executes the queued actions.
@@ -69,6 +71,9 @@ pub(super) struct GroupState {
     has_position: bool,
     is_leading: bool,
     is_committed: bool,
+    accepts_writes: bool,
+    /// A master of another shard has claimed slots of this master, with a higher config epoch.
+    has_rival: bool,
     reports: BTreeMap<Peer, PeerReport>,
     /// The nodes whose latest message `advance_group` has not seen yet.
     unread: BTreeSet<Peer>,
@@ -116,9 +121,11 @@ impl Cluster {
     pub fn advance_group(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) -> Vec<GroupEvent> {
         if std::mem::take(&mut self.group.must_leave) {
             cx.group.reset(facts.now, cx.store);
-            self.group = GroupState { events: vec![GroupEvent::Fenced], ..GroupState::default() };
+            self.group.events.push(GroupEvent::Fenced);
         }
         self.read_group(cx.group, cx.applied);
+        self.group.accepts_writes = cx.accepts_writes && self.group.is_leading;
+        self.group.has_rival &= !self.group.accepts_writes && self.nodes.me().is_master();
         let state = &self.group;
         if state.must_poll
             || state.has_ticked
@@ -134,6 +141,7 @@ impl Cluster {
             self.run_group_election(facts, cx);
             if self.nodes.me().is_master() {
                 self.update_shard_record(facts, cx);
+                self.yield_to_rivals(facts);
             }
             self.send_group_requests(facts, cx);
             self.group.owners_version = self.owners.version();
@@ -152,6 +160,15 @@ impl Cluster {
     /// Returns true for a master that has `min-replicas-to-ack` set and no term. It must neither serve nor change data.
     pub fn awaits_term(&self) -> bool {
         self.settings.has_ack_group && self.nodes.me().is_master() && !self.group.is_leading
+    }
+
+    pub(super) fn is_group_member(&self) -> bool {
+        self.group.has_members
+    }
+
+    /// Returns true if this node has been assigned to another shard, and has not left the group of its old one yet.
+    fn has_foreign_record(&self) -> bool {
+        self.data.is_foreign && self.group.record.as_ref().is_some_and(|it| Some(it.shard) != self.nodes.me().shard)
     }
 
     /// Returns true if a replica with this record comes from another shard, and must leave its group before it syncs.
@@ -186,13 +203,22 @@ impl Cluster {
             Some(previous) if previous.message.report.record.attachment == report.record.attachment => previous.record,
             _ => ShardRecord::parse(&report.record.attachment),
         };
-        let is_own_group = record.as_ref().zip(self.group.record.as_ref()).is_some_and(|(a, b)| a.group == b.group);
+        let is_own_group = record.as_ref().is_some_and(|theirs| match &self.group.record {
+            Some(own) => own.group == theirs.group,
+            // A master that has lost its group file follows a claim of its slots instead, if it has any.
+            None => self.nodes.me().shard == Some(theirs.shard) && self.nodes[self.shard_master()].slots == 0,
+        });
         self.group.reports.insert(sender, PeerReport { message: message.clone(), record, received_at: facts.now });
         self.group.unread.insert(sender);
         // A new master may claim no slots, so its claim alone would not always make the others follow it.
         let shard = self.shard_master();
         let is_newer_master = header.master.is_none() && header.config_epoch > self.nodes[shard].config_epoch;
-        if is_own_group && is_newer_master && sender != shard && !self.is_outdated(facts, sender, header) {
+        if is_own_group
+            && is_newer_master
+            && sender != shard
+            && !self.has_foreign_record()
+            && !self.is_outdated(facts, sender, header)
+        {
             self.on_update(facts, header.sender, header.config_epoch, &header.slots);
             if self.shard_master() != sender && self.nodes[sender].is_master() {
                 self.follow_new_master(facts, sender, true);

@@ -321,13 +321,15 @@ impl Cluster {
             let is_importing = shard != claimant
                 && self.owners.importing.contains_key(&slot)
                 && !owner.is_some_and(|owner| self.owners.slots_of(owner).iter().all(|slot| claim.has(slot)));
-            let is_kept =
-                is_distrusted && !is_successor && owner == Some(MYSELF) && !self.owners.migrating.contains_key(&slot);
-            if owner == Some(claimant) || is_importing || is_kept {
+            if owner == Some(claimant) || is_importing {
                 continue;
             }
             let is_released = self.owners.released.has(slot);
             if owner.is_some_and(|owner| !is_released && self.nodes[owner].config_epoch >= epoch) {
+                continue;
+            }
+            if is_distrusted && !is_successor && owner == Some(MYSELF) && !self.owners.migrating.contains_key(&slot) {
+                self.on_claim_ignored();
                 continue;
             }
             taken_over += usize::from(owner == Some(shard));

@@ -136,12 +136,16 @@ impl Cluster {
     /// have keys. `facts.offset` is the replication offset that the loaded file records, or 0.
     pub fn loaded(&mut self, facts: &Facts, filled: &SlotSet) {
         self.data.has_loaded = true;
+        // A new nodes.conf makes this a new node, to which an old group file does not apply.
+        if self.nodes.len() == 1 && !self.nodes.me().owns_slots() && self.recorded_slots().is_some() {
+            self.leave_group();
+        }
         self.claim_slots_with_keys(filled);
         // A current AOF may have fsynced writes that no replica has received, so a failover could lose data.
         let has_current_aof = self.data.has_aof && !self.data.is_aof_stale;
         let may_lack_writes = !has_current_aof && (self.data.had_keys || facts.has_keys);
-        // With `min-replicas-to-ack`, the group's election replaces this check.
-        if may_lack_writes && !self.settings.has_ack_group && self.nodes.me().owns_slots() && self.has_replicas() {
+        // For a member of an acknowledgement group, the group's election replaces this check.
+        if may_lack_writes && !self.is_group_member() && self.nodes.me().owns_slots() && self.has_replicas() {
             self.begin_restart_check(facts.now, facts.offset);
         }
     }

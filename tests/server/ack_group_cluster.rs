@@ -5,7 +5,7 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
-use crate::harness::{Reply, binary, bulk, status, wait_until};
+use crate::harness::{Reply, binary, bulk, encode_request, status, wait_until};
 use crate::nodes::{Cluster, Node};
 
 /// A key of the first shard, and its slot.
@@ -146,6 +146,9 @@ fn slots_move_only_atomically_and_only_to_a_shard_with_replicas() {
 
     let (plain, alone) = (cluster.join(Node::new(binary())), cluster.join(node()));
     assert_error(migrate(&cluster, 0, plain), "min-replicas-to-ack must be set on both nodes");
+    // Tools read a new master and copy functions to it before it has replicas.
+    assert_eq!(cluster[alone].call(&["DBSIZE"]), Reply::Int(0));
+    assert_eq!(cluster[alone].call(&["FUNCTION", "FLUSH"]), status("OK"));
     assert_eq!(migrate(&cluster, 0, alone), status("OK"));
     wait_until("the migration to fail", || job_has(&cluster[0], "failed"));
     assert_eq!(wait_for_key(&cluster), 0);
@@ -197,4 +200,57 @@ fn doctor_reports_whether_the_guarantee_holds() {
     wait_until("the master's reason", || {
         doctor().contains("The guarantee of min-replicas-to-ack does not hold: replica")
     });
+}
+
+#[test]
+fn master_that_gets_the_directive_at_an_empty_restart_hands_over_to_a_replica() {
+    let mut cluster = cluster();
+    cluster[0].call_ok(&["CONFIG", "SET", "min-replicas-to-ack", "0"]);
+    for replica in [2, 4] {
+        let has_left = || cluster[replica].client().info("ack_group_members") == "0" && cluster[replica].is_healthy();
+        wait_until("the replica to leave the group", has_left);
+    }
+    cluster[0].kill();
+    std::fs::remove_dir_all(cluster[0].dir().join("appendonlydir")).unwrap();
+    cluster[0].start();
+    assert_ne!(wait_for_key(&cluster), 0);
+}
+
+#[test]
+fn master_without_a_write_quorum_keeps_its_slots_and_serves_reads() {
+    let mut cluster = cluster();
+    // A clean shutdown takes the replicas out of the voters, so that the master keeps its write lease.
+    [2, 4].into_iter().for_each(|node| cluster[node].stop());
+    wait_until("writes to be rejected", || cluster[0].client().info("ack_rejects_writes") == "1");
+    assert_error(migrate(&cluster, 0, 1), "too few replicas to migrate slots");
+    let new = cluster.join(node());
+    cluster[new].call_ok(&["CLUSTER", "REPLICATE", &cluster[0].id()]);
+    wait_until("the new replica to get its marker", || cluster[new].client().info("ack_group_members") == "3");
+    assert_eq!(wait_for_key(&cluster), 0);
+}
+
+#[test]
+fn search_command_waits_for_the_replicas_of_other_shards() {
+    let cluster = cluster();
+    cluster[1].call_ok(&["FT.CREATE", "index", "SCHEMA", "text", "TEXT"]);
+    [2, 4].into_iter().for_each(|node| cluster[node].signal(Signal::SIGSTOP));
+    let mut writer = cluster[0].client();
+    writer.try_send(&encode_request(&["HSET", "{b}document", "text", "word"])).unwrap();
+    wait_until("the reply to be held", || cluster[0].client().info("ack_held_replies") != "0");
+    let reply = cluster[1].call(&["FT.SEARCH", "index", "word", "TIMEOUT", "200"]);
+    assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
+    [2, 4].into_iter().for_each(|node| cluster[node].signal(Signal::SIGCONT));
+    let found = Reply::Array(vec![Reply::Int(1), bulk("{b}document")]);
+    wait_until("the document", || cluster[1].call(&["FT.SEARCH", "index", "word", "NOCONTENT"]) == found);
+}
+
+#[test]
+fn node_with_a_new_nodes_conf_ignores_its_group_file() {
+    let mut cluster = cluster();
+    cluster[1].kill();
+    ["nodes.conf", "nodes.conf.voters"]
+        .iter()
+        .for_each(|name| std::fs::remove_file(cluster[1].dir().join(name)).unwrap());
+    cluster[1].start();
+    cluster[1].call_ok(&["CLUSTER", "ADDSLOTS", "1"]);
 }

@@ -1,7 +1,8 @@
 //! Clusters with `min-replicas-to-ack 1`: single faults, interrupted handovers, broken rules and random faults.
 
+use redstart::cluster::SlotSet;
 use redstart::cluster::manual_failover::FailoverMode;
-use redstart::cluster::slot_migration::State;
+use redstart::cluster::slot_migration::{Outcome, State};
 
 use crate::scenarios::seeds;
 use crate::sentinel::ack_group::STEP_MS;
@@ -101,6 +102,73 @@ fn forced_failover_resumes_writes_without_a_quorum() {
         shards.until("the group forms again", RECOVERY_MS, Shards::is_healthy);
         assert_eq!(shards.owner(0), Some(alone));
     }
+}
+
+/// Moves all slots of `master` to node 0, and makes the nodes of its shard replicas of node 0.
+fn merge_into_first_shard(shards: &mut Shards, master: usize, slots: SlotSet) {
+    let (name, id) = (shards.migrate(master, 0, slots).unwrap(), shards.world.id(0));
+    shards.until("the slots move", RECOVERY_MS, |it| {
+        it.job_state(master, name) == Some(State::Finished(Outcome::Success))
+    });
+    let count = shards.replicas_of(0).len() + shards.replicas_of(master).len() + 1;
+    shards.world.apply(master, |core, facts| core.replicate(facts, id, false)).unwrap();
+    shards.until("the nodes follow", RECOVERY_MS, |it| it.replicas_of(0).len() == count);
+    shards.run(TIMEOUT);
+}
+
+#[test]
+fn old_master_follows_the_target_after_its_shard_was_removed() {
+    for is_stopped in [true, false] {
+        let mut shards = cluster(3, 1, None);
+        let (old, _) = shard(&shards);
+        if is_stopped {
+            shards.stop(old, Restart::Aof)
+        } else {
+            shards.world.split(&[old])
+        }
+        shards.until_writes_resume(RECOVERY_MS);
+        let source = shards.owner(0).unwrap();
+        let slots = shards.world.nodes[source].core.recorded_slots().unwrap();
+        merge_into_first_shard(&mut shards, source, slots);
+        shards.repair();
+        shards.check_recovery(RECOVERY_MS);
+        assert_eq!(shards.servers.all[old].master, Some(0));
+    }
+}
+
+#[test]
+fn source_learns_the_verdict_after_the_target_was_removed() {
+    let mut world = World::formed(3, 2, 1);
+    let target = world.join_empty_master();
+    for _ in 0..2 {
+        let (replica, id) = (world.join_empty_master(), world.id(target));
+        world.apply(replica, |core, facts| core.replicate(facts, id, false).unwrap());
+    }
+    let mut shards = Shards::new(world, None);
+    let (source, slots) = (shard(&shards).0, || std::iter::once(tracked_slot(0)).collect());
+    let name = shards.migrate(source, target, slots()).unwrap();
+    while shards.job_state(target, name) != Some(State::Claimed) {
+        shards.run(STEP_MS);
+    }
+    let source_shard = [shards.replicas_of(source), vec![source]].concat();
+    shards.world.split(&source_shard);
+    shards.until("the target's job ends", RECOVERY_MS, |it| it.job_state(target, name) != Some(State::Claimed));
+    merge_into_first_shard(&mut shards, target, slots());
+    assert!(shards.world.nodes[source].core.open_handover().is_some());
+    shards.repair();
+    shards.check_recovery(RECOVERY_MS);
+    assert_eq!(shards.owner(0), Some(0));
+}
+
+#[test]
+fn replica_does_not_replace_the_master_of_a_shard_that_it_has_not_joined() {
+    let mut shards = cluster(3, 1, None);
+    let (master, [moved, _]) = shard(&shards);
+    [shards.replicas_of(0), vec![0]].concat().into_iter().for_each(|node| shards.stop(node, Restart::Aof));
+    let id = shards.world.id(0);
+    shards.world.apply(moved, |core, facts| core.replicate(facts, id, false)).unwrap();
+    shards.run(5 * TIMEOUT);
+    assert_eq!((shards.servers.all[moved].master, shards.owner(0)), (Some(0), Some(master)));
 }
 
 /// Stops or isolates either master at each moment of a handover.

@@ -70,9 +70,9 @@ impl Cluster {
 
     /// Returns the reason why this replica could not win the group's election, whatever the other nodes report.
     pub(in crate::cluster) fn group_election_blocker(&self) -> Option<&'static str> {
-        (!self.group.has_position).then_some(
+        (!self.group.has_position || self.has_foreign_record()).then_some(
             "This replica may lack acknowledged writes, because it has not synchronized with its master since it \
-             started (min-replicas-to-ack).",
+             started or changed masters (min-replicas-to-ack).",
         )
     }
 
@@ -88,6 +88,9 @@ impl Cluster {
 
     /// Ends the election, because this node is promoted or gets another master.
     pub(in crate::cluster) fn on_shard_master_changed(&mut self, facts: &Facts) {
+        if self.nodes.me().is_master() && self.has_foreign_record() {
+            (self.group.must_leave, self.group.record) = (true, None);
+        }
         let is_forced = self.group.election.forced_until.is_some_and(|until| facts.now <= until);
         self.group.election = Election { is_forced: is_forced && self.nodes.me().is_master(), ..Election::default() };
         (self.group.is_leading, self.group.is_committed, self.group.must_poll) = (false, false, true);

@@ -26,7 +26,7 @@ pub(super) struct ShardRecord {
     pub shard: NodeId,
     /// The slots that the shard's master serves. They exclude those of `handover`.
     pub slots: SlotSet,
-    /// The number of the latest handover. Each handover has a higher number than the one before.
+    /// The number of the latest handover. It exceeds every number that the record had before.
     pub last_number: u64,
     /// The latest handover, while its verdict is unknown.
     pub handover: Option<Handover>,
@@ -79,6 +79,11 @@ impl ShardRecord {
             handover: if handover.is_empty() { None } else { Some(parse_handover(handover)?) },
             verdicts: verdicts.split_terminator(',').map(parse_verdict).collect::<Option<_>>()?,
         })
+    }
+
+    /// Returns the highest number of a handover from or to this group. It rises each time that a slot moves on.
+    pub fn highest_number(&self) -> u64 {
+        self.verdicts.values().map(|verdict| verdict.number).fold(self.last_number, u64::max)
     }
 
     pub fn add_verdict(&mut self, source: GroupId, verdict: Verdict) {

@@ -5,7 +5,7 @@
 //! what the other has committed, so a later master of either shard can complete the handover.
 //!
 //! Invariants: a slot is in the committed `slots` of at most one group. A master with a record never gives up a slot
-//! because of the claim of another node that has `min-replicas-to-ack`, since that claim may be outdated.
+//! only because of the claim of another node that has `min-replicas-to-ack`, since that claim may be outdated.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::cluster::slot_migration::{Job, JobName, Outcome, State};
 use crate::cluster::slots::{Slot, SlotSet};
 use crate::repl::group::Store;
 
-const AWAITS_TERM: &str = "This master waits for a replica or for an election (min-replicas-to-ack)";
+const AWAITS_TERM: &str = "This master waits for an election (min-replicas-to-ack). See ack_guarantee_reason in INFO";
 
 impl PeerReport {
     fn committed_record(&self) -> Option<&ShardRecord> {
@@ -53,9 +53,9 @@ impl Cluster {
         self.nodes.me().is_master() && self.group.record.as_ref().is_some_and(|record| record.slots.intersects(slots))
     }
 
-    /// Returns true if this master's writes are being committed, so that it can commit a verdict.
+    /// Returns true if this master has enough replicas to commit an offer or a verdict.
     pub(in crate::cluster) fn can_commit(&self) -> bool {
-        self.group.is_committed
+        self.group.accepts_writes && self.group.has_members
     }
 
     /// Returns true if the claims of `claimant` neither take slots from this node nor give it a master of another shard.
@@ -65,10 +65,15 @@ impl Cluster {
         may_have_record && !self.nodes[claimant].lacks_ack_group()
     }
 
+    /// Records that this master has kept slots that another master claims with a higher config epoch.
+    pub(in crate::cluster) fn on_claim_ignored(&mut self) {
+        self.group.has_rival = true;
+    }
+
     /// Returns true if this claim shows that `claimant` is the new master of this node's shard.
     pub(in crate::cluster) fn is_claim_of_successor(&self, claimant: Peer, epoch: u64, claim: &SlotSet) -> bool {
         let (master, node) = (self.shard_master(), &self.nodes[claimant]);
-        self.group.record.as_ref().is_some_and(|record| {
+        self.group.record.as_ref().filter(|_| !self.has_foreign_record()).is_some_and(|record| {
             let is_in_shard = node.shard == Some(record.shard) || self.nodes[master].successor == Some(node.id);
             is_in_shard
                 && claimant != master
@@ -96,11 +101,8 @@ impl Cluster {
             SetSlotAction::Stable => false,
         };
         if self.settings.has_ack_group && moves_slot {
-            return Err(
-                "With min-replicas-to-ack, slots move only by atomic slot migration. Use CLUSTER MIGRATESLOTS, \
-                        or the redis-cli of Redstart"
-                    .to_owned(),
-            );
+            return Err("With min-replicas-to-ack, slots move only by atomic slot migration. Use CLUSTER MIGRATESLOTS"
+                .to_owned());
         }
         self.check_slots_may_change()
     }
@@ -111,7 +113,7 @@ impl Cluster {
         let refusal = match () {
             () if !self.settings.has_ack_group => return Ok(()),
             () if self.nodes[other].lacks_ack_group() => "min-replicas-to-ack must be set on both nodes or on neither",
-            () if !self.group.is_leading || !self.group.has_members => AWAITS_TERM,
+            () if !self.can_commit() => "This master has too few replicas to migrate slots (min-replicas-to-ack)",
             () if is_open => "The outcome of an earlier migration of these slots is not known yet",
             () => return Ok(()),
         };
@@ -132,13 +134,16 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// Returns the nodes with which this master has a handover to settle.
+    /// Returns the nodes with which this master has a handover or a conflict to settle.
     pub(super) fn handover_peers(&self) -> BTreeSet<Peer> {
-        let Some(record) = self.group.record.as_ref().filter(|_| self.group.is_leading) else { return BTreeSet::new() };
+        let Some(record) = self.group.record.as_ref().filter(|_| self.nodes.me().is_master()) else {
+            return BTreeSet::new();
+        };
         let mut peers: BTreeSet<Peer> = self.offers_to(record).map(|(peer, ..)| peer).collect();
         peers.extend(self.granted_jobs().filter_map(|job| self.nodes.find(job.other?)));
         // Once the job has ended, only the masters' replies show which of them is the target's.
-        if self.open_handover().is_some_and(|(name, _)| self.granted_jobs().all(|job| job.name != name)) {
+        let has_ended = self.open_handover().is_some_and(|(name, _)| self.granted_jobs().all(|job| job.name != name));
+        if has_ended || self.group.has_rival {
             peers.extend(self.linked_peers(|node| node.is_master() && !node.lacks_ack_group()));
         }
         peers
@@ -157,7 +162,8 @@ impl Cluster {
     }
 
     pub(super) fn update_shard_record(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
-        if self.group.is_leading && self.record_slot_changes(cx) {
+        let is_current = self.group.is_leading && self.record_slot_changes(cx);
+        if is_current {
             self.apply_verdict(facts, cx);
             self.offer_slots(facts, cx);
             self.judge_offers(facts, cx);
@@ -170,10 +176,33 @@ impl Cluster {
         }
         if self.group.is_committed && !unclaimed.is_empty() && self.has_seen_slots(&own) {
             self.assign_and_announce(facts, &unclaimed);
-        } else if !self.group.is_leading && !self.group.election.is_forced() {
+        } else if is_current || !self.group.is_leading && !self.group.election.is_forced() {
             self.granted_jobs().for_each(|job| unrecorded.subtract(&job.slots));
             self.unassign_own_slots(facts, &unrecorded);
         }
+    }
+
+    /// Makes this master a replica if it cannot commit writes, and all its slots have moved on to other groups. Its own
+    /// shard has then been removed while this node was away.
+    pub(super) fn yield_to_rivals(&mut self, facts: &Facts) {
+        let Some(own) = self.group.record.as_ref().filter(|_| self.group.has_rival) else { return };
+        let (mut remaining, mut rival) = (self.recorded_slots().unwrap_or_default(), None);
+        for (peer, record) in self.later_owners(own) {
+            rival = rival.or(record.slots.intersects(&remaining).then_some(peer));
+            remaining.subtract(&record.slots);
+        }
+        if let Some(rival) = rival.filter(|_| remaining.is_empty() && self.nodes.me().is_master()) {
+            self.follow_new_master(facts, rival, false);
+        }
+    }
+
+    /// Returns the masters of other groups whose committed record is newer than `own`. If such a record has a slot of
+    /// `own`, the slot has moved there. The record of an earlier owner of that slot has lower numbers.
+    fn later_owners<'a>(&'a self, own: &'a ShardRecord) -> impl Iterator<Item = (Peer, &'a ShardRecord)> {
+        let records = self.group.reports.iter().filter_map(|(peer, it)| Some((*peer, it.committed_record()?)));
+        records.filter(|(peer, record)| {
+            record.group != own.group && record.highest_number() > own.highest_number() && self.nodes[*peer].is_master()
+        })
     }
 
     fn has_seen_slots(&self, own: &SlotSet) -> bool {
@@ -215,9 +244,9 @@ impl Cluster {
             let is_owned = without(&job.slots, &record.slots).is_empty();
             is_owned.then(|| Handover { target, job: job.name, slots: job.slots.clone() })
         });
-        let Some(handover) = handover.filter(|_| self.group.is_leading) else { return };
+        let Some(handover) = handover.filter(|_| self.can_commit()) else { return };
         // The time keeps the numbers rising after a forced promotion of a replica with an old record.
-        let last_number = (record.last_number + 1).max(facts.wall.0.max(0) as u64);
+        let last_number = (record.highest_number() + 1).max(facts.wall.0.max(0) as u64);
         let slots = without(&record.slots, &handover.slots);
         self.store_record(cx, &ShardRecord { slots, last_number, handover: Some(handover), ..record.clone() });
     }
@@ -251,12 +280,17 @@ impl Cluster {
         let Some(mut record) = self.group.record.clone() else { return };
         let Some(Handover { target, job, slots }) = record.handover.take() else { return };
         let verdict = self.group.reports.iter().find_map(|(peer, report)| {
-            let verdict = report.committed_record().filter(|it| it.group == target)?.verdicts.get(&record.group)?;
-            (verdict.number >= record.last_number).then_some((*peer, *verdict))
+            let theirs = report.committed_record().filter(|it| it.group != record.group)?;
+            // The target's shard may have passed the slots on and been removed. Their new owner then shows the outcome.
+            if theirs.highest_number() >= record.last_number && theirs.slots.intersects(&slots) {
+                return Some((*peer, true));
+            }
+            let verdict = theirs.verdicts.get(&record.group).filter(|_| theirs.group == target)?;
+            // A verdict on a later handover reaches only a master that has been replaced and can commit nothing more.
+            (verdict.number >= record.last_number)
+                .then_some((*peer, verdict.is_accepted && verdict.number == record.last_number))
         });
-        let Some((peer, verdict)) = verdict else { return };
-        // A verdict on a later handover reaches only a master that has been replaced and can commit nothing more.
-        let is_accepted = verdict.is_accepted && verdict.number == record.last_number;
+        let Some((peer, is_accepted)) = verdict else { return };
         if !is_accepted {
             record.slots.add_all(&slots);
         }
@@ -274,9 +308,7 @@ impl Cluster {
         }
         self.unassign_own_slots(facts, &slots);
         self.end_job(facts, job, Outcome::Success, "");
-        if record.slots.is_empty() && self.settings.allow_migration && self.nodes[peer].is_master() {
-            return self.follow_new_master(facts, peer, false);
-        }
+        // A shard without slots keeps its master, because another shard may still need a verdict from it.
         self.push_action(Action::DropKeys(slots));
         self.owners_changed(facts);
         // The target accepts writes once it sees that this master no longer claims the slots.

@@ -18,6 +18,9 @@ const NOTICE_INTERVAL_US: u64 = 250_000;
 
 pub(in crate::server) fn on_link_event(srv: &mut Server, link: LinkId, event: Event) {
     let is_open = matches!(event, Event::Up | Event::Input(_)) && read_messages(srv, link);
+    if !is_open {
+        srv.replication.group.drop_answers_to(link);
+    }
     if let Some((coordinator, mut network)) = coordination(srv).filter(|_| !is_open)
         && let Some(node) = coordinator.peers.node_of(link)
     {
@@ -49,7 +52,7 @@ fn read_messages(srv: &mut Server, link: LinkId) -> bool {
                 let too_large =
                     || Message::Reply(id, Reply::Failed(b"ERR the answer of a master is too large".to_vec()));
                 let frame = Message::Reply(id, reply).to_frame().or_else(|| too_large().to_frame());
-                srv.links.send(link, &frame.unwrap_or_default());
+                srv.replication.send_answer(&mut srv.links, link, frame.unwrap_or_default(), srv.clock.steady());
             }
             Message::Reply(id, reply) => {
                 if let Some((coordinator, mut network)) = coordination(srv)

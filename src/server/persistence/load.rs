@@ -207,7 +207,9 @@ impl Server {
     /// Returns true if an AOF exists, whether or not `appendonly` is on.
     pub fn has_aof_files(&self) -> bool {
         let directory = self.config.data_dir().join(&self.config.appenddirname);
-        std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_some())
+        // The directory of a new AOF already holds this server's lock file.
+        let is_data = |file: std::fs::DirEntry| !file.file_name().as_encoded_bytes().ends_with(b".lock");
+        std::fs::read_dir(directory).is_ok_and(|files| files.flatten().any(is_data))
     }
 
     /// Removes temporary files of interrupted saves, and loads the AOF or the snapshot if there is one.

@@ -14,10 +14,12 @@ mod file;
 pub(in crate::server) mod roles;
 mod status;
 
+use std::collections::VecDeque;
+
 use crate::base::millis::Millis;
 use crate::call::{CmdError, CmdResult};
 use crate::config::{AppendFsync, Config};
-use crate::repl::group::{Follower, Group, LeaderFacts, Report};
+use crate::repl::group::{Follower, Group, LeaderFacts, Report, Term};
 use crate::repl::master::PeerState;
 use crate::repl::{Replicas, command};
 use crate::server::Server;
@@ -61,6 +63,10 @@ pub struct AckGroup {
     core: Option<Group>,
     file: GroupFile,
     pub held: HeldReplies,
+    answers: VecDeque<cluster::HeldAnswer>,
+    /// The end of a marker that follows only committed writes, and its term. Output need not wait for that marker, so a
+    /// master without a write quorum keeps serving reads when a new replica connects.
+    idle_marker: Option<(Term, u64)>,
     access: Access,
     /// The online replicas that take part, as of the last event loop iteration.
     followers: Vec<Follower>,
@@ -141,6 +147,13 @@ impl AckGroup {
         }
     }
 
+    /// Returns the offset up to which output may be sent, or `None` if this node is not leading.
+    fn committed(&self) -> Option<u64> {
+        let core = self.core.as_ref()?;
+        let marker = self.idle_marker.filter(|(term, _)| *term == core.record().term);
+        Some(core.committed()?.max(marker.map_or(0, |(_, end)| end)))
+    }
+
     fn collect_followers(&mut self, replicas: &Replicas, now: Millis) {
         let online = replicas.iter().filter(|peer| peer.state == PeerState::Online);
         self.followers.clear();
@@ -190,6 +203,7 @@ impl Replication {
     /// Commits the writes that enough replicas have acknowledged, and returns the commands that can be served.
     fn advance_group(&mut self, config: &Config, now: Millis) -> Access {
         self.group.collect_followers(&self.replicas, now);
+        let (last_write, mut marker_end) = (self.last_write_offset(), None);
         let (AckGroup { core: Some(core), file, followers, .. }, backlog) = (&mut self.group, &mut self.backlog) else {
             return Access::All;
         };
@@ -197,12 +211,17 @@ impl Replication {
         core.advance(&facts, file, |marker| {
             // Redis and Valkey replicas answer this with an ACK and ignore its text.
             backlog.append(&command(&[b"REPLCONF", b"GETACK", marker.to_string().as_bytes()]));
-            backlog.offset()
+            *marker_end.insert(backlog.offset())
         });
-        let (accepts_writes, committed) = (core.accepts_writes(&facts, config.max_silence_ms()), core.committed());
+        let accepts_writes = core.accepts_writes(&facts, config.max_silence_ms());
+        let has_new_attachment = !core.record().attachment.is_empty() && !core.is_attachment_committed();
+        let marker = marker_end.filter(|_| !has_new_attachment).map(|end| (core.record().term, end));
+        if marker.is_some() && self.group.committed() >= Some(last_write) {
+            self.group.idle_marker = marker;
+        }
         match () {
             () if accepts_writes => Access::All,
-            () if committed >= Some(self.last_write_offset()) => Access::Reads,
+            () if self.group.committed() >= Some(self.last_write_offset()) => Access::Reads,
             () => Access::Nothing,
         }
     }
@@ -222,13 +241,18 @@ pub(in crate::server) fn update(srv: &mut Server) {
         }
         return set_access(srv, Access::All);
     }
-    let access = replication.advance_group(&srv.config, now);
+    let mut access = replication.advance_group(&srv.config, now);
     let last_write = replication.last_write_offset();
     let group = &mut replication.group;
     let written = group.aof.advance(&srv.persistence.aof, last_write);
-    let committed = group.core.as_ref().and_then(Group::committed);
+    let mut committed = group.committed();
     if committed.is_some() {
         group.refused.clear();
+    }
+    // A new cluster node has no keys to protect. Tools read it and copy functions to it before it gets a replica.
+    let has_no_slots = srv.cluster.as_ref().is_some_and(|node| !node.core.nodes().me().owns_slots());
+    if has_no_slots && group.core.as_ref().is_some_and(|core| core.record().promised.is_none()) {
+        (access, committed) = (Access::All, Some(u64::MAX));
     }
     group.held.release(&mut srv.clients, committed.map(|offset| offset.min(written).min(last_write)));
     let closed = group.held.close_late(&mut srv.clients, now.plus(-srv.config.ack_wait_ms()));

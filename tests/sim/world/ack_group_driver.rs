@@ -164,8 +164,9 @@ impl Shards {
             return;
         }
         let server = &mut self.servers.all[number];
-        let (applied, last_write) = (server.applied(), server.last_write);
-        let mut context = GroupContext { group: &mut server.core, store: &mut server.file, applied, last_write };
+        let (applied, last_write, accepts_writes) = (server.applied(), server.last_write, server.accepts_writes);
+        let mut context =
+            GroupContext { group: &mut server.core, store: &mut server.file, applied, last_write, accepts_writes };
         for event in self.world.apply(number, |core, facts| core.advance_group(facts, &mut context)) {
             match event {
                 GroupEvent::Fenced => {

@@ -202,6 +202,7 @@ pub(in crate::server::replication) fn on_demotion(srv: &mut Server) {
     let last_write = srv.replication.last_write_offset();
     let group = &mut srv.replication.group;
     group.core.iter_mut().for_each(|core| core.demote(last_write, &mut group.file));
+    group.answers.clear();
     let closed = group.held.close_uncommitted(&mut srv.clients, last_write);
     if closed > 0 {
         log::warn!("This master was replaced. Closed {closed} client connections whose writes may be lost.");

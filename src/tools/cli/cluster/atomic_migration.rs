@@ -252,7 +252,8 @@ impl AtomicMigration<'_, '_> {
             (Failure::Failed(_), Some(text)) => format!("the target node reports: {text}"),
             _ => failure.to_string(),
         };
-        let may_fall_back = self.cluster.options.cluster.method == MigrationMethod::Auto && !is_full;
+        let is_atomic_only = [self.source, self.target].into_iter().any(|at| self.cluster.nodes[at].has_ack_group());
+        let may_fall_back = self.cluster.options.cluster.method == MigrationMethod::Auto && !is_full && !is_atomic_only;
         if may_fall_back && matches!(failure, Failure::Failed(_)) {
             output::warn(format!(
                 "*** Atomic slot migration failed: {reason}\n*** Falling back to key-by-key migration."

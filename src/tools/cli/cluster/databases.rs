@@ -41,8 +41,20 @@ impl Node {
         Ok(())
     }
 
+    /// Returns true if the node has `min-replicas-to-ack` set.
+    pub fn has_ack_group(&mut self) -> bool {
+        self.call_for_string(&["INFO", "replication"]).is_ok_and(|info| info.contains("\nmin_replicas_to_ack:"))
+    }
+
     /// Returns the number of keys in all databases.
     pub fn count_all_keys(&mut self) -> Result<i64, CliError> {
+        // A master that waits for an election (`min-replicas-to-ack`) refuses DBSIZE.
+        if self.has_ack_group() {
+            let info = self.call_for_string(&["INFO", "keyspace"]).map_err(|text| self.fatal_error(&text))?;
+            let counts =
+                info.lines().filter_map(|line| line.split_once(":keys=")?.1.split(',').next()?.parse::<i64>().ok());
+            return Ok(counts.sum());
+        }
         let mut total = 0;
         self.in_each_database(|node| {
             total += node.call_or_fail(&["DBSIZE"])?.int().unwrap_or(0);
