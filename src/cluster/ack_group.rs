@@ -168,7 +168,8 @@ impl Cluster {
 
     /// Returns true if this node has been assigned to another shard, and has not left the group of its old one yet.
     fn has_foreign_record(&self) -> bool {
-        self.data.is_foreign && self.group.record.as_ref().is_some_and(|it| Some(it.shard) != self.nodes.me().shard)
+        let shard = self.nodes[self.shard_master()].shard;
+        self.data.is_foreign && self.group.record.as_ref().is_some_and(|record| Some(record.shard) != shard)
     }
 
     /// Returns true if a replica with this record comes from another shard, and must leave its group before it syncs.
@@ -203,10 +204,11 @@ impl Cluster {
             Some(previous) if previous.message.report.record.attachment == report.record.attachment => previous.record,
             _ => ShardRecord::parse(&report.record.attachment),
         };
+        let me = self.nodes.me();
         let is_own_group = record.as_ref().is_some_and(|theirs| match &self.group.record {
             Some(own) => own.group == theirs.group,
             // A master that has lost its group file follows a claim of its slots instead, if it has any.
-            None => self.nodes.me().shard == Some(theirs.shard) && self.nodes[self.shard_master()].slots == 0,
+            None => me.shard == Some(theirs.shard) && me.is_master() && me.slots == 0,
         });
         self.group.reports.insert(sender, PeerReport { message: message.clone(), record, received_at: facts.now });
         self.group.unread.insert(sender);

@@ -23,6 +23,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
     ("aof", &["base", "resp", "value", "rdb"]),
     ("keyspace", &["base", "ds", "value", "call"]),
     ("command", &["base", "ds", "resp", "call", "spec", "value", "keyspace", "rdb"]),
+    ("repl", &["base", "resp"]),
     ("cluster", &["base", "repl"]),
     (
         "modules",
@@ -46,7 +47,6 @@ pub const LAYERS: &[(&str, &[&str])] = &[
     ("pubsub", &["base", "call"]),
     ("tracking", &["base", "ds", "call"]),
     ("script", &["base", "resp", "call"]),
-    ("repl", &["base", "resp"]),
     ("sentinel", &["base", "resp", "repl"]),
     ("metrics", &["base"]),
     ("sys", &["base"]),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
 /// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
-const EXTENSIONS: [&str; 36] = [
+const EXTENSIONS: [&str; 37] = [
     "aof-checksum",
     "array-slice-size",
     "array-sparse-kmax",
@@ -39,6 +39,7 @@ const EXTENSIONS: [&str; 36] = [
     "maxmemory-close-unread-clients",
     "metrics-bind",
     "metrics-port",
+    "min-replicas-to-ack",
     "slot-migration-max-failover-repl-bytes",
     "stream-idmp-duration",
     "stream-idmp-maxsize",

@@ -244,12 +244,12 @@ fn replication_refusals(pair: &SamplePair<'_>) -> Vec<Verdict> {
         found.push(Verdict::critical(what, "restore the replicas, or lower min-replicas-to-write"));
     }
     let why = info.text("ack_guarantee_reason").unwrap_or_default();
-    let remedy = "check that the sentinels and replicas run and can reach this master (SENTINEL DOCTOR)";
+    let remedy = "check the replicas with SENTINEL DOCTOR or redis-cli --cluster doctor";
     if info.is("ack_rejects_writes", "1") {
         found.push(Verdict::critical(format!("writes are refused by min-replicas-to-ack (NOREPLICAS): {why}"), remedy));
     } else if info.is("ack_guarantee", "0") {
         let what = format!("the guarantee of min-replicas-to-ack does not hold: {why}");
-        found.push(Verdict::new(Level::Warning, what, remedy));
+        found.push(Verdict::new(Level::Error, what, remedy));
     }
     let lease = match info.text("sentinel_lease") {
         Some("lost") => Some("writes are refused: the master has lost its sentinel lease (READONLY)"),

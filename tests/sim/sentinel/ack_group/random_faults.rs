@@ -12,6 +12,8 @@
 //! - A change of K that the running replicas cannot satisfy, because the master must then reject writes.
 //! - The stop of a master that an administrator has promoted by force and that has no members yet. It drops its record,
 //!   and its full syncs may have emptied the former members, so the administrator may have to promote it again.
+//! - SENTINEL FAILOVER in a group of only K + 1 members. A server that it promotes by force gets a new id if it becomes a
+//!   replica again, and then too few members remain.
 //! - Sentinels that lose their configuration. They forget the replicas, which only a working master lists again.
 
 use std::collections::BTreeSet;
@@ -80,7 +82,7 @@ impl Episode<'_> {
             replaced: BTreeSet::new(),
             stopped: BTreeSet::new(),
             added: None,
-            has_manual_failovers,
+            has_manual_failovers: has_manual_failovers && present > acks.max(next_acks) + 1,
         }
     }
 
