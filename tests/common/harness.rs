@@ -13,9 +13,12 @@
 mod ports;
 pub mod prerequisites;
 pub mod running;
+pub mod socket_state;
 
 pub use ports::{cluster_ports, free_port};
 pub use prerequisites::skip_missing;
+
+use socket_state::has_read_all;
 
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket;
@@ -53,31 +56,6 @@ pub fn poll_until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool 
 #[track_caller]
 pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
     assert!(poll_until(TEST_TIMEOUT, condition), "timed out after {TEST_TIMEOUT:?} waiting for: {what}");
-}
-
-/// The kernel's state of one end of a loopback TCP connection. Tests need it because, on a busy machine, data may reach
-/// one connection later than another.
-pub struct SocketState {
-    pub is_established: bool,
-    /// Bytes that were sent but have not reached the peer.
-    pub in_flight: u64,
-    pub unread: u64,
-}
-
-pub fn socket_state(port: u16, peer: u16) -> Option<SocketState> {
-    let ends = format!(":{port:04X} 0100007F:{peer:04X} ");
-    let connections = std::fs::read_to_string("/proc/net/tcp").unwrap();
-    let (_, rest) = connections.lines().find_map(|line| line.split_once(&ends))?;
-    let mut fields = rest.split([':', ' ']);
-    let is_established = fields.next() == Some("01");
-    let mut bytes = || u64::from_str_radix(fields.next().expect("/proc/net/tcp lists both queue sizes"), 16).unwrap();
-    Some(SocketState { is_established, in_flight: bytes(), unread: bytes() })
-}
-
-/// Returns true if the socket at port `reader` has read everything that port `sender` sent to it.
-fn has_read_all(sender: u16, reader: u16) -> bool {
-    socket_state(sender, reader).is_some_and(|end| end.in_flight == 0)
-        && socket_state(reader, sender).is_some_and(|end| end.unread == 0)
 }
 
 pub fn binary() -> PathBuf {

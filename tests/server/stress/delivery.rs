@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use super::{is_redis, is_timeout, start_replica};
-use crate::harness::{Client, Reply, Server, TEST_TIMEOUT, bulk, encode_request, socket_state, status, wait_until};
+use crate::harness::socket_state::socket_state;
+use crate::harness::{Client, Reply, Server, TEST_TIMEOUT, bulk, encode_request, status, wait_until};
 
 #[track_caller]
 fn wait_for_blocked(client: &mut Client, count: usize) {
