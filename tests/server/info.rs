@@ -135,7 +135,9 @@ fn used_memory_grows_by_the_size_of_a_value() {
     client.call(&["SET", "big", &value]);
     let grown = used(&mut client) - before;
     assert!((4_000_000..4_200_000).contains(&grown), "{grown}");
-    assert!(client.info("used_memory_dataset").parse::<u64>().unwrap() >= 4_000_000);
+    // This field subtracts estimates, such as that of the client's buffers, which the server updates only periodically.
+    let dataset = |client: &mut Client| client.info("used_memory_dataset").parse::<u64>().unwrap();
+    crate::harness::wait_until("the dataset to include the value", || dataset(&mut client) >= 3_900_000);
     client.call(&["DEL", "big"]);
     assert!(client.info("used_memory_peak").parse::<u64>().unwrap() >= before + 4_000_000);
 }
