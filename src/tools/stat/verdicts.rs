@@ -256,6 +256,7 @@ fn replication_refusals(pair: &SamplePair<'_>) -> Vec<Verdict> {
         Some("awaited") => Some("writes are paused: the master is waiting for its sentinel lease"),
         _ => None,
     };
+    let remedy = "check that the sentinels and replicas run and can reach this master (SENTINEL DOCTOR)";
     found.extend(lease.map(|what| Verdict::critical(what, remedy)));
     found
 }
