@@ -6,7 +6,7 @@
 use crate::source::{Finding, Source, closing, follows};
 use std::collections::BTreeSet;
 
-pub const MAX_FUNCTIONS: usize = 1006;
+pub const MAX_FUNCTIONS: usize = 995;
 pub const MAX_ENTRIES: usize = 15;
 
 const DIR: &str = "src/server/";

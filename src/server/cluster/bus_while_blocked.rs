@@ -14,7 +14,7 @@ use crate::call::{Call, CmdResult, Origin};
 use crate::command::generic::dump;
 use crate::rdb::{self, PayloadError, ValueOwned};
 use crate::server::Server;
-use crate::server::exec::registry::Handler;
+use crate::server::exec::registry::{Handler, Registry};
 use crate::sys::lookup::BackgroundTask;
 
 /// How long each poll of the cluster bus may wait during a long-running command.
@@ -41,16 +41,6 @@ impl Server {
         self.tick_cluster();
         self.exec.restore_state(saved);
         self.exec.close_unit(&mut self.clock);
-    }
-
-    /// Replaces the handler of RESTORE with `restore`, which keeps handling cluster bus messages while it parses a
-    /// large payload.
-    pub(super) fn install_cluster_restore(&mut self) {
-        for name in [b"restore".as_slice(), b"restore-asking"] {
-            if let Some(command_id) = self.registry.by_full_name(name) {
-                self.registry.entry_mut(command_id).run = Handler::Server(restore);
-            }
-        }
     }
 
     /// Parses the payload of RESTORE. A large payload is parsed in another thread while this thread handles cluster bus
@@ -84,4 +74,14 @@ fn restore(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         srv.check_cluster_redirect(client_index, command_id, call.args)?;
     }
     dump::store(&mut srv.ks, call, &options, value)
+}
+
+/// Replaces the handler of RESTORE with `restore`, which keeps handling cluster bus messages while it parses a
+/// large payload.
+pub(super) fn install_restore(registry: &mut Registry) {
+    for name in [b"restore".as_slice(), b"restore-asking"] {
+        if let Some(command_id) = registry.by_full_name(name) {
+            registry.entry_mut(command_id).run = Handler::Server(restore);
+        }
+    }
 }

@@ -34,6 +34,7 @@ use super::Server;
 use super::exec::checks::SlowPathFlags;
 use super::exec::pause::{PausePurpose, PauseScope};
 use super::persistence::aof;
+use super::persistence::load::has_aof_files;
 use super::runtime::event_loop::Reactor;
 use super::runtime::links::LinkId;
 use super::startup;
@@ -184,15 +185,6 @@ impl Server {
         }
     }
 
-    /// Checks the bus port and nodes.conf for errors that would prevent startup, without changing anything.
-    pub(crate) fn check_cluster_config(&self) -> Result<(), String> {
-        if !self.config.cluster_enabled {
-            return Ok(());
-        }
-        bus_port(&self.config)?;
-        file::ConfigFile::check(&self.config.data_dir(), &self.config)
-    }
-
     /// Loads or creates nodes.conf and starts listening on the bus port. Called at startup.
     pub(crate) fn join_cluster(&mut self) -> Result<(), String> {
         if !self.config.cluster_enabled {
@@ -201,7 +193,7 @@ impl Server {
         let bus_port = bus_port(&self.config)?;
         let (now, seed) = (self.clock.mono_ms(), self.ks.rng.next_u64());
         let (file, mut core) = file::ConfigFile::open(&self.config.data_dir(), &self.config, seed, now)?;
-        if self.has_aof_files() {
+        if has_aof_files(&self.config) {
             core.found_aof(self.config.appendonly);
         }
         let mut listeners = Vec::new();
@@ -238,7 +230,7 @@ impl Server {
             writes_leased_until: None,
         }));
         self.reset_slot_costs();
-        self.install_cluster_restore();
+        bus_while_blocked::install_restore(&mut self.registry);
         self.exec.set_flag(SlowPathFlags::CLUSTER, true);
         self.ks.settings.cluster = true;
         self.run_cluster_actions();
@@ -499,4 +491,13 @@ impl ClusterNode {
             links.close(net, link);
         }
     }
+}
+
+/// Checks the bus port and nodes.conf for errors that would prevent startup, without changing anything.
+pub(crate) fn check_cluster_config(config: &Config) -> Result<(), String> {
+    if !config.cluster_enabled {
+        return Ok(());
+    }
+    bus_port(config)?;
+    file::ConfigFile::check(&config.data_dir(), config)
 }

@@ -162,7 +162,7 @@ fn flush(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.len() == 3 && !call.args.is(2, "sync") && !call.args.is(2, "async") {
         return Err(CmdError::Fixed("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
-    srv.flush_functions();
+    srv.functions.flush();
     propagate_change(call);
     call.reply.ok();
     Ok(())

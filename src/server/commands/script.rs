@@ -117,7 +117,7 @@ fn flush(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.len() > 3 || !mode_is_known {
         return Err(CmdError::Fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
-    srv.flush_scripts();
+    srv.scripts.flush();
     call.reply.ok();
     Ok(())
 }

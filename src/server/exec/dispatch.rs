@@ -69,7 +69,7 @@ fn reject_unknown(srv: &mut Server, client_index: ClientIndex, unknown: Unknown,
     if holds_replies {
         begin_held_command(srv, client_index, None, args, reply);
     }
-    begin_reply_mode(srv, client_index);
+    begin_reply_mode(&mut srv.clients[client_index].flags);
     let is_replica = srv.clients[client_index].flags.contains(Flags::REPLICA);
     reject(srv, client_index, None, &error, reply);
     if is_replica {
@@ -107,7 +107,7 @@ fn dispatch_slow_path(
     if srv.clients[client_index].flags.contains(Flags::IMPORT) {
         return import::dispatch(srv, client_index, command_id, args, reply, fx);
     }
-    begin_reply_mode(srv, client_index);
+    begin_reply_mode(&mut srv.clients[client_index].flags);
     if !srv.exec.units.is_open() {
         srv.prepare_for_command(reply);
         if srv.clients[client_index].flags.contains(Flags::CLOSE_ASAP) {
@@ -224,8 +224,7 @@ fn clear_asking_flag(srv: &mut Server, client_index: ClientIndex, command_id: Op
 }
 
 /// Applies a preceding CLIENT REPLY SKIP to the command that is starting.
-fn begin_reply_mode(srv: &mut Server, client_index: ClientIndex) {
-    let flags = &mut srv.clients[client_index].flags;
+fn begin_reply_mode(flags: &mut Flags) {
     if flags.contains(Flags::REPLY_SKIP_NEXT) {
         flags.remove(Flags::REPLY_SKIP_NEXT);
         flags.insert(Flags::REPLY_SKIP);

@@ -204,14 +204,6 @@ impl Keyspace {
 }
 
 impl Server {
-    /// Returns true if an AOF exists, whether or not `appendonly` is on.
-    pub fn has_aof_files(&self) -> bool {
-        let directory = self.config.data_dir().join(&self.config.appenddirname);
-        // The directory of a new AOF already holds this server's lock file.
-        let is_data = |file: std::fs::DirEntry| !file.file_name().as_encoded_bytes().ends_with(b".lock");
-        std::fs::read_dir(directory).is_ok_and(|files| files.flatten().any(is_data))
-    }
-
     /// Removes temporary files of interrupted saves, and loads the AOF or the snapshot if there is one.
     ///
     /// On error, the details have been logged, and the returned message is the last log line before the process exits
@@ -737,4 +729,12 @@ fn report_damage<R: Read>(file: Option<&Path>, reader: &Reader<R>, error: &RdbEr
     if let Some(path) = file {
         log::warn!("The file {} was not changed.", path.display());
     }
+}
+
+/// Returns true if an AOF exists, whether or not `appendonly` is on.
+pub fn has_aof_files(config: &Config) -> bool {
+    let directory = config.data_dir().join(&config.appenddirname);
+    // The directory of a new AOF already holds this server's lock file.
+    let is_data = |file: std::fs::DirEntry| !file.file_name().as_encoded_bytes().ends_with(b".lock");
+    std::fs::read_dir(directory).is_ok_and(|files| files.flatten().any(is_data))
 }

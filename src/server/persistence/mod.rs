@@ -248,7 +248,7 @@ impl Server {
         self.flush_aof_for_reading();
         let mut fx = Effects::default();
         self.empty_databases(0..self.ks.dbs().len(), false, &mut fx);
-        self.flush_functions();
+        self.functions.flush();
         self.drain_server_side(&mut fx);
         self.persistence
             .aof
@@ -273,7 +273,7 @@ impl Server {
         if flush {
             let mut fx = Effects::default();
             self.empty_databases(0..self.ks.dbs().len(), false, &mut fx);
-            self.flush_functions();
+            self.functions.flush();
             self.drain_server_side(&mut fx);
         }
         self.reload(merge).map_err(|reason| {

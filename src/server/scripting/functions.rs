@@ -146,6 +146,11 @@ impl Functions {
         self.unregister(&library);
         true
     }
+
+    /// Deletes all libraries and the Lua state. Used by FUNCTION FLUSH and before another dataset is loaded.
+    pub(crate) fn flush(&mut self) {
+        *self = Functions::default();
+    }
 }
 
 /// Loads the function libraries of an RDB file into a temporary engine. Returns the error that a server would report
@@ -247,11 +252,6 @@ impl Server {
             }
             None => self.load_library(code, merge, Source::Trusted).map(|_| ()),
         }
-    }
-
-    /// Deletes all libraries and the Lua state. Used by FUNCTION FLUSH and before another dataset is loaded.
-    pub(crate) fn flush_functions(&mut self) {
-        self.functions = Functions::default();
     }
 
     /// Implements FCALL and FCALL_RO.

@@ -56,6 +56,11 @@ impl Scripts {
     pub(crate) fn vm_memory(&self) -> usize {
         self.engine.as_ref().map_or(0, |engine| engine.memory())
     }
+
+    /// Implements SCRIPT FLUSH: drops all cached scripts and the Lua state.
+    pub(crate) fn flush(&mut self) {
+        *self = Scripts::default();
+    }
 }
 
 /// Whether a script is called in read-write or read-only mode.
@@ -111,11 +116,6 @@ impl Server {
         let evicted = cache.add(engine, digest, source, retention).map_err(CmdError::Text)?;
         self.stats.evicted_scripts += u64::from(evicted);
         Ok(())
-    }
-
-    /// Implements SCRIPT FLUSH: drops all cached scripts and the Lua state.
-    pub(crate) fn flush_scripts(&mut self) {
-        self.scripts = Scripts::default();
     }
 
     /// Runs a cached script on behalf of the caller of EVAL.

@@ -7,6 +7,7 @@
 //! Counterpart in C Redis: `sentinelCommand`, `sentinelRoleCommand`, `sentinelPublishCommand`.
 
 use super::resolver::{NO_HOST, PendingMonitor};
+use super::sentinel_facts;
 use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help;
@@ -52,7 +53,7 @@ fn apply_change(
 }
 
 fn reply_instance(srv: &Server, call: &mut Call<'_>, instance: Instance<'_>) -> CmdResult {
-    let fields = core(srv)?.describe(&srv.sentinel_facts(), instance);
+    let fields = core(srv)?.describe(&sentinel_facts(&srv.clock), instance);
     call.reply.map(fields.len());
     for (name, value) in fields {
         call.reply.bulk(name.as_bytes());
@@ -176,7 +177,7 @@ pub fn check_quorum(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub fn doctor(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let found = core(srv)?.doctor_report(&srv.sentinel_facts(), &lossy_string(call.arg(2))).map_err(refused)?;
+    let found = core(srv)?.doctor_report(&sentinel_facts(&srv.clock), &lossy_string(call.arg(2))).map_err(refused)?;
     call.reply.verbatim("txt", found.as_bytes());
     Ok(())
 }
@@ -223,7 +224,7 @@ pub fn debug(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub fn info_cache(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let (core, facts) = (core(srv)?, srv.sentinel_facts());
+    let (core, facts) = (core(srv)?, sentinel_facts(&srv.clock));
     let names: Vec<String> = call.args.from(2).map(lossy_string).collect();
     let known = names.iter().filter_map(|name| Some((name, core.infos(&facts, name)?))).collect::<Vec<_>>();
     call.reply.map(known.len());

@@ -4,6 +4,7 @@
 //!
 //! Counterpart in C Redis: `sentinelReconnectInstance`, `sentinelEvent`, and the hiredis callbacks.
 
+use super::sentinel_facts;
 use crate::base::errors::reason;
 use crate::net::tls;
 use crate::resp::encode;
@@ -80,7 +81,7 @@ impl Server {
         &mut self,
         command: impl FnOnce(&mut Sentinel, &Facts) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let facts = self.sentinel_facts();
+        let facts = sentinel_facts(&self.clock);
         let Some(node) = &mut self.sentinel else {
             return Err(Refusal("ERR This instance is not running in Sentinel mode".to_owned()));
         };
@@ -137,7 +138,7 @@ impl Server {
     }
 
     fn report_sentinel_link_event(&mut self, id: LinkId, event: LinkEvent) {
-        let facts = self.sentinel_facts();
+        let facts = sentinel_facts(&self.clock);
         let Some(node) = &mut self.sentinel else { return };
         if !matches!(event, LinkEvent::Up { .. }) {
             node.connections.remove(&id);
@@ -155,7 +156,7 @@ impl Server {
 
     /// Passes all complete replies received on a connection to the Sentinel state machine.
     fn read_sentinel_link(&mut self, id: LinkId) {
-        let facts = self.sentinel_facts();
+        let facts = sentinel_facts(&self.clock);
         while let Some(node) = &mut self.sentinel
             && let Some(conn) = node.connections.get_mut(&id)
         {

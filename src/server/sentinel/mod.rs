@@ -97,10 +97,6 @@ impl SentinelNode {
 }
 
 impl Server {
-    pub(super) fn sentinel_facts(&self) -> Facts {
-        Facts { now: self.clock.mono_ms(), wall: self.clock.now(), is_executable }
-    }
-
     /// Starts monitoring the masters. Called at startup.
     pub fn start_sentinel(&mut self) -> Result<(), String> {
         self.update_sentinel_settings();
@@ -131,7 +127,7 @@ impl Server {
             self.save_sentinel();
         }
         self.update_sentinel_settings();
-        let facts = self.sentinel_facts();
+        let facts = sentinel_facts(&self.clock);
         if let Some(node) = &mut self.sentinel {
             node.core.tick(&facts);
         }
@@ -162,4 +158,8 @@ impl Server {
         let password = &self.config.requirepass;
         node.core.settings.password = (!password.is_empty()).then(|| password.clone());
     }
+}
+
+pub(super) fn sentinel_facts(clock: &Clock) -> Facts {
+    Facts { now: clock.mono_ms(), wall: clock.now(), is_executable }
 }

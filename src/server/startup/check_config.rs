@@ -16,6 +16,7 @@ use crate::config::parse::{self, Loader, Mode};
 use crate::config::values::Origin;
 use crate::config::{Finding, Severity, check, finding, fix};
 use crate::net::listener;
+use crate::server::cluster::check_cluster_config;
 use crate::sys::clock::Clock;
 use crate::sys::files::replace_file;
 use crate::sys::kernel;
@@ -91,7 +92,7 @@ fn dry_run_error(argv: &[OsString], source: &StartupConfig, file: &str) -> Optio
     });
     // The steps below only check that the `bind` addresses exist on this machine. `conflicts` reports ports that are in
     // use.
-    let prepared = prepared.and_then(|srv| srv.check_cluster_config().map(|()| srv));
+    let prepared = prepared.and_then(|srv| check_cluster_config(&srv.config).map(|()| srv));
     let tried = prepared.and_then(|srv| {
         open::check_has_endpoint(&srv.config)?;
         open::open_on_each_address(&srv.config.bind, srv.config.port, listener::try_address)?;

@@ -14,10 +14,12 @@ use super::{ADMIN_SPEC, USER_SPEC, command, parse_int};
 use crate::base::num;
 use crate::call::{Call, ClientId, ClientIndex, CmdResult};
 use crate::command::spec::*;
+use crate::config::Config;
 use crate::resp::Proto;
 use crate::server::Server;
 use crate::server::client::{Client, FIXED_OUTPUT, Flags as ClientFlags, Memory};
 use crate::server::commands::ServerCommand;
+use crate::sys::clock::Clock;
 use crate::sys::log::user_data;
 
 pub const LIST: ServerCommand = command(
@@ -88,23 +90,23 @@ fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub(super) fn seconds_since(srv: &Server, then_ms: u64) -> u64 {
-    (srv.clock.mono_us() / 1000).saturating_sub(then_ms) / 1000
+pub(super) fn seconds_since(clock: &Clock, then_ms: u64) -> u64 {
+    (clock.mono_us() / 1000).saturating_sub(then_ms) / 1000
 }
 
 /// Returns the client's remote address as CLIENT LIST shows it.
 pub fn peer(srv: &Server, client: &Client) -> String {
-    address(srv, client, client.addrs().peer)
+    address(&srv.config, client, client.addrs().peer)
 }
 
 /// Returns the client's local address as CLIENT LIST shows it.
 pub(super) fn local(srv: &Server, client: &Client) -> String {
-    address(srv, client, client.addrs().local)
+    address(&srv.config, client, client.addrs().local)
 }
 
-fn address(srv: &Server, client: &Client, address: Option<SocketAddr>) -> String {
+fn address(config: &Config, client: &Client, address: Option<SocketAddr>) -> String {
     match address {
-        _ if client.stream.is_unix() => format!("{}:0", srv.config.unixsocket),
+        _ if client.stream.is_unix() => format!("{}:0", config.unixsocket),
         Some(address) => address.to_string(),
         None => "?:0".to_owned(),
     }
@@ -208,8 +210,8 @@ fn line(srv: &Server, client_index: ClientIndex, memory: Memory, text: &mut Vec<
     fields.text("laddr", local(srv, client).as_bytes());
     fields.number("fd", client.stream.fd());
     fields.text("name", client.name());
-    fields.number("age", seconds_since(srv, client.created_ms));
-    fields.number("idle", seconds_since(srv, client.last_seen_ms));
+    fields.number("age", seconds_since(&srv.clock, client.created_ms));
+    fields.number("idle", seconds_since(&srv.clock, client.last_seen_ms));
     fields.text("flags", flag_letters(client).as_bytes());
     fields.number("db", client.db.0);
     fields.number("sub", sub);

@@ -14,6 +14,8 @@ use crate::server::diagnostics::stats::Stats;
 use crate::server::diagnostics::stats::is_builtin;
 use crate::server::exec::registry::Registry;
 use crate::server::replication::{ReplicaState, Replication};
+use crate::server::scripting::host::ScriptRunState;
+use crate::server::sentinel::sentinel_facts;
 use crate::sys::clock::ticks_to_ns;
 
 /// The INFO sections that have metrics. `error_counts` replaces the section `errorstats`.
@@ -111,13 +113,13 @@ fn histograms(registry: &Registry) -> Vec<CommandHistogram<'static>> {
 /// Returns true if the running script or function has exceeded `busy-reply-threshold`, which is when its name is
 /// recorded. `Server::busy_with_script` would miss the requests that `poll` answers, because it holds only while
 /// clients are being served.
-fn is_script_busy(srv: &Server) -> bool {
-    srv.script_run.running.as_ref().is_some_and(|running| !running.name.is_empty())
+fn is_script_busy(script_run: &ScriptRunState) -> bool {
+    script_run.running.as_ref().is_some_and(|running| !running.name.is_empty())
 }
 
 fn details(srv: &Server) -> Details {
     if let Some(node) = &srv.sentinel {
-        let (core, facts) = (&node.core, srv.sentinel_facts());
+        let (core, facts) = (&node.core, sentinel_facts(&srv.clock));
         let masters = core.summaries().into_iter().map(|summary| MonitoredMaster {
             ok_sentinels: summary.reachable_sentinels,
             ok_replicas: summary.reachable_replicas,
@@ -136,7 +138,7 @@ fn details(srv: &Server) -> Details {
     Details {
         io_threads: Some(srv.config.io_threads),
         databases: Some(srv.config.databases),
-        script_busy: Some(is_script_busy(srv)),
+        script_busy: Some(is_script_busy(&srv.script_run)),
         slowlog: Some(SlowlogSummary { len: slowlog.len() as u64, last_id, last_us }),
         spikes: spikes.collect(),
         masters: Vec::new(),

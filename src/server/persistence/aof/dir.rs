@@ -275,16 +275,6 @@ impl Server {
         }
     }
 
-    /// Removes the placeholder manifest from `dir` after an attempt to move the AOF to that directory has failed.
-    pub(super) fn remove_placeholder_manifest(&self, dir: &Path) {
-        let path = dir.join(manifest::manifest_name(&self.config.appendfilename));
-        if std::fs::read(&path).is_ok_and(|text| text == manifest::MOVE_IN_PROGRESS)
-            && let Err(error) = std::fs::remove_file(&path)
-        {
-            log::warn!("Removing {} failed: {}", path.display(), reason(&error));
-        }
-    }
-
     /// Writes the current dataset as the base file of a new AOF. Until the manifest lists that file, a restart still
     /// loads the RDB snapshot.
     pub(super) fn write_base_at_start(&mut self, manifest: &mut Manifest) -> Result<(), String> {
@@ -456,4 +446,14 @@ fn bad_manifest(error: &ManifestError) -> String {
         log::warn!(">>> '{}'", line.escape_ascii());
     }
     error.message.to_owned()
+}
+
+/// Removes the placeholder manifest from `dir` after an attempt to move the AOF to that directory has failed.
+pub(super) fn remove_placeholder_manifest(config: &Config, dir: &Path) {
+    let path = dir.join(manifest::manifest_name(&config.appendfilename));
+    if std::fs::read(&path).is_ok_and(|text| text == manifest::MOVE_IN_PROGRESS)
+        && let Err(error) = std::fs::remove_file(&path)
+    {
+        log::warn!("Removing {} failed: {}", path.display(), reason(&error));
+    }
 }

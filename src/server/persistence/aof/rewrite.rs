@@ -15,6 +15,7 @@ use nix::sys::signal::Signal;
 
 use super::super::child::{ChildLabels, ChildPurpose, Reporter, describe_signal};
 use super::super::rdb::{SaveError, Snapshot};
+use super::dir::remove_placeholder_manifest;
 use super::incr_file::checksum_path;
 use super::{PendingRestart, Rewrites, State};
 use crate::base::errors::reason;
@@ -316,7 +317,7 @@ impl Server {
         }
         if let Some(old) = old {
             let new = std::mem::replace(&mut self.persistence.aof.dir, old);
-            self.remove_placeholder_manifest(&new);
+            remove_placeholder_manifest(&self.config, &new);
         }
         finished
     }

@@ -279,7 +279,7 @@ impl Server {
         let lazy = self.config.replica_lazy_flush;
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         self.empty_databases(0..self.ks.dbs().len(), lazy, &mut fx);
-        self.flush_functions();
+        self.functions.flush();
         fx.ops.clear();
         self.drain_server_side(&mut fx);
     }
