@@ -35,16 +35,16 @@ const HELP: &str = "\
 Cluster Manager Commands:
   create         host1:port1 ... hostN:portN
                  --cluster-replicas <arg>
-  check          <host:port> or <host> <port> - separated by either colon or space
+  check          <host:port> or <host> <port>
                  --cluster-search-multiple-owners
-  info           <host:port> or <host> <port> - separated by either colon or space
-  doctor         <host:port> or <host> <port> - separated by either colon or space
+  info           <host:port> or <host> <port>
+  doctor         <host:port> or <host> <port>
                  --cluster-threshold <arg>
-  fix            <host:port> or <host> <port> - separated by either colon or space
+  fix            <host:port> or <host> <port>
                  --cluster-search-multiple-owners
                  --cluster-fix-with-unreachable-masters
                  --cluster-replace
-  reshard        <host:port> or <host> <port> - separated by either colon or space
+  reshard        <host:port> or <host> <port>
                  --cluster-from <arg>
                  --cluster-to <arg>
                  --cluster-slots <arg>
@@ -54,7 +54,7 @@ Cluster Manager Commands:
                  --cluster-replace
                  --cluster-key-by-key
                  --cluster-use-atomic-slot-migration
-  rebalance      <host:port> or <host> <port> - separated by either colon or space
+  rebalance      <host:port> or <host> <port>
                  --cluster-weight <node1=w1...nodeN=wN>
                  --cluster-use-empty-masters
                  --cluster-timeout <arg>
