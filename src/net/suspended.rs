@@ -73,8 +73,10 @@ mod tests {
 
     #[test]
     fn suspended_listener_frees_its_port_and_resumes_on_drop() {
-        // Bind an explicit port, because a kernel-assigned port would change when the socket listens again.
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        // Bind an explicit port, because a kernel-assigned port would change when the socket listens again. The kernel and
+        // the integration tests assign no port in this range.
+        let mut ports = (11_000..12_000).skip(std::process::id() as usize % 900);
+        let port = ports.find(|port| std::net::TcpListener::bind(("0.0.0.0", *port)).is_ok()).unwrap();
         let at = |address: [u8; 4]| std::net::SocketAddr::from((address, port));
         let (here, everywhere) = (at([127, 0, 0, 1]), at([0; 4]));
         let old = Listener::tcp(here, 5).unwrap();

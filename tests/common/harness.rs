@@ -30,7 +30,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 pub const READY: &str = "Ready to accept connections";
@@ -56,6 +56,26 @@ pub fn poll_until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool 
 #[track_caller]
 pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
     assert!(poll_until(TEST_TIMEOUT, condition), "timed out after {TEST_TIMEOUT:?} waiting for: {what}");
+}
+
+/// Like `wait_until`, but waits until `probe` returns a value.
+#[track_caller]
+pub fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
+    let mut value = None;
+    wait_until(what, || {
+        value = probe();
+        value.is_some()
+    });
+    value.unwrap()
+}
+
+/// Sets a stop flag on drop, so that the threads that poll it exit even if the test panics.
+pub struct SetOnDrop<'a>(pub &'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 pub fn binary() -> PathBuf {

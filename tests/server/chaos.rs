@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use crate::crash::{Model, Rng, env_number, start};
-use crate::harness::{Client, Reply, Server, TEST_TIMEOUT, TempDir, poll_until, wait_until};
+use crate::harness::{Client, Reply, Server, SetOnDrop, TEST_TIMEOUT, TempDir, poll_until, wait_until};
 use crate::proxy::{Mode, Proxy};
 
 /// Node indexes: the master, its two replicas, and the replica of `FIRST`.
@@ -372,8 +372,9 @@ impl Workload {
                     scope.spawn(move || verify_wait(shared, &format!("wait:{i}"), counter, Rng(seed)))
                 })
                 .collect();
+            let stop = SetOnDrop(&shared.stop);
             meanwhile(topology);
-            shared.stop.store(true, Ordering::SeqCst);
+            drop(stop);
             self.written += writers.into_iter().map(|writer| writer.join().unwrap()).sum::<u64>();
             for waits in waiters.into_iter().map(|waiter| waiter.join().unwrap()) {
                 self.waits.answered += waits.answered;

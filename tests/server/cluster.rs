@@ -5,7 +5,7 @@
 
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{
-    Client, Reply, Server, TempDir, binary, bulk, cluster_ports, error, free_port, status, wait_until,
+    Client, Reply, Server, TempDir, binary, bulk, cluster_ports, error, free_port, status, wait_for, wait_until,
 };
 use crate::nodes::{Cluster, DEFAULT_NODE_TIMEOUT, NODE_TIMEOUT, Node};
 use nix::sys::signal::Signal;
@@ -207,7 +207,7 @@ fn mixed_cluster_with_redis_works_over_tls() {
 fn cluster_forget_propagates_to_all_nodes() {
     let older = redis7_binary("redis-server");
     let programs = vec![binary(), binary(), older.clone().unwrap_or_else(binary), binary()];
-    let cluster = Cluster::with_timeout(programs, 3, NODE_TIMEOUT);
+    let cluster = Cluster::form(programs, 3);
     let gone = cluster.0[3].id();
     let knows = |node: &Node| node.call(&["CLUSTER", "NODES"]).text().contains(&gone);
     if older.is_some() {
@@ -216,7 +216,13 @@ fn cluster_forget_propagates_to_all_nodes() {
     // The forgotten node keeps running, and its own master receives no CLUSTER FORGET.
     cluster.0[1].call_ok(&["CLUSTER", "FORGET", &gone]);
     wait_until("the other nodes to forget the node", || !cluster.0[..3].iter().any(knows));
-    std::thread::sleep(2 * NODE_TIMEOUT);
+    // Later gossip must not bring the node back.
+    let pongs = |node: &Node| -> u64 {
+        let info = node.call(&["CLUSTER", "INFO"]).text();
+        info.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_pong_received:")?.parse().ok()).unwrap()
+    };
+    let before: Vec<u64> = cluster.0.iter().map(pongs).collect();
+    wait_until("more gossip", || cluster.0.iter().zip(&before).all(|(node, before)| pongs(node) >= before + 3));
     assert!(!cluster.0[..3].iter().any(knows));
     // Tools send CLUSTER FORGET to each node in turn, so it must succeed even on a node that has already forgotten the
     // id.
@@ -408,13 +414,23 @@ fn busy_master_keeps_its_role_and_its_clients() {
     assert_eq!(busy.call(&["EVAL", script, "1", &key]), Reply::Int(2));
     assert_eq!(client.call(&["SET", &key, "3"]), status("OK"));
     assert!(master.is_master());
-    // DEBUG SLEEP also blocks the cluster bus, so for most of a node timeout no majority of the voters confirms that
-    // this node is still the master.
-    let sleep_seconds = (NODE_TIMEOUT * 7 / 10).as_secs_f64().to_string();
-    busy.send(&["DEBUG", "SLEEP", &sleep_seconds]);
-    client.send(&["SET", &key, "4"]);
-    assert_eq!((busy.reply(), client.reply()), (status("OK"), status("OK")));
     client.call(&["RPUSH", &format!("{key}list"), "x"]);
+    assert_eq!(waits.reply().list().len(), 2);
+}
+
+/// DEBUG SLEEP also blocks the cluster bus, so for most of a node timeout no majority of the voters confirms that the
+/// node is still the master.
+#[test]
+fn master_that_stalls_for_most_of_the_node_timeout_keeps_its_clients() {
+    let cluster = Cluster::form(vec![binary(); 4], 3);
+    let key = format!("{{{}}}", cluster.tag_of(0));
+    let [mut waits, mut busy, mut client] = [(); 3].map(|()| cluster[0].client());
+    waits.send(&["BLPOP", &key, "0"]);
+    wait_until("the client to block", || client.info("blocked_clients") == "1");
+    let sleep_seconds = (DEFAULT_NODE_TIMEOUT * 7 / 10).as_secs_f64().to_string();
+    busy.send(&["DEBUG", "SLEEP", &sleep_seconds]);
+    client.send(&["RPUSH", &key, "x"]);
+    assert_eq!((busy.reply(), client.reply()), (status("OK"), Reply::Int(1)));
     assert_eq!(waits.reply().list().len(), 2);
 }
 
@@ -428,13 +444,13 @@ fn slow_migrate_and_restore_cause_no_failover() {
     let unresponsive = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = unresponsive.local_addr().unwrap().port().to_string();
     let timeout_ms = (3 * NODE_TIMEOUT).as_millis().to_string();
-    let mut waits = Client::connect(master.port);
+    let (mut waits, sent) = (Client::connect(master.port), Instant::now());
     waits.send(&["MIGRATE", "127.0.0.1", &port, &key, "0", &timeout_ms]);
+    unresponsive.set_nonblocking(true).unwrap();
+    let _link = wait_for("MIGRATE to connect", || unresponsive.accept().ok());
     // While MIGRATE blocks, the node serves only the cluster bus.
-    std::thread::sleep(NODE_TIMEOUT / 10);
-    let asked = Instant::now();
     assert_eq!(master.call(&["GET", &key]).text(), "1");
-    assert!(asked.elapsed() > 2 * NODE_TIMEOUT);
+    assert!(sent.elapsed() > 2 * NODE_TIMEOUT);
     assert_eq!(waits.reply(), error("IOERR error or timeout reading to target instance"));
     assert!(master.is_master() && !replica.is_master());
 

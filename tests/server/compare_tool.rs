@@ -8,7 +8,7 @@ use std::thread;
 use serde_json::Value;
 
 use crate::harness::running::{ProcessOutput, RunningProcess};
-use crate::harness::{Client, Reply, Server, binary, free_port, wait_until};
+use crate::harness::{Client, Reply, Server, SetOnDrop, binary, free_port, wait_until};
 use crate::nodes::Cluster;
 use crate::tls;
 
@@ -154,6 +154,7 @@ fn compare_finds_no_difference_between_a_master_and_its_replica_under_writes() {
     wait_until("the link to be up", || target.client().info("master_link_status") == "up");
     let is_done = AtomicBool::new(false);
     let output = thread::scope(|scope| {
+        let _stop = SetOnDrop(&is_done);
         scope.spawn(|| {
             let mut client = source.client();
             for number in (0..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
@@ -162,9 +163,7 @@ fn compare_finds_no_difference_between_a_master_and_its_replica_under_writes() {
             }
         });
         wait_until("some writes", || source.client().call(&["EXISTS", "hash:49"]) == Reply::Int(1));
-        let output = compare(target.port, source.port, &[]);
-        is_done.store(true, Ordering::Relaxed);
-        output
+        compare(target.port, source.port, &[])
     });
     assert_eq!(output.code, Some(0), "{output:?}");
 }
@@ -221,6 +220,7 @@ fn compare_does_not_count_changing_keys_as_equal() {
     run(&mut second, "SET counter 1000000000; HSET type n 0", "");
     let is_done = AtomicBool::new(false);
     let output = thread::scope(|scope| {
+        let _stop = SetOnDrop(&is_done);
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
                 run(&mut first, "INCR counter; INCR type", "");
@@ -228,9 +228,7 @@ fn compare_does_not_count_changing_keys_as_equal() {
                 thread::sleep(std::time::Duration::from_millis(5));
             }
         });
-        let output = compare(target.port, source.port, &["--json"]);
-        is_done.store(true, Ordering::Relaxed);
-        output
+        compare(target.port, source.port, &["--json"])
     });
     // If the writer stalls, the counter is reported as a different value.
     let found = findings(&output);

@@ -104,8 +104,8 @@ fn each_of_many_kinds_of_values_is_compressed_also_after_a_reload() {
         let set = |n| request(&format!("SET {kind}:{n} {}", value(kind, &mut rng)));
         run(&mut client, &(0..KEYS).map(set).collect::<Vec<_>>());
     }
+    wait_until("most values to be compressed", || number(&mut client, "compressed_values") > 8 * KEYS);
     wait_for_number(&mut client, "compression_conversion_in_progress", 0);
-    assert!(number(&mut client, "compressed_values") > 8 * KEYS);
     // The transaction reads the count before a conversion pass can run.
     let replies = run(&mut client, &["MULTI", "DEBUG RELOAD", "INFO memory", "EXEC"].map(request));
     let info = replies[3].list()[1].text();

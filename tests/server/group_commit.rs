@@ -14,7 +14,7 @@ use std::thread;
 use nix::sys::signal::Signal;
 
 use crate::disk_errors::shim;
-use crate::harness::{Reply, Server, TempDir, bulk, status, wait_until};
+use crate::harness::{Reply, Server, SetOnDrop, TempDir, bulk, status, wait_until};
 
 const WRITERS: usize = 8;
 
@@ -36,15 +36,6 @@ fn start(fsync: &str, slow_ms: &str) -> Option<Server> {
     ];
     let Ok(server) = Server::try_start(dir, &config(fsync), &env) else { panic!("the server did not start") };
     Some(server)
-}
-
-/// Sets a stop flag on drop, so that the threads that poll it exit even if the test panics.
-struct SetOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 /// Returns how many bytes of the AOF's INCR file are durable: the file's size at the start of the last successful

@@ -176,13 +176,14 @@ fn cluster_node_reconnects_to_the_recorded_address_of_a_failed_node() {
     for outage in OUTAGES {
         with_netns(&[], || {
             let mut names = NameService::new();
-            let args = "--cluster-enabled yes --cluster-node-timeout 1000 --cluster-announce-hostname db";
+            let args = "--cluster-enabled yes --cluster-node-timeout 10000 --cluster-announce-hostname db";
             let [first, second] = [PORT, PORT + 1].map(|port| names.start(TempDir::new(), port, args));
             first.client().call(&["CLUSTER", "MEET", "127.0.0.1", &second.port.to_string()]);
             let nodes = |server: &Server| server.client().call(&["CLUSTER", "NODES"]).text();
             wait_until("the nodes to meet", || {
                 [&first, &second].iter().all(|it| nodes(it).matches(",db").count() == 2)
             });
+            assert_eq!(first.client().call(&["CONFIG", "SET", "cluster-node-timeout", "1000"]).text(), "OK");
             outage(&mut names);
             let dir = second.into_dir();
             wait_until("the failure to be detected", || nodes(&first).contains("fail"));

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::harness::{Client, Reply, Server, TempDir, binary, status, wait_until};
+use crate::harness::{Client, Reply, Server, SetOnDrop, TempDir, binary, status, wait_until};
 use crate::netns::{cut_link, restore_link, with_netns};
 
 const MACHINES: [&str; 3] = ["10.9.0.1", "10.9.0.2", "10.9.0.3"];
@@ -144,15 +144,6 @@ fn writer<'s>(
     })
 }
 
-/// Guard that stops the writer threads on drop, even if the test panics.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Asks the sentinels of `machines` for the master and writes to it, retrying until a write succeeds. Returns the
 /// machine that accepted the write.
 #[track_caller]
@@ -189,7 +180,7 @@ fn partitioned_master_stops_writes_before_new_master_accepts_them() {
     with_netns(&MACHINES, || {
         let (all, stop) = (three_machines(), AtomicBool::new(false));
         std::thread::scope(|scope| {
-            let stop_guard = StopOnDrop(&stop);
+            let stop_guard = SetOnDrop(&stop);
             let (plain, safe) = (writer(scope, "plain", None, &stop), writer(scope, "safe", Some("1"), &stop));
             wait_until("writes", || all[2].call(SERVER_PORT, &["EXISTS", "plain:50", "safe:50"]) == Reply::Int(2));
             let before = Instant::now();

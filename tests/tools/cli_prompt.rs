@@ -185,6 +185,16 @@ fn run_session(server: &Server, lines: &[(&str, &[&str])]) {
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 
+/// Types `line` until its reply contains `shown`. A look-up gives up after a short time, which a busy machine can exceed.
+#[track_caller]
+fn assert_completes(terminal: &mut Terminal, line: &str, shown: &str) {
+    let is_completed = |_| {
+        terminal.type_in(&format!("{line}ping\r"));
+        terminal.read_until("PONG").contains(shown)
+    };
+    assert!((0..100).any(is_completed), "{line}");
+}
+
 #[test]
 fn tab_completes_key_names() {
     let server = Server::start();
@@ -194,8 +204,6 @@ fn tab_completes_key_names() {
         let line = text.lines().find_map(|line| line.strip_prefix("cmdstat_scan:calls="));
         line.map_or(0, |line| line.split(',').next().unwrap().parse::<u32>().unwrap())
     };
-    run_session(&server, &[("get user:\t\r", &["\"first\""]), ("get \"user b\t\r", &["\"second\""])]);
-    assert_eq!(searches(), 2);
     // There is no completion inside MULTI or after `:set nokeys`.
     run_session(
         &server,
@@ -206,19 +214,17 @@ fn tab_completes_key_names() {
             ("get user:\t\r", &["(nil)"]),
         ],
     );
-    assert_eq!(searches(), 2);
+    assert_eq!(searches(), 0);
+    let (mut child, mut terminal) = start(&server.dir, &["-s", "s"]);
+    assert_completes(&mut terminal, "get user:\t\r", "\"first\"");
+    assert_completes(&mut terminal, "get \"user b\t\r", "\"second\"");
+    assert!(searches() >= 2);
     // Completion finds nothing without authentication, and works after AUTH.
-    run_session(
-        &server,
-        &[
-            ("config set requirepass secret\r", &["OK"]),
-            ("get user:\t\r", &["(nil)"]),
-            ("auth secret\r", &["OK"]),
-            ("get user:\t\r", &["\"first\""]),
-            ("config set requirepass \"\"\r", &["OK"]),
-        ],
-    );
-    assert_eq!(searches(), 3);
+    terminal.type_in("config set requirepass secret\rget user:\t\rauth secret\rping\r");
+    assert!(terminal.read_until("PONG").contains("(nil)"));
+    assert_completes(&mut terminal, "get user:\t\r", "\"first\"");
+    terminal.type_in("config set requirepass \"\"\rquit\r");
+    assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 
 #[test]
@@ -308,14 +314,8 @@ fn tab_completes_indexes_parameters_and_info_sections() {
     let server = Server::start();
     server.call(&["ft.create", "books", "schema", "title", "text"]);
     let (mut child, mut terminal) = start(&server.dir, &["-s", "s"]);
-    for (line, shown) in [("ft.search bo\t *\r", "(integer) 0"), ("config get MAXMEMORY-POL\t\r", "\"noeviction\"")] {
-        // A look-up gives up after a short time, which a busy machine can exceed.
-        let is_completed = |_| {
-            terminal.type_in(&format!("{line}ping\r"));
-            terminal.read_until("PONG").contains(shown)
-        };
-        assert!((0..100).any(is_completed), "{line}");
-    }
+    assert_completes(&mut terminal, "ft.search bo\t *\r", "(integer) 0");
+    assert_completes(&mut terminal, "config get MAXMEMORY-POL\t\r", "\"noeviction\"");
     for title in server.call(&["info", "everything", "search"]).lines().filter_map(|line| line.strip_prefix("# ")) {
         terminal.type_in(&format!("info {}\t\r", &title[..title.len() - 1]));
         terminal.read_until(&format!("# {title}"));

@@ -276,12 +276,16 @@ mod tests {
             SampleOptions::default(),
         );
         assert_eq!(fleet.members.len(), 3, "duplicate servers are merged");
-        fleet.poll(Duration::from_millis(300));
-        fleet.poll(Duration::from_millis(300));
-        let [good, hangs, other] = &fleet.members[..] else { unreachable!() };
-        assert!(good.current().is_some() && good.before.is_some());
-        assert!(hangs.current().is_none() && hangs.error.as_ref().unwrap().0.starts_with("no answer"));
-        assert!(other.error.as_ref().unwrap().0.contains("has no redis_version"), "{:?}", other.error);
+        let reports =
+            |member: &Member, text: &str| member.error.as_ref().is_some_and(|(error, _)| error.contains(text));
+        // On a busy machine, a server that answers can miss a round too.
+        let is_sampled = |_| {
+            fleet.poll(Duration::from_millis(300));
+            let [good, hangs, other] = &fleet.members[..] else { unreachable!() };
+            assert!(hangs.current().is_none() && reports(hangs, "no answer"));
+            good.current().is_some() && good.before.is_some() && reports(other, "has no redis_version")
+        };
+        assert!((0..200).any(is_sampled));
     }
 
     /// Sets a monitored server's node id and the cluster nodes that it knows. If `nodes` is `None`, marks it

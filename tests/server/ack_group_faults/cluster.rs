@@ -27,7 +27,7 @@ impl Deployment {
                 self.command(node, &["CLUSTER", "SET-CONFIG-EPOCH", &(node + 1).to_string()]);
             }
             self.command(node, &["CLUSTER", "ADDSLOTSRANGE", first, last]);
-            self.command(node, &["CLUSTER", "MEET", ADDRESSES[0], &PORT.to_string()]);
+            self.meet(node, 0);
         }
         [1, 2].into_iter().for_each(|node| self.add_server(node, Some(0)));
         SECOND_SHARD[1..].iter().for_each(|node| self.add_server(*node, Some(SECOND_SHARD[0])));
@@ -48,9 +48,26 @@ impl Deployment {
         self.text(node, &["CLUSTER", "MYID"])
     }
 
+    /// Repeats MEET until both nodes know each other, because a handshake that exceeds the node timeout is abandoned.
+    fn meet(&self, node: usize, other: usize) {
+        wait_until("two nodes to meet", || {
+            let knows = |from: usize, to: usize| self.text(from, &["CLUSTER", "NODES"]).contains(&self.node_id(to));
+            let is_known = knows(node, other) && knows(other, node);
+            if !is_known {
+                self.command(node, &["CLUSTER", "MEET", ADDRESSES[other], &PORT.to_string()]);
+            }
+            is_known
+        });
+    }
+
+    /// Makes `node` a replica of `master`, or of the node that has replaced it.
     pub fn join_shard(&self, node: usize, master: usize) {
-        self.command(node, &["CLUSTER", "MEET", ADDRESSES[master], &PORT.to_string()]);
-        self.command(node, &["CLUSTER", "REPLICATE", &self.node_id(master)]);
+        self.meet(node, master);
+        wait_until("CLUSTER REPLICATE to succeed", || {
+            let info = self.info(master);
+            let successor = ADDRESSES.iter().position(|address| *address == field(&info, "master_host"));
+            self.call(node, &["CLUSTER", "REPLICATE", &self.node_id(successor.unwrap_or(master))]) == Some(status("OK"))
+        });
     }
 
     pub fn master_of(&self, shard: &[usize]) -> Option<usize> {

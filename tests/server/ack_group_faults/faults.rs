@@ -13,7 +13,7 @@ use super::deployment::{ADDRESSES, Deployment, Loss, SENTINELS, SERVERS, connect
 use super::history::{LIST, Outcome, REGISTERS, check_list, check_register};
 use super::workload::Workload;
 use crate::crash::env_number;
-use crate::harness::{Reply, TEST_TIMEOUT, wait_until};
+use crate::harness::{Reply, TEST_TIMEOUT, wait_for, wait_until};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
@@ -224,11 +224,12 @@ impl Run {
     /// Moves the clients' slot to the other shard. The first attempt meets a fault.
     fn move_slot(&mut self) {
         let (first, second) = (self.nodes.servers(), SECOND_SHARD.to_vec());
-        let owner = |nodes: &Deployment| nodes.slot_owner().expect("the cluster is healthy");
+        let owner = |nodes: &Deployment| wait_for("the slot to have an owner", || nodes.slot_owner());
         let (from, to) = if first.contains(&owner(&self.nodes)) { (first, second) } else { (second, first) };
         let mut has_fault = true;
         while from.contains(&owner(&self.nodes)) {
-            let (source, target) = (owner(&self.nodes), self.nodes.master_of(&to).expect("the cluster is healthy"));
+            let source = owner(&self.nodes);
+            let target = wait_for("the other shard to have a master", || self.nodes.master_of(&to));
             // Without its replicas the source cannot commit its offer, so the fault can be timed to meet the handover.
             let meets_handover = has_fault && self.rng.below(3) > 0;
             from.iter().filter(|node| meets_handover && **node != source).for_each(|node| self.nodes.freeze(*node));

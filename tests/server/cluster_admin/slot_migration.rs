@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 
 use super::fixture::{LONG_TIMEOUT, SHORT_TIMEOUT, field, form, form_from, form_with, is_error, node};
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Client, Reply, binary, bulk, status};
+use crate::harness::{Client, Reply, SetOnDrop, binary, bulk, status};
 use crate::nodes::{Cluster, DEFAULT_NODE_TIMEOUT, Node};
 
 const DEBUG: &str = "--enable-debug-command yes";
@@ -122,7 +122,8 @@ fn writers_see_only_moved_and_lose_nothing() {
     let mut clients = [cluster[0].client(), cluster[1].client()];
     let script = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
     std::thread::scope(|scope| {
-        let writer = scope.spawn(|| {
+        let _stop = SetOnDrop(&is_done);
+        scope.spawn(|| {
             let (mut at, mut count) = (0, 0);
             while count < 10 || !is_done.load(Ordering::Relaxed) {
                 let reply = match count % 2 {
@@ -137,14 +138,10 @@ fn writers_see_only_moved_and_lose_nothing() {
                 }
             }
         });
-        let moves = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            for (source, target) in [(0, 1), (1, 0), (0, 1), (1, 0)] {
-                start(&cluster[source], &cluster[target]);
-                [source, target].into_iter().for_each(|index| wait_for_state(&cluster, index, "success"));
-            }
-        }));
-        is_done.store(true, Ordering::Relaxed);
-        assert!(writer.join().is_ok() && moves.is_ok());
+        for (source, target) in [(0, 1), (1, 0), (0, 1), (1, 0)] {
+            start(&cluster[source], &cluster[target]);
+            [source, target].into_iter().for_each(|index| wait_for_state(&cluster, index, "success"));
+        }
     });
 }
 
