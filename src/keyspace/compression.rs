@@ -48,3 +48,73 @@ impl Keyspace {
             && self.room_after_evicting(None) <= limit / 10
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::base::millis::Millis;
+    use crate::base::rng::Rng;
+    use crate::keyspace::compact::CompactionThreshold;
+    use crate::keyspace::entry::ValueBuf;
+    use crate::keyspace::{Expire, NewValue};
+
+    const NOW: Millis = Millis(1_000);
+
+    /// Returns a value of a random length. Values of one kind share all but their last bytes.
+    fn value(kind: u64, rng: &mut Rng) -> Vec<u8> {
+        let longest = if rng.below(50) == 0 { 40_000 } else { 600 };
+        let mut value = vec![0; 1 + rng.index(longest)];
+        Rng::new(kind).fill(&mut value);
+        let tail = value.len().saturating_sub(8);
+        rng.fill(&mut value[tail..]);
+        value
+    }
+
+    fn step_in_background(ks: &mut Keyspace) {
+        ks.start_conversions();
+        ks.convert_step(0);
+        ks.compact_step();
+    }
+
+    /// `scripts/memcheck` relies on this test to reach the unsafe code of compressed entries.
+    #[test]
+    fn compression_keeps_values_through_overwrites_conversions_and_compaction() {
+        use CompressionMode::{Always, Off, On};
+        let (mut ks, mut rng, mut model) = (Keyspace::new(1, 9), Rng::new(1), BTreeMap::new());
+        for (kind, mode) in (1..).zip([Off, On, On, Always, Off, Always, On, Off]) {
+            ks.set_compression_mode(mode);
+            ks.begin_compacting(CompactionThreshold { idle_bytes: 1, percent: 1 });
+            for _ in 0..6_000 {
+                let key = rng.below(2_000).to_string().into_bytes();
+                match rng.below(8) {
+                    0 => assert_eq!(ks.dbs[0].remove(&key).is_some(), model.remove(&key).is_some()),
+                    1 | 2 => {
+                        // Adding or removing an expire time moves the value within its entry.
+                        let time = (rng.below(2) == 0).then_some(NOW.plus(60_000));
+                        ks.dbs[0].set_expire(&key, time, NOW);
+                    }
+                    _ => {
+                        let value = value(kind, &mut rng);
+                        ks.dbs[0].put(&key, NewValue::Bytes(&value), Expire::Clear, 0, NOW);
+                        model.insert(key, value);
+                    }
+                }
+                step_in_background(&mut ks);
+            }
+            while ks.conversion_pass().is_some() {
+                step_in_background(&mut ks);
+            }
+            let entries = &ks.dbs[0].entries;
+            let mut compressed = 0;
+            for (key, value) in &model {
+                let entry = entries.get(entries.hash(key), key).unwrap();
+                assert_eq!(entry.string(&mut ValueBuf::new()), Some(&value[..]));
+                compressed += u64::from(entry.compressed().is_some());
+            }
+            assert_eq!((entries.len(), ks.compression_stats().compressed.values), (model.len(), compressed));
+            assert_eq!(compressed > 0, mode != Off, "{compressed} in {mode:?}");
+        }
+    }
+}
