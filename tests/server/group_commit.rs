@@ -203,6 +203,27 @@ fn failed_batch_fsync_rejects_only_the_write_commands() {
     assert_eq!(lost, 0);
 }
 
+/// The error that replaces a long reply shortens the client's output.
+#[test]
+fn reply_waits_for_its_batch_after_an_error_has_replaced_a_long_reply() {
+    let Some(server) = start("always", "1") else { return };
+    let refuse = server.dir().join("refuse");
+    let (mut client, mut writers) = (server.client(), [(); WRITERS].map(|()| server.client()));
+    client.call(&["RPUSH", "list", &"x".repeat(10_000)]);
+    for command in [&["LPOP", "list"][..], &["SET", "key", "value"]] {
+        wait_until("writes to be accepted", || writers[0].call(&["SET", "other", "1"]) == status("OK"));
+        // After several clients have written at once, the server passes the next write to the writer thread.
+        server.signal(Signal::SIGSTOP);
+        writers.iter_mut().for_each(|writer| writer.send(&["SET", "other", "1"]));
+        server.signal(Signal::SIGCONT);
+        writers.iter_mut().for_each(|writer| assert_eq!(writer.reply(), status("OK")));
+        fs::write(&refuse, "").unwrap();
+        let reply = client.call(command);
+        assert!(matches!(&reply, Reply::Error(text) if text.contains("not on disk yet")), "{command:?}: {reply:?}");
+        fs::remove_file(&refuse).unwrap();
+    }
+}
+
 /// With `everysec`, killing the process during a slow fsync loses nothing, because all writes are already in the page
 /// cache. Replies wait only 10 ms for a write, which a busy machine can exceed, so the test has several attempts. A
 /// server that kept the writes in memory would lose some in each.

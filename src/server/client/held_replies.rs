@@ -231,7 +231,7 @@ impl HeldReplies {
         (self.is_on, self.committed) = (false, None);
     }
 
-    /// Like `switch_off`, but also forgets which clients have used the dataset.
+    /// Like `switch_off`, but also forgets each client's positions and whether it has used the dataset.
     pub fn reset(&mut self, clients: &mut Clients) {
         self.switch_off(clients);
         *self = HeldReplies::default();

@@ -115,6 +115,9 @@ impl super::Aof {
         }
         still_pending.reverse();
         self.pending_acks = PendingAcks(still_pending);
+        // The errors differ in length from the replies, so the positions of held output no longer apply. A position
+        // beyond the end of a client's output would release its later replies before their writes are on disk.
+        self.held_replies().0.reset(clients);
     }
 }
 
