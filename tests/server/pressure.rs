@@ -29,7 +29,7 @@ fn start(config: &str) -> (Server, Client) {
     (server, client)
 }
 
-fn start_with_controlled_fsync(config: &str) -> Option<Server> {
+pub fn start_with_controlled_fsync(config: &str) -> Option<Server> {
     let dir = TempDir::new();
     let library = build_preload_library(&dir, CONTROLLED_FSYNC)?;
     let config = format!("{BASE_CONFIG}appendonly yes\nauto-aof-rewrite-percentage 0\n{config}");

@@ -9,6 +9,7 @@ use crate::harness::{
     Client, Reply, Server, TEST_TIMEOUT, TempDir, binary, bulk, encode_request, error, free_port, poll_until, run,
     skip_missing, status, wait_until,
 };
+use crate::pressure::start_with_controlled_fsync;
 use crate::tls;
 use nix::sys::signal::Signal;
 use std::fs;
@@ -479,13 +480,9 @@ fn lease_clock_includes_time_in_system_suspend() {
     assert!(matches!(now, Reply::Int(ms) if ms > AHEAD_S * 1_000), "{now:?}");
 }
 
-/// Starts a master whose write lease is still valid, but which the sentinels are late to renew. `replica` is the
-/// address of its replica, or `-` for none.
-///
-/// Returns the server, a client blocked in BLMOVE, and a client that has pushed the awaited element and then started an
-/// endless script.
-fn master_with_late_lease_and_busy_script(replica: &str) -> (Server, Client, Client) {
-    let server = Server::with_config("save \"\"\nbusy-reply-threshold 10\n");
+/// Gives a master a write lease that is still valid, but which the sentinels are late to renew. `replica` is the address
+/// of its replica, or `-` for none.
+fn grant_late_lease(server: &Server, replica: &str) {
     let mut sentinels = server.client();
     let mut renew = |sentinel: &str, timestamp: i64| {
         let words = ["FAILOVER", "LEASE", sentinel, "2000", &timestamp.to_string(), "3", "-", replica];
@@ -494,6 +491,13 @@ fn master_with_late_lease_and_busy_script(replica: &str) -> (Server, Client, Cli
     };
     let sent_at = renew("a", 0) - 1_500;
     ["a", "b"].into_iter().for_each(|sentinel| _ = renew(sentinel, sent_at));
+}
+
+/// Returns a master with a late lease, a client blocked in BLMOVE, and a client that has pushed the awaited element and
+/// then started an endless script.
+fn master_with_late_lease_and_busy_script(replica: &str) -> (Server, Client, Client) {
+    let server = Server::with_config("save \"\"\nbusy-reply-threshold 10\n");
+    grant_late_lease(&server, replica);
     let (mut blocked, mut writer) = (server.client(), server.client());
     blocked.send(&["BLMOVE", "from", "to", "LEFT", "LEFT", "0"]);
     wait_until("the client is blocked", || server.client().info("blocked_clients") == "1");
@@ -514,6 +518,20 @@ fn late_lease_during_busy_script_withholds_unreplicated_write_replies() {
     let replies = [blocked, writer].map(|mut client| client.try_reply().map_err(|error| error.kind()));
     assert_eq!(replies, [Err(ErrorKind::UnexpectedEof), Err(ErrorKind::UnexpectedEof)]);
     assert_eq!(other.call(&["LLEN", "to"]), Reply::Int(1));
+}
+
+/// During a slow fsync, the AOF is written in batches, and each batch releases replies.
+#[test]
+fn late_lease_withholds_write_replies_during_a_slow_fsync() {
+    let Some(server) = start_with_controlled_fsync("") else { return };
+    let mut writer = server.client();
+    server.dir().write("hold", "");
+    wait_until("a slow fsync", || writer.call(&["INCR", "n"]) != Reply::Nil && server.dir().join("held").exists());
+    grant_late_lease(&server, "127.0.0.1:1");
+    // The server may close the connection before it has read all requests.
+    let _ = writer.try_send(&encode_request(&["SET", "key", &"v".repeat(200)]).repeat(3000));
+    let reply = writer.try_reply();
+    assert!(!reply.as_ref().is_ok_and(|reply| *reply == status("OK")), "{reply:?}");
 }
 
 /// During a long script the server rejects commands, so the sentinels cannot renew its write lease in time. A master

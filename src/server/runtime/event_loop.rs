@@ -332,7 +332,10 @@ impl Server {
         // Flush the AOF before sending the replies that acknowledge its writes.
         let replies_wait = self.flush_aof_before_sleep();
         self.serve_replicas();
-        if !replies_wait && self.check_lease_before_replies() {
+        let may_reply = self.check_lease_before_replies();
+        if replies_wait {
+            self.hold_replies(may_reply);
+        } else if may_reply {
             self.write_replies();
         }
         // Free clients last, because the steps above assume that every client they refer to still exists.

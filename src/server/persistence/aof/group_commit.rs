@@ -167,7 +167,7 @@ impl Aof {
 
 impl Server {
     /// Writes the AOF buffer, or submits it to the writer thread, at the end of an event loop iteration. Returns true
-    /// if replies must be held until the write completes.
+    /// if replies must wait for a batch. The caller must then call `hold_replies`.
     #[inline]
     pub(in crate::server) fn flush_aof_before_sleep(&mut self) -> bool {
         if self.persistence.aof.is_idle() { false } else { self.submit_or_flush_aof() }
@@ -181,8 +181,6 @@ impl Server {
         }
         if self.persistence.aof.group_commit.in_progress() {
             if !self.batch_wait_is_over() {
-                self.hold_replies(None);
-                self.wait_for_more_commands();
                 return true;
             }
             if self.persistence.aof.group_commit.in_progress() {
@@ -194,13 +192,10 @@ impl Server {
             if sync && self.persistence.aof.group_commit.pacer.should_wait(clock::monotonic_ns(), waiting) {
                 self.persistence.aof.group_commit.submit_deadline =
                     Some(self.persistence.aof.group_commit.pacer.deadline());
-                self.hold_replies(None);
-                self.wait_for_more_commands();
                 return true;
             }
             if let Some(batch) = self.submit_batch(sync) {
-                self.hold_replies(Some(batch));
-                self.wait_for_more_commands();
+                self.persistence.aof.group_commit.current = Some(batch);
                 return true;
             }
         }
@@ -286,21 +281,27 @@ impl Server {
         Some(WriteBatch { upto, bytes: len, number, clients: 0, pending_acks, began, sync, timed_out: false })
     }
 
-    /// Holds back the replies of this event loop iteration, and sends the replies whose AOF write batch has completed.
-    /// If `batch` has just been submitted, the held replies will be released when it completes.
-    fn hold_replies(&mut self, batch: Option<WriteBatch>) {
+    /// Holds back the replies of this event loop iteration. If `may_release` is true, sends the replies whose AOF write
+    /// batch has completed.
+    pub(in crate::server) fn hold_replies(&mut self, may_release: bool) {
         let group_commit = &mut self.persistence.aof.group_commit;
         group_commit.held.switch_on();
-        group_commit.held.release(&mut self.clients, Some(group_commit.completed));
+        if may_release {
+            group_commit.held.release(&mut self.clients, Some(group_commit.completed));
+        }
         self.write_scheduled_clients();
         let group_commit = &mut self.persistence.aof.group_commit;
-        if let Some(batch) = batch {
+        // The replies that were just held belong to a batch that was submitted in this iteration, if there is one. Later
+        // replies wait for the next batch.
+        let latest = group_commit.current.as_ref().map_or(group_commit.completed, |batch| batch.number);
+        if latest > group_commit.submitted {
             let clients = group_commit.clients_in_next_batch();
-            group_commit.submitted = batch.number;
-            group_commit.current = Some(WriteBatch { clients, ..batch });
+            group_commit.current.iter_mut().for_each(|batch| batch.clients = clients);
+            group_commit.submitted = latest;
         }
         let waiting = group_commit.clients_in_next_batch() + group_commit.clients_in_batch();
         group_commit.pacer.observe_waiting(clock::monotonic_ns(), waiting);
+        self.wait_for_more_commands();
     }
 
     /// Returns true if replies no longer have to wait for the current AOF write batch, because it has completed or has
