@@ -737,4 +737,6 @@ pub fn has_aof_files(config: &Config) -> bool {
     // The directory of a new AOF already holds this server's lock file.
     let is_data = |file: std::fs::DirEntry| !file.file_name().as_encoded_bytes().ends_with(b".lock");
     std::fs::read_dir(directory).is_ok_and(|files| files.flatten().any(is_data))
+        // A single file from before Redis 7.0 moves into the directory only when it is loaded.
+        || config.data_dir().join(&config.appendfilename).is_file()
 }

@@ -3,7 +3,7 @@
 
 use super::fixture::{LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, cli, form, form_from, form_with, is_error, node};
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Reply, bulk, status, wait_until};
+use crate::harness::{Reply, bulk, encode_request, status, wait_until};
 use crate::nodes::{Cluster, Node};
 use nix::sys::signal::Signal;
 use std::time::Duration;
@@ -94,6 +94,19 @@ fn master_whose_old_snapshot_has_expired_keys_hands_over() {
     cluster[0].kill();
     assert_start_hands_over(&mut cluster, 0, 1);
     cluster.assert_key_kept("{b}");
+}
+
+/// Redis 6.2 and older write the AOF as a single file.
+#[test]
+fn master_that_restarts_from_a_single_file_aof_keeps_its_role() {
+    let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes");
+    cluster[0].ok("SET {b} old");
+    cluster.wait_replicated(0, 1);
+    cluster[0].kill();
+    std::fs::remove_dir_all(cluster[0].dir().join("appendonlydir")).unwrap();
+    std::fs::write(cluster[0].dir().join("appendonly.aof"), encode_request(&["SET", "{b}", "only in the AOF"]))
+        .unwrap();
+    assert_start_keeps_role(&mut cluster, "only in the AOF");
 }
 
 #[test]
