@@ -1,8 +1,9 @@
 //! Clusters with `min-replicas-to-ack 1`: single faults, interrupted handovers, broken rules and random faults.
 
-use redstart::cluster::SlotSet;
+use redstart::cluster::admin::SetSlotAction;
 use redstart::cluster::manual_failover::FailoverMode;
 use redstart::cluster::slot_migration::{Outcome, State};
+use redstart::cluster::{Slot, SlotSet};
 
 use crate::scenarios::seeds;
 use crate::sentinel::ack_group::STEP_MS;
@@ -158,6 +159,35 @@ fn source_learns_the_verdict_after_the_target_was_removed() {
     shards.repair();
     shards.check_recovery(RECOVERY_MS);
     assert_eq!(shards.owner(0), Some(0));
+}
+
+#[test]
+fn source_keeps_the_offered_slots_that_no_other_shard_has() {
+    let mut shards = cluster(3, 1, None);
+    let (source, target) = (shard(&shards).0, 0);
+    let third = shards.masters().into_iter().find(|master| ![source, target].contains(master)).unwrap();
+    let slots_of = |shards: &Shards, master: usize| shards.world.nodes[master].core.recorded_slots().unwrap();
+    let is_untracked = |slot: &Slot| (0..TRACKED).all(|index| tracked_slot(index) != *slot);
+    let [empty, other] = [source, third].map(|master| slots_of(&shards, master).iter().find(is_untracked).unwrap());
+    let name = shards.migrate(source, target, [tracked_slot(0), empty].into_iter().collect()).unwrap();
+    while shards.world.nodes[source].core.open_handover().is_none() {
+        shards.run(STEP_MS);
+    }
+    [shards.replicas_of(target), vec![target]]
+        .concat()
+        .into_iter()
+        .for_each(|node| shards.stop(node, Restart::NoFiles));
+    let has_ended = |it: &Shards, node, name| matches!(it.job_state(node, name), Some(State::Finished(_)));
+    shards.until("the job ends", RECOVERY_MS, |it| has_ended(it, source, name));
+    shards.run(2 * TIMEOUT);
+
+    // A later migration gives the third shard a higher number. The administrator then assigns it one offered slot.
+    let name = shards.migrate(third, source, std::iter::once(other).collect()).unwrap();
+    shards.until("the second job ends", RECOVERY_MS, |it| has_ended(it, third, name));
+    let owner = SetSlotAction::Node(shards.world.id(third));
+    shards.world.apply(third, |core, facts| core.set_slot(facts, empty, owner, false)).unwrap();
+    shards.until("the source gives up that slot", RECOVERY_MS, |it| !slots_of(it, source).has(empty));
+    assert!(slots_of(&shards, source).has(tracked_slot(0)));
 }
 
 #[test]

@@ -275,22 +275,26 @@ impl Cluster {
         }
     }
 
-    /// On the source, ends the handover if the target has committed its verdict.
+    /// On the source, ends the handover if the target has committed its verdict. Without a verdict, removes those slots
+    /// from the handover that have a later owner.
     fn apply_verdict(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
         let Some(mut record) = self.group.record.clone() else { return };
-        let Some(Handover { target, job, slots }) = record.handover.take() else { return };
+        let Some(Handover { target, job, slots: offered }) = record.handover.take() else { return };
         let verdict = self.group.reports.iter().find_map(|(peer, report)| {
             let theirs = report.committed_record().filter(|it| it.group != record.group)?;
-            // The target's shard may have passed the slots on and been removed. Their new owner then shows the outcome.
-            if theirs.highest_number() >= record.last_number && theirs.slots.intersects(&slots) {
-                return Some((*peer, true));
+            // The target's shard may have passed the slots on and been removed. An owner shows the outcome only for its
+            // own slots, because an administrator may have assigned them after the target was lost.
+            if theirs.highest_number() >= record.last_number && theirs.slots.intersects(&offered) {
+                return Some((*peer, true, offered.iter().filter(|slot| theirs.slots.has(*slot)).collect()));
             }
             let verdict = theirs.verdicts.get(&record.group).filter(|_| theirs.group == target)?;
             // A verdict on a later handover reaches only a master that has been replaced and can commit nothing more.
-            (verdict.number >= record.last_number)
-                .then_some((*peer, verdict.is_accepted && verdict.number == record.last_number))
+            let is_accepted = verdict.is_accepted && verdict.number == record.last_number;
+            (verdict.number >= record.last_number).then(|| (*peer, is_accepted, offered.clone()))
         });
-        let Some((peer, is_accepted)) = verdict else { return };
+        let Some((peer, is_accepted, slots)) = verdict else { return };
+        let undecided = without(&offered, &slots);
+        record.handover = (!undecided.is_empty()).then_some(Handover { target, job, slots: undecided });
         if !is_accepted {
             record.slots.add_all(&slots);
         }
@@ -307,7 +311,9 @@ impl Cluster {
             }
         }
         self.unassign_own_slots(facts, &slots);
-        self.end_job(facts, job, Outcome::Success, "");
+        if record.handover.is_none() {
+            self.end_job(facts, job, Outcome::Success, "");
+        }
         // A shard without slots keeps its master, because another shard may still need a verdict from it.
         self.push_action(Action::DropKeys(slots));
         self.owners_changed(facts);
