@@ -285,12 +285,24 @@ impl Cluster {
             Via::Incoming { remote, .. } => {
                 let sender = known.filter(|sender| *sender != MYSELF);
                 if let Some(sender) = sender {
-                    // A MEET may belong to a handshake that the sender will abandon.
-                    self.nodes[sender].repeats_meet &= matches!(message.body, Body::Meet(_));
+                    self.stop_repeating_meet(facts, sender, message);
                     self.learn_inbound_address(facts, sender, remote, message);
                 }
                 sender
             }
+        }
+    }
+
+    /// Stops sending MEET to `sender` if its message shows that it knows this node.
+    fn stop_repeating_meet(&mut self, facts: &Facts, sender: Peer, message: &Message) {
+        // A MEET may belong to a handshake that the sender will abandon.
+        if matches!(message.body, Body::Meet(_)) || !std::mem::take(&mut self.nodes[sender].repeats_meet) {
+            return;
+        }
+        // If both nodes have sent MEET, the sender may have ignored this node's confirmation because it came too early.
+        // Confirm again, because the sender's next MEET would undo a CLUSTER FORGET of the sender.
+        if matches!(message.body, Body::Pong(_)) {
+            self.broadcast_pong(facts, |node| node.id == message.sender);
         }
     }
 

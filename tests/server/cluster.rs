@@ -216,7 +216,7 @@ fn cluster_forget_propagates_to_all_nodes() {
     // The forgotten node keeps running, and its own master receives no CLUSTER FORGET.
     cluster.0[1].call_ok(&["CLUSTER", "FORGET", &gone]);
     wait_until("the other nodes to forget the node", || !cluster.0[..3].iter().any(knows));
-    // Later gossip must not bring the node back.
+    // Neither gossip nor a repeated MEET may bring the node back. Every pair of nodes has just sent MEET to each other.
     let pongs = |node: &Node| -> u64 {
         let info = node.call(&["CLUSTER", "INFO"]).text();
         info.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_pong_received:")?.parse().ok()).unwrap()
