@@ -161,14 +161,27 @@ fn source_learns_the_verdict_after_the_target_was_removed() {
     assert_eq!(shards.owner(0), Some(0));
 }
 
+fn recorded_slots(shards: &Shards, master: usize) -> SlotSet {
+    shards.world.nodes[master].core.recorded_slots().unwrap()
+}
+
+/// Returns a slot of `master` to which no client writes.
+fn untracked_slot_of(shards: &Shards, master: usize) -> Slot {
+    recorded_slots(shards, master).iter().find(|slot| (0..TRACKED).all(|index| tracked_slot(index) != *slot)).unwrap()
+}
+
+/// Runs CLUSTER SETSLOT NODE on the new owner.
+fn assign_slot(shards: &mut Shards, slot: Slot, owner: usize) {
+    let action = SetSlotAction::Node(shards.world.id(owner));
+    shards.world.apply(owner, |core, facts| core.set_slot(facts, slot, action, false)).unwrap();
+}
+
 #[test]
 fn source_keeps_the_offered_slots_that_no_other_shard_has() {
     let mut shards = cluster(3, 1, None);
     let (source, target) = (shard(&shards).0, 0);
     let third = shards.masters().into_iter().find(|master| ![source, target].contains(master)).unwrap();
-    let slots_of = |shards: &Shards, master: usize| shards.world.nodes[master].core.recorded_slots().unwrap();
-    let is_untracked = |slot: &Slot| (0..TRACKED).all(|index| tracked_slot(index) != *slot);
-    let [empty, other] = [source, third].map(|master| slots_of(&shards, master).iter().find(is_untracked).unwrap());
+    let [empty, other] = [source, third].map(|master| untracked_slot_of(&shards, master));
     let name = shards.migrate(source, target, [tracked_slot(0), empty].into_iter().collect()).unwrap();
     while shards.world.nodes[source].core.open_handover().is_none() {
         shards.run(STEP_MS);
@@ -184,10 +197,29 @@ fn source_keeps_the_offered_slots_that_no_other_shard_has() {
     // A later migration gives the third shard a higher number. The administrator then assigns it one offered slot.
     let name = shards.migrate(third, source, std::iter::once(other).collect()).unwrap();
     shards.until("the second job ends", RECOVERY_MS, |it| has_ended(it, third, name));
-    let owner = SetSlotAction::Node(shards.world.id(third));
-    shards.world.apply(third, |core, facts| core.set_slot(facts, empty, owner, false)).unwrap();
-    shards.until("the source gives up that slot", RECOVERY_MS, |it| !slots_of(it, source).has(empty));
-    assert!(slots_of(&shards, source).has(tracked_slot(0)));
+    assign_slot(&mut shards, empty, third);
+    shards.until("the source gives up that slot", RECOVERY_MS, |it| !recorded_slots(it, source).has(empty));
+    assert!(recorded_slots(&shards, source).has(tracked_slot(0)));
+}
+
+#[test]
+fn target_refuses_a_late_offer_although_it_was_assigned_one_of_the_slots() {
+    let mut shards = cluster(3, 1, None);
+    let (source, target) = (shard(&shards).0, 0);
+    let empty = untracked_slot_of(&shards, source);
+    let name = shards.migrate(source, target, [tracked_slot(0), empty].into_iter().collect()).unwrap();
+    while shards.world.nodes[source].core.open_handover().is_none() {
+        shards.run(STEP_MS);
+    }
+    shards.world.split(&[shards.replicas_of(source), vec![source]].concat());
+    shards
+        .until("the job fails", RECOVERY_MS, |it| it.job_state(target, name) == Some(State::Finished(Outcome::Failed)));
+    shards.run(2 * TIMEOUT);
+    assign_slot(&mut shards, empty, target);
+    shards.run(TIMEOUT);
+    shards.repair();
+    shards.check_recovery(RECOVERY_MS);
+    assert!(recorded_slots(&shards, shards.owner(0).unwrap()).has(tracked_slot(0)) && shards.owner(0) != Some(target));
 }
 
 #[test]
