@@ -731,12 +731,12 @@ fn report_damage<R: Read>(file: Option<&Path>, reader: &Reader<R>, error: &RdbEr
     }
 }
 
-/// Returns true if an AOF exists, whether or not `appendonly` is on.
+/// Returns true if an AOF exists, whether or not `appendonly` is on. Empty files do not count.
 pub fn has_aof_files(config: &Config) -> bool {
-    let directory = config.data_dir().join(&config.appenddirname);
+    let files = std::fs::read_dir(config.data_dir().join(&config.appenddirname)).into_iter().flatten().flatten();
     // The directory of a new AOF already holds this server's lock file.
-    let is_data = |file: std::fs::DirEntry| !file.file_name().as_encoded_bytes().ends_with(b".lock");
-    std::fs::read_dir(directory).is_ok_and(|files| files.flatten().any(is_data))
-        // A single file from before Redis 7.0 moves into the directory only when it is loaded.
-        || config.data_dir().join(&config.appendfilename).is_file()
+    let paths = files.map(|file| file.path()).filter(|path| !path.as_os_str().as_encoded_bytes().ends_with(b".lock"));
+    // A single file from before Redis 7.0 moves into the directory only when it is loaded.
+    let single_file = config.data_dir().join(&config.appendfilename);
+    paths.chain([single_file]).any(|path| path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0))
 }

@@ -110,6 +110,18 @@ fn master_that_restarts_from_a_single_file_aof_keeps_its_role() {
 }
 
 #[test]
+fn master_that_restarts_from_an_empty_single_file_aof_hands_over() {
+    let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes");
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 1);
+    cluster[0].kill();
+    std::fs::remove_dir_all(cluster[0].dir().join("appendonlydir")).unwrap();
+    cluster[0].dir().write("appendonly.aof", "");
+    assert_start_hands_over(&mut cluster, 0, 1);
+    cluster.assert_key_kept("{b}");
+}
+
+#[test]
 fn master_that_restarts_from_an_aof_that_it_had_stopped_writing_hands_over() {
     let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes");
     ["SET {b} old", "CONFIG SET appendonly no", "SET {b} v"].into_iter().for_each(|command| cluster[0].ok(command));
