@@ -523,15 +523,19 @@ fn late_lease_during_busy_script_withholds_unreplicated_write_replies() {
 /// During a slow fsync, the AOF is written in batches, and each batch releases replies.
 #[test]
 fn late_lease_withholds_write_replies_during_a_slow_fsync() {
-    let Some(server) = start_with_controlled_fsync("") else { return };
-    let mut writer = server.client();
-    server.dir().write("hold", "");
-    wait_until("a slow fsync", || writer.call(&["INCR", "n"]) != Reply::Nil && server.dir().join("held").exists());
-    grant_late_lease(&server, "127.0.0.1:1");
-    // The server may close the connection before it has read all requests.
-    let _ = writer.try_send(&encode_request(&["SET", "key", &"v".repeat(200)]).repeat(3000));
-    let reply = writer.try_reply();
-    assert!(!reply.as_ref().is_ok_and(|reply| *reply == status("OK")), "{reply:?}");
+    // On a busy machine, the lease can expire before the first write runs. Such an attempt shows nothing.
+    wait_until("a write to run under the late lease", || {
+        let Some(server) = start_with_controlled_fsync("") else { return true };
+        let mut writer = server.client();
+        server.dir().write("hold", "");
+        wait_until("a slow fsync", || writer.call(&["INCR", "n"]) != Reply::Nil && server.dir().join("held").exists());
+        grant_late_lease(&server, "127.0.0.1:1");
+        // The server may close the connection before it has read all requests.
+        let _ = writer.try_send(&encode_request(&["SET", "key", &"v".repeat(200)]).repeat(3000));
+        let reply = writer.try_reply();
+        assert!(!reply.as_ref().is_ok_and(|reply| *reply == status("OK")), "{reply:?}");
+        server.client().call(&["EXISTS", "key"]) == Reply::Int(1)
+    });
 }
 
 /// During a long script the server rejects commands, so the sentinels cannot renew its write lease in time. A master
