@@ -157,7 +157,7 @@ fn migrate_without_faults(driver: &mut Driver) {
 
 fn migrate_under_faults(name: &str, masters: usize, replicas: usize, has_empty_master: bool) {
     let mut excused = ExcusedShare::default();
-    for seed in seeds(5) {
+    for seed in seeds(12) {
         println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim {name} -- --nocapture");
         let mut driver = cluster(masters, replicas, has_empty_master, seed);
         for _ in 0..10 {

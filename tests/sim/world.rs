@@ -682,14 +682,16 @@ impl World {
     }
 
     /// Returns true if the voters would still have a quorum after this node lost its voter state file. Uses the state
-    /// that the other nodes have persisted.
+    /// that the other nodes have persisted. Returns false during a change of the voters, which may still be in transit.
     pub fn can_lose_votes(&self, number: usize) -> bool {
         let others = || self.nodes.iter().enumerate().filter(|(at, _)| *at != number).map(|(_, node)| node);
         let holds = |node: &Node, voter: &VoterId| {
             node.core.nodes().me().id == voter.node && node.incarnation == voter.incarnation
         };
         let newest = others().map(|node| &node.config).max_by_key(|list| list.version).unwrap();
-        newest.version.is_committed && newest.has_quorum(|voter| others().any(|node| holds(node, voter)))
+        let own = self.nodes[number].config.version;
+        let is_changing = !newest.version.is_committed || own > newest.version && !own.is_committed;
+        !is_changing && newest.has_quorum(|voter| others().any(|node| holds(node, voter)))
     }
 
     /// Deletes the voter state file of a node that is down.
