@@ -264,8 +264,8 @@ impl Cluster {
         if other.is_some_and(|other| !self.try_to_outrank(facts, other)) {
             return;
         }
-        // A forced promotion can forget a verdict and still keep the slots. Some of them are no proof, because an
-        // administrator may have assigned those.
+        // After a forced promotion, this shard may have the slots but no record of its verdict. Require all offered
+        // slots, because an administrator may have assigned some of them to this shard without their keys.
         let has_all_slots = without(&offer.slots, &self.recorded_slots().unwrap_or_default()).is_empty();
         let is_accepted = other.is_some() || has_all_slots;
         record.add_verdict(group, Verdict { number, is_accepted });
