@@ -91,6 +91,8 @@ fn compact(trace: &str) -> String {
                     let _ = write!(frame, " at {location}");
                 }
             }
+            // A program without debug information has no locations, so the handler is recognised by its function names.
+            None if line.contains("sys::crash::on_") || line.contains("sys::crash::dump::") => lines.clear(),
             None => lines.push(line.split_once(": ").map_or(line, |(_, name)| name).to_string()),
         }
     }
@@ -186,5 +188,12 @@ mod tests {
                      \x20  2: <unknown>\n   3: black_box<usize>\n             at /rustc/1/hint.rs:1:1\n\
                      \x20  4: redstart::server::debug_command\n             at ./src/server/x.rs:3:4\n   5: main\n";
         assert_eq!(compact(trace), "<unknown>\nredstart::server::debug_command at ./src/server/x.rs:3:4\nmain\n");
+    }
+
+    #[test]
+    fn compact_drops_handler_frames_without_debug_information() {
+        let trace = "   0: redstart::sys::crash::dump::symbols\n   1: redstart::sys::crash::on_signal\n\
+                     \x20  2: <unknown>\n   3: redstart::sys::crash::fault\n   4: main\n";
+        assert_eq!(compact(trace), "<unknown>\nredstart::sys::crash::fault\nmain\n");
     }
 }
