@@ -731,7 +731,8 @@ fn report_damage<R: Read>(file: Option<&Path>, reader: &Reader<R>, error: &RdbEr
     }
 }
 
-/// Returns true if an AOF exists, whether or not `appendonly` is on. Empty files do not count.
+/// Returns true if the single-file AOF or any file in the AOF directory has contents, even if only the manifest has.
+/// The result does not depend on `appendonly`.
 pub fn has_aof_files(config: &Config) -> bool {
     let files = std::fs::read_dir(config.data_dir().join(&config.appenddirname)).into_iter().flatten().flatten();
     // The directory of a new AOF already holds this server's lock file.
