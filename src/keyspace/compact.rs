@@ -144,17 +144,18 @@ mod tests {
     #[test]
     fn compaction_reclaims_members_removed_during_a_pass() {
         let limits = Limits::new(HashSeed::new(1));
-        let member = |n: usize| format!("{n:0200}").into_bytes();
+        let members: Vec<String> = (0..40_000).map(|n| format!("{n:0200}")).collect();
+        let member = |n: usize| members[n].as_bytes();
         for steps in [0, 300, 500, 600, 700, 900, 1100, 3000, 7000, 9000, 20_000] {
             let (mut ks, mut set, mut scratch) = (Keyspace::new(1, 9), Set::default(), Vec::new());
-            (0..40_000).for_each(|n| _ = set.insert(&member(n), &limits));
+            (0..40_000).for_each(|n| _ = set.insert(member(n), &limits));
             ks.dbs[0].put(b"k", NewValue::Object(Box::new(set.into_value())), Expire::Clear, 0, Millis(0));
             let mut keep = |ks: &mut Keyspace, kept: fn(usize) -> bool| {
                 let hash = ks.dbs[0].entries.hash(b"k");
                 let (key_entry, _) = ks.dbs[0].key_entry(hash, b"k", Millis(0), Millis(0));
                 let mut set = ValueGuard::<Set>::existing(key_entry, b"k", &mut scratch).unwrap();
                 (0..40_000)
-                    .for_each(|n| _ = if kept(n) { set.insert(&member(n), &limits) } else { set.remove(&member(n)) });
+                    .for_each(|n| _ = if kept(n) { set.insert(member(n), &limits) } else { set.remove(member(n)) });
             };
             // The set is modified during a defragmentation pass. In case 1 it ends with fewer members than it had when
             // the pass started. In case 2 it is refilled and ends with the same number.
