@@ -3,12 +3,10 @@
 //! All values are unique, so that no write hides the loss of another. Clients append to a list with RPUSH, and read and
 //! write registers with GETSET. They do not use GET, because a deposed master may serve stale reads.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Instant;
 
-use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
-
-use crate::harness::{Reply, TEST_TIMEOUT, bulk};
+use crate::harness::{Reply, bulk};
 
 /// In a cluster, the hash tag puts all keys into the slot `SLOT`.
 pub const LIST: &str = "{b}list";
@@ -62,29 +60,82 @@ pub fn check_list(writes: &[Write], list: &[String]) -> Vec<String> {
     kinds.into_iter().filter_map(describe).chain(duplicates).collect()
 }
 
-/// The sequential specification of a register.
-#[derive(Clone, Debug)]
-struct Register;
-
-/// A GETSET. The empty string stands for a missing key.
+/// A GETSET, with its times in nanoseconds since the first request. The empty string stands for a missing key.
 #[derive(Clone, Debug)]
 struct Swap {
     /// `None` if the client got no reply.
     old: Option<String>,
     new: String,
+    sent: i64,
+    ended: i64,
 }
 
-impl Model for Register {
-    type State = String;
-    type Op = Swap;
-    type Metadata = ();
+/// Returns true if `history`, in which no value is written twice, is linearizable.
+///
+/// A swap directly follows the swap that wrote its old value. The swaps thus form chains, which begin at the missing key
+/// or at a swap without a reply, and which cannot interleave. Each chain must agree with real time. The chains can then
+/// be ordered unless two of them must each precede the other, because every longer cycle contains such a pair.
+fn is_linearizable(history: &[Swap]) -> bool {
+    let readers: HashMap<&String, &Swap> = history.iter().filter_map(|swap| Some((swap.old.as_ref()?, swap))).collect();
+    let initial = Swap { old: None, new: String::new(), sent: -1, ended: -1 };
+    let (mut chains, mut chained) = (Vec::new(), 0);
+    for head in history.iter().filter(|swap| swap.old.is_none()).chain([&initial]) {
+        let (mut first_ended, mut last_sent) = (head.ended, head.sent);
+        for swap in std::iter::successors(Some(head), |swap| readers.get(&swap.new).copied()) {
+            if swap.ended < last_sent {
+                return false;
+            }
+            (first_ended, last_sent) = (first_ended.min(swap.ended), last_sent.max(swap.sent));
+            chained += 1;
+        }
+        if chains.iter().any(|&(ended, sent)| ended < last_sent && first_ended < sent) {
+            return false;
+        }
+        chains.push((first_ended, last_sent));
+    }
+    // A swap is in no chain if its old value was never written, or if another swap read that value too.
+    chained == history.len() + 1
+}
 
-    fn init() -> String {
-        String::new()
+/// An independent checker, which searches for a linearization.
+#[cfg(feature = "porcupine")]
+mod porcupine {
+    use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
+
+    use super::Swap;
+    use crate::harness::TEST_TIMEOUT;
+
+    /// The sequential specification of a register.
+    #[derive(Clone, Debug)]
+    struct Register;
+
+    impl Model for Register {
+        type State = String;
+        type Op = Swap;
+        type Metadata = ();
+
+        fn init() -> String {
+            String::new()
+        }
+
+        fn step(state: &String, swap: &Swap) -> (bool, String) {
+            (swap.old.as_ref().is_none_or(|old| old == state), swap.new.clone())
+        }
     }
 
-    fn step(state: &String, swap: &Swap) -> (bool, String) {
-        (swap.old.as_ref().is_none_or(|old| old == state), swap.new.clone())
+    pub(super) fn is_linearizable(history: &[Swap]) -> bool {
+        let operation = |swap: &Swap| Operation::<Register> {
+            client_id: None,
+            call_time: swap.sent,
+            return_time: swap.ended,
+            op: swap.clone(),
+            metadata: None,
+        };
+        match check_operations_timeout(&history.iter().map(operation).collect::<Vec<_>>(), TEST_TIMEOUT) {
+            CheckResult::Ok => true,
+            CheckResult::Illegal => false,
+            CheckResult::Unknown => panic!("porcupine timed out on a history of {} writes", history.len()),
+        }
     }
 }
 
@@ -99,28 +150,21 @@ pub fn check_register(writes: &[Write], key: &str, last: &Reply) -> Option<Strin
     let observed: HashSet<String> = writes.iter().filter_map(|write| old_value(write)).chain([text(last)]).collect();
     let start = writes.iter().map(|write| write.sent).min()?;
     let time = |at: Instant| (at - start).as_nanos() as i64;
-    let operation = |call_time, return_time, op| Operation::<Register> {
-        client_id: None,
-        call_time,
-        return_time,
-        op,
-        metadata: None,
-    };
-    let mut history = vec![operation(i64::MAX - 1, i64::MAX, Swap { old: Some(text(last)), new: String::new() })];
+    let final_read = Swap { old: Some(text(last)), new: "final read".to_owned(), sent: i64::MAX - 1, ended: i64::MAX };
+    let mut history = vec![final_read];
     for write in writes {
         let ended = match write.outcome {
             Outcome::Acknowledged(_) => time(write.ended),
             Outcome::Unknown if observed.contains(&write.value) => i64::MAX - 2,
-            // A write that no reply has observed cannot change the result, but it would double the search space.
+            // A write that no reply has observed cannot change the result, but doubles porcupine's search space.
             Outcome::Unknown | Outcome::Refused => continue,
         };
-        history.push(operation(time(write.sent), ended, Swap { old: old_value(write), new: write.value.clone() }));
+        history.push(Swap { old: old_value(write), new: write.value.clone(), sent: time(write.sent), ended });
     }
-    match check_operations_timeout(&history, TEST_TIMEOUT) {
-        CheckResult::Ok => None,
-        CheckResult::Illegal => Some(format!("the history of register {key} is not linearizable")),
-        CheckResult::Unknown => Some(format!("the check of register {key} timed out")),
-    }
+    let is_valid = is_linearizable(&history);
+    #[cfg(feature = "porcupine")]
+    assert_eq!(is_valid, porcupine::is_linearizable(&history), "the checkers disagree about register {key}");
+    (!is_valid).then(|| format!("the history of register {key} is not linearizable"))
 }
 
 /// Returns writes of the values 1, 2 and so on that do not overlap in time.
@@ -159,4 +203,16 @@ fn register_check_accepts_only_linearizable_histories() {
     assert!(!is_valid(Outcome::Acknowledged(bulk("1")), "1", "3"), "the second write is lost");
     assert!(!is_valid(Outcome::Acknowledged(bulk("1")), "2", "2"), "the last write is lost");
     assert!(!is_valid(Outcome::Refused, "2", "3"), "a refused write took effect");
+}
+
+#[test]
+fn register_check_requires_real_time_order() {
+    let read = |value: &str| Outcome::Acknowledged(bulk(value));
+    let first = || Outcome::Acknowledged(Reply::Nil);
+    let mut writes = sequential_writes("a", &[first(), read("3"), read("1")]);
+    assert!(check_register(&writes, "a", &bulk("2")).is_some(), "a value was read before it was sent");
+    writes[1].ended = writes[2].ended;
+    assert_eq!(check_register(&writes, "a", &bulk("2")), None, "concurrent writes may take effect in either order");
+    let writes = sequential_writes("a", &[first(), Outcome::Unknown, read("2"), read("1"), read("3")]);
+    assert!(check_register(&writes, "a", &bulk("5")).is_some(), "an overwritten value came back");
 }
