@@ -14,7 +14,7 @@ use std::thread;
 use nix::sys::signal::Signal;
 
 use crate::disk_errors::shim;
-use crate::harness::{Reply, Server, SetOnDrop, TempDir, bulk, status, wait_until};
+use crate::harness::{Reply, Server, SetOnDrop, TempDir, build_preload_library, bulk, status, wait_until};
 
 const WRITERS: usize = 8;
 
@@ -224,53 +224,81 @@ fn reply_waits_for_its_batch_after_an_error_has_replaced_a_long_reply() {
     }
 }
 
+/// Outside the main thread, an fsync never ends and a write to a file takes `SLOW_WRITE_MS`.
+const STALLED_DISK: &str = r#"
+#define _GNU_SOURCE
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+static int in_background(void) { return syscall(SYS_gettid) != getpid(); }
+int fdatasync(int fd) {
+    while (in_background()) pause();
+    return syscall(SYS_fdatasync, fd);
+}
+ssize_t write(int fd, const void *bytes, size_t len) {
+    struct stat file;
+    if (in_background() && fstat(fd, &file) == 0 && S_ISREG(file.st_mode)) usleep(1000 * atoi(getenv("SLOW_WRITE_MS")));
+    return syscall(SYS_write, fd, bytes, len);
+}
+"#;
+
+/// Returns a server with `everysec` that is in an fsync. `library` is built from `STALLED_DISK`.
+fn start_in_fsync(library: &str, slow_write_ms: &str) -> Server {
+    let env = [("LD_PRELOAD", library), ("SLOW_WRITE_MS", slow_write_ms)];
+    let started = Server::try_start(TempDir::new(), &config("everysec"), &env);
+    let Ok(server) = started else { panic!("the server did not start") };
+    let mut client = server.client();
+    client.call(&["SET", "first", "value"]);
+    wait_until("an fsync to start", || client.info("aof_pending_bio_fsync") != "0");
+    server
+}
+
 /// With `everysec`, killing the process during a slow fsync loses nothing, because all writes are already in the page
-/// cache. Replies wait only 10 ms for a write, which a busy machine can exceed, so the test has several attempts. A
-/// server that kept the writes in memory would lose some in each.
+/// cache. Replies wait only 10 ms for a write, which a busy machine can exceed. Each reply that the server counts as
+/// early therefore excuses one lost write.
 #[test]
 fn kill_during_a_slow_everysec_fsync_loses_nothing() {
-    for _ in 0..10 {
-        let Some(mut server) = start("everysec", "1500") else { return };
-        let log = server.dir().join("synced");
-        let stop = AtomicBool::new(false);
-        let done: Vec<u64> = thread::scope(|scope| {
-            let _end = SetOnDrop(&stop);
-            let writers: Vec<_> = (0..WRITERS)
-                .map(|writer| {
-                    let (mut client, stop) = (server.client(), &stop);
-                    scope.spawn(move || {
-                        let mut done = 0u64;
-                        while !stop.load(Ordering::Relaxed) {
-                            let key = format!("key:{writer}:{done}");
-                            match client.try_call(&[&["SET", &key, "value"]]) {
-                                Some(reply) => assert_eq!(reply, status("OK")),
-                                None => break,
-                            }
-                            done += 1;
-                        }
-                        done
-                    })
-                })
-                .collect();
-            let syncs = || fs::read_to_string(&log).unwrap_or_default().lines().count() as u64;
-            let before = syncs();
-            wait_until("a slow fsync to end", || syncs() > before);
-            let mut client = server.client();
-            wait_until("the next fsync to start", || client.info("aof_pending_bio_fsync") != "0");
-            let key_count = client.info("db0");
-            wait_until("writes during the fsync", || client.info("db0") != key_count);
-            server.signal(Signal::SIGKILL);
-            server.wait();
-            stop.store(true, Ordering::Relaxed);
-            writers.into_iter().map(|writer| writer.join().unwrap()).collect()
-        });
+    let dir = TempDir::new();
+    let Some(library) = build_preload_library(&dir, STALLED_DISK) else { return };
+    let keys: Vec<String> = (0..2 * WRITERS).map(|number| format!("key:{number}")).collect();
+    let has_no_early_reply = || {
+        // The delay lets the kill precede the write if a reply has not waited for it.
+        let mut server = start_in_fsync(&library, "2");
+        let mut writers = [(); WRITERS].map(|()| server.client());
+        for keys in keys.chunks(WRITERS) {
+            writers.iter_mut().zip(keys).for_each(|(writer, key)| writer.send(&["SET", key, "value"]));
+            writers.iter_mut().for_each(|writer| assert_eq!(writer.reply(), status("OK")));
+        }
+        let info = writers[0].call(&["INFO", "persistence"]).text();
+        server.signal(Signal::SIGKILL);
+        server.wait();
+        assert!(!info.contains("aof_pending_bio_fsync:0"), "the fsync has ended");
+        let early = info.lines().find_map(|line| line.strip_prefix("aof_early_replies:")?.parse().ok()).unwrap();
         let started = Server::try_start(server.into_dir(), &config("everysec"), &[]);
         let Ok(server) = started else { panic!("the server did not restart") };
         let mut client = server.client();
-        let mut keys = done.into_iter().enumerate().flat_map(|(writer, done)| (0..done).map(move |i| (writer, i)));
-        if keys.all(|(writer, i)| client.call(&["GET", &format!("key:{writer}:{i}")]) == bulk("value")) {
-            return;
-        }
+        let lost = keys.iter().filter(|key| client.call(&["GET", key]) != bulk("value")).count();
+        assert!(lost <= early, "{lost} acknowledged writes are lost, but only {early} replies were early");
+        early == 0
+    };
+    for _ in 0..3 {
+        wait_until("a run without early replies", has_no_early_reply);
     }
-    panic!("every attempt lost acknowledged writes");
+}
+
+#[test]
+fn replies_that_precede_a_slow_everysec_write_are_counted() {
+    let dir = TempDir::new();
+    let Some(library) = build_preload_library(&dir, STALLED_DISK) else { return };
+    let server = start_in_fsync(&library, "200");
+    let mut client = server.client();
+    wait_until("an early reply", || {
+        assert_eq!(client.call(&["SET", "key", "value"]), status("OK"));
+        client.info("aof_early_replies") != "0"
+    });
+    wait_until("the count to stay 0 after the write", || {
+        client.call(&["CONFIG", "RESETSTAT"]);
+        client.info("aof_early_replies") == "0"
+    });
 }

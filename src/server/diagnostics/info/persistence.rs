@@ -140,6 +140,7 @@ fn append_only_growth(srv: &Server, out: &mut InfoWriter) {
         ("aof_buffer_length", aof.buffer_len() as u64),
         ("aof_pending_bio_fsync", srv.bio.pending(JobKind::Fsync) as u64),
         ("aof_delayed_fsync", aof.aof_delayed_fsync),
+        ("aof_early_replies", aof.early_replies()),
         ("aof_bootstrapped_from_rdb", aof.aof_bootstrapped_from_rdb as u64),
     ]);
 }

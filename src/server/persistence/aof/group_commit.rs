@@ -59,6 +59,9 @@ pub(super) struct GroupCommit {
     spare: Vec<u8>,
     /// Deadline for submitting the batch that is being accumulated, in monotonic nanoseconds.
     submit_deadline: Option<u64>,
+    /// The replies that were released because a write exceeded `HOLD_NS`. Those that one client gets in one event loop
+    /// iteration count as one.
+    pub early_replies: u64,
 }
 
 #[derive(Debug)]
@@ -109,6 +112,11 @@ impl GroupCommit {
 }
 
 impl Aof {
+    /// Returns the INFO field `aof_early_replies`.
+    pub(in crate::server) fn early_replies(&self) -> u64 {
+        self.group_commit.early_replies
+    }
+
     fn disable_group_commit(&mut self, error: &io::Error, for_ns: u64) -> Option<WriteBatch> {
         log::warn!("The AOF writer thread is unavailable: {}. Writing from the main thread instead.", reason(error));
         self.group_commit.disabled_until = clock::monotonic_ns().saturating_add(for_ns);
@@ -183,7 +191,9 @@ impl Server {
             if !self.batch_wait_is_over() {
                 return true;
             }
-            if self.persistence.aof.group_commit.in_progress() {
+            let group_commit = &mut self.persistence.aof.group_commit;
+            if group_commit.in_progress() {
+                group_commit.early_replies += (group_commit.held.count() + self.clients.writers()) as u64;
                 return false;
             }
         }
