@@ -184,6 +184,7 @@ pub const COUNTERS: &[Row] = &[
     ("redis_client_query_buffer_limit_disconnections_total", "client_query_buffer_limit_disconnections", "clients closed for a full input buffer"),
     ("redis_client_output_buffer_limit_disconnections_total", "client_output_buffer_limit_disconnections", "clients closed for a full output buffer"),
     ("redis_client_unread_output_disconnections_total", "client_unread_output_disconnections", "clients closed because their unread output would have evicted keys"),
+    ("redis_client_pipeline_suspensions_total", "client_pipeline_suspensions", "pipelines suspended because their unread output would have evicted keys"),
     ("redis_acl_access_denied_auth_total", "acl_access_denied_auth", "failed authentications"),
     ("redis_acl_access_denied_cmd_total", "acl_access_denied_cmd", "calls denied because of the command"),
     ("redis_acl_access_denied_key_total", "acl_access_denied_key", "calls denied because of a key"),

@@ -1,4 +1,5 @@
-//! Clients that read their replies late or never: their commands still run, and their output does not empty a cache.
+//! Clients that read their replies late or never: ordinary ones are treated as on Redis, and the output of the others
+//! does not empty a cache.
 
 use std::time::{Duration, Instant};
 
@@ -6,6 +7,12 @@ use crate::harness::{Client, Reply, Server, bulk, encode_request, status, wait_u
 
 const CACHE_KEYS: i64 = 60_000;
 const PAGE_BYTES: usize = 8000;
+/// The replies to this many GETs of `page` exceed the free memory of `cache` by far more than the tolerated quarter.
+const MANY_PAGES: usize = 12_000;
+/// The memory of `cache` with the tolerated amount of unread output, and a margin for the last replies.
+const TOLERATED_MEMORY: i64 = 130 << 20;
+/// How long the server waits before it closes a client or evicts keys.
+const GRACE: Duration = Duration::from_secs(10);
 
 /// Starts a server with the key `page`, which is too short for a zero-copy reply.
 fn server_with_page(config: &str) -> (Server, Client) {
@@ -24,6 +31,23 @@ fn cache(config: &str) -> (Server, Client) {
     let (server, mut admin) = server_with_page(&format!("maxmemory 100mb\nmaxmemory-policy allkeys-lru\n{config}"));
     assert_eq!(admin.call(&["DEBUG", "POPULATE", &CACHE_KEYS.to_string(), "key", "1000"]), status("OK"));
     (server, admin)
+}
+
+/// Starts a cache that is at its limit, with the list `export` of `megabytes` MB. Only its other keys can be evicted.
+fn full_cache(megabytes: usize) -> (Server, Client) {
+    let (server, mut admin) = server_with_page("maxmemory 100mb\nmaxmemory-policy volatile-lru\n");
+    let element = "e".repeat(1 << 20);
+    (0..megabytes).for_each(|_| _ = admin.call(&["RPUSH", "export", &element]));
+    for n in 0..(101 - megabytes) * 16 {
+        assert_eq!(admin.call(&["SET", &format!("key:{n}"), &element[..64 << 10], "EX", "3600"]), status("OK"));
+    }
+    assert!(number(&mut admin, "evicted_keys") > 0);
+    admin.call(&["CONFIG", "RESETSTAT"]);
+    (server, admin)
+}
+
+fn wait_for_suspension(admin: &mut Client, count: i64) {
+    wait_until("a pipeline to be suspended", || number(admin, "client_pipeline_suspensions") >= count);
 }
 
 fn number(admin: &mut Client, field: &str) -> i64 {
@@ -52,7 +76,7 @@ fn large_transaction() -> Vec<u8> {
 
 fn assert_cache_survives_by_closing_clients(server: &Server, admin: &mut Client) {
     wait_until("clients to be closed", || number(admin, "client_unread_output_disconnections") > 0);
-    wait_until("memory to be within the limit", || number(admin, "used_memory") <= 100 << 20);
+    wait_until("memory to be near the limit", || number(admin, "used_memory") <= TOLERATED_MEMORY);
     assert_eq!(admin.call(&["SET", "one-more", "v"]), status("OK"));
     assert_eq!(number(admin, "evicted_keys"), 0);
     assert!(server.log().contains("Closing a client that does not read its"));
@@ -67,9 +91,8 @@ fn late_readers_of_a_pipeline_evict_no_keys_and_get_every_reply() {
         let started = Instant::now();
         let mut readers = clients_after_sending(&server, 10, &repeated(&["GET", "value"], count));
         assert_eq!(admin.call(&["SET", "one-more", "v"]), status("OK"));
-        // The server resumes the pipeline of a client that has read nothing for 8 seconds.
         let used = number(&mut admin, "used_memory");
-        assert!(used < 80 << 20 || started.elapsed() >= Duration::from_secs(8), "{used}");
+        assert!(used < 145 << 20 || started.elapsed() >= GRACE, "{used}");
         for _ in 0..count {
             readers.iter_mut().for_each(|reader| assert!(reader.reply() == bulk(&value)));
         }
@@ -78,56 +101,128 @@ fn late_readers_of_a_pipeline_evict_no_keys_and_get_every_reply() {
 }
 
 #[test]
-fn client_that_never_reads_has_all_its_commands_executed() {
-    let requests = [repeated(&["GET", "page"], 20_000), encode_request(&["INCR", "done"])].concat();
-    // The 160 MB of replies do not fit into the cache, so that server closes the client before the INCR.
-    for (server, _) in [server_with_page("timeout 1\n"), cache("")] {
-        let _client = clients_after_sending(&server, 1, &requests);
-        wait_until("the last command", || server.client().call(&["GET", "done"]) == bulk("1"));
-        assert_eq!(number(&mut server.client(), "evicted_keys"), 0);
+fn pipeline_is_not_suspended_unless_its_output_would_evict_many_keys() {
+    let cases = [
+        ("maxmemory 0\n", "page", MANY_PAGES),
+        ("maxmemory-close-unread-clients no\n", "page", MANY_PAGES),
+        ("maxmemory-policy noeviction\n", "page", MANY_PAGES),
+        ("", "page", 5000),
+        ("", "zero-copy", 500),
+        // The server itself holds these replies back. The requests fit into one read.
+        ("appendonly yes\nappendfsync always\nmaxmemory 70mb\n", "list", 40),
+    ];
+    for (config, key, count) in cases {
+        let (server, mut admin) = cache(config);
+        admin.call(&["SET", "zero-copy", &"z".repeat(1 << 20)]);
+        admin.call(&["RPUSH", "list", &"l".repeat(1 << 20)]);
+        let reads = if key == "list" { repeated(&["LINDEX", key, "0"], count) } else { repeated(&["GET", key], count) };
+        let _client = clients_after_sending(&server, 1, &[reads, encode_request(&["ECHO", "last"])].concat());
+        wait_until("the last command", || admin.call(&["INFO", "commandstats"]).text().contains("cmdstat_echo"));
+        assert_eq!(number(&mut admin, "client_pipeline_suspensions"), 0, "{config} {key}");
     }
+}
+
+#[test]
+fn short_commands_do_not_wait_for_one_large_reply() {
+    let (server, mut admin) = full_cache(50);
+    let mut client = clients_after_sending(&server, 1, &encode_request(&["LRANGE", "export", "0", "-1"])).remove(0);
+    for count in 1..=20 {
+        client.send(&["INCR", "renewals"]);
+        wait_until("the INCR", || admin.call(&["GET", "renewals"]) == bulk(&count.to_string()));
+    }
+    assert_eq!(number(&mut admin, "client_pipeline_suspensions"), 0);
+}
+
+#[test]
+fn closed_client_has_no_further_command_executed() {
+    let (server, mut admin) = cache("");
+    let requests = [repeated(&["GET", "page"], MANY_PAGES), encode_request(&["INCR", "orders"])].concat();
+    let _client = clients_after_sending(&server, 1, &requests);
+    wait_until("CLIENT LIST to show the suspension", || admin.call(&["CLIENT", "LIST"]).text().contains(" flags=w "));
+    assert_eq!(number(&mut admin, "client_pipeline_suspensions"), 1);
+    assert_cache_survives_by_closing_clients(&server, &mut admin);
+    wait_until("the client to be freed", || number(&mut admin, "connected_clients") == 1);
+    assert_eq!(admin.call(&["GET", "orders"]), Reply::Nil);
+}
+
+#[test]
+fn client_that_keeps_sending_is_not_closed_and_waits_for_a_bounded_time() {
+    let (server, mut admin) = full_cache(0);
+    let requests = [repeated(&["GET", "page"], 7000), encode_request(&["INCR", "done"])].concat();
+    let mut client = clients_after_sending(&server, 1, &requests).remove(0);
+    wait_for_suspension(&mut admin, 1);
+    wait_until("the pipeline to continue", || {
+        client.send(&["PING"]);
+        admin.call(&["GET", "done"]) == bulk("1")
+    });
+    (0..7000).for_each(|_| assert!(client.reply() == bulk(&page())));
+    assert_eq!(number(&mut admin, "client_unread_output_disconnections"), 0);
+}
+
+#[test]
+fn steady_reader_and_paused_clients_with_less_output_survive_a_server_stall() {
+    let (server, mut admin) = full_cache(60);
+    let _paused = clients_after_sending(&server, 1, &encode_request(&["LRANGE", "export", "0", "9"]));
+    let mut reader = clients_after_sending(&server, 1, &encode_request(&["LRANGE", "export", "0", "-1"])).remove(0);
+    admin.call(&["PING"]);
+    admin.send(&["DEBUG", "SLEEP", &(GRACE.as_secs() + 1).to_string()]);
+    admin.wait_until_read();
+    _ = reader.skip_bytes(500_000);
+    assert_eq!(admin.reply(), status("OK"));
+    // The allowance alone evicts about 100 keys. Further evictions show that the grace period has ended.
+    wait_until("the output to evict keys", || {
+        _ = reader.skip_bytes(20_000);
+        number(&mut admin, "evicted_keys") > 200
+    });
+    assert_eq!(number(&mut admin, "client_unread_output_disconnections"), 0);
 }
 
 #[test]
 fn client_that_closes_after_sending_has_all_its_commands_executed() {
     let (server, mut admin) = cache("");
-    let requests = [encode_request(&["GET", "page"]), encode_request(&["INCR", "count"])].concat().repeat(5000);
-    drop(clients_after_sending(&server, 1, &requests));
-    wait_until("the last command", || admin.call(&["GET", "count"]) == bulk("5000"));
+    let requests = [encode_request(&["GET", "page"]), encode_request(&["INCR", "count"])].concat().repeat(MANY_PAGES);
+    let client = clients_after_sending(&server, 1, &requests);
+    wait_for_suspension(&mut admin, 1);
+    drop(client);
+    wait_until("the last command", || admin.call(&["GET", "count"]) == bulk(&MANY_PAGES.to_string()));
     wait_until("the client to be freed", || number(&mut admin, "connected_clients") == 1);
 }
 
 #[test]
 fn client_that_half_closes_after_sending_gets_every_reply() {
-    let (server, _) = server_with_page("");
-    let mut client = clients_after_sending(&server, 1, &repeated(&["GET", "page"], 5000)).remove(0);
+    let (server, mut admin) = cache("");
+    let mut client = clients_after_sending(&server, 1, &repeated(&["GET", "page"], MANY_PAGES)).remove(0);
+    wait_for_suspension(&mut admin, 1);
     client.half_close();
-    (0..5000).for_each(|_| assert!(client.reply() == bulk(&page())));
+    (0..MANY_PAGES).for_each(|_| assert!(client.reply() == bulk(&page())));
     assert_eq!(client.read_until_closed(), b"");
 }
 
 #[test]
 fn client_may_send_a_whole_pipeline_before_it_reads() {
     // The input that waits for a suspended pipeline does not count against the query buffer limit.
-    let (server, _) = server_with_page("client-query-buffer-limit 1mb\n");
+    let (server, mut admin) = full_cache(0);
+    admin.call(&["CONFIG", "SET", "client-query-buffer-limit", "1mb"]);
     let value = |round: usize| format!("{round:08}").repeat(if round.is_multiple_of(1000) { 12_500 } else { 100 });
     let round = |round| [encode_request(&["SET", "k", &value(round)]), encode_request(&["GET", "k"])].concat();
     let mut client = server.client();
-    client.send_raw(&(0..30_000).flat_map(round).collect::<Vec<_>>());
-    (0..30_000).for_each(|round| assert!(client.reply() == status("OK") && client.reply() == bulk(&value(round))));
+    client.send_raw(&(0..50_000).flat_map(round).collect::<Vec<_>>());
+    wait_for_suspension(&mut admin, 1);
+    (0..50_000).for_each(|round| assert!(client.reply() == status("OK") && client.reply() == bulk(&value(round))));
 }
 
 #[test]
 fn blocking_command_in_a_suspended_pipeline_keeps_the_order() {
-    let (server, mut admin) = server_with_page("");
-    let gets = repeated(&["GET", "page"], 3000);
+    let (server, mut admin) = cache("");
+    let gets = repeated(&["GET", "page"], MANY_PAGES);
     let requests = [&gets[..], &encode_request(&["BLPOP", "list", "0"]), &gets, &encode_request(&["PING"])].concat();
     let mut client = clients_after_sending(&server, 1, &requests).remove(0);
-    (0..3000).for_each(|_| assert!(client.reply() == bulk(&page())));
+    wait_for_suspension(&mut admin, 1);
+    (0..MANY_PAGES).for_each(|_| assert!(client.reply() == bulk(&page())));
     wait_until("the client to block", || number(&mut admin, "blocked_clients") == 1);
     admin.call(&["RPUSH", "list", "item"]);
     assert_eq!(client.reply().list(), [bulk("list"), bulk("item")]);
-    (0..3000).for_each(|_| assert!(client.reply() == bulk(&page())));
+    (0..MANY_PAGES).for_each(|_| assert!(client.reply() == bulk(&page())));
     assert_eq!(client.reply(), status("PONG"));
 
     drop(clients_after_sending(&server, 1, &requests));
@@ -163,7 +258,7 @@ fn unread_messages_close_subscribers_instead_of_evicting_keys() {
 fn unread_replies_with_overwritten_values_close_clients_instead_of_evicting_keys() {
     let (server, mut admin) = cache("");
     let (value, mut clients) = ("v".repeat(12 << 20), Vec::new());
-    for _ in 0..5 {
+    for _ in 0..7 {
         assert_eq!(admin.call(&["SET", "large", &value]), status("OK"));
         clients.extend(clients_after_sending(&server, 1, &encode_request(&["GETDEL", "large"])));
     }
@@ -190,25 +285,26 @@ fn unread_output_closes_no_client_without_an_eviction_policy() {
 }
 
 #[test]
-fn input_of_a_suspended_pipeline_does_not_fill_the_cache() {
-    let (server, mut admin) = cache("maxmemory-policy noeviction\n");
+fn suspended_pipeline_continues_when_its_input_exceeds_its_output() {
+    let (server, mut admin) = full_cache(0);
     let value = "v".repeat(1 << 20);
-    admin.call(&["SET", "large", &value]);
-    let requests = [repeated(&["GET", "large"], 200), repeated(&["SET", "other", &value], 60)].concat();
+    let requests = [repeated(&["GET", "page"], 5000), repeated(&["SET", "other", &value], 150)].concat();
     let mut client = clients_after_sending(&server, 1, &requests).remove(0);
-    assert!(number(&mut admin, "used_memory") < 80 << 20);
-    (0..200).for_each(|_| assert!(client.reply() == bulk(&value)));
-    (0..60).for_each(|_| assert_eq!(client.reply(), status("OK")));
+    wait_for_suspension(&mut admin, 1);
+    assert!(number(&mut admin, "used_memory") < 190 << 20);
+    (0..5000).for_each(|_| assert!(client.reply() == bulk(&page())));
+    (0..150).for_each(|_| assert_eq!(client.reply(), status("OK")));
 }
 
 #[test]
 fn suspended_pipeline_waits_for_a_slow_script_instead_of_getting_busy_errors() {
     let (server, mut admin) = cache("busy-reply-threshold 10\n");
-    let mut client = clients_after_sending(&server, 1, &repeated(&["GET", "page"], 3000)).remove(0);
+    let mut client = clients_after_sending(&server, 1, &repeated(&["GET", "page"], MANY_PAGES)).remove(0);
+    wait_for_suspension(&mut admin, 1);
     let _runner = clients_after_sending(&server, 1, &encode_request(&["EVAL", "while true do end", "0"]));
     wait_until("the script to be busy", || admin.call(&["PING"]) != status("PONG"));
     std::thread::scope(|scope| {
-        scope.spawn(|| (0..3000).for_each(|_| assert!(client.reply() == bulk(&page()))));
+        scope.spawn(|| (0..MANY_PAGES).for_each(|_| assert!(client.reply() == bulk(&page()))));
         // Each of these replies takes an event loop iteration, in which the server also serves the reader.
         (0..500).for_each(|_| _ = admin.call(&["PING"]));
         assert_eq!(admin.call(&["SCRIPT", "KILL"]), status("OK"));
@@ -217,10 +313,14 @@ fn suspended_pipeline_waits_for_a_slow_script_instead_of_getting_busy_errors() {
 
 #[test]
 fn idle_timeout_closes_a_suspended_client_after_its_quit() {
-    let (server, _) = server_with_page("timeout 1\n");
-    let requests = [repeated(&["GET", "page"], 3000), encode_request(&["QUIT"]), repeated(&["PING"], 10_000)].concat();
+    let (server, mut admin) = cache("");
+    let requests =
+        [repeated(&["GET", "page"], MANY_PAGES), encode_request(&["QUIT"]), repeated(&["PING"], 10_000)].concat();
     let _client = clients_after_sending(&server, 1, &requests);
-    let is_listed = || server.client().call(&["CLIENT", "LIST"]).text().contains("tot-cmds=3001");
+    wait_for_suspension(&mut admin, 1);
+    // Without a limit, the pipeline continues.
+    admin.call(&["CONFIG", "SET", "timeout", "1", "maxmemory", "0"]);
+    let is_listed = || server.client().call(&["CLIENT", "LIST"]).text().contains("cmd=quit");
     wait_until("QUIT to run", || server.client().call(&["INFO", "commandstats"]).text().contains("cmdstat_quit"));
     wait_until("the client to be closed", || !is_listed());
 }
@@ -242,12 +342,12 @@ fn eviction_of_values_that_unread_replies_refer_to_stops_at_the_allowance() {
 
 #[test]
 fn slow_readers_do_not_keep_the_server_far_above_maxmemory() {
-    let (server, mut admin) = cache("");
-    let mut clients = clients_after_sending(&server, 10, &large_transaction());
-    wait_until("clients to be closed", || {
-        // A read of a closed client fails, which is expected.
-        clients.iter_mut().for_each(|client| _ = client.skip_bytes(20_000));
-        number(&mut admin, "client_unread_output_disconnections") >= 3
+    let (server, mut admin) = full_cache(20);
+    let mut clients = clients_after_sending(&server, 4, &encode_request(&["LRANGE", "export", "0", "-1"]));
+    wait_until("the replies", || number(&mut admin, "used_memory") > TOLERATED_MEMORY);
+    wait_until("memory to be near the limit", || {
+        clients.iter_mut().for_each(|client| _ = client.skip_bytes(2000));
+        number(&mut admin, "used_memory") <= TOLERATED_MEMORY
     });
-    assert_eq!(number(&mut admin, "evicted_keys"), 0);
+    assert_eq!(number(&mut admin, "client_unread_output_disconnections"), 0);
 }

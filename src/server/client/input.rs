@@ -430,13 +430,13 @@ impl Server {
         let mut partial = self.clients[client_index].partial.take();
         let mut reply = self.take_reply(client_index);
         self.exec.input_len = buf.len() + partial.as_ref().map_or(0, |partial| partial.big_arg_bytes());
-        let (mut at, mut suspend_at) = (0, self.clients[client_index].suspend_at(&self.config, &reply));
+        let (mut at, mut check_at) = (0, self.clients[client_index].first_suspend_check(&reply));
         loop {
             let limits = self.clients.request_limits(&self.acl, &self.config, client_index);
             let progress = request::parse(buf, at, &mut partial, limits, batch);
             prefetcher.prepare(&self.registry, &self.ks.db(self.clients[client_index].db).entries, buf, batch);
             at = progress.consumed;
-            if let Some(end) = self.run_batch(client_index, buf, (batch, prefetcher), &mut reply, &mut suspend_at, fx) {
+            if let Some(end) = self.run_batch(client_index, buf, (batch, prefetcher), &mut reply, &mut check_at, fx) {
                 // The commands that were parsed but not run are parsed again when the client resumes.
                 partial = None;
                 at = end;
@@ -460,15 +460,15 @@ impl Server {
     }
 
     /// Runs a batch of commands. Returns `Some(end)` if the client blocked, closed or was suspended before the batch
-    /// ended, where `end` is the offset of the first byte that the caller must keep. The pipeline is suspended when the
-    /// length of `reply` reaches `suspend_at`.
+    /// ended, where `end` is the offset of the first byte that the caller must keep. The pipeline may be suspended when
+    /// the length of `reply` reaches `check_at`.
     fn run_batch(
         &mut self,
         client_index: ClientIndex,
         buf: &[u8],
         (batch, prefetcher): (&mut Batch, &Prefetcher),
         reply: &mut ReplyBuf,
-        suspend_at: &mut usize,
+        check_at: &mut usize,
         fx: &mut Effects,
     ) -> Option<usize> {
         let (mut requests, mut stopped_at) = (0, None);
@@ -488,13 +488,12 @@ impl Server {
                 stopped_at = Some(batch.command(i).end as usize);
                 break;
             }
-            if reply.len() >= *suspend_at {
-                if self.clients.can_suspend(&self.config, client_index) {
-                    self.clients[client_index].suspend(&buf[batch.command(i).end as usize..]);
+            if reply.len() >= *check_at {
+                if suspend::suspend_if_needed(self, client_index, reply, &buf[batch.command(i).end as usize..]) {
                     stopped_at = Some(buf.len());
                     break;
                 }
-                *suspend_at = usize::MAX;
+                *check_at = suspend::next_check(reply);
             }
         }
         self.clients[client_index].requests += requests;

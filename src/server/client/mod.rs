@@ -96,7 +96,7 @@ pub struct Client {
     /// Query buffer that holds an incomplete command.
     pub input: Vec<u8>,
     pub partial: Option<Box<Partial>>,
-    /// Present while the pipeline is suspended because of unsent replies.
+    /// Present while the pipeline is suspended because of unsent replies, and until it has caught up with its input.
     pub deferred: Option<Box<DeferredInput>>,
     pub reply: ReplyBuf,
     /// True while one of this client's requests is running and its reply buffer has been moved out by `take_reply`. The
@@ -127,8 +127,8 @@ pub struct Client {
     pub last_seen_ms: u64,
     /// When the soft output limit was first exceeded, in monotonic milliseconds, or 0 if it is not exceeded.
     pub soft_limit_since_ms: u64,
-    /// When a write found the socket full, in monotonic milliseconds, or 0 if the socket has accepted data since.
-    pub stalled_since_ms: u64,
+    /// The amount of unsent output at which the pipeline is suspended. See `suspend::suspend_if_needed`.
+    pub suspend_at: usize,
 }
 
 impl Client {
@@ -165,7 +165,7 @@ impl Client {
             created_ms: now_ms,
             last_seen_ms: now_ms,
             soft_limit_since_ms: 0,
-            stalled_since_ms: 0,
+            suspend_at: usize::MAX,
         }
     }
 
@@ -191,11 +191,6 @@ impl Client {
     /// Returns the number of bytes waiting to be written.
     pub fn output_len(&self) -> usize {
         self.reply.len() - self.reply.sent
-    }
-
-    /// Returns how long the client has not read any output, or `None` if its socket is not known to be full.
-    fn stalled_ms(&self, now_ms: u64) -> Option<u64> {
-        (self.stalled_since_ms != 0).then(|| now_ms.saturating_sub(self.stalled_since_ms))
     }
 
     /// Returns true if the client's output is to be written at the end of this event loop iteration.
@@ -366,6 +361,7 @@ impl Server {
         let sendable = self.sendable_output(client_index);
         let client = &mut self.clients[client_index];
         if sendable == client.reply.sent && client.output_len() > 0 {
+            self.clients.resume_if_read(client_index, true);
             return true;
         }
         self.stats.writes_processed += 1;
@@ -380,16 +376,11 @@ impl Server {
                 Ok(IoStatus::Bytes(n)) => {
                     client.reply.advance(n);
                     left -= n;
-                    (client.last_seen_ms, client.stalled_since_ms) = (now_ms, 0);
+                    client.last_seen_ms = now_ms;
                     client.sent += n as u64;
                     self.stats.net_output_bytes += n as u64;
                 }
-                Ok(_) => {
-                    client.flags.insert(Flags::WRITE_BLOCKED);
-                    if client.stalled_since_ms == 0 {
-                        client.stalled_since_ms = now_ms.max(1);
-                    }
-                }
+                Ok(_) => client.flags.insert(Flags::WRITE_BLOCKED),
                 Err(_) if client.deferred.is_some() => {
                     self.clients.disconnect_suspended(client_index);
                     return false;
@@ -409,9 +400,7 @@ impl Server {
                 self.clients.close_asap(client_index);
             }
         }
-        if self.clients[client_index].deferred.is_some() {
-            self.clients.resume_if_read(client_index);
-        }
+        self.clients.resume_if_read(client_index, is_held);
         if self.clients[client_index].flags.contains(Flags::REPLICA) {
             self.write_replica(client_index);
         }

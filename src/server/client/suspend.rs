@@ -1,12 +1,10 @@
-//! Suspends the pipeline of a client that has many unsent replies.
+//! Suspends a pipeline whose replies keep growing while unsent output overflows (see `unread`).
 //!
-//! Replies can be far larger than their requests, so a pipeline stops at a certain amount of unsent replies
-//! and continues when the client has read them. The server keeps reading the socket meanwhile and stores the input in
-//! a `DeferredInput`, because many clients send a whole pipeline before they read.
+//! The server keeps reading the socket meanwhile and stores the input in a `DeferredInput`, because many clients send a
+//! whole pipeline before they read.
 //!
-//! Invariants: every command that has been received is executed, unless an administrator kills the client or stops the
-//! server first. The pipeline also continues if the client has read nothing for a bounded time, if the deferred input
-//! takes more memory than the replies, or if the connection breaks.
+//! Invariants: a pipeline waits only while its client has output that it could read, and no longer than the grace period
+//! of the overflow. Every command that has been received is executed, unless the server closes the client or stops.
 //! Deferred input comes after the bytes in `Client::input`.
 //!
 //! Counterpart in C Redis: none.
@@ -15,27 +13,20 @@ use std::collections::VecDeque;
 
 use super::buffers::READ_SIZE;
 use super::clients::Clients;
-use super::{Client, Flags};
+use super::{Client, Flags, unread};
 use crate::call::ClientIndex;
-use crate::config::Config;
+use crate::config::AppendFsync;
 use crate::net::stream::IoStatus;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
-use crate::sys::alloc;
 
-/// A pipeline is suspended when its unsent replies reach `1 / SUSPEND_SHARE` of `maxmemory`, within these bounds. Many
-/// suspended clients then fit into a small cache. The upper bound is faster, because it needs fewer writes.
-const SUSPEND_SHARE: u64 = 400;
-const SUSPEND_MIN: u64 = 256 << 10;
-const SUSPEND_MAX: u64 = 2 << 20;
+/// A pipeline is suspended only if its output retains `1 / SUSPEND_SHARE` of `maxmemory`.
+const SUSPEND_SHARE: usize = 100;
+/// A pipeline is suspended only if its output has grown by this many bytes during the overflow. Commands with short
+/// replies, such as the renewal of a lock, therefore do not wait for one large reply.
+const SUSPEND_GROWTH: usize = 256 << 10;
 /// A suspended pipeline continues when fewer bytes than this are unsent.
 const RESUME_OUTPUT: usize = 64 * 1024;
-/// How long a client may read nothing before its pipeline continues anyway, in milliseconds. The longer time applies
-/// when at least half of `maxmemory` is used, because further replies could then evict keys.
-const MAX_STALL_MS: u64 = 1000;
-const MAX_STALL_NEAR_LIMIT_MS: u64 = 8000;
-/// An output limit of up to `1 / LOW_LIMIT_SHARE` of `maxmemory` takes the place of suspension.
-const LOW_LIMIT_SHARE: u64 = 4;
 
 /// The unparsed input of a client whose pipeline is suspended.
 #[derive(Debug, Default)]
@@ -43,6 +34,8 @@ pub struct DeferredInput {
     /// The input, in pieces of at most `READ_SIZE` bytes, so that resuming never moves the rest.
     chunks: VecDeque<Vec<u8>>,
     len: usize,
+    /// False while the pipeline runs the input that has accumulated.
+    is_suspended: bool,
     /// True if the socket has no more input, because of EOF or an error.
     has_ended: bool,
     /// True if the connection is broken. The remaining commands run, and their replies are discarded.
@@ -74,17 +67,14 @@ impl Client {
         self.deferred.as_ref().map_or(0, |deferred| deferred.len)
     }
 
-    /// Returns the length of `reply`, the client's reply buffer, at which the pipeline that is about to run stops.
-    #[inline]
-    pub(super) fn suspend_at(&self, config: &Config, reply: &ReplyBuf) -> usize {
-        let share = if config.maxmemory == 0 { SUSPEND_MAX } else { config.maxmemory / SUSPEND_SHARE };
-        share.clamp(SUSPEND_MIN, SUSPEND_MAX) as usize + if self.deferred.is_some() { reply.len() } else { reply.sent }
+    pub fn is_suspended(&self) -> bool {
+        self.deferred.as_ref().is_some_and(|deferred| deferred.is_suspended)
     }
 
-    /// Suspends the pipeline. `rest` is the input that follows the last command that has run.
-    #[cold]
-    pub(super) fn suspend(&mut self, rest: &[u8]) {
-        self.deferred.get_or_insert_default().push_front(rest);
+    /// Returns the length of `reply`, the client's reply buffer, at which a pipeline first calls `suspend_if_needed`.
+    #[inline]
+    pub(super) fn first_suspend_check(&self, reply: &ReplyBuf) -> usize {
+        SUSPEND_GROWTH + if self.deferred.is_some() { reply.len() } else { reply.sent }
     }
 
     pub(in crate::server) fn discards_replies(&self) -> bool {
@@ -92,62 +82,91 @@ impl Client {
     }
 }
 
-impl Clients {
-    /// Returns true if the client's pipeline may be suspended. A client with a configured limit on its output is exempt,
-    /// so that the limit closes it at the same point as on Redis, unless that limit is too high to protect the dataset.
-    #[cold]
-    pub(super) fn can_suspend(&self, config: &Config, client_index: ClientIndex) -> bool {
-        let client = &self[client_index];
-        let own = config.output_limit(client.class());
-        let limit =
-            [own.hard, own.soft, config.maxmemory_clients_bytes()].into_iter().filter(|bytes| *bytes != 0).min();
-        let has_low_limit =
-            limit.is_some_and(|bytes| config.maxmemory == 0 || bytes <= config.maxmemory / LOW_LIMIT_SHARE);
-        !has_low_limit && !client.flags.intersects(Flags::REPLICA | Flags::IMPORT)
-    }
+/// Returns the length of `reply` at which a pipeline calls `suspend_if_needed` again. A call can visit all unsent
+/// blocks, so the interval grows with the output.
+pub(super) fn next_check(reply: &ReplyBuf) -> usize {
+    reply.len() + SUSPEND_GROWTH.max((reply.len() - reply.sent) / 16)
+}
 
-    /// Shuts down the connection of a suspended client. The client is freed once its remaining commands have run.
+/// Returns true if it has suspended the client's running pipeline. `rest` is the input after the last command that ran.
+#[cold]
+pub(super) fn suspend_if_needed(srv: &mut Server, client_index: ClientIndex, reply: &ReplyBuf, rest: &[u8]) -> bool {
+    let client = &mut srv.clients[client_index];
+    let holds_replies = srv.config.appendonly && srv.config.appendfsync == AppendFsync::Always
+        || srv.replication.group.held.is_on()
+        || srv.replication.lease.held.is_on();
+    // If the server holds replies back, only a full socket shows that the client causes the delay.
+    let may_be_late = !holds_replies || client.flags.contains(Flags::WRITE_BLOCKED);
+    let is_candidate = srv.evict.unread.suspends_pipelines()
+        && may_be_late
+        && !client.flags.intersects(unread::EXEMPT)
+        && reply.retained_bytes() >= unread::memory_limit(&srv.config) / SUSPEND_SHARE;
+    if !is_candidate {
+        client.suspend_at = usize::MAX;
+        return false;
+    }
+    let unsent = reply.len() - reply.sent;
+    client.suspend_at = client.suspend_at.min(unsent + SUSPEND_GROWTH);
+    if unsent < client.suspend_at {
+        return false;
+    }
+    srv.stats.pipeline_suspensions += u64::from(client.deferred.is_none());
+    let deferred = client.deferred.get_or_insert_default();
+    deferred.push_front(rest);
+    deferred.is_suspended = true;
+    true
+}
+
+impl Clients {
+    /// Handles the broken connection of a client with deferred input. Redis would have run those commands already, so
+    /// they still run, and the client is freed afterwards.
     pub(super) fn disconnect_suspended(&mut self, client_index: ClientIndex) {
         let client = &mut self[client_index];
         client.deferred.get_or_insert_default().discards_replies = true;
         client.stream.shutdown();
         client.flags.remove(Flags::WRITE_BLOCKED);
-        client.stalled_since_ms = 0;
         self.schedule_write(client_index);
         self.schedule_read(client_index);
     }
 
-    /// Resumes a suspended pipeline if the client has read enough of its replies. Called after each write.
+    /// Resumes a suspended pipeline if the client has read enough of its replies, or all that the server does not hold
+    /// back. Called after each write.
+    #[inline]
+    pub(super) fn resume_if_read(&mut self, client_index: ClientIndex, is_rest_held: bool) {
+        let client = &self[client_index];
+        if client.deferred.is_some() && (is_rest_held || client.output_len() < RESUME_OUTPUT) {
+            self.resume_pipeline(client_index);
+        }
+    }
+
+    pub(super) fn resume_all_pipelines(&mut self) {
+        let suspended = self.iter().filter(|(_, client)| client.is_suspended());
+        for client_index in suspended.map(|(client_index, _)| client_index).collect::<Vec<_>>() {
+            self.resume_pipeline(client_index);
+        }
+    }
+
     #[cold]
-    pub(super) fn resume_if_read(&mut self, client_index: ClientIndex) {
-        let client = &mut self[client_index];
-        let Some(deferred) = client.deferred.as_ref().filter(|_| client.output_len() < RESUME_OUTPUT) else { return };
-        if deferred.len == 0 && !deferred.has_ended && !deferred.discards_replies {
-            client.deferred = None;
-        } else {
+    fn resume_pipeline(&mut self, client_index: ClientIndex) {
+        if let Some(deferred) = &mut self[client_index].deferred {
+            deferred.is_suspended = false;
             self.schedule_read(client_index);
         }
     }
 }
 
-/// Returns true if a suspended client may run more commands now.
-fn may_continue(srv: &Server, client_index: ClientIndex) -> bool {
-    let client = &srv.clients[client_index];
-    let is_near_limit = srv.config.maxmemory > 0 && alloc::used_memory() as u64 >= srv.config.maxmemory / 2;
-    let max_stall_ms = if is_near_limit { MAX_STALL_NEAR_LIMIT_MS } else { MAX_STALL_MS };
-    let is_ready = client.output_len() < RESUME_OUTPUT
-        // The capacity excludes the strings of zero-copy replies, which usually take no memory of their own.
-        || client.deferred_len() > client.reply.capacity().max(RESUME_OUTPUT)
-        || client.stalled_ms(srv.clock.mono_us() / 1000).is_some_and(|ms| ms >= max_stall_ms)
-        || !srv.clients.can_suspend(&srv.config, client_index);
-    is_ready && !client.flags.intersects(Flags::STOPPED)
+/// Returns true if a client with deferred input may run more commands now.
+fn may_continue(client: &Client) -> bool {
+    // Waiting saves no memory once the requests take more than the replies.
+    let has_much_input = client.deferred_len() > client.reply.capacity().max(RESUME_OUTPUT);
+    (!client.is_suspended() || has_much_input) && !client.flags.intersects(Flags::STOPPED)
 }
 
 /// Takes the place of a socket read for a suspended client. Runs the next piece of its deferred input if the pipeline
 /// may continue, and otherwise adds the socket's input to it.
 #[cold]
 pub(super) fn serve(srv: &mut Server, client_index: ClientIndex) {
-    let may_continue = may_continue(srv, client_index);
+    let may_continue = may_continue(&srv.clients[client_index]);
     if may_continue && srv.clients[client_index].deferred_len() > 0 && srv.between_units().is_none() {
         // These commands may have arrived before the slow script or the load began, so they must not get its error.
         return srv.clients.schedule_read(client_index);
@@ -155,7 +174,13 @@ pub(super) fn serve(srv: &mut Server, client_index: ClientIndex) {
     let client = &mut srv.clients[client_index];
     let Some(deferred) = &mut client.deferred else { return };
     if may_continue && let Some(mut chunk) = deferred.pop_front() {
+        // Running earlier input does not show that the client is alive.
+        let last_seen_ms = client.last_seen_ms;
         srv.consume(client_index, &mut chunk);
+        srv.clients[client_index].last_seen_ms = last_seen_ms;
+        srv.clients.schedule_read(client_index);
+    } else if may_continue && !deferred.has_ended && !deferred.discards_replies {
+        client.deferred = None;
         srv.clients.schedule_read(client_index);
     } else if !deferred.has_ended {
         read_socket(srv, client_index);

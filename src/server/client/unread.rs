@@ -1,18 +1,21 @@
 //! Keeps the output that clients have not read from evicting the dataset (`maxmemory-close-unread-clients`).
 //!
-//! Unsent output counts toward `maxmemory` only up to an allowance, so it can evict only that much of the dataset. If
-//! the rest of it keeps the server above `maxmemory`, the server closes the largest of the clients that do not read.
+//! Unsent output counts toward `maxmemory` only up to an allowance. The rest evicts no keys, so it can take the server
+//! above `maxmemory`. The output *overflows* when it does so by a quarter of `maxmemory`. Growing pipelines are then
+//! suspended (`suspend`). If the overflow outlasts a grace period, the server closes the client with the most output,
+//! provided that this client is stalled. Otherwise the pipelines continue and their output evicts keys, as on Redis.
 //!
-//! Invariants: a client is closed only after a write has found its socket full. Replication links, slot imports and
-//! clients with CLIENT NO-EVICT are never closed, and their output is accounted as on Redis.
+//! Invariants: a client that reads or sends is never closed. Replication links, slot imports and clients with CLIENT
+//! NO-EVICT are neither suspended nor closed, and their output is accounted as on Redis.
 //!
 //! Counterpart in C Redis: none.
 
-use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 
-use super::Flags;
 use super::clients::Clients;
+use super::{Client, Flags};
 use crate::call::ClientIndex;
+use crate::config::Config;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::keys::evict;
@@ -21,137 +24,176 @@ use crate::sys::alloc;
 /// The allowance is `1 / ALLOWANCE_SHARE` of `maxmemory`, but at least `ALLOWANCE_MIN` bytes.
 const ALLOWANCE_SHARE: usize = 20;
 const ALLOWANCE_MIN: usize = 6 << 20;
-/// A client that has read nothing for this many milliseconds may be closed.
-const MAX_STALL_MS: u64 = 2000;
-/// The shorter time that applies when memory exceeds `maxmemory` by more than `1 / URGENT_SHARE` of it.
-const URGENT_STALL_MS: u64 = 250;
-const URGENT_SHARE: usize = 4;
-/// Once memory has been that high for this many milliseconds, clients are closed even if they read.
-const MAX_URGENT_MS: u64 = 1000;
+/// Output overflows when it keeps the server `1 / OVERFLOW_SHARE` of `maxmemory` above that limit.
+const OVERFLOW_SHARE: usize = 4;
+/// How long an overflow may last, in milliseconds. This exceeds the usual pauses for garbage collection.
+const GRACE_MS: u64 = 10_000;
+/// A client is stalled if it has neither read nor sent anything for this long. Socket buffers still fill after an
+/// overflow has begun, so this must be shorter than the grace period.
+const STALL_MS: u64 = GRACE_MS / 2;
 /// The maximum age of a measurement of the unsent output, in milliseconds.
 const MEASUREMENT_MS: u64 = 100;
-const EXEMPT: Flags = Flags::MASTER.union(Flags::REPLICA).union(Flags::IMPORT).union(Flags::NO_EVICT);
-/// Clients whose output grows without any request, so that slow reading does not bound it.
-const RECEIVES_PUSHES: Flags = Flags::SUBSCRIBED.union(Flags::MONITOR);
+pub(super) const EXEMPT: Flags = Flags::MASTER.union(Flags::REPLICA).union(Flags::IMPORT).union(Flags::NO_EVICT);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Overflow {
+    #[default]
+    None,
+    /// The grace period has begun at this monotonic time. Pipelines are suspended.
+    Grace { since_ms: u64 },
+    /// The grace period is over. Pipelines run, and the overflowing output evicts keys.
+    Evicting,
+}
 
 /// The last measurement of the unsent output. Measuring visits every client, so it is repeated only when memory usage
 /// has changed by a part of the allowance, or after `MEASUREMENT_MS`.
 #[derive(Debug, Default)]
 pub struct UnreadOutput {
-    /// The bytes of output beyond the allowance, which do not count toward `maxmemory`.
+    /// The bytes of output that do not count toward `maxmemory`.
     pub not_counted: usize,
     /// The bytes that evictions have freed since the measurement. They hide growth of the output.
     pub evicted_since: usize,
     allocated: usize,
     measured_ms: u64,
-    /// Since when unsent output has kept memory far above `maxmemory` (see `URGENT_SHARE`).
-    urgent_since_ms: Option<u64>,
+    overflow: Overflow,
+    /// When the writes to all full sockets were last retried. Clients are judged as of that time, so that a stall of
+    /// the server itself does not count against them.
+    retried_ms: u64,
 }
 
 impl UnreadOutput {
-    fn needs_measurement(&mut self, limit: usize, allocated: usize, now_ms: u64) -> bool {
+    pub(super) fn suspends_pipelines(&self) -> bool {
+        matches!(self.overflow, Overflow::Grace { .. })
+    }
+
+    fn needs_measurement(&self, limit: usize, allocated: usize, now_ms: u64) -> bool {
         if limit == 0 || allocated <= limit {
-            // Keep the measurement. A full cache crosses its limit at nearly every write.
-            self.urgent_since_ms = None;
-            return false;
+            // Keep the measurement, except to end an overflow. A full cache crosses its limit at nearly every write.
+            return self.overflow != Overflow::None;
         }
         let change = (allocated + self.evicted_since).abs_diff(self.allocated);
         change >= allowance(limit) / 4 || now_ms.saturating_sub(self.measured_ms) >= MEASUREMENT_MS
     }
+
+    fn set_overflow(&mut self, clients: &mut Clients, overflow: Overflow) {
+        if self.suspends_pipelines() && overflow != self.overflow {
+            clients.resume_all_pipelines();
+        }
+        self.overflow = overflow;
+    }
+}
+
+pub(super) fn memory_limit(config: &Config) -> usize {
+    usize::try_from(config.maxmemory).unwrap_or(usize::MAX)
 }
 
 fn allowance(limit: usize) -> usize {
     (limit / ALLOWANCE_SHARE).max(ALLOWANCE_MIN)
 }
 
-/// Measures the unsent output if necessary, and closes clients if it keeps the server above `maxmemory`. `running` is
-/// the reply buffer that the current client's command has taken.
+impl Client {
+    /// Returns the memory that closing this client would free: its unsent output, and the input that waits after it.
+    fn unread_bytes(&self) -> usize {
+        if self.flags.intersects(EXEMPT) { 0 } else { self.reply.retained_bytes() + self.deferred_len() }
+    }
+}
+
+/// Measures the unsent output if necessary. `running` is the reply buffer that the current client's command has taken.
 #[inline]
 pub fn check(srv: &mut Server, running: Option<&ReplyBuf>) {
-    let (limit, allocated) = (usize::try_from(srv.config.maxmemory).unwrap_or(usize::MAX), alloc::used_memory());
+    if srv.evict.unread.needs_measurement(memory_limit(&srv.config), alloc::used_memory(), srv.clock.mono_us() / 1000) {
+        measure(srv, running);
+    }
+}
+
+/// Updates `UnreadOutput`. Returns the bytes of output that must be freed to end the overflow, or 0 if there is none.
+#[cold]
+fn measure(srv: &mut Server, running: Option<&ReplyBuf>) -> usize {
+    let limit = memory_limit(&srv.config);
+    let tolerated = limit / OVERFLOW_SHARE;
     let now_ms = srv.clock.mono_us() / 1000;
-    if srv.evict.unread.needs_measurement(limit, allocated, now_ms) {
-        let urgent_since_ms = srv.evict.unread.urgent_since_ms;
-        srv.evict.unread = UnreadOutput { allocated, measured_ms: now_ms, ..UnreadOutput::default() };
-        // Without evictable keys there is nothing to protect. Writes are then rejected, as on Redis.
-        if srv.config.maxmemory_close_unread_clients && evict::has_evictable_keys(&srv.ks, &srv.config) {
-            let output = measure(&srv.clients, running);
-            srv.evict.unread.not_counted = output.total.saturating_sub(allowance(limit));
-            if srv.evict.unread.not_counted > 0 {
-                close_clients(srv, output, limit, urgent_since_ms);
+    let mut output = 0;
+    // Without evictable keys there is nothing to protect. Writes are then rejected, as on Redis.
+    if limit > 0 && srv.config.maxmemory_close_unread_clients && evict::has_evictable_keys(&srv.ks, &srv.config) {
+        output += srv.clients.iter().map(|(_, client)| client.unread_bytes()).sum::<usize>();
+        output += running.map_or(0, ReplyBuf::retained_bytes);
+    }
+    let beyond_allowance = output.saturating_sub(allowance(limit));
+    let above_limit = srv.used_memory().saturating_sub(srv.mem_not_counted_for_evict()).saturating_sub(limit);
+    let excess = match srv.evict.unread.overflow {
+        _ if above_limit == 0 || !evict::is_active(srv) => 0,
+        // Evictions reduce memory to the tolerated amount, which must not begin another grace period.
+        Overflow::Evicting => beyond_allowance.saturating_sub(tolerated),
+        _ => beyond_allowance.min(above_limit).saturating_sub(tolerated),
+    };
+    let unread = &mut srv.evict.unread;
+    if excess == 0 {
+        unread.set_overflow(&mut srv.clients, Overflow::None);
+    } else if unread.overflow == Overflow::None {
+        unread.set_overflow(&mut srv.clients, Overflow::Grace { since_ms: now_ms });
+    }
+    unread.not_counted = if unread.overflow == Overflow::Evicting { tolerated } else { beyond_allowance };
+    unread.evicted_since = 0;
+    unread.allocated = alloc::used_memory();
+    unread.measured_ms = now_ms;
+    excess
+}
+
+/// Ends an overflow that has outlasted the grace period. Called by cron.
+pub fn cron(srv: &mut Server) {
+    if srv.evict.unread.overflow == Overflow::None {
+        return check(srv, None);
+    }
+    let excess = measure(srv, None);
+    let is_grace_over = match srv.evict.unread.overflow {
+        Overflow::None => return,
+        Overflow::Grace { since_ms } => srv.evict.unread.retried_ms >= since_ms + GRACE_MS,
+        Overflow::Evicting => true,
+    };
+    if is_grace_over && close_stalled_clients(srv, excess) < excess {
+        srv.evict.unread.set_overflow(&mut srv.clients, Overflow::Evicting);
+        srv.evict.running = true;
+    }
+    retry_blocked_writes(&mut srv.clients);
+    srv.evict.unread.retried_ms = srv.clock.mono_us() / 1000;
+}
+
+/// The kernel reports a socket as writable only when a third of its buffer is free. Only a write therefore shows
+/// whether a slow client still reads.
+fn retry_blocked_writes(clients: &mut Clients) {
+    let blocked = clients.iter().filter(|(_, client)| client.flags.contains(Flags::WRITE_BLOCKED));
+    for client_index in blocked.map(|(client_index, _)| client_index).collect::<Vec<_>>() {
+        clients[client_index].flags.remove(Flags::WRITE_BLOCKED);
+        clients.schedule_write(client_index);
+    }
+}
+
+/// Closes the client with the most output as long as that client is stalled, until `to_free` bytes are freed. Returns
+/// the bytes freed. The commands that a closed client has sent and that have not run yet are discarded.
+fn close_stalled_clients(srv: &mut Server, to_free: usize) -> usize {
+    let mut by_size: BinaryHeap<(usize, ClientIndex)> =
+        srv.clients.iter().map(|(client_index, client)| (client.unread_bytes(), client_index)).collect();
+    let mut freed = 0;
+    while freed < to_free
+        && let Some((bytes, client_index)) = by_size.pop()
+    {
+        let client = &srv.clients[client_index];
+        if !client.flags.contains(Flags::CLOSE_ASAP) {
+            let is_idle = client.last_seen_ms + STALL_MS <= srv.evict.unread.retried_ms;
+            if !is_idle || !client.flags.contains(Flags::WRITE_BLOCKED) {
+                break;
             }
+            log::warn!(
+                "Closing a client that does not read its {bytes} bytes of output. They would otherwise evict keys. \
+                 'maxmemory-close-unread-clients no' disables this. Client: {}",
+                srv.describe(client_index)
+            );
+            srv.stats.unread_output_disconnections += 1;
+            srv.kill_client(client_index);
         }
+        freed += bytes;
     }
-}
-
-/// The memory of the unsent output of all clients that are not exempt, in bytes.
-#[derive(Default)]
-struct Measurement {
-    total: usize,
-    /// The part of `total` that belongs to clients that are already being closed.
-    closing: usize,
-    /// The memory and the index of each other client whose socket is full.
-    stalled: Vec<(usize, ClientIndex)>,
-}
-
-#[cold]
-fn measure(clients: &Clients, running: Option<&ReplyBuf>) -> Measurement {
-    let mut output = Measurement { total: running.map_or(0, ReplyBuf::retained_bytes), ..Measurement::default() };
-    for (client_index, client) in clients.iter().filter(|(_, client)| !client.flags.intersects(EXEMPT)) {
-        let bytes = client.reply.retained_bytes() + client.deferred_len();
-        output.total += bytes;
-        if client.flags.contains(Flags::CLOSE_ASAP) || client.discards_replies() {
-            output.closing += bytes;
-        } else if client.stalled_since_ms != 0 && !client.executing {
-            output.stalled.push((bytes, client_index));
-        }
-    }
-    output
-}
-
-/// Closes the largest of the stalled clients, as far as their output keeps memory above `limit`.
-#[cold]
-fn close_clients(srv: &mut Server, mut output: Measurement, limit: usize, urgent_since_ms: Option<u64>) {
-    let excess = srv.used_memory().saturating_sub(srv.mem_not_counted_for_evict()).saturating_sub(limit);
-    let mut to_free = excess.min(srv.evict.unread.not_counted).saturating_sub(output.closing);
-    let (is_urgent, now_ms) = (to_free > limit / URGENT_SHARE, srv.clock.mono_us() / 1000);
-    srv.evict.unread.urgent_since_ms = is_urgent.then(|| urgent_since_ms.unwrap_or(now_ms));
-    let closes_slow_readers = srv.evict.unread.urgent_since_ms.is_some_and(|since| now_ms - since >= MAX_URGENT_MS);
-    output.stalled.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
-    // One client may always finish reading a reply, however large that reply is.
-    let tolerated = limit / URGENT_SHARE + output.stalled.first().map_or(0, |(bytes, _)| *bytes);
-    for (rank, (bytes, client_index)) in output.stalled.into_iter().enumerate() {
-        let client = &mut srv.clients[client_index];
-        let max_stall_ms = match is_urgent {
-            true if client.flags.intersects(RECEIVES_PUSHES) => 0,
-            true if closes_slow_readers && rank > 0 && to_free > tolerated => 0,
-            true => URGENT_STALL_MS,
-            false => MAX_STALL_MS,
-        };
-        if to_free > 0 && client.stalled_ms(now_ms).is_some_and(|ms| ms >= max_stall_ms) {
-            to_free = to_free.saturating_sub(bytes);
-            close(srv, client_index, bytes);
-        } else {
-            // The kernel reports a socket as writable only when a third of its buffer is free. Try a write anyway, so
-            // that a slow reader does not count as stalled.
-            client.flags.remove(Flags::WRITE_BLOCKED);
-            srv.clients.schedule_write(client_index);
-        }
-    }
-}
-
-fn close(srv: &mut Server, client_index: ClientIndex, bytes: usize) {
-    log::warn!(
-        "Closing a client that does not read its {bytes} bytes of output fast enough. They would otherwise evict \
-         keys. 'maxmemory-close-unread-clients no' disables this. Client: {}",
-        srv.describe(client_index)
-    );
-    srv.stats.unread_output_disconnections += 1;
-    if srv.clients[client_index].deferred.is_some() {
-        srv.clients.disconnect_suspended(client_index);
-    } else {
-        srv.kill_client(client_index);
-    }
+    freed
 }
 
 #[cfg(test)]

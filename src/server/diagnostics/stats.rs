@@ -68,6 +68,7 @@ pub struct Stats {
     pub query_buffer_limit_disconnections: u64,
     pub output_buffer_limit_disconnections: u64,
     pub unread_output_disconnections: u64,
+    pub pipeline_suspensions: u64,
     pub evicted_clients: u64,
     pub evicted_scripts: u64,
     pub reads_processed: u64,

@@ -24,7 +24,7 @@
 //!   `used_memory_vm_total`.
 //! * **Replication and AOF buffers.** They grow with the DELs that eviction itself generates
 //!   (`Server::mem_not_counted_for_evict`).
-//! * **Unsent replies beyond an allowance.** The server closes clients instead (`client::unread`).
+//! * **Unsent replies beyond an allowance.** `client::unread` limits those.
 //!
 //! Hash tables count in full. A table grows in 64 KiB segments, so memory can exceed the limit by that much until the
 //! next command.

@@ -14,7 +14,7 @@ use crate::server::client::clients::Clients;
 use crate::server::client::{Flags, unread};
 use crate::server::diagnostics::{hotkeys, latency, metrics};
 use crate::server::exec::checks::SlowPathFlags;
-use crate::server::keys::evict::{self, trim_eviction_history};
+use crate::server::keys::evict::trim_eviction_history;
 use crate::sys::clock::{ns_since, ticks};
 use crate::sys::{crash, notify};
 
@@ -78,9 +78,7 @@ impl Server {
         notify::retry_ready();
         self.close_idle_clients();
         self.clients_cron();
-        if evict::is_active(self) {
-            unread::check(self, None);
-        }
+        unread::cron(self);
         if self.exec.has_flag(SlowPathFlags::TRACKING) {
             self.trim_tracking();
         }

@@ -134,7 +134,7 @@ pub(super) fn flag_letters(client: &Client) -> String {
         (ClientFlags::IMPORT, 'i'),
     ];
     let set = letters.iter().filter(|(flag, _)| client.flags.intersects(*flag));
-    let text: String = set.map(|(_, letter)| *letter).collect();
+    let text: String = set.map(|(_, letter)| *letter).chain(client.is_suspended().then_some('w')).collect();
     if text.is_empty() { "N".to_owned() } else { text }
 }
 
