@@ -19,7 +19,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 
-use crate::sys::{affinity, crash};
+use crate::sys::{affinity, crash, signals};
 
 /// A job for a background thread.
 pub enum Job {
@@ -212,9 +212,13 @@ fn work(jobs: Receiver<Message>) {
     for message in jobs {
         match message {
             Message::Job(job) => {
-                let kind = job.kind() as usize;
+                let kind = job.kind();
                 job.run();
-                COMPLETED[kind].fetch_add(1, Ordering::Release);
+                COMPLETED[kind as usize].fetch_add(1, Ordering::Release);
+                if kind == JobKind::Fsync {
+                    // A client may wait for this fsync, or for one that can start only now.
+                    signals::wake();
+                }
             }
             // Wake the caller of `drain`. It is harmless if that caller is gone.
             Message::Barrier(waiter) => drop(waiter.send(())),

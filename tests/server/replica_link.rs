@@ -35,7 +35,8 @@ fn numbers(reply: Reply) -> Vec<i64> {
 
 #[test]
 fn waitaof_counts_replicas_that_have_fsynced() {
-    for fsync in ["always", "everysec"] {
+    // With `no`, only WAITAOF itself can cause the fsyncs.
+    for fsync in ["always", "everysec", "no"] {
         let config = format!("appendonly yes\nappendfsync {fsync}\n");
         let (first, second) = start_pair(&config, &config);
         let (mut client, mut replica) = (first.client(), second.client());
@@ -53,6 +54,20 @@ fn waitaof_counts_replicas_that_have_fsynced() {
         client.call(&["SET", "k", "5"]);
         assert_eq!(numbers(client.call(&["WAITAOF", "1", "1", "10000"])), [1, 1], "{fsync}, switched on again");
     }
+}
+
+#[test]
+fn wait_causes_no_fsync() {
+    let config = "appendonly yes\nappendfsync no\n";
+    let (first, _second) = start_pair(config, config);
+    let mut client = first.client();
+    client.call(&["SET", "k", "1"]);
+    assert_eq!(numbers(client.call(&["WAITAOF", "1", "1", "0"])), [1, 1]);
+    client.call(&["SET", "k", "2"]);
+    assert_eq!(client.call(&["WAIT", "1", "0"]), Reply::Int(1));
+    // This WAIT times out, and so gives the replica time for an fsync.
+    assert_eq!(client.call(&["WAIT", "2", "200"]), Reply::Int(1));
+    assert_eq!(numbers(client.call(&["WAITAOF", "0", "0", "0"])), [0, 0]);
 }
 
 #[test]

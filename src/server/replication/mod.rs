@@ -17,6 +17,9 @@ use crate::server::cluster::slot_records::SlotRecords;
 use crate::server::exec::propagate::{Feed, Wrap};
 use crate::server::sentinel::lease::LeaseState;
 
+/// The argument of REPLCONF GETACK that asks a replica to fsync its AOF. Other servers ignore the argument.
+const GETACK_FSYNC: &[u8] = b"FSYNC";
+
 pub mod group;
 pub mod master;
 pub mod replica;

@@ -66,6 +66,8 @@ pub struct Aof {
     feed: Feed,
     pending_acks: PendingAcks,
     group_commit: group_commit::GroupCommit,
+    /// True if a WAITAOF needs an fsync that has not started yet.
+    is_fsync_requested: bool,
     disk: DiskStatus,
     pending_restart: PendingRestart,
     timestamps: Timestamps,
@@ -237,6 +239,6 @@ impl Aof {
 
     /// Resets the statistics for CONFIG RESETSTAT.
     pub fn reset_stats(&mut self) {
-        (self.rewrites.started, self.aof_delayed_fsync) = (0, 0);
+        (self.rewrites.started, self.aof_delayed_fsync, self.group_commit.early_replies) = (0, 0, 0);
     }
 }

@@ -64,11 +64,14 @@ impl Server {
             }
         }
         // `no-appendfsync-on-rewrite`: skip the fsync, which could block for long while a child is writing to the disk.
-        if self.config.no_appendfsync_on_rewrite && self.persistence.child.is_some() {
-            return;
-        }
-        match self.config.appendfsync {
+        let skips_fsync = self.config.no_appendfsync_on_rewrite && self.persistence.child.is_some();
+        match if skips_fsync { AppendFsync::No } else { self.config.appendfsync } {
             AppendFsync::Always => self.fsync_aof_now(),
+            // The end of a running fsync wakes the event loop. All requests until then share the next fsync.
+            _ if self.persistence.aof.is_fsync_requested && !syncing => {
+                self.persistence.aof.fsync_in_background(&self.bio);
+                self.persistence.aof.timestamps.last_fsync = now;
+            }
             AppendFsync::Everysec if now > self.persistence.aof.timestamps.last_fsync => {
                 if !syncing {
                     self.persistence.aof.fsync_in_background(&self.bio);
@@ -279,6 +282,12 @@ impl Server {
 }
 
 impl Aof {
+    /// Requests an fsync of all changes so far, whatever `appendfsync` is, because a WAITAOF waits for it. The fsync
+    /// starts when the buffer has been written.
+    pub(in crate::server) fn request_fsync(&mut self) {
+        self.is_fsync_requested |= self.group_commit.in_progress() || !self.nothing_to_flush();
+    }
+
     /// Returns true if the AOF write should still be postponed because a background fsync is running.
     fn postpone(&mut self, now: u64) -> bool {
         now.saturating_sub(*self.timestamps.postponed_since.get_or_insert(now)) < POSTPONE_SECONDS
@@ -294,6 +303,7 @@ impl Aof {
     }
 
     fn fsync_in_background(&mut self, bio: &Bio) {
+        self.is_fsync_requested = false;
         let upto = self.journal.written_offset().0;
         let Some(incr) = self.journal.current_incr_mut() else { return };
         incr.flush_checksums();

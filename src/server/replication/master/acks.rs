@@ -20,7 +20,7 @@ use crate::server::exec::Exec;
 use crate::server::exec::blocking::{ROLE_CHANGED, UNBLOCKED, UnblockReason};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::persistence::aof::AofOffset;
-use crate::server::replication::Replication;
+use crate::server::replication::{GETACK_FSYNC, Replication};
 use crate::sys::clock::Clock;
 
 const NOT_AN_INTEGER: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
@@ -145,6 +145,9 @@ impl Server {
         }
         let client_index = client_ref.index;
         self.clients.park(client_index);
+        if condition.disk.is_some_and(|disk| disk.needed) {
+            self.persistence.aof.request_fsync();
+        }
         let master = &mut self.replication.master;
         master.waiters.push(Waiter { client_ref, condition, deadline });
         master.wants_acks = true;
@@ -211,10 +214,12 @@ impl Server {
         }
     }
 
-    /// Appends `REPLCONF GETACK *` to the replication stream.
+    /// Appends REPLCONF GETACK to the replication stream. While a WAITAOF waits for replicas, it also requests an fsync.
     pub fn request_replica_acks(&mut self) {
         if !self.replication.replicas.is_empty() && self.replication.is_propagating() {
-            self.feed_control_command(&[b"REPLCONF", b"GETACK", b"*"]);
+            let needs_fsync = |waiter: &Waiter| waiter.condition.disk.is_some() && waiter.condition.replicas > 0;
+            let argument = if self.replication.master.waiters.iter().any(needs_fsync) { GETACK_FSYNC } else { b"*" };
+            self.feed_control_command(&[b"REPLCONF", b"GETACK", argument]);
         }
     }
 

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 
 use crate::server::Server;
 use crate::server::persistence::aof::{AofOffset, State};
+use crate::server::replication::GETACK_FSYNC;
 
 /// The maximum number of marks, each of which pairs a replication offset with an AOF offset. At the limit, a new mark
 /// replaces the last one.
@@ -20,8 +21,8 @@ const MAX_MARKS: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct FsyncTracker {
     marks: VecDeque<Mark>,
-    /// The replication offset at which the master sent GETACK, if the AOF was not yet fsynced that far. Another ACK is
-    /// sent once the fsync reaches it.
+    /// The replication offset at which the master sent GETACK, if the AOF was not yet fsynced that far. Until it is, an
+    /// ACK follows each fsync, because the master may also wait for lower offsets.
     pending_ack: Option<u64>,
 }
 
@@ -67,7 +68,10 @@ impl Server {
     }
 
     /// Handles REPLCONF GETACK.
-    pub(super) fn on_getack(&mut self) {
+    pub(super) fn on_getack(&mut self, argument: &[u8]) {
+        if argument == GETACK_FSYNC {
+            self.persistence.aof.request_fsync();
+        }
         let now = self.clock.steady();
         if let Some(replica) = &mut self.replication.replica_state {
             replica.link.send_ack(now);
@@ -79,6 +83,10 @@ impl Server {
     /// Updates the replication offset up to which this replica's AOF is fsynced, and sends an ACK if the master is
     /// waiting for that offset. Called from `before_sleep`.
     pub(in crate::server::replication) fn update_fsynced_repl_offset(&mut self) {
+        let Some(replica) = &self.replication.replica_state else { return };
+        if replica.on_disk.pending_ack.is_some() && self.persistence.aof.is_on() {
+            self.poll_background_fsyncs();
+        }
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else { return };
         match self.persistence.aof.state() {
@@ -92,8 +100,8 @@ impl Server {
         }
         if let Some(reached) = replica.on_disk.advance(|point| self.persistence.aof.is_durable(point)) {
             replica.link.on_disk = Some(reached);
-            if replica.on_disk.pending_ack.is_some_and(|offset| offset <= reached) {
-                replica.on_disk.pending_ack = None;
+            if let Some(awaited) = replica.on_disk.pending_ack {
+                replica.on_disk.pending_ack = (awaited > reached).then_some(awaited);
                 replica.link.send_ack(now);
                 self.run_master_link_actions();
             }

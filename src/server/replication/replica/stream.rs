@@ -284,7 +284,7 @@ impl Server {
         if args.len() >= 2 && args.is(0, "REPLCONF") && args.is(1, "GETACK") {
             let text = args.opt(2).unwrap_or_default();
             self.replication.on_marker(&mut self.clients, client_index, text);
-            return self.on_getack();
+            return self.on_getack(text);
         }
         let (command_id, args) = match known {
             Ok(known) => known,
