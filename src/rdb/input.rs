@@ -76,12 +76,6 @@ impl<R: Read> Input<R> {
     pub fn into_reader(self) -> R {
         self.decoder.into_inner().reader
     }
-
-    /// Appends up to `len` bytes to `out`.
-    pub fn append_to(&mut self, out: &mut Vec<u8>, len: u64) -> io::Result<usize> {
-        // Use a plain reader directly, because a file can read into memory that is not initialized.
-        if self.is_compressed { self.take(len).read_to_end(out) } else { self.reader().take(len).read_to_end(out) }
-    }
 }
 
 impl<R: Read> Read for Input<R> {
@@ -96,5 +90,22 @@ impl<R: Read> Read for Input<R> {
             }
             _ => error,
         })
+    }
+}
+
+/// A function that receives the number of bytes of RDB data that have been read. An error ends the decoding.
+pub type OnRead<'a> = &'a mut dyn FnMut(u64) -> io::Result<()>;
+
+/// An input that reports its progress before each read, so that the caller can do other work during one large value.
+pub(super) struct Observed<'a> {
+    pub input: &'a mut dyn Read,
+    pub offset: u64,
+    pub on_read: OnRead<'a>,
+}
+
+impl Read for Observed<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        (self.on_read)(self.offset)?;
+        self.input.read(buf).inspect(|count| self.offset += *count as u64)
     }
 }

@@ -187,7 +187,8 @@ fn parse_body(body: &[u8], dialect: Dialect, limits: &Limits) -> Result<ValueOwn
         source.string()?.store(&mut bytes);
         num::parse_i64(&bytes).map_or(ValueOwned::Bytes(bytes), ValueOwned::Int)
     } else {
-        match object::decode(&mut source, code, dialect, &Templates::default(), limits)? {
+        let templates = Templates::default();
+        match source.observed(&mut |_| Ok(()), |source| object::decode(source, code, dialect, &templates, limits))? {
             Decoded::Value(value) => ValueOwned::Object(Box::new(value)),
             Decoded::Repaired(_) => {
                 return source.fail(RdbErrorKind::BadValue("the stream length does not match the number of entries"));

@@ -14,7 +14,7 @@ use super::error::{RdbError, RdbErrorKind as Kind};
 use super::format::{
     Dialect, FIRST_WITH_CHECKSUM, MAX_VALKEY_VERSION, MAX_VERSION, ReadPhase, kind, module, op, type_name,
 };
-use super::input::{COMPRESSED_MAGIC, LZ4_CHECKSUM_FLAGS, LZ4_FRAME_MAGIC, LZ4_HEADER};
+use super::input::{COMPRESSED_MAGIC, Input, LZ4_CHECKSUM_FLAGS, LZ4_FRAME_MAGIC, LZ4_HEADER, OnRead};
 use super::object::{self, Decoded, Templates};
 use super::skip;
 use super::source::{BUFFER_BYTES, RdbString, Result, Source};
@@ -37,7 +37,7 @@ pub const SLOT_IMPORT_FIELD: &[u8] = b"slot-import";
 const MAX_SLOT_RANGES: u64 = 16_384;
 
 pub struct Reader<R: Read> {
-    source: Source<R>,
+    source: Source<Input<R>>,
     options: ReadOptions,
     /// `None` until the header has been read.
     version: Option<u32>,
@@ -143,7 +143,7 @@ impl<R: Read> Reader<R> {
     pub fn new(input: R, options: ReadOptions) -> Reader<R> {
         let capacity = options.limit.map_or(BUFFER_BYTES, |limit| limit.min(BUFFER_BYTES as u64) as usize);
         Reader {
-            source: Source::new(input, capacity, options.checksum, options.limit),
+            source: Source::new(Input::new(input), capacity, options.checksum, options.limit),
             options,
             version: None,
             dialect: Dialect::Redis,
@@ -237,6 +237,11 @@ impl<R: Read> Reader<R> {
 
     /// Returns the next item. After the end of the file, keeps returning `Item::Eof`.
     pub fn next_item(&mut self) -> Result<Item<'_>> {
+        self.next_item_observed(&mut |_| Ok(()))
+    }
+
+    /// Like `next_item`, but calls `on_read` regularly while it reads a large value.
+    pub(crate) fn next_item_observed(&mut self, on_read: OnRead<'_>) -> Result<Item<'_>> {
         if let Some(checksum) = self.ended {
             return Ok(Item::Eof(checksum));
         }
@@ -281,18 +286,22 @@ impl<R: Read> Reader<R> {
                     return self.source.fail(Kind::PreReleaseFunction);
                 }
                 op::EOF => return self.end(version).map(Item::Eof),
-                code => return self.entry(code),
+                code => return self.entry(code, on_read),
             }
         }
     }
 
     #[inline]
-    fn entry(&mut self, code: u8) -> Result<Item<'_>> {
+    fn entry(&mut self, code: u8, on_read: OnRead<'_>) -> Result<Item<'_>> {
         if code != kind::STRING {
-            return self.object(code);
+            return self.object(code, on_read);
         }
         self.read_key(code)?;
-        let value = match self.source.string().map_err(|error| error.with_key(&self.key))? {
+        let stored = match self.source.may_be_long_string() {
+            true => self.source.observed(on_read, |source| source.string().map(RdbString::into_owned)),
+            false => self.source.string(),
+        };
+        let value = match stored.map_err(|error| error.with_key(&self.key))? {
             RdbString::Int(value) => Loaded::Int(value),
             RdbString::Slice(bytes) => string(bytes),
             RdbString::Buffer(bytes) if bytes.len() > OWNED_FROM => Loaded::Owned(bytes),
@@ -318,13 +327,15 @@ impl<R: Read> Reader<R> {
         Ok(())
     }
 
-    fn object(&mut self, code: u8) -> Result<Item<'_>> {
+    fn object(&mut self, code: u8, on_read: OnRead<'_>) -> Result<Item<'_>> {
         if type_name(code).is_none() {
             let is_newest = matches!(self.version, Some(MAX_VERSION | MAX_VALKEY_VERSION));
             return self.source.fail(if is_newest { Kind::NewerRecord(code) } else { Kind::UnknownOpcode(code) });
         }
         self.read_key(code)?;
-        let decoded = object::decode(&mut self.source, code, self.dialect, &self.templates, &self.options.limits);
+        let decoded = self.source.observed(on_read, |source| {
+            object::decode(source, code, self.dialect, &self.templates, &self.options.limits)
+        });
         let decoded = decoded.map_err(|error| error.with_key(&self.key))?;
         let Attributes { expire, idle, frequency } = std::mem::take(&mut self.attributes);
         let key = &self.key[..];

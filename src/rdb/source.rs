@@ -17,7 +17,7 @@ use std::io::{self, Read};
 
 use super::error::{RdbError, RdbErrorKind};
 use super::format::{len, string_enc};
-use super::input::Input;
+use super::input::{Input, Observed, OnRead};
 use super::{OWNED_FROM, RdbErrorKind as Kind};
 use crate::base::{crc64, lzf, num};
 
@@ -31,7 +31,7 @@ const INITIAL_ALLOC_BYTES: u64 = 64 * 1024;
 pub(super) type Result<T> = std::result::Result<T, RdbError>;
 
 pub(super) struct Source<R: Read> {
-    input: Input<R>,
+    input: R,
     buf: Vec<u8>,
     pos: usize,
     end: usize,
@@ -62,6 +62,15 @@ impl RdbString<'_> {
         }
     }
 
+    /// Returns the string without a reference to the source's buffer.
+    pub fn into_owned(self) -> RdbString<'static> {
+        match self {
+            RdbString::Int(value) => RdbString::Int(value),
+            RdbString::Slice(bytes) => RdbString::Buffer(bytes.to_vec()),
+            RdbString::Buffer(bytes) => RdbString::Buffer(bytes),
+        }
+    }
+
     /// Replaces the contents of `out` with the string.
     #[inline]
     pub fn store(self, out: &mut Vec<u8>) {
@@ -84,36 +93,13 @@ impl<R: Read> Source<R> {
     /// buffer.
     pub fn new(input: R, capacity: usize, crc_enabled: bool, limit: Option<u64>) -> Source<R> {
         let buf = vec![0; capacity.max(OWNED_FROM)];
-        Source { input: Input::new(input), buf, pos: 0, end: 0, crc_pos: 0, crc: 0, crc_enabled, buf_offset: 0, limit }
+        Source { input, buf, pos: 0, end: 0, crc_pos: 0, crc: 0, crc_enabled, buf_offset: 0, limit }
     }
 
     /// Returns the number of bytes consumed so far.
     #[inline]
     pub fn offset(&self) -> u64 {
         self.buf_offset + self.pos as u64
-    }
-
-    /// Returns the number of consumed bytes of a compressed file, or `None` if the input is plain.
-    pub fn compressed_offset(&self) -> Option<u64> {
-        self.input.compressed_offset()
-    }
-
-    /// Continues with the contents of an LZ4 frame whose first bytes, `consumed`, were just read. From here on, offsets
-    /// refer to the decompressed data. Its size is unknown, and the frame's checksums replace the CRC.
-    pub fn start_frame(&mut self, consumed: &[u8]) {
-        self.input.start_frame([consumed, &self.buf[self.pos..self.end]].concat());
-        self.buf.resize(BUFFER_BYTES, 0);
-        (self.pos, self.end, self.crc_pos, self.buf_offset) = (0, 0, 0, 0);
-        (self.limit, self.crc_enabled) = (None, false);
-    }
-
-    /// Checks that the LZ4 frame ends here and is intact.
-    pub fn end_frame(&mut self) -> Result<()> {
-        match self.input.end_frame() {
-            Ok(true) if self.pos == self.end => Ok(()),
-            Ok(_) => self.fail(Kind::Io(io::Error::other("the LZ4 data continues after the end of the RDB data"))),
-            Err(error) => self.fail(Kind::Io(error)),
-        }
     }
 
     /// Returns the number of remaining bytes, or `None` if the input size is unknown.
@@ -130,15 +116,32 @@ impl<R: Read> Source<R> {
         Err(self.error(kind))
     }
 
-    pub fn input(&mut self) -> &mut R {
-        self.input.reader()
+    /// Runs `decode` on this source, and calls `on_read` before each read of the input. The source that `decode` gets
+    /// has the same type for every input, so the decoders are compiled only once.
+    #[inline]
+    pub fn observed<T>(&mut self, on_read: OnRead<'_>, decode: impl FnOnce(&mut Source<Observed<'_>>) -> T) -> T {
+        let Source { pos, end, crc_pos, crc, crc_enabled, buf_offset, limit, .. } = *self;
+        let input = Observed { input: &mut self.input, offset: buf_offset + end as u64, on_read };
+        let buf = std::mem::take(&mut self.buf);
+        let mut source = Source { input, buf, pos, end, crc_pos, crc, crc_enabled, buf_offset, limit };
+        let result = decode(&mut source);
+        Source {
+            buf: self.buf,
+            pos: self.pos,
+            end: self.end,
+            crc_pos: self.crc_pos,
+            crc: self.crc,
+            buf_offset: self.buf_offset,
+            ..
+        } = source;
+        result
     }
 
-    /// Returns the input and the bytes that were read from it but not consumed.
-    pub(crate) fn into_parts(mut self) -> (R, Vec<u8>) {
-        self.buf.truncate(self.end);
-        self.buf.drain(..self.pos);
-        (self.input.into_reader(), self.buf)
+    /// Returns true if the next string is compressed or has a length of more than 14 bits, so that it may be very long.
+    #[inline]
+    pub fn may_be_long_string(&self) -> bool {
+        const LZF: u8 = len::SPECIAL | string_enc::LZF;
+        matches!(self.buf[self.pos..self.end].first(), None | Some(&(len::BYTES_4 | len::BYTES_8 | LZF)))
     }
 
     /// Returns the CRC of all consumed bytes.
@@ -223,24 +226,24 @@ impl<R: Read> Source<R> {
         let buffered = len.min(self.end - self.pos);
         out.extend_from_slice(&self.buf[self.pos..self.pos + buffered]);
         self.pos += buffered;
-        let rest = len - buffered;
-        if rest == 0 {
-            return Ok(());
+        // If the buffer is exhausted, read the remainder directly into `out`.
+        let (mut filled, full) = (out.len(), out.len() + len - buffered);
+        while filled < full {
+            self.update_crc();
+            out.resize(full.min(filled + BUFFER_BYTES), 0);
+            let count = match self.input.read(&mut out[filled..]) {
+                Ok(0) => return self.fail(Kind::ShortRead),
+                Ok(count) => count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => return self.fail(Kind::Io(error)),
+            };
+            if self.crc_enabled {
+                self.crc = crc64::update(self.crc, &out[filled..filled + count]);
+            }
+            self.buf_offset += count as u64;
+            filled += count;
         }
-        // The buffer is exhausted, so read the remainder directly into `out`.
-        self.update_crc();
-        let from = out.len();
-        let result = self.input.append_to(out, rest as u64);
-        let got = out.len() - from;
-        self.buf_offset += got as u64;
-        if self.crc_enabled {
-            self.crc = crc64::update(self.crc, &out[from..]);
-        }
-        match result {
-            Err(error) => self.fail(Kind::Io(error)),
-            Ok(_) if got < rest => self.fail(Kind::ShortRead),
-            Ok(_) => Ok(()),
-        }
+        Ok(())
     }
 
     /// Discards the next `len` bytes.
@@ -356,6 +359,43 @@ impl<R: Read> Source<R> {
             LengthOrSpecial::Length(len) => self.skip(len),
             LengthOrSpecial::Special(encoding) => self.special_string(encoding).map(|_| ()),
         }
+    }
+}
+
+/// The functions for a whole file, which may be compressed.
+impl<R: Read> Source<Input<R>> {
+    /// Returns the number of consumed bytes of a compressed file, or `None` if the input is plain.
+    pub fn compressed_offset(&self) -> Option<u64> {
+        self.input.compressed_offset()
+    }
+
+    /// Continues with the contents of an LZ4 frame whose first bytes, `consumed`, were just read. From here on, offsets
+    /// refer to the decompressed data. Its size is unknown, and the frame's checksums replace the CRC.
+    pub fn start_frame(&mut self, consumed: &[u8]) {
+        self.input.start_frame([consumed, &self.buf[self.pos..self.end]].concat());
+        self.buf.resize(BUFFER_BYTES, 0);
+        (self.pos, self.end, self.crc_pos, self.buf_offset) = (0, 0, 0, 0);
+        (self.limit, self.crc_enabled) = (None, false);
+    }
+
+    /// Checks that the LZ4 frame ends here and is intact.
+    pub fn end_frame(&mut self) -> Result<()> {
+        match self.input.end_frame() {
+            Ok(true) if self.pos == self.end => Ok(()),
+            Ok(_) => self.fail(Kind::Io(io::Error::other("the LZ4 data continues after the end of the RDB data"))),
+            Err(error) => self.fail(Kind::Io(error)),
+        }
+    }
+
+    pub fn input(&mut self) -> &mut R {
+        self.input.reader()
+    }
+
+    /// Returns the input and the bytes that were read from it but not consumed.
+    pub(crate) fn into_parts(mut self) -> (R, Vec<u8>) {
+        self.buf.truncate(self.end);
+        self.buf.drain(..self.pos);
+        (self.input.into_reader(), self.buf)
     }
 }
 

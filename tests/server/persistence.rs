@@ -272,6 +272,22 @@ fn clients_get_replies_during_rdb_load() {
 }
 
 #[test]
+fn event_loop_runs_while_one_large_key_loads() {
+    let config = "save \"\"\nrdbcompression no\nloading-process-events-interval-bytes 1024\n";
+    for write in ["'APPEND', 'k', value", "'ZADD', 'k', i, value", "'HSET', 'k', i, value", "'RPUSH', 'k', value"] {
+        let first = start(TempDir::new(), config);
+        let script = format!("for i = 1, 3000 do local value = string.rep('v', 10000) .. i redis.call({write}) end");
+        assert_eq!(first.client().call(&["EVAL", &script, "0"]), Reply::Nil);
+        assert_eq!(first.client().call(&["SAVE"]), status("OK"));
+        let dir = TempDir::new();
+        fs::write(dir.join("dump.rdb"), dump(&first.dir)).unwrap();
+        // The server reads the 30 MB in pieces of 256 KiB.
+        let iterations: u64 = start(dir, config).client().info("eventloop_cycles").parse().unwrap();
+        assert!(iterations > 100, "{iterations} iterations for {write}");
+    }
+}
+
+#[test]
 fn sigterm_during_rdb_load_exits_without_saving() {
     let server = start(TempDir::new(), NO_SAVE_POINTS);
     let mut client = server.client();

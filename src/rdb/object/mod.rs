@@ -22,6 +22,7 @@ use std::io::Read;
 
 use super::RdbErrorKind as Kind;
 use super::format::{Dialect, kind};
+use super::input::Observed;
 use super::packed;
 use super::source::{Result, Source};
 use crate::base::num::MAX_DECIMAL_LEN;
@@ -48,8 +49,8 @@ impl Decoded {
     }
 }
 
-pub(super) fn decode<R: Read>(
-    source: &mut Source<R>,
+pub(super) fn decode(
+    source: &mut Source<Observed<'_>>,
     code: u8,
     dialect: Dialect,
     templates: &Templates,

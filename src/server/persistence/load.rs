@@ -521,7 +521,7 @@ impl Loader {
         let mut migrations = SlotRecords::default();
         let mut batch = Batch::default();
         loop {
-            let item = reader.next_item()?;
+            let item = self.next_item(srv, reader)?;
             if !matches!(item, Item::Entry(_)) {
                 self.insert_batch(srv, &mut batch)?;
             }
@@ -582,6 +582,23 @@ impl Loader {
             }
             self.after_item(srv, reader, &mut batch)?;
         }
+    }
+
+    /// Reads the next item, and serves clients meanwhile if the item is large.
+    #[inline(always)]
+    fn next_item<'r, R: Read>(&self, srv: &mut Server, reader: &'r mut Reader<R>) -> Result<Item<'r>, LoadAbort> {
+        let mut served_at = reader.offset();
+        // The position in a compressed file is known only between items.
+        let file_offset = reader.is_compressed().then(|| reader.file_offset());
+        let item = reader.next_item_observed(&mut |offset| {
+            if offset - served_at < self.serve_every {
+                return Ok(());
+            }
+            served_at = offset;
+            let served = srv.loading_progress(file_offset.unwrap_or(offset), self.mode.serve);
+            served.map_err(|_| io::Error::other("the server is shutting down"))
+        });
+        item.map_err(|error| if srv.event_loop.exit.is_some() { LoadAbort::Exit } else { error.into() })
     }
 
     /// Returns the replication id and offset stored in the RDB file, if they allow a partial resync.
