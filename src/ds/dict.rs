@@ -197,7 +197,8 @@ impl Dict {
     /// Runs one step of SCAN: calls `visit` for each record of a bucket. Returns the next cursor, or 0 at the end. See
     /// [`Table::scan`] for the guarantees.
     pub fn scan<'a>(&'a self, cursor: u64, mut visit: impl FnMut(&'a [u8], &'a [u8])) -> u64 {
-        self.table.scan(cursor, |h| {
+        let rehash = |h| self.hash(self.record(h).key());
+        self.table.scan_once(cursor, rehash, |h| {
             let (key, payload) = self.record(h).parts(self.has_payloads);
             visit(key, payload);
         })

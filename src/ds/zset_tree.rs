@@ -151,7 +151,8 @@ impl ZsetTree {
 
     /// Runs one step of ZSCAN. See [`Table::scan`] for the guarantees.
     pub fn scan<'a>(&'a self, cursor: u64, mut visit: impl FnMut(&'a [u8], f64)) -> u64 {
-        self.table.scan(cursor, |record| {
+        let rehash = |record| self.seed.hash(self.records.member(record));
+        self.table.scan_once(cursor, rehash, |record| {
             let (member, score) = self.item(record);
             visit(member, score);
         })

@@ -346,7 +346,14 @@ impl Entries {
         })
     }
 
-    fn all_by_address(&self) -> impl Iterator<Item = EntryRef<'_>> {
+    /// Returns true if [`Entries::all_by_address`] reads the keys faster than [`Entries::iter`]. It finds the large
+    /// entries through the table, which pays only if they are few.
+    pub(crate) fn has_mostly_small_entries(&self) -> bool {
+        self.blocks.large_blocks() <= self.len() / 16
+    }
+
+    /// Iterates over the small entries in the order of their pages, and then over the large ones.
+    pub(crate) fn all_by_address(&self) -> impl Iterator<Item = EntryRef<'_>> {
         // SAFETY: every live block holds an initialised entry, and the arena is borrowed with `self`.
         let small = self.blocks.small_blocks().map(|at| unsafe { EntryRef::new(at, &self.compression) });
         small.chain(self.large_entries())
@@ -375,7 +382,8 @@ impl Entries {
     /// Runs one step of SCAN: calls `visit` for each entry of a bucket. Returns the next cursor, or 0 at the end.
     pub fn scan<'a>(&'a self, cursor: u64, mut visit: impl FnMut(EntryRef<'a>)) -> u64 {
         // SAFETY: the handles come from this table, which is borrowed with `self`.
-        self.table.scan(cursor, |h| visit(unsafe { entry_of(h, &self.compression) }))
+        let entry = |h| unsafe { entry_of(h, &self.compression) };
+        self.table.scan_once(cursor, |h| self.hash(entry(h).key()), |h| visit(entry(h)))
     }
 
     /// Returns an approximately uniformly chosen entry. `random` supplies random bits.

@@ -50,6 +50,9 @@ fn keys(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let is_visible = |entry: &EntryRef<'_>| !entries.is_hidden(entry.key());
     match tagged_prefix(pattern).and_then(|prefix| entries.entries_in_slot_if_few(prefix)) {
         Some(few) => reply_matching(call, pattern, few.into_iter().filter(is_visible)),
+        None if entries.has_mostly_small_entries() => {
+            reply_matching(call, pattern, entries.all_by_address().filter(is_visible))
+        }
         None => reply_matching(call, pattern, entries.iter().filter(is_visible)),
     }
     Ok(())
@@ -58,15 +61,13 @@ fn keys(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 fn reply_matching<'a>(call: &mut Call<'_>, pattern: &[u8], entries: impl Iterator<Item = EntryRef<'a>>) {
     let (mark, now) = (call.reply.defer(), listing_clock(call));
     let mut count = 0;
-    for entry in entries {
-        if name_matches(pattern, entry.key()) && !entry.is_expired(now) {
+    // Nested iterators run faster through `for_each` than in a `for` loop.
+    entries.for_each(|entry| {
+        if name_matches(pattern, entry.key()) && !entry.is_expired(now) && !call.reply.is_full() {
             call.reply.bulk(entry.key());
             count += 1;
-            if call.reply.is_full() {
-                break;
-            }
         }
-    }
+    });
     call.reply.close_array(mark, count);
 }
 

@@ -216,6 +216,35 @@ fn scan_returns_all_stable_entries_during_resizing() {
 }
 
 #[test]
+fn scan_once_returns_each_entry_once_while_the_table_shrinks_and_grows() {
+    for seed in 1..=20 {
+        let (mut rng, mut table) = (Rng::new(seed), Table::new());
+        let len = 1 + rng.below(4_000);
+        (1..=len).for_each(|n| add(&mut table, n));
+        let (mut cursor, mut seen, mut last) = (0, Vec::new(), len);
+        loop {
+            let before = seen.len();
+            cursor = table.scan_once(cursor, hash_of, |h| seen.push(h.bits()));
+            if cursor == 0 {
+                break;
+            }
+            for &n in seen[before..].iter().filter(|n| *n % 20 != 0) {
+                let slot = find(&table, n).unwrap();
+                table.remove(slot);
+            }
+            for _ in 0..if rng.below(200) == 0 { 500 } else { 0 } {
+                last += 1;
+                add(&mut table, last);
+            }
+            table.rebalance(100, hash_of);
+        }
+        seen.retain(|n| *n <= len);
+        seen.sort_unstable();
+        assert!(seen.into_iter().eq(1..=len), "seed {seed}");
+    }
+}
+
+#[test]
 fn scan_of_an_unmodified_table_returns_each_entry_once() {
     for len in [1, 9, 10, 100, 777, 20_000] {
         let mut table = Table::new();

@@ -100,13 +100,28 @@ impl Table {
         next
     }
 
-    /// Returns the SCAN cursor that follows the bucket selected by `cursor`, or 0 after the last bucket.
-    fn next_cursor(&self, cursor: u64) -> u64 {
+    /// Like [`Table::scan`], but returns no entry twice. If a merge has left the cursor inside a bucket's interval, this
+    /// skips the entries to the left of the cursor. `rehash` is called only in that case.
+    pub fn scan_once(&self, cursor: u64, rehash: impl Fn(Handle) -> u64, mut f: impl FnMut(Handle)) -> u64 {
+        let is_inside = self.buckets > 0 && cursor & !self.bucket_mask(cursor) != 0;
+        self.scan(cursor, |handle| {
+            if !is_inside || rehash(handle).reverse_bits() >= cursor.reverse_bits() {
+                f(handle);
+            }
+        })
+    }
+
+    /// Returns the mask of the hash bits that all entries of the bucket selected by `cursor` have in common.
+    fn bucket_mask(&self, cursor: u64) -> u64 {
         let index = self.index(cursor);
         let low = (self.mask >> 1) as usize;
         let is_split = (index & low) < self.buckets as usize - (low + 1).min(self.buckets as usize);
-        let level_mask = if is_split { u64::from(self.mask) } else { low as u64 };
-        ((cursor | !level_mask).reverse_bits().wrapping_add(1)).reverse_bits()
+        if is_split { u64::from(self.mask) } else { low as u64 }
+    }
+
+    /// Returns the SCAN cursor that follows the bucket selected by `cursor`, or 0 after the last bucket.
+    fn next_cursor(&self, cursor: u64) -> u64 {
+        ((cursor | !self.bucket_mask(cursor)).reverse_bits().wrapping_add(1)).reverse_bits()
     }
 
     /// Returns a uniformly chosen entry.
