@@ -166,7 +166,7 @@ impl Keyspace {
     /// Enables the stream if a load has stored values that belong in an index, and reports their databases as loaded.
     pub(super) fn enable_changes_for_loaded_values(&mut self) {
         if !self.changes.enabled {
-            for (db, _) in (0..).zip(&self.dbs).filter(|(_, db)| db.has_indexed_values) {
+            for (db, _) in (0..).zip(self.dbs.iter()).filter(|(_, db)| db.has_indexed_values) {
                 self.changes.enabled = true;
                 self.changes.record_database(DbChange::Loaded(DbId(db)));
             }

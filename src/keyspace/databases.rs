@@ -82,7 +82,7 @@ impl Keyspace {
 
     /// Performs up to `steps` deferred resizing steps in each table.
     pub(crate) fn rebalance_tables(&mut self, steps: usize) {
-        for db in &mut self.dbs {
+        for db in self.dbs.iter_mut() {
             db.entries.rebalance(steps);
         }
     }

@@ -19,6 +19,7 @@ pub(crate) mod compact;
 pub(crate) mod compression;
 mod databases;
 pub(crate) mod db;
+mod db_list;
 pub(crate) mod entries;
 pub(crate) mod entry;
 pub(crate) mod evict;
@@ -37,6 +38,7 @@ pub use value_guard::ValueGuard;
 use std::collections::BTreeMap;
 
 use self::changes::{ChangeLog, KeyChange};
+use self::db_list::DbList;
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
 use crate::base::num;
@@ -130,7 +132,7 @@ enum LookupMode {
 pub struct Keyspace {
     /// The allocated databases. Those beyond the initial ones are created on demand by [`Keyspace::database`].
     /// Private, so that no other module can change a key without a record in `changes`.
-    dbs: Vec<Db>,
+    dbs: DbList,
     changes: ChangeLog,
     /// The number of databases that a loaded file may use. At least `databases`, also in cluster mode, so that the AOF
     /// of a former standalone server can be replayed.
@@ -528,9 +530,20 @@ impl Keyspace {
         }
     }
 
+    /// Selects the databases that active expiry and the sweep for stale records visit.
+    pub(crate) fn begin_expiry_poll(&mut self, now: Millis) {
+        self.dbs.activate_due(now);
+    }
+
+    /// Returns when active expiry must run next, unless a command sets an earlier expire time.
+    pub(crate) fn end_expiry_poll(&mut self, now: Millis) -> Option<Millis> {
+        let expires = self.settings.active_expire && !self.settings.hide_expired;
+        self.dbs.deactivate(now, |db| if expires { db.next_expire_time(now) } else { None }).filter(|_| expires)
+    }
+
     /// Returns true if active expiry is enabled and any database has expire times to process.
     pub(crate) fn may_expire(&self) -> bool {
-        let any = || self.dbs.iter().any(|db| db.volatile() > 0 || !db.wheel_is_empty());
+        let any = || self.dbs.active().any(|db| db.volatile() > 0 || !db.wheel_is_empty());
         self.settings.active_expire && !self.settings.hide_expired && any()
     }
 
@@ -541,9 +554,9 @@ impl Keyspace {
             return false;
         }
         let mut more = false;
-        for (i, db) in self.dbs.iter_mut().enumerate() {
+        self.dbs.for_each_active(|i, db| {
             if db.volatile() == 0 && db.wheel_is_empty() {
-                continue;
+                return;
             }
             let id = DbId(i as u32);
             more |= db.expire_some(now, budget, |step| match step {
@@ -570,7 +583,7 @@ impl Keyspace {
                 }
                 FieldExpireStep::Value(removed) => discard(removed, self.settings.lazy_expire, fx),
             });
-        }
+        });
         more
     }
 
@@ -578,7 +591,9 @@ impl Keyspace {
     /// that needs more than `budget` steps. Clients cannot observe this cleanup, so it may run even while expiry is
     /// disabled. Returns true if work remains.
     pub(crate) fn sweep_stale_records(&mut self, budget: usize) -> bool {
-        self.dbs.iter_mut().any(|db| db.sweep(budget))
+        let mut more = false;
+        self.dbs.for_each_active(|_, db| more = more || db.sweep(budget));
+        more
     }
 
     /// Returns the time against which hash field TTLs are checked. For commands from the master or the AOF this is the
@@ -593,7 +608,7 @@ impl Keyspace {
     pub fn flush(&mut self, which: std::ops::Range<usize>, lazy: bool, fx: &mut Effects) -> u64 {
         which.clone().for_each(|index| self.changes.record_database(DbChange::Flushed(DbId(index as u32))));
         let mut removed = 0;
-        for db in &mut self.dbs[which] {
+        for db in &mut (*self.dbs)[which] {
             if db.is_empty() && db.wheel_is_empty() {
                 db.entries.reset_compression();
                 continue;

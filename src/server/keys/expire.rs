@@ -90,6 +90,7 @@ impl Server {
         let outdated =
             age >= POLL_INTERVAL_MS && (age >= IDLE_POLL_INTERVAL_MS || expiry.activity != self.activity_counters());
         if expiry.cut_short || expiry.sweeping || is_due || outdated {
+            self.ks.begin_expiry_poll(self.clock.now());
             self.expire_slice();
             self.sweep_stale_expires();
             self.poll_next_expiry();
@@ -112,10 +113,9 @@ impl Server {
     }
 
     fn poll_next_expiry(&mut self) {
-        let now = self.clock.now();
-        let idle = !self.ks.settings.active_expire || self.ks.settings.hide_expired;
-        self.expiry.next =
-            if idle { None } else { self.ks.dbs().iter().filter_map(|db| db.next_expire_time(now)).min() };
+        // The databases of unfinished work must stay selected for the next iteration.
+        let continues = self.expiry.cut_short || self.expiry.sweeping;
+        self.expiry.next = if continues { None } else { self.ks.end_expiry_poll(self.clock.now()) };
         let own = self.replication.local_expires.next_expiry().filter(|_| !self.pause.is_on());
         self.expiry.next = self.expiry.next.or(own);
         self.expiry.polled_ms = self.clock.mono_us() / 1000;
