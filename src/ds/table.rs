@@ -284,9 +284,10 @@ impl Table {
             return false;
         }
         for _ in 0..steps {
-            if self.len > 0 && self.len >= split_point(self.buckets as usize) {
-                self.split(&rehash);
+            if self.len == 0 || self.len < split_point(self.buckets as usize) {
+                break;
             }
+            self.split(&rehash);
         }
         self.rebalance_down(steps);
         self.len > split_point(self.buckets as usize) || self.len < merge_point(self.buckets as usize)
@@ -562,7 +563,7 @@ impl Table {
                 self.resize_first(new + step);
             }
         } else if new.is_multiple_of(SEGMENT) {
-            let layout = segment_layout(SEGMENT);
+            let layout = full_segment_layout();
             // SAFETY: the layout has a non-zero size.
             self.rest.push(allocated(unsafe { alloc(layout) }, layout));
         }
@@ -581,7 +582,7 @@ impl Table {
             if buckets.is_multiple_of(SEGMENT) {
                 let segment = self.rest.pop().expect("the last bucket's segment");
                 // SAFETY: allocated in `push_bucket` with this layout; no bucket is left in it.
-                unsafe { dealloc(segment.as_ptr(), segment_layout(SEGMENT)) }
+                unsafe { dealloc(segment.as_ptr(), full_segment_layout()) }
             }
         } else if buckets * 2 <= self.first_capacity as usize {
             self.resize_first(buckets + buckets / 4);
@@ -615,7 +616,7 @@ impl Drop for Table {
         }
         for segment in self.rest.drain(..) {
             // SAFETY: allocated in `push_bucket` with this layout.
-            unsafe { dealloc(segment.as_ptr(), segment_layout(SEGMENT)) }
+            unsafe { dealloc(segment.as_ptr(), full_segment_layout()) }
         }
         if self.first_capacity > 0 {
             // SAFETY: allocated in `resize_first` with this layout.
@@ -842,6 +843,11 @@ fn merge_point(buckets: usize) -> usize {
 
 fn node_layout(lane_count: usize) -> Layout {
     Layout::from_size_align((lane_count / 3 + 1) * 16, 16).expect("a node is small and its alignment is a power of two")
+}
+
+/// Returns the layout of the segments after the first. The alignment makes them eligible for huge pages.
+fn full_segment_layout() -> Layout {
+    segment_layout(SEGMENT).align_to(4096).expect("the alignment is a power of two")
 }
 
 fn segment_layout(buckets: usize) -> Layout {

@@ -24,6 +24,7 @@ use tikv_jemallocator::Jemalloc;
 
 #[cfg(test)]
 mod checked;
+pub(crate) mod paged;
 
 #[cfg(not(test))]
 #[global_allocator]
@@ -87,6 +88,7 @@ unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         count(-(class_of(layout) as isize));
+        paged::count(block, layout, -1);
         // SAFETY: the caller keeps the contract of `GlobalAlloc::dealloc`.
         unsafe { Jemalloc.dealloc(block, layout) }
     }
@@ -113,6 +115,7 @@ unsafe impl GlobalAlloc for Counting {
 fn counted(layout: Layout, block: *mut u8) -> *mut u8 {
     if !block.is_null() {
         count(class_of(layout) as isize);
+        paged::count(block, layout, 1);
     }
     block
 }

@@ -59,10 +59,12 @@ impl PageReleaser {
     }
 
     /// Unmaps the pages that lie entirely within `bytes`. They read as zeros afterwards.
-    pub(crate) fn release(self, bytes: &[u8]) {
-        let range = bytes.as_ptr_range();
-        let start = range.start.addr().next_multiple_of(self.page_size);
-        let end = range.end.addr() / self.page_size * self.page_size;
+    ///
+    /// # Safety
+    /// `bytes` must be a live allocation or part of one, and this process must never read those bytes again.
+    pub(crate) unsafe fn release(self, bytes: *const [u8]) {
+        let start = bytes.addr().next_multiple_of(self.page_size);
+        let end = (bytes.addr() + bytes.len()) / self.page_size * self.page_size;
         if start < end {
             // SAFETY: the range is part of `bytes`, which the child does not read again. The mapping is private, so the
             // parent's memory does not change. If the call fails, the pages only stay mapped.

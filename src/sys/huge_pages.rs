@@ -1,7 +1,9 @@
-//! Collapses densely used memory into huge pages, so that a fork has 512 times fewer page table entries to copy.
+//! Collapses the arenas and hash tables into huge pages, so that a fork has 512 times fewer page table entries to copy.
 //!
-//! A short-lived thread makes one pass over the process's anonymous memory. Each 2 MiB range that is almost fully
-//! resident becomes one huge page (`MADV_COLLAPSE`, Linux 6.1), so RSS barely grows.
+//! A short-lived thread makes one pass over the process's anonymous memory. Each 2 MiB range that mainly holds arenas
+//! and tables (`alloc::paged`) and is almost fully resident becomes one huge page (`MADV_COLLAPSE`, Linux 6.1), so RSS
+//! barely grows. Large values stay in ordinary pages, because a child process releases each value that it has saved, and
+//! a part of a huge page cannot be freed.
 //!
 //! If the allocator later returns part of a huge page, the kernel unmaps that part but keeps the whole page allocated,
 //! and RSS does not show it. A pass therefore also splits each huge page of an earlier pass whose range is no longer
@@ -26,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use crate::sys::alloc::paged;
 use crate::sys::bio::SignalsBlocked;
 use crate::sys::{crash, kernel};
 
@@ -99,7 +102,7 @@ fn pass(ranges: &mut HugeRanges, collapses: bool) -> io::Result<()> {
         if STOP.load(Relaxed) {
             return Ok(());
         }
-        if collapses && is_mostly_resident(&pagemap, range, page, &mut entries)? {
+        if collapses && paged::fills_range(range) && is_mostly_resident(&pagemap, range, page, &mut entries)? {
             match paced(|| collapse(range, huge)) {
                 0 => {
                     ranges.starts.insert(range);
@@ -200,6 +203,9 @@ mod tests {
     const HUGE: usize = 2 << 20;
     const PAGE: usize = 4096;
 
+    #[repr(align(4096))]
+    struct Page([u8; PAGE]);
+
     /// Returns true if the kernel has `MADV_COLLAPSE` and huge pages of a supported size are enabled.
     fn kernel_can_collapse() -> bool {
         let setting = |name: &str| read_to_string(format!("/sys/kernel/mm/transparent_hugepage/{name}"));
@@ -222,16 +228,18 @@ mod tests {
     }
 
     #[test]
-    fn resident_ranges_are_collapsed_and_keep_contents() {
+    fn only_resident_ranges_of_page_aligned_blocks_are_collapsed_and_keep_contents() {
         if crate::sys::fork::tests::passed_in_own_process() {
             return;
         }
         let code = crate::sys::fork::tests::in_child(|| {
             crate::sys::kernel::disable_transparent_hugepages().unwrap();
-            let data: Vec<u8> = (0..8 * HUGE).map(|at| (at / PAGE) as u8).collect();
-            let sparse: Vec<u8> = Vec::with_capacity(8 * HUGE);
+            let data: Vec<Page> = (0..8 * HUGE / PAGE).map(|at| Page([at as u8; PAGE])).collect();
+            let sparse: Vec<Page> = Vec::with_capacity(8 * HUGE / PAGE);
+            let large_value = std::hint::black_box(vec![1u8; 8 * HUGE]);
             let result = start_pass(HugeRanges::default(), true).unwrap().join().unwrap();
-            assert!(data.iter().enumerate().all(|(at, byte)| *byte == (at / PAGE) as u8));
+            assert!(data.iter().enumerate().all(|(at, page)| page.0 == [at as u8; PAGE]));
+            assert!(!result.ranges.starts.contains(&large_value.as_ptr().addr().next_multiple_of(HUGE)));
             if !kernel_can_collapse() {
                 return i32::from(result.status.is_ok() || result.ranges.bytes() != 0);
             }

@@ -70,6 +70,26 @@ fn slow_fsync_does_not_delay_lazy_freeing() {
 }
 
 #[test]
+fn waitaof_clients_share_a_background_fsync_and_need_no_cron() {
+    for policy in ["everysec", "no"] {
+        let Some(server) = start_with_controlled_fsync(&format!("appendfsync {policy}\n")) else { return };
+        let mut admin = server.client();
+        admin.call(&["DEBUG", "PAUSE-CRON", "1"]);
+        server.dir().write("hold", "");
+        let mut clients: Vec<Client> = (0..10).map(|_| server.client()).collect();
+        for (waiting, client) in clients.iter_mut().enumerate() {
+            assert_eq!(client.call(&["SET", "k", "v"]), status("OK"));
+            client.send(&["WAITAOF", "1", "0", "0"]);
+            wait_until("the client to wait", || number(&mut admin, "blocked_clients") == waiting + 1);
+            wait_until("the first fsync", || server.dir().join("held").exists());
+        }
+        assert_eq!(number(&mut admin, "aof_pending_bio_fsync"), 1);
+        fs::remove_file(server.dir().join("hold")).unwrap();
+        clients.iter_mut().for_each(|client| assert_eq!(client.reply().list(), [Reply::Int(1), Reply::Int(0)]));
+    }
+}
+
+#[test]
 fn fsync_that_fails_with_erofs_is_a_failure() {
     let Some(server) = start_with_controlled_fsync("") else { return };
     let mut client = server.client();
@@ -265,13 +285,24 @@ fn unmapped_bytes_of_huge_pages(server: &Server, flags: &File) -> usize {
 fn deleted_values_do_not_stay_allocated_in_huge_pages() {
     let Ok(flags) = File::open("/proc/kpageflags") else { return skip_missing("root, to read the page flags") };
     let (server, mut client) = start("");
-    client.call(&["DEBUG", "POPULATE", "6000", "key", "16000"]);
+    client.call(&["DEBUG", "POPULATE", "200000", "key", "450"]);
     let is_refused = || server.log().contains("Cannot collapse memory into huge pages");
     wait_until("memory to be in huge pages", || number(&mut client, "mem_huge_pages") > 0 || is_refused());
     let full = proc_bytes(&server, "VmRSS");
-    client.call(&["EVAL", "for i = 0, 5999 do if i % 40 < 28 then redis.call('DEL', 'key:' .. i) end end", "0"]);
+    // A huge page holds about 4,400 keys, so some keys of each remain.
+    client.call(&["EVAL", "for i = 0, 199999 do if i % 4000 >= 400 then redis.call('DEL', 'key:' .. i) end end", "0"]);
     wait_until("the memory to be returned", || {
         proc_bytes(&server, "VmRSS") + unmapped_bytes_of_huge_pages(&server, &flags) < full * 3 / 5
     });
     assert_eq!(client.call(&["GETRANGE", "key:39", "0", "7"]), bulk("value:39"));
+}
+
+#[test]
+fn large_values_stay_out_of_huge_pages() {
+    let (server, mut client) = start("");
+    client.call(&["DEBUG", "POPULATE", "3000", "large", "32000"]);
+    client.call(&["DEBUG", "POPULATE", "60000", "small", "450"]);
+    let is_refused = || server.log().contains("Cannot collapse memory into huge pages");
+    wait_until("memory to be in huge pages", || number(&mut client, "mem_huge_pages") > 0 || is_refused());
+    assert!(number(&mut client, "mem_huge_pages") < 40 * MB);
 }

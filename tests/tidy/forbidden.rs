@@ -24,6 +24,11 @@ pub const UNSAFE: &[&str] = &[
     // These files use `unsafe` for fast copies of short strings.
     "src/base/copy.rs",
     "src/resp/reply.rs",
+    // A child process unmaps each value that it has written.
+    "src/server/persistence/release.rs",
+    "src/server/persistence/rdb.rs",
+    "src/server/persistence/aof/base.rs",
+    "src/server/persistence/slot_snapshot.rs",
     // Calls the C library LZ4.
     "src/base/lz4.rs",
     // Requests to Valgrind are inline assembly.

@@ -78,7 +78,7 @@ pub(super) struct Snapshot<'a> {
     /// The replication id and offset that the snapshot corresponds to.
     saved: Option<RdbReplInfo>,
     /// Present in a child process, which releases each value after writing it.
-    pages: Option<PageReleaser>,
+    pub(super) pages: Option<PageReleaser>,
 }
 
 /// The format of an AOF base file.
@@ -138,14 +138,6 @@ impl<'a> Snapshot<'a> {
     /// Like `Snapshot::of`, for a child process. The dataset is unusable once it has been written.
     pub fn in_child(srv: &'a Server) -> Snapshot<'a> {
         Snapshot { pages: Some(PageReleaser::in_child()), ..Snapshot::of(srv) }
-    }
-
-    /// Releases the memory of an entry that has been written, if this is a child process.
-    #[inline]
-    pub fn release(&self, entry: EntryRef<'_>) {
-        if let Some(pages) = self.pages {
-            super::release::release_value(pages, entry);
-        }
     }
 
     /// Writes an AOF base file to `path`, in RDB format or, with `aof-use-rdb-preamble no`, as commands. The caller
@@ -262,7 +254,11 @@ impl<'a> Snapshot<'a> {
                     entry.expires_at(),
                     self.access_of(entry),
                 )?;
-                self.release(entry);
+                // SAFETY: a child writes one snapshot, which reads each value once.
+                #[allow(unsafe_code)]
+                unsafe {
+                    self.release(entry)
+                };
                 delay.pause();
                 if let Some(done) = writer.progress_every(REPORT_KEYS, REPORT_BYTES) {
                     progress(done.keys);

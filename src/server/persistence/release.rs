@@ -7,43 +7,53 @@
 //! that lead to other values stay intact. A released value reads as zeros and must not be used again.
 //!
 //! Counterpart in C Redis: `dismissObject`.
+#![allow(unsafe_code)]
 
+use super::rdb::Snapshot;
 use crate::ds::element::Elem;
 use crate::keyspace::EntryRef;
-use crate::sys::fork::PageReleaser;
 use crate::value::ValueRef;
 use crate::value::stream::StreamId;
 
 /// A value or an element below this size is unlikely to cover a whole page.
 const RELEASE_MIN: usize = 4096;
 
-/// Releases the pages of a value that the child has written completely.
-#[inline]
-pub(super) fn release_value(pages: PageReleaser, entry: EntryRef<'_>) {
-    if let Some(value) = entry.object() {
-        release_collection(pages, value.as_ref());
-    } else if let Some(bytes) = entry.string_buffer().filter(|bytes| bytes.len() >= RELEASE_MIN) {
-        pages.release(bytes);
+impl Snapshot<'_> {
+    /// Releases the memory of an entry that has been written, if this is a child process.
+    ///
+    /// # Safety
+    /// A child process must not read the entry's value again.
+    #[inline]
+    pub(super) unsafe fn release(&self, entry: EntryRef<'_>) {
+        let Some(pages) = self.pages else { return };
+        // SAFETY: the bytes belong only to this value, which the caller does not read again.
+        let release = |bytes: *const [u8]| unsafe { pages.release(bytes) };
+        if let Some(value) = entry.object() {
+            for_each_large_part(value.as_ref(), release);
+        } else if let Some(bytes) = entry.string_buffer().filter(|bytes| bytes.len() >= RELEASE_MIN) {
+            release(bytes);
+        }
     }
 }
 
-fn release_collection(pages: PageReleaser, value: ValueRef<'_>) {
-    let release = |element: Elem<'_>| {
+/// Visits the elements or list nodes of a collection, if they are large enough to cover whole pages.
+fn for_each_large_part(value: ValueRef<'_>, visit: impl Fn(*const [u8])) {
+    let visit_elem = |element: Elem<'_>| {
         if let Elem::Str(bytes) = element {
-            pages.release(bytes);
+            visit(bytes);
         }
     };
     // A second pass over a collection pays only if its elements are large on average.
     let has_large = |count: usize| value.memory() / count.max(1) >= RELEASE_MIN;
     match value {
-        ValueRef::List(list) if has_large(list.node_count()) => list.each_stored_node(|bytes| pages.release(bytes)),
-        ValueRef::Set(set) if has_large(set.len()) => set.iter().for_each(release),
-        ValueRef::Zset(zset) if has_large(zset.len()) => zset.iter().for_each(|(member, _)| release(member)),
-        ValueRef::Hash(hash) if has_large(hash.len()) => hash.iter().for_each(|(_, value)| release(value)),
-        ValueRef::Array(array) if has_large(array.count()) => array.iter().for_each(|(_, element)| release(element)),
+        ValueRef::List(list) if has_large(list.node_count()) => list.each_stored_node(|bytes| visit(bytes)),
+        ValueRef::Set(set) if has_large(set.len()) => set.iter().for_each(visit_elem),
+        ValueRef::Zset(zset) if has_large(zset.len()) => zset.iter().for_each(|(member, _)| visit_elem(member)),
+        ValueRef::Hash(hash) if has_large(hash.len()) => hash.iter().for_each(|(_, value)| visit_elem(value)),
+        ValueRef::Array(array) if has_large(array.count()) => array.iter().for_each(|(_, element)| visit_elem(element)),
         ValueRef::Stream(stream) if has_large(stream.log().len() as usize) => {
             for entry in stream.log().range(StreamId::MIN, StreamId::MAX) {
-                entry.pairs().for_each(|(_, value)| release(value));
+                entry.pairs().for_each(|(_, value)| visit_elem(value));
             }
         }
         _ => {}

@@ -77,13 +77,19 @@ fn write_slots<W: Write>(
     for (id, db) in snapshot.ks.dbs().iter().enumerate().filter(|(_, db)| !db.is_empty()) {
         let count: usize = slots.iter().map(|slot| db.entries.count_in_slot(slot.index())).sum();
         output.commands.begin_db(id as u64, count as u64)?;
-        let write = |entry: EntryRef<'_>| {
+        let write = |entry: EntryRef<'_>| -> io::Result<()> {
             written += 1;
             if written % REPORT_KEYS == 0 {
                 reporter.progress(written);
             }
             delay.pause();
-            output.entry(snapshot, entry).map(|()| snapshot.release(entry))
+            output.entry(snapshot, entry)?;
+            // SAFETY: a child writes one snapshot, which reads each value once.
+            #[allow(unsafe_code)]
+            unsafe {
+                snapshot.release(entry)
+            };
+            Ok(())
         };
         if db.entries.is_index_faster(count) {
             slots.iter().flat_map(|slot| db.entries.entries_in_slot(slot.index(), usize::MAX)).try_for_each(write)?;

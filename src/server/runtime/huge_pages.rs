@@ -1,8 +1,9 @@
 //! Decides when to collapse memory into huge pages, and when to split them again.
 //!
-//! A pass (`crate::sys::huge_pages`) starts when the dataset is large, its size is stable, and it has changed since the
-//! last pass. Once huge pages exist, a pass also starts when parts of them may have been unmapped: after a fork, and
-//! after the allocator has returned memory to the kernel. No pass starts while a child process exists.
+//! In this module, used memory is that of the arenas and hash tables. A pass (`crate::sys::huge_pages`) starts when it
+//! is large, stable, and has changed since the last pass. Once huge pages exist, a pass also starts when parts of them
+//! may have been unmapped: after a fork, and after the allocator has returned memory to the kernel. No pass starts while
+//! a child process exists.
 //!
 //! Huge pages shorten forks, which copy the page tables: for 256 MB the stall is 8.8 ms with 4 KiB pages and 0.4 ms
 //! with huge pages. Leaving this to the kernel and jemalloc (`thp:always`) grew the process and converted only a fifth
@@ -59,7 +60,7 @@ impl HugePageState {
         let is_stable = used.abs_diff(std::mem::replace(&mut self.used_before, used)) < STABLE_DELTA;
         // A fork also calls for a new collapse pass, because copy-on-write splits every huge page that is written to.
         let changed = used.abs_diff(self.used_at_pass) >= CHANGED_MIN.max(self.used_at_pass / CHANGED_SHARE);
-        used >= USED_MIN && is_stable && (changed || forks != self.forks_at_pass)
+        (used >= USED_MIN || self.bytes() > 0) && is_stable && (changed || forks != self.forks_at_pass)
     }
 
     /// Returns true if existing huge pages may hold memory that the process no longer maps.
@@ -95,7 +96,7 @@ impl HugePageState {
 impl Server {
     /// Starts a pass that collapses and splits huge pages, if one is due. Called ten times per second.
     pub fn huge_pages_cron(&mut self) {
-        let (used, forks, is_enabled) = (self.used_memory(), self.stats.total_forks, self.config.huge_pages);
+        let (used, forks, is_enabled) = (alloc::paged::total_bytes(), self.stats.total_forks, self.config.huge_pages);
         let state = &mut self.huge_pages;
         state.collect_pass();
         let has_changed = state.is_due(used, forks);

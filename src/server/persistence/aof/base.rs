@@ -54,7 +54,11 @@ impl Snapshot<'_> {
             writer.begin_db(id as u64, db.len() as u64)?;
             for entry in db.entries.iter_by_address() {
                 writer.entry(entry.key(), entry.view(&mut ValueBuf::new()), entry.expires_at())?;
-                self.release(entry);
+                // SAFETY: a child writes one snapshot, which reads each value once.
+                #[allow(unsafe_code)]
+                unsafe {
+                    self.release(entry)
+                };
                 delay.pause();
                 if let Some(done) = writer.progress_every(REPORT_KEYS, REPORT_BYTES) {
                     progress(done.keys);

@@ -1,0 +1,52 @@
+//! Records where the page-aligned blocks are, so that only they are collapsed into huge pages.
+//!
+//! Only the chunks of the arenas and the segments of large hash tables ask for that alignment. They hold the small keys
+//! and members, whose pages a child process never releases.
+//!
+//! Invariants: the counters are only a heuristic. Address ranges that are a terabyte apart share a counter. A
+//! page-aligned block is never reallocated.
+
+use std::alloc::Layout;
+use std::sync::atomic::{AtomicI32, AtomicIsize, Ordering::Relaxed};
+
+const ALIGN: usize = 4096;
+const RANGE_BYTES: usize = 2 << 20;
+const RANGES: usize = 1 << 19;
+
+/// The bytes of page-aligned blocks in each address range. Only the counters in use take memory.
+static BYTES_IN_RANGE: [AtomicI32; RANGES] = [const { AtomicI32::new(0) }; RANGES];
+static TOTAL: AtomicIsize = AtomicIsize::new(0);
+
+fn counter(address: usize) -> &'static AtomicI32 {
+    &BYTES_IN_RANGE[address / RANGE_BYTES % RANGES]
+}
+
+/// Records that a block has been allocated (`sign` is 1) or freed (-1).
+#[inline(always)]
+pub(super) fn count(block: *mut u8, layout: Layout, sign: i32) {
+    if layout.align() >= ALIGN {
+        count_ranges(block.addr(), layout.size(), sign);
+    }
+}
+
+#[cold]
+fn count_ranges(mut address: usize, size: usize, sign: i32) {
+    TOTAL.fetch_add(sign as isize * size as isize, Relaxed);
+    let end = address + size;
+    while address < end {
+        let part = (RANGE_BYTES - address % RANGE_BYTES).min(end - address);
+        counter(address).fetch_add(sign * part as i32, Relaxed);
+        address += part;
+    }
+}
+
+/// Returns the total size of the page-aligned blocks.
+pub(crate) fn total_bytes() -> usize {
+    TOTAL.load(Relaxed).max(0) as usize
+}
+
+/// Returns true if page-aligned blocks fill at least half of the 2 MiB range around `address`. Small allocations, such
+/// as the overflow nodes of the tables, lie between them.
+pub(crate) fn fills_range(address: usize) -> bool {
+    counter(address).load(Relaxed) >= RANGE_BYTES as i32 / 2
+}
