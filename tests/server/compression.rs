@@ -188,6 +188,34 @@ fn random_request(kind: u64, rng: &mut Rng) -> Request {
     })
 }
 
+fn compare_replies(plain: &mut Client, tested: &mut Client, requests: &[Request], context: &str) {
+    let (expected, actual) = (run(plain, requests), run(tested, requests));
+    for ((request, expected), actual) in requests.iter().zip(expected).zip(actual) {
+        assert_eq!(actual, expected, "{context}: {request:?}");
+    }
+    assert_eq!(digest(tested), digest(plain), "{context}");
+}
+
+/// Sends random requests until the dictionary of the selected database has been replaced twice.
+///
+/// The number of dictionaries does not show this, because a conversion pass may free the old one at once. But a value
+/// shrinks only if the current dictionary has values of its kind.
+fn compare_while_replacing_dictionaries(plain: &mut Client, tested: &mut Client, seed: u64, rng: &mut Rng) {
+    let keeps_database = |request: &Request| !["SELECT", "SWAPDB", "FLUSHDB"].contains(&request[0].as_str());
+    for kind in seed + 100..seed + 103 {
+        let context = format!("seed {seed}, kind {kind}");
+        let rounds = (0..100).position(|_| {
+            let probe = [&format!("SET probe {}", value(kind, rng)), "MEMORY USAGE probe", "DEL probe"].map(request);
+            let shrinks = matches!(run(tested, &probe)[1], Reply::Int(..300));
+            let requests: Vec<Request> = (0..300).map(|_| random_request(kind, rng)).filter(keeps_database).collect();
+            compare_replies(plain, tested, &requests, &context);
+            shrinks
+        });
+        assert_ne!(rounds, Some(0), "{context}: the value shrinks without a new dictionary");
+        assert_ne!(rounds, None, "{context}: the dictionary was not replaced");
+    }
+}
+
 /// Sends the same random requests to a plain and a compressing server. The latter also forks, reloads, defragments,
 /// switches compression off and on, and has a compressing replica.
 fn compare_with_plain_server(seed: u64, config: &str) {
@@ -200,11 +228,7 @@ fn compare_with_plain_server(seed: u64, config: &str) {
     let (mut rng, mut most_dictionaries) = (Rng::new(seed), 0);
     for round in 0..16 {
         let requests: Vec<Request> = (0..700).map(|_| random_request(seed + round / 4, &mut rng)).collect();
-        let (expected, actual) = (run(&mut plain, &requests), run(&mut tested, &requests));
-        for ((request, expected), actual) in requests.iter().zip(expected).zip(actual) {
-            assert_eq!(actual, expected, "seed {seed}, round {round}: {request:?}");
-        }
-        assert_eq!(digest(&mut tested), digest(&mut plain), "seed {seed}, round {round}");
+        compare_replies(&mut plain, &mut tested, &requests, &format!("seed {seed}, round {round}"));
         most_dictionaries = most_dictionaries.max(number(&mut tested, "compression_dictionaries"));
         match round % 8 {
             0 | 1 => _ = tested.call(&["BGSAVE"]),
@@ -235,9 +259,13 @@ fn compare_with_plain_server(seed: u64, config: &str) {
             }
         }
     }
-    // Otherwise a conversion pass may free each old dictionary before it is counted.
-    let expected = if config.contains("always") { 3 } else { 1 };
-    assert!(most_dictionaries >= expected, "seed {seed}: only {most_dictionaries} dictionaries");
+    if config.contains("always") {
+        assert!(most_dictionaries > 2, "seed {seed}: the dictionaries did not change");
+    } else {
+        compare_while_replacing_dictionaries(&mut plain, &mut tested, seed, &mut rng);
+        let expected = digest(&mut plain);
+        wait_until("the replica to have the same data", || digest(&mut replica) == expected);
+    }
     // A wrong count of a dictionary's users would leave it behind.
     tested.call(&["CONFIG", "SET", "value-compression", "no"]);
     wait_for_number(&mut tested, "mem_compression", 0);
