@@ -25,6 +25,7 @@ pub mod num;
 pub(crate) mod progress;
 pub mod quote;
 pub mod rng;
+pub(crate) mod samples;
 pub mod shared_bytes;
 pub(crate) mod text_file;
 pub mod units;

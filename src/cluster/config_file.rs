@@ -316,7 +316,7 @@ fn parse_migration(text: &[u8]) -> Option<(Slot, NodeId)> {
 }
 
 /// The final `vars` line. Redis and Valkey skip variables that they do not know.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Vars {
     current_epoch: u64,
     last_vote_epoch: u64,

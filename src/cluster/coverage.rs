@@ -138,3 +138,6 @@ fn is_available(node: &Node) -> bool {
     let has_queries = node.lease_header.is_some_and(|header| header.has_shard_queries);
     has_queries && Cluster::is_linked(node) && !node.is_failing() && !node.is_in_handshake()
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(cluster: Assignment);

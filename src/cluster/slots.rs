@@ -303,4 +303,6 @@ mod tests {
             assert!(set.iter().eq(Slot::range(first, last)) && set.ranges() == [(first, last)], "{first}-{last}");
         }
     }
+
+    crate::base::samples::codec_samples!(cluster: SlotSet);
 }

@@ -157,6 +157,7 @@ impl Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::samples;
 
     fn parse(line: &str) -> Option<LeaseCommand> {
         LeaseCommand::parse(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
@@ -179,5 +180,20 @@ mod tests {
             assert_eq!(status.encode(), (state.to_string(), list.to_string()));
             assert_eq!((status.off.is_some(), status.is_held), (state == NOT_OFFERED, state == "on"));
         }
+    }
+
+    #[test]
+    fn lease_messages_match_format_samples() {
+        samples::check("lease.LeaseCommand", |bytes| {
+            let command = parse(str::from_utf8(bytes).ok()?.strip_prefix("FAILOVER LEASE ")?)?;
+            Some((format!("{command:?}"), command.to_request().join(&b' ')))
+        });
+        // A line feed separates the two strings of the reply.
+        samples::check("lease.Status", |bytes| {
+            let (state, list) = str::from_utf8(bytes).ok()?.split_once('\n')?;
+            let status = Status::decode(state.as_bytes(), list.as_bytes());
+            let (state, list) = status.encode();
+            Some((format!("{status:?}"), format!("{state}\n{list}").into_bytes()))
+        });
     }
 }

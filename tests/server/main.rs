@@ -48,6 +48,7 @@ mod disk_errors;
 mod evict;
 mod fairness;
 mod foreign_snapshots;
+mod format_samples;
 mod functions;
 mod group_commit;
 mod himport;

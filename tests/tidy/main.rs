@@ -9,6 +9,7 @@ mod forbidden;
 mod layers;
 mod lengths;
 mod manifest;
+mod samples;
 mod server_size;
 mod source;
 mod words;
@@ -77,6 +78,13 @@ fn each_core_has_exactly_one_driver() {
 #[test]
 fn server_uses_modules_only_through_their_interface() {
     for_each(&["src"], boundaries::module_interface);
+}
+
+#[test]
+fn every_message_type_has_format_samples() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let files = read_matching(root, "tests/data/formats", |path| path.extension().is_some_and(|it| it == "txt"));
+    report(samples::check(&tree(&["src"]), &files, samples::OTHER_ENUMS));
 }
 
 #[test]

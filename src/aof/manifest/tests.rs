@@ -1,6 +1,7 @@
 //! Tests for manifest parsing, serialization and transitions.
 
 use super::*;
+use crate::base::samples;
 
 const FULL: &[u8] = b"file appendonly.aof.2.base.rdb seq 2 type b
 file appendonly.aof.1.base.rdb seq 1 type h
@@ -208,4 +209,10 @@ fn snapshot_fingerprint_is_kept_in_comment_until_new_base() {
     assert_eq!(Manifest::parse(&manifest.to_text()), Ok(manifest.clone()));
     manifest.new_base("a", true);
     assert_eq!((manifest.newer_snapshot, manifest.is_snapshot_equal), (None, false));
+}
+
+#[test]
+fn manifest_annotations_match_format_samples() {
+    samples::check("aof.Manifest", |bytes| Manifest::parse(bytes).ok().map(|it| (format!("{it:?}"), it.to_text())));
+    samples::check("aof.placeholder", |bytes| is_placeholder(bytes).then(|| ("placeholder".into(), bytes.to_vec())));
 }

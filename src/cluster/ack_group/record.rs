@@ -111,6 +111,7 @@ impl fmt::Display for ShardRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::samples;
 
     #[test]
     fn record_survives_its_text_form() {
@@ -124,5 +125,13 @@ mod tests {
         assert_eq!(record.verdicts.keys().next(), Some(&(VERDICTS_MAX as u64)));
         assert_eq!(ShardRecord::parse(&format!("{record};later")), Some(record));
         assert_eq!(["", "7;x;;0;;"].map(ShardRecord::parse), [None, None]);
+    }
+
+    #[test]
+    fn record_matches_format_samples() {
+        samples::check("ack-group.ShardRecord", |bytes| {
+            let record = ShardRecord::parse(str::from_utf8(bytes).ok()?)?;
+            Some((format!("{record:?}"), record.to_string().into_bytes()))
+        });
     }
 }

@@ -1,6 +1,7 @@
 //! Tests for loading nodes.conf: Redis files, round trips and invalid files.
 
 use super::*;
+use crate::base::samples;
 use crate::cluster::voters::Policy;
 
 const ID: [&str; 3] = [
@@ -112,4 +113,19 @@ fn parse_errors_report_line_number() {
         let error = load(&file.replacen(from, to, 1)).err().expect(from);
         assert_eq!(error, ParseError { line, message: what.to_owned() });
     }
+}
+
+#[test]
+fn cluster_files_match_format_samples() {
+    samples::check("cluster.nodes-conf", |bytes| {
+        let text = str::from_utf8(bytes).ok()?;
+        let words: Vec<&[u8]> = text.lines().last()?.split(' ').skip(1).map(str::as_bytes).collect();
+        Some((format!("{:?}", parse_vars(&words).ok()?), load(text).ok()?.config_text(&facts()).into_bytes()))
+    });
+    samples::check("cluster.voters-file", |bytes| {
+        let mut cluster =
+            load(&format!("{} :0@0 myself,master - 0 0 0 connected\nvars currentEpoch 99", ID[0])).ok()?;
+        cluster.load_voter_state(bytes).ok()?;
+        Some((cluster.voters.describe_stored(), cluster.voters_text().into_bytes()))
+    });
 }

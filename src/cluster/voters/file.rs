@@ -123,6 +123,14 @@ impl Cluster {
     }
 }
 
+#[cfg(test)]
+impl Voters {
+    /// Returns the debug output of the fields that the file holds.
+    pub(in crate::cluster) fn describe_stored(&self) -> String {
+        format!("{:?}", (self.incarnation, &self.config, &self.voted, self.is_unconfirmed_takeover))
+    }
+}
+
 fn parse_number(word: &[u8]) -> Option<u64> {
     num::parse_u64(word)
 }

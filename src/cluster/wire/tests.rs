@@ -3,6 +3,7 @@
 use super::voters::VoterState;
 use super::*;
 use crate::base::rng::Rng;
+use crate::base::samples;
 use crate::cluster::voters::{VoterConfig, VoterId};
 
 fn address(rng: &mut Rng) -> Address {
@@ -174,5 +175,27 @@ fn malformed_messages_are_rejected_without_panic() {
         if let Ok(message) = Message::parse(&bytes) {
             assert!(Message::parse(&message.to_bytes()).is_ok());
         }
+    }
+}
+
+#[test]
+fn bus_extensions_match_format_samples() {
+    samples::check("bus.LeaseHeader", |bytes| {
+        let message = Message::parse(bytes).ok()?;
+        Some((format!("{message:?}"), message.to_bytes()))
+    });
+    for name in ["bus.SlotMigration", "bus.ReconfigMsg", "bus.GroupRequest"] {
+        samples::check(name, |bytes| {
+            let message = Message::parse(bytes).ok()?;
+            let value = match &message.body {
+                Body::Ping(payload) | Body::Pong(payload) | Body::Meet(payload) => format!("{payload:?}"),
+                Body::Voters(reconfig) => format!("{reconfig:?}"),
+                Body::AckGroup(group) => format!("{:?} in {group:?}", group.request),
+                // Redis defines these. There is no wildcard, so that a new kind of message is given a sample.
+                Body::Fail(_) | Body::Publish { .. } | Body::Update { .. } | Body::Module => return None,
+                Body::VoteRequest | Body::Vote | Body::ManualFailover => return None,
+            };
+            Some((value, message.to_bytes()))
+        });
     }
 }

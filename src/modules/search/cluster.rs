@@ -24,6 +24,7 @@ pub(super) struct SpreadIndex {
 }
 
 /// A step of a command that reads an index.
+#[derive(Debug)]
 struct Step {
     index: IndexRef,
     /// What the command asks for, in its own encoding.
@@ -32,6 +33,7 @@ struct Step {
 codec!(struct Step { index, task });
 
 /// The task of a step of FT.SEARCH or FT.AGGREGATE.
+#[derive(Debug)]
 pub(super) struct QueryTask {
     totals: Totals,
     /// Without a survey, the master runs the query.
@@ -154,3 +156,6 @@ impl Context<'_> {
         if deadline.has_passed() { Err(TIMEOUT) } else { self.answer(&answer).map(|()| None) }
     }
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(search: Step, QueryTask);

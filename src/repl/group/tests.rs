@@ -1,6 +1,7 @@
 //! Tests of the rules of an acknowledgement group. The simulation in `tests/sim` runs them together with sentinels.
 
 use super::*;
+use crate::base::samples;
 
 const FIRST: &str = "1.1.0";
 const SECOND: &str = "2.1.0";
@@ -165,4 +166,12 @@ fn new_replica_counts_only_after_the_old_members_have_committed_the_change() {
     (0..5).for_each(|_| advance(&mut group, &[3, 4]));
     assert_eq!(group.record().membership, "1+2+3+4".parse().unwrap());
     assert_eq!(group.committed(), Some(end));
+}
+
+#[test]
+fn group_messages_match_format_samples() {
+    samples::check("ack-group.Record", samples::text::<Record>);
+    samples::check("ack-group.Report", samples::text::<Report>);
+    samples::check("ack-group.Hello", samples::text::<Hello>);
+    samples::check("ack-group.Marker", samples::text::<Marker>);
 }

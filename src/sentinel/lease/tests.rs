@@ -1,6 +1,7 @@
 //! Unit tests for the individual rules of [`Lease`]. `tests/sim/` tests them with simulated sentinels and servers.
 
 use super::*;
+use crate::base::samples;
 
 const MS: i64 = 900;
 
@@ -175,4 +176,12 @@ fn lease_ends_when_a_majority_of_the_sentinels_has_left() {
     assert!(!grant(&mut lease, 1_000, &[("s6", 3)]) && lease.to_file().is_none());
     leave(&mut lease, 1_000, "s6");
     assert!(!lease.is_monitored(Millis(1_000)));
+}
+
+#[test]
+fn lease_file_matches_format_samples() {
+    samples::check("lease.file", |bytes| {
+        let lease = Lease::resume(Millis(0), str::from_utf8(bytes).ok()?, true);
+        Some((format!("{:?}", lease.term.candidates), lease.to_file()?.into_bytes()))
+    });
 }

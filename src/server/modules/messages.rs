@@ -87,3 +87,6 @@ impl Message {
         Ok(Some((Message::decode(body).ok_or(MALFORMED)?, size_of::<u32>() + len)))
     }
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(modules: Message, Request, Command, Reply);

@@ -30,7 +30,7 @@ use crate::modules::shards::MALFORMED;
 use crate::resp::Argv;
 
 /// What a master contributes to an aggregation.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Partial {
     distance_names: Vec<Vec<u8>>,
     is_truncated: bool,
@@ -166,6 +166,7 @@ pub(super) fn answer(
 }
 
 /// Asks the masters for the documents of a cursor's next batch.
+#[derive(Debug)]
 pub(super) struct Fetch {
     keys: Vec<Vec<u8>>,
     loads: Vec<(usize, Load)>,
@@ -229,3 +230,6 @@ impl Fetch {
         context.answer(&rows)
     }
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(aggregate: Partial, Fetch);

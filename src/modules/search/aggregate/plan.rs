@@ -364,3 +364,6 @@ impl Names for Planner<'_> {
         }
     }
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(aggregate: Load);

@@ -316,3 +316,6 @@ impl Accumulator {
         }
     }
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(aggregate: Accumulator, KeptValues);

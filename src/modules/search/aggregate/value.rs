@@ -208,3 +208,6 @@ pub(super) fn uppercase(bytes: &[u8]) -> Vec<u8> {
         |text| text.chars().flat_map(char::to_uppercase).collect::<String>().into_bytes(),
     )
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(aggregate: Value);

@@ -32,6 +32,7 @@ pub(crate) enum Subject {
     Dictionary,
 }
 
+#[derive(Debug)]
 enum Step {
     /// The leader runs the command. Before that it stores these entries, which a flush has dropped on the coordinator.
     Run(Vec<Entry>),
@@ -42,6 +43,7 @@ enum Step {
 codec!(enum Step { 0 => Run(dropped), 1 => Store(entries), 2 => DeleteDocuments(index) });
 
 /// The leader's answer.
+#[derive(Debug)]
 struct Outcome {
     reply: Vec<u8>,
     changed: Vec<Entry>,
@@ -155,3 +157,6 @@ fn run_here(
     }
     Ok(changed)
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(catalog: Step, Outcome);

@@ -219,3 +219,24 @@ impl Context<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::samples;
+
+    samples::codec_samples!(catalog: Name, Version, Entry, IndexRef);
+
+    #[test]
+    fn stored_versions_match_format_samples() {
+        samples::check("catalog.aux-field", |bytes| {
+            let versions = Versions::from_aux_field(bytes);
+            Some((format!("{versions:?}"), versions.to_aux_field()?))
+        });
+        samples::check("catalog.marker", |bytes| {
+            let mut versions = Versions::default();
+            versions.apply_marker(bytes.strip_prefix(b"FT._ALIASDELIFX ")?, &mut Effects::default());
+            Some((format!("{versions:?}"), versions.to_commands().next()?.join(&b' ')))
+        });
+    }
+}

@@ -23,6 +23,7 @@ const SKIP_SCAN: &[u8] = b"SKIPINITIALSCAN";
 /// The most words of a dictionary in one command.
 const WORDS_PER_COMMAND: usize = 1024;
 
+#[derive(Debug)]
 enum Notice {
     Digest(u64),
     Versions(Vec<(Name, Version)>),
@@ -225,4 +226,6 @@ mod tests {
         let edit = Edit::of_dictionary(b"d", &commands(&["FT.DICTADD d a b"]), &commands(&["FT.DICTADD d b c"]));
         assert_eq!(edit, Edit { removals: commands(&["FT.DICTDEL d a"]), additions: commands(&["FT.DICTADD d c"]) });
     }
+
+    crate::base::samples::codec_samples!(catalog: Notice);
 }

@@ -114,3 +114,6 @@ impl IndexStats {
         self
     }
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(search: IndexStats, FailureStats);

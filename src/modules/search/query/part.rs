@@ -211,3 +211,6 @@ impl Totals {
         }
     }
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(query: Totals, Statistics, Survey);

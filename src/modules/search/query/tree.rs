@@ -105,3 +105,6 @@ impl From<Kind> for Node {
         Node { kind, weight: 1.0 }
     }
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(query: Pattern);

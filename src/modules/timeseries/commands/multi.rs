@@ -286,6 +286,7 @@ fn range(context: &mut Context<'_>, call: &mut Call<'_>, direction: Direction) -
 }
 
 /// A series of a query with GROUPBY, as a master sends it.
+#[derive(Debug)]
 struct GroupMember {
     /// The value of the grouping label.
     group: Vec<u8>,
@@ -372,3 +373,6 @@ impl RangeWriter<'_> {
         }
     }
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(timeseries: GroupMember);

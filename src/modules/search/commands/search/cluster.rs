@@ -18,6 +18,7 @@ use crate::modules::shards::render;
 const MIN_OFFSET_FOR_KEYS_FIRST: usize = 64;
 
 /// A master's best results, up to the end of the requested page.
+#[derive(Debug)]
 struct Page {
     total: u64,
     is_truncated: bool,
@@ -25,6 +26,7 @@ struct Page {
 }
 codec!(struct Page { total, is_truncated, hits });
 
+#[derive(Debug)]
 struct ShardHit {
     key: Vec<u8>,
     score: f64,
@@ -117,3 +119,6 @@ pub(super) fn answer(
     }
     if deadline.has_passed() { Err(TIMEOUT) } else { context.answer(&Page { total, is_truncated, hits }) }
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(search: Page, ShardHit, SortValue);
