@@ -2,8 +2,8 @@
 and against Redis.
 
 A seed fails if Redstart loses an acknowledged key that Redis keeps, brings back a deleted key, does not recover where
-Redis does, is unwritable for over 2 s longer, or crashes. Exit status: 0 if all seeds passed, 1 if one failed, 2 if
-one could compare nothing.
+Redis does, is unwritable for over 2 s longer, answers a search query wrongly, or crashes. Exit status: 0 if all seeds
+passed, 1 if one failed, 2 if one could compare nothing or a prerequisite is missing.
 """
 
 import argparse
@@ -19,7 +19,16 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from . import cluster_plan, cluster_upgrade, sentinel_plan, sentinel_upgrade
+from . import (
+    cluster_plan,
+    cluster_upgrade,
+    firewall,
+    namespaces,
+    sentinel_plan,
+    sentinel_upgrade,
+)
+from .cluster_config import SHAPES
+from .daemon import adopt_daemons
 from .runner import Result, Runner, Step
 from .scenario import Scenario
 
@@ -46,8 +55,9 @@ def parse_arguments() -> argparse.Namespace:
     add("--seed", type=int, default=1, metavar="N", help="the first seed (%(default)s)")
     add("--count", type=int, default=1, metavar="K", help="the number of consecutive seeds (%(default)s)")
     add("--jobs", type=int, default=5, metavar="J", help="seeds that run at once (%(default)s)")
-    add("--shape", nargs="+", choices=cluster_plan.SHAPES, help="use only these shapes of a cluster")
+    add("--shape", nargs="+", choices=SHAPES, help="use only these shapes of a cluster")
     add("--migrations", action="store_true", help="only move slots, with faults during atomic slot migration")
+    add("--maintenance", action="store_true", help="only maintenance: reboots, disks, firewall, password, and so on")
     add("--lease", action="store_true", help="give our sentinels the line `sentinel lease NAME yes`")
     add("--seconds", type=float, help="planned duration of a seed's actions (cluster: 45, sentinel: 70)")
     add("--dir", type=Path, default=scratch, help="where data and logs go (%(default)s)")
@@ -60,6 +70,8 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("--shape needs --mode cluster")
     if options.migrations and (options.mode != "cluster" or options.upgrade_from):
         parser.error("--migrations needs --mode cluster and excludes --upgrade-from")
+    if options.maintenance and (options.migrations or options.upgrade_from):
+        parser.error("--maintenance excludes --migrations and --upgrade-from")
     if options.lease and options.mode != "sentinel":
         parser.error("--lease needs --mode sentinel")
     if min(options.count, options.jobs, options.seconds) <= 0:
@@ -74,11 +86,13 @@ def plan(options: argparse.Namespace, seed: int) -> Scenario[Any]:
         lease_programs = options.ours if options.lease else None
         if options.upgrade_from:
             return sentinel_upgrade.plan(seed, options.upgrade_from, lease_programs)
-        return sentinel_plan.plan(seed, options.seconds, lease_programs)
-    shapes = options.shape or list(cluster_plan.SHAPES)
+        return sentinel_plan.plan(seed, options.seconds, lease_programs, only_maintenance=options.maintenance)
+    shapes = options.shape or list(SHAPES)
     if options.upgrade_from:
         return cluster_upgrade.plan(seed, shapes, options.upgrade_from)
-    return cluster_plan.plan(seed, shapes, options.seconds, migrations=options.migrations)
+    return cluster_plan.plan(
+        seed, shapes, options.seconds, migrations=options.migrations, only_maintenance=options.maintenance
+    )
 
 
 def repeat_command(options: argparse.Namespace, seed: int) -> str:
@@ -90,6 +104,8 @@ def repeat_command(options: argparse.Namespace, seed: int) -> str:
         words += ["--mode", options.mode]
     if options.migrations:
         words += ["--migrations"]
+    if options.maintenance:
+        words += ["--maintenance"]
     if options.lease:
         words += ["--lease"]
     if options.seconds != DEFAULT_SECONDS[options.mode]:
@@ -119,7 +135,7 @@ def print_step(step: Step, remark: str = "") -> None:
 
 def print_result(options: argparse.Namespace, seed: int, scenario: Scenario[Any], result: Result) -> None:
     progress = f"{len(result.compared)} of {len(scenario.actions)} actions in {result.seconds:.0f} s"
-    print(f"seed {seed} ({scenario.description}): {status(result)}, {progress}")
+    print(f"seed {seed} ({scenario.description}; {scenario.features}): {status(result)}, {progress}")
     for step in result.steps:
         if step in result.unconfirmed:
             print_step(step, ": not counted, since a replay did not show it again")
@@ -151,6 +167,13 @@ def print_summary(results: dict[int, Result], seconds: float) -> None:
 
 def main() -> int:
     options = parse_arguments()
+    try:
+        namespaces.enter()
+    except OSError as reason:
+        print(f"scripts/operations: {reason}", file=sys.stderr)
+        return 2
+    firewall.install()
+    adopt_daemons()
     runner = Runner(options.ours, None if options.upgrade_from else options.reference, options.dir, keep=options.keep)
 
     def abort(number: int, _frame: FrameType | None) -> None:

@@ -9,11 +9,12 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 from . import slot_migration
 from .cluster_client import SLOTS, ClusterClient, hash_tag
-from .load import Load, Risk
+from .cluster_config import Settings
+from .load import Client, Load, Risk
 from .nodes import Fleet, Node
 from .values import strings
 from .waiting import Stuck, poll, require
@@ -21,9 +22,6 @@ from .waiting import Stuck, poll, require
 WRITER_SLOTS = range(6)
 PREFIXES = [hash_tag(slot) for slot in WRITER_SLOTS]
 UNHEALTHY = {"fail", "fail?", "handshake", "noaddr", "disconnected"}
-
-# With "RDB" a node saves at a clean shutdown. Even with "none" it loads the snapshot of its last full sync or SAVE.
-Persistence = Literal["none", "RDB", "AOF"]
 
 
 @dataclass
@@ -107,10 +105,6 @@ def is_master(node: Node) -> bool:
     return node.fields("INFO", "replication")["role"] == "master"
 
 
-def is_redstart(node: Node) -> bool:
-    return "redstart_version" in node.fields("INFO", "server")
-
-
 def voter_ids(node: Node) -> set[str]:
     """Returns a Redstart node's voter set. It is empty while the set changes, or if the masters vote."""
     reply = node.query("CLUSTER", "VOTERS")
@@ -131,26 +125,17 @@ def _close_reopened_slots(node: Node) -> None:
 
 
 class Cluster:
-    def __init__(
-        self, fleet: Fleet, layout: Layout, timeout: float, persistence: Persistence, programs: Path | None = None
-    ) -> None:
+    is_cluster = True
+
+    def __init__(self, fleet: Fleet, layout: Layout, settings: Settings, programs: Path | None = None) -> None:
         self.fleet = fleet
-        self.timeout = timeout
+        self.timeout = settings.timeout
         # Leaves Redis the time to repeat an election.
-        self.limit = 6 * timeout + 8
-        self.load = Load([ClusterClient(prefix, fleet.addresses) for prefix in PREFIXES], self.limit, fleet.log)
+        self.limit = 6 * self.timeout + 8
+        self.load = Load(self.new_clients(), self.limit, fleet.log)
         self.ids: dict[Node, str] = {}
         self._programs = programs
-        self._settings = {
-            "cluster-enabled": "yes",
-            "cluster-node-timeout": str(round(timeout * 1000)),
-            # Replicas stay in their shards, or the two sides would drift apart.
-            "cluster-migration-barrier": "99",
-            "repl-diskless-sync-delay": "0",
-            "save": "3600 1" if persistence == "RDB" else "",
-            "appendonly": "yes" if persistence == "AOF" else "no",
-            "appendfsync": "always",
-        }
+        self._settings = settings
         self._last_election: dict[Node, float] = {}
         self.shards = [
             Shard(list(shard.slots), [self.new_node() for _ in range(1 + shard.replicas)]) for shard in layout.shards
@@ -175,7 +160,20 @@ class Cluster:
         return next((shard for shard in self.shards if node in shard.members), None)
 
     def new_node(self) -> Node:
-        return self.fleet.new_node(self._settings, self._programs)
+        node = self.fleet.new_node(self._programs)
+        node.write_config(self._settings.directives())
+        return node
+
+    def reinstall(self, node: Node) -> None:
+        """Leaves a stopped node with an empty disk and its original configuration file, with the current password."""
+        node.erase_disk()
+        node.write_config(self._settings.directives())
+
+    def data_servers(self) -> list[Node]:
+        return self.nodes
+
+    def new_clients(self) -> list[Client]:
+        return [ClusterClient(prefix, self.fleet) for prefix in PREFIXES]
 
     def form(self) -> None:
         for node in self.nodes:
@@ -264,9 +262,10 @@ class Cluster:
         old, new = source.master, target.master
         new.command("CLUSTER", "SETSLOT", slot, "IMPORTING", self.ids[old])
         old.command("CLUSTER", "SETSLOT", slot, "MIGRATING", self.ids[new])
+        login = ["AUTH", new.password] if new.password else []
         while keys := old.query("CLUSTER", "GETKEYSINSLOT", slot, 10):
             assert isinstance(keys, list)
-            old.command("MIGRATE", *new.address, "", 0, 5000, "KEYS", *map(str, keys))
+            old.command("MIGRATE", *new.address, "", 0, 5000, *login, "KEYS", *map(str, keys))
             time.sleep(0.05)
         for master in [new, old, *(shard.master for shard in self.shards if shard not in (source, target))]:
             # A master that has lost its last slot may already be a replica.
@@ -337,7 +336,7 @@ class Cluster:
     def expect_no_loss(self, shards: Iterable[Shard]) -> None:
         """Requires that Redstart keeps the keys of these shards in the current action, even if Redis does not."""
         for shard in shards:
-            if all(map(is_redstart, shard.members)):
+            if all(node.is_redstart for node in shard.members):
                 self.load.guarantee(PREFIXES[slot] for slot in shard.slots)
 
     def await_election_backoff(self, shard: Shard) -> None:
@@ -377,7 +376,7 @@ class Cluster:
                 return f"the shard of {shard.master} has {len(masters)} masters"
             shard.members.sort(key=lambda node: node not in masters)
         for node, view in views.items():
-            if view[self.ids[node]].migrating and not is_redstart(node):
+            if view[self.ids[node]].migrating and not node.is_redstart:
                 # DEL fails while the cluster is down.
                 with suppress(Stuck):
                     _close_reopened_slots(node)

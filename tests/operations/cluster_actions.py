@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Literal
 
 from . import slot_migration
-from .cluster import PREFIXES, Cluster, Move, Role, Shard, is_redstart, voter_ids
+from .cluster import PREFIXES, Cluster, Move, Role, Shard, voter_ids
 from .load import BURST_SECONDS
 from .nodes import Fault, Node
 from .waiting import Stuck, require
@@ -48,7 +48,7 @@ def _bring_back(cluster: Cluster, node: Node, comeback: Comeback) -> None:
         node.change_address()
     if "disk" in comeback:
         cluster.forget(cluster.ids[node])
-        node.erase_disk()
+        cluster.reinstall(node)
     node.resume()
     if "disk" in comeback:
         cluster.join(node)
@@ -89,6 +89,14 @@ def _await_successor(cluster: Cluster, shard: Shard, *, automatic: bool) -> None
 def add_replica(cluster: Cluster, shard: int) -> None:
     cluster.load.phase("joining")
     _join_replica(cluster, cluster.shards[shard])
+
+
+def add_and_remove_replica(cluster: Cluster, shard: int, removal: Removal) -> None:
+    add_replica(cluster, shard)
+    node = cluster.shards[shard].members[-1]
+    _recover(cluster)
+    cluster.load.phase("removing")
+    _remove(cluster, node, removal)
 
 
 def add_witness(cluster: Cluster) -> None:
@@ -288,7 +296,7 @@ def with_chosen_voters(cluster: Cluster, voters: Sequence[Role], shard: int, *, 
     """An administrator chooses the voters, and a shard fails over. Then one of the voters fails, which ends the choice.
     Redis has no such choice, and goes through the same failover and failure."""
     chosen = [cluster.node(role) for role in voters]
-    has_choice = is_redstart(chosen[0])
+    has_choice = chosen[0].is_redstart
     cluster.load.phase("choosing")
     if has_choice:
         cluster.choose_voters(chosen)
@@ -318,7 +326,7 @@ def replace_master_in_place(cluster: Cluster, shard: int) -> None:
     cluster.checkpoint(affected)
     cluster.load.phase("new node at the address")
     master.interrupt("kill")
-    master.erase_disk()
+    cluster.reinstall(master)
     master.resume()
     _await_successor(cluster, affected, automatic=automatic)
     cluster.load.phase("joining")
@@ -418,7 +426,7 @@ def quick_restart(cluster: Cluster, roles: Sequence[Role], fault: Fault) -> None
         node.await_ready()
 
 
-def restart_gracefully(cluster: Cluster, node: Node, *, hand_over: bool) -> None:
+def restart_gracefully(cluster: Cluster, node: Node, *, hand_over: bool, reboot: bool = False) -> None:
     """Restarts one node. With `hand_over`, a master first lets a replica take its place."""
     shard = cluster.shard_of(node)
     if hand_over and shard and node is shard.master and shard.replicas:
@@ -426,18 +434,22 @@ def restart_gracefully(cluster: Cluster, node: Node, *, hand_over: bool) -> None
         cluster.fail_over(shard, shard.replicas[0])
         cluster.settle()
     node.interrupt("stop")
+    if reboot:
+        node.change_boot_id()
     node.resume()
     _recover(cluster)
 
 
-def rolling_restart(cluster: Cluster, order: Sequence[Role], *, hand_over: bool) -> None:
+def rolling_restart(cluster: Cluster, order: Sequence[Role], *, hand_over: bool, reboot: bool) -> None:
     cluster.expect_no_loss(shard for shard in cluster.shards if shard.replicas)
     for role, node in [(role, cluster.node(role)) for role in order]:
         cluster.load.phase(f"restart of {role}")
-        restart_gracefully(cluster, node, hand_over=hand_over)
+        restart_gracefully(cluster, node, hand_over=hand_over, reboot=reboot)
 
 
-def full_restart(cluster: Cluster, fault: Fault, stops: Sequence[Role], starts: Sequence[Role], late: int) -> None:
+def full_restart(
+    cluster: Cluster, fault: Fault, stops: Sequence[Role], starts: Sequence[Role], late: int, *, reboot: bool
+) -> None:
     """Stops all nodes, then starts all. The last `late` of them start only after the others have missed them."""
     nodes = {role: cluster.node(role) for role in stops}
     masters = [shard.master for shard in cluster.shards]
@@ -445,6 +457,8 @@ def full_restart(cluster: Cluster, fault: Fault, stops: Sequence[Role], starts: 
     cluster.load.burst()
     for role in stops:
         nodes[role].interrupt(fault)
+        if reboot:
+            nodes[role].change_boot_id()
         if fault == "stop" and all(master.running for master in masters):
             # The masters acknowledge writes that this replica does not have in its files.
             time.sleep(0.3)

@@ -2,8 +2,8 @@
 
 import binascii
 import itertools
-from collections.abc import Callable
 
+from .nodes import Fleet
 from .resp import Address, Connection, Reply, ReplyError
 
 SLOTS = 16384
@@ -21,9 +21,9 @@ def hash_tag(slot: int) -> str:
 class ClusterClient:
     """Follows MOVED and ASK. After any other error it asks the next running node."""
 
-    def __init__(self, prefix: str, addresses: Callable[[], list[Address]]) -> None:
+    def __init__(self, prefix: str, fleet: Fleet) -> None:
         self.prefix = prefix
-        self._addresses = addresses
+        self._fleet = fleet
         self._attempts = itertools.count()
         self._connection: Connection | None = None
 
@@ -34,10 +34,10 @@ class ClusterClient:
 
     def call(self, *arguments: str) -> tuple[Reply, Address]:
         if not self._connection:
-            addresses = self._addresses()
+            addresses = self._fleet.addresses()
             if not addresses:
                 raise ConnectionRefusedError("no node is running")
-            self._connection = Connection(addresses[next(self._attempts) % len(addresses)], TIMEOUT_SECONDS)
+            self._connection = self._fleet.connect(addresses[next(self._attempts) % len(addresses)], TIMEOUT_SECONDS)
         asking = False
         for _ in range(REDIRECTIONS):
             address = self._connection.address
@@ -55,6 +55,6 @@ class ClusterClient:
                     raise ReplyError(f"{error} ({address})") from error
                 asking = words[0] == "ASK"
                 host, port = words[2].rsplit(":", 1)
-                self._connection = Connection(Address(host or address.host, int(port)), TIMEOUT_SECONDS)
+                self._connection = self._fleet.connect(Address(host or address.host, int(port)), TIMEOUT_SECONDS)
         self.close()
         raise ReplyError("too many redirections")

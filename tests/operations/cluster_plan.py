@@ -7,21 +7,14 @@ from functools import partial
 from typing import Concatenate, ParamSpec, TypeVar
 
 from . import cluster_actions as actions
-from .cluster import WRITER_SLOTS, Cluster, Layout, Persistence, Role, ShardLayout
+from . import cluster_maintenance as maintenance
+from .cluster import WRITER_SLOTS, Cluster, Layout, Role, ShardLayout
 from .cluster_actions import Comeback, Disturbance, Removal
+from .cluster_config import PRODUCTION, SHAPES, Settings, choose_settings
+from .maintenance import FULL_DISK
 from .nodes import Fault
 from .scenario import Action, Scenario
 
-# The replicas of each master, and whether there is a witness: a master without slots.
-SHAPES = {
-    "1+2": ([2], False),
-    "2+1": ([1, 0], False),
-    "2+2": ([1, 1], False),
-    "2+2+witness": ([1, 1], True),
-    "3+3": ([1, 1, 1], False),
-}
-# With 3 s, a needless wait of one timeout exceeds the margin.
-TIMEOUTS = (1.0, 1.0, 1.5, 3.0)
 MAX_NODES = 8
 EXITS: tuple[Fault, ...] = ("stop", "kill")
 REPLACEMENTS: tuple[Comeback, ...] = ("new address", "new disk", "new disk and address")
@@ -30,15 +23,13 @@ DISTURBANCES: tuple[Disturbance, ...] = ("none", "cancel", "failover", "kill", "
 # An atomic migration of a small slot has ended after this many turns of its two masters.
 MIGRATION_TURNS = 10
 MIGRATION = "atomic migration"
+# The share of maintenance among the actions of the production shape.
+MAINTENANCE_SHARE = 0.75
+# With this value, the short plans of seeds 1 to 5, which CI runs, include migrations and every kind of maintenance.
+SALT = 2961
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-
-def choose_shape(seed: int, shapes: list[str]) -> tuple[str, bool]:
-    """Returns the shape and whether it has an AOF. Consecutive seeds go through all combinations."""
-    turn, index = divmod(seed, len(shapes))
-    return shapes[index], (turn + index) % 2 == 1
 
 
 def initial_layout(shape: str) -> Layout:
@@ -47,20 +38,18 @@ def initial_layout(shape: str) -> Layout:
     return Layout(shards, witness)
 
 
-def describe(shape: str, timeout: float, persistence: Persistence) -> str:
-    return f"{shape}, {'no persistence' if persistence == 'none' else persistence}, timeout {timeout:g} s"
-
-
 class Planner:
     """Each of the methods in `extend` appends an action if the layout allows it, and updates the layout."""
 
-    def __init__(self, rng: random.Random, layout: Layout, timeout: float) -> None:
+    def __init__(self, rng: random.Random, layout: Layout, settings: Settings) -> None:
         self.actions: list[Action[Cluster]] = []
         # An estimate of how long the actions take.
         self.seconds = 0.0
         self._rng = rng
         self._layout = copy.deepcopy(layout)
-        self._timeout = timeout
+        self._settings = settings
+        self._timeout = settings.timeout
+        self._pending_maintenance: list[Callable[[], None]] = []
 
     def extend(self) -> None:
         weights = {
@@ -85,8 +74,29 @@ class Planner:
             self._quick_restart: 7,
             self._rolling_restart: 3,
             self._full_restart: 5,
+            self._fill_disk: 4,
+            self._move_directory: 3,
+            self._forget_connections: 3,
+            self._change_password: 4,
         }
         self._rng.choices(list(weights), list(weights.values()))[0]()
+
+    def extend_with_maintenance(self) -> None:
+        """Goes through what happens to a deployment in a year, in random order, before it repeats an operation."""
+        if not self._pending_maintenance:
+            self._pending_maintenance = [
+                self._rolling_restart,
+                self._full_restart,
+                self._replace_with_empty_node,
+                self._add_and_remove_replica,
+                self._add_master,
+                self._fill_disk,
+                self._move_directory,
+                self._forget_connections,
+                self._change_password,
+            ]
+            self._rng.shuffle(self._pending_maintenance)
+        self._pending_maintenance.pop()()
 
     def extend_with_migration(self) -> None:
         weights = {self._migrate: 10, self._migrate_in_parallel: 4, self._add_master: 1, self._remove_master: 1}
@@ -106,6 +116,10 @@ class Planner:
         details = ", ".join(f"{name}={value}" for name, value in kwargs.items())
         self.actions.append(Action(kind, details, lambda cluster: play(cluster, *args, **kwargs), rest))
         self.seconds += rest + seconds * (1 + self._timeout) / 2
+
+    def _fixed(self, seconds: float) -> float:
+        """Converts a duration that does not depend on the node timeout, for `_append`."""
+        return 2 * seconds / (1 + self._timeout)
 
     def _masters(self) -> list[Role]:
         return [Role(index) for index in range(len(self._layout.shards))]
@@ -303,7 +317,9 @@ class Planner:
 
     def _maybe_snapshot(self) -> None:
         if self._rng.random() < 0.5:
-            self._append("snapshot", 1, actions.snapshot, roles=self._some(self._masters() + self._replicas()))
+            self._append(
+                "snapshot", self._fixed(1), actions.snapshot, roles=self._some(self._masters() + self._replicas())
+            )
 
     def _quick_restart(self) -> None:
         self._maybe_snapshot()
@@ -314,7 +330,9 @@ class Planner:
         self._maybe_snapshot()
         order = self._shuffled(self._masters() + self._others())
         hand_over = self._rng.random() < 0.6
-        self._append("rolling restart", 1.5 * len(order), actions.rolling_restart, order=order, hand_over=hand_over)
+        reboot, play = self._rng.random() < 0.5, actions.rolling_restart
+        seconds = 1.5 * len(order) if hand_over else self._fixed(2 * len(order))
+        self._append("rolling restart", seconds, play, order=order, hand_over=hand_over, reboot=reboot)
 
     def _full_restart(self) -> None:
         self._maybe_snapshot()
@@ -323,25 +341,68 @@ class Planner:
         starts = self._rng.choice((others + masters, masters + others, self._shuffled(others + masters)))
         late = self._rng.randrange(2 if self._voters_unknown() else len(starts))
         fault: Fault = self._rng.choice(("stop", "stop", "kill"))
-        play = actions.full_restart
-        self._append("full restart", 8 if late else 4, play, fault=fault, stops=stops, starts=starts, late=late)
+        reboot, play = self._rng.random() < 0.5, actions.full_restart
+        seconds = 8 if late else self._fixed(4)
+        self._append("full restart", seconds, play, fault=fault, stops=stops, starts=starts, late=late, reboot=reboot)
+
+    def _replace_with_empty_node(self) -> None:
+        if not self._replicated_shards():
+            return
+        shard = self._rng.choice(self._replicated_shards())
+        comeback: Comeback = self._rng.choice(("new disk", "new disk and address"))
+        if self._rng.random() < 0.5:
+            self._append("replace master", 5, actions.lose_master, shard=shard, fault="kill", comeback=comeback)
+        else:
+            role = Role(shard, 1)
+            self._append("replace replica", 2, actions.replace_node, role=role, fault="kill", comeback=comeback)
+
+    def _add_and_remove_replica(self) -> None:
+        shard, removal = self._rng.randrange(len(self._layout.shards)), self._rng.choice(REMOVALS)
+        self._append("add and remove replica", 2, actions.add_and_remove_replica, shard=shard, removal=removal)
+
+    def _fill_disk(self) -> None:
+        if self._settings.persistence != "none":
+            role = self._rng.choice(2 * self._masters() + self._replicas())
+            seconds = self._rng.choice((0.5, self._timeout + 1))
+            self._append(FULL_DISK, self._fixed(seconds + 4), maintenance.fill_disk, role=role, seconds=seconds)
+
+    def _move_directory(self) -> None:
+        role = self._rng.choice(self._masters() + self._others())
+        self._append("move directory", self._fixed(3), maintenance.move_directory, role=role)
+
+    def _forget_connections(self) -> None:
+        # Known fault: a node does not replace a silently lost connection that carries its search queries.
+        bus = not self._settings.features.search
+        self._append("forget connections", 3 if bus else self._fixed(1), maintenance.forget_connections, bus=bus)
+
+    def _change_password(self) -> None:
+        if self._settings.features.password:
+            order = self._shuffled(self._masters() + self._others())
+            # Known fault: search queries fail while two nodes have no password in common.
+            overlap = self._rng.random() < 0.3 or self._settings.features.search
+            self._append("change password", self._fixed(2), maintenance.change_password, order=order, overlap=overlap)
 
 
 def _is_disturbed_migration(action: Action[Cluster]) -> bool:
     return action.kind.startswith(MIGRATION) and "none" not in action.kind
 
 
-def plan(seed: int, shapes: list[str], seconds: float, *, migrations: bool) -> Scenario[Cluster]:
+def plan(
+    seed: int, shapes: list[str], seconds: float, *, migrations: bool, only_maintenance: bool
+) -> Scenario[Cluster]:
     """Returns actions for about that many seconds. A shorter plan is a prefix of a longer one. With `migrations`, all
     actions move slots, and at least one is a disturbed atomic migration."""
-    shape, has_aof = choose_shape(seed, shapes)
-    rng = random.Random(seed)
-    timeout = rng.choice(TIMEOUTS)
-    persistence: Persistence = "AOF" if has_aof else rng.choice(("none", "none", "RDB"))
-    layout = initial_layout(shape)
-    planner = Planner(rng, layout, timeout)
+    rng = random.Random(f"{SALT} {seed}")
+    settings = choose_settings(seed, rng, shapes)
+    layout = initial_layout(settings.shape)
+    planner = Planner(rng, layout, settings)
     while planner.seconds < seconds or (migrations and not any(map(_is_disturbed_migration, planner.actions[:-1]))):
-        (planner.extend_with_migration if migrations else planner.extend)()
-    deploy = partial(Cluster, layout=layout, timeout=timeout, persistence=persistence)
+        if migrations:
+            planner.extend_with_migration()
+        elif only_maintenance or (settings.shape == PRODUCTION and rng.random() < MAINTENANCE_SHARE):
+            planner.extend_with_maintenance()
+        else:
+            planner.extend()
+    deploy = partial(Cluster, layout=layout, settings=settings)
     # The last action has exceeded the time.
-    return Scenario(describe(shape, timeout, persistence), deploy, planner.actions[:-1] or planner.actions)
+    return Scenario(str(settings), settings.features, deploy, planner.actions[:-1] or planner.actions)

@@ -1,12 +1,14 @@
 """Scenarios that upgrade a cluster of an older release node by node, with the same files."""
 
 import random
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from .cluster import Cluster, Persistence
+from .cluster import Cluster
 from .cluster_actions import lose_master, restart_gracefully
-from .cluster_plan import TIMEOUTS, choose_shape, describe, initial_layout
+from .cluster_config import PRODUCTION, Persistence, choose_settings
+from .cluster_plan import initial_layout
 from .scenario import Action, Scenario
 
 # Time for a new cluster to choose its voters, so that the upgrade meets their files.
@@ -26,14 +28,20 @@ def upgrade_node(cluster: Cluster, choice: int, *, hand_over: bool) -> None:
 
 
 def plan(seed: int, shapes: list[str], old_programs: Path) -> Scenario[Cluster]:
-    shape, plain = choose_shape(seed, shapes)
     rng = random.Random(seed)
-    timeout = rng.choice(TIMEOUTS)
-    layout = initial_layout(shape)
+    settings = choose_settings(seed, rng, shapes)
+    # Each shape is upgraded in both ways, by alternate seeds.
+    plain = seed % 4 == 0 if settings.shape == PRODUCTION else settings.persistence == "AOF"
+    timeout = settings.timeout
+    layout = initial_layout(settings.shape)
     replicated = [index for index, shard in enumerate(layout.shards) if shard.replicas]
     # A master that restarts without handing over has only its files.
     persistent = plain or len(replicated) < len(layout.shards) or rng.random() < 0.5
     persistence: Persistence = rng.choice(("AOF", "RDB")) if persistent else "none"
+    if settings.shape != PRODUCTION:
+        settings = replace(settings, persistence=persistence)
+    # Search queries are the messages between nodes that change most easily from one release to the next.
+    settings = replace(settings, features=replace(settings.features, search=True))
     kind = "upgrade by restart" if plain else "upgrade with failover"
     actions: list[Action[Cluster]] = []
     for _ in range(layout.size):
@@ -43,5 +51,5 @@ def plan(seed: int, shapes: list[str], old_programs: Path) -> Scenario[Cluster]:
     kill = partial(lose_master, shard=shard, fault="kill", comeback="unchanged")
     actions.insert(rng.randrange(1, layout.size), Action("kill master, mixed versions", f"shard={shard}", kill, 1.0))
     actions.append(Action("kill master, upgraded", f"shard={shard}", kill, 1.0))
-    deploy = partial(Cluster, layout=layout, timeout=timeout, persistence=persistence, programs=old_programs)
-    return Scenario(f"{describe(shape, timeout, persistence)}, {kind}", deploy, actions)
+    deploy = partial(Cluster, layout=layout, settings=settings, programs=old_programs)
+    return Scenario(f"{settings}, {kind}", settings.features, deploy, actions)

@@ -6,7 +6,8 @@ import math
 import random
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -53,8 +54,8 @@ class Risk:
     start: float
     end: float = math.inf
 
-    def covers(self, write: Write) -> bool:
-        return self.server in (None, write.server) and self.start <= write.acknowledged <= self.end
+    def covers(self, server: Address, moment: float) -> bool:
+        return self.server in (None, server) and self.start <= moment <= self.end
 
 
 @dataclass
@@ -64,6 +65,8 @@ class Audit:
     checked: int = 0
     # No key may differ, whatever happens to the reference.
     guaranteed: bool = False
+    # A write from before the action is missing, whether or not it is judged.
+    rolled_back: bool = False
     lost: list[str] = field(default_factory=list)
     resurrected: list[str] = field(default_factory=list)
 
@@ -91,6 +94,7 @@ class Writer:
         self._random = random.Random(client.prefix)
         self._writes: dict[str, Write] = {}
         self._acknowledged: list[float] = []
+        self._restocked = 0.0
 
     def run(self, stop: threading.Event) -> None:
         pause, succeeded = 0.0, True
@@ -144,8 +148,14 @@ class Writer:
                 if all(self._delete(key) for key in self._random.sample(keys, len(keys) - KEYS)):
                     for key in self._keys(exists=False)[: -4 * DELETED_KEYS]:
                         del self._writes[key]
+                    self._restocked = time.monotonic()
                     return None
             return f"{self.name} is not writable: {self.last_error}"
+
+    @contextmanager
+    def paused(self) -> Iterator[dict[str, Write]]:
+        with self._lock:
+            yield self._writes
 
     def longest_outage(self, start: float, end: float) -> float:
         times = self._acknowledged
@@ -158,10 +168,11 @@ class Writer:
             replies = [self._client.call(*write.value.read)[0] for write in self._writes.values()]
             audit = Audit()
             for (key, write), reply in zip(list(self._writes.items()), replies, strict=True):
-                judged = not any(risk.covers(write) for risk in risks)
+                judged = not any(risk.covers(write.server, write.acknowledged) for risk in risks)
                 audit.checked += judged
                 if not (write.value.matches(reply) if write.exists else not strings(reply)):
                     del self._writes[key]
+                    audit.rolled_back |= write.acknowledged <= self._restocked
                     if judged:
                         (audit.lost if write.exists else audit.resurrected).append(f"{key} at {write.server.host}")
             return audit
@@ -190,6 +201,12 @@ class Load:
         for writer in self._writers:
             require(self._limit, writer.restock)
 
+    @contextmanager
+    def paused(self) -> Iterator[dict[str, Write]]:
+        """Suspends the writers, and yields the last write of each key whose state is known."""
+        with ExitStack() as stack:
+            yield dict(item for writer in self._writers for item in stack.enter_context(writer.paused()).items())
+
     def phase(self, name: str, *, outage_accepted: bool = False, ignored: str | None = None) -> None:
         """Starts a phase. Outages are compared per phase, so a long one of Redis hides none of ours elsewhere.
         `ignored` names a writer whose outage is not compared."""
@@ -207,6 +224,9 @@ class Load:
         """Stops judging the writes that this server acknowledges from now on, until the risk or the action ends."""
         self._risks.append(Risk(server, time.monotonic()))
         return self._risks[-1]
+
+    def is_at_risk(self, server: Address) -> bool:
+        return any(risk.covers(server, time.monotonic()) for risk in self._risks)
 
     def all_at_risk(self) -> None:
         """Stops judging all earlier writes, and later ones until the risk ends."""

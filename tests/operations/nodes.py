@@ -8,16 +8,22 @@ import signal
 import socket
 import subprocess
 import threading
-from collections.abc import Mapping
+import uuid
 from contextlib import suppress
 from datetime import datetime
+from functools import cache
 from pathlib import Path
 from typing import Literal
 
+from . import namespaces
+from .daemon import Daemon
+from .disk import Disk
+from .features import Features
 from .resp import Address, Connection, Reply, ReplyError
 from .waiting import Stuck, require
 
 PORT = 6477
+BUS_PORT = PORT + 10000
 COMMAND_SECONDS = 10
 START_SECONDS = 20
 # Together longer than the default shutdown-timeout, for which a master may wait for its replicas.
@@ -26,22 +32,30 @@ STOP_ATTEMPTS = 3
 CRASH_REPORT = re.compile(r"^.*(panicked at|BUG REPORT START|ASSERTION FAILED).*$", re.MULTILINE)
 
 Fault = Literal["stop", "kill", "freeze"]
+Process = subprocess.Popen[bytes] | Daemon
+
+
+@cache
+def _is_redstart(programs: Path) -> bool:
+    return "redstart" in subprocess.check_output([programs / "redis-server", "--version"], text=True).lower()
 
 
 class Node:
     """One server. Its log is kept outside its data directory, so it survives the loss of the disk."""
 
-    def __init__(self, fleet: "Fleet", name: str, programs: Path, settings: Mapping[str, str]) -> None:
+    def __init__(self, fleet: "Fleet", name: str, programs: Path, *, is_sentinel: bool) -> None:
         self.name = name
         self.programs = programs
         self.address = fleet.new_address()
-        # The words before the options on the command line, such as a configuration file.
-        self.arguments: list[str] = []
+        self.password = fleet.sentinel_password if is_sentinel else fleet.password
+        self.config_file = fleet.directory / f"{name}.conf"
+        self.disk = Disk(fleet.directory / name, mounted=fleet.small_disks and not is_sentinel)
         self._fleet = fleet
-        self._settings = settings
-        self._data = fleet.directory / name
+        self._is_sentinel = is_sentinel
+        self._boot_id = fleet.directory / f"{name}.boot-id"
+        self._pid_file = fleet.directory / f"{name}.pid" if fleet.features.daemonize else None
         self._log = fleet.directory / f"{name}.log"
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Process | None = None
         self._frozen = False
         self._bad_exit: int | None = None
         self._connection = Connection(self.address, COMMAND_SECONDS)
@@ -53,20 +67,38 @@ class Node:
     def running(self) -> bool:
         return self._process is not None and not self._frozen
 
+    @property
+    def is_redstart(self) -> bool:
+        return _is_redstart(self.programs)
+
+    def write_config(self, directives: list[str]) -> None:
+        """Writes a new configuration file with these directives and those of the seed's features."""
+        features = self._fleet.features
+        lines = [f"timeout {features.idle_timeout}"]
+        if self.password:
+            lines += [f"requirepass {self.password}"] + [f"masterauth {self.password}"] * (not self._is_sentinel)
+        if features.compression and self.is_redstart and not self._is_sentinel:
+            lines.append("value-compression yes")
+        if self._pid_file:
+            lines += ["daemonize yes", f'pidfile "{self._pid_file}"', f'logfile "{self._log}"']
+        self.config_file.write_text("\n".join(lines + directives) + "\n")
+
     def launch(self) -> None:
         """Starts the process without waiting for it."""
         self._fleet.log(f"start {self} at {self.address} from {self.programs}")
-        self._data.mkdir(exist_ok=True)
+        self.disk.data.mkdir(exist_ok=True)
         host = self.address.host
         # Redis takes only 127.0.0.1 for loopback in protected mode.
         network = {"bind": host, "bind-source-addr": host, "port": str(PORT), "protected-mode": "no"}
-        command = [str(self.programs / "redis-server"), *self.arguments]
-        for name, value in {**network, **self._settings}.items():
+        command = [str(self.programs / "redis-server"), str(self.config_file)] + ["--sentinel"] * self._is_sentinel
+        for name, value in network.items():
             command += [f"--{name}", value]
+        if self._boot_id.exists():
+            command = namespaces.with_boot_id(self._boot_id, command)
         self._connection.close()
-        self._connection = Connection(self.address, COMMAND_SECONDS)
+        self._connection = Connection(self.address, COMMAND_SECONDS, self.password)
         with self._log.open("ab") as log:
-            self._process = self._fleet.spawn(command, self._data, log.fileno())
+            self._process = self._fleet.spawn(command, self.disk.data, log.fileno(), self._pid_file)
 
     def await_ready(self) -> None:
         def obstacle() -> str | None:
@@ -113,7 +145,23 @@ class Node:
 
     def erase_disk(self) -> None:
         self._fleet.log(f"erase the disk of {self}")
-        shutil.rmtree(self._data)
+        shutil.rmtree(self.disk.data)
+
+    def move_to_new_disk(self) -> None:
+        """Moves the data directory of a stopped server to another file system and path."""
+        old, self.disk = self.disk, Disk(self._fleet.directory / f"{self}-{uuid.uuid4().hex[:6]}", mounted=True)
+        self._fleet.log(f"move {old.data} to {self.disk.data}")
+        shutil.move(old.data, self.disk.data)
+        old.close()
+        self.config_file.write_text(self.config_file.read_text().replace(str(old.data), str(self.disk.data)))
+
+    def change_boot_id(self) -> None:
+        """Makes the next start of a stopped server the first one after a reboot."""
+        self._boot_id.write_text(f"{uuid.uuid4()}\n")
+
+    def use_password(self, password: str) -> None:
+        """Makes the test's new connections to this server log in with this password."""
+        self.password = self._connection.password = password
 
     def change_address(self) -> None:
         self.address = self._fleet.new_address()
@@ -157,12 +205,17 @@ class Node:
 class Fleet:
     """All processes of one side of a run. They share a /24 of the loopback network that no other run uses."""
 
-    def __init__(self, directory: Path, programs: Path) -> None:
+    def __init__(self, directory: Path, programs: Path, features: Features, *, small_disks: bool) -> None:
         directory.mkdir(parents=True)
-        self.directory = directory
+        self.directory = directory.resolve()
         self.programs = programs
+        self.features = features
+        self.small_disks = small_disks
+        self.has_search = features.search and _is_redstart(programs)
+        self.password = "server-secret" if features.password else None
+        self.sentinel_password = "sentinel-secret" if features.password else None
         self._nodes: list[Node] = []
-        self._processes: list[subprocess.Popen[bytes]] = []
+        self._processes: list[Process] = []
         self._lock = threading.Lock()
         self._closed = False
         self._hosts = 0
@@ -186,21 +239,37 @@ class Fleet:
         self._hosts += 1
         return Address(f"{self._subnet}.{self._hosts}", PORT)
 
-    def new_node(self, settings: Mapping[str, str], programs: Path | None = None, kind: str = "node") -> Node:
-        node = Node(self, f"{kind}{len(self._nodes) + 1}", programs or self.programs, settings)
+    def new_node(self, programs: Path | None = None, kind: str = "node") -> Node:
+        node = Node(self, f"{kind}{len(self._nodes) + 1}", programs or self.programs, is_sentinel=kind == "sentinel")
         self._nodes.append(node)
         return node
 
-    def spawn(self, command: list[str], directory: Path, output: int) -> subprocess.Popen[bytes]:
+    def spawn(self, command: list[str], directory: Path, output: int, pid_file: Path | None) -> Process:
+        """Starts a process. With `pid_file`, returns the daemon that it becomes."""
         with self._lock:
             if self._closed:
                 raise Stuck("the run was interrupted")
+            if pid_file:
+                pid_file.unlink(missing_ok=True)
             process = subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
             self._processes.append(process)
-            return process
+            if pid_file:
+                self._processes.append(Daemon(process, pid_file, START_SECONDS))
+            return self._processes[-1]
+
+    def running(self) -> list[Node]:
+        return [node for node in self._nodes if node.running]
+
+    def node_at(self, address: Address) -> Node | None:
+        return next((node for node in self._nodes if node.address == address), None)
+
+    def connect(self, address: Address, timeout: float) -> Connection:
+        """Returns a connection that logs in with the current password of the server at this address."""
+        node = self.node_at(address)
+        return Connection(address, timeout, node.password if node else None)
 
     def addresses(self) -> list[Address]:
-        return [node.address for node in self._nodes if node.running]
+        return [node.address for node in self.running()]
 
     def crashes(self) -> list[str]:
         return [crash for node in self._nodes for crash in (node.crash(), node.crash_report()) if crash]
@@ -223,4 +292,5 @@ class Fleet:
         self.kill_all()
         for node in self._nodes:
             node.disconnect()
+            node.disk.close()
         self._reservation.close()

@@ -1,9 +1,13 @@
 """A minimal blocking RESP2 client."""
 
 import socket
+import time
 from typing import NamedTuple, TypeAlias
 
 Reply: TypeAlias = "str | int | list[Reply] | None"
+
+# An idle connection is replaced before a server with `timeout` could close it.
+IDLE_SECONDS = 1.5
 
 
 class Address(NamedTuple):
@@ -18,11 +22,18 @@ class ReplyError(Exception):
     """The server answered with an error."""
 
 
+def _encode(*arguments: str | int) -> bytes:
+    encoded = [str(argument).encode() for argument in arguments]
+    return b"*%d\r\n" % len(encoded) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in encoded)
+
+
 class Connection:
     """Connects on demand. After an OSError the command may or may not have run, and the next call reconnects."""
 
-    def __init__(self, address: Address, timeout: float) -> None:
+    def __init__(self, address: Address, timeout: float, password: str | None = None) -> None:
         self.address = address
+        self.password = password
+        self._last_call = 0.0
         self._timeout = timeout
         self._socket: socket.socket | None = None
         self._input = b""
@@ -34,18 +45,29 @@ class Connection:
         self._input = b""
 
     def call(self, *arguments: str | int) -> Reply:
-        encoded = [str(argument).encode() for argument in arguments]
-        request = b"*%d\r\n" % len(encoded) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in encoded)
+        if time.monotonic() - self._last_call > IDLE_SECONDS:
+            self.close()
+        self._last_call = time.monotonic()
         try:
             if not self._socket:
-                self._socket = socket.socket()
-                self._socket.settimeout(self._timeout)
-                self._socket.connect(self.address)
-            self._socket.sendall(request)
+                self._connect()
+            assert self._socket
+            self._socket.sendall(_encode(*arguments))
             return self._read_reply()
         except OSError:
             self.close()
             raise
+
+    def _connect(self) -> None:
+        self._socket = socket.socket()
+        self._socket.settimeout(self._timeout)
+        self._socket.connect(self.address)
+        if self.password:
+            self._socket.sendall(_encode("AUTH", self.password))
+            try:
+                self._read_reply()
+            except ReplyError as error:
+                raise ConnectionError(f"AUTH failed: {error}") from error
 
     def _receive(self) -> None:
         assert self._socket

@@ -6,13 +6,16 @@ import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Generic
 
+from .compression import require_compressed_values
+from .maintenance import FULL_DISK
 from .nodes import Fleet
 from .scenario import Action, D, Scenario
+from .search import Search
 from .verdict import Finding, Kind, Outcome, judge
 from .waiting import Stuck
 
@@ -60,10 +63,15 @@ class Result:
 class Side(Generic[D]):
     def __init__(self, scenario: Scenario[D], fleet: Fleet) -> None:
         self._fleet = fleet
-        self._deployment = scenario.deploy(fleet)
+        self._deployment = deployment = scenario.deploy(fleet)
+        self._clients = deployment.new_clients()
+        search = Search(fleet, deployment.load, self._clients, deployment.limit, is_cluster=deployment.is_cluster)
+        self._search = search if fleet.has_search else None
 
     def close(self) -> None:
         self._deployment.load.stop()
+        for client in self._clients:
+            client.close()
 
     def play(self, number: int, action: Action[D]) -> Outcome:
         deployment, load = self._deployment, self._deployment.load
@@ -71,11 +79,16 @@ class Side(Generic[D]):
         self._fleet.log(f"== action {number}: {action}")
         try:
             time.sleep(action.rest)
-            action.play(deployment)
-            deployment.settle()
-            load.await_service()
-            outcome.phases = load.take_phases()
+            with self._search.querying() if self._search else nullcontext():
+                action.play(deployment)
+                deployment.settle()
+                load.await_service()
+                outcome.phases = load.take_phases()
             outcome.audits = load.audit()
+            if self._search:
+                outcome.answers = self._search.check(deployment.data_servers(), outcome.audits)
+            if self._fleet.features.compression:
+                require_compressed_values(self._fleet, self._clients, deployment.limit)
             load.restock()
         except Stuck as error:
             outcome.stuck = str(error)
@@ -123,11 +136,13 @@ class Runner:
 
     def _play(self, seed: int, scenario: Scenario[D], count: int) -> list[Step]:
         steps: list[Step] = []
+        small_disks = any(action.kind == FULL_DISK for action in scenario.actions)
         with ExitStack() as stack:
             with self._lock:
                 logs = Path(tempfile.mkdtemp(prefix=f"operations-{seed}-", dir=self._directory))
                 fleets = [
-                    stack.enter_context(closing(Fleet(logs / name, path))) for name, path in self._programs.items()
+                    stack.enter_context(closing(Fleet(logs / name, path, scenario.features, small_disks=small_disks)))
+                    for name, path in self._programs.items()
                 ]
                 self._fleets += fleets
             sides = [stack.enter_context(closing(Side(scenario, fleet))) for fleet in fleets]

@@ -5,14 +5,24 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, Protocol, TypeVar
 
-from .load import Load
-from .nodes import Fleet
+from .features import Features
+from .load import Client, Load
+from .nodes import Fleet, Node
 
 
 class Deployment(Protocol):
     """The servers of one side, with their load."""
 
     load: Load
+    # The seconds within which the deployment must recover.
+    limit: float
+    is_cluster: bool
+
+    def data_servers(self) -> list[Node]:
+        """Returns the masters and replicas. The first one is a master with data."""
+
+    def new_clients(self) -> list[Client]:
+        """Returns a client for the keys of each writer."""
 
     def form(self) -> None:
         """Starts and connects the servers."""
@@ -46,6 +56,7 @@ class Scenario(Generic[D]):
     """Everything that a seed determines."""
 
     description: str
+    features: Features
     deploy: Callable[[Fleet], D]
     actions: Sequence[Action[D]]
     # The longest acceptable outage in seconds, for a run without a reference.

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Literal
 
 from . import sentinel_view as view
-from .load import Load
+from .load import Client, Load
 from .nodes import Fault, Fleet, Node
 from .resp import Address
 from .sentinel_client import SentinelClient
@@ -33,16 +33,17 @@ class Comeback:
 
 
 class Group:
+    is_cluster = False
+
     def __init__(self, fleet: Fleet, settings: Settings, programs: Path | None = None) -> None:
         self.fleet = fleet
         self.settings = settings
         # Leaves Redis the time to repeat an election twice.
-        self.limit = 60 if settings.default_periods else 35
+        self.limit: float = 60 if settings.default_periods else 35
         # The master comes first.
         self.servers: list[Node] = []
         self.sentinels: list[Node] = []
-        clients = [SentinelClient(n, self._sentinel_addresses, follows_switches=n == 0) for n in range(WRITERS)]
-        self.load = Load(clients, self.limit, fleet.log)
+        self.load = Load(self.new_clients(), self.limit, fleet.log)
         self._programs = programs
         self._original_files: dict[Node, str] = {}
         self._ids: dict[Node, str] = {}
@@ -62,18 +63,24 @@ class Group:
     def _sentinel_addresses(self) -> list[Address]:
         return [sentinel.address for sentinel in self.running_sentinels]
 
-    def file(self, node: Node) -> Path:
-        return self.fleet.directory / f"{node}.conf"
+    def data_servers(self) -> list[Node]:
+        return self.servers
+
+    def new_clients(self) -> list[Client]:
+        sentinels = self._sentinel_addresses
+        return [SentinelClient(n, self.fleet, sentinels, follows_switches=n == 0) for n in range(WRITERS)]
+
+    def edit_original_files(self, old: str, new: str) -> None:
+        self._original_files = {node: text.replace(old, new) for node, text in self._original_files.items()}
 
     def generate_file(self, node: Node, master: Node) -> None:
         generate = self.settings.sentinel_file if node in self.sentinels else self.settings.server_file
-        self.file(node).write_text("\n".join(generate(node, master)) + "\n")
-        self._original_files.setdefault(node, self.file(node).read_text())
+        node.write_config(generate(node, master))
+        self._original_files.setdefault(node, node.config_file.read_text())
 
     def add(self, kind: Literal["server", "sentinel"]) -> None:
-        node = self.fleet.new_node({}, self._programs, kind)
+        node = self.fleet.new_node(self._programs, kind)
         (self.sentinels if kind == "sentinel" else self.servers).append(node)
-        node.arguments = [str(self.file(node).resolve())] + ["--sentinel"] * (kind == "sentinel")
         self.generate_file(node, self.master)
         self.start(node)
 
@@ -102,7 +109,7 @@ class Group:
 
     def bring_back(self, node: Node, comeback: Comeback) -> None:
         self.fleet.log(f"{node} returns with: {comeback}")
-        file = self.file(node)
+        file = node.config_file
         if comeback.new_address:
             node.change_address()
             self._original_files.pop(node, None)

@@ -17,7 +17,7 @@ from .sentinel_view import entries
 Absent = Literal["none", "master", "replica"]
 
 
-def _prepare_restart(group: Group, fault: Fault, *, wiped: bool = False) -> None:
+def prepare_restart(group: Group, fault: Fault, *, wiped: bool = False) -> None:
     """Excludes the writes that Redis may lose when the master returns before a failover."""
     group.checkpoint()
     if wiped or not group.settings.keeps_data(fault):
@@ -82,7 +82,7 @@ def lose_master(group: Group, fault: Fault, sentinels: list[int], asked: int | N
 def restart_master(group: Group, fault: Fault, comeback: Comeback) -> None:
     """The master is back before the sentinels count it as down."""
     group.load.phase("restart")
-    _prepare_restart(group, fault, wiped=comeback.wiped)
+    prepare_restart(group, fault, wiped=comeback.wiped)
     group.master.interrupt(fault)
     group.bring_back(group.master, comeback)
 
@@ -127,7 +127,7 @@ def roll_sentinels(group: Group, order: list[int], fault: Fault, comeback: Comeb
     group.hold()
 
 
-def roll_machines(group: Group, order: list[int], comeback: Comeback) -> None:
+def roll_machines(group: Group, order: list[int], comeback: Comeback, reboot: bool) -> None:
     """A rolling update of pods whose stop hook waits until the master has handed over."""
     group.load.phase("rolling restart")
     for index, server in [(index, group.servers[index]) for index in order]:
@@ -135,6 +135,9 @@ def roll_machines(group: Group, order: list[int], comeback: Comeback) -> None:
         if server is group.master:
             _hand_over(group, sentinel)
         group.interrupt([sentinel, server], "stop")
+        if reboot:
+            server.change_boot_id()
+            sentinel.change_boot_id()
         group.bring_back(server, comeback)
         group.bring_back(sentinel, comeback)
         group.settle()
@@ -149,9 +152,10 @@ def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, come
     fenced = absent != "master" and _may_be_fenced(group, group.sentinels + late)
     must_serve = absent != "replica" or not _may_be_fenced(group, late)
     group.load.phase("off", outage_accepted=True)
-    _prepare_restart(group, fault, wiped=comeback.wiped)
+    prepare_restart(group, fault, wiped=comeback.wiped)
     group.interrupt(nodes, fault)
     for index in order:
+        nodes[index].change_boot_id()
         if nodes[index] not in late:
             group.bring_back(nodes[index], comeback)
     group.load.phase("start", outage_accepted=fenced)
@@ -183,7 +187,7 @@ def monitor_again(group: Group, sentinels: list[int], hold: bool) -> None:
     group.load.phase("MONITOR")
     for sentinel in chosen:
         sentinel.command("SENTINEL", "MONITOR", MASTER_NAME, group.settings.host(master), master.address.port, QUORUM)
-        for name, value in group.settings.master_options(sentinel).items():
+        for name, value in group.settings.master_options(sentinel, master).items():
             sentinel.command("SENTINEL", "SET", MASTER_NAME, name, value)
 
 
@@ -210,7 +214,7 @@ def scale_to_one(group: Group) -> None:
     replicas, sentinels = len(group.replicas), len(group.sentinels)
     scale(group, 0, 1, "stop")
     group.load.phase("restart")
-    _prepare_restart(group, "stop")
+    prepare_restart(group, "stop")
     group.interrupt(group.servers + group.sentinels, "stop")
     group.bring_back(group.master, Comeback("generated"))
     group.bring_back(group.sentinels[0], Comeback("generated", wiped=True))

@@ -4,6 +4,7 @@ import socket
 from collections.abc import Callable
 from contextlib import closing
 
+from .nodes import Fleet
 from .resp import Address, Connection, Reply, ReplyError
 from .sentinel_config import MASTER_NAME
 
@@ -20,8 +21,11 @@ class SentinelClient:
     """Keeps its connection until an error, as redis-py does. With `follows_switches` it asks before each command,
     which has the effect of a subscription to +switch-master."""
 
-    def __init__(self, number: int, sentinels: Callable[[], list[Address]], *, follows_switches: bool) -> None:
+    def __init__(
+        self, number: int, fleet: Fleet, sentinels: Callable[[], list[Address]], *, follows_switches: bool
+    ) -> None:
         self.prefix = f"w{number}:"
+        self._connect = fleet.connect
         self._choice = number
         self._sentinels = sentinels
         self._follows_switches = follows_switches
@@ -38,7 +42,7 @@ class SentinelClient:
         sentinels = self._sentinels()
         for _ in sentinels:
             try:
-                with closing(Connection(sentinels[self._choice % len(sentinels)], TIMEOUT_SECONDS)) as sentinel:
+                with closing(self._connect(sentinels[self._choice % len(sentinels)], TIMEOUT_SECONDS)) as sentinel:
                     answer = sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER_NAME)
             except (OSError, ReplyError):
                 answer = None
@@ -55,7 +59,7 @@ class SentinelClient:
         try:
             if not self._connection or self._connection.address != master:
                 self.close()
-                self._connection = Connection(master, TIMEOUT_SECONDS)
+                self._connection = self._connect(master, TIMEOUT_SECONDS)
                 role = self._connection.call("ROLE")
                 if not isinstance(role, list) or role[0] != "master":
                     raise ReplyError("the server that the sentinel names is not a master")

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from .features import Features
 from .nodes import Fault, Node
 from .resp import Address
 
@@ -31,10 +32,14 @@ class Settings:
     default_periods: bool
     # Sentinels that run the program in this directory use the lease.
     lease_programs: Path | None
+    # With this, a server without persistence comes back empty, not with the file of an earlier full sync.
+    deletes_sync_files: bool
+    features: Features
 
     def __str__(self) -> str:
         parts = [f"1+{self.replicas}", f"{self.sentinels} sentinels", self.persistence]
         parts += ["host names"] * self.host_names + ["default periods"] * self.default_periods
+        parts += ["rdb-del-sync-files"] * self.deletes_sync_files
         return ", ".join([*parts, f"down after {self.down_after} s"])
 
     def keeps_data(self, fault: Fault) -> bool:
@@ -49,20 +54,21 @@ class Settings:
         periods: list[str | int] = [] if self.default_periods else ["info-period", 1000, "publish-period", 500]
         return ["tilt-period", 1000, *periods]
 
-    def master_options(self, sentinel: Node) -> dict[str, str | int]:
+    def master_options(self, sentinel: Node, master: Node) -> dict[str, str | int]:
         """Returns the options of the monitored master, for the file and for SENTINEL SET."""
         options: dict[str, str | int] = {
             "down-after-milliseconds": self.down_after * 1000,
             "failover-timeout": FAILOVER_TIMEOUT_SECONDS * 1000,
         }
+        if master.password:
+            options["auth-pass"] = master.password
         return options | ({"lease": "yes"} if sentinel.programs == self.lease_programs else {})
 
     def server_file(self, server: Node, master: Node) -> list[str]:
         lines = [
             "repl-diskless-sync-delay 0",
             "save 3600 1" if self.persistence == "RDB" else 'save ""',
-            # Without persistence a server comes back empty, not with the file of an earlier full sync.
-            "rdb-del-sync-files yes",
+            f"rdb-del-sync-files {'yes' if self.deletes_sync_files else 'no'}",
             f"appendonly {'yes' if self.persistence == 'AOF' else 'no'}",
             "appendfsync always",
         ]
@@ -77,5 +83,5 @@ class Settings:
         if self.host_names:
             lines += ["resolve-hostnames yes", "announce-hostnames yes", f"announce-ip {self.host(sentinel)}"]
         lines.append(f"monitor {MASTER_NAME} {self.host(master)} {master.address.port} {QUORUM}")
-        lines += [f"{name} {MASTER_NAME} {value}" for name, value in self.master_options(sentinel).items()]
+        lines += [f"{name} {MASTER_NAME} {value}" for name, value in self.master_options(sentinel, master).items()]
         return [f"sentinel {line}" for line in lines]

@@ -7,6 +7,9 @@ from pathlib import Path
 from typing import Concatenate, ParamSpec
 
 from . import sentinel_actions as actions
+from . import sentinel_maintenance as maintenance
+from .features import draw_features
+from .maintenance import FULL_DISK
 from .nodes import Fault
 from .scenario import Action, Scenario
 from .sentinel import Comeback, Group
@@ -38,6 +41,8 @@ def choose_settings(seed: int, rng: random.Random, lease_programs: Path | None) 
         down_after=4 if default_periods else rng.choice((2, 2, 4)),
         default_periods=default_periods,
         lease_programs=lease_programs,
+        deletes_sync_files=rng.random() < 0.5,
+        features=draw_features(seed),
     )
 
 
@@ -54,6 +59,7 @@ class Planner:
         self._sentinels = settings.sentinels
         # The most former sentinels that a sentinel may remember. They count when a majority is computed.
         self._former = 0
+        self._pending_maintenance: list[Callable[[], None]] = []
 
     def extend(self) -> None:
         weights = {
@@ -73,8 +79,28 @@ class Planner:
             self._monitor_again: 3,
             self._scale: 4,
             self._scale_to_one: 1,
+            self._fill_disk: 3,
+            self._move_directory: 2,
+            self._forget_connections: 2,
+            self._change_password: 3,
         }
         self._rng.choices(list(weights), list(weights.values()))[0]()
+
+    def extend_with_maintenance(self) -> None:
+        """Goes through what happens to a deployment in a year, in random order, before it repeats an operation."""
+        if not self._pending_maintenance:
+            self._pending_maintenance = [
+                self._roll_machines,
+                self._power_cut,
+                self._lose_master,
+                self._scale,
+                self._fill_disk,
+                self._move_directory,
+                self._forget_connections,
+                self._change_password,
+            ]
+            self._rng.shuffle(self._pending_maintenance)
+        self._pending_maintenance.pop()()
 
     def _append(
         self,
@@ -176,7 +202,8 @@ class Planner:
 
     def _roll_machines(self) -> None:
         order, comeback = self._roll(1 + self._replicas, COMEBACKS)
-        self._append("roll machines", (0, 1 + len(order)), actions.roll_machines, order=order, comeback=comeback)
+        waits, reboot = (0, 1 + len(order)), self._rng.random() < 0.5
+        self._append("roll machines", waits, actions.roll_machines, order=order, comeback=comeback, reboot=reboot)
 
     def _power_cut(self) -> None:
         absent: Absent = self._rng.choice(("none", "none", "master", "master", "replica"))
@@ -211,13 +238,30 @@ class Planner:
         self._former = 0
         self._append("scale to one machine and back", (1, 1.5), actions.scale_to_one)
 
+    def _fill_disk(self) -> None:
+        if self._settings.persistence != "no persistence" and self._can_elect(0):
+            self._append(FULL_DISK, (1, 1), maintenance.fill_disk, server=self._rng.choice((0, 1)))
 
-def plan(seed: int, seconds: float, lease_programs: Path | None) -> Scenario[Group]:
+    def _move_directory(self) -> None:
+        self._append("move directory", (0, 1), maintenance.move_directory, server=self._rng.choice((0, 1)))
+
+    def _forget_connections(self) -> None:
+        # A Redis sentinel does not replace a connection that is less than 15 s old.
+        self._append("forget connections", (3, 0.5), maintenance.forget_connections, sentinel=self._sentinel())
+
+    def _change_password(self) -> None:
+        if self._settings.features.password:
+            order = self._shuffled(1 + self._replicas)
+            self._append("change password", (0, 1), maintenance.change_password, order=order)
+
+
+def plan(seed: int, seconds: float, lease_programs: Path | None, *, only_maintenance: bool) -> Scenario[Group]:
     """Returns actions for about that many seconds. A shorter plan is a prefix of a longer one."""
     rng = random.Random(seed)
     settings = choose_settings(seed, rng, lease_programs)
     planner = Planner(rng, settings)
     while planner.seconds < seconds:
-        planner.extend()
+        (planner.extend_with_maintenance if only_maintenance else planner.extend)()
+    deploy = partial(Group, settings=settings)
     # The last action has exceeded the time.
-    return Scenario(str(settings), partial(Group, settings=settings), planner.actions[:-1] or planner.actions)
+    return Scenario(str(settings), settings.features, deploy, planner.actions[:-1] or planner.actions)

@@ -33,7 +33,7 @@ def upgrade_machine(group: Group, choice: int, *, hand_over: bool, master_last: 
         group.await_successor(server)
     group.interrupt([sentinel, server], "stop")
     if group.settings.lease_programs:
-        file = group.file(sentinel)
+        file = sentinel.config_file
         file.write_text(f"{file.read_text()}sentinel lease {MASTER_NAME} yes\n")
     for node in (server, sentinel):
         node.programs = programs
@@ -58,4 +58,5 @@ def plan(seed: int, old_programs: Path, lease_programs: Path | None) -> Scenario
         actions.insert(rng.randrange(1, MACHINES), Action("kill master, mixed versions", "", kill))
     actions.append(Action("kill master, upgraded", "", kill))
     deploy = partial(Group, settings=settings, programs=old_programs)
-    return Scenario(f"{settings}, {kind}", deploy, actions, outage_limit=settings.down_after + ELECTION_SECONDS)
+    limit = settings.down_after + ELECTION_SECONDS
+    return Scenario(f"{settings}, {kind}", settings.features, deploy, actions, outage_limit=limit)

@@ -1,5 +1,6 @@
 """The values that the writers store. Each is created by one command and derived from its key."""
 
+import zlib
 from dataclasses import dataclass
 
 from .resp import Reply
@@ -26,13 +27,23 @@ def strings(reply: Reply) -> list[str]:
     return [] if reply is None else [str(reply)]
 
 
+def record(key: str) -> str:
+    """Returns a string that is long and regular enough for `value-compression`."""
+    return (
+        f'{{"id":"{key}","status":"waiting for payment","currency":"CNY","delivery":{{"city":"北京",'
+        f'"method":"standard parcel","signature_required":false}},"checksum":{zlib.crc32(key.encode())},'
+        '"remarks":"none","invoice_requested":true}'
+    )
+
+
 def value_of(key: str, number: int) -> Value:
     """Consecutive numbers go through all types. A list also shows a write that was applied twice."""
     elements = [f"{key}.{index}" for index in range(LARGE if number % 11 == 0 else 2)]
     pairs = [text for index, element in enumerate(elements) for text in (str(index), element)]
+    text = record(key) if number % 3 else key
     values = (
-        Value(["SET", key, key], ["GET", key], [key]),
-        Value(["SET", key, key, "EX", "86400"], ["GET", key], [key]),
+        Value(["SET", key, text], ["GET", key], [text]),
+        Value(["SET", key, text, "EX", "86400"], ["GET", key], [text]),
         Value(["RPUSH", key, *elements], ["LRANGE", key, "0", "-1"], elements),
         Value(["SADD", key, *elements], ["SMEMBERS", key], elements),
         Value(["HSET", key, *pairs], ["HGETALL", key], pairs),

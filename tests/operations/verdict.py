@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from .load import Audit, Phase
+from .search import Answers
 
 MARGIN_SECONDS = 2.0
 
@@ -13,6 +14,7 @@ class Kind(Enum):
     STUCK = "no recovery"
     LOST = "lost keys"
     RESURRECTED = "deleted keys came back"
+    WRONG_ANSWER = "wrong search answers"
     SLOW = "longer outage"
 
 
@@ -28,6 +30,7 @@ class Outcome:
 
     phases: list[Phase] = field(default_factory=list)
     audits: dict[str, Audit] = field(default_factory=dict)
+    answers: Answers = field(default_factory=Answers)
     crashes: list[str] = field(default_factory=list)
     stuck: str | None = None
 
@@ -42,12 +45,16 @@ class Outcome:
             lost = sum(len(audit.lost) for audit in audits)
             resurrected = sum(len(audit.resurrected) for audit in audits)
             parts.append(f"of {sum(audit.checked for audit in audits)} keys {lost} lost, {resurrected} came back")
+        if self.answers.checked:
+            parts.append(f"of {self.answers.checked} search answers {len(self.answers.wrong)} wrong")
         return "; ".join(parts + self.crashes + ([self.stuck] if self.stuck else []))
 
 
 def judge(ours: Outcome, reference: Outcome | None, outage_limit: float) -> list[Finding]:
     """Returns the ways in which we did worse. Without a reference, any loss counts, and any outage over the limit."""
     findings = [Finding(Kind.CRASH, crash) for crash in ours.crashes]
+    if wrong := ours.answers.wrong:
+        findings.append(Finding(Kind.WRONG_ANSWER, f"{len(wrong)}, such as {wrong[0]}"))
     if reference and not reference.completed:
         return findings
     if ours.stuck:

@@ -1,0 +1,34 @@
+"""The optional server features that a seed turns on, in both modes."""
+
+import random
+from dataclasses import dataclass
+from typing import Literal
+
+# Short enough to close connections during a run, and longer than the interval of a sentinel's pings.
+SHORT_IDLE_TIMEOUT = 3
+
+
+@dataclass(frozen=True)
+class Features:
+    password: bool
+    # The directive `timeout`.
+    idle_timeout: int
+    compression: bool
+    search: bool
+    search_language: Literal["english", "chinese"] = "english"
+    daemonize: bool = False
+
+    def __str__(self) -> str:
+        parts = ["password"] * self.password + [f"timeout {self.idle_timeout}"]
+        return ", ".join(parts + ["compression"] * self.compression + ["search"] * self.search)
+
+
+def draw_features(seed: int) -> Features:
+    """Uses a generator of its own, so that a new feature does not change a seed's other settings."""
+    rng = random.Random(f"features {seed}")
+    return Features(
+        password=rng.random() < 0.6,
+        idle_timeout=rng.choice((0, SHORT_IDLE_TIMEOUT, SHORT_IDLE_TIMEOUT, 300)),
+        compression=rng.random() < 0.5,
+        search=rng.random() < 0.6,
+    )

@@ -1,0 +1,50 @@
+"""The operations on a Sentinel group's disks, firewall and password. The rules of `sentinel_actions` apply."""
+
+from . import firewall, maintenance
+from .sentinel import Group
+from .sentinel_actions import prepare_restart
+from .sentinel_config import MASTER_NAME
+
+
+def fill_disk(group: Group, server: int) -> None:
+    """A master with a full disk answers PING with an error, so the sentinels replace it."""
+    node = group.servers[server]
+    group.load.phase("disk full")
+    with maintenance.full_disk(node, group.load, group.limit):
+        if node is group.master:
+            # With free space again, it accepts writes until a sentinel makes it a replica.
+            group.checkpoint()
+            group.await_successor(node)
+        else:
+            group.hold()
+
+
+def move_directory(group: Group, server: int) -> None:
+    node = group.servers[server]
+    group.load.phase("moving")
+    if node is group.master:
+        prepare_restart(group, "stop")
+    node.interrupt("stop")
+    node.move_to_new_disk()
+    group.start(node)
+
+
+def forget_connections(group: Group, sentinel: int) -> None:
+    """The clients and one sentinel lose their connections. One sentinel is below the quorum, so the master stays."""
+    host = group.sentinels[sentinel].address.host
+    group.load.phase("connections forgotten")
+    firewall.forget(group.fleet, lambda source, _: source.host == host)
+    group.hold()
+
+
+def change_password(group: Group, order: list[int]) -> None:
+    """The passwords overlap, because a sentinel has one password for all servers. The sentinels keep their own."""
+
+    def update_sentinels(password: str) -> None:
+        for sentinel in group.sentinels:
+            sentinel.command("SENTINEL", "SET", MASTER_NAME, "auth-pass", password)
+
+    old, servers = group.fleet.password, [group.servers[index] for index in order]
+    maintenance.change_password(group.fleet, group.load, servers, overlap=True, update_sentinels=update_sentinels)
+    assert old and group.fleet.password
+    group.edit_original_files(old, group.fleet.password)
