@@ -112,7 +112,7 @@ pub enum Action {
     /// Resolve this hostname and pass the result to [`Sentinel::set_address`].
     Resolve(String),
     /// Write sentinel.conf and report the result to [`Sentinel::on_saved`]. With `sync`, do both before taking the next
-    /// action.
+    /// action. One write covers all queued actions of this kind.
     Save {
         sync: bool,
     },
@@ -147,6 +147,8 @@ pub struct Sentinel {
     /// When TILT mode was entered. In TILT mode the sentinel distrusts its observations, because the process was
     /// stalled.
     pub(super) tilt_since: Option<Millis>,
+    /// When TILT mode last ended.
+    pub(super) tilt_ended_at: Option<Millis>,
     pub(super) ticked_at: Option<Millis>,
     pub(super) simulated: SimulatedFailure,
     /// True if sentinel.conf is out of date because the last write failed.
@@ -180,6 +182,7 @@ impl Sentinel {
             links: BTreeMap::new(),
             resolved_hosts: BTreeMap::new(),
             tilt_since: None,
+            tilt_ended_at: None,
             ticked_at: None,
             simulated: SimulatedFailure::default(),
             is_unsaved: false,
@@ -250,7 +253,7 @@ impl Sentinel {
             self.tilt_since = Some(facts.now);
             self.push_action(event("+tilt", "#tilt mode entered"));
         } else if self.tilt_since.is_some_and(|since| facts.now.since(since) >= self.times.tilt_period) {
-            self.tilt_since = None;
+            (self.tilt_since, self.tilt_ended_at) = (None, Some(facts.now));
             self.push_action(event("-tilt", "#tilt mode exited"));
         }
     }
@@ -262,6 +265,15 @@ impl Sentinel {
 
     pub(super) fn push_action(&mut self, action: Action) {
         self.actions.push_back(action);
+    }
+
+    /// Returns true if a write of sentinel.conf is queued.
+    pub(crate) fn has_queued_save(&self) -> bool {
+        self.actions.iter().any(|action| matches!(action, Action::Save { .. }))
+    }
+
+    pub(super) fn cancel_saves(&mut self) {
+        self.actions.retain(|action| !matches!(action, Action::Save { .. }));
     }
 
     /// Drops the queued requests for a connection.

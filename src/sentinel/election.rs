@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use super::core::{Action, Facts, Level, Purpose, Sentinel};
 use super::failover::State;
 use super::instance::{FailoverBackoff, Key, Master, Vote};
+use crate::base::millis::Millis;
 
 /// The maximum random delay added to the failover backoff after this sentinel votes, so that the sentinels do not all
 /// start a failover at once.
@@ -55,6 +56,8 @@ impl Sentinel {
     /// elections.
     pub fn on_saved(&mut self, is_saved: bool) {
         self.is_unsaved = !is_saved;
+        // The write covered the current state, which includes the changes of all queued saves.
+        self.cancel_saves();
         if self.may_vote() {
             return;
         }
@@ -76,7 +79,7 @@ impl Sentinel {
 
     /// Handles SENTINEL IS-MASTER-DOWN-BY-ADDR, which also requests a vote unless `run_id` is `*`. The caller must
     /// execute the queued actions, which save the vote, before it sends the reply. If [`Sentinel::may_vote`] is false
-    /// by then, it must answer a vote request with an error instead.
+    /// by then, it must not send the vote.
     pub fn is_master_down(
         &mut self,
         facts: &Facts,
@@ -143,6 +146,12 @@ impl Sentinel {
             () if best + outstanding < needed => Outcome::Split,
             () => Outcome::Undecided,
         }
+    }
+
+    /// Returns how much of the rank delay has passed for an election that became necessary at `since`. The delay
+    /// restarts after TILT mode, or sentinels that stalled together would all start their elections at once.
+    pub(super) fn rank_wait_ms(&self, facts: &Facts, since: Millis) -> i64 {
+        facts.now.since(self.tilt_ended_at.map_or(since, |ended| ended.max(since)))
     }
 
     /// Returns this sentinel's rank: its position among the reachable sentinels, sorted by id. The sentinel of rank 0

@@ -139,7 +139,7 @@ impl Sentinel {
         let is_reachable = |replica: &Replica| replica.server.down_since.is_none() && self.is_up(&replica.server);
         let is_last = !master.replicas.values().any(is_reachable);
         let rank = self.rank(master) + if is_last { master.peers.len() as i64 + 1 } else { 0 };
-        if cannot_succeed || !self.may_vote() || facts.now.since(since) < rank * RANK_MS {
+        if cannot_succeed || !self.may_vote() || self.rank_wait_ms(facts, since) < rank * RANK_MS {
             return false;
         }
         let Some(backoff) = &master.backoff else { return true };

@@ -107,10 +107,11 @@ impl Sentinel {
         let delay = self.rank(master) * RANK_MS;
         // If two masters share an epoch, confirm this one in a new epoch. The sentinels that follow the other master
         // will not vote, because they do not monitor a master at this address.
-        let is_conflict_due = |since: Millis| facts.now.since(since) >= delay;
+        let is_conflict_due = |since: Millis| self.rank_wait_ms(facts, since) >= delay;
         // The master's INFO must be newer than the end of the election, because the master may already have been
         // demoted.
-        let is_missed = |since: Millis| master.server.info_at >= Some(since) && facts.now.since(since) >= delay;
+        let is_missed =
+            |since: Millis| master.server.info_at >= Some(since) && self.rank_wait_ms(facts, since) >= delay;
         master.epoch_conflict_since().is_some_and(is_conflict_due)
             || self.election_deadline(master).is_some_and(is_missed)
     }

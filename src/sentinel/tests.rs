@@ -288,3 +288,43 @@ fn provisional_address_yields_replicas_only_at_the_first_contact() {
         assert_eq!((master.replicas.len(), master.server.info_sent_at.is_none()), (known, is_repeated));
     }
 }
+
+/// Runs the timer during `times`. Returns the time of each election that started, and the number of file writes.
+fn run_timer(sentinel: &mut Sentinel, times: std::ops::Range<i64>) -> (Vec<i64>, usize) {
+    let (mut elections, mut writes) = (Vec::new(), 0);
+    for now in times.step_by(100) {
+        sentinel.tick(&facts(now));
+        while let Some(action) = sentinel.take_action() {
+            match action {
+                Action::Emit(event) if event.name == "+try-failover" => elections.push(now),
+                Action::Save { .. } => {
+                    writes += 1;
+                    sentinel.on_saved(true);
+                }
+                _ => {}
+            }
+        }
+    }
+    (elections, writes)
+}
+
+fn with_unreachable_masters(count: usize) -> Sentinel {
+    let lines = |n| format!("sentinel monitor m{n} 127.0.0.1 {n} 1\nsentinel down-after-milliseconds m{n} 1000\n");
+    read(&(1..=count).map(lines).collect::<String>()).unwrap()
+}
+
+#[test]
+fn elections_of_one_tick_share_one_write() {
+    let (elections, writes) = run_timer(&mut with_unreachable_masters(100), 0..3_000);
+    assert_eq!((elections.len(), writes), (100, 1));
+}
+
+#[test]
+fn rank_delay_restarts_after_tilt() {
+    // A sentinel that reaches no replica has rank 1.
+    let start = run_timer(&mut with_unreachable_masters(1), 0..3_000).0[0];
+    let mut sentinel = with_unreachable_masters(1);
+    run_timer(&mut sentinel, 0..start);
+    assert!(sentinel.master("m1").unwrap().odown_since.is_some());
+    assert_eq!(run_timer(&mut sentinel, 10_000..41_000).0, [40_300]);
+}

@@ -17,6 +17,7 @@ use crate::server::Server;
 
 /// The Pub/Sub channel for hello messages.
 const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
+const NO_SENTINEL: CmdError = CmdError::Fixed("ERR This instance is not running in Sentinel mode");
 const NO_MASTER: CmdError = CmdError::Fixed("ERR No such master with that name");
 
 fn refused(Refusal(text): Refusal) -> CmdError {
@@ -33,10 +34,7 @@ fn args_from(call: &Call<'_>, from: usize) -> Vec<Vec<u8>> {
 }
 
 fn core(srv: &Server) -> Result<&Sentinel, CmdError> {
-    srv.sentinel
-        .as_ref()
-        .map(|node| &node.core)
-        .ok_or(CmdError::Fixed("ERR This instance is not running in Sentinel mode"))
+    srv.sentinel.as_ref().map(|node| &node.core).ok_or(NO_SENTINEL)
 }
 
 /// Applies a configuration change to the Sentinel state machine and replies OK.
@@ -109,10 +107,18 @@ pub fn is_master_down(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let (port, epoch) = (call.args.int(3)?, call.args.int(4)?);
     let (ip, run_id) = (lossy_string(call.arg(2)), lossy_string(call.arg(5)));
     srv.publish_events(call.fx);
-    let answer = srv.run_sentinel_command(|core, facts| Ok(core.is_master_down(facts, &ip, port, epoch, &run_id)));
-    let answer = answer.map_err(refused)?;
-    if run_id != "*" && !core(srv)?.may_vote() {
-        return Err(CmdError::Fixed(UNSAVED));
+    let node = srv.sentinel.as_mut().ok_or(NO_SENTINEL)?;
+    let answer = node.core.is_master_down(&sentinel_facts(&srv.clock), &ip, port, epoch, &run_id);
+    srv.batch_sentinel_actions();
+    if run_id != "*"
+        && let Some(node) = &mut srv.sentinel
+    {
+        if !node.core.may_vote() {
+            return Err(CmdError::Fixed(UNSAVED));
+        }
+        if node.core.has_queued_save() {
+            node.vote_receivers.push(call.caller.client);
+        }
     }
     call.reply.array(3);
     call.reply.int(i64::from(answer.is_down));
@@ -304,12 +310,8 @@ pub fn publish_hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.arg(1) != HELLO_CHANNEL {
         return Err(CmdError::Fixed("ERR Only HELLO messages are accepted by Sentinel instances."));
     }
-    let hello = call.arg(2);
-    srv.run_sentinel_command(|core, facts| {
-        core.on_hello(facts, hello);
-        Ok(())
-    })
-    .map_err(refused)?;
+    srv.sentinel.as_mut().ok_or(NO_SENTINEL)?.core.on_hello(&sentinel_facts(&srv.clock), call.arg(2));
+    srv.batch_sentinel_actions();
     // The hello has been applied. The error lets the sender's SENTINEL DOCTOR count this sentinel as a non-voter.
     if !core(srv)?.may_vote() {
         return Err(CmdError::Fixed(UNSAVED));

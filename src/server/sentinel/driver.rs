@@ -1,6 +1,9 @@
 //! Executes the [`Action`]s of the Sentinel core, and feeds it connection events and replies.
 //!
-//! Invariants: all queued actions are executed in order before the core receives the next reply.
+//! The votes, hello messages and replies of one event loop iteration form a *batch*, which shares one write of
+//! sentinel.conf. With a write for each, the failure of many masters would stall the sentinel into TILT mode.
+//!
+//! Invariants: actions are executed in order. A batch ends before the event loop writes replies to clients.
 //!
 //! Counterpart in C Redis: `sentinelReconnectInstance`, `sentinelEvent`, and the hiredis callbacks.
 
@@ -63,6 +66,14 @@ impl Server {
         }
         if is_changed {
             self.save_sentinel();
+        }
+    }
+
+    /// Executes the queued actions, or leaves them to the end of the batch if they include a write of sentinel.conf.
+    pub(super) fn batch_sentinel_actions(&mut self) {
+        let Some(node) = &self.sentinel else { return };
+        if node.ended_batch == self.event_loop.iterations || !node.core.has_queued_save() {
+            self.run_sentinel_actions();
         }
     }
 
@@ -144,7 +155,7 @@ impl Server {
             node.connections.remove(&id);
         }
         node.core.on_link(&facts, id, event);
-        self.run_sentinel_actions();
+        self.batch_sentinel_actions();
     }
 
     /// Closes a connection after an error and reports that to the Sentinel state machine.
@@ -167,7 +178,7 @@ impl Server {
                     conn.end = ReplyScanner::default();
                     node.core.on_reply(&facts, id, &input[..length], certainty);
                     self.links.take(link, length);
-                    self.run_sentinel_actions();
+                    self.batch_sentinel_actions();
                 }
                 Ok(None) if input.len() <= REPLY_MAX => return,
                 Ok(None) => return self.close_sentinel_link(id, "the reply is too long"),

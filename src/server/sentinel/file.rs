@@ -96,6 +96,13 @@ impl Server {
         let Some(node) = &mut self.sentinel else { return true };
         let was_unsaved = node.core.is_unsaved();
         node.core.on_saved(written.is_ok());
+        for receiver in node.vote_receivers.drain(..).filter(|_| !node.core.may_vote()) {
+            // The reply is already in the output buffer, so only closing the connection withholds the vote.
+            if let Some(client) = self.clients.find_any(receiver) {
+                client.stream.shutdown();
+                self.clients.close_asap(receiver.index);
+            }
+        }
         match &written {
             Ok(()) => log::info!("Sentinel new configuration saved on disk"),
             Err(error) if !was_unsaved => log::warn!(

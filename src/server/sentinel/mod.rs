@@ -23,6 +23,7 @@ use std::path::Path;
 use super::Server;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
+use crate::call::ClientRef;
 use crate::config::{Config, finding};
 use crate::sentinel::{Facts, LinkId, Sentinel};
 use crate::sys::clock::Clock;
@@ -42,6 +43,10 @@ pub struct SentinelNode {
     next_tick_us: u64,
     /// When to check next whether the disk that holds sentinel.conf is full.
     next_space_check_us: u64,
+    /// The last event loop iteration whose batch has ended. Later changes in that iteration are saved immediately.
+    ended_batch: u64,
+    /// The clients whose output holds a vote that is not on disk yet.
+    vote_receivers: Vec<ClientRef>,
 }
 
 /// The interval between two runs of the Sentinel state machine's periodic timer.
@@ -82,7 +87,15 @@ impl SentinelNode {
             scripts: Scripts::default(),
             next_tick_us: 0,
             next_space_check_us: 0,
+            ended_batch: 0,
+            vote_receivers: Vec::new(),
         })
+    }
+
+    fn update_settings(&mut self, config: &Config) {
+        let uses_tls = config.tls_replication && config.tls_port != 0;
+        self.core.settings.port = if uses_tls { config.tls_port } else { config.port };
+        self.core.settings.password = (!config.requirepass.is_empty()).then(|| config.requirepass.clone());
     }
 
     /// Returns the number of running notification and reconfiguration scripts, and the total including queued ones.
@@ -99,7 +112,9 @@ impl SentinelNode {
 impl Server {
     /// Starts monitoring the masters. Called at startup.
     pub fn start_sentinel(&mut self) -> Result<(), String> {
-        self.update_sentinel_settings();
+        if let Some(node) = &mut self.sentinel {
+            node.update_settings(&self.config);
+        }
         // Persist the sentinel's id before other sentinels learn it.
         self.save_sentinel();
         let Some(node) = &mut self.sentinel else { return Ok(()) };
@@ -108,27 +123,39 @@ impl Server {
         Ok(())
     }
 
-    /// Runs the sentinel's periodic timer if it is due. Called in every event loop iteration.
+    /// Ends the batch and runs the sentinel's periodic timer if it is due. Called in every event loop iteration, before
+    /// replies are written.
     #[inline]
     pub(super) fn tick_sentinel(&mut self) {
-        if self.sentinel.as_ref().is_some_and(|node| self.clock.mono_us() >= node.next_tick_us) {
+        if self.sentinel.is_some() {
             self.run_sentinel_tick();
         }
     }
 
     #[cold]
     fn run_sentinel_tick(&mut self) {
+        // `serve_links` handles only a few links. With a write after each call, the replies on the other links would
+        // wait so long that healthy servers are flagged as down.
+        let unsaved = self.sentinel.as_ref().filter(|node| node.core.has_queued_save());
+        for _ in 0..unsaved.map_or(0, |node| node.connections.len()) {
+            if self.links.has_pending_events() {
+                self.serve_links();
+            }
+        }
         let now_us = self.clock.mono_us();
         let Some(node) = &mut self.sentinel else { return };
+        node.ended_batch = self.event_loop.iterations;
+        self.run_sentinel_actions();
+        let Some(node) = self.sentinel.as_mut().filter(|node| now_us >= node.next_tick_us) else { return };
         node.next_tick_us = now_us + TICK_US;
         let needs_save = node.core.is_unsaved() || node.suspects_full_disk(self.identity.config_file.as_path(), now_us);
         self.poll_sentinel_jobs();
         if needs_save {
             self.save_sentinel();
         }
-        self.update_sentinel_settings();
         let facts = sentinel_facts(&self.clock);
         if let Some(node) = &mut self.sentinel {
+            node.update_settings(&self.config);
             node.core.tick(&facts);
         }
         self.run_sentinel_actions();
@@ -143,20 +170,13 @@ impl Server {
         }
     }
 
-    /// Notifies the monitored masters that this sentinel is shutting down.
+    /// Ends the batch and notifies the monitored masters that this sentinel is shutting down.
     pub(super) fn stop_sentinel(&mut self) {
         if let Some(node) = &mut self.sentinel {
+            node.ended_batch = self.event_loop.iterations;
             node.core.stop();
             self.run_sentinel_actions();
         }
-    }
-
-    fn update_sentinel_settings(&mut self) {
-        let Some(node) = &mut self.sentinel else { return };
-        let uses_tls = self.config.tls_replication && self.config.tls_port != 0;
-        node.core.settings.port = if uses_tls { self.config.tls_port } else { self.config.port };
-        let password = &self.config.requirepass;
-        node.core.settings.password = (!password.is_empty()).then(|| password.clone());
     }
 }
 
