@@ -26,6 +26,7 @@ pub(crate) mod progress;
 pub mod quote;
 pub mod rng;
 pub(crate) mod samples;
+pub(crate) mod segmented_map;
 pub mod shared_bytes;
 pub(crate) mod text_file;
 pub mod units;

@@ -7,6 +7,7 @@
 pub(crate) mod args;
 #[expect(clippy::module_inception, reason = "the module is named after its main type")]
 pub mod call;
+pub(crate) mod client_queue;
 pub mod effects;
 pub(crate) mod error;
 pub(crate) mod options;

@@ -7,63 +7,17 @@
 //!
 //! Counterpart in C Redis: `pubsub.c`.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use crate::base::glob::{self, Case};
+use crate::base::segmented_map::SegmentedMap;
 use crate::call::ClientRef;
+use crate::call::client_queue::{ClientQueue, Ticket};
 
-type Channels = HashMap<Box<[u8]>, Vec<ClientRef>>;
-
-/// A map from names to values that iterates in insertion order. Lookup, insertion and removal do not scan the entries.
-#[derive(Debug)]
-struct InsertionOrderMap<T> {
-    positions: HashMap<Box<[u8]>, u64>,
-    entries: BTreeMap<u64, (Box<[u8]>, T)>,
-    next: u64,
-}
-
-impl<T> Default for InsertionOrderMap<T> {
-    fn default() -> InsertionOrderMap<T> {
-        InsertionOrderMap { positions: HashMap::new(), entries: BTreeMap::new(), next: 0 }
-    }
-}
-
-impl<T: Default> InsertionOrderMap<T> {
-    fn len(&self) -> usize {
-        self.entries.len()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
-    fn iter(&self) -> impl Iterator<Item = (&[u8], &T)> {
-        self.entries.values().map(|(name, value)| (&**name, value))
-    }
-
-    fn contains(&self, name: &[u8]) -> bool {
-        self.positions.contains_key(name)
-    }
-
-    /// Returns the value for `name`, inserting a default value if there is none.
-    fn entry(&mut self, name: &[u8]) -> &mut T {
-        let position = *self.positions.entry(name.into()).or_insert_with(|| {
-            self.next += 1;
-            self.next
-        });
-        &mut self.entries.entry(position).or_insert_with(|| (name.into(), T::default())).1
-    }
-
-    fn get_mut(&mut self, name: &[u8]) -> Option<&mut T> {
-        let position = self.positions.get(name)?;
-        self.entries.get_mut(position).map(|(_, value)| value)
-    }
-
-    /// Removes `name`. Returns false if it was not present.
-    fn remove(&mut self, name: &[u8]) -> bool {
-        self.positions.remove(name).is_some_and(|position| self.entries.remove(&position).is_some())
-    }
-}
+type Channels = SegmentedMap<Box<[u8]>, ClientQueue>;
+/// The names that a client has subscribed to, each with the client's ticket in the queue of subscribers.
+type Tickets = BTreeMap<Box<[u8]>, Ticket>;
 
 #[derive(Default)]
 pub struct PubSub {
@@ -72,7 +26,10 @@ pub struct PubSub {
     /// `channels`.
     shard_channels: Channels,
     /// The patterns in the order of their first subscription, which is also the delivery order.
-    patterns: InsertionOrderMap<Vec<ClientRef>>,
+    patterns: BTreeMap<Ticket, (Box<[u8]>, ClientQueue)>,
+    /// The key of each pattern in `patterns`.
+    pattern_keys: SegmentedMap<Box<[u8]>, Option<Ticket>>,
+    last_ticket: Ticket,
     /// The number of clients with at least one subscription of any kind.
     pub clients: usize,
 }
@@ -80,9 +37,9 @@ pub struct PubSub {
 /// The subscriptions of one client. Most clients have none.
 #[derive(Default, Debug)]
 pub struct Subscriptions {
-    pub channels: BTreeSet<Box<[u8]>>,
-    pub shard_channels: BTreeSet<Box<[u8]>>,
-    patterns: InsertionOrderMap<()>,
+    pub channels: Tickets,
+    pub shard_channels: Tickets,
+    patterns: Tickets,
 }
 
 /// The approximate memory of one subscription in the client's set and in the global table, excluding its name.
@@ -106,9 +63,13 @@ impl Subscriptions {
     /// them.
     pub fn names(&self, kind: Kind) -> Vec<Box<[u8]>> {
         match kind {
-            Kind::Channel => self.channels.iter().cloned().collect(),
-            Kind::Shard => self.shard_channels.iter().cloned().collect(),
-            Kind::Pattern => self.patterns().map(Box::from).collect(),
+            Kind::Channel => self.channels.keys().cloned().collect(),
+            Kind::Shard => self.shard_channels.keys().cloned().collect(),
+            Kind::Pattern => {
+                let mut patterns: Vec<_> = self.patterns.iter().collect();
+                patterns.sort_unstable_by_key(|(_, ticket)| **ticket);
+                patterns.into_iter().map(|(name, _)| name.clone()).collect()
+            }
         }
     }
 
@@ -117,7 +78,15 @@ impl Subscriptions {
     }
 
     pub fn patterns(&self) -> impl Iterator<Item = &[u8]> {
-        self.patterns.iter().map(|(name, ())| name)
+        self.patterns.keys().map(|name| &**name)
+    }
+
+    fn tickets_mut(&mut self, kind: Kind) -> &mut Tickets {
+        match kind {
+            Kind::Channel => &mut self.channels,
+            Kind::Shard => &mut self.shard_channels,
+            Kind::Pattern => &mut self.patterns,
+        }
     }
 
     /// Returns the approximate memory used by the client's subscriptions, in bytes.
@@ -144,96 +113,85 @@ impl PubSub {
     /// Adds a subscription. Returns false if the client was already subscribed.
     pub fn subscribe(&mut self, kind: Kind, client: ClientRef, subscriptions: &mut Subscriptions, name: &[u8]) -> bool {
         self.clients += usize::from(subscriptions.is_empty());
-        let (table, set) = match kind {
-            Kind::Channel => (&mut self.channels, &mut subscriptions.channels),
-            Kind::Shard => (&mut self.shard_channels, &mut subscriptions.shard_channels),
-            Kind::Pattern => return self.subscribe_pattern(client, subscriptions, name),
+        let Entry::Vacant(entry) = subscriptions.tickets_mut(kind).entry(name.into()) else { return false };
+        self.last_ticket += 1;
+        let ticket = *entry.insert(self.last_ticket);
+        let subscribers = match kind {
+            Kind::Channel => self.channels.get_or_default(name.into()),
+            Kind::Shard => self.shard_channels.get_or_default(name.into()),
+            Kind::Pattern => {
+                let key = *self.pattern_keys.get_or_default(name.into()).get_or_insert(ticket);
+                &mut self.patterns.entry(key).or_insert_with(|| (name.into(), ClientQueue::default())).1
+            }
         };
-        if !set.insert(name.into()) {
-            return false;
-        }
-        table.entry(name.into()).or_default().push(client);
-        true
-    }
-
-    fn subscribe_pattern(&mut self, client: ClientRef, subscriptions: &mut Subscriptions, name: &[u8]) -> bool {
-        if subscriptions.patterns.contains(name) {
-            return false;
-        }
-        subscriptions.patterns.entry(name);
-        self.patterns.entry(name).push(client);
-        true
+        subscribers.push(ticket, client)
     }
 
     /// Removes a subscription. Returns false if the client was not subscribed.
-    pub fn unsubscribe(
-        &mut self,
-        kind: Kind,
-        client: ClientRef,
-        subscriptions: &mut Subscriptions,
-        name: &[u8],
-    ) -> bool {
-        let was_subscribed = match kind {
-            Kind::Channel => subscriptions.channels.remove(name),
-            Kind::Shard => subscriptions.shard_channels.remove(name),
-            Kind::Pattern => subscriptions.patterns.remove(name),
-        };
-        if was_subscribed {
-            self.remove_subscriber(kind, client, name);
-            self.clients -= usize::from(subscriptions.is_empty());
-        }
-        was_subscribed
+    pub fn unsubscribe(&mut self, kind: Kind, subscriptions: &mut Subscriptions, name: &[u8]) -> bool {
+        let Some(ticket) = subscriptions.tickets_mut(kind).remove(name) else { return false };
+        self.remove_subscriber(kind, ticket, name);
+        self.clients -= usize::from(subscriptions.is_empty());
+        true
     }
 
     /// Removes all subscriptions of a disconnecting client from the tables.
-    pub fn drop_client(&mut self, client: ClientRef, subscriptions: &Subscriptions) {
+    pub fn drop_client(&mut self, subscriptions: &Subscriptions) {
         self.clients -= usize::from(!subscriptions.is_empty());
-        subscriptions.channels.iter().for_each(|name| self.remove_subscriber(Kind::Channel, client, name));
-        subscriptions.shard_channels.iter().for_each(|name| self.remove_subscriber(Kind::Shard, client, name));
-        subscriptions.patterns().for_each(|name| self.remove_subscriber(Kind::Pattern, client, name));
+        subscriptions.channels.iter().for_each(|(name, ticket)| self.remove_subscriber(Kind::Channel, *ticket, name));
+        subscriptions
+            .shard_channels
+            .iter()
+            .for_each(|(name, ticket)| self.remove_subscriber(Kind::Shard, *ticket, name));
+        subscriptions.patterns.iter().for_each(|(name, ticket)| self.remove_subscriber(Kind::Pattern, *ticket, name));
     }
 
-    fn remove_subscriber(&mut self, kind: Kind, client: ClientRef, name: &[u8]) {
+    fn remove_subscriber(&mut self, kind: Kind, ticket: Ticket, name: &[u8]) {
         let table = match kind {
             Kind::Channel => &mut self.channels,
             Kind::Shard => &mut self.shard_channels,
             Kind::Pattern => {
-                let Some(clients) = self.patterns.get_mut(name) else { return };
-                clients.retain(|c| *c != client);
+                let Some(&Some(key)) = self.pattern_keys.get(name) else { return };
+                let Some((_, clients)) = self.patterns.get_mut(&key) else { return };
+                clients.remove(ticket);
                 if clients.is_empty() {
-                    self.patterns.remove(name);
+                    self.patterns.remove(&key);
+                    self.pattern_keys.remove(name);
                 }
                 return;
             }
         };
         if let Some(clients) = table.get_mut(name) {
-            clients.retain(|c| *c != client);
+            clients.remove(ticket);
             if clients.is_empty() {
                 table.remove(name);
             }
         }
     }
 
-    /// Calls `deliver` for each receiver of a message: first the channel's subscribers, then the subscribers of each
-    /// matching pattern, along with that pattern. Returns the number of deliveries.
-    pub fn receivers(&self, channel: &[u8], mut deliver: impl FnMut(ClientRef, Option<&[u8]>)) -> usize {
-        let mut count = 0;
-        for client in self.channels.get(channel).into_iter().flatten() {
-            deliver(*client, None);
-            count += 1;
+    /// Returns the receivers of a message: first the channel's subscribers, then the subscribers of each matching
+    /// pattern, along with that pattern.
+    pub fn receivers(&self, channel: &[u8]) -> Vec<(ClientRef, Option<Box<[u8]>>)> {
+        let mut receivers = Vec::new();
+        if let Some(clients) = self.channels.get(channel) {
+            receivers.reserve(clients.len());
+            clients.iter().for_each(|client| receivers.push((client, None)));
         }
-        for (pattern, clients) in self.patterns.iter() {
+        for (pattern, clients) in self.patterns.values() {
             if glob::matches(pattern, channel, Case::Sensitive) {
-                clients.iter().for_each(|client| deliver(*client, Some(pattern)));
-                count += clients.len();
+                receivers.reserve(clients.len());
+                clients.iter().for_each(|client| receivers.push((client, Some(pattern.clone()))));
             }
         }
-        count
+        receivers
     }
 
     /// Returns the subscribers of a shard channel.
-    pub fn shard_receivers(&self, channel: &[u8]) -> &[ClientRef] {
-        self.shard_channels.get(channel).map_or(&[], Vec::as_slice)
+    pub fn shard_receivers(&self, channel: &[u8]) -> Vec<ClientRef> {
+        let Some(clients) = self.shard_channels.get(channel) else { return Vec::new() };
+        let mut receivers = Vec::with_capacity(clients.len());
+        clients.iter().for_each(|client| receivers.push(client));
+        receivers
     }
 
     fn table(&self, kind: Kind) -> &Channels {
@@ -248,7 +206,7 @@ impl PubSub {
 
     /// Returns the number of subscribers of a channel, for PUBSUB NUMSUB and SHARDNUMSUB.
     pub fn subscribers(&self, kind: Kind, channel: &[u8]) -> usize {
-        self.table(kind).get(channel).map_or(0, Vec::len)
+        self.table(kind).get(channel).map_or(0, ClientQueue::len)
     }
 
     pub fn channel_count(&self, kind: Kind) -> usize {
@@ -277,11 +235,9 @@ mod tests {
         assert!(!table.subscribe(Kind::Channel, client(1), &mut a, b"news"));
         assert!(table.subscribe(Kind::Pattern, client(2), &mut b, b"n*"));
         assert!(table.subscribe(Kind::Pattern, client(1), &mut a, b"x*"));
-        let mut seen = vec![];
-        let count = table.receivers(b"news", |c, p| seen.push((c.id.0, p.map(<[u8]>::to_vec))));
-        assert_eq!((count, seen), (2, vec![(1, None), (2, Some(b"n*".to_vec()))]));
-        assert!(table.unsubscribe(Kind::Pattern, client(2), &mut b, b"n*"));
-        table.drop_client(client(1), &a);
+        assert_eq!(table.receivers(b"news"), [(client(1), None), (client(2), Some(b"n*"[..].into()))]);
+        assert!(table.unsubscribe(Kind::Pattern, &mut b, b"n*"));
+        table.drop_client(&a);
         assert!(table.is_empty());
     }
 
@@ -293,15 +249,14 @@ mod tests {
             assert!(!table.subscribe(Kind::Pattern, client(1), &mut a, name));
         }
         table.subscribe(Kind::Pattern, client(2), &mut b, b"*");
-        assert!(table.unsubscribe(Kind::Pattern, client(1), &mut a, b"n*"));
-        assert!(!table.unsubscribe(Kind::Pattern, client(1), &mut a, b"n*"));
+        assert!(table.unsubscribe(Kind::Pattern, &mut a, b"n*"));
+        assert!(!table.unsubscribe(Kind::Pattern, &mut a, b"n*"));
         table.subscribe(Kind::Pattern, client(1), &mut a, b"n*");
         assert_eq!(a.names(Kind::Pattern), [b"*".as_slice(), b"news", b"?ews", b"n*"].map(Box::from));
-        let mut seen = vec![];
-        table.receivers(b"news", |c, p| seen.push((c.id.0, p.unwrap().to_vec())));
+        let seen: Vec<_> = table.receivers(b"news").into_iter().map(|(c, p)| (c.id.0, p.unwrap().to_vec())).collect();
         let expected = [(1, "*"), (2, "*"), (1, "news"), (1, "?ews"), (1, "n*")];
         assert_eq!(seen, expected.map(|(id, pattern)| (id, pattern.as_bytes().to_vec())));
-        table.drop_client(client(1), &a);
+        table.drop_client(&a);
         assert_eq!(table.pattern_count(), 1);
     }
 
@@ -309,12 +264,29 @@ mod tests {
     fn pubsub_subscribe_and_unsubscribe_scale_to_many_patterns() {
         // With a linear search per pattern, this test would take minutes.
         let (mut table, mut subscriptions) = (PubSub::default(), Subscriptions::default());
-        for step in [PubSub::subscribe, PubSub::unsubscribe] {
-            for n in 0..200_000 {
-                assert!(step(&mut table, Kind::Pattern, client(1), &mut subscriptions, format!("{n}*").as_bytes()));
-            }
+        for n in 0..200_000 {
+            assert!(table.subscribe(Kind::Pattern, client(1), &mut subscriptions, format!("{n}*").as_bytes()));
+        }
+        for n in 0..200_000 {
+            assert!(table.unsubscribe(Kind::Pattern, &mut subscriptions, format!("{n}*").as_bytes()));
         }
         assert!(table.is_empty() && subscriptions.is_empty());
+    }
+
+    #[test]
+    fn pubsub_disconnects_scale_to_many_subscribers() {
+        // With a linear search per subscriber, this test would take minutes.
+        const COUNT: usize = 100_000;
+        for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
+            let mut table = PubSub::default();
+            let mut all: Vec<_> = (0..COUNT).map(|_| Subscriptions::default()).collect();
+            for (id, subscriptions) in (0..).zip(&mut all) {
+                table.subscribe(kind, client(id), subscriptions, b"news");
+            }
+            (1..COUNT).for_each(|n| table.drop_client(&all[n * 7919 % COUNT]));
+            let left = table.receivers(b"news").into_iter().map(|(client, _)| client);
+            assert!(left.chain(table.shard_receivers(b"news")).eq([client(0)]));
+        }
     }
 
     #[test]
@@ -327,9 +299,9 @@ mod tests {
         assert!(!table.subscribe(Kind::Shard, client(1), &mut subscriptions, b"news"));
         assert_eq!((subscriptions.count(Kind::Shard), subscriptions.count(Kind::Channel)), (1, 2));
         assert_eq!(table.shard_receivers(b"news"), [client(1)]);
-        assert!(table.unsubscribe(Kind::Channel, client(1), &mut subscriptions, b"news"));
+        assert!(table.unsubscribe(Kind::Channel, &mut subscriptions, b"news"));
         assert_eq!((table.subscribers(Kind::Shard, b"news"), table.subscribers(Kind::Channel, b"news")), (1, 0));
-        table.drop_client(client(1), &subscriptions);
+        table.drop_client(&subscriptions);
         assert_eq!(table.channels(Kind::Shard, None).count(), 0);
     }
 }

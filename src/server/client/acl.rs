@@ -311,7 +311,8 @@ impl Server {
         let Some(allowed) = now.and_then(|now| User::channels_after_revocation(before, now)) else { return };
         let stays = |client: &Client| {
             let Some(subscriptions) = &client.subscriptions else { return true };
-            let names = subscriptions.channels.iter().chain(&subscriptions.shard_channels).map(|name| (&**name, false));
+            let names =
+                subscriptions.channels.keys().chain(subscriptions.shard_channels.keys()).map(|name| (&**name, false));
             allows_subscriptions(&allowed, names.chain(subscriptions.patterns().map(|name| (name, true))))
         };
         let gone = self.clients.indexes_where(|client| client.user == Some(id) && !stays(client));

@@ -27,10 +27,10 @@ impl Server {
         let is_lost = |name: &&[u8]| node.core.owners().of(Slot::of(name)) != own;
         let lost: Vec<Box<[u8]>> = self.pubsub.channels(Kind::Shard, None).filter(is_lost).map(Box::from).collect();
         for channel in lost {
-            for subscriber in self.pubsub.shard_receivers(&channel).to_vec() {
+            for subscriber in self.pubsub.shard_receivers(&channel) {
                 let Some(client) = self.clients.find_any(subscriber) else { continue };
                 let Some(mut subscriptions) = client.subscriptions.take() else { continue };
-                self.pubsub.unsubscribe(Kind::Shard, subscriber, &mut subscriptions, &channel);
+                self.pubsub.unsubscribe(Kind::Shard, &mut subscriptions, &channel);
                 if let Some(out) = client.push_buffer() {
                     out.push(3);
                     out.bulk(b"sunsubscribe");

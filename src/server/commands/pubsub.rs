@@ -182,7 +182,7 @@ fn unsubscribe(srv: &mut Server, call: &mut Call<'_>, kind: Kind) -> CmdResult {
     let named = call.args.from(1);
     let names = if named.len() > 0 { named.map(Box::from).collect() } else { subscriptions.names(kind) };
     for name in &names {
-        srv.pubsub.unsubscribe(kind, call.caller.client, &mut subscriptions, name);
+        srv.pubsub.unsubscribe(kind, &mut subscriptions, name);
         confirm(confirmations(srv, call, client_index), word, Some(name), subscriptions.count(kind));
     }
     if names.is_empty() {
@@ -203,8 +203,7 @@ impl Server {
         let client = &mut self.clients[client_index];
         let Some(subscriptions) = client.subscriptions.take() else { return };
         client.flags.remove(ClientFlags::SUBSCRIBED);
-        let client_ref = client.reference(client_index);
-        self.pubsub.drop_client(client_ref, &subscriptions);
+        self.pubsub.drop_client(&subscriptions);
         self.refresh_effect_mask();
     }
 }

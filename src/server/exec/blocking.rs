@@ -11,15 +11,17 @@
 
 mod queue;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
-use queue::{Queue, Ticket};
+use queue::Queue;
 
 use super::dispatch::apply_reply_mode;
 use super::propagate::Wrap;
 use super::registry::CommandId;
 use crate::acl::log::Context;
 use crate::base::millis::Millis;
+use crate::base::segmented_map::SegmentedMap;
+use crate::call::client_queue::Ticket;
 use crate::call::{Args, BlockOn, Caller, ClientIndex, ClientRef, CmdError, DbId, Effects, WaitFor};
 use crate::keyspace::Keyspace;
 use crate::resp::{Argv, ReplyBuf};
@@ -86,7 +88,7 @@ pub type Key = (DbId, Box<[u8]>);
 
 #[derive(Default)]
 pub struct Blocking {
-    waiting: HashMap<Key, Queue>,
+    waiting: SegmentedMap<Key, Queue>,
     next_ticket: Ticket,
     /// Timeouts and retry times of blocked clients, earliest first.
     deadlines: BTreeSet<(Millis, ClientRef)>,
@@ -222,8 +224,7 @@ impl Server {
         let ticket = self.blocking.next_ticket;
         self.blocking.next_ticket += 1;
         for key in on.keys {
-            if self.blocking.waiting.entry((caller.db, key.clone())).or_default().join(ticket, client_ref, on.wait_for)
-            {
+            if self.blocking.waiting.get_or_default((caller.db, key.clone())).join(ticket, client_ref, on.wait_for) {
                 keys.push(key);
             }
         }

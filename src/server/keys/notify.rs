@@ -4,7 +4,7 @@
 //!
 //! Counterpart in C Redis: `pubsubPublishMessage`, `notifyKeyspaceEvent`.
 
-use crate::call::{Class, ClientRef, Effects, KeyspaceEvent};
+use crate::call::{Class, Effects, KeyspaceEvent};
 use crate::config::NotifyFlags;
 use crate::server::Server;
 use crate::server::client::Client;
@@ -35,10 +35,8 @@ impl Server {
         if self.pubsub.is_empty() {
             return 0;
         }
-        let mut receivers: Vec<(ClientRef, Option<Vec<u8>>)> = Vec::new();
-        let count = self
-            .pubsub
-            .receivers(channel, |client_ref, pattern| receivers.push((client_ref, pattern.map(<[u8]>::to_vec))));
+        let receivers = self.pubsub.receivers(channel);
+        let count = receivers.len();
         for (client_ref, pattern) in receivers {
             let Some(out) = self.clients.find(client_ref).and_then(Client::push_buffer) else { continue };
             match pattern {
@@ -61,7 +59,7 @@ impl Server {
 
     /// Sends a message to the subscribers of a shard channel and returns their number.
     pub fn publish_to_shard(&mut self, channel: &[u8], message: &[u8]) -> usize {
-        let receivers = self.pubsub.shard_receivers(channel).to_vec();
+        let receivers = self.pubsub.shard_receivers(channel);
         for client_ref in &receivers {
             let Some(out) = self.clients.find(*client_ref).and_then(Client::push_buffer) else { continue };
             out.push(3);

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use crate::base::millis::Millis;
+use crate::base::segmented_map::SegmentedMap;
 use crate::call::{ClientIndex, ClientRef, DbId};
 use crate::keyspace::Keyspace;
 use crate::server::Server;
@@ -21,7 +22,8 @@ type Watchers = BTreeMap<ClientRef, bool>;
 /// The watched keys. Operations stay cheap even with many keys per client or many clients per key.
 #[derive(Default)]
 pub struct Watch {
-    keys: BTreeMap<DbId, HashMap<Box<[u8]>, Watchers>>,
+    /// A database keeps its empty table, so that each transaction need not create one.
+    keys: BTreeMap<DbId, SegmentedMap<Box<[u8]>, Watchers>>,
     clients: HashMap<ClientRef, Vec<Key>>,
 }
 
@@ -36,7 +38,7 @@ impl Watch {
 
     /// Returns the number of distinct watched keys.
     pub fn key_count(&self) -> usize {
-        self.keys.values().map(HashMap::len).sum()
+        self.keys.values().map(SegmentedMap::len).sum()
     }
 
     /// Returns the number of keys that a client watches.
@@ -46,7 +48,7 @@ impl Watch {
 
     /// Iterates over the watched keys of one database.
     pub fn keys_in(&self, db: DbId) -> impl Iterator<Item = &[u8]> {
-        self.keys.get(&db).into_iter().flatten().map(|(key, _)| &**key)
+        self.keys.get(&db).into_iter().flat_map(SegmentedMap::keys).map(|key| &**key)
     }
 
     /// Returns the memory used by a client's watched keys in bytes, excluding the key names.
@@ -56,7 +58,7 @@ impl Watch {
     }
 
     fn add(&mut self, client: ClientRef, db: DbId, key: &[u8], expired: bool) {
-        let watchers = self.keys.entry(db).or_default().entry(key.into()).or_default();
+        let watchers = self.keys.entry(db).or_default().get_or_default(key.into());
         // If a key is watched twice, the state from the first WATCH applies.
         if watchers.contains_key(&client) {
             return;
@@ -77,9 +79,6 @@ impl Watch {
                 if watchers.is_empty() {
                     keys.remove(&key);
                 }
-            }
-            if keys.is_empty() {
-                self.keys.remove(&db);
             }
         }
     }
