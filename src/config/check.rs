@@ -16,25 +16,69 @@ use super::values::{AppendFsync, LogLevel, Origin};
 /// Passwords shorter than this many bytes can be brute-forced over a fast network.
 const SHORT_PASSWORD: usize = 12;
 
-/// Information about the machine, for checking the configuration against it. A field that is `None` is unknown, and the
+/// How clients can log in as the default user, once the `user` lines or the ACL file have been applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DefaultUser {
+    NoPassword,
+    Requirepass,
+    OtherPassword,
+    Disabled,
+}
+
+/// Returns the reason and the advice if `requirepass` is set but has no effect.
+pub(crate) fn ignored_password(config: &Config, user: DefaultUser) -> Option<(String, &'static str)> {
+    if config.requirepass.is_empty() {
+        return None;
+    }
+    let line = config.user.iter().rfind(|line| line.words[0] == b"default");
+    let (result, advice) = match user {
+        DefaultUser::Requirepass => return None,
+        DefaultUser::Disabled => ("the default user is disabled", "remove requirepass, or enable that user"),
+        DefaultUser::NoPassword if line.is_none() => (
+            "clients need no password",
+            "append >PASSWORD to that file's 'user default' line, or add 'user default on >PASSWORD ~* &* +@all'",
+        ),
+        DefaultUser::NoPassword => ("clients need no password", "replace nopass in that line with >PASSWORD"),
+        DefaultUser::OtherPassword => (
+            "the default user does not accept this password",
+            "append 'resetpass >PASSWORD' to the 'user default' line",
+        ),
+    };
+    let cause = match line {
+        Some(line) => format!("the 'user default' line at {}:{}", line.origin.source, line.origin.line),
+        None => format!("the ACL file {}", config.aclfile),
+    };
+    Some((format!("requirepass has no effect, because {cause} overrides it: {result}"), advice))
+}
+
+/// Information from outside the configuration, for checking against it. A field that is `None` is unknown, and the
 /// check that needs it is skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     pub ram_bytes: Option<u64>,
     /// The memory limit of the cgroup that the server will run in.
     pub cgroup_limit_bytes: Option<u64>,
+    pub default_user: Option<DefaultUser>,
 }
 
 /// Checks the loaded configuration for conflicts, exceeded machine limits and likely mistakes. Returns the warnings and
 /// notes, most severe first.
 pub fn check(loaded: &LoadedConfig, facts: &Facts) -> Vec<Finding> {
     let mut checker = Checker { loaded, findings: Vec::new() };
-    checker.check_security();
+    checker.check_ignored_password(facts);
+    checker.check_security(facts);
     checker.check_memory(facts);
     checker.check_persistence();
     checker.check_replication();
     checker.check_process();
     checker.findings.sort_by_key(|finding| finding.severity);
+    checker.findings
+}
+
+/// Like `check`, for a sentinel, which has no dataset.
+pub(crate) fn check_sentinel(loaded: &LoadedConfig, facts: &Facts) -> Vec<Finding> {
+    let mut checker = Checker { loaded, findings: Vec::new() };
+    checker.check_ignored_password(facts);
     checker.findings
 }
 
@@ -61,21 +105,30 @@ impl Checker<'_> {
         self.report(Severity::Warning, name, reason, suggestion);
     }
 
-    fn check_security(&mut self) {
+    fn check_ignored_password(&mut self, facts: &Facts) {
+        if let Some((reason, advice)) = facts.default_user.and_then(|user| ignored_password(self.config(), user)) {
+            self.warn("requirepass", reason, advice);
+        }
+    }
+
+    fn check_security(&mut self, facts: &Facts) {
         let config = self.config();
         let has_users = !config.user.is_empty() || !config.aclfile.is_empty();
-        let is_open = config.requirepass.is_empty() && !has_users && !config.protected_mode;
+        let without_users =
+            if config.requirepass.is_empty() { DefaultUser::NoPassword } else { DefaultUser::Requirepass };
+        let user = facts.default_user.or((!has_users).then_some(without_users));
+        let is_open = user == Some(DefaultUser::NoPassword) && !config.protected_mode;
         if is_open && config.bind.iter().any(|address| is_any_address(address)) {
-            let reason = "everyone who reaches this machine can read and change all data: \
+            let reason = "everyone who reaches this machine has the default user's access to the data: \
                           all addresses are bound, there is no password, and protected-mode is set to 'no'";
             self.warn(
                 "protected-mode",
                 reason,
-                "set requirepass or define ACL users, bind to private addresses, or leave protected-mode on",
+                "give the default user a password, bind to private addresses, or leave protected-mode on",
             );
         }
         let len = self.config().requirepass.len();
-        if (1..SHORT_PASSWORD).contains(&len) {
+        if user == Some(DefaultUser::Requirepass) && (1..SHORT_PASSWORD).contains(&len) {
             let reason = format!("a password of only {len} bytes is easy to guess");
             self.report(Severity::Note, "requirepass", reason, "generate a strong password: redis-cli ACL GENPASS");
         }
@@ -209,7 +262,7 @@ mod tests {
 
     #[test]
     fn maxmemory_above_ram_or_cgroup_limit_causes_a_warning() {
-        let facts = Facts { ram_bytes: Some(8 << 30), cgroup_limit_bytes: Some(1 << 30) };
+        let facts = Facts { ram_bytes: Some(8 << 30), cgroup_limit_bytes: Some(1 << 30), default_user: None };
         let found = findings("maxmemory 2gb\n", &facts);
         assert_eq!(found.len(), 1);
         assert!(found[0].reason.contains("control group"), "{}", found[0].reason);

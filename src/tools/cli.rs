@@ -36,7 +36,7 @@ mod prompt;
 mod pubsub;
 mod repl;
 mod replica;
-mod reply;
+pub(super) mod reply;
 mod server_commands;
 mod snapshot;
 mod source_options;

@@ -15,6 +15,7 @@ pub(crate) mod check_aof;
 pub(crate) mod check_dump;
 pub mod cli;
 pub(crate) mod connection;
+mod default_user;
 pub mod stat;
 pub mod tls;
 

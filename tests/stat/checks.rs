@@ -212,3 +212,18 @@ fn usage_error_exits_with_nagios_unknown() {
         assert!(result.code == Some(3) && !result.error.is_empty(), "{line}: {result:?}");
     }
 }
+
+#[test]
+fn doctor_reports_requirepass_without_effect() {
+    for (rules, login, finding) in [
+        ("nopass", "", Some("clients need no password")),
+        (">old", "/old", Some("the default user does not accept it")),
+        (">new -acl", "/new", Some("unknown whether the default user needs a password")),
+        (">old >new", "/old", None),
+    ] {
+        let server = server_with(&format!("bind 127.0.0.1\nrequirepass new\nuser default on ~* &* +@all {rules}"));
+        let report = run(&format!("doctor 127.0.0.1:{}{login} 0.1", server.port)).out;
+        let report = report.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(finding.map_or(!report.contains("requirepass"), |text| report.contains(text)), "{report}");
+    }
+}

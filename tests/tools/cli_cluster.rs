@@ -571,6 +571,10 @@ fn cluster_doctor_reports_problems() {
         ["reshard", &first, "--cluster-from", &id, "--cluster-to", &to, "--cluster-slots", "200", "--cluster-yes"];
     nodes.run_ok(&args);
     assert!(nodes.run(&["doctor", &first], "").out.contains("unevenly distributed (5261 to 5662 per master)"));
+    assert!(!result.out.contains("requirepass has no effect"), "{}", result.out);
+    nodes.0[0].call(&["config", "set", "requirepass", "new"]);
+    nodes.0[0].call(&["-a", "new", "acl", "setuser", "default", "resetpass", ">pw"]);
+    assert!(nodes.run(&["doctor", &first], "").out.contains(&format!("[NOTE] {first}: requirepass has no effect")));
 }
 
 #[test]

@@ -58,14 +58,13 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     parse::parse_lines(&text, file, &mut loader, &mut files::read_include);
     let source = files::finish_and_validate(loader, None, mode);
     let mut findings = source.loaded.findings.clone();
-    if mode == Mode::Server {
-        // Skip these checks for a sentinel, which has no dataset.
-        findings.extend(check::check(&source.loaded, &machine_facts()));
-    }
+    let mut facts = machine_facts();
     if !finding::is_fatal(&findings) {
-        findings.extend(dry_run_error(argv, &source, file));
+        findings.extend(dry_run_error(argv, &source, file, &mut facts));
         findings.extend(conflicts::find(&source.loaded, file, absolute_path.as_deref()));
     }
+    let check = if mode == Mode::Server { check::check } else { check::check_sentinel };
+    findings.extend(check(&source.loaded, &facts));
     if finding::is_fatal(&findings) {
         users::name_wrong_words(&mut findings, &source.loaded.config, mode);
     }
@@ -82,14 +81,15 @@ fn print_line(line: impl Display) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-/// Does a dry run of startup and returns the error that would abort it, if any.
-fn dry_run_error(argv: &[OsString], source: &StartupConfig, file: &str) -> Option<Finding> {
+/// Does a dry run of startup and returns the error that would abort it, if any. Adds the default user to `facts`.
+fn dry_run_error(argv: &[OsString], source: &StartupConfig, file: &str, facts: &mut check::Facts) -> Option<Finding> {
     // Discard the log output, but keep the warnings to include in the error.
     let silent = LogOptions { file: Some("/dev/null".into()), ..LogOptions::default() };
     let prepared = server_log::init(silent).map_err(|error| error.to_string()).and_then(|()| {
         server_log::capture_warnings();
         prepare(argv, source, |_| Ok(Clock::new()))
     });
+    facts.default_user = prepared.as_ref().ok().map(|srv| srv.acl.default_user_state(&srv.config));
     // The steps below only check that the `bind` addresses exist on this machine. `conflicts` reports ports that are in
     // use.
     let prepared = prepared.and_then(|srv| check_cluster_config(&srv.config).map(|()| srv));
@@ -108,5 +108,6 @@ fn machine_facts() -> check::Facts {
     check::Facts {
         ram_bytes: Some(kernel::total_ram()).filter(|n| *n > 0),
         cgroup_limit_bytes: kernel::cgroup_memory_limit(),
+        default_user: None,
     }
 }

@@ -136,6 +136,7 @@ fn start(argv: &[OsString], source: &StartupConfig, daemon: &mut Option<Daemon>)
         locks = files::lock_data_at_start(config, source.file.as_deref())?;
         Ok(clock)
     })?;
+    srv.acl.warn_of_ignored_password(&srv.config);
     register_crash_sections(&srv);
     srv.event_loop.locks = locks;
     if source.mode == Mode::Server {

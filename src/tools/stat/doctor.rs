@@ -24,8 +24,10 @@ use super::{ExitError, POLL_TIMEOUT, Screen, fleet, screen, write_report};
 use crate::resp::reader::Element;
 use crate::sys::clock::wall_us;
 use crate::sys::kernel::{self, KernelChecks};
+use crate::tools::cli::reply::Reply;
 use crate::tools::connection::Endpoint;
 use crate::tools::connection::elements;
+use crate::tools::default_user::{self, DefaultUser};
 use crate::tools::printable;
 
 /// The areas that `redis-stat doctor` checks on each server. The report's last line lists those without problems.
@@ -175,6 +177,8 @@ fn diagnose_server(member: &Member, pair: &SamplePair<'_>) -> (Vec<Verdict>, Vec
     let limit = process.and_then(|process| kernel::memory_limit_of(&process));
     let is_examined = is_local && !is_sentinel;
     let kernel = if is_examined { kernel_settings(&kernel::kernel_checks(), &settings) } else { Vec::new() };
+    let call = |words: [&str; 3]| Reply::parse(&conn.call(&words.map(str::as_bytes)).ok()?);
+    let user = if is_known { DefaultUser::query(call) } else { None };
     let mut urgent = by_subject(pair);
     let mut good = vec!["answers"];
     for (subject, is_known, additional) in [
@@ -185,7 +189,7 @@ fn diagnose_server(member: &Member, pair: &SamplePair<'_>) -> (Vec<Verdict>, Vec
         ("speed", is_known, speed(pair, &settings)),
         ("cluster", pair.now.cluster.is_some(), Vec::new()),
         ("masters", is_sentinel, Vec::new()),
-        ("access", is_known, access(&settings)),
+        ("access", is_known, access(&settings, user)),
         ("kernel", is_examined, kernel),
     ] {
         let immediate = urgent.iter_mut().find(|(own, _)| *own == subject).map(|(_, found)| std::mem::take(found));
@@ -287,17 +291,26 @@ fn replication(info: &Info, settings: &Settings) -> Vec<Verdict> {
     found
 }
 
-fn access(settings: &Settings) -> Vec<Verdict> {
+fn access(settings: &Settings, user: Option<DefaultUser>) -> Vec<Verdict> {
     let mut found = Vec::new();
     let password = settings.0.text("requirepass").unwrap_or("");
     let loopback = |address: &str| matches!(address.trim_start_matches('-'), "127.0.0.1" | "::1" | "localhost");
     let bind = settings.0.text("bind").unwrap_or("");
     let is_open = bind.is_empty() || !bind.split(' ').all(loopback);
-    if password.is_empty()
-        && is_open
-        && !settings.is("protected-mode", "yes")
-        && settings.0.text("requirepass").is_some()
-    {
+    let is_unprotected = is_open && !settings.is("protected-mode", "yes");
+    if let Some(what) = user.and_then(DefaultUser::ignored_password) {
+        let is_exposed = is_unprotected && user == Some(DefaultUser::NoPasswordDespiteRequirepass);
+        return vec![Verdict::new(if is_exposed { Level::Error } else { Level::Warning }, what, default_user::ADVICE)];
+    }
+    match user {
+        Some(DefaultUser::ProtectedByAcl) => return found,
+        Some(DefaultUser::Denied) => {
+            let what = "it is unknown whether the default user needs a password";
+            found.push(Verdict::new(Level::Note, what, "run the doctor as a user that may run ACL GETUSER"));
+        }
+        _ => {}
+    }
+    if is_unprotected && settings.is("requirepass", "") {
         let what = "anyone who can connect has full access: there is no password, and protected mode is off";
         found.push(Verdict::new(Level::Error, what, "CONFIG SET requirepass, or bind 127.0.0.1"));
     } else if is_open && !password.is_empty() && password.len() < 16 {
@@ -447,7 +460,20 @@ mod tests {
             // Empty settings, as when CONFIG GET is not available, produce no findings.
             ("", &[]),
         ] {
-            assert_eq!(levels(&access(&settings(text))), expected, "{text}");
+            assert_eq!(levels(&access(&settings(text), None)), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn default_user_decides_whether_a_server_is_unprotected() {
+        for (text, user, expected) in [
+            ("requirepass:x bind:*", DefaultUser::NoPasswordDespiteRequirepass, &[Level::Error][..]),
+            ("requirepass:x bind:127.0.0.1", DefaultUser::NoPasswordDespiteRequirepass, &[Level::Warning]),
+            ("requirepass:x bind:*", DefaultUser::RejectsRequirepass, &[Level::Warning]),
+            ("requirepass: bind:*", DefaultUser::NoPassword, &[Level::Error]),
+            ("requirepass: bind:*", DefaultUser::ProtectedByAcl, &[]),
+        ] {
+            assert_eq!(levels(&access(&settings(text), Some(user))), expected, "{text} {user:?}");
         }
     }
 

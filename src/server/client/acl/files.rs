@@ -17,6 +17,7 @@ use crate::acl::{User, UserId, has_spaces};
 use crate::base::errors::reason;
 use crate::call::{ClientIndex, CmdError};
 use crate::config::Config;
+use crate::config::check::{DefaultUser, ignored_password};
 use crate::server::Server;
 use crate::server::client::acl::AclState;
 use crate::sys::files::rewrite_file;
@@ -110,6 +111,23 @@ impl AclState {
         })
     }
 
+    /// Returns how clients can log in as the default user.
+    pub fn default_user_state(&self, config: &Config) -> DefaultUser {
+        match self.users.default_user() {
+            user if !user.enabled => DefaultUser::Disabled,
+            user if user.nopass => DefaultUser::NoPassword,
+            user if user.accepts(&config.requirepass) => DefaultUser::Requirepass,
+            _ => DefaultUser::OtherPassword,
+        }
+    }
+
+    /// Logs a warning if the loaded users override `requirepass`.
+    pub fn warn_of_ignored_password(&self, config: &Config) {
+        if let Some((reason, advice)) = ignored_password(config, self.default_user_state(config)) {
+            log::warn!("WARNING: {reason} ({advice})");
+        }
+    }
+
     /// Implements ACL SAVE.
     pub fn save_file(&self, config: &Config) -> Result<(), CmdError> {
         if config.aclfile.is_empty() {
@@ -147,6 +165,7 @@ impl Server {
             .acl
             .read_users(&self.config)
             .map_err(|errors| CmdError::text([b"ERR ", errors.as_slice()].concat()))?;
+        self.acl.warn_of_ignored_password(&self.config);
         let gone: BTreeSet<UserId> = before.keys().copied().filter(|id| self.acl.users.get(*id).is_none()).collect();
         self.close_clients_of(|id| gone.contains(&id), current_index);
         for (id, user) in &before {

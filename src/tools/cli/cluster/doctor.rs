@@ -14,6 +14,7 @@ use super::{output, placement, reshard};
 use crate::tools::cli::CliError;
 use crate::tools::cli::keys::field;
 use crate::tools::cli::options::Options;
+use crate::tools::default_user::{self, DefaultUser};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -71,8 +72,11 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
             Err(CliError { text }) => unreachable.push((line, text)),
         }
     }
-    let mut facts = Vec::new();
+    let (mut facts, mut notes) = (Vec::new(), Vec::new());
     for node in &mut nodes {
+        if let Some(what) = DefaultUser::query(|words| node.call(&words).ok()).and_then(DefaultUser::ignored_password) {
+            notes.push(format!("{}: {what}. Run {}", node.addr, default_user::ADVICE));
+        }
         facts.push(Facts::query(node).map_err(|text| node.fatal_error(&text))?);
     }
     let voters = query_voters(&mut nodes[0], &known);
@@ -89,7 +93,7 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     }
     let (failover, cluster_problems) = check_cluster(&cluster, &facts, &known);
     problems += print_verdict(&format!("cluster: {failover}"), &cluster_problems);
-    let mut notes = placement::critical_machines(&with_announced_address(&cluster, known), &voters);
+    notes.extend(placement::critical_machines(&with_announced_address(&cluster, known), &voters));
     notes.extend(uneven_slots(&cluster));
     notes.iter().for_each(|note| output::warn(format!("[NOTE] {note}")));
     Ok(i32::from(problems > 0))
