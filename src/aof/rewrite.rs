@@ -4,8 +4,9 @@
 //! keys. `Writer::new` allocates the buffer, so call it before forking the child that writes.
 //!
 //! Invariants: the output is byte-identical to that of Redis 7.0 wherever the element order is defined. Hash field
-//! TTLs and stream producers, which Redis 7.0 lacks, follow their key. Nothing is allocated per key, except for module
-//! types. After an error, both the file and the writer are unusable.
+//! TTLs and stream producers, which Redis 7.0 lacks, follow their key. Pending entries of deleted messages, which
+//! Redis loses, precede it. Nothing is allocated per key, except for module types. After an error, both the file and
+//! the writer are unusable.
 //!
 //! Counterpart in C Redis: `rewriteAppendOnlyFileRio` and its callees.
 //!
@@ -29,7 +30,7 @@ use crate::base::millis::Millis;
 use crate::base::num;
 use crate::rdb;
 use crate::value::module::{CommandWriter, ModuleRef};
-use crate::value::stream::{Consumer, Group, Producers, StreamId};
+use crate::value::stream::{Group, Producers, StreamId};
 use crate::value::{ArrayRef, HashRef, ListRef, SetRef, Stream, ValueRef, View, ZsetRef};
 
 /// Maximum number of elements per command.
@@ -102,8 +103,8 @@ impl<W: Write> Writer<W> {
         self.end_entry(key, expire)
     }
 
-    /// Writes a key that moves to another server. Unlike [`Writer::entry`], it keeps the pending entries of a stream
-    /// whose messages were deleted or trimmed, which XCLAIM cannot create.
+    /// Writes a key that moves to another server. A stream with pending entries of deleted messages becomes one
+    /// RESTORE if it is small enough.
     #[inline]
     pub fn moved_entry(&mut self, key: &[u8], value: View<'_>, expire: Option<Millis>) -> io::Result<()> {
         match value {
@@ -146,7 +147,13 @@ impl<W: Write> Writer<W> {
 }
 
 fn has_deleted_pending_entries(stream: &Stream) -> bool {
-    stream.groups().iter().any(|(_, group)| group.pending().keys().any(|id| !stream.log().contains(*id)))
+    stream.groups().iter().any(|(_, group)| deleted_pending_ids(stream, group).next().is_some())
+}
+
+/// Returns the IDs of a group's pending entries whose messages were deleted or trimmed.
+fn deleted_pending_ids(stream: &Stream, group: &Group) -> impl Iterator<Item = StreamId> {
+    // Only a damaged payload can contain the ID 0-0, which XADD rejects.
+    group.pending().keys().copied().filter(|id| !id.is_zero() && !stream.log().contains(*id))
 }
 
 /// Writes the commands of one module value until the first error.
@@ -297,6 +304,10 @@ impl<W: Write> Output<W> {
     }
 
     fn stream(&mut self, key: &[u8], stream: &Stream) -> io::Result<()> {
+        let has_deleted = has_deleted_pending_entries(stream);
+        if has_deleted {
+            stream.groups().iter().try_for_each(|(name, group)| self.deleted_pending(key, stream, name, group))?;
+        }
         let log = stream.log();
         for entry in log.range(StreamId::MIN, StreamId::MAX) {
             self.head(3 + 2 * entry.fields, b"XADD", key)?;
@@ -316,7 +327,11 @@ impl<W: Write> Output<W> {
         self.int(log.entries_added() as i64)?;
         self.bulk(b"MAXDELETEDID")?;
         self.id(log.max_deleted_id())?;
-        stream.groups().iter().try_for_each(|(name, group)| self.group(key, name, group))?;
+        for (name, group) in stream.groups().iter() {
+            self.group(if has_deleted { b"SETID" } else { b"CREATE" }, key, name, group)?;
+            // A second XCLAIM would remove the pending entry of a deleted message.
+            self.consumers(key, name, group, |id| !has_deleted || log.contains(id))?;
+        }
         stream.persistent_producers().map_or(Ok(()), |producers| self.producers(key, producers))
     }
 
@@ -334,38 +349,59 @@ impl<W: Write> Output<W> {
         Ok(())
     }
 
-    fn group(&mut self, key: &[u8], name: &[u8], group: &Group) -> io::Result<()> {
-        self.head(7, b"XGROUP", b"CREATE")?;
+    /// Creates a group with the pending entries of its deleted messages, and leaves the stream empty.
+    ///
+    /// XCLAIM needs an existing message, so each gets a placeholder. XTRIM removes the placeholders because, unlike
+    /// XDEL, it does not change the stream's greatest deleted ID.
+    fn deleted_pending(&mut self, key: &[u8], stream: &Stream, name: &[u8], group: &Group) -> io::Result<()> {
+        self.words(&[b"XGROUP", b"CREATE", key, name, b"0-0", b"MKSTREAM"])?;
+        for id in deleted_pending_ids(stream, group) {
+            self.words(&[b"XADD", key, id.format(&mut [0; 41]), b"x", b"y"])?;
+            self.claim(key, name, group, id)?;
+        }
+        self.words(&[b"XTRIM", key, b"MAXLEN", b"0"])?;
+        self.words(&[b"XSETID", key, b"0-0"])
+    }
+
+    fn group(&mut self, subcommand: &[u8], key: &[u8], name: &[u8], group: &Group) -> io::Result<()> {
+        self.head(7, b"XGROUP", subcommand)?;
         self.bulk(key)?;
         self.bulk(name)?;
         self.id(group.last_id)?;
         self.bulk(b"ENTRIESREAD")?;
-        self.int(group.entries_read)?;
+        self.int(group.entries_read)
+    }
+
+    /// Writes a group's consumers, with the pending entries that `include` accepts.
+    fn consumers(
+        &mut self,
+        key: &[u8],
+        name: &[u8],
+        group: &Group,
+        include: impl Fn(StreamId) -> bool,
+    ) -> io::Result<()> {
         group.consumers().try_for_each(|consumer| {
             // Consumers with pending entries are created implicitly by XCLAIM.
             if consumer.pending().is_empty() {
                 return self.words(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name()]);
             }
-            self.pending(key, name, group, consumer)
+            consumer.pending().iter().filter(|id| include(**id)).try_for_each(|id| self.claim(key, name, group, *id))
         })
     }
 
-    fn pending(&mut self, key: &[u8], name: &[u8], group: &Group, consumer: &Consumer) -> io::Result<()> {
-        for id in consumer.pending() {
-            let pending = group.pending().get(id).expect("a consumer's pending entry is in the group's PEL");
-            self.head(12, b"XCLAIM", key)?;
-            self.bulk(name)?;
-            self.bulk(consumer.name())?;
-            self.bulk(b"0")?;
-            self.id(*id)?;
-            self.bulk(b"TIME")?;
-            self.int(pending.delivery_time)?;
-            self.bulk(b"RETRYCOUNT")?;
-            self.int(pending.delivery_count as i64)?;
-            self.bulk(b"JUSTID")?;
-            self.bulk(b"FORCE")?;
-        }
-        Ok(())
+    fn claim(&mut self, key: &[u8], name: &[u8], group: &Group, id: StreamId) -> io::Result<()> {
+        let pending = group.pending().get(&id).expect("a consumer's pending entry is in the group's PEL");
+        self.head(12, b"XCLAIM", key)?;
+        self.bulk(name)?;
+        self.bulk(group.consumer(pending.consumer).name())?;
+        self.bulk(b"0")?;
+        self.id(id)?;
+        self.bulk(b"TIME")?;
+        self.int(pending.delivery_time)?;
+        self.bulk(b"RETRYCOUNT")?;
+        self.int(pending.delivery_count as i64)?;
+        self.bulk(b"JUSTID")?;
+        self.bulk(b"FORCE")
     }
 }
 

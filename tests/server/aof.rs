@@ -2,12 +2,14 @@
 //!
 //! Covers only what needs a real process. The unit tests of `aof` cover the file formats.
 
+use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{
-    Client, READY, Reply, Server, TempDir, build_preload_library, bulk, encode_request, run, status, wait_until,
+    Client, READY, Reply, Server, TempDir, binary, build_preload_library, bulk, encode_request, run, status, wait_until,
 };
 use nix::sys::signal::Signal;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 /// Configuration with the AOF enabled, no save points and no automatic rewrites.
 pub const ON: &str = "save \"\"\nappendonly yes\nauto-aof-rewrite-percentage 0\nenable-debug-command local\n";
@@ -66,6 +68,57 @@ fn idempotent_xadd_in_an_aof_is_loaded_once() {
     let server = start(dir, ON);
     let Reply::Array(entries) = server.client().call(&["XRANGE", "s", "-", "+"]) else { panic!("no entries") };
     assert_eq!(entries.len(), 2, "{entries:?}");
+}
+
+/// Returns the messages, counters, groups and pending entries of a stream, without the fields that depend on the time
+/// or the server.
+fn stream_state(client: &mut Client, key: &str) -> Vec<Reply> {
+    fn strip(reply: &Reply) -> Reply {
+        let Reply::Array(items) = reply else { return reply.clone() };
+        let skipped = ["radix-tree-keys", "radix-tree-nodes", "seen-time", "active-time", "lag"].map(bulk);
+        Reply::Array(items.chunks(2).filter(|pair| !skipped.contains(&pair[0])).flatten().map(strip).collect())
+    }
+    strip(&client.call(&["XINFO", "STREAM", key, "FULL"])).list().to_vec()
+}
+
+#[test]
+fn rewrite_without_preamble_keeps_pending_entries_of_deleted_messages() {
+    let setup = "XADD @ 1 f a,XADD @ 2 f b,XADD @ 3 f c,XADD @ 4 f d,XGROUP CREATE @ g 0,XGROUP CREATE @ h 1,\
+                 XGROUP CREATE @ idle $,XREADGROUP GROUP g a COUNT 1 STREAMS @ >,XREADGROUP GROUP g b STREAMS @ >,\
+                 XREADGROUP GROUP h a STREAMS @ >,XCLAIM @ g c 0 2 RETRYCOUNT 7,XGROUP CREATECONSUMER @ g idle";
+    // Each case is also the name of its key.
+    let cases = [
+        "XDEL @ 1",
+        "XDEL @ 2 4",
+        "XDEL @ 1 2 3 4",
+        "XTRIM @ MAXLEN 2",
+        "XTRIM @ MAXLEN 0",
+        "XTRIM @ MAXLEN 0,XSETID @ 1,XADD @ 2 f new",
+    ];
+    let mut server = start(TempDir::new(), &format!("{ON}aof-use-rdb-preamble no\n"));
+    let mut client = server.client();
+    for key in cases {
+        for line in setup.split(',').chain(key.split(',')) {
+            let words: Vec<_> = line.split(' ').map(|word| if word == "@" { key } else { word }).collect();
+            assert!(!matches!(client.call(&words), Reply::Error(_)), "{line}");
+        }
+    }
+    let expected = cases.map(|key| stream_state(&mut client, key));
+    assert!(matches!(client.call(&["BGREWRITEAOF"]), Reply::Status(_)));
+    wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "0");
+    assert_eq!(client.info("aof_last_bgrewrite_status"), "ok");
+    for program in [Some(binary()), redis7_binary("redis-server")].into_iter().flatten() {
+        let mut command = Command::new(&program);
+        command.args(["--bind", "127.0.0.1", "--appendonly", "yes"]);
+        server =
+            Server::from_command(kill(server), &mut command).unwrap_or_else(|(_, ended)| panic!("{}", ended.output));
+        let mut client = server.client();
+        wait_until("the data to be loaded", || client.info("loading") == "0");
+        for (key, expected) in cases.iter().zip(&expected) {
+            assert_eq!(&stream_state(&mut client, key), expected, "{}: {key}", program.display());
+        }
+        assert!(!server.log().contains("CRITICAL"), "{}", server.log());
+    }
 }
 
 /// Redis 8.8 keeps a deleted entry pending after XNACK, and writes the command unchanged to its AOF and its replicas.
