@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from . import namespaces
 from .nodes import BUS_PORT, PORT, Fleet
-from .resp import Address
+from .resp import CLIENT_HOST, Address
 from .waiting import Stuck
 
 # A new connection may get the ports of a forgotten one, so a SYN removes the entry.
@@ -19,8 +19,6 @@ table ip operations {
     }
 }
 """
-# The source address of the test's own connections. Servers connect from their `bind-source-addr`.
-CLIENT_HOST = "127.0.0.1"
 
 
 def install() -> None:

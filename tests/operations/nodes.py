@@ -252,9 +252,7 @@ class Fleet:
             if pid_file:
                 pid_file.unlink(missing_ok=True)
             process = subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
-            self._processes.append(process)
-            if pid_file:
-                self._processes.append(Daemon(process, pid_file, START_SECONDS))
+            self._processes.append(Daemon(process, pid_file, START_SECONDS) if pid_file else process)
             return self._processes[-1]
 
     def running(self) -> list[Node]:

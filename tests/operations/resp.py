@@ -8,6 +8,9 @@ Reply: TypeAlias = "str | int | list[Reply] | None"
 
 # An idle connection is replaced before a server with `timeout` could close it.
 IDLE_SECONDS = 1.5
+# The firewall recognizes the test's connections by this source address.
+CLIENT_HOST = "127.0.0.2"
+IP_BIND_ADDRESS_NO_PORT = 24
 
 
 class Address(NamedTuple):
@@ -61,6 +64,9 @@ class Connection:
     def _connect(self) -> None:
         self._socket = socket.socket()
         self._socket.settimeout(self._timeout)
+        # Otherwise each closed connection would keep a port from all destinations for a minute.
+        self._socket.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
+        self._socket.bind((CLIENT_HOST, 0))
         self._socket.connect(self.address)
         if self.password:
             self._socket.sendall(_encode("AUTH", self.password))
