@@ -125,7 +125,11 @@ fn pipeline_is_not_suspended_unless_its_output_would_evict_many_keys() {
 #[test]
 fn short_commands_do_not_wait_for_one_large_reply() {
     let (server, mut admin) = full_cache(50);
-    let mut client = clients_after_sending(&server, 1, &encode_request(&["LRANGE", "export", "0", "-1"])).remove(0);
+    let _exporter = clients_after_sending(&server, 1, &encode_request(&["LRANGE", "export", "0", "-1"]));
+    // An earlier reply that the client has read must not count as the start of a growing output.
+    let mut client = server.client();
+    assert_eq!(client.call(&["LRANGE", "export", "0", "1"]).list().len(), 2);
+    client.send(&["LRANGE", "export", "0", "19"]);
     for count in 1..=20 {
         client.send(&["INCR", "renewals"]);
         wait_until("the INCR", || admin.call(&["GET", "renewals"]) == bulk(&count.to_string()));
@@ -349,5 +353,8 @@ fn slow_readers_do_not_keep_the_server_far_above_maxmemory() {
         clients.iter_mut().for_each(|client| _ = client.skip_bytes(2000));
         number(&mut admin, "used_memory") <= TOLERATED_MEMORY
     });
+    // The keys are gone, so closing a client that now pauses would save nothing.
+    let is_paused = |admin: &mut Client| admin.call(&["CLIENT", "LIST", "IDLE", "7"]).text().contains("cmd=lrange");
+    wait_until("the clients to have paused", || is_paused(&mut admin));
     assert_eq!(number(&mut admin, "client_unread_output_disconnections"), 0);
 }

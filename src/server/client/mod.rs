@@ -395,6 +395,7 @@ impl Server {
         let is_held = client.reply.sent == sendable && client.output_len() > 0;
         if client.output_len() == 0 {
             client.soft_limit_since_ms = 0;
+            client.suspend_at = usize::MAX;
             self.exec.buffers.recycle(&mut client.reply);
             if client.flags.contains(Flags::CLOSE_AFTER_REPLY) {
                 self.clients.close_asap(client_index);

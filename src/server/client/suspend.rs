@@ -21,7 +21,7 @@ use crate::resp::ReplyBuf;
 use crate::server::Server;
 
 /// A pipeline is suspended only if its output retains `1 / SUSPEND_SHARE` of `maxmemory`.
-const SUSPEND_SHARE: usize = 100;
+const SUSPEND_SHARE: usize = 200;
 /// A pipeline is suspended only if its output has grown by this many bytes during the overflow. Commands with short
 /// replies, such as the renewal of a lock, therefore do not wait for one large reply.
 const SUSPEND_GROWTH: usize = 256 << 10;

@@ -5,8 +5,9 @@
 //! suspended (`suspend`). If the overflow outlasts a grace period, the server closes the client with the most output,
 //! provided that this client is stalled. Otherwise the pipelines continue and their output evicts keys, as on Redis.
 //!
-//! Invariants: a client that reads or sends is never closed. Replication links, slot imports and clients with CLIENT
-//! NO-EVICT are neither suspended nor closed, and their output is accounted as on Redis.
+//! Invariants: a client is closed only at the end of a grace period, when that still saves the keys. Replication links,
+//! slot imports and clients with CLIENT NO-EVICT are neither suspended nor closed, and their output is accounted as on
+//! Redis.
 //!
 //! Counterpart in C Redis: none.
 
@@ -28,8 +29,8 @@ const ALLOWANCE_MIN: usize = 6 << 20;
 const OVERFLOW_SHARE: usize = 4;
 /// How long an overflow may last, in milliseconds. This exceeds the usual pauses for garbage collection.
 const GRACE_MS: u64 = 10_000;
-/// A client is stalled if it has neither read nor sent anything for this long. Socket buffers still fill after an
-/// overflow has begun, so this must be shorter than the grace period.
+/// A client is stalled if it has sent nothing and its socket has accepted nothing for this long. Socket buffers still
+/// fill after an overflow has begun, so this must be shorter than the grace period.
 const STALL_MS: u64 = GRACE_MS / 2;
 /// The maximum age of a measurement of the unsent output, in milliseconds.
 const MEASUREMENT_MS: u64 = 100;
@@ -41,7 +42,7 @@ enum Overflow {
     None,
     /// The grace period has begun at this monotonic time. Pipelines are suspended.
     Grace { since_ms: u64 },
-    /// The grace period is over. Pipelines run, and the overflowing output evicts keys.
+    /// The grace period is over. Pipelines run, the overflowing output evicts keys, and no client is closed.
     Evicting,
 }
 
@@ -141,15 +142,12 @@ fn measure(srv: &mut Server, running: Option<&ReplyBuf>) -> usize {
 
 /// Ends an overflow that has outlasted the grace period. Called by cron.
 pub fn cron(srv: &mut Server) {
-    if srv.evict.unread.overflow == Overflow::None {
+    if !srv.evict.unread.suspends_pipelines() {
         return check(srv, None);
     }
     let excess = measure(srv, None);
-    let is_grace_over = match srv.evict.unread.overflow {
-        Overflow::None => return,
-        Overflow::Grace { since_ms } => srv.evict.unread.retried_ms >= since_ms + GRACE_MS,
-        Overflow::Evicting => true,
-    };
+    let Overflow::Grace { since_ms } = srv.evict.unread.overflow else { return };
+    let is_grace_over = srv.evict.unread.retried_ms >= since_ms + GRACE_MS;
     if is_grace_over && close_stalled_clients(srv, excess) < excess {
         srv.evict.unread.set_overflow(&mut srv.clients, Overflow::Evicting);
         srv.evict.running = true;
@@ -184,8 +182,8 @@ fn close_stalled_clients(srv: &mut Server, to_free: usize) -> usize {
                 break;
             }
             log::warn!(
-                "Closing a client that does not read its {bytes} bytes of output. They would otherwise evict keys. \
-                 'maxmemory-close-unread-clients no' disables this. Client: {}",
+                "Closing a client that does not read its {bytes} bytes of output fast enough. They would otherwise \
+                 evict keys. 'maxmemory-close-unread-clients no' disables this. Client: {}",
                 srv.describe(client_index)
             );
             srv.stats.unread_output_disconnections += 1;
