@@ -1,7 +1,7 @@
 //! [`DbList`]: the databases, and which of them active expiry must visit.
 //!
 //! Active expiry runs up to a thousand times per second, so it must not visit thousands of idle databases. A database
-//! is *active* from a mutable access or its next expire time until expiry has handled it. The first databases are always
+//! becomes *active* after a mutable access or at its next expire time, for one visit. The first databases are always
 //! active, so that the usual commands need not record their access.
 //!
 //! Invariants: every database becomes active at least once per `IDLE_VISIT_MS`. That covers changes through the slice,
@@ -25,6 +25,8 @@ pub(super) struct DbList {
     wake_at: Vec<Option<Millis>>,
     /// A lower bound on the times in `wake_at`.
     next_wake: Option<Millis>,
+    /// True if some times in `wake_at` ignore the expire times, because active expiry was disabled.
+    ignores_expire_times: bool,
 }
 
 impl DbList {
@@ -34,27 +36,32 @@ impl DbList {
         self.dbs.push(db);
     }
 
-    #[cold]
-    fn activate(&mut self, index: usize) {
-        if self.wake_at[index].take().is_some() {
-            self.active.push(index);
+    /// Lets the next call of `activate_due` activate a database.
+    #[inline(always)]
+    fn mark_due(&mut self, index: usize) {
+        if index >= INITIAL_DATABASES
+            && let Some(Some(at)) = self.wake_at.get_mut(index)
+        {
+            *at = Millis(0);
+            self.next_wake = Some(*at);
         }
     }
 
     pub fn swap(&mut self, first: usize, second: usize) {
-        self.activate(first);
-        self.activate(second);
+        self.mark_due(first);
+        self.mark_due(second);
         self.dbs.swap(first, second);
     }
 
-    /// Activates the databases whose time has come.
-    pub fn activate_due(&mut self, now: Millis) {
+    /// Activates the databases whose time has come. `expires` is true if active expiry is enabled.
+    pub fn activate_due(&mut self, now: Millis, expires: bool) {
+        let has_resumed = expires && std::mem::take(&mut self.ignores_expire_times);
         // A time beyond the longest interval shows that the clock has been set back.
-        let is_due = |at: Millis| at <= now || at > now.plus(IDLE_VISIT_MS);
+        let is_due = |at: Millis| has_resumed || at <= now || at > now.plus(IDLE_VISIT_MS);
         if self.next_wake.is_some_and(is_due) {
-            for index in 0..self.dbs.len() {
-                if self.wake_at[index].is_some_and(is_due) {
-                    self.activate(index);
+            for (index, wake_at) in self.wake_at.iter_mut().enumerate() {
+                if wake_at.take_if(|at| is_due(*at)).is_some() {
+                    self.active.push(index);
                 }
             }
             self.next_wake = self.wake_at.iter().flatten().min().copied();
@@ -69,9 +76,10 @@ impl DbList {
         self.active.iter().for_each(|index| visit(*index, &mut self.dbs[*index]));
     }
 
-    /// Deactivates each database until the time that `next_work` returns for it. Returns the earliest time at which any
-    /// database needs a visit.
-    pub fn deactivate(&mut self, now: Millis, next_work: impl Fn(&Db) -> Option<Millis>) -> Option<Millis> {
+    /// Deactivates each database until its next expire time. Returns when active expiry must run next.
+    pub fn deactivate(&mut self, now: Millis, expires: bool) -> Option<Millis> {
+        self.ignores_expire_times |= !expires;
+        let next_work = |db: &Db| if expires { db.next_expire_time(now) } else { None };
         // All idle databases get the same time, so that they share one wake-up of the event loop.
         let idle_visit = now.plus(IDLE_VISIT_MS - now.0.rem_euclid(IDLE_VISIT_MS));
         self.active.retain(|&index| {
@@ -83,7 +91,7 @@ impl DbList {
             self.next_wake = Some(self.next_wake.map_or(at, |next| next.min(at)));
             false
         });
-        self.active().filter_map(next_work).chain(self.next_wake).min()
+        self.active().filter_map(next_work).chain(self.next_wake).min().filter(|_| expires)
     }
 }
 
@@ -107,9 +115,7 @@ impl Index<usize> for DbList {
 impl IndexMut<usize> for DbList {
     #[inline(always)]
     fn index_mut(&mut self, index: usize) -> &mut Db {
-        if index >= INITIAL_DATABASES {
-            self.activate(index);
-        }
+        self.mark_due(index);
         &mut self.dbs[index]
     }
 }
@@ -172,9 +178,18 @@ mod tests {
     }
 
     #[test]
+    fn expiry_visits_all_databases_when_a_pause_ends() {
+        let mut ks = idle_databases();
+        ks.settings.hide_expired = true;
+        assert_eq!(run_expiry(&mut ks, START.plus(10)), INITIAL_DATABASES);
+        ks.settings.hide_expired = false;
+        assert_eq!(run_expiry(&mut ks, START.plus(20)), 200);
+    }
+
+    #[test]
     fn expiry_visits_all_databases_each_second_and_when_the_clock_is_set_back() {
         let mut ks = idle_databases();
         assert_eq!(run_expiry(&mut ks, START.plus(IDLE_VISIT_MS)), 200);
-        assert_eq!(run_expiry(&mut ks, START.plus(-60_000)), 200);
+        assert_eq!(run_expiry(&mut ks, START.plus(-70_000)), 200);
     }
 }

@@ -532,25 +532,28 @@ impl Keyspace {
 
     /// Selects the databases that active expiry and the sweep for stale records visit.
     pub(crate) fn begin_expiry_poll(&mut self, now: Millis) {
-        self.dbs.activate_due(now);
+        self.dbs.activate_due(now, self.expires_actively());
     }
 
     /// Returns when active expiry must run next, unless a command sets an earlier expire time.
     pub(crate) fn end_expiry_poll(&mut self, now: Millis) -> Option<Millis> {
-        let expires = self.settings.active_expire && !self.settings.hide_expired;
-        self.dbs.deactivate(now, |db| if expires { db.next_expire_time(now) } else { None }).filter(|_| expires)
+        self.dbs.deactivate(now, self.expires_actively())
+    }
+
+    fn expires_actively(&self) -> bool {
+        self.settings.active_expire && !self.settings.hide_expired
     }
 
     /// Returns true if active expiry is enabled and any database has expire times to process.
     pub(crate) fn may_expire(&self) -> bool {
         let any = || self.dbs.active().any(|db| db.volatile() > 0 || !db.wheel_is_empty());
-        self.settings.active_expire && !self.settings.hide_expired && any()
+        self.expires_actively() && any()
     }
 
     /// Runs active expiry of keys and hash fields in each database, with the work limited by `budget`. Returns true if
     /// more expired keys or fields are waiting for deletion.
     pub fn expire_slice(&mut self, now: Millis, budget: usize, fx: &mut Effects) -> bool {
-        if self.settings.hide_expired || !self.settings.active_expire {
+        if !self.expires_actively() {
             return false;
         }
         let mut more = false;

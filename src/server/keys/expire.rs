@@ -11,6 +11,7 @@
 
 use crate::base::millis::Millis;
 use crate::call::Effects;
+use crate::config::Config;
 use crate::keyspace::Keyspace;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
@@ -75,6 +76,33 @@ impl Keyspace {
 }
 
 impl Expiry {
+    /// Returns the duration of the next time slice of active expiry. It grows while expired keys pile up, because
+    /// slices of a fixed length cannot keep up when event loop iterations are long.
+    fn slice_ns(&mut self, clock: &Clock, config: &Config, awake_ns: u64) -> u64 {
+        let now_ms = clock.mono_us() / 1000;
+        if !self.cut_short {
+            self.behind_since_ms = now_ms;
+        }
+        let backlog_ms = now_ms.saturating_sub(self.behind_since_ms).min(BACKLOG_MS);
+        let catch_up_ns = awake_ns.min(CATCH_UP_NS_MAX) * backlog_ms / BACKLOG_MS;
+        SLICE_NS + EFFORT_NS * u64::from(config.active_expire_effort.saturating_sub(1)) + catch_up_ns
+    }
+
+    /// Continues removing the stale timing wheel records of deleted, evicted or modified keys. Replicas need this too:
+    /// the master's DEL of an expired key leaves such a record behind.
+    fn sweep_stale_expires(&mut self, ks: &mut Keyspace, awake_ns: u64) {
+        let start = ticks();
+        // A longer event loop iteration may have left more stale timing wheel records, so allow more time to remove
+        // them.
+        let limit_ns = SLICE_NS.max(awake_ns / SWEEP_SHARE).min(SWEEP_NS_MAX);
+        loop {
+            self.sweeping = ks.sweep_stale_records(SWEEP_STEPS);
+            if !self.sweeping || ns_since(start) > limit_ns {
+                return;
+            }
+        }
+    }
+
     fn ms_since_expiry_poll(&self, clock: &Clock) -> u64 {
         (clock.mono_us() / 1000).saturating_sub(self.polled_ms)
     }
@@ -92,7 +120,7 @@ impl Server {
         if expiry.cut_short || expiry.sweeping || is_due || outdated {
             self.ks.begin_expiry_poll(self.clock.now());
             self.expire_slice();
-            self.sweep_stale_expires();
+            self.expiry.sweep_stale_expires(&mut self.ks, self.event_loop.awake_ns());
             self.poll_next_expiry();
         }
     }
@@ -122,33 +150,6 @@ impl Server {
         self.expiry.activity = self.activity_counters();
     }
 
-    /// Continues removing the stale timing wheel records of deleted, evicted or modified keys. Replicas need this too:
-    /// the master's DEL of an expired key leaves such a record behind.
-    fn sweep_stale_expires(&mut self) {
-        let start = ticks();
-        // A longer event loop iteration may have left more stale timing wheel records, so allow more time to remove
-        // them.
-        let limit_ns = SLICE_NS.max(self.event_loop.awake_ns() / SWEEP_SHARE).min(SWEEP_NS_MAX);
-        loop {
-            self.expiry.sweeping = self.ks.sweep_stale_records(SWEEP_STEPS);
-            if !self.expiry.sweeping || ns_since(start) > limit_ns {
-                return;
-            }
-        }
-    }
-
-    /// Returns the duration of the next time slice of active expiry. It grows while expired keys pile up, because
-    /// slices of a fixed length cannot keep up when event loop iterations are long.
-    fn slice_ns(&mut self) -> u64 {
-        let now_ms = self.clock.mono_us() / 1000;
-        if !self.expiry.cut_short {
-            self.expiry.behind_since_ms = now_ms;
-        }
-        let backlog_ms = now_ms.saturating_sub(self.expiry.behind_since_ms).min(BACKLOG_MS);
-        let catch_up_ns = self.event_loop.awake_ns().min(CATCH_UP_NS_MAX) * backlog_ms / BACKLOG_MS;
-        SLICE_NS + EFFORT_NS * u64::from(self.config.active_expire_effort.saturating_sub(1)) + catch_up_ns
-    }
-
     /// Deletes expired keys for a bounded time. A replica deletes only keys that its own clients wrote; the master
     /// deletes the others.
     fn expire_slice(&mut self) {
@@ -157,7 +158,8 @@ impl Server {
             self.expiry.cut_short = false;
             return;
         }
-        let (start, expired_before, slice_ns) = (ticks(), self.stats.expired_keys, self.slice_ns());
+        let (start, expired_before) = (ticks(), self.stats.expired_keys);
+        let slice_ns = self.expiry.slice_ns(&self.clock, &self.config, self.event_loop.awake_ns());
         loop {
             let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
             self.expiry.cut_short = match has_own_keys {
