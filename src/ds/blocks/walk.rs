@@ -6,6 +6,8 @@
 
 use std::ptr::NonNull;
 
+use hashbrown::HashTable;
+
 use super::{Blocks, Chunk, HEAD, PAGE, Page, SMALLEST_CLASS};
 
 /// Two blocks of a page start at least this many bytes apart.
@@ -19,14 +21,42 @@ impl Blocks {
 
     /// Returns a function that tells whether a live block is a large one, without reading the block.
     pub(crate) fn large_block_test(&self) -> impl Fn(NonNull<u8>) -> bool + use<> {
-        let range_of = |chunk: &Chunk| chunk.base.addr().get()..chunk.base.addr().get() + chunk.pages as usize * PAGE;
-        let mut ranges: Vec<_> = self.chunks.iter().flatten().map(range_of).collect();
-        ranges.sort_unstable_by_key(|range| range.start);
-        move |block| {
-            let address = block.addr().get();
-            let next = ranges.get(ranges.partition_point(|range| range.end <= address));
-            next.is_none_or(|range| address < range.start)
-        }
+        let mut pages = PageSet::default();
+        self.chunks.iter().flatten().flat_map(Chunk::used_pages).for_each(|page| pages.insert(page.0.addr().get()));
+        move |block| !pages.contains(block.addr().get())
+    }
+}
+
+/// A set of pages that is small enough for the CPU cache. It stores a bitmap for each group of 64 adjacent pages.
+#[derive(Default)]
+struct PageSet(HashTable<PageGroup>);
+
+struct PageGroup {
+    number: usize,
+    pages: u64,
+}
+
+impl PageSet {
+    /// Returns the group number and the bit of the page that contains `address`.
+    fn locate(address: usize) -> (usize, u64) {
+        (address / PAGE / 64, 1 << (address / PAGE % 64))
+    }
+
+    fn hash(number: usize) -> u64 {
+        (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    }
+
+    fn insert(&mut self, address: usize) {
+        let (number, bit) = PageSet::locate(address);
+        let group =
+            self.0.entry(PageSet::hash(number), |group| group.number == number, |group| PageSet::hash(group.number));
+        group.or_insert(PageGroup { number, pages: 0 }).get_mut().pages |= bit;
+    }
+
+    #[inline]
+    fn contains(&self, address: usize) -> bool {
+        let (number, bit) = PageSet::locate(address);
+        self.0.find(PageSet::hash(number), |group| group.number == number).is_some_and(|group| group.pages & bit != 0)
     }
 }
 
