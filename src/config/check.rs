@@ -41,7 +41,7 @@ pub(crate) fn ignored_password(config: &Config, user: DefaultUser) -> Option<(St
         DefaultUser::NoPassword => ("clients need no password", "replace nopass in that line with >PASSWORD"),
         DefaultUser::OtherPassword => (
             "the default user does not accept this password",
-            "append 'resetpass >PASSWORD' to the 'user default' line",
+            "append 'resetpass >PASSWORD' to the 'user default' line, or remove requirepass if its password is outdated",
         ),
     };
     let cause = match line {

@@ -6,7 +6,8 @@ use sha2::{Digest, Sha256};
 
 use super::cli::reply::Reply;
 
-pub const ADVICE: &str = "ACL SETUSER default resetpass >PASSWORD, then CONFIG REWRITE, or ACL SAVE with an aclfile";
+pub const ADVICE: &str = "ACL SETUSER default resetpass >PASSWORD and CONFIG SET requirepass PASSWORD, then \
+                          CONFIG REWRITE, or ACL SAVE with an aclfile";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefaultUser {
