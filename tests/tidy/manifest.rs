@@ -34,16 +34,13 @@ pub fn uninstalled(cargo_toml: &str, programs: &str) -> Vec<Finding> {
     found
 }
 
-/// Returns the names and line numbers of the entries in every table whose header ends in `dependencies]`. Omits
-/// the crate's dependency on itself, which only enables features for tests.
+/// Returns the names and line numbers of the entries in every table whose header ends in `dependencies]`.
 fn dependencies(cargo_toml: &str) -> Vec<(&str, usize)> {
     let (mut found, mut inside) = (Vec::new(), false);
     for (number, line) in cargo_toml.lines().enumerate() {
         if line.starts_with('[') {
             inside = line.trim_end().ends_with("dependencies]");
-        } else if let (true, Some((name, source))) = (inside && !line.starts_with('#'), line.split_once('='))
-            && !source.contains("path = \".\"")
-        {
+        } else if let (true, Some((name, _))) = (inside && !line.starts_with('#'), line.split_once('=')) {
             found.push((name.trim(), number + 1));
         }
     }
@@ -70,12 +67,6 @@ mod tests {
         let lines: Vec<(String, usize)> = unexplained(cargo, BUILD).into_iter().map(|f| (f.path, f.line)).collect();
         let at = |path: &str, line| (path.to_string(), line);
         assert_eq!(lines, [at("Cargo.toml", 5), at("Cargo.toml", 7), at("BUILD.md", 6)]);
-    }
-
-    #[test]
-    fn only_the_dependency_on_the_crate_itself_needs_no_row() {
-        let cargo = "[dev-dependencies]\nx = { path = \".\", features = [\"f\"] }\ny = { path = \"../y\" }\n";
-        assert_eq!(dependencies(cargo), [("y", 3)]);
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //!
 //! Each rule is implemented where `Cluster::rule_disabled` checks for it.
 //!
-//! Invariant: all rules are enabled unless a test disables one. That needs the cargo feature `fail-points`, which
-//! only test builds have.
+//! Invariant: all rules are enabled unless a test disables one. That needs a build with debug assertions or with the
+//! Cargo feature `fail-points`.
 //!
 //! Counterpart in C Redis: none.
 
@@ -41,14 +41,16 @@ pub enum Rule {
     NodesConfHasVotersEpoch,
 }
 
+const HAS_FAIL_POINTS: bool = cfg!(any(debug_assertions, feature = "fail-points"));
+
 impl Cluster {
     /// Disables one safety rule, or none. For tests only.
-    #[cfg(feature = "fail-points")]
     pub fn disable_rule(&mut self, rule: Option<Rule>) {
+        assert!(rule.is_none() || HAS_FAIL_POINTS, "this test needs `--features fail-points` in a release build");
         self.voters.disabled_rule = rule;
     }
 
     pub(in crate::cluster) fn rule_disabled(&self, rule: Rule) -> bool {
-        cfg!(feature = "fail-points") && self.voters.disabled_rule == Some(rule)
+        HAS_FAIL_POINTS && self.voters.disabled_rule == Some(rule)
     }
 }
