@@ -404,6 +404,9 @@ fn debug_segfault_and_panic_crash_with_a_report() {
         assert_eq!(client.read_until_closed(), b"");
         assert_eq!(server.wait(), None, "the server must be killed by a signal");
         assert!(server.log().contains(word), "{subcommand}");
+        let names_functions =
+            server.log().split("Backtrace:").nth(1).is_some_and(|trace| trace.contains("debugCommand"));
+        assert!(names_functions, "{}", server.log());
         assert!(server.log().contains("=== REDIS BUG REPORT END."), "{}", server.log());
     }
 }

@@ -75,7 +75,8 @@ pub(super) fn symbols(depth: usize) {
     raw(&compact(&trace));
 }
 
-/// Reformats a backtrace to one line per frame, omitting the frames of the crash handler and the standard library.
+/// Reformats a backtrace to one line per frame, without the frames of the crash handler. With debug information, it
+/// also omits those of the standard library.
 fn compact(trace: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
     for line in trace.lines() {
@@ -93,6 +94,10 @@ fn compact(trace: &str) -> String {
             }
             // A program without debug information has no locations, so the handler is recognised by its function names.
             None if line.contains("sys::crash::on_") || line.contains("sys::crash::dump::") => lines.clear(),
+            // The frames up to this one belong to the panic runtime.
+            None if line.ends_with("core::panicking::panic_fmt") => {
+                lines = vec!["core::panicking::panic_fmt".to_owned()]
+            }
             None => lines.push(line.split_once(": ").map_or(line, |(_, name)| name).to_string()),
         }
     }
@@ -195,5 +200,7 @@ mod tests {
         let trace = "   0: redstart::sys::crash::dump::symbols\n   1: redstart::sys::crash::on_signal\n\
                      \x20  2: <unknown>\n   3: redstart::sys::crash::fault\n   4: main\n";
         assert_eq!(compact(trace), "<unknown>\nredstart::sys::crash::fault\nmain\n");
+        let panic = "   0: std::panicking::panic_with_hook\n   1: core::panicking::panic_fmt\n   2: main\n";
+        assert_eq!(compact(panic), "core::panicking::panic_fmt\nmain\n");
     }
 }
