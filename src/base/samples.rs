@@ -40,7 +40,7 @@ pub(crate) fn check(name: &str, round_trip: fn(&[u8]) -> RoundTrip) {
         }
         count += samples.len();
         let actual = samples.join("\n");
-        if std::env::var_os("BLESS").is_some() {
+        if std::env::var_os("BLESS_SAMPLES").is_some() {
             fs::write(&path, actual).unwrap();
         } else {
             assert!(actual == recorded, "{path:?} is now decoded as\n{actual}");
