@@ -25,7 +25,8 @@ MIGRATION_TURNS = 10
 MIGRATION = "atomic migration"
 # The share of maintenance among the actions of the production shape.
 MAINTENANCE_SHARE = 0.75
-# With this value, the short plans of seeds 1 to 5, which CI runs, include migrations and every kind of maintenance.
+# With this value, the short plans of seeds 1 to 5, which CI runs, include migrations and each maintenance action
+# on some shape. Choose it again when the weights change.
 SALT = 2961
 
 P = ParamSpec("P")

@@ -30,7 +30,7 @@ def upgrade_node(cluster: Cluster, choice: int, *, hand_over: bool) -> None:
 def plan(seed: int, shapes: list[str], old_programs: Path) -> Scenario[Cluster]:
     rng = random.Random(seed)
     settings = choose_settings(seed, rng, shapes)
-    # Each shape is upgraded in both ways, by alternate seeds.
+    # The production shape alternates between the two ways to upgrade.
     plain = seed % 4 == 0 if settings.shape == PRODUCTION else settings.persistence == "AOF"
     timeout = settings.timeout
     layout = initial_layout(settings.shape)
