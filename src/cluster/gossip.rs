@@ -272,8 +272,9 @@ impl Cluster {
                 facts.now.since(since) > self.settings.node_timeout
                     && node.ping_sent.is_some_and(is_old)
                     // A master that still sends data may have withheld its PONG on purpose, so ping it again. Use a new
-                    // connection, so that its PONG cannot be the answer to an older ping.
-                    && (node.owns_slots() || node.data_received.is_none_or(is_old))
+                    // connection, so that its PONG cannot be the answer to an older ping. A firewall may also have
+                    // dropped only the outgoing connection, which carries votes and lease requests.
+                    && (self.takes_part_in_failover(node) || node.data_received.is_none_or(is_old))
             };
             match node.link {
                 Link::Down => down.push((peer, false)),
@@ -284,6 +285,12 @@ impl Cluster {
         for (peer, was_up) in down {
             if was_up { self.reconnect(facts, peer) } else { self.connect(facts, peer) }
         }
+    }
+
+    /// Returns true if the node votes in elections, or is a replica that may stand in one.
+    fn takes_part_in_failover(&self, node: &Node) -> bool {
+        let has_failing_master = node.master.and_then(|master| self.nodes.get(master)).is_some_and(Node::is_failing);
+        node.owns_slots() || self.voters.config.has(node.id) || has_failing_master
     }
 
     /// Pings one randomly sampled node per second, and every node whose ping is due.

@@ -46,6 +46,24 @@ const CASES: &[Case] = &[
         },
         gaps: [FAILOVER, FAILOVER],
     },
+    Case {
+        name: "M2's link to S1 is dropped, M1 dies",
+        inject: |w, [m1, m2, s1, _]| {
+            w.forget_connection(m2, s1);
+            w.run(2 * TIMEOUT);
+            w.kill(m1);
+        },
+        gaps: [FAILOVER, NONE],
+    },
+    Case {
+        name: "M1's link to S2 is dropped, M2 dies",
+        inject: |w, [m1, m2, _, s2]| {
+            w.forget_connection(m1, s2);
+            w.run(2 * TIMEOUT);
+            w.kill(m2);
+        },
+        gaps: [NONE, Some(2 * TIMEOUT)],
+    },
     Case { name: "M1 is cut off", inject: |w, [m1, ..]| w.split(&[m1]), gaps: [FAILOVER, NONE] },
     Case { name: "M1 S1 | M2 S2", inject: |w, [m1, _, s1, _]| w.split(&[m1, s1]), gaps: [NONE, None] },
     Case { name: "M1 M2 | S1 S2", inject: |w, [m1, m2, ..]| w.split(&[m1, m2]), gaps: [NONE, NONE] },

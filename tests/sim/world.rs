@@ -515,6 +515,11 @@ impl World {
         std::mem::take(&mut self.held).into_iter().map(|(.., message)| message).collect()
     }
 
+    /// Drops all further messages on the connections that `from` has opened to `to`, and notifies neither node.
+    pub fn forget_connection(&mut self, from: usize, to: usize) {
+        self.conns.iter_mut().filter(|conn| (conn.from, conn.to) == (from, to)).for_each(|conn| conn.is_broken = true);
+    }
+
     pub fn held_count(&self) -> usize {
         self.held.len()
     }
