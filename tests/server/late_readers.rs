@@ -274,7 +274,10 @@ fn unread_output_evicts_keys_as_on_redis_for_no_evict_clients_and_without_the_di
     let no_evict = encode_request(&["CLIENT", "NO-EVICT", "on"]);
     for (config, first) in [("", &no_evict[..]), ("maxmemory-close-unread-clients no\n", &[][..])] {
         let (server, mut admin) = cache(config);
-        let _clients = clients_after_sending(&server, 3, &[first, &large_transaction()].concat());
+        // One transaction reads all pages, because the first eviction may remove the key.
+        let pages = repeated(&["GET", "page"], 9000);
+        let requests = [first, &encode_request(&["MULTI"]), &pages, &encode_request(&["EXEC"])].concat();
+        let _clients = clients_after_sending(&server, 1, &requests);
         wait_until("keys to be evicted", || number(&mut admin, "evicted_keys") > CACHE_KEYS / 10);
         assert_eq!(number(&mut admin, "client_unread_output_disconnections"), 0);
     }
