@@ -167,6 +167,11 @@ impl Record {
     }
 }
 
+/// Returns the CRC of a whole AOF file of `length` bytes, if `record` is a valid checksum record that ends there.
+pub(crate) fn whole_file_crc(record: &[u8; RECORD_BYTES], length: u64) -> Option<u64> {
+    Record::from_bytes(record).filter(|record| record.end == length).map(|record| record.crc)
+}
+
 /// Error from parsing a checksum file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChecksumFileError {

@@ -14,7 +14,7 @@
 //! file appendonly.aof.1.incr.aof seq 1 type h       history file: to be deleted
 //! file appendonly.aof.2.incr.aof seq 2 type i       INCR files, replayed in this order
 //! #newer-snapshot 0123456789abcdef                  this snapshot supersedes the files
-//! #equal-snapshot 0123456789abcdef                  or: this snapshot holds the same data as the files
+//! #equal-snapshot 0123456789abcdef                  or, from Redstart 0.2.0: it holds the same data as the files
 //! ```
 
 mod recover;

@@ -17,6 +17,7 @@ pub mod group;
 pub mod ids;
 pub mod master;
 pub mod replica;
+pub mod shutdown_record;
 
 use crate::resp::encode;
 

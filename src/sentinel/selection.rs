@@ -20,7 +20,7 @@ pub(super) enum DataOrigin {
     Synced,
     /// The replica has not synchronized with this master yet, but shares an earlier replication id with it.
     SharedHistory,
-    /// The replica came from another group, or restarted from an AOF, which has no replication id.
+    /// The replica came from another group, or restarted from an AOF without knowing its replication id.
     Unrelated,
 }
 

@@ -90,6 +90,26 @@ impl Node {
         self.server.as_ref().map(Server::dir).or(self.dir.as_ref()).unwrap()
     }
 
+    /// Returns the path of the INCR file that the node appends to.
+    pub fn last_incr_file(&self) -> PathBuf {
+        let manifest = self.dir().read("appendonlydir/appendonly.aof.manifest");
+        let line = manifest.lines().rfind(|line| line.ends_with("type i")).unwrap();
+        self.dir().join("appendonlydir").join(line.split(' ').nth(1).unwrap())
+    }
+
+    /// Changes the contents of the last INCR file of this stopped node.
+    pub fn edit_aof(&self, edit: impl FnOnce(&mut Vec<u8>)) {
+        let mut bytes = std::fs::read(self.last_incr_file()).unwrap();
+        edit(&mut bytes);
+        std::fs::write(self.last_incr_file(), bytes).unwrap();
+    }
+
+    /// Gives this stopped node a new directory with a copy of `backup`.
+    pub fn restore(&mut self, backup: &TempDir) {
+        assert!(!self.is_up());
+        self.dir = Some(copy_of(backup));
+    }
+
     pub fn is_up(&self) -> bool {
         self.server.is_some()
     }
@@ -118,6 +138,10 @@ impl Node {
     pub fn restart(&mut self) {
         self.stop();
         self.start();
+    }
+
+    pub fn log(&self) -> String {
+        self.server.as_ref().unwrap().log()
     }
 
     pub fn signal(&self, signal: Signal) {
@@ -174,6 +198,12 @@ impl Node {
     pub fn is_replica_of(&self, master: &Node) -> bool {
         self.myself_line().contains(&format!("slave {} ", master.id())) && self.is_healthy()
     }
+}
+
+pub fn copy_of(dir: &TempDir) -> TempDir {
+    let copy = TempDir::new();
+    assert!(Command::new("cp").arg("-rT").args([dir.path(), copy.path()]).status().unwrap().success());
+    copy
 }
 
 pub struct Cluster(pub Vec<Node>);

@@ -380,6 +380,7 @@ fn populate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
     let db = call.db();
+    srv.persistence.aof.differs_from_stream = true;
     srv.ks.reserve(db, count.min(POPULATE_RESERVE_MAX));
     for i in 0..count {
         let key = [prefix, format!(":{i}").as_bytes()].concat();

@@ -35,7 +35,7 @@ use crate::server::cluster::slot_records::{self, SlotRecords};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::propagate::Wrap;
 use crate::server::modules;
-use crate::server::persistence::Persistence;
+use crate::server::persistence::{DataSource, Persistence};
 use crate::server::scripting::functions::Functions;
 use crate::sys::log::{REDACTED, hides_user_data, user_data};
 use crate::sys::{clock, notify, preload, temp_files};
@@ -216,7 +216,11 @@ impl Server {
             return self.load_aof_or_snapshot();
         }
         self.persistence.aof.read_unused_manifest(&self.bio, &self.config);
-        self.load_snapshot().map(|_| ())
+        self.load_snapshot()?;
+        if self.event_loop.exit.is_none() {
+            self.persistence.apply_shutdown_record(&self.bio, &self.config, self.ks.total_keys());
+        }
+        Ok(())
     }
 
     /// Loads and opens the AOF. If there is none, loads the snapshot and creates the AOF from it.
@@ -247,6 +251,11 @@ impl Server {
                 None
             }
         };
+        if let Some(position) = self.persistence.apply_shutdown_record(&self.bio, &self.config, self.ks.total_keys()) {
+            log::info!("The AOF ends at offset {} of the replication ID {}.", position.offset, position.id);
+            self.replication.backlog.activate();
+            self.restore_repl_info(Some(position));
+        }
         self.open_aof(checksums)
     }
 
@@ -273,6 +282,7 @@ impl Server {
         }
         self.restore_repl_info(found.flatten());
         if found.is_some() {
+            self.persistence.source = DataSource::Snapshot;
             let seconds = (clock::monotonic_ns() - began) as f64 / 1e9;
             log::info!("DB loaded from disk: {seconds:.3} seconds");
         }

@@ -15,6 +15,7 @@ mod child;
 pub(super) mod load;
 mod rdb;
 mod release;
+mod shutdown_record;
 pub(in crate::server) mod slot_snapshot;
 pub(in crate::server) mod sync;
 
@@ -38,6 +39,16 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 6;
 
 fn monotonic_secs() -> u64 {
     clock::monotonic_ns() / 1_000_000_000
+}
+
+/// The files from which the dataset was loaded at startup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DataSource {
+    Nothing,
+    Snapshot,
+    Aof,
+    /// An AOF that was found to be truncated or edited, or in which a command failed.
+    AlteredAof,
 }
 
 /// Persistence state. Fields named after INFO fields hold the values that INFO reports.
@@ -80,6 +91,12 @@ pub struct Persistence {
     /// True while a full sync is loading into temporary databases and clients are served from the existing ones.
     pub async_loading: bool,
     pub aof: aof::Aof,
+    pub source: DataSource,
+    /// True if the files loaded at startup hold exactly what was in memory at a clean shutdown, and their replication id
+    /// and offset have been restored. This does not show that the earlier process had every write: it may itself have
+    /// started from incomplete files. A copy of the whole directory of a stopped server also counts as complete, because
+    /// it cannot be told from a moved directory.
+    pub files_are_complete: bool,
 }
 
 impl Persistence {
@@ -106,6 +123,8 @@ impl Persistence {
             loading: None,
             async_loading: false,
             aof: aof::Aof::default(),
+            source: DataSource::Nothing,
+            files_are_complete: false,
         }
     }
 
@@ -267,6 +286,7 @@ impl Server {
     /// `merge`, loaded keys replace existing ones; otherwise a duplicate key is an error.
     pub fn debug_reload(&mut self, save: bool, flush: bool, merge: bool) -> Result<(), CmdError> {
         self.persistence.stop_save_child(&self.bio);
+        self.persistence.aof.differs_from_stream |= !save;
         if save {
             self.save_now().map_err(|why| CmdError::text(format!("ERR {why}")))?;
         }

@@ -43,7 +43,7 @@ pub struct Replication {
     pub master: master::Master,
     /// On a replica, the state of the link to the master.
     pub replica_state: Option<Box<ReplicaState>>,
-    /// The replication id and offset from the RDB file loaded at startup. Kept until they are used to request a partial
+    /// The replication id and offset of the data loaded at startup. Kept until they are used to request a partial
     /// resync.
     resume_at_start: Option<Resume>,
     /// The keys with a TTL that clients of a writable replica have written. The master will not expire them.

@@ -291,7 +291,7 @@ impl Server {
         self.run_master_link_actions();
     }
 
-    /// Returns the replication fields for an RDB file saved now.
+    /// Returns the replication fields for an RDB file or a shutdown record saved now.
     pub(in crate::server) fn rdb_repl_info(&self) -> Option<RdbReplInfo> {
         let replication = &self.replication;
         let role = match &replication.replica_state {
@@ -306,7 +306,7 @@ impl Server {
         Some(if has_skipped { RdbReplInfo { id: self.identity.run_id, ..saved } } else { saved })
     }
 
-    /// Restores the replication ids and offset from the RDB file loaded at startup.
+    /// Restores the replication ids and offset of the data loaded at startup.
     pub(in crate::server) fn restore_repl_info(&mut self, saved: Option<RdbReplInfo>) {
         let replication = &mut self.replication;
         let Some(saved) = saved else {

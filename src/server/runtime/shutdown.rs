@@ -265,11 +265,13 @@ impl Server {
                 saved = false;
             }
         }
+        // The writes of an unfinished script are in memory and in the snapshot, but not in the AOF or the stream.
+        let mut is_clean = self.persistence.loading.is_none() && !self.exec.has_flag(SlowPathFlags::BUSY);
         if let Err(error) = self.finish_aof() {
             // Exit although the final AOF write failed. The clients already have their replies, and staying up would
             // not get their writes to disk.
             log::warn!("{error}. Exiting anyway.");
-            saved = false;
+            is_clean = false;
         }
         self.stop_sentinel();
         if options.failover {
@@ -279,8 +281,10 @@ impl Server {
         self.write_replies();
         // Close the listeners first, so that a client that sees its connection close cannot reconnect.
         self.stop_listening();
+        if is_clean {
+            self.persistence.write_shutdown_record(&self.config, self.ks.total_keys(), self.rdb_repl_info(), saved);
+        }
         if saved {
-            self.record_equal_snapshot();
             self.replication.record_final_snapshot(&self.config);
         }
         crate::server::startup::notify_supervisor("STOPPING=1\n");

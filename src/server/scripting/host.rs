@@ -432,6 +432,7 @@ impl ScriptHost<'_> {
             self.srv.remember_keys_of_script(client_ref.index, command_id, args);
         }
         if self.repl_targets != Some(Targets::ALL) {
+            self.srv.persistence.aof.differs_from_stream = true;
             self.fx.ops.restrict(ops_before, self.repl_targets);
         }
         self.srv.stats.nested_ticks += self.srv.exec.last_ticks().saturating_sub(began);

@@ -44,6 +44,11 @@ impl Aof {
         self.dir.join(file_name(name))
     }
 
+    /// Returns the paths of the files that a restart loads.
+    pub(in crate::server::persistence) fn file_paths(&self) -> Vec<PathBuf> {
+        self.journal.manifest().to_load().map(|file| self.file_path(&file.name)).collect()
+    }
+
     /// Creates `directory` if it is missing, and makes it the directory of the AOF files.
     pub(super) fn use_directory(&mut self, config: &Config, directory: PathBuf) -> Result<(), String> {
         let made = match std::fs::create_dir(&directory) {
@@ -69,7 +74,7 @@ impl Aof {
         self.use_directory(config, config.aof_dir())
     }
 
-    /// Resolves the manifest's `#equal-snapshot` marker, which says that the snapshot holds the same data as the AOF.
+    /// Resolves the `#equal-snapshot` marker of Redstart 0.2.0, which says that the snapshot has the same data as the AOF.
     /// With the AOF enabled, the marker is dropped in memory; the marker on disk becomes invalid as soon as the AOF
     /// files grow. With the AOF disabled, snapshots saved from now on count as newer than the AOF.
     fn resolve_equal_snapshot(&mut self, config: &Config) {

@@ -60,7 +60,7 @@ pub(in crate::server::persistence) struct LoadedChecksums {
 }
 
 /// Returns the path of the checksum file for the AOF file at `path`.
-pub(super) fn checksum_path(path: &Path) -> PathBuf {
+pub(in crate::server::persistence) fn checksum_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(CHECKSUM_SUFFIX);
     PathBuf::from(name)

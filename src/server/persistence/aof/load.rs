@@ -13,6 +13,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
+use super::super::DataSource;
 use super::super::load::LoadAbort;
 use super::super::rdb::create;
 use super::incr_file::{LoadedChecksums, checksum_path};
@@ -137,6 +138,7 @@ impl Server {
         if total == 0 {
             return Ok(AofLoadOutcome::Empty);
         }
+        self.persistence.source = DataSource::Aof;
         self.begin_loading(total);
         let mut checksums = None;
         let mut before = 0;
@@ -261,6 +263,7 @@ impl Server {
                 valid_len: checksums.bytes_up_to(end),
             }));
         }
+        self.persistence.source = DataSource::AlteredAof;
         let valid = replay.open_transaction().or(torn).unwrap_or(reader.offset());
         if torn.is_some() {
             truncate_aof_tail(&self.config, part, path, valid)?;

@@ -26,6 +26,7 @@ mod superseded;
 mod switch;
 mod write;
 
+pub(super) use incr_file::checksum_path;
 pub(super) use load::AofLoadOutcome;
 pub use rewrite::RewriteChild;
 pub use superseded::PreviousRdb;
@@ -40,6 +41,7 @@ pub use pending_acks::PendingAck;
 use crate::aof::journal::Journal;
 use crate::base::millis::Millis;
 use crate::call::effects::{PropagationBuffer, Targets};
+use crate::config::Config;
 use crate::server::exec::propagate::{Feed, Wrap};
 use incr_file::IncrFile;
 use pending_acks::PendingAcks;
@@ -52,6 +54,9 @@ pub struct Aof {
     journal: Journal<IncrFile>,
     /// True if the AOF files are stale: the dataset came from them, but later changes were not appended to them.
     superseded: bool,
+    /// True if the AOF may not give the same state as the replication stream, for example after a write to a replica. A
+    /// restart must then lead to a full sync.
+    pub differs_from_stream: bool,
     /// Directory of the AOF files, set when they are opened. After `CONFIG SET dir`, the next rewrite moves the files.
     dir: PathBuf,
     /// The directory that receives the base file of the current rewrite. It is chosen when the rewrite begins.
@@ -212,6 +217,12 @@ impl Aof {
         self.journal
             .current_incr()
             .is_none_or(|file| self.journal.buffer().is_empty() && file.sync_requested == file.size)
+    }
+
+    /// Returns true if every change has been written to the AOF in the configured directory, and no fsync has failed.
+    pub(super) fn has_whole_dataset(&self, config: &Config) -> bool {
+        let is_healthy = self.state() == State::On && self.error().is_none() && !self.journal.needs_rewrite();
+        is_healthy && self.buffer_len() == 0 && self.dir == config.aof_dir()
     }
 
     pub fn buffer_memory(&self) -> usize {

@@ -8,6 +8,7 @@
 //!
 //! Counterpart in C Redis: the fake client of `loadSingleAppendOnlyFile`.
 
+use super::super::DataSource;
 use super::super::load::LoadAbort;
 use super::super::rdb::KeyDelay;
 use crate::aof::Commands;
@@ -138,6 +139,7 @@ impl Replay {
         srv.replay(command_id, args, &caller, &mut self.reply, &mut self.fx);
         if self.reply.bytes().first() == Some(&b'-') {
             self.errors += 1;
+            srv.persistence.source = DataSource::AlteredAof;
             if self.errors <= MAX_LOGGED_ERRORS {
                 let line = user_data(self.reply.bytes().trim_ascii_end().escape_ascii());
                 let key = extract_keys(spec, args).first().map(|(at, _)| user_data(args.get(*at).escape_ascii()));

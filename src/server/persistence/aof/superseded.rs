@@ -49,6 +49,13 @@ impl super::Aof {
     /// Records that the dataset was replaced, so it is no longer a later state of the data in the AOF files.
     pub fn on_dataset_replaced(&mut self) {
         self.superseded = false;
+        self.differs_from_stream = false;
+    }
+
+    /// Records that the loaded snapshot has all data of the disabled AOF, so that it and later snapshots replace the AOF.
+    pub(in crate::server::persistence) fn supersede_by_snapshot(&mut self, bio: &Bio, config: &Config) {
+        self.superseded = true;
+        self.record_snapshot_in_manifest(bio, config);
     }
 
     /// Returns the RDB file that a background save would replace. Returns `None` if the AOF manifest need not record

@@ -18,7 +18,6 @@ use crate::base::errors::reason;
 use crate::config::Config;
 use crate::rdb;
 use crate::server::Server;
-use crate::server::exec::checks::SlowPathFlags;
 use crate::server::persistence::aof::Aof;
 use crate::sys::bio::{Bio, JobKind};
 
@@ -232,22 +231,6 @@ impl Server {
         aof.rewrites.scheduled = false;
         self.clear_aof_error();
         self.refresh_effect_mask();
-    }
-
-    /// Records in the AOF manifest that the snapshot saved at shutdown holds the same data as the AOF. If a later run
-    /// loads that snapshot with the AOF disabled, the snapshots that it saves then count as newer than the AOF.
-    pub(in crate::server) fn record_equal_snapshot(&mut self) {
-        // During a busy script, the snapshot may contain partial writes that the AOF lacks, so the two are not equal.
-        if self.persistence.aof.state() != State::On || self.exec.has_flag(SlowPathFlags::BUSY) {
-            return;
-        }
-        let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
-        journal.switch_off(&mut files);
-        let mut manifest = journal.manifest().clone();
-        manifest.is_snapshot_equal = true;
-        journal.set_manifest(manifest);
-        self.persistence.aof.superseded = true;
-        self.persistence.aof.record_snapshot_in_manifest(&self.bio, &self.config);
     }
 
     /// Writes and fsyncs all remaining data before the AOF is closed. Returns an error if either step fails.

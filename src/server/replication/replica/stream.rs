@@ -302,6 +302,10 @@ impl Server {
             // Disconnect now, before MULTI can queue the command, or later commands would go to the wrong database.
             return self.replication.on_missing_database(&mut self.clients, &self.config, client_index, args);
         }
+        if matches!(name, "eval" | "evalsha" | "script|load") {
+            // A master before Redis 7.0 may later send only the script's digest, and the AOF does not store scripts.
+            self.persistence.aof.differs_from_stream = true;
+        }
         let client = &mut self.clients[client_index];
         client.last_command = Some(command_id);
         client.requests += 1;

@@ -1,0 +1,153 @@
+//! The file that holds the [`ShutdownRecord`] from a clean shutdown until the next start has loaded the data.
+//!
+//! An AOF does not contain its position in the replication stream, and its bytes cannot give that position, because the
+//! stream also has commands such as PING and PUBLISH. The record stores the position beside a fingerprint of the files.
+//!
+//! Invariants: the record is written after the last fsync of the files. It is used only if the loaded files match it,
+//! and only after it has been removed durably. Files that later return to the same contents do not count as complete.
+//!
+//! Counterpart in C Redis: none. Redis needs a full sync after every start from an AOF.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::aof::checksum_path;
+use super::{DataSource, Persistence};
+use crate::aof::checksum::whole_file_crc;
+use crate::base::crc64;
+use crate::base::errors::reason;
+use crate::config::Config;
+use crate::repl::RdbReplInfo;
+use crate::repl::shutdown_record::{Fingerprint, ShutdownRecord};
+use crate::sys::bio::Bio;
+use crate::sys::files;
+
+/// The time that a shutdown or a start may spend on reading files that have no stored checksum.
+const READ_LIMIT: Duration = Duration::from_secs(2);
+
+/// The record is outside the AOF directory, so that a backup of that directory does not include it. The name includes
+/// `dbfilename`, because servers may share a directory.
+fn record_path(config: &Config) -> PathBuf {
+    config.data_dir().join(format!("{}.shutdown", config.dbfilename))
+}
+
+/// Returns the last `N` bytes of a file.
+fn read_end<const N: usize>(file: &File) -> Option<[u8; N]> {
+    let mut end = [0; N];
+    file.read_exact_at(&mut end, file.metadata().ok()?.len().checked_sub(N as u64)?).ok()?;
+    Some(end)
+}
+
+/// Returns the stored checksum of a whole file, if there is one that the loader verifies.
+fn stored_checksum(config: &Config, path: &Path, file: &File, length: u64) -> Option<u64> {
+    if path == config.snapshot_path() || path.as_os_str().as_encoded_bytes().ends_with(b".base.rdb") {
+        let checksum = u64::from_le_bytes(read_end(file)?);
+        return (config.rdbchecksum && checksum != 0).then_some(checksum);
+    }
+    let last_record = read_end(&File::open(checksum_path(path)).ok()?)?;
+    whole_file_crc(&last_record, length).filter(|_| config.aof_checksum)
+}
+
+fn computed_checksum(mut file: &File, deadline: Instant) -> io::Result<u64> {
+    let mut buffer = vec![0; 1 << 16];
+    let mut checksum = 0;
+    while Instant::now() < deadline {
+        match file.read(&mut buffer)? {
+            0 => return Ok(checksum),
+            read => checksum = crc64::update(checksum, &buffer[..read]),
+        }
+    }
+    Err(io::Error::other("it has no stored checksum, and reading it takes too long"))
+}
+
+fn fingerprint(config: &Config, paths: &[PathBuf]) -> Option<Fingerprint> {
+    let deadline = Instant::now() + READ_LIMIT;
+    let mut fingerprint = Fingerprint::default();
+    for path in paths {
+        let added = File::open(path).and_then(|file| {
+            let length = file.metadata()?.len();
+            let checksum = match stored_checksum(config, path, &file, length) {
+                Some(checksum) => checksum,
+                None => computed_checksum(&file, deadline)?,
+            };
+            fingerprint.add_file(length, checksum);
+            Ok(())
+        });
+        if let Err(error) = added {
+            log::info!("The shutdown record does not apply to {}: {}.", path.display(), reason(&error));
+            return None;
+        }
+    }
+    Some(fingerprint)
+}
+
+/// Reads the record and removes its file durably.
+fn take_record(path: &Path) -> io::Result<ShutdownRecord> {
+    let text = std::fs::read(path)?;
+    std::fs::remove_file(path)?;
+    files::fsync_dir(files::parent_dir(path))?;
+    String::from_utf8_lossy(&text).parse().map_err(|_| io::Error::other("it is damaged"))
+}
+
+impl Persistence {
+    /// Writes the record, if the next start can use it. The AOF must have been fsynced. `has_saved` is true if the
+    /// shutdown has saved a snapshot.
+    pub(in crate::server) fn write_shutdown_record(
+        &self,
+        config: &Config,
+        keys: usize,
+        position: Option<RdbReplInfo>,
+        has_saved: bool,
+    ) {
+        let position = position.filter(|_| !self.aof.differs_from_stream);
+        let has_aof = self.aof.has_whole_dataset(config);
+        // A snapshot contains its position. Only a group of `min-replicas-to-ack` must know that it was the last one.
+        let is_useful =
+            if has_aof { position.is_some() || has_saved } else { has_saved && config.min_replicas_to_ack > 0 };
+        if !is_useful {
+            return;
+        }
+        let aof = if has_aof { fingerprint(config, &self.aof.file_paths()) } else { None };
+        let snapshot = if has_saved { fingerprint(config, &[config.snapshot_path()]) } else { None };
+        let record = ShutdownRecord { keys, aof, snapshot, position };
+        let path = record_path(config);
+        if let Err(error) = files::replace_file(&path, record.to_string().as_bytes(), 0o600) {
+            log::warn!("Can't write {}: {}. The next start may need a full sync.", path.display(), reason(&error));
+        }
+    }
+
+    /// Removes the record, and compares it with the files that have just been loaded. If they are an AOF that matches,
+    /// returns its position in the replication stream.
+    pub(super) fn apply_shutdown_record(&mut self, bio: &Bio, config: &Config, keys: usize) -> Option<RdbReplInfo> {
+        let path = record_path(config);
+        let record = match take_record(&path) {
+            Ok(record) => record,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+            Err(error) => {
+                log::warn!("Ignoring {}: {}.", path.display(), reason(&error));
+                return None;
+            }
+        };
+        let matches = |recorded: Option<Fingerprint>, paths: &[PathBuf]| {
+            recorded.is_some() && recorded == fingerprint(config, paths)
+        };
+        let aof_matches = matches(record.aof, &self.aof.file_paths());
+        match self.source {
+            DataSource::Aof if aof_matches && keys == record.keys => {
+                self.files_are_complete = record.position.is_some();
+                return record.position;
+            }
+            DataSource::Snapshot if matches(record.snapshot, &[config.snapshot_path()]) => {
+                self.files_are_complete = record.position.is_some();
+                if aof_matches && !config.appendonly {
+                    self.aof.supersede_by_snapshot(bio, config);
+                }
+            }
+            _ => log::info!("The loaded data is not that of the last shutdown, so {} is ignored.", path.display()),
+        }
+        None
+    }
+}
