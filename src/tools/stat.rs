@@ -8,6 +8,7 @@
 //!
 //! Counterpart in C Redis: none. Two earlier programs had this name, and their command lines work here.
 
+mod backlog;
 mod bars;
 mod check;
 mod dashboard;

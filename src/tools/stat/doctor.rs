@@ -20,7 +20,7 @@ use super::options::Options;
 use super::sample::{Cluster, Connection};
 use super::table::{server_summary, wrapped};
 use super::verdicts::{Level, Verdict, by_subject, current_problems};
-use super::{ExitError, POLL_TIMEOUT, Screen, fleet, screen, write_report};
+use super::{ExitError, POLL_TIMEOUT, Screen, backlog, fleet, screen, write_report};
 use crate::resp::reader::Element;
 use crate::sys::clock::wall_us;
 use crate::sys::kernel::{self, KernelChecks};
@@ -183,7 +183,7 @@ fn diagnose_server(member: &Member, pair: &SamplePair<'_>) -> (Vec<Verdict>, Vec
     let mut good = vec!["answers"];
     for (subject, is_known, additional) in [
         ("disk", is_known, disk(info, &settings)),
-        ("replication", is_known, replication(info, &settings)),
+        ("replication", is_known, replication(pair, &settings)),
         ("memory", !is_sentinel, memory(info, limit)),
         ("clients", true, Vec::new()),
         ("speed", is_known, speed(pair, &settings)),
@@ -266,8 +266,9 @@ fn memory(info: &Info, limit: Option<u64>) -> Vec<Verdict> {
     found
 }
 
-fn replication(info: &Info, settings: &Settings) -> Vec<Verdict> {
-    let mut found = Vec::new();
+fn replication(pair: &SamplePair<'_>, settings: &Settings) -> Vec<Verdict> {
+    let info = &pair.now.info;
+    let mut found = Vec::from_iter(backlog::too_small_for_restart(info, pair.rate("master_repl_offset")));
     let is_replica = info.is("role", "slave");
     let may_become_one = is_replica || info.is("cluster_enabled", "1") || info.replicas().next().is_some();
     // Without `masterauth`, a Redstart cluster node authenticates to its master with its own password.
