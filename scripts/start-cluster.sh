@@ -377,8 +377,8 @@ clean() {
         folder=$dir/$port
         [ -d "$folder" ] || continue
         rm -rf "$folder/appendonlydir"
-        rm -f "$folder"/redis.{conf,conf.new,log,pid} "$folder"/nodes.conf{,.before,.voters} "$folder"/nodes.conf.tmp-* \
-            "$folder"/dump.rdb "$folder"/.dump.rdb.lock "$folder"/temp-*.rdb
+        rm -f "$folder"/redis.{conf,conf.new,log,pid} "$folder"/nodes.conf{,.before,.voters,.position} \
+            "$folder"/nodes.conf.tmp-* "$folder"/dump.rdb{,.shutdown} "$folder"/.dump.rdb.lock "$folder"/temp-*.rdb
         rmdir "$folder" 2>/dev/null || echo "kept   $folder: it holds files that do not belong to this cluster"
     done
     rm "$dir/cluster"

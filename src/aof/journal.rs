@@ -162,6 +162,11 @@ impl<F> Journal<F> {
         self.current.as_mut().map(|incr| &mut incr.file)
     }
 
+    /// Returns the number of bytes, including buffered ones, that were added to the current INCR file since it was opened.
+    pub(crate) fn added_to_current_incr(&self) -> u64 {
+        self.current.as_ref().map_or(0, |incr| self.end_offset - incr.start)
+    }
+
     pub fn buffer(&self) -> &Vec<u8> {
         &self.buffer
     }

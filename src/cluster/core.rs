@@ -449,6 +449,7 @@ impl Cluster {
         self.announce(facts);
         self.update_data_state(facts);
         self.tick_restart_check(facts);
+        self.settle_moved_slots(facts);
         self.resume_bus(facts);
         self.fix_replica_chain(facts);
         self.update_slots_lost_by_master();

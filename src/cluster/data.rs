@@ -8,6 +8,8 @@ use super::NodeId;
 use super::core::{Cluster, Facts, Level};
 use super::nodes::MYSELF;
 use super::slots::SlotSet;
+use super::wire::HistoryTag;
+use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 
 /// The minimum time for which a node does not vote after starting from a damaged nodes.conf.
@@ -16,6 +18,19 @@ const NO_VOTE_MIN_MS: i64 = 5_000;
 /// rewriting the file for a job queue that is empty now and then.
 const EMPTY_MS: i64 = 10_000;
 
+/// What is known about the files that this node loaded at startup.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LoadedFiles {
+    /// The replication id to which the offset of the files refers.
+    pub history: Option<HistoryTag>,
+    /// The replication id that this node had when it stopped.
+    pub last_history: Option<HistoryTag>,
+    /// The files are an AOF that is not known to lack anything.
+    pub is_intact_aof: bool,
+    /// The files were written after this node's shard had received all of its slots.
+    pub has_slot_data: bool,
+}
+
 #[derive(Debug, Default)]
 pub struct DataState {
     /// This replica's data belongs to another shard.
@@ -23,11 +38,14 @@ pub struct DataState {
     /// This node had keys when nodes.conf was last written.
     pub had_keys: bool,
     empty_since: Option<Millis>,
-    /// This node has found an AOF at startup, or has written one since.
-    pub has_aof: bool,
-    /// The AOF lacks writes that this node or its shard has, as it does between a full sync and the following rewrite.
-    /// An AOF holds no replication offset, so only this flag in nodes.conf can show that after a restart.
+    /// nodes.conf says that the AOF lacks writes. Only Redstart 0.2.0 sets this flag.
     pub is_aof_stale: bool,
+    pub files: LoadedFiles,
+    /// This node's replication id, and the one before it.
+    pub history: Option<HistoryTag>,
+    pub previous_history: Option<HistoryTag>,
+    /// The slots that have moved to other shards since the loaded snapshot was saved, and whose keys are still here.
+    pub moved_slots: SlotSet,
     /// Whether this replica could stand for a failover election, as last announced to its peers.
     announced_eligible: bool,
     /// The initial load of the dataset has finished.
@@ -82,22 +100,30 @@ impl Cluster {
         }
     }
 
-    /// Records that an AOF exists at startup. One that is not in use misses the coming writes.
-    pub(crate) fn found_aof(&mut self, is_in_use: bool) {
-        self.data.has_aof = true;
-        if !is_in_use && !std::mem::replace(&mut self.data.is_aof_stale, true) {
+    /// Returns true if nodes.conf marks the AOF as stale, and removes that mark.
+    pub(crate) fn take_stale_aof_mark(&mut self) -> bool {
+        if self.data.is_aof_stale {
             self.save_later();
         }
+        std::mem::take(&mut self.data.is_aof_stale)
     }
 
-    /// Records for nodes.conf whether the AOF is stale. `is_appending` is true if it has the whole dataset and receives
-    /// every write.
-    pub(crate) fn update_aof_state(&mut self, is_appending: bool) {
-        self.data.has_aof |= is_appending;
-        let is_stale = self.data.has_aof && (!is_appending || self.may_have_old_data());
-        if self.data.has_loaded && self.data.is_aof_stale != is_stale {
-            self.data.is_aof_stale = is_stale;
-            self.save_later();
+    /// Describes the loaded files for [`Cluster::loaded`].
+    pub(crate) fn describe_files(&mut self, files: LoadedFiles, moved_slots: SlotSet) {
+        self.data.files = files;
+        self.data.history = files.last_history;
+        self.data.moved_slots = moved_slots;
+    }
+
+    /// Returns true once this node has loaded its files and no longer compares them with the data of its replicas.
+    pub(crate) fn has_accepted_files(&self) -> bool {
+        self.data.has_loaded && !self.may_have_old_data()
+    }
+
+    pub(crate) fn set_replication_id(&mut self, id: RunId) {
+        let history = Some(HistoryTag::of(id));
+        if history != self.data.history {
+            self.data.previous_history = std::mem::replace(&mut self.data.history, history);
         }
     }
 
@@ -133,7 +159,7 @@ impl Cluster {
     }
 
     /// Handles the end of the initial load. Also called if there was nothing to load. `filled` holds the slots that
-    /// have keys. `facts.offset` is the replication offset that the loaded file records, or 0.
+    /// have keys. `facts.offset` is the replication offset of the loaded files, or 0.
     pub fn loaded(&mut self, facts: &Facts, filled: &SlotSet) {
         self.data.has_loaded = true;
         // A new nodes.conf makes this a new node, to which an old group file does not apply.
@@ -141,9 +167,10 @@ impl Cluster {
             self.leave_group();
         }
         self.claim_slots_with_keys(filled);
-        // A current AOF may have fsynced writes that no replica has received, so a failover could lose data.
-        let has_current_aof = self.data.has_aof && !self.data.is_aof_stale;
-        let may_lack_writes = !has_current_aof && (self.data.had_keys || facts.has_keys);
+        // An AOF of Redis or of an earlier release has no offset to compare. It may have fsynced writes that no replica
+        // has received, so a failover could lose data.
+        let is_foreign_aof = self.data.files.is_intact_aof && self.data.files.history.is_none();
+        let may_lack_writes = !is_foreign_aof && (self.data.had_keys || facts.has_keys);
         // For a member of an acknowledgement group, the group's election replaces this check.
         if may_lack_writes && !self.is_group_member() && self.nodes.me().owns_slots() && self.has_replicas() {
             self.begin_restart_check(facts.now, facts.offset);

@@ -22,6 +22,7 @@ mod epoch;
 pub(crate) mod failure;
 pub(crate) mod gossip;
 pub mod manual_failover;
+mod moved_slots;
 pub(crate) mod nodes;
 pub(crate) mod publish;
 pub(crate) mod quorum;

@@ -1,7 +1,7 @@
 //! Failover of a restarted master to a replica that has newer data than the master's files.
 //!
 //! Redis lets the replicas copy whatever the master has loaded, even an old snapshot or nothing. Here the master first
-//! compares its replication offset with those of its replicas, and refuses clients and synchronization for a bounded
+//! compares its replication id and offset with those of its replicas, and refuses clients and syncs for a bounded
 //! time. If a replica is ahead, the master asks it for a forced failover. The master keeps voting meanwhile, so several
 //! masters can do this at once.
 //!
@@ -9,6 +9,7 @@
 //! the master's files therefore prevail.
 
 use super::core::{Cluster, Facts, Level, To};
+use super::data::LoadedFiles;
 use super::nodes::{Flags, MYSELF, Node, Peer};
 use super::wire::{Body, LeaseHeader};
 use crate::base::millis::Millis;
@@ -63,10 +64,14 @@ impl Cluster {
         let replicas = || self.nodes.replicas_of(MYSELF);
         let all_respond = replicas().all(|(peer, _)| self.is_responsive(facts, peer));
         let can_fail_over = self.is_majority(|peer| peer != MYSELF && self.is_responsive(facts, peer));
+        let files = self.data.files;
+        let has_last_history = |node: &Node| {
+            node.lease_header.is_some_and(|header| header.history.is_none() || header.history == files.last_history)
+        };
         let best = replicas()
-            .filter(|(_, node)| node.offset > restart.offset && can_take_over(node, can_fail_over))
+            .filter(|(_, node)| files.are_older_than(node, restart.offset) && can_take_over(node, can_fail_over))
             .filter(|(peer, _)| self.is_responsive(facts, *peer))
-            .max_by_key(|(_, node)| (node.offset, node.is_revision_2()));
+            .max_by_key(|(_, node)| (has_last_history(node), node.offset, node.is_revision_2()));
         let is_useless = all_respond && best.is_none();
         if let Some((peer, node)) = best
             && restart.successor.is_none()
@@ -101,11 +106,31 @@ impl Cluster {
         self.restart_check = None;
         if offset == 0 && !facts.has_keys {
             self.log(Level::Warning, "No replica has taken over. This master continues with an empty dataset.");
-        } else if self.nodes.replicas_of(MYSELF).any(|(_, node)| node.offset > offset) {
+        } else if self.nodes.replicas_of(MYSELF).any(|(_, node)| self.data.files.are_older_than(node, offset)) {
             let text = "No replica has taken over. This master continues with the data of its files, which will replace \
                         the newer data of a replica.";
             self.log(Level::Warning, text);
         }
+    }
+}
+
+impl LoadedFiles {
+    /// Returns true if `replica` has newer data than these files, which end at the replication offset `offset`.
+    fn are_older_than(&self, replica: &Node, offset: u64) -> bool {
+        let header = replica.lease_header.unwrap_or_default();
+        if header.history.is_none() {
+            // The replica does not send its replication id. A start from an AOF may have reset this master's offset, so
+            // a higher offset is no evidence against an intact AOF.
+            return !self.is_intact_aof && replica.offset > offset;
+        }
+        if self.history.is_none() || header.history == self.history {
+            return replica.offset > offset;
+        }
+        // Offsets of different replication ids cannot be compared. If the files have the id with which this master
+        // stopped, the replica's id is an earlier one. The exception is an old copy of the master's whole directory,
+        // whose id the replica has already left.
+        let has_latest_history = self.history == self.last_history && self.history != header.previous_history;
+        !has_latest_history && replica.offset > 0
     }
 }
 

@@ -182,6 +182,9 @@ impl Cluster {
             needs_new_epoch: false,
             has_shard_queries: true,
             has_ack_group: self.settings.has_ack_group,
+            has_slot_data: self.data.files.has_slot_data,
+            history: self.data.history,
+            previous_history: self.data.previous_history,
         }
     }
 

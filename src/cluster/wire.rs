@@ -19,6 +19,7 @@
 
 use core::net::{Ipv4Addr, Ipv6Addr};
 use std::fmt;
+use std::num::NonZeroU16;
 
 use crate::base::ids::RunId;
 
@@ -48,7 +49,8 @@ const HAS_EXTENSIONS: u8 = 4;
 /// The number of reserved header bytes, which Redis and Valkey set to zero and ignore.
 const RESERVED: usize = 30;
 /// Marks a `LeaseHeader` in the reserved bytes of the message header. It is followed by a flags byte, the epoch of the
-/// voter configuration, the request time, the incarnation number, a CRC-16 and a second flags byte.
+/// voter configuration, the request time, the incarnation number, a CRC-16, a second flags byte and two
+/// `HistoryTag`s.
 const LEASE_MAGIC: &[u8; 2] = b"RS";
 const COMMITTED: u8 = 1;
 const GRANTED: u8 = 2;
@@ -61,6 +63,7 @@ const NEEDS_NEW_EPOCH: u8 = 128;
 /// In the second flags byte, which older releases leave zero.
 const SHARD_QUERIES: u8 = 1;
 const ACK_GROUP: u8 = 2;
+const SLOT_DATA: u8 = 4;
 /// Valkey's extension types for `cluster-announce-client-*`. Redis 8 uses type 4 for a secret, so these are never sent
 /// to Redis.
 const CLIENT_IPV4: u16 = 4;
@@ -132,17 +135,37 @@ pub struct LeaseHeader {
     pub has_shard_queries: bool,
     /// The sender has `min-replicas-to-ack` set.
     pub has_ack_group: bool,
+    /// The files from which the sender started were written after its shard had received all of its slots.
+    pub has_slot_data: bool,
+    /// The replication id to which the sender's offset refers. Releases before 0.3.0 send none.
+    pub history: Option<HistoryTag>,
+    /// The replication id that the sender had before that one.
+    pub previous_history: Option<HistoryTag>,
+}
+
+/// A 16-bit hash of a replication id. The message header has no room for whole ids.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HistoryTag(NonZeroU16);
+
+impl HistoryTag {
+    pub fn of(id: RunId) -> HistoryTag {
+        HistoryTag(NonZeroU16::new(checksum(id.as_bytes())).unwrap_or(NonZeroU16::MAX))
+    }
 }
 
 impl LeaseHeader {
-    const BYTES: usize = 25;
+    /// The length of the part that the CRC covers.
+    const CHECKED_BYTES: usize = 23;
 
     fn parse(bytes: &[u8]) -> Option<LeaseHeader> {
-        let mut fields = Fields(bytes.get(..LeaseHeader::BYTES)?.strip_prefix(LEASE_MAGIC)?);
+        let mut fields = Fields(bytes.strip_prefix(LEASE_MAGIC)?);
         let [bits] = *fields.array().ok()?;
         let (epoch, request_time, incarnation) = (fields.u64().ok()?, fields.u64().ok()?, fields.u32().ok()?);
-        let (sum, more_bits) = (fields.u16().ok()?, bytes.get(LeaseHeader::BYTES).copied().unwrap_or(0));
-        (sum == checksum(&bytes[..LeaseHeader::BYTES - 2])).then_some(LeaseHeader {
+        let sum = fields.u16().ok()?;
+        let [more_bits] = *fields.array().ok()?;
+        let history = NonZeroU16::new(fields.u16().ok()?).map(HistoryTag);
+        let previous_history = NonZeroU16::new(fields.u16().ok()?).map(HistoryTag);
+        (sum == checksum(&bytes[..LeaseHeader::CHECKED_BYTES])).then_some(LeaseHeader {
             config_version: ConfigVersion { epoch, is_committed: bits & COMMITTED != 0 },
             request_time,
             incarnation,
@@ -155,6 +178,9 @@ impl LeaseHeader {
             needs_new_epoch: bits & NEEDS_NEW_EPOCH != 0,
             has_shard_queries: more_bits & SHARD_QUERIES != 0,
             has_ack_group: more_bits & ACK_GROUP != 0,
+            has_slot_data: more_bits & SLOT_DATA != 0,
+            history,
+            previous_history,
         })
     }
 
@@ -176,7 +202,12 @@ impl LeaseHeader {
         out.extend(self.request_time.to_be_bytes());
         out.extend(self.incarnation.to_be_bytes());
         put16(out, [checksum(&out[begin..])]);
-        out.push(pack_flags(&[(self.has_shard_queries, SHARD_QUERIES), (self.has_ack_group, ACK_GROUP)]));
+        out.push(pack_flags(&[
+            (self.has_shard_queries, SHARD_QUERIES),
+            (self.has_ack_group, ACK_GROUP),
+            (self.has_slot_data, SLOT_DATA),
+        ]));
+        put16(out, [self.history, self.previous_history].map(|tag| tag.map_or(0, |tag| tag.0.get())));
     }
 }
 

@@ -121,6 +121,10 @@ fn load_voter_file(path: &Path, core: &mut Cluster) -> Option<String> {
 }
 
 impl ConfigFile {
+    pub fn position_path(&self) -> PathBuf {
+        with_suffix(&self.path, ".position")
+    }
+
     /// Locks and loads nodes.conf. Creates a new node if the file is missing or empty.
     pub fn open(dir: &Path, config: &Config, seed: u64, now: Millis) -> Result<(ConfigFile, Cluster), String> {
         let path = dir.join(&config.cluster_config_file);

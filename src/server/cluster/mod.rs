@@ -14,6 +14,7 @@ pub(crate) mod commands;
 mod file;
 mod info;
 mod keys;
+mod position;
 mod pubsub;
 mod route;
 pub(crate) mod scan;
@@ -33,8 +34,6 @@ pub use route::{Redirect, is_redirect_error};
 use super::Server;
 use super::exec::checks::SlowPathFlags;
 use super::exec::pause::{PausePurpose, PauseScope};
-use super::persistence::aof;
-use super::persistence::load::has_aof_files;
 use super::runtime::event_loop::Reactor;
 use super::runtime::links::LinkId;
 use super::startup;
@@ -59,6 +58,7 @@ pub struct ClusterNode {
     /// The port that the cluster bus listeners are bound to. It is unaffected by later changes of `port`.
     bus_port: u16,
     file: file::ConfigFile,
+    position: position::PositionFile,
     /// Numbers of cluster bus messages sent and received, by message type.
     pub sent: [u64; Kind::COUNT],
     pub received: [u64; Kind::COUNT],
@@ -192,10 +192,7 @@ impl Server {
         }
         let bus_port = bus_port(&self.config)?;
         let (now, seed) = (self.clock.mono_ms(), self.ks.rng.next_u64());
-        let (file, mut core) = file::ConfigFile::open(&self.config.data_dir(), &self.config, seed, now)?;
-        if has_aof_files(&self.config) {
-            core.found_aof(self.config.appendonly);
-        }
+        let (file, core) = file::ConfigFile::open(&self.config.data_dir(), &self.config, seed, now)?;
         let mut listeners = Vec::new();
         for mut listener in startup::open_tcp(&Config { port: bus_port, tls_port: 0, ..self.config.clone() })? {
             let token = bus::register_listener(&mut self.net, &mut listener, listeners.len());
@@ -211,6 +208,7 @@ impl Server {
             accepted: 0,
             listeners,
             bus_port,
+            position: position::PositionFile::new(file.position_path()),
             file,
             sent: [0; Kind::COUNT],
             received: [0; Kind::COUNT],
@@ -252,17 +250,20 @@ impl Server {
         if node.core.nodes().me().is_master() {
             keys::check_databases(&self.ks)?;
         }
-        // Use the offset in the snapshot, because deleting expired keys has advanced the current one. A replica with
-        // keys advertises at least 1, so the same minimum applies here.
+        let (mut files, offset) = node.locate_files(&self.bio, &self.replication, &self.persistence);
         let had_keys = facts.has_keys || self.persistence.rdb_last_load_keys_expired > 0;
-        let saved_offset = self.replication.ids.offset_of_second_id().filter(|_| had_keys);
-        facts.offset = saved_offset.map_or(0, |offset| offset.max(1));
+        let offset = offset.filter(|_| had_keys || files.is_intact_aof);
+        files.history = files.history.filter(|_| offset.is_some());
+        // Use the offset of the files, because deleting expired keys has advanced the current one. A replica with keys
+        // advertises at least 1, so the same minimum applies here.
+        facts.offset = offset.map_or(0, |offset| offset.max(1));
         self.replication.group.core().into_iter().for_each(|group| node.core.read_group(group, None));
         let mut lost = self.replication.slot_records.lost_since_snapshot(&node.core);
         lost.subtract(&node.core.recorded_slots().unwrap_or_default());
+        node.core.describe_files(files, lost.iter().filter(|slot| filled.has(*slot)).collect());
         filled.subtract(&lost);
         node.core.loaded(&facts, &filled);
-        self.drop_keys_of(&lost);
+        self.refresh_hide_expired();
         self.run_cluster_actions();
         Ok(())
     }
@@ -351,8 +352,8 @@ impl Server {
             }
             node.core.settings = settings;
             node.core.tick(&facts);
-            node.core.update_aof_state(self.persistence.aof.state() == aof::State::On);
         }
+        self.refresh_hide_expired();
         self.run_cluster_actions();
         self.finish_revalidation();
     }

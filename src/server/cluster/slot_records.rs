@@ -88,6 +88,15 @@ impl SlotRecords {
         origin.flat_map(|(_, slots)| slots.iter()).filter(is_lost).collect()
     }
 
+    /// Returns true if this node's shard has received no slot since it saved the loaded snapshot.
+    pub(super) fn snapshot_covers_shard(&self, core: &Cluster) -> bool {
+        let mut received = core.owners().slots_of(core.shard_master());
+        if let Some((_, saved)) = &self.origin {
+            received.subtract(saved);
+        }
+        received.is_empty()
+    }
+
     /// Records the atomic slot migration or the origin that an RDB aux field describes, if any.
     pub fn read_aux_field(&mut self, name: &[u8], value: &[u8]) {
         if name == b"cluster-asm-task" {
@@ -155,7 +164,7 @@ impl SlotRecords {
 pub(in crate::server) fn origin_value(srv: &Server) -> Option<String> {
     let core = &srv.cluster.as_ref()?.core;
     let (shard, slots) = (core.nodes().me().shard?, core.owners().slots_of(core.shard_master()));
-    (!slots.is_empty()).then(|| format!("{shard} {slots}"))
+    (!slots.is_empty() && !core.awaits_former_owner()).then(|| format!("{shard} {slots}"))
 }
 
 /// Parses the arguments from `first` up to `end` as pairs of a first and a last slot.

@@ -198,6 +198,7 @@ impl Server {
     pub fn refresh_hide_expired(&mut self) {
         self.ks.settings.hide_expired = self.pause.is_on()
             || self.config.import_mode
+            || self.cluster_refuses_sync()
             || self.replication.is_replica()
             || self.replication.lease.rejects_writes()
             || self.replication.group.rejects_writes();

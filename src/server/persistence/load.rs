@@ -559,7 +559,10 @@ impl Loader {
                 Item::SelectDb(id) if id < self.mode.databases(srv) as u64 => {
                     srv.ks.database(id).into_iter().for_each(|db| self.select(srv, db));
                 }
-                Item::ResizeDb { keys, .. } => self.target(srv).entries.reserve(keys as usize),
+                Item::ResizeDb { keys, .. } => {
+                    self.target(srv).entries.reserve(keys as usize);
+                    srv.huge_pages.on_table_reserved(keys, srv.config.huge_pages && srv.persistence.child.is_none());
+                }
                 Item::EmptyKey { key } => {
                     self.empty += 1;
                     log::warn!("Loading the RDB, skipping empty key: {}", user_data(key.escape_ascii()));
@@ -756,15 +759,4 @@ fn report_damage<R: Read>(file: Option<&Path>, reader: &Reader<R>, error: &RdbEr
     if let Some(path) = file {
         log::warn!("The file {} was not changed.", path.display());
     }
-}
-
-/// Returns true if the single-file AOF or any file in the AOF directory has contents, even if only the manifest has.
-/// The result does not depend on `appendonly`.
-pub fn has_aof_files(config: &Config) -> bool {
-    let files = std::fs::read_dir(config.data_dir().join(&config.appenddirname)).into_iter().flatten().flatten();
-    // The directory of a new AOF already holds this server's lock file.
-    let paths = files.map(|file| file.path()).filter(|path| !path.as_os_str().as_encoded_bytes().ends_with(b".lock"));
-    // A single file from before Redis 7.0 moves into the directory only when it is loaded.
-    let single_file = config.data_dir().join(&config.appendfilename);
-    paths.chain([single_file]).any(|path| path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0))
 }

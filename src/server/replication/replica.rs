@@ -299,6 +299,10 @@ impl Server {
             None => ReplRole::Master { selected: replication.feed.selected().map(|db| db.0) },
         };
         let saved = RdbReplInfo::current(&replication.ids, &replication.backlog, role)?;
+        if self.cluster_refuses_sync() && replication.ids.offset_of_second_id() == Some(saved.offset) {
+            // This restarted master still has the data that it loaded, and no replica knows its new id.
+            return Some(RdbReplInfo { id: replication.ids.second_id(), ..saved });
+        }
         // If this replica has skipped a command from its master, its data is incomplete. Save the run id in place of
         // the replication id: no master knows it, so a restart gets a full sync. The replication fields are still
         // written, because sub-replicas need to know the selected database.

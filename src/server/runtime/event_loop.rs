@@ -332,6 +332,9 @@ impl Server {
         // Flush the AOF before sending the replies that acknowledge its writes.
         let replies_wait = self.flush_aof_before_sleep();
         self.serve_replicas();
+        if let Some(node) = &mut self.cluster {
+            node.record_position(&self.bio, &self.replication, &self.persistence.aof);
+        }
         let may_reply = self.check_lease_before_replies();
         if replies_wait {
             self.hold_replies(may_reply);

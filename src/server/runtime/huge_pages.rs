@@ -38,6 +38,9 @@ const PURGED_MIN: usize = 1 << 20;
 /// The minimum time between two readings of the allocator's statistics, in microseconds.
 const PURGE_CHECK_US: u64 = 500_000;
 
+/// A load starts a pass when it has reserved a table for this many keys.
+const LOAD_KEYS_MIN: u64 = 1 << 20;
+
 /// The state that decides when to collapse memory into huge pages: memory usage at the last check and at the last
 /// collapse pass.
 #[derive(Debug, Default)]
@@ -76,6 +79,15 @@ impl HugePageState {
     /// Returns the bytes in huge pages.
     pub fn bytes(&self) -> usize {
         self.ranges.bytes()
+    }
+
+    /// Starts a pass for the empty table of a load. Each loaded key goes to a random bucket, and with ordinary pages
+    /// nearly every such access misses the TLB.
+    pub fn on_table_reserved(&mut self, keys: u64, is_allowed: bool) {
+        self.collect_pass();
+        if is_allowed && keys >= LOAD_KEYS_MIN && !self.given_up && self.pass.is_none() {
+            self.pass = huge_pages::start_pass(self.ranges.clone(), true).ok();
+        }
     }
 
     /// Takes the result of a pass that has ended.

@@ -4,7 +4,7 @@
 use super::fixture::{LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, cli, form, form_from, form_with, is_error, node};
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Reply, bulk, encode_request, status, wait_until};
-use crate::nodes::{Cluster, Node};
+use crate::nodes::{Cluster, Node, copy_of};
 use nix::sys::signal::Signal;
 use std::time::Duration;
 
@@ -96,6 +96,104 @@ fn master_whose_old_snapshot_has_expired_keys_hands_over() {
     cluster.assert_key_kept("{b}");
 }
 
+fn disconnect_replica(cluster: &Cluster) {
+    cluster[1].ok("CONFIG SET masteruser unknown-user masterauth wrong");
+    assert_eq!(cluster[0].run("CLIENT KILL TYPE replica"), Reply::Int(1));
+}
+
+#[test]
+fn master_whose_aof_lacks_writes_of_its_replica_hands_over() {
+    let losses: [fn(&Node); 3] = [
+        |node| node.edit_aof(|aof| aof.truncate(aof.len() - 1)),
+        |node| {
+            node.edit_aof(|aof| aof.truncate(aof.len() - encode_request(&["SET", "{b}", "v"]).len()));
+            std::fs::remove_file(node.last_incr_file().with_extension("aof.sum")).unwrap();
+        },
+        |node| {
+            std::fs::remove_dir_all(node.dir().join("appendonlydir")).unwrap();
+            std::fs::create_dir(node.dir().join("appendonlydir")).unwrap();
+            node.dir().write("appendonlydir/notes.txt", "unrelated");
+        },
+    ];
+    for (lose, stop) in losses.into_iter().zip([Node::stop, Node::kill, Node::kill]) {
+        let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes --appendfsync always");
+        ["SET {b} old", "SET {b} v"].into_iter().for_each(|command| cluster[0].ok(command));
+        cluster.wait_replicated(0, 1);
+        stop(&mut cluster[0]);
+        lose(&cluster[0]);
+        assert_start_hands_over(&mut cluster, 0, 1);
+        cluster.assert_key_kept("{b}");
+    }
+}
+
+#[test]
+fn old_copy_of_the_whole_directory_prevails_only_over_a_restarted_replica() {
+    for restarts_replica in [false, true] {
+        let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes");
+        cluster[0].ok("SET {b} old");
+        cluster[0].stop();
+        let backup = copy_of(cluster[0].dir());
+        assert_start_keeps_role(&mut cluster, "old");
+        cluster[0].ok("SET {b} v");
+        cluster.wait_replicated(0, 1);
+        cluster[0].stop();
+        cluster[0].restore(&backup);
+        if restarts_replica {
+            cluster[1].restart();
+            assert_start_keeps_role(&mut cluster, "old");
+            cluster.wait("equal data", || cluster[0].run("DEBUG DIGEST") == cluster[1].run("DEBUG DIGEST"));
+        } else {
+            assert_start_hands_over(&mut cluster, 0, 1);
+            cluster.assert_key_kept("{b}");
+        }
+    }
+}
+
+/// Each WAIT adds a command to the replication stream that the AOF does not have.
+#[test]
+fn killed_master_with_a_whole_aof_keeps_its_role() {
+    let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes --appendfsync always");
+    for value in ["first", "second"] {
+        cluster.wait_replicated(0, 1);
+        cluster[0].ok(&format!("SET {{b}} {value}"));
+        let mut client = cluster[0].client();
+        for _ in 0..20 {
+            client.call(&["INCR", "{b}counter"]);
+            assert_eq!(client.call(&["WAIT", "1", "0"]), Reply::Int(1));
+        }
+        cluster[0].kill();
+        assert_start_keeps_role(&mut cluster, value);
+    }
+}
+
+#[test]
+fn replica_with_a_higher_offset_of_an_earlier_history_does_not_take_over() {
+    let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes --appendfsync always");
+    cluster[0].ok(&format!("MSET {{b}} old {{b}}large {}", "x".repeat(10_000)));
+    cluster[0].run("BGREWRITEAOF");
+    cluster.wait_replicated(0, 1);
+    disconnect_replica(&cluster);
+    cluster[0].kill();
+    assert_start_keeps_role(&mut cluster, "old");
+    for (value, stop) in ["crashed", "stopped"].into_iter().zip([Node::kill, Node::stop]) {
+        cluster[0].ok(&format!("SET {{b}} {value}"));
+        stop(&mut cluster[0]);
+        assert_start_keeps_role(&mut cluster, value);
+    }
+}
+
+#[test]
+fn master_that_was_replaced_while_its_keys_expired_resyncs_partially() {
+    let mut cluster = form_with(2, 2, LONG_TIMEOUT, "--appendonly yes");
+    ["DEBUG SET-ACTIVE-EXPIRE 0", "SET {b}short v PX 1", "SET {b} v"]
+        .into_iter()
+        .for_each(|command| cluster[0].ok(command));
+    cluster[0].stop();
+    cluster[2].ok("CLUSTER FAILOVER TAKEOVER");
+    assert_start_hands_over(&mut cluster, 0, 2);
+    assert_eq!(cluster[2].client().info("sync_full"), "0");
+}
+
 /// Redis 6.2 and older write the AOF as a single file.
 #[test]
 fn master_that_restarts_from_a_single_file_aof_keeps_its_role() {
@@ -126,8 +224,20 @@ fn master_that_restarts_from_an_aof_that_it_had_stopped_writing_hands_over() {
     let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes");
     ["SET {b} old", "CONFIG SET appendonly no", "SET {b} v"].into_iter().for_each(|command| cluster[0].ok(command));
     cluster.wait_replicated(0, 1);
-    cluster.wait("nodes.conf records it", || cluster[0].dir().read("nodes.conf").contains("staleAof 1"));
     cluster[0].kill();
+    assert_start_hands_over(&mut cluster, 0, 1);
+    cluster.assert_key_kept("{b}");
+}
+
+#[test]
+fn master_whose_aof_was_marked_as_stale_by_an_earlier_release_hands_over() {
+    let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes");
+    ["SET {b} old", "CONFIG SET appendonly no", "SET {b} v"].into_iter().for_each(|command| cluster[0].ok(command));
+    cluster.wait_replicated(0, 1);
+    cluster[0].kill();
+    let dir = cluster[0].dir();
+    std::fs::remove_file(dir.join("nodes.conf.position")).unwrap();
+    dir.write("nodes.conf", &dir.read("nodes.conf").replace("\nvars ", "\nvars staleAof 1 "));
     assert_start_hands_over(&mut cluster, 0, 1);
     cluster.assert_key_kept("{b}");
     cluster.wait("the AOF is current again", || !cluster[0].dir().read("nodes.conf").contains("staleAof"));
@@ -156,8 +266,7 @@ fn master_keeps_its_role_against_a_replica_that_was_disconnected_for_longer_than
     let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--repl-backlog-ttl 1");
     cluster[0].ok("SET {b} old");
     cluster.wait_replicated(0, 1);
-    cluster[1].ok("CONFIG SET masteruser unknown-user masterauth wrong");
-    assert_eq!(cluster[0].run("CLIENT KILL TYPE replica"), Reply::Int(1));
+    disconnect_replica(&cluster);
     cluster.assert_holds_for(Duration::from_secs(3), "the master keeps its backlog", || {
         cluster[0].client().info("repl_backlog_active") == "1"
     });
@@ -192,8 +301,7 @@ fn master_whose_files_are_ahead_of_its_replica_keeps_its_role() {
         let mut cluster = form_with(1, 1, LONG_TIMEOUT, options);
         cluster[0].ok("SET {b} old");
         cluster.wait_replicated(0, 1);
-        cluster[1].ok("CONFIG SET masteruser unknown-user masterauth wrong");
-        assert_eq!(cluster[0].run("CLIENT KILL TYPE replica"), Reply::Int(1));
+        disconnect_replica(&cluster);
         ["SET {b} v", persist].into_iter().for_each(|command| cluster[0].ok(command));
         cluster[0].kill();
         assert_start_keeps_role(&mut cluster, "v");

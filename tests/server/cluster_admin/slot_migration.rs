@@ -471,6 +471,30 @@ fn master_deletes_moved_keys_of_its_own_old_snapshot_but_not_of_another_shard() 
 }
 
 #[test]
+fn source_keeps_moved_keys_that_the_target_lost_before_it_saved_them() {
+    for restarts_target_again in [false, true] {
+        let mut cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
+        [(0, "SET {b} v"), (0, "SAVE"), (1, "SAVE")]
+            .into_iter()
+            .for_each(|(index, command)| cluster[index].ok(command));
+        start(&cluster[0], &cluster[1]);
+        [0, 1].into_iter().for_each(|index| wait_for_state(&cluster, index, "success"));
+        cluster[0].ok("CLUSTER SAVECONFIG");
+        cluster.0.iter_mut().for_each(Node::kill);
+        cluster[1].start();
+        if restarts_target_again {
+            cluster[1].ok("SAVE");
+            cluster[1].restart();
+        }
+        cluster[0].start();
+        cluster.wait("the source reports its keys", || cluster[0].myself_line().contains("[3300-<-"));
+        cluster.wait_until_healthy();
+        super::fixture::cli(&format!("--cluster fix {} --cluster-yes", cluster[0].address()));
+        assert_eq!(cluster.routed("GET {b}"), bulk("v"));
+    }
+}
+
+#[test]
 fn restarted_source_follows_its_successor_and_not_the_target() {
     for allow in ["yes", "no"] {
         let mut cluster = form_with(2, 1, LONG_TIMEOUT, &format!("{DEBUG} --cluster-allow-replica-migration {allow}"));

@@ -222,6 +222,7 @@ impl Aof {
         files::rename_durable(&old, &self.dir.join(&name)).map_err(|error| {
             format!("Error trying to move the old AOF file {name} into dir {dir}: {}", reason(&error))
         })?;
+        self.was_single_file = true;
         log::info!("Successfully migrated an old-style AOF file ({name}) into the AOF directory ({dir}).");
         Ok(())
     }

@@ -32,6 +32,8 @@ pub(super) struct IncrFile {
     pub path: PathBuf,
     /// File size in bytes.
     pub size: u64,
+    /// File size when this process opened the file.
+    pub initial_size: u64,
     /// File size up to which an fsync has been requested.
     pub sync_requested: u64,
     checksums: Option<ChecksumFile>,
@@ -71,7 +73,8 @@ impl IncrFile {
     /// replaced.
     pub fn create(path: PathBuf, with_checksums: bool) -> io::Result<IncrFile> {
         let file = create(&path)?;
-        let mut incr = IncrFile { file, path, size: 0, sync_requested: 0, checksums: None, writer_handle: None };
+        let mut incr =
+            IncrFile { file, path, size: 0, initial_size: 0, sync_requested: 0, checksums: None, writer_handle: None };
         // A checksum file left from an older file of this name would not match the new one.
         remove_if_exists(&checksum_path(&incr.path))?;
         if with_checksums {
@@ -88,7 +91,15 @@ impl IncrFile {
         let open = |path: &Path| OpenOptions::new().append(true).custom_flags(libc::O_NOFOLLOW).open(path);
         let file = open(&path)?;
         let size = file.metadata()?.len();
-        let mut incr = IncrFile { file, path, size, sync_requested: size, checksums: None, writer_handle: None };
+        let mut incr = IncrFile {
+            file,
+            path,
+            size,
+            initial_size: size,
+            sync_requested: size,
+            checksums: None,
+            writer_handle: None,
+        };
         // An INCR file without checksums was written by another server, which may append to it again. Add checksums
         // only from the next rewrite on.
         let Some(LoadedChecksums { checksum, valid_len }) =
@@ -247,6 +258,7 @@ impl IncrFile {
             file,
             path: to,
             size: self.size,
+            initial_size: self.initial_size,
             sync_requested: self.sync_requested,
             checksums,
             writer_handle: None,

@@ -57,6 +57,8 @@ pub struct Aof {
     /// True if the AOF may not give the same state as the replication stream, for example after a write to a replica. A
     /// restart must then lead to a full sync.
     pub differs_from_stream: bool,
+    /// True if this process found the AOF as a single file, as Redis wrote it before 7.0.
+    pub was_single_file: bool,
     /// Directory of the AOF files, set when they are opened. After `CONFIG SET dir`, the next rewrite moves the files.
     dir: PathBuf,
     /// The directory that receives the base file of the current rewrite. It is chosen when the rewrite begins.
@@ -86,6 +88,13 @@ pub struct Aof {
     pub aof_delayed_fsync: u64,
     /// The dataset was loaded from an RDB file because there was no AOF.
     pub aof_bootstrapped_from_rdb: bool,
+}
+
+/// The sequence number and the length of an INCR file.
+#[derive(Clone, Copy, Debug)]
+pub struct IncrSize {
+    pub seq: i64,
+    pub bytes: u64,
 }
 
 /// The current AOF write or fsync error.
@@ -223,6 +232,19 @@ impl Aof {
     pub(super) fn has_whole_dataset(&self, config: &Config) -> bool {
         let is_healthy = self.state() == State::On && self.error().is_none() && !self.journal.needs_rewrite();
         is_healthy && self.buffer_len() == 0 && self.dir == config.aof_dir()
+    }
+
+    /// Returns the current INCR file with its buffered changes, if the AOF receives every write.
+    pub fn current_incr_size(&self) -> Option<IncrSize> {
+        let file = self.journal.current_incr().filter(|_| self.state() == State::On)?;
+        let seq = self.journal.manifest().last_incr()?.seq;
+        Some(IncrSize { seq, bytes: file.initial_size + self.journal.added_to_current_incr() })
+    }
+
+    /// Returns the INCR files as they are on disk.
+    pub fn incr_sizes(&self) -> Vec<IncrSize> {
+        let size_of = |name: &[u8]| self.file_path(name).metadata().map_or(0, |file| file.len());
+        self.journal.manifest().incr.iter().map(|file| IncrSize { seq: file.seq, bytes: size_of(&file.name) }).collect()
     }
 
     pub fn buffer_memory(&self) -> usize {
