@@ -71,7 +71,6 @@ impl Batch {
     #[inline]
     pub fn push(&mut self, db: &Db, entry: Entry<'_>, access: u32) {
         let hash = db.entries.hash(entry.key);
-        db.entries.prefetch_bucket(hash);
         let name = self.copy(entry.key);
         let value = match entry.value {
             Loaded::Bytes(bytes) => PendingValue::Copied(self.copy(bytes)),
@@ -106,6 +105,8 @@ impl Batch {
 
     #[inline]
     fn prefetch(&self, db: &Db) {
+        // A prefetch waits for its page table walk. The CPU overlaps those walks only if the prefetches are adjacent.
+        self.keys.iter().for_each(|key| db.entries.prefetch_bucket(key.hash));
         self.keys.iter().for_each(|key| db.entries.prefetch_entry(key.hash));
         db.entries.prefetch_slot_index(self.keys.iter().map(|key| (&self.bytes[key.name.clone()], key.hash)));
     }
