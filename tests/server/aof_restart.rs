@@ -170,7 +170,7 @@ fn keys_and_fields_that_expire_while_the_master_is_down_are_deleted_on_the_repli
 
 #[test]
 fn redis_loads_the_directory_and_its_writes_void_the_record() {
-    let Some(redis) = redis7_binary() else { return };
+    let Some(redis) = redis7_binary("redis-server") else { return };
     let (mut master, mut replica) = pair("");
     master.stop();
     replica.stop();
