@@ -3,6 +3,8 @@
 
 mod random;
 
+use std::time::{Duration, Instant};
+
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Reply, binary, bulk, encode_request, wait_until};
 use crate::nodes::{Node, copy_of};
@@ -70,13 +72,21 @@ fn clean_restarts_need_no_full_sync_and_keep_the_selected_database() {
 
 #[test]
 fn former_master_resyncs_partially_with_its_successor() {
-    let (mut master, replica) = pair("");
-    master.stop();
-    replica.ok("REPLICAOF NO ONE");
-    replica.run("INCR counter");
-    master.start();
-    master.ok(&format!("REPLICAOF 127.0.0.1 {}", replica.port));
-    assert_eq!(full_syncs(&replica, &master), 0);
+    for has_expired_key in [false, true] {
+        let (mut master, replica) = pair("");
+        if has_expired_key {
+            ["DEBUG SET-ACTIVE-EXPIRE 0", "SET short v PX 1"].into_iter().for_each(|command| master.ok(command));
+        }
+        master.stop();
+        replica.ok("REPLICAOF NO ONE");
+        replica.run("INCR counter");
+        let started = Instant::now();
+        master.start();
+        master.client().wait_server_ms(100);
+        master.ok(&format!("REPLICAOF 127.0.0.1 {}", replica.port));
+        let may_have_deleted_key = has_expired_key && started.elapsed() >= Duration::from_secs(2);
+        assert!(full_syncs(&replica, &master) == 0 || may_have_deleted_key);
+    }
 }
 
 #[test]

@@ -32,6 +32,8 @@ pub struct Expiry {
     polled_ms: u64,
     /// The command and change counters when the databases were last polled for their earliest expire time.
     activity: Activity,
+    /// Until when a master that has restarted from an AOF postpones active expiry.
+    postponed_until: Option<Millis>,
 }
 
 /// The number of commands run and of changes to the dataset. While both stay the same, no new expire time has been set.
@@ -66,6 +68,8 @@ const POLL_INTERVAL_MS: u64 = 16;
 /// Interval for polling the databases for their next expire time when no command has run. Polling is still needed,
 /// because the clock may have been set back or keys may have been loaded.
 const IDLE_POLL_INTERVAL_MS: u64 = 50;
+/// How long a restarted master waits to learn whether sentinels have replaced it. They reconnect once a second.
+const RESTART_GRACE_MS: i64 = 2_000;
 
 impl Keyspace {
     /// Removes the timing wheel records of deleted or modified keys, without a time limit. Used during loading, when
@@ -76,6 +80,12 @@ impl Keyspace {
 }
 
 impl Expiry {
+    /// Postpones active expiry after a restart. If this master has been replaced, one deletion would rule out a partial
+    /// resync with its successor. Commands still treat expired keys as missing.
+    pub fn postpone_after_restart(&mut self, clock: &Clock) {
+        self.postponed_until = Some(clock.steady().plus(RESTART_GRACE_MS));
+    }
+
     /// Returns the duration of the next time slice of active expiry. It grows while expired keys pile up, because
     /// slices of a fixed length cannot keep up when event loop iterations are long.
     fn slice_ns(&mut self, clock: &Clock, config: &Config, awake_ns: u64) -> u64 {
@@ -118,6 +128,12 @@ impl Server {
         let outdated =
             age >= POLL_INTERVAL_MS && (age >= IDLE_POLL_INTERVAL_MS || expiry.activity != self.activity_counters());
         if expiry.cut_short || expiry.sweeping || is_due || outdated {
+            let is_postponed = expiry.postponed_until.is_some_and(|until| self.clock.steady() < until);
+            if is_postponed && self.replication.is_at_loaded_position() {
+                self.expiry.polled_ms = self.clock.mono_us() / 1000;
+                return;
+            }
+            self.expiry.postponed_until = None;
             self.ks.begin_expiry_poll(self.clock.now());
             self.expire_slice();
             self.expiry.sweep_stale_expires(&mut self.ks, self.event_loop.awake_ns());

@@ -255,6 +255,7 @@ impl Server {
             log::info!("The AOF ends at offset {} of the replication ID {}.", position.offset, position.id);
             self.replication.backlog.activate();
             self.restore_repl_info(Some(position));
+            self.expiry.postpone_after_restart(&self.clock);
         }
         self.open_aof(checksums)
     }

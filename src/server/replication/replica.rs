@@ -113,18 +113,20 @@ impl Replication {
     /// its own, which the new master may know. If nothing has been written since startup, the id of the loaded RDB is
     /// used instead, because a server that replaced this one while it was down knows only that id.
     fn resume_point_as_master(&mut self) -> Resume {
-        let (ids, offset) = (&mut self.ids, self.backlog.offset());
-        let is_unchanged = |saved: &Resume| {
-            let is_known = saved.offset == offset && saved.id == ids.second_id();
-            is_known && self.backlog.is_active() && self.replicas.is_empty()
-        };
-        match self.resume_at_start.take().filter(is_unchanged) {
+        let is_unchanged = self.is_at_loaded_position();
+        match self.resume_at_start.take().filter(|_| is_unchanged) {
             Some(saved) => {
-                ids.adopt(saved.id);
+                self.ids.adopt(saved.id);
                 saved
             }
-            None => Resume { id: ids.id, offset, db: None },
+            None => Resume { id: self.ids.id, offset: self.backlog.offset(), db: None },
         }
+    }
+
+    /// Returns true if this master has written nothing since it loaded its files, and has no replica yet.
+    pub(in crate::server) fn is_at_loaded_position(&self) -> bool {
+        let is_current = |saved: Resume| saved.offset == self.backlog.offset() && saved.id == self.ids.second_id();
+        self.resume_at_start.is_some_and(is_current) && self.backlog.is_active() && self.replicas.is_empty()
     }
 
     pub fn follows(&self, master: &MasterAddr) -> bool {
@@ -299,7 +301,7 @@ impl Server {
             None => ReplRole::Master { selected: replication.feed.selected().map(|db| db.0) },
         };
         let saved = RdbReplInfo::current(&replication.ids, &replication.backlog, role)?;
-        if self.cluster_refuses_sync() && replication.ids.offset_of_second_id() == Some(saved.offset) {
+        if self.cluster_refuses_sync() && replication.is_at_loaded_position() {
             // This restarted master still has the data that it loaded, and no replica knows its new id.
             return Some(RdbReplInfo { id: replication.ids.second_id(), ..saved });
         }
