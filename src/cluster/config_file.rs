@@ -111,7 +111,11 @@ impl Cluster {
     /// Returns the contents of nodes.conf.
     pub fn config_text(&self, facts: &Facts) -> String {
         let (current, voted) = (self.current_epoch(), self.last_vote_epoch());
-        let keys = if self.data.had_keys { " hadKeys 1" } else { "" };
+        let keys = match self.data.had_keys {
+            true if self.data.has_position_file => " hadKeys 1 positionFile 1",
+            true => " hadKeys 1",
+            false => "",
+        };
         let foreign = if self.data.is_foreign { " foreignKeys 1" } else { "" };
         let aof = if self.data.is_aof_stale { " staleAof 1" } else { "" };
         let pinned = if self.voters.config.is_pinned { " votersPinned 1" } else { "" };
@@ -152,6 +156,7 @@ impl Cluster {
         (cluster.current_epoch, cluster.last_vote_epoch) = (vars.current_epoch, vars.last_vote_epoch);
         (cluster.data.had_keys, cluster.data.is_foreign) = (vars.had_keys, vars.is_foreign);
         cluster.data.is_aof_stale = vars.is_aof_stale;
+        cluster.data.has_position_file = vars.has_position_file;
         cluster.voters.config.is_pinned = vars.is_pinned;
         cluster.expect_voter_config(vars.voters_epoch);
         let all: Vec<(usize, Line<'_>)> = std::iter::once(own).chain(nodes).collect();
@@ -323,6 +328,7 @@ struct Vars {
     had_keys: bool,
     is_foreign: bool,
     is_aof_stale: bool,
+    has_position_file: bool,
     is_pinned: bool,
     voters_epoch: u64,
     shard: Option<NodeId>,
@@ -339,6 +345,7 @@ fn parse_vars(words: &[&[u8]]) -> Result<Vars, String> {
             b"hadKeys" => vars.had_keys = number? > 0,
             b"foreignKeys" => vars.is_foreign = number? > 0,
             b"staleAof" => vars.is_aof_stale = number? > 0,
+            b"positionFile" => vars.has_position_file = number? > 0,
             b"votersPinned" => vars.is_pinned = number? > 0,
             b"votersEpoch" => vars.voters_epoch = number?,
             b"shardId" => vars.shard = RunId::parse(value),

@@ -450,6 +450,7 @@ impl Cluster {
         self.update_data_state(facts);
         self.tick_restart_check(facts);
         self.settle_moved_slots(facts);
+        self.restore_slot_data_flag(facts);
         self.resume_bus(facts);
         self.fix_replica_chain(facts);
         self.update_slots_lost_by_master();

@@ -40,7 +40,11 @@ pub struct DataState {
     empty_since: Option<Millis>,
     /// nodes.conf says that the AOF lacks writes. Only Redstart 0.2.0 sets this flag.
     pub is_aof_stale: bool,
+    /// nodes.conf says that the position file is current. Servers that do not maintain that file drop this flag.
+    pub has_position_file: bool,
     pub files: LoadedFiles,
+    /// Since when every other master has been responsive.
+    pub masters_respond_since: Option<Millis>,
     /// This node's replication id, and the one before it.
     pub history: Option<HistoryTag>,
     pub previous_history: Option<HistoryTag>,
@@ -100,16 +104,17 @@ impl Cluster {
         }
     }
 
-    /// Returns true if nodes.conf marks the AOF as stale, and removes that mark.
-    pub(crate) fn take_stale_aof_mark(&mut self) -> bool {
-        if self.data.is_aof_stale {
-            self.save_later();
-        }
-        std::mem::take(&mut self.data.is_aof_stale)
+    pub(crate) fn data_state(&self) -> &DataState {
+        &self.data
     }
 
-    /// Describes the loaded files for [`Cluster::loaded`].
+    /// Describes the loaded files for [`Cluster::loaded`]. The position file replaces `is_aof_stale` from now on.
     pub(crate) fn describe_files(&mut self, files: LoadedFiles, moved_slots: SlotSet) {
+        if !self.data.has_position_file {
+            self.save_later();
+        }
+        self.data.has_position_file = true;
+        self.data.is_aof_stale = false;
         self.data.files = files;
         self.data.history = files.last_history;
         self.data.moved_slots = moved_slots;

@@ -207,6 +207,8 @@ impl Cluster {
     pub(super) fn take_over(&mut self, facts: &Facts, epoch: u64) {
         let Some(master) = self.nodes.me().master else { return };
         self.update_slots_lost_by_master();
+        // A replica that has not synced since its start may lack slots that its shard received while it was down.
+        self.data.files.has_slot_data &= facts.data_age.is_some();
         self.set_master_role(MYSELF);
         self.on_shard_master_changed(facts);
         for slot in self.owners.slots_of(master).iter() {

@@ -8,7 +8,25 @@ use super::core::{Action, Cluster, Facts, Level};
 use super::nodes::MYSELF;
 use super::slots::SlotSet;
 
+/// The time within which a responsive master has decided about its moved slots. It includes the wait for its replicas.
+const DECISION_MS: i64 = 10_000;
+
 impl Cluster {
+    /// Lets a master that started without the data of some slots confirm its data again, once every other master has
+    /// seen that and has decided about its keys.
+    pub(super) fn restore_slot_data_flag(&mut self, facts: &Facts) {
+        if self.data.files.has_slot_data {
+            self.data.masters_respond_since = None;
+            return;
+        }
+        let is_serving = self.nodes.me().is_master() && self.has_accepted_files() && self.state.is_ok;
+        let all_respond =
+            is_serving && self.nodes.iter().all(|(peer, node)| !node.is_master() || self.is_responsive(facts, peer));
+        let since = all_respond.then(|| self.data.masters_respond_since.unwrap_or(facts.now));
+        self.data.masters_respond_since = since;
+        self.data.files.has_slot_data = since.is_some_and(|since| facts.now.since(since) > DECISION_MS);
+    }
+
     /// Decides about each moved slot whose owner has responded.
     pub(super) fn settle_moved_slots(&mut self, facts: &Facts) {
         if self.data.moved_slots.is_empty() || self.may_have_old_data() {
@@ -41,7 +59,7 @@ impl Cluster {
         if !kept.is_empty() {
             let text = format!(
                 "The snapshot has keys of slots that moved after it was saved, and the new owner may have lost them: \
-                 {kept}. If the keys are missing there, 'redis-cli --cluster fix' moves them again."
+                 {kept}. 'redis-cli --cluster fix' moves them again, including keys that clients have deleted since."
             );
             self.log(Level::Warning, text);
             self.claim_slots_with_keys(&kept);

@@ -32,6 +32,8 @@ pub struct RestartCheck {
     offset: u64,
     /// When this master started its current wait for a replica to respond or to take over.
     since: Millis,
+    /// False until the first tick. The rest of the startup, with its fsyncs, must not shorten the wait.
+    has_begun: bool,
     successor: Option<Peer>,
 }
 
@@ -42,7 +44,7 @@ impl Cluster {
     }
 
     pub(super) fn begin_restart_check(&mut self, now: Millis, offset: u64) {
-        self.restart_check = Some(RestartCheck { offset, since: now, successor: None });
+        self.restart_check = Some(RestartCheck { offset, since: now, has_begun: false, successor: None });
     }
 
     /// Returns true if the replica chosen to take over runs Redstart 0.1.0 (protocol revision 1). Such a replica takes
@@ -58,7 +60,8 @@ impl Cluster {
         // Keep resetting the wait for a replica while no quorum responds: the cluster is down and no election can
         // succeed.
         let is_present = |peer| self.is_responsive(facts, peer) || self.nodes[peer].is_displaced();
-        if !must_appear_failed && !self.is_majority(is_present) {
+        if !restart.has_begun || !must_appear_failed && !self.is_majority(is_present) {
+            restart.has_begun = true;
             restart.since = facts.now;
         }
         let replicas = || self.nodes.replicas_of(MYSELF);
@@ -126,11 +129,16 @@ impl LoadedFiles {
         if self.history.is_none() || header.history == self.history {
             return replica.offset > offset;
         }
-        // Offsets of different replication ids cannot be compared. If the files have the id with which this master
-        // stopped, the replica's id is an earlier one. The exception is an old copy of the master's whole directory,
-        // whose id the replica has already left.
-        let has_latest_history = self.history == self.last_history && self.history != header.previous_history;
-        !has_latest_history && replica.offset > 0
+        // The ids differ. The replica's is the later one if this master had it last, or if it followed that of the files.
+        if header.history == self.last_history || header.previous_history == self.history {
+            return replica.offset > 0;
+        }
+        if self.history == self.last_history {
+            return false;
+        }
+        // Neither copy is from this master's last run, so their order is unknown. A higher offset does not prove that the
+        // replica is newer, but a lower one is reason enough to keep the files.
+        replica.offset > offset
     }
 }
 

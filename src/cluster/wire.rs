@@ -135,7 +135,7 @@ pub struct LeaseHeader {
     pub has_shard_queries: bool,
     /// The sender has `min-replicas-to-ack` set.
     pub has_ack_group: bool,
-    /// The files from which the sender started were written after its shard had received all of its slots.
+    /// The sender has not lost the keys of an imported slot in a recent restart. See `moved_slots`.
     pub has_slot_data: bool,
     /// The replication id to which the sender's offset refers. Releases before 0.3.0 send none.
     pub history: Option<HistoryTag>,

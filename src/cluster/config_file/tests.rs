@@ -129,3 +129,19 @@ fn cluster_files_match_format_samples() {
         Some((cluster.voters.describe_stored(), cluster.voters_text().into_bytes()))
     });
 }
+
+#[test]
+fn slow_start_does_not_use_up_the_wait_for_a_replica() {
+    let [a, b, _] = ID;
+    let text = format!(
+        "{a} 10.0.0.1:7000@17000 myself,master - 0 0 7 connected 0-16383\n\
+         {b} 10.0.0.2:7001@17001 slave {a} 0 0 7 connected\n\
+         vars currentEpoch 9 lastVoteEpoch 8 hadKeys 1\n"
+    );
+    let mut cluster = load(&text).unwrap();
+    cluster.loaded(&facts(), &crate::cluster::SlotSet::default());
+    for (elapsed, waits) in [(5_000, true), (6_900, true), (7_100, false)] {
+        cluster.tick(&Facts { now: facts().now.plus(elapsed), ..facts() });
+        assert_eq!(cluster.may_have_old_data(), waits, "after {elapsed} ms");
+    }
+}

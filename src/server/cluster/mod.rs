@@ -265,6 +265,7 @@ impl Server {
         node.core.loaded(&facts, &filled);
         self.refresh_hide_expired();
         self.run_cluster_actions();
+        self.clock.refresh();
         Ok(())
     }
 

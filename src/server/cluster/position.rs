@@ -15,6 +15,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::{Duration, Instant};
 
 use super::ClusterNode;
 use crate::base::errors::reason;
@@ -28,6 +29,8 @@ use crate::sys::bio::{Bio, Job};
 
 /// The line is padded to this length, so that one write within a disk sector replaces it, even on a full disk.
 const LINE_BYTES: usize = 95;
+/// The minimum time between fsyncs while only the difference changes, which can happen with every WAIT.
+const FSYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Position {
@@ -81,31 +84,37 @@ pub(super) struct PositionFile {
     file: Option<File>,
     /// The position that this process last tried to write.
     written: Option<Position>,
+    fsynced_at: Instant,
 }
 
 impl PositionFile {
     pub fn new(path: PathBuf) -> PositionFile {
-        PositionFile { path, file: None, written: None }
+        PositionFile { path, file: None, written: None, fsynced_at: Instant::now() }
     }
 
     fn read(&self) -> Option<Position> {
         std::fs::read_to_string(&self.path).ok()?.parse().ok()
     }
 
+    fn remove(&self) {
+        // The file usually does not exist. If the directory is not writable, saving nodes.conf reports that.
+        let _ = std::fs::remove_file(&self.path);
+    }
+
     #[cold]
     fn store(&mut self, bio: &Bio, position: Position) {
         let had_failed = self.written.is_some() && self.file.is_none();
-        // An old difference only makes the estimate less exact, so it needs no fsync.
-        let needs_fsync = self.written.replace(position).is_none_or(|old| {
+        let is_new_history = self.written.replace(position).is_none_or(|old| {
             old.replication_id != position.replication_id
                 || old.aof.map(|aof| aof.seq) != position.aof.map(|aof| aof.seq)
         });
-        if let Err(error) = self.write(bio, position, needs_fsync || had_failed) {
+        let needs_fsync = is_new_history || had_failed || self.fsynced_at.elapsed() >= FSYNC_INTERVAL;
+        if let Err(error) = self.write(bio, position, needs_fsync) {
             if !had_failed {
                 log::warn!("Can't write {}: {}.", self.path.display(), reason(&error));
             }
             // An outdated position could make a replica with older data take over.
-            let _ = std::fs::remove_file(&self.path);
+            self.remove();
         }
     }
 
@@ -119,6 +128,7 @@ impl PositionFile {
         };
         file.write_all_at(position.to_string().as_bytes(), 0)?;
         if needs_fsync {
+            self.fsynced_at = Instant::now();
             bio.submit(Job::Close { fd: file.try_clone()?.into(), fsync: true });
         }
         self.file = Some(file);
@@ -154,15 +164,16 @@ impl ClusterNode {
         persistence: &Persistence,
     ) -> (LoadedFiles, Option<u64>) {
         let incr_files = persistence.aof.incr_sizes();
-        let is_aof = matches!(persistence.source, DataSource::Aof | DataSource::AlteredAof);
-        // The position is outdated if Redis or an earlier release has written a new AOF since.
-        let is_outdated = |position: &Position| {
-            let is_rewritten = position.aof.is_some_and(|aof| incr_files.iter().all(|file| file.seq > aof.seq));
-            is_aof && (is_rewritten || persistence.aof.was_single_file)
-        };
-        let last = self.position.read().filter(|position| !is_outdated(position));
+        let is_aof = !matches!(persistence.source, DataSource::Nothing | DataSource::Snapshot);
+        if !self.core.data_state().has_position_file || is_aof && persistence.aof.was_single_file {
+            // Redis or an earlier release has run since the position was written.
+            self.position.remove();
+        }
+        // A power failure right after a rewrite can leave the position of the previous AOF.
+        let is_before_rewrite = |aof: AofAlignment| is_aof && incr_files.iter().all(|file| file.seq > aof.seq);
+        let last = self.position.read().filter(|position| !position.aof.is_some_and(is_before_rewrite));
         let last_history = last.map(|last| HistoryTag::of(last.replication_id));
-        let is_current_aof = !self.core.take_stale_aof_mark() && is_aof;
+        let is_current_aof = is_aof && !self.core.data_state().is_aof_stale;
         let estimate = last.and_then(|last| last.aof?.offset_after(&incr_files)).filter(|_| is_current_aof);
         // A snapshot or a shutdown record gives the exact position, which a master keeps under its second id.
         let (history, offset) = match replication.ids.offset_of_second_id() {
@@ -170,7 +181,7 @@ impl ClusterNode {
             None => (last_history.filter(|_| estimate.is_some()), estimate),
         };
         let is_intact_aof =
-            is_current_aof && persistence.source == DataSource::Aof && (last.is_none() || offset.is_some());
+            is_current_aof && persistence.source != DataSource::ShortenedAof && (last.is_none() || offset.is_some());
         if estimate.is_none() && !is_intact_aof {
             // This start may have created or repaired an AOF, which the next start must not take for an intact one.
             let replication_id = last.map_or(replication.ids.id, |last| last.replication_id);

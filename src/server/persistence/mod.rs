@@ -47,8 +47,10 @@ pub enum DataSource {
     Nothing,
     Snapshot,
     Aof,
-    /// An AOF that was found to be truncated or edited, or in which a command failed.
+    /// An AOF that was edited, that ended within a command or transaction, or in which a command failed.
     AlteredAof,
+    /// An AOF whose checksum file shows that it has lost its end.
+    ShortenedAof,
 }
 
 /// Persistence state. Fields named after INFO fields hold the values that INFO reports.

@@ -348,6 +348,19 @@ impl Check<'_> {
             self.confirm()?;
         }
         self.shrink(aof, at, save_tail, format_args!("{failed}"))?;
+        for path in truncate::position_files(aof.path) {
+            match std::fs::remove_file(&path) {
+                Ok(()) => writeln!(self.out, "Removed {}, so that a cluster master keeps this data", path.display())?,
+                Err(error) => {
+                    writeln!(
+                        self.out,
+                        "Cannot remove {}: {}. Stop the replicas first",
+                        path.display(),
+                        reason(&error)
+                    )?;
+                }
+            }
+        }
         Ok(Verdict::TimestampTruncated)
     }
 

@@ -43,6 +43,17 @@ fn lock_path(part: &Path) -> PathBuf {
     part.with_file_name(OsStr::from_bytes(&name[..len]))
 }
 
+/// Returns the position files of cluster nodes in the data directory of the AOF file `part`. With such a file, a master
+/// would take a deliberate truncation for a loss, and would let a replica with the unwanted data take over.
+pub fn position_files(part: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(files::parent_dir(part).join("..")).into_iter().flatten().flatten();
+    let is_position_file = |path: &PathBuf| {
+        path.extension() == Some(OsStr::new("position"))
+            && std::fs::read_to_string(path.with_extension("")).is_ok_and(|nodes| nodes.contains(" positionFile 1"))
+    };
+    entries.map(|entry| entry.path()).filter(is_position_file).collect()
+}
+
 /// Checks that there is disk space to save the `len` bytes that start at offset `from`.
 pub fn check_disk_space(path: &Path, from: u64, len: u64) -> io::Result<()> {
     let (tail_path, file) = create_tail_file(path, from)?;

@@ -1,7 +1,7 @@
 //! Restarts of masters and of whole clusters: without data, with old data, with a slow load, and with a damaged
 //! nodes.conf.
 
-use super::fixture::{LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, cli, form, form_from, form_with, is_error, node};
+use super::fixture::{LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, cli, form, form_from, form_with, is_error, node, tool};
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Reply, bulk, encode_request, status, wait_until};
 use crate::nodes::{Cluster, Node, copy_of};
@@ -183,6 +183,52 @@ fn replica_with_a_higher_offset_of_an_earlier_history_does_not_take_over() {
 }
 
 #[test]
+fn snapshot_prevails_over_a_replica_that_missed_several_restarts() {
+    let mut cluster = shard_with_old_snapshot();
+    disconnect_replica(&cluster);
+    for value in ["first", "second"] {
+        [&format!("SET {{b}} {value}"), "SAVE"].into_iter().for_each(|command| cluster[0].ok(command));
+        cluster[0].stop();
+        assert_start_keeps_role(&mut cluster, value);
+    }
+    cluster[0].kill();
+    assert_start_keeps_role(&mut cluster, "second");
+}
+
+/// An earlier release drops the mark in nodes.conf and leaves the position file as it is.
+#[test]
+fn aof_of_an_earlier_release_prevails_despite_a_torn_end_and_an_old_position_file() {
+    let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes --appendfsync always");
+    cluster[0].ok("SET {b} old");
+    let old_position = cluster[0].dir().read("nodes.conf.position");
+    cluster[0].stop();
+    assert_start_keeps_role(&mut cluster, "old");
+    cluster.wait_replicated(0, 1);
+    disconnect_replica(&cluster);
+    cluster[0].ok("SET {b} v");
+    cluster[0].kill();
+    cluster[0].edit_aof(|aof| aof.extend(b"*3\r\n$3\r\nSE"));
+    let dir = cluster[0].dir();
+    dir.write("nodes.conf.position", &old_position);
+    dir.write("nodes.conf", &dir.read("nodes.conf").replace(" positionFile 1", ""));
+    assert_start_keeps_role(&mut cluster, "v");
+}
+
+#[test]
+fn aof_that_was_truncated_to_a_timestamp_prevails_over_a_running_replica() {
+    let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes --aof-timestamp-enabled yes");
+    cluster[0].ok("SET {b} wanted");
+    let time = cluster[0].run("TIME").list()[0].text();
+    cluster[0].client().wait_server_ms(1001);
+    cluster[0].ok("SET {b} mistake");
+    cluster[0].stop();
+    let manifest = cluster[0].dir().join("appendonlydir/appendonly.aof.manifest");
+    let (is_ok, output) = tool("redis-check-aof", &format!("--truncate-to-timestamp {time} {}", manifest.display()));
+    assert!(is_ok, "{output}");
+    assert_start_keeps_role(&mut cluster, "wanted");
+}
+
+#[test]
 fn master_that_was_replaced_while_its_keys_expired_resyncs_partially() {
     let mut cluster = form_with(2, 2, LONG_TIMEOUT, "--appendonly yes");
     ["DEBUG SET-ACTIVE-EXPIRE 0", "SET {b}short v PX 1", "SET {b} v"]
@@ -236,8 +282,7 @@ fn master_whose_aof_was_marked_as_stale_by_an_earlier_release_hands_over() {
     cluster.wait_replicated(0, 1);
     cluster[0].kill();
     let dir = cluster[0].dir();
-    std::fs::remove_file(dir.join("nodes.conf.position")).unwrap();
-    dir.write("nodes.conf", &dir.read("nodes.conf").replace("\nvars ", "\nvars staleAof 1 "));
+    dir.write("nodes.conf", &dir.read("nodes.conf").replace("positionFile", "staleAof"));
     assert_start_hands_over(&mut cluster, 0, 1);
     cluster.assert_key_kept("{b}");
     cluster.wait("the AOF is current again", || !cluster[0].dir().read("nodes.conf").contains("staleAof"));

@@ -495,6 +495,24 @@ fn source_keeps_moved_keys_that_the_target_lost_before_it_saved_them() {
 }
 
 #[test]
+fn source_keeps_moved_keys_if_the_new_owner_is_a_replica_that_missed_the_migration() {
+    let mut cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
+    [(0, "SET {b} v"), (0, "SAVE"), (3, "SAVE")].into_iter().for_each(|(index, command)| cluster[index].ok(command));
+    cluster[3].kill();
+    start(&cluster[0], &cluster[1]);
+    [0, 1].into_iter().for_each(|index| wait_for_state(&cluster, index, "success"));
+    let target = cluster[1].id();
+    cluster.wait("the source's replica knows the owner", || cluster[2].owner_of(3300).as_ref() == Some(&target));
+    [0, 2].into_iter().for_each(|index| cluster[index].ok("CLUSTER SAVECONFIG"));
+    (0..3).for_each(|index| cluster[index].kill());
+    [3, 2, 0].into_iter().for_each(|index| cluster[index].start());
+    cluster.wait("the target's replica knows the owner", || cluster[3].owner_of(3300).as_ref() == Some(&target));
+    cluster[3].ok("CLUSTER FAILOVER TAKEOVER");
+    cluster.wait("the source reports its keys", || cluster[0].myself_line().contains("[3300-<-"));
+    assert_eq!(keys_in_slot(&cluster[0]), Reply::Int(1));
+}
+
+#[test]
 fn restarted_source_follows_its_successor_and_not_the_target() {
     for allow in ["yes", "no"] {
         let mut cluster = form_with(2, 1, LONG_TIMEOUT, &format!("{DEBUG} --cluster-allow-replica-migration {allow}"));

@@ -263,7 +263,7 @@ impl Server {
                 valid_len: checksums.bytes_up_to(end),
             }));
         }
-        self.persistence.source = DataSource::AlteredAof;
+        self.persistence.source = if is_cut { DataSource::ShortenedAof } else { DataSource::AlteredAof };
         let valid = replay.open_transaction().or(torn).unwrap_or(reader.offset());
         if torn.is_some() {
             truncate_aof_tail(&self.config, part, path, valid)?;
