@@ -7,7 +7,7 @@
 //!
 //! Counterpart in C Redis: `xclaimCommand`, `xautoclaimCommand`.
 
-use super::read::{get_or_create_consumer, replicate_position};
+use super::read::{advance, get_or_create_consumer, replicate_position};
 use super::{id_arg, lookup_with_stats, no_group_of_key, replicate_pending, reply_entry, reply_id, start_arg};
 use crate::base::num;
 use crate::call::effects::Replicate;
@@ -142,7 +142,11 @@ fn xclaim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let claim = Claim::parse(call)?;
     call.fx.replicate = Replicate::Rewritten;
     let mut propagate_last_id = claim.last_id > group.last_id;
-    if propagate_last_id {
+    // Redis 7.0 propagates each entry that XREADGROUP delivers in this form, and never the entries-read counter.
+    let looks_like_delivery = propagate_last_id && claim.ids.contains(&claim.last_id);
+    if looks_like_delivery && call.caller.must_obey() {
+        advance(log, group, claim.last_id);
+    } else if propagate_last_id {
         group.last_id = claim.last_id;
     }
     let consumer = get_or_create_consumer(group, (key, name, call.arg(3)), call);
@@ -186,6 +190,9 @@ fn xclaim(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     if propagate_last_id {
         replicate_position(call, key, name, group);
         call.fx.dirty += 1;
+    } else if looks_like_delivery {
+        // Replicas must get this server's counter, whether or not they advance their own.
+        replicate_position(call, key, name, group);
     }
     call.reply.close_array(mark, sent);
     Ok(())

@@ -561,7 +561,7 @@ impl GroupRead<'_> {
 }
 
 /// Records `id` as the group's last delivered ID and updates the entries-read counter, if it can be determined.
-fn advance(log: &Log, group: &mut ConsumerGroup, id: StreamId) {
+pub(super) fn advance(log: &Log, group: &mut ConsumerGroup, id: StreamId) {
     if group.entries_read != UNKNOWN && log.has_no_gaps_after(group.last_id) {
         group.entries_read = group.entries_read.wrapping_add(1);
     } else if log.entries_added() > 0 {
