@@ -122,6 +122,13 @@ impl ScriptEngine {
         self.run((script as i64, ArgPassing::Globals), args, host, reply)
     }
 
+    /// Calls `math.randomseed`.
+    pub fn seed_random(&self, seed: u32) {
+        let function = self.sandbox.globals.get::<Table>("math").and_then(|math| math.get::<Function>("randomseed"));
+        // This fails only if Lua is out of memory, which the next script reports.
+        let _ = function.and_then(|function| function.call::<()>(seed));
+    }
+
     /// Attaches a Lua debugger to subsequent script runs.
     pub fn debug(&self, mut debugger: Debugger) -> mlua::Result<()> {
         let lua = &self.sandbox.lua;

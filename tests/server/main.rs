@@ -79,6 +79,7 @@ mod pressure;
 mod probabilistic;
 mod process_setup;
 mod proxy;
+mod replay;
 mod replica;
 mod replica_link;
 mod replication;

@@ -18,6 +18,7 @@ const SETUP: &str = "FLUSHALL; MSET a old b abc n 10; SET t 5 EX 9000; HSET h f 
 
 /// Test cases, each of which modifies the dataset.
 const CASES: &[&str] = &[
+    "REPLAY 0 SETEX replayed 9000 v",
     "SET a new IFEQ old",
     "SET a new IFNE other GET EX 9000",
     "SET t new IFDNE 0000000000000000 KEEPTTL",

@@ -55,6 +55,9 @@ impl Server {
         self.stop_monitor(client_index);
         self.drop_replica(client_index);
         self.unwatch(client_index);
+        if self.pause.replaying_clients.remove(&client_index) {
+            self.refresh_hide_expired();
+        }
         if self.clients[client_index].flags.contains(Flags::IMPORT) {
             crate::server::cluster::slot_migration::import::on_disconnect(self, client_index);
         }

@@ -25,6 +25,7 @@ pub mod module;
 pub mod monitor;
 pub mod persistence;
 pub mod pubsub;
+pub mod replay;
 pub mod replicaof;
 pub mod replication;
 pub mod script;
@@ -66,6 +67,7 @@ pub const SERVER_FAMILIES: &[&[ServerCommand]] = &[
     pubsub::COMMANDS,
     replicaof::COMMANDS,
     replication::COMMANDS,
+    replay::COMMANDS,
     script::COMMANDS,
     sentinel::COMMANDS,
     server::COMMANDS,

@@ -172,9 +172,10 @@ fn debug(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub const HELP: ServerCommand = command(help, Spec { name: "script|help", since: "5.0.0", ..Spec::HELP });
+pub const HELP: ServerCommand =
+    command(|_, call| help(call), Spec { name: "script|help", since: "5.0.0", ..Spec::HELP });
 
-fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
+fn help(call: &mut Call<'_>) -> CmdResult {
     crate::command::help::reply(
         call,
         &[

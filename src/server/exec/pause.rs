@@ -8,7 +8,7 @@
 //!
 //! Counterpart in C Redis: `pauseClients`, `BLOCKED_POSTPONE`, `checkClientPauseTimeoutAndReturnIfPaused`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::checks::{SlowPathFlags, uses_data};
 use super::registry::CommandId;
@@ -79,6 +79,8 @@ pub struct Pause {
     parked: VecDeque<ClientRef>,
     /// Clients whose pause has ended. Their commands are dispatched again before the event loop sleeps.
     released: VecDeque<ClientRef>,
+    /// Clients that have sent REPLAY. Expiry is paused while there are any.
+    pub replaying_clients: BTreeSet<ClientIndex>,
 }
 
 impl Pause {
@@ -194,11 +196,12 @@ impl Server {
     }
 
     /// Updates whether expired keys are hidden instead of deleted. They are hidden while writes are paused or rejected,
-    /// in import mode, and on a replica, which waits for its master's DEL.
+    /// in import mode, during REPLAY, and on a replica, which waits for its master's DEL.
     pub fn refresh_hide_expired(&mut self) {
         self.ks.settings.hide_expired = self.pause.is_on()
             || self.config.import_mode
             || self.cluster_refuses_sync()
+            || !self.pause.replaying_clients.is_empty()
             || self.replication.is_replica()
             || self.replication.lease.rejects_writes()
             || self.replication.group.rejects_writes();

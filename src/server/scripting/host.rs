@@ -10,6 +10,7 @@
 //!
 //! Counterpart in C Redis: `scriptCall`, `scriptPrepareForRun`, `scriptInterrupt`, `processEventsWhileBlocked`.
 
+use super::legacy;
 use crate::acl::Denied;
 use crate::acl::log::Context;
 use crate::base::float::DoubleFormat;
@@ -42,6 +43,8 @@ pub struct ScriptRunState {
     /// slot of the enclosing MULTI/EXEC.
     pub slot: Option<Slot>,
     pub outer_slot: Option<Slot>,
+    /// The error with which a command of a script under REPLAY was rejected. The script may have caught it.
+    pub refused_replay: Option<Vec<u8>>,
 }
 
 /// How long TIME stays frozen in a script, in milliseconds.
@@ -242,10 +245,14 @@ impl Host for ScriptHost<'_> {
 
     fn call(&mut self, args: Args<'_>, reply: &mut ReplyBuf) -> Verdict {
         match self.check_command(args) {
+            Ok(command_id) if self.must_obey => self.run_replayed(command_id, args, reply),
             Ok(command_id) => self.run(command_id, args, reply),
             Err((command_id, error)) => {
                 let message = error.message();
                 reply.error(&message);
+                if self.is_under_replay_command() && !refusal::ALL.iter().any(|text| text.as_bytes() == &*message) {
+                    self.srv.script_run.refused_replay = Some(message.to_vec());
+                }
                 self.srv.stats.count_error(&message);
                 if let Some(command_id) = command_id {
                     self.srv.registry.entry_mut(command_id).stats.rejected += 1;
@@ -384,7 +391,7 @@ impl ScriptHost<'_> {
     /// In cluster mode, checks that this node can serve the keys of a script's command. Also keeps the script within
     /// one hash slot unless it has `allow-cross-slot-keys`.
     fn check_cluster(&mut self, command_id: CommandId, args: Args<'_>) -> Result<(), &'static str> {
-        if self.srv.cluster.is_none() || self.must_obey {
+        if self.srv.cluster.is_none() || (self.must_obey && !self.is_under_replay_command()) {
             return Ok(());
         }
         let client_ref = self.caller.client;
@@ -413,6 +420,28 @@ impl ScriptHost<'_> {
                 Err("ERR Script attempted to access keys that do not hash to the same slot")
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Returns true if a client has started the script with REPLAY.
+    fn is_under_replay_command(&self) -> bool {
+        self.must_obey && self.caller.is_import_source
+    }
+
+    /// Like `run`, for a script that another server has run before.
+    #[cold]
+    fn run_replayed(&mut self, command_id: CommandId, args: Args<'_>, reply: &mut ReplyBuf) {
+        let (start, name) = (reply.len(), self.srv.registry.entry(command_id).spec.name);
+        self.run(command_id, args, reply);
+        if legacy::SORTED_COMMANDS.contains(&name) {
+            legacy::sort_reply(reply, start, self.srv.ks.settings.sort_key);
+        }
+        if self.is_under_replay_command() {
+            self.srv.registry.entry_mut(command_id).stats.calls -= 1;
+            // This server may have more or fewer keys than the one that has run the script.
+            if matches!(name, "flushall" | "flushdb") {
+                self.srv.script_run.refused_replay = Some(b"ERR A replayed script has flushed a database".to_vec());
+            }
         }
     }
 

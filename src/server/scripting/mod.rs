@@ -12,6 +12,7 @@
 pub mod functions;
 pub(crate) mod host;
 pub(crate) mod ldb;
+pub(crate) mod legacy;
 
 use super::Server;
 use super::exec::checks::{self, SlowPathFlags};
@@ -129,9 +130,17 @@ impl Server {
         let Some(mut engine) = self.scripts.engine.take() else { return Err(unknown) };
         let given = KeysAndArgs { args: call.args, keys };
         self.declare_keys(call.caller.client, given.keys());
+        let is_replayed = call.caller.must_obey();
+        if is_replayed {
+            engine.seed_random(legacy::RANDOM_SEED);
+        }
         let result = self.run_script(call, ScriptKind::Script, permissions, |host, reply| {
             engine.eval(script.number, given, host, reply)
         });
+        if is_replayed {
+            // The scripts of clients must not get predictable numbers.
+            engine.seed_random(self.ks.rng.next_u64() as u32);
+        }
         self.scripts.engine = Some(engine);
         result
     }

@@ -19,6 +19,7 @@ use crate::server::Server;
 use crate::server::cluster::slot_records;
 use crate::server::exec::prefetch::Prefetcher;
 use crate::server::exec::registry::CommandId;
+use crate::server::scripting::legacy;
 use crate::spec::extract_keys;
 use crate::sys::log::user_data;
 
@@ -145,6 +146,9 @@ impl Replay {
                 let key = extract_keys(spec, args).first().map(|(at, _)| user_data(args.get(*at).escape_ascii()));
                 let key = key.map(|key| format!(" (key '{key}')")).unwrap_or_default();
                 log::warn!("A command in the append only file returned an error: {} {line}{key}", spec.name);
+            }
+            if legacy::is_sandbox_error(self.reply.bytes()) {
+                return Err(legacy::AOF_ADVICE.to_owned());
             }
         }
         self.reply.truncate(0);

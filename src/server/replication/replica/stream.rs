@@ -30,6 +30,7 @@ use crate::server::exec::prefetch::Prefetcher;
 use crate::server::exec::registry::{CommandId, Unknown};
 use crate::server::replication::Replication;
 use crate::server::runtime::links::Released;
+use crate::server::scripting::legacy;
 use crate::sys::log::user_data;
 
 /// The protocol limits for commands from the master. They are permissive, because the master may forward anything that
@@ -361,7 +362,11 @@ impl Server {
     pub(in crate::server) fn on_master_command_error(&mut self, command_id: CommandId, error: &CmdError) {
         let name = self.registry.entry(command_id).spec.name;
         let has_own_errors = ["restore", "restore-asking", "function|restore", "hsetex", "hgetex"].contains(&name);
-        if matches!(error, CmdError::Syntax) || has_own_errors && !self.replication.is_writable_replica(&self.config) {
+        let is_lost_script = name.starts_with("eval") && legacy::fails_only_here(&error.message());
+        if matches!(error, CmdError::Syntax)
+            || is_lost_script
+            || has_own_errors && !self.replication.is_writable_replica(&self.config)
+        {
             self.replication.record_skipped_command(name);
         }
     }
