@@ -116,6 +116,12 @@ impl Clock {
         self.wall = Millis(self.wall_us.div_euclid(1000));
     }
 
+    /// Sets the cached wall clock back to `time`, until the next refresh.
+    pub(crate) fn set_back(&mut self, time: Millis) {
+        self.wall = self.wall.min(time);
+        self.wall_us = self.wall.0 * 1000;
+    }
+
     /// Returns the cached wall clock time.
     #[inline]
     pub fn now(&self) -> Millis {

@@ -163,8 +163,10 @@ fn compare_finds_no_difference_between_a_master_and_its_replica_under_writes() {
             }
         });
         wait_until("some writes", || source.client().call(&["EXISTS", "hash:49"]) == Reply::Int(1));
-        compare(target.port, source.port, &[])
+        compare(target.port, source.port, &["--json"])
     });
+    assert!(findings(&output).iter().all(|finding| finding.ends_with(" changing")), "{output:?}");
+    let output = compare(target.port, source.port, &[]);
     assert_eq!(output.code, Some(0), "{output:?}");
 }
 
@@ -233,4 +235,50 @@ fn compare_does_not_count_changing_keys_as_equal() {
     // If the writer stalls, the counter is reported as a different value.
     let found = findings(&output);
     assert!(found.len() == 2 && found.contains("key type type"), "{output:?}");
+}
+
+#[test]
+fn compare_never_accepts_a_busy_counter_that_has_lost_increments() {
+    let source = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n");
+    let target = Server::with_config(&format!("replica-read-only no\nreplicaof 127.0.0.1 {}\n", source.port));
+    let mut writer = source.client();
+    run(&mut writer, "SET sold 1000", "");
+    wait_until("the sync", || target.client().call(&["EXISTS", "sold"]) == Reply::Int(1));
+    run(&mut target.client(), "DECRBY sold 2", "");
+    let is_done = AtomicBool::new(false);
+    let output = thread::scope(|scope| {
+        let _stop = SetOnDrop(&is_done);
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                run(&mut writer, "INCR sold", "");
+            }
+        });
+        compare(target.port, source.port, &["--json"])
+    });
+    assert!(output.code != Some(0) && findings(&output).len() == 1, "{output:?}");
+}
+
+#[test]
+fn compare_reads_the_registers_of_a_hyperloglog() {
+    let (source, target) = (Server::start(), Server::with_config("hll-sparse-max-bytes 0\n"));
+    run(&mut source.client(), "PFADD same a b; PFADD other a b; SET text HYLLa; PFCOUNT same", "");
+    run(&mut target.client(), "PFADD same a b; PFADD other a c; SET text HYLLb", "");
+    let found = findings(&compare(target.port, source.port, &["--json"]));
+    assert_eq!(Vec::from_iter(found), ["key other value", "key text value"]);
+}
+
+#[test]
+fn compare_checks_a_replica_in_a_cluster() {
+    let cluster = Cluster::form(vec![binary(); 2], 1);
+    run(&mut cluster[0].client(), "SET key 1", "");
+    wait_until("the sync", || cluster[1].call(&["DBSIZE"]) == Reply::Int(1));
+    assert_eq!(compare(cluster[1].port, cluster[0].port, &[]).out, "Keys read: 1. Differences: 0.\n");
+}
+
+#[test]
+fn compare_does_not_take_a_renamed_command_for_the_absence_of_libraries() {
+    let (source, target) = (Server::with_config("rename-command FUNCTION HIDDEN\n"), Server::start());
+    assert_eq!(compare(target.port, source.port, &[]).code, Some(0));
+    source.client().call(&["HIDDEN", "LOAD", "#!lua name=a\nredis.register_function('a', function() end)"]);
+    assert_eq!(compare(target.port, source.port, &[]).code, Some(2));
 }

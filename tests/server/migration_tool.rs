@@ -17,7 +17,8 @@ use crate::sentinel::redstart_sentinel;
 
 fn command(target: u16, source: u16, options: &[&str]) -> Command {
     let mut command = redis_cli(&["-u", &uri(target), "--migrate-from", &uri(source)]);
-    command.args(options);
+    // The default limit is too short for a busy test machine.
+    command.args(["--max-pause", "60"]).args(options);
     command
 }
 
@@ -101,7 +102,8 @@ fn migration_moves_a_cluster_into_another_number_of_masters() {
     (0..50).for_each(|key| run(&mut source[0].client(), "SET @ 1", &key.to_string()));
     source[0].call_ok(&["FT.CREATE", "i", "PREFIX", "1", "d:", "SCHEMA", "t", "TEXT"]);
     // The slot of {a} belongs to the second half.
-    cut_over_under_writes(target[0].port, source[1].port, source[0].port, target[1].port);
+    let output = cut_over_under_writes(target[0].port, source[1].port, source[0].port, target[1].port);
+    assert!(output.out.contains("Copying by stream") && !output.out.contains("Starting again"), "{output:?}");
     assert!(target.0.iter().all(|node| node.call(&["FT._LIST"]).list() == [status("i")]));
     assert_eq!(source[1].client().config("min-replicas-to-write"), "1000000", "a promoted replica rejects writes");
     let single = start();
@@ -146,14 +148,15 @@ fn cutover_starts_again_if_another_client_lifts_the_pause() {
 }
 
 #[test]
-fn migration_copies_by_scan_if_the_link_does_not_come_up() {
+fn migration_copies_by_stream_if_the_link_does_not_come_up() {
     let (source, gone) = (start_source("on"), TempDir::new());
     // The target cannot store a snapshot in a directory that no longer exists.
     let target = Server::with_config(&format!("save \"\"\ndir {}\n", gone.path().display()));
     drop(gone);
     let output = migrate(target.port, source.port, &[]);
     assert_says(&output, 0, "The target cannot replicate the source");
-    assert_says(&output, 0, "Copying by scan");
+    assert_says(&output, 0, "Copying by stream");
+    assert!(!output.out.contains("Copying by scan") && !output.out.contains("Not comparable"), "{output:?}");
 }
 
 #[test]
@@ -177,9 +180,13 @@ struct Waiting(Child, TempDir);
 
 impl Waiting {
     fn start(target: &Server, source: &Server) -> Waiting {
+        Waiting::between(target.port, source.port)
+    }
+
+    fn between(target: u16, source: u16) -> Waiting {
         let dir = TempDir::new();
         let out = std::fs::File::create_new(dir.join("out")).unwrap();
-        let mut command = command(target.port, source.port, &["--cutover"]);
+        let mut command = command(target, source, &["--cutover"]);
         let child = command.stdin(Stdio::piped()).stderr(out.try_clone().unwrap()).stdout(out).spawn().unwrap();
         let waiting = Waiting(child, dir);
         waiting.wait_for_question(1);
@@ -302,6 +309,7 @@ fn cutover_keeps_the_source_a_master_if_following_the_target_could_empty_it() {
     for (on_source, on_target, text) in [
         ("", "CONFIG SET replica-announce-port 1", "The source does not follow the target"),
         ("CONFIG SET appendonly yes", "", "A restart of the target will lose the data"),
+        ("CONFIG SET appendonly yes appendfsync always", "CONFIG SET appendonly yes", "as durable as the source's"),
     ] {
         let (source, target) = (start(), start());
         run(&mut source.client(), on_source, "");
@@ -382,4 +390,176 @@ fn cutover_fails_if_the_source_has_evicted_keys() {
     wait_until("an eviction", || client.info("evicted_keys") == "1");
     run(&mut client, "CONFIG SET maxmemory 0", "");
     assert_says(&waiting.confirm(), 1, "The source has evicted 1 keys");
+}
+
+#[test]
+fn source_follows_the_target_only_after_the_target_has_saved() {
+    let config = "save 3600 1\nrepl-diskless-sync-delay 0\n";
+    let (source, target) = (Server::with_config(config), Server::with_config(config));
+    assert_says(&migrate(target.port, source.port, &[]), 0, "is expected to stop the writes for");
+    run(&mut source.client(), "SET late 1", "");
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "The source is a replica of the target");
+    assert_eq!(source.client().config("min-replicas-to-write"), "0");
+    target.signal(Signal::SIGKILL);
+    let restarted = Server::in_dir(target.into_dir(), config);
+    assert_eq!(restarted.client().call(&["GET", "late"]), bulk("1"));
+}
+
+#[test]
+fn target_that_is_less_durable_than_the_source_saves_after_the_cutover() {
+    let (source, target) = (start(), Server::with_config("save 3600 1\n"));
+    run(&mut source.client(), "CONFIG SET appendonly yes; SET key 1", "");
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "as durable as the source's");
+    assert_eq!(source.client().info("role"), "master");
+    wait_until("the snapshot", || target.client().info("rdb_changes_since_last_save") == "0");
+}
+
+#[test]
+fn source_that_hides_its_persistence_becomes_read_only_and_keeps_its_data() {
+    let (source, target) = (start_source("-config"), start());
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "a replica without a master");
+    assert_eq!(source.client().info("master_port"), "0");
+    assert!(matches!(source.client().call(&["SET", "late", "1"]), Reply::Error(_)));
+}
+
+#[test]
+fn cutover_does_not_pause_if_the_limit_is_too_short() {
+    let (source, target) = (start(), start());
+    // A copy by scan reads every stream in the pause.
+    source.client().call(&["EVAL", "for i = 1, 5000 do redis.call('xadd', i, '*', 'a', 'b') end", "0"]);
+    let output = migrate(target.port, source.port, &["--cutover", "--no-psync", "--max-pause", "0.001"]);
+    assert_says(&output, 1, "raise --max-pause");
+    assert!(!source.client().call(&["INFO", "commandstats"]).text().contains("client|pause:calls=1"));
+}
+
+#[test]
+fn source_at_maxclients_is_not_left_paused() {
+    for (limit, target_stalls) in [("60", false), ("4", true)] {
+        let (source, target) = (start(), start());
+        let mut client = source.client();
+        run(&mut client, "CONFIG SET repl-ping-replica-period 3600", "");
+        assert_says(&migrate(target.port, source.port, &[]), 0, "keeps following");
+        // This holds the cutover inside its pause.
+        run(&mut target.client(), "CLIENT PAUSE 600000 WRITE", "");
+        let cutover =
+            RunningProcess::new(&mut command(target.port, source.port, &["--cutover", "--max-pause", limit]), b"");
+        wait_until("the promotion", || target.client().info("role") == "master");
+        run(&mut client, "CONFIG SET maxclients 1", "");
+        if !target_stalls {
+            run(&mut target.client(), "CLIENT UNPAUSE", "");
+        }
+        let output = cutover.wait_for_exit();
+        assert_eq!(output.code, Some(target_stalls.into()), "{output:?}");
+        assert!(client.call(&["INFO", "commandstats"]).text().contains("client|unpause:calls=1"));
+        assert_eq!(client.call(&["SET", "late", "1"]) == status("OK"), target_stalls);
+    }
+}
+
+#[test]
+fn migration_refuses_a_target_that_the_sentinels_of_the_source_know() {
+    let (source, target) = (start(), start());
+    run(&mut target.client(), "REPLICAOF 127.0.0.1 @", &source.port.to_string());
+    wait_until("the link to be up", || target.client().info("master_link_status") == "up");
+    let sentinel = redstart_sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", source.port));
+    wait_until("the sentinel", || {
+        [&source, &target].iter().all(|server| server.client().info("pubsub_channels") == "1")
+    });
+    for (on_source, on_target) in [("", ""), ("ACL SETUSER default -pubsub", ""), ("", "REPLICAOF NO ONE")] {
+        run(&mut source.client(), on_source, "");
+        run(&mut target.client(), on_target, "");
+        assert_says(&migrate(target.port, source.port, &["--cutover"]), 1, "SENTINEL RESET");
+    }
+    assert_says(&migrate(target.port, sentinel.port, &["--cutover"]), 1, "Nothing was changed");
+}
+
+#[test]
+fn flush_of_one_master_deletes_only_the_keys_of_its_slots() {
+    let (source, target) = (Cluster::form(vec![binary(); 2], 2), start());
+    for node in 0..2 {
+        let commands = "CONFIG SET repl-diskless-sync-delay 0; ACL SETUSER default -client|pause; SET @ 1";
+        run(&mut source[node].client(), commands, &source.tag_of(node));
+    }
+    let waiting = Waiting::between(target.port, source[0].port);
+    let mut client = source[0].client();
+    run(&mut client, "FLUSHALL", "");
+    assert_eq!(client.call(&["WAIT", "1", "300"]), Reply::Int(0), "the tool does not count as a replica");
+    assert_says(&waiting.confirm(), 0, "The migration is complete");
+    assert_eq!(target.client().call(&["KEYS", "*"]).list(), [bulk(&source.tag_of(1))]);
+}
+
+#[test]
+fn command_on_several_slots_is_split_or_leads_to_a_scan() {
+    for (commands, questions) in [("MSET a 1 b 2 c 3; DEL a c; MSETNX d 4 e 5", 1), ("SET a 1; RENAME a b", 2)] {
+        let (source, target) = (start(), Cluster::form(vec![binary(); 2], 2));
+        run(&mut source.client(), "ACL SETUSER default -client|pause", "");
+        let waiting = Waiting::between(target[0].port, source.port);
+        run(&mut source.client(), commands, "");
+        waiting.wait_for_question(questions);
+        assert_says(&waiting.confirm(), 0, "The migration is complete");
+        assert_says(&compare(target[0].port, source.port, &[]), 0, "Differences: 0.");
+    }
+}
+
+#[test]
+fn stream_follows_all_types_and_outlasts_the_idle_timeout() {
+    let source = start_source("-client|pause");
+    let target = Server::with_config("save \"\"\nrename-command REPLICAOF \"\"\ntimeout 3\n");
+    let (waiting, mut client) = (Waiting::start(&target, &source), source.client());
+    target.client().read_until_closed();
+    for (number, (create, change, _)) in CASES.iter().enumerate() {
+        run(&mut client, &format!("SELECT {};{create};{change}", number % 3), &format!("new:{number}"));
+    }
+    run(&mut client, "SWAPDB 1 2; SELECT 3; FLUSHDB; SELECT 0; FT.DROPINDEX json", "");
+    load_library(&mut client, "library", 2);
+    let output = waiting.confirm();
+    assert!(output.code == Some(0) && !output.out.contains("Starting again"), "{output:?}");
+    assert_says(&compare(target.port, source.port, &[]), 0, "Differences: 0.");
+}
+
+#[test]
+fn migration_continues_after_the_loss_of_the_named_node() {
+    let (source, target) = (Cluster::form(vec![binary(); 2], 1), start());
+    for node in &source.0 {
+        run(&mut node.client(), "CONFIG SET repl-diskless-sync-delay 0; ACL SETUSER default -client|pause", "");
+    }
+    let waiting = Waiting::between(target.port, source[1].port);
+    source[1].client().try_call(&[&["SHUTDOWN", "NOSAVE", "NOW"]]);
+    run(&mut source[0].client(), "CLIENT KILL TYPE normal", "");
+    waiting.wait_for_question(2);
+    assert_says(&waiting.confirm(), 0, "The migration is complete");
+}
+
+#[test]
+fn second_run_replaces_its_copy_without_flushall() {
+    let source = start_source("-psync");
+    let target = Server::with_config("save \"\"\nrename-command FLUSHALL \"\"\n");
+    assert_says(&migrate(target.port, source.port, &[]), 0, "Differences: 0.");
+    run(&mut source.client(), "DEL key:0", "");
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "Differences: 0.");
+}
+
+#[test]
+fn key_that_is_too_large_for_the_target_is_named() {
+    let (source, target) = (start(), Server::with_config("proto-max-bulk-len 1mb\n"));
+    run(&mut source.client(), "CONFIG SET rdbcompression no; SETRANGE large 2000000 a", "");
+    assert_says(&migrate(target.port, source.port, &["--no-psync"]), 1, "The key \"large\" takes");
+}
+
+#[test]
+fn scan_dumps_neither_idle_databases_nor_each_change_of_a_large_key() {
+    let (source, target) = (start(), start());
+    let mut client = source.client();
+    (0..16).rev().for_each(|db| run(&mut client, "SELECT @; SET idle 1", &db.to_string()));
+    run(&mut client, "SETRANGE large 2000000 a; ACL SETUSER default -psync -client|pause", "");
+    let waiting = Waiting::start(&target, &source);
+    run(&mut client, "CONFIG RESETSTAT", "");
+    for round in (0..10).map(|round| round.to_string()) {
+        run(&mut client, "APPEND large a; SET small @", &round);
+        wait_until("the copy", || target.client().call(&["GET", "small"]) == bulk(&round));
+    }
+    let stats = client.call(&["INFO", "commandstats"]).text();
+    let dumps = stats.split_once("cmdstat_dump:calls=").unwrap().1.split(',').next().unwrap();
+    assert!(dumps.parse::<u32>().unwrap() < 17, "{stats}");
+    assert_says(&waiting.confirm(), 0, "The migration is complete");
+    assert_eq!(target.client().call(&["STRLEN", "large"]), Reply::Int(2_000_011));
 }

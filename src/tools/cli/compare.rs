@@ -1,13 +1,15 @@
 //! `--compare`, which finds the differences between the data of a source and a target.
 //!
-//! Scans the source and compares the fingerprints of each key, then scans the target for keys that the source lacks. A
-//! key that differs is only a suspect, because the target may lag. See `docs/internals/migration.md`.
+//! Scans the source and compares the fingerprints of each key, then scans the target for keys that the source lacks.
+//! The target's copy is read before and after the source's, and the target catches up in between. If both readings
+//! agree, they show the key at the offset at which the source was read. Any other key is a suspect, and is read again.
 //!
 //! Invariants: only reads. Memory use does not depend on the number of keys.
 //!
 //! Counterpart in C Redis: none.
 
 mod fingerprint;
+mod follower;
 mod report;
 
 use std::collections::BTreeSet;
@@ -17,11 +19,13 @@ use std::time::{Duration, Instant};
 
 use super::CliError;
 use super::definitions::Definitions;
-use super::deployment::{BATCH_KEYS, Batch, Deployment, Failure, Kind, Pair};
+use super::deployment::{BATCH_KEYS, Batch, Failure, KnownNodes, Pair};
 use super::format::Output;
 use super::options::Options;
 use super::progress::Progress;
 use fingerprint::{Fingerprint, Mismatch, Reader};
+pub use follower::Follower;
+use follower::Observer;
 pub use report::Report;
 use report::{Finding, Subject};
 
@@ -35,48 +39,19 @@ const STABLE_CHECKS: u32 = 6;
 /// The number of checks after which a suspect that keeps changing is given up.
 const CHECKS_MAX: u32 = 15;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long one check reads a batch of keys that keep changing, and the first check that does so.
-const SAMPLING_TIME: Duration = Duration::from_millis(100);
-const FIRST_SAMPLING_CHECK: u32 = 3;
-/// The longest wait for a target that is a replica of the source, before each check.
-const REPLICA_WAIT: Duration = Duration::from_secs(10);
-
-/// What keeps the target up to date during a comparison.
-pub trait Follower {
-    /// Is called between batches. It may do nothing.
-    fn keep_up(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure>;
-
-    /// Returns when the target has the writes that the source had acknowledged before the call.
-    fn catch_up(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure>;
-}
-
-/// The follower of `--compare`, which can only wait, and only if the target is a replica of the source.
-struct Observer;
-
-impl Follower for Observer {
-    fn keep_up(&mut self, _: &mut Pair<'_>) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    fn catch_up(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
-        let (source, begun) = (pair.source.masters[0].info("replication")?, Instant::now());
-        while pair.target.kind == Kind::Single && begun.elapsed() < REPLICA_WAIT {
-            let target = pair.target.masters[0].info("replication")?;
-            let is_following = target.text("master_link_status") == "up"
-                && target.text("master_replid") == source.text("master_replid");
-            if !is_following || target.number("master_repl_offset") >= source.number("master_repl_offset") {
-                break;
-            }
-            thread::sleep(Duration::from_millis(2));
-        }
-        Ok(())
-    }
-}
+/// After this time, the suspects that keep changing are given up early.
+const CHECKS_TIME: Duration = Duration::from_secs(5);
+/// Suspects are read in smaller batches, so that fewer of them change meanwhile.
+const SUSPECT_BATCH_KEYS: usize = 512;
+/// A larger suspect is read from the source again only after its copy has stopped changing.
+const LARGE_KEY_BYTES: u64 = 256 << 10;
 
 pub fn run(options: &Options) -> Result<i32, CliError> {
-    let mut pair = Pair::open(options)?;
+    let mut pair = Pair::open(options, &mut KnownNodes::default())?;
+    pair.narrow_to_shard()?;
     pair.check_distinct()?;
-    let report = compare(options, &mut pair, &mut Observer, true)?;
+    let mut observer = Observer::new(&mut pair)?;
+    let report = compare(options, &mut pair, &mut observer, true)?;
     let is_json = matches!(options.output, Output::Json | Output::QuotedJson);
     writeln!(io::stdout(), "{}", if is_json { report.json() } else { report.text(options.style.charset) })?;
     Ok(report.exit_code())
@@ -106,29 +81,58 @@ pub fn compare(
     Ok(report)
 }
 
-/// A key whose copies have differed in every check so far, with the latest fingerprints.
+/// A key that changed too often to be compared.
+pub struct BusyKey {
+    pub db: u64,
+    pub key: Vec<u8>,
+    pub bytes: u64,
+}
+
+/// Compares `keys` once. The result is valid only if the source's writes have stopped and the target has caught up.
+pub fn compare_stopped(options: &Options, pair: &mut Pair<'_>, keys: &[BusyKey]) -> Result<Report, Failure> {
+    let (reader, tolerance) = (Reader::new(false), options.source.ttl_tolerance_ms);
+    let mut report = Report::new(options.source.max_differences);
+    for db in keys.iter().map(|busy| busy.db).collect::<BTreeSet<_>>() {
+        let names: Vec<&[u8]> = keys.iter().filter(|busy| busy.db == db).map(|busy| busy.key.as_slice()).collect();
+        let targets = reader.read(&mut pair.target, &mut pair.source, db, &names, &[])?;
+        let sources = reader.read(&mut pair.source, &mut pair.target, db, &names, &targets)?;
+        for (at, (source, target)) in sources.iter().zip(&targets).enumerate() {
+            let Some(mismatch) = source.mismatch(target, tolerance) else { continue };
+            // Keys go on expiring while the writes are stopped.
+            let is_expiring = reader.is_expiring(source, tolerance) || reader.is_expiring(target, tolerance);
+            let mismatch = (!is_expiring).then_some(mismatch);
+            report.add(Finding { subject: Subject::Key(db), name: names[at].to_vec(), mismatch });
+        }
+    }
+    report.keys = keys.len() as u64;
+    Ok(report)
+}
+
+/// The result of one check of a key.
+struct Reading {
+    /// The target's later fingerprint.
+    target: Fingerprint,
+    mismatch: Option<Mismatch>,
+    /// Whether the key has changed during the check, so that `mismatch` proves nothing.
+    has_changed: bool,
+}
+
+impl Reading {
+    fn is_equal(&self) -> bool {
+        self.mismatch.is_none() && !self.has_changed
+    }
+}
+
+/// A key that no check has shown to be equal so far.
 struct Suspect {
     db: u64,
     key: Vec<u8>,
-    source: Fingerprint,
+    /// The target's latest fingerprint.
     target: Fingerprint,
-    has_source_changed: bool,
     /// Whether the types have differed in every check.
     has_other_type: bool,
-    /// The number of consecutive checks in which the target's copy was unchanged.
+    /// The number of consecutive checks in which the target's copy was wrong and unchanged.
     stable_checks: u32,
-}
-
-/// Reads the keys of `batch` repeatedly, and returns all fingerprints of each.
-fn sample(reader: &Reader, side: &mut Deployment<'_>, batch: &[Suspect]) -> Result<Vec<Vec<Fingerprint>>, Failure> {
-    let keys: Vec<&[u8]> = batch.iter().map(|suspect| suspect.key.as_slice()).collect();
-    let (begun, mut samples) = (Instant::now(), vec![Vec::new(); keys.len()]);
-    while begun.elapsed() < SAMPLING_TIME {
-        for (states, state) in samples.iter_mut().zip(reader.read(side, batch[0].db, &keys)?) {
-            states.push(state);
-        }
-    }
-    Ok(samples)
 }
 
 struct Comparison<'a, 'b> {
@@ -169,33 +173,38 @@ impl Comparison<'_, '_> {
         self.resolve_suspects()
     }
 
-    fn read_both(&mut self, db: u64, keys: &[&[u8]]) -> Result<Vec<(Fingerprint, Fingerprint)>, Failure> {
+    fn read_target(&mut self, db: u64, keys: &[&[u8]]) -> Result<Vec<Fingerprint>, Failure> {
+        self.reader.read(&mut self.pair.target, &mut self.pair.source, db, keys, &[])
+    }
+
+    fn check(&mut self, db: u64, keys: &[&[u8]]) -> Result<Vec<Reading>, Failure> {
+        let earlier = self.read_target(db, keys)?;
+        let sources = self.reader.read(&mut self.pair.source, &mut self.pair.target, db, keys, &earlier)?;
         self.follower.keep_up(self.pair)?;
-        let sources = self.reader.read(&mut self.pair.source, db, keys)?;
-        Ok(sources.into_iter().zip(self.reader.read(&mut self.pair.target, db, keys)?).collect())
+        let mut readings = Vec::new();
+        for (at, target) in self.read_target(db, keys)?.into_iter().enumerate() {
+            let mismatch = sources[at].mismatch(&target, self.tolerance_ms);
+            // A key can also change and change back between the two readings of the target.
+            let is_explained = self.follower.is_changing(keys[at]) || self.reader.is_expiring(&sources[at], 0);
+            let has_changed =
+                !earlier[at].is_unchanged(&target, self.tolerance_ms) || (mismatch.is_some() && is_explained);
+            readings.push(Reading { target, mismatch, has_changed });
+        }
+        Ok(readings)
     }
 
     fn check_batch(&mut self, Batch { db, keys }: Batch) -> Result<(), Failure> {
-        let fingerprints = self.read_both(db, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
-        for (key, (source, target)) in keys.into_iter().zip(fingerprints) {
-            if let Some(mismatch) = source.mismatch(&target, self.tolerance_ms) {
-                let has_other_type = mismatch == Mismatch::Type;
-                self.suspects.push(Suspect {
-                    db,
-                    key,
-                    source,
-                    target,
-                    has_source_changed: false,
-                    has_other_type,
-                    stable_checks: 0,
-                });
-            }
+        let readings = self.check(db, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        for (key, reading) in keys.into_iter().zip(readings).filter(|(_, reading)| !reading.is_equal()) {
+            let has_other_type = reading.mismatch == Some(Mismatch::Type);
+            self.suspects.push(Suspect { db, key, target: reading.target, has_other_type, stable_checks: 0 });
         }
         if self.suspects.len() >= SUSPECTS_MAX { self.resolve_suspects() } else { Ok(()) }
     }
 
     /// Checks the suspects until each one is equal or reported.
     fn resolve_suspects(&mut self) -> Result<(), Failure> {
+        let begun = Instant::now();
         for check in 1..=CHECKS_MAX {
             if self.suspects.is_empty() || self.report.is_full() {
                 break;
@@ -204,65 +213,59 @@ impl Comparison<'_, '_> {
                 thread::sleep(CHECK_INTERVAL);
             }
             self.follower.catch_up(self.pair)?;
-            if check >= FIRST_SAMPLING_CHECK {
-                self.clear_by_sampling()?;
+            let mut remaining = std::mem::take(&mut self.suspects);
+            while let Some(db) = remaining.first().map(|suspect| suspect.db) {
+                let len = remaining.iter().take(SUSPECT_BATCH_KEYS).take_while(|suspect| suspect.db == db).count();
+                self.recheck(db, remaining.drain(..len).collect())?;
             }
-            let (suspects, mut fingerprints) = (std::mem::take(&mut self.suspects), Vec::new());
-            for batch in suspects.chunk_by(|a, b| a.db == b.db).flat_map(|run| run.chunks(BATCH_KEYS)) {
-                let keys: Vec<&[u8]> = batch.iter().map(|suspect| suspect.key.as_slice()).collect();
-                fingerprints.extend(self.read_both(batch[0].db, &keys)?);
-            }
-            for (suspect, (source, target)) in suspects.into_iter().zip(fingerprints) {
-                self.judge(suspect, source, target, check == CHECKS_MAX);
+            let is_late = check > 2 && begun.elapsed() > CHECKS_TIME;
+            for suspect in std::mem::take(&mut self.suspects) {
+                if check == CHECKS_MAX || (is_late && suspect.stable_checks == 0) {
+                    self.give_up(suspect);
+                } else {
+                    self.suspects.push(suspect);
+                }
             }
         }
         Ok(())
     }
 
-    /// Clears the changing suspects that pass through the same state on both sides. A key that changes faster than it
-    /// can be read twice never looks equal otherwise, so both sides are read repeatedly and at the same time.
-    fn clear_by_sampling(&mut self) -> Result<(), Failure> {
-        let is_changing = |suspect: &Suspect| suspect.has_source_changed && suspect.stable_checks == 0;
-        let (changing, others): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.suspects).into_iter().partition(is_changing);
-        let (reader, tolerance, mut matches) = (&self.reader, self.tolerance_ms, Vec::new());
-        for batch in changing.chunk_by(|a, b| a.db == b.db).flat_map(|run| run.chunks(BATCH_KEYS)) {
-            self.follower.keep_up(self.pair)?;
-            let Pair { source, target } = &mut *self.pair;
-            let (sources, targets) = thread::scope(|scope| {
-                let sources = scope.spawn(|| sample(reader, source, batch));
-                let targets = sample(reader, target, batch);
-                (sources.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), targets)
-            });
-            matches.extend(sources?.iter().zip(&targets?).map(|(sources, targets)| {
-                sources.iter().any(|source| targets.iter().any(|target| source.mismatch(target, tolerance).is_none()))
-            }));
+    /// Clears, reports or keeps each suspect of `batch`.
+    fn recheck(&mut self, db: u64, batch: Vec<Suspect>) -> Result<(), Failure> {
+        let mut due = Vec::new();
+        for suspect in batch {
+            if suspect.target.bytes > LARGE_KEY_BYTES {
+                let target = self.read_target(db, &[&suspect.key])?.remove(0);
+                if self.follower.is_changing(&suspect.key) || !suspect.target.is_unchanged(&target, self.tolerance_ms) {
+                    self.suspects.push(Suspect { target, stable_checks: 0, ..suspect });
+                    continue;
+                }
+            }
+            due.push(suspect);
         }
-        self.suspects = others;
-        self.suspects
-            .extend(changing.into_iter().zip(matches).filter(|(_, matches)| !matches).map(|(suspect, _)| suspect));
+        let readings = self.check(db, &due.iter().map(|suspect| suspect.key.as_slice()).collect::<Vec<_>>())?;
+        for (mut suspect, reading) in due.into_iter().zip(readings).filter(|(_, reading)| !reading.is_equal()) {
+            let is_stable = !reading.has_changed && suspect.target.is_unchanged(&reading.target, self.tolerance_ms);
+            suspect.stable_checks = if is_stable { suspect.stable_checks + 1 } else { 0 };
+            suspect.has_other_type &= reading.mismatch == Some(Mismatch::Type);
+            if suspect.stable_checks >= STABLE_CHECKS {
+                self.report.add(Finding { subject: Subject::Key(db), name: suspect.key, mismatch: reading.mismatch });
+            } else {
+                self.suspects.push(Suspect { target: reading.target, ..suspect });
+            }
+        }
         Ok(())
     }
 
-    /// Clears, reports or keeps a suspect, given its new fingerprints.
-    fn judge(&mut self, mut suspect: Suspect, source: Fingerprint, target: Fingerprint, is_last_check: bool) {
-        let tolerance = self.tolerance_ms;
-        let Some(mismatch) = source.mismatch(&target, tolerance) else { return };
-        let is_stable = suspect.target.is_unchanged(&target, tolerance);
-        if !is_stable && suspect.source.mismatch(&target, tolerance).is_none() {
-            // The target has reached the state that the source had at the previous check.
-            return;
+    /// Reports a suspect that keeps changing.
+    fn give_up(&mut self, Suspect { db, key, target, has_other_type, .. }: Suspect) {
+        let busy_keys = &mut self.report.busy_keys;
+        let is_wanted = target.bytes <= LARGE_KEY_BYTES && busy_keys.len() < BATCH_KEYS;
+        if is_wanted && !busy_keys.iter().any(|busy| busy.db == db && busy.key == key) {
+            busy_keys.push(BusyKey { db, key: key.clone(), bytes: target.bytes });
         }
-        suspect.has_source_changed |= !suspect.source.is_unchanged(&source, tolerance);
-        suspect.stable_checks = if is_stable { suspect.stable_checks + 1 } else { 0 };
-        suspect.has_other_type &= mismatch == Mismatch::Type;
-        let is_stale = suspect.stable_checks >= STABLE_CHECKS;
-        if is_stale || is_last_check {
-            let mismatch = (is_stale || suspect.has_other_type || !suspect.has_source_changed).then_some(mismatch);
-            self.report.add(Finding { subject: Subject::Key(suspect.db), name: suspect.key, mismatch });
-        } else {
-            self.suspects.push(Suspect { source, target, ..suspect });
-        }
+        let mismatch = has_other_type.then_some(Mismatch::Type);
+        self.report.add(Finding { subject: Subject::Key(db), name: key, mismatch });
     }
 
     /// Reports the definitions that differ before and after the target has had time to catch up.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::deployment::{Deployment, Failure, Node, bytes_of, is_unknown, text_of};
+use super::deployment::{Deployment, Failure, Info, Node, bytes_of, is_unknown, text_of};
 use super::reply::Reply;
 use crate::tools::printable;
 
@@ -76,14 +76,27 @@ impl Definitions {
     /// Runs a command that describes definitions, and records an error unless the server lacks the feature.
     fn list(&mut self, node: &mut Node, class: Class, args: &[&[u8]]) -> Result<Reply, Failure> {
         let reply = node.try_call(args)?;
-        if let Some(text) = reply.error().filter(|_| !is_unknown(&reply)) {
+        if let Some(text) = reply.error()
+            && (!is_unknown(&reply) || may_have(node, class)?)
+        {
             self.unreadable.insert(class, printable(text));
         }
         Ok(reply)
     }
 }
 
-fn words(args: &[&[u8]]) -> Command {
+/// Returns false if the server shows that it has no such definitions. An unknown command does not show that, because it
+/// may have been renamed.
+fn may_have(node: &mut Node, class: Class) -> Result<bool, Failure> {
+    let reply = node.call(&[b"INFO"])?;
+    let info = Info::parse(&reply);
+    Ok(match class {
+        Class::Library => info.version() >= (7, 0) && info.text("number_of_libraries") != "0",
+        Class::Index => ["search,", "ft,"].iter().any(|name| text_of(&reply).contains(&format!("module:name={name}"))),
+    })
+}
+
+pub fn words(args: &[&[u8]]) -> Command {
     args.iter().map(|arg| arg.to_vec()).collect()
 }
 

@@ -10,21 +10,25 @@
 mod node;
 
 use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use super::cluster::nodes::NodeInfo;
 use super::options::Options;
 use super::reply::Reply;
 use crate::cluster::slots::{Slot, SlotSet};
 use crate::tools::connection::{Endpoint, Server};
-pub use node::{Failure, Info, Node, bytes_of, is_unknown, text_of};
+pub use node::{Failure, Info, Node, TIMEOUT, Version, broadcast, bytes_of, is_unknown, text_of};
 
-/// The number of keys that one SCAN call asks for, and that one pipeline handles.
-pub const BATCH_KEYS: usize = 256;
+/// The number of keys that one SCAN call asks for, and that one pipeline handles. It is large because each batch takes
+/// several round trips to a server that may be far away.
+pub const BATCH_KEYS: usize = 4096;
 /// The size of the values that one pipeline reads, unless a single value is larger.
 pub const PIPELINE_BYTES: u64 = 1 << 20;
-const PIPELINE_KEYS: usize = 4096;
 /// The size of a key that is assumed if the server refuses MEMORY USAGE.
-const ASSUMED_BYTES: u64 = 32 << 10;
+pub const ASSUMED_BYTES: u64 = 32 << 10;
+/// How long a cluster node that has just started may take to serve keys.
+const CLUSTER_START_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -46,10 +50,20 @@ impl Master {
     }
 }
 
+#[derive(Default)]
 pub struct Layout {
     masters: Vec<Master>,
     /// The replicas that a failover can promote.
     pub replicas: Vec<Endpoint>,
+    /// The `down-after-milliseconds` of a Sentinel group.
+    down_after_ms: Option<u64>,
+}
+
+/// The nodes of the two clusters at an earlier attempt, which can stand in for a lost node that a URI names.
+#[derive(Default)]
+pub struct KnownNodes {
+    source: Vec<Endpoint>,
+    target: Vec<Endpoint>,
 }
 
 /// The two sides of a comparison or migration.
@@ -59,9 +73,39 @@ pub struct Pair<'a> {
 }
 
 impl<'a> Pair<'a> {
-    pub fn open(options: &'a Options) -> Result<Pair<'a>, Failure> {
-        let source = Deployment::open("source", &options.source.server, options.source.master_name.as_deref())?;
-        Ok(Pair { source, target: Deployment::open("target", &options.server, None)? })
+    pub fn open(options: &'a Options, known: &mut KnownNodes) -> Result<Pair<'a>, Failure> {
+        let master_name = options.source.master_name.as_deref();
+        let source = Deployment::open("source", &options.source.server, master_name, &mut known.source)?;
+        Ok(Pair { source, target: Deployment::open("target", &options.server, None, &mut known.target)? })
+    }
+
+    /// If the URIs name two nodes of one shard of a cluster, reduces each side to its node.
+    pub fn narrow_to_shard(&mut self) -> Result<(), Failure> {
+        if self.source.kind != Kind::Cluster || self.target.kind != Kind::Cluster {
+            return Ok(());
+        }
+        let mut source = self.source.connect(&self.source.server.endpoint())?;
+        let mut target = self.target.connect(&self.target.server.endpoint())?;
+        if read_shard(&mut source)? == read_shard(&mut target)? {
+            self.source.narrow_to(source)?;
+            self.target.narrow_to(target)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the master of the target that serves all keys of the source's master `from`, if there is one.
+    pub fn target_of_master(&self, from: usize) -> Option<usize> {
+        let (slots, targets) = (&self.source.layout.masters[from].slots, &self.target.layout.masters);
+        if targets.len() == 1 {
+            return Some(0);
+        }
+        let mut overlapping = (0..targets.len()).filter(|at| targets[*at].slots.intersects(slots));
+        overlapping.next().filter(|_| overlapping.next().is_none())
+    }
+
+    pub fn keep_alive(&mut self) -> Result<(), Failure> {
+        self.source.keep_alive()?;
+        self.target.keep_alive()
     }
 
     /// Fails if both sides lead to the same server.
@@ -83,6 +127,9 @@ pub struct Deployment<'a> {
     pub layout: Layout,
     /// The connections to the masters of `layout`, in the same order.
     pub masters: Vec<Node>,
+    /// The connections that `reserve_connections` has opened.
+    pub replicas: Vec<Node>,
+    sentinel: Option<Node>,
     database: u64,
     /// The master of each queued command.
     order: Vec<usize>,
@@ -104,8 +151,14 @@ pub struct Batch {
 }
 
 impl<'a> Deployment<'a> {
-    fn open(side: &'static str, server: &'a Server, master_name: Option<&'a [u8]>) -> Result<Self, Failure> {
-        let mut entry = Node::open(side, server, &server.endpoint())?;
+    fn open(
+        side: &'static str,
+        server: &'a Server,
+        master_name: Option<&'a [u8]>,
+        known: &mut Vec<Endpoint>,
+    ) -> Result<Self, Failure> {
+        let open_other = || known.iter().find_map(|endpoint| Node::open(side, server, endpoint).ok());
+        let mut entry = Node::open(side, server, &server.endpoint()).or_else(|failure| open_other().ok_or(failure))?;
         let info = entry.info("server")?;
         let kind = match [info.text("redis_mode"), info.text("server_mode")] {
             modes if modes.contains(&"cluster") => Kind::Cluster,
@@ -113,13 +166,92 @@ impl<'a> Deployment<'a> {
             _ => Kind::Single,
         };
         let layout = read_layout(&mut entry, kind, master_name)?;
+        if kind == Kind::Cluster {
+            *known = layout.masters.iter().map(|master| &master.endpoint).chain(&layout.replicas).cloned().collect();
+        }
         let masters = layout.masters.iter().map(|master| Node::open(side, server, &master.endpoint));
         let mut masters = masters.collect::<Result<Vec<_>, _>>()?;
         for node in &mut masters {
             // Reading every key would otherwise change which keys are evicted. Redis 7.0 lacks this command.
             node.try_call(&[b"CLIENT", b"NO-TOUCH", b"ON"])?;
         }
-        Ok(Deployment { side, server, master_name, kind, layout, masters, database: 0, order: Vec::new() })
+        Ok(Deployment {
+            side,
+            server,
+            master_name,
+            kind,
+            layout,
+            masters,
+            replicas: Vec::new(),
+            sentinel: None,
+            database: 0,
+            order: Vec::new(),
+        })
+    }
+
+    fn narrow_to(&mut self, mut node: Node) -> Result<(), Failure> {
+        let begun = Instant::now();
+        while text_of(&node.try_call(&[b"CLUSTER", b"INFO"])?).contains("cluster_state:fail")
+            && begun.elapsed() < CLUSTER_START_WAIT
+        {
+            thread::sleep(Duration::from_millis(50));
+        }
+        node.call(&[b"READONLY"])?;
+        node.try_call(&[b"CLIENT", b"NO-TOUCH", b"ON"])?;
+        self.kind = Kind::Single;
+        self.layout = read_layout(&mut node, self.kind, None)?;
+        self.masters = vec![node];
+        Ok(())
+    }
+
+    /// Connects to the sentinel and, if `with_replicas` is set, to the replicas, so that no later step needs a new
+    /// connection. Returns the failure of each replica that does not answer within `limit`.
+    pub fn reserve_connections(&mut self, with_replicas: bool, limit: Duration) -> Result<Vec<Failure>, Failure> {
+        if self.kind == Kind::Sentinel {
+            self.sentinel = Some(self.connect(&self.server.endpoint())?);
+        }
+        self.check_layout()?;
+        let mut failures = Vec::new();
+        for endpoint in self.layout.replicas.clone().iter().filter(|_| with_replicas) {
+            let opened = self.connect(endpoint).and_then(|mut node| {
+                node.set_deadline(Some(Instant::now() + limit));
+                node.info("server")?;
+                node.set_deadline(None);
+                Ok(node)
+            });
+            match opened {
+                Ok(node) => self.replicas.push(node),
+                Err(failure) => failures.push(failure),
+            }
+            self.keep_alive()?;
+        }
+        Ok(failures)
+    }
+
+    /// Returns the connections to the masters, followed by the reserved ones to the replicas.
+    pub fn nodes(&mut self) -> impl Iterator<Item = &mut Node> {
+        self.masters.iter_mut().chain(&mut self.replicas)
+    }
+
+    pub fn set_deadline(&mut self, deadline: Option<Instant>) {
+        self.nodes().for_each(|node| node.set_deadline(deadline));
+        if let Some(sentinel) = &mut self.sentinel {
+            sentinel.set_deadline(deadline);
+        }
+    }
+
+    /// Keeps the servers from closing the connections as idle.
+    pub fn keep_alive(&mut self) -> Result<(), Failure> {
+        self.nodes().try_for_each(Node::keep_alive)
+    }
+
+    /// Returns the time after which a master that does not answer is failed over, if the servers show one.
+    pub fn failure_timeout(&mut self) -> Result<Option<Duration>, Failure> {
+        let ms = match self.kind {
+            Kind::Cluster => self.masters[0].config_number("cluster-node-timeout")?,
+            Kind::Single | Kind::Sentinel => self.layout.down_after_ms,
+        };
+        Ok(ms.map(Duration::from_millis))
     }
 
     /// Opens another connection to one of the servers.
@@ -129,7 +261,7 @@ impl<'a> Deployment<'a> {
 
     /// Returns this section of each master's INFO.
     pub fn infos(&mut self, section: &str) -> Result<Vec<Info>, Failure> {
-        self.masters.iter_mut().map(|node| node.info(section)).collect()
+        Ok(broadcast(&mut self.masters, &[b"INFO", section.as_bytes()])?.iter().map(Info::parse).collect())
     }
 
     /// Returns the number of keys in each database that has any.
@@ -143,18 +275,24 @@ impl<'a> Deployment<'a> {
 
     pub fn select(&mut self, db: u64) -> Result<(), Failure> {
         if db != self.database {
-            for node in &mut self.masters {
-                node.call(&[b"SELECT", db.to_string().as_bytes()])?;
-            }
+            broadcast(&mut self.masters, &[b"SELECT", db.to_string().as_bytes()])?;
             self.database = db;
         }
         Ok(())
     }
 
+    /// Queues a SELECT for each master.
+    pub fn queue_select(&mut self, db: u64) {
+        (0..self.masters.len()).for_each(|at| self.queue_for(at, &[b"SELECT", db.to_string().as_bytes()]));
+        self.database = db;
+    }
+
     /// Like `select`, but returns false if the servers have no such database.
     pub fn try_select(&mut self, db: u64) -> Result<bool, Failure> {
         match self.select(db) {
-            Err(Failure::Fatal(text)) if text.contains("out of range") || text.contains("cluster mode") => Ok(false),
+            Err(Failure::Fatal(text)) if ["DB index", "cluster mode"].iter().any(|part| text.contains(part)) => {
+                Ok(false)
+            }
             selected => selected.map(|()| true),
         }
     }
@@ -167,7 +305,11 @@ impl<'a> Deployment<'a> {
 
     /// Queues a command for the master that serves `key`.
     pub fn queue(&mut self, key: &[u8], args: &[&[u8]]) {
-        let at = self.master_of(key);
+        self.queue_for(self.master_of(key), args);
+    }
+
+    /// Queues a command for the master with the index `at`.
+    pub fn queue_for(&mut self, at: usize, args: &[&[u8]]) {
         self.masters[at].queue(args);
         self.order.push(at);
     }
@@ -175,6 +317,7 @@ impl<'a> Deployment<'a> {
     /// Sends the queued commands and returns their replies in the same order.
     pub fn exchange(&mut self) -> Result<Vec<Reply>, Failure> {
         self.masters.iter_mut().try_for_each(Node::flush)?;
+        self.keep_alive()?;
         self.order.drain(..).map(|at| self.masters[at].read()).collect()
     }
 
@@ -210,13 +353,15 @@ impl<'a> Deployment<'a> {
         let mut layouts = Vec::new();
         match self.kind {
             Kind::Single => {}
-            Kind::Sentinel => {
-                layouts.push(read_layout(&mut self.connect(&self.server.endpoint())?, self.kind, self.master_name)?);
-            }
+            Kind::Sentinel => layouts.push(match &mut self.sentinel {
+                Some(sentinel) => read_group(sentinel, self.master_name)?,
+                None => read_group(&mut self.connect(&self.server.endpoint())?, self.master_name)?,
+            }),
             // Only the two masters of a slot migration know about it, so ask all of them.
             Kind::Cluster => {
-                for node in &mut self.masters {
-                    layouts.push(read_cluster(node)?);
+                let replies = broadcast(&mut self.masters, &[b"CLUSTER", b"NODES"])?;
+                for (node, reply) in self.masters.iter().zip(&replies) {
+                    layouts.push(parse_cluster(reply, node)?);
                 }
             }
         }
@@ -247,7 +392,7 @@ pub fn pipelines<T>(mut items: &[T], bytes: impl Fn(&T) -> u64) -> impl Iterator
             total += bytes(item);
             total <= PIPELINE_BYTES
         };
-        let len = items.iter().take(PIPELINE_KEYS).take_while(fits).count().max(1);
+        let len = items.iter().take(BATCH_KEYS).take_while(fits).count().max(1);
         let (pipeline, rest) = items.split_at_checked(len)?;
         items = rest;
         Some(pipeline)
@@ -256,16 +401,25 @@ pub fn pipelines<T>(mut items: &[T], bytes: impl Fn(&T) -> u64) -> impl Iterator
 
 fn read_layout(entry: &mut Node, kind: Kind, master_name: Option<&[u8]>) -> Result<Layout, Failure> {
     match kind {
-        Kind::Single => Ok(Layout { masters: vec![Master::without_slots(entry.endpoint.clone())], replicas: vec![] }),
-        Kind::Cluster => read_cluster(entry),
+        Kind::Single => {
+            Ok(Layout { masters: vec![Master::without_slots(entry.endpoint.clone())], ..Layout::default() })
+        }
+        Kind::Cluster => parse_cluster(&entry.call(&[b"CLUSTER", b"NODES"])?, entry),
         Kind::Sentinel => read_group(entry, master_name),
     }
 }
 
-fn read_cluster(node: &mut Node) -> Result<Layout, Failure> {
+/// Returns the node ID of the master of this cluster node's shard.
+fn read_shard(node: &mut Node) -> Result<String, Failure> {
     let text = text_of(&node.call(&[b"CLUSTER", b"NODES"])?);
-    let mut layout = Layout { masters: Vec::new(), replicas: Vec::new() };
-    for line in text.lines().filter_map(NodeInfo::parse) {
+    let own = text.lines().filter_map(NodeInfo::parse).find(|line| line.has("myself"));
+    Ok(own.map_or_else(|| node.name.clone(), |line| line.master.unwrap_or(line.id)))
+}
+
+/// Parses the reply of `node` to CLUSTER NODES.
+fn parse_cluster(reply: &Reply, node: &Node) -> Result<Layout, Failure> {
+    let mut layout = Layout::default();
+    for line in text_of(reply).lines().filter_map(NodeInfo::parse) {
         if !line.migrating.is_empty() || !line.importing.is_empty() {
             return Err(Failure::Transient(format!("A slot is being migrated to or from {}.", node.name)));
         }
@@ -305,8 +459,10 @@ fn read_group(sentinel: &mut Node, name: Option<&[u8]>) -> Result<Layout, Failur
         return Err(Failure::Transient(format!("A failover is in progress at {}.", sentinel.name)));
     }
     let replicas = sentinel.call(&[b"SENTINEL", b"SLAVES", field(master, "name").as_bytes()])?;
-    let replicas = replicas.elements().iter().map(address).collect();
-    Ok(Layout { masters: vec![Master::without_slots(address(master))], replicas })
+    // A replica without a port is a program that reads the replication stream, such as this one.
+    let replicas = replicas.elements().iter().filter(|replica| field(replica, "port") != "0").map(address).collect();
+    let down_after_ms = field(master, "down-after-milliseconds").parse().ok();
+    Ok(Layout { masters: vec![Master::without_slots(address(master))], replicas, down_after_ms })
 }
 
 fn endpoint_of(host: &str, port: &str) -> Endpoint {

@@ -8,12 +8,20 @@
 //!
 //! Counterpart in C Redis: none. `--cluster import` copies keys once, and misses later changes.
 
+mod budget;
 mod checks;
 mod cutover;
+mod demotion;
 mod feed;
+mod fence;
+mod link;
+mod method;
 mod ownership;
 mod replication;
 mod scan;
+mod sentinels;
+mod stream;
+mod target;
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,33 +29,52 @@ use std::time::{Duration, Instant};
 use super::CliError;
 use super::cluster::output;
 use super::compare::{self, Follower};
-use super::deployment::{Failure, Pair};
+use super::deployment::{Failure, KnownNodes, Pair};
 use super::options::Options;
 use checks::Plan;
+use method::Method;
 
 /// How often the copy may begin.
 const COPIES_MAX: u32 = 10;
+/// After this many copies have failed, the scan is used if the source allows it. Each full sync makes the source fork.
+const SYNCS_MAX: u32 = 4;
 /// How long the checks are repeated after a transient failure. A failover takes less.
 const RETRY_WINDOW: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A way to copy the data and its later changes.
 trait Copier: Follower {
-    /// Makes the target a master, after the last `catch_up`. Fails if the copy cannot be trusted.
+    /// Like `catch_up`, but leaves out no key.
+    fn complete(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
+        self.catch_up(pair)
+    }
+
+    /// Makes the target a master, after the last `complete`. Fails if the copy cannot be trusted.
     fn finish(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure>;
 }
 
 pub fn run(options: &Options) -> Result<i32, CliError> {
-    let (mut copies, mut retry_until, mut may_replicate) = (0, None, !options.source.no_psync);
+    let (mut copies, mut retry_until) = (0, None);
+    let mut first_method = if options.source.no_psync { Method::Scan } else { Method::Replication };
     let (mut last_reason, mut baseline) = (String::new(), checks::Baseline::default());
+    let mut known_nodes = KnownNodes::default();
     loop {
-        let outcome = Pair::open(options).and_then(|mut pair| {
+        let outcome = Pair::open(options, &mut known_nodes).and_then(|mut pair| {
             retry_until.get_or_insert_with(|| Instant::now() + RETRY_WINDOW);
-            let plan = checks::run(options, &mut pair, may_replicate, &mut baseline)?;
+            let plan = checks::run(options, &mut pair, first_method, &mut baseline)?;
             copies += 1;
-            let outcome = migrate(options, &mut pair, &plan, &mut may_replicate);
+            let outcome = migrate(options, &mut pair, &plan);
             retry_until = Some(Instant::now() + RETRY_WINDOW);
-            outcome
+            if copies >= SYNCS_MAX && !plan.is_old() {
+                first_method = Method::Scan;
+            }
+            match (outcome, plan.method.fallback(plan.version)) {
+                (Err(Failure::Unsuitable(reason)), Some(fallback)) => {
+                    first_method = fallback;
+                    Err(Failure::Transient(reason))
+                }
+                (outcome, _) => outcome,
+            }
         });
         match outcome {
             Ok(()) => return Ok(0),
@@ -68,15 +95,23 @@ pub fn run(options: &Options) -> Result<i32, CliError> {
     }
 }
 
-fn migrate(options: &Options, pair: &mut Pair<'_>, plan: &Plan, may_replicate: &mut bool) -> Result<(), Failure> {
-    let (mut replica, mut scan);
-    let copier: &mut dyn Copier = match &plan.master_address {
-        Some(address) => {
+fn migrate(options: &Options, pair: &mut Pair<'_>, plan: &Plan) -> Result<(), Failure> {
+    let (mut replica, mut stream, mut scan);
+    let copier: &mut dyn Copier = match plan.method {
+        Method::Replication => {
             output::step("Copying by replication.");
-            replica = replication::Replica::start(pair, address).inspect_err(|_| *may_replicate = false)?;
+            replica = replication::Replica::start(pair).map_err(|failure| match failure {
+                Failure::Transient(reason) => Failure::Unsuitable(reason),
+                other => other,
+            })?;
             &mut replica
         }
-        None => {
+        Method::Stream => {
+            output::step("Copying by stream.");
+            stream = stream::StreamCopy::start(pair, plan)?;
+            &mut stream
+        }
+        Method::Scan => {
             output::step("Copying by scan.");
             scan = scan::ScanCopy::start(options, pair, plan)?;
             &mut scan
@@ -84,7 +119,7 @@ fn migrate(options: &Options, pair: &mut Pair<'_>, plan: &Plan, may_replicate: &
     };
     output::step("Comparing.");
     // Redis does not replicate the delivery count of an entry that a consumer reads again.
-    let report = compare::compare(options, pair, copier, plan.master_address.is_none())?;
+    let report = compare::compare(options, pair, copier, plan.method == Method::Scan)?;
     output::line(report.text(options.style.charset));
     if let Some(evictions) = checks::check_memory(pair, plan)? {
         output::warn(evictions);
@@ -98,12 +133,19 @@ fn migrate(options: &Options, pair: &mut Pair<'_>, plan: &Plan, may_replicate: &
         return Err(Failure::Fatal("The copy differs from the source.".to_owned()));
     }
     if options.source.cutover {
-        return cutover::run(pair, copier, plan);
+        return cutover::run(options, pair, copier, plan, report);
     }
-    copier.catch_up(pair)?;
-    output::success(match plan.master_address {
-        Some(_) => "The target is a replica of the source, and keeps following it.",
-        None => "The target has a copy, but receives no further changes. The next run copies all data again.",
+    let budget = budget::Budget::measure(options, pair, copier, report.busy_keys)?;
+    match (plan.pause_obstacle, budget.check()) {
+        (Some(obstacle), _) => {
+            output::warn(format!("A cutover would ask you to stop the writers, because {obstacle}."))
+        }
+        (None, Ok(())) => output::line(budget.describe()),
+        (None, Err(failure)) => output::warn(failure.text()),
+    }
+    output::success(match plan.method {
+        Method::Replication => "The target is a replica of the source, and keeps following it.",
+        _ => "The target has a copy, but receives no further changes. The next run copies all data again.",
     });
     output::line("To switch to the target, run this command again with --cutover.");
     Ok(())

@@ -4,6 +4,8 @@
 //!
 //! Counterpart in C Redis: none.
 
+use std::time::Duration;
+
 use super::CliError;
 use super::options::Options;
 use crate::base::num;
@@ -18,6 +20,7 @@ pub struct SourceOptions {
     pub max_differences: usize,
     pub ttl_tolerance_ms: u64,
     pub cutover: bool,
+    pub max_pause: Option<Duration>,
     pub no_psync: bool,
     pub allow_eviction: bool,
 }
@@ -31,6 +34,7 @@ impl Default for SourceOptions {
             max_differences: 1000,
             ttl_tolerance_ms: 1000,
             cutover: false,
+            max_pause: None,
             no_psync: false,
             allow_eviction: false,
         }
@@ -63,6 +67,11 @@ impl SourceOptions {
         match name {
             "--source-master" => self.master_name = Some(value.to_vec()),
             "--max-differences" => self.max_differences = usize::try_from(at_least(1)?).unwrap_or(usize::MAX),
+            "--max-pause" => {
+                let seconds = String::from_utf8_lossy(value).parse().ok().filter(|s| (0.001..=3600.0).contains(s));
+                let seconds = seconds.ok_or("Invalid value for --max-pause. Give 0.001 to 3600 seconds.")?;
+                self.max_pause = Some(Duration::from_secs_f64(seconds));
+            }
             "--ttl-tolerance" => self.ttl_tolerance_ms = at_least(0)?,
             _ => {
                 return Ok(without_prefix(name)

@@ -14,16 +14,21 @@ use twox_hash::XxHash3_64;
 
 use crate::base::crc64;
 use crate::tools::cli::deployment::{
-    Deployment, Failure, PIPELINE_BYTES, bytes_of, estimated_bytes, is_unknown, pipelines, text_of,
+    ASSUMED_BYTES, Deployment, Failure, PIPELINE_BYTES, bytes_of, estimated_bytes, is_unknown, pipelines, text_of,
 };
 use crate::tools::cli::reply::Reply;
 use crate::tools::printable;
+use crate::value::hll;
+use crate::value::stream::StreamId;
 
 /// The number of elements that all steps of one pipeline ask for together, unless each would get too few.
-const PIPELINE_ELEMENTS: usize = 4096;
+const PIPELINE_ELEMENTS: usize = 16384;
 const PIECE_ELEMENTS_MIN: usize = 16;
+const PIECE_BYTES_MIN: usize = 256;
 /// The number of elements in the first piece of a key that is known to be small.
 const SMALL_KEY_ELEMENTS: usize = 128;
+/// No HyperLogLog is this long, whatever its encoding.
+const HLL_BYTES_MAX: usize = 64 << 10;
 /// The highest index of an array.
 const ARRAY_END: &[u8] = b"18446744073709551614";
 /// The version and checksum at the end of a DUMP payload.
@@ -45,6 +50,8 @@ impl Expiry {
 pub struct Fingerprint {
     /// The reply of TYPE.
     pub kind: String,
+    /// The size of the replies that were read.
+    pub bytes: u64,
     value: u64,
     groups: u64,
     expiry: Option<Expiry>,
@@ -114,7 +121,12 @@ impl Fingerprint {
 enum Step {
     Type,
     Ttl,
-    Bytes { offset: usize, checksum: u64 },
+    Bytes {
+        offset: usize,
+        checksum: u64,
+    },
+    /// A string that begins like a HyperLogLog, which must be read in one piece.
+    HyperLogLog,
     List(usize),
     SortedSet(usize),
     Set(Vec<u8>),
@@ -123,7 +135,10 @@ enum Step {
     Entries(Vec<u8>),
     StreamInfo,
     Groups,
-    Pending { group: Vec<u8>, start: Vec<u8> },
+    Pending {
+        group: Vec<u8>,
+        start: Vec<u8>,
+    },
     Array(Vec<u8>),
     ArrayCursor,
     Json,
@@ -153,19 +168,39 @@ impl Reader {
         Reader { started: Instant::now(), has_delivery_counts }
     }
 
-    /// Returns the fingerprints of `keys` in the database `db`.
-    pub fn read(&self, side: &mut Deployment<'_>, db: u64, keys: &[&[u8]]) -> Result<Vec<Fingerprint>, Failure> {
+    /// Returns true if the key or one of its fields expires within `margin_ms` from now, or has expired.
+    pub fn is_expiring(&self, fingerprint: &Fingerprint, margin_ms: u64) -> bool {
+        let limit = (self.started.elapsed().as_millis() as i64).saturating_add_unsigned(margin_ms);
+        let fields = fingerprint.field_expiries.iter().map(|(_, expiry)| expiry);
+        fields.chain(&fingerprint.expiry).any(|expiry| expiry.0 <= limit)
+    }
+
+    /// Returns the fingerprints of `keys` in the database `db` of `side`, and keeps the connections of `other` alive.
+    /// `copies` may hold the other side's fingerprints, whose sizes are used if `side` lacks MEMORY USAGE.
+    pub fn read(
+        &self,
+        side: &mut Deployment<'_>,
+        other: &mut Deployment<'_>,
+        db: u64,
+        keys: &[&[u8]],
+        copies: &[Fingerprint],
+    ) -> Result<Vec<Fingerprint>, Failure> {
         if !side.try_select(db)? {
             return Ok(vec![Fingerprint::absent(); keys.len()]);
         }
         keys.iter().for_each(|key| side.queue(key, &[b"MEMORY", b"USAGE", key]));
-        let sized: Vec<(&[u8], Reply)> = keys.iter().copied().zip(side.exchange()?).collect();
+        let mut sized: Vec<(&[u8], Option<u64>)> = Vec::new();
+        for (at, usage) in side.exchange()?.iter().enumerate() {
+            let copy = copies.get(at).filter(|copy| copy.kind != "none");
+            let bytes =
+                if usage.error().is_none() { Some(estimated_bytes(usage)) } else { copy.map(|copy| copy.bytes) };
+            sized.push((keys[at], bytes));
+        }
         let mut fingerprints = Vec::new();
-        for group in pipelines(&sized, |(_, usage)| estimated_bytes(usage)) {
-            let is_small =
-                group.iter().all(|(_, usage)| usage.error().is_none() && estimated_bytes(usage) <= PIPELINE_BYTES);
+        for group in pipelines(&sized, |(_, bytes)| bytes.unwrap_or(ASSUMED_BYTES)) {
+            let is_small = group.iter().all(|(_, bytes)| bytes.is_some_and(|bytes| bytes <= PIPELINE_BYTES));
             let keys: Vec<&[u8]> = group.iter().map(|(key, _)| *key).collect();
-            fingerprints.extend(self.read_group(side, &keys, if is_small { SMALL_KEY_ELEMENTS } else { 1 })?);
+            fingerprints.extend(self.read_group(side, other, &keys, if is_small { SMALL_KEY_ELEMENTS } else { 1 })?);
         }
         Ok(fingerprints)
     }
@@ -175,6 +210,7 @@ impl Reader {
     fn read_group(
         &self,
         side: &mut Deployment<'_>,
+        other: &mut Deployment<'_>,
         keys: &[&[u8]],
         mut piece: usize,
     ) -> Result<Vec<Fingerprint>, Failure> {
@@ -184,15 +220,18 @@ impl Reader {
         let mut steps: Vec<(usize, Step)> = (0..keys.len()).map(|at| (at, Step::Type)).collect();
         while !steps.is_empty() {
             let elements = (PIPELINE_ELEMENTS / steps.len()).max(PIECE_ELEMENTS_MIN).min(piece);
-            let mut round = Round { elements, bytes: budget.div_ceil(steps.len()), window: Expiry(now(), 0) };
+            let mut round =
+                Round { elements, bytes: budget.div_ceil(steps.len()).max(PIECE_BYTES_MIN), window: Expiry(now(), 0) };
             steps.iter().for_each(|(at, step)| queue(side, keys[*at], step, &round));
+            other.keep_alive()?;
             let replies = side.exchange()?;
             round.window.1 = now() + 1;
             if !matches!(steps[0].1, Step::Type) {
                 let bytes: usize = replies.iter().map(reply_bytes).sum();
-                piece = (elements.saturating_mul(budget) / bytes.max(1)).clamp(1, 2 * elements);
+                piece = (elements.saturating_mul(budget) / bytes.max(1)).clamp(1, 4 * elements);
             }
             for ((at, step), reply) in std::mem::take(&mut steps).into_iter().zip(&replies) {
+                fingerprints[at].bytes += reply_bytes(reply) as u64;
                 self.apply(&mut fingerprints[at], step, reply, &round, &mut |next| steps.push((at, next)));
             }
         }
@@ -245,8 +284,8 @@ impl Reader {
                         [id, consumer, deliveries].into_iter().fold(hash(0, &group), hash_reply),
                     );
                 }
-                if let Some(id) = last_position(reply, round) {
-                    next(Step::Pending { group, start: after(&id) });
+                if let Some(start) = next_stream_id(reply, round) {
+                    next(Step::Pending { group, start });
                 }
             }
             (step, _) => {
@@ -290,6 +329,7 @@ fn queue(side: &mut Deployment<'_>, key: &[u8], step: &Step, round: &Round) {
         Step::Type => send(&[b"TYPE", key]),
         Step::Ttl => send(&[b"PTTL", key]),
         Step::Bytes { offset, .. } => send(&[b"GETRANGE", key, &text(*offset), &text(offset + round.bytes - 1)]),
+        Step::HyperLogLog => send(&[b"GETRANGE", key, b"0", &text(HLL_BYTES_MAX - 1)]),
         Step::List(at) => send(&[b"LRANGE", key, &text(*at), &text(at + round.elements - 1)]),
         Step::SortedSet(at) => send(&[b"ZRANGE", key, &text(*at), &text(at + round.elements - 1), b"WITHSCORES"]),
         Step::Set(cursor) => send(&[b"SSCAN", key, cursor, b"COUNT", &count()]),
@@ -319,6 +359,9 @@ fn queue(side: &mut Deployment<'_>, key: &[u8], step: &Step, round: &Round) {
 fn apply_value(digest: &mut u64, step: Step, reply: &Reply, round: &Round, next: &mut dyn FnMut(Step)) {
     let (items, text) = (reply.elements(), reply.text().unwrap_or_default());
     match step {
+        Step::Bytes { offset: 0, .. } if text.starts_with(b"HYLL") => next(Step::HyperLogLog),
+        Step::HyperLogLog if text.len() < HLL_BYTES_MAX => add(digest, hash_hyperloglog(text)),
+        Step::HyperLogLog => next(Step::Bytes { offset: text.len(), checksum: crc64::update(0, text) }),
         Step::Bytes { offset, checksum } => match (offset + text.len(), crc64::update(checksum, text)) {
             (offset, checksum) if text.len() == round.bytes => next(Step::Bytes { offset, checksum }),
             (len, checksum) => add(digest, hash(len as u64, &checksum.to_le_bytes())),
@@ -349,7 +392,7 @@ fn apply_value(digest: &mut u64, step: Step, reply: &Reply, round: &Round, next:
         }
         Step::Entries(_) => {
             items.iter().for_each(|entry| add(digest, hash_reply(0, entry)));
-            last_position(reply, round).into_iter().for_each(|id| next(Step::Entries(after(&id))));
+            next_stream_id(reply, round).into_iter().for_each(|id| next(Step::Entries(id)));
         }
         Step::Array(_) => {
             items.iter().for_each(|cell| add(digest, hash_reply(0, cell)));
@@ -386,8 +429,19 @@ fn apply_value(digest: &mut u64, step: Step, reply: &Reply, round: &Round, next:
 /// Returns the ID, index or timestamp of the last element of a full piece, or `None` if no further piece follows.
 fn last_position(reply: &Reply, round: &Round) -> Option<Vec<u8>> {
     let last = reply.elements().last().filter(|_| reply.elements().len() >= round.elements)?;
-    // No range can start after the highest stream ID.
-    last.elements().first().map(bytes_of).filter(|id| id != b"18446744073709551615-18446744073709551615")
+    last.elements().first().map(bytes_of)
+}
+
+/// Returns the ID at which the next piece of a stream starts. Redis before 6.2 has no exclusive ranges.
+fn next_stream_id(reply: &Reply, round: &Round) -> Option<Vec<u8>> {
+    Some(StreamId::parse(&last_position(reply, round)?, 0)?.next()?.to_formatted().to_vec())
+}
+
+/// Hashes the registers of a valid HyperLogLog, because equal ones can differ in their encoding and cached count.
+fn hash_hyperloglog(string: &[u8]) -> u64 {
+    let mut registers: hll::Registers = [0; _];
+    let is_valid = hll::encoding(string).is_some() && hll::merge(&mut registers, string).is_ok();
+    if is_valid { hash(1, &registers) } else { hash(0, string) }
 }
 
 /// Returns the exclusive start of a range.

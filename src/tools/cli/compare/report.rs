@@ -4,8 +4,8 @@
 //!
 //! Counterpart in C Redis: none.
 
-use super::CANNOT_COMPARE;
 use super::fingerprint::Mismatch;
+use super::{BusyKey, CANNOT_COMPARE};
 use crate::tools::cli::definitions::Class;
 use crate::tools::cli::escape::Charset;
 
@@ -20,7 +20,7 @@ pub enum Subject {
 pub struct Finding {
     pub subject: Subject,
     pub name: Vec<u8>,
-    /// `None` if the key changed on both sides during every check.
+    /// `None` if the key changed during the checks, so that it is not verified.
     pub mismatch: Option<Mismatch>,
 }
 
@@ -28,7 +28,7 @@ impl Finding {
     /// Returns the word for JSON and the description.
     fn describe(&self) -> (&'static str, String) {
         let (word, text) = match &self.mismatch {
-            None => ("changing", "changed too often to be compared"),
+            None => ("changing", "not verified: changed too often to be compared"),
             Some(Mismatch::Missing) => ("missing", "missing in the target"),
             Some(Mismatch::Extra) => ("extra", "only in the target"),
             Some(Mismatch::Type) => ("type", "different type"),
@@ -51,7 +51,9 @@ pub struct Report {
     pub keys: u64,
     pub differences: usize,
     pub not_comparable: usize,
-    changing: usize,
+    pub changing: usize,
+    /// Some of the changing keys, to be compared once the writes have stopped.
+    pub busy_keys: Vec<BusyKey>,
     /// Whether a server has denied the permission to read something.
     pub is_denied: bool,
     /// At most `limit` findings of each of the three counted kinds.

@@ -1,12 +1,13 @@
 //! `Node`, a pipelined connection to one server of a source or target, and `Info`, its parsed INFO.
 //!
 //! Invariants: every read and write has a timeout. Messages name a command, but never its arguments, which can be
-//! passwords. After a `Failure`, replies may be outstanding, so the caller must not use the connection again.
+//! passwords. After a `Failure`, replies may be outstanding, so the caller must call `abandon_replies` before it
+//! uses the connection again.
 //!
 //! Counterpart in C Redis: none.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
+use std::io::{self, BufRead, ErrorKind};
 use std::time::{Duration, Instant};
 
 use crate::resp::{encode, reader};
@@ -17,6 +18,8 @@ use crate::tools::connection::{self, Endpoint, Server, Session};
 use crate::tools::printable;
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// Half of the shortest `timeout` after which a server can close an idle connection.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The error codes that end after a failover, a resharding or a load.
 const TRANSIENT_ERRORS: [&[u8]; 7] =
@@ -28,11 +31,13 @@ pub enum Failure {
     Fatal(String),
     /// Another attempt with new connections may succeed.
     Transient(String),
+    /// This way to copy cannot succeed, but another one may.
+    Unsuitable(String),
 }
 
 impl Failure {
     pub fn text(&self) -> &str {
-        let (Failure::Fatal(text) | Failure::Transient(text)) = self;
+        let (Failure::Fatal(text) | Failure::Transient(text) | Failure::Unsuitable(text)) = self;
         text
     }
 }
@@ -49,6 +54,13 @@ pub struct Node {
     pub name: String,
     pub session: Session,
     queued: Vec<u8>,
+    queued_commands: usize,
+    /// The number of sent commands whose replies have not been read, and how many of the oldest are to be skipped.
+    unanswered: usize,
+    abandoned: usize,
+    /// Whether a request or a reply was transferred only in part.
+    is_broken: bool,
+    last_sent: Instant,
     deadline: Option<Instant>,
 }
 
@@ -61,7 +73,18 @@ impl Node {
             .map_err(|error| {
                 Failure::Transient(format!("Cannot connect to {name}: {}.", connection::reason(&error)))
             })?;
-        let mut node = Node { endpoint: endpoint.clone(), name, session, queued: Vec::new(), deadline: None };
+        let mut node = Node {
+            endpoint: endpoint.clone(),
+            name,
+            session,
+            queued: Vec::new(),
+            queued_commands: 0,
+            unanswered: 0,
+            abandoned: 0,
+            is_broken: false,
+            last_sent: Instant::now(),
+            deadline: None,
+        };
         if let Some(auth) = server.login.auth() {
             let reply = node.try_call(&auth)?;
             // A sentinel often needs no password although its master does.
@@ -79,7 +102,14 @@ impl Node {
         let _ = self.session.set_timeout(TIMEOUT);
     }
 
+    pub fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
     fn apply_deadline(&self) -> Result<(), Failure> {
+        if self.is_broken {
+            return Err(self.lost(&ErrorKind::UnexpectedEof.into()));
+        }
         let Some(deadline) = self.deadline else { return Ok(()) };
         match deadline.saturating_duration_since(Instant::now()) {
             Duration::ZERO => Err(self.lost(&ErrorKind::WouldBlock.into())),
@@ -89,19 +119,61 @@ impl Node {
 
     pub fn queue(&mut self, args: &[&[u8]]) {
         encode::request(&mut self.queued, args.iter().copied());
+        self.queued_commands += 1;
+    }
+
+    /// Drops the queued commands, and makes `read` skip the replies to all commands that were sent.
+    pub fn abandon_replies(&mut self) {
+        self.queued.clear();
+        self.queued_commands = 0;
+        self.abandoned = self.unanswered;
+    }
+
+    /// Sends a PING if the connection has been idle, without waiting for the reply.
+    pub fn keep_alive(&mut self) -> Result<(), Failure> {
+        let is_idle = self.queued.is_empty() && self.unanswered == self.abandoned;
+        if is_idle && self.last_sent.elapsed() > KEEP_ALIVE_INTERVAL {
+            self.queue(&[b"PING"]);
+            self.flush()?;
+            self.abandon_replies();
+        }
+        Ok(())
     }
 
     /// Sends the queued commands.
     pub fn flush(&mut self) -> Result<(), Failure> {
         self.apply_deadline()?;
-        let queued = std::mem::take(&mut self.queued);
-        self.session.send(&queued).map_err(|error| self.lost(&error))
+        if self.queued.is_empty() {
+            return Ok(());
+        }
+        self.unanswered += std::mem::take(&mut self.queued_commands);
+        self.last_sent = Instant::now();
+        let sent = self.session.send(&std::mem::take(&mut self.queued));
+        self.is_broken = sent.is_err();
+        sent.map_err(|error| self.lost(&error))
+    }
+
+    fn read_bytes(&mut self) -> Result<Vec<u8>, Failure> {
+        self.apply_deadline()?;
+        // A timeout before the first byte leaves the connection usable.
+        if let Some(error) = self.session.input().fill_buf().err().filter(|e| e.kind() != ErrorKind::Interrupted) {
+            return Err(self.lost(&error));
+        }
+        let read = reader::read(self.session.input(), usize::MAX);
+        self.is_broken = read.is_err();
+        let bytes = read.map_err(|error| self.lost(&error))?;
+        let is_push = bytes.starts_with(b">");
+        self.unanswered = self.unanswered.saturating_sub(usize::from(!is_push));
+        Ok(bytes)
     }
 
     /// Reads the next reply or push message. An error reply is a `Failure` only if it is transient.
     pub fn read(&mut self) -> Result<Reply, Failure> {
-        self.apply_deadline()?;
-        let bytes = reader::read(self.session.input(), usize::MAX).map_err(|error| self.lost(&error))?;
+        while self.abandoned > 0 {
+            self.read_bytes()?;
+            self.abandoned -= 1;
+        }
+        let bytes = self.read_bytes()?;
         match Reply::parse(&bytes).ok_or_else(|| self.lost(&ErrorKind::InvalidData.into()))? {
             Reply::Error(text) if TRANSIENT_ERRORS.iter().any(|code| text.starts_with(code)) => {
                 Err(Failure::Transient(format!("Reply of {}: {}", self.name, printable(&text))))
@@ -113,7 +185,7 @@ impl Node {
     fn lost(&self, error: &io::Error) -> Failure {
         let reason = match error.kind() {
             ErrorKind::WouldBlock if self.deadline.is_some() => {
-                return Failure::Fatal(format!("The last changes did not reach {} within the pause.", self.name));
+                return Failure::Fatal(format!("No reply from {} within the time limit.", self.name));
             }
             ErrorKind::WouldBlock => format!("No reply within {} seconds", TIMEOUT.as_secs()),
             _ => ConnectionError::from_io(error).0,
@@ -143,10 +215,39 @@ impl Node {
     }
 
     pub fn info(&mut self, section: &str) -> Result<Info, Failure> {
-        let text = text_of(&self.call(&[b"INFO", section.as_bytes()])?);
-        let fields = text.lines().filter_map(|line| line.split_once(':'));
-        Ok(Info(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()))
+        self.call(&[b"INFO", section.as_bytes()]).map(|reply| Info::parse(&reply))
     }
+
+    /// Returns the value of a directive, or `None` if the server does not show it.
+    pub fn config(&mut self, name: &str) -> Result<Option<String>, Failure> {
+        Ok(self.try_call(&[b"CONFIG", b"GET", name.as_bytes()])?.field(name).map(text_of))
+    }
+
+    /// Like `config`, for a numeric directive.
+    pub fn config_number(&mut self, name: &str) -> Result<Option<u64>, Failure> {
+        Ok(self.config(name)?.and_then(|value| value.parse().ok()))
+    }
+
+    /// Returns true if the server would accept the command. It is queued in a transaction, but never runs.
+    pub fn permits(&mut self, args: &[&[u8]]) -> Result<bool, Failure> {
+        if self.try_call(&[b"MULTI"])?.error().is_some() {
+            return Ok(false);
+        }
+        let reply = self.try_call(args)?;
+        self.call(&[b"DISCARD"])?;
+        Ok(reply.error().is_none())
+    }
+}
+
+/// Sends a command to all `nodes` before it reads a reply. An error reply is a `Failure`.
+pub fn broadcast<'a>(nodes: impl IntoIterator<Item = &'a mut Node>, args: &[&[u8]]) -> Result<Vec<Reply>, Failure> {
+    let mut nodes: Vec<&mut Node> = nodes.into_iter().collect();
+    for node in &mut nodes {
+        node.queue(args);
+        node.flush()?;
+    }
+    let replies = nodes.iter_mut().map(|node| node.read()).collect::<Result<Vec<_>, _>>()?;
+    nodes.iter().zip(replies).map(|(node, reply)| node.accept(args[0], reply)).collect()
 }
 
 /// Returns true if `reply` says that the server has no such command.
@@ -166,9 +267,35 @@ pub fn text_of(reply: &Reply) -> String {
     String::from_utf8_lossy(&bytes_of(reply)).into_owned()
 }
 
+/// A major and a minor version of Redis.
+pub type Version = (u32, u32);
+
 pub struct Info(BTreeMap<String, String>);
 
 impl Info {
+    pub fn parse(reply: &Reply) -> Info {
+        let text = text_of(reply);
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        Info(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    /// Returns the release of Redis whose commands the server has. Redstart can be configured to report an older one.
+    pub fn version(&self) -> Version {
+        if !self.text("redstart_version").is_empty() {
+            return (7, 0);
+        }
+        let mut numbers = self.text("redis_version").split('.').map(|number| number.parse().unwrap_or(0));
+        (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
+    }
+
+    /// Returns the ID of the server's replication stream. Before Redis 4.0, that is its run ID.
+    pub fn replication_id(&self) -> &str {
+        match self.text("master_replid") {
+            "" => self.text("run_id"),
+            id => id,
+        }
+    }
+
     /// Returns the value of a field, which is empty if the field is missing.
     pub fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)

@@ -5,19 +5,20 @@
 //! Counterpart in C Redis: none.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd};
 use std::time::{Duration, Instant};
 
-use nix::sys::socket::{SockaddrStorage, getsockname};
-
 use super::feed::Feed;
+use super::fence::Fence;
+use super::method::{self, Method};
 use super::ownership;
+use super::sentinels::{self, Monitoring};
 use crate::tools::cli::cluster::output;
 use crate::tools::cli::definitions::{Class, Definitions};
-use crate::tools::cli::deployment::{Deployment, Failure, Info, Kind, Node, Pair, bytes_of, is_unknown, text_of};
+use crate::tools::cli::deployment::{
+    Deployment, Failure, Info, Kind, Node, Pair, Version, bytes_of, is_unknown, text_of,
+};
 use crate::tools::cli::options::Options;
-use crate::tools::connection::{Endpoint, ResolvedAddr};
+use crate::tools::connection::Endpoint;
 use crate::tools::printable;
 
 /// The memory that the source needs below `maxmemory`, for the replies to this program.
@@ -44,19 +45,32 @@ pub struct Baseline {
 pub type Address = [String; 2];
 
 pub struct Plan {
-    /// The source's address, if the target is to replicate it. Otherwise the data is copied by scan.
-    pub master_address: Option<Address>,
+    pub method: Method,
+    /// The oldest release among the masters of the source.
+    pub version: Version,
     /// The target's address, if the source could replicate it after the cutover.
     pub rollback_address: Option<Address>,
-    /// Whether the source saves its data and the target does not.
-    pub loses_persistence: bool,
     pub baseline: Baseline,
     allow_eviction: bool,
-    /// Why the cutover cannot pause the source, if it cannot.
+    /// Why the cutover cannot stop the source's writes, if it cannot.
     pub pause_obstacle: Option<&'static str>,
-    /// How far the clock of each master is ahead of an arbitrary common clock, in milliseconds.
+    pub epoch: Instant,
+    /// The Unix time of each master at `epoch`, in milliseconds.
     pub source_clocks: Vec<i64>,
     pub target_clocks: Vec<i64>,
+}
+
+impl Plan {
+    /// Returns true for a source before Redis 7.0, which replicates relative TTLs and whose scripts ignore
+    /// `min-replicas-to-write`.
+    pub fn is_old(&self) -> bool {
+        self.version < (7, 0)
+    }
+
+    /// Returns true if the source has a pause that covers only writes and can be lifted.
+    pub fn has_write_pause(&self) -> bool {
+        self.version >= (6, 2)
+    }
 }
 
 /// Returns the milliseconds to add to a time on the clock `source` to get the same moment on the clock `target`.
@@ -67,11 +81,11 @@ pub fn clock_shift(source: i64, target: i64) -> i64 {
 pub fn run(
     options: &Options,
     pair: &mut Pair<'_>,
-    may_replicate: bool,
+    first_method: Method,
     baseline: &mut Baseline,
 ) -> Result<Plan, Failure> {
     pair.check_distinct()?;
-    let (sources, targets) = (pair.source.infos("everything")?, pair.target.infos("everything")?);
+    let (sources, targets) = (pair.source.infos("all")?, pair.target.infos("all")?);
     check_servers(pair, &sources, &targets)?;
     ownership::check_exclusive(&mut pair.target)?;
     baseline.was_target_replica |= baseline.evictions.is_empty() && targets[0].is_replica();
@@ -84,43 +98,37 @@ pub fn run(
         ownership::check_definitions(pair)?;
     }
     check_capacity(options, pair, &sources, &targets)?;
-    let (source_has_sentinels, target_has_sentinels) =
-        (has_sentinels(&mut pair.source)?, has_sentinels(&mut pair.target)?);
+    let (source_sentinels, target_sentinels) =
+        (sentinels::detect(&mut pair.source)?, sentinels::detect(&mut pair.target)?);
+    sentinels::check_separate(pair, source_sentinels, target_sentinels, &targets[0])?;
     let epoch = Instant::now();
     let mut plan = Plan {
-        master_address: None,
+        method: first_method,
+        version: sources.iter().map(Info::version).min().unwrap_or_default(),
         rollback_address: None,
-        loses_persistence: is_persistent(&mut pair.source, &sources)? == Some(true)
-            && is_persistent(&mut pair.target, &targets)? == Some(false),
         baseline: baseline.clone(),
         allow_eviction: options.source.allow_eviction,
-        pause_obstacle: find_pause_obstacle(&mut pair.source, source_has_sentinels)?,
+        pause_obstacle: None,
+        epoch,
         source_clocks: read_clocks(&mut pair.source, epoch)?,
         target_clocks: read_clocks(&mut pair.target, epoch)?,
     };
-    if pair.source.kind == Kind::Cluster || pair.target.kind == Kind::Cluster {
-        output::line("Replication is not used, because a cluster replicates only within itself.");
-    } else if source_has_sentinels || target_has_sentinels {
-        output::line("Replication is not used, because the sentinels would take both servers for one group.");
-    } else {
-        let (source, target) = (&mut pair.source.masters[0], &mut pair.target.masters[0]);
-        plan.rollback_address = address_for_peer(target, source)?;
-        let address = address_for_peer(source, target)?.filter(|_| may_replicate);
-        match find_replication_obstacle(options, pair, &sources[0], &plan)? {
-            _ if !may_replicate => {}
-            Some(obstacle) => output::line(format!("Replication is not used, because {obstacle}.")),
-            None if address.is_none() => {
-                output::line("Replication is not used, because the source's address is local.")
-            }
-            None => plan.master_address = address,
-        }
+    pair.keep_alive()?;
+    plan.pause_obstacle = find_pause_obstacle(&mut pair.source, &plan, source_sentinels)?;
+    let are_alone = [pair.source.kind, pair.target.kind] == [Kind::Single; 2]
+        && [source_sentinels, target_sentinels] == [Monitoring::Absent; 2];
+    // An old release cannot load the target's data, and its replica gets TTLs that are too long by its lag.
+    let may_link = are_alone && !plan.is_old();
+    if may_link {
+        plan.rollback_address = method::address_for_peer(&mut pair.target.masters[0], &mut pair.source.masters[0])?;
     }
+    plan.method = method::choose(options, pair, &plan, &sources, may_link)?;
     check_permissions(pair, &plan)?;
-    if options.source.cutover && plan.pause_obstacle.is_none() {
+    if options.source.cutover && plan.pause_obstacle.is_none() && plan.has_write_pause() {
         check_not_paused(&mut pair.source)?;
     }
-    name_omissions(pair, &plan)?;
-    name_risks(&plan, &sources, &targets);
+    name_omissions(pair, &plan, &sources)?;
+    name_risks(pair, &plan, &sources, &targets)?;
     if let Some(obstacle) = plan.pause_obstacle.filter(|_| options.source.cutover) {
         output::warn(format!("The cutover will ask you to stop the writers, because {obstacle}."));
     }
@@ -131,9 +139,8 @@ pub fn run(
 fn check_servers(pair: &mut Pair<'_>, sources: &[Info], targets: &[Info]) -> Result<(), Failure> {
     let fatal = |text: String| Err(Failure::Fatal(text));
     for (node, info) in pair.source.masters.iter().zip(sources) {
-        let major = info.text("redis_version").split('.').next().and_then(|major| major.parse::<u32>().ok());
-        if major < Some(7) && info.text("redstart_version").is_empty() {
-            return fatal(format!("This command needs Redis 7.0 or later, or Valkey, but {} is older.", node.name));
+        if info.version() < (3, 0) {
+            return fatal(format!("This command needs Redis 3.0 or later, or Valkey, but {} is older.", node.name));
         }
         if info.is_replica() {
             let text = format!("The source must be a master, but {} is a replica.", node.name);
@@ -147,7 +154,7 @@ fn check_servers(pair: &mut Pair<'_>, sources: &[Info], targets: &[Info]) -> Res
         let master =
             Endpoint::Tcp { host: info.text("master_host").to_owned(), port: info.number("master_port") as u16 };
         let is_source =
-            master == pair.source.masters[0].endpoint || info.text("master_replid") == sources[0].text("master_replid");
+            master == pair.source.masters[0].endpoint || info.text("master_replid") == sources[0].replication_id();
         if info.is_replica() && !(is_source && pair.source.kind == Kind::Single && pair.target.kind == Kind::Single) {
             return fatal(format!("The target must be a master, but {} is a replica of {master}.", node.name));
         }
@@ -182,8 +189,15 @@ pub fn memory_failure(node: &Node, needed: u64) -> Failure {
 
 /// Checks the memory of both sides and the target's databases.
 fn check_capacity(options: &Options, pair: &mut Pair<'_>, sources: &[Info], targets: &[Info]) -> Result<(), Failure> {
-    for (node, info) in pair.source.masters.iter().zip(sources) {
-        if free_memory(info) < MEMORY_MARGIN && !options.source.allow_eviction {
+    for (node, info) in pair.source.masters.iter_mut().zip(sources) {
+        let mut free = free_memory(info);
+        // The INFO of Redis 3.0 lacks the limit.
+        if info.text("maxmemory").is_empty()
+            && let Some(limit @ 1..) = node.config_number("maxmemory")?
+        {
+            free = limit.saturating_sub(info.number("used_memory"));
+        }
+        if free < MEMORY_MARGIN && !options.source.allow_eviction {
             return Err(memory_failure(node, MEMORY_MARGIN));
         }
     }
@@ -267,14 +281,23 @@ fn is_persistent(side: &mut Deployment<'_>, infos: &[Info]) -> Result<Option<boo
     if infos[0].number("aof_enabled") == 1 {
         return Ok(Some(true));
     }
-    Ok(config(&mut side.masters[0], "save")?.map(|points| !points.is_empty()))
+    Ok(side.masters[0].config("save")?.map(|points| !points.is_empty()))
 }
 
-fn name_risks(plan: &Plan, sources: &[Info], targets: &[Info]) {
-    if plan.loses_persistence {
+fn name_risks(pair: &mut Pair<'_>, plan: &Plan, sources: &[Info], targets: &[Info]) -> Result<(), Failure> {
+    if is_persistent(&mut pair.source, sources)? != Some(false) {
+        match is_persistent(&mut pair.target, targets)? {
+            Some(true) => {}
+            Some(false) => output::warn(
+                "The target has neither 'save' nor 'appendonly'. A restart of the target will lose the data.",
+            ),
+            None => output::warn("The target does not show whether it saves its data. Check that before the cutover."),
+        }
+    }
+    if plan.version < (6, 0) && plan.pause_obstacle.is_none() {
         output::warn(
-            "The source saves its data, but the target has neither 'save' nor 'appendonly'. A restart of the \
-             target will lose the data.",
+            "The cutover will disconnect the source's clients and change its password, which also stops reads. In \
+             this release of Redis, scripts could otherwise go on writing.",
         );
     }
     if plan.baseline.was_target_replica {
@@ -288,11 +311,20 @@ fn name_risks(plan: &Plan, sources: &[Info], targets: &[Info]) {
             output::warn(format!("The {side} hides INFO commandstats, so this program cannot detect {unnoticed}."));
         }
     }
+    Ok(())
 }
 
-fn has_sentinels(side: &mut Deployment<'_>) -> Result<bool, Failure> {
-    let reply = side.masters[0].try_call(&[b"PUBSUB", b"NUMSUB", b"__sentinel__:hello"])?;
-    Ok(side.kind == Kind::Sentinel || reply.elements().get(1).and_then(|count| count.int()) > Some(0))
+/// Returns the server's Unix time in milliseconds.
+fn read_time(node: &mut Node) -> Result<i64, Failure> {
+    if let [seconds, micros] = node.try_call(&[b"TIME"])?.elements()
+        && let (Ok(seconds), Ok(micros)) = (text_of(seconds).parse::<u32>(), text_of(micros).parse::<u32>())
+    {
+        return Ok(i64::from(seconds) * 1000 + i64::from(micros) / 1000);
+    }
+    match node.info("server")?.number("server_time_usec") {
+        0 => Err(Failure::Fatal(format!("Cannot read the clock of {}. Allow TIME.", node.name))),
+        micros => Ok((micros / 1000) as i64),
+    }
 }
 
 /// Measures each master's clock with the fastest of several requests.
@@ -301,102 +333,41 @@ fn read_clocks(side: &mut Deployment<'_>, epoch: Instant) -> Result<Vec<i64>, Fa
         let mut best = (Duration::MAX, 0);
         for _ in 0..5 {
             let sent = epoch.elapsed();
-            let time_ms = node.info("server")?.number("server_time_usec") as i64 / 1000;
+            let time_ms = read_time(node)?;
             let delay = epoch.elapsed() - sent;
             best = best.min((delay, time_ms - (sent + delay / 2).as_millis() as i64));
-            if time_ms == 0 {
-                return Err(Failure::Fatal(format!("The INFO of {} lacks server_time_usec.", node.name)));
-            }
         }
         Ok(best.1)
     };
     side.masters.iter_mut().map(measure).collect()
 }
 
-/// Returns true if the server would accept the command. It is queued in a transaction, but never runs.
-pub fn permits(node: &mut Node, args: &[&[u8]]) -> Result<bool, Failure> {
-    if node.try_call(&[b"MULTI"])?.error().is_some() {
-        return Ok(false);
-    }
-    let reply = node.try_call(args)?;
-    node.call(&[b"DISCARD"])?;
-    Ok(reply.error().is_none())
-}
-
-fn find_pause_obstacle(source: &mut Deployment<'_>, has_sentinels: bool) -> Result<Option<&'static str>, Failure> {
-    if has_sentinels && source.kind == Kind::Single {
+fn find_pause_obstacle(
+    source: &mut Deployment<'_>,
+    plan: &Plan,
+    sentinels: Monitoring,
+) -> Result<Option<&'static str>, Failure> {
+    if source.kind == Kind::Single && sentinels == Monitoring::Present {
         return Ok(Some("sentinels monitor the source and could fail it over (give the URI of a sentinel instead)"));
     }
+    if sentinels == Monitoring::Unknown && source.masters[0].info("replication")?.number("connected_slaves") > 0 {
+        return Ok(Some("the source refuses PUBSUB NUMSUB, so it is unknown whether sentinels could fail it over"));
+    }
+    if !plan.has_write_pause() {
+        let obstacle = "the source does not allow all of CONFIG, MULTI, CLIENT and, from Redis 6.0 on, ACL";
+        return Ok(Fence::prepare(source, true)?.is_none().then_some(obstacle));
+    }
     for node in &mut source.masters {
-        if !permits(node, &[b"PING"])? {
+        if !node.permits(&[b"PING"])? {
             return Ok(Some(
                 "the source does not allow MULTI, which is needed to test the permission for CLIENT PAUSE",
             ));
         }
-        if !permits(node, &[b"CLIENT", b"PAUSE", b"0", b"WRITE"])? || !permits(node, &[b"CLIENT", b"UNPAUSE"])? {
+        if !node.permits(&[b"CLIENT", b"PAUSE", b"0", b"WRITE"])? || !node.permits(&[b"CLIENT", b"UNPAUSE"])? {
             return Ok(Some("the source does not allow CLIENT PAUSE and CLIENT UNPAUSE"));
         }
     }
     Ok(None)
-}
-
-/// Returns true if the server sees this connection with the port from which this program opened it. Behind a tunnel or
-/// a port forwarding it does not.
-fn is_direct(node: &mut Node) -> Result<bool, Failure> {
-    let local = getsockname::<SockaddrStorage>(node.session.as_fd().as_raw_fd()).ok();
-    let local = local.and_then(|local| local.to_string().parse::<SocketAddr>().ok());
-    let client = text_of(&node.try_call(&[b"CLIENT", b"INFO"])?);
-    Ok(local.is_some_and(|local| client.contains(&format!(" addr={local} "))))
-}
-
-/// Returns the address under which `peer` can reach `node`. A loopback address may mean another server to `peer`, whose
-/// data would then replace that of `peer`.
-fn address_for_peer(node: &mut Node, peer: &mut Node) -> Result<Option<Address>, Failure> {
-    let is_local = |node: &Node| node.session.resolved_addr().is_local();
-    let is_unix = matches!(peer.session.resolved_addr(), ResolvedAddr::Unix(_));
-    if is_local(node) && !(is_local(peer) && is_direct(node)? && (is_unix || is_direct(peer)?)) {
-        return Ok(None);
-    }
-    Ok(match &node.endpoint {
-        Endpoint::Tcp { host, port } => Some([host.clone(), port.to_string()]),
-        Endpoint::Unix(_) => None,
-    })
-}
-
-/// Returns the value of a directive, or `None` if the server does not show it.
-pub fn config(node: &mut Node, name: &str) -> Result<Option<Vec<u8>>, Failure> {
-    Ok(node.try_call(&[b"CONFIG", b"GET", name.as_bytes()])?.field(name).map(bytes_of))
-}
-
-fn find_replication_obstacle(
-    options: &Options,
-    pair: &mut Pair<'_>,
-    info: &Info,
-    plan: &Plan,
-) -> Result<Option<&'static str>, Failure> {
-    let (source, target) = (&mut pair.source.masters[0], &mut pair.target.masters[0]);
-    // The invalid offset is rejected after the permissions have been checked, and before a sync begins.
-    let refusal = source.try_call(&[b"PSYNC", b"?", b"x"])?;
-    let password = pair.source.server.login.password.as_deref().unwrap_or_default();
-    let backlog = if info.number("repl_backlog_active") == 0 { info.number("repl_backlog_size") } else { 0 };
-    let tls = if pair.source.server.tls.enabled { "yes" } else { "no" };
-    Ok(Some(if !refusal.error().is_some_and(|text| text.starts_with(b"ERR value is not an integer")) {
-        "the source refuses PSYNC"
-    } else if clock_shift(plan.source_clocks[0], plan.target_clocks[0]) != 0 {
-        "the clocks differ, which would change the TTLs"
-    } else if free_memory(info) < MEMORY_MARGIN + backlog && !options.source.allow_eviction {
-        "the source has no memory for a replication backlog"
-    } else if !permits(target, &[b"REPLICAOF", b"NO", b"ONE"])?
-        || !permits(target, &[b"CONFIG", b"SET", b"masterauth", b""])?
-    {
-        "the target does not allow REPLICAOF and CONFIG SET"
-    } else if !config(target, "masterauth")?.is_some_and(|own| own.is_empty() || own == password) {
-        "the target has a masterauth of its own"
-    } else if config(target, "tls-replication")?.as_deref() != Some(tls.as_bytes()) {
-        "the target's tls-replication must be yes if the source's URI has TLS, and no otherwise"
-    } else {
-        return Ok(None);
-    }))
 }
 
 /// Checks the commands that the other checks have not sent already.
@@ -414,7 +385,7 @@ fn check_permissions(pair: &mut Pair<'_>, plan: &Plan) -> Result<(), Failure> {
     };
     for node in &mut pair.source.masters {
         check(node, &[&[b"SCAN", b"x"], &[b"TYPE", KEY]])?;
-        if plan.master_address.is_none() {
+        if plan.method == Method::Scan {
             check(node, &[&[b"DUMP", KEY], &[b"PEXPIRETIME", KEY]])?;
         }
     }
@@ -422,14 +393,14 @@ fn check_permissions(pair: &mut Pair<'_>, plan: &Plan) -> Result<(), Failure> {
         check(node, &[&[b"SCAN", b"x"], &[b"RESTORE-ASKING", KEY, b"x", b""]])?;
         check(node, &[&[b"FUNCTION", b"LOAD", b""], &[b"FUNCTION", b"DELETE", b""]])?;
     }
-    match plan.master_address {
-        Some(_) => Ok(()),
-        None => Feed::open_all(&pair.source).map(drop),
+    match plan.method {
+        Method::Replication | Method::Stream => Ok(()),
+        Method::Scan => Feed::open_all(&pair.source).map(drop),
     }
 }
 
 /// Names what the migration leaves behind.
-fn name_omissions(pair: &mut Pair<'_>, plan: &Plan) -> Result<(), Failure> {
+fn name_omissions(pair: &mut Pair<'_>, plan: &Plan, sources: &[Info]) -> Result<(), Failure> {
     output::line(
         "These do not move: ACL users and passwords, the configuration, and the scripts that EVAL has cached.",
     );
@@ -446,7 +417,7 @@ fn name_omissions(pair: &mut Pair<'_>, plan: &Plan) -> Result<(), Failure> {
             output::warn(format!("The target lacks the module {module}. The copy fails if a key belongs to it."));
         }
     }
-    if plan.master_address.is_none() {
+    if plan.method != Method::Replication {
         let definitions = Definitions::union(&Definitions::of_masters(&mut pair.source)?);
         for (class, error) in &definitions.unreadable {
             let (what, commands) = match class {
@@ -454,7 +425,8 @@ fn name_omissions(pair: &mut Pair<'_>, plan: &Plan) -> Result<(), Failure> {
                 Class::Index => ("Search indexes", "FT._LIST, FT.INFO or FT.SYNDUMP"),
             };
             let text = format!("{what} cannot be copied, because the source refuses {commands}: {error}");
-            if error.starts_with("NOPERM") {
+            let has_libraries = sources.iter().any(|info| info.number("number_of_libraries") > 0);
+            if error.starts_with("NOPERM") || (*class == Class::Library && has_libraries) {
                 return Err(Failure::Fatal(text));
             }
             output::warn(text);

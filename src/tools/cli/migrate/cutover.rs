@@ -1,10 +1,10 @@
 //! The cutover: stops the source's writes, copies the last changes and hands the data over to the target.
 //!
-//! A short pause, which ends by itself, covers the last changes. The commit extends it to a day. The source is then
-//! made to reject writes if it allows that, and the pause is lifted.
+//! A short pause, which ends by itself, covers the last changes. The commit raises the fence, or extends the pause to a
+//! day if the source allows no fence. Before Redis 6.2 a pause cannot be lifted, so the fence is raised first instead.
 //!
-//! Invariants: the commit counts only if it arrived before the short pause could end. A failure before the commit
-//! leaves the source unchanged, and a failure after it leaves the source stopped.
+//! Invariants: all connections are open before the writes stop, and share one deadline. The commit counts only if it
+//! arrived before the short pause could end. A failure before that restores the source, or says that it could not.
 //!
 //! Counterpart in C Redis: `failoverCommand`.
 
@@ -16,300 +16,334 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
 
-use super::checks::{self, Address, Plan};
-use super::{Copier, ownership, replication};
+use super::budget::Budget;
+use super::checks::{self, Plan};
+use super::demotion::{self, Demotion};
+use super::fence::{self, Fence};
+use super::method::Method;
+use super::{Copier, ownership};
 use crate::base::errors::reason;
 use crate::tools::cli::cluster::output;
-use crate::tools::cli::definitions::MARKER_LIBRARY;
-use crate::tools::cli::deployment::{Deployment, Failure, Info, Node, Pair, text_of};
+use crate::tools::cli::compare::{self, BusyKey, Report};
+use crate::tools::cli::definitions::{Command, MARKER_LIBRARY, words};
+use crate::tools::cli::deployment::{Deployment, Failure, Info, Node, Pair, broadcast};
+use crate::tools::cli::options::Options;
 use crate::tools::cli::terminal::Interrupts;
-use crate::tools::connection::{Login, ResolvedAddr};
 
-/// The short pause lasts at most this long, plus a multiple of the time that the last `catch_up` took.
-const PAUSE_BASE: Duration = Duration::from_secs(10);
 const LONG_PAUSE: Duration = Duration::from_secs(24 * 3600);
-/// A `min-replicas-to-write` that no master reaches.
-const UNREACHABLE_REPLICAS: &[u8] = b"1000000";
-/// How long to wait for the link of the demoted source, before its state is reported.
-const LINK_WAIT: Duration = Duration::from_millis(250);
+/// How long a server may take to answer just before and after the pause.
+const REPLY_WAIT: Duration = Duration::from_secs(5);
 /// How long the source must run no write, if it cannot be paused.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
-pub fn run(pair: &mut Pair<'_>, copier: &mut dyn Copier, plan: &Plan) -> Result<(), Failure> {
-    output::step("Cutting over.");
-    match plan.pause_obstacle {
-        None => with_pause(pair, copier, plan),
-        Some(obstacle) => without_pause(pair, copier, plan, obstacle),
-    }
+struct Cutover<'a, 'b> {
+    options: &'a Options,
+    pair: &'a mut Pair<'b>,
+    copier: &'a mut dyn Copier,
+    plan: &'a Plan,
+    fence: Option<Fence>,
+    /// The number of keys that have changed too often to be compared.
+    unverified: usize,
+    is_target_saved: bool,
 }
 
-/// Removes the markers, after which no run can replace the target's data. `state` describes the source.
-fn complete(pair: &mut Pair<'_>, plan: &Plan, state: &str) {
-    if let Err(failure) = ownership::remove_markers(&mut pair.target) {
-        output::warn(format!("{} Run FUNCTION DELETE {MARKER_LIBRARY} on the target.", failure.text()));
+/// What must not change on a server of the source during the pause.
+#[derive(PartialEq)]
+struct ServerState {
+    is_replica: bool,
+    unpause_calls: u64,
+}
+
+pub fn run(
+    options: &Options,
+    pair: &mut Pair<'_>,
+    copier: &mut dyn Copier,
+    plan: &Plan,
+    report: Report,
+) -> Result<(), Failure> {
+    output::step("Cutting over.");
+    let mut cutover =
+        Cutover { options, pair, copier, plan, fence: None, unverified: report.changing, is_target_saved: false };
+    match plan.pause_obstacle {
+        None => cutover.with_pause(report.busy_keys),
+        Some(obstacle) => cutover.without_pause(obstacle, &report.busy_keys),
+    }?;
+    if !cutover.is_target_saved {
+        cutover.start_snapshots();
     }
-    output::line(state);
+    if cutover.unverified > 0 {
+        output::warn(format!("Keys that were copied, but changed too often to be verified: {}.", cutover.unverified));
+    }
     if plan.baseline.was_target_replica {
         output::warn(checks::REPLICAOF_WARNING);
     }
     output::success(format!("The migration is complete. Point the clients at {}.", pair.target.masters[0].name));
+    Ok(())
 }
 
-/// Catches up until the lag no longer shrinks, and returns how long the last round took.
-fn reduce_lag(pair: &mut Pair<'_>, copier: &mut dyn Copier) -> Result<Duration, Failure> {
-    let mut previous = Duration::MAX;
-    loop {
+impl Cutover<'_, '_> {
+    /// Opens all connections, because the clients that wait in the pause can bring a server to `maxclients`.
+    fn prepare(&mut self) -> Result<(), Failure> {
+        for failure in self.pair.source.reserve_connections(true, REPLY_WAIT)? {
+            output::warn(format!("{} Keep this replica from becoming a master.", failure.text()));
+        }
+        self.pair.target.reserve_connections(false, REPLY_WAIT)?;
+        self.fence = Fence::prepare(&mut self.pair.source, self.plan.pause_obstacle.is_none())?;
+        Ok(())
+    }
+
+    fn set_deadline(&mut self, deadline: Option<Instant>) {
+        self.pair.source.set_deadline(deadline);
+        self.pair.target.set_deadline(deadline);
+    }
+
+    fn with_pause(&mut self, busy_keys: Vec<BusyKey>) -> Result<(), Failure> {
+        self.prepare()?;
+        if self.plan.has_write_pause() {
+            checks::check_not_paused(&mut self.pair.source)?;
+        } else if let Some(fence) = &self.fence {
+            output::line(format!("If this program is killed now, restore the source:\n{}", fence.instructions()));
+        } else {
+            return Err(Failure::Fatal("A replica of the source does not allow CONFIG, CLIENT or ACL.".to_owned()));
+        }
+        let demotion = match Demotion::prepare(self.pair, self.plan) {
+            Err(Failure::Transient(reason)) => return Err(Failure::Transient(reason)),
+            demotion => demotion,
+        };
+        checks::check_memory(self.pair, self.plan)?;
+        let budget = Budget::measure(self.options, self.pair, self.copier, busy_keys)?;
+        budget.check()?;
+        output::line(budget.describe());
+        let states = read_states(&mut self.pair.source)?;
+        let signals = Interrupts::watch_with(&[Signal::SIGTERM, Signal::SIGHUP])
+            .map_err(|error| Failure::Fatal(format!("Cannot catch signals: {}", reason(&error))))?;
         let begun = Instant::now();
-        copier.catch_up(pair)?;
-        let round = begun.elapsed();
-        if round < Duration::from_millis(20) || round > previous / 10 * 9 {
-            return Ok(round);
+        self.set_deadline(Some(begun + budget.commit_time()));
+        if let Err(failure) = self.stop_and_copy(&budget, &signals).and_then(|()| self.commit(&states)) {
+            if !self.release(true) {
+                let advice = self.fence.as_ref().map(Fence::instructions).unwrap_or_default();
+                return Err(Failure::Fatal(format!(
+                    "{}\nThe servers that are named above may still refuse writes. Restore them:\n{advice}",
+                    failure.text()
+                )));
+            }
+            // A signal must also prevent the next attempt.
+            return check_signals(&signals).and(Err(failure));
         }
-        previous = round;
+        self.set_deadline(Some(Instant::now() + REPLY_WAIT));
+        self.remove_markers();
+        output::line(format!(
+            "The writes were paused for {} ms. The target takes writes now.",
+            begun.elapsed().as_millis()
+        ));
+        self.set_deadline(None);
+        let state = self.retire_source(demotion);
+        output::line(state);
+        Ok(())
     }
-}
 
-/// Opens new connections to the source's masters, followed by the replicas that a failover could promote.
-fn connect_all(source: &mut Deployment<'_>) -> Result<Vec<Node>, Failure> {
-    source.check_layout()?;
-    let mut nodes =
-        source.masters.iter().map(|master| source.connect(&master.endpoint)).collect::<Result<Vec<_>, _>>()?;
-    for endpoint in &source.layout.replicas {
-        match source.connect(endpoint) {
-            Ok(node) => nodes.push(node),
-            Err(failure) => output::warn(format!("{} Keep this replica from becoming a master.", failure.text())),
+    /// Stops the writes of the source's masters, and completes the copy.
+    fn stop_and_copy(&mut self, budget: &Budget, signals: &Interrupts) -> Result<(), Failure> {
+        let masters = 0..self.pair.source.masters.len();
+        match &self.fence {
+            Some(fence) if !self.plan.has_write_pause() => fence.raise(&mut self.pair.source, masters)?,
+            _ => pause(&mut self.pair.source.masters, budget.limit)?,
+        }
+        self.copier.complete(self.pair)?;
+        self.verify(&budget.keys)?;
+        check_signals(signals)?;
+        self.copier.finish(self.pair)
+    }
+
+    /// Checks the copy while the writes are stopped.
+    fn verify(&mut self, keys: &[BusyKey]) -> Result<(), Failure> {
+        let report = compare::compare_stopped(self.options, self.pair, keys)?;
+        if report.differences > 0 {
+            let findings = report.text(self.options.style.charset);
+            return Err(Failure::Fatal(format!("The copy differs from the source.\n{findings}")));
+        }
+        self.unverified = (self.unverified + report.changing + report.not_comparable).saturating_sub(keys.len());
+        checks::check_memory(self.pair, self.plan).map(drop)
+    }
+
+    /// Stops the writes for good, also on the replicas, and checks that the pause has had no gap.
+    fn commit(&mut self, before: &[ServerState]) -> Result<(), Failure> {
+        let masters = self.pair.source.masters.len();
+        let first_unfenced = if self.plan.has_write_pause() { 0 } else { masters };
+        match &self.fence {
+            Some(fence) => fence.raise(&mut self.pair.source, first_unfenced..before.len())?,
+            None => pause(self.pair.source.nodes(), LONG_PAUSE)?,
+        }
+        // This request is sent only before the deadline, so it also proves that the commit was in time.
+        if read_states(&mut self.pair.source)? != before || before[masters..].iter().any(|state| !state.is_replica) {
+            return Err(Failure::Transient(
+                "The source has failed over, or another client has lifted the pause.".to_owned(),
+            ));
+        }
+        // An old release does not show whether the pause had a gap, so copy whatever one may have let through.
+        if self.plan.is_old() {
+            self.copier.complete(self.pair)?;
+        }
+        self.pair.source.check_layout()?;
+        self.pair.target.check_layout()
+    }
+
+    /// Lifts the pause, and the fence too if `removes_fence` is set. Names each server that does not confirm that, and
+    /// returns false if there is one.
+    fn release(&mut self, removes_fence: bool) -> bool {
+        let mut sent = Vec::new();
+        // Use the same connections, so that a stalled server runs these commands after those that they undo.
+        for (at, node) in self.pair.source.nodes().enumerate() {
+            let fence = self.fence.as_ref().filter(|_| removes_fence);
+            let mut commands: Vec<Command> = fence.map(|fence| fence.undo(at).to_vec()).unwrap_or_default();
+            if self.plan.has_write_pause() {
+                commands.push(words(&[b"CLIENT", b"UNPAUSE"]));
+            }
+            node.abandon_replies();
+            node.set_deadline(Some(Instant::now() + REPLY_WAIT));
+            sent.push((fence::send(node, &commands), commands));
+        }
+        let (server, mut is_confirmed) = (self.pair.source.server, true);
+        for (node, (outcome, commands)) in self.pair.source.nodes().zip(sent) {
+            node.set_deadline(Some(Instant::now() + REPLY_WAIT));
+            let mut outcome = outcome.and_then(|()| fence::confirm(node, &commands));
+            if matches!(outcome, Err(Failure::Transient(_))) {
+                outcome = Node::open("source", server, &node.endpoint).and_then(|mut node| {
+                    node.set_deadline(Some(Instant::now() + REPLY_WAIT));
+                    fence::send(&mut node, &commands)?;
+                    fence::confirm(&mut node, &commands)
+                });
+            }
+            if let Err(failure) = outcome {
+                let advice = if self.fence.is_none() { " Run CLIENT UNPAUSE there." } else { "" };
+                output::warn(format!("{}{advice}", failure.text()));
+                is_confirmed = false;
+            }
+        }
+        is_confirmed
+    }
+
+    /// After this, no run can replace the target's data.
+    fn remove_markers(&mut self) {
+        if let Err(failure) = ownership::remove_markers(&mut self.pair.target) {
+            output::warn(format!("{} Run FUNCTION DELETE {MARKER_LIBRARY} on the target.", failure.text()));
+            self.pair.target.nodes().for_each(Node::abandon_replies);
         }
     }
-    Ok(nodes)
-}
 
-/// Sends a command to all `nodes` before it reads a reply.
-fn broadcast(nodes: &mut [Node], args: &[&[u8]]) -> Result<(), Failure> {
-    for node in nodes.iter_mut() {
-        node.queue(args);
-        node.flush()?;
-    }
-    nodes.iter_mut().try_for_each(|node| node.read().and_then(|reply| node.accept(args[0], reply)).map(drop))
-}
-
-fn pause(nodes: &mut [Node], length: Duration) -> Result<(), Failure> {
-    broadcast(nodes, &[b"CLIENT", b"PAUSE", length.as_millis().to_string().as_bytes(), b"WRITE"])
-}
-
-/// Lifts the pause through new connections, because a failure may have left replies on the old ones.
-fn unpause(source: &Deployment<'_>, nodes: &[Node]) {
-    for node in nodes {
-        if let Err(failure) = source.connect(&node.endpoint).and_then(|mut node| node.call(&[b"CLIENT", b"UNPAUSE"])) {
-            output::warn(format!("{} If its writes are still paused, run CLIENT UNPAUSE there.", failure.text()));
+    fn start_snapshots(&mut self) {
+        self.set_deadline(Some(Instant::now() + REPLY_WAIT));
+        for node in &mut self.pair.target.masters {
+            node.abandon_replies();
+            if let Err(failure) = demotion::start_snapshot(node) {
+                output::warn(format!("{}\nLet it save its data before you remove the source.", failure.text()));
+            }
         }
     }
+
+    /// Brings the source into its final state, and returns the description of that state.
+    fn retire_source(&mut self, demotion: Result<Demotion, Failure>) -> String {
+        let Err(obstacle) = demotion.and_then(|demotion| demotion.run(self.pair)) else {
+            self.is_target_saved = true;
+            self.release(true);
+            return demotion::describe_replica(&mut self.pair.source.masters[0]);
+        };
+        if let Some([host, port]) = &self.plan.rollback_address {
+            output::warn(format!(
+                "The source does not follow the target. {}\nREPLICAOF {host} {port} on the source would change that, but \
+                 deletes the source's data, including what did not move. Run it only if the target has saved its data, \
+                 and the source reaches the target at that address.",
+                obstacle.text()
+            ));
+        }
+        let source = &mut self.pair.source.masters[0];
+        source.abandon_replies();
+        let state = if let Some(fence) = &self.fence {
+            describe_fence(fence)
+        } else if self.plan.method == Method::Replication && demotion::make_read_only(source).is_ok() {
+            "The source is a replica without a master and rejects writes, until it restarts.\n\
+             To go back, run REPLICAOF NO ONE there. It will lack the target's later writes."
+                .to_owned()
+        } else {
+            return format!(
+                "The source's writes stay paused for {} hours, or until it restarts. After that it accepts writes \
+                 again, so move all clients or shut it down before then.\n\
+                 To go back, run CLIENT UNPAUSE on each server of the source. It will lack the target's later writes.",
+                LONG_PAUSE.as_secs() / 3600
+            );
+        };
+        self.release(false);
+        state
+    }
+
+    /// Like `with_pause`, but the user stops the writers.
+    fn without_pause(&mut self, obstacle: &str, busy_keys: &[BusyKey]) -> Result<(), Failure> {
+        output::warn(format!("This program cannot stop the source's writes, because {obstacle}."));
+        let quiet = loop {
+            output::partial_line("Stop all writers of the source, then type 'yes': ");
+            while !is_readable(io::stdin().as_fd(), 200) {
+                self.copier.keep_up(self.pair)?;
+                self.pair.keep_alive()?;
+            }
+            if !output::confirm("").map_err(|error| Failure::Fatal(error.text))? {
+                return Err(Failure::Fatal("The writers were not confirmed to be stopped.".to_owned()));
+            }
+            let before = write_digests(&mut self.pair.source)?;
+            thread::sleep(QUIET_TIME);
+            self.copier.complete(self.pair)?;
+            if write_digests(&mut self.pair.source)? == before {
+                break before;
+            }
+            output::warn("The source is still running write commands.");
+        };
+        self.verify(busy_keys)?;
+        self.prepare()?;
+        self.copier.finish(self.pair)?;
+        let source = &mut self.pair.source;
+        let servers = 0..source.nodes().count();
+        let raised = self.fence.as_ref().map_or(Ok(()), |fence| fence.raise(source, servers));
+        let still_writable = "The source still accepts writes, which the target will not receive. Keep its writers \
+            stopped.\nTo go back, point the clients at the source. It will lack the target's later writes.";
+        let state = self.fence.as_ref().map_or_else(|| still_writable.to_owned(), describe_fence);
+        match raised.and_then(|()| write_digests(source)) {
+            Ok(now) if now == quiet => {}
+            Ok(_) => return Err(Failure::Fatal(format!("The source has run a write after the last copy.\n{state}"))),
+            Err(failure) => return Err(Failure::Fatal(format!("{}\n{state}", failure.text()))),
+        }
+        self.remove_markers();
+        output::line(state);
+        if self.plan.is_old() {
+            output::warn("Scripts can still write to the source. Keep its writers stopped.");
+        }
+        Ok(())
+    }
+}
+
+fn describe_fence(fence: &Fence) -> String {
+    let (state, instructions) = (fence.state(), fence.instructions());
+    format!("{state}\nTo go back, run these commands. The source will lack the target's later writes.\n{instructions}")
+}
+
+fn pause<'a>(nodes: impl IntoIterator<Item = &'a mut Node>, length: Duration) -> Result<(), Failure> {
+    broadcast(nodes, &[b"CLIENT", b"PAUSE", length.as_millis().to_string().as_bytes(), b"WRITE"]).map(drop)
+}
+
+fn read_states(source: &mut Deployment<'_>) -> Result<Vec<ServerState>, Failure> {
+    let state = |info: Info| ServerState {
+        is_replica: info.is_replica(),
+        unpause_calls: info.counts("cmdstat_client|unpause").map(|(_, calls)| calls).sum(),
+    };
+    Ok(broadcast(source.nodes(), &[b"INFO", b"all"])?.iter().map(Info::parse).map(state).collect())
+}
+
+fn write_digests(source: &mut Deployment<'_>) -> Result<Vec<String>, Failure> {
+    Ok(source.infos("all")?.iter().map(ownership::write_digest).collect())
 }
 
 fn is_readable(fd: BorrowedFd<'_>, wait_ms: u8) -> bool {
     poll(&mut [PollFd::new(fd, PollFlags::POLLIN)], PollTimeout::from(wait_ms)).is_ok_and(|ready| ready > 0)
 }
 
-fn with_pause(pair: &mut Pair<'_>, copier: &mut dyn Copier, plan: &Plan) -> Result<(), Failure> {
-    let mut nodes = connect_all(&mut pair.source)?;
-    let demotion_address = find_demotion_address(pair, plan)?;
-    checks::check_not_paused(&mut pair.source)?;
-    let lag = reduce_lag(pair, copier)?;
-    checks::check_memory(pair, plan)?;
-    let limit = PAUSE_BASE + 4 * lag;
-    output::line(format!(
-        "The lag is {} ms. Pausing the source's writes for at most {} s.",
-        lag.as_millis(),
-        limit.as_secs()
-    ));
-    let signals = Interrupts::watch_with(&[Signal::SIGTERM, Signal::SIGHUP])
-        .map_err(|error| Failure::Fatal(format!("Cannot catch signals: {}", reason(&error))))?;
-    let begun = Instant::now();
-    pair.target.masters.iter_mut().for_each(|node| node.set_deadline(Some(begun + limit)));
-    if let Err(failure) = commit(pair, copier, plan, &mut nodes, limit, &signals) {
-        unpause(&pair.source, &nodes);
-        // A signal must also prevent the next attempt.
-        return check_signals(&signals).and(Err(failure));
-    }
-    pair.target.masters.iter_mut().for_each(|node| node.set_deadline(None));
-    let login = &pair.target.server.login;
-    let is_demoted = demotion_address.is_some_and(|address| demote(&mut nodes[0], &address, login).unwrap_or(false));
-    let rejecting = if is_demoted { Some(String::new()) } else { reject_writes(&mut nodes) };
-    let state = match rejecting {
-        Some(state) => {
-            unpause(&pair.source, &nodes);
-            let paused_ms = begun.elapsed().as_millis();
-            let state = if is_demoted { describe_replica(&mut nodes[0]) } else { state };
-            format!("The writes were paused for {paused_ms} ms.\n{state}")
-        }
-        None => format!(
-            "The source's writes stay paused for {} hours, or until it restarts. After that it accepts writes again, \
-             so move all clients or shut it down before then.\n\
-             To go back, run CLIENT UNPAUSE on each server of the source. It will lack the target's later writes.",
-            LONG_PAUSE.as_secs() / 3600
-        ),
-    };
-    if let Some([host, port]) = plan.rollback_address.as_ref().filter(|_| !is_demoted) {
-        output::warn(format!(
-            "The source does not follow the target. REPLICAOF {host} {port} on the source would change that, but deletes \
-             the source's data, including what did not move. Run it only if the target has saved its data, and the source \
-             reaches the target at that address."
-        ));
-    }
-    complete(pair, plan, &state);
-    Ok(())
-}
-
-/// Returns the target's address if the source can safely become its replica, which replaces the source's data. Only
-/// replication has copied all of it, and only the source's own list of replicas shows where the address leads from there.
-fn find_demotion_address(pair: &mut Pair<'_>, plan: &Plan) -> Result<Option<Address>, Failure> {
-    let is_candidate = plan.master_address.is_some() && plan.rollback_address.is_some() && !plan.loses_persistence;
-    let address = match pair.target.masters[0].session.resolved_addr() {
-        ResolvedAddr::Tcp { address, .. } if is_candidate => *address,
-        _ => return Ok(None),
-    };
-    let replicas = text_of(&pair.source.masters[0].call(&[b"INFO", b"replication"])?);
-    let is_listed = replicas.contains(&format!(":ip={},port={},", address.ip(), address.port()));
-    Ok(is_listed.then(|| [address.ip().to_string(), address.port().to_string()]))
-}
-
 fn check_signals(signals: &Interrupts) -> Result<(), Failure> {
     if is_readable(signals.as_fd(), 0) { Err(Failure::Fatal("Interrupted.".to_owned())) } else { Ok(()) }
-}
-
-/// Pauses the source, completes the copy, and extends the pause.
-fn commit(
-    pair: &mut Pair<'_>,
-    copier: &mut dyn Copier,
-    plan: &Plan,
-    nodes: &mut [Node],
-    limit: Duration,
-    signals: &Interrupts,
-) -> Result<(), Failure> {
-    // Returns the role of each node, and how often a client has lifted a pause.
-    let read_states = |nodes: &mut [Node]| {
-        let state =
-            |info: Info| (info.is_replica(), info.counts("cmdstat_client|unpause").next().map(|(_, calls)| calls));
-        nodes.iter_mut().map(|node| node.info("everything").map(state)).collect::<Result<Vec<_>, _>>()
-    };
-    let (masters, before) = (pair.source.masters.len(), read_states(nodes)?);
-    let begun = Instant::now();
-    pause(&mut nodes[..masters], limit)?;
-    copier.catch_up(pair)?;
-    checks::check_memory(pair, plan)?;
-    check_signals(signals)?;
-    let check_time = || match begun.elapsed() < limit.mul_f64(0.9) {
-        true => Ok(()),
-        false => Err(Failure::Fatal("The last changes took too long to copy, so the pause may have ended.".to_owned())),
-    };
-    check_time()?;
-    copier.finish(pair)?;
-    pause(nodes, LONG_PAUSE)?;
-    check_time()?;
-    let is_promoted = before[masters..].iter().any(|(is_replica, _)| !is_replica);
-    if is_promoted || read_states(nodes)? != before {
-        return Err(Failure::Transient(
-            "The source has failed over, or another client has lifted the pause.".to_owned(),
-        ));
-    }
-    pair.source.check_layout()?;
-    pair.target.check_layout()
-}
-
-/// Makes the source a replica of the target. Returns false if it may still accept writes.
-fn demote(source: &mut Node, [host, port]: &Address, login: &Login) -> Result<bool, Failure> {
-    if !checks::permits(source, &[b"REPLICAOF", b"NO", b"ONE"])? {
-        return Ok(false);
-    }
-    // Without CONFIG SET the link may stay down, but the source rejects writes all the same.
-    if checks::permits(source, &[b"CONFIG", b"SET", b"masterauth", b""])? {
-        replication::set_master_login(source, login)?;
-        source.call(&[b"CONFIG", b"SET", b"replica-read-only", b"yes"])?;
-    }
-    source.call(&[b"REPLICAOF", host.as_bytes(), port.as_bytes()])?;
-    Ok(source.info("replication")?.number("slave_read_only") == 1)
-}
-
-fn describe_replica(source: &mut Node) -> String {
-    let begun = Instant::now();
-    let link = loop {
-        match source.info("replication") {
-            Ok(info) if info.text("master_link_status") == "up" => break "up",
-            Ok(_) if begun.elapsed() < LINK_WAIT => thread::sleep(Duration::from_millis(10)),
-            _ => break "not up yet",
-        }
-    };
-    format!(
-        "The source is a replica of the target and rejects writes, until it restarts. Its link is {link}.\n\
-         To go back, wait until the source shows master_link_status:up, and run FAILOVER on the target, whose \
-         masteruser and masterauth must be valid for the source. If the link stays down, run REPLICAOF NO ONE on the \
-         source, which then lacks the target's later writes."
-    )
-}
-
-/// Makes all `nodes` reject writes. Returns the description of that state, or `None` if one of them does not allow it.
-fn reject_writes(nodes: &mut [Node]) -> Option<String> {
-    let mut values = Vec::new();
-    for node in nodes.iter_mut() {
-        // With a maximum lag of 0, the number of replicas is not checked.
-        let lag = checks::config(node, "min-replicas-max-lag").ok()??;
-        let is_permitted = checks::permits(node, &[b"CONFIG", b"SET", b"min-replicas-to-write", b"0"]).ok()?;
-        if lag == b"0" || !is_permitted {
-            return None;
-        }
-        let reply = node.call(&[b"CONFIG", b"GET", b"min-replicas-to-write"]).ok()?;
-        values.push(format!(
-            "  {}: CONFIG SET min-replicas-to-write {}",
-            node.endpoint,
-            text_of(reply.elements().get(1)?)
-        ));
-    }
-    broadcast(nodes, &[b"CONFIG", b"SET", b"min-replicas-to-write", UNREACHABLE_REPLICAS]).ok()?;
-    Some(format!(
-        "The source rejects writes with NOREPLICAS, until it restarts.\n\
-         To go back, run these commands. The source will lack the target's later writes.\n{}",
-        values.join("\n")
-    ))
-}
-
-/// Like `with_pause`, but the user stops the writers.
-fn without_pause(pair: &mut Pair<'_>, copier: &mut dyn Copier, plan: &Plan, obstacle: &str) -> Result<(), Failure> {
-    let digests = |source: &mut Deployment<'_>| -> Result<Vec<String>, Failure> {
-        Ok(source.infos("everything")?.iter().map(ownership::write_digest).collect())
-    };
-    output::warn(format!("This program cannot stop the source's writes, because {obstacle}."));
-    let quiet = loop {
-        output::partial_line("Stop all writers of the source, then type 'yes': ");
-        while !is_readable(io::stdin().as_fd(), 200) {
-            copier.keep_up(pair)?;
-            // Keep the connections from becoming idle.
-            pair.source.infos("server")?;
-            pair.target.infos("server")?;
-        }
-        if !output::confirm("").map_err(|error| Failure::Fatal(error.text))? {
-            return Err(Failure::Fatal("The writers were not confirmed to be stopped.".to_owned()));
-        }
-        let before = digests(&mut pair.source)?;
-        thread::sleep(QUIET_TIME);
-        copier.catch_up(pair)?;
-        if digests(&mut pair.source)? == before {
-            break before;
-        }
-        output::warn("The source is still running write commands.");
-    };
-    checks::check_memory(pair, plan)?;
-    pair.target.check_layout()?;
-    let mut nodes = connect_all(&mut pair.source)?;
-    copier.finish(pair)?;
-    let still_writable = "The source still accepts writes, which the target will not receive. Keep its writers \
-        stopped.\nTo go back, point the clients at the source. It will lack the target's later writes.";
-    let state = reject_writes(&mut nodes).unwrap_or_else(|| still_writable.to_owned());
-    match digests(&mut pair.source) {
-        Ok(now) if now == quiet => complete(pair, plan, &state),
-        outcome => {
-            let reason =
-                outcome.as_ref().map_or_else(Failure::text, |_| "The source has run a write after the last copy.");
-            return Err(Failure::Fatal(format!("{reason}\n{state}")));
-        }
-    }
-    Ok(())
 }

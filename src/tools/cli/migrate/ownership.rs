@@ -1,8 +1,8 @@
 //! Decides whether the target's data is an earlier copy of the same source, which a migration may replace.
 //!
 //! A copy carries a marker: a function library that names the source, and records how often the target has run each
-//! write command. A migration writes keys only with RESTORE-ASKING, which ordinary clients do not use, so any other
-//! count that has changed proves that another client has written.
+//! write command. A migration writes keys only with RESTORE-ASKING and REPLAY, which ordinary clients do not use, so
+//! any other count that has changed proves that another client has written.
 //!
 //! Invariants: in doubt, such as after a restart of the target, the data counts as another client's.
 //!
@@ -25,7 +25,7 @@ const CLIENT_NAME_PREFIX: &str = "redis-cli-migration-";
 /// migration sends to the target. `info` must have the sections `server` and `commandstats`.
 pub fn write_digest(info: &Info) -> String {
     let is_own = |name: &str| {
-        ["restore-asking", "ft.create", "ft.dropindex"].contains(&name)
+        ["restore-asking", "replay", "ft.create", "ft.dropindex"].contains(&name)
             || ["function|", "ft.syn", "_ft.", "ft._"].iter().any(|prefix| name.starts_with(prefix))
     };
     let is_write = |name: &str| specs::all().any(|spec| spec.name == name && spec.flags.has(Flags::WRITE));
@@ -86,7 +86,7 @@ fn find_doubt(marker: Option<&str>, info: &Info, sources: &[Info]) -> Option<&'s
 /// Fails unless each master of the target is empty or holds only a copy of `sources`.
 pub fn check_keys(target: &mut Deployment<'_>, sources: &[Info]) -> Result<(), Failure> {
     for node in &mut target.masters {
-        let (marker, info) = (read_marker(node)?, node.info("everything")?);
+        let (marker, info) = (read_marker(node)?, node.info("all")?);
         let keys: u64 = info.databases().map(|(_, keys)| keys).sum();
         if let Some(doubt) = find_doubt(marker.as_deref(), &info, sources).filter(|_| keys > 0) {
             return Err(Failure::Fatal(format!(

@@ -7,12 +7,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::checks::Address;
-use super::{Copier, ownership};
+use super::{Copier, target};
 use crate::tools::cli::compare::Follower;
 use crate::tools::cli::deployment::{Failure, Node, Pair};
 use crate::tools::cli::progress::Progress;
-use crate::tools::connection::Login;
+use crate::tools::connection::{Endpoint, Login};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Replication is given up after the link has shown an error at this many polls.
@@ -26,12 +25,15 @@ pub struct Replica;
 
 impl Replica {
     /// Makes the target a replica of the source, and waits for the end of the full sync.
-    pub fn start(pair: &mut Pair<'_>, [host, port]: &Address) -> Result<Replica, Failure> {
+    pub fn start(pair: &mut Pair<'_>) -> Result<Replica, Failure> {
         let mut progress = Progress::new(pair.source.databases()?.values().sum());
         let (source, target) = (&mut pair.source.masters[0], &mut pair.target.masters[0]);
+        let Endpoint::Tcp { host, port } = source.endpoint.clone() else {
+            return Err(Failure::Unsuitable("The target cannot replicate through a Unix socket.".to_owned()));
+        };
         let earlier_syncs = source.info("stats")?.number("sync_full");
         set_master_login(target, &pair.source.server.login)?;
-        target.call(&[b"REPLICAOF", host.as_bytes(), port.as_bytes()])?;
+        target.call(&[b"REPLICAOF", host.as_bytes(), port.to_string().as_bytes()])?;
         let mut errors = 0;
         loop {
             let info = target.info("default")?;
@@ -64,10 +66,6 @@ pub fn set_master_login(node: &mut Node, login: &Login) -> Result<(), Failure> {
 }
 
 impl Follower for Replica {
-    fn keep_up(&mut self, _: &mut Pair<'_>) -> Result<(), Failure> {
-        Ok(())
-    }
-
     fn catch_up(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
         let source = pair.source.masters[0].info("replication")?;
         let (mut last_offset, mut last_advance) = (0, Instant::now());
@@ -92,6 +90,7 @@ impl Follower for Replica {
             if offset != last_offset {
                 (last_offset, last_advance) = (offset, Instant::now());
             }
+            pair.keep_alive()?;
             thread::sleep(Duration::from_millis(1));
         }
     }
@@ -100,14 +99,6 @@ impl Follower for Replica {
 impl Copier for Replica {
     fn finish(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
         let sources = pair.source.infos("default")?;
-        let target = &mut pair.target.masters[0];
-        let info = target.info("everything")?;
-        // Send both commands at once, so that the target is a replica or has the marker whenever this program ends.
-        target.queue(&[b"REPLICAOF", b"NO", b"ONE"]);
-        let promoted =
-            target.try_call(&[b"FUNCTION", b"LOAD", b"REPLACE", ownership::marker(&sources, &info).as_bytes()])?;
-        let marked = target.read()?;
-        target.accept(b"REPLICAOF", promoted)?;
-        target.accept(b"FUNCTION", marked).map(drop)
+        target::promote(&mut pair.target.masters[0], &sources)
     }
 }

@@ -10,14 +10,16 @@ use std::time::{Duration, Instant};
 
 use twox_hash::XxHash3_64;
 
+use super::Copier;
 use super::checks::{self, MEMORY_MARGIN, Plan};
 use super::feed::Feed;
-use super::{Copier, ownership};
+use super::target::{ClearedTarget, copy_definitions};
 use crate::base::hash::HashSeed;
 use crate::rdb::{self, ValueOwned, View};
 use crate::tools::cli::compare::Follower;
-use crate::tools::cli::definitions::{Class, Definitions};
-use crate::tools::cli::deployment::{BATCH_KEYS, Failure, Info, Node, Pair, estimated_bytes, pipelines};
+use crate::tools::cli::deployment::{
+    BATCH_KEYS, Deployment, Failure, Info, Kind, PIPELINE_BYTES, Pair, estimated_bytes, pipelines,
+};
 use crate::tools::cli::escape::Charset;
 use crate::tools::cli::options::Options;
 use crate::tools::cli::progress::Progress;
@@ -30,6 +32,17 @@ const FEED_INTERVAL: Duration = Duration::from_millis(50);
 /// An expire time in the past. RESTORE with it deletes the key.
 const EXPIRED: i64 = 1;
 
+/// The shortest time between two copies of a large key. It doubles with each copy.
+const LARGE_KEY_DELAY: Duration = Duration::from_secs(2);
+
+/// Limits how often a large key is dumped, which blocks the source.
+struct Backoff {
+    copied: Instant,
+    delay: Duration,
+    /// Whether the key has changed since it was copied.
+    is_stale: bool,
+}
+
 /// A key that is about to be dumped.
 struct Item<'a> {
     key: &'a [u8],
@@ -39,14 +52,14 @@ struct Item<'a> {
 
 /// The length and the hash of the payload from which the target's copy of a stream was restored.
 #[derive(Clone, Copy, PartialEq)]
-struct StreamCopy {
+struct CopiedStream {
     bytes: u64,
     digest: u64,
 }
 
-impl StreamCopy {
-    fn of(payload: &[u8]) -> StreamCopy {
-        StreamCopy { bytes: payload.len() as u64, digest: XxHash3_64::oneshot(payload) }
+impl CopiedStream {
+    fn of(payload: &[u8]) -> CopiedStream {
+        CopiedStream { bytes: payload.len() as u64, digest: XxHash3_64::oneshot(payload) }
     }
 }
 
@@ -57,10 +70,12 @@ pub struct ScanCopy<'a> {
     /// Each database in which the source has had keys. An invalidation does not name one.
     databases: BTreeSet<u64>,
     /// The streams of each database. Commands for consumer groups send no invalidation.
-    streams: BTreeMap<u64, HashMap<Vec<u8>, StreamCopy>>,
+    streams: BTreeMap<u64, HashMap<Vec<u8>, CopiedStream>>,
     /// The INFO of the masters when the copy began.
     sources: Vec<Info>,
-    targets: Vec<Info>,
+    target: ClearedTarget,
+    /// The keys that are larger than a pipeline, by name.
+    large_keys: HashMap<Vec<u8>, Backoff>,
     /// How many bytes each master of the source had free at the last reading of the feeds.
     free_memory: Vec<u64>,
     next_reading: Instant,
@@ -72,14 +87,15 @@ impl<'a> ScanCopy<'a> {
     /// Replaces the target's data with the source's. The checks must have shown that it may be replaced.
     pub fn start(options: &Options, pair: &mut Pair<'_>, plan: &'a Plan) -> Result<ScanCopy<'a>, Failure> {
         let feeds = Feed::open_all(&pair.source)?;
-        let sources = pair.source.infos("everything")?;
+        let sources = pair.source.infos("all")?;
         let mut copy = ScanCopy {
             plan,
             allow_eviction: options.source.allow_eviction,
             feeds,
             databases: BTreeSet::new(),
             streams: BTreeMap::new(),
-            targets: clear_target(pair, &sources)?,
+            target: ClearedTarget::clear(pair, &sources)?,
+            large_keys: HashMap::new(),
             free_memory: sources.iter().map(checks::free_memory).collect(),
             sources,
             next_reading: Instant::now(),
@@ -100,13 +116,13 @@ impl<'a> ScanCopy<'a> {
         Ok(copy)
     }
 
-    /// Copies the keys that the feeds have named.
-    fn copy_changes(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
+    /// Copies the keys that the feeds have named. If `may_defer` is set, a large key waits for its backoff.
+    fn copy_changes(&mut self, pair: &mut Pair<'_>, may_defer: bool) -> Result<(), Failure> {
         let (begun, mut names) = (Instant::now(), Vec::new());
         for feed in &self.feeds {
             names.extend(feed.take_names()?);
         }
-        for (at, info) in pair.source.infos("everything")?.iter().enumerate() {
+        for (at, info) in pair.source.infos("all")?.iter().enumerate() {
             // Redis and Valkey send no invalidation for SWAPDB. A master that became a replica loads data without any.
             let swaps = |info: &Info| info.counts("cmdstat_swapdb").map(|(_, calls)| calls).sum::<u64>();
             if swaps(info) != swaps(&self.sources[at]) || info.is_replica() {
@@ -116,8 +132,26 @@ impl<'a> ScanCopy<'a> {
             self.free_memory[at] = checks::free_memory(info);
             self.require_memory(pair, at, MEMORY_MARGIN / 2)?;
         }
+        names.retain(|name| {
+            let Some(backoff) = self.large_keys.get_mut(name) else { return true };
+            backoff.is_stale = true;
+            false
+        });
+        for (name, backoff) in self.large_keys.iter_mut().filter(|(_, backoff)| backoff.is_stale) {
+            if !may_defer || backoff.copied.elapsed() >= backoff.delay {
+                *backoff = Backoff { copied: Instant::now(), delay: backoff.delay.saturating_mul(2), is_stale: false };
+                names.push(name.clone());
+            }
+        }
         for db in self.databases.clone() {
-            names.chunks(BATCH_KEYS).try_for_each(|keys| self.copy_keys(pair, db, keys))?;
+            for keys in names.chunks(BATCH_KEYS) {
+                if self.databases.len() == 1
+                    || may_have_any(&mut pair.target, db, keys)?
+                    || may_have_any(&mut pair.source, db, keys)?
+                {
+                    self.copy_keys(pair, db, keys)?;
+                }
+            }
         }
         // Leave at least half of the time to the scan.
         (self.lag, self.next_reading) = (names.len(), Instant::now() + FEED_INTERVAL.max(begun.elapsed()));
@@ -151,6 +185,10 @@ impl<'a> ScanCopy<'a> {
     fn transfer(&mut self, pair: &mut Pair<'_>, db: u64, items: &[Item<'_>]) -> Result<(), Failure> {
         for Item { key, bytes, .. } in items {
             self.require_memory(pair, pair.source.master_of(key), *bytes)?;
+            if *bytes > PIPELINE_BYTES {
+                let first = Backoff { copied: Instant::now(), delay: LARGE_KEY_DELAY, is_stale: false };
+                self.large_keys.entry(key.to_vec()).or_insert(first);
+            }
             pair.source.queue(key, &[b"DUMP", key]);
             pair.source.queue(key, &[b"PEXPIRETIME", key]);
         }
@@ -166,12 +204,13 @@ impl<'a> ScanCopy<'a> {
                 _ => (placeholder.as_slice(), EXPIRED),
             };
             if *is_stream && expire_time != EXPIRED {
-                streams.insert(key.to_vec(), StreamCopy::of(payload));
+                streams.insert(key.to_vec(), CopiedStream::of(payload));
             } else {
                 streams.remove(*key);
             }
             let (shifted, time) = (shift_field_expiry(payload, shift), expire_time.to_string());
             let payload = shifted.as_deref().unwrap_or(payload);
+            self.target.check_size(key, payload)?;
             pair.target.queue(key, &[b"RESTORE-ASKING", key, time.as_bytes(), payload, b"REPLACE", b"ABSTTL"]);
         }
         let mut replies = items.iter().zip(pair.target.exchange()?);
@@ -184,9 +223,10 @@ impl<'a> ScanCopy<'a> {
             let (streams, mut changed) = (self.streams.get(&db).into_iter().flatten().collect::<Vec<_>>(), Vec::new());
             pair.source.select(db)?;
             for streams in pipelines(&streams, |(_, copy)| copy.bytes) {
+                pair.target.keep_alive()?;
                 streams.iter().for_each(|(key, _)| pair.source.queue(key, &[b"DUMP", key]));
                 for ((key, copy), reply) in streams.iter().zip(pair.source.exchange()?) {
-                    if reply.text().map(StreamCopy::of) != Some(**copy) {
+                    if reply.text().map(CopiedStream::of) != Some(**copy) {
                         changed.push(key.to_vec());
                     }
                 }
@@ -199,88 +239,46 @@ impl<'a> ScanCopy<'a> {
 
 impl Follower for ScanCopy<'_> {
     fn keep_up(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
-        if Instant::now() < self.next_reading { Ok(()) } else { self.copy_changes(pair) }
+        if Instant::now() < self.next_reading { Ok(()) } else { self.copy_changes(pair, true) }
     }
 
     fn catch_up(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
         copy_definitions(pair)?;
         self.copy_streams(pair)?;
-        self.copy_changes(pair)
+        self.copy_changes(pair, true)
+    }
+
+    fn is_changing(&self, key: &[u8]) -> bool {
+        self.large_keys.get(key).is_some_and(|backoff| backoff.is_stale)
     }
 }
 
 impl Copier for ScanCopy<'_> {
-    fn finish(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
-        for (node, before) in pair.target.masters.iter_mut().zip(&self.targets) {
-            let now = node.info("everything")?;
-            if now.number("evicted_keys") != before.number("evicted_keys") {
-                return Err(Failure::Fatal(format!("Raise the maxmemory of {}, which has evicted keys.", node.name)));
-            }
-            if ownership::write_digest(&now) != ownership::write_digest(before) {
-                return Err(Failure::Fatal(format!("Another client has written to {}.", node.name)));
-            }
-        }
-        Ok(())
+    fn complete(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
+        copy_definitions(pair)?;
+        self.copy_streams(pair)?;
+        self.copy_changes(pair, false)
     }
+
+    fn finish(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
+        self.target.check_untouched(&mut pair.target)
+    }
+}
+
+/// Returns false if one command shows that none of `keys` exists in the database `db`.
+fn may_have_any(side: &mut Deployment<'_>, db: u64, keys: &[Vec<u8>]) -> Result<bool, Failure> {
+    if side.kind == Kind::Cluster {
+        return Ok(true);
+    }
+    side.select(db)?;
+    let mut args: Vec<&[u8]> = vec![b"EXISTS"];
+    args.extend(keys.iter().map(Vec::as_slice));
+    Ok(side.masters[0].try_call(&args)?.int() != Some(0))
 }
 
 fn check_key_reply(action: &str, key: &[u8], reply: &Reply) -> Result<(), Failure> {
     let Some(text) = reply.error() else { return Ok(()) };
     Err(Failure::Fatal(format!("Cannot {action} the key {}: {}", Charset::Ascii.quoted(key), printable(text))))
-}
-
-/// Makes each master of the target an empty master with a marker, and returns its INFO at that moment.
-fn clear_target(pair: &mut Pair<'_>, sources: &[Info]) -> Result<Vec<Info>, Failure> {
-    if pair.target.masters[0].info("replication")?.is_replica() {
-        // Send both commands at once, so that no master is left with an unmarked copy.
-        let node = &mut pair.target.masters[0];
-        node.queue(&[b"REPLICAOF", b"NO", b"ONE"]);
-        let promoted = node.try_call(&[b"FLUSHALL"])?;
-        node.read()?;
-        node.accept(b"REPLICAOF", promoted)?;
-    }
-    // The checks may have been a while ago.
-    ownership::check_keys(&mut pair.target, sources)?;
-    let clear = |node: &mut Node| {
-        if node.info("keyspace")?.databases().next().is_some() {
-            node.call(&[b"FLUSHALL", b"SYNC"])?;
-        }
-        let info = node.info("everything")?;
-        if info.databases().next().is_some() {
-            return Err(Failure::Fatal(format!("Another client has written to {}.", node.name)));
-        }
-        node.call(&[b"FUNCTION", b"LOAD", b"REPLACE", ownership::marker(sources, &info).as_bytes()])?;
-        Ok(info)
-    };
-    pair.target.masters.iter_mut().map(clear).collect()
-}
-
-/// Gives each master of the target the libraries and indexes of the source.
-fn copy_definitions(pair: &mut Pair<'_>) -> Result<(), Failure> {
-    let source = Definitions::union(&Definitions::of_masters(&mut pair.source)?);
-    pair.target.select(0)?;
-    for node in &mut pair.target.masters {
-        let target = Definitions::read(node)?;
-        for (id @ (class, name), commands) in &target.commands {
-            if source.commands.get(id) != Some(commands) && !source.unreadable.contains_key(class) {
-                // An error means that the change has already spread from another master.
-                match class {
-                    Class::Library => node.try_call(&[b"FUNCTION", b"DELETE", name])?,
-                    Class::Index => node.try_call(&[b"FT.DROPINDEX", name])?,
-                };
-            }
-        }
-        for (id, commands) in source.commands.iter().filter(|(id, new)| target.commands.get(*id) != Some(*new)) {
-            for command in commands {
-                let reply = node.try_call(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
-                if let Some(text) = reply.error().filter(|text| !text.ends_with(b"Index already exists")) {
-                    let (class, name) = (id.0.name(), Charset::Ascii.quoted(&id.1));
-                    return Err(Failure::Fatal(format!("Cannot create the {class} {name}: {}", printable(text))));
-                }
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Returns the payload of a hash with `shift` added to the expire times of its fields, which are absolute. Returns

@@ -1,0 +1,151 @@
+//! Prepares a target to which this program writes the data itself, and checks afterwards that no other client has.
+//!
+//! Invariants: a master of the target that holds a copy has the marker, whenever this program ends.
+//!
+//! Counterpart in C Redis: none.
+
+use super::ownership;
+use crate::tools::cli::definitions::{Class, Definitions};
+use crate::tools::cli::deployment::{BATCH_KEYS, Deployment, Failure, Info, Node, Pair, bytes_of};
+use crate::tools::cli::escape::Charset;
+use crate::tools::cli::reply::Reply;
+use crate::tools::printable;
+
+pub struct ClearedTarget {
+    /// The INFO of each master while it was empty.
+    infos: Vec<Info>,
+    /// The largest argument that all masters accept, and the directive that limits it.
+    size_limit: (u64, &'static str),
+}
+
+impl ClearedTarget {
+    /// Makes each master of the target an empty master with a marker.
+    pub fn clear(pair: &mut Pair<'_>, sources: &[Info]) -> Result<ClearedTarget, Failure> {
+        if pair.target.masters[0].info("replication")?.is_replica() {
+            promote(&mut pair.target.masters[0], sources)?;
+        }
+        // The checks may have been a while ago.
+        ownership::check_keys(&mut pair.target, sources)?;
+        let mut cleared = ClearedTarget { infos: Vec::new(), size_limit: (u64::MAX, "") };
+        for at in 0..pair.target.masters.len() {
+            let node = &mut pair.target.masters[at];
+            let has_keys = node.info("keyspace")?.databases().next().is_some();
+            if has_keys && node.try_call(&[b"FLUSHALL", b"SYNC"])?.error().is_some() {
+                delete_keys(pair, at, None, None)?;
+            }
+            let node = &mut pair.target.masters[at];
+            let info = node.info("all")?;
+            if info.databases().next().is_some() {
+                return Err(Failure::Fatal(format!("Another client has written to {}.", node.name)));
+            }
+            node.call(&[b"FUNCTION", b"LOAD", b"REPLACE", ownership::marker(sources, &info).as_bytes()])?;
+            cleared.infos.push(info);
+            for directive in ["proto-max-bulk-len", "client-query-buffer-limit"] {
+                let limit = node.config_number(directive)?.unwrap_or(u64::MAX);
+                cleared.size_limit = cleared.size_limit.min((limit, directive));
+            }
+        }
+        Ok(cleared)
+    }
+
+    /// Fails if the target would close the connection because of the size of `payload`.
+    pub fn check_size(&self, key: &[u8], payload: &[u8]) -> Result<(), Failure> {
+        let (limit, directive) = self.size_limit;
+        if payload.len() as u64 <= limit {
+            return Ok(());
+        }
+        Err(Failure::Fatal(format!(
+            "The key {} takes {} bytes. Raise the target's {directive}, which is {limit}.",
+            Charset::Ascii.quoted(key),
+            payload.len()
+        )))
+    }
+
+    /// Fails if the target has evicted a key or run another client's write since it was cleared.
+    pub fn check_untouched(&self, target: &mut Deployment<'_>) -> Result<(), Failure> {
+        for (at, now) in target.infos("all")?.iter().enumerate() {
+            let (name, before) = (&target.masters[at].name, &self.infos[at]);
+            if now.number("evicted_keys") != before.number("evicted_keys") {
+                return Err(Failure::Fatal(format!("Raise the maxmemory of {name}, which has evicted keys.")));
+            }
+            if ownership::write_digest(now) != ownership::write_digest(before) {
+                return Err(Failure::Fatal(format!("Another client has written to {name}.")));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Makes a replica of the source a master with a marker.
+pub fn promote(node: &mut Node, sources: &[Info]) -> Result<(), Failure> {
+    let marker = ownership::marker(sources, &node.info("all")?);
+    // Send both commands at once, because this program may be killed between two writes.
+    node.queue(&[b"REPLICAOF", b"NO", b"ONE"]);
+    let promoted = node.try_call(&[b"FUNCTION", b"LOAD", b"REPLACE", marker.as_bytes()])?;
+    let marked = node.read()?;
+    node.accept(b"REPLICAOF", promoted)?;
+    node.accept(b"FUNCTION", marked).map(drop)
+}
+
+/// Deletes keys of the target's master `at`, including expired ones. `only_db` limits that to one database, and
+/// `only_from` to the slots of one master of the source.
+pub fn delete_keys(
+    pair: &mut Pair<'_>,
+    at: usize,
+    only_db: Option<u64>,
+    only_from: Option<usize>,
+) -> Result<(), Failure> {
+    // REPLAY suspends expiry until its connection closes.
+    let mut node = pair.target.connect(&pair.target.masters[at].endpoint)?;
+    node.set_deadline(pair.target.masters[at].deadline());
+    let count = BATCH_KEYS.to_string();
+    for (db, _) in node.info("keyspace")?.databases().filter(|(db, _)| only_db.is_none_or(|only| only == *db)) {
+        node.call(&[b"SELECT", db.to_string().as_bytes()])?;
+        let mut cursor = Some(b"0".to_vec());
+        while let Some(position) = cursor {
+            let reply = node.call(&[b"REPLAY", b"0", b"SCAN", &position, b"COUNT", count.as_bytes()])?;
+            let [next, page] = reply.elements() else {
+                return Err(Failure::Fatal(format!("Unexpected reply to SCAN from {}.", node.name)));
+            };
+            let mut keys: Vec<&[u8]> = page.elements().iter().filter_map(Reply::text).collect();
+            keys.retain(|key| only_from.is_none_or(|from| pair.source.master_of(key) == from));
+            keys.iter().for_each(|key| node.queue(&[b"REPLAY", b"0", b"DEL", key]));
+            node.flush()?;
+            for _ in keys {
+                let deleted = node.read()?;
+                node.accept(b"DEL", deleted)?;
+            }
+            pair.keep_alive()?;
+            cursor = Some(bytes_of(next)).filter(|next| next != b"0");
+        }
+    }
+    Ok(())
+}
+
+/// Gives each master of the target the libraries and indexes of the source.
+pub fn copy_definitions(pair: &mut Pair<'_>) -> Result<(), Failure> {
+    let source = Definitions::union(&Definitions::of_masters(&mut pair.source)?);
+    pair.target.select(0)?;
+    for node in &mut pair.target.masters {
+        let target = Definitions::read(node)?;
+        for (id @ (class, name), commands) in &target.commands {
+            if source.commands.get(id) != Some(commands) && !source.unreadable.contains_key(class) {
+                // An error means that the change has already spread from another master.
+                match class {
+                    Class::Library => node.try_call(&[b"FUNCTION", b"DELETE", name])?,
+                    Class::Index => node.try_call(&[b"FT.DROPINDEX", name])?,
+                };
+            }
+        }
+        for (id, commands) in source.commands.iter().filter(|(id, new)| target.commands.get(*id) != Some(*new)) {
+            for command in commands {
+                let reply = node.try_call(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+                if let Some(text) = reply.error().filter(|text| !text.ends_with(b"Index already exists")) {
+                    let (class, name) = (id.0.name(), Charset::Ascii.quoted(&id.1));
+                    return Err(Failure::Fatal(format!("Cannot create the {class} {name}: {}", printable(text))));
+                }
+            }
+        }
+    }
+    Ok(())
+}
