@@ -224,8 +224,7 @@ fn install_creates_a_service_user_that_can_run_config_rewrite() {
 #[test]
 fn rollback_guide_lists_every_directive_unknown_to_redis_7_0() {
     let server = Server::start();
-    let manual = include_str!("../../docs/upgrade.md");
-    let (_, rollback_guide) = manual.split_once("\n## Roll back to Redis\n").unwrap();
+    let rollback_guide = include_str!("../../docs/rollback.md");
     let known = include_str!("../data/config-defaults-7.0.15.txt");
     let is_known = |name: &str| known.lines().any(|line| line.split('\t').next() == Some(name));
     let reply = server.client().call(&["CONFIG", "GET", "*"]);
