@@ -268,7 +268,7 @@ all_are_well() {
         fi
     done
     # Checked last, because each fault above also prevents a failover.
-    if [ "$masters" -lt 3 ] && [ "$count" -ge 3 ] && [ "$count" -gt "$masters" ]; then
+    if { [ "$masters" -lt 3 ] || uses_ack_groups; } && [ "$count" -ge 3 ] && [ "$count" -gt "$masters" ]; then
         for port in "${ports[@]}"; do
             ask "$port" CLUSTER INFO || { fault="node $port: $answer" && return 1; }
             field cluster_failover_possible
@@ -341,7 +341,25 @@ table() {
     done
 }
 
+uses_ack_groups() {
+    local port
+    for port in "${ports[@]}"; do
+        runs "$port" && ask "$port" INFO replication && field min_replicas_to_ack || continue
+        [ -z "$value" ] || { group_port=$port && return 0; }
+    done
+    return 1
+}
+
 tell_quorum() {
+    # With min-replicas-to-ack, the number of nodes does not decide what a failure does. The doctor applies the rules.
+    if uses_ack_groups; then
+        cli --cluster doctor "$host:$group_port" || true
+        local line
+        while IFS= read -r line; do
+            case $line in *"] cluster: "* | *min-replicas-to-ack*) echo "$line" ;; esac
+        done <<<"$answer"
+        return 0
+    fi
     [ "$masters" -lt 3 ] || return 0
     if [ "$count" = "$masters" ]; then
         echo "No master has a replica, so no failover is possible."
@@ -378,7 +396,8 @@ clean() {
         [ -d "$folder" ] || continue
         rm -rf "$folder/appendonlydir"
         rm -f "$folder"/redis.{conf,conf.new,log,pid} "$folder"/nodes.conf{,.before,.voters,.position} \
-            "$folder"/nodes.conf.tmp-* "$folder"/dump.rdb{,.shutdown} "$folder"/.dump.rdb.lock "$folder"/temp-*.rdb
+            "$folder"/nodes.conf.tmp-* "$folder"/dump.rdb{,.shutdown} "$folder"/.dump.rdb.lock "$folder"/temp-*.rdb \
+            "$folder"/ack-group-*
         rmdir "$folder" 2>/dev/null || echo "kept   $folder: it holds files that do not belong to this cluster"
     done
     rm "$dir/cluster"

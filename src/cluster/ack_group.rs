@@ -43,22 +43,13 @@ pub struct GroupContext<'a, S: Store> {
     pub accepts_writes: bool,
 }
 
-/// A change that the server must act on before it executes the queued actions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GroupEvent {
-    /// This node has made a promise, so the server must close its replication links.
-    Fenced,
-    /// This master has begun a term.
-    Leads,
-    /// This replica's master has begun a term, so it now accepts a sync.
-    MasterLeads,
-}
-
 /// The latest message from another node.
 struct PeerReport {
     message: GroupMessage,
     record: Option<ShardRecord>,
     received_at: Millis,
+    /// When the node has last asked for this node's report. A replica does so only while it cannot reach its master.
+    asked_at: Option<Millis>,
 }
 
 #[derive(Default)]
@@ -77,7 +68,8 @@ pub(super) struct GroupState {
     reports: BTreeMap<Peer, PeerReport>,
     /// The nodes whose latest message `advance_group` has not seen yet.
     unread: BTreeSet<Peer>,
-    events: Vec<GroupEvent>,
+    /// This replica's master has begun a term since the last call of `advance_group`.
+    has_master_begun_term: bool,
     /// True if the requests to other nodes should be sent without waiting for the next tick.
     must_poll: bool,
     has_ticked: bool,
@@ -87,6 +79,8 @@ pub(super) struct GroupState {
     election: election::Election,
     /// This master's slots when its record was last updated, and the term of that update.
     seen_slots: Option<(Term, SlotSet)>,
+    /// The slots that nodes.conf gave this master at its start, although its record lacks them. `None` until checked.
+    configured_slots: Option<SlotSet>,
     owners_version: u64,
 }
 
@@ -118,12 +112,15 @@ impl Cluster {
 
     /// Runs the group's elections and handovers. Must be called after every other input and after the group has
     /// committed an offset, between commands and once the server has the role that the queued actions have given it.
-    pub fn advance_group(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) -> Vec<GroupEvent> {
+    pub fn advance_group(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
         if std::mem::take(&mut self.group.must_leave) {
             cx.group.reset(facts.now, cx.store);
-            self.group.events.push(GroupEvent::Fenced);
+        }
+        if std::mem::take(&mut self.group.has_master_begun_term) {
+            cx.group.on_master_elected();
         }
         self.read_group(cx.group, cx.applied);
+        self.read_configured_slots(cx.group.record());
         self.group.accepts_writes = cx.accepts_writes && self.group.is_leading;
         self.group.has_rival &= !self.group.accepts_writes && self.nodes.me().is_master();
         let state = &self.group;
@@ -140,13 +137,26 @@ impl Cluster {
             }
             self.run_group_election(facts, cx);
             if self.nodes.me().is_master() {
+                self.forget_removed_members(cx.group);
                 self.update_shard_record(facts, cx);
                 self.yield_to_rivals(facts);
             }
             self.send_group_requests(facts, cx);
             self.group.owners_version = self.owners.version();
         }
-        std::mem::take(&mut self.group.events)
+    }
+
+    /// Ends the membership of the nodes that have left the shard, for example through CLUSTER FORGET. The cluster does not
+    /// store the members' ids, so that is known only when all remaining nodes have reported theirs.
+    fn forget_removed_members(&self, group: &mut Group) {
+        let member_id = |(peer, _): (Peer, &Node)| {
+            let record = &self.group.reports.get(&peer)?.message.report.record;
+            // A node that is loading reports a temporary id and no term.
+            (record.term == group.record().term).then_some(record.id)
+        };
+        let remaining: Option<Vec<_>> = self.shard_peers().map(member_id).collect();
+        // A master without a term changes no membership.
+        _ = group.forget_members(|id| remaining.as_ref().is_some_and(|remaining| !remaining.contains(&id)));
     }
 
     pub(super) fn tick_group(&mut self) {
@@ -200,6 +210,10 @@ impl Cluster {
         }
         let (previous, report) = (self.group.reports.remove(&sender), &message.report);
         let had_led = previous.as_ref().is_some_and(|it| it.message.report.is_leading);
+        let asked_at = match message.request {
+            GroupRequest::None => previous.as_ref().and_then(|it| it.asked_at),
+            _ => Some(facts.now),
+        };
         let record = match previous {
             Some(previous) if previous.message.report.record.attachment == report.record.attachment => previous.record,
             _ => ShardRecord::parse(&report.record.attachment),
@@ -210,7 +224,9 @@ impl Cluster {
             // A master that has lost its group file follows a claim of its slots instead, if it has any.
             None => me.shard == Some(theirs.shard) && me.is_master() && me.slots == 0,
         });
-        self.group.reports.insert(sender, PeerReport { message: message.clone(), record, received_at: facts.now });
+        self.group
+            .reports
+            .insert(sender, PeerReport { message: message.clone(), record, received_at: facts.now, asked_at });
         self.group.unread.insert(sender);
         // A new master may claim no slots, so its claim alone would not always make the others follow it.
         let shard = self.shard_master();
@@ -227,9 +243,7 @@ impl Cluster {
             }
         }
         let is_new = report.is_leading && !had_led && self.shard_master() == sender && !facts.is_in_sync;
-        if is_new && !self.group.events.contains(&GroupEvent::MasterLeads) {
-            self.group.events.push(GroupEvent::MasterLeads);
-        }
+        self.group.has_master_begun_term |= is_new;
     }
 
     fn answer_group_request(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>, peer: Peer) {
@@ -241,7 +255,6 @@ impl Cluster {
             GroupRequest::Fence(term) if is_from_master && self.is_in_own_group(peer, report) => {
                 if cx.group.fence(term, cx.last_write, cx.store) == Ok(true) {
                     self.log(Level::Notice, format!("The master has started an election for term {term}."));
-                    self.group.events.push(GroupEvent::Fenced);
                 }
             }
             GroupRequest::TakeOver if is_from_master => self.take_over_from_older_master(facts, peer),

@@ -287,10 +287,10 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the node votes in elections, or is a replica that may stand in one.
+    /// Returns true if the node votes in the cluster's or its group's elections, or is a replica that may stand in one.
     fn takes_part_in_failover(&self, node: &Node) -> bool {
         let has_failing_master = node.master.and_then(|master| self.nodes.get(master)).is_some_and(Node::is_failing);
-        node.owns_slots() || self.voters.config.has(node.id) || has_failing_master
+        node.owns_slots() || self.voters.config.has(node.id) || has_failing_master || node.has_ack_group()
     }
 
     /// Pings one randomly sampled node per second, and every node whose ping is due.

@@ -23,6 +23,8 @@ pub enum FailoverBlocker {
     NoQuorum,
     /// This master has replicas, but none of them both responds and may stand for election.
     NoCandidate(Peer),
+    /// The replicas of this node could not win the election of `min-replicas-to-ack`.
+    NoGroupElection,
 }
 
 impl Cluster {
@@ -105,6 +107,8 @@ impl Cluster {
             Some(FailoverBlocker::NoQuorum)
         } else if replicated.is_empty() {
             Some(FailoverBlocker::NoReplicas)
+        } else if self.group_blocks_failover() {
+            Some(FailoverBlocker::NoGroupElection)
         } else {
             let candidates = self.nodes.iter().filter(|(peer, node)| self.is_candidate(facts, *peer, node));
             let covered: std::collections::BTreeSet<Peer> = candidates.filter_map(|(_, node)| node.master).collect();

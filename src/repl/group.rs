@@ -5,25 +5,34 @@
 //! masters, and it tells the newest of them to *lead*. `docs/internals/ack-group.md` explains why this loses no
 //! acknowledged write.
 //!
+//! This file has the changes of role and the replica's side, and `master` has the master's side. An input may queue
+//! [`GroupAction`]s for the driver.
+//!
 //! Invariants: a [`Record`] is on disk before the node acts on it. A node leads only after an election, a handover or an
 //! administrator's command, or as the first master of a new group. A restart always ends its term.
 //!
 //! Counterpart in C Redis: none.
 
 mod election;
+mod fail_point;
 mod leader;
+mod master;
 mod membership;
 mod messages;
 mod term;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeMap, VecDeque};
+
 use crate::base::millis::Millis;
-pub use election::{Voter, choose};
+pub use election::{Outage, Voter, choose, outage_without};
+pub use fail_point::FailPoint;
 use leader::Leader;
 pub use leader::{Follower, LeaderFacts};
+pub use master::Access;
 pub use membership::{MemberSet, Membership, NodeId};
-pub use messages::{Hello, InvalidText, Marker, Record, Report, parse};
+pub use messages::{GroupId, Hello, InvalidText, Marker, Record, Report, parse};
 pub use term::Term;
 
 /// How long a master without a record waits before it starts a new group. If it has only lost its files, the replicas
@@ -36,11 +45,44 @@ pub trait Store {
     fn save(&mut self, record: &Record) -> bool;
 }
 
+/// A task for the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupAction {
+    /// Close the links to the master and to the replicas, so that they carry no further ACK.
+    CloseLinks,
+    /// Connect to the master without waiting for the next retry.
+    Connect,
+    /// This node has begun a term: stop replicating, and keep a replication backlog.
+    Lead(Promotion),
+}
+
+/// How a term has begun.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Promotion {
+    /// The node is the first master of a new group.
+    NewGroup,
+    Election,
+    Handover,
+    /// An administrator has promoted a node that may lack acknowledged writes.
+    Forced,
+}
+
+/// What is known about the files that a node has loaded at its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Files {
+    Unverified,
+    /// They are the files of a clean shutdown, at which the node had this offset.
+    OfShutdown(u64),
+    /// They are the files to which the node was writing when it stopped, and no loss is known.
+    Intact,
+}
+
 /// Why a node refuses a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The node has promised another term.
     OtherTerm,
+    OtherGroup,
     /// The node does not have the data that the request assumes.
     MissingData,
     NotLeading,
@@ -52,6 +94,7 @@ impl Refusal {
     pub fn text(self) -> &'static str {
         match self {
             Refusal::OtherTerm => "another election has taken place, and this master may have been replaced",
+            Refusal::OtherGroup => "the two servers belong to different groups",
             Refusal::MissingData => "this server may lack acknowledged writes",
             Refusal::NotLeading => "this server is not the elected master of its group",
             Refusal::IsReplica => "this server is a replica, and a member of a group replicates only from the master",
@@ -74,6 +117,8 @@ enum Data {
 #[derive(Debug)]
 pub struct Group {
     record: Record,
+    /// False until the store is known to hold `record`.
+    is_saved: bool,
     data: Data,
     leader: Option<Leader>,
     /// True from a forced promotion until the group has formed again. The master does not wait for replicas then.
@@ -82,16 +127,54 @@ pub struct Group {
     may_start_at: Option<Millis>,
     /// The session of this replica's latest connection to its master.
     session: Option<u64>,
+    /// The value of `Hello::may_change_group`.
+    may_change_group: bool,
+    /// The address from which each replica has last asked for a sync.
+    addresses: BTreeMap<NodeId, String>,
+    actions: VecDeque<GroupAction>,
+    fail_point: Option<FailPoint>,
 }
 
 impl Group {
-    /// Returns the state of a node that has just started. `is_restored` is true if it has loaded the files that it had
-    /// written as a master.
-    pub fn start(record: Record, is_restored: bool, now: Millis) -> Group {
-        let record = if record.is_lone_master() { record.after_leaving() } else { record };
-        let data = if is_restored && record.has_led { Data::Ended(Report::RESTORED) } else { Data::Unknown };
-        let may_start_at = Some(now.plus(DISCOVERY_MS));
-        Group { record, data, leader: None, is_forced: false, may_start_at, session: None }
+    /// Returns the state of a node that has never been in a group, or that has not read its record yet.
+    pub fn new(id: NodeId, now: Millis) -> Group {
+        Group {
+            record: Record::new(id),
+            is_saved: false,
+            data: Data::Unknown,
+            leader: None,
+            is_forced: false,
+            may_start_at: Some(now.plus(DISCOVERY_MS)),
+            session: None,
+            may_change_group: false,
+            addresses: BTreeMap::new(),
+            actions: VecDeque::new(),
+            fail_point: None,
+        }
+    }
+
+    /// Continues with the stored record, if there is one, after the dataset has been loaded.
+    pub fn restore(&mut self, stored: Option<Record>, files: Files, now: Millis, store: &mut impl Store) {
+        *self = Group { fail_point: self.fail_point, ..Group::new(self.record.id, now) };
+        // No other node knows the term of a lone master, so it could never be elected with that record.
+        if let Some(record) = stored.filter(|record| !record.is_lone_master()) {
+            self.data = match files {
+                Files::OfShutdown(offset) => Data::Ended(offset),
+                // Only a master waits for its AOF before it acknowledges a write.
+                Files::Intact if record.has_led => Data::Ended(Report::RESTORED),
+                Files::Intact | Files::Unverified => Data::Unknown,
+            };
+            self.record = record;
+        }
+        self.is_saved = store.save(&self.record);
+        if self.fails_at(FailPoint::RestartedMasterLeads) && self.record.has_led {
+            _ = self.begin_term(self.record.promised.next(0), Promotion::Election, store);
+        }
+    }
+
+    /// Returns the next task for the driver.
+    pub fn take_action(&mut self) -> Option<GroupAction> {
+        self.actions.pop_front()
     }
 
     pub fn record(&self) -> &Record {
@@ -109,12 +192,19 @@ impl Group {
     /// Returns this node's report. `applied` is the offset of its dataset in the replication stream, or `None` while a
     /// full sync replaces the dataset.
     pub fn report(&self, applied: Option<u64>) -> Report {
-        Report { record: self.record.clone(), offset: self.offset(applied), is_leading: self.is_leading() }
+        let mut report =
+            Report { record: self.record.clone(), offset: self.offset(applied), is_leading: self.is_leading() };
+        if self.fails_at(FailPoint::NoElection) {
+            report.record.membership = Membership(vec![MemberSet { acks: 0, nodes: [self.record.id].into() }]);
+            report.offset = Some(0);
+        }
+        report
     }
 
     /// Returns the offset of [`Group::report`].
     pub fn offset(&self, applied: Option<u64>) -> Option<u64> {
         match self.data {
+            Data::Unknown if self.fails_at(FailPoint::RestartedReplicaCounts) => applied,
             Data::Unknown => None,
             Data::Current => applied,
             Data::Ended(end) => applied.and(Some(end)),
@@ -122,7 +212,13 @@ impl Group {
     }
 
     fn persist(&mut self, record: Record, store: &mut impl Store) -> Result<(), Refusal> {
-        if record != self.record && !store.save(&record) {
+        debug_assert_eq!(record.id, self.record.id);
+        debug_assert!(record.promised >= self.record.promised, "a promise is never withdrawn");
+        if self.is_saved && record == self.record {
+            return Ok(());
+        }
+        self.is_saved = store.save(&record);
+        if !self.is_saved {
             return Err(Refusal::Unsaved);
         }
         self.record = record;
@@ -130,21 +226,26 @@ impl Group {
     }
 }
 
-/// Changes of the master.
+/// Changes of the master. `last_write` is always the offset at the end of this node's last write.
 impl Group {
-    /// Promises to ignore the masters of all terms below `term`. Returns true if the promise is new. The caller must
-    /// then close this node's replication links, so that it neither sends nor receives another ACK over them.
+    /// Promises to ignore the masters of all terms below `term`. Returns true if the promise is new.
     pub fn fence(&mut self, term: Term, last_write: u64, store: &mut impl Store) -> Result<bool, Refusal> {
-        if term <= self.record.promised {
-            return if term == self.record.promised { Ok(false) } else { Err(Refusal::OtherTerm) };
+        if term < self.record.promised {
+            return Err(Refusal::OtherTerm);
+        }
+        if term == self.record.promised {
+            return Ok(false);
         }
         self.persist(Record { promised: term, ..self.record.clone() }, store)?;
         self.step_down(last_write);
+        if !self.fails_at(FailPoint::FenceKeepsLinks) {
+            self.actions.push_back(GroupAction::CloseLinks);
+        }
         Ok(true)
     }
 
-    /// Ends this node's term, if it is leading. `last_write` is the offset at the end of its last write.
-    pub fn step_down(&mut self, last_write: u64) {
+    /// Ends this node's term, if it is leading.
+    fn step_down(&mut self, last_write: u64) {
         if self.leader.take().is_some() {
             self.data = Data::Ended(last_write);
         }
@@ -156,6 +257,7 @@ impl Group {
         if self.record.is_lone_master() {
             self.leave(store);
         }
+        self.actions.push_back(GroupAction::CloseLinks);
     }
 
     /// Fixes the position of a replica that becomes a master. Until it leads, its stream belongs to no term.
@@ -183,109 +285,88 @@ impl Group {
         if self.offset(applied).is_none_or(|offset| (self.record.term, offset) < elected) {
             return Err(Refusal::MissingData);
         }
-        self.begin_term(term, store)
+        self.begin_term(term, Promotion::Election, store)
     }
 
-    /// Takes over from a master that has stepped down for FAILOVER and has sent `master` as its report.
-    pub fn take_over(&mut self, master: &Report, applied: Option<u64>, store: &mut impl Store) -> Result<(), Refusal> {
-        let term = master.record.term;
-        if self.record.promised > term || master.record.promised > term {
-            return Err(Refusal::OtherTerm);
+    /// Takes over from a master that has stepped down for FAILOVER and has sent `master` as its report, if it has one.
+    /// `forced` is the term to use if this node may lack writes.
+    pub fn take_over(
+        &mut self,
+        master: Option<&Report>,
+        applied: Option<u64>,
+        forced: Term,
+        store: &mut impl Store,
+    ) -> Result<(), Refusal> {
+        if let Some(master) = master {
+            let term = master.record.term;
+            if self.record.promised > term || master.record.promised > term {
+                return Err(Refusal::OtherTerm);
+            }
+            let has_all_writes = master.offset.is_some() && self.offset(applied) >= master.offset;
+            if master.record.has_led && self.record.term == term && has_all_writes {
+                return self.begin_term(term.after_handover(), Promotion::Handover, store);
+            }
         }
-        let has_all = master.offset.is_some() && self.offset(applied) >= master.offset;
-        if !master.record.has_led || self.record.term != term || !has_all {
-            return Err(Refusal::MissingData);
-        }
-        self.begin_term(term.after_handover(), store)
+        // With FORCE, the master hands over to a replica that has not caught up.
+        self.force(forced, applied.unwrap_or(0), None, store);
+        Ok(())
     }
 
-    fn begin_term(&mut self, term: Term, store: &mut impl Store) -> Result<(), Refusal> {
+    fn begin_term(&mut self, term: Term, promotion: Promotion, store: &mut impl Store) -> Result<(), Refusal> {
+        debug_assert!(term > self.record.term, "a term begins only once");
+        // In a pair, whatever the replica has received is on both members, so it can be read without a further ACK.
+        let is_pair = matches!(&self.record.membership.0[..], [set] if set.nodes.len() == 2);
+        let mut leader = Leader::new(0);
+        leader.inherits_committed_data = is_pair && !self.record.has_led;
         self.persist(Record { promised: term, term, has_led: true, ..self.record.clone() }, store)?;
-        (self.data, self.leader) = (Data::Current, Some(Leader::new(0)));
+        self.is_forced = false;
+        self.become_leader(leader, promotion);
         Ok(())
     }
 
-    /// Makes this node the master of a group without members. The writes up to `last_write` are outside the guarantee.
-    /// With `is_forced`, so are all writes until the group has formed.
-    pub fn start_group(&mut self, term: Term, last_write: u64, is_forced: bool, store: &mut impl Store) {
-        self.record = Record { promised: term, term, has_led: true, ..Record::new(self.record.id) };
-        // A failure is ignored, because a forced promotion must always work. The first membership saves the record too.
-        store.save(&self.record);
-        (self.data, self.leader, self.is_forced) = (Data::Current, Some(Leader::new(last_write)), is_forced);
+    /// Makes this master the first one of a new group. The writes up to `last_write` are outside the guarantee.
+    pub fn start_group(&mut self, term: Term, last_write: u64, store: &mut impl Store) {
+        debug_assert!(self.record.promised.is_none(), "a member never starts another group");
+        self.record_lone_term(term, String::new(), store);
+        self.become_leader(Leader::new(last_write), Promotion::NewGroup);
     }
 
-    /// Returns true if this master should start a new group for a replica that has promised `promised`.
-    pub fn may_start_group(&mut self, promised: Term, now: Millis) -> bool {
-        if !promised.is_none() {
-            self.may_start_at = None;
-        }
-        self.record.promised.is_none() && self.may_start_at.is_some_and(|at| now >= at)
-    }
-
-    /// Makes this master a node that has never been in a group. The caller must close its replication links.
-    pub fn reset(&mut self, now: Millis, store: &mut impl Store) {
-        *self = Group::start(self.record.after_leaving(), false, now);
-        store.save(&self.record);
-    }
-}
-
-/// The master's side.
-impl Group {
-    /// Decides whether a replica that has promised `promised` may sync with this master.
-    pub fn admit(&self, promised: Term) -> Result<(), Refusal> {
-        if !self.is_leading() {
-            return Err(Refusal::NotLeading);
-        }
-        if self.record.term.admits(promised) { Ok(()) } else { Err(Refusal::OtherTerm) }
-    }
-
-    /// Returns the offset up to which writes may be acknowledged, or `None` if this node is not leading.
-    pub fn committed(&self) -> Option<u64> {
-        self.leader.as_ref().map(|leader| if self.is_forced { u64::MAX } else { leader.committed })
-    }
-
-    /// Returns true if enough replicas have sent an ACK within `max_silence_ms` for new writes to be acknowledged.
-    pub fn accepts_writes(&self, facts: &LeaderFacts<'_>, max_silence_ms: i64) -> bool {
-        let responsive = || facts.followers.iter().filter(|follower| follower.silent_ms <= max_silence_ms);
-        let is_counted = |id: NodeId| id == self.record.id || responsive().any(|follower| follower.id == id);
-        // The membership lags behind a raised `min-replicas-to-ack` while there are too few replicas for the new value.
-        let has_acks = self.record.membership.0.last().is_some_and(|set| set.acks >= facts.acks);
-        self.is_leading() && (self.is_forced || has_acks && self.record.membership.has_write_quorum(is_counted))
-    }
-
-    /// Changes the attachment, which must have no spaces. The next call of `advance` appends a marker with it.
-    pub fn attach(&mut self, attachment: String, store: &mut impl Store) -> Result<(), Refusal> {
-        if !self.is_leading() {
-            return Err(Refusal::NotLeading);
-        }
-        self.persist(Record { attachment, ..self.record.clone() }, store)?;
-        self.leader.iter_mut().for_each(|leader| leader.attachment_end = None);
-        Ok(())
-    }
-
-    /// Returns true if this master's attachment is committed, so that every later master starts with it or a newer one.
-    pub fn is_attachment_committed(&self) -> bool {
-        self.leader.as_ref().is_some_and(|leader| leader.attachment_end.is_some_and(|end| end <= leader.committed))
-    }
-
-    /// Processes the replicas' ACKs. Calls `append` if a marker must be added to the replication stream; it returns the
-    /// offset at the end of that marker.
-    pub fn advance(&mut self, facts: &LeaderFacts<'_>, store: &mut impl Store, append: impl FnOnce(&Marker) -> u64) {
-        let Some(leader) = &mut self.leader else { return };
-        leader.commit(&self.record, facts.followers);
-        let next = leader.next_membership(&self.record, facts);
-        let next = next.map(|membership| Record { membership, ..self.record.clone() });
-        let has_new_attachment = leader.attachment_end.is_none() && !self.record.attachment.is_empty();
-        if let Some(record) = next.filter(|record| store.save(record)) {
-            (self.record, self.is_forced, leader.membership_end) = (record, false, None);
-        } else if self.record.membership.is_empty() || !(has_new_attachment || leader.has_new_follower(facts.followers))
-        {
+    /// Promotes this node without an election, unless it is leading. Writes are outside the guarantee until the group has
+    /// members again. The node keeps its attachment, unless `attachment` has another.
+    pub fn force(&mut self, term: Term, last_write: u64, attachment: Option<String>, store: &mut impl Store) {
+        if self.is_leading() {
             return;
         }
-        let sessions = facts.followers.iter().map(|follower| follower.session).collect();
-        let Record { term, membership, attachment, .. } = self.record.clone();
-        let end = append(&Marker { term, membership, sessions, attachment });
-        leader.on_marker(facts.followers, end);
+        let attachment = attachment.unwrap_or_else(|| self.record.attachment.clone());
+        self.record_lone_term(term, attachment, store);
+        self.is_forced = true;
+        self.become_leader(Leader::new(last_write), Promotion::Forced);
+    }
+
+    fn record_lone_term(&mut self, term: Term, attachment: String, store: &mut impl Store) {
+        self.record = Record { promised: term, term, has_led: true, attachment, ..Record::new(self.record.id) };
+        // A failure is ignored, because a forced promotion must always work. The first membership saves the record too.
+        self.is_saved = store.save(&self.record);
+    }
+
+    fn become_leader(&mut self, leader: Leader, promotion: Promotion) {
+        self.data = Data::Current;
+        self.leader = Some(leader);
+        self.may_change_group = false;
+        self.actions.push_back(GroupAction::Lead(promotion));
+    }
+
+    /// Makes this node one that has never been in a group.
+    pub fn reset(&mut self, now: Millis, store: &mut impl Store) {
+        self.record = Record::new(self.next_id());
+        self.restore(None, Files::Unverified, now, store);
+        self.actions.push_back(GroupAction::CloseLinks);
+    }
+
+    /// Returns the id for this node after it has forgotten its promises. The random session keeps two copies of one
+    /// directory from choosing the same id.
+    fn next_id(&self) -> NodeId {
+        NodeId(self.record.id.0.wrapping_add(self.session.unwrap_or(0).max(1)))
     }
 }
 
@@ -293,8 +374,24 @@ impl Group {
 impl Group {
     /// Returns the message for a new connection to the master. `session` must be random.
     pub fn hello(&mut self, session: u64, is_eligible: bool, applied: Option<u64>) -> Hello {
+        debug_assert!(!self.is_leading(), "a master ends its term before it replicates");
         self.session = Some(session);
-        Hello { session, is_eligible, report: self.report(applied) }
+        Hello { session, is_eligible, report: self.report(applied), may_change_group: self.may_change_group }
+    }
+
+    /// Records that an administrator or a sentinel has named the master to which this node is about to connect.
+    pub fn on_master_chosen(&mut self) {
+        self.may_change_group = true;
+    }
+
+    /// Records that this replica's master has begun a term, and therefore accepts a sync.
+    pub fn on_master_elected(&mut self) {
+        self.actions.push_back(GroupAction::Connect);
+    }
+
+    /// Returns true if this node is a member with a known offset, and the change that has added it is committed.
+    pub fn is_member(&self, applied: Option<u64>) -> bool {
+        self.record.membership.includes(self.record.id) && self.offset(applied).is_some()
     }
 
     /// Records that a full sync has replaced the dataset.
@@ -302,7 +399,7 @@ impl Group {
         self.data = Data::Unknown;
     }
 
-    /// Applies a marker from the replication stream. After an error, the replica must not acknowledge the marker.
+    /// Applies a marker from the replication stream. After an error, the link ends without an ACK for the marker.
     pub fn on_marker(&mut self, marker: &Marker, store: &mut impl Store) -> Result<(), Refusal> {
         // After a restart, the replica can receive markers that are older than its earlier ACKs.
         let is_named = self.session.is_some_and(|session| marker.sessions.contains(&session));
@@ -320,14 +417,19 @@ impl Group {
         // The partial resync after a failure skips the marker, so the offset no longer matches the record.
         self.data = Data::Unknown;
         self.persist(record, store)?;
-        (self.data, self.is_forced) = (Data::Current, false);
+        self.data = Data::Current;
+        self.is_forced = false;
+        self.may_change_group = false;
         Ok(())
     }
 
-    /// Forgets the group and takes a new id. The caller must have closed the link to the master.
+    /// Forgets the group and takes a new id, because the master has rejected this replica's record in the handshake.
     pub fn leave(&mut self, store: &mut impl Store) {
-        (self.record, self.data, self.is_forced) = (self.record.after_leaving(), Data::Unknown, false);
+        debug_assert!(!self.is_leading());
+        self.record = Record::new(self.next_id());
+        self.data = Data::Unknown;
+        self.is_forced = false;
         // After a failure the old record stays on disk, which only makes the node more cautious at its next start.
-        store.save(&self.record);
+        self.is_saved = store.save(&self.record);
     }
 }

@@ -281,6 +281,8 @@ pub struct MasterLink {
     pub skipped_at: Option<u64>,
     /// What the next or current handshake tells the master, if `min-replicas-to-ack` is set.
     pub group_hello: Option<Hello>,
+    /// True if the master has said in the last handshake that it has a group for this replica to join.
+    pub master_has_group: bool,
     /// The cluster node that is expected at the master's address. `None` outside cluster mode.
     node: Option<MasterNode>,
     state: State,
@@ -323,6 +325,7 @@ impl MasterLink {
             on_disk: None,
             skipped_at: None,
             group_hello: None,
+            master_has_group: false,
             node: None,
             state: State::Stopped,
             resume,

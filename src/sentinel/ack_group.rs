@@ -5,14 +5,17 @@
 //!
 //! Invariants: the servers enforce the rules, so a stale or concurrent failover can delay writes but not lose them.
 //! A server is fenced only if the election is expected to succeed, because a fence stops a working replication link.
+//! A server of another group is neither fenced, counted nor promoted.
 //!
 //! Counterpart in C Redis: none.
 
-use super::core::{Facts, Level, Sentinel};
+use std::cmp::Reverse;
+
+use super::core::{Action, Facts, Level, Sentinel};
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Server};
 use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
-use crate::repl::group::{Report, Term, Voter, choose};
+use crate::repl::group::{Outage, Report, Term, Voter, choose, outage_without};
 use crate::resp::reader::Element;
 
 /// A server counts as reachable for this long after its last INFO, which is requested every second.
@@ -44,10 +47,44 @@ pub(super) enum Step {
     Impossible(String),
 }
 
+/// Orders servers by how new their data probably is. The fields compare in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct DataRank {
+    has_data: bool,
+    term: Term,
+    has_offset: bool,
+    /// No replica is ahead of the master of its term, although its offset also counts PINGs.
+    has_led: bool,
+    offset: Option<u64>,
+    keys: u64,
+}
+
 impl Master {
     fn servers(&self, key: Key) -> impl Iterator<Item = (InstanceId, &Server)> {
         let replicas = self.replicas.values().map(move |it| (InstanceId::Replica(key, it.key), &it.server));
         [(InstanceId::Master(key), &self.server)].into_iter().chain(replicas)
+    }
+
+    /// Returns true if the server belongs to another group than the monitored one.
+    pub(super) fn is_foreign(&self, server: &Server) -> bool {
+        let Some(report) = &server.info.ack_report else { return false };
+        if let (Some(own), Some(theirs)) = (self.group_id, report.record.group_id()) {
+            return own != theirs;
+        }
+        self.server.info.ack_report.as_ref().is_some_and(|master| master.record.is_of_other_group(&report.record))
+    }
+
+    /// Returns the server's last report, unless it belongs to another group.
+    pub(super) fn report_of<'a>(&self, server: &'a Server) -> Option<&'a Report> {
+        server.info.ack_report.as_ref().filter(|_| !self.is_foreign(server))
+    }
+
+    /// Returns true if this replica of the master needs a REPLICAOF command that lets it leave another group.
+    pub(super) fn must_change_group(&self, replica: &Server) -> bool {
+        // A master that has started its group by itself may be the one that was recreated.
+        let is_confirmed = self.report_of(&self.server).is_some_and(|report| !report.record.term.is_founding());
+        let is_refused = self.is_foreign(replica) && !replica.info.is_link_up && !replica.info.is_syncing;
+        is_refused && (is_confirmed || !replica.info.has_data())
     }
 
     /// Returns true if a server has `min-replicas-to-ack` set.
@@ -60,7 +97,7 @@ impl Master {
     /// master is known to run without it.
     pub(super) fn is_ack_group(&self) -> bool {
         let is_off = self.server.info_at.is_some() && self.server.info.ack_report.is_none();
-        self.has_members() || self.has_ack_reports() && !is_off
+        self.has_members() || (self.has_ack_reports() || self.group_id.is_some()) && !is_off
     }
 
     /// Returns true if the master or a running replica reports that the group has members.
@@ -74,7 +111,9 @@ impl Master {
 
     /// Returns true if the master has needed an election for long enough to count as down.
     pub(super) fn awaits_election(&self) -> bool {
-        self.needs_election_since.is_some_and(|since| self.server.info_at >= Some(since.plus(GRACE_MS)))
+        let has_lasted =
+            |since: Option<Millis>, ms: i64| since.is_some_and(|at| self.server.info_at >= Some(at.plus(ms)));
+        has_lasted(self.needs_election_since, GRACE_MS) || has_lasted(self.cut_off_since, self.config.down_after)
     }
 
     /// Returns the command to send instead of REPLICAOF NO ONE, which would end the guarantee. After a handover the
@@ -110,34 +149,91 @@ impl Sentinel {
         self.is_up(server) && server.info_at.is_some_and(|at| facts.now.since(at) <= REACHABLE_MS)
     }
 
+    /// Returns the servers of the group for which `takes_part` returns true, and their last reports in the same order.
+    fn voters(
+        &self,
+        key: Key,
+        takes_part: impl Fn(InstanceId, &Server, &Report) -> bool,
+    ) -> (Vec<InstanceId>, Vec<Voter<'_>>) {
+        let master = &self.masters[&key];
+        let excludes_master = master.failover.as_ref().is_some_and(|failover| failover.excludes_master);
+        let mut instances = Vec::new();
+        let mut voters = Vec::new();
+        for (instance, server) in master.servers(key) {
+            let Some(report) = master.report_of(server).filter(|it| takes_part(instance, server, it)) else { continue };
+            let is_master = instance == InstanceId::Master(key);
+            let priority = match is_master {
+                true => (!excludes_master).then_some(0),
+                false => Some(server.info.priority).filter(|priority| *priority != 0),
+            };
+            instances.push(instance);
+            voters.push(Voter { report, priority, is_master });
+        }
+        (instances, voters)
+    }
+
     /// Runs the election rules on the last reports of the servers for which `takes_part` returns true.
     fn elect_among(
         &self,
         key: Key,
         takes_part: impl Fn(InstanceId, &Server, &Report) -> bool,
     ) -> Result<(InstanceId, &Report), String> {
-        // SENTINEL FAILOVER asks for another master.
-        let is_forced = self.masters[&key].failover.as_ref().is_some_and(|failover| failover.is_forced);
-        let (mut instances, mut voters) = (Vec::new(), Vec::new());
-        for (instance, server) in self.masters[&key].servers(key) {
-            let Some(report) = server.info.ack_report.as_ref().filter(|it| takes_part(instance, server, it)) else {
-                continue;
-            };
-            let is_master = instance == InstanceId::Master(key);
-            let priority = match is_master {
-                true => (!is_forced).then_some(0),
-                false => Some(server.info.priority).filter(|priority| *priority != 0),
-            };
-            instances.push(instance);
-            voters.push(Voter { report, priority, is_master });
-        }
+        let (instances, voters) = self.voters(key, takes_part);
         choose(&voters).map(|index| (instances[index], voters[index].report))
     }
 
-    /// Returns the server that an election would choose now. With `without_master`, assumes that the master has failed.
+    /// Stores the id of the master's group, unless the master may have been recreated while a replica has the data.
+    pub(super) fn learn_group_id(&mut self, key: Key) {
+        let master = self.masters.get_mut(&key).expect("master exists");
+        let id = match &master.server.info.ack_report {
+            Some(report) => {
+                let Some(id) = report.record.group_id() else { return };
+                let may_be_member = |server: &Server| {
+                    let theirs = server.info.ack_report.as_ref().and_then(|report| report.record.group_id());
+                    server.info_at.is_none() || server.info.is_loading || theirs == master.group_id
+                };
+                // Any other term comes from a decision of an administrator or a sentinel.
+                let may_be_recreated = master.group_id.is_some() && report.record.term.is_founding();
+                if may_be_recreated && master.replicas.values().any(|replica| may_be_member(&replica.server)) {
+                    return;
+                }
+                Some(id)
+            }
+            None if master.is_ack_group() => return,
+            None => None,
+        };
+        if master.group_id != id {
+            master.group_id = id;
+            self.push_action(Action::Save { sync: true });
+        }
+    }
+
+    /// Returns true if the master rejects writes, although its replicas could elect one of them and acknowledge writes.
+    fn is_master_cut_off(&self, facts: &Facts, key: Key) -> bool {
+        let master = &self.masters[&key];
+        let Some(own) = master.report_of(&master.server) else { return false };
+        if !own.is_leading || !master.server.info.ack_rejects_writes {
+            return false;
+        }
+        // Only replicas that have followed this master count. A fault that would affect any master, such as a wrong
+        // password, then causes one failover and not an endless series.
+        let (_, voters) = self.voters(key, |instance, server, report| {
+            let has_followed = report.record.term == own.record.term && !server.info.is_syncing;
+            instance == InstanceId::Master(key)
+                || has_followed && server.info.priority != 0 && self.is_reachable(facts, server)
+        });
+        debug_assert!(voters[0].is_master);
+        let replicas = voters.len() - 1;
+        replicas > master.server.info.acks && outage_without(&voters, 0).is_none()
+    }
+
+    /// Returns the server that an election would choose now. With `without_master`, assumes that the master has failed,
+    /// and that a server that cannot write its group file does not recover.
     pub(super) fn predict_election(&self, facts: &Facts, key: Key, without_master: bool) -> Result<InstanceId, String> {
         let takes_part = |instance: InstanceId, server: &Server, _: &Report| {
-            self.is_reachable(facts, server) && !(without_master && instance == InstanceId::Master(key))
+            let cannot_promise = server.info.ack_problem.as_ref().is_some_and(|text| text.contains("can't write"));
+            let is_left_out = without_master && (instance == InstanceId::Master(key) || cannot_promise);
+            self.is_reachable(facts, server) && !is_left_out
         };
         self.elect_among(key, takes_part).map(|(instance, _)| instance)
     }
@@ -148,7 +244,7 @@ impl Sentinel {
         let needs_election = master.server.info.ack_report.as_ref().is_some_and(|own| {
             let is_fenced = |server: &Server| {
                 // A replica that was promoted by force forgets its term when it is made a replica again.
-                let report = server.info.ack_report.as_ref().filter(|report| !report.record.is_lone_master());
+                let report = master.report_of(server).filter(|report| !report.record.is_lone_master());
                 let promised = report.map(|report| report.record.promised);
                 self.is_reachable(facts, server) && promised.is_some_and(|it| !own.record.term.admits(it))
             };
@@ -156,8 +252,10 @@ impl Sentinel {
             master.has_members()
                 && (!own.is_leading || has_fenced_replica && self.predict_election(facts, key, false).is_ok())
         });
+        let is_cut_off = self.is_master_cut_off(facts, key);
         let master = self.masters.get_mut(&key).expect("master exists");
-        if needs_election {
+        master.cut_off_since = is_cut_off.then(|| master.cut_off_since.unwrap_or(facts.now));
+        if needs_election || master.is_foreign(&master.server) {
             master.needs_election_since.get_or_insert(facts.now);
         } else if master.needs_election_since.take().is_some() && master.failover.is_none() {
             // The sentinel that this one has voted for announces nothing if it elects the same master again.
@@ -175,7 +273,7 @@ impl Sentinel {
         let is_awaited = |server: &Server| {
             let is_behind = |report: &Report| report.record.promised < ballot.term && !server.info.is_loading;
             let is_alive = server.down_since.is_none() || server.info_at >= Some(started);
-            self.is_up(server) && is_alive && server.info.ack_report.as_ref().is_some_and(is_behind)
+            self.is_up(server) && is_alive && master.report_of(server).is_some_and(is_behind)
         };
         let (awaits, waited) = (master.servers(key).any(|(_, it)| is_awaited(it)), facts.now.since(ballot.since));
         let (instance, report) = match self.elect_among(key, |_, server, it| self.is_up(server) && is_fenced(it)) {
@@ -201,7 +299,7 @@ impl Sentinel {
             let may_improve = master.servers(key).any(|(_, it)| is_awaited(it));
             return if may_improve { Step::Waiting } else { Step::Impossible(why) };
         }
-        let reports = || master.servers(key).filter_map(|(id, it)| Some((id, it.info.ack_report.as_ref()?)));
+        let reports = || master.servers(key).filter_map(|(id, it)| Some((id, master.report_of(it)?)));
         let highest = reports().map(|(_, report)| report.record.promised).max().unwrap_or_default();
         let instances: Vec<InstanceId> = reports().map(|(instance, _)| instance).collect();
         let term = highest.next(self.rng.next_u64());
@@ -222,7 +320,9 @@ impl Sentinel {
 
     pub(super) fn set_ballot(&mut self, key: Key, ballot: Option<Ballot>) {
         let master = self.masters.get_mut(&key).expect("master exists");
-        master.failover.iter_mut().for_each(|failover| failover.ballot = ballot);
+        if let Some(failover) = &mut master.failover {
+            failover.ballot = ballot;
+        }
     }
 
     /// Ends the failover by promoting the monitored master again.
@@ -238,6 +338,103 @@ impl Sentinel {
         master.backoff = Some(FailoverBackoff { until: facts.now.plus(RECOVERY_MS), leader: None, is_logged: true });
     }
 
+    /// Returns the reachable servers of the group, beginning with the one that probably has the newest data.
+    fn servers_by_data(&self, facts: &Facts, key: Key) -> Vec<(InstanceId, &Server)> {
+        let master = &self.masters[&key];
+        let mut ranked = Vec::new();
+        for (instance, server) in master.servers(key).filter(|(_, server)| self.is_reachable(facts, server)) {
+            let Some(report) = master.report_of(server) else { continue };
+            let rank = DataRank {
+                has_data: report.offset.is_some() || server.info.keys > 0,
+                term: report.record.term,
+                has_offset: report.offset.is_some(),
+                has_led: report.record.has_led,
+                offset: report.offset,
+                keys: server.info.keys,
+            };
+            ranked.push((rank, instance, server));
+        }
+        ranked.sort_by_key(|(rank, instance, server)| {
+            (Reverse(*rank), *instance != InstanceId::Master(key), server.info.priority == 0, server.info.priority)
+        });
+        ranked.into_iter().map(|(_, instance, server)| (instance, server)).collect()
+    }
+
+    /// Returns true if the master is reachable, and a promotion without an election could discard data that it has.
+    pub(super) fn has_master_newest_data(&self, facts: &Facts, key: Key) -> bool {
+        let master = &self.masters[&key];
+        let server = &master.server;
+        // Right after a failover or a start of this sentinel, the master has not sent its INFO yet.
+        if server.info_at.is_none() || server.info.is_loading || !self.is_reachable(facts, server) {
+            return self.is_up(server) && (server.down_since.is_none() || self.is_reachable(facts, server));
+        }
+        let has_data = server.info.keys > 0 || master.report_of(server).is_some_and(|report| report.offset.is_some());
+        has_data && matches!(self.servers_by_data(facts, key)[..], [(InstanceId::Master(_), _), ..])
+    }
+
+    /// Returns the replica that SENTINEL FAILOVER promotes if no election is possible.
+    pub(super) fn replica_to_force(&self, facts: &Facts, key: Key) -> Option<Key> {
+        if self.has_master_newest_data(facts, key) {
+            return None;
+        }
+        for (instance, server) in self.servers_by_data(facts, key) {
+            if let InstanceId::Replica(_, replica) = instance
+                && server.info.priority != 0
+            {
+                return Some(replica);
+            }
+        }
+        let master = &self.masters[&key];
+        self.select_among(facts, master, |server| !master.is_foreign(server))
+    }
+
+    /// Returns the command that resumes service with the smallest loss if no election is possible, as a sentence.
+    pub(super) fn recovery_advice(&self, facts: &Facts, key: Key) -> String {
+        let master = &self.masters[&key];
+        let name = &master.name;
+        if master.servers(key).any(|(_, server)| server.info.is_loading && self.is_reachable(facts, server)) {
+            return "Wait until all servers have loaded their data.".to_owned();
+        }
+        let Some(&(instance, server)) = self.servers_by_data(facts, key).first() else {
+            return match master.is_foreign(&master.server) {
+                true => format!(
+                    "The master has started a new group. If the old members are gone for good, run 'SENTINEL RESET {name}'."
+                ),
+                false => "Start the missing servers.".to_owned(),
+            };
+        };
+        let command = match instance {
+            InstanceId::Master(_) if master.report_of(server).is_some_and(|report| report.is_leading) => {
+                return "The master keeps its role. Try again when its replicas have caught up.".to_owned();
+            }
+            InstanceId::Master(_) => "run 'REPLICAOF NO ONE' on it".to_owned(),
+            _ if server.info.priority == 0 => format!("give it a replica-priority and run 'SENTINEL FAILOVER {name}'"),
+            _ => format!("run 'SENTINEL FAILOVER {name}'"),
+        };
+        format!(
+            "Of the servers that answer, {} has the newest data ({} keys). To continue with that data only, {command}.",
+            self.display_address(&server.address),
+            server.info.keys
+        )
+    }
+
+    /// Returns a sentence that names the servers whose failure would stop writes, if there are any.
+    pub(super) fn write_outage_warning(&self, facts: &Facts, key: Key) -> Option<String> {
+        let (instances, voters) = self.voters(key, |_, server, _| self.is_reachable(facts, server));
+        let mut critical = Vec::new();
+        for (index, instance) in instances.into_iter().enumerate() {
+            if outage_without(&voters, index) == Some(Outage::NoWrites) {
+                critical.push(self.display_address(self.address_of(instance)?));
+            }
+        }
+        (!critical.is_empty()).then(|| {
+            format!(
+                "The failure of {} would stop writes, because too few replicas would remain for min-replicas-to-ack.",
+                critical.join(" or ")
+            )
+        })
+    }
+
     /// Returns the sentence of SENTINEL DOCTOR about the guarantee, if a server has `min-replicas-to-ack` set.
     pub(super) fn guarantee_report(&self, key: Key) -> Option<String> {
         let master = self.masters.get(&key).filter(|master| master.has_ack_reports())?;
@@ -246,6 +443,7 @@ impl Sentinel {
             let address = self.display_address(&server.address);
             match &server.info.ack_report {
                 None => Some(format!("{address} is a Redis or Valkey server or does not have the directive")),
+                Some(_) if master.is_foreign(server) => Some(format!("{address} belongs to another group")),
                 Some(_) => server.info.ack_problem.as_ref().map(|problem| format!("{address} says: {problem}")),
             }
         });

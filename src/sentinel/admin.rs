@@ -72,6 +72,7 @@ impl Sentinel {
         for key in &found {
             self.drop_peers(*key);
             self.reset_master(facts, *key);
+            self.masters.get_mut(key).expect("master exists").group_id = None;
             self.emit(Level::Warning, "+reset-master", InstanceId::Master(*key), "");
         }
         if !found.is_empty() {

@@ -14,6 +14,10 @@ use super::instance::{Key, Master};
 use crate::base::num;
 use crate::base::quote;
 
+/// The id of an acknowledgement group is stored as the new name of this command, which does not exist. Redis and earlier
+/// releases would refuse to start from a file with an unknown option.
+const GROUP_ID: &[u8] = b"ack-group-id";
+
 /// Returns the order in which a sentinel.conf line is applied, regardless of its position in the file: 0 for global
 /// options, 1 for `monitor`, 2 for everything else.
 pub fn load_phase(args: &[Vec<u8>]) -> u8 {
@@ -162,6 +166,7 @@ impl Sentinel {
                 let ms = Some(number(ms)).filter(|ms| *ms >= 0);
                 config.reboot_down_after = ms.ok_or("negative time parameter.")?;
             }
+            (b"rename-command", [old, id]) if old == GROUP_ID => master.group_id = num::parse_u64(id),
             (b"rename-command", [old, new]) => {
                 let names = (old.clone(), new.clone());
                 if config.renamed.insert(old.to_ascii_lowercase(), names).is_some() {
@@ -259,6 +264,9 @@ impl Sentinel {
         for peer in master.peers.values() {
             let (host, port) = host_and_port(&peer.address);
             lines.add("known-sentinel", &[name, host.as_bytes(), port.as_bytes(), peer.id.as_bytes()]);
+        }
+        if let Some(id) = master.group_id {
+            lines.add("rename-command", &[name, GROUP_ID, id.to_string().as_bytes()]);
         }
         for (old, new) in config.renamed.values() {
             lines.add("rename-command", &[name, old, new]);

@@ -86,6 +86,11 @@ impl Sentinel {
             None => (false, format!("would not succeed: {}", reasons.join("; "))),
         };
         let mut text = format!("A failover of '{}' {result}.", master.name);
+        if master.has_members()
+            && let Some(warning) = self.write_outage_warning(facts, key)
+        {
+            text += &format!(" {warning}");
+        }
         if !self.may_vote() {
             text += " This sentinel does not vote, because it cannot write its configuration file.";
         }

@@ -81,6 +81,10 @@ pub struct Failover {
     pub(super) ballot: Option<Ballot>,
     /// False once the failover has turned to an election among the servers instead of FAILOVER TO.
     pub(super) may_hand_over: bool,
+    /// True if that election must choose another server than the master.
+    pub(super) excludes_master: bool,
+    /// True if a replica may be promoted even if that election is impossible.
+    may_end_guarantee: bool,
 }
 
 impl Failover {
@@ -103,7 +107,8 @@ impl Sentinel {
         if master.failover.is_some() {
             return refuse("INPROG Failover already in progress");
         }
-        if self.select_replica(facts, master).is_none() {
+        let can_force = master.has_members() && self.replica_to_force(facts, key).is_some();
+        if !can_force && self.select_replica(facts, master).is_none() {
             return refuse("NOGOODSLAVE No suitable replica to promote");
         }
         self.log(Level::Warning, format!("Executing user requested FAILOVER of '{name}'"));
@@ -160,6 +165,7 @@ impl Sentinel {
     fn begin_failover(&mut self, facts: &Facts, key: Key, is_forced: bool) {
         let now = facts.now;
         let epoch = self.next_epoch(key);
+        let may_end_guarantee = is_forced && !self.has_master_newest_data(facts, key);
         let master = self.masters.get_mut(&key).expect("master exists");
         master.failover = Some(Failover {
             state: State::WaitStart,
@@ -172,6 +178,8 @@ impl Sentinel {
             is_promotion_acked: false,
             ballot: None,
             may_hand_over: true,
+            excludes_master: is_forced || master.cut_off_since.is_some(),
+            may_end_guarantee,
         });
         // Replica selection needs a current INFO from every server.
         for replica in master.replicas.values_mut() {
@@ -297,16 +305,16 @@ impl Sentinel {
         self.set_ballot(key, None);
         let master = &self.masters[&key];
         let name = &master.name;
-        let has_directive = |server: &Server| server.info.ack_report.is_some();
-        let best = self.select_among(facts, master, has_directive).or_else(|| self.select_replica(facts, master));
-        if let Some(replica) = best.filter(|_| failover.is_forced) {
+        if failover.may_end_guarantee
+            && let Some(replica) = self.replica_to_force(facts, key)
+        {
             let text = format!("SENTINEL FAILOVER of '{name}' ends the guarantee of min-replicas-to-ack: {why}.");
             self.log(Level::Warning, text);
             return self.on_selected(facts, key, replica);
         }
         let text = format!(
-            "No failover of '{name}', because it could lose acknowledged writes (min-replicas-to-ack): {why}. To accept \
-             that, run 'SENTINEL FAILOVER {name}', or 'REPLICAOF NO ONE' on the master."
+            "No failover of '{name}', because it could lose acknowledged writes (min-replicas-to-ack): {why}. {}",
+            self.recovery_advice(facts, key)
         );
         self.log(Level::Warning, text);
         self.abort_failover(facts, key, "-failover-abort-no-good-slave", None);
@@ -323,7 +331,7 @@ impl Sentinel {
             return;
         }
         let has_members = master.has_members();
-        let is_in_group = |server: &Server| server.info.ack_report.as_ref().is_some_and(|it| it.offset.is_some());
+        let is_in_group = |server: &Server| master.report_of(server).is_some_and(|it| it.offset.is_some());
         let accepts = |server: &Server| {
             (!is_healthy || is_current(server))
                 && !self.would_lose_writes(master, server)

@@ -46,6 +46,9 @@ pub struct Info {
     /// The state of a server that has `min-replicas-to-ack` set, and why it says that the guarantee does not hold.
     pub ack_report: Option<Report>,
     pub ack_problem: Option<String>,
+    /// The value of `min-replicas-to-ack`, and whether the server rejects writes because of it.
+    pub acks: usize,
+    pub ack_rejects_writes: bool,
 }
 
 impl Default for Info {
@@ -72,6 +75,8 @@ impl Default for Info {
             uses_lease: false,
             ack_report: None,
             ack_problem: None,
+            acks: 0,
+            ack_rejects_writes: false,
         }
     }
 }
@@ -105,6 +110,8 @@ impl Info {
                 b"master_failover_state" => info.is_handing_over = value != b"no-failover",
                 b"slave_skipped_commands" => info.has_skipped = value == b"1",
                 b"loading" => info.is_loading = value == b"1",
+                b"min_replicas_to_ack" => info.acks = number().max(0) as usize,
+                b"ack_rejects_writes" => info.ack_rejects_writes = value == b"1",
                 b"ack_group_report" => info.ack_report = group::parse(value),
                 b"ack_refused_replicas" => info.replicas.extend(addresses(&string())),
                 b"ack_guarantee_reason" => info.ack_problem = Some(string()),

@@ -14,6 +14,7 @@ use super::instance_link::InstanceLinkKey;
 use super::reconfirm::{EpochConflict, Reconfirmation};
 use super::renewal::Grants;
 use crate::base::millis::Millis;
+use crate::repl::group::GroupId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(pub(super) u64);
@@ -147,6 +148,10 @@ pub struct Master {
     pub(super) rebooted_at: Option<Millis>,
     /// Since when the master has needed an election among the servers (`min-replicas-to-ack`).
     pub(super) needs_election_since: Option<Millis>,
+    /// Since when the master has lacked replicas that could acknowledge writes without it (`min-replicas-to-ack`).
+    pub(super) cut_off_since: Option<Millis>,
+    /// The id of the servers' acknowledgement group. Servers with another id take no part in an election.
+    pub(super) group_id: Option<GroupId>,
     pub(super) failover: Option<Failover>,
     /// No automatic failover starts until this backoff ends.
     pub(super) backoff: Option<FailoverBackoff>,

@@ -51,6 +51,8 @@ impl Sentinel {
             odown_since: None,
             rebooted_at: None,
             needs_election_since: None,
+            cut_off_since: None,
+            group_id: None,
             failover: None,
             backoff: None,
             failures: 0,
@@ -134,6 +136,7 @@ impl Sentinel {
         master.server = Server::new(master.server.address.clone(), instance_link, Role::Master, facts.now);
         master.vote.leader = None;
         (master.odown_since, master.rebooted_at, master.needs_election_since) = (None, None, None);
+        master.cut_off_since = None;
         (master.failover, master.backoff, master.failures) = (None, None, 0);
         (master.reconfirmation, master.epoch_conflict) = (None, None);
         master.grants.reset();

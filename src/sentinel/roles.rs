@@ -58,6 +58,7 @@ impl Sentinel {
             self.release_lease(instance, role);
             self.learn_role(facts, instance, role);
         }
+        self.learn_group_id(instance.master());
         self.check_master_term(facts, instance.master());
         if self.tilt_since.is_some() {
             return;
@@ -154,7 +155,8 @@ impl Sentinel {
             return self.on_reconf(key, replica, reconf, has_new_master);
         }
         let address = master.server.address.clone();
-        if self.resolves_to(&host, port, &address) {
+        let must_change_group = master.must_change_group(&it.server);
+        if self.resolves_to(&host, port, &address) && !must_change_group {
             return;
         }
         let (master, now) = (&self.masters[&key], facts.now);
@@ -214,6 +216,7 @@ impl Sentinel {
         server.role == Role::Master
             && server.down_since.is_none()
             && master.odown_since.is_none()
+            && !master.is_foreign(server)
             && server.info_at.is_some_and(is_fresh)
     }
 

@@ -22,6 +22,7 @@ from typing import Any
 from . import (
     cluster_plan,
     cluster_upgrade,
+    durable,
     firewall,
     namespaces,
     sentinel_plan,
@@ -58,6 +59,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--shape", nargs="+", choices=SHAPES, help="use only these shapes of a cluster")
     add("--migrations", action="store_true", help="only move slots, with faults during atomic slot migration")
     add("--maintenance", action="store_true", help="only maintenance: reboots, disks, firewall, password, and so on")
+    add("--durable", action="store_true", help="maintenance with min-replicas-to-ack, in which no write may be lost")
     add("--lease", action="store_true", help="give our sentinels the line `sentinel lease NAME yes`")
     add("--seconds", type=float, help="planned duration of a seed's actions (cluster: 45, sentinel: 70)")
     add("--dir", type=Path, default=scratch, help="where data and logs go (%(default)s)")
@@ -72,6 +74,8 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("--migrations needs --mode cluster and excludes --upgrade-from")
     if options.maintenance and (options.migrations or options.upgrade_from):
         parser.error("--maintenance excludes --migrations and --upgrade-from")
+    if options.durable and (options.shape or options.migrations or options.maintenance or options.lease):
+        parser.error("--durable excludes --shape, --migrations, --maintenance and --lease")
     if options.lease and options.mode != "sentinel":
         parser.error("--lease needs --mode sentinel")
     if min(options.count, options.jobs, options.seconds) <= 0:
@@ -82,6 +86,10 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def plan(options: argparse.Namespace, seed: int) -> Scenario[Any]:
+    if options.durable and options.mode == "sentinel":
+        return durable.plan_group(seed, options.upgrade_from)
+    if options.durable:
+        return durable.plan_cluster(seed, options.upgrade_from)
     if options.mode == "sentinel":
         lease_programs = options.ours if options.lease else None
         if options.upgrade_from:
@@ -106,6 +114,8 @@ def repeat_command(options: argparse.Namespace, seed: int) -> str:
         words += ["--migrations"]
     if options.maintenance:
         words += ["--maintenance"]
+    if options.durable:
+        words += ["--durable"]
     if options.lease:
         words += ["--lease"]
     if options.seconds != DEFAULT_SECONDS[options.mode]:
@@ -174,7 +184,8 @@ def main() -> int:
         return 2
     firewall.install()
     adopt_daemons()
-    runner = Runner(options.ours, None if options.upgrade_from else options.reference, options.dir, keep=options.keep)
+    reference = None if options.upgrade_from or options.durable else options.reference
+    runner = Runner(options.ours, reference, options.dir, keep=options.keep)
 
     def abort(number: int, _frame: FrameType | None) -> None:
         for other in SIGNALS:

@@ -54,7 +54,7 @@ def _bring_back(cluster: Cluster, node: Node, comeback: Comeback) -> None:
         cluster.join(node)
 
 
-def _join_replica(cluster: Cluster, shard: Shard) -> None:
+def join_replica(cluster: Cluster, shard: Shard) -> None:
     node = cluster.new_node()
     shard.members.append(node)
     node.resume()
@@ -88,7 +88,7 @@ def _await_successor(cluster: Cluster, shard: Shard, *, automatic: bool) -> None
 
 def add_replica(cluster: Cluster, shard: int) -> None:
     cluster.load.phase("joining")
-    _join_replica(cluster, cluster.shards[shard])
+    join_replica(cluster, cluster.shards[shard])
 
 
 def add_and_remove_replica(cluster: Cluster, shard: int, removal: Removal) -> None:
@@ -122,7 +122,7 @@ def add_master(cluster: Cluster, source: int, slot: int, replicas: int, *, atomi
     cluster.load.phase("resharding")
     cluster.move_slot(slot, cluster.shards[source], shard, atomic=atomic)
     for _ in range(replicas):
-        _join_replica(cluster, shard)
+        join_replica(cluster, shard)
     _hold(cluster)
 
 
@@ -369,7 +369,7 @@ def replace_replicas(cluster: Cluster, fault: Fault) -> None:
     for shard, replica in old:
         replica.interrupt(fault)
         cluster.remove(replica)
-        _join_replica(cluster, shard)
+        join_replica(cluster, shard)
         if fault == "kill" and len(cluster.shards) == 1:
             # Otherwise two voters would be gone at once.
             time.sleep(detection_time(cluster) + 2)

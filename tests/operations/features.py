@@ -17,9 +17,12 @@ class Features:
     search: bool
     search_language: Literal["english", "chinese"] = "english"
     daemonize: bool = False
+    # The directive `min-replicas-to-ack`.
+    acks: int = 0
 
     def __str__(self) -> str:
         parts = ["password"] * self.password + [f"timeout {self.idle_timeout}"]
+        parts += [f"min-replicas-to-ack {self.acks}"] * bool(self.acks)
         return ", ".join(parts + ["compression"] * self.compression + ["search"] * self.search)
 
 

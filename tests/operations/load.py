@@ -182,6 +182,8 @@ class Load:
     """The writers of one side, and the measurements of the current action."""
 
     def __init__(self, clients: Sequence[Client], limit: float, log: Callable[[str], None]) -> None:
+        # Without this, a write is judged even if asynchronous replication could have lost it.
+        self.excuses_risks = True
         self._writers = [Writer(client) for client in clients]
         self._limit = limit
         self._log = log
@@ -266,7 +268,7 @@ class Load:
             for writer in self._writers:
                 try:
                     if writer.name not in audits:
-                        audits[writer.name] = writer.audit(self._risks)
+                        audits[writer.name] = writer.audit(self._risks if self.excuses_risks else [])
                 except (OSError, ReplyError) as error:
                     return f"{writer.name} is not readable: {error}"
             return None

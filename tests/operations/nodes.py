@@ -79,6 +79,8 @@ class Node:
             lines += [f"requirepass {self.password}"] + [f"masterauth {self.password}"] * (not self._is_sentinel)
         if features.compression and self.is_redstart and not self._is_sentinel:
             lines.append("value-compression yes")
+        if features.acks and not self._is_sentinel:
+            lines.append(f"min-replicas-to-ack {features.acks}")
         if self._pid_file:
             lines += ["daemonize yes", f'pidfile "{self._pid_file}"', f'logfile "{self._log}"']
         self.config_file.write_text("\n".join(lines + directives) + "\n")

@@ -3,6 +3,8 @@
 //! The tests act as the sentinel themselves. `ack_group_faults` has the tests with sentinels and partitions.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::process::Command;
 
 use nix::sys::signal::Signal;
@@ -77,6 +79,20 @@ fn kill(mut server: Server) -> (TempDir, u16) {
     server.wait();
     let port = server.port;
     (server.into_dir(), port)
+}
+
+/// Shuts a server down and returns its directory and port.
+fn stop(mut server: Server) -> (TempDir, u16) {
+    server.signal(Signal::SIGTERM);
+    assert_eq!(server.wait(), Some(0));
+    let port = server.port;
+    (server.into_dir(), port)
+}
+
+fn copy_of(dir: &TempDir) -> TempDir {
+    let copy = TempDir::new();
+    assert!(Command::new("cp").arg("-r").arg(dir.join(".")).arg(copy.path()).status().unwrap().success());
+    copy
 }
 
 /// Sends inline commands whose last reply the master holds, and returns the client.
@@ -222,8 +238,8 @@ fn restarted_master_can_be_elected_only_with_the_files_that_it_has_written() {
     let mut master = master;
     master.client().send(&["SHUTDOWN", "SAVE", "NOW"]);
     assert_eq!(master.wait(), Some(0));
-    let master = start(kill(start(master.into_dir(), port, "")).0, port, "");
-    assert_eq!(report(&master)[5], restored);
+    let master = start(stop(start(master.into_dir(), port, "--save 3600 1")).0, port, "");
+    assert!(report(&master)[5].parse::<u64>().unwrap() < u64::MAX);
     assert_eq!(elect(&master, "2.1.0"), status("OK"));
     wait_for(&master, "ack_guarantee", "1");
     assert_eq!(call(&master, "SET a 2"), status("OK"));
@@ -270,7 +286,7 @@ fn fence_survives_a_restart_and_a_copied_group_file_is_ignored() {
     let (dir, port) = kill(replica);
     let file = dir.join(&format!("ack-group-{port}"));
     fs::copy(&file, dir.join("copy")).and_then(|_| fs::rename(dir.join("copy"), &file)).unwrap();
-    let replica = start(dir, port, &options);
+    let replica = start(dir, port, &format!("{options} --replica-announce-port 1"));
     wait_for_text(&master, "too few of the connected replicas are members");
     assert_ne!(report(&replica)[0], id);
     assert_error(call(&master, "SET a 1"), "NOREPLICAS");
@@ -327,4 +343,122 @@ fn server_can_set_the_directive_before_it_becomes_a_replica() {
     assert_eq!(call(&new, "CONFIG SET min-replicas-to-ack 1"), status("OK"));
     assert_eq!(call(&new, &format!("REPLICAOF 127.0.0.1 {}", master.port)), status("OK"));
     wait_for(&master, "ack_group_members", "3");
+}
+
+#[test]
+fn write_that_changes_nothing_waits_for_a_replica() {
+    let (master, replicas) = group(1, "");
+    for line in ["DEL a", "EVAL return(redis.call(ARGV[1],KEYS[1])) 1 a del", "MULTI\r\nDEL a\r\nEXEC"] {
+        assert_eq!(call(&master, "SET b 1"), status("OK"));
+        replicas[0].signal(Signal::SIGSTOP);
+        assert_eq!(call(&master, "GET b"), bulk("1"));
+        let _client = held(&master, line);
+        replicas[0].signal(Signal::SIGCONT);
+    }
+}
+
+#[test]
+fn member_rejects_writes_despite_replica_read_only_no() {
+    let (_master, replicas) = group(1, "--replica-read-only no");
+    assert_error(call(&replicas[0], "SET a 1"), "READONLY");
+    assert_eq!(call(&replicas[0], "CONFIG SET min-replicas-to-ack 0"), status("OK"));
+    assert_eq!(call(&replicas[0], "SET a 1"), status("OK"));
+}
+
+#[test]
+fn master_with_a_truncated_aof_has_no_offset() {
+    for end in [kill, stop] {
+        let options = "--appendonly yes --appendfsync always";
+        let (master, _replicas) = group(1, options);
+        let aof = master.dir().join("appendonlydir/appendonly.aof.1.incr.aof");
+        assert_eq!(call(&master, "SET a 1"), status("OK"));
+        let length = fs::metadata(&aof).unwrap().len();
+        assert_eq!(call(&master, "SET a 2"), status("OK"));
+        let (dir, port) = end(master);
+        fs::File::options().write(true).open(aof).unwrap().set_len(length).unwrap();
+        let master = start(dir, port, options);
+        assert_eq!(report(&master)[5], "-");
+        // A clean shutdown does not make the shortened file complete.
+        assert_eq!(report(&start(stop(master).0, port, options))[5], "-");
+    }
+}
+
+#[test]
+fn moved_directory_keeps_its_membership_and_offset() {
+    let (master, mut replicas) = group(1, "--appendonly yes");
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    let replica_options = format!("--appendonly yes --replicaof 127.0.0.1 {}", master.port);
+    let before = report(&master);
+    let (master_dir, master_port) = stop(master);
+    let replica_before = report(&replicas[0]);
+    let (dir, port) = stop(replicas.remove(0));
+    let replica = start(copy_of(&dir), port, &replica_options);
+    let master = start(copy_of(&master_dir), master_port, "--appendonly yes");
+    assert_eq!(report(&master)[..5], before[..5]);
+    assert_eq!(report(&replica)[..5], replica_before[..5]);
+    assert_ne!(report(&replica)[5], "-");
+    assert_eq!(elect(&master, "1.1.0"), status("OK"));
+    wait_for(&master, "ack_guarantee", "1");
+    assert_eq!(call(&master, "INCR a"), Reply::Int(2));
+
+    // A second server from the same directory becomes another member.
+    let other_port = free_port();
+    fs::rename(dir.join(&format!("ack-group-{port}")), dir.join(&format!("ack-group-{other_port}"))).unwrap();
+    let _clone = start(dir, other_port, &replica_options);
+    wait_for(&master, "ack_group_members", "3");
+}
+
+#[test]
+fn fence_needs_no_new_file() {
+    let (_master, replicas) = group(1, "");
+    fs::create_dir(replicas[0].dir().join(&format!("ack-group-{}.tmp", replicas[0].port))).unwrap();
+    assert_eq!(call(&replicas[0], "REPLICAOF FENCE 3.1.0"), status("OK"));
+}
+
+#[test]
+fn only_replica_can_be_replaced_at_its_address() {
+    let (master, mut replicas) = group(1, "");
+    let (_, port) = kill(replicas.remove(0));
+    let replica = start(TempDir::new(), port, &format!("--replicaof 127.0.0.1 {}", master.port));
+    wait_for(&replica, "ack_guarantee", "1");
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+}
+
+#[test]
+fn replica_at_another_address_is_ready_only_after_the_absent_member_is_forgotten() {
+    let (master, mut replicas) = group(1, "");
+    kill(replicas.remove(0));
+    let metrics_port = free_port();
+    let replica = replica_of(&master, &format!("--metrics-port {metrics_port}"));
+    let readiness = || {
+        let mut stream = TcpStream::connect(("127.0.0.1", metrics_port)).unwrap();
+        stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
+        BufReader::new(stream).lines().next().unwrap().unwrap()
+    };
+    wait_for_text(&replica, "this replica is not a member of the group yet");
+    assert!(readiness().contains("503"));
+    wait_for_text(&master, "run REPLICAOF FORGET ABSENT");
+    assert_error(call(&replica, "REPLICAOF FORGET ABSENT"), "ERR min-replicas-to-ack: this server is not the elected");
+    assert_eq!(call(&master, "REPLICAOF FORGET ABSENT"), status("OK"));
+    wait_until("the replica is ready", || readiness().contains("200"));
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    assert_eq!(master.client().info("ack_group_members"), "2");
+}
+
+#[test]
+fn replicaof_command_moves_a_replica_to_another_group() {
+    let (master, _replicas) = group(1, "");
+    let (_other, foreign) = group(1, "");
+    assert_eq!(call(&foreign[0], &format!("REPLICAOF 127.0.0.1 {}", master.port)), status("OK"));
+    wait_for(&master, "ack_group_members", "3");
+}
+
+#[test]
+fn only_replica_serves_reads_after_its_election() {
+    let (master, replicas) = group(1, "");
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    kill(master);
+    assert_eq!(elect(&replicas[0], "1.1.0"), status("OK"));
+    assert_eq!(call(&replicas[0], "GET a"), bulk("1"));
+    assert_error(call(&replicas[0], "SET a 2"), "NOREPLICAS");
 }

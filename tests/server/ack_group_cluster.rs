@@ -186,14 +186,68 @@ fn next_master_of_the_source_completes_an_open_handover() {
     });
 }
 
+fn doctor(cluster: &Cluster) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_redis-cli"));
+    let output = command.args(["--cluster", "doctor", &format!("127.0.0.1:{}", cluster[0].port)]).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn cluster_forget_ends_a_membership_and_the_doctor_reports_each_state() {
+    let mut cluster = cluster();
+    assert!(!doctor(&cluster).contains("would stop the writes"));
+    let ids = [cluster[4].id(), cluster[2].id()];
+    cluster[4].stop();
+    assert!(doctor(&cluster).contains("No replica could replace"));
+    wait_until("the master's verdict", || cluster[0].call(&["CLUSTER", "INFO"]).text().contains("failover_possible:0"));
+    cluster[0].call_ok(&["CLUSTER", "FORGET", &ids[0]]);
+    wait_for_group(&cluster, &[0, 2]);
+    let report = doctor(&cluster);
+    assert!(report.contains("would stop the writes") && !report.contains("No replica could replace"), "{report}");
+
+    cluster[2].stop();
+    cluster[0].call_ok(&["CLUSTER", "FORGET", &ids[1]]);
+    let mut new = node();
+    new.start();
+    new.call_ok(&["CLUSTER", "MEET", "127.0.0.1", &cluster[0].port.to_string()]);
+    wait_until("the new node to follow", || new.call(&["CLUSTER", "REPLICATE", &cluster[0].id()]) == status("OK"));
+    wait_until("a write", || cluster[0].call(&["APPEND", KEY, "!"]) == Reply::Int(5));
+}
+
+#[test]
+fn master_serves_slots_that_were_added_to_its_nodes_conf() {
+    let mut cluster = cluster();
+    cluster[0].call_ok(&["CLUSTER", "DELSLOTS", "0"]);
+    wait_until("the record to change", || cluster[0].client().info("ack_group_report").contains(";1-"));
+    cluster.0.iter_mut().rev().for_each(Node::stop);
+    let text = cluster[0].dir().read("nodes.conf").replace("connected 1-", "connected 0-");
+    cluster[0].dir().write("nodes.conf", &text);
+    cluster.0.iter_mut().for_each(Node::start);
+    assert_eq!(wait_for_key(&cluster), 0);
+    wait_until("the slot to be recorded", || cluster[2].client().info("ack_group_report").contains(";0-"));
+}
+
+#[test]
+fn master_is_restored_beside_replicas_that_may_not_fail_over() {
+    let mut cluster = cluster();
+    let set_no_failover = |cluster: &Cluster, value: &str| {
+        for replica in [2, 4] {
+            cluster[replica].call_ok(&["CONFIG", "SET", "cluster-replica-no-failover", value]);
+        }
+    };
+    set_no_failover(&cluster, "yes");
+    cluster[0].stop();
+    std::fs::remove_file(cluster[0].dir().join(&format!("ack-group-{}", cluster[0].port))).unwrap();
+    cluster[0].start();
+    assert_eq!(wait_for_key(&cluster), 0);
+    set_no_failover(&cluster, "no");
+    wait_for_group(&cluster, &SHARDS[0]);
+}
+
 #[test]
 fn doctor_reports_whether_the_guarantee_holds() {
     let cluster = cluster();
-    let doctor = || {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_redis-cli"));
-        let output = command.args(["--cluster", "doctor", &format!("127.0.0.1:{}", cluster[0].port)]).output().unwrap();
-        String::from_utf8(output.stdout).unwrap()
-    };
+    let doctor = || doctor(&cluster);
     assert!(doctor().contains("the guarantee of min-replicas-to-ack holds"));
     cluster[2].call_ok(&["CONFIG", "SET", "min-replicas-to-ack", "0"]);
     assert!(doctor().contains("min-replicas-to-ack is 0 on this node, but 1 on another"));

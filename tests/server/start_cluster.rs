@@ -221,3 +221,16 @@ fn idle_cluster_nodes_use_little_cpu() {
     // The limit allows for a debug build, which uses ten times the CPU of a release build.
     assert!(percent < 3.0);
 }
+
+#[test]
+fn start_cluster_status_warns_if_one_failure_would_stop_writes() {
+    let cluster = ScriptedCluster::new(4);
+    cluster.assert_succeeds(&["--masters", "2", "--replicas", "1", "--port", &cluster.first.to_string()], "");
+    for port in (cluster.first..cluster.first + 4).rev() {
+        assert_eq!(Client::connect(port).call(&["CONFIG", "SET", "min-replicas-to-ack", "1"]), status("OK"));
+    }
+    wait_until("the warning", || cluster.run(&["status"], "").1.contains("would stop the writes"));
+    assert!(!cluster.run(&["status"], "").1.contains("failure of any one node"));
+    cluster.assert_succeeds(&["stop"], "");
+    assert!(!cluster.assert_succeeds(&["clean"], "").contains("do not belong"));
+}

@@ -1,5 +1,6 @@
 //! Clusters with `min-replicas-to-ack 1`: single faults, interrupted handovers, broken rules and random faults.
 
+use redstart::ack_group::FailPoint;
 use redstart::cluster::admin::SetSlotAction;
 use redstart::cluster::manual_failover::FailoverMode;
 use redstart::cluster::slot_migration::{Outcome, State};
@@ -8,7 +9,6 @@ use redstart::cluster::{Slot, SlotSet};
 use crate::scenarios::seeds;
 use crate::sentinel::ack_group::STEP_MS;
 use crate::sentinel::ack_group::node::Restart;
-use crate::sentinel::ack_group::rule_mutations::Mutation;
 use crate::world::ack_group_driver::{Shards, TRACKED, tracked_slot};
 use crate::world::{TIMEOUT, World};
 
@@ -17,7 +17,7 @@ const LOSSES: [Restart; 5] =
     [Restart::Aof, Restart::FinalSnapshot, Restart::OldSnapshot, Restart::Empty, Restart::NoFiles];
 
 /// Returns a cluster with two replicas for each master. With two masters, the replicas vote too.
-fn cluster(masters: usize, seed: u64, mutation: Option<Mutation>) -> Shards {
+fn cluster(masters: usize, seed: u64, mutation: Option<FailPoint>) -> Shards {
     println!("REDSTART_SIM_SEED={seed}");
     let mut shards = Shards::new(World::formed(masters, 2, seed), mutation);
     shards.run(500 + seed as i64 % 50 * STEP_MS);
@@ -85,6 +85,39 @@ fn replica_does_not_replace_a_master_that_is_cut_off_with_the_other_replica() {
     assert!(!core.nodes().me().is_master());
     assert!(core.group_problem().unwrap().starts_with("2 of the group's 3 members must take part"));
     shards.repair();
+    shards.check_recovery(RECOVERY_MS);
+}
+
+#[test]
+fn master_that_is_cut_off_from_its_replicas_is_replaced() {
+    for seed in seeds(4) {
+        let mut shards = cluster(2 + seed as usize % 2, seed, None);
+        let (master, [first, second]) = shard(&shards);
+        shards.world.cuts.extend([(master, first), (first, master)]);
+        shards.run(6 * TIMEOUT);
+        assert_eq!(shards.owner(0), Some(master));
+        shards.world.cuts.extend([(master, second), (second, master)]);
+        shards.until_writes_resume(5 * TIMEOUT + 3_000);
+        shards.repair();
+        shards.check_recovery(RECOVERY_MS);
+    }
+}
+
+#[test]
+fn silently_dropped_bus_link_between_members_is_replaced() {
+    let mut shards = cluster(3, 1, None);
+    let (master, [replica, _]) = shard(&shards);
+    shards.world.forget_connection(master, replica);
+    shards.run(4 * TIMEOUT);
+    assert_eq!(shards.world.apply(master, |core, facts| core.failover_blocker(facts)), None);
+}
+
+#[test]
+fn master_accepts_writes_after_all_its_replicas_were_recreated() {
+    let mut shards = cluster(3, 1, None);
+    for replica in shard(&shards).1 {
+        restart(&mut shards, replica, Restart::NoFiles);
+    }
     shards.check_recovery(RECOVERY_MS);
 }
 
@@ -223,6 +256,54 @@ fn target_refuses_a_late_offer_although_it_was_assigned_one_of_the_slots() {
 }
 
 #[test]
+fn source_does_not_take_back_slots_that_moved_on_after_the_verdict_was_lost() {
+    assert!(!takes_back_moved_slot(None));
+    assert!(takes_back_moved_slot(Some(FailPoint::RefusesMovedSlots)));
+}
+
+/// Returns true if the source has a slot again that the target has passed on after a forced promotion.
+fn takes_back_moved_slot(mutation: Option<FailPoint>) -> bool {
+    let mut shards = cluster(5, 1, mutation);
+    let (source, target, third) = (shard(&shards).0, 0, 1);
+    let [current, lagging] = shards.replicas_of(target).try_into().unwrap();
+    let name = shards.migrate(source, target, (0..2).map(tracked_slot).collect()).unwrap();
+    while shards.job_state(target, name) != Some(State::Claimed) {
+        shards.run(STEP_MS);
+    }
+    // The source and one replica of the target never learn the verdict.
+    shards.servers.all[lagging].lag.0 = 10 * RECOVERY_MS;
+    let source_shard = [shards.replicas_of(source), vec![source]].concat();
+    shards.world.split(&source_shard);
+    shards.run(4 * TIMEOUT);
+    shards.allows_loss = true;
+    shards.stop(target, Restart::NoFiles);
+    shards.stop(current, Restart::NoFiles);
+    shards.servers.all[lagging].lag.0 = 0;
+    shards.run(TIMEOUT);
+    shards.world.fail_over(lagging, FailoverMode::Takeover).unwrap();
+    shards.run(2 * TIMEOUT);
+    shards.start(target);
+    shards.start(current);
+    shards.run(5 * TIMEOUT);
+    assert!(shards.servers.report(lagging).ends_with(';'), "the record has a verdict");
+
+    let name = shards.migrate(lagging, third, std::iter::once(tracked_slot(0)).collect()).unwrap();
+    shards.until("the slot moves on", RECOVERY_MS, |it| {
+        it.job_state(lagging, name) == Some(State::Finished(Outcome::Success))
+    });
+    // The source reaches the target before it reaches the new owner.
+    shards.world.cuts.retain(|(from, to)| *from == third || *to == third);
+    shards.run(10 * TIMEOUT);
+    shards.repair();
+    shards.run(5 * TIMEOUT);
+    if source_shard.iter().any(|node| recorded_slots(&shards, *node).has(tracked_slot(0))) {
+        return true;
+    }
+    assert_eq!([shards.owner(0), shards.owner(1)], [Some(third), Some(lagging)]);
+    false
+}
+
+#[test]
 fn replica_does_not_replace_the_master_of_a_shard_that_it_has_not_joined() {
     let mut shards = cluster(3, 1, None);
     let (master, [moved, _]) = shard(&shards);
@@ -264,7 +345,7 @@ fn handover_survives_the_failure_of_either_master() {
 }
 
 /// Returns true if an acknowledged write is lost after the fault.
-fn loses_writes(mutation: Option<Mutation>, fault: fn(&mut Shards), seed: u64) -> bool {
+fn loses_writes(mutation: Option<FailPoint>, fault: fn(&mut Shards), seed: u64) -> bool {
     let mut shards = cluster(3, seed, mutation);
     fault(&mut shards);
     shards.run(4_000);
@@ -277,10 +358,10 @@ fn loses_writes(mutation: Option<Mutation>, fault: fn(&mut Shards), seed: u64) -
 #[test]
 fn breaking_any_rule_loses_writes() {
     let cases: [(_, fn(&mut Shards)); 4] = [
-        (Mutation::ReplyBeforeCommit, isolate_master),
-        (Mutation::NoElection, isolate_master_with_replica),
-        (Mutation::RestartedMasterLeads, restart_master_empty),
-        (Mutation::AsynchronousFallback, isolate_master),
+        (FailPoint::ReplyBeforeCommit, isolate_master),
+        (FailPoint::NoElection, isolate_master_with_replica),
+        (FailPoint::RestartedMasterLeads, restart_master_empty),
+        (FailPoint::AsynchronousFallback, isolate_master),
     ];
     for (mutation, fault) in cases {
         assert!(!loses_writes(None, fault, 1));

@@ -70,6 +70,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
             "rdb",
             "aof",
             "cluster::slots",
+            "repl::group",
             "metrics",
             "net",
             "sys",

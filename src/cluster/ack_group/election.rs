@@ -6,7 +6,7 @@
 //!
 //! Invariant: a master fences only if it expects to win, because a fence stops a working replication link.
 
-use super::{GroupContext, GroupEvent, GroupRequest};
+use super::{GroupContext, GroupRequest, REPORT_VALIDITY_MS};
 use crate::base::millis::Millis;
 use crate::cluster::core::{Cluster, Facts, Level};
 use crate::cluster::manual_failover::TIMEOUT_MS;
@@ -130,6 +130,9 @@ impl Cluster {
         if waited < DISCOVERY_MS && self.shard_peers().any(is_awaited) {
             return;
         }
+        if self.is_restored_beside_replicas(facts, &own) {
+            return self.begin_forced_term(facts, cx);
+        }
         let is_forced = self.group.election.is_forced;
         let mut winner = self.elect(&own, |_| true, !is_forced);
         if waited > TAKEOVER_MS {
@@ -145,6 +148,29 @@ impl Cluster {
                 self.set_election_problem((has_group && !own.is_leading && waited >= DISCOVERY_MS).then_some(why));
             }
         }
+    }
+
+    /// Returns true if an administrator has restored this master from a backup: it has keys but no record, and all its
+    /// replicas have `cluster-replica-no-failover` set. No election could end that state.
+    fn is_restored_beside_replicas(&self, facts: &Facts, own: &Report) -> bool {
+        if facts.is_loading || !facts.has_keys || !own.record.promised.is_none() {
+            return false;
+        }
+        let declines = |peer: Peer| self.group.reports.get(&peer).is_some_and(|report| !report.message.is_eligible);
+        let has_group = self.group_reports().any(|(_, (report, _))| !report.record.promised.is_none());
+        has_group && self.shard_peers().all(|(peer, node)| node.master == Some(MYSELF) && declines(peer))
+    }
+
+    /// Returns true if the replicas of this master could not elect a successor.
+    pub(in crate::cluster) fn group_blocks_failover(&self) -> bool {
+        if !self.group.is_leading || !self.nodes.me().owns_slots() || !self.has_replicas() {
+            return false;
+        }
+        let mut voters = Vec::new();
+        for (_, (report, is_eligible)) in self.group_reports() {
+            voters.push(Voter { report, priority: is_eligible.then_some(0), is_master: false });
+        }
+        choose(&voters).is_err()
     }
 
     /// Returns the reports of the other nodes of this group, and whether each may be promoted.
@@ -186,6 +212,31 @@ impl Cluster {
         if self.group.election.may_stand && self.is_eligible(facts) && self.nodes[master].has_failed() {
             self.replace_master_without_slots(facts, master);
         }
+        // The other masters still reach this one, so the cluster would never declare it failed.
+        let has_waited = waited > 2 * self.settings.node_timeout && !self.nodes[master].has_failed();
+        if has_waited
+            && self.group.election.may_stand
+            && !self.settings.no_failover
+            && self.is_master_cut_off(facts, own)
+        {
+            self.take_over_on_request(facts, "The master cannot reach its replicas. Starting a forced failover.");
+        }
+    }
+
+    /// Returns true if so many replicas have lost the master that it can commit no write, whereas they could.
+    fn is_master_cut_off(&self, facts: &Facts, own: &Report) -> bool {
+        let mut cut_off = vec![own.record.id];
+        for (peer, report) in &self.group.reports {
+            let is_asking = report.asked_at.is_some_and(|at| facts.now.since(at) <= REPORT_VALIDITY_MS);
+            if is_asking && !self.nodes[*peer].is_master() {
+                cut_off.push(report.message.report.record.id);
+            }
+        }
+        let membership = &own.record.membership;
+        self.nodes[self.shard_master()].is_failing()
+            && self.is_majority(|peer| self.is_responsive(facts, peer))
+            && membership.has_election_quorum(|id| cut_off.contains(&id))
+            && membership.has_write_quorum(|id| cut_off.contains(&id))
     }
 
     /// Promotes this replica if its master has no slots, for which the cluster holds no election. The shard still needs
@@ -227,7 +278,6 @@ impl Cluster {
             }
             self.log(Level::Notice, format!("Starting an election for term {term} (min-replicas-to-ack)."));
             (self.group.election.term, self.group.must_poll) = (Some(term), true);
-            self.group.events.push(GroupEvent::Fenced);
         }
         let own = cx.group.report(cx.applied);
         let term = own.record.promised;
@@ -248,20 +298,18 @@ impl Cluster {
                     it may lack acknowledged writes. The guarantee applies again once enough replicas follow it.";
         self.log(Level::Warning, text);
         let term = cx.group.record().promised.forced(facts.wall.0.max(0) as u64, self.rng.next_u64());
-        cx.group.start_group(term, cx.last_write, true, cx.store);
-        if let Some(mut record) = self.group.record.take() {
+        let mut record = self.group.record.clone();
+        if let Some(record) = &mut record {
             record.slots = self.owners.slots_of(MYSELF);
-            // After a failure, `update_shard_record` creates a new record.
-            _ = cx.group.attach(record.to_string(), cx.store);
         }
-        self.group.attachment.clear();
+        cx.group.force(term, cx.last_write, record.map(|record| record.to_string()), cx.store);
         self.on_term_begun();
         self.read_group(cx.group, cx.applied);
     }
 
     fn on_term_begun(&mut self) {
-        (self.group.election, self.group.polled_at) = (Election::default(), None);
-        self.group.events.push(GroupEvent::Leads);
+        self.group.election = Election::default();
+        self.group.polled_at = None;
     }
 
     fn set_election_problem(&mut self, problem: Option<String>) {

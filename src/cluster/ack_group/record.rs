@@ -13,15 +13,14 @@ use std::fmt;
 use crate::cluster::NodeId;
 use crate::cluster::slot_migration::JobName;
 use crate::cluster::slots::SlotSet;
+use crate::repl::group::GroupId;
 
 /// The number of groups whose last verdict is kept.
 const VERDICTS_MAX: usize = 128;
 
-/// The random id of a group. Shard ids are not enough, because two shards can have the same one after CLUSTER RESET.
-pub(super) type GroupId = u64;
-
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ShardRecord {
+    /// Shard ids are not enough, because two shards can have the same one after CLUSTER RESET.
     pub group: GroupId,
     pub shard: NodeId,
     /// The slots that the shard's master serves. They exclude those of `handover`.

@@ -17,9 +17,19 @@ use crate::cluster::core::{Action, Cluster, Facts, Level};
 use crate::cluster::nodes::{MYSELF, Peer};
 use crate::cluster::slot_migration::{Job, JobName, Outcome, State};
 use crate::cluster::slots::{Slot, SlotSet};
-use crate::repl::group::Store;
+use crate::repl::group::{FailPoint, Record, Store};
 
 const AWAITS_TERM: &str = "This master waits for an election (min-replicas-to-ack). See ack_guarantee_reason in INFO";
+
+/// The outcome of an offer.
+enum Decision {
+    /// These of the offered slots have moved to the shard of `owner`.
+    Accepted {
+        owner: Peer,
+        slots: SlotSet,
+    },
+    Refused,
+}
 
 impl PeerReport {
     fn committed_record(&self) -> Option<&ShardRecord> {
@@ -39,7 +49,9 @@ impl Cluster {
     pub fn recorded_slots(&self) -> Option<SlotSet> {
         let record = self.group.record.as_ref()?;
         let mut slots = record.slots.clone();
-        record.handover.iter().for_each(|handover| slots.add_all(&handover.slots));
+        if let Some(handover) = &record.handover {
+            slots.add_all(&handover.slots);
+        }
         Some(slots)
     }
 
@@ -161,7 +173,33 @@ impl Cluster {
         })
     }
 
+    /// Remembers the slots that an administrator has added to the nodes.conf of this master.
+    pub(super) fn read_configured_slots(&mut self, own: &Record) {
+        let Some(record) = &self.group.record else { return };
+        if !self.nodes.me().is_master() {
+            self.group.configured_slots = Some(SlotSet::default());
+        } else if self.group.configured_slots.is_none() {
+            // After a handover, an unrecorded slot may instead be one that has moved since nodes.conf was written.
+            let is_edited = own.has_led && record.last_number == 0;
+            let unrecorded = without(&self.owners.slots_of(MYSELF), &record.slots);
+            self.group.configured_slots = Some(if is_edited { unrecorded } else { SlotSet::default() });
+        }
+    }
+
+    /// Adds the slots of `read_configured_slots` as CLUSTER ADDSLOTS would.
+    fn add_configured_slots(&mut self, facts: &Facts) {
+        let Some(configured) = self.group.configured_slots.as_mut().filter(|slots| !slots.is_empty()) else { return };
+        let free: SlotSet = std::mem::take(configured).iter().filter(|slot| self.owners.of(*slot).is_none()).collect();
+        if !free.is_empty() && self.add_slots(facts, &free).is_ok() {
+            self.log(Level::Notice, format!("Serving the slots {free}, which were added to the cluster config file."));
+        }
+    }
+
     pub(super) fn update_shard_record(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
+        // Only a change against the slots that were seen in this term is recorded.
+        if self.group.is_committed && self.has_seen_slots(&self.owners.slots_of(MYSELF)) {
+            self.add_configured_slots(facts);
+        }
         let is_current = self.group.is_leading && self.record_slot_changes(cx);
         if is_current {
             self.apply_verdict(facts, cx);
@@ -191,7 +229,11 @@ impl Cluster {
             rival = rival.or(record.slots.intersects(&remaining).then_some(peer));
             remaining.subtract(&record.slots);
         }
-        if let Some(rival) = rival.filter(|_| remaining.is_empty() && self.nodes.me().is_master()) {
+        let has_lost_all_slots = remaining.is_empty();
+        if has_lost_all_slots
+            && self.nodes.me().is_master()
+            && let Some(rival) = rival
+        {
             self.follow_new_master(facts, rival, false);
         }
     }
@@ -220,13 +262,16 @@ impl Cluster {
     fn record_slot_changes(&mut self, cx: &mut GroupContext<'_, impl Store>) -> bool {
         let (term, own) = (cx.group.record().term, self.owners.slots_of(MYSELF));
         let mut record = self.group.record.clone().unwrap_or_else(|| {
-            ShardRecord::new(self.rng.next_u64(), self.nodes.me().shard.unwrap_or(NodeId::ZERO), own.clone())
+            let group = cx.group.record().group_id().unwrap_or_else(|| self.rng.next_u64());
+            ShardRecord::new(group, self.nodes.me().shard.unwrap_or(NodeId::ZERO), own.clone())
         });
         if let Some((_, seen)) = self.group.seen_slots.as_ref().filter(|(seen_in, _)| *seen_in == term) {
             let added = without(&own, seen);
             record.slots.add_all(&added);
             record.slots.subtract(&without(seen, &own));
-            record.handover.iter_mut().for_each(|handover| handover.slots.subtract(&added));
+            if let Some(handover) = &mut record.handover {
+                handover.slots.subtract(&added);
+            }
             record.handover.take_if(|handover| handover.slots.is_empty());
         }
         let is_current = self.group.record.as_ref() == Some(&record) || self.store_record(cx, &record);
@@ -256,10 +301,18 @@ impl Cluster {
         let Some(mut record) = self.group.record.clone().filter(|_| self.group.is_leading) else { return };
         let is_new =
             |source: &ShardRecord| record.verdicts.get(&source.group).is_none_or(|it| it.number < source.last_number);
-        let Some((_, source, offer)) = self.offers_to(&record).find(|(_, source, _)| is_new(source)) else { return };
-        let (group, number, offer) = (source.group, source.last_number, offer.clone());
-        let is_ready = |job: &&Job| job.name == offer.job && job.state == State::FailoverRequested;
-        let other = self.migrations.active().iter().find(is_ready).map(|job| job.other);
+        let ready_job = |offer: &Handover| {
+            self.migrations.active().iter().find(|job| job.name == offer.job && job.state == State::FailoverRequested)
+        };
+        let next = self.offers_to(&record).find(|(_, source, offer)| {
+            let must_wait = ready_job(offer).is_none() && self.may_have_passed_on(&record, source, offer);
+            is_new(source) && (!must_wait || cx.group.fails_at(FailPoint::RefusesMovedSlots))
+        });
+        let Some((_, source, offer)) = next else { return };
+        let other = ready_job(offer).map(|job| job.other);
+        let group = source.group;
+        let number = source.last_number;
+        let offer = offer.clone();
         // The other nodes accept this master's claim at once only if it has the higher config epoch.
         if other.is_some_and(|other| !self.try_to_outrank(facts, other)) {
             return;
@@ -277,35 +330,65 @@ impl Cluster {
         }
     }
 
+    /// Returns true if this shard may have moved an offered slot to a third one, and lost its verdict in a forced
+    /// promotion. A refusal would make the source serve its stale keys. Without a verdict, the source finds the new
+    /// owner and removes that slot from its offer.
+    fn may_have_passed_on(&self, own: &ShardRecord, source: &ShardRecord, offer: &Handover) -> bool {
+        if own.last_number == 0 {
+            return false;
+        }
+        offer.slots.iter().any(|slot| {
+            let Some(owner) = self.owners.of(slot) else { return false };
+            let is_third_shard = owner != MYSELF && self.nodes[owner].shard != Some(source.shard);
+            // An owner that no longer claims the slot may have had it before the source.
+            is_third_shard && (!self.owners.is_released(slot) || own.last_number >= source.last_number)
+        })
+    }
+
+    /// Returns what a committed record of another group says about the offer of `own`.
+    fn find_decision(&self, own: &ShardRecord, offer: &Handover) -> Option<Decision> {
+        let mut decision = None;
+        for (peer, report) in &self.group.reports {
+            let Some(theirs) = report.committed_record().filter(|it| it.group != own.group) else { continue };
+            // The target's shard may have passed the slots on and been removed. An owner shows the outcome only for its
+            // own slots, because an administrator may have assigned them after the target was lost.
+            if theirs.highest_number() >= own.last_number && theirs.slots.intersects(&offer.slots) {
+                let slots = offer.slots.iter().filter(|slot| theirs.slots.has(*slot)).collect();
+                return Some(Decision::Accepted { owner: *peer, slots });
+            }
+            let Some(verdict) = theirs.verdicts.get(&own.group).filter(|_| theirs.group == offer.target) else {
+                continue;
+            };
+            if verdict.is_accepted && verdict.number == own.last_number {
+                decision = Some(Decision::Accepted { owner: *peer, slots: offer.slots.clone() });
+            } else if verdict.number >= own.last_number {
+                // A verdict on a later handover reaches only a master that has been replaced and can commit nothing.
+                decision = Some(Decision::Refused);
+            }
+        }
+        decision
+    }
+
     /// On the source, ends the handover if the target has committed its verdict. Without a verdict, removes those slots
     /// from the handover that have a later owner.
     fn apply_verdict(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
         let Some(mut record) = self.group.record.clone() else { return };
-        let Some(Handover { target, job, slots: offered }) = record.handover.take() else { return };
-        let verdict = self.group.reports.iter().find_map(|(peer, report)| {
-            let theirs = report.committed_record().filter(|it| it.group != record.group)?;
-            // The target's shard may have passed the slots on and been removed. An owner shows the outcome only for its
-            // own slots, because an administrator may have assigned them after the target was lost.
-            if theirs.highest_number() >= record.last_number && theirs.slots.intersects(&offered) {
-                return Some((*peer, true, offered.iter().filter(|slot| theirs.slots.has(*slot)).collect()));
+        let Some(offer) = record.handover.take() else { return };
+        let Some(decision) = self.find_decision(&record, &offer) else { return };
+        let Handover { target, job, slots: offered } = offer;
+        let Decision::Accepted { owner: peer, slots } = decision else {
+            record.slots.add_all(&offered);
+            if self.store_record(cx, &record) {
+                let text = format!("The target has not taken over the slots {offered}. This shard keeps them.");
+                self.log(Level::Notice, text);
+                self.end_job(facts, job, Outcome::Failed, "The target did not take over");
             }
-            let verdict = theirs.verdicts.get(&record.group).filter(|_| theirs.group == target)?;
-            // A verdict on a later handover reaches only a master that has been replaced and can commit nothing more.
-            let is_accepted = verdict.is_accepted && verdict.number == record.last_number;
-            (verdict.number >= record.last_number).then(|| (*peer, is_accepted, offered.clone()))
-        });
-        let Some((peer, is_accepted, slots)) = verdict else { return };
+            return;
+        };
         let undecided = without(&offered, &slots);
         record.handover = (!undecided.is_empty()).then_some(Handover { target, job, slots: undecided });
-        if !is_accepted {
-            record.slots.add_all(&slots);
-        }
         if !self.store_record(cx, &record) {
             return;
-        }
-        if !is_accepted {
-            self.log(Level::Notice, format!("The target has not taken over the slots {slots}. This shard keeps them."));
-            return self.end_job(facts, job, Outcome::Failed, "The target did not take over");
         }
         for slot in slots.iter() {
             if self.owners.of(slot).is_none_or(|owner| owner == MYSELF) && self.nodes[peer].is_master() {

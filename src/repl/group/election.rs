@@ -5,6 +5,7 @@
 //! offset only within one term.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use super::{NodeId, Report, Term};
 
@@ -20,8 +21,35 @@ pub struct Voter<'a> {
 
 /// Returns the index of the voter to promote, or the reason why none may be promoted.
 pub fn choose(voters: &[Voter<'_>]) -> Result<usize, String> {
-    // An administrator can replace a master's files while it is down, so they count only if nothing else is enough.
+    // The terms and offsets of different groups cannot be compared.
+    let groups: BTreeSet<_> = voters.iter().filter_map(|voter| voter.report.record.group_id()).collect();
+    if groups.len() > 1 {
+        return Err("the servers belong to different groups".to_owned());
+    }
+    // Not every change to the files of a crashed master can be detected, so they count only if nothing else is enough.
     newest_with_quorum(voters, false).or_else(|| newest_with_quorum(voters, true)).ok_or_else(|| shortfall(voters))
+}
+
+/// What the failure of one node would do to its group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outage {
+    /// No node could be elected, for this reason.
+    NoMaster(String),
+    /// The group would have a master, but too few members to acknowledge a write.
+    NoWrites,
+}
+
+/// Returns the outage that the failure of `voters[failed]` would cause, if any.
+pub fn outage_without(voters: &[Voter<'_>], failed: usize) -> Option<Outage> {
+    let mut others = voters.to_vec();
+    others.remove(failed);
+    let leader = others.iter().position(|voter| voter.is_master && voter.report.is_leading);
+    let master = match leader.map_or_else(|| choose(&others), Ok) {
+        Ok(index) => others[index].report,
+        Err(why) => return Some(Outage::NoMaster(why)),
+    };
+    let is_running = |id: NodeId| others.iter().any(|voter| voter.report.record.id == id);
+    (!master.record.membership.has_write_quorum(is_running)).then_some(Outage::NoWrites)
 }
 
 fn newest_with_quorum(voters: &[Voter<'_>], trusts_files: bool) -> Option<usize> {

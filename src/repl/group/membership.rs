@@ -24,7 +24,7 @@ pub struct MemberSet {
 }
 
 impl MemberSet {
-    fn count(&self, is_counted: impl Fn(NodeId) -> bool) -> usize {
+    pub(super) fn count(&self, is_counted: impl Fn(NodeId) -> bool) -> usize {
         self.nodes.iter().filter(|node| is_counted(**node)).count()
     }
 
@@ -41,6 +41,16 @@ pub struct Membership(pub Vec<MemberSet>);
 impl Membership {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns true if the node is in every set.
+    pub fn includes(&self, id: NodeId) -> bool {
+        !self.is_empty() && self.0.iter().all(|set| set.nodes.contains(&id))
+    }
+
+    /// Returns the nodes of all sets. During a change, a node may occur twice.
+    pub fn all(&self) -> impl Iterator<Item = NodeId> {
+        self.0.iter().flat_map(|set| &set.nodes).copied()
     }
 
     /// Returns true if the given nodes are enough to acknowledge a write.

@@ -19,6 +19,12 @@ impl From<ParseIntError> for InvalidText {
     }
 }
 
+/// The random id of a group.
+pub type GroupId = u64;
+
+/// The last word of a [`Hello`] with `may_change_group`.
+const MAY_CHANGE_GROUP: &str = "may-change-group";
+
 /// The state of a node that survives a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
@@ -30,7 +36,8 @@ pub struct Record {
     /// True if the node was the master of `term`.
     pub has_led: bool,
     pub membership: Membership,
-    /// A word that the master sets and that travels like the membership. A cluster stores a shard's slots in it.
+    /// A word that the master sets and that travels like the membership. It is the group's id. In a cluster, a
+    /// semicolon and the shard's slots follow.
     pub attachment: String,
 }
 
@@ -53,6 +60,8 @@ pub struct Hello {
     /// False for a replica with priority 0, which never becomes a member.
     pub is_eligible: bool,
     pub report: Report,
+    /// True if a REPLICAOF command has named this master, so the replica may give up the data of another group.
+    pub may_change_group: bool,
 }
 
 /// An entry in the replication stream that states the master's term and the membership from there on.
@@ -73,9 +82,18 @@ impl Record {
         Record { id, promised: none, term: none, has_led: false, membership, attachment: String::new() }
     }
 
-    /// Returns the record of this node once it has forgotten its promises, for which it needs a new id.
-    pub(super) fn after_leaving(&self) -> Record {
-        Record::new(NodeId(self.id.0.wrapping_add(1)))
+    /// Returns the id of the node's group. A master of an earlier release gives only a cluster shard an id.
+    pub fn group_id(&self) -> Option<GroupId> {
+        self.attachment.split(';').next()?.parse().ok()
+    }
+
+    /// Returns true if the two nodes are in different groups. Groups without ids differ if they have no common member.
+    pub fn is_of_other_group(&self, other: &Record) -> bool {
+        if let (Some(own), Some(theirs)) = (self.group_id(), other.group_id()) {
+            return own != theirs;
+        }
+        let has_common_member = self.membership.all().any(|id| other.membership.all().any(|it| it == id));
+        !self.membership.is_empty() && !other.membership.is_empty() && !has_common_member
     }
 
     /// Returns true for a master whose group has never had members. It has acknowledged nothing under the guarantee, and
@@ -86,7 +104,7 @@ impl Record {
 }
 
 impl Report {
-    /// The offset that a restarted master reports if its files hold every write of its term.
+    /// The offset that a master reports after a crash, if its files hold every acknowledged write of its term.
     pub const RESTORED: u64 = u64::MAX;
 }
 
@@ -177,7 +195,8 @@ impl FromStr for Report {
 
 impl fmt::Display for Hello {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", self.session, u8::from(self.is_eligible), self.report)
+        write!(f, "{} {} {}", self.session, u8::from(self.is_eligible), self.report)?;
+        if self.may_change_group { write!(f, " {MAY_CHANGE_GROUP}") } else { Ok(()) }
     }
 }
 
@@ -186,7 +205,8 @@ impl FromStr for Hello {
 
     fn from_str(text: &str) -> Result<Hello, InvalidText> {
         let mut words = Words(text.split(' '));
-        Ok(Hello { session: words.value()?, is_eligible: words.flag()?, report: words.report()? })
+        let may_change_group = text.split(' ').any(|word| word == MAY_CHANGE_GROUP);
+        Ok(Hello { session: words.value()?, is_eligible: words.flag()?, report: words.report()?, may_change_group })
     }
 }
 

@@ -50,6 +50,15 @@ impl Term {
         self.number == 0
     }
 
+    /// Returns true for the term in which a master without a record has started its group.
+    pub fn is_founding(self) -> bool {
+        self.is_first() && self.handovers == 0
+    }
+
+    pub(super) fn nonce(self) -> u64 {
+        self.nonce
+    }
+
     /// Returns true if a node that has promised `promised` may replicate from the master of this term. A master that has
     /// lost its files can start a second first term, which must not attract the replicas of the original one.
     pub fn admits(self, promised: Term) -> bool {

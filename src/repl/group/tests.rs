@@ -88,7 +88,7 @@ fn terms_are_ordered_so_that_a_handover_cannot_override_an_election() {
 
 #[test]
 fn texts_survive_a_round_trip_and_damaged_ones_are_rejected() {
-    let hello = Hello { session: 7, is_eligible: true, report: master(1, FIRST, "20") };
+    let hello = Hello { session: 7, is_eligible: true, report: master(1, FIRST, "20"), may_change_group: true };
     assert_eq!(format!("{hello} more").parse(), Ok(hello));
     let marker = Marker {
         term: term(FIRST),
@@ -104,7 +104,7 @@ fn texts_survive_a_round_trip_and_damaged_ones_are_rejected() {
 
 /// Returns a replica of the first term that has caught up in session 7.
 fn joined_replica() -> Group {
-    let mut group = Group::start(Record::new(NodeId(2)), false, Millis(0));
+    let mut group = Group::new(NodeId(2), Millis(0));
     group.hello(7, true, None);
     let marker = Marker {
         term: term(FIRST),
@@ -118,7 +118,8 @@ fn joined_replica() -> Group {
 
 #[test]
 fn restarted_replica_has_no_position_before_the_marker_of_its_own_session() {
-    let mut group = Group::start(joined_replica().record().clone(), true, Millis(0));
+    let mut group = Group::new(NodeId(9), Millis(0));
+    group.restore(Some(joined_replica().record().clone()), Files::Intact, Millis(0), &mut disk());
     group.hello(8, true, Some(10));
     let mut marker = Marker {
         term: term(FIRST),
@@ -145,27 +146,79 @@ fn node_leads_only_the_term_that_it_has_promised_and_saved() {
     assert_eq!(group.lead(term(SECOND), elected, Some(25), &mut disk()), Err(Refusal::NotLeading));
 }
 
+/// Node 2 as the master of `THREE_MEMBERS`, with replicas that acknowledge everything.
+struct Master {
+    group: Group,
+    offset: u64,
+    now: Millis,
+}
+
+impl Master {
+    fn new() -> Master {
+        let mut group = joined_replica();
+        group.fence(term(SECOND), 0, &mut disk()).unwrap();
+        group.lead(term(SECOND), (term(FIRST), 20), Some(20), &mut disk()).unwrap();
+        Master { group, offset: 20, now: Millis(0) }
+    }
+
+    fn admit(&mut self, id: u64, address: &str) {
+        let hello = Group::new(NodeId(id), self.now).hello(id, true, None);
+        self.group.admit(Some(&hello), address).unwrap();
+    }
+
+    /// Runs long enough for a change of the membership, while these replicas are connected.
+    fn run_with(&mut self, ids: &[u64]) -> Access {
+        let mut access = Access::Nothing;
+        for _ in 0..5 {
+            let last_write = self.offset;
+            let follower = |id: &u64| Follower {
+                id: NodeId(*id),
+                session: *id,
+                is_eligible: true,
+                acked: last_write,
+                silent_ms: 0,
+            };
+            let followers: Vec<Follower> = ids.iter().map(follower).collect();
+            self.now = self.now.plus(1_000);
+            let facts = LeaderFacts { now: self.now, acks: 1, max_silence_ms: 0, last_write, followers: &followers };
+            access = self.group.advance(&facts, &mut disk(), |_| {
+                self.offset += 10;
+                self.offset
+            });
+        }
+        access
+    }
+}
+
 #[test]
 fn new_replica_counts_only_after_the_old_members_have_committed_the_change() {
-    let mut group = joined_replica();
-    group.fence(term(SECOND), 0, &mut disk()).unwrap();
-    group.lead(term(SECOND), (term(FIRST), 20), Some(20), &mut disk()).unwrap();
-    let (mut end, mut now) = (20, 0);
-    let mut advance = |group: &mut Group, ids: &[u64]| {
-        let follower =
-            |id: &u64| Follower { id: NodeId(*id), session: *id, is_eligible: true, acked: end, silent_ms: 0 };
-        let followers: Vec<Follower> = ids.iter().map(follower).collect();
-        now += 1_000;
-        group.advance(&LeaderFacts { now: Millis(now), acks: 1, followers: &followers }, &mut disk(), |_| {
-            end += 10;
-            end
-        });
-    };
-    (0..5).for_each(|_| advance(&mut group, &[4]));
-    assert_eq!(group.committed(), Some(0));
-    (0..5).for_each(|_| advance(&mut group, &[3, 4]));
-    assert_eq!(group.record().membership, "1+2+3+4".parse().unwrap());
-    assert_eq!(group.committed(), Some(end));
+    let mut master = Master::new();
+    master.run_with(&[4]);
+    assert_eq!(master.group.committed(), Some(0));
+    master.run_with(&[3, 4]);
+    assert_eq!(master.group.record().membership, "1+2+3+4".parse().unwrap());
+    assert_eq!(master.group.committed(), Some(master.offset));
+}
+
+#[test]
+fn lost_members_are_replaced_without_a_quorum_only_if_no_other_member_is_absent() {
+    let mut master = Master::new();
+    master.admit(3, "same address");
+    master.admit(4, "same address");
+    // Node 1 may have been elected with the vote of node 3.
+    assert_eq!(master.run_with(&[4]), Access::Nothing);
+    master.group.forget_members(|id| id == NodeId(1)).unwrap();
+    assert_eq!(master.run_with(&[4]), Access::All);
+    assert_eq!(master.group.record().membership, "1+2+4".parse().unwrap());
+}
+
+#[test]
+fn nodes_of_different_groups_hold_no_common_election() {
+    let mut reports = [replica(2, FIRST, "20"), replica(3, SECOND, "20")];
+    reports[0].record.attachment = "7".to_owned();
+    assert_eq!(elect(&reports), Some(3));
+    reports[1].record.attachment = "8".to_owned();
+    assert_eq!(elect(&reports), None);
 }
 
 #[test]

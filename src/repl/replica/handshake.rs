@@ -150,9 +150,10 @@ impl MasterLink {
     }
 
     /// Handles the reply to REPLCONF ack-group. A master that does not use `min-replicas-to-ack` replies `+OFF`, or does
-    /// not know the option. The master of another cluster shard replies `+OFF` too.
+    /// not know the option. The master of another cluster shard or group may reply `+OFF` too.
     fn on_group_reply(&mut self, now: Millis, line: &[u8]) {
         let has_promised = self.group_hello.as_ref().is_some_and(|hello| !hello.report.record.promised.is_none());
+        self.master_has_group = line == b"+OK";
         if line == b"+OK" || !has_promised {
             return self.on_optional(Step::Group, "ack-group", line);
         }

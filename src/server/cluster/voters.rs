@@ -81,6 +81,10 @@ impl Server {
             Some(FailoverBlocker::NoReplicas) => {
                 format!("{masters} masters, and none has a replica: no failover is possible; add replicas")
             }
+            Some(FailoverBlocker::NoGroupElection) => {
+                "no failover is possible for this master: too few members of its group answer (min-replicas-to-ack)"
+                    .to_owned()
+            }
             Some(FailoverBlocker::NoCandidate(master)) => {
                 let address = core.nodes()[master].address;
                 format!(

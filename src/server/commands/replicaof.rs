@@ -53,6 +53,11 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if is_election_step("FENCE") || is_election_step("LEAD") {
         return roles::election_command(srv, call);
     }
+    if call.args.is(1, "FORGET") && call.args.is(2, "ABSENT") {
+        srv.replication.group.forget_absent_members()?;
+        call.reply.ok();
+        return Ok(());
+    }
     if srv.replication.failover.is_active() {
         return Err(CmdError::Fixed("ERR REPLICAOF not allowed while failing over."));
     }
@@ -75,6 +80,7 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let host = host.map_err(|_| CmdError::Fixed("ERR Invalid master host"))?;
     let master = MasterAddr { host, port };
     let text = format!("{}:{}", master.host, master.port);
+    srv.replication.on_master_chosen(&master);
     if !set_master(srv, master) {
         log::info!(
             "REPLICAOF would result into synchronization with the master we are already connected with. No operation \

@@ -100,11 +100,14 @@ fn replconf(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let link = client.link.get_or_insert_default();
     match link.options.apply(&args).map_err(|text| CmdError::text(format!("ERR {text}")))? {
         Replconf::Ok if call.args.is(1, "ack-group") => {
-            let mut cluster_and_hello = srv.cluster.iter().zip(&link.options.group);
-            let is_foreign = cluster_and_hello.any(|(node, hello)| node.core.is_of_other_shard(&hello.report.record));
+            let hello = link.options.group.clone().ok_or(CmdError::Syntax)?;
+            let is_foreign = srv.cluster.as_ref().is_some_and(|node| node.core.is_of_other_shard(&hello.report.record));
             // A server that is loading does not know its record yet.
-            let is_foreign = is_foreign && srv.persistence.loading.is_none();
-            call.reply.status(if is_foreign || !srv.replication.group.is_on() { "OFF" } else { "OK" });
+            if is_foreign && srv.persistence.loading.is_none() {
+                call.reply.status("OFF");
+            } else {
+                call.reply.status(srv.replication.answer_hello(&hello, &client.replica_address(), srv.clock.steady()));
+            }
         }
         Replconf::Ok => call.reply.ok(),
         Replconf::Ack(Some(acked)) if client.flags.contains(ClientFlags::REPLICA) => {

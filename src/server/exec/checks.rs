@@ -24,7 +24,7 @@ use crate::server::exec::registry::CommandId;
 use crate::server::sentinel::lease::NO_LEASE;
 
 /// The input of the checks that decide whether a command may run.
-struct CheckContext<'a> {
+pub(super) struct CheckContext<'a> {
     srv: &'a Server,
     client_index: ClientIndex,
     command_id: CommandId,
@@ -35,7 +35,12 @@ struct CheckContext<'a> {
 }
 
 impl<'a> CheckContext<'a> {
-    fn new(srv: &'a Server, client_index: ClientIndex, command_id: CommandId, args: Args<'a>) -> CheckContext<'a> {
+    pub(super) fn new(
+        srv: &'a Server,
+        client_index: ClientIndex,
+        command_id: CommandId,
+        args: Args<'a>,
+    ) -> CheckContext<'a> {
         let spec = srv.registry.entry(command_id).spec;
         CheckContext { srv, client_index, command_id, spec, flags: srv.effective_flags(command_id, args), args }
     }
@@ -50,6 +55,12 @@ impl<'a> CheckContext<'a> {
             "exec" => self.has_conditions() || self.srv.queued_flags(self.client_index).has(USES_DATA),
             _ => self.flags.has(USES_DATA),
         }
+    }
+
+    /// Returns the replication offset if this is a write command, a script that may write, or a transaction with either.
+    pub(super) fn offset_if_write(&self) -> Option<u64> {
+        let may_write = self.has_any(WRITE) || self.has_any(MAY_REPLICATE) && self.has_any(NO_MANDATORY_KEYS);
+        may_write.then(|| self.srv.replication.backlog.offset())
     }
 
     /// Returns true if the command has any of `flags`. For EXEC, the queued commands count too.

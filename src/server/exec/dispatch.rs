@@ -15,7 +15,7 @@ use crate::server::client::acl::context_of;
 use crate::server::client::{Flags, Transaction};
 use crate::server::cluster::is_redirect_error;
 use crate::server::cluster::slot_migration::import;
-use crate::server::exec::checks::{self, SlowPathFlags};
+use crate::server::exec::checks::{self, CheckContext, SlowPathFlags};
 use crate::server::exec::prefetch::Prefetched;
 use crate::server::exec::registry::Registry;
 use crate::server::exec::registry::{CommandId, Unknown};
@@ -39,11 +39,11 @@ pub fn dispatch(
     let server_allows_fast_path = srv.exec.slow_path_flags.is_empty()
         || srv.memory_fast_path_ok()
         || srv.replica_fast_path_ok(command_id)
-        || srv.is_cluster_fast_path(command_id, args)
-        || srv.ack_group_fast_path_ok(command_id, args);
+        || srv.is_cluster_fast_path(command_id, args);
+    let group_allows_fast_path = !server_allows_fast_path && srv.ack_group_fast_path_ok(command_id, args);
     let client = &mut srv.clients[client_index];
     client.last_command = Some(command_id);
-    let use_fast_path = server_allows_fast_path
+    let use_fast_path = (server_allows_fast_path || group_allows_fast_path)
         && client.flags.contains(Flags::AUTHENTICATED)
         && !client.flags.intersects(Flags::SLOW_PATH)
         && srv.registry.entry(command_id).spec.arity_fits(args.len());
@@ -51,7 +51,10 @@ pub fn dispatch(
         let caller = client.caller(client_index);
         #[cfg(debug_assertions)]
         checks::assert_fast_path_passes(srv, client_index, command_id, args);
-        return srv.run_unit(command_id, args, &caller, reply, fx);
+        let is_group_write = group_allows_fast_path && srv.registry.entry(command_id).spec.flags.has(WRITE);
+        let offset = is_group_write.then(|| srv.replication.backlog.offset());
+        srv.run_unit(command_id, args, &caller, reply, fx);
+        return srv.replication.replicate_empty_write(offset);
     }
     dispatch_slow_path(srv, client_index, command_id, args, reply, fx);
 }
@@ -145,9 +148,11 @@ fn dispatch_slow_path(
         reject(srv, client_index, Some(command_id), &error, reply);
     } else {
         let caller = srv.clients[client_index].caller(client_index);
+        let offset = holds_replies.then(|| CheckContext::new(srv, client_index, command_id, args).offset_if_write());
         // Restart the timer, so that the command's duration excludes the pre-execution checks.
         srv.exec.start_timing();
         srv.run_unit(command_id, args, &caller, reply, fx);
+        srv.replication.replicate_empty_write(offset.flatten());
         srv.remember_keys(client_index, command_id, args);
     }
     if is_replica {

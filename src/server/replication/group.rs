@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use crate::base::millis::Millis;
 use crate::call::{CmdError, CmdResult};
 use crate::config::{AppendFsync, Config};
-use crate::repl::group::{Follower, Group, LeaderFacts, Report, Term};
+use crate::repl::group::{Access, Follower, Group, GroupAction, LeaderFacts, Promotion, Report};
 use crate::repl::master::PeerState;
 use crate::repl::{Replicas, command};
 use crate::server::Server;
@@ -38,16 +38,6 @@ const NOT_COMMITTED: CmdError = CmdError::Fixed(
     "MASTERDOWN Too few replicas confirm this master's data (min-replicas-to-ack). See ack_guarantee_reason in INFO.",
 );
 
-/// The commands that a master can serve.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Access {
-    #[default]
-    All,
-    /// Too few replicas are connected, but all writes so far are committed.
-    Reads,
-    Nothing,
-}
-
 /// How much of an acknowledged write the AOF keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum AofMode {
@@ -64,9 +54,6 @@ pub struct AckGroup {
     file: GroupFile,
     pub held: HeldReplies,
     answers: VecDeque<cluster::HeldAnswer>,
-    /// The end of a marker that follows only committed writes, and its term. Output need not wait for that marker, so a
-    /// master without a write quorum keeps serving reads when a new replica connects.
-    idle_marker: Option<(Term, u64)>,
     access: Access,
     /// The online replicas that take part, as of the last event loop iteration.
     followers: Vec<Follower>,
@@ -112,6 +99,12 @@ impl Config {
         if self.cluster_enabled { !self.cluster_replica_no_failover } else { self.replica_priority != 0 }
     }
 
+    /// Returns true if this server rejects the writes of clients while it is a replica. A member of a group always does,
+    /// because it would acknowledge them without any copy.
+    pub(in crate::server) fn is_read_only_as_replica(&self) -> bool {
+        self.replica_read_only || self.min_replicas_to_ack > 0 && self.is_eligible_replica()
+    }
+
     /// Returns how long a reply waits for replicas before its client is closed.
     fn ack_wait_ms(&self) -> i64 {
         if self.min_replicas_max_lag == 0 { DEFAULT_WAIT_MS } else { i64::from(self.min_replicas_max_lag) * 1_000 }
@@ -145,13 +138,6 @@ impl AckGroup {
             Access::Nothing => Err(NOT_COMMITTED),
             Access::All | Access::Reads => Ok(()),
         }
-    }
-
-    /// Returns the offset up to which output may be sent, or `None` if this node is not leading.
-    fn committed(&self) -> Option<u64> {
-        let core = self.core.as_ref()?;
-        let marker = self.idle_marker.filter(|(term, _)| *term == core.record().term);
-        Some(core.committed()?.max(marker.map_or(0, |(_, end)| end)))
     }
 
     fn collect_followers(&mut self, replicas: &Replicas, now: Millis) {
@@ -203,32 +189,78 @@ impl Replication {
     /// Commits the writes that enough replicas have acknowledged, and returns the commands that can be served.
     fn advance_group(&mut self, config: &Config, now: Millis) -> Access {
         self.group.collect_followers(&self.replicas, now);
-        let (last_write, mut marker_end) = (self.last_write_offset(), None);
-        let (AckGroup { core: Some(core), file, followers, .. }, backlog) = (&mut self.group, &mut self.backlog) else {
-            return Access::All;
-        };
-        let facts = LeaderFacts { now, acks: config.min_replicas_to_ack as usize, followers };
+        let last_write = self.last_write_offset();
+        let AckGroup { core: Some(core), file, followers, .. } = &mut self.group else { return Access::All };
+        let acks = config.min_replicas_to_ack as usize;
+        let facts = LeaderFacts { now, acks, max_silence_ms: config.max_silence_ms(), last_write, followers };
         core.advance(&facts, file, |marker| {
             // Redis and Valkey replicas answer this with an ACK and ignore its text.
-            backlog.append(&command(&[b"REPLCONF", b"GETACK", marker.to_string().as_bytes()]));
-            *marker_end.insert(backlog.offset())
-        });
-        let accepts_writes = core.accepts_writes(&facts, config.max_silence_ms());
-        let has_new_attachment = !core.record().attachment.is_empty() && !core.is_attachment_committed();
-        let marker = marker_end.filter(|_| !has_new_attachment).map(|end| (core.record().term, end));
-        if marker.is_some() && self.group.committed() >= Some(last_write) {
-            self.group.idle_marker = marker;
-        }
-        match () {
-            () if accepts_writes => Access::All,
-            () if self.group.committed() >= Some(self.last_write_offset()) => Access::Reads,
-            () => Access::Nothing,
+            self.backlog.append(&command(&[b"REPLCONF", b"GETACK", marker.to_string().as_bytes()]));
+            self.backlog.offset()
+        })
+    }
+
+    /// Makes the reply to a write command wait for replicas even if the command has changed nothing. On a master that has
+    /// been replaced, a DEL of a missing key would otherwise succeed. `before` is the stream's offset before the command,
+    /// or `None` if it was no write.
+    #[inline]
+    pub(in crate::server) fn replicate_empty_write(&mut self, before: Option<u64>) {
+        let Some(before) = before else { return };
+        let is_leading = self.group.core.as_ref().is_some_and(Group::is_leading);
+        if self.backlog.offset() == before && is_leading && !self.group.rejects_writes() {
+            self.backlog.append(b"*1\r\n$4\r\nPING\r\n");
         }
     }
 }
 
+/// Executes the actions that the core has queued, and returns true if there were any.
+fn run_actions(srv: &mut Server) -> bool {
+    let mut has_run = false;
+    while let Some(action) = srv.replication.group.core.as_mut().and_then(Group::take_action) {
+        has_run = true;
+        match action {
+            GroupAction::CloseLinks => {
+                if let Some(replica) = &mut srv.replication.replica_state {
+                    replica.link.reconnect(srv.clock.steady());
+                }
+                srv.run_master_link_actions();
+                srv.drop_replicas();
+            }
+            GroupAction::Connect => {
+                if let Some(replica) = &mut srv.replication.replica_state {
+                    replica.link.retry(srv.clock.steady());
+                }
+                srv.run_master_link_actions();
+            }
+            GroupAction::Lead(promotion) => {
+                // The cluster logs its own forced promotions.
+                if promotion == Promotion::Forced && srv.cluster.is_none() {
+                    log::warn!(
+                        "The guarantee of min-replicas-to-ack has ended: this server became the master without an \
+                         election, so it may lack acknowledged writes. The guarantee applies again once enough replicas \
+                         follow it."
+                    );
+                }
+                if promotion == Promotion::Election && srv.cluster.is_none() {
+                    // An unfinished FAILOVER of this server would keep its writes paused.
+                    if srv.replication.failover.abort().is_ok() {
+                        srv.run_failover_actions();
+                    }
+                    srv.stop_following();
+                } else if srv.replication.is_replica() {
+                    srv.stop_following();
+                }
+                srv.ensure_backlog();
+                srv.replication.group.held.switch_on();
+            }
+        }
+    }
+    has_run
+}
+
 /// Sends a replica's ACK, or releases a master's committed replies. Called before the AOF and the replies are written.
 pub(in crate::server) fn update(srv: &mut Server) {
+    run_actions(srv);
     let (now, applied) = (srv.clock.steady(), srv.replication.applied_offset());
     let replication = &mut srv.replication;
     replication.group.track_aof(&srv.persistence.aof, &srv.config, applied, now);
@@ -245,9 +277,14 @@ pub(in crate::server) fn update(srv: &mut Server) {
     let last_write = replication.last_write_offset();
     let group = &mut replication.group;
     let written = group.aof.advance(&srv.persistence.aof, last_write);
-    let mut committed = group.committed();
+    let mut committed = group.core.as_ref().and_then(Group::committed);
     if committed.is_some() {
         group.refused.clear();
+    }
+    if group.file.has_outdated_data_line() {
+        // After a crash, the file would vouch for an AOF that lacks the writes from now on.
+        access = Access::Nothing;
+        committed = None;
     }
     // A new cluster node has no keys to protect. Tools read it and copy functions to it before it gets a replica.
     let has_no_slots = srv.cluster.as_ref().is_some_and(|node| !node.core.nodes().me().owns_slots());

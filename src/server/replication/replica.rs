@@ -246,7 +246,7 @@ impl Server {
     /// called whenever the state of the master link or a related directive changes.
     pub fn refresh_replica_slow_path_flags(&mut self) {
         let replica = self.replication.replica_state.as_ref();
-        let read_only = replica.is_some() && self.config.replica_read_only;
+        let read_only = replica.is_some() && self.config.is_read_only_as_replica();
         let stale = replica.is_some_and(|replica| !replica.link.is_online()) && !self.config.replica_serve_stale_data;
         self.exec.set_flag(SlowPathFlags::READ_ONLY, read_only);
         self.exec.set_flag(SlowPathFlags::STALE, stale);

@@ -207,7 +207,7 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
         // A shutdown was requested during loading.
         return Ok(());
     }
-    srv.replication.group.restore(&srv.config, &srv.clock, &srv.persistence.aof);
+    srv.replication.group.restore(&srv.config, &srv.clock, &srv.persistence);
     srv.cluster_loaded()?;
     set_cpu_affinity(&srv.config);
     srv.follow_configured_master();

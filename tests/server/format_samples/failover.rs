@@ -26,7 +26,9 @@ fn start_with_file(dir: TempDir, prefix: &str, text: &str, options: &[&str]) -> 
 fn read_file(server: &Server, prefix: &str) -> String {
     let file = fs::File::open(server.dir().join(&format!("{prefix}-{}", server.port))).unwrap();
     let first_line = format!("inode {}\n", file.metadata().unwrap().ino());
-    let text = escape(std::io::read_to_string(file).unwrap().as_bytes());
+    let text = std::io::read_to_string(file).unwrap();
+    // Earlier releases ignore the checksum and the second slot of a group file.
+    let text = escape(text.split("checksum ").next().unwrap().as_bytes());
     format!("file {}", text.replace(&escape(first_line.as_bytes()), "inode <inode><0a>"))
 }
 
@@ -114,5 +116,7 @@ fn group_file_and_election_are_unchanged() {
         lines.push(file.replace(&identity(&aof), "<identity>").replace(boot.trim(), "<boot>"));
     }
     lines.push(marker_for_replica(&server));
+    // The new master gives the group an id. Earlier releases store and forward it as an attachment.
+    let lines: Vec<String> = lines.iter().map(|line| line.replace(" @11", "")).collect();
     assert_matches_samples("ack-group.txt", &lines);
 }

@@ -9,7 +9,7 @@ pub mod node;
 mod nodes;
 mod random_faults;
 mod replication;
-pub mod rule_mutations;
+mod rule_mutations;
 mod scenarios;
 
 use redstart::sentinel::Replica;
@@ -88,6 +88,21 @@ impl World {
     fn restart_server(&mut self, number: usize, restart: Restart) {
         self.stop_server(number, restart);
         self.start_server(number);
+    }
+
+    /// Restarts a server without files and with its original configuration, as a container without a volume.
+    fn recreate_server(&mut self, number: usize) {
+        self.restore_original_config(number);
+        self.restart_server(number, Restart::NoFiles);
+    }
+
+    /// Gives a server that is starting the files of another group, which has a higher term and could elect it alone.
+    fn give_foreign_files(&mut self, number: usize) {
+        self.add_trace(number, "has the files of another group");
+        let term = "99999999999999.1.0";
+        let file = &mut self.nodes_mut().all[number].file;
+        file.record = Some(format!("f{number} {term} {term} 0 1+e+f{number} @{number}").parse().unwrap());
+        file.shutdown = Some(0);
     }
 
     /// Returns true if every sentinel monitors this server as a replica.

@@ -11,12 +11,12 @@ mod transfers;
 
 use std::collections::BTreeSet;
 
-use redstart::cluster::ack_group::{GroupContext, GroupEvent};
+use redstart::ack_group::FailPoint;
+use redstart::cluster::ack_group::GroupContext;
 use redstart::cluster::{MYSELF, SLOTS, Slot};
 
 use super::World;
 use crate::sentinel::ack_group::node::{Entry, Node, Restart};
-use crate::sentinel::ack_group::rule_mutations::Mutation;
 use crate::sentinel::ack_group::{Network, Nodes, STEP_MS};
 
 /// The number of slots that get writes. A write's number modulo this is the index of its slot.
@@ -55,10 +55,10 @@ pub struct Shards {
 
 impl Shards {
     /// Starts a server for each node of a formed cluster, and waits until all groups have formed.
-    pub fn new(mut world: World, mutation: Option<Mutation>) -> Shards {
+    pub fn new(mut world: World, mutation: Option<FailPoint>) -> Shards {
         world.has_ack_groups = true;
         for node in &mut world.nodes {
-            node.core.settings.has_ack_group = mutation != Some(Mutation::NoElection);
+            node.core.settings.has_ack_group = true;
         }
         let all: Vec<Node> = world.nodes.iter().map(|node| Node::new(node.source, 100, 1)).collect();
         let (count, held) = (all.len(), all.iter().map(|_| Vec::new()).collect());
@@ -78,7 +78,7 @@ impl Shards {
             violation: None,
         };
         shards.until("the groups form", 20_000, Shards::is_healthy);
-        shards.servers.mutation = mutation;
+        shards.servers.set_mutation(mutation);
         shards
     }
 
@@ -150,35 +150,18 @@ impl Shards {
                 self.held[number].clear();
                 self.servers.follow_master(number, master);
             }
-            None => {
-                self.servers.stop_following(number);
-                if self.servers.mutation == Some(Mutation::NoElection) {
-                    self.servers.start_forced_term(number, false);
-                }
-            }
+            None => self.servers.stop_following(number),
         }
     }
 
     fn advance_group(&mut self, number: usize) {
-        if !self.world.nodes[number].core.settings.has_ack_group {
-            return;
-        }
         let server = &mut self.servers.all[number];
         let (applied, last_write, accepts_writes) = (server.applied(), server.last_write, server.accepts_writes);
         let mut context =
             GroupContext { group: &mut server.core, store: &mut server.file, applied, last_write, accepts_writes };
-        for event in self.world.apply(number, |core, facts| core.advance_group(facts, &mut context)) {
-            match event {
-                GroupEvent::Fenced => {
-                    self.servers.disconnect(number, 0);
-                    self.servers.drop_replicas(number);
-                }
-                GroupEvent::MasterLeads if self.servers.all[number].link.is_none() => {
-                    self.servers.disconnect(number, 0)
-                }
-                GroupEvent::MasterLeads => {}
-                GroupEvent::Leads => self.on_term_begun(number),
-            }
+        self.world.apply(number, |core, facts| core.advance_group(facts, &mut context));
+        if self.servers.run_actions(number) {
+            self.on_term_begun(number);
         }
         self.servers.update(number);
     }
@@ -226,16 +209,7 @@ impl Shards {
             self.held[number].push(HeldReply { write, offset: server.last_write, was_complete });
             self.forward_write(number, write);
         }
-        let server = &self.servers.all[number];
-        let committed = match self.servers.mutation {
-            Some(Mutation::ReplyBeforeCommit) => Some(u64::MAX),
-            Some(Mutation::AsynchronousFallback)
-                if server.peers.iter().all(|it| self.world.now - it.acked_at > 300) =>
-            {
-                Some(u64::MAX)
-            }
-            _ => server.core.committed(),
-        };
+        let committed = self.servers.all[number].core.committed();
         let released = self.held[number].partition_point(|reply| Some(reply.offset) <= committed);
         for HeldReply { write, was_complete, .. } in self.held[number].drain(..released).collect::<Vec<_>>() {
             self.acknowledged[index_of(write)].push(write);

@@ -49,6 +49,9 @@ pub fn unready_reason(srv: &Server) -> Option<&'static str> {
         let Some(replica) = srv.replication.replica_state.as_deref().filter(has_data) else {
             return Some("the replica has not synchronized with its master yet");
         };
+        if srv.replication.awaits_membership(&srv.config) {
+            return Some("the replica is not a member of its group yet (min-replicas-to-ack)");
+        }
         if !srv.config.replica_serve_stale_data && !replica.is_up() {
             return Some("the link to the master is down, and replica-serve-stale-data is no");
         }

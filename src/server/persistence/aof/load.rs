@@ -255,10 +255,10 @@ impl Server {
         }
         let torn = end.map(|fault: Fault| fault.offset).or_else(|| replay.open_transaction().map(|_| reader.offset()));
         let is_cut = matches!(coverage, Some(Coverage::Truncated { .. }));
+        self.persistence.aof.contradicts_checksums |= is_cut || modified_at.is_some();
         if torn.is_none() && !is_cut && modified_at.is_none() {
             let end = reader.offset();
-            let known = stored.zip(reader.into_verifier());
-            return Ok(known.map(|(checksums, verifier)| LoadedChecksums {
+            return Ok(stored.zip(reader.into_verifier()).map(|(checksums, verifier)| LoadedChecksums {
                 checksum: verifier.running_checksum(),
                 valid_len: checksums.bytes_up_to(end),
             }));

@@ -52,6 +52,8 @@ pub struct Aof {
     /// The AOF state machine, which tracks the buffered changes, the open files and the offset up to which the AOF is
     /// fsynced.
     journal: Journal<IncrFile>,
+    /// True if a loaded file was shorter than its checksums or did not match them.
+    pub contradicts_checksums: bool,
     /// True if the AOF files are stale: the dataset came from them, but later changes were not appended to them.
     superseded: bool,
     /// True if the AOF may not give the same state as the replication stream, for example after a write to a replica. A

@@ -1,8 +1,8 @@
 //! Connects the group to the cluster state machine, which runs its elections and slot handovers (`cluster::ack_group`).
 
-use super::{AckGroup, update};
+use super::{AckGroup, run_actions, update};
 use crate::base::millis::Millis;
-use crate::cluster::ack_group::{GroupContext, GroupEvent};
+use crate::cluster::ack_group::GroupContext;
 use crate::repl::group::Group;
 use crate::server::Server;
 use crate::server::exec::pause::PausePurpose;
@@ -67,26 +67,14 @@ pub(in crate::server) fn advance(srv: &mut Server) {
     }
     let was_committed = group.is_attachment_committed();
     let mut context = GroupContext { group: &mut *group, store: file, applied, last_write, accepts_writes };
-    let events = node.core.advance_group(&facts, &mut context);
-    let has_changed = !events.is_empty() || !(is_replica || was_committed && group.is_attachment_committed());
+    node.core.advance_group(&facts, &mut context);
+    let has_changed = !(is_replica || was_committed && group.is_attachment_committed());
     if cluster_problem.as_deref() != node.core.group_problem() {
         *cluster_problem = node.core.group_problem().map(str::to_owned);
     }
-    for event in events {
-        let link = srv.replication.replica_state.as_mut().map(|replica| &mut replica.link);
-        match (event, link) {
-            (GroupEvent::Fenced, Some(link)) => link.reconnect(srv.clock.steady()),
-            (GroupEvent::MasterLeads, Some(link)) => link.retry(srv.clock.steady()),
-            (GroupEvent::Leads, _) => srv.ensure_backlog(),
-            (GroupEvent::Fenced | GroupEvent::MasterLeads, None) => {}
-        }
-        srv.run_master_link_actions();
-        if event == GroupEvent::Fenced {
-            srv.drop_replicas();
-        }
-    }
+    let has_acted = run_actions(srv);
     srv.run_cluster_actions();
-    if has_changed {
+    if has_changed || has_acted {
         update(srv);
     }
     srv.replication.group.send_answers(&mut srv.links, srv.clock.steady().plus(-srv.config.ack_wait_ms()));

@@ -1,27 +1,43 @@
 //! The group file, which holds a node's `Record` across restarts.
 //!
-//! The file has up to three lines. `inode` is the file's own inode number: a copy from a backup or from another node has
-//! a different one and is ignored. `record` is the record. `data` names a data file that holds every write that this
-//! node has acknowledged as a master.
+//! The file has two slots of equal size with the same text. They are overwritten in place, one after the other, so a
+//! change needs no free disk space and a crash damages at most one. A slot has these lines, followed by spaces:
+//!
+//! | Line | Value |
+//! |---|---|
+//! | `inode` | The file's own inode number, by which a copy is recognized |
+//! | `record` | The record |
+//! | `data` | On a master, the AOF that has every acknowledged write. It counts after a crash |
+//! | `shutdown` | From a clean shutdown until the next start, the node's offset or `-` |
+//! | `checksum` | The CRC-64 of the lines above |
+//!
+//! Earlier releases write only the first three lines, once. They can read this format.
 //!
 //! Counterpart in C Redis: none; Redis ignores the file.
 
 use std::fs::{File, Metadata};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, Write};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use crate::base::crc64;
 use crate::base::errors::reason;
 use crate::config::Config;
-use crate::repl::group::{Record, Store};
+use crate::repl::group::{Files, Record, Store};
+use crate::server::persistence::Persistence;
 use crate::sys::files;
+
+/// The smallest size of a slot. It is a multiple of the block size, so that the slots share no block.
+const SLOT_BYTES: usize = 8 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct GroupFile {
     path: PathBuf,
     /// The value of the `data` line, which is written only with the record of a master.
-    pub data: Option<String>,
+    data: Option<String>,
+    /// The value of the `data` line on disk.
+    saved_data: Option<String>,
     /// Why the last write failed, if it did.
     pub error: Option<String>,
 }
@@ -36,8 +52,8 @@ pub(super) fn aof_identity(path: &Path, is_fsynced: bool) -> Option<String> {
     Some(format!("aof {} {}", identity(&std::fs::metadata(path).ok()?), boot.trim()))
 }
 
-/// Returns the `data` value for a snapshot that was written at shutdown.
-pub(super) fn snapshot_identity(path: &Path) -> Option<String> {
+/// Returns the `data` value that earlier releases write for the snapshot of a shutdown.
+fn snapshot_identity(path: &Path) -> Option<String> {
     let file = std::fs::metadata(path).ok()?;
     Some(format!("rdb {} {} {}.{}", identity(&file), file.len(), file.mtime(), file.mtime_nsec()))
 }
@@ -52,35 +68,71 @@ impl GroupFile {
     /// The name includes the port, because servers may share a directory.
     pub fn new(config: &Config) -> GroupFile {
         let path = config.data_dir().join(format!("ack-group-{}", config.main_port()));
-        GroupFile { path: std::path::absolute(&path).unwrap_or(path), data: None, error: None }
+        GroupFile { path: std::path::absolute(&path).unwrap_or(path), ..GroupFile::default() }
     }
 
-    /// Returns the record and the `data` value, or `None` if there is no valid file.
-    pub fn read(&self) -> Option<(Record, Option<String>)> {
-        let problem = match read_original(&self.path) {
+    /// Returns the record and what the file says about the loaded dataset, or `None` if there is no valid file.
+    pub fn load(&mut self, config: &Config, persistence: &Persistence) -> Option<(Record, Files)> {
+        let (record, text) = match self.read() {
+            Ok(found) => found,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
-            Err(error) => reason(&error),
-            Ok(None) => "it is a copy".to_owned(),
-            Ok(Some(text)) => {
-                let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
-                match value("record ").and_then(|text| text.parse().ok()) {
-                    Some(record) => return Some((record, value("data ").map(str::to_owned))),
-                    None => "it is damaged".to_owned(),
-                }
+            Err(error) => {
+                let path = self.path.display();
+                log::warn!("Ignoring '{path}': {}. This server joins its group as a new node.", reason(&error));
+                return None;
             }
         };
-        log::warn!("Ignoring '{}': {problem}. This server joins its group as a new node.", self.path.display());
-        None
+        let loaded = match persistence.aof.complete_file() {
+            Some(_) if persistence.aof.contradicts_checksums => [None, None],
+            Some(path) => [aof_identity(path, true), aof_identity(path, false)],
+            None if config.appendonly => [None, None],
+            None => [snapshot_identity(&config.snapshot_path()), None],
+        };
+        self.saved_data = value(&text, "data ").map(str::to_owned);
+        self.data = self.saved_data.clone().filter(|_| loaded.contains(&self.saved_data));
+        let files = match value(&text, "shutdown ").and_then(|offset| offset.parse().ok()) {
+            Some(offset) if persistence.files_are_complete => Files::OfShutdown(offset),
+            _ if self.data.is_some() => Files::Intact,
+            _ => Files::Unverified,
+        };
+        Some((record, files))
     }
 
-    /// Changes the `data` line. If the old line cannot be replaced, the file is removed, because that line is now wrong.
-    pub fn set_data(&mut self, data: Option<String>, record: &Record) {
-        if self.data == data {
-            return;
+    /// Returns the record and the text of its slot.
+    fn read(&self) -> io::Result<(Record, String)> {
+        let bytes = std::fs::read(&self.path)?;
+        let text = valid_text(&bytes).unwrap_or_default();
+        let record = value(text, "record ").and_then(|record| record.parse().ok());
+        let record = record.ok_or_else(|| io::Error::other("it is damaged"))?;
+        // A running server may have made promises since the copy. A stopped one has been moved to another disk.
+        let is_copy = value(text, "inode ") != Some(&std::fs::metadata(&self.path)?.ino().to_string());
+        if is_copy && value(text, "shutdown ").is_none() {
+            return Err(io::Error::other("it is a copy that was not made after a clean shutdown"));
         }
-        let had_data = std::mem::replace(&mut self.data, data).is_some();
-        if record.has_led && !self.save(record) && had_data {
-            self.remove();
+        Ok((record, text.to_owned()))
+    }
+
+    /// Changes the `data` line.
+    pub fn set_data(&mut self, data: Option<String>, record: &Record) {
+        self.data = data;
+        if record.has_led && self.data != self.saved_data {
+            self.save(record);
+        }
+    }
+
+    /// Returns true if the file has a `data` line that no longer applies, because it could not be replaced.
+    pub fn has_outdated_data_line(&self) -> bool {
+        self.error.is_some() && self.saved_data.is_some() && self.saved_data != self.data
+    }
+
+    pub fn save_at_shutdown(&self, record: &Record, offset: Option<u64>) {
+        let offset = offset.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
+        if let Err(error) = self.write(&format!("{}shutdown {offset}\n", self.lines(record))) {
+            log::warn!(
+                "Can't write '{}': {}. The next start is as after a crash.",
+                self.path.display(),
+                reason(&error)
+            );
         }
     }
 
@@ -93,35 +145,107 @@ impl GroupFile {
         exists
     }
 
-    fn write(&self, record: &Record) -> io::Result<()> {
+    fn lines(&self, record: &Record) -> String {
+        match &self.data {
+            Some(data) if record.has_led => format!("record {record}\ndata {data}\n"),
+            _ => format!("record {record}\n"),
+        }
+    }
+
+    fn write(&self, lines: &str) -> io::Result<()> {
+        let Ok(file) = File::options().read(true).write(true).open(&self.path) else { return self.replace(lines) };
+        let metadata = file.metadata()?;
+        let size = metadata.len() as usize / 2;
+        let slot = encode_slot(metadata.ino(), lines, size);
+        if slot.len() != size {
+            return self.replace(lines);
+        }
+        // The slot that a start would read is overwritten last.
+        let mut first = vec![0; size];
+        file.read_exact_at(&mut first, 0)?;
+        let positions = if decode_slot(&first).is_some() { [size, 0] } else { [0, size] };
+        for position in positions {
+            file.write_all_at(&slot, position as u64)?;
+            file.sync_data()?;
+        }
+        Ok(())
+    }
+
+    /// Creates a file whose slots are large enough for `lines`.
+    fn replace(&self, lines: &str) -> io::Result<()> {
         let temporary = self.path.with_extension("tmp");
         // An earlier process may have left a temporary file.
         let _ = std::fs::remove_file(&temporary);
         let mut file = files::create_new_private(&temporary)?;
-        let mut text = format!("inode {}\nrecord {record}\n", file.metadata()?.ino());
-        text.extend(self.data.iter().filter(|_| record.has_led).map(|data| format!("data {data}\n")));
-        file.write_all(text.as_bytes())?;
+        let slot = encode_slot(file.metadata()?.ino(), lines, 2 * lines.len());
+        file.write_all(&slot.repeat(2))?;
         file.sync_all()?;
         files::rename_durable(&temporary, &self.path)
     }
 }
 
-/// Returns the text of the file, or `None` if the file is a copy.
-fn read_original(path: &Path) -> io::Result<Option<String>> {
-    let (mut file, mut text) = (File::open(path)?, String::new());
-    file.read_to_string(&mut text)?;
-    let first_line = format!("inode {}\n", file.metadata()?.ino());
-    Ok(text.starts_with(&first_line).then_some(text))
+fn value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| line.strip_prefix(name))
+}
+
+/// Returns a slot of at least `min_size` bytes.
+fn encode_slot(inode: u64, lines: &str, min_size: usize) -> Vec<u8> {
+    let text = format!("inode {inode}\n{lines}");
+    let mut slot = format!("{text}checksum {:016x}\n", crc64::update(0, text.as_bytes())).into_bytes();
+    slot.resize(slot.len().max(min_size).next_multiple_of(SLOT_BYTES), b' ');
+    slot
+}
+
+/// Returns the lines before the checksum, if they match it.
+fn decode_slot(slot: &[u8]) -> Option<&str> {
+    let (text, rest) = str::from_utf8(slot).ok()?.split_once("checksum ")?;
+    let checksum = u64::from_str_radix(rest.lines().next()?, 16).ok()?;
+    (checksum == crc64::update(0, text.as_bytes())).then_some(text)
+}
+
+/// Returns the text of the first valid slot, or the whole text of a file of an earlier release.
+fn valid_text(file: &[u8]) -> Option<&str> {
+    let (first, second) = file.split_at(file.len() / 2);
+    let unchecked = str::from_utf8(file).ok().filter(|text| text.ends_with('\n') && !text.contains("checksum "));
+    decode_slot(first).or_else(|| decode_slot(second)).or(unchecked)
 }
 
 impl Store for GroupFile {
     fn save(&mut self, record: &Record) -> bool {
-        let error =
-            self.write(record).err().map(|error| format!("can't write '{}': {}", self.path.display(), reason(&error)));
+        let result = self.write(&self.lines(record));
+        if result.is_ok() {
+            self.saved_data = self.data.clone().filter(|_| record.has_led);
+        }
+        let error = result.err().map(|error| format!("can't write '{}': {}", self.path.display(), reason(&error)));
         if let Some(text) = error.as_ref().filter(|_| self.error.is_none()) {
             log::warn!("This server cannot take part in an election or in a change of its group: {text}.");
         }
         self.error = error;
         self.error.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::samples;
+
+    #[test]
+    fn group_file_survives_damage_to_one_slot() {
+        let mut file = [encode_slot(1, "record old\n", 0), encode_slot(1, "record new\n", 0)].concat();
+        assert_eq!(valid_text(&file), Some("inode 1\nrecord old\n"));
+        file[16] ^= 1;
+        assert_eq!(valid_text(&file), Some("inode 1\nrecord new\n"));
+        file[SLOT_BYTES + 16] ^= 1;
+        assert_eq!(valid_text(&file), None);
+    }
+
+    #[test]
+    fn group_file_matches_format_samples() {
+        samples::check("ack-group.File", |bytes| {
+            let text = valid_text(bytes)?;
+            let slot = encode_slot(value(text, "inode ")?.parse().ok()?, text.split_once('\n')?.1, 0);
+            Some((format!("{text:?}"), slot.repeat(2)))
+        });
     }
 }

@@ -1,26 +1,39 @@
 //! The events that change a node's part in its acknowledgement group: startup and shutdown, CONFIG SET, elections,
 //! promotions and demotions, and the connection of a replica.
 
-use super::file::{self, GroupFile};
-use super::{Access, AckGroup, set_access, update};
+use super::file::GroupFile;
+use super::{AckGroup, run_actions, set_access, update};
+use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 use crate::call::{Call, ClientIndex, CmdError, CmdResult};
-use crate::config::Config;
-use crate::repl::group::{Group, Hello, Marker, NodeId, Record, Refusal, Store, Term, parse};
+use crate::config::{Config, MasterAddr};
+use crate::repl::group::{Access, Files, Group, Hello, Marker, NodeId, Refusal, Term, parse};
+use crate::repl::master::PeerState;
 use crate::repl::replica::CloseReason;
 use crate::server::Server;
 use crate::server::client::clients::Clients;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::PausePurpose;
-use crate::server::persistence::aof::Aof;
+use crate::server::persistence::Persistence;
 use crate::server::replication::Replication;
 use crate::sys::clock::Clock;
 
 /// The maximum number of refused replicas that INFO lists.
 const REFUSED_MAX: usize = 32;
 
+const NOT_SET: CmdError = CmdError::Fixed("ERR min-replicas-to-ack is not set on this server");
+
 fn refused(refusal: Refusal) -> CmdError {
     CmdError::text(format!("ERR min-replicas-to-ack: {}", refusal.text()))
+}
+
+/// Returns a term for an administrator's decision.
+fn forced_term(core: &Group, clock: &Clock, rng: &mut Rng) -> Term {
+    core.record().promised.forced(clock.now().0.max(0) as u64, rng.next_u64())
+}
+
+fn address_text((host, port): &(String, i64)) -> String {
+    format!("{host} {port}")
 }
 
 impl AckGroup {
@@ -28,13 +41,13 @@ impl AckGroup {
     /// dataset, so that sentinels do not wait for the load.
     pub fn prepare(&mut self, config: &Config, clock: &Clock, rng: &mut Rng) {
         if config.min_replicas_to_ack > 0 {
-            self.core = Some(Group::start(Record::new(NodeId(rng.next_u64())), false, clock.steady()));
+            self.core = Some(Group::new(NodeId(rng.next_u64()), clock.steady()));
             self.file = GroupFile::new(config);
         }
     }
 
     /// Restores the record from the group file. Called after the dataset has been loaded.
-    pub fn restore(&mut self, config: &Config, clock: &Clock, aof: &Aof) {
+    pub fn restore(&mut self, config: &Config, clock: &Clock, persistence: &Persistence) {
         let Some(core) = &mut self.core else {
             // The writes from now on are outside the guarantee, so the record would be wrong at a later start.
             if GroupFile::new(config).remove() {
@@ -42,54 +55,81 @@ impl AckGroup {
             }
             return;
         };
-        let (record, data) = self.file.read().unwrap_or_else(|| (core.record().clone(), None));
-        let loaded = match aof.complete_file() {
-            Some(path) => [file::aof_identity(path, true), file::aof_identity(path, false)],
-            None if config.appendonly => [None, None],
-            None => [file::snapshot_identity(&config.snapshot_path()), None],
-        };
-        let data = data.filter(|data| loaded.iter().flatten().any(|it| it == data));
-        *core = Group::start(record, data.is_some(), clock.steady());
-        self.file.data = data;
-        self.file.save(core.record());
+        let (record, files) = self.file.load(config, persistence).unzip();
+        core.restore(record, files.unwrap_or(Files::Unverified), clock.steady(), &mut self.file);
         if config.replicaof.is_none() {
             self.held.switch_on();
         }
     }
 
-    /// Leaves the group, because this replica's master does not use `min-replicas-to-ack` or is in another shard.
+    /// Leaves the group, because this replica's master does not accept its record.
     pub(in crate::server::replication) fn leave(&mut self, config: &Config) {
-        if let Some(core) = &mut self.core {
-            if config.cluster_enabled {
-                log::warn!(
-                    "This replica leaves its group, because its master belongs to another shard or does not use \
-                     min-replicas-to-ack."
-                );
-            } else {
-                log::warn!("The guarantee of min-replicas-to-ack has ended: this replica's master does not use it.");
-            }
-            core.leave(&mut self.file);
+        let Some(core) = &mut self.core else { return };
+        if config.cluster_enabled {
+            log::warn!(
+                "This replica leaves its group, because its master belongs to another shard, does not use \
+                 min-replicas-to-ack, or knows another node with a copy of this directory."
+            );
+        } else {
+            log::warn!(
+                "The guarantee of min-replicas-to-ack has ended: this replica's master does not use it, belongs to \
+                 another group, or knows another server with a copy of this directory. This replica leaves its group."
+            );
         }
+        core.leave(&mut self.file);
+    }
+
+    /// Handles REPLICAOF FORGET ABSENT.
+    pub(in crate::server) fn forget_absent_members(&mut self) -> CmdResult {
+        self.core.as_mut().ok_or(NOT_SET)?.forget_members(|_| true).map_err(refused)?;
+        log::warn!("An administrator has removed the absent members from this master's group (min-replicas-to-ack).");
+        Ok(())
     }
 
     /// Remembers a replica that may not sync, so that sentinels can discover it for the election.
-    pub(in crate::server::replication) fn record_refused(&mut self, (host, port): (String, i64)) {
+    fn record_refused(&mut self, address: &(String, i64)) {
+        let (host, port) = address;
         let is_plain = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:-_%".contains(&byte));
-        let address = format!("{host} {port}");
-        if is_plain && port > 0 && self.refused.len() < REFUSED_MAX && !self.refused.contains(&address) {
+        let address = address_text(address);
+        if is_plain && *port > 0 && self.refused.len() < REFUSED_MAX && !self.refused.contains(&address) {
             self.refused.push(address);
         }
     }
 }
 
 impl Replication {
-    /// Records that the snapshot written at shutdown holds all of this master's writes.
-    pub(in crate::server) fn record_final_snapshot(&mut self, config: &Config) {
+    /// Stores this node's offset at a clean shutdown, after its last ACK and its last reply.
+    pub(in crate::server) fn record_group_shutdown(&mut self) {
         let applied = self.applied_offset();
-        if let Some(core) = self.group.core.as_ref().filter(|core| core.offset(applied).is_some() && !config.appendonly)
+        // A server that is still loading has not read its record, and must not replace it.
+        if let Some(core) = &self.group.core
+            && !core.record().promised.is_none()
         {
-            self.group.file.set_data(file::snapshot_identity(&config.snapshot_path()), core.record());
+            self.group.file.save_at_shutdown(core.record(), core.offset(applied));
         }
+    }
+
+    /// Records that a REPLICAOF command names `master`. A repetition for a working link changes nothing.
+    pub(in crate::server) fn on_master_chosen(&mut self, master: &MasterAddr) {
+        let is_connected = self.follows(master) && self.replica_state.as_ref().is_some_and(|replica| replica.is_up());
+        if !is_connected && let Some(core) = &mut self.group.core {
+            core.on_master_chosen();
+        }
+    }
+
+    /// Returns the reply to REPLCONF ack-group. After `OFF`, the replica leaves its group.
+    pub(in crate::server) fn answer_hello(&self, hello: &Hello, address: &(String, i64), now: Millis) -> &'static str {
+        let Some(core) = &self.group.core else { return "OFF" };
+        let connected = self.replicas.iter().filter_map(|peer| {
+            let silent_ms = if peer.state == PeerState::Online { now.since(peer.ack_time) } else { 0 };
+            Some((peer.options.group.as_ref()?.report.record.id, silent_ms))
+        });
+        if core.must_leave(hello, &address_text(address), connected) {
+            return "OFF";
+        }
+        // A replica without a promise accepts any status. This one tells it that it may not become a member soon.
+        let has_group = !self.is_replica() && !core.record().membership.is_empty();
+        if has_group || !hello.report.record.promised.is_none() { "OK" } else { "OK no group to join" }
     }
 
     /// Returns what this replica tells its master on a new connection.
@@ -101,11 +141,15 @@ impl Replication {
     /// Call before this replica becomes a master.
     pub(in crate::server::replication) fn fix_group_position(&mut self) {
         let applied = self.applied_offset();
-        self.group.core.iter_mut().for_each(|core| core.stop_replicating(applied));
+        if let Some(core) = &mut self.group.core {
+            core.stop_replicating(applied);
+        }
     }
 
     pub(in crate::server::replication) fn on_group_dataset_replaced(&mut self) {
-        self.group.core.iter_mut().for_each(Group::on_dataset_replaced);
+        if let Some(core) = &mut self.group.core {
+            core.on_dataset_replaced();
+        }
     }
 
     /// Handles the argument of REPLCONF GETACK from the master, which may be a marker.
@@ -131,11 +175,13 @@ pub(in crate::server) fn apply_config(srv: &mut Server) {
     let replication = &mut srv.replication;
     if is_on && !was_on {
         replication.group.prepare(&srv.config, &srv.clock, &mut srv.ks.rng);
-        if let Some(core) = &replication.group.core {
-            replication.group.file.save(core.record());
-        }
-        if !replication.is_replica() {
-            start_group(srv, false);
+        let last_write = replication.last_write_offset();
+        if let AckGroup { core: Some(core), file, .. } = &mut replication.group {
+            core.restore(None, Files::Unverified, srv.clock.steady(), file);
+            if replication.replica_state.is_none() {
+                core.start_group(forced_term(core, &srv.clock, &mut srv.ks.rng), last_write, file);
+                update(srv);
+            }
         }
     } else if was_on && !is_on {
         log::warn!("The guarantee of min-replicas-to-ack has ended: the directive was set to 0.");
@@ -147,6 +193,8 @@ pub(in crate::server) fn apply_config(srv: &mut Server) {
         srv.drop_replicas();
     }
     srv.exec.set_flag(SlowPathFlags::ACK_GROUP, is_on);
+    srv.refresh_replica_slow_path_flags();
+    srv.refresh_effect_mask();
     if was_on != is_on && srv.cluster.is_some() {
         srv.unpause_clients(PausePurpose::Election);
         srv.announce_to_cluster();
@@ -159,25 +207,14 @@ pub(in crate::server) fn apply_config(srv: &mut Server) {
     }
 }
 
-/// Makes this master the only node of a group with a new term. See `Group::start_group` for `is_forced`.
-fn start_group(srv: &mut Server, is_forced: bool) {
-    srv.ensure_backlog();
-    let last_write = srv.replication.last_write_offset();
-    let AckGroup { core: Some(core), file, held, .. } = &mut srv.replication.group else { return };
-    let term = core.record().promised.forced(srv.clock.now().0.max(0) as u64, srv.ks.rng.next_u64());
-    core.start_group(term, last_write, is_forced, file);
-    held.switch_on();
-    update(srv);
-}
-
 /// Handles a promotion without an election. A master that is already leading keeps its term.
 pub(in crate::server) fn force_promotion(srv: &mut Server) {
-    if srv.replication.group.core.as_ref().is_some_and(|core| !core.is_leading()) {
-        log::warn!(
-            "The guarantee of min-replicas-to-ack has ended: this server became the master without an election, so it \
-             may lack acknowledged writes. The guarantee applies again once enough replicas follow it."
-        );
-        start_group(srv, true);
+    let last_write = srv.replication.last_write_offset();
+    if let AckGroup { core: Some(core), file, .. } = &mut srv.replication.group {
+        core.force(forced_term(core, &srv.clock, &mut srv.ks.rng), last_write, None, file);
+    }
+    if run_actions(srv) {
+        update(srv);
     }
 }
 
@@ -201,48 +238,53 @@ pub(in crate::server::replication) fn on_demotion(srv: &mut Server) {
     update(srv);
     let last_write = srv.replication.last_write_offset();
     let group = &mut srv.replication.group;
-    group.core.iter_mut().for_each(|core| core.demote(last_write, &mut group.file));
+    if let Some(core) = &mut group.core {
+        core.demote(last_write, &mut group.file);
+    }
     group.answers.clear();
     let closed = group.held.close_uncommitted(&mut srv.clients, last_write);
     if closed > 0 {
         log::warn!("This master was replaced. Closed {closed} client connections whose writes may be lost.");
     }
-    srv.drop_replicas();
+    run_actions(srv);
 }
 
-/// Decides whether a replica that has sent `hello` may sync with this server.
-pub(in crate::server::replication) fn admit_replica(srv: &mut Server, hello: Option<&Hello>) -> CmdResult {
-    let promised = hello.map_or(Term::default(), |hello| hello.report.record.promised);
+/// Decides whether the replica at `address`, which has sent `hello`, may sync with this server.
+pub(in crate::server::replication) fn admit_replica(
+    srv: &mut Server,
+    hello: Option<&Hello>,
+    address: &(String, i64),
+) -> CmdResult {
+    let has_promised = hello.is_some_and(|hello| !hello.report.record.promised.is_none());
     let is_replica = srv.replication.is_replica();
-    let core = srv.replication.group.core.as_mut().filter(|_| !is_replica);
-    if core.is_some_and(|core| core.may_start_group(promised, srv.clock.steady())) {
-        srv.ensure_backlog();
-        let last_write = srv.replication.last_write_offset();
-        if let AckGroup { core: Some(core), file, .. } = &mut srv.replication.group {
-            core.start_group(Term::first(srv.ks.rng.next_u64()), last_write, false, file);
+    let last_write = srv.replication.last_write_offset();
+    let group = &mut srv.replication.group;
+    let admitted = match &mut group.core {
+        Some(core) if !is_replica => {
+            core.on_sync_request(hello, srv.clock.steady(), srv.ks.rng.next_u64(), last_write, &mut group.file);
+            core.admit(hello, &address_text(address))
         }
-    }
-    let admitted = match srv.replication.group.core.as_ref().filter(|_| !is_replica) {
-        Some(core) => core.admit(promised),
-        None if promised.is_none() => Ok(()),
-        None if is_replica => Err(Refusal::IsReplica),
-        None => Err(Refusal::NotLeading),
+        _ if !has_promised => Ok(()),
+        _ if is_replica => Err(Refusal::IsReplica),
+        _ => Err(Refusal::NotLeading),
     };
+    if admitted.is_err() {
+        group.record_refused(address);
+    }
+    run_actions(srv);
     admitted.map_err(|refusal| CmdError::text(format!("NOMASTERLINK min-replicas-to-ack: {}", refusal.text())))
 }
 
 /// Promotes this replica for a master that hands over with FAILOVER and has sent `hello`.
 pub(in crate::server::replication) fn take_over(srv: &mut Server, hello: Option<&Hello>) -> CmdResult {
     let applied = srv.replication.applied_offset();
-    if let (AckGroup { core: Some(core), file, .. }, Some(hello)) = (&mut srv.replication.group, hello) {
-        match core.take_over(&hello.report, applied, file) {
-            // With FORCE, the master hands over to a replica that has not caught up.
-            Ok(()) | Err(Refusal::MissingData) => {}
-            Err(refusal) => return Err(refused(refusal)),
-        }
-    }
-    srv.stop_following();
-    force_promotion(srv);
+    let AckGroup { core: Some(core), file, .. } = &mut srv.replication.group else {
+        srv.stop_following();
+        return Ok(());
+    };
+    let forced = forced_term(core, &srv.clock, &mut srv.ks.rng);
+    core.take_over(hello.map(|hello| &hello.report), applied, forced, file).map_err(refused)?;
+    run_actions(srv);
     Ok(())
 }
 
@@ -254,7 +296,7 @@ pub(in crate::server) fn election_command(srv: &mut Server, call: &mut Call<'_>)
     }
     let (applied, last_write) = (srv.replication.applied_offset(), srv.replication.last_write_offset());
     let AckGroup { core: Some(core), file, .. } = &mut srv.replication.group else {
-        return Err(CmdError::Fixed("ERR min-replicas-to-ack is not set on this server"));
+        return Err(NOT_SET);
     };
     let word = |at: usize| call.arg(2).split(|byte| *byte == b' ').nth(at);
     let term_at = |at: usize| word(at).and_then(parse::<Term>).ok_or(CmdError::Syntax);
@@ -262,21 +304,12 @@ pub(in crate::server) fn election_command(srv: &mut Server, call: &mut Call<'_>)
     if call.args.is(1, "fence") {
         if core.fence(term, last_write, file).map_err(refused)? {
             log::warn!("A sentinel has started an election for term {term}. This server ignores older masters now.");
-            srv.replication.replica_state.iter_mut().for_each(|replica| replica.link.reconnect(srv.clock.steady()));
-            srv.run_master_link_actions();
-            srv.drop_replicas();
         }
     } else {
         let elected = (term_at(1)?, word(2).and_then(parse).ok_or(CmdError::Syntax)?);
         let was_leading = core.is_leading();
         core.lead(term, elected, applied, file).map_err(refused)?;
         if !was_leading {
-            // An unfinished FAILOVER of this server would keep its writes paused.
-            if srv.replication.failover.abort().is_ok() {
-                srv.run_failover_actions();
-            }
-            srv.stop_following();
-            srv.ensure_backlog();
             log::info!("MASTER MODE enabled (elected for term {term})");
         }
     }

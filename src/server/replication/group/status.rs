@@ -1,8 +1,7 @@
 //! The INFO fields of `min-replicas-to-ack`, and the reason why the guarantee does not hold.
 
-use super::Access;
 use crate::config::Config;
-use crate::repl::group::Group;
+use crate::repl::group::{Access, Group};
 use crate::server::diagnostics::info::InfoWriter;
 use crate::server::replication::Replication;
 
@@ -17,11 +16,19 @@ impl Replication {
         }
         out.flag("ack_rejects_writes", self.group.rejects_writes());
         out.line("ack_held_replies", self.group.held.count());
-        out.line("ack_group_members", core.record().membership.0.last().map_or(0, |set| set.nodes.len()));
+        // During a change, the first set is the committed one.
+        out.line("ack_group_members", core.record().membership.0.first().map_or(0, |set| set.nodes.len()));
         if !self.is_replica() && !self.group.refused.is_empty() {
             out.line("ack_refused_replicas", self.group.refused.join(" "));
         }
         out.line("ack_group_report", core.report(self.applied_offset()).to_string());
+    }
+
+    /// Returns true if this replica should be a member of its master's group, but does not count as one yet.
+    pub(in crate::server) fn awaits_membership(&self, config: &Config) -> bool {
+        let (Some(core), Some(replica)) = (&self.group.core, &self.replica_state) else { return false };
+        let has_group = replica.link.master_has_group || !core.record().membership.is_empty();
+        has_group && config.is_eligible_replica() && !core.is_member(self.applied_offset())
     }
 
     /// Returns the reason why writes are not being acknowledged under the guarantee, if there is one.
@@ -31,6 +38,9 @@ impl Replication {
             Some(replica) if !replica.is_up() => Some("this replica is not connected to its master".to_owned()),
             Some(_) if core.offset(self.applied_offset()).is_none() => {
                 Some("this replica's master does not use min-replicas-to-ack, or has not admitted it yet".to_owned())
+            }
+            Some(_) if self.awaits_membership(config) => {
+                Some("this replica is not a member of the group yet".to_owned())
             }
             Some(_) => None,
             None => self.master_problem(core, config),
@@ -56,7 +66,7 @@ impl Replication {
                 "this master has restarted or was just promoted and waits for an election".to_owned()
             }
             () if !core.is_leading() => "this master has restarted or is being replaced and waits for an election; \
-                                         without sentinels run REPLICAOF NO ONE"
+                                         without sentinels run REPLICAOF NO ONE on the server with the newest data"
                 .to_owned(),
             () if core.is_forced() => {
                 "this master was promoted by force and does not wait for replicas until enough of them are connected"
@@ -64,9 +74,15 @@ impl Replication {
             }
             () if self.group.access == Access::All => return foreign,
             () if usable < acks => format!("eligible replicas are missing: {usable} of {acks} are connected"),
-            () => "too few of the connected replicas are members of the group; if the members are gone for good set \
-                   min-replicas-to-ack to 0 and back"
-                .to_owned(),
+            () if self.group.file.has_outdated_data_line() => "the group file is out of date".to_owned(),
+            () => format!(
+                "too few of the connected replicas are members of the group; if the absent members are gone for good run {}",
+                if config.cluster_enabled {
+                    "CLUSTER FORGET for each"
+                } else {
+                    "REPLICAOF FORGET ABSENT on this master"
+                }
+            ),
         };
         Some(foreign.map_or(problem.clone(), |foreign| format!("{problem}; {foreign}")))
     }

@@ -85,8 +85,7 @@ impl Server {
         }
         if psync || options.group.is_some() {
             let address = self.clients[client_index].replica_address();
-            let admitted = roles::admit_replica(self, options.group.as_ref());
-            admitted.inspect_err(|_| self.replication.group.record_refused(address))?;
+            roles::admit_replica(self, options.group.as_ref(), &address)?;
         }
         let facts = SyncFacts {
             failing_over: self.replication.failover.is_active(),

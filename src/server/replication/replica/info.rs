@@ -59,7 +59,7 @@ impl Replication {
             }
         }
         out.line("slave_priority", config.replica_priority);
-        out.flag("slave_read_only", config.replica_read_only);
+        out.flag("slave_read_only", config.is_read_only_as_replica());
         out.flag("replica_announced", config.replica_announced);
         true
     }

@@ -73,7 +73,7 @@ impl LocalExpires {
 impl Replication {
     /// Returns true if clients may change the data of this replica.
     pub fn is_writable_replica(&self, config: &Config) -> bool {
-        self.is_replica() && !config.replica_read_only
+        self.is_replica() && !config.is_read_only_as_replica()
     }
 }
 

@@ -389,7 +389,7 @@ impl Server {
             self.config.propagation_error_behavior,
             PropagationErrorBehavior::Panic | PropagationErrorBehavior::PanicOnReplicas
         );
-        if should_panic && self.config.replica_read_only {
+        if should_panic && self.config.is_read_only_as_replica() {
             panic!("This replica panicked sending an error to its master after processing the command '{name}'");
         }
     }

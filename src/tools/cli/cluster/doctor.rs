@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::nodes::{Node, NodeInfo, ranges};
 use super::topology::Cluster;
 use super::{output, placement, reshard};
+use crate::repl::group::{Outage, Report, Voter, outage_without};
 use crate::tools::cli::CliError;
 use crate::tools::cli::keys::field;
 use crate::tools::cli::options::Options;
@@ -91,7 +92,7 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
         let role = if line.has("slave") { "replica" } else { "master" };
         problems += print_verdict(&format!("{} {role}", line.addr), &[reason]);
     }
-    let (failover, cluster_problems) = check_cluster(&cluster, &facts, &known);
+    let (failover, cluster_problems) = check_cluster(&cluster, &facts, &known, &mut notes);
     problems += print_verdict(&format!("cluster: {failover}"), &cluster_problems);
     notes.extend(placement::critical_machines(&with_announced_address(&cluster, known), &voters));
     notes.extend(uneven_slots(&cluster));
@@ -243,13 +244,60 @@ fn masterauth_problem(node: &Facts, all: &[Facts]) -> Option<&'static str> {
     differs.then_some("masterauth does not match the requirepass of every node")
 }
 
+/// Applies the rules of `min-replicas-to-ack` to the shard of `master`, once without each of its nodes.
+fn check_group(
+    cluster: &Cluster<'_>,
+    all: &[Facts],
+    master: &Node,
+    problems: &mut Vec<String>,
+    notes: &mut Vec<String>,
+) {
+    let mut members: Vec<(&Node, Report)> = Vec::new();
+    for (node, facts) in cluster.nodes.iter().zip(all) {
+        let is_in_shard = node.myself.master.as_ref().unwrap_or(&node.myself.id) == &master.myself.id;
+        if is_in_shard && let Some(report) = facts.info_field("ack_group_report").and_then(|text| text.parse().ok()) {
+            members.push((node, report));
+        }
+    }
+    let mut voters = Vec::new();
+    for (node, report) in &members {
+        let priority = (!node.myself.has("nofailover")).then_some(0);
+        voters.push(Voter { report, priority, is_master: node.myself.master.is_none() });
+    }
+    let mut critical = Vec::new();
+    for (index, (node, _)) in members.iter().enumerate() {
+        match outage_without(&voters, index) {
+            Some(Outage::NoMaster(why)) if voters[index].is_master => {
+                problems.push(format!("No replica could replace {} (min-replicas-to-ack): {why}", node.addr));
+            }
+            Some(Outage::NoWrites) => critical.push(node.addr.as_str()),
+            // A master that has no term now reports that itself.
+            Some(Outage::NoMaster(_)) | None => {}
+        }
+    }
+    if !critical.is_empty() {
+        notes.push(format!(
+            "The failure of {} would stop the writes of its shard (min-replicas-to-ack): add a replica",
+            critical.join(" or ")
+        ));
+    }
+}
+
 /// Returns a description of whether a failover is possible now, and the cluster-wide problems.
-fn check_cluster(cluster: &Cluster<'_>, facts: &[Facts], known: &[NodeInfo]) -> (String, Vec<String>) {
+fn check_cluster(
+    cluster: &Cluster<'_>,
+    facts: &[Facts],
+    known: &[NodeInfo],
+    notes: &mut Vec<String>,
+) -> (String, Vec<String>) {
     let mut problems = Vec::new();
+    for master in cluster.nodes.iter().filter(|node| !node.myself.slots.is_empty()) {
+        check_group(cluster, facts, master, &mut problems, notes);
+    }
     let mut failover = match quorum(cluster, facts, known) {
-        Ok(text) => text,
-        Err(text) => {
-            problems.push(text);
+        Ok(text) if problems.is_empty() => text,
+        result => {
+            problems.extend(result.err());
             "no failover is possible if a master fails now".to_owned()
         }
     };

@@ -14,6 +14,8 @@ pub struct Ledger {
     acknowledged: Vec<(u64, Term)>,
     /// The master of each term, and its writes at the start of the term.
     leaders: BTreeMap<Term, (usize, Vec<u64>)>,
+    /// The term in which the group was started.
+    first_term: Option<Term>,
     /// The highest acknowledged write.
     pub newest_write: u64,
     /// True once an administrator has run SENTINEL FAILOVER. Any other forced promotion is a violation.
@@ -38,7 +40,17 @@ impl Ledger {
         }
     }
 
+    /// Returns true for a term in which recreated servers have started another group. Any later term of such a server is
+    /// checked like those of the members.
+    pub fn is_of_other_group(&self, term: Term) -> bool {
+        term.is_founding() && self.first_term != Some(term)
+    }
+
     pub fn record_leader(&mut self, number: usize, term: Term, writes: &[u64]) {
+        self.first_term.get_or_insert(term);
+        if self.is_of_other_group(term) {
+            return;
+        }
         self.terms += 1;
         let lost = self.acknowledged.iter().filter(|(write, at)| *at < term && !has(writes, *write)).count();
         if lost > 0 {
@@ -47,6 +59,13 @@ impl Ledger {
         if let Some((other, _)) = self.leaders.insert(term, (number, writes.to_vec())) {
             self.fail(format!("servers {other} and {number} lead term {term}"));
         }
+    }
+
+    /// Forgets the terms of a server that has lost its files, if they have no acknowledged write and are in no record.
+    pub fn forget_erased_terms(&mut self, erased: usize, is_recorded: impl Fn(Term) -> bool) {
+        self.leaders.retain(|term, (leader, _)| {
+            *leader != erased || is_recorded(*term) || self.acknowledged.iter().any(|(_, at)| at == term)
+        });
     }
 
     pub fn record_forced_promotion(&mut self, number: usize) {

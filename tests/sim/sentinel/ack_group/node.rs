@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use redstart::ack_group::{Group, Hello, Marker, NodeId, Record, Store};
+use redstart::ack_group::{Files, Group, Hello, Marker, NodeId, Record, Store};
 use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
@@ -21,9 +21,9 @@ pub enum Entry {
 /// What a server finds on disk at its next start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restart {
-    /// All writes, but no replication id or offset.
+    /// The AOF after a crash: all writes, but no replication id or offset.
     Aof,
-    /// The snapshot of a clean shutdown.
+    /// The files of a clean shutdown.
     FinalSnapshot,
     /// The last periodic snapshot, which lacks the latest writes.
     OldSnapshot,
@@ -49,6 +49,8 @@ pub struct GroupFile {
     names_data: bool,
     /// True if the next write of a master's record includes a `data` line.
     has_complete_data: bool,
+    /// The offset in the `shutdown` line, if the data files match it.
+    pub shutdown: Option<u64>,
     pub is_failing: bool,
 }
 
@@ -162,7 +164,7 @@ impl Node {
             master,
             configured_master: master,
             original_master: master,
-            core: Group::start(Record::new(NodeId(0)), false, Millis(0)),
+            core: Group::new(NodeId(0), Millis(0)),
             file: GroupFile::default(),
             data: Dataset::default(),
             was_replaced: false,
@@ -191,7 +193,7 @@ impl Node {
         (self.is_up, self.run_id, self.down_since) = (true, RunId::random(rng), now);
         (self.file, self.restart, self.lag, self.original_master) =
             (old.file, old.restart, old.lag, old.original_master);
-        self.core = Group::start(Record::new(NodeId(rng.next_u64())), false, Millis(now));
+        self.core = Group::new(NodeId(rng.next_u64()), Millis(now));
         self.loads_until = Some(old.loads_until.unwrap_or(0).max(now + rng.below(300) as i64));
         self.data = match self.restart {
             Restart::Aof => Dataset { writes: old.data.writes, ..Dataset::default() },
@@ -209,25 +211,28 @@ impl Node {
     pub fn stop(&mut self, restart: Restart) {
         (self.is_up, self.restart) = (false, restart);
         self.file.names_data &= matches!(restart, Restart::Aof | Restart::FinalSnapshot);
+        let is_clean = restart == Restart::FinalSnapshot && !self.file.is_failing;
+        self.file.shutdown = self.core.offset(self.applied()).filter(|_| is_clean);
         self.file.record.take_if(|_| restart == Restart::NoFiles);
     }
 
     /// Reads the group file after the load (`AckGroup::restore`).
     pub fn restore(&mut self, now: i64) {
-        let is_restored = self.file.names_data && self.file.record.is_some();
-        let record = self.file.record.clone().unwrap_or_else(|| self.core.record().clone());
-        (self.core, self.loads_until) = (Group::start(record, is_restored, Millis(now)), None);
-        self.file.has_complete_data = is_restored;
-        self.file.save(self.core.record());
+        let files = match self.file.shutdown.take() {
+            Some(offset) => Files::OfShutdown(offset),
+            None if self.file.names_data => Files::Intact,
+            None => Files::Unverified,
+        };
+        self.loads_until = None;
+        self.file.has_complete_data = self.file.names_data;
+        self.core.restore(self.file.record.clone(), files, Millis(now), &mut self.file);
     }
 
     /// Keeps the `data` line current (`AckGroup::track_aof`).
     pub fn track_aof(&mut self) {
-        let is_complete = self.core.offset(self.applied()).is_some();
-        let was_complete = std::mem::replace(&mut self.file.has_complete_data, is_complete);
-        let record = self.core.record();
-        if was_complete != is_complete && record.has_led && !self.file.save(record) && was_complete {
-            self.file.record = None;
+        self.file.has_complete_data = self.core.offset(self.applied()).is_some();
+        if self.core.record().has_led && self.file.names_data != self.file.has_complete_data {
+            self.file.save(self.core.record());
         }
     }
 
@@ -258,6 +263,8 @@ impl Node {
 
     pub fn replace_dataset(&mut self, data: Dataset) {
         (self.last_write, self.previous, self.was_replaced) = (data.offset, None, true);
+        // A full sync starts a new AOF, which the `data` line does not name.
+        self.file.names_data = false;
         self.backlog.clear();
         self.data = data;
     }

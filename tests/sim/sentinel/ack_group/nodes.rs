@@ -1,9 +1,11 @@
 //! [`Nodes`]: the data servers of a group, with their clients, the commands of the sentinels and the changes of role.
 //!
-//! A function that is named after one in `src/server/replication` calls the `Group` core in the same order. Every
-//! server has the directive set, and every write reaches the AOF at once.
+//! The `Group` core makes the decisions, and this model executes its actions. Every server has the directive set, and
+//! every write reaches the AOF at once.
 
-use redstart::ack_group::{Follower, LeaderFacts, NodeId, Refusal, Term, parse};
+use redstart::ack_group::{
+    Access, FailPoint, Follower, GroupAction, LeaderFacts, NodeId, Promotion, Refusal, Term, parse,
+};
 use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
@@ -14,7 +16,6 @@ use super::super::world::{ip, machine};
 use super::ledger::Ledger;
 use super::node::{Entry, Handover, HeldReply, LinkState, Node, Restart};
 use super::replication::{Network, Wire};
-use super::rule_mutations::Mutation;
 
 /// The interval between two event loop iterations of the servers.
 pub const STEP_MS: i64 = 10;
@@ -27,7 +28,7 @@ pub struct Nodes {
     pub all: Vec<Node>,
     pub ledger: Ledger,
     /// The rule that the servers break, if any.
-    pub mutation: Option<Mutation>,
+    pub mutation: Option<FailPoint>,
     /// If true, clients send unique writes to every server that accepts them.
     pub has_clients: bool,
     /// The number of the last write that a client has sent.
@@ -72,11 +73,22 @@ impl Nodes {
         self.all[number].start(self.now, &mut self.rng);
     }
 
+    pub fn set_mutation(&mut self, mutation: Option<FailPoint>) {
+        self.mutation = mutation;
+        for node in &mut self.all {
+            node.core.set_fail_point(mutation);
+        }
+    }
+
     pub fn stop(&mut self, number: usize, restart: Restart) {
         self.log.push((number, format!("stops and keeps: {restart:?}")));
         self.disconnect(number, 0);
         self.drop_replicas(number);
         self.all[number].stop(restart);
+        if restart == Restart::NoFiles {
+            let records = || self.all.iter().filter_map(|node| node.file.record.as_ref());
+            self.ledger.forget_erased_terms(number, |term| records().any(|record| record.term == term));
+        }
     }
 
     /// Runs one event loop iteration of each server.
@@ -89,10 +101,9 @@ impl Nodes {
                 continue;
             }
             if node.loads_until.is_some() {
+                node.core.set_fail_point(self.mutation);
                 node.restore(now);
-                if self.mutation == Some(Mutation::RestartedMasterLeads) && node.master.is_none() {
-                    self.start_forced_term(number, false);
-                }
+                self.run_actions(number);
             }
             self.run_timers(number);
             self.write(number);
@@ -123,7 +134,9 @@ impl Nodes {
     fn write(&mut self, number: usize) {
         let node = &mut self.all[number];
         let is_paused = node.handover.is_some() || self.now < node.paused_until;
-        if self.has_clients && node.master.is_none() && node.accepts_writes && !is_paused && self.rng.below(2) == 0 {
+        // The guarantee does not cover a group that recreated servers have started.
+        let has_clients = self.has_clients && !self.ledger.is_of_other_group(node.core.record().term);
+        if has_clients && node.master.is_none() && node.accepts_writes && !is_paused && self.rng.below(2) == 0 {
             self.last_sent += 1;
             node.append(Entry::Write(self.last_sent));
             node.held.push_back(HeldReply { write: self.last_sent, offset: node.last_write, since: self.now });
@@ -147,9 +160,15 @@ impl Nodes {
                 silent_ms: now - peer.acked_at,
             })
             .collect();
-        let facts = LeaderFacts { now: Millis(now), acks: node.acks, followers: &followers };
+        let facts = LeaderFacts {
+            now: Millis(now),
+            acks: node.acks,
+            max_silence_ms: MAX_LAG_MS,
+            last_write: node.last_write,
+            followers: &followers,
+        };
         let mut appended = None;
-        node.core.advance(&facts, &mut node.file, |marker| {
+        let access = node.core.advance(&facts, &mut node.file, |marker| {
             appended = Some(marker.clone());
             node.data.offset + 1
         });
@@ -157,12 +176,8 @@ impl Nodes {
             self.log.push((number, format!("appends at {} a marker with {}", node.data.offset + 1, marker.membership)));
             node.append(Entry::Marker(marker));
         }
-        node.accepts_writes = node.core.accepts_writes(&facts, MAX_LAG_MS);
-        let mut committed = node.core.committed();
-        let falls_back = self.mutation == Some(Mutation::AsynchronousFallback) && !node.accepts_writes;
-        if node.core.is_leading() && (falls_back || self.mutation == Some(Mutation::ReplyBeforeCommit)) {
-            (committed, node.accepts_writes) = (Some(u64::MAX), node.accepts_writes || falls_back);
-        }
+        node.accepts_writes = access == Access::All;
+        let committed = node.core.committed();
         while let Some(reply) = node.held.front().filter(|reply| Some(reply.offset) <= committed) {
             self.ledger.record_acknowledgement(reply.write, node.core.record().term);
             node.held.pop_front();
@@ -180,7 +195,6 @@ impl Nodes {
         self.log.push((number, format!("follows {master}")));
         if self.all[number].master.is_none() {
             self.update(number);
-            self.drop_replicas(number);
             let node = &mut self.all[number];
             node.core.demote(node.last_write, &mut node.file);
             node.held.clear();
@@ -189,6 +203,7 @@ impl Nodes {
                 node.data.replid = Some(replid);
             }
             (node.has_synced, node.accepts_writes) = (false, false);
+            self.run_actions(number);
         }
         self.disconnect(number, 0);
         self.all[number].master = Some(master);
@@ -204,24 +219,37 @@ impl Nodes {
         }
     }
 
-    pub(super) fn force_promotion(&mut self, number: usize) {
-        if !self.all[number].core.is_leading() {
-            self.ledger.record_forced_promotion(number);
-            self.start_forced_term(number, true);
+    pub(super) fn forced_term(&mut self, number: usize) -> Term {
+        self.all[number].core.record().promised.forced(self.now as u64, self.rng.next_u64())
+    }
+
+    /// Executes the actions that a server's core has queued. Returns true if the server has begun a term.
+    pub fn run_actions(&mut self, number: usize) -> bool {
+        let mut has_begun_term = false;
+        while let Some(action) = self.all[number].core.take_action() {
+            match action {
+                GroupAction::CloseLinks => {
+                    self.disconnect(number, 0);
+                    self.drop_replicas(number);
+                }
+                GroupAction::Connect => self.all[number].connects_at = self.now,
+                GroupAction::Lead(promotion) => {
+                    self.all[number].handover = None;
+                    self.stop_following(number);
+                    self.record_leader(number, promotion);
+                    has_begun_term = true;
+                }
+            }
         }
+        has_begun_term
     }
 
-    pub fn start_forced_term(&mut self, number: usize, is_forced: bool) {
-        let node = &mut self.all[number];
-        let term = node.core.record().promised.forced(self.now as u64, self.rng.next_u64());
-        node.core.start_group(term, node.last_write, is_forced, &mut node.file);
-        self.record_leader(number, "by force");
-        self.update(number);
-    }
-
-    pub(super) fn record_leader(&mut self, number: usize, how: &str) {
+    fn record_leader(&mut self, number: usize, promotion: Promotion) {
         let (node, term) = (&self.all[number], self.all[number].core.record().term);
-        self.log.push((number, format!("leads term {term} {how}")));
+        self.log.push((number, format!("leads term {term}: {promotion:?}")));
+        if promotion == Promotion::Forced {
+            self.ledger.record_forced_promotion(number);
+        }
         self.ledger.record_leader(number, term, &node.data.writes);
     }
 
@@ -276,11 +304,19 @@ impl Nodes {
         true
     }
 
-    fn replicaof(&mut self, number: usize, master: Option<usize>) {
+    pub fn replicaof(&mut self, number: usize, master: Option<usize>) {
         let Some(master) = master else {
             self.stop_following(number);
-            return self.force_promotion(number);
+            let term = self.forced_term(number);
+            let node = &mut self.all[number];
+            node.core.force(term, node.last_write, None, &mut node.file);
+            self.run_actions(number);
+            return self.update(number);
         };
+        let node = &mut self.all[number];
+        if node.master != Some(master) || !node.is_online() {
+            node.core.on_master_chosen();
+        }
         self.follow_master(number, master);
     }
 
@@ -297,21 +333,11 @@ impl Nodes {
         let node = &mut self.all[number];
         match *words {
             ["FENCE", new] => {
-                let is_new = node.core.fence(term(new), node.last_write, &mut node.file).map_err(refused)?;
-                if is_new && self.mutation != Some(Mutation::FenceKeepsLinks) {
-                    self.disconnect(number, 0);
-                    self.drop_replicas(number);
-                }
+                node.core.fence(term(new), node.last_write, &mut node.file).map_err(refused)?;
             }
             ["LEAD", new, old, offset] => {
-                let (elected, was_leading) = ((term(old), offset.parse().unwrap()), node.core.is_leading());
+                let elected = (term(old), offset.parse().unwrap());
                 node.core.lead(term(new), elected, node.applied(), &mut node.file).map_err(refused)?;
-                if !was_leading {
-                    // An election ends an unfinished handover, which would keep the writes paused.
-                    node.handover = None;
-                    self.stop_following(number);
-                    self.record_leader(number, "after an election");
-                }
             }
             ["ABORT"] => {
                 node.handover.take().ok_or("ERR No failover in progress.")?;
@@ -327,17 +353,14 @@ impl Nodes {
             }
             _ => panic!("unexpected arguments of FAILOVER: {words:?}"),
         }
+        self.run_actions(number);
         self.update(number);
         Ok(())
     }
 
     pub fn report(&self, number: usize) -> String {
         let node = &self.all[number];
-        let mut report = node.core.report(node.applied());
-        if self.mutation == Some(Mutation::RestartedReplicaCounts) {
-            report.offset.get_or_insert(node.data.offset);
-        }
-        report.to_string()
+        node.core.report(node.applied()).to_string()
     }
 
     fn info(&self, number: usize) -> String {
@@ -364,9 +387,9 @@ impl Nodes {
         }
         let previous = node.previous.map_or(RunId::ZERO, |(replid, _)| replid);
         text += &format!("master_replid:{}\r\nmaster_replid2:{previous}\r\n", node.data.replid.unwrap_or(node.run_id));
-        if self.mutation != Some(Mutation::NoElection) {
-            text += &format!("ack_group_report:{}\r\n", self.report(number));
-        }
+        let rejects_writes = node.master.is_none() && !node.accepts_writes;
+        text += &format!("min_replicas_to_ack:{}\r\nack_rejects_writes:{}\r\n", node.acks, u8::from(rejects_writes));
+        text += &format!("ack_group_report:{}\r\n", self.report(number));
         text + &format!("db0:keys={},expires=0\r\n", node.data.writes.len())
     }
 }
@@ -379,7 +402,9 @@ impl Nodes {
 
     /// Returns the running master with the highest term.
     pub fn leader(&self) -> Option<usize> {
-        let leaders = self.running().filter(|(_, node)| node.core.is_leading());
+        let leaders = self
+            .running()
+            .filter(|(_, node)| node.core.is_leading() && !self.ledger.is_of_other_group(node.core.record().term));
         leaders.max_by_key(|(_, node)| node.core.record().term).map(|(number, _)| number)
     }
 

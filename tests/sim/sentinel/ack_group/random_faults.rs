@@ -7,24 +7,21 @@
 //! Partitions, lag, freezes, lost connections, faults of sentinels and changes of K are never limited. [`Damage`]
 //! states the other limits. All episodes exclude these cases:
 //!
-//! - Two servers that have no promise at the same time. They can start a new group while the others are unreachable,
-//!   which is the documented limit of the first term.
+//! - Two servers that have no promise at the same time. `recreate_replicas` covers that between the episodes.
 //! - A change of K that the running replicas cannot satisfy, because the master must then reject writes.
 //! - The stop of a master that an administrator has promoted by force and that has no members yet. It drops its record,
 //!   and its full syncs may have emptied the former members, so the administrator may have to promote it again.
-//! - Recovery from a forced promotion that the sentinels abandon. The promoted server drops its record and gets a new
-//!   id, so too few members may remain. Such a run ends early, and at most one in a hundred may do so.
 //! - Sentinels that lose their configuration. They forget the replicas, which only a working master lists again.
 
 use std::collections::BTreeSet;
 
+use redstart::ack_group::FailPoint;
 use redstart::sentinel::SimulatedFailure;
 
 use super::super::seeds;
 use super::super::world::{NAME, World};
 use super::SENTINELS;
 use super::node::Restart;
-use super::rule_mutations::Mutation;
 
 /// The number of eligible replicas and K.
 const SHAPES: [(usize, usize); 8] = [(2, 1), (1, 1), (3, 1), (4, 2), (2, 1), (2, 2), (3, 2), (4, 1)];
@@ -347,6 +344,25 @@ fn random_group(seed: u64) -> World {
     world
 }
 
+/// Replaces all replicas at once with servers that have their original configuration, and are empty or come from another
+/// group. If one of them was the first master, they start a group of their own.
+fn recreate_replicas(world: &mut World) {
+    let leader = world.nodes().leader().unwrap();
+    // Without this command, a member that was removed earlier could have been elected by the lost ones.
+    world.nodes_mut().all[leader].core.forget_members(|_| true).unwrap();
+    world.run(5_000);
+    world.check_recovery(RECOVERY_MS);
+    let leader = world.nodes().leader().unwrap();
+    let replicas: Vec<usize> = world.nodes().running().map(|(number, _)| number).filter(|it| *it != leader).collect();
+    for number in replicas {
+        world.recreate_server(number);
+        if world.rng.below(4) == 0 {
+            world.give_foreign_files(number);
+        }
+    }
+    world.check_recovery(RECOVERY_MS);
+}
+
 /// Runs an episode without limits, and gives the sentinels time to promote a server afterwards.
 fn run_unlimited_episode(world: &mut World) {
     let mut episode = Episode::new(world, Damage::Unlimited, false);
@@ -356,36 +372,27 @@ fn run_unlimited_episode(world: &mut World) {
 }
 
 /// Returns true if the safety check fails when random faults meet servers that break a rule.
-pub fn detects(mutation: Mutation, seed: u64) -> bool {
+pub fn detects(mutation: FailPoint, seed: u64) -> bool {
     let mut world = random_group(seed);
-    world.nodes_mut().mutation = Some(mutation);
+    world.nodes_mut().set_mutation(Some(mutation));
     run_unlimited_episode(&mut world);
     world.nodes().ledger.violation.is_some()
 }
 
 #[test]
 fn group_loses_no_write_and_recovers_after_random_faults() {
-    let (mut totals, mut ended_early) = ([0; 5], 0);
-    'seeds: for seed in seeds(40) {
+    let mut totals = [0; 5];
+    for seed in seeds(40) {
         let mut world = random_group(seed);
         for _ in 0..3 {
             let damage = if world.rng.below(3) == 0 { Damage::None } else { Damage::Limited };
-            let forced_before = world.nodes().ledger.forced_promotions;
             let mut episode = Episode::new(&mut world, damage, seed.is_multiple_of(3));
             episode.inject_faults();
             episode.repair();
             episode.finish_adding_replica();
-            let deadline = world.now + RECOVERY_MS;
-            while !world.is_healthy() && world.now < deadline {
-                world.run(10);
-            }
-            if !world.is_healthy() && world.nodes().ledger.forced_promotions > forced_before {
-                ended_early += 1;
-                continue 'seeds;
-            }
-            assert!(world.is_healthy(), "the group does not recover");
             world.check_recovery(RECOVERY_MS);
         }
+        recreate_replicas(&mut world);
         run_unlimited_episode(&mut world);
         let (nodes, ledger) = (world.nodes(), &world.nodes().ledger);
         let counts = [
@@ -399,6 +406,4 @@ fn group_loses_no_write_and_recovers_after_random_faults() {
     }
     let [writes, terms, forced, full, partial] = totals;
     println!("{writes} acknowledged writes, {terms} terms ({forced} forced), {full} full and {partial} partial syncs");
-    println!("{ended_early} runs ended early");
-    assert!(ended_early <= seeds(40).count().div_ceil(100));
 }

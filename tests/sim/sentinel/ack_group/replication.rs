@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use redstart::ack_group::{Hello, Record, Refusal, Term};
+use redstart::ack_group::{Hello, Record};
 use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
 
@@ -38,7 +38,7 @@ enum Message {
     Ack(u64),
     Refused,
     /// The reply `+OFF` to REPLCONF ack-group.
-    OtherShard,
+    MustLeave,
     Continue(RunId),
     FullResync,
     SnapshotStart,
@@ -104,8 +104,11 @@ impl Nodes {
                 }
                 match message {
                     Message::Psync { .. } if !self.all[to].is_up => self.close(session, to, from),
-                    Message::Psync { hello, .. } if (network.is_of_other_shard)(to, &hello.report.record) => {
-                        self.send(session, to, from, Message::OtherShard);
+                    Message::Psync { hello, .. }
+                        if (network.is_of_other_shard)(to, &hello.report.record)
+                            || self.must_leave(to, from, &hello) =>
+                    {
+                        self.send(session, to, from, Message::MustLeave);
                     }
                     Message::Psync { hello, position, is_failover } => {
                         self.on_psync(to, from, hello, position, is_failover);
@@ -154,7 +157,7 @@ impl Nodes {
         let (session, now) = (hello.session, self.now);
         let may_sync = !self.all[number].is_loading()
             && (!takes_over || self.take_over(number, &hello, position))
-            && self.admit_replica(number, &hello);
+            && self.admit_replica(number, from, &hello);
         if !may_sync {
             return self.send(session, number, from, Message::Refused);
         }
@@ -180,28 +183,30 @@ impl Nodes {
 
     /// Handles PSYNC FAILOVER. Returns true if this server has become the master.
     fn take_over(&mut self, number: usize, hello: &Hello, position: Option<(RunId, u64)>) -> bool {
+        let forced = self.forced_term(number);
         let node = &mut self.all[number];
         if node.master.is_none() || position.is_none_or(|(replid, _)| Some(replid) != node.data.replid) {
             return false;
         }
-        match node.core.take_over(&hello.report, node.applied(), &mut node.file) {
-            Ok(()) => self.record_leader(number, "after a handover"),
-            Err(Refusal::MissingData) => {}
-            Err(_) => return false,
-        }
-        self.stop_following(number);
-        self.force_promotion(number);
-        true
+        node.core.take_over(Some(&hello.report), node.applied(), forced, &mut node.file).is_ok()
+            && self.run_actions(number)
     }
 
-    fn admit_replica(&mut self, number: usize, hello: &Hello) -> bool {
-        let (node, promised) = (&mut self.all[number], hello.report.record.promised);
-        if node.master.is_none() && node.core.may_start_group(promised, Millis(self.now)) {
-            node.core.start_group(Term::first(self.rng.next_u64()), node.last_write, false, &mut node.file);
-            self.record_leader(number, "as the first master");
-        }
+    fn must_leave(&self, number: usize, from: usize, hello: &Hello) -> bool {
         let node = &self.all[number];
-        node.master.is_none() && node.core.admit(promised).is_ok() && node.handover.is_none()
+        let connected = node.peers.iter().map(|peer| (peer.hello.report.record.id, self.now - peer.acked_at));
+        node.core.must_leave(hello, &from.to_string(), connected)
+    }
+
+    fn admit_replica(&mut self, number: usize, from: usize, hello: &Hello) -> bool {
+        let node = &mut self.all[number];
+        if node.master.is_some() {
+            return false;
+        }
+        node.core.on_sync_request(Some(hello), Millis(self.now), self.rng.next_u64(), node.last_write, &mut node.file);
+        let is_admitted = node.core.admit(Some(hello), &from.to_string()).is_ok() && node.handover.is_none();
+        self.run_actions(number);
+        is_admitted
     }
 
     fn on_replica_message(&mut self, number: usize, session: u64, message: &Message) {
@@ -253,7 +258,7 @@ impl Nodes {
             }
             Message::Refused if node.handover.take().is_some() => return self.stop_following(number),
             Message::Refused => return self.disconnect(number, RETRY_MS),
-            Message::OtherShard => {
+            Message::MustLeave => {
                 node.core.leave(&mut node.file);
                 return self.disconnect(number, 0);
             }

@@ -1,9 +1,11 @@
 //! Scripted faults in a group with two replicas and K = 1. Server 2 has the better priority.
 
 use super::super::seeds;
-use super::super::world::{DOWN_AFTER, NAME, World};
+use super::super::server::PORT;
+use super::super::world::{DOWN_AFTER, NAME, World, ip};
 use super::SENTINELS;
 use super::node::{Handover, Restart};
+use super::nodes::MAX_LAG_MS;
 
 /// The longest interruption of writes after a single fault.
 const OUTAGE_MS: i64 = DOWN_AFTER + 3_000;
@@ -194,6 +196,99 @@ fn manual_failover_of_healthy_master_keeps_the_guarantee() {
         world.until_writes_resume(1_000);
         repair(&mut world);
         assert_eq!((world.nodes().leader(), world.nodes().ledger.forced_promotions), (Some(2), 0));
+    }
+}
+
+#[test]
+fn recreated_replicas_do_not_replace_the_master() {
+    for mut world in groups(5) {
+        world.apply(1, |core, facts| core.failover(facts, NAME)).unwrap();
+        world.until("the master hands over", 1_000, |w| w.nodes().leader() == Some(2));
+        repair(&mut world);
+        // A sentinel that has not seen the old master as a replica would demote it before it starts a group.
+        world.run(3_000);
+        world.recreate_server(0);
+        world.recreate_server(1);
+        world.until("they start a group", 5_000, |w| w.nodes().all[1].core.record().group_id().is_some());
+        restart_sentinels(&mut world);
+        repair(&mut world);
+        assert_eq!(world.nodes().leader(), Some(2));
+    }
+}
+
+#[test]
+fn recreated_master_does_not_erase_the_last_copy() {
+    for mut world in groups(3) {
+        world.nodes_mut().has_clients = false;
+        world.until("the streams are idle", 2_000, |w| w.nodes().have_same_data());
+        world.split(&[1]);
+        world.recreate_server(0);
+        world.recreate_server(2);
+        world.until("they start a group", 5_000, |w| w.nodes().all[2].core.record().group_id().is_some());
+        restart_sentinels(&mut world);
+        world.cuts.clear();
+        world.run(30_000);
+        let advice = format!("{}:{PORT} has the newest data", ip(1));
+        assert!(world.sentinels.iter().any(|it| it.has_logged(&advice)));
+
+        world.nodes_mut().ledger.allows_force = true;
+        world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
+        world.until("the group is healthy", 40_000, World::is_healthy);
+        assert_eq!(world.nodes().lost_writes(0), 0);
+    }
+}
+
+#[test]
+fn server_of_another_group_is_not_elected() {
+    for mut world in groups(3) {
+        world.recreate_server(2);
+        world.give_foreign_files(2);
+        world.stop_server(0, Restart::Aof);
+        restart_sentinels(&mut world);
+        world.run(8_000);
+        assert_eq!(world.nodes().leader(), None);
+        repair(&mut world);
+    }
+}
+
+#[test]
+fn manual_failover_fails_if_only_the_reachable_master_has_the_writes() {
+    for mut world in groups(3) {
+        delay_preferred_replica(&mut world);
+        world.stop_server(1, Restart::Aof);
+        world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
+        world.until("the failover ends", 15_000, |w| !w.is_failing_over(0));
+        assert_eq!(world.nodes().leader(), Some(0));
+        repair(&mut world);
+    }
+}
+
+#[test]
+fn master_that_is_cut_off_from_its_replicas_is_replaced() {
+    for mut world in groups(3) {
+        world.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+        world.until_writes_resume(MAX_LAG_MS + 2_000 + OUTAGE_MS);
+        repair(&mut world);
+    }
+}
+
+#[test]
+fn doctor_warns_if_one_failure_would_stop_writes() {
+    for (priorities, warns) in [(&[100][..], true), (&[100, 100], false)] {
+        let mut world = World::with_ack_group(priorities, 1, 1);
+        let report = world.apply(0, |core, facts| core.doctor_report(facts, NAME)).unwrap();
+        assert_eq!(report.contains("would stop writes"), warns, "{report}");
+    }
+}
+
+#[test]
+fn replicas_elect_a_master_after_their_clean_restart() {
+    for mut world in groups(3) {
+        world.stop_server(0, Restart::NoFiles);
+        world.restart_server(1, Restart::FinalSnapshot);
+        world.restart_server(2, Restart::FinalSnapshot);
+        world.until_writes_resume(OUTAGE_MS);
+        repair(&mut world);
     }
 }
 

@@ -1,0 +1,193 @@
+"""Scenarios with `min-replicas-to-ack`: each kind of maintenance once, or an upgrade.
+
+Redis takes no part. No acknowledged write may be lost, and the administrator never switches the directive off.
+"""
+
+import random
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from . import (
+    cluster_actions,
+    cluster_config,
+    cluster_maintenance,
+    cluster_upgrade,
+    sentinel_actions,
+    sentinel_maintenance,
+    sentinel_plan,
+    sentinel_upgrade,
+)
+from .cluster import WRITER_SLOTS, Cluster, Layout, Role, Shard, ShardLayout
+from .cluster_plan import EXITS, REMOVALS
+from .features import Features, draw_features
+from .maintenance import FULL_DISK
+from .nodes import Node
+from .scenario import Action, D, Scenario
+from .sentinel import Comeback, Group
+from .waiting import require
+
+FORGET = "REPLICAOF FORGET ABSENT"
+
+
+def _incomplete_group(servers: Sequence[Node]) -> str | None:
+    """Returns None once the members of the group are exactly these servers."""
+    for server in servers:
+        info = server.fields("INFO", "replication")
+        if info["ack_guarantee"] != "1":
+            return f"{server} says: {info['ack_guarantee_reason']}"
+        own_id, _, _, _, membership, *_ = info["ack_group_report"].split()
+        if own_id not in membership or membership.count("+") != len(servers):
+            return f"{server} has the id {own_id} and the members {membership}"
+    return None
+
+
+class DurableCluster(Cluster):
+    def form(self) -> None:
+        self.load.excuses_risks = False
+        super().form()
+
+    def settle(self) -> None:
+        super().settle()
+        require(self.limit, self._unprotected)
+
+    def _unprotected(self) -> str | None:
+        for shard in self.shards:
+            if obstacle := _incomplete_group(shard.members):
+                return obstacle
+        for node in self.nodes:
+            if node.fields("CLUSTER", "INFO")["cluster_failover_possible"] != "1":
+                return f"{node} says that no failover is possible"
+        return self._unsettled()
+
+
+class DurableGroup(Group):
+    def form(self) -> None:
+        self.load.excuses_risks = False
+        super().form()
+
+    def checkpoint(self) -> None:
+        """Does not wait for the replicas, so that a fault can meet writes that only some of them have."""
+        self.load.at_risk(self.master.address)
+
+    def settle(self) -> None:
+        super().settle()
+        require(self.limit, lambda: _incomplete_group(self.servers))
+
+
+def _add_shard(cluster: Cluster) -> None:
+    """A new master needs its replicas before it can import a slot."""
+    cluster.load.phase("joining")
+    source, shard = cluster.shards[0], Shard([], [cluster.new_node()])
+    cluster.shards.append(shard)
+    shard.master.resume()
+    cluster.join(shard.master)
+    for _ in source.replicas:
+        cluster_actions.join_replica(cluster, shard)
+    cluster.settle()
+    cluster.load.phase("resharding")
+    cluster.move_slot(source.slots[-1], source, shard, atomic=True)
+
+
+def _add_and_remove_replica(group: Group) -> None:
+    group.load.phase("scaling")
+    group.add("server")
+    group.settle()
+    group.remove(group.replicas[-1], "stop")
+
+
+def _replace_replicas_as_advised(group: Group) -> None:
+    """All replicas are lost, and new ones start at other addresses. The administrator follows the master's advice."""
+    group.load.phase("replacing")
+    replicas = group.replicas
+    group.interrupt(replicas, "kill")
+    for replica in replicas:
+        group.bring_back(replica, Comeback("generated", wiped=True, new_address=True))
+
+    def obstacle() -> str | None:
+        reason = group.master.fields("INFO", "replication").get("ack_guarantee_reason", "")
+        return None if FORGET in reason else f"the master gives no advice: {reason}"
+
+    require(group.limit, obstacle)
+    group.master.command(*FORGET.split())
+
+
+def _features(seed: int) -> Features:
+    return replace(draw_features(seed), acks=2 if seed % 4 == 3 else 1)
+
+
+def _shuffled_actions(rng: random.Random, plays: Sequence[tuple[str, Callable[[D], None]]]) -> list[Action[D]]:
+    actions = []
+    for kind, play in rng.sample(plays, len(plays)):
+        arguments = play.keywords if isinstance(play, partial) else {}
+        actions.append(Action(kind, ", ".join(f"{name}={value}" for name, value in arguments.items()), play))
+    return actions
+
+
+def plan_cluster(seed: int, old_programs: Path | None) -> Scenario[Cluster]:
+    rng, features = random.Random(f"durable {seed}"), _features(seed)
+    replicas = 2 * features.acks
+    # The production shape has `appendfsync everysec`, with which only a clean shutdown shows that an AOF is complete.
+    settings = cluster_config.Settings(cluster_config.PRODUCTION, 3.0, rng.choice(("AOF", "AOF", "RDB")), features)
+    layout = Layout([ShardLayout(list(WRITER_SLOTS[index::2]), replicas) for index in range(2)], witness=False)
+    roles = [Role(shard, member) for shard in range(2) for member in range(1 + replicas)]
+    order, starts = rng.sample(roles, len(roles)), rng.sample(roles, len(roles))
+    shard, hand_over = rng.randrange(2), rng.random() < 0.5
+    empty: cluster_actions.Comeback = rng.choice(("new disk", "new disk and address"))
+    lose_master = partial(cluster_actions.lose_master, shard=shard, fault="kill")
+    reboot = partial(cluster_actions.full_restart, fault="stop", late=0, reboot=True)
+    add_and_remove = partial(cluster_actions.add_and_remove_replica, shard=shard)
+    plays: list[tuple[str, Callable[[Cluster], None]]] = [
+        ("rolling restart", partial(cluster_actions.rolling_restart, order=order, hand_over=hand_over, reboot=True)),
+        ("full restart", partial(reboot, stops=order, starts=starts)),
+        ("replace master", partial(lose_master, comeback=empty)),
+        ("replace replica", partial(cluster_actions.replace_node, role=Role(shard, 1), fault="kill", comeback=empty)),
+        ("add and remove replica", partial(add_and_remove, removal=rng.choice(REMOVALS))),
+        (FULL_DISK, partial(cluster_maintenance.fill_disk, role=Role(shard, rng.randrange(2)), seconds=1)),
+        ("move directory", partial(cluster_maintenance.move_directory, role=Role(shard, rng.randrange(2)))),
+        ("forget connections", partial(cluster_maintenance.forget_connections, bus=not features.search)),
+    ]
+    if old_programs:
+        upgrade = partial(cluster_upgrade.upgrade_node, hand_over=hand_over)
+        plays = [("upgrade", partial(upgrade, choice=rng.randrange(1000))) for _ in roles]
+        plays.append(("kill master", partial(lose_master, comeback="unchanged")))
+    # The other actions address the nodes of two shards, so the third one comes last.
+    actions = [*_shuffled_actions(rng, plays), Action("add master", "", _add_shard)]
+    deploy = partial(DurableCluster, layout=layout, settings=settings, programs=old_programs)
+    return Scenario(f"2+{2 * replicas}, {settings.persistence}", features, deploy, actions)
+
+
+def plan_group(seed: int, old_programs: Path | None) -> Scenario[Group]:
+    rng, features = random.Random(f"durable {seed}"), _features(seed)
+    servers = 1 + 2 * features.acks
+    settings = replace(
+        sentinel_plan.choose_settings(seed, rng, None),
+        replicas=servers - 1,
+        sentinels=servers,
+        persistence=rng.choice(("AOF", "AOF", "RDB")),
+        features=features,
+    )
+    same = Comeback()
+    empty = rng.choice((Comeback("original", wiped=True), Comeback("generated", wiped=True, new_address=True)))
+    order, starts = rng.sample(range(servers), servers), rng.sample(range(2 * servers), 2 * servers)
+    lose_master = partial(sentinel_actions.lose_master, fault="kill", sentinels=[], asked=None)
+    lose_replicas = partial(sentinel_actions.restart_others, sentinels=[], fault=rng.choice(EXITS), hold=False)
+    plays: list[tuple[str, Callable[[Group], None]]] = [
+        ("roll machines", partial(sentinel_actions.roll_machines, order=order, comeback=same, reboot=True)),
+        ("reboot", partial(sentinel_actions.power_cut, fault="stop", order=starts, absent="none", comeback=same)),
+        ("replace master", partial(lose_master, comeback=empty)),
+        ("replace replica", partial(lose_replicas, replicas=[1], comeback=empty)),
+        ("recreate replicas", partial(lose_replicas, replicas=[1, 2], comeback=Comeback("original", wiped=True))),
+        ("replace replicas as advised", _replace_replicas_as_advised),
+        ("add and remove replica", _add_and_remove_replica),
+        (FULL_DISK, partial(sentinel_maintenance.fill_disk, server=rng.randrange(2))),
+        ("move directory", partial(sentinel_maintenance.move_directory, server=rng.randrange(2))),
+        ("forget connections", partial(sentinel_maintenance.forget_connections, sentinel=0)),
+    ]
+    if old_programs:
+        upgrade = partial(sentinel_upgrade.upgrade_machine, hand_over=rng.random() < 0.5, master_last=seed % 2 == 0)
+        plays = [("upgrade", partial(upgrade, choice=rng.randrange(1000))) for _ in range(servers)]
+        plays.append(("kill master", partial(lose_master, comeback=same)))
+    deploy = partial(DurableGroup, settings=settings, programs=old_programs)
+    return Scenario(str(settings), features, deploy, _shuffled_actions(rng, plays))
