@@ -70,6 +70,19 @@ impl Caller {
         self.replayed || matches!(self.origin, Origin::Master | Origin::Aof)
     }
 
+    /// Returns true if a client has sent the command, or the script that calls it, inside REPLAY.
+    #[inline]
+    pub(crate) fn is_under_replay_command(&self) -> bool {
+        self.replayed && self.is_import_source
+    }
+
+    /// Returns true if the command may exceed the limits on sizes. A client's REPLAY may not, because no other server is
+    /// known to have run it.
+    #[inline]
+    pub(crate) fn skips_size_limits(&self) -> bool {
+        self.must_obey() && !self.is_under_replay_command()
+    }
+
     /// Returns true if the command sees logically expired keys and fields, because its source deletes them explicitly.
     #[inline]
     pub(crate) fn ignores_expiry(&self) -> bool {

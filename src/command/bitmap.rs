@@ -44,7 +44,7 @@ fn bit_offset(arg: &[u8], width: Option<u32>, limit: u64, call: &Call<'_>) -> Re
     // As in Redis 7.0, the multiplication wraps on overflow and may produce a valid offset.
     let offset = num::parse_i64(digits).map(|n| n.wrapping_mul(unit));
     match offset.and_then(|n| u64::try_from(n).ok()) {
-        Some(offset) if call.caller.must_obey() || offset >> 3 < limit => Ok(offset),
+        Some(offset) if call.caller.skips_size_limits() || offset >> 3 < limit => Ok(offset),
         _ => Err(bad),
     }
 }

@@ -96,7 +96,7 @@ fn len_of(entry: EntryRef<'_>) -> Result<usize, CmdError> {
 /// within the limit on the originating server.
 fn check_len(len: usize, added: usize, limit: u64, call: &Call<'_>) -> CmdResult {
     let fits = len.checked_add(added).is_some_and(|total| total as u64 <= limit);
-    if fits || call.caller.must_obey() {
+    if fits || call.caller.skips_size_limits() {
         return Ok(());
     }
     Err(CmdError::Fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)"))

@@ -55,7 +55,7 @@ impl Keyspace {
     /// Returns the budget of the command `call`. It is the unused part of `maxmemory` plus the part that eviction can
     /// free, which is estimated from the share of evictable keys.
     pub fn memory_budget(&self, call: &Call<'_>) -> MemoryBudget {
-        if call.caller.must_obey() {
+        if call.caller.skips_size_limits() {
             return MemoryBudget::UNLIMITED;
         }
         MemoryBudget { claimed: 0, room: self.room_for_allocation().max(MIN_BYTES), max: MAX_BYTES }

@@ -68,6 +68,7 @@ mod master_and_replica;
 mod memory_pressure;
 mod metrics;
 mod migrate;
+mod migration_from_old_redis;
 mod migration_tool;
 mod modules;
 mod name_service;

@@ -22,16 +22,16 @@ fn command(target: u16, source: u16, options: &[&str]) -> Command {
     command
 }
 
-fn migrate(target: u16, source: u16, options: &[&str]) -> ProcessOutput {
+pub fn migrate(target: u16, source: u16, options: &[&str]) -> ProcessOutput {
     RunningProcess::new(&mut command(target, source, options), b"").wait_for_exit()
 }
 
 #[track_caller]
-fn assert_says(output: &ProcessOutput, code: i32, text: &str) {
+pub fn assert_says(output: &ProcessOutput, code: i32, text: &str) {
     assert!(output.code == Some(code) && (output.out.contains(text) || output.error.contains(text)), "{output:?}");
 }
 
-fn start() -> Server {
+pub fn start() -> Server {
     Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n")
 }
 
@@ -562,4 +562,30 @@ fn scan_dumps_neither_idle_databases_nor_each_change_of_a_large_key() {
     assert!(dumps.parse::<u32>().unwrap() < 17, "{stats}");
     assert_says(&waiting.confirm(), 0, "The migration is complete");
     assert_eq!(target.client().call(&["STRLEN", "large"]), Reply::Int(2_000_011));
+}
+
+#[test]
+fn cutover_needs_a_target_that_can_save() {
+    let (source, target) = (start_source("-psync"), Server::with_config("save 3600 1\n"));
+    std::fs::create_dir(target.dir.join("dump.rdb")).unwrap();
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 1, "BGSAVE has not succeeded");
+    run(&mut source.client(), "SET later 1", "");
+}
+
+#[test]
+fn source_that_cannot_save_is_not_asked_for_another_snapshot() {
+    let (source, target) = (Server::with_config("save \"\"\nrepl-diskless-sync no\n"), start());
+    std::fs::create_dir(source.dir.join("dump.rdb")).unwrap();
+    run(&mut source.client(), "SET key 1; BGSAVE", "");
+    wait_until("the snapshot to fail", || source.client().info("rdb_last_bgsave_status") == "err");
+    assert_says(&migrate(target.port, source.port, &[]), 0, "cannot write a snapshot");
+    assert_eq!(source.client().info("sync_full"), "0");
+}
+
+#[test]
+fn cutover_warns_about_the_replicas_of_a_single_source() {
+    let (source, target) = (start(), start());
+    let replica = Server::with_config(&format!("replicaof 127.0.0.1 {}\n", source.port));
+    wait_until("the replica", || replica.client().info("master_link_status") == "up");
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "The source has replicas");
 }

@@ -36,6 +36,18 @@ fn script_in_an_aof_gets_sorted_replies_and_the_same_random_numbers() {
 }
 
 #[test]
+fn script_in_an_aof_deletes_a_key_with_an_expire_time_that_had_passed() {
+    let dir = dir_with_aof(&[
+        &["MSET", "a", "5", "b", "5"],
+        &["EVAL", "redis.call('expire', 'a', 0) redis.call('expireat', 'b', 1)", "0"],
+        &["INCR", "a"],
+        &["INCR", "b"],
+    ]);
+    let server = Server::in_dir(dir, "appendonly yes\n");
+    assert_eq!(server.client().call(&["MGET", "a", "b"]).list(), ["1", "1"].map(bulk));
+}
+
+#[test]
 fn aof_with_a_script_that_fails_only_here_is_refused() {
     let dir = dir_with_aof(&[&["EVAL", CHANGES_A_LIBRARY, "1", "sold"]]);
     let Err((_, exit)) = Server::try_start(dir, "appendonly yes\n", &[]) else { panic!("the AOF was loaded") };
@@ -99,7 +111,10 @@ fn replay_rejects_what_it_may_not_or_cannot_apply() {
     let server = Server::start();
     let mut client = server.client();
     run(&mut client, "ACL SETUSER default -lpush", "");
-    let commands: [&[&str]; 8] = [
+    let commands: [&[&str]; 11] = [
+        &["SETRANGE", "large", "4611686018427387904", "x"],
+        &["SETBIT", "large", "4611686018427387904", "1"],
+        &["BF.RESERVE", "large", "0.01", "4611686018427387"],
         &["SHUTDOWN"],
         &["FLUSHALL"],
         &["REPLAY", "0"],
@@ -117,6 +132,6 @@ fn replay_rejects_what_it_may_not_or_cannot_apply() {
     client.call(&["REPLAY", "0", "BLPOP", "list", "0"]);
     assert_eq!(client.call(&["PING"]), status("PONG"));
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(0));
-    run(&mut client, "ACL SETUSER default -@all +@write", "");
+    run(&mut client, "ACL SETUSER default @", "-@all +@write");
     assert!(server.client().call(&["REPLAY", "0"]).text().starts_with("NOPERM"));
 }

@@ -117,7 +117,7 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
     let condition = Condition::parse(call.args.from(3))?;
     let expire_at = unit.expire_at(call.args.int(2)?, call.now, true, name)?;
     let key = call.arg(1);
-    let (passed, lazy) = (has_passed(expire_at, ks, call), ks.settings.lazy_expire);
+    let (passed, lazy) = (has_passed(expire_at, unit, ks, call), ks.settings.lazy_expire);
     let allowed =
         |key_entry: &KeyEntry<'_>| condition.allows(key_entry.entry().and_then(EntryRef::expires_at), expire_at);
     let Some(mut key_entry) = ks.write_entry(key, call).filter(allowed) else {
@@ -139,8 +139,17 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
 
 /// Returns true if the key should be deleted immediately. A replica or a server loading the AOF keeps the key until the
 /// explicit DEL arrives, because the commands before that DEL may still use it.
-fn has_passed(expire_at: Millis, ks: &Keyspace, call: &Call<'_>) -> bool {
-    expire_at <= call.now && !ks.settings.hide_expired && !call.caller.must_obey()
+fn has_passed(expire_at: Millis, unit: ExpireUnit, ks: &Keyspace, call: &Call<'_>) -> bool {
+    /// September 2001, which is before the first release of Redis.
+    const BEFORE_REDIS: Millis = Millis(1_000_000_000_000);
+    if expire_at > call.now {
+        return false;
+    }
+    if call.caller.replayed {
+        // No DEL follows a script that is replicated as source code. These times had also passed when it first ran.
+        return matches!(unit, ExpireUnit::Seconds | ExpireUnit::Millis) || expire_at < BEFORE_REDIS;
+    }
+    !ks.settings.hide_expired && !call.caller.must_obey()
 }
 
 /// Propagates the command as PEXPIREAT with the same options.

@@ -72,7 +72,9 @@ fn replay(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if is_script && srv.ldb.debug_mode_of(call.caller.client).is_some() {
         return Err(unsupported());
     }
-    srv.recheck_permissions(client, command_id, args)?;
+    if srv.recheck_permissions(client, command_id, args).is_err() {
+        return Err(CmdError::Fixed("NOPERM This user may not run the replayed command, or not on these keys"));
+    }
     srv.check_cluster_redirect(client, command_id, args)?;
 
     let caller = Caller { origin: Origin::Exec, replayed: true, is_import_source: true, ..*call.caller };

@@ -250,7 +250,9 @@ impl Host for ScriptHost<'_> {
             Err((command_id, error)) => {
                 let message = error.message();
                 reply.error(&message);
-                if self.is_under_replay_command() && !refusal::ALL.iter().any(|text| text.as_bytes() == &*message) {
+                if self.caller.is_under_replay_command()
+                    && !refusal::ALL.iter().any(|text| text.as_bytes() == &*message)
+                {
                     self.srv.script_run.refused_replay = Some(message.to_vec());
                 }
                 self.srv.stats.count_error(&message);
@@ -391,7 +393,7 @@ impl ScriptHost<'_> {
     /// In cluster mode, checks that this node can serve the keys of a script's command. Also keeps the script within
     /// one hash slot unless it has `allow-cross-slot-keys`.
     fn check_cluster(&mut self, command_id: CommandId, args: Args<'_>) -> Result<(), &'static str> {
-        if self.srv.cluster.is_none() || (self.must_obey && !self.is_under_replay_command()) {
+        if self.srv.cluster.is_none() || (self.must_obey && !self.caller.is_under_replay_command()) {
             return Ok(());
         }
         let client_ref = self.caller.client;
@@ -423,11 +425,6 @@ impl ScriptHost<'_> {
         }
     }
 
-    /// Returns true if a client has started the script with REPLAY.
-    fn is_under_replay_command(&self) -> bool {
-        self.must_obey && self.caller.is_import_source
-    }
-
     /// Like `run`, for a script that another server has run before.
     #[cold]
     fn run_replayed(&mut self, command_id: CommandId, args: Args<'_>, reply: &mut ReplyBuf) {
@@ -436,7 +433,7 @@ impl ScriptHost<'_> {
         if legacy::SORTED_COMMANDS.contains(&name) {
             legacy::sort_reply(reply, start, self.srv.ks.settings.sort_key);
         }
-        if self.is_under_replay_command() {
+        if self.caller.is_under_replay_command() {
             self.srv.registry.entry_mut(command_id).stats.calls -= 1;
             // This server may have more or fewer keys than the one that has run the script.
             if matches!(name, "flushall" | "flushdb") {

@@ -11,6 +11,7 @@
 mod fingerprint;
 mod follower;
 mod report;
+mod script_keys;
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -28,6 +29,7 @@ pub use follower::Follower;
 use follower::Observer;
 pub use report::Report;
 use report::{Finding, Subject};
+pub use script_keys::ScriptKeys;
 
 /// The exit code if the data may or may not be equal.
 pub const CANNOT_COMPARE: i32 = 2;
@@ -82,6 +84,7 @@ pub fn compare(
 }
 
 /// A key that changed too often to be compared.
+#[derive(Clone)]
 pub struct BusyKey {
     pub db: u64,
     pub key: Vec<u8>,
@@ -146,6 +149,8 @@ struct Comparison<'a, 'b> {
 
 impl Comparison<'_, '_> {
     fn compare_keys(&mut self) -> Result<(), Failure> {
+        // The scan covers the scripts that have run so far.
+        self.follower.take_script_keys();
         let mut scan = self.pair.source.start_scan()?;
         let mut progress = Progress::new(scan.total);
         while !self.report.is_full()
@@ -170,7 +175,15 @@ impl Comparison<'_, '_> {
             self.check_batch(batch)?;
             progress.show(done, "looking for extra keys");
         }
+        self.check_script_keys()?;
         self.resolve_suspects()
+    }
+
+    fn check_script_keys(&mut self) -> Result<(), Failure> {
+        let mut keys = self.follower.take_script_keys();
+        self.suspects.iter().for_each(|suspect| keys.remove(suspect.db, &suspect.key));
+        self.report.changing += keys.omitted;
+        keys.into_batches().into_iter().try_for_each(|batch| self.check_batch(batch))
     }
 
     fn read_target(&mut self, db: u64, keys: &[&[u8]]) -> Result<Vec<Fingerprint>, Failure> {

@@ -213,8 +213,7 @@ impl<'a> Deployment<'a> {
         self.check_layout()?;
         let mut failures = Vec::new();
         for endpoint in self.layout.replicas.clone().iter().filter(|_| with_replicas) {
-            let opened = self.connect(endpoint).and_then(|mut node| {
-                node.set_deadline(Some(Instant::now() + limit));
+            let opened = Node::open_within(self.side, self.server, endpoint, limit).and_then(|mut node| {
                 node.info("server")?;
                 node.set_deadline(None);
                 Ok(node)

@@ -12,6 +12,7 @@ mod budget;
 mod checks;
 mod cutover;
 mod demotion;
+mod durability;
 mod feed;
 mod fence;
 mod link;
@@ -117,6 +118,9 @@ fn migrate(options: &Options, pair: &mut Pair<'_>, plan: &Plan) -> Result<(), Fa
             &mut scan
         }
     };
+    if options.source.cutover {
+        durability::check_snapshots(pair, copier)?;
+    }
     output::step("Comparing.");
     // Redis does not replicate the delivery count of an entry that a consumer reads again.
     let report = compare::compare(options, pair, copier, plan.method == Method::Scan)?;

@@ -71,7 +71,7 @@ const fn event(name: &'static str) -> Event {
 /// once, so it must not fail here.
 #[inline]
 fn budget_for(call: &Call<'_>, root: JsonRef<'_>) -> Budget {
-    if call.caller.must_obey() { Budget::UNLIMITED } else { Budget::for_document(root.size()) }
+    if call.caller.skips_size_limits() { Budget::UNLIMITED } else { Budget::for_document(root.size()) }
 }
 
 /// Returns the memory available for copying a value to the matches of `path`. A static path makes no copies.

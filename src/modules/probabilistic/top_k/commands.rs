@@ -51,7 +51,7 @@ fn reserve(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     if ks.write(call.arg(1), call).is_some() {
         return Err(CmdError::Fixed("TopK: key already exists"));
     }
-    let max_k = if call.caller.must_obey() { u32::MAX.into() } else { MAX_K };
+    let max_k = if call.caller.skips_size_limits() { u32::MAX.into() } else { MAX_K };
     let k = integer_in(args, 2, 1..=max_k, "TopK: invalid k")?;
     let (width, depth, decay) = match args.len() {
         3 => DEFAULTS,

@@ -5,6 +5,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::ScriptKeys;
 use crate::tools::cli::deployment::{Failure, Kind, Pair};
 
 /// The longest wait for a target that is a replica of the source.
@@ -24,6 +25,11 @@ pub trait Follower {
     /// Returns true if the key is known to have changed since before the last `keep_up`.
     fn is_changing(&self, _key: &[u8]) -> bool {
         false
+    }
+
+    /// Returns the keys of the scripts that the target has run since the last call.
+    fn take_script_keys(&mut self) -> ScriptKeys {
+        ScriptKeys::default()
     }
 }
 

@@ -67,12 +67,17 @@ pub struct Node {
 impl Node {
     /// Connects to `endpoint` with the credentials and TLS settings of `server`.
     pub fn open(side: &str, server: &Server, endpoint: &Endpoint) -> Result<Node, Failure> {
+        let mut node = Node::open_within(side, server, endpoint, TIMEOUT)?;
+        node.set_deadline(None);
+        Ok(node)
+    }
+
+    /// Like `open`, but gives the connection a deadline that also covers the login.
+    pub fn open_within(side: &str, server: &Server, endpoint: &Endpoint, limit: Duration) -> Result<Node, Failure> {
         let name = format!("the {side} {endpoint}");
-        let session = Session::open_with_keepalive(endpoint, TIMEOUT, server.connect_options)
-            .and_then(|session| session.set_timeout(TIMEOUT).map(|()| session))
-            .map_err(|error| {
-                Failure::Transient(format!("Cannot connect to {name}: {}.", connection::reason(&error)))
-            })?;
+        let session = Session::open_with_keepalive(endpoint, limit, server.connect_options).map_err(|error| {
+            Failure::Transient(format!("Cannot connect to {name}: {}.", connection::reason(&error)))
+        })?;
         let mut node = Node {
             endpoint: endpoint.clone(),
             name,
@@ -83,7 +88,7 @@ impl Node {
             abandoned: 0,
             is_broken: false,
             last_sent: Instant::now(),
-            deadline: None,
+            deadline: Some(Instant::now() + limit),
         };
         if let Some(auth) = server.login.auth() {
             let reply = node.try_call(&auth)?;

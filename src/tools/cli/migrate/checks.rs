@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::durability::Durability;
 use super::feed::Feed;
 use super::fence::Fence;
 use super::method::{self, Method};
@@ -287,7 +288,15 @@ fn is_persistent(side: &mut Deployment<'_>, infos: &[Info]) -> Result<Option<boo
 fn name_risks(pair: &mut Pair<'_>, plan: &Plan, sources: &[Info], targets: &[Info]) -> Result<(), Failure> {
     if is_persistent(&mut pair.source, sources)? != Some(false) {
         match is_persistent(&mut pair.target, targets)? {
-            Some(true) => {}
+            Some(true) => {
+                let source = Durability::read(&mut pair.source.masters[0])?;
+                if !Durability::read(&mut pair.target.masters[0])?.covers(&source) {
+                    output::warn(
+                        "A crash of the target may lose more writes than one of the source. Give the target the \
+                         source's 'appendonly', 'appendfsync' and 'save'.",
+                    );
+                }
+            }
             Some(false) => output::warn(
                 "The target has neither 'save' nor 'appendonly'. A restart of the target will lose the data.",
             ),

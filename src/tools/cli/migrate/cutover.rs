@@ -21,12 +21,12 @@ use super::checks::{self, Plan};
 use super::demotion::{self, Demotion};
 use super::fence::{self, Fence};
 use super::method::Method;
-use super::{Copier, ownership};
+use super::{Copier, durability, ownership};
 use crate::base::errors::reason;
 use crate::tools::cli::cluster::output;
 use crate::tools::cli::compare::{self, BusyKey, Report};
 use crate::tools::cli::definitions::{Command, MARKER_LIBRARY, words};
-use crate::tools::cli::deployment::{Deployment, Failure, Info, Node, Pair, broadcast};
+use crate::tools::cli::deployment::{Deployment, Failure, Info, Kind, Node, Pair, broadcast};
 use crate::tools::cli::options::Options;
 use crate::tools::cli::terminal::Interrupts;
 
@@ -87,8 +87,24 @@ impl Cutover<'_, '_> {
         for failure in self.pair.source.reserve_connections(true, REPLY_WAIT)? {
             output::warn(format!("{} Keep this replica from becoming a master.", failure.text()));
         }
+        if self.pair.source.kind == Kind::Single {
+            self.name_unfenced_replicas()?;
+        }
         self.pair.target.reserve_connections(false, REPLY_WAIT)?;
         self.fence = Fence::prepare(&mut self.pair.source, self.plan.pause_obstacle.is_none())?;
+        Ok(())
+    }
+
+    /// The fence omits the replicas of a single server, because nothing promotes them.
+    fn name_unfenced_replicas(&mut self) -> Result<(), Failure> {
+        let connected = self.pair.source.masters[0].info("replication")?.number("connected_slaves");
+        let own = u64::from(self.plan.method != Method::Scan);
+        if connected > own {
+            output::warn(
+                "The source has replicas, which the cutover does not change. They keep serving their own data, so move \
+                 their clients too.",
+            );
+        }
         Ok(())
     }
 
@@ -115,7 +131,7 @@ impl Cutover<'_, '_> {
         budget.check()?;
         output::line(budget.describe());
         let states = read_states(&mut self.pair.source)?;
-        let signals = Interrupts::watch_with(&[Signal::SIGTERM, Signal::SIGHUP])
+        let signals = Interrupts::watch_with(&[Signal::SIGTERM, Signal::SIGHUP, Signal::SIGTSTP])
             .map_err(|error| Failure::Fatal(format!("Cannot catch signals: {}", reason(&error))))?;
         let begun = Instant::now();
         self.set_deadline(Some(begun + budget.commit_time()));
@@ -145,7 +161,7 @@ impl Cutover<'_, '_> {
     /// Stops the writes of the source's masters, and completes the copy.
     fn stop_and_copy(&mut self, budget: &Budget, signals: &Interrupts) -> Result<(), Failure> {
         let masters = 0..self.pair.source.masters.len();
-        match &self.fence {
+        match &mut self.fence {
             Some(fence) if !self.plan.has_write_pause() => fence.raise(&mut self.pair.source, masters)?,
             _ => pause(&mut self.pair.source.masters, budget.limit)?,
         }
@@ -156,8 +172,12 @@ impl Cutover<'_, '_> {
     }
 
     /// Checks the copy while the writes are stopped.
-    fn verify(&mut self, keys: &[BusyKey]) -> Result<(), Failure> {
-        let report = compare::compare_stopped(self.options, self.pair, keys)?;
+    fn verify(&mut self, busy_keys: &[BusyKey]) -> Result<(), Failure> {
+        let mut script_keys = self.copier.take_script_keys();
+        busy_keys.iter().for_each(|busy| script_keys.remove(busy.db, &busy.key));
+        self.unverified += script_keys.count();
+        let keys = [busy_keys, &script_keys.select_for_pause(&mut self.pair.target)?].concat();
+        let report = compare::compare_stopped(self.options, self.pair, &keys)?;
         if report.differences > 0 {
             let findings = report.text(self.options.style.charset);
             return Err(Failure::Fatal(format!("The copy differs from the source.\n{findings}")));
@@ -170,7 +190,7 @@ impl Cutover<'_, '_> {
     fn commit(&mut self, before: &[ServerState]) -> Result<(), Failure> {
         let masters = self.pair.source.masters.len();
         let first_unfenced = if self.plan.has_write_pause() { 0 } else { masters };
-        match &self.fence {
+        match &mut self.fence {
             Some(fence) => fence.raise(&mut self.pair.source, first_unfenced..before.len())?,
             None => pause(self.pair.source.nodes(), LONG_PAUSE)?,
         }
@@ -208,8 +228,13 @@ impl Cutover<'_, '_> {
             node.set_deadline(Some(Instant::now() + REPLY_WAIT));
             let mut outcome = outcome.and_then(|()| fence::confirm(node, &commands));
             if matches!(outcome, Err(Failure::Transient(_))) {
-                outcome = Node::open("source", server, &node.endpoint).and_then(|mut node| {
-                    node.set_deadline(Some(Instant::now() + REPLY_WAIT));
+                let endpoint = &node.endpoint;
+                let reopened = match self.fence.as_ref().and_then(|it| it.open_locked_out(server, endpoint, REPLY_WAIT))
+                {
+                    Some(node) => Ok(node),
+                    None => Node::open_within("source", server, endpoint, REPLY_WAIT),
+                };
+                outcome = reopened.and_then(|mut node| {
                     fence::send(&mut node, &commands)?;
                     fence::confirm(&mut node, &commands)
                 });
@@ -235,7 +260,7 @@ impl Cutover<'_, '_> {
         self.set_deadline(Some(Instant::now() + REPLY_WAIT));
         for node in &mut self.pair.target.masters {
             node.abandon_replies();
-            if let Err(failure) = demotion::start_snapshot(node) {
+            if let Err(failure) = durability::start_snapshot(node) {
                 output::warn(format!("{}\nLet it save its data before you remove the source.", failure.text()));
             }
         }
@@ -301,7 +326,7 @@ impl Cutover<'_, '_> {
         self.copier.finish(self.pair)?;
         let source = &mut self.pair.source;
         let servers = 0..source.nodes().count();
-        let raised = self.fence.as_ref().map_or(Ok(()), |fence| fence.raise(source, servers));
+        let raised = self.fence.as_mut().map_or(Ok(()), |fence| fence.raise(source, servers));
         let still_writable = "The source still accepts writes, which the target will not receive. Keep its writers \
             stopped.\nTo go back, point the clients at the source. It will lack the target's later writes.";
         let state = self.fence.as_ref().map_or_else(|| still_writable.to_owned(), describe_fence);

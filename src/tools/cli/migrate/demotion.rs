@@ -10,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::checks::{Address, Plan};
+use super::durability::Durability;
 use super::method::Method;
 use super::replication;
 use crate::tools::cli::deployment::{Failure, Node, Pair, text_of};
@@ -20,45 +21,6 @@ const SAVE_WAIT: Duration = Duration::from_secs(30);
 /// How long to wait for the link of the demoted source, before its state is reported.
 const LINK_WAIT: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The values of `appendfsync`, from the least to the most durable.
-const FSYNC_POLICIES: [&str; 3] = ["no", "everysec", "always"];
-
-/// How a server saves its data. `None` means that it does not show the directive.
-struct Durability {
-    has_aof: bool,
-    /// An index into `FSYNC_POLICIES`.
-    fsync: Option<usize>,
-    /// The seconds and changes of each save point.
-    save_points: Option<Vec<(u64, u64)>>,
-}
-
-impl Durability {
-    fn read(node: &mut Node) -> Result<Durability, Failure> {
-        let parse_points = |text: String| {
-            let numbers: Vec<u64> = text.split(' ').filter_map(|word| word.parse().ok()).collect();
-            numbers.chunks_exact(2).map(|point| (point[0], point[1])).collect()
-        };
-        Ok(Durability {
-            has_aof: node.info("persistence")?.text("aof_enabled") != "0",
-            fsync: node.config("appendfsync")?.and_then(|name| FSYNC_POLICIES.iter().position(|known| *known == name)),
-            save_points: node.config("save")?.map(parse_points),
-        })
-    }
-
-    /// Returns true if a crash is known to lose no more here than in `source`.
-    fn covers(&self, source: &Durability) -> bool {
-        if source.has_aof {
-            return self.has_aof && self.fsync.unwrap_or(0) >= source.fsync.unwrap_or(FSYNC_POLICIES.len() - 1);
-        }
-        let is_covered = |(seconds, changes): &(u64, u64)| {
-            self.save_points
-                .iter()
-                .flatten()
-                .any(|(own_seconds, own_changes)| own_seconds <= seconds && own_changes <= changes)
-        };
-        self.has_aof || source.save_points.as_ref().is_some_and(|points| points.iter().all(is_covered))
-    }
-}
 
 /// Returns the target's address if the source may follow it, and otherwise a failure that says why not.
 fn find_address(pair: &mut Pair<'_>, plan: &Plan, durability: &Durability) -> Result<Address, Failure> {
@@ -142,15 +104,6 @@ impl Demotion {
             }
         }
     }
-}
-
-/// Starts a snapshot on a master of the target that relies on save points, of which the next may be an hour away.
-pub fn start_snapshot(target: &mut Node) -> Result<(), Failure> {
-    let durability = Durability::read(target)?;
-    if !durability.has_aof && durability.save_points.is_some_and(|points| !points.is_empty()) {
-        target.call(&[b"BGSAVE"])?;
-    }
-    Ok(())
 }
 
 fn follow(source: &mut Node, host: &str, port: &str) -> Result<(), Failure> {

@@ -10,10 +10,12 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
+use std::time::Duration;
 
 use super::link;
 use crate::tools::cli::definitions::{Command, words};
 use crate::tools::cli::deployment::{Deployment, Failure, Node, text_of};
+use crate::tools::connection::{Endpoint, Server};
 
 /// A `min-replicas-to-write` that no master reaches.
 const UNREACHABLE_REPLICAS: &str = "1000000";
@@ -27,6 +29,8 @@ struct Changes {
     undo: Vec<Command>,
     /// `undo`, as it is shown to the user.
     instructions: Vec<String>,
+    /// Whether a change may have reached the server.
+    is_sent: bool,
 }
 
 pub struct Fence {
@@ -60,7 +64,8 @@ impl Fence {
     }
 
     /// Makes these servers of `Deployment::nodes` reject writes.
-    pub fn raise(&self, source: &mut Deployment<'_>, servers: Range<usize>) -> Result<(), Failure> {
+    pub fn raise(&mut self, source: &mut Deployment<'_>, servers: Range<usize>) -> Result<(), Failure> {
+        self.servers[servers.clone()].iter_mut().for_each(|changes| changes.is_sent = true);
         let mut nodes: Vec<_> = source.nodes().zip(&self.servers).take(servers.end).skip(servers.start).collect();
         let steps: [fn(&Changes) -> &[Command]; 2] = [|changes| &changes.settings, |changes| &changes.lockout];
         for step in steps {
@@ -70,9 +75,20 @@ impl Fence {
         Ok(())
     }
 
-    /// Returns the commands that restore the settings of a server. They are harmless if the fence was not raised.
+    /// Returns the commands that restore the settings of a server.
     pub fn undo(&self, server: usize) -> &[Command] {
-        &self.servers[server].undo
+        let changes = &self.servers[server];
+        if changes.is_sent { &changes.undo } else { &[] }
+    }
+
+    /// Connects to a server whose password the lockout has changed. Returns `None` if that fails.
+    pub fn open_locked_out(&self, server: &Server, endpoint: &Endpoint, limit: Duration) -> Option<Node> {
+        if !self.has_lockout() {
+            return None;
+        }
+        let mut server = server.clone();
+        server.login.password.get_or_insert_default().extend(self.password_suffix.bytes());
+        Node::open_within("source", &server, endpoint, limit).ok()
     }
 
     /// Describes the source while the fence is raised.
@@ -157,6 +173,9 @@ impl Changes {
         self.undo.push(words(&[b"CONFIG", b"SET", b"requirepass", password]));
         let shown = if password.is_empty() { "\"\"" } else { "OLD-PASSWORD" };
         self.instructions.push(format!("  {}: CONFIG SET requirepass {shown}", node.endpoint));
+        // A sentinel keeps a connection whose login has failed, and would then take the master for down.
+        self.undo.push(words(&[b"CLIENT", b"KILL", b"TYPE", b"normal"]));
+        self.instructions.push(format!("  {}: CLIENT KILL TYPE normal", node.endpoint));
         node.permits(&[b"CLIENT", b"KILL", b"ID", b"0"])
     }
 }

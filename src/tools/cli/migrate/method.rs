@@ -96,6 +96,15 @@ fn find_sync_obstacle(
         if !allows_psync {
             return Ok(Some("the source refuses PSYNC"));
         }
+        let has_failed_to_save = info.text("rdb_last_bgsave_status") == "err";
+        if has_failed_to_save && node.config("repl-diskless-sync")?.as_deref() != Some("yes") {
+            output::warn(format!(
+                "The last snapshot of {} has failed, so it may reject writes. Repair its disk and run BGSAVE there, or \
+                 set its stop-writes-on-bgsave-error to no and its repl-diskless-sync to yes.",
+                node.name
+            ));
+            return Ok(Some("the source cannot write a snapshot"));
+        }
         if plan.target_clocks.iter().any(|target| clock_shift(plan.source_clocks[at], *target) != 0) {
             return Ok(Some("the clocks differ, which would change the TTLs"));
         }

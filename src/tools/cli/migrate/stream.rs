@@ -5,7 +5,7 @@
 //!
 //! Counterpart in C Redis: none.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -20,8 +20,8 @@ use crate::call::Args;
 use crate::server::commands::specs;
 use crate::spec::{Spec, Table, extract_keys};
 use crate::tools::cli::cluster::output;
-use crate::tools::cli::compare::Follower;
-use crate::tools::cli::deployment::{Failure, Kind, PIPELINE_BYTES, Pair, TIMEOUT, broadcast};
+use crate::tools::cli::compare::{Follower, ScriptKeys};
+use crate::tools::cli::deployment::{BATCH_KEYS, Failure, Kind, PIPELINE_BYTES, Pair, TIMEOUT, Version, broadcast};
 use crate::tools::cli::escape::Charset;
 use crate::tools::cli::progress::Progress;
 use crate::tools::printable;
@@ -30,6 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_micros(500);
 /// The longest wait for a snapshot to begin, while the master shows that it is alive.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(3600);
 const CHANGED_KEYS_MAX: usize = 1 << 20;
+/// Earlier releases replicate INCRBYFLOAT, which keeps the TTL, as a plain SET, which removes it.
+const KEEPTTL_VERSION: Version = (6, 0);
 
 /// The position in the stream of one master of the source.
 struct Position {
@@ -49,12 +51,16 @@ pub struct StreamCopy<'a> {
     target: ClearedTarget,
     commands: Table,
     positions: Vec<Position>,
-    queued: Vec<Queued>,
+    /// Each command with its database.
+    queued: Vec<(u64, Queued)>,
     restored_keys: u64,
     /// The hashes of the keys that the last `catch_up` has written.
     changed_keys: HashSet<u64>,
     /// The hashes of the scripts that all masters of the target have cached.
     scripts: HashSet<u64>,
+    script_keys: ScriptKeys,
+    /// For each database, the keys that have lost their TTL in the target, but perhaps not in the source.
+    removed_ttls: BTreeMap<u64, Vec<Vec<u8>>>,
     has_new_definitions: bool,
     has_script_errors: bool,
 }
@@ -72,6 +78,8 @@ impl<'a> StreamCopy<'a> {
             restored_keys: 0,
             changed_keys: HashSet::new(),
             scripts: HashSet::new(),
+            script_keys: ScriptKeys::default(),
+            removed_ttls: BTreeMap::new(),
             // A change just before the snapshot is not in the stream.
             has_new_definitions: true,
             has_script_errors: false,
@@ -119,16 +127,43 @@ impl<'a> StreamCopy<'a> {
 
     /// Sends the queued commands and checks their replies.
     fn flush(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
-        for (Queued { name, key }, reply) in self.queued.drain(..).zip(pair.target.exchange()?) {
+        for ((db, Queued { name, key }), reply) in self.queued.drain(..).zip(pair.target.exchange()?) {
             if let Some(error) = reply.error() {
                 let (name, key) = (name.to_ascii_uppercase(), Charset::Ascii.quoted(&key));
                 let text = format!("The target cannot apply {name} to the key {key}: {}", printable(error));
                 return Err(if error.starts_with(b"OOM ") { Failure::Fatal(text) } else { Failure::Unsuitable(text) });
             }
-            if name.starts_with("eval") && reply.int() == Some(0) && !self.has_script_errors {
-                self.has_script_errors = true;
-                let key = Charset::Ascii.quoted(&key);
-                output::warn(format!("A script on the key {key} ended with an error, as it may have on the source."));
+            if name.starts_with("eval") && reply.int() == Some(0) {
+                self.script_keys.add(db, &key, true);
+                if !std::mem::replace(&mut self.has_script_errors, true) {
+                    let key = Charset::Ascii.quoted(&key);
+                    output::warn(format!(
+                        "A script on the key {key} ended with an error, as it may have on the source."
+                    ));
+                }
+            } else if name == "persist" && reply.int() == Some(1) && self.plan.version < KEEPTTL_VERSION {
+                self.removed_ttls.entry(db).or_default().push(key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the keys of `removed_ttls` the TTLs that they have in the source. If a write that is still in the stream has
+    /// set such a TTL, it sets it again later.
+    fn restore_ttls(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
+        for (db, keys) in std::mem::take(&mut self.removed_ttls) {
+            pair.source.select(db)?;
+            pair.target.select(db)?;
+            for keys in keys.chunks(BATCH_KEYS) {
+                keys.iter().for_each(|key| pair.source.queue(key, &[b"PTTL", key]));
+                for (key, reply) in keys.iter().zip(pair.source.exchange()?) {
+                    let reply = pair.source.masters[pair.source.master_of(key)].accept(b"PTTL", reply)?;
+                    if let Some(ttl @ 0..) = reply.int() {
+                        pair.target.queue(key, &[b"REPLAY", b"0", b"PEXPIRE", key, ttl.max(1).to_string().as_bytes()]);
+                        self.queued.push((db, Queued { name: "pexpire", key: key.clone() }));
+                    }
+                }
+                self.flush(pair)?;
             }
         }
         Ok(())
@@ -148,7 +183,7 @@ impl<'a> StreamCopy<'a> {
         }
         args.iter().try_for_each(|arg| self.target.check_size(&queued.key, arg))?;
         pair.target.queue_for(to, args);
-        self.queued.push(queued);
+        self.queued.push((self.positions[from].db, queued));
         Ok(())
     }
 
@@ -171,7 +206,7 @@ impl<'a> StreamCopy<'a> {
         self.positions[from].db = db;
         if !self.queued.is_empty() {
             pair.target.queue_select(db);
-            self.queued.extend(pair.target.masters.iter().map(|_| Queued { name: "select", key: Vec::new() }));
+            self.queued.extend(pair.target.masters.iter().map(|_| (db, Queued { name: "select", key: Vec::new() })));
         }
         Ok(())
     }
@@ -198,6 +233,13 @@ impl<'a> StreamCopy<'a> {
             "script|load" => self.load_script(pair, from, args.get(2)),
             "eval" => {
                 self.load_script(pair, from, args.get(1))?;
+                self.route(pair, from, spec, args, time)
+            }
+            "set" if self.plan.version < KEEPTTL_VERSION && args.len() == 3 && is_decimal(args.get(2)) => {
+                // The reply to PERSIST shows whether the SET removes a TTL.
+                let key = args.get(1);
+                let (to, queued) = (pair.target.master_of(key), Queued { name: "persist", key: key.to_vec() });
+                self.queue(pair, from, to, &[b"REPLAY", b"0", b"PERSIST", key], queued)?;
                 self.route(pair, from, spec, args, time)
             }
             name if is_about_definitions(name) => {
@@ -233,6 +275,9 @@ impl<'a> StreamCopy<'a> {
         }
         if self.changed_keys.len() < CHANGED_KEYS_MAX {
             self.changed_keys.extend(keys.iter().map(|key| XxHash3_64::oneshot(key)));
+        }
+        if spec.name.starts_with("eval") {
+            keys.iter().for_each(|key| self.script_keys.add(self.positions[from].db, key, false));
         }
         let words: Vec<&[u8]> = args.from(1).collect();
         // These commands treat each key on its own, so a cluster can get one command for each. MSETNX has succeeded.
@@ -271,6 +316,10 @@ fn unsupported(command: &[u8]) -> Failure {
     ))
 }
 
+fn is_decimal(value: &[u8]) -> bool {
+    value.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-'))
+}
+
 /// Returns true for the commands that change libraries and indexes. Suggestions are keys.
 fn is_about_definitions(name: &str) -> bool {
     ["function|", "ft.", "_ft."].iter().any(|prefix| name.starts_with(prefix)) && !name.starts_with("ft.sug")
@@ -289,10 +338,11 @@ impl Follower for StreamCopy<'_> {
         self.changed_keys.clear();
         let sources = pair.source.infos("replication")?;
         for (position, info) in self.positions.iter().zip(&sources) {
-            // A master without replicas can stop counting, and one before Redis 3.0.4 can announce too high an offset.
-            let is_counting =
-                info.number("connected_slaves") > 0 && position.offset <= Some(info.number("master_repl_offset"));
-            if info.is_replica() || !is_counting {
+            // A master without replicas can stop counting its writes.
+            let has_link = info.number("connected_slaves") > 0;
+            // Some old releases announce too high an offset for a full sync. The last writes would then be missed.
+            let is_ahead = position.offset > Some(info.number("master_repl_offset"));
+            if info.is_replica() || !has_link || is_ahead {
                 return Err(Failure::Transient(
                     "The source has failed over or ended its replication stream.".to_owned(),
                 ));
@@ -311,7 +361,11 @@ impl Follower for StreamCopy<'_> {
         if std::mem::take(&mut self.has_new_definitions) {
             target::copy_definitions(pair)?;
         }
-        Ok(())
+        self.restore_ttls(pair)
+    }
+
+    fn take_script_keys(&mut self) -> ScriptKeys {
+        std::mem::take(&mut self.script_keys)
     }
 
     fn is_changing(&self, key: &[u8]) -> bool {
