@@ -129,9 +129,7 @@ impl Cluster {
             || !state.unread.is_empty()
             || state.owners_version != self.owners.version()
         {
-            self.group.reports.retain(|peer, report| {
-                self.nodes.get(*peer).is_some() && facts.now.since(report.received_at) <= REPORT_VALIDITY_MS
-            });
+            self.group.reports.retain(|_, report| facts.now.since(report.received_at) <= REPORT_VALIDITY_MS);
             for peer in std::mem::take(&mut self.group.unread) {
                 self.answer_group_request(facts, cx, peer);
             }
@@ -157,6 +155,11 @@ impl Cluster {
         let remaining: Option<Vec<_>> = self.shard_peers().map(member_id).collect();
         // A master without a term changes no membership.
         _ = group.forget_members(|id| remaining.as_ref().is_some_and(|remaining| !remaining.contains(&id)));
+    }
+
+    /// Removes the report of a node that leaves the table.
+    pub(super) fn drop_group_report(&mut self, peer: Peer) {
+        self.group.reports.remove(&peer);
     }
 
     pub(super) fn tick_group(&mut self) {
@@ -205,7 +208,7 @@ impl Cluster {
     }
 
     pub(super) fn on_group_message(&mut self, facts: &Facts, sender: Peer, header: &Message, message: &GroupMessage) {
-        if !self.settings.has_ack_group {
+        if !self.settings.has_ack_group || self.nodes.get(sender).is_none() {
             return;
         }
         let (previous, report) = (self.group.reports.remove(&sender), &message.report);

@@ -436,6 +436,7 @@ impl Cluster {
 
     pub(super) fn drop_node(&mut self, peer: Peer) {
         self.owners.remove_node(peer);
+        self.drop_group_report(peer);
         if self.nodes.remove(peer).is_some() {
             self.push_action(Action::Disconnect(peer));
             self.save_later();

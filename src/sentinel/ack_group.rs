@@ -59,6 +59,13 @@ struct DataRank {
     keys: u64,
 }
 
+/// A reachable server of the group.
+struct RankedServer<'a> {
+    rank: DataRank,
+    instance: InstanceId,
+    server: &'a Server,
+}
+
 impl Master {
     fn servers(&self, key: Key) -> impl Iterator<Item = (InstanceId, &Server)> {
         let replicas = self.replicas.values().map(move |it| (InstanceId::Replica(key, it.key), &it.server));
@@ -152,6 +159,7 @@ impl Sentinel {
     /// Returns the servers of the group for which `takes_part` returns true, and their last reports in the same order.
     fn voters(
         &self,
+        facts: &Facts,
         key: Key,
         takes_part: impl Fn(InstanceId, &Server, &Report) -> bool,
     ) -> (Vec<InstanceId>, Vec<Voter<'_>>) {
@@ -162,9 +170,13 @@ impl Sentinel {
         for (instance, server) in master.servers(key) {
             let Some(report) = master.report_of(server).filter(|it| takes_part(instance, server, it)) else { continue };
             let is_master = instance == InstanceId::Master(key);
-            let priority = match is_master {
-                true => (!excludes_master).then_some(0),
-                false => Some(server.info.priority).filter(|priority| *priority != 0),
+            // A server with a full disk sends reports, but answers PING with an error, so no replica could follow it.
+            let fails_pings = self.unresponsive_ms(facts, instance) > master.config.down_after;
+            let priority = match server.info.priority {
+                _ if is_master => (!excludes_master && !fails_pings).then_some(0),
+                0 => None,
+                _ if fails_pings => Some(i64::MAX),
+                priority => Some(priority),
             };
             instances.push(instance);
             voters.push(Voter { report, priority, is_master });
@@ -175,10 +187,11 @@ impl Sentinel {
     /// Runs the election rules on the last reports of the servers for which `takes_part` returns true.
     fn elect_among(
         &self,
+        facts: &Facts,
         key: Key,
         takes_part: impl Fn(InstanceId, &Server, &Report) -> bool,
     ) -> Result<(InstanceId, &Report), String> {
-        let (instances, voters) = self.voters(key, takes_part);
+        let (instances, voters) = self.voters(facts, key, takes_part);
         choose(&voters).map(|index| (instances[index], voters[index].report))
     }
 
@@ -217,7 +230,7 @@ impl Sentinel {
         }
         // Only replicas that have followed this master count. A fault that would affect any master, such as a wrong
         // password, then causes one failover and not an endless series.
-        let (_, voters) = self.voters(key, |instance, server, report| {
+        let (_, voters) = self.voters(facts, key, |instance, server, report| {
             let has_followed = report.record.term == own.record.term && !server.info.is_syncing;
             instance == InstanceId::Master(key)
                 || has_followed && server.info.priority != 0 && self.is_reachable(facts, server)
@@ -235,7 +248,7 @@ impl Sentinel {
             let is_left_out = without_master && (instance == InstanceId::Master(key) || cannot_promise);
             self.is_reachable(facts, server) && !is_left_out
         };
-        self.elect_among(key, takes_part).map(|(instance, _)| instance)
+        self.elect_among(facts, key, takes_part).map(|(instance, _)| instance)
     }
 
     /// Updates whether the master needs an election: it has no term, or an unfinished election has fenced a replica.
@@ -276,7 +289,8 @@ impl Sentinel {
             self.is_up(server) && is_alive && master.report_of(server).is_some_and(is_behind)
         };
         let (awaits, waited) = (master.servers(key).any(|(_, it)| is_awaited(it)), facts.now.since(ballot.since));
-        let (instance, report) = match self.elect_among(key, |_, server, it| self.is_up(server) && is_fenced(it)) {
+        let (instance, report) = match self.elect_among(facts, key, |_, server, it| self.is_up(server) && is_fenced(it))
+        {
             Ok(_) if awaits && waited < REPLY_MS => return Step::Waiting,
             Err(_) if awaits && waited < FENCE_MS => return Step::Waiting,
             Err(why) => return Step::Impossible(why),
@@ -295,7 +309,7 @@ impl Sentinel {
         let master = &self.masters[&key];
         let is_current = |server: &Server| self.is_up(server) && server.info_at >= Some(started);
         let is_awaited = |server: &Server| self.is_reachable(facts, server) && !is_current(server);
-        if let Err(why) = self.elect_among(key, |_, server, _| is_current(server)) {
+        if let Err(why) = self.elect_among(facts, key, |_, server, _| is_current(server)) {
             let may_improve = master.servers(key).any(|(_, it)| is_awaited(it));
             return if may_improve { Step::Waiting } else { Step::Impossible(why) };
         }
@@ -339,7 +353,7 @@ impl Sentinel {
     }
 
     /// Returns the reachable servers of the group, beginning with the one that probably has the newest data.
-    fn servers_by_data(&self, facts: &Facts, key: Key) -> Vec<(InstanceId, &Server)> {
+    fn servers_by_data(&self, facts: &Facts, key: Key) -> Vec<RankedServer<'_>> {
         let master = &self.masters[&key];
         let mut ranked = Vec::new();
         for (instance, server) in master.servers(key).filter(|(_, server)| self.is_reachable(facts, server)) {
@@ -352,12 +366,25 @@ impl Sentinel {
                 offset: report.offset,
                 keys: server.info.keys,
             };
-            ranked.push((rank, instance, server));
+            ranked.push(RankedServer { rank, instance, server });
         }
-        ranked.sort_by_key(|(rank, instance, server)| {
+        ranked.sort_by_key(|RankedServer { rank, instance, server }| {
             (Reverse(*rank), *instance != InstanceId::Master(key), server.info.priority == 0, server.info.priority)
         });
-        ranked.into_iter().map(|(_, instance, server)| (instance, server)).collect()
+        ranked
+    }
+
+    /// Returns the reachable servers that may have the newest data. A server that has crashed does not know its offset, so
+    /// it may be ahead of any replica of its term.
+    fn newest_servers(&self, facts: &Facts, key: Key) -> Vec<RankedServer<'_>> {
+        let mut ranked = self.servers_by_data(facts, key).into_iter().filter(|it| it.rank.has_data);
+        let Some(first) = ranked.next() else { return Vec::new() };
+        let best = first.rank;
+        let mut newest = vec![first];
+        if !(best.has_led && best.has_offset) {
+            newest.extend(ranked.filter(|it| it.rank.term == best.term && !it.rank.has_offset));
+        }
+        newest
     }
 
     /// Returns true if the master is reachable, and a promotion without an election could discard data that it has.
@@ -368,8 +395,7 @@ impl Sentinel {
         if server.info_at.is_none() || server.info.is_loading || !self.is_reachable(facts, server) {
             return self.is_up(server) && (server.down_since.is_none() || self.is_reachable(facts, server));
         }
-        let has_data = server.info.keys > 0 || master.report_of(server).is_some_and(|report| report.offset.is_some());
-        has_data && matches!(self.servers_by_data(facts, key)[..], [(InstanceId::Master(_), _), ..])
+        self.newest_servers(facts, key).iter().any(|it| it.instance == InstanceId::Master(key))
     }
 
     /// Returns the replica that SENTINEL FAILOVER promotes if no election is possible.
@@ -377,7 +403,7 @@ impl Sentinel {
         if self.has_master_newest_data(facts, key) {
             return None;
         }
-        for (instance, server) in self.servers_by_data(facts, key) {
+        for RankedServer { instance, server, .. } in self.servers_by_data(facts, key) {
             if let InstanceId::Replica(_, replica) = instance
                 && server.info.priority != 0
             {
@@ -395,13 +421,30 @@ impl Sentinel {
         if master.servers(key).any(|(_, server)| server.info.is_loading && self.is_reachable(facts, server)) {
             return "Wait until all servers have loaded their data.".to_owned();
         }
-        let Some(&(instance, server)) = self.servers_by_data(facts, key).first() else {
-            return match master.is_foreign(&master.server) {
-                true => format!(
+        let (instance, server) = match &self.newest_servers(facts, key)[..] {
+            [] if master.is_foreign(&master.server) => {
+                return format!(
                     "The master has started a new group. If the old members are gone for good, run 'SENTINEL RESET {name}'."
-                ),
-                false => "Start the missing servers.".to_owned(),
-            };
+                );
+            }
+            [] if master.servers(key).all(|(_, server)| self.is_reachable(facts, server)) => {
+                return "No server has any data. To start empty, run 'REPLICAOF NO ONE' on the master.".to_owned();
+            }
+            [] if self.is_reachable(facts, &master.server) => {
+                return format!("Start the missing servers. If they are gone for good, run 'SENTINEL RESET {name}'.");
+            }
+            [] => return "Start the missing servers.".to_owned(),
+            [newest] => (newest.instance, newest.server),
+            several => {
+                let describe = |it: &RankedServer<'_>| {
+                    format!("{} ({} keys)", self.display_address(&it.server.address), it.server.info.keys)
+                };
+                return format!(
+                    "It is unknown which of these servers has the latest writes: {}. Compare their files and logs, and \
+                     stop all but the best one. This message then names the next step.",
+                    several.iter().map(describe).collect::<Vec<_>>().join(", ")
+                );
+            }
         };
         let command = match instance {
             InstanceId::Master(_) if master.report_of(server).is_some_and(|report| report.is_leading) => {
@@ -412,7 +455,8 @@ impl Sentinel {
             _ => format!("run 'SENTINEL FAILOVER {name}'"),
         };
         format!(
-            "Of the servers that answer, {} has the newest data ({} keys). To continue with that data only, {command}.",
+            "Of the servers that answer, {} has the newest data ({} keys). A missing server may have more. To continue \
+             with that data only, {command}.",
             self.display_address(&server.address),
             server.info.keys
         )
@@ -420,7 +464,7 @@ impl Sentinel {
 
     /// Returns a sentence that names the servers whose failure would stop writes, if there are any.
     pub(super) fn write_outage_warning(&self, facts: &Facts, key: Key) -> Option<String> {
-        let (instances, voters) = self.voters(key, |_, server, _| self.is_reachable(facts, server));
+        let (instances, voters) = self.voters(facts, key, |_, server, _| self.is_reachable(facts, server));
         let mut critical = Vec::new();
         for (index, instance) in instances.into_iter().enumerate() {
             if outage_without(&voters, index) == Some(Outage::NoWrites) {

@@ -91,6 +91,13 @@ impl Sentinel {
         {
             text += &format!(" {warning}");
         }
+        if matches!(election, Some(Err(_))) && master.has_members() {
+            text += " ";
+            text += &match master.server.down_since {
+                Some(_) => self.recovery_advice(facts, key),
+                None => "If a replica is gone for good, run 'REPLICAOF FORGET ABSENT' on the master.".to_owned(),
+            };
+        }
         if !self.may_vote() {
             text += " This sentinel does not vote, because it cannot write its configuration file.";
         }

@@ -47,7 +47,7 @@ impl Sentinel {
     }
 
     /// Returns how long an instance has been unresponsive, in milliseconds.
-    fn unresponsive_ms(&self, facts: &Facts, instance: InstanceId) -> i64 {
+    pub(super) fn unresponsive_ms(&self, facts: &Facts, instance: InstanceId) -> i64 {
         let Some(link) = self.instance_link_of(instance).and_then(|key| self.instance_links.get(&key)) else {
             return 0;
         };

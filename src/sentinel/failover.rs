@@ -497,11 +497,7 @@ impl Sentinel {
         let is_stuck = master.server.role == Role::Replica && facts.now.since(master.server.role_since) > TAKEOVER_MS;
         let is_late = waited > handover_ms(master) + REPLY_MS || !self.is_up(&master.server);
         if failover.is_handed_over && (is_stuck || is_late) {
-            self.log(
-                Level::Notice,
-                "The master has not completed the handover (FAILOVER TO). Promoting the replica \
-                                     directly.",
-            );
+            self.log(Level::Notice, "The master has not completed the handover (FAILOVER TO). Continuing without it.");
             self.send_request(
                 InstanceId::Master(key),
                 PendingRequest::Ignored,

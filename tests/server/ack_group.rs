@@ -10,6 +10,7 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 
 use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, encode_request, free_port, status, wait_until};
+use crate::sentinel::{field, master_port, redstart_sentinel};
 
 /// Starts a server with `min-replicas-to-ack 1`. `options` has further arguments, separated by spaces.
 fn start(dir: TempDir, port: u16, options: &str) -> Server {
@@ -87,6 +88,13 @@ fn stop(mut server: Server) -> (TempDir, u16) {
     assert_eq!(server.wait(), Some(0));
     let port = server.port;
     (server.into_dir(), port)
+}
+
+/// Returns the status line of `/readyz`.
+fn readiness(metrics_port: u16) -> String {
+    let mut stream = TcpStream::connect(("127.0.0.1", metrics_port)).unwrap();
+    stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
+    BufReader::new(stream).lines().next().unwrap().unwrap()
 }
 
 fn copy_of(dir: &TempDir) -> TempDir {
@@ -430,17 +438,12 @@ fn replica_at_another_address_is_ready_only_after_the_absent_member_is_forgotten
     kill(replicas.remove(0));
     let metrics_port = free_port();
     let replica = replica_of(&master, &format!("--metrics-port {metrics_port}"));
-    let readiness = || {
-        let mut stream = TcpStream::connect(("127.0.0.1", metrics_port)).unwrap();
-        stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
-        BufReader::new(stream).lines().next().unwrap().unwrap()
-    };
     wait_for_text(&replica, "this replica is not a member of the group yet");
-    assert!(readiness().contains("503"));
+    assert!(readiness(metrics_port).contains("503"));
     wait_for_text(&master, "run REPLICAOF FORGET ABSENT");
     assert_error(call(&replica, "REPLICAOF FORGET ABSENT"), "ERR min-replicas-to-ack: this server is not the elected");
     assert_eq!(call(&master, "REPLICAOF FORGET ABSENT"), status("OK"));
-    wait_until("the replica is ready", || readiness().contains("200"));
+    wait_until("the replica is ready", || readiness(metrics_port).contains("200"));
     assert_eq!(call(&master, "SET a 1"), status("OK"));
     assert_eq!(master.client().info("ack_group_members"), "2");
 }
@@ -461,4 +464,99 @@ fn only_replica_serves_reads_after_its_election() {
     assert_eq!(elect(&replicas[0], "1.1.0"), status("OK"));
     assert_eq!(call(&replicas[0], "GET a"), bulk("1"));
     assert_error(call(&replicas[0], "SET a 2"), "NOREPLICAS");
+}
+
+/// Starts a sentinel, and waits until it could replace the master.
+fn sentinel_for(master: &Server) -> Server {
+    let sentinel = redstart_sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", master.port));
+    wait_until("the replicas' INFO", || {
+        let replicas = call(&sentinel, "SENTINEL REPLICAS main");
+        replicas.list().iter().filter(|replica| field(replica, "master-link-status") == "ok").count() == 2
+    });
+    sentinel
+}
+
+#[test]
+fn master_that_cannot_save_is_not_elected_again() {
+    let (master, _replicas) = group(2, "--save 3600 1");
+    let sentinel = sentinel_for(&master);
+    assert_eq!(call(&master, "SET key value"), status("OK"));
+    fs::create_dir(master.dir.join("dump.rdb")).unwrap();
+    call(&master, "BGSAVE");
+    wait_for(&master, "rdb_last_bgsave_status", "err");
+    assert_eq!(call(&sentinel, "SENTINEL SET main down-after-milliseconds 2000"), status("OK"));
+    wait_until("a failover", || master_port(&sentinel) != master.port);
+    assert!(!sentinel.dir().read("sentinel.log").contains("-failover-abort-master-elected"));
+}
+
+#[test]
+fn sentinel_does_not_prefer_a_stopped_replica_to_a_master_without_an_offset() {
+    let options = "--save 3600 1";
+    let (master, mut replicas) = group(2, options);
+    let sentinel = sentinel_for(&master);
+    let replica_options = format!("{options} --replicaof 127.0.0.1 {}", master.port);
+    let (stale_dir, stale_port) = stop(replicas.remove(0));
+    assert_eq!(call(&master, "SET late 1"), status("OK"));
+    assert_eq!(call(&master, "SAVE"), status("OK"));
+    kill(replicas.remove(0));
+    let (dir, port) = kill(master);
+    let master = start(dir, port, options);
+    let stale = start(stale_dir, stale_port, &replica_options);
+    let advice = || call(&sentinel, "SENTINEL DOCTOR main").text();
+    wait_until("the advice", || advice().contains("It is unknown which of these servers"));
+
+    // Without any data, the master is not named either.
+    drop(stale);
+    let _empty = start(TempDir::new(), kill(master).1, options);
+    wait_until("the other advice", || advice().contains("Start the missing servers. If"));
+}
+
+#[test]
+fn copies_of_one_directory_that_connect_together_become_two_members() {
+    let (master, mut replicas) = group(1, "--appendonly yes");
+    let options = format!("--appendonly yes --replicaof 127.0.0.1 {}", master.port);
+    let (dir, port) = stop(replicas.remove(0));
+    let (copy, copy_port) = (copy_of(&dir), free_port());
+    fs::rename(copy.join(&format!("ack-group-{port}")), copy.join(&format!("ack-group-{copy_port}"))).unwrap();
+    master.signal(Signal::SIGSTOP);
+    let replicas = [start(dir, port, &options), start(copy, copy_port, &options)];
+    wait_until("both connections", || {
+        replicas.iter().all(|it| it.dir().read("stdout").contains("Non blocking connect"))
+    });
+    master.signal(Signal::SIGCONT);
+    wait_for(&master, "ack_group_members", "3");
+}
+
+#[test]
+fn backup_with_its_own_shutdown_record_has_no_offset() {
+    let (master, mut replicas) = group(1, "--appendonly yes");
+    let options = format!("--appendonly yes --replicaof 127.0.0.1 {}", master.port);
+    let (dir, port) = stop(replicas.remove(0));
+    let backup = copy_of(&dir);
+    let replica = start(dir, port, &options);
+    wait_until("a later write", || call(&master, "SET late 1") == status("OK"));
+    let (dir, port) = stop(replica);
+    kill(master);
+    let name = format!("ack-group-{port}");
+    fs::copy(dir.join(&name), backup.join(&name)).unwrap();
+    assert_eq!(report(&start(backup, port, &options))[5], "-");
+}
+
+#[test]
+fn aof_that_contradicts_only_the_shutdown_record_has_no_offset() {
+    let options = "--appendonly yes --aof-checksum no";
+    let (master, _replicas) = group(1, options);
+    assert_eq!(call(&master, "SET a 1"), status("OK"));
+    let (dir, port) = stop(master);
+    fs::write(dir.join("appendonlydir/appendonly.aof.1.incr.aof"), "").unwrap();
+    assert_eq!(report(&start(dir, port, options))[5], "-");
+}
+
+#[test]
+fn replica_of_a_replica_is_not_ready() {
+    let (_master, replicas) = group(1, "");
+    let metrics_port = free_port();
+    let chained = replica_of(&replicas[0], &format!("--metrics-port {metrics_port}"));
+    wait_for(&chained, "master_link_status", "up");
+    assert!(readiness(metrics_port).contains("503"));
 }

@@ -308,3 +308,34 @@ fn node_with_a_new_nodes_conf_ignores_its_group_file() {
     cluster[1].start();
     cluster[1].call_ok(&["CLUSTER", "ADDSLOTS", "1"]);
 }
+
+#[test]
+fn cluster_info_works_right_after_a_replica_without_a_record_is_forgotten() {
+    let cluster = cluster();
+    // The wrong password keeps this replica from getting a record.
+    let mut new = node().with("--masterauth wrong");
+    new.start();
+    new.call_ok(&["CLUSTER", "MEET", "127.0.0.1", &cluster[0].port.to_string()]);
+    wait_until("the new node to follow", || new.call(&["CLUSTER", "REPLICATE", &cluster[0].id()]) == status("OK"));
+    wait_until("its report", || new.call(&["CLUSTER", "INFO"]).text().contains("messages_module_sent"));
+    let mut client = cluster[0].client();
+    client.send_raw(format!("CLUSTER FORGET {}\r\nCLUSTER INFO\r\n", new.id()).as_bytes());
+    assert_eq!(client.reply(), status("OK"));
+    assert!(client.reply().text().contains("cluster_state:ok"));
+}
+
+#[test]
+fn slots_that_are_moved_in_every_nodes_conf_stay_with_their_keys() {
+    let mut cluster = cluster();
+    cluster.0.iter_mut().rev().for_each(Node::stop);
+    for node in &cluster.0 {
+        let text = node.dir().read("nodes.conf").replace(" 0-8191", " 0-9999").replace(" 8192-", " 10000-");
+        node.dir().write("nodes.conf", &text);
+    }
+    cluster.0.iter_mut().for_each(Node::start);
+    wait_until("the refusal", || has_logged(&cluster[0], "Ignoring the slots 8192-9999"));
+    wait_until("the old layout", || {
+        cluster.0.iter().all(|it| it.call(&["CLUSTER", "NODES"]).text().contains(" 8192-16383"))
+    });
+    assert_eq!(wait_for_key(&cluster), 0);
+}

@@ -155,7 +155,7 @@ impl Cluster {
         peers.extend(self.granted_jobs().filter_map(|job| self.nodes.find(job.other?)));
         // Once the job has ended, only the masters' replies show which of them is the target's.
         let has_ended = self.open_handover().is_some_and(|(name, _)| self.granted_jobs().all(|job| job.name != name));
-        if has_ended || self.group.has_rival {
+        if has_ended || self.group.has_rival || self.has_configured_slots() {
             peers.extend(self.linked_peers(|node| node.is_master() && !node.lacks_ack_group()));
         }
         peers
@@ -177,7 +177,13 @@ impl Cluster {
     pub(super) fn read_configured_slots(&mut self, own: &Record) {
         let Some(record) = &self.group.record else { return };
         if !self.nodes.me().is_master() {
-            self.group.configured_slots = Some(SlotSet::default());
+            if let Some(slots) = self.group.configured_slots.replace(SlotSet::default()).filter(|it| !it.is_empty()) {
+                let text = format!(
+                    "Ignoring the slots {slots} of the cluster config file, because this node is now a replica. Run CLUSTER \
+                     ADDSLOTS on its master."
+                );
+                self.log(Level::Warning, text);
+            }
         } else if self.group.configured_slots.is_none() {
             // After a handover, an unrecorded slot may instead be one that has moved since nodes.conf was written.
             let is_edited = own.has_led && record.last_number == 0;
@@ -186,10 +192,46 @@ impl Cluster {
         }
     }
 
-    /// Adds the slots of `read_configured_slots` as CLUSTER ADDSLOTS would.
+    fn has_configured_slots(&self) -> bool {
+        self.group.configured_slots.as_ref().is_some_and(|slots| !slots.is_empty())
+    }
+
+    /// Returns the slots in the records of all other masters, or `None` until each of them has reported its record.
+    fn slots_of_other_groups(&self) -> Option<SlotSet> {
+        let mut slots = SlotSet::default();
+        for (peer, node) in self.nodes.iter() {
+            if peer == MYSELF || !node.is_master() || node.lacks_ack_group() {
+                continue;
+            }
+            let report = self.group.reports.get(&peer)?;
+            // A master with neither slots nor replicas has never had a group.
+            if report.record.is_none() && node.slots == 0 && self.nodes.iter().all(|(_, it)| it.master != Some(peer)) {
+                continue;
+            }
+            let record = report.committed_record()?;
+            slots.add_all(&record.slots);
+            if let Some(handover) = &record.handover {
+                slots.add_all(&handover.slots);
+            }
+        }
+        Some(slots)
+    }
+
+    /// Adds the slots of `read_configured_slots` as CLUSTER ADDSLOTS would. The slot table does not show whether they are
+    /// free, because the administrator may have edited every nodes.conf.
     fn add_configured_slots(&mut self, facts: &Facts) {
-        let Some(configured) = self.group.configured_slots.as_mut().filter(|slots| !slots.is_empty()) else { return };
-        let free: SlotSet = std::mem::take(configured).iter().filter(|slot| self.owners.of(*slot).is_none()).collect();
+        let Some(taken) = self.slots_of_other_groups() else { return };
+        let configured = self.group.configured_slots.replace(SlotSet::default()).unwrap_or_default();
+        let free: SlotSet =
+            configured.iter().filter(|slot| !taken.has(*slot) && self.owners.of(*slot).is_none()).collect();
+        let ignored: SlotSet = configured.iter().filter(|slot| taken.has(*slot)).collect();
+        if !ignored.is_empty() {
+            let text = format!(
+                "Ignoring the slots {ignored} of the cluster config file, because another shard has their keys \
+                 (min-replicas-to-ack). Move them with redis-cli --cluster reshard."
+            );
+            self.log(Level::Warning, text);
+        }
         if !free.is_empty() && self.add_slots(facts, &free).is_ok() {
             self.log(Level::Notice, format!("Serving the slots {free}, which were added to the cluster config file."));
         }
@@ -197,7 +239,8 @@ impl Cluster {
 
     pub(super) fn update_shard_record(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
         // Only a change against the slots that were seen in this term is recorded.
-        if self.group.is_committed && self.has_seen_slots(&self.owners.slots_of(MYSELF)) {
+        if self.has_configured_slots() && self.group.is_committed && self.has_seen_slots(&self.owners.slots_of(MYSELF))
+        {
             self.add_configured_slots(facts);
         }
         let is_current = self.group.is_leading && self.record_slot_changes(cx);

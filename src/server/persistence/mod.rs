@@ -27,6 +27,7 @@ use super::exec::checks::SlowPathFlags;
 use crate::base::millis::Millis;
 use crate::call::{CmdError, Effects};
 use crate::config::Config;
+use crate::repl::RdbReplInfo;
 use crate::server::exec::execution_unit::Deferred;
 use crate::sys::clock;
 use crate::sys::fork::Pid;
@@ -94,11 +95,9 @@ pub struct Persistence {
     pub async_loading: bool,
     pub aof: aof::Aof,
     pub source: DataSource,
-    /// True if the files loaded at startup hold exactly what was in memory at a clean shutdown, and their replication id
-    /// and offset have been restored. This does not show that the earlier process had every write: it may itself have
-    /// started from incomplete files. A copy of the whole directory of a stopped server also counts as complete, because
-    /// it cannot be told from a moved directory.
-    pub files_are_complete: bool,
+    /// The position in the shutdown record, if the loaded files have matched that record. This does not show that the
+    /// earlier process had every write, because it may itself have started from incomplete files.
+    pub shutdown_position: Option<RdbReplInfo>,
 }
 
 impl Persistence {
@@ -126,7 +125,7 @@ impl Persistence {
             async_loading: false,
             aof: aof::Aof::default(),
             source: DataSource::Nothing,
-            files_are_complete: false,
+            shutdown_position: None,
         }
     }
 

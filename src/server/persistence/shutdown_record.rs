@@ -135,13 +135,14 @@ impl Persistence {
             recorded.is_some() && recorded == fingerprint(config, paths)
         };
         let aof_matches = matches(record.aof, &self.aof.file_paths());
+        self.aof.contradicts_checksums |= record.aof.is_some() && !aof_matches;
         match self.source {
             DataSource::Aof if aof_matches && keys == record.keys => {
-                self.files_are_complete = record.position.is_some();
+                self.shutdown_position = record.position;
                 return record.position;
             }
             DataSource::Snapshot if matches(record.snapshot, &[config.snapshot_path()]) => {
-                self.files_are_complete = record.position.is_some();
+                self.shutdown_position = record.position;
                 if aof_matches && !config.appendonly {
                     self.aof.supersede_by_snapshot(bio, config);
                 }

@@ -284,7 +284,7 @@ impl Server {
         if is_clean {
             self.persistence.write_shutdown_record(&self.config, self.ks.total_keys(), self.rdb_repl_info(), saved);
         }
-        self.replication.record_group_shutdown();
+        self.replication.record_group_shutdown(self.rdb_repl_info());
         crate::server::startup::notify_supervisor("STOPPING=1\n");
         log::warn!("{} is now ready to exit, bye bye...", if self.sentinel.is_some() { "Sentinel" } else { "Redis" });
         self.event_loop.exit = Some(0);

@@ -52,7 +52,7 @@ pub struct Aof {
     /// The AOF state machine, which tracks the buffered changes, the open files and the offset up to which the AOF is
     /// fsynced.
     journal: Journal<IncrFile>,
-    /// True if a loaded file was shorter than its checksums or did not match them.
+    /// True if a loaded file was shorter than its checksums, or did not match them or the shutdown record.
     pub contradicts_checksums: bool,
     /// True if the AOF files are stale: the dataset came from them, but later changes were not appended to them.
     superseded: bool,

@@ -9,6 +9,7 @@
 //! | `record` | The record |
 //! | `data` | On a master, the AOF that has every acknowledged write. It counts after a crash |
 //! | `shutdown` | From a clean shutdown until the next start, the node's offset or `-` |
+//! | `position` | With `shutdown`, the replication ID and offset by which the matching shutdown record is recognized |
 //! | `checksum` | The CRC-64 of the lines above |
 //!
 //! Earlier releases write only the first three lines, once. They can read this format.
@@ -24,6 +25,7 @@ use std::time::UNIX_EPOCH;
 use crate::base::crc64;
 use crate::base::errors::reason;
 use crate::config::Config;
+use crate::repl::RdbReplInfo;
 use crate::repl::group::{Files, Record, Store};
 use crate::server::persistence::Persistence;
 use crate::sys::files;
@@ -90,8 +92,11 @@ impl GroupFile {
         };
         self.saved_data = value(&text, "data ").map(str::to_owned);
         self.data = self.saved_data.clone().filter(|_| loaded.contains(&self.saved_data));
+        // A restored backup may bring its own shutdown record.
+        let position = persistence.shutdown_position.map(position_text);
+        let is_same_shutdown = position.is_some() && position.as_deref() == value(&text, "position ");
         let files = match value(&text, "shutdown ").and_then(|offset| offset.parse().ok()) {
-            Some(offset) if persistence.files_are_complete => Files::OfShutdown(offset),
+            Some(offset) if is_same_shutdown => Files::OfShutdown(offset),
             _ if self.data.is_some() => Files::Intact,
             _ => Files::Unverified,
         };
@@ -125,9 +130,10 @@ impl GroupFile {
         self.error.is_some() && self.saved_data.is_some() && self.saved_data != self.data
     }
 
-    pub fn save_at_shutdown(&self, record: &Record, offset: Option<u64>) {
+    pub fn save_at_shutdown(&self, record: &Record, offset: Option<u64>, position: Option<RdbReplInfo>) {
+        let position = position.map_or_else(|| "-".to_owned(), position_text);
         let offset = offset.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
-        if let Err(error) = self.write(&format!("{}shutdown {offset}\n", self.lines(record))) {
+        if let Err(error) = self.write(&format!("{}shutdown {offset}\nposition {position}\n", self.lines(record))) {
             log::warn!(
                 "Can't write '{}': {}. The next start is as after a crash.",
                 self.path.display(),
@@ -182,6 +188,10 @@ impl GroupFile {
         file.sync_all()?;
         files::rename_durable(&temporary, &self.path)
     }
+}
+
+fn position_text(position: RdbReplInfo) -> String {
+    format!("{} {}", position.id, position.offset)
 }
 
 fn value<'a>(text: &'a str, name: &str) -> Option<&'a str> {

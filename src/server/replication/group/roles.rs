@@ -7,6 +7,7 @@ use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 use crate::call::{Call, ClientIndex, CmdError, CmdResult};
 use crate::config::{Config, MasterAddr};
+use crate::repl::RdbReplInfo;
 use crate::repl::group::{Access, Files, Group, Hello, Marker, NodeId, Refusal, Term, parse};
 use crate::repl::master::PeerState;
 use crate::repl::replica::CloseReason;
@@ -81,8 +82,11 @@ impl AckGroup {
 
     /// Handles REPLICAOF FORGET ABSENT.
     pub(in crate::server) fn forget_absent_members(&mut self) -> CmdResult {
+        // The core keeps the members that are connected.
         self.core.as_mut().ok_or(NOT_SET)?.forget_members(|_| true).map_err(refused)?;
-        log::warn!("An administrator has removed the absent members from this master's group (min-replicas-to-ack).");
+        log::warn!(
+            "An administrator has declared all absent members of this master's group lost (min-replicas-to-ack)."
+        );
         Ok(())
     }
 
@@ -98,14 +102,15 @@ impl AckGroup {
 }
 
 impl Replication {
-    /// Stores this node's offset at a clean shutdown, after its last ACK and its last reply.
-    pub(in crate::server) fn record_group_shutdown(&mut self) {
+    /// Stores this node's offset at a clean shutdown, after its last ACK and its last reply. `position` is that of the
+    /// shutdown record.
+    pub(in crate::server) fn record_group_shutdown(&mut self, position: Option<RdbReplInfo>) {
         let applied = self.applied_offset();
         // A server that is still loading has not read its record, and must not replace it.
         if let Some(core) = &self.group.core
             && !core.record().promised.is_none()
         {
-            self.group.file.save_at_shutdown(core.record(), core.offset(applied));
+            self.group.file.save_at_shutdown(core.record(), core.offset(applied), position);
         }
     }
 
@@ -117,18 +122,22 @@ impl Replication {
         }
     }
 
-    /// Returns the reply to REPLCONF ack-group. After `OFF`, the replica leaves its group.
-    pub(in crate::server) fn answer_hello(&self, hello: &Hello, address: &(String, i64), now: Millis) -> &'static str {
-        let Some(core) = &self.group.core else { return "OFF" };
+    fn must_leave(&self, hello: &Hello, address: &(String, i64), now: Millis) -> bool {
         let connected = self.replicas.iter().filter_map(|peer| {
             let silent_ms = if peer.state == PeerState::Online { now.since(peer.ack_time) } else { 0 };
             Some((peer.options.group.as_ref()?.report.record.id, silent_ms))
         });
-        if core.must_leave(hello, &address_text(address), connected) {
+        self.group.core.as_ref().is_some_and(|core| core.must_leave(hello, &address_text(address), connected))
+    }
+
+    /// Returns the reply to REPLCONF ack-group. After `OFF`, the replica leaves its group.
+    pub(in crate::server) fn answer_hello(&self, hello: &Hello, address: &(String, i64), now: Millis) -> &'static str {
+        let Some(core) = &self.group.core else { return "OFF" };
+        if self.must_leave(hello, address, now) {
             return "OFF";
         }
         // A replica without a promise accepts any status. This one tells it that it may not become a member soon.
-        let has_group = !self.is_replica() && !core.record().membership.is_empty();
+        let has_group = !core.record().membership.is_empty();
         if has_group || !hello.report.record.promised.is_none() { "OK" } else { "OK no group to join" }
     }
 
@@ -258,8 +267,11 @@ pub(in crate::server::replication) fn admit_replica(
     let has_promised = hello.is_some_and(|hello| !hello.report.record.promised.is_none());
     let is_replica = srv.replication.is_replica();
     let last_write = srv.replication.last_write_offset();
+    // A replica with the same id may have synced since the hello. The next hello then gets the answer `OFF`.
+    let must_leave = hello.is_some_and(|hello| srv.replication.must_leave(hello, address, srv.clock.steady()));
     let group = &mut srv.replication.group;
     let admitted = match &mut group.core {
+        _ if must_leave => Err(Refusal::OtherGroup),
         Some(core) if !is_replica => {
             core.on_sync_request(hello, srv.clock.steady(), srv.ks.rng.next_u64(), last_write, &mut group.file);
             core.admit(hello, &address_text(address))

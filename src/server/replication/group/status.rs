@@ -37,7 +37,9 @@ impl Replication {
         let problem = match &self.replica_state {
             Some(replica) if !replica.is_up() => Some("this replica is not connected to its master".to_owned()),
             Some(_) if core.offset(self.applied_offset()).is_none() => {
-                Some("this replica's master does not use min-replicas-to-ack, or has not admitted it yet".to_owned())
+                let text = "this replica's master does not use min-replicas-to-ack, is itself a replica, or has not \
+                            admitted it yet";
+                Some(text.to_owned())
             }
             Some(_) if self.awaits_membership(config) => {
                 Some("this replica is not a member of the group yet".to_owned())
