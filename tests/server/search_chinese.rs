@@ -60,11 +60,31 @@ const QUERIES: &[(&str, &str)] = &[
     ("\"1.5公斤\"", "8"),
     ("wi\\-fi", "8"),
     ("ｕｓｂ接*", "8"),
-    // Traditional and simplified characters are different.
+    // Traditional and simplified characters match each other.
     ("蘋果 電腦", "8"),
     ("\"蘋果電腦\"", "8"),
     ("電*", "8"),
-    ("苹果", ""),
+    ("苹果", "8"),
+    ("电脑苹果", "8"),
+    ("\"果电脑\"", "8"),
+    ("脑", "8"),
+    ("藍牙耳機", "1"),
+    // Characters and phrases inside words.
+    ("机", "1356"),
+    ("机 -耳", "36"),
+    ("快递盘", "6"),
+    ("\"牙耳\"", "1"),
+    ("\"耳牙\"", ""),
+    ("温杯容", "2"),
+    // Adjacent characters do not match separately inside other words.
+    ("屏池", ""),
+    ("屏 池", "3"),
+    // The slop counts parts, not characters.
+    ("(无线 耳机)=>{$slop:1}", "1"),
+    ("\"无线 耳机\"=>{$slop:1}", "1"),
+    ("(线 耳机)=>{$slop:1;$inorder:true}", "1"),
+    ("(线 耳机)=>{$slop:0}", ""),
+    ("(耳机 线)=>{$inorder:true}", ""),
 ];
 
 #[track_caller]
@@ -161,6 +181,99 @@ fn search_chinese_replica_gives_the_scores_of_its_master() {
         let command = ["FT.SEARCH", "i", query, "WITHSCORES", "NOCONTENT"];
         assert_eq!(replica.call(&command), master.call(&command), "{query}");
     }
+}
+
+/// Starts a server with a Chinese index of `texts`, each of which is its own key.
+fn start_with(texts: &[&str]) -> (Server, Client) {
+    let server = Server::with_config(CONFIG);
+    let mut client = server.client();
+    create(&mut client, "LANGUAGE chinese");
+    texts.iter().for_each(|text| assert_eq!(client.call(&["HSET", text, "t", text]), Reply::Int(1)));
+    (server, client)
+}
+
+/// Returns the texts that a query finds, in the order of their scores and with the matches in brackets.
+#[track_caller]
+fn highlighted(client: &mut Client, query: &str, options: &[&str]) -> Vec<String> {
+    let reply = client.call(&[&["FT.SEARCH", "i", query, "HIGHLIGHT", "TAGS", "[", "]"], options].concat());
+    reply.list()[1..].chunks(2).map(|result| result[1].list()[1].text()).collect()
+}
+
+#[test]
+fn search_chinese_quoted_characters_find_exactly_the_texts_that_contain_them() {
+    let texts = [
+        "研究生命的起源",
+        "研究生物理成绩很好",
+        "中华人民共和国和服务员",
+        "哈哈哈好哈哈好好哈哈哈哈好",
+        "命源生起𠮷人华",
+    ];
+    let (_server, client) = &mut start_with(&texts);
+    let characters: Vec<_> = texts.concat().chars().collect();
+    for run in (1..=10).flat_map(|len| characters.windows(len)).map(String::from_iter) {
+        let mut expected: Vec<_> = texts.into_iter().filter(|text| text.contains(&run)).collect();
+        expected.sort_unstable();
+        assert_eq!(found(client, &format!("\"{run}\""), &[]), expected.concat(), "{run}");
+    }
+}
+
+#[test]
+fn search_chinese_whole_words_rank_first() {
+    let (_server, client) = &mut start_with(&["花园花朵花瓶", "昨天下午我们在市场门口看到了很多漂亮的花"]);
+    let expected = ["昨天下午我们在市场门口看到了很多漂亮的[花]", "[花]园[花]朵[花]瓶"];
+    for scorer in ["BM25STD", "BM25STD.NORM", "BM25", "TFIDF", "TFIDF.DOCNORM", "DISMAX"] {
+        assert_eq!(highlighted(client, "花", &["SCORER", scorer]), expected, "{scorer}");
+        assert_eq!(highlighted(client, "花", &["SCORER", scorer, "LIMIT", "0", "1"]), expected[..1], "{scorer}");
+    }
+}
+
+#[test]
+fn search_chinese_letters_digits_and_traditional_words_are_found_and_highlighted() {
+    let texts =
+        ["红米Ｎｏｔｅ１３Pro上市", "谷歌Pixel 8发布", "酱油2.5kg装", "纯棉T恤", "這臺電視很大", "大厦A座", "大厦B座"];
+    let (_server, client) = &mut start_with(&texts);
+    let cases: [(&str, &[&str]); 10] = [
+        ("红米note13", &["[红米Ｎｏｔｅ１３]Pro上市"]),
+        ("pro", &["红米Ｎｏｔｅ１３[Pro]上市"]),
+        ("note1", &[]),
+        ("pixel8", &["谷歌[Pixel] [8]发布"]),
+        ("2.5kg", &["酱油[2].[5kg]装"]),
+        ("*t恤*", &["纯棉[T恤]"]),
+        ("电视", &["這臺[電視]很大"]),
+        ("\"大厦A\"", &["[大厦A]座"]),
+        ("\"厦A座\"", &["大[厦A座]"]),
+        ("大厦A", &["[大厦A]座", "[大厦]B座"]),
+    ];
+    for (query, expected) in cases {
+        assert_eq!(highlighted(client, query, &[]), expected, "{query}");
+    }
+}
+
+#[test]
+fn search_chinese_synonyms_outside_the_dictionary_are_phrases() {
+    let (_server, client) = &mut start_with(&["出售共享单车", "维修小黄车", "租赁自行车", "单车可以共享"]);
+    assert_eq!(client.call(&["FT.SYNUPDATE", "i", "g", "共享单车", "小黄车", "自行车"]), status("OK"));
+    for query in ["小黄车", "自行车"] {
+        assert_eq!(found(client, query, &[]), "出售共享单车租赁自行车维修小黄车", "{query}");
+    }
+    assert_eq!(highlighted(client, "维修共享单车", &[]), ["[维修小黄车]"]);
+    assert_eq!(highlighted(client, "租赁共享单车", &[]), ["[租赁自行车]"]);
+    assert_eq!(found(client, "小黄车", &["VERBATIM"]), "维修小黄车");
+}
+
+#[test]
+fn search_chinese_substrings_follow_fields_and_updates() {
+    let (_server, client) = &mut start_with(&[]);
+    assert_eq!(client.call(&["FT.ALTER", "i", "SCHEMA", "ADD", "u", "TEXT"]), status("OK"));
+    client.call(&["HSET", "d:1", "t", "雨伞雨衣", "u", "钢笔"]);
+    let results =
+        |client: &mut Client| ["雨", "伞", "@t:笔", "@u:笔", "\"衣钢\""].map(|query| found(client, query, &[]));
+    assert_eq!(results(client), ["1", "1", "", "1", ""]);
+    client.call(&["HSET", "d:1", "t", "雨衣铅笔"]);
+    assert_eq!(results(client), ["1", "", "1", "1", ""]);
+    client.call(&["DEL", "d:1"]);
+    client.call(&["HSET", "d:2", "t", "书包"]);
+    assert_eq!(results(client), [""; 5]);
 }
 
 fn has_dictionary(client: &mut Client) -> bool {

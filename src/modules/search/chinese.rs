@@ -8,6 +8,9 @@
 //!
 //! Counterpart in C Redis: `tokenize_cn.c` of RediSearch.
 
+mod simplified;
+mod unigrams;
+
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,6 +18,8 @@ use std::sync::LazyLock;
 
 use jieba_rs::Jieba;
 
+pub(super) use self::simplified::simplified;
+pub(super) use self::unigrams::{Unigram, is_plain_unigram, unigrams};
 use super::text::{fold_case, is_word_byte};
 
 /// The most characters that are segmented at once. It bounds the memory for a text without punctuation.
@@ -27,6 +32,7 @@ static DICTIONARY: LazyLock<Jieba> = LazyLock::new(Jieba::new);
 
 /// Returns when the dictionary is loaded.
 pub(super) fn load_dictionary() {
+    simplified::load_table();
     LazyLock::force(&DICTIONARY);
 }
 
@@ -66,6 +72,18 @@ pub(super) fn normalized(text: &[u8]) -> Vec<u8> {
     std::str::from_utf8(text).map_or_else(|_| text.to_vec(), convert)
 }
 
+/// Returns the character at the start of `text`, if it is valid UTF-8.
+#[inline]
+fn first_character(text: &[u8]) -> Option<char> {
+    match *text {
+        // Nearly all Chinese characters have this form, which needs no further validation.
+        [first @ 0xe1..=0xec, second @ 0x80..=0xbf, third @ 0x80..=0xbf, ..] => {
+            char::from_u32(u32::from(first & 0x0f) << 12 | u32::from(second & 0x3f) << 6 | u32::from(third & 0x3f))
+        }
+        _ => text[..text.len().min(4)].utf8_chunks().next()?.valid().chars().next(),
+    }
+}
+
 /// Returns the unit at the start of `text`, and its length in bytes.
 fn first_unit(text: &[u8]) -> Option<(Unit, usize)> {
     Some(match *text {
@@ -73,7 +91,7 @@ fn first_unit(text: &[u8]) -> Option<(Unit, usize)> {
         [b'\\', byte, ..] if byte.is_ascii() => (Unit::Byte(byte), 2),
         [byte, ..] if !is_word_byte(byte) => (Unit::Separator, 1),
         [byte, ..] if byte.is_ascii() => (Unit::Letter(byte.into()), 1),
-        [byte, ..] => match text[..text.len().min(4)].utf8_chunks().next()?.valid().chars().next() {
+        [byte, ..] => match first_character(text) {
             Some(character) if is_han(character) => (Unit::Han(character), character.len_utf8()),
             Some(character) if character.is_alphanumeric() => {
                 (Unit::Letter(normalize(character)), character.len_utf8())
@@ -186,6 +204,28 @@ pub(super) fn parts(word: &[u8]) -> Vec<Vec<u8>> {
     let mut parts = Vec::new();
     for_each_term(word, |range, is_part| parts.extend(is_part.then(|| word[range].to_vec())));
     parts
+}
+
+/// Returns the simplified forms of the words of several characters that `text` has in traditional characters, each with
+/// its bytes in `text`, in the order of their starts. The dictionary lacks most of the traditional forms.
+pub(super) fn simplified_words(text: &[u8]) -> Vec<Word> {
+    let mut found = Vec::new();
+    for (place, word) in words(&simplified(text).unwrap_or_default()).filter(|(_, word)| has_han(word)) {
+        for_each_term(&word, |range, _| {
+            let bytes = place.start + range.start..place.start + range.end;
+            let term = &word[range];
+            if !is_plain_unigram(term) && text[bytes.clone()] != *term {
+                found.push((bytes, term.to_vec()));
+            }
+        });
+    }
+    found
+}
+
+/// Returns true if `word` is one ASCII letter. Substrings include it even if it is a stop word, because it is usually
+/// part of a name, as in 维生素A.
+pub(super) fn is_single_letter(word: &[u8]) -> bool {
+    matches!(word, [b'a'..=b'z'])
 }
 
 #[cfg(test)]

@@ -7,13 +7,16 @@
 //!
 //! Counterpart in C Redis: `InvertedIndex` and `TagIndex` of RediSearch.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use roaring::RoaringBitmap;
 
 use super::DocId;
+use super::record::{self, Occurrence, Role};
 use super::slab::Slab;
 use super::sorted::{Abbreviated, Position, SortedList};
+use crate::modules::search::chinese::{self, Unigram};
 
 pub(crate) type TermId = u32;
 
@@ -77,6 +80,10 @@ impl Postings {
 
     pub(crate) fn len(&self) -> usize {
         self.parts().map_or_else(|bitmap| bitmap.len() as usize, <[DocId]>::len)
+    }
+
+    pub(crate) fn contains(&self, doc: DocId) -> bool {
+        self.parts().map_or_else(|bitmap| bitmap.contains(doc), |list| list.binary_search(&doc).is_ok())
     }
 
     /// Adds the documents to `out`. If `within` is given, adds only those that are in it.
@@ -163,6 +170,10 @@ pub(crate) struct Dictionary {
     order: SortedList<Abbreviated>,
     /// The number of pairs of a term and a document.
     pairs: usize,
+    /// The documents that have a unigram inside a part of a Chinese text, or in its traditional form.
+    unigrams: BTreeMap<Unigram, Postings>,
+    /// The number of pairs of a unigram and a document.
+    unigram_pairs: usize,
 }
 
 impl Dictionary {
@@ -176,7 +187,9 @@ impl Dictionary {
 
     /// Estimates the heap usage in bytes.
     pub(crate) fn memory(&self) -> usize {
-        self.len() * (size_of::<Term>() + size_of::<Abbreviated>()) + (self.pairs - self.len()) * size_of::<u16>()
+        self.len() * (size_of::<Term>() + size_of::<Abbreviated>())
+            + self.unigrams.len() * size_of::<(Unigram, Postings)>()
+            + (self.pairs - self.len() + self.unigram_pairs) * size_of::<u16>()
     }
 
     fn search(&self, text: &[u8]) -> (Position, Option<TermId>) {
@@ -195,6 +208,45 @@ impl Dictionary {
 
     pub(crate) fn postings(&self, term: TermId) -> &Postings {
         &self.terms[term].postings
+    }
+
+    #[inline]
+    pub(crate) fn text(&self, term: TermId) -> &[u8] {
+        self.terms[term].text.bytes()
+    }
+
+    pub(crate) fn unigram_postings(&self, unigram: Unigram) -> Option<&Postings> {
+        self.unigrams.get(&unigram)
+    }
+
+    /// Returns the sorted unigrams under which a document with these occurrences is listed.
+    fn unigrams_of(&self, occurrences: &[Occurrence]) -> Vec<Unigram> {
+        let mut unigrams = Vec::new();
+        for occurrence in occurrences.iter().filter(|occurrence| record::role_of(occurrence) == Role::Part) {
+            let text = self.text(record::term_of(occurrence));
+            if !chinese::is_plain_unigram(text) {
+                unigrams.extend(chinese::unigrams(text).map(|(_, unigram)| unigram));
+            }
+        }
+        unigrams.sort_unstable();
+        unigrams.dedup();
+        unigrams
+    }
+
+    /// Lists `doc` under the unigrams of `new` instead of those of `old`. The terms of both must exist.
+    pub(super) fn update_unigrams(&mut self, doc: DocId, old: &[Occurrence], new: &[Occurrence]) {
+        let (old, new) = (self.unigrams_of(old), self.unigrams_of(new));
+        for unigram in new.iter().filter(|unigram| old.binary_search(unigram).is_err()) {
+            self.unigrams.entry(*unigram).or_insert_with(|| Postings::from_sorted(&[])).insert(doc);
+        }
+        for unigram in old.iter().filter(|unigram| new.binary_search(unigram).is_err()) {
+            let postings = self.unigrams.get_mut(unigram).expect("the unigrams of a record are listed");
+            postings.remove(doc);
+            if matches!(postings, Postings::Inline(0, _)) {
+                self.unigrams.remove(unigram);
+            }
+        }
+        self.unigram_pairs = self.unigram_pairs + new.len() - old.len();
     }
 
     /// Iterates in byte order over the terms that do not sort before `first`.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
-use super::record::{Record, SortString, Statistics};
+use super::record::{Location, Record, Role, SortString, Statistics};
 use crate::base::float;
 use crate::base::hash::HashSeed;
 use crate::modules::json::{Budget, Json, JsonRef};
@@ -35,7 +35,7 @@ const SORTED_TAG_BYTES: usize = 48;
 static FINGERPRINT_SEED: LazyLock<HashSeed> = LazyLock::new(|| HashSeed::new(RandomState::new().hash_one(0)));
 
 /// Terms, each with its positions.
-type Terms = BTreeMap<Vec<u8>, Vec<u32>>;
+type Terms = BTreeMap<Vec<u8>, Vec<Location>>;
 
 pub(super) enum Values {
     /// The document does not have the field.
@@ -143,10 +143,11 @@ fn statistics(definition: &Definition, values: &[Values], score: f64) -> Statist
     Statistics { length, max_frequency: frequencies.into_values().max().unwrap_or(0), score }
 }
 
-fn add_position(terms: &mut Terms, term: &[u8], position: u32) {
+fn add_position(terms: &mut Terms, term: &[u8], position: u32, role: Role) {
+    let location = Location::new(position, role);
     match terms.get_mut(term) {
-        Some(positions) => positions.push(position),
-        None => _ = terms.insert(term.to_vec(), vec![position]),
+        Some(locations) => locations.push(location),
+        None => _ = terms.insert(term.to_vec(), vec![location]),
     }
 }
 
@@ -218,7 +219,7 @@ impl Extractor<'_> {
                 self.position = self.position.saturating_add(POSITION_GAP - 1);
             }
             if string.is_empty() && field.has(FieldOptions::INDEX_EMPTY) && self.count_value() {
-                add_position(&mut terms, b"", self.position);
+                add_position(&mut terms, b"", self.position, Role::Plain);
             }
             if self.language == Language::CHINESE {
                 self.add_chinese_words(string, &mut terms);
@@ -227,7 +228,7 @@ impl Extractor<'_> {
             text::for_each_word(string, |word| {
                 if !self.definition.is_stop_word(word) && self.count_value() {
                     self.position = self.position.saturating_add(1);
-                    add_position(&mut terms, word, self.position);
+                    add_position(&mut terms, word, self.position, Role::Plain);
                 }
             });
         }
@@ -245,13 +246,30 @@ impl Extractor<'_> {
 
     fn add_chinese_words(&mut self, string: &[u8], terms: &mut Terms) {
         let definition = self.definition;
-        for (_, word) in chinese::words(string).filter(|(_, word)| !definition.is_stop_word(word)) {
+        let mut simplified = chinese::simplified_words(string).into_iter().peekable();
+        for (place, word) in chinese::words(string) {
+            if definition.is_stop_word(&word) {
+                if chinese::is_single_letter(&word) {
+                    self.add_chinese_term(&word, Role::StopLetter, terms);
+                }
+                continue;
+            }
             chinese::for_each_term(&word, |range, is_part| {
-                if self.count_value() {
-                    self.position = self.position.saturating_add(is_part.into());
-                    add_position(terms, &word[range], self.position);
+                let end = place.start + range.end;
+                self.add_chinese_term(&word[range], if is_part { Role::Part } else { Role::Plain }, terms);
+                while is_part && let Some((_, word)) = simplified.next_if(|(bytes, _)| bytes.start < end) {
+                    if !definition.is_stop_word(&word) {
+                        self.add_chinese_term(&word, Role::Plain, terms);
+                    }
                 }
             });
+        }
+    }
+
+    fn add_chinese_term(&mut self, term: &[u8], role: Role, terms: &mut Terms) {
+        if self.count_value() {
+            self.position = self.position.saturating_add((role == Role::Part).into());
+            add_position(terms, term, self.position, role);
         }
     }
 
@@ -259,7 +277,9 @@ impl Extractor<'_> {
         let tags = strings.iter().flat_map(|string| string.split(|byte| Some(*byte) == separator));
         tags.map(<[u8]>::trim_ascii)
             .filter(|tag| (!tag.is_empty() || field.has(FieldOptions::INDEX_EMPTY)) && self.count_value())
-            .map(|tag| (if is_case_sensitive { tag.to_vec() } else { text::folded(tag) }, vec![0]))
+            .map(|tag| {
+                (if is_case_sensitive { tag.to_vec() } else { text::folded(tag) }, vec![Location::new(0, Role::Plain)])
+            })
             .collect()
     }
 }

@@ -131,6 +131,7 @@ impl FieldIndex {
                     }
                 }
                 occurrences.sort_unstable_by_key(|occurrence| u64::from_be_bytes(*occurrence));
+                dictionary.update_unigrams(doc, old.occurrences(number), &occurrences);
                 for group in old.occurrences(number).chunk_by(|a, b| record::term_of(a) == record::term_of(b)) {
                     let term = record::term_of(&group[0]);
                     if record::occurrences_of(&occurrences, term).is_empty() {

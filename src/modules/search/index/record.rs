@@ -11,7 +11,7 @@
 //! ```text
 //! record       end...  section...  summary      an end takes 4 bytes
 //! section 0    the key
-//! TEXT, TAG    (term id, position)...     4 + 4 bytes, sorted
+//! TEXT, TAG    (term id, location)...     4 + 4 bytes, sorted. A location is a position and 2 bits for the role
 //! NUMERIC      value...                   8 bytes
 //! GEO          (longitude, latitude)...   8 + 8 bytes
 //! VECTOR       (node id, fingerprint)...  4 + 8 bytes
@@ -28,8 +28,31 @@ const FIRST_OCCURRENCES: usize = CACHE_LINE / size_of::<Occurrence>();
 /// One occurrence of a term. The term id is in the high bits of a big-endian integer, so the bytes sort by term.
 pub(crate) type Occurrence = [u8; 8];
 
-pub(super) fn occurrence(term: TermId, position: u32) -> Occurrence {
-    (u64::from(term) << 32 | u64::from(position)).to_be_bytes()
+const ROLE_BITS: u32 = 2;
+
+/// What an occurrence contributes to the text in which substrings are searched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Role {
+    /// Nothing: the term is not from a Chinese text, or overlaps its parts.
+    Plain = 0,
+    /// The part of a Chinese text at this position.
+    Part = 1,
+    /// A stop word of one letter that follows the part at this position.
+    StopLetter = 2,
+}
+
+/// A position and a role.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Location(u32);
+
+impl Location {
+    pub(super) fn new(position: u32, role: Role) -> Location {
+        Location(position.min(u32::MAX >> ROLE_BITS) << ROLE_BITS | role as u32)
+    }
+}
+
+pub(super) fn occurrence(term: TermId, location: Location) -> Occurrence {
+    (u64::from(term) << 32 | u64::from(location.0)).to_be_bytes()
 }
 
 #[inline]
@@ -39,7 +62,16 @@ pub(crate) fn term_of(occurrence: &Occurrence) -> TermId {
 
 #[inline]
 pub(crate) fn position_of(occurrence: &Occurrence) -> u32 {
-    u64::from_be_bytes(*occurrence) as u32
+    u64::from_be_bytes(*occurrence) as u32 >> ROLE_BITS
+}
+
+#[inline]
+pub(crate) fn role_of(occurrence: &Occurrence) -> Role {
+    match u64::from_be_bytes(*occurrence) % (1 << ROLE_BITS) {
+        0 => Role::Plain,
+        1 => Role::Part,
+        _ => Role::StopLetter,
+    }
 }
 
 /// Returns the part of `occurrences` that belongs to `term`.

@@ -89,6 +89,11 @@ impl<'a> ScoreBounds<'a> {
             Operator::And(plans, _) | Operator::Or(plans) => {
                 plans.iter().for_each(|plan| self.add(plan, weight, max_docs));
             }
+            Operator::Fallback(plan, substrings) => {
+                self.has_text = true;
+                self.common += weight * substrings.iter().map(|substring| substring.weight).fold(0.0, f64::max);
+                self.add(plan, weight, max_docs);
+            }
             Operator::Optional(plan) => self.add(plan, weight, max_docs),
             operator if self.scoring.counts_as_word(operator) => self.common += weight,
             _ => {}

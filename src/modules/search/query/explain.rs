@@ -99,6 +99,12 @@ impl Printer<'_> {
             Kind::Or(nodes) => children("UNION {", nodes),
             Kind::Not(node) => children("NOT{", std::slice::from_ref(node)),
             Kind::Optional(node) => children("OPTIONAL{", std::slice::from_ref(node)),
+            Kind::Fallback(node, substrings) => self.block("FALLBACK {", |printer| {
+                printer.node(node);
+                for substring in substrings {
+                    printer.line(&format!("SUBSTRING{{{}}}", text(&substring.words.join(&b' '))));
+                }
+            }),
             Kind::All => self.line("<WILDCARD>"),
             Kind::Nothing => self.line("<empty>"),
             Kind::Text(mask, pattern) => self.text(*mask, pattern),

@@ -17,6 +17,7 @@ mod part;
 mod plan;
 mod proximity;
 mod score;
+mod substring;
 mod terms;
 mod tree;
 mod words;
@@ -256,7 +257,7 @@ impl<'a> Matches<'a> {
                     }
                 }
                 Operator::And(operands, _) | Operator::Or(operands) => plans.extend(operands.iter().rev()),
-                Operator::Optional(operand) => plans.push(operand),
+                Operator::Optional(operand) | Operator::Fallback(operand, _) => plans.push(operand),
                 _ => {}
             }
         }

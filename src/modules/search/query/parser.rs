@@ -44,11 +44,13 @@ struct Parser<'a> {
     depth: usize,
     operands: usize,
     bytes: usize,
+    /// The number of Chinese words whose synonyms have been looked up.
+    synonym_lookups: usize,
 }
 
 pub(super) fn parse(text: &[u8], definition: &Definition, options: &QueryOptions<'_>) -> Result<Query, CmdError> {
     let lexer = Lexer::new(text, options.dialect);
-    let mut parser = Parser { lexer, definition, options, depth: 0, operands: 0, bytes: 0 };
+    let mut parser = Parser { lexer, definition, options, depth: 0, operands: 0, bytes: 0, synonym_lookups: 0 };
     parser.count_bytes(text.len())?;
     let mask = options.in_fields.map_or(ALL_FIELDS, |names| {
         names.iter().fold(0, |mask, name| mask | definition.field(name).map_or(0, |(at, _)| mask_of(definition, at)))
@@ -209,7 +211,9 @@ impl<'a> Parser<'a> {
             token => {
                 let pattern = self.text_pattern(token)?;
                 let segmented = self.chinese_pattern(&pattern, mask)?;
-                Ok(combine([self.text(mask, pattern)?].into_iter().chain(segmented).collect(), Kind::Or))
+                let substring = self.affix_substring(&pattern, mask)?;
+                let node = combine([self.text(mask, pattern)?].into_iter().chain(segmented).collect(), Kind::Or);
+                Ok(chinese::with_fallback(node, Vec::from_iter(substring)))
             }
         }
     }

@@ -93,7 +93,7 @@ fn has_expanding_pattern(node: &Node) -> bool {
         Kind::Text(_, pattern) => expands(pattern),
         Kind::Tag(_, patterns) => patterns.iter().any(expands),
         Kind::And(nodes, _) | Kind::Or(nodes) => nodes.iter().any(has_expanding_pattern),
-        Kind::Not(node) | Kind::Optional(node) => has_expanding_pattern(node),
+        Kind::Not(node) | Kind::Optional(node) | Kind::Fallback(node, _) => has_expanding_pattern(node),
         _ => false,
     }
 }

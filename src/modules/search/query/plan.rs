@@ -13,6 +13,7 @@ use std::ops::{Bound, RangeInclusive};
 use roaring::RoaringBitmap;
 
 use super::proximity;
+use super::substring::SubstringPlan;
 use super::terms::{Resolver, TermSet};
 use super::tree::{Kind, Node, NumberRange, Proximity, VectorClause, VectorLimit};
 use crate::call::CmdError;
@@ -27,6 +28,8 @@ use crate::modules::search::schema::{FieldKind, HnswSpec};
 
 /// How many documents can be taken from a range index in the time that testing one record takes.
 const RECORD_TEST_COST: usize = 4;
+/// How many terms can be looked up in a record in the time that searching it for a substring takes.
+const SUBSTRING_COST: usize = 16;
 /// The most VECTOR_RANGE clauses in a query. Each holds the distances of its documents.
 pub(crate) const MAX_VECTOR_RANGES: usize = 64;
 
@@ -105,6 +108,7 @@ pub(super) enum Operator<'a> {
     Or(Vec<Plan<'a>>),
     Not(Box<Plan<'a>>),
     Optional(Box<Plan<'a>>),
+    Fallback(Box<Plan<'a>>, Vec<SubstringPlan<'a>>),
 }
 
 fn key_range((low, high): NumberRange) -> RangeInclusive<u64> {
@@ -132,6 +136,11 @@ impl<'a> Planner<'a, '_> {
             Kind::Or(nodes) => Operator::Or(self.plan_all(nodes)?),
             Kind::Not(node) => Operator::Not(Box::new(self.plan(node)?)),
             Kind::Optional(node) => Operator::Optional(Box::new(self.plan(node)?)),
+            Kind::Fallback(node, substrings) => {
+                let plan = |substring| SubstringPlan::new(self.resolver.index, substring, self.resolver.deadline);
+                let substrings = substrings.iter().filter_map(plan).collect();
+                Operator::Fallback(Box::new(self.plan(node)?), substrings)
+            }
             leaf => self.plan_leaf(leaf)?,
         };
         let estimate = match &operator {
@@ -145,6 +154,9 @@ impl<'a> Planner<'a, '_> {
             Operator::Near(docs) => docs.len() as usize,
             Operator::And(plans, _) => plans.iter().map(|plan| plan.estimate).min().unwrap_or(0),
             Operator::Or(plans) => plans.iter().map(|plan| plan.estimate).sum(),
+            Operator::Fallback(plan, substrings) => {
+                substrings.iter().map(SubstringPlan::estimate).fold(plan.estimate, usize::max)
+            }
             Operator::All | Operator::Not(_) | Operator::Optional(_) => self.resolver.index.len(),
         };
         Ok(Plan { operator, weight: node.weight, estimate })
@@ -257,6 +269,11 @@ impl Plan<'_> {
             Operator::Or(plans) => {
                 plans.iter().fold(RoaringBitmap::new(), |docs, plan| docs | plan.select(index, within, deadline))
             }
+            Operator::Fallback(plan, substrings) => {
+                let mut docs = plan.select(index, within, deadline);
+                substrings.iter().for_each(|substring| substring.add_to(&mut docs, index, within, deadline));
+                docs
+            }
             Operator::Not(plan) => {
                 let excluded = plan.select(index, within, deadline);
                 if deadline.has_passed() { RoaringBitmap::new() } else { universe - excluded }
@@ -280,6 +297,10 @@ impl Plan<'_> {
             Operator::Missing(docs) => docs.contains(doc),
             Operator::Near(docs) => docs.contains(doc),
             Operator::And(..) | Operator::Or(_) => self.add_positions(doc, record, &mut Vec::new()),
+            Operator::Fallback(plan, substrings) => {
+                plan.matches(doc, record)
+                    || substrings.iter().any(|substring| substring.frequency(doc, record).is_some())
+            }
             Operator::Not(plan) => !plan.matches(doc, record),
         }
     }
@@ -303,6 +324,10 @@ impl Plan<'_> {
                 is_match
             }
             Operator::Or(plans) => plans.iter().filter(|plan| plan.add_positions(doc, record, out)).count() > 0,
+            Operator::Fallback(plan, substrings) => {
+                let found = substrings.iter().filter(|substring| substring.add_positions(doc, record, out)).count();
+                plan.add_positions(doc, record, out) || found > 0
+            }
             Operator::Optional(plan) => {
                 plan.add_positions(doc, record, out);
                 true
@@ -316,7 +341,7 @@ impl Plan<'_> {
         match &self.operator {
             Operator::Terms(terms) => !terms.is_text() && terms.words.len() <= 1,
             Operator::And(plans, _) => plans.iter().all(Plan::is_uniform),
-            Operator::Or(_) | Operator::Optional(_) => false,
+            Operator::Or(_) | Operator::Optional(_) | Operator::Fallback(..) => false,
             _ => true,
         }
     }
@@ -326,6 +351,7 @@ impl Plan<'_> {
         match &self.operator {
             Operator::And(plans, _) | Operator::Or(plans) => 1 + plans.iter().map(Plan::size).sum::<usize>(),
             Operator::Not(plan) | Operator::Optional(plan) => plan.size(),
+            Operator::Fallback(plan, substrings) => plan.size() + SUBSTRING_COST * substrings.len(),
             _ => 1,
         }
     }

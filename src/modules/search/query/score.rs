@@ -54,6 +54,17 @@ impl Scorer {
     }
 }
 
+/// Returns the divisor for the distance between the top-level operands of a query.
+fn penalty_of(plan: &Plan<'_>, doc: DocId, record: &Record) -> f64 {
+    match &plan.operator {
+        Operator::And(plans, _) | Operator::Or(plans) => {
+            position_lists(plans, doc, record, false).map_or(1.0, |lists| distance_penalty(&lists))
+        }
+        Operator::Fallback(plan, _) => penalty_of(plan, doc, record),
+        _ => 1.0,
+    }
+}
+
 /// Computes the scores of one query.
 #[derive(Clone, Debug)]
 pub(super) struct Scoring {
@@ -74,12 +85,7 @@ impl Scoring {
     pub(super) fn score(&mut self, plan: &Plan<'_>, doc: DocId, record: &Record) -> f64 {
         let uses_terms = !matches!(self.scorer, Scorer::DocumentScore | Scorer::Hamming);
         let sum = if uses_terms { self.sum(plan, true, doc, record).unwrap_or(0.0) } else { 0.0 };
-        let score = self.finish(sum, record.statistics(), || match &plan.operator {
-            Operator::And(plans, _) | Operator::Or(plans) => {
-                position_lists(plans, doc, record, false).map_or(1.0, |lists| distance_penalty(&lists))
-            }
-            _ => 1.0,
-        });
+        let score = self.finish(sum, record.statistics(), || penalty_of(plan, doc, record));
         // Extreme weights can overflow. Adding zero turns a negative zero into a positive one.
         if score.is_nan() { 0.0 } else { score + 0.0 }
     }
@@ -134,6 +140,13 @@ impl Scoring {
                 plans.iter().filter_map(|plan| self.sum(plan, false, doc, record)).reduce(combine)?
             }
             Operator::Optional(plan) => self.sum(plan, false, doc, record).unwrap_or(0.0),
+            Operator::Fallback(plan, substrings) => self.sum(plan, false, doc, record).or_else(|| {
+                let scores = substrings.iter().filter_map(|substring| {
+                    let frequency = substring.frequency(doc, record)?;
+                    Some(substring.weight * self.term_score(frequency.into(), 1.0, record.statistics()))
+                });
+                scores.reduce(f64::max)
+            })?,
             _ if fails() => return None,
             operator if self.counts_as_word(operator) => self.term_score(1.0, 1.0, record.statistics()),
             _ => 0.0,

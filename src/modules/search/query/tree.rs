@@ -7,6 +7,7 @@
 use std::ops::Bound;
 
 use crate::base::codec::codec;
+use crate::modules::search::chinese::{self, Unigram};
 use crate::modules::search::geo::Circle;
 
 /// A set of TEXT fields. Bit n stands for the nth TEXT field of the schema.
@@ -43,6 +44,25 @@ pub(super) enum Kind {
     Not(Box<Node>),
     /// Matches every document, and adds to the score of those that match the operand.
     Optional(Box<Node>),
+    /// The operand or any of the substrings. A substring gives the score only if the operand does not match.
+    Fallback(Box<Node>, Vec<Substring>),
+}
+
+/// Consecutive unigrams of a Chinese document, which can start and end inside its words.
+#[derive(Clone, Debug)]
+pub(super) struct Substring {
+    pub fields: FieldMask,
+    /// The words that give the unigrams. There is at least one.
+    pub words: Vec<Vec<u8>>,
+    /// Takes the place of a word's inverse document frequency in the score.
+    pub weight: f64,
+}
+
+impl Substring {
+    /// Iterates over the unigrams, each with its text.
+    pub(super) fn unigrams(&self) -> impl Iterator<Item = (Unigram, &[u8])> {
+        self.words.iter().flat_map(|word| chinese::unigrams(word).map(|(range, unigram)| (unigram, &word[range])))
+    }
 }
 
 /// Selects terms of a dictionary.

@@ -9,12 +9,15 @@ use std::collections::BTreeMap;
 
 use super::QueryOptions;
 use super::terms::{Resolver, expand_word};
-use super::tree::{FieldMask, Kind, Node, Pattern, Proximity};
+use super::tree::{FieldMask, Kind, Node, Pattern, Proximity, Substring};
 use crate::call::CmdError;
-use crate::modules::search::chinese;
+use crate::modules::search::chinese::{self, Unigram};
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::index::Index;
 use crate::modules::search::text::STEM_MARK;
+
+/// A longer substring is looked up in overlapping windows of this many unigrams, which bounds the look-ups per character.
+const MAX_WINDOW: usize = 8;
 
 /// The number of an operand of the query. A word shares it with its stem and its synonyms.
 pub(crate) type OperandId = usize;
@@ -53,6 +56,7 @@ pub(crate) struct QueryWords {
     /// The neighbours in Chinese phrases, by first and second word. They count only together, because they are often
     /// single characters that occur in unrelated words too.
     pairs: BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Scope>>,
+    substrings: BTreeMap<Vec<Unigram>, Scope>,
     operands: usize,
 }
 
@@ -84,6 +88,10 @@ impl QueryWords {
             Kind::And(nodes, Proximity::PHRASE) => self.add_phrase(nodes, resolver),
             Kind::And(nodes, _) | Kind::Or(nodes) => nodes.iter().for_each(|node| self.add(node, resolver)),
             Kind::Optional(node) => self.add(node, resolver),
+            Kind::Fallback(node, substrings) => {
+                self.add(node, resolver);
+                substrings.iter().for_each(|substring| self.add_substring(substring));
+            }
             _ => {}
         }
     }
@@ -113,6 +121,23 @@ impl QueryWords {
             }
             ends_pair = pair.is_some();
         }
+    }
+
+    fn add_substring(&mut self, substring: &Substring) {
+        let unigrams: Vec<_> = substring.unigrams().map(|(unigram, _)| unigram).collect();
+        for window in unigrams.windows(unigrams.len().min(MAX_WINDOW)) {
+            self.substrings.entry(window.to_vec()).or_insert(Scope::new(self.operands)).fields |= substring.fields;
+        }
+    }
+
+    pub(crate) fn has_substrings(&self) -> bool {
+        !self.substrings.is_empty()
+    }
+
+    /// Returns the length and the operand of the longest substring that `unigrams` start with.
+    pub(crate) fn find_substring(&self, unigrams: &[Unigram], field: TextField) -> Option<(usize, OperandId)> {
+        let find = |len: usize| Some((len, self.substrings.get(&unigrams[..len])?.operand_in(field)?));
+        (1..=unigrams.len().min(MAX_WINDOW)).rev().find_map(find)
     }
 
     /// Returns true if the query can match a word by its stem.

@@ -166,8 +166,18 @@ impl<'t> MarkedText<'t> {
     fn read_chinese(&mut self, definition: &Definition, searched: Option<(&QueryWords, TextField)>) {
         let text = self.text;
         let mut previous: Option<Range<usize>> = None;
+        let (mut unigrams, mut unigram_places) = (Vec::new(), Vec::new());
         for (number, (place, word)) in chinese::words(text).enumerate() {
             self.words.push(place.clone());
+            let needs_unigrams = searched.is_some_and(|(query, _)| query.has_substrings());
+            if needs_unigrams && (!definition.is_stop_word(&word) || chinese::is_single_letter(&word)) {
+                // The bytes come from the original word, whose length can differ from that of the normalized one.
+                for ((_, unigram), (range, _)) in chinese::unigrams(&word).zip(chinese::unigrams(&text[place.clone()]))
+                {
+                    unigrams.push(unigram);
+                    unigram_places.push(place.start + range.start..place.start + range.end);
+                }
+            }
             let Some((query, field)) = searched.filter(|_| !definition.is_stop_word(&word)) else { continue };
             chinese::for_each_term(&word, |range, is_part| {
                 // Normalization can change the length of a word, but not of one that has several terms.
@@ -179,6 +189,28 @@ impl<'t> MarkedText<'t> {
                 self.mark(bytes, number, pair.or_else(|| query.find(term, field)));
             });
         }
+        let Some((query, field)) = searched else { return };
+        let simplified = chinese::simplified_words(text).into_iter();
+        let mut found: Vec<_> =
+            simplified.filter_map(|(bytes, word)| Some((bytes, query.find(&word, field)?))).collect();
+        for start in 0..unigrams.len() {
+            if let Some((len, operand)) = query.find_substring(&unigrams[start..], field) {
+                found.extend(unigram_places[start..start + len].iter().map(|bytes| (bytes.clone(), operand)));
+            }
+        }
+        self.merge_marks(found);
+    }
+
+    /// Adds marks that are in any order, and that can span several words.
+    fn merge_marks(&mut self, found: Vec<(Range<usize>, OperandId)>) {
+        let mut marks = std::mem::take(&mut self.marks);
+        for (bytes, operand) in found {
+            let first = self.words.partition_point(|word| word.end <= bytes.start);
+            let end = self.words.partition_point(|word| word.start < bytes.end);
+            marks.push(Mark { bytes, words: first..end, operand });
+        }
+        marks.sort_by_key(|mark| mark.bytes.start);
+        marks.into_iter().for_each(|mark| self.push_mark(mark));
     }
 
     /// Marks the bytes `first` if a phrase has them before `second`, and in that case returns the operand.
@@ -195,10 +227,14 @@ impl<'t> MarkedText<'t> {
         Some(operand)
     }
 
-    /// Marks bytes of the word with this number if they match an operand. Marks that overlap or touch are joined.
+    /// Marks bytes of the word with this number if they match an operand.
     fn mark(&mut self, bytes: Range<usize>, word: usize, operand: Option<OperandId>) {
         let Some(operand) = operand else { return };
-        let mut mark = Mark { bytes, words: word..word + 1, operand };
+        self.push_mark(Mark { bytes, words: word..word + 1, operand });
+    }
+
+    /// Appends a mark, and joins it with those that it overlaps or touches.
+    fn push_mark(&mut self, mut mark: Mark) {
         let span = |left: &Range<usize>, right: &Range<usize>| left.start.min(right.start)..left.end.max(right.end);
         while let Some(last) = self.marks.pop_if(|last| mark.bytes.start <= last.bytes.end) {
             mark = Mark { bytes: span(&last.bytes, &mark.bytes), words: span(&last.words, &mark.words), ..last };

@@ -37,6 +37,9 @@ pub(super) fn apply_attributes(node: &mut Node, attributes: &[Attribute<'_>]) ->
                 let weight = float::parse_f64(value).filter(|weight| weight.is_finite() && *weight >= 0.0);
                 node.weight = weight.ok_or_else(invalid)?;
             }
+            (b"slop" | b"inorder", Kind::Fallback(operand, _)) => {
+                apply_attributes(operand, std::slice::from_ref(attribute))?
+            }
             (b"slop", kind) => {
                 let slop = num::parse_i64(value).filter(|slop| *slop >= -1).ok_or_else(invalid)?;
                 if let Kind::And(_, proximity) = kind {
