@@ -271,6 +271,7 @@ fn search_chinese_substrings_follow_fields_and_updates() {
     assert_eq!(results(client), ["1", "1", "", "1", ""]);
     client.call(&["HSET", "d:1", "t", "雨衣铅笔"]);
     assert_eq!(results(client), ["1", "", "1", "1", ""]);
+    assert_eq!(found(client, "\"衣铅\"", &[]), "1");
     client.call(&["DEL", "d:1"]);
     client.call(&["HSET", "d:2", "t", "书包"]);
     assert_eq!(results(client), [""; 5]);

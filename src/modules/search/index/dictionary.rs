@@ -13,6 +13,7 @@ use std::ops::RangeInclusive;
 use roaring::RoaringBitmap;
 
 use super::DocId;
+use super::bigrams::BigramFilter;
 use super::record::{self, Occurrence, Role};
 use super::slab::Slab;
 use super::sorted::{Abbreviated, Position, SortedList};
@@ -174,6 +175,8 @@ pub(crate) struct Dictionary {
     unigrams: BTreeMap<Unigram, Postings>,
     /// The number of pairs of a unigram and a document.
     unigram_pairs: usize,
+    bigrams: BTreeMap<DocId, BigramFilter>,
+    bigram_bytes: usize,
 }
 
 impl Dictionary {
@@ -190,6 +193,7 @@ impl Dictionary {
         self.len() * (size_of::<Term>() + size_of::<Abbreviated>())
             + self.unigrams.len() * size_of::<(Unigram, Postings)>()
             + (self.pairs - self.len() + self.unigram_pairs) * size_of::<u16>()
+            + self.bigram_bytes
     }
 
     fn search(&self, text: &[u8]) -> (Position, Option<TermId>) {
@@ -211,7 +215,7 @@ impl Dictionary {
     }
 
     #[inline]
-    pub(crate) fn text(&self, term: TermId) -> &[u8] {
+    fn text(&self, term: TermId) -> &[u8] {
         self.terms[term].text.bytes()
     }
 
@@ -219,11 +223,34 @@ impl Dictionary {
         self.unigrams.get(&unigram)
     }
 
+    /// Returns false if `doc` certainly lacks a sequence of two or more unigrams.
+    pub(crate) fn may_contain(&self, doc: DocId, sequence: &[Unigram]) -> bool {
+        self.bigrams.get(&doc).is_some_and(|filter| filter.may_contain(sequence))
+    }
+
+    /// Iterates over the terms that make up a Chinese text, each after its position and its role. Sorting them gives the
+    /// order of the text.
+    pub(crate) fn parts(&self, occurrences: &[Occurrence]) -> impl Iterator<Item = (u32, Role, &[u8])> {
+        let parts = occurrences.iter().filter(|occurrence| record::role_of(occurrence) != Role::Plain);
+        parts.map(|part| (record::position_of(part), record::role_of(part), self.text(record::term_of(part))))
+    }
+
+    fn update_bigrams(&mut self, doc: DocId, occurrences: &[Occurrence]) {
+        let mut parts: Vec<_> = self.parts(occurrences).collect();
+        parts.sort_unstable();
+        let unigrams = parts.into_iter().flat_map(|(_, _, text)| chinese::unigrams(text));
+        let sequence: Vec<_> = unigrams.map(|(_, unigram)| unigram).collect();
+        self.bigram_bytes -= self.bigrams.remove(&doc).map_or(0, |filter| filter.memory());
+        if let Some(filter) = BigramFilter::new(&sequence) {
+            self.bigram_bytes += filter.memory();
+            self.bigrams.insert(doc, filter);
+        }
+    }
+
     /// Returns the sorted unigrams under which a document with these occurrences is listed.
     fn unigrams_of(&self, occurrences: &[Occurrence]) -> Vec<Unigram> {
         let mut unigrams = Vec::new();
-        for occurrence in occurrences.iter().filter(|occurrence| record::role_of(occurrence) == Role::Part) {
-            let text = self.text(record::term_of(occurrence));
+        for (_, _, text) in self.parts(occurrences) {
             if !chinese::is_plain_unigram(text) {
                 unigrams.extend(chinese::unigrams(text).map(|(_, unigram)| unigram));
             }
@@ -235,6 +262,10 @@ impl Dictionary {
 
     /// Lists `doc` under the unigrams of `new` instead of those of `old`. The terms of both must exist.
     pub(super) fn update_unigrams(&mut self, doc: DocId, old: &[Occurrence], new: &[Occurrence]) {
+        if old.iter().chain(new).all(|occurrence| record::role_of(occurrence) == Role::Plain) {
+            return;
+        }
+        self.update_bigrams(doc, new);
         let (old, new) = (self.unigrams_of(old), self.unigrams_of(new));
         for unigram in new.iter().filter(|unigram| old.binary_search(unigram).is_err()) {
             self.unigrams.entry(*unigram).or_insert_with(|| Postings::from_sorted(&[])).insert(doc);

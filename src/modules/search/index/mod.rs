@@ -8,6 +8,7 @@
 //!
 //! Counterpart in C Redis: `indexer.c` and `spec.c` of RediSearch.
 
+mod bigrams;
 pub(super) mod dictionary;
 mod extract;
 pub(super) mod prefetch;

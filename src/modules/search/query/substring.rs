@@ -1,7 +1,7 @@
 //! Finds a [`Substring`] in Chinese documents, regardless of the words that they are segmented into.
 //!
-//! The candidates are the documents that have all unigrams of the substring. A candidate is verified with its record,
-//! whose parts give the unigrams of the text in their order.
+//! The candidates are the documents that have all unigrams of the substring. One that passes the filter of its bigrams is
+//! verified with its record, whose parts give the unigrams of the text in their order.
 //!
 //! Invariants: a substring uses no statistics of words, which the masters of a cluster exchange by their order in a plan.
 //!
@@ -15,8 +15,7 @@ use super::tree::Substring;
 use crate::modules::search::chinese::{self, Unigram};
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::index::dictionary::{Dictionary, Postings};
-use crate::modules::search::index::prefetch::{Prefetching, RecordPart};
-use crate::modules::search::index::record::{self, Record, Role};
+use crate::modules::search::index::record::{Record, Role};
 use crate::modules::search::index::{DocId, FieldContents, Index};
 
 /// The documents that have a unigram as a term, and those that have it inside a term.
@@ -37,8 +36,11 @@ struct SearchedField<'a> {
 }
 
 impl SearchedField<'_> {
-    fn is_candidate(&self, doc: DocId) -> bool {
-        self.postings.iter().all(|postings| postings.iter().flatten().any(|postings| postings.contains(doc)))
+    fn is_candidate(&self, doc: DocId, sequence: &[Unigram]) -> bool {
+        match sequence {
+            [_] => self.postings[0].iter().flatten().any(|postings| postings.contains(doc)),
+            _ => self.dictionary.may_contain(doc, sequence),
+        }
     }
 
     fn candidates(&self, within: Option<&RoaringBitmap>, deadline: &mut Deadline) -> RoaringBitmap {
@@ -145,11 +147,18 @@ impl<'a> SubstringPlan<'a> {
         for field in &self.fields {
             let mut found = field.candidates(within, deadline);
             if self.needs_verification() {
-                let candidates = found - &*docs;
-                found = Prefetching::new(index, candidates.iter(), RecordPart::Terms)
-                    .take_while(|doc| !deadline.charge(1 + index.record(*doc).occurrences(field.number).len() / 8))
-                    .filter(|doc| !self.positions(field, index.record(*doc)).is_empty())
-                    .collect();
+                let candidates = std::mem::take(&mut found) - &*docs;
+                for doc in &candidates {
+                    if deadline.tick() {
+                        break;
+                    } else if field.dictionary.may_contain(doc, &self.automaton.sequence) {
+                        let record = index.record(doc);
+                        deadline.charge(record.occurrences(field.number).len());
+                        if !self.positions(field, record).is_empty() {
+                            found.insert(doc);
+                        }
+                    }
+                }
             }
             *docs |= found;
         }
@@ -157,7 +166,7 @@ impl<'a> SubstringPlan<'a> {
 
     /// Returns the frequency of one occurrence in the matching field with the highest weight, or `None` without a match.
     pub(super) fn frequency(&self, doc: DocId, record: &Record) -> Option<u32> {
-        let fields = self.fields.iter().filter(|field| field.is_candidate(doc));
+        let fields = self.fields.iter().filter(|field| field.is_candidate(doc, &self.automaton.sequence));
         let matching = fields.filter(|field| !self.needs_verification() || !self.positions(field, record).is_empty());
         matching.map(|field| field.frequency_step).max()
     }
@@ -165,7 +174,7 @@ impl<'a> SubstringPlan<'a> {
     /// Returns true if the document matches, and in that case appends the positions of the matching parts to `out`.
     pub(super) fn add_positions(&self, doc: DocId, record: &Record, out: &mut Vec<u32>) -> bool {
         let mut is_match = false;
-        for field in self.fields.iter().filter(|field| field.is_candidate(doc)) {
+        for field in self.fields.iter().filter(|field| field.is_candidate(doc, &self.automaton.sequence)) {
             let positions = self.positions(field, record);
             is_match |= !self.needs_verification() || !positions.is_empty();
             out.extend(positions);
@@ -175,16 +184,12 @@ impl<'a> SubstringPlan<'a> {
 
     /// Returns the positions of the parts that overlap an occurrence of the substring.
     fn positions(&self, field: &SearchedField<'_>, record: &Record) -> Vec<u32> {
-        let mut parts = Vec::new();
-        for occurrence in record.occurrences(field.number) {
-            let role = record::role_of(occurrence);
-            if role != Role::Plain {
-                let text = field.dictionary.text(record::term_of(occurrence));
-                if chinese::unigrams(text).any(|(_, unigram)| self.filter & filter_bit(unigram) != 0) {
-                    parts.push((record::position_of(occurrence), role, text));
-                }
-            }
-        }
+        let is_relevant =
+            |text: &[u8]| chinese::unigrams(text).any(|(_, unigram)| self.filter & filter_bit(unigram) != 0);
+        let parts = field.dictionary.parts(record.occurrences(field.number));
+        // An omitted part leaves a gap in the positions, which ends a match. A stop letter would leave none.
+        let mut parts: Vec<_> =
+            parts.filter(|(_, role, text)| *role == Role::StopLetter || is_relevant(text)).collect();
         parts.sort_unstable();
         let len = self.automaton.sequence.len();
         // `pending` has the position of each unigram since the last match.
