@@ -51,6 +51,11 @@ impl Node {
     pub(crate) fn lacks_shard_queries(&self) -> bool {
         self.data_received.is_some() && !self.lease_header.is_some_and(|header| header.has_shard_queries)
     }
+
+    /// Returns true if the node takes part in queries, but only with the messages of their first revision.
+    pub(crate) fn has_query_revision_1(&self) -> bool {
+        self.lease_header.is_some_and(|header| header.has_shard_queries && !header.has_query_revision_2)
+    }
 }
 
 impl Cluster {
@@ -121,10 +126,20 @@ impl Cluster {
         self.nodes.me().is_master() && !self.may_have_old_data() && !self.awaits_term()
     }
 
-    /// Returns the other masters that take part in queries over the cluster and can be reached.
+    /// Returns the other nodes that take part in queries over the cluster and can be reached.
+    pub(crate) fn query_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|(peer, node)| *peer != MYSELF && is_available(node)).map(|(_, node)| node)
+    }
+
+    /// Returns the masters among the [`Cluster::query_nodes`].
     pub(crate) fn query_peers(&self) -> impl Iterator<Item = &Node> {
-        let others = self.nodes.iter().filter(|(peer, _)| *peer != MYSELF).map(|(_, node)| node);
-        others.filter(|node| node.is_master() && is_available(node))
+        self.query_nodes().filter(|node| node.is_master())
+    }
+
+    /// Returns true if the node `id` has the first revision of queries, and so has a master with slots.
+    pub(crate) fn awaits_query_upgrade(&self, id: NodeId) -> bool {
+        self.nodes.find(id).is_some_and(|peer| self.nodes[peer].has_query_revision_1())
+            && self.nodes.slot_owners().any(|(_, node)| node.has_query_revision_1())
     }
 
     /// Returns the master that puts the changes of search definitions in order: the available one with the lowest slot.

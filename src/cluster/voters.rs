@@ -181,6 +181,7 @@ impl Cluster {
             has_synced: facts.data_age.is_some() && !facts.is_loading && !self.data.is_foreign,
             needs_new_epoch: false,
             has_shard_queries: true,
+            has_query_revision_2: true,
             has_ack_group: self.settings.has_ack_group,
             has_slot_data: self.data.files.has_slot_data,
             history: self.data.history,

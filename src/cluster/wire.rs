@@ -64,6 +64,7 @@ const NEEDS_NEW_EPOCH: u8 = 128;
 const SHARD_QUERIES: u8 = 1;
 const ACK_GROUP: u8 = 2;
 const SLOT_DATA: u8 = 4;
+const QUERY_REVISION_2: u8 = 8;
 /// Valkey's extension types for `cluster-announce-client-*`. Redis 8 uses type 4 for a secret, so these are never sent
 /// to Redis.
 const CLIENT_IPV4: u16 = 4;
@@ -133,6 +134,8 @@ pub struct LeaseHeader {
     pub needs_new_epoch: bool,
     /// The sender takes part in search and time series queries over the cluster.
     pub has_shard_queries: bool,
+    /// The sender also logs in on its query links, and understands the messages that revision 2 of them has added.
+    pub has_query_revision_2: bool,
     /// The sender has `min-replicas-to-ack` set.
     pub has_ack_group: bool,
     /// The sender has not lost the keys of an imported slot in a recent restart. See `moved_slots`.
@@ -177,6 +180,7 @@ impl LeaseHeader {
             has_synced: bits & HAS_SYNCED != 0,
             needs_new_epoch: bits & NEEDS_NEW_EPOCH != 0,
             has_shard_queries: more_bits & SHARD_QUERIES != 0,
+            has_query_revision_2: more_bits & QUERY_REVISION_2 != 0,
             has_ack_group: more_bits & ACK_GROUP != 0,
             has_slot_data: more_bits & SLOT_DATA != 0,
             history,
@@ -204,6 +208,7 @@ impl LeaseHeader {
         put16(out, [checksum(&out[begin..])]);
         out.push(pack_flags(&[
             (self.has_shard_queries, SHARD_QUERIES),
+            (self.has_query_revision_2, QUERY_REVISION_2),
             (self.has_ack_group, ACK_GROUP),
             (self.has_slot_data, SLOT_DATA),
         ]));

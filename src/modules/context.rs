@@ -37,8 +37,8 @@ pub trait Permissions {
     fn may_read(&self, db: DbId, key: &[u8]) -> bool;
     /// Returns true if the caller has this access to every key that begins with `prefix`.
     fn allows_prefix(&self, db: DbId, prefix: &[u8], access: KeyAccess) -> bool;
-    /// Returns true if the caller may run CONFIG SET.
-    fn may_configure(&self) -> bool;
+    /// Returns true if the caller may run the command with this full name.
+    fn may_run(&self, name: &str) -> bool;
 }
 
 /// The permissions of a caller that may do everything.
@@ -53,7 +53,7 @@ impl Permissions for Unrestricted {
         true
     }
 
-    fn may_configure(&self) -> bool {
+    fn may_run(&self, _: &str) -> bool {
         true
     }
 }

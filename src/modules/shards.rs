@@ -13,11 +13,13 @@
 
 use super::context::Context;
 use crate::base::codec::Codec;
+use crate::base::ids::RunId;
 use crate::call::{Args, CmdError, CmdResult};
 use crate::cluster::slots::{Slot, SlotSet};
 use crate::resp::ReplyBuf;
 
 pub(crate) const MALFORMED: CmdError = CmdError::Fixed("ERR another node has sent a malformed message");
+pub(super) const TOO_LARGE: CmdError = CmdError::Fixed("ERR the reply is too large for a query over a cluster");
 /// Makes the handler return while the server collects answers. No client sees this error.
 const WAITING: CmdError = CmdError::Fixed("ERR the command is waiting for other nodes");
 
@@ -33,8 +35,15 @@ pub enum Role<'a> {
 pub trait Topology {
     /// Returns true if this node has every key of `slot`, or of the whole cluster if no slot is given.
     fn has_all_keys(&self, slot: Option<Slot>) -> bool;
-    /// Returns true if another master can be asked.
-    fn has_peers(&self) -> bool;
+    /// Returns true if this node is a replica, or if another master can be asked.
+    fn has_other_master(&self) -> bool;
+    fn own_id(&self) -> RunId;
+    /// Returns the other reachable nodes that know the steps of revision 2.
+    fn revision_2_nodes(&self) -> Vec<RunId>;
+    /// Returns true if all reachable masters know the steps of revision 2.
+    fn has_revision_2(&self) -> bool;
+    /// Returns true if the client's library sends each change of a definition to several nodes.
+    fn client_broadcasts(&self) -> bool;
     /// Fails if the cluster is down, because this node may then have missed changes.
     fn check_state(&self) -> CmdResult;
     /// Fails with the name of a master that has slots and runs a server that cannot be asked.
@@ -50,6 +59,8 @@ pub(crate) enum Audience {
     Leader,
     /// Every master that answers in time.
     AvailableMasters,
+    /// One master or replica.
+    Node(RunId),
 }
 
 /// A step that the server must send.
@@ -59,7 +70,8 @@ pub(crate) struct Question {
     /// The command whose handler answers, and against which the caller's ACL rules are checked.
     pub args: Vec<Vec<u8>>,
     pub step: Vec<u8>,
-    /// The time limit in milliseconds, or 0 for `cluster-node-timeout`.
+    /// The limit for execution in milliseconds, or 0. The command waits `cluster-node-timeout` longer than this, except
+    /// for [`Audience::AvailableMasters`].
     pub timeout_ms: u64,
 }
 
@@ -84,18 +96,26 @@ impl Exchange {
         self.rounds.push(answers);
     }
 
-    fn next_round<T: Codec>(&mut self) -> Option<Result<Vec<T>, CmdError>> {
-        let answers = self.rounds.get(self.position)?;
+    fn next_round(&mut self) -> Option<RoundId> {
+        self.rounds.get(self.position)?;
         self.position += 1;
-        Some(answers.iter().map(|bytes| T::decode(bytes).ok_or(MALFORMED)).collect())
+        Some(RoundId(self.position - 1))
     }
 }
+
+/// Identifies the answers to a step during one run of the handler.
+#[derive(Clone, Copy)]
+pub(super) struct RoundId(usize);
 
 /// A step that this master must answer.
 #[derive(Debug, Default)]
 pub struct ShardCall {
     pub(crate) step: Vec<u8>,
     pub(crate) scope: Scope,
+    /// The coordinator, unless it is this node.
+    pub(crate) sender: Option<RunId>,
+    /// True if no other shard has keys.
+    pub(crate) has_all_keys: bool,
     pub(crate) answer: Vec<u8>,
     /// The keys in [`Scope::migrating`] that the answer covers. The target of the migration skips them.
     pub(crate) covered_keys: Vec<Vec<u8>>,
@@ -122,6 +142,15 @@ impl Scope {
 }
 
 impl Role<'_> {
+    /// Returns true if this is a node of a cluster in which other shards have keys.
+    pub(crate) fn has_other_shards(&self) -> bool {
+        match self {
+            Role::Standalone => false,
+            Role::Coordinator(cluster, _) => !cluster.has_all_keys(None),
+            Role::Shard(shard) => !shard.has_all_keys,
+        }
+    }
+
     /// Returns the keys for which this master answers, or `None` if it does not answer a step.
     pub(crate) fn scope(&self) -> Option<&Scope> {
         if let Role::Shard(shard) = self { Some(&shard.scope) } else { None }
@@ -148,11 +177,41 @@ impl Context<'_> {
         timeout_ms: u64,
         step: impl FnOnce() -> S,
     ) -> Result<Vec<A>, CmdError> {
+        let round = self.ask_encoded(args, audience, timeout_ms, step)?;
+        self.answers(round)
+    }
+
+    pub(super) fn answers<A: Codec>(&mut self, round: RoundId) -> Result<Vec<A>, CmdError> {
+        self.encoded_answers(round).iter().map(|bytes| A::decode(bytes).ok_or(MALFORMED)).collect()
+    }
+
+    pub(super) fn encoded_answers(&mut self, round: RoundId) -> &[Vec<u8>] {
+        &self.exchange().rounds[round.0]
+    }
+
+    /// Like [`Context::ask`], for an audience of one node.
+    pub(super) fn ask_one<S: Codec, A: Codec>(
+        &mut self,
+        args: Args<'_>,
+        audience: Audience,
+        step: impl FnOnce() -> S,
+    ) -> Result<A, CmdError> {
+        self.ask(args, audience, 0, step)?.pop().ok_or(MALFORMED)
+    }
+
+    /// Like [`Context::ask`], but does not decode the answers, which would copy them.
+    pub(super) fn ask_encoded<S: Codec>(
+        &mut self,
+        args: Args<'_>,
+        audience: Audience,
+        timeout_ms: u64,
+        step: impl FnOnce() -> S,
+    ) -> Result<RoundId, CmdError> {
         let exchange = self.exchange();
-        exchange.next_round().unwrap_or_else(|| {
+        exchange.next_round().ok_or_else(|| {
             let args = args.iter().map(<[u8]>::to_vec).collect();
             exchange.question = Some(Question { audience, args, step: step().encode(), timeout_ms });
-            Err(WAITING)
+            WAITING
         })
     }
 
@@ -168,8 +227,8 @@ impl Context<'_> {
         &mut self,
         compute: impl FnOnce(&mut Self) -> Result<T, CmdError>,
     ) -> Result<T, CmdError> {
-        if let Some(values) = self.exchange().next_round() {
-            return values?.pop().ok_or(MALFORMED);
+        if let Some(round) = self.exchange().next_round() {
+            return self.answers(round)?.pop().ok_or(MALFORMED);
         }
         let value = compute(self)?;
         self.depend_on(&value);
@@ -193,8 +252,12 @@ impl Context<'_> {
     }
 
     pub(super) fn answer(&mut self, answer: &impl Codec) -> CmdResult {
+        self.answer_encoded(answer.encode())
+    }
+
+    pub(super) fn answer_encoded(&mut self, answer: Vec<u8>) -> CmdResult {
         if let Role::Shard(shard) = &mut self.env.role {
-            shard.answer = answer.encode();
+            shard.answer = answer;
         }
         Ok(())
     }
@@ -214,7 +277,7 @@ pub(super) fn render(reply: &mut ReplyBuf, write: impl FnOnce(&mut ReplyBuf)) ->
     let start = reply.len();
     write(reply);
     if reply.is_full() {
-        return Err(CmdError::Fixed("ERR the reply is too large for a query over a cluster"));
+        return Err(TOO_LARGE);
     }
     let bytes = reply.split_off(start);
     // The limit applies to the sum of the parts.

@@ -40,6 +40,8 @@ impl State {
 
     /// Handles the [`State::notice`] of another master, or an answer to one. The notice is the handler's step.
     pub(crate) const ON_NOTICE: ContextHandler = super::search::catalog::on_notice;
+    /// The commands that a notice can stand for. Its sender needs the permission to run them on all keys.
+    pub(crate) const NOTICE_COMMANDS: &[&str] = &["ft.create", "ft.dropindex"];
 
     /// Returns the message that a master regularly sends to the other masters, if there is one.
     pub(crate) fn notice(&mut self, has_slots: bool) -> Option<Vec<u8>> {
@@ -48,7 +50,7 @@ impl State {
 
     /// Called before a client empties database 0 of a master with slots.
     pub(crate) fn before_cluster_flush(&mut self, now: Millis, fx: &mut Effects) {
-        self.search.drop_everywhere(now, fx);
+        self.search.mark_flushed(now, fx);
     }
 
     /// Discards what applies only to the cluster to which this node has belonged.

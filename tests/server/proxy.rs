@@ -35,6 +35,9 @@ struct State {
     mode: AtomicU8,
     /// Incremented to close all connections that were accepted in an earlier epoch.
     epoch: AtomicU64,
+    accepted: AtomicU64,
+    /// The connections with a lower number forward nothing.
+    forgotten: AtomicU64,
     stopped: AtomicBool,
 }
 
@@ -73,6 +76,16 @@ impl Proxy {
         }
     }
 
+    /// Returns the number of connections so far.
+    pub fn connections(&self) -> u64 {
+        self.state.accepted.load(Ordering::SeqCst)
+    }
+
+    /// Drops the further traffic of all current connections, as a firewall does. New connections work.
+    pub fn forget(&self) {
+        self.state.forgotten.store(self.connections(), Ordering::SeqCst);
+    }
+
     /// Closes all current connections. New connections are still accepted.
     pub fn cut(&self) {
         self.state.epoch.fetch_add(1, Ordering::SeqCst);
@@ -94,11 +107,12 @@ fn accept(listener: &TcpListener, state: &Arc<State>) {
                 let Ok(upstream) = TcpStream::connect(("127.0.0.1", state.target.load(Ordering::SeqCst))) else {
                     continue;
                 };
+                let number = state.accepted.fetch_add(1, Ordering::SeqCst);
                 for (from, to) in
                     [(downstream.try_clone(), upstream.try_clone()), (upstream.try_clone(), downstream.try_clone())]
                 {
                     let (from, to, state) = (from.unwrap(), to.unwrap(), Arc::clone(state));
-                    thread::spawn(move || forward(from, to, &state, epoch));
+                    thread::spawn(move || forward(from, to, &state, epoch, number));
                 }
             }
             _ => thread::sleep(POLL_INTERVAL),
@@ -106,7 +120,7 @@ fn accept(listener: &TcpListener, state: &Arc<State>) {
     }
 }
 
-fn forward(mut from: TcpStream, mut to: TcpStream, state: &State, epoch: u64) {
+fn forward(mut from: TcpStream, mut to: TcpStream, state: &State, epoch: u64, number: u64) {
     let mut buf = [0; CHUNK_SIZE];
     from.set_read_timeout(Some(POLL_INTERVAL)).unwrap();
     to.set_nodelay(true).unwrap();
@@ -121,6 +135,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream, state: &State, epoch: u64) {
         }
         match from.read(&mut buf[..if slow { SLOW_CHUNK_SIZE } else { CHUNK_SIZE }]) {
             Ok(0) => break,
+            Ok(_) if number < state.forgotten.load(Ordering::SeqCst) => {}
             Ok(n) if to.write_all(&buf[..n]).is_err() => break,
             Ok(_) => {}
             Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) => {}

@@ -15,12 +15,12 @@ use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::cluster::slots::Slot;
 use crate::keyspace::Keyspace;
 use crate::modules::context::Context;
-use crate::modules::shards::{Audience, MALFORMED, Role};
+use crate::modules::shards::{Audience, MALFORMED, Role, RoundId};
 
 /// An index whose documents are on other masters too.
 pub(super) struct SpreadIndex {
-    index: IndexRef,
-    slot: Option<Slot>,
+    pub index: IndexRef,
+    pub slot: Option<Slot>,
 }
 
 /// A step of a command that reads an index.
@@ -125,14 +125,15 @@ impl Context<'_> {
     }
 
     /// Runs a query on all masters.
-    pub(super) fn run_query<A: Codec>(
+    pub(super) fn run_query(
         &mut self,
         query: &PreparedQuery<'_>,
         call: &Call<'_>,
         needs_contents: bool,
-    ) -> Result<Vec<A>, CmdError> {
+    ) -> Result<RoundId, CmdError> {
         let task = || QueryTask { totals: query.totals.clone(), survey: None, needs_contents };
-        self.ask_about(query.index, call.args, query.timeout_ms, task)
+        let step = || Step { index: query.index.index.clone(), task: task().encode() };
+        self.ask_encoded(call.args, Audience::Keys(query.index.slot), query.timeout_ms, step)
     }
 
     /// On a master, restricts `options` to its part, and answers if the task is a survey. Otherwise returns the index, on

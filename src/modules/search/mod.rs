@@ -40,7 +40,7 @@ mod text;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::aggregate::OpenCursors;
-use self::catalog::Versions;
+use self::catalog::{LastFlush, RecentChanges, Versions};
 use self::deadline::Deadline;
 use self::dictionaries::Dictionaries;
 use self::index::Index;
@@ -69,6 +69,8 @@ pub struct Search {
     cursors: OpenCursors,
     dictionaries: Dictionaries,
     versions: Versions,
+    recent_changes: RecentChanges,
+    last_flush: LastFlush,
     /// Dropped indexes that the server has yet to pass to its background thread.
     garbage: Vec<Garbage>,
     /// True if an index may be scanning or there may be garbage.

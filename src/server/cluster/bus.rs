@@ -50,6 +50,8 @@ pub(super) enum SaveMode {
 const MESSAGE_MAX: usize = 1 << 30;
 /// The argument of DEBUG DROP-CLUSTER-PACKET-FILTER that matches every message, as in Valkey.
 const DROP_ALL: i64 = -2;
+/// An accepted link is probed after twice the node timeout without traffic, but not before this many seconds.
+const MIN_KEEPALIVE_S: u64 = 3;
 
 pub(super) fn register_listener(net: &mut Reactor, listener: &mut Listener, index: usize) -> io::Result<mio::Token> {
     net.add(listener, Route::BusListener(index as u32))
@@ -86,6 +88,9 @@ impl Server {
         loop {
             match listener.accept() {
                 Ok(Some(stream)) => {
+                    // The other node replaces a link that is silently lost. Only TCP keepalive closes this end of it.
+                    let idle_s = (self.config.cluster_node_timeout / 500).clamp(MIN_KEEPALIVE_S, u32::MAX.into());
+                    _ = stream.set_client_options(idle_s as u32);
                     let stream = match &self.tls.bus_acceptor {
                         None => stream,
                         Some(acceptor) => match stream.accept_tls(acceptor) {

@@ -83,6 +83,24 @@ impl Diagnostics {
         self.hotkeys.as_ref().is_some_and(|session| session.is_active())
     }
 
+    /// Records this node's work for a command that the cluster node `peer` coordinates.
+    pub fn record_step(
+        &mut self,
+        config: &Config,
+        (name, args): (&'static str, Args<'_>),
+        ticks: u64,
+        peer: impl FnOnce() -> String,
+    ) {
+        let cost = ticks_to_ns(ticks) / 1000;
+        self.record_latency(config, latency::COMMAND, cost);
+        let (least, max_len) = LogKind::Slow.limits(config);
+        if u64::try_from(least).is_ok_and(|least| cost >= least) {
+            let args = slowlog::truncate_args(&redact::redacted_args(name, args));
+            let (unix_s, name) = (wall_us() / 1_000_000, b"cluster-query".to_vec());
+            self.slowlog.push(slowlog::Call { unix_s, cost, args, peer: peer(), name }, max_len);
+        }
+    }
+
     /// Records a latency sample for `event` if `us` reaches `latency-monitor-threshold`.
     pub fn record_latency(&mut self, config: &Config, event: &'static str, us: u64) {
         let threshold = config.latency_monitor_threshold;

@@ -76,6 +76,11 @@ impl Client {
         self.blocked.as_ref().is_some_and(|blocked| blocked.wait_for == WaitFor::Nodes)
     }
 
+    /// Returns true if the client has closed its side of the connection while it waits for other nodes.
+    pub fn has_deferred_eof(&self) -> bool {
+        self.blocked.as_ref().is_some_and(|blocked| blocked.has_deferred_eof)
+    }
+
     /// Returns true if the end of the client's input must wait. A single server would have answered before it noticed.
     pub fn defer_eof(&mut self) -> bool {
         let blocked = self.blocked.as_mut().filter(|blocked| blocked.wait_for == WaitFor::Nodes);

@@ -20,7 +20,7 @@ use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::client::acl::no_permission;
 use crate::server::commands::{debug, module};
-use crate::server::exec::registry::CommandId;
+use crate::server::exec::registry::{CommandId, Handler};
 use crate::server::sentinel::lease::NO_LEASE;
 
 /// The input of the checks that decide whether a command may run.
@@ -75,6 +75,14 @@ impl<'a> CheckContext<'a> {
         self.flags.has(flag)
             && (self.spec.name != "exec" || self.srv.all_queued_have(self.client_index, flag))
             && !self.has_conditions()
+    }
+
+    /// Returns true if this cluster replica has a master run the command, which changes the state of a module and no key.
+    fn is_forwarded(&self) -> bool {
+        matches!(self.srv.registry.entry(self.command_id).run, Handler::Context(_))
+            && self.spec.keys.is_empty()
+            && self.srv.cluster.as_ref().is_some_and(|node| !node.core.nodes().me().is_master())
+            && !self.srv.clients[self.client_index].flags.contains(Flags::MULTI)
     }
 
     /// Returns true for an EXEC with conditions. It reads keys, so the checks treat it as if it had queued a GET.
@@ -337,7 +345,7 @@ fn read_only(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if !v.srv.exec.has_flag(SlowPathFlags::READ_ONLY) {
         return Ok(());
     }
-    if v.has_any(WRITE) { Err(CmdError::ReadOnly) } else { Ok(()) }
+    if v.has_any(WRITE) && !v.is_forwarded() { Err(CmdError::ReadOnly) } else { Ok(()) }
 }
 
 fn leased(v: &CheckContext<'_>) -> Result<(), CmdError> {

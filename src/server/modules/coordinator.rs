@@ -3,13 +3,16 @@
 //! A *round* consists of the requests for one step. Its client stays blocked until the round has ended, and the command
 //! then runs again.
 //!
-//! Invariants: every round ends by its deadline. A round about keys yields either answers for all keys or an error. A
-//! reply to a request of a round that has ended is ignored.
+//! Invariants: every round ends by its deadline. A round about keys yields either answers for all keys or an error. The
+//! remaining requests of a round that has ended are cancelled, and their replies are ignored.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::messages::{Command, Message, Reply, Request};
+use super::admission::Admission;
+use super::logins::Logins;
+use super::messages::{Command, Message, Reply};
 use super::peers::{self, Network, Peers};
+use super::shard::QueuedRequest;
 use crate::call::{ClientRef, CmdError};
 use crate::cluster::NodeId;
 use crate::cluster::coverage::Assignment;
@@ -20,16 +23,21 @@ const RETRY_US: u64 = 5_000;
 /// The most referrals in a row. More mean that nodes refer to each other, until the cluster bus has updated them.
 const MAX_REFERRALS: u32 = 4;
 const SLOTS_UNSETTLED: &[u8] = b"the masters disagree about the owner of a slot";
+/// Admitted queries should end within the node timeout divided by this.
+const LATENCY_DIVISOR: u64 = 8;
+pub(super) const OVERLOADED: CmdError = CmdError::Fixed("TRYAGAIN Too many queries are waiting for the masters");
 
 #[derive(Default)]
 pub struct Coordinator {
     pub(super) peers: Peers,
+    pub(super) logins: Logins,
+    admission: Admission,
     commands: BTreeMap<ClientRef, BlockedCommand>,
     /// The requests without a reply, by id.
     requests: BTreeMap<u64, SentRequest>,
     last_id: u64,
-    /// The requests that this node has sent to itself.
-    pub(super) own_requests: VecDeque<(u64, Box<Request>)>,
+    /// The requests that this node must answer, including its own.
+    pub(super) queue: VecDeque<QueuedRequest>,
     /// The clients whose round has ended.
     pub(super) ready: VecDeque<ClientRef>,
     /// The node that has last been sent a periodic notice, and when the next notice is due.
@@ -41,9 +49,13 @@ pub struct Coordinator {
 #[derive(Default)]
 pub(super) struct BlockedCommand {
     pub exchange: Exchange,
-    pub deadline_us: Option<u64>,
-    /// True if each step has a time limit of its own, and false if all steps share one.
-    pub limits_each_step: bool,
+    /// A write does not wait for admission, and each of its steps has a time limit of its own.
+    pub is_write: bool,
+    /// The `Question::timeout_ms` of the current step, in microseconds.
+    pub timeout_us: u64,
+    deadline_us: Option<u64>,
+    /// When to stop repeating a step for nodes that are not ready.
+    retry_end_us: Option<u64>,
     phase: Phase,
 }
 
@@ -51,6 +63,8 @@ pub(super) struct BlockedCommand {
 enum Phase {
     #[default]
     Runnable,
+    /// The command waits for admission.
+    Queued,
     Waiting(Box<Round>),
     /// A node was not ready for this reason. The handler runs again at this time.
     Pausing(Vec<u8>, u64),
@@ -83,50 +97,79 @@ pub(super) enum Progress {
 impl Coordinator {
     #[inline]
     pub fn has_work(&self) -> bool {
-        !self.own_requests.is_empty() || !self.ready.is_empty()
+        !self.queue.is_empty() || !self.ready.is_empty() || self.admission.can_admit()
     }
 
-    /// Forgets the commands of the clients for which `is_blocked` returns false.
-    pub(super) fn retain(&mut self, mut is_blocked: impl FnMut(ClientRef) -> bool) {
-        self.commands.retain(|client, _| is_blocked(*client));
-        self.requests.retain(|_, request| self.commands.contains_key(&request.client));
+    /// Returns the clients whose commands have not been finished.
+    pub(super) fn clients(&self) -> impl Iterator<Item = ClientRef> {
+        self.commands.keys().copied()
     }
 
-    /// Forgets a client's command. CLIENT UNBLOCK may have ended it.
-    pub(super) fn remove(&mut self, client: ClientRef) -> Option<BlockedCommand> {
+    /// Forgets a client's command, which has ended.
+    pub(super) fn finish(&mut self, network: &mut Network<'_>, client: ClientRef) {
+        self.remove(network, client);
+        self.admission.leave(client, network.now_us, network.node_timeout_us() / LATENCY_DIVISOR);
+    }
+
+    /// Takes a client's command out, and cancels its open requests.
+    fn remove(&mut self, network: &mut Network<'_>, client: ClientRef) -> Option<BlockedCommand> {
         let command = self.commands.remove(&client)?;
-        if let Phase::Waiting(round) = &command.phase {
-            round.open.iter().for_each(|id| _ = self.requests.remove(id));
+        let Phase::Waiting(round) = &command.phase else { return Some(command) };
+        for &id in &round.open {
+            let Some(SentRequest { to, .. }) = self.requests.remove(&id) else { continue };
+            if to == network.cluster.nodes().me().id {
+                self.queue.retain(|queued| (queued.link, queued.id) != (None, id));
+            } else if peers::find(network.cluster, to).is_some_and(|node| !node.has_query_revision_1()) {
+                _ = self.peers.send(network, to, &Message::Cancel(id));
+            }
         }
         Some(command)
     }
 
-    /// Returns how a client's command continues. Unless it must wait, the coordinator forgets it.
-    pub(super) fn progress(&mut self, network: &Network<'_>, client: ClientRef) -> Progress {
+    /// Makes as many waiting commands ready as there is room for. See [`Admission::admit_next`].
+    pub(super) fn admit(&mut self, now_us: u64, mut has_closed: impl FnMut(ClientRef) -> bool) {
+        while let Some(client) = self.admission.admit_next(now_us, &mut has_closed) {
+            if let Some(command) = self.commands.get_mut(&client) {
+                // With only the rest of its time, a command would often fail after the masters have worked on it.
+                command.deadline_us = None;
+                command.phase = Phase::Runnable;
+                self.ready.push_back(client);
+            }
+        }
+    }
+
+    /// Returns how a client's command continues. Unless it must wait, the caller must then call `ask` or `finish`.
+    pub(super) fn progress(&mut self, network: &mut Network<'_>, client: ClientRef) -> Progress {
         let Some(command) = self.commands.get(&client) else { return Progress::Run(BlockedCommand::default()) };
         let deadline_us = command.deadline_us.unwrap_or(0);
         let is_late = network.now_us >= deadline_us;
         let error = match &command.phase {
-            Phase::Waiting(_) if !is_late => return Progress::Wait(deadline_us),
+            Phase::Queued | Phase::Waiting(_) if !is_late => return Progress::Wait(deadline_us),
+            Phase::Queued => Some(OVERLOADED),
             Phase::Waiting(round) if !round.is_optional => {
                 let silent = round.open.first().and_then(|id| self.requests.get(id));
                 let node = silent.map(|request| peers::describe(network.cluster, request.to)).unwrap_or_default();
                 Some(CmdError::text(format!("Timeout limit was reached: the node {node} has not answered")))
             }
-            Phase::Pausing(reason, _) if is_late => Some(CmdError::text([b"TRYAGAIN ", &reason[..]].concat())),
+            Phase::Pausing(reason, _)
+                if is_late || command.retry_end_us.is_some_and(|end_us| network.now_us >= end_us) =>
+            {
+                Some(CmdError::text([b"TRYAGAIN ", &reason[..]].concat()))
+            }
             Phase::Pausing(_, until_us) if network.now_us < *until_us => return Progress::Wait(*until_us),
             Phase::Failed(error) => Some(error.clone()),
             _ => None,
         };
-        let mut command = self.remove(client).unwrap_or_default();
+        let mut command = self.remove(network, client).unwrap_or_default();
         if let Phase::Waiting(round) = std::mem::take(&mut command.phase) {
             command.exchange.record(round.answers);
+            command.deadline_us = None;
         }
         command.exchange.rewind();
         error.map_or_else(|| Progress::Run(command), Progress::Fail)
     }
 
-    /// Starts a round.
+    /// Starts a round, or makes the command wait for admission. Returns the deadline.
     pub(super) fn ask(
         &mut self,
         network: &mut Network<'_>,
@@ -134,7 +177,14 @@ impl Coordinator {
         mut blocked: BlockedCommand,
         audience: Audience,
         command: Command,
-    ) -> Result<(), CmdError> {
+    ) -> Result<u64, CmdError> {
+        let is_optional = audience == Audience::AvailableMasters;
+        let limit_us = blocked.timeout_us.saturating_add(if is_optional { 0 } else { network.node_timeout_us() });
+        let deadline_us = *blocked.deadline_us.get_or_insert(network.now_us.saturating_add(limit_us));
+        if !blocked.is_write && !self.admission.enter(client, network.now_us) {
+            self.commands.insert(client, BlockedCommand { phase: Phase::Queued, ..blocked });
+            return Ok(deadline_us);
+        }
         let cluster = network.cluster;
         let receivers: Vec<(NodeId, Option<Assignment>)> = match audience {
             Audience::Keys(slot) => {
@@ -142,22 +192,22 @@ impl Coordinator {
                 assigned.into_iter().map(|(id, assignment)| (id, Some(assignment))).collect()
             }
             Audience::Leader => vec![(cluster.query_leader(), None)],
+            Audience::Node(id) => vec![(id, None)],
             Audience::AvailableMasters => {
-                cluster.query_peers().chain([cluster.nodes().me()]).map(|node| (node.id, None)).collect()
+                let members = cluster.query_peers().filter(|node| self.logins.is_member(network, node));
+                members.chain([cluster.nodes().me()]).map(|node| (node.id, None)).collect()
             }
         };
-        let is_optional = audience == Audience::AvailableMasters;
         blocked.phase = Phase::Waiting(Box::new(Round { command, is_optional, open: Vec::new(), answers: Vec::new() }));
         self.commands.insert(client, blocked);
         for (to, assignment) in receivers {
             if let Err(error) = self.send(network, SentRequest { client, to, referrals: 0 }, assignment)
                 && !is_optional
             {
-                self.remove(client);
                 return Err(error);
             }
         }
-        Ok(())
+        Ok(deadline_us)
     }
 
     fn round(&mut self, client: ClientRef) -> Option<&mut Round> {
@@ -173,12 +223,10 @@ impl Coordinator {
     ) -> Result<(), CmdError> {
         let Some(command) = self.round(sent.client).map(|round| round.command.clone()) else { return Ok(()) };
         self.last_id += 1;
-        let (id, sender, receiver) = (self.last_id, network.cluster.nodes().me().id, sent.to);
-        let user = network.users.by_name(&command.user);
-        let proofs = user.map(|user| user.password_proofs(receiver.as_bytes())).unwrap_or_default();
-        let request = Box::new(Request { sender, receiver, command, proofs, assignment });
-        if receiver == sender {
-            self.own_requests.push_back((id, request));
+        let (id, receiver) = (self.last_id, sent.to);
+        let request = network.request(receiver, command, assignment);
+        if receiver == request.sender {
+            self.queue.push_back(QueuedRequest { link: None, id, request, since_us: network.now_us });
         } else {
             self.peers.send(network, receiver, &Message::Request(id, request))?;
         }
@@ -199,33 +247,37 @@ impl Coordinator {
         let retry_us = network.now_us + RETRY_US;
         match reply {
             Reply::Done { referrals, .. } if depth == MAX_REFERRALS && !referrals.is_empty() => {
-                return self.end_round(client, Phase::Pausing(SLOTS_UNSETTLED.to_vec(), retry_us));
+                return self.end_round(network, client, Phase::Pausing(SLOTS_UNSETTLED.to_vec(), retry_us));
             }
             Reply::Done { answer, referrals } => {
                 round.answers.extend(answer);
                 for (to, assignment) in referrals {
                     let sent = SentRequest { client, to, referrals: depth + 1 };
                     if let Err(error) = self.send(network, sent, Some(assignment)) {
-                        return self.end_round(client, Phase::Failed(error));
+                        return self.end_round(network, client, Phase::Failed(error));
                     }
                 }
             }
             _ if round.is_optional => {}
-            Reply::NotReady(reason) => return self.end_round(client, Phase::Pausing(reason, retry_us)),
-            Reply::Failed(error) => return self.end_round(client, Phase::Failed(CmdError::Text(error))),
+            Reply::NotReady(reason) => return self.end_round(network, client, Phase::Pausing(reason, retry_us)),
+            Reply::Failed(error) => return self.end_round(network, client, Phase::Failed(CmdError::Text(error))),
         }
         if let Some(command) = self.commands.get_mut(&client)
             && let Phase::Waiting(round) = &mut command.phase
             && round.open.is_empty()
         {
             command.exchange.record(std::mem::take(&mut round.answers));
-            command.deadline_us.take_if(|_| command.limits_each_step);
-            self.end_round(client, Phase::Runnable);
+            command.deadline_us.take_if(|_| command.is_write);
+            self.end_round(network, client, Phase::Runnable);
         }
     }
 
-    fn end_round(&mut self, client: ClientRef, phase: Phase) {
-        if let Some(command) = self.remove(client) {
+    fn end_round(&mut self, network: &mut Network<'_>, client: ClientRef, phase: Phase) {
+        if let Some(mut command) = self.remove(network, client) {
+            // Each repetition is work for the other masters, so the limit for execution applies.
+            if matches!(phase, Phase::Pausing(..)) && command.timeout_us > 0 {
+                command.retry_end_us.get_or_insert(network.now_us.saturating_add(command.timeout_us));
+            }
             self.commands.insert(client, BlockedCommand { phase, ..command });
             self.ready.push_back(client);
         }

@@ -1,9 +1,11 @@
 //! Handles the messages of other nodes' modules, and the work that follows from them.
 //!
 //! Invariants: everything here runs between execution units, so no answer shows part of a transaction or script.
+//! Requests are answered in time slices, between which the node serves the cluster bus and its clients.
 
-use super::messages::{Message, Reply};
-use super::shard::{self, Sender};
+use super::coordinator::OVERLOADED;
+use super::messages::{Message, PING_ID, Reply};
+use super::shard::{self, QueuedRequest};
 use super::{coordination, run_internally};
 use crate::call::{Args, DbId, Effects};
 use crate::cluster::NodeId;
@@ -12,56 +14,88 @@ use crate::modules::state::State;
 use crate::resp::{Argv, ReplyBuf};
 use crate::server::Server;
 use crate::server::runtime::links::{Event, LinkId};
+use crate::sys::clock::monotonic_ns;
 
 /// The time between two periodic notices. Each goes to the next master in turn.
 const NOTICE_INTERVAL_US: u64 = 250_000;
+/// The length of a time slice. It ends with the step that exceeds this time.
+const SLICE_NS: u64 = 1_000_000;
+/// The most requests in the queue. Coordinators of the first revision do not limit their requests.
+const MAX_QUEUED: usize = 16_384;
 
 pub(in crate::server) fn on_link_event(srv: &mut Server, link: LinkId, event: Event) {
-    let is_open = matches!(event, Event::Up | Event::Input(_)) && read_messages(srv, link);
-    if !is_open {
-        srv.replication.group.drop_answers_to(link);
+    let peer = srv.coordinator.peers.on_event(link);
+    if matches!(event, Event::Up | Event::Input(_)) && read_messages(srv, link, peer) {
+        return;
     }
-    if let Some((coordinator, mut network)) = coordination(srv).filter(|_| !is_open)
-        && let Some(node) = coordinator.peers.node_of(link)
-    {
+    srv.replication.group.drop_answers_to(link);
+    let Some((coordinator, mut network)) = coordination(srv) else { return };
+    coordinator.logins.remove(link);
+    coordinator.queue.retain(|queued| queued.link != Some(link));
+    if let Some(node) = peer {
         coordinator.peers.remove(node);
         coordinator.on_link_lost(&mut network, node);
     }
 }
 
-/// Handles the complete messages that a link has received. Returns false if it has closed the link.
-fn read_messages(srv: &mut Server, link: LinkId) -> bool {
+fn reply_frame(id: u64, reply: Reply) -> Vec<u8> {
+    let too_large = || Message::Reply(id, Reply::Failed(b"ERR the answer of a master is too large".to_vec()));
+    Message::Reply(id, reply).to_frame().or_else(|| too_large().to_frame()).unwrap_or_default()
+}
+
+/// Handles the complete messages that a link has received. `peer` is the node to which this node has opened it. Returns
+/// false if it has closed the link.
+fn read_messages(srv: &mut Server, link: LinkId, peer: Option<NodeId>) -> bool {
     loop {
-        let message = match Message::from_frame(srv.links.input(link)) {
+        let message = match Message::frame_len(srv.links.input(link)) {
             Ok(None) => return true,
-            Ok(Some((message, len))) => {
-                srv.links.take(link, len);
-                message
+            // Any host can open a link, and must not make this node reserve memory by announcing a length.
+            Ok(Some(len)) if peer.is_none() && srv.links.input(link).len() < len => return true,
+            Ok(Some(len)) => {
+                let Some(frame) = srv.links.take_message(link, len) else { return true };
+                Message::from_frame(frame)
             }
-            Err(_) => {
-                log::warn!("Invalid search or time series message from another node. Closing the connection.");
-                srv.links.close(&mut srv.net, link);
-                return false;
-            }
+            Err(_) => None,
         };
+        let Some(message) = message else {
+            log::warn!("Invalid search or time series message from another node. Closing the connection.");
+            srv.links.close(&mut srv.net, link);
+            return false;
+        };
+        let Some((coordinator, mut network)) = coordination(srv) else { return true };
         match message {
             Message::Request(id, request) => {
-                let is_loopback = srv.links.ends(link).is_some_and(|(remote, _)| remote.is_loopback());
-                let sender = if is_loopback { Sender::Loopback } else { Sender::OtherHost };
-                let reply = shard::serve(srv, *request, sender).unwrap_or_else(Reply::from);
-                let too_large =
-                    || Message::Reply(id, Reply::Failed(b"ERR the answer of a master is too large".to_vec()));
-                let frame = Message::Reply(id, reply).to_frame().or_else(|| too_large().to_frame());
-                srv.replication.send_answer(&mut srv.links, link, frame.unwrap_or_default(), srv.clock.steady());
+                coordinator.logins.record(&network, link, &request);
+                if id == PING_ID {
+                    let pong = Reply::Done { answer: None, referrals: Vec::new() };
+                    network.links.send_batched(link, &reply_frame(id, pong));
+                } else if let Err(error) = coordinator.logins.authenticate(&network, Some(link), &request) {
+                    network.links.send(link, &reply_frame(id, error.into()));
+                } else if coordinator.queue.len() >= MAX_QUEUED {
+                    network.links.send(link, &reply_frame(id, OVERLOADED.into()));
+                } else {
+                    coordinator.queue.push_back(QueuedRequest {
+                        link: Some(link),
+                        id,
+                        request,
+                        since_us: network.now_us,
+                    });
+                }
             }
+            Message::Cancel(id) => coordinator.queue.retain(|queued| (queued.link, queued.id) != (Some(link), id)),
             Message::Reply(id, reply) => {
-                if let Some((coordinator, mut network)) = coordination(srv)
-                    && coordinator.peers.node_of(link).is_some_and(|node| coordinator.awaits(id, node))
-                {
+                if peer.is_some_and(|node| coordinator.awaits(id, node)) {
                     coordinator.on_reply(&mut network, id, reply);
                 }
             }
-            Message::Notice(sender, bytes) => on_notice(srv, sender, bytes),
+            Message::Notice(sender, bytes) => {
+                if coordinator.logins.accepts_notice(&network, link, sender) {
+                    on_notice(srv, sender, bytes);
+                } else {
+                    // The sender logs in on a master without slots only after that master has logged in there.
+                    _ = coordinator.peers.link_to(&mut network, sender);
+                }
+            }
         }
     }
 }
@@ -82,24 +116,38 @@ fn on_notice(srv: &mut Server, sender: NodeId, bytes: Vec<u8>) {
     }
 }
 
-/// Answers the requests that this node has sent to itself, and continues the commands whose round has ended.
+/// Answers queued requests for one time slice, and continues the commands whose round has ended for another.
 #[cold]
 pub(in crate::server) fn continue_commands(srv: &mut Server) {
-    for (id, request) in std::mem::take(&mut srv.coordinator.own_requests) {
-        if srv.coordinator.awaits(id, request.receiver) {
-            let reply = shard::serve(srv, *request, Sender::ThisNode).unwrap_or_else(Reply::from);
-            let Some((coordinator, mut network)) = coordination(srv) else { return };
+    let end_ns = monotonic_ns() + SLICE_NS;
+    while let Some(queued) = srv.coordinator.queue.pop_front() {
+        let QueuedRequest { link, id, .. } = queued;
+        let reply = shard::serve(srv, queued).unwrap_or_else(Reply::from);
+        if let Some(link) = link {
+            srv.replication.send_answer(&mut srv.links, link, reply_frame(id, reply), srv.clock.steady());
+        } else if let Some((coordinator, mut network)) = coordination(srv) {
             coordinator.on_reply(&mut network, id, reply);
         }
+        if monotonic_ns() >= end_ns {
+            break;
+        }
     }
-    for client in std::mem::take(&mut srv.coordinator.ready) {
+    let has_closed = |client| srv.clients.find(client).is_none_or(|client| client.has_deferred_eof());
+    srv.coordinator.admit(srv.clock.mono_us(), has_closed);
+    let end_ns = monotonic_ns() + SLICE_NS;
+    while let Some(client) = srv.coordinator.ready.pop_front() {
         if srv.clients.find(client).is_some_and(|client| client.waits_for_nodes()) {
             srv.rerun_blocked(client, b"");
+        } else if let Some((coordinator, mut network)) = coordination(srv) {
+            coordinator.finish(&mut network, client);
+        }
+        if monotonic_ns() >= end_ns {
+            break;
         }
     }
 }
 
-/// Forgets what is no longer needed, and sends the periodic notice if it is due.
+/// Forgets what is no longer needed, checks the links, and sends the periodic notice if it is due.
 pub(super) fn cron(srv: &mut Server) {
     let Some(nodes) = srv.cluster.as_ref().map(|node| node.core.nodes()).filter(|_| srv.between_units().is_some())
     else {
@@ -107,7 +155,8 @@ pub(super) fn cron(srv: &mut Server) {
     };
     let (me, is_master, has_slots) = (nodes.me().id, nodes.me().is_master(), nodes.me().owns_slots());
     let is_new = nodes.len() == 1 && !has_slots;
-    srv.coordinator.retain(|client| srv.clients.find(client).is_some_and(|client| client.waits_for_nodes()));
+    let mut abandoned: Vec<_> = srv.coordinator.clients().collect();
+    abandoned.retain(|client| !srv.clients.find(*client).is_some_and(|client| client.waits_for_nodes()));
     if is_new && !srv.pause.freezes_dataset() {
         let mut fx = Effects { mask: srv.exec.effect_mask, ..Effects::default() };
         srv.subscribers.modules.leave_cluster(&mut fx);
@@ -115,8 +164,18 @@ pub(super) fn cron(srv: &mut Server) {
     }
     let is_due = is_master && srv.clock.mono_us() >= srv.coordinator.next_notice_us;
     let notice = is_due.then(|| srv.subscribers.modules.notice(has_slots)).flatten();
+    let expects_queries = srv.subscribers.modules.needs_changes();
     let Some((coordinator, mut network)) = coordination(srv) else { return };
-    for node in coordinator.peers.close_failing(&mut network) {
+    for client in abandoned {
+        coordinator.finish(&mut network, client);
+    }
+    if expects_queries {
+        // A link that is opened during a change of the password could not log in.
+        for node in network.cluster.query_peers() {
+            _ = coordinator.peers.link_to(&mut network, node.id);
+        }
+    }
+    for node in coordinator.peers.check_links(&mut network, &coordinator.logins) {
         coordinator.on_link_lost(&mut network, node);
     }
     let Some(notice) = notice else { return };

@@ -14,6 +14,8 @@ use crate::modules::shards::MALFORMED;
 pub(in crate::server) const SIGNATURE: &[u8; 4] = b"RSq1";
 /// The largest message, as on the cluster bus.
 pub(super) const MAX_LEN: usize = 1 << 30;
+/// The id of a request without a command, which only logs its user in. Every release replies to it, so it is also the ping.
+pub(super) const PING_ID: u64 = 0;
 
 #[derive(Debug)]
 pub(super) enum Message {
@@ -22,8 +24,10 @@ pub(super) enum Message {
     Reply(u64, Reply),
     /// A message from this node's modules to those of the receiver, outside any command.
     Notice(NodeId, Vec<u8>),
+    /// The request with this id no longer needs a reply. Since revision 2.
+    Cancel(u64),
 }
-codec!(enum Message { 0 => Request(id, request), 1 => Reply(id, reply), 2 => Notice(sender, bytes) });
+codec!(enum Message { 0 => Request(id, request), 1 => Reply(id, reply), 2 => Notice(sender, bytes), 3 => Cancel(id) });
 
 /// Asks a master to answer one step of a client's command.
 #[derive(Debug)]
@@ -40,7 +44,7 @@ pub(super) struct Request {
 codec!(struct Request { sender, receiver, command, proofs, assignment });
 
 /// The part of a request that is the same for all receivers.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Command {
     pub user: Vec<u8>,
     pub db: u32,
@@ -77,14 +81,28 @@ impl Message {
         (body.len() <= MAX_LEN).then_some(frame)
     }
 
-    /// Returns the first message of `input` and the bytes that it takes, or `None` if it is incomplete.
-    pub(super) fn from_frame(mut input: &[u8]) -> Result<Option<(Message, usize)>, CmdError> {
-        let Some(len) = u32::take(&mut input).map(|len| len as usize) else { return Ok(None) };
-        if len > MAX_LEN {
-            return Err(MALFORMED);
+    /// Returns the length of the first frame of `input`, or `None` if that is not known yet.
+    pub(super) fn frame_len(mut input: &[u8]) -> Result<Option<usize>, CmdError> {
+        match u32::take(&mut input).map(|len| len as usize) {
+            Some(len) if len > MAX_LEN => Err(MALFORMED),
+            len => Ok(len.map(|len| size_of::<u32>() + len)),
         }
-        let Some(body) = input.get(..len) else { return Ok(None) };
-        Ok(Some((Message::decode(body).ok_or(MALFORMED)?, size_of::<u32>() + len)))
+    }
+
+    /// Decodes a frame. An answer, which can be large, takes over its memory.
+    pub(super) fn from_frame(mut frame: Vec<u8>) -> Option<Message> {
+        const REPLY: u8 = 1;
+        const DONE: u8 = 0;
+        let body = frame.get(size_of::<u32>()..)?;
+        let mut rest = body;
+        let Some(((REPLY, id), (DONE, Some(len)))) = <((u8, u64), (u8, Option<usize>))>::take(&mut rest) else {
+            return Message::decode(body);
+        };
+        let referrals = Vec::decode(rest.get(len..)?)?;
+        let start = frame.len() - rest.len();
+        frame.drain(..start);
+        frame.truncate(len);
+        Some(Message::Reply(id, Reply::Done { answer: Some(frame), referrals }))
     }
 }
 

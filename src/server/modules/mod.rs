@@ -2,8 +2,8 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `coordinator` | the commands of this node that wait for other cluster nodes |
-//! | `shard` | answering such a command |
+//! | `coordinator`, `admission` | the commands of this node that wait for other cluster nodes |
+//! | `shard`, `logins` | answering such a command, and authenticating its node |
 //! | `messages`, `peers`, `links` | the messages between nodes, and sending and receiving them |
 //!
 //! Invariants: no file of the server names an individual module. Background work runs in slices, one per event loop
@@ -11,8 +11,10 @@
 //!
 //! Counterpart in C Redis: the module API, as far as RediSearch and RedisTimeSeries use it.
 
+mod admission;
 mod coordinator;
 mod links;
+mod logins;
 mod messages;
 mod peers;
 mod shard;
@@ -26,7 +28,7 @@ use self::peers::Network;
 use crate::acl::selector::Access;
 use crate::acl::{Commands, Request, User, UserId};
 use crate::call::{Args, BlockOn, Call, Caller, CmdError, CmdResult, DbId, Effects, Garbage, Origin, WaitFor};
-use crate::cluster::{Cluster, Slot};
+use crate::cluster::{Cluster, NodeId, Slot};
 use crate::command::spec::WRITE;
 use crate::keyspace::Keyspace;
 use crate::modules::context::{Context, ContextHandler, Environment, KeyAccess, Permissions};
@@ -35,10 +37,11 @@ use crate::modules::state::LoadedState;
 use crate::resp::{Proto, ReplyBuf};
 use crate::server::Server;
 use crate::server::client::acl::AclState;
+use crate::server::exec::registry::CommandId;
 use crate::server::keys::changes::ChangeSubscribers;
 use crate::server::keys::evict;
 use crate::sys::bio::{Bio, Job};
-use crate::sys::clock::monotonic_ns;
+use crate::sys::clock::{monotonic_ns, ticks};
 use crate::sys::preload;
 
 const CLUSTER_IS_DOWN: CmdError = CmdError::Fixed("CLUSTERDOWN The cluster is down");
@@ -69,9 +72,9 @@ impl Permissions for CallerPermissions<'_> {
         self.allow(|user| user.allows_prefix(db, prefix, Access { read: true, write: access == KeyAccess::Delete }))
     }
 
-    fn may_configure(&self) -> bool {
+    fn may_run(&self, name: &str) -> bool {
         let CallerPermissions::Of(_, commands) = self else { return true };
-        let Some(command) = commands.find(b"config|set") else { return false };
+        let Some(command) = commands.find(name.as_bytes()) else { return false };
         let request = Request { command, first_arg: None, databases: vec![], keys: vec![], channels: vec![] };
         self.allow(|user| user.check(commands, &request).is_ok())
     }
@@ -86,21 +89,46 @@ impl AclState {
     }
 }
 
-impl Topology for Cluster {
+/// The cluster as one client's command sees it.
+struct ClusterView<'a> {
+    cluster: &'a Cluster,
+    /// False for a replica that has not synchronized with its master since it started.
+    has_data: bool,
+    /// The client's `lib-name`.
+    library: &'a [u8],
+}
+
+impl Topology for ClusterView<'_> {
     fn has_all_keys(&self, slot: Option<Slot>) -> bool {
-        Cluster::has_all_keys(self, slot)
+        self.has_data && self.cluster.has_all_keys(slot)
     }
 
-    fn has_peers(&self) -> bool {
-        self.query_peers().next().is_some()
+    fn has_other_master(&self) -> bool {
+        !self.cluster.nodes().me().is_master() || self.cluster.query_peers().next().is_some()
+    }
+
+    fn own_id(&self) -> NodeId {
+        self.cluster.nodes().me().id
+    }
+
+    fn revision_2_nodes(&self) -> Vec<NodeId> {
+        self.cluster.query_nodes().filter(|node| !node.has_query_revision_1()).map(|node| node.id).collect()
+    }
+
+    fn has_revision_2(&self) -> bool {
+        !self.cluster.query_peers().any(|node| node.has_query_revision_1())
+    }
+
+    fn client_broadcasts(&self) -> bool {
+        self.library.starts_with(b"jedis") && self.cluster.nodes().len() > 1
     }
 
     fn check_state(&self) -> CmdResult {
-        if self.state().is_ok { Ok(()) } else { Err(CLUSTER_IS_DOWN) }
+        if self.cluster.state().is_ok { Ok(()) } else { Err(CLUSTER_IS_DOWN) }
     }
 
     fn check_masters(&self) -> CmdResult {
-        let mut others = self.nodes().slot_owners().filter(|(_, node)| node.id != self.nodes().me().id);
+        let mut others = self.cluster.nodes().slot_owners().filter(|(_, node)| node.id != self.own_id());
         others.find(|(_, node)| node.lacks_shard_queries()).map_or(Ok(()), |(_, node)| Err(peers::unsupported(node)))
     }
 }
@@ -124,7 +152,7 @@ impl ChangeSubscribers {
 fn coordination(srv: &mut Server) -> Option<(&mut Coordinator, Network<'_>)> {
     let Server { cluster, acl, links, net, config, tls, clock, coordinator, .. } = srv;
     let cluster = &cluster.as_ref()?.core;
-    Some((coordinator, Network { cluster, users: &acl.users, links, net, config, tls, now_us: clock.mono_us() }))
+    Some((coordinator, Network { cluster, acl, links, net, config, tls, now_us: clock.mono_us() }))
 }
 
 /// Runs a command that needs the state. In a cluster, this may block the client until other nodes have answered.
@@ -135,44 +163,63 @@ pub fn run(srv: &mut Server, handler: ContextHandler, call: &mut Call<'_>) -> Cm
         call.block_on(BlockOn { retry_at, ..BlockOn::new(WaitFor::Nodes, [].into_iter(), None) });
         Ok(())
     };
-    let mut blocked = match coordination(srv).filter(|_| call.woken_by.is_some()) {
-        Some((coordinator, network)) => match coordinator.progress(&network, client) {
-            Progress::Run(blocked) => blocked,
+    let mut blocked = BlockedCommand::default();
+    if let Some((coordinator, mut network)) = coordination(srv) {
+        if call.woken_by.is_none() {
+            // CLIENT UNBLOCK may have ended the client's previous command.
+            coordinator.finish(&mut network, client);
+        }
+        match coordinator.progress(&mut network, client) {
+            Progress::Run(continued) => blocked = continued,
             Progress::Wait(until_us) => return wait_until(until_us, call),
-            Progress::Fail(error) => return Err(error),
-        },
-        None => BlockedCommand::default(),
-    };
+            Progress::Fail(error) => {
+                coordinator.finish(&mut network, client);
+                return Err(error);
+            }
+        }
+    }
 
-    let user = srv.clients.get(client.index).filter(|_| !call.caller.must_obey()).and_then(|client| client.user);
-    let role =
-        srv.cluster.as_ref().map_or(Role::Standalone, |node| Role::Coordinator(&node.core, &mut blocked.exchange));
+    let caller = srv.clients.get(client.index).filter(|_| !call.caller.must_obey());
+    let user = caller.and_then(|client| client.user);
+    let view = srv.cluster.as_ref().map(|node| ClusterView {
+        cluster: &node.core,
+        has_data: node.core.nodes().me().is_master()
+            || srv.cluster_facts().data_age.is_some() && !node.core.data_state().is_foreign,
+        library: caller.and_then(|client| client.names.as_ref()).map_or(&[], |names| &names.lib_name),
+    });
+    let role = view.as_ref().map_or(Role::Standalone, |view| Role::Coordinator(view, &mut blocked.exchange));
     let env =
         Environment { clock: monotonic_ns, permissions: &srv.acl.permissions_of(user), config: &mut srv.config, role };
     let start = call.reply.len();
-    let result = srv.subscribers.run_handler(&mut srv.ks, handler, env, call);
-    let Some(Question { audience, args, step, timeout_ms }) = blocked.exchange.question.take() else { return result };
-    call.reply.truncate(start);
-
-    let timeout_ms = if timeout_ms == 0 { srv.config.cluster_node_timeout } else { timeout_ms };
-    let deadline_us = *blocked.deadline_us.get_or_insert(now_us.saturating_add(timeout_ms.saturating_mul(1000)));
-    blocked.limits_each_step =
-        srv.registry.lookup(call.args).is_ok_and(|id| srv.registry.entry(id).spec.flags.has(WRITE));
-    let user = user.and_then(|id| srv.acl.users.get(id)).filter(|_| call.caller.origin == Origin::Client);
-    let user = user.ok_or(CANNOT_WAIT)?.name.to_vec();
-    let command = Command { user, db: call.db().0, is_resp3: call.reply.proto == Proto::Resp3, args, step };
-    let (coordinator, mut network) = coordination(srv).ok_or(CANNOT_WAIT)?;
-    coordinator.remove(client);
-    coordinator.ask(&mut network, client, blocked, audience, command)?;
-    wait_until(deadline_us, call)
+    let mut result = srv.subscribers.run_handler(&mut srv.ks, handler, env, call);
+    if let Some(Question { audience, args, step, timeout_ms }) = blocked.exchange.question.take() {
+        call.reply.truncate(start);
+        blocked.timeout_us = timeout_ms.saturating_mul(1000);
+        blocked.is_write = srv.registry.lookup(call.args).is_ok_and(|id| srv.registry.entry(id).spec.flags.has(WRITE));
+        let user = user.and_then(|id| srv.acl.users.get(id)).filter(|_| call.caller.origin == Origin::Client);
+        result = Err(CANNOT_WAIT);
+        if let Some(user) = user.map(|user| user.name.to_vec())
+            && let Some((coordinator, mut network)) = coordination(srv)
+        {
+            let command = Command { user, db: call.db().0, is_resp3: call.reply.proto == Proto::Resp3, args, step };
+            match coordinator.ask(&mut network, client, blocked, audience, command) {
+                Ok(deadline_us) => return wait_until(deadline_us, call),
+                Err(error) => result = Err(error),
+            }
+        }
+    }
+    if let Some((coordinator, mut network)) = coordination(srv) {
+        coordinator.finish(&mut network, client);
+    }
+    result
 }
 
-/// Runs a handler for another node, or for this node's coordinator, and applies its effects.
+/// Runs a handler for another node, or for this node's coordinator, and applies its effects. A notice has no `command`.
 fn run_internally(
     srv: &mut Server,
     handler: ContextHandler,
     (args, db): (Args<'_>, DbId),
-    user: Option<UserId>,
+    command: Option<(UserId, CommandId)>,
     shard: &mut ShardCall,
     reply: &mut ReplyBuf,
 ) -> CmdResult {
@@ -182,11 +229,23 @@ fn run_internally(
     let mut call = Call { args, caller: &caller, now: srv.clock.now(), woken_by: None, reply, fx: &mut fx };
     let env = Environment {
         clock: monotonic_ns,
-        permissions: &srv.acl.permissions_of(user),
+        permissions: &srv.acl.permissions_of(command.map(|(user, _)| user)),
         config: &mut srv.config,
         role: Role::Shard(shard),
     };
+    let start = ticks();
     let result = srv.subscribers.run_handler(&mut srv.ks, handler, env, &mut call);
+    if let (Some((_, command_id)), Some(node)) = (command, &srv.cluster) {
+        let (entry, spent) = (srv.registry.entry_mut(command_id), ticks().saturating_sub(start));
+        entry.stats.ticks += spent;
+        // This node has already counted the commands of its own clients.
+        if shard.sender.is_some() {
+            entry.stats.calls += 1;
+            entry.stats.failed += u64::from(result.is_err());
+        }
+        let peer = || peers::describe(&node.core, shard.sender.unwrap_or(node.core.nodes().me().id));
+        srv.diagnostics.record_step(&srv.config, (entry.spec.name, args), spent, peer);
+    }
     srv.stats.flush_counts(&mut fx);
     srv.drain_server_side(&mut fx);
     result

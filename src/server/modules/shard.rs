@@ -1,77 +1,59 @@
 //! The master's side of a command that another node, or this one, coordinates.
 //!
-//! The cluster bus port has no authentication of its own. A request therefore names the client's user and proves that
-//! its sender knows a password hash of that user.
-//!
 //! Invariants: a step runs only if the client could have connected to this node as that user, and run the command here.
 
+use super::coordinator::OVERLOADED;
 use super::messages::{Command, MAX_LEN, Reply, Request};
-use super::{CLUSTER_IS_DOWN, run_internally};
-use crate::acl::UserId;
+use super::{CLUSTER_IS_DOWN, coordination, run_internally};
 use crate::call::{Args, CmdError};
-use crate::cluster::Cluster;
 use crate::cluster::coverage::Coverage;
 use crate::command::spec::WRITE;
-use crate::config::Config;
+use crate::modules::context::ContextHandler;
 use crate::modules::shards::{MALFORMED, Scope, ShardCall};
 use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::server::Server;
-use crate::server::client::acl::{AclState, no_permission};
+use crate::server::client::acl::no_permission;
 use crate::server::exec::checks::{SlowPathFlags, check_disk_error};
-use crate::server::exec::registry::Handler;
+use crate::server::exec::registry::{CommandId, Handler, Registry};
+use crate::server::runtime::links::LinkId;
 
-/// Where a request has come from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sender {
-    ThisNode,
-    Loopback,
-    OtherHost,
+/// A request that this node has not answered yet.
+pub(super) struct QueuedRequest {
+    /// `None` for a request of this node itself.
+    pub link: Option<LinkId>,
+    pub id: u64,
+    pub request: Box<Request>,
+    pub since_us: u64,
 }
 
-/// Returns the user as whom a request runs.
-fn authenticate(
-    acl: &AclState,
-    config: &Config,
-    cluster: &Cluster,
-    request: &Request,
-    sender: Sender,
-) -> Result<UserId, CmdError> {
-    let me = cluster.nodes().me();
-    if request.receiver != me.id || cluster.nodes().find(request.sender).is_none() {
-        return Err(CmdError::Fixed("CLUSTERDOWN The command needs a node that does not know this cluster"));
+fn find_handler(registry: &Registry, args: Args<'_>) -> Result<(CommandId, ContextHandler), CmdError> {
+    let command_id = args.opt(0).and_then(|name| registry.command(name));
+    let command_id = command_id.ok_or(CmdError::Fixed("ERR the command is renamed on another master"))?;
+    let entry = registry.entry(command_id);
+    match entry.run {
+        Handler::Context(handler) if entry.spec.arity_fits(args.len()) => Ok((command_id, handler)),
+        _ => Err(MALFORMED),
     }
-    let is_protected = sender == Sender::OtherHost && config.protected_mode && acl.users.default_user().nopass;
-    let is_accepted = |id: &UserId| {
-        acl.users.get(*id).is_some_and(|user| {
-            // A user without passwords can only authenticate with a certificate, as the sending node has.
-            let is_certified = user.enabled && user.passwords.is_empty() && config.tls_cluster;
-            is_certified || user.accepts_proofs(me.id.as_bytes(), &request.proofs)
-        })
-    };
-    let user = acl.users.find(&request.command.user);
-    user.filter(|id| sender == Sender::ThisNode || !is_protected && is_accepted(id)).ok_or_else(|| {
-        let (name, port) = (request.command.user.escape_ascii(), me.address.port);
-        let reason = match is_protected {
-            true => "runs in protected mode".to_owned(),
-            false => format!("does not have the user '{name}', enabled and with the same password"),
-        };
-        CmdError::text(format!("NOPERM The command needs the node {}:{port}, which {reason}", me.address.host))
-    })
 }
 
 /// Answers a request.
-pub(super) fn serve(srv: &mut Server, request: Request, sender: Sender) -> Result<Reply, CmdError> {
+pub(super) fn serve(
+    srv: &mut Server,
+    QueuedRequest { link, request, since_us, .. }: QueuedRequest,
+) -> Result<Reply, CmdError> {
     let db = srv.ks.selectable_database(request.command.db.into()).ok_or(CmdError::DbIndexOutOfRange)?;
+    let (coordinator, network) = coordination(srv).ok_or(MALFORMED)?;
+    let user = coordinator.logins.authenticate(&network, link, &request)?;
+    if network.now_us.saturating_sub(since_us) > network.node_timeout_us() {
+        return Err(OVERLOADED);
+    }
     let cluster = &srv.cluster.as_ref().ok_or(MALFORMED)?.core;
-    let user = authenticate(&srv.acl, &srv.config, cluster, &request, sender)?;
     let Command { is_resp3, args, step, .. } = request.command;
     let mut argv = Argv::new();
     args.iter().for_each(|arg| argv.push(arg));
     let args = Args::of(&argv);
-    let command_id = args.opt(0).and_then(|name| srv.registry.command(name));
-    let command_id = command_id.ok_or(CmdError::Fixed("ERR the command is renamed on another master"))?;
-    let (spec, handler) = (srv.registry.entry(command_id).spec, srv.registry.entry(command_id).run);
-    let (Handler::Context(handler), true) = (handler, spec.arity_fits(args.len())) else { return Err(MALFORMED) };
+    let (command_id, handler) = find_handler(&srv.registry, args)?;
+    let spec = srv.registry.entry(command_id).spec;
     let checked = srv.acl.check(&srv.registry, Some(user), srv.ks.db_context(db), command_id, args);
     checked.map_err(|denied| no_permission(denied, spec.name))?;
 
@@ -112,10 +94,11 @@ pub(super) fn serve(srv: &mut Server, request: Request, sender: Sender) -> Resul
 
     skipped_keys.sort_unstable();
     let scope = Scope { slots: coverage.own.clone(), migrating: coverage.migrating.clone(), skipped_keys, is_referral };
-    let mut shard = ShardCall { step, scope, ..ShardCall::default() };
+    let (sender, has_all_keys) = (link.map(|_| request.sender), cluster.has_all_keys(None));
+    let mut shard = ShardCall { step, scope, sender, has_all_keys, ..ShardCall::default() };
     let mut reply = ReplyBuf::new(if is_resp3 { Proto::Resp3 } else { Proto::Resp2 });
     reply.limit = MAX_LEN / 2;
-    let result = run_internally(srv, handler, (args, db), Some(user), &mut shard, &mut reply);
+    let result = run_internally(srv, handler, (args, db), Some((user, command_id)), &mut shard, &mut reply);
     match shard.obstacle {
         Some(reason) => Ok(Reply::NotReady(reason.into())),
         None => result.map(|()| Reply::Done {

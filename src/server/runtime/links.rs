@@ -42,7 +42,7 @@ pub enum Owner {
     Watched(crate::sentinel::LinkId),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkId {
     slot: u32,
     number: u64,
@@ -326,6 +326,11 @@ impl Links {
         if let Some(link) = self.find(id) {
             link.input.take(count);
         }
+    }
+
+    /// Consumes and returns `count` bytes of input if they have arrived. Otherwise it may reserve memory for them.
+    pub fn take_message(&mut self, id: LinkId, count: usize) -> Option<Vec<u8>> {
+        self.find(id)?.input.take_message(count)
     }
 
     /// Stops reading from a link, so that further input stays in the socket for the connection's next owner.

@@ -8,6 +8,8 @@ mod databases;
 mod failover;
 mod fixture;
 mod queries;
+mod query_clients;
+mod query_links;
 mod query_model;
 mod resharding;
 mod restarts;

@@ -8,34 +8,47 @@ use nix::sys::signal::Signal;
 
 use super::fixture::{LONG_TIMEOUT, form_from, form_with, is_error, node, slot_of};
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Client, Reply, binary, status};
-use crate::nodes::{Cluster, DEFAULT_NODE_TIMEOUT, Node};
+use crate::harness::{Client, Reply, binary, status, wait_until};
+use crate::nodes::{Cluster, DEFAULT_NODE_TIMEOUT, Node, copy_of};
 
-const OPTIONS: &str = "--search-timeout 20000";
-const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT";
-const COUNT: &str = "FT.SEARCH i * LIMIT 0 0";
+pub const OPTIONS: &str = "--search-timeout 20000";
+pub const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT";
+pub const COUNT: &str = "FT.SEARCH i * LIMIT 0 0";
 
-fn call(client: &mut Client, command: &str) -> Reply {
+pub fn call(client: &mut Client, command: &str) -> Reply {
     client.call(&command.split(' ').collect::<Vec<_>>())
 }
 
-fn total(count: i64) -> Reply {
+pub fn total(count: i64) -> Reply {
     Reply::Array(vec![Reply::Int(count)])
 }
 
 /// Writes one document to the first master and one to the last.
-fn add_documents(cluster: &Cluster) {
+pub fn add_documents(cluster: &Cluster) {
     for key in ["d:{b}", "d:{a}"] {
         assert_eq!(cluster.routed(&format!("HSET {key} t word n 7")), Reply::Int(2));
     }
 }
 
-fn names(node: &Node, command: &str) -> Vec<String> {
+/// Writes `count` documents with the hash tag `tag` and different words.
+pub fn fill(node: &Node, tag: &str, count: usize) {
+    let script = format!("for n = 1, {count} do redis.call('HSET', 'd:{{{tag}}}' .. n, 't', 'word' .. n) end");
+    assert_eq!(node.call(&["EVAL", &script, "0"]), Reply::Nil);
+}
+
+/// Returns a field of a command's line in INFO commandstats.
+pub fn statistic(node: &Node, command: &str, field: &str) -> u64 {
+    let info = node.text("INFO commandstats");
+    let Some((_, line)) = info.split_once(&format!("cmdstat_{command}:")) else { return 0 };
+    line.split([',', '=']).skip_while(|word| *word != field).nth(1).unwrap().parse().unwrap()
+}
+
+pub fn names(node: &Node, command: &str) -> Vec<String> {
     node.run(command).list().iter().map(Reply::text).collect()
 }
 
 #[track_caller]
-fn assert_error(reply: &Reply, part: &str) {
+pub fn assert_error(reply: &Reply, part: &str) {
     assert!(matches!(reply, Reply::Error(text) if text.contains(part)), "{reply:?} does not mention {part}");
 }
 
@@ -150,6 +163,7 @@ fn masters_agree_on_an_alias_that_both_have_added_and_on_a_flush_after_many_drop
     let script = "for n = 1, 1030 do redis.call('FT.DICTADD', n, 'x') redis.call('FT.DICTDEL', n, 'x') end";
     assert_eq!(cluster[1].call(&["EVAL", script, "0"]), Reply::Nil);
     cluster[1].client().wait_server_ms(2);
+    assert_eq!(cluster[0].run("DEL d:{b}"), Reply::Int(1));
     cluster[1].ok("FLUSHALL");
     cluster.wait("the flush drops the indexes", || cluster.running().all(|node| names(node, "FT._LIST").is_empty()));
 }
@@ -157,8 +171,7 @@ fn masters_agree_on_an_alias_that_both_have_added_and_on_a_flush_after_many_drop
 #[test]
 fn query_fails_while_a_master_cannot_index_its_keys_or_its_slots_have_no_owner() {
     let mut cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
-    let script = "for n = 1, 20000 do redis.call('HSET', 'd:{a}' .. n, 't', 'word' .. n) end";
-    assert_eq!(cluster[1].call(&["EVAL", script, "0"]), Reply::Nil);
+    fill(&cluster[1], "a", 20000);
     cluster[1].ok("CONFIG SET maxmemory 1");
     cluster[0].ok(CREATE);
     cluster.wait("the query fails", || is_error(&cluster[0].run(COUNT), "OOM"));
@@ -205,7 +218,7 @@ fn only_an_index_with_a_hash_tag_can_be_queried_in_a_transaction_or_script() {
 }
 
 #[test]
-fn query_fails_at_its_timeout_if_a_master_is_frozen() {
+fn query_waits_for_a_frozen_master_despite_a_pause_or_a_half_closed_connection() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     add_documents(&cluster);
     cluster[0].ok(CREATE);
@@ -215,25 +228,102 @@ fn query_fails_at_its_timeout_if_a_master_is_frozen() {
     (0..2).for_each(|_| half_closed.send(&["FT.SEARCH", "i", "*", "LIMIT", "0", "0"]));
     half_closed.half_close();
     cluster[0].ok("CLIENT PAUSE 600000 WRITE");
-    assert_error(&cluster[0].run(&format!("{COUNT} TIMEOUT 50")), "Timeout limit was reached");
+    wait_until("the queries to wait", || cluster[0].client().info("blocked_clients") == "2");
     cluster[1].signal(Signal::SIGCONT);
     assert_eq!(patient.reply(), total(2));
     assert_eq!(half_closed.read_until_closed(), b"*1\r\n:2\r\n".repeat(2));
 }
 
 #[test]
+fn query_fails_at_the_node_timeout_if_a_master_is_frozen() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    cluster[0].ok(CREATE);
+    cluster[1].signal(Signal::SIGSTOP);
+    cluster[0].ok("CLIENT PAUSE 600000 WRITE");
+    // The query keeps the short limit. The longer one keeps the cluster bus from ending the query first.
+    let client = &mut cluster[0].client();
+    client.send(&["CONFIG", "SET", "cluster-node-timeout", "3000"]);
+    client.send(&["FT.SEARCH", "i", "*", "TIMEOUT", "50"]);
+    wait_until("the query to wait", || cluster[0].client().info("blocked_clients") == "1");
+    cluster[0].ok("CONFIG SET cluster-node-timeout 30000");
+    assert_eq!(client.reply(), status("OK"));
+    assert_error(&client.reply(), "Timeout limit was reached");
+}
+
+#[test]
+fn flush_drops_an_index_only_when_it_has_reached_every_master_with_keys() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    for first in [0, 1] {
+        cluster[first].ok(CREATE);
+        add_documents(&cluster);
+        [first, 1 - first].into_iter().for_each(|node| cluster[node].ok("FLUSHALL"));
+        assert!(cluster.running().all(|node| names(node, "FT._LIST").is_empty()));
+    }
+    [CREATE, "FT.ALIASADD x i"].iter().for_each(|command| cluster[0].ok(command));
+    add_documents(&cluster);
+    cluster[0].ok("FLUSHALL");
+    cluster.wait("the index returns", || cluster[0].run("FT.SEARCH x * LIMIT 0 0") == total(1));
+    fill(&cluster[0], "b", 1);
+    cluster[1].ok("FLUSHALL");
+    cluster.wait("the index is dropped", || cluster.running().all(|node| names(node, "FT._LIST").is_empty()));
+}
+
+#[test]
+fn restored_shard_brings_back_the_index_that_its_flush_has_dropped() {
+    let mut cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    fill(&cluster[1], "a", 3);
+    [CREATE, "SAVE"].iter().for_each(|command| cluster[1].ok(command));
+    cluster[1].stop();
+    let backup = copy_of(cluster[1].dir());
+    cluster[1].start();
+    cluster.wait("the master is back", || cluster[0].run(COUNT) == total(3));
+    cluster[1].ok("FLUSHALL");
+    cluster.wait("the empty master drops the index", || names(&cluster[0], "FT._LIST").is_empty());
+    cluster[1].stop();
+    cluster[1].restore(&backup);
+    cluster[1].start();
+    cluster.wait("the index returns", || cluster.running().all(|node| node.run(COUNT) == total(3)));
+}
+
+#[test]
+fn alter_with_skipinitialscan_has_the_same_effect_on_all_masters() {
+    for (masters, found) in [(1, 0), (2, 2)] {
+        let cluster = form_with(masters, 0, LONG_TIMEOUT, OPTIONS);
+        add_documents(&cluster);
+        [CREATE, "FT.ALTER i SKIPINITIALSCAN SCHEMA ADD n TAG"].iter().for_each(|command| cluster[0].ok(command));
+        assert_eq!(cluster[0].run("FT.SEARCH i @n:{7} LIMIT 0 0"), total(found));
+    }
+}
+
+#[test]
+fn new_index_hides_an_alias_only_if_its_user_may_delete_the_alias() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    [CREATE, "FT.ALIASADD x i"].iter().for_each(|command| cluster[0].ok(command));
+    let create = "FT.CREATE x PREFIX 1 own: SCHEMA t TEXT";
+    for rules in ["~own:* +@all", "~* +@all -ft.aliasdel"] {
+        cluster.running().for_each(|node| node.ok(&format!("ACL SETUSER u reset on >secret {rules}")));
+        let client = &mut cluster[1].client();
+        assert_eq!(call(client, "AUTH u secret"), status("OK"));
+        assert!(is_error(&call(client, create), "NOPERM"), "{rules}");
+    }
+    cluster[1].ok(create);
+}
+
+#[test]
 fn every_master_checks_the_user_over_tls() {
     let cluster = Cluster::over_tls(vec![binary(); 2], 2, DEFAULT_NODE_TIMEOUT);
     add_documents(&cluster);
-    for node in cluster.running() {
+    for (node, password) in cluster.running().zip(["secret", "different"]) {
         node.ok("CONFIG SET search-timeout 20000");
-        node.ok("ACL SETUSER u on >secret ~d:* +@all");
+        node.ok(&format!("ACL SETUSER u on >{password} ~d:* +@all"));
     }
     cluster[0].ok(CREATE);
     let client = &mut cluster[0].client();
     assert_eq!(call(client, "AUTH u secret"), status("OK"));
+    assert!(is_error(&call(client, COUNT), "NOPERM"));
+    cluster[1].ok("ACL SETUSER u resetpass >secret");
     assert_eq!(call(client, COUNT), total(2));
-    for rules in ["resetkeys ~other:*", "-ft.search", "resetpass >different", "off"] {
+    for rules in ["resetkeys ~other:*", "-ft.search", "resetpass", "off"] {
         cluster[1].ok(&format!("ACL SETUSER u reset on >secret ~d:* +@all {rules}"));
         assert!(is_error(&call(client, COUNT), "NOPERM"), "{rules}");
     }

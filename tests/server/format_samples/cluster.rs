@@ -97,7 +97,7 @@ fn start_masters(owner: usize) -> [Master; 2] {
     masters
 }
 
-/// Returns the requests or replies in `stream` by their ids. Notices depend on timing and are left out.
+/// Returns the requests or replies in `stream` by their ids. Notices and pings depend on timing and are left out.
 fn frames(mut stream: &[u8]) -> BTreeMap<u64, &[u8]> {
     const NOTICE: u8 = 2;
     let mut frames = BTreeMap::new();
@@ -105,7 +105,7 @@ fn frames(mut stream: &[u8]) -> BTreeMap<u64, &[u8]> {
         && let Some((frame, rest)) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)
     {
         let (id, body) = frame[1..].split_first_chunk().unwrap();
-        frames.extend((frame[0] != NOTICE).then_some((u64::from_le_bytes(*id), body)));
+        frames.extend((frame[0] < NOTICE && *id != [0; 8]).then_some((u64::from_le_bytes(*id), body)));
         stream = rest;
     }
     frames

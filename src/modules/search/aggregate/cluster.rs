@@ -6,8 +6,6 @@
 //! A cursor without GROUPBY or SORTBY gets only the keys of the matches, as on a single server. Each batch then fetches
 //! its documents from the masters that have them at that time.
 
-use std::collections::BTreeMap;
-
 use super::commands::{Aggregation, Prepared, make_plan};
 use super::group::Groups;
 use super::limits::Meter;
@@ -76,7 +74,8 @@ pub(super) fn start(
     meter: &mut Meter,
 ) -> Result<(Pipeline, SavedMatches), CmdError> {
     let query = context.prepare_query(index, call, options, request.adds_scores)?;
-    let partials: Vec<Partial> = context.run_query(&query, call, true)?;
+    let round = context.run_query(&query, call, true)?;
+    let partials: Vec<Partial> = context.answers(round)?;
     let rng = &mut Rng::new(context.ks.rng.next_u64());
     let name = context.index(call.arg(1))?.definition.name.clone();
     let distances = partials.first().ok_or(MALFORMED)?.distance_names.iter().map(Vec::as_slice).collect();
@@ -177,10 +176,18 @@ pub(super) struct Fetch {
 codec!(struct Fetch { keys, loads, width, dialect, timeout_ms });
 
 /// The documents of a batch.
+#[derive(Debug)]
 pub(super) struct Fetched {
-    /// The number of keys that were asked for. Those without a row have been deleted.
-    count: usize,
-    rows: BTreeMap<Vec<u8>, Row>,
+    /// The keys that were asked for. Those without a row have been deleted.
+    keys: Vec<Vec<u8>>,
+    rows: Vec<(Vec<u8>, Row)>,
+}
+codec!(struct Fetched { keys, rows });
+
+impl Fetched {
+    pub(super) fn is_answer_to(&self, fetch: &Fetch) -> bool {
+        self.keys == fetch.keys
+    }
 }
 
 impl Aggregation {
@@ -193,9 +200,12 @@ impl Aggregation {
 
     /// Returns the rows of the fetched documents that pass the plan.
     pub(super) fn read_fetched(&mut self, fetched: Fetched, meter: &mut Meter) -> Result<Batch, CmdError> {
+        if fetched.rows.iter().any(|(_, row)| row.len() != self.pipeline.plan.width) {
+            return Err(MALFORMED);
+        }
         let loads = self.pipeline.plan.loads.clone();
-        let mut documents =
-            FetchedMatches { saved: &mut self.matches, loads: &loads, rows: fetched.rows, len: fetched.count };
+        let rows = fetched.rows.into_iter().collect();
+        let mut documents = FetchedMatches { saved: &mut self.matches, loads: &loads, rows, len: fetched.keys.len() };
         let batch = self.pipeline.read(self.count, &mut documents, meter)?;
         Ok(Batch { is_last: self.matches.is_empty() || self.pipeline.has_reached_limit(), ..batch })
     }
@@ -207,10 +217,9 @@ impl Fetch {
         context.depend_on(&self.keys);
         // The step belongs to FT.CURSOR also for the first batch, so that a master can tell it from a query.
         let argv = Argv::from_args(&[b"FT.CURSOR", b"READ", b"", b"0"]);
-        let (count, width, timeout_ms) = (self.keys.len(), self.width, self.timeout_ms);
+        let (keys, timeout_ms) = (self.keys.clone(), self.timeout_ms);
         let answers: Vec<Vec<(Vec<u8>, Row)>> = context.ask_about(index, Args::of(&argv), timeout_ms, || self)?;
-        let rows: BTreeMap<Vec<u8>, Row> = answers.into_iter().flatten().collect();
-        if rows.values().all(|row| row.len() == width) { Ok(Fetched { count, rows }) } else { Err(MALFORMED) }
+        Ok(Fetched { keys, rows: answers.into_iter().flatten().collect() })
     }
 
     /// Answers with the rows of the requested keys that this master has. The values from the query are missing.
@@ -232,4 +241,4 @@ impl Fetch {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(aggregate: Partial, Fetch);
+crate::base::samples::codec_samples!(aggregate: Partial, Fetch, Fetched);

@@ -3,16 +3,16 @@
 //! Invariants: a command writes its reply only after all its rows are computed, so an error is the whole reply. A
 //! cursor is closed by its last row and by an error.
 
-use super::cluster::{self, Fetch};
+use super::cluster::{self, Fetch, Fetched};
 use super::cursors::{CursorLimits, Cursors};
 use super::limits::{Meter, TIMEOUT};
 use super::pipeline::{Batch, NoDocuments, Pipeline};
 use super::plan::{Load, Plan, Stage};
+use super::remote_cursor;
 use super::request::{CursorOptions, Request, Step};
 use super::source::{IndexCatalog, LiveMatches, Loader, SavedMatches};
 use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
-use crate::cluster::slots::Slot;
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::modules::context::{Context, ContextCommand};
@@ -24,7 +24,6 @@ use crate::modules::search::index::Index;
 use crate::modules::search::query::{self, Matches, QueryOptions, TRUNCATED};
 use crate::modules::search::schema::Definition;
 use crate::modules::search::{INDEXED_DB, settings};
-use crate::modules::shards::Role;
 use crate::modules::{self};
 
 /// The rows per reply of a cursor without COUNT.
@@ -212,21 +211,10 @@ fn open_cursor(
 ) -> CmdResult {
     let (name, limits) = (context.index(call.arg(1))?.definition.name.clone(), cursor_limits(context.ks, options));
     let memory = state.pipeline.memory() + state.matches.memory;
-    let new_id = || cursor_id(&mut context.ks.rng, &context.env.role);
+    let new_id = || remote_cursor::new_id(&mut context.ks.rng, &context.env.role);
     let (id, state) = context.search.cursors.open(&name, (state, memory), limits, call.now, new_id)?;
     reply_with_cursor(&state.pipeline, batch, id, call);
     Ok(())
-}
-
-/// Returns a random id for a cursor. Some clients keep it in a signed 32-bit integer. go-redis sends FT.CURSOR to the owner
-/// of the id's hash slot, so a cluster node prefers an id of its own slots.
-fn cursor_id(rng: &mut Rng, role: &Role<'_>) -> u64 {
-    const ATTEMPTS: usize = 1000;
-    let is_own = |id: &u64| match role {
-        Role::Coordinator(cluster, _) => cluster.has_all_keys(Some(Slot::of(id.to_string().as_bytes()))),
-        _ => true,
-    };
-    (0..ATTEMPTS).map(|_| rng.below(1 << 31)).find(is_own).unwrap_or_else(|| rng.below(1 << 31))
 }
 
 fn cursor_limits(ks: &Keyspace, options: CursorOptions) -> CursorLimits {
@@ -244,43 +232,72 @@ fn reply_with_cursor(pipeline: &Pipeline, batch: &Batch, id: u64, call: &mut Cal
 }
 
 fn cursor(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
-    if let Some((fetch, portion)) = context.task::<Fetch>()? {
+    // No cursor has the id 0, which marks the step that fetches documents.
+    if call.arg(3) == b"0"
+        && let Some((fetch, portion)) = context.task::<Fetch>()?
+    {
         return fetch.answer(context, call, &portion);
     }
     let index = context.index(call.arg(2))?.definition.name.clone();
     let id = call.args.int(3).map_err(|_| CmdError::Fixed("Bad cursor ID"))? as u64;
-    let cursors = &mut context.search.cursors;
-    match call.arg(1).to_ascii_uppercase().as_slice() {
-        b"READ" => return read_cursor(context, &index, id, call),
-        b"DEL" => {
-            cursors.resume(&index, id, call.now).ok_or(CmdError::Fixed("Cursor does not exist"))?;
-            cursors.close(id);
-            call.reply.ok();
+    let (count, is_read) = match call.arg(1).to_ascii_uppercase().as_slice() {
+        b"READ" => (parse_count(call)?, true),
+        b"DEL" => (None, false),
+        b"GC" => {
+            call.reply.len_of(context.search.cursors.expire(call.now));
+            return Ok(());
         }
-        b"GC" => call.reply.len_of(cursors.expire(call.now)),
         other => return Err(CmdError::text(format!("Unknown subcommand `{}`", shown(other)))),
+    };
+    let Some(state) = context.search.cursors.resume(&index, id, call.now) else {
+        let error = if is_read { not_found(id) } else { CmdError::Fixed("Cursor does not exist") };
+        return remote_cursor::forward(context, call, (&index, id), error);
+    };
+    state.count = count.unwrap_or(state.count);
+    let needs_documents = is_read && state.pipeline.reads_documents();
+    let finish = |context: &mut Context<'_>, call: &mut Call<'_>, fetched| {
+        if is_read {
+            return read_cursor(context, call, (&index, id), fetched);
+        }
+        context.search.cursors.close(id);
+        call.reply.ok();
+        Ok(())
+    };
+    if context.env.role.scope().is_some() {
+        let fetch = needs_documents.then(|| state.next_fetch());
+        return remote_cursor::answer(context, call, fetch, finish);
     }
-    Ok(())
+    let mut fetched = None;
+    if needs_documents && let Some(spread) = context.spread_index(&index)? {
+        let state = context.search.cursors.resume(&index, id, call.now).ok_or_else(|| not_found(id))?;
+        fetched = Some(state.next_fetch().run(context, &spread)?);
+    }
+    finish(context, call, fetched)
 }
 
-fn read_cursor(context: &mut Context<'_>, index: &[u8], id: u64, call: &mut Call<'_>) -> CmdResult {
+fn not_found(id: u64) -> CmdError {
+    CmdError::text(format!("Cursor not found, id: {id}"))
+}
+
+fn parse_count(call: &Call<'_>) -> Result<Option<usize>, CmdError> {
     let words = args::collect(call.args, 4);
     let mut args = ArgCursor::new(&words);
     let options = CursorOptions::parse(&mut args)?;
-    if let Some(word) = args.peek() {
-        return Err(CmdError::text(format!("Unknown argument `{}`", shown(word))));
+    match args.peek() {
+        Some(word) => Err(CmdError::text(format!("Unknown argument `{}`", shown(word)))),
+        None => Ok(options.count),
     }
-    let not_found = || CmdError::text(format!("Cursor not found, id: {id}"));
-    let spread = context.spread_index(index)?;
-    let state = context.search.cursors.resume(index, id, call.now).ok_or_else(not_found)?;
-    state.count = options.count.unwrap_or(state.count);
-    let fetched = match spread.filter(|_| state.pipeline.reads_documents()) {
-        Some(spread) => Some(state.next_fetch().run(context, &spread)?),
-        None => None,
-    };
+}
 
+/// Replies with the next batch. Without `fetched`, it reads the documents of this server.
+fn read_cursor(
+    context: &mut Context<'_>,
+    call: &mut Call<'_>,
+    (index, id): (&[u8], u64),
+    fetched: Option<Fetched>,
+) -> CmdResult {
     let definition = &context.search.indexes.get(index).ok_or_else(|| no_such_index(index))?.definition;
-    let state = context.search.cursors.resume(index, id, call.now).ok_or_else(not_found)?;
+    let state = context.search.cursors.resume(index, id, call.now).ok_or_else(|| not_found(id))?;
     let (loads, width) = (state.pipeline.plan.loads.clone(), state.pipeline.plan.width);
     let loader = Loader::new((&loads, width), definition, context.ks.db(INDEXED_DB), state.dialect, call.now);
     let meter = &mut Meter::new(Deadline::after_ms(context.env.clock, state.timeout_ms));

@@ -16,6 +16,7 @@ mod limits;
 mod pipeline;
 mod plan;
 mod reducers;
+mod remote_cursor;
 mod request;
 mod sort;
 mod source;

@@ -3,22 +3,26 @@
 //! Each index, with its aliases and synonyms, is one *entry*, and so is each dictionary. An entry has a [`Version`], and
 //! the higher of two versions wins. A dropped entry keeps its version, so that a node which has missed the drop cannot
 //! bring the entry back. `change` runs a client's command for the whole cluster, and `sync` repairs what a master has
-//! missed.
+//! missed. `flush` decides what FLUSHALL drops, and `repeats` recognizes a command that a client sends to every node.
 //!
 //! Invariants: a stored version describes the entry as it is. An entry that changes without a new version, as on a
 //! server outside a cluster, loses its stored one and counts as older than any other.
 
 mod change;
+mod flush;
+mod repeats;
 mod sync;
 
 use std::collections::BTreeMap;
 
 pub(super) use self::change::{Subject, change};
+pub(super) use self::flush::LastFlush;
+pub(super) use self::repeats::RecentChanges;
 pub(crate) use self::sync::on_notice;
 use super::{INDEXED_DB, Search};
 use crate::base::codec::{Codec, codec};
 use crate::base::millis::Millis;
-use crate::call::{Call, CmdError, CmdResult, Effects};
+use crate::call::{CmdError, CmdResult, Effects};
 use crate::modules::context::Context;
 
 /// The aux field of an RDB file that holds the versions.
@@ -28,6 +32,8 @@ pub(super) const AUX_FIELD: &[u8] = b"search-versions";
 const MARKER: &[u8] = b"redstart:search-version ";
 /// The most dropped entries that are remembered.
 const MAX_DROPPED: usize = 1024;
+/// From this size in bytes, an entry is not hashed and sent again for each change of its words.
+const LARGE_ENTRY: u64 = 2048;
 
 /// A command as its name and its arguments.
 type Words = Vec<Vec<u8>>;
@@ -47,7 +53,7 @@ struct Version {
     number: u64,
     /// When the entry was dropped, in milliseconds.
     dropped_at: Option<u64>,
-    /// The length and the hash of the entry's commands.
+    /// The length and the hash of the entry's commands. See also [`Version::edited`] and [`Version::flushed`].
     size: u64,
     hash: u64,
 }
@@ -78,6 +84,21 @@ impl Version {
         let bytes = commands.encode();
         let hash = twox_hash::XxHash3_64::oneshot(&bytes);
         Version { number, dropped_at: commands.is_empty().then_some(now.0 as u64), size: bytes.len() as u64, hash }
+    }
+
+    fn is_large(&self) -> bool {
+        self.size >= LARGE_ENTRY
+    }
+
+    /// Returns the version after `command`. It is derived from this one, in a time that does not depend on the entry.
+    fn edited(self, command: Words, now: Millis) -> Version {
+        let bytes = (self.hash, command).encode();
+        Version {
+            number: self.number.saturating_add(1).max(now.0 as u64),
+            dropped_at: None,
+            size: self.size.saturating_add(bytes.len() as u64),
+            hash: twox_hash::XxHash3_64::oneshot(&bytes),
+        }
     }
 
     fn is_dropped(&self) -> bool {
@@ -179,22 +200,20 @@ impl Search {
         Some(version)
     }
 
-    /// Gives an entry that has just changed a number above `previous`, and returns it.
-    fn renew(&mut self, name: Name, previous: u64, call: &mut Call<'_>) -> Entry {
-        let commands = self.commands_of(&name);
-        let version = Version::of(previous.saturating_add(1).max(call.now.0 as u64), &commands, call.now);
-        self.versions.publish(name.clone(), version, call.fx);
-        Entry { name, version, commands }
+    fn exists(&self, name: &Name) -> bool {
+        match name {
+            Name::Index(name) => self.indexes.contains_key(name),
+            Name::Dictionary(name) => self.dictionaries.words(name).next().is_some(),
+        }
     }
 
-    /// Marks all entries as dropped in the whole cluster, before a client's FLUSHALL removes them from this node.
-    ///
-    /// The new numbers do not depend on the clock, so that they cannot override an index that the client creates next.
-    pub(crate) fn drop_everywhere(&mut self, now: Millis, fx: &mut Effects) {
-        for name in self.existing_names() {
-            let number = self.version(&name).map_or(0, |version| version.number).saturating_add(1);
-            self.versions.publish(name, Version::of(number, &Vec::new(), now), fx);
-        }
+    fn entry(&mut self, name: Name) -> Option<Entry> {
+        Some(Entry { version: self.version(&name)?, commands: self.commands_of(&name), name })
+    }
+
+    /// Returns a version with a number above `previous` for an entry that has just changed.
+    fn next_version(&self, name: &Name, previous: u64, now: Millis) -> Version {
+        Version::of(previous.saturating_add(1).max(now.0 as u64), &self.commands_of(name), now)
     }
 
     /// See [`Versions::discard_all`].

@@ -86,6 +86,15 @@ pub(crate) fn on_notice(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdRe
 /// Replaces this node's entries with those of `entries` that are newer.
 pub(super) fn store(context: &mut Context<'_>, call: &mut Call<'_>, mut entries: Vec<Entry>) -> CmdResult {
     entries.retain(|entry| Some(entry.version) > context.search.version(&entry.name));
+    for entry in &entries {
+        if let Name::Index(name) = &entry.name {
+            // Checks the permissions of a step's user for the index that the entry replaces.
+            context.find(name)?;
+        }
+    }
+    if !context.ks.db(INDEXED_DB).is_empty() {
+        entries.retain(|entry| !context.search.keep_after_flush(entry, call));
+    }
     let is_addition = |words: &Words| {
         words.len() > 2 && [CREATE, ADD_FIELD, ADD_SYNONYMS, ADD_ALIAS, ADD_WORDS].contains(&&words[0][..])
     };
@@ -102,7 +111,8 @@ pub(super) fn store(context: &mut Context<'_>, call: &mut Call<'_>, mut entries:
         // Two masters may have given one alias to different indexes. The others must learn which of them has it here.
         let has_aliases = named(&commands, &[ADD_ALIAS]).next().is_some();
         if has_aliases && named(&context.search.commands_of(&name), &[ADD_ALIAS]).ne(named(&commands, &[ADD_ALIAS])) {
-            context.search.renew(name, version.number, call);
+            let version = context.search.next_version(&name, version.number, call.now);
+            context.search.versions.publish(name, version, call.fx);
         } else {
             context.search.versions.publish(name, version, call.fx);
         }

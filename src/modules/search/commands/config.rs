@@ -88,7 +88,7 @@ fn describe(config: &Config, with_help: bool, call: &mut Call<'_>) {
 }
 
 fn set(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
-    if !context.env.permissions.may_configure() {
+    if !context.env.permissions.may_run("config|set") {
         return Err(CmdError::Fixed("NOPERM FT.CONFIG SET needs the permission to run the 'config|set' command"));
     }
     let known = options().find(|(option, _)| is_keyword(call.arg(2), option));

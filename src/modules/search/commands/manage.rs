@@ -130,15 +130,20 @@ pub(super) const COMMANDS: &[ContextCommand] = &[
     named("ft.aliasdel", changing!(Subject::Alias, delete_alias::<false>), ALIAS_DELETE),
     named("ft._aliasdelifx", changing!(Subject::Alias, delete_alias::<true>), ALIAS_DELETE),
     named("_ft._aliasdelifx", changing!(Subject::Alias, delete_alias::<true>), ALIAS_DELETE),
-    named("ft.synupdate", changing!(Subject::Index, update_synonyms), SYNONYM_UPDATE),
-    named("_ft.synupdate", changing!(Subject::Index, update_synonyms), SYNONYM_UPDATE),
+    named("ft.synupdate", changing!(Subject::Synonyms, update_synonyms), SYNONYM_UPDATE),
+    named("_ft.synupdate", changing!(Subject::Synonyms, update_synonyms), SYNONYM_UPDATE),
 ];
 
 /// Replies OK, and propagates the command under the name `name`.
 fn succeed_as(name: &str, call: &mut Call<'_>) -> CmdResult {
     let mut words = args::collect(call.args, 0);
     words[0] = name.as_bytes();
-    call.replicate_as(&words);
+    succeed_with(&words, call)
+}
+
+/// Replies OK, and propagates the command `words`.
+fn succeed_with(words: &[&[u8]], call: &mut Call<'_>) -> CmdResult {
+    call.replicate_as(words);
     call.fx.dirty += 1;
     call.reply.ok();
     Ok(())
@@ -171,6 +176,10 @@ fn create<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>
     } else if context.search.indexes.contains_key(name) {
         return already_done::<IDEMPOTENT>("Index already exists", call);
     }
+    // The new index would hide an alias of its name, so the caller needs the permissions to delete that alias.
+    if context.find(name)?.is_some() && !context.env.permissions.may_run("ft.aliasdel") {
+        return Err(CmdError::Fixed("NOPERM User does not have the required permissions to replace the alias"));
+    }
     let definition = schema::parse_definition(name, &args::collect(call.args, 2), must_obey)?;
     let skips_scan = definition.options.contains(IndexOptions::SKIP_INITIAL_SCAN);
     context.search.insert(Index::new(definition));
@@ -201,10 +210,12 @@ fn alter<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>)
     definition.validate().map_err(CmdError::text)?;
     let name = definition.name.clone();
     index.extend(definition);
-    if !skips_scan {
+    // The other masters get only the new definition, and index their existing keys for it.
+    let ignores_option = skips_scan && !call.caller.must_obey() && context.env.role.has_other_shards();
+    if !skips_scan || ignores_option {
         scan(context, &name, call);
     }
-    succeed_as("FT._ALTERIFNX", call)
+    succeed_with(&[&[b"FT._ALTERIFNX", call.arg(1)], &words[usize::from(ignores_option)..]].concat(), call)
 }
 
 /// FT.DROPINDEX, and the older FT.DROP, which `DELETES_BY_DEFAULT`.

@@ -8,11 +8,16 @@ use super::{DocId, Index};
 use crate::cluster::slots::{Slot, SlotSet};
 use crate::modules::shards::Scope;
 
+/// The most sets of slots whose documents are cached. A master needs a few for each migration in progress.
+const MAX_SELECTIONS: usize = 16;
+
 #[derive(Debug, Default)]
 pub(super) struct DocSlots {
     by_doc: Vec<Slot>,
     /// The slots of all documents, and possibly those of removed ones.
     used: SlotSet,
+    /// The documents of recently used sets of slots, the latest last. They may include removed documents.
+    selections: Vec<(SlotSet, RoaringBitmap)>,
 }
 
 impl DocSlots {
@@ -23,18 +28,32 @@ impl DocSlots {
         }
         self.by_doc[doc as usize] = slot;
         self.used.insert(slot);
+        for (slots, docs) in &mut self.selections {
+            // The id may have belonged to a document in another slot.
+            _ = if slots.has(slot) { docs.insert(doc) } else { docs.remove(doc) };
+        }
+    }
+
+    /// Returns the documents in `slots`, and possibly removed ones. Only the first call for a set visits `all` documents.
+    fn select(&mut self, slots: &SlotSet, all: &RoaringBitmap) -> &RoaringBitmap {
+        let selection = match self.selections.iter().position(|(known, _)| known == slots) {
+            Some(position) => self.selections.remove(position),
+            None => (slots.clone(), all.iter().filter(|doc| slots.has(self.by_doc[*doc as usize])).collect()),
+        };
+        if self.selections.len() == MAX_SELECTIONS {
+            self.selections.remove(0);
+        }
+        self.selections.push(selection);
+        &self.selections[self.selections.len() - 1].1
     }
 }
 
 impl Index {
     /// Returns the keys of the documents in `slots`. [`Index::docs_outside`] must have been called before.
-    pub(crate) fn keys_in(&self, slots: &SlotSet) -> Vec<Vec<u8>> {
-        let Some(table) = self.slots.as_ref().filter(|table| table.used.intersects(slots)) else { return Vec::new() };
-        self.docs
-            .iter()
-            .filter(|doc| slots.has(table.by_doc[*doc as usize]))
-            .map(|doc| self.key(doc).to_vec())
-            .collect()
+    pub(crate) fn keys_in(&mut self, slots: &SlotSet) -> Vec<Vec<u8>> {
+        let Some(table) = self.slots.as_mut().filter(|table| table.used.intersects(slots)) else { return Vec::new() };
+        let docs = table.select(slots, &self.docs) & &self.docs;
+        docs.iter().map(|doc| self.key(doc).to_vec()).collect()
     }
 
     /// Returns the documents whose keys are not in `scope`.
@@ -47,8 +66,10 @@ impl Index {
         let (mut foreign_slots, mut docs) = (slots.used.clone(), RoaringBitmap::new());
         foreign_slots.subtract(&scope.slots);
         if !foreign_slots.is_empty() {
-            slots.used = self.docs.iter().map(|doc| slots.by_doc[doc as usize]).collect();
-            docs.extend(self.docs.iter().filter(|doc| foreign_slots.has(slots.by_doc[*doc as usize])));
+            docs = &self.docs - slots.select(&scope.slots, &self.docs);
+            if docs.is_empty() {
+                slots.used.subtract(&foreign_slots);
+            }
         }
         docs.extend(scope.skipped_keys.iter().filter_map(|key| self.find(key)));
         docs

@@ -139,13 +139,9 @@ impl Survey {
                     let found = distances.iter().flat_map(|distances| &distances.by_doc);
                     answer.nearest = Some(found.map(|(doc, distance)| (index.key(*doc).to_vec(), *distance)).collect());
                 }
-                let mut statistics = Statistics::of(index);
-                for doc in options.part.iter().filter(|_| needs_scores).flat_map(|part| &part.foreign) {
-                    statistics.documents -= 1;
-                    statistics.total_length -= u64::from(index.record(doc).statistics().length);
-                }
-                answer.statistics =
-                    needs_scores.then_some(Statistics { word_documents: planned.word_documents, ..statistics });
+                let part = options.part.as_ref().filter(|_| needs_scores);
+                let statistics = part.map(|part| Statistics::without(index, &part.foreign));
+                answer.statistics = statistics.map(|own| Statistics { word_documents: planned.word_documents, ..own });
             }
             Survey::HighestScore => {
                 answer.highest_score = Some(run(index, text, options, true, now, deadline)?.highest_score)
@@ -159,6 +155,20 @@ impl Statistics {
     /// Returns the statistics of one server's index, without those of words.
     pub(super) fn of(index: &Index) -> Statistics {
         Statistics { documents: index.len() as u64, total_length: index.total_length(), word_documents: Vec::new() }
+    }
+
+    /// Like [`Statistics::of`], without the documents in `foreign`.
+    fn without(index: &Index, foreign: &RoaringBitmap) -> Statistics {
+        let length =
+            |docs: &RoaringBitmap| docs.iter().map(|doc| u64::from(index.record(doc).statistics().length)).sum::<u64>();
+        let documents = index.len() as u64 - foreign.len();
+        // The target of a migration answers a referral for only a few of its documents.
+        let total_length = if documents < foreign.len() {
+            length(&(index.docs() - foreign))
+        } else {
+            index.total_length() - length(foreign)
+        };
+        Statistics { documents, total_length, word_documents: Vec::new() }
     }
 
     fn add(mut self, other: Statistics) -> Statistics {

@@ -31,6 +31,26 @@ impl Input {
         self.start = self.end.min(self.start + count);
     }
 
+    /// Consumes and returns `count` bytes if they have arrived. A long message is not copied: it takes over the buffer.
+    pub fn take_message(&mut self, count: usize) -> Option<Vec<u8>> {
+        let end = self.start + count;
+        if end > self.end {
+            // Growing in steps would leave the freed buffers in the RSS.
+            if self.rest().len() >= READ_SIZE {
+                self.bytes.reserve_exact((count + READ_SIZE).saturating_sub(self.bytes.len()));
+            }
+            return None;
+        }
+        if count <= READ_SIZE {
+            return Some(self.bytes[std::mem::replace(&mut self.start, end)..end].to_vec());
+        }
+        let rest = self.bytes[end..self.end].to_vec();
+        let Input { mut bytes, start, .. } = std::mem::replace(self, Input { start: 0, end: rest.len(), bytes: rest });
+        bytes.truncate(end);
+        bytes.drain(..start);
+        Some(bytes)
+    }
+
     /// Records that `count` bytes were read into the space from `read_space`.
     pub fn commit_read(&mut self, count: usize) {
         self.end += count;

@@ -6,37 +6,64 @@ use std::collections::BTreeMap;
 use super::options::Request;
 use super::ranking::{Hit, SortValue};
 use super::{Results, TRUNCATED};
-use crate::base::codec::{Codec, codec};
-use crate::call::{Call, CmdResult};
+use crate::base::codec::Codec;
+use crate::call::{Call, CmdError, CmdResult};
 use crate::modules::context::Context;
 use crate::modules::search::cluster::{Portion, QueryTask, SpreadIndex};
 use crate::modules::search::commands::Profile;
 use crate::modules::search::deadline::TIMEOUT;
-use crate::modules::shards::render;
+use crate::modules::shards::{MALFORMED, render};
 
 /// If a page starts at this offset or later, the masters first send only keys, and then the documents of the page.
 const MIN_OFFSET_FOR_KEYS_FIRST: usize = 64;
+/// A page is built in chunks of this size. One growing buffer would leave its freed predecessors in the RSS.
+const CHUNK_BYTES: usize = 1 << 20;
 
-/// A master's best results, up to the end of the requested page.
+/// A master's best results, up to the end of the requested page. It borrows from the answer, which can be large.
 #[derive(Debug)]
-struct Page {
+struct Page<'a> {
     total: u64,
     is_truncated: bool,
-    hits: Vec<ShardHit>,
+    hits: Vec<ShardHit<'a>>,
 }
-codec!(struct Page { total, is_truncated, hits });
 
 #[derive(Debug)]
-struct ShardHit {
-    key: Vec<u8>,
+struct ShardHit<'a> {
+    key: &'a [u8],
     score: f64,
-    value: SortValue<'static>,
+    value: SortValue<'a>,
     /// The result as the reply shows it.
-    formatted: Vec<u8>,
+    formatted: &'a [u8],
 }
-codec!(struct ShardHit { key, score, value, formatted });
 
-impl Codec for SortValue<'static> {
+fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    bytes.len().put(out);
+    out.extend_from_slice(bytes);
+}
+
+fn take_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = usize::take(input)?;
+    input.split_off(..len)
+}
+
+impl<'a> Page<'a> {
+    /// Returns the start of an encoded page, which `count` hits must follow.
+    fn header(total: u64, is_truncated: bool, count: usize) -> Vec<u8> {
+        ((total, is_truncated), count).encode()
+    }
+
+    fn decode(mut input: &'a [u8]) -> Option<Page<'a>> {
+        let ((total, is_truncated), count): (_, usize) = Codec::take(&mut input)?;
+        let hits = (0..count).map(|_| ShardHit::take(&mut input)).collect::<Option<_>>()?;
+        input.is_empty().then_some(Page { total, is_truncated, hits })
+    }
+
+    fn decode_all(answers: &'a [Vec<u8>]) -> Result<Vec<Page<'a>>, CmdError> {
+        answers.iter().map(|answer| Page::decode(answer).ok_or(MALFORMED)).collect()
+    }
+}
+
+impl Codec for SortValue<'_> {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             SortValue::Absent => out.push(0),
@@ -54,13 +81,25 @@ impl Codec for SortValue<'static> {
     }
 }
 
-impl ShardHit {
+impl<'a> ShardHit<'a> {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_bytes(self.key, out);
+        self.score.put(out);
+        self.value.put(out);
+        put_bytes(self.formatted, out);
+    }
+
+    fn take(input: &mut &'a [u8]) -> Option<ShardHit<'a>> {
+        let key = take_bytes(input)?;
+        Some(ShardHit { key, score: f64::take(input)?, value: SortValue::take(input)?, formatted: take_bytes(input)? })
+    }
+
     fn as_hit(&self) -> Hit<'_> {
         let value = match &self.value {
             SortValue::Bytes(bytes) => SortValue::Bytes(Cow::Borrowed(&bytes[..])),
             other => other.clone(),
         };
-        Hit { doc: 0, key: &self.key, score: self.score, value }
+        Hit { doc: 0, key: self.key, score: self.score, value }
     }
 }
 
@@ -72,23 +111,25 @@ pub(super) fn coordinate(
 ) -> CmdResult {
     let mut query = context.prepare_query(index, call, &request.options, request.needs_scores())?;
     let needs_keys_first = request.offset >= MIN_OFFSET_FOR_KEYS_FIRST && request.has_content;
-    let pages: Vec<Page> = context.run_query(&query, call, !needs_keys_first)?;
+    let round = context.run_query(&query, call, !needs_keys_first)?;
+    let pages = Page::decode_all(context.encoded_answers(round))?;
     let total = pages.iter().map(|page| page.total).sum();
     let warning = pages.iter().any(|page| page.is_truncated).then_some(TRUNCATED);
-    let mut hits: Vec<ShardHit> = pages.into_iter().flat_map(|page| page.hits).collect();
+    let mut hits: Vec<_> = pages.into_iter().flat_map(|page| page.hits).collect();
     hits.sort_by(|left, right| request.compare(&left.as_hit(), &right.as_hit()));
-    let mut hits: Vec<ShardHit> = hits.into_iter().skip(request.offset).take(request.count).collect();
+    let mut hits: Vec<_> = hits.into_iter().skip(request.offset).take(request.count).collect();
 
     if needs_keys_first && !hits.is_empty() {
-        query.totals.only_keys = Some(hits.iter().map(|hit| hit.key.clone()).collect());
-        let pages: Vec<Page> = context.run_query(&query, call, true)?;
-        let found = pages.into_iter().flat_map(|page| page.hits);
-        let mut by_key: BTreeMap<Vec<u8>, ShardHit> = found.map(|hit| (hit.key.clone(), hit)).collect();
+        let keys: Vec<Vec<u8>> = hits.into_iter().map(|hit| hit.key.to_vec()).collect();
+        query.totals.only_keys = Some(keys.clone());
+        let round = context.run_query(&query, call, true)?;
+        let found = Page::decode_all(context.encoded_answers(round))?.into_iter().flat_map(|page| page.hits);
+        let mut by_key: BTreeMap<_, _> = found.map(|hit| (hit.key, hit)).collect();
         // A document that has stopped matching since the previous step is left out.
-        hits = hits.iter().filter_map(|hit| by_key.remove(&hit.key)).collect();
+        hits = keys.iter().filter_map(|key| by_key.remove(&key[..])).collect();
     }
     profile.end_stage("Network", total);
-    request.write_reply(total, &hits, warning, call.reply, |hit, reply| reply.raw(&hit.formatted));
+    request.write_reply(total, &hits, warning, call.reply, |hit, reply| reply.raw(hit.formatted));
     profile.end_stage("Loader", hits.len() as u64);
     Ok(())
 }
@@ -103,22 +144,42 @@ pub(super) fn answer(
     let Some((index, ks, mut deadline)) = context.begin_query(task, call, &mut request.options)? else { return Ok(()) };
     let mut results = Results::find(index, ks, call, &request, &mut deadline)?;
     let (total, is_truncated) = (results.matches.docs.len(), results.matches.is_truncated);
-    let mut hits = Vec::new();
-    for hit in results.rank(&mut deadline) {
+    let hits = results.rank(&mut deadline);
+    let (mut chunks, mut page) = (Vec::new(), Page::header(total, is_truncated, hits.len()));
+    for hit in hits {
         let formatted =
             if needs_contents { render(call.reply, |reply| results.write_hit(&hit, reply))? } else { Vec::new() };
-        let value = match hit.value {
-            SortValue::Bytes(bytes) => SortValue::Bytes(Cow::Owned(bytes.into_owned())),
-            SortValue::Number(number) => SortValue::Number(number),
-            SortValue::Absent => SortValue::Absent,
-        };
-        hits.push(ShardHit { key: hit.key.to_vec(), score: hit.score, value, formatted });
+        ShardHit { key: hit.key, score: hit.score, value: hit.value, formatted: &formatted }.put(&mut page);
+        if page.len() >= CHUNK_BYTES {
+            chunks.push(std::mem::take(&mut page));
+        }
         if deadline.tick() {
             break;
         }
     }
-    if deadline.has_passed() { Err(TIMEOUT) } else { context.answer(&Page { total, is_truncated, hits }) }
+    chunks.push(page);
+    if deadline.has_passed() { Err(TIMEOUT) } else { context.answer_encoded(chunks.concat()) }
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(search: Page, ShardHit, SortValue);
+mod tests {
+    use super::*;
+    use crate::base::samples;
+
+    samples::codec_samples!(search: SortValue);
+
+    #[test]
+    fn pages_match_format_samples() {
+        samples::check("search.Page", |bytes| {
+            let page = Page::decode(bytes)?;
+            let mut encoded = Page::header(page.total, page.is_truncated, page.hits.len());
+            page.hits.iter().for_each(|hit| hit.put(&mut encoded));
+            Some((format!("{page:?}"), encoded))
+        });
+        samples::check("search.ShardHit", |mut bytes| {
+            let (hit, mut encoded) = (ShardHit::take(&mut bytes)?, Vec::new());
+            hit.put(&mut encoded);
+            Some((format!("{hit:?}"), encoded))
+        });
+    }
+}
