@@ -64,6 +64,12 @@ def list_keys() -> list[str]:
     return _command("FT.SEARCH", "*", "NOCONTENT LIMIT 0 10000")
 
 
+def expensive_report() -> list[str]:
+    """Returns an aggregation that takes the masters long even for a few documents, because it builds long strings."""
+    steps = " ".join(f"APPLY upper(format('%s%s',@t{step},@t{step})) AS t{step + 1}" for step in range(10))
+    return _command("FT.AGGREGATE", "@price:[0 128]", f"LOAD 3 @title AS t0 {steps} GROUPBY 0 REDUCE COUNT 0")
+
+
 def queries(documents: Mapping[str, Document]) -> list[Query]:
     by_price = sorted(documents, key=lambda key: documents[key].price)
 

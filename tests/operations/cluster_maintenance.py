@@ -1,12 +1,21 @@
-"""The operations on a cluster's disks, firewall and password. The rules of `cluster_actions` apply."""
+"""The operations on a cluster's disks, firewall, load, backups and password. The rules of `cluster_actions` apply."""
 
+import shutil
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 
-from . import firewall, maintenance
-from .cluster import Cluster, Role
+from . import catalogue, firewall, maintenance
+from .cluster import Cluster, Role, is_master
 from .cluster_actions import detection_time, restart_gracefully
-from .nodes import BUS_PORT
+from .nodes import BUS_PORT, COMMAND_SECONDS, Node
+from .resp import ReplyError
+from .search import await_answer
+from .waiting import Stuck
+
+OVERLOAD_CLIENTS = 150
+IMPATIENT_SECONDS = 0.3
 
 
 def fill_disk(cluster: Cluster, role: Role, seconds: float) -> None:
@@ -31,7 +40,7 @@ def move_directory(cluster: Cluster, role: Role) -> None:
     node.resume()
 
 
-def forget_connections(cluster: Cluster, *, bus: bool) -> None:
+def forget_connections(cluster: Cluster, *, bus: bool = True) -> None:
     """Replication links are not forgotten: they carry an acknowledgement every second, and so are never idle."""
     if bus:
         # A node may count as failed before its links are replaced.
@@ -41,6 +50,70 @@ def forget_connections(cluster: Cluster, *, bus: bool) -> None:
     firewall.forget(cluster.fleet, lambda _, destination: bus and destination.port == BUS_PORT)
     if bus:
         time.sleep(detection_time(cluster))
+
+
+def overload(cluster: Cluster, seconds: float) -> None:
+    """Many clients repeat an expensive read. Every fifth gives up early, reconnects and sends it again."""
+    command = catalogue.expensive_report() if cluster.fleet.has_search else ["KEYS", "*"]
+    nodes, end = cluster.nodes, time.monotonic() + seconds
+
+    def count_answers(number: int) -> int:
+        answers, timeout = 0, COMMAND_SECONDS if number % 5 else IMPATIENT_SECONDS
+        with closing(cluster.fleet.connect(nodes[number % len(nodes)].address, timeout)) as connection:
+            while time.monotonic() < end:
+                with suppress(OSError, ReplyError):
+                    connection.call(*command)
+                    answers += 1
+                # Leaves the interpreter to the writers if the replies are quick.
+                time.sleep(0.2)
+        return answers
+
+    # A single shard runs each query at once, like any slow command, so that many would delay its heartbeats.
+    clients = OVERLOAD_CLIENTS if len(cluster.shards) > 1 else len(nodes)
+    cluster.expect_no_loss(cluster.shards)
+    cluster.load.phase("overload")
+    with ThreadPoolExecutor(clients) as pool:
+        answers = sum(pool.map(count_answers, range(clients)))
+    cluster.fleet.log(f"{answers} answers under overload")
+    if not answers:
+        raise Stuck("no query was answered under overload")
+    if not all(is_master(shard.master) for shard in cluster.shards):
+        raise Stuck("the overload has caused a failover")
+
+
+def flush_and_restore(cluster: Cluster, shard: int) -> None:
+    """FLUSHALL reaches one master by mistake. Its shard is restored from a snapshot, as the manual describes."""
+    master, *replicas = cluster.shards[shard].members
+    cluster.load.at_risk(master.address)
+    await_answer(master, ["SAVE"])
+    backup = (master.disk.data / "dump.rdb").read_bytes()
+    has_aof = master.fields("INFO", "persistence")["aof_enabled"] == "1"
+    cluster.load.phase("flush and restore", outage_accepted=True)
+    cluster.load.is_flushed = True
+    master.command("FLUSHALL")
+    if cluster.fleet.has_search and len(cluster.shards) > 1:
+        for node in cluster.nodes:
+            await_answer(node, catalogue.list_keys())
+    for node in [*replicas, master]:
+        node.interrupt("stop")
+        shutil.rmtree(node.disk.data / "appendonlydir", ignore_errors=True)
+        (node.disk.data / "dump.rdb").unlink(missing_ok=True)
+    (master.disk.data / "dump.rdb").write_bytes(backup)
+    _start_from_snapshot(master, cluster.limit, has_aof=has_aof)
+    cluster.load.is_flushed = False
+    cluster.load.end_risks()
+    for node in replicas:
+        node.resume()
+
+
+def _start_from_snapshot(node: Node, seconds: float, *, has_aof: bool) -> None:
+    config = node.config_file.read_text()
+    node.config_file.write_text(f"{config}appendonly no\n")
+    node.resume()
+    node.config_file.write_text(config)
+    if has_aof:
+        node.command("CONFIG", "SET", "appendonly", "yes")
+        maintenance.await_aof_rewrite(node, seconds)
 
 
 def change_password(cluster: Cluster, order: Sequence[Role], *, overlap: bool) -> None:

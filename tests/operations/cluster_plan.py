@@ -94,6 +94,8 @@ class Planner:
                 self._fill_disk,
                 self._move_directory,
                 self._forget_connections,
+                self._overload,
+                self._flush_and_restore,
                 self._change_password,
             ]
             self._rng.shuffle(self._pending_maintenance)
@@ -372,15 +374,21 @@ class Planner:
         self._append("move directory", self._fixed(3), maintenance.move_directory, role=role)
 
     def _forget_connections(self) -> None:
-        # Known fault: a node does not replace a silently lost connection that carries its search queries.
-        bus = not self._settings.features.search
-        self._append("forget connections", 3 if bus else self._fixed(1), maintenance.forget_connections, bus=bus)
+        self._append("forget connections", 3, maintenance.forget_connections)
+
+    def _overload(self) -> None:
+        seconds = 2 * self._timeout + 2
+        self._append("overload", self._fixed(seconds + 1), maintenance.overload, seconds=seconds)
+
+    def _flush_and_restore(self) -> None:
+        if self._settings.persistence != "none":
+            shard = self._rng.randrange(len(self._layout.shards))
+            self._append("flush and restore", self._fixed(8), maintenance.flush_and_restore, shard=shard)
 
     def _change_password(self) -> None:
         if self._settings.features.password:
             order = self._shuffled(self._masters() + self._others())
-            # Known fault: search queries fail while two nodes have no password in common.
-            overlap = self._rng.random() < 0.3 or self._settings.features.search
+            overlap = self._rng.random() < 0.3
             self._append("change password", self._fixed(2), maintenance.change_password, order=order, overlap=overlap)
 
 

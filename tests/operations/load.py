@@ -184,6 +184,8 @@ class Load:
     def __init__(self, clients: Sequence[Client], limit: float, log: Callable[[str], None]) -> None:
         # Without this, a write is judged even if asynchronous replication could have lost it.
         self.excuses_risks = True
+        # True from a FLUSHALL until the restore, while search answers are not judged.
+        self.is_flushed = False
         self._writers = [Writer(client) for client in clients]
         self._limit = limit
         self._log = log

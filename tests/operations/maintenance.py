@@ -52,7 +52,10 @@ def full_disk(node: Node, load: Load, seconds: float) -> Iterator[None]:
 def _rewrite_aof(node: Node, seconds: float) -> None:
     """Replaces the AOF of Redis 7.0.15, which may fail to load after a partial write."""
     await_answer(node, ["BGREWRITEAOF"])
+    await_aof_rewrite(node, seconds)
 
+
+def await_aof_rewrite(node: Node, seconds: float) -> None:
     def obstacle() -> str | None:
         info = str(await_answer(node, ["INFO", "persistence"]))
         is_done = "aof_rewrite_in_progress:0" in info and "aof_rewrite_scheduled:0" in info

@@ -88,7 +88,10 @@ class Search:
                         self._answers.record(server, query.difference(reply))
                 elif addresses := self._fleet.addresses():
                     with closing(self._fleet.connect(random.choice(addresses), TIMEOUT_SECONDS)) as connection:
-                        self._answers.record(connection.address, query.difference(connection.call(*query.command)))
+                        was_flushed = self._load.is_flushed
+                        reply = connection.call(*query.command)
+                        if not was_flushed and not self._load.is_flushed:
+                            self._answers.record(connection.address, query.difference(reply))
 
     def check(self, servers: Sequence[Node], audits: Mapping[str, Audit]) -> Answers:
         """Queries every server after an action, before and after a change of the catalogue."""
