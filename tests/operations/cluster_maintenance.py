@@ -40,16 +40,14 @@ def move_directory(cluster: Cluster, role: Role) -> None:
     node.resume()
 
 
-def forget_connections(cluster: Cluster, *, bus: bool = True) -> None:
+def forget_connections(cluster: Cluster) -> None:
     """Replication links are not forgotten: they carry an acknowledgement every second, and so are never idle."""
-    if bus:
-        # A node may count as failed before its links are replaced.
-        for shard in cluster.shards:
-            cluster.checkpoint(shard)
+    # A node may count as failed before its links are replaced.
+    for shard in cluster.shards:
+        cluster.checkpoint(shard)
     cluster.load.phase("connections forgotten")
-    firewall.forget(cluster.fleet, lambda _, destination: bus and destination.port == BUS_PORT)
-    if bus:
-        time.sleep(detection_time(cluster))
+    firewall.forget(cluster.fleet, lambda _, destination: destination.port == BUS_PORT)
+    time.sleep(detection_time(cluster))
 
 
 def overload(cluster: Cluster, seconds: float) -> None:

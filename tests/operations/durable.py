@@ -146,7 +146,7 @@ def plan_cluster(seed: int, old_programs: Path | None) -> Scenario[Cluster]:
         ("add and remove replica", partial(add_and_remove, removal=rng.choice(REMOVALS))),
         (FULL_DISK, partial(cluster_maintenance.fill_disk, role=Role(shard, rng.randrange(2)), seconds=1)),
         ("move directory", partial(cluster_maintenance.move_directory, role=Role(shard, rng.randrange(2)))),
-        ("forget connections", partial(cluster_maintenance.forget_connections, bus=not features.search)),
+        ("forget connections", cluster_maintenance.forget_connections),
     ]
     if old_programs:
         upgrade = partial(cluster_upgrade.upgrade_node, hand_over=hand_over)
