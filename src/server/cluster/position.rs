@@ -165,8 +165,10 @@ impl ClusterNode {
     ) -> (LoadedFiles, Option<u64>) {
         let incr_files = persistence.aof.incr_sizes();
         let is_aof = !matches!(persistence.source, DataSource::Nothing | DataSource::Snapshot);
-        if !self.core.data_state().has_position_file || is_aof && persistence.aof.was_single_file {
-            // Redis or an earlier release has run since the position was written.
+        // Redis and earlier releases update neither the position file nor the shutdown record.
+        let has_other_program_run =
+            !self.core.data_state().has_position_file || is_aof && persistence.aof.was_single_file;
+        if has_other_program_run {
             self.position.remove();
         }
         // A power failure right after a rewrite can leave the position of the previous AOF.
@@ -176,7 +178,8 @@ impl ClusterNode {
         let is_current_aof = is_aof && !self.core.data_state().is_aof_stale;
         let estimate = last.and_then(|last| last.aof?.offset_after(&incr_files)).filter(|_| is_current_aof);
         // A snapshot or a shutdown record gives the exact position, which a master keeps under its second id.
-        let (history, offset) = match replication.ids.offset_of_second_id() {
+        let exact = replication.ids.offset_of_second_id().filter(|_| !(is_aof && has_other_program_run));
+        let (history, offset) = match exact {
             Some(offset) => (Some(HistoryTag::of(replication.ids.second_id())), Some(offset)),
             None => (last_history.filter(|_| estimate.is_some()), estimate),
         };
