@@ -181,7 +181,9 @@ impl Coordinator {
         let is_optional = audience == Audience::AvailableMasters;
         let limit_us = blocked.timeout_us.saturating_add(if is_optional { 0 } else { network.node_timeout_us() });
         let deadline_us = *blocked.deadline_us.get_or_insert(network.now_us.saturating_add(limit_us));
-        if !blocked.is_write && !self.admission.enter(client, network.now_us) {
+        // A query of one shard must not wait behind queries that a stalled master delays.
+        let needs_admission = !blocked.is_write && !matches!(audience, Audience::Keys(Some(_)));
+        if needs_admission && !self.admission.enter(client, network.now_us) {
             self.commands.insert(client, BlockedCommand { phase: Phase::Queued, ..blocked });
             return Ok(deadline_us);
         }

@@ -269,6 +269,19 @@ fn flush_drops_an_index_only_when_it_has_reached_every_master_with_keys() {
 }
 
 #[test]
+fn index_can_be_created_right_after_a_slow_flush_of_all_masters() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    cluster[0].ok(CREATE);
+    for first in [0, 1] {
+        add_documents(&cluster);
+        cluster[first].ok("FLUSHALL");
+        cluster.wait("the index returns", || cluster[first].run(COUNT) == total(1));
+        cluster[1 - first].ok("FLUSHALL");
+        cluster[first].ok(CREATE);
+    }
+}
+
+#[test]
 fn restored_shard_brings_back_the_index_that_its_flush_has_dropped() {
     let mut cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     fill(&cluster[1], "a", 3);

@@ -51,6 +51,15 @@ impl Subject {
         }
     }
 
+    /// Returns the entry that the command creates if it does not exist.
+    fn created_name(self, call: &Call<'_>) -> Option<Name> {
+        match self {
+            Subject::NewIndex => Some(Name::Index(call.arg(1).to_vec())),
+            Subject::Dictionary => Some(Name::Dictionary(call.arg(1).to_vec())),
+            _ => None,
+        }
+    }
+
     fn is_large(self, context: &Context<'_>, call: &Call<'_>) -> bool {
         self.names(context, call).iter().any(|name| context.search.versions.0.get(name).is_some_and(Version::is_large))
     }
@@ -58,7 +67,7 @@ impl Subject {
 
 #[derive(Debug)]
 enum Step {
-    /// The leader runs the command. Before that it stores these entries, which a flush has dropped on the coordinator.
+    /// The leader runs the command. Before that it stores these entries, which a flush has dropped on another master.
     Run(Vec<Entry>),
     Store(Vec<Entry>),
     /// Each master deletes some of its documents, and answers whether none is left.
@@ -70,7 +79,7 @@ enum Step {
     Edit,
     /// A master that has the earlier version runs the command. It answers whether it is up to date.
     Follow(Transition),
-    /// The leader answers with this entry.
+    /// A master answers with this entry.
     Read(Name),
 }
 codec!(enum Step {
@@ -105,7 +114,9 @@ pub(crate) fn change(
     let sender = if let Role::Shard(shard) = &context.env.role { shard.sender } else { None };
     match context.step()? {
         None => coordinate(context, call, subject, handler),
-        Some(Step::Run(dropped)) => {
+        Some(Step::Run(mut dropped)) => {
+            // The caller's permission for one command must not let it drop another entry.
+            dropped.retain(|entry| subject.created_name(call).as_ref() == Some(&entry.name));
             store(context, call, dropped)?;
             let transitions = run_here(context, call, subject, handler)?;
             let changed: Vec<Entry> = transitions.into_iter().filter_map(|it| context.search.entry(it.name)).collect();
@@ -189,7 +200,7 @@ fn coordinate(context: &mut Context<'_>, call: &mut Call<'_>, subject: Subject, 
         return run_here(context, call, subject, handler).map(drop);
     }
     let Outcome { reply, changed } =
-        if is_edit { edit_on_masters(context, call)? } else { run_on_leader(context, call)? };
+        if is_edit { edit_on_masters(context, call)? } else { run_on_leader(context, call, subject)? };
     if !changed.is_empty() {
         context.ask::<_, bool>(call.args, Audience::AvailableMasters, STORE_TIMEOUT_MS, || Step::Store(changed))?;
     }
@@ -197,13 +208,21 @@ fn coordinate(context: &mut Context<'_>, call: &mut Call<'_>, subject: Subject, 
     Ok(())
 }
 
-fn run_on_leader(context: &mut Context<'_>, call: &Call<'_>) -> Result<Outcome, CmdError> {
-    let names = [Name::Index, Name::Dictionary].map(|name| name(call.arg(1).to_vec()));
-    let dropped = Vec::from_iter(names.into_iter().filter_map(|name| {
-        let version = *context.search.versions.0.get(&name).filter(|version| version.is_dropped())?;
-        Some(Entry { name, version, commands: Vec::new() })
-    }));
-    context.ask_one(call.args, Audience::Leader, || Step::Run(dropped))
+fn run_on_leader(context: &mut Context<'_>, call: &Call<'_>, subject: Subject) -> Result<Outcome, CmdError> {
+    let mut entries = Vec::new();
+    if let Some(name) = subject.created_name(call) {
+        // The leader may not know of the last master's flush yet. It would then refuse an index that is about to disappear.
+        let may_ask = matches!(&context.env.role, Role::Coordinator(cluster, _) if cluster.has_revision_2());
+        if context.remember(|_| Ok(may_ask && subject == Subject::NewIndex))? {
+            let read = || Step::Read(name.clone());
+            entries =
+                context.ask::<_, Vec<Entry>>(call.args, Audience::AvailableMasters, STORE_TIMEOUT_MS, read)?.concat();
+        }
+        let own = context.search.versions.0.get(&name).copied();
+        entries.extend(own.map(|version| Entry { name, version, commands: Vec::new() }));
+    }
+    let dropped = entries.into_iter().filter(|entry| entry.version.is_dropped()).max_by_key(|entry| entry.version);
+    context.ask_one(call.args, Audience::Leader, || Step::Run(Vec::from_iter(dropped)))
 }
 
 /// Runs the command on the leader and then on the other masters. The outcome has the entry only if a master needs it.

@@ -46,11 +46,13 @@ struct Parser<'a> {
     bytes: usize,
     /// The number of Chinese words whose synonyms have been looked up.
     synonym_lookups: usize,
+    substrings: usize,
 }
 
 pub(super) fn parse(text: &[u8], definition: &Definition, options: &QueryOptions<'_>) -> Result<Query, CmdError> {
     let lexer = Lexer::new(text, options.dialect);
-    let mut parser = Parser { lexer, definition, options, depth: 0, operands: 0, bytes: 0, synonym_lookups: 0 };
+    let mut parser =
+        Parser { lexer, definition, options, depth: 0, operands: 0, bytes: 0, synonym_lookups: 0, substrings: 0 };
     parser.count_bytes(text.len())?;
     let mask = options.in_fields.map_or(ALL_FIELDS, |names| {
         names.iter().fold(0, |mask, name| mask | definition.field(name).map_or(0, |(at, _)| mask_of(definition, at)))

@@ -21,6 +21,8 @@ const WORD_WEIGHT: f64 = 1.0;
 const MAX_SYNONYM_WORDS: usize = 8;
 /// A look-up reads all synonyms of the index, and the timeout does not interrupt parsing.
 const MAX_SYNONYM_LOOKUPS: usize = 256;
+/// Each substring reads a whole field, and the timeout does not interrupt the scoring of one document.
+const MAX_SUBSTRINGS: usize = 64;
 
 /// Returns the operand that matches `node` or else one of the substrings.
 pub(super) fn with_fallback(node: Option<Node>, substrings: Vec<Substring>) -> Option<Node> {
@@ -101,8 +103,12 @@ impl Parser<'_> {
         Ok(combine(forms, Kind::Or))
     }
 
-    /// Returns the substring for `text`, or `None` if it has only stop words.
+    /// Returns the substring for `text`, or `None` if it has only stop words or the query has too many substrings.
     fn substring(&mut self, text: &[u8], fields: FieldMask, weight: f64) -> Result<Option<Substring>, CmdError> {
+        if self.substrings == MAX_SUBSTRINGS {
+            return Ok(None);
+        }
+        self.substrings += 1;
         let mut words = Vec::new();
         for (_, word) in chinese::words(text) {
             if !self.definition.is_stop_word(&word) || chinese::is_single_letter(&word) {
