@@ -92,11 +92,7 @@ impl Sentinel {
             text += &format!(" {warning}");
         }
         if matches!(election, Some(Err(_))) && master.has_members() {
-            text += " ";
-            text += &match master.server.down_since {
-                Some(_) => self.recovery_advice(facts, key),
-                None => "If a replica is gone for good, run 'REPLICAOF FORGET ABSENT' on the master.".to_owned(),
-            };
+            text += &format!(" {}", self.election_advice(facts, key));
         }
         if !self.may_vote() {
             text += " This sentinel does not vote, because it cannot write its configuration file.";
@@ -106,6 +102,14 @@ impl Sentinel {
         let instances = [InstanceId::Master(key)].into_iter().chain(replicas).chain(peers);
         text.extend(instances.filter_map(|instance| self.instance_problem(instance)).map(|it| format!(" {it}.")));
         Diagnosis { would_succeed, text }
+    }
+
+    /// Returns what an administrator can do if the servers could not elect a master.
+    fn election_advice(&self, facts: &Facts, key: Key) -> String {
+        match self.masters[&key].server.down_since {
+            Some(_) => self.recovery_advice(facts, key),
+            None => "If a replica is gone for good, run 'REPLICAOF FORGET ABSENT' on the master.".to_owned(),
+        }
     }
 
     /// Returns a message if too few sentinels could vote in an election.

@@ -445,7 +445,8 @@ fn replica_at_another_address_is_ready_only_after_the_absent_member_is_forgotten
     assert_eq!(call(&master, "REPLICAOF FORGET ABSENT"), status("OK"));
     wait_until("the replica is ready", || readiness(metrics_port).contains("200"));
     assert_eq!(call(&master, "SET a 1"), status("OK"));
-    assert_eq!(master.client().info("ack_group_members"), "2");
+    // The change that adds the replica may have begun earlier. Another one then removes the absent member.
+    wait_for(&master, "ack_group_members", "2");
 }
 
 #[test]

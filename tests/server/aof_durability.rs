@@ -488,7 +488,7 @@ fn aof_move_can_be_retried_after_the_target_ran_out_of_space() {
     let server = disk.start_with(&log, &options);
     let mut client = Client::connect(server.port);
     client.call(&["SET", "a", "1"]);
-    client.call(&["CONFIG", "SET", "rdb-key-save-delay", "300000"]);
+    client.call(&["CONFIG", "SET", "rdb-key-save-delay", "5000000"]);
     assert_eq!(client.call(&move_there), status("OK"));
     client.call(&["BGREWRITEAOF"]);
     wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "1");

@@ -18,7 +18,6 @@ const SETUP: &str = "FLUSHALL; MSET a old b abc n 10; SET t 5 EX 9000; HSET h f 
 
 /// Test cases, each of which modifies the dataset.
 const CASES: &[&str] = &[
-    "REPLAY 0 SETEX replayed 9000 v",
     "SET a new IFEQ old",
     "SET a new IFNE other GET EX 9000",
     "SET t new IFDNE 0000000000000000 KEEPTTL",
@@ -94,6 +93,8 @@ const PRODUCER_CASES: &[&str] = &[
 
 /// A test case whose commands depend on each other, so that they cannot run in separate scripts.
 const IMPORT_CASE: &str = "HIMPORT PREPARE fields g new; HIMPORT SET h fields 3 4; HIMPORT SET d fields 5 6";
+/// A test case whose command is not allowed in a transaction or script.
+const REPLAY_CASE: &str = "REPLAY 0 SETEX replayed 9000 v";
 
 /// Write commands that a master rejects outside cluster mode, or that only a master or an AOF may send.
 const NOT_FROM_CLIENTS: &[&str] = &["trimslots", "cluster|flushslot"];
@@ -226,6 +227,8 @@ fn newer_commands_give_the_same_data_on_the_replica() {
     pair.check(CASES);
     pair.run(&[], &format!("{SETUP}; EXPIRE h 9000; {IMPORT_CASE}"));
     pair.assert_same_data(IMPORT_CASE);
+    pair.run(&[], REPLAY_CASE);
+    pair.assert_same_data(REPLAY_CASE);
 }
 
 #[test]
@@ -237,7 +240,7 @@ fn every_write_command_that_the_replica_lacks_has_a_case() {
     let commands = CASES.iter().chain(FIELD_EXPIRY_CASES).chain(PRODUCER_CASES).flat_map(|case| case.split("; "));
     let covered: BTreeSet<String> = commands
         .map(|command| command.split(' ').next().unwrap().to_ascii_lowercase())
-        .chain(["himport|set".into()])
+        .chain(["himport|set".into(), "replay".into()])
         .collect();
     for name in names(&mut pair.master).difference(&names(&mut pair.replica)) {
         // The commands of the built-in modules and of arrays have no equivalent in Redis 7.0.
