@@ -51,8 +51,9 @@ fn start_relay(
             let Ok(server) = TcpStream::connect(("127.0.0.1", source)) else { return };
             let (action, replacements) = (action.clone(), replacements.clone());
             forward(&client, &server, move |request| {
-                let action = action.lock().unwrap().take_if(|_| find(request, trigger).is_some());
-                action.is_none_or(|action| action(request))
+                // The lock delays the requests of all other connections until the action has ended.
+                let mut action = action.lock().unwrap();
+                action.take_if(|_| find(request, trigger).is_some()).is_none_or(|action| action(request))
             });
             forward(&server, &client, move |output| {
                 for (old, new) in &replacements {

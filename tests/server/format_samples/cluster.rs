@@ -114,6 +114,8 @@ fn frames(mut stream: &[u8]) -> BTreeMap<u64, &[u8]> {
 #[test]
 fn queries_between_masters_are_unchanged() {
     const NOT_READY: u8 = 1;
+    /// The end of the request with which FT.CREATE first reads the definition. Release 0.2.0 is never sent it.
+    const READ_STEP: &str = "<0b><00*7><06><00><01><00*7>i<00*9>";
     let [coordinator, shard] = start_masters(1);
     run(&mut shard.node.client(), "TS.ADD {a}series 1000 1.5 LABELS l x");
     let mut client = coordinator.node.client();
@@ -126,6 +128,9 @@ fn queries_between_masters_are_unchanged() {
         let (replies, mut lines) = (frames(&replies), Vec::new());
         for (id, request) in frames(&requests[4..]) {
             let (request, reply) = (escape(request), *replies.get(&id)?);
+            if request.ends_with(READ_STEP) {
+                continue;
+            }
             // The answer to FT.INFO holds memory sizes, which may change.
             let shown = if request.contains("FT.INFO") { format!("{} bytes", reply.len()) } else { escape(reply) };
             // A master that was not ready, or had no time to delete all documents, gets the same request again.

@@ -16,8 +16,10 @@ use crate::modules::shards::{MALFORMED, render};
 
 /// If a page starts at this offset or later, the masters first send only keys, and then the documents of the page.
 const MIN_OFFSET_FOR_KEYS_FIRST: usize = 64;
-/// A page is built in chunks of this size. One growing buffer would leave its freed predecessors in the RSS.
-const CHUNK_BYTES: usize = 1 << 20;
+/// From this size on, the buffer of a page grows to its estimated final size, but at most by `MAX_GROWTH` times. A
+/// buffer that doubles would leave its freed predecessors in the RSS.
+const LARGE_PAGE_BYTES: usize = 1 << 20;
+const MAX_GROWTH: usize = 32;
 
 /// A master's best results, up to the end of the requested page. It borrows from the answer, which can be large.
 #[derive(Debug)]
@@ -145,20 +147,23 @@ pub(super) fn answer(
     let mut results = Results::find(index, ks, call, &request, &mut deadline)?;
     let (total, is_truncated) = (results.matches.docs.len(), results.matches.is_truncated);
     let hits = results.rank(&mut deadline);
-    let (mut chunks, mut page) = (Vec::new(), Page::header(total, is_truncated, hits.len()));
-    for hit in hits {
+    let count = hits.len();
+    let mut page = Page::header(total, is_truncated, count);
+    for (written, hit) in hits.into_iter().enumerate() {
         let formatted =
             if needs_contents { render(call.reply, |reply| results.write_hit(&hit, reply))? } else { Vec::new() };
-        ShardHit { key: hit.key, score: hit.score, value: hit.value, formatted: &formatted }.put(&mut page);
-        if page.len() >= CHUNK_BYTES {
-            chunks.push(std::mem::take(&mut page));
+        let average = page.len() / written.max(1);
+        if page.len() >= LARGE_PAGE_BYTES && page.capacity() - page.len() < 2 * average {
+            let rest = average.saturating_mul(count - written).min(MAX_GROWTH * page.len());
+            page.reserve(rest + rest / 16);
         }
+        ShardHit { key: hit.key, score: hit.score, value: hit.value, formatted: &formatted }.put(&mut page);
         if deadline.tick() {
             break;
         }
     }
-    chunks.push(page);
-    if deadline.has_passed() { Err(TIMEOUT) } else { context.answer_encoded(chunks.concat()) }
+    page.shrink_to_fit();
+    if deadline.has_passed() { Err(TIMEOUT) } else { context.answer_encoded(page) }
 }
 
 #[cfg(test)]
