@@ -3,7 +3,7 @@
 use redstart::server::runtime::version::REDIS_VERSION;
 
 fn main() {
-    // --migrate-from decodes the values of a snapshot.
+    // --migrate-from and --restore-from decode the values of a snapshot.
     redstart::modules::register();
     let argv: Vec<_> = std::env::args_os().collect();
     std::process::exit(redstart::tools::cli::main(&argv, REDIS_VERSION));

@@ -33,6 +33,9 @@ const MAX_SIZE_HINT: u64 = 1 << 20;
 /// `<id> <first>-<last> ...`.
 pub const SLOT_IMPORT_FIELD: &[u8] = b"slot-import";
 
+/// The aux field of a snapshot that holds `<shard id> <ranges>`: the shard that saved it, and that shard's slots.
+pub const ORIGIN_FIELD: &[u8] = b"shard-slots";
+
 /// The maximum number of slot ranges in a slot import record, which is the number of cluster slots.
 const MAX_SLOT_RANGES: u64 = 16_384;
 

@@ -37,6 +37,7 @@ mod pubsub;
 mod repl;
 mod replica;
 pub(super) mod reply;
+mod restore;
 mod server_commands;
 mod snapshot;
 mod source_options;
@@ -157,6 +158,7 @@ fn run(mut options: Options) -> Result<i32, CliError> {
     match &options.mode {
         Mode::Compare => compare::run(&options),
         Mode::Migrate => migrate::run(&options),
+        Mode::Restore(files) => restore::run(&options, files),
         Mode::Command if options.args.is_empty() => lines::run(&options),
         Mode::Command => run_command(&options),
         Mode::Replica => replica::run(&options),

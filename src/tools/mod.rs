@@ -99,6 +99,12 @@ fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&escape_control(bytes)).into_owned()
 }
 
+/// Returns the name in a library's first line, which has the form `#!lua name=NAME`.
+fn library_name(code: &[u8]) -> &[u8] {
+    let first_line = code.split(|byte| *byte == b'\n').next().unwrap_or(code);
+    first_line.split(u8::is_ascii_whitespace).find_map(|word| word.strip_prefix(b"name=")).unwrap_or(first_line)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -202,7 +202,12 @@ pub struct AuxType {
     pub load: fn(&mut dyn ItemReader, u16, AuxPosition) -> Result<AuxRecord, LoadError>,
     /// Returns the names of the things in a loaded record, such as search indexes.
     pub names: fn(&AuxRecord) -> Vec<&[u8]>,
+    /// Returns the commands with which a client creates the thing of this name, on a server that may have keys.
+    pub commands: fn(&AuxRecord, &[u8]) -> Commands,
 }
+
+/// A list of commands, each as its name and arguments.
+pub type Commands = Vec<Vec<Vec<u8>>>;
 
 impl AuxType {
     /// Returns the registered kind of record with this name.

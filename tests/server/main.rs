@@ -84,6 +84,7 @@ mod replay;
 mod replica;
 mod replica_link;
 mod replication;
+mod restore_tool;
 mod runbook_cluster;
 mod scripting;
 mod search;

@@ -25,7 +25,7 @@ use crate::call::{Args, Call, CmdError, CmdResult, DbId};
 use crate::cluster::slot_migration::{JobName, Outcome, State};
 use crate::cluster::{Cluster, MYSELF, NodeId, Slot, SlotSet};
 use crate::keyspace::{Removal, discard, event};
-use crate::rdb::SLOT_IMPORT_FIELD;
+use crate::rdb::{ORIGIN_FIELD, SLOT_IMPORT_FIELD};
 use crate::server::Server;
 use crate::server::exec::propagate::Wrap;
 
@@ -38,8 +38,6 @@ const LOST: &[u8] = b"lost";
 /// Precedes a job's name in the name of the record for the slots that the master is handing over. The master may fail
 /// before it learns that it has lost them.
 const HANDOVER: &[u8] = b"handover-";
-/// The aux field of a snapshot that holds `<shard id> <ranges>`: the shard that saved it, and that shard's slots.
-pub(in crate::server) const ORIGIN_FIELD: &[u8] = b"shard-slots";
 
 #[derive(Debug, Default)]
 pub struct SlotRecords {

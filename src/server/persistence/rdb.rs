@@ -30,7 +30,7 @@ use crate::repl::RdbReplInfo;
 use crate::repl::master::Filter;
 use crate::script::library::Libraries;
 use crate::server::Server;
-use crate::server::cluster::slot_records::{ORIGIN_FIELD, origin_value};
+use crate::server::cluster::slot_records::origin_value;
 use crate::server::runtime::identity::Identity;
 use crate::server::runtime::version::REDIS_VERSION;
 use crate::sys::fork::PageReleaser;
@@ -236,7 +236,7 @@ impl<'a> Snapshot<'a> {
             aof_base,
         })?;
         self.slot_records.iter().try_for_each(|record| writer.aux(crate::rdb::SLOT_IMPORT_FIELD, record.as_bytes()))?;
-        self.origin.iter().try_for_each(|origin| writer.aux(ORIGIN_FIELD, origin.as_bytes()))?;
+        self.origin.iter().try_for_each(|origin| writer.aux(crate::rdb::ORIGIN_FIELD, origin.as_bytes()))?;
         if !filter.exclude_functions {
             self.libraries.iter().try_for_each(|library| writer.function(&library.code))?;
         }

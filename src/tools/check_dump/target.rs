@@ -15,6 +15,7 @@ use super::release::{Feature, Release, Support};
 use crate::base::quote;
 use crate::rdb::{Item, ReadOptions, Reader, VALKEY_VERSION, View};
 use crate::tools::LibraryCheck;
+use crate::tools::library_name;
 use crate::value::ValueRef;
 use crate::value::module::AuxType;
 
@@ -111,12 +112,6 @@ fn module_feature(type_name: &[u8], version: u16) -> Feature {
         b"scdtype00" => Feature::WordList,
         _ => Feature::OtherModule,
     }
-}
-
-/// Returns the name in a library's first line, which has the form `#!lua name=NAME`.
-fn library_name(code: &[u8]) -> &[u8] {
-    let first_line = code.split(|byte| *byte == b'\n').next().unwrap_or(code);
-    first_line.split(u8::is_ascii_whitespace).find_map(|word| word.strip_prefix(b"name=")).unwrap_or(first_line)
 }
 
 /// Quotes at most `max_len` bytes of a name. A key also gets its database.

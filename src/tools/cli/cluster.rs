@@ -8,6 +8,7 @@
 
 mod atomic_migration;
 mod check;
+mod consistent_backup;
 mod create;
 mod databases;
 mod doctor;
@@ -80,6 +81,8 @@ Cluster Manager Commands:
                  --cluster-copy
                  --cluster-replace
   backup         host:port backup_directory
+                 --cluster-consistent
+                 --max-pause <seconds>
   help
 
 The host and port may be those of any working node. The -a and --user credentials are used for all nodes.

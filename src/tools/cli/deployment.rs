@@ -8,6 +8,8 @@
 //! Counterpart in C Redis: none.
 
 mod node;
+pub mod pause;
+mod size_limit;
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -19,6 +21,7 @@ use super::reply::Reply;
 use crate::cluster::slots::{Slot, SlotSet};
 use crate::tools::connection::{Endpoint, Server};
 pub use node::{Failure, Info, Node, TIMEOUT, Version, broadcast, bytes_of, is_unknown, text_of};
+pub use size_limit::SizeLimit;
 
 /// The number of keys that one SCAN call asks for, and that one pipeline handles. It is large because each batch takes
 /// several round trips to a server that may be far away.
@@ -151,6 +154,11 @@ pub struct Batch {
 }
 
 impl<'a> Deployment<'a> {
+    /// Connects to the masters, for a mode that has only one side. Messages call each server "the `side`".
+    pub fn open_alone(side: &'static str, server: &'a Server) -> Result<Self, Failure> {
+        Deployment::open(side, server, None, &mut Vec::new())
+    }
+
     fn open(
         side: &'static str,
         server: &'a Server,
@@ -296,6 +304,11 @@ impl<'a> Deployment<'a> {
         }
     }
 
+    /// Returns true if the cluster node `id` is a master with exactly these slots.
+    pub fn has_master(&self, id: &str, slots: &SlotSet) -> bool {
+        self.layout.masters.iter().any(|known| known.id == id && known.slots == *slots)
+    }
+
     /// Returns the index of the master that serves `key`.
     pub fn master_of(&self, key: &[u8]) -> usize {
         let slot = Slot::of(key);
@@ -365,9 +378,7 @@ impl<'a> Deployment<'a> {
             }
         }
         for layout in layouts {
-            let is_known = |master: &Master| {
-                self.layout.masters.iter().any(|known| known.id == master.id && known.slots == master.slots)
-            };
+            let is_known = |master: &Master| self.has_master(&master.id, &master.slots);
             let is_idle = |master: &Master| self.kind == Kind::Cluster && master.slots.is_empty();
             if !layout.masters.iter().all(|master| is_known(master) || is_idle(master)) {
                 return Err(Failure::Transient(format!("The masters of the {} have changed.", self.side)));

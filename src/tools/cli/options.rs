@@ -25,6 +25,8 @@ pub enum Mode {
     Cluster(Vec<Vec<u8>>),
     Compare,
     Migrate,
+    /// `--restore-from`, with the names of the files.
+    Restore(Vec<Vec<u8>>),
     Scan,
     Pipe,
     /// Saves an RDB snapshot to `file`. If `functions` is true, it contains only the functions.
@@ -168,9 +170,10 @@ impl Options {
                         rest = &following[1..];
                         continue;
                     }
-                    // After `--cluster`, words that are not options are arguments of its subcommand.
-                    _ if !name.starts_with('-') && matches!(self.mode, Mode::Cluster(_)) => {
-                        if let Mode::Cluster(words) = &mut self.mode {
+                    // After `--cluster`, words that are not options are arguments of its subcommand. After
+                    // `--restore-from`, they are further files.
+                    _ if !name.starts_with('-') && matches!(self.mode, Mode::Cluster(_) | Mode::Restore(_)) => {
+                        if let Mode::Cluster(words) | Mode::Restore(words) = &mut self.mode {
                             words.push(first.clone());
                         }
                     }
@@ -202,6 +205,10 @@ impl Options {
         }
         if self.source.cutover && self.mode != Mode::Migrate {
             return usage_error("Option --cutover requires --migrate-from.");
+        }
+        let has_restore_option = self.source.replace || self.source.dry_run || self.source.database.is_some();
+        if has_restore_option && !matches!(self.mode, Mode::Restore(_)) {
+            return usage_error("Options --replace, --dry-run and --source-db require --restore-from.");
         }
         if self.debugging.is_some() {
             if !matches!(self.mode, Mode::Eval(_)) {
@@ -295,6 +302,11 @@ impl Options {
             "--cluster" => self.mode = Mode::Cluster(vec![value.to_vec()]),
             "--compare" => self.set_source(Mode::Compare, value)?,
             "--migrate-from" => self.set_source(Mode::Migrate, value)?,
+            "--restore-from" => match &mut self.mode {
+                _ if value.starts_with(b"--") => return Ok(false),
+                Mode::Restore(files) => files.push(value.to_vec()),
+                mode => *mode = Mode::Restore(vec![value.to_vec()]),
+            },
             "--eval" => self.mode = Mode::Eval(value.to_vec()),
             "--rdb" | "--functions-rdb" => {
                 self.mode = Mode::Snapshot { file: value.to_vec(), functions: name == "--functions-rdb" };

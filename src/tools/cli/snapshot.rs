@@ -33,8 +33,13 @@ pub fn run(options: &Options, name: &[u8], functions: bool) -> Result<i32, CliEr
 /// Sends SYNC and writes the snapshot to the file `name`, or to standard output for `-`. The connection cannot be
 /// reused afterwards.
 pub fn fetch(client: &mut Client, name: &[u8]) -> Result<(), CliError> {
-    let display_name = String::from_utf8_lossy(name).into_owned();
     client.send_bytes(b"SYNC\r\n")?;
+    receive(client, name)
+}
+
+/// Like `fetch`, for a snapshot that has already been requested.
+pub fn receive(client: &mut Client, name: &[u8]) -> Result<(), CliError> {
+    let display_name = String::from_utf8_lossy(name).into_owned();
     let end = transfer::read_header(client)?;
     match &end {
         PayloadEnd::Length(len) => {

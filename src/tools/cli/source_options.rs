@@ -23,6 +23,10 @@ pub struct SourceOptions {
     pub max_pause: Option<Duration>,
     pub no_psync: bool,
     pub allow_eviction: bool,
+    pub replace: bool,
+    pub dry_run: bool,
+    /// The only database to restore.
+    pub database: Option<u64>,
 }
 
 impl Default for SourceOptions {
@@ -37,6 +41,9 @@ impl Default for SourceOptions {
             max_pause: None,
             no_psync: false,
             allow_eviction: false,
+            replace: false,
+            dry_run: false,
+            database: None,
         }
     }
 }
@@ -52,6 +59,8 @@ impl SourceOptions {
         match name {
             "--source-askpass" => self.ask_password = true,
             "--cutover" => self.cutover = true,
+            "--replace" => self.replace = true,
+            "--dry-run" => self.dry_run = true,
             "--no-psync" => self.no_psync = true,
             "--allow-eviction" => self.allow_eviction = true,
             _ => return without_prefix(name).is_some_and(|name| self.server.tls.flag(&name)),
@@ -72,6 +81,7 @@ impl SourceOptions {
                 let seconds = seconds.ok_or("Invalid value for --max-pause. Give 0.001 to 3600 seconds.")?;
                 self.max_pause = Some(Duration::from_secs_f64(seconds));
             }
+            "--source-db" => self.database = Some(at_least(0)?),
             "--ttl-tolerance" => self.ttl_tolerance_ms = at_least(0)?,
             _ => {
                 return Ok(without_prefix(name)

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 pub(super) use self::change::{Subject, change};
 pub(super) use self::flush::LastFlush;
 pub(super) use self::repeats::RecentChanges;
-pub(crate) use self::sync::on_notice;
+pub(crate) use self::sync::{creation_commands, on_notice};
 use super::{INDEXED_DB, Search};
 use crate::base::codec::{Codec, codec};
 use crate::base::millis::Millis;

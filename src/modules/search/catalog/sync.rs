@@ -10,6 +10,7 @@ use super::{Entry, Name, Version, Words};
 use crate::base::codec::{Codec, codec};
 use crate::call::{Args, Call, Caller, CmdResult, Origin};
 use crate::modules::context::{Context, Environment, Unrestricted};
+use crate::modules::search::schema::Definition;
 use crate::modules::search::{INDEXED_DB, Search, commands};
 use crate::modules::shards::{MALFORMED, Role};
 use crate::resp::{Argv, ReplyBuf};
@@ -132,6 +133,11 @@ fn replay(context: &mut Context<'_>, call: &mut Call<'_>, words: &Words) -> CmdR
     let (clock, config) = (context.env.clock, &mut *context.env.config);
     let env = Environment { clock, permissions: &Unrestricted, config, role: Role::Standalone };
     (command.run)(&mut Context { ks: context.ks, search: context.search, labels: context.labels, env }, &mut call)
+}
+
+/// Returns the commands that create an index and make it scan the existing keys.
+pub(crate) fn creation_commands(definition: &Definition) -> Vec<Words> {
+    Edit::of_index(&definition.name, &[], &definition.to_commands()).additions
 }
 
 /// The commands that turn one state of an entry into another.

@@ -39,6 +39,10 @@ pub(crate) const AUX_TYPES: &[AuxType] = &[
             let definitions = record.downcast_ref::<Vec<Definition>>().into_iter().flatten();
             definitions.map(|definition| &definition.name[..]).collect()
         },
+        commands: |record, name| {
+            let definitions = record.downcast_ref::<Vec<Definition>>().into_iter().flatten();
+            definitions.filter(|definition| definition.name == name).flat_map(catalog::creation_commands).collect()
+        },
     },
     AuxType {
         name: dictionaries::NAME,
@@ -48,6 +52,10 @@ pub(crate) const AUX_TYPES: &[AuxType] = &[
             AuxPosition::AfterKeys => Ok(Box::new(Dictionaries::load(input)?)),
         },
         names: |record| record.downcast_ref().into_iter().flat_map(Dictionaries::names).collect(),
+        commands: |record, name| {
+            let commands = record.downcast_ref().into_iter().flat_map(Dictionaries::to_commands);
+            commands.filter(|words| words[1] == name).collect()
+        },
     },
 ];
 

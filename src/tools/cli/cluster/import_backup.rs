@@ -9,8 +9,8 @@ use std::path::Path;
 
 use super::migration::{credentials, display_key};
 use super::nodes::{self, Node, OpenSlot, ranges};
-use super::output;
 use super::topology::Cluster;
+use super::{consistent_backup, output};
 use crate::base::errors::reason;
 use crate::cluster::slots::Slot;
 use crate::sys::files;
@@ -102,19 +102,19 @@ impl Cluster<'_> {
         std::fs::create_dir_all(dir).map_err(|error| {
             output::fatal(format!("[ERR] Could not create the backup directory '{dir}': {}", reason(&error)))
         })?;
-        let mut described = Vec::new();
-        for node in &self.nodes {
-            described.push(node_json(node, if is_healthy { 0 } else { self.error_count }));
-            if !node.is_master() {
-                continue;
+        let masters: Vec<&Node> = self.nodes.iter().filter(|node| node.is_master()).collect();
+        if !self.options.cluster.consistent {
+            for node in masters {
+                output::step(format!(">>> Node {} -> Saving RDB...", node.addr));
+                snapshot::fetch(&mut open_snapshot_link(node)?, &snapshot_path(dir, node))?;
             }
-            output::step(format!(">>> Node {} -> Saving RDB...", node.addr));
-            let (host, port) = (&node.client.server.host, node.client.server.port);
-            let name = Path::new(dir).join(format!("redis-node-{host}-{port}-{}.rdb", node.myself.id));
-            let mut client = Client::new(node.client.server.clone(), Protocol::ServerDefault);
-            client.open().map_err(CliError::new)?;
-            snapshot::fetch(&mut client, name.as_os_str().as_encoded_bytes())?;
+        } else if is_healthy {
+            consistent_backup::fetch_snapshots(self.options, &masters, dir)?;
+        } else {
+            return Err(output::fatal("[ERR] A consistent backup needs a cluster without these problems."));
         }
+        let error_count = if is_healthy { 0 } else { self.error_count };
+        let described: Vec<String> = self.nodes.iter().map(|node| node_json(node, error_count)).collect();
         let path = Path::new(dir).join("nodes.json");
         output::step(format!("Saving cluster configuration to: {}", path.display()));
         let text = format!("[\n{}\n]", described.join(",\n"));
@@ -130,6 +130,18 @@ impl Cluster<'_> {
         output::success(format!("[OK] Backup created into: {dir}"));
         Ok(0)
     }
+}
+
+pub fn open_snapshot_link(node: &Node) -> Result<Client, CliError> {
+    let mut client = Client::new(node.client.server.clone(), Protocol::ServerDefault);
+    client.open().map_err(CliError::new)?;
+    Ok(client)
+}
+
+pub fn snapshot_path(dir: &str, node: &Node) -> Vec<u8> {
+    let (host, port) = (&node.client.server.host, node.client.server.port);
+    let path = Path::new(dir).join(format!("redis-node-{host}-{port}-{}.rdb", node.myself.id));
+    path.into_os_string().into_encoded_bytes()
 }
 
 /// Formats a node as JSON. Its strings are IDs, addresses and flags, which need no escaping.

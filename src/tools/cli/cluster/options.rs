@@ -30,6 +30,8 @@ pub struct ClusterOptions {
     pub pipeline: i64,
     pub replace: bool,
     pub copy: bool,
+    /// Whether `backup` takes all snapshots at one instant.
+    pub consistent: bool,
     /// Node weights for `rebalance`, each as `id=weight`.
     pub weights: Vec<String>,
     pub use_empty_masters: bool,
@@ -60,6 +62,7 @@ impl Default for ClusterOptions {
             pipeline: 10,
             replace: false,
             copy: false,
+            consistent: false,
             weights: Vec::new(),
             use_empty_masters: false,
             threshold: 2.0,
@@ -84,6 +87,7 @@ impl ClusterOptions {
             "--cluster-only-masters" | "--cluster-only-primaries" => &mut self.only_masters,
             "--cluster-only-replicas" => &mut self.only_replicas,
             "--cluster-replace" => &mut self.replace,
+            "--cluster-consistent" => &mut self.consistent,
             "--cluster-copy" => &mut self.copy,
             "--cluster-use-empty-masters" | "--cluster-use-empty-primaries" => &mut self.use_empty_masters,
             "--cluster-simulate" => &mut self.simulate,

@@ -311,6 +311,14 @@ impl Info {
         self.text(name).parse().unwrap_or(0)
     }
 
+    /// Returns the bytes that the server can allocate before it evicts keys or rejects writes.
+    pub fn free_memory(&self) -> u64 {
+        match self.number("maxmemory") {
+            0 => u64::MAX,
+            limit => (limit + self.number("mem_not_counted_for_evict")).saturating_sub(self.number("used_memory")),
+        }
+    }
+
     pub fn is_replica(&self) -> bool {
         self.text("role") == "slave"
     }

@@ -16,7 +16,7 @@ use super::sentinels::{self, Monitoring};
 use crate::tools::cli::cluster::output;
 use crate::tools::cli::definitions::{Class, Definitions};
 use crate::tools::cli::deployment::{
-    Deployment, Failure, Info, Kind, Node, Pair, Version, bytes_of, is_unknown, text_of,
+    Deployment, Failure, Info, Kind, Node, Pair, Version, bytes_of, is_unknown, pause, text_of,
 };
 use crate::tools::cli::options::Options;
 use crate::tools::connection::Endpoint;
@@ -26,9 +26,6 @@ use crate::tools::printable;
 pub const MEMORY_MARGIN: u64 = 8 << 20;
 /// Clocks that differ by less count as equal. It is half of the default tolerance of the comparison.
 const CLOCK_TOLERANCE_MS: i64 = 500;
-
-/// How long a command must wait to count as paused.
-const PAUSE_PROBE_TIME: Duration = Duration::from_secs(1);
 
 pub const REPLICAOF_WARNING: &str = "The target was a replica before this run. If its configuration file or command line has \
     'replicaof', remove it at the cutover (CONFIG REWRITE does so for the file). Otherwise its next restart discards its \
@@ -126,7 +123,7 @@ pub fn run(
     plan.method = method::choose(options, pair, &plan, &sources, may_link)?;
     check_permissions(pair, &plan)?;
     if options.source.cutover && plan.pause_obstacle.is_none() && plan.has_write_pause() {
-        check_not_paused(&mut pair.source)?;
+        pause::check_not_paused(&mut pair.source)?;
     }
     name_omissions(pair, &plan, &sources)?;
     name_risks(pair, &plan, &sources, &targets)?;
@@ -170,14 +167,6 @@ fn check_servers(pair: &mut Pair<'_>, sources: &[Info], targets: &[Info]) -> Res
     Ok(())
 }
 
-/// Returns the bytes that a server can allocate before it evicts keys or rejects writes.
-pub fn free_memory(info: &Info) -> u64 {
-    match info.number("maxmemory") {
-        0 => u64::MAX,
-        limit => (limit + info.number("mem_not_counted_for_evict")).saturating_sub(info.number("used_memory")),
-    }
-}
-
 /// Returns the failure for a source that is too close to `maxmemory`.
 pub fn memory_failure(node: &Node, needed: u64) -> Failure {
     Failure::Fatal(format!(
@@ -191,7 +180,7 @@ pub fn memory_failure(node: &Node, needed: u64) -> Failure {
 /// Checks the memory of both sides and the target's databases.
 fn check_capacity(options: &Options, pair: &mut Pair<'_>, sources: &[Info], targets: &[Info]) -> Result<(), Failure> {
     for (node, info) in pair.source.masters.iter_mut().zip(sources) {
-        let mut free = free_memory(info);
+        let mut free = info.free_memory();
         // The INFO of Redis 3.0 lacks the limit.
         if info.text("maxmemory").is_empty()
             && let Some(limit @ 1..) = node.config_number("maxmemory")?
@@ -224,7 +213,7 @@ fn check_capacity(options: &Options, pair: &mut Pair<'_>, sources: &[Info], targ
 /// a description of them instead.
 pub fn check_memory(pair: &mut Pair<'_>, plan: &Plan) -> Result<Option<String>, Failure> {
     // The first check only had an estimate, and a replica ignores maxmemory.
-    if pair.target.infos("memory")?.iter().any(|info| free_memory(info) == 0) {
+    if pair.target.infos("memory")?.iter().any(|info| info.free_memory() == 0) {
         return Err(Failure::Fatal("The data exceeds the target's maxmemory.".to_owned()));
     }
     let growth = |info: &Info| {
@@ -239,42 +228,6 @@ pub fn check_memory(pair: &mut Pair<'_>, plan: &Plan) -> Result<Option<String>, 
         )));
     }
     Ok((evicted > 0).then_some(text))
-}
-
-/// Fails if the source's writes are paused. A server has only one pause, so the cutover would lift that one too.
-pub fn check_not_paused(source: &mut Deployment<'_>) -> Result<(), Failure> {
-    for (at, info) in source.infos("default")?.iter().enumerate() {
-        let is_paused = match info.text("paused_actions") {
-            "" => probe_pause(source.connect(&source.masters[at].endpoint)?, &mut source.masters[at])?,
-            actions => actions != "none",
-        };
-        if is_paused {
-            return Err(Failure::Fatal(format!(
-                "The writes of {} are already paused, by an earlier cutover or by another client. If it should accept \
-                 writes, run CLIENT UNPAUSE there.",
-                source.masters[at].name
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// Returns true if a command that a write pause delays gets no reply on `probe`, while `other` is served.
-fn probe_pause(mut probe: Node, other: &mut Node) -> Result<bool, Failure> {
-    // The commands never run, because closing the connection discards the transaction. The user may be denied one.
-    probe.call(&[b"MULTI"])?;
-    let commands: [&[&[u8]]; 2] = [&[b"PUBLISH", b"redis-cli", b"probe"], &[b"PFCOUNT", b"probe"]];
-    for command in commands {
-        probe.queue(command);
-        probe.flush()?;
-        let mut is_silent = || matches!(probe.session.wait(false, Some(PAUSE_PROBE_TIME)), Ok(None));
-        if is_silent() && other.call(&[b"PING"]).is_ok() && is_silent() {
-            return Ok(true);
-        }
-        // A redirection is also a reply.
-        let _ = probe.read();
-    }
-    Ok(false)
 }
 
 /// Returns whether the first master saves its data, or `None` if it does not show that.

@@ -26,7 +26,8 @@ use crate::base::errors::reason;
 use crate::tools::cli::cluster::output;
 use crate::tools::cli::compare::{self, BusyKey, Report};
 use crate::tools::cli::definitions::{Command, MARKER_LIBRARY, words};
-use crate::tools::cli::deployment::{Deployment, Failure, Info, Kind, Node, Pair, broadcast};
+use crate::tools::cli::deployment::pause::{ServerState, check_not_paused, pause, read_states};
+use crate::tools::cli::deployment::{Deployment, Failure, Kind, Node, Pair};
 use crate::tools::cli::options::Options;
 use crate::tools::cli::terminal::Interrupts;
 
@@ -45,13 +46,6 @@ struct Cutover<'a, 'b> {
     /// The number of keys that have changed too often to be compared.
     unverified: usize,
     is_target_saved: bool,
-}
-
-/// What must not change on a server of the source during the pause.
-#[derive(PartialEq)]
-struct ServerState {
-    is_replica: bool,
-    unpause_calls: u64,
 }
 
 pub fn run(
@@ -116,7 +110,7 @@ impl Cutover<'_, '_> {
     fn with_pause(&mut self, busy_keys: Vec<BusyKey>) -> Result<(), Failure> {
         self.prepare()?;
         if self.plan.has_write_pause() {
-            checks::check_not_paused(&mut self.pair.source)?;
+            check_not_paused(&mut self.pair.source)?;
         } else if let Some(fence) = &self.fence {
             output::line(format!("If this program is killed now, restore the source:\n{}", fence.instructions()));
         } else {
@@ -347,18 +341,6 @@ impl Cutover<'_, '_> {
 fn describe_fence(fence: &Fence) -> String {
     let (state, instructions) = (fence.state(), fence.instructions());
     format!("{state}\nTo go back, run these commands. The source will lack the target's later writes.\n{instructions}")
-}
-
-fn pause<'a>(nodes: impl IntoIterator<Item = &'a mut Node>, length: Duration) -> Result<(), Failure> {
-    broadcast(nodes, &[b"CLIENT", b"PAUSE", length.as_millis().to_string().as_bytes(), b"WRITE"]).map(drop)
-}
-
-fn read_states(source: &mut Deployment<'_>) -> Result<Vec<ServerState>, Failure> {
-    let state = |info: Info| ServerState {
-        is_replica: info.is_replica(),
-        unpause_calls: info.counts("cmdstat_client|unpause").map(|(_, calls)| calls).sum(),
-    };
-    Ok(broadcast(source.nodes(), &[b"INFO", b"all"])?.iter().map(Info::parse).map(state).collect())
 }
 
 fn write_digests(source: &mut Deployment<'_>) -> Result<Vec<String>, Failure> {

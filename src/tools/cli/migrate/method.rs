@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, AsRawFd};
 
 use nix::sys::socket::{SockaddrStorage, getsockname};
 
-use super::checks::{Address, MEMORY_MARGIN, Plan, clock_shift, free_memory};
+use super::checks::{Address, MEMORY_MARGIN, Plan, clock_shift};
 use crate::tools::cli::cluster::output;
 use crate::tools::cli::deployment::{Failure, Info, Node, Pair, Version, is_unknown, text_of};
 use crate::tools::cli::options::Options;
@@ -109,7 +109,7 @@ fn find_sync_obstacle(
             return Ok(Some("the clocks differ, which would change the TTLs"));
         }
         let backlog = if info.number("repl_backlog_active") == 0 { info.number("repl_backlog_size") } else { 0 };
-        if free_memory(info) < MEMORY_MARGIN + backlog && !options.source.allow_eviction {
+        if info.free_memory() < MEMORY_MARGIN + backlog && !options.source.allow_eviction {
             return Ok(Some("the source has no memory for a replication backlog"));
         }
     }

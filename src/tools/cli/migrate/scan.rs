@@ -96,7 +96,7 @@ impl<'a> ScanCopy<'a> {
             streams: BTreeMap::new(),
             target: ClearedTarget::clear(pair, &sources)?,
             large_keys: HashMap::new(),
-            free_memory: sources.iter().map(checks::free_memory).collect(),
+            free_memory: sources.iter().map(Info::free_memory).collect(),
             sources,
             next_reading: Instant::now(),
             lag: 0,
@@ -129,7 +129,7 @@ impl<'a> ScanCopy<'a> {
                 return Err(Failure::Transient("The source has swapped databases or changed its role.".to_owned()));
             }
             self.databases.extend(info.databases().map(|(db, _)| db));
-            self.free_memory[at] = checks::free_memory(info);
+            self.free_memory[at] = info.free_memory();
             self.require_memory(pair, at, MEMORY_MARGIN / 2)?;
         }
         names.retain(|name| {
@@ -210,7 +210,7 @@ impl<'a> ScanCopy<'a> {
             }
             let (shifted, time) = (shift_field_expiry(payload, shift), expire_time.to_string());
             let payload = shifted.as_deref().unwrap_or(payload);
-            self.target.check_size(key, payload)?;
+            self.target.size_limit.check(key, payload)?;
             pair.target.queue(key, &[b"RESTORE-ASKING", key, time.as_bytes(), payload, b"REPLACE", b"ABSTTL"]);
         }
         let mut replies = items.iter().zip(pair.target.exchange()?);

@@ -181,7 +181,7 @@ impl<'a> StreamCopy<'a> {
         if self.queued.is_empty() {
             pair.target.select(self.positions[from].db)?;
         }
-        args.iter().try_for_each(|arg| self.target.check_size(&queued.key, arg))?;
+        args.iter().try_for_each(|arg| self.target.size_limit.check(&queued.key, arg))?;
         pair.target.queue_for(to, args);
         self.queued.push((self.positions[from].db, queued));
         Ok(())

@@ -6,7 +6,7 @@
 
 use super::ownership;
 use crate::tools::cli::definitions::{Class, Definitions};
-use crate::tools::cli::deployment::{BATCH_KEYS, Deployment, Failure, Info, Node, Pair, bytes_of};
+use crate::tools::cli::deployment::{BATCH_KEYS, Deployment, Failure, Info, Node, Pair, SizeLimit, bytes_of};
 use crate::tools::cli::escape::Charset;
 use crate::tools::cli::reply::Reply;
 use crate::tools::printable;
@@ -14,8 +14,7 @@ use crate::tools::printable;
 pub struct ClearedTarget {
     /// The INFO of each master while it was empty.
     infos: Vec<Info>,
-    /// The largest argument that all masters accept, and the directive that limits it.
-    size_limit: (u64, &'static str),
+    pub size_limit: SizeLimit,
 }
 
 impl ClearedTarget {
@@ -26,7 +25,7 @@ impl ClearedTarget {
         }
         // The checks may have been a while ago.
         ownership::check_keys(&mut pair.target, sources)?;
-        let mut cleared = ClearedTarget { infos: Vec::new(), size_limit: (u64::MAX, "") };
+        let mut cleared = ClearedTarget { infos: Vec::new(), size_limit: SizeLimit::read(&mut pair.target)? };
         for at in 0..pair.target.masters.len() {
             let node = &mut pair.target.masters[at];
             let has_keys = node.info("keyspace")?.databases().next().is_some();
@@ -40,25 +39,8 @@ impl ClearedTarget {
             }
             node.call(&[b"FUNCTION", b"LOAD", b"REPLACE", ownership::marker(sources, &info).as_bytes()])?;
             cleared.infos.push(info);
-            for directive in ["proto-max-bulk-len", "client-query-buffer-limit"] {
-                let limit = node.config_number(directive)?.unwrap_or(u64::MAX);
-                cleared.size_limit = cleared.size_limit.min((limit, directive));
-            }
         }
         Ok(cleared)
-    }
-
-    /// Fails if the target would close the connection because of the size of `payload`.
-    pub fn check_size(&self, key: &[u8], payload: &[u8]) -> Result<(), Failure> {
-        let (limit, directive) = self.size_limit;
-        if payload.len() as u64 <= limit {
-            return Ok(());
-        }
-        Err(Failure::Fatal(format!(
-            "The key {} takes {} bytes. Raise the target's {directive}, which is {limit}.",
-            Charset::Ascii.quoted(key),
-            payload.len()
-        )))
     }
 
     /// Fails if the target has evicted a key or run another client's write since it was cleared.

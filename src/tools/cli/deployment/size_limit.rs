@@ -1,0 +1,39 @@
+//! `SizeLimit`, the largest argument that all masters of a target accept.
+//!
+//! Counterpart in C Redis: none.
+
+use super::{Deployment, Failure};
+use crate::tools::cli::escape::Charset;
+
+pub struct SizeLimit {
+    bytes: u64,
+    /// The directive that sets the limit.
+    directive: &'static str,
+}
+
+impl SizeLimit {
+    pub fn read(target: &mut Deployment<'_>) -> Result<SizeLimit, Failure> {
+        let mut limit = SizeLimit { bytes: u64::MAX, directive: "" };
+        for node in &mut target.masters {
+            for directive in ["client-query-buffer-limit", "proto-max-bulk-len"] {
+                if let Some(bytes) = node.config_number(directive)?.filter(|bytes| *bytes < limit.bytes) {
+                    limit = SizeLimit { bytes, directive };
+                }
+            }
+        }
+        Ok(limit)
+    }
+
+    /// Fails if the target would close the connection because of the size of `payload`.
+    pub fn check(&self, key: &[u8], payload: &[u8]) -> Result<(), Failure> {
+        let SizeLimit { bytes, directive } = *self;
+        if payload.len() as u64 <= bytes {
+            return Ok(());
+        }
+        Err(Failure::Fatal(format!(
+            "The key {} takes {} bytes. Raise the target's {directive}, which is {bytes}.",
+            Charset::Ascii.quoted(key),
+            payload.len()
+        )))
+    }
+}

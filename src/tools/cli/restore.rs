@@ -1,0 +1,90 @@
+//! `--restore-from`, which writes the keys of snapshot files to a running server or cluster.
+//!
+//! Reads each file twice. The first pass verifies it, because the checksum is at its end. The second pass sends the keys.
+//!
+//! Invariants: nothing changes before all files have been verified. Without `--replace`, no existing key changes, so a
+//! run that has failed can be repeated. Only one batch of keys is in memory.
+//!
+//! Counterpart in C Redis: none.
+
+mod definitions;
+mod files;
+mod keys;
+
+use super::CliError;
+use super::cluster::output;
+use super::deployment::{Deployment, Failure};
+use super::options::Options;
+use super::progress::Progress;
+use files::{Contents, Snapshot};
+use keys::{Counts, KeyWriter};
+
+pub fn run(options: &Options, names: &[Vec<u8>]) -> Result<i32, CliError> {
+    if options.server.login.database != 0 {
+        return Err(CliError::new("Each key is restored into its own database. Use --source-db to choose one."));
+    }
+    let unchanged = |failure: Failure| CliError::new(format!("Error: {}\nNothing was changed.", failure.text()));
+    // A wrong address or password must not show up only after the files have been read.
+    let mut contents = Contents::default();
+    open_target(options, &contents).map_err(unchanged)?;
+    let snapshots = names.iter().map(|name| Snapshot::verify(name, options, &mut contents));
+    let snapshots = snapshots.collect::<Result<Vec<_>, _>>().map_err(unchanged)?;
+    let mut target = open_target(options, &contents).map_err(unchanged)?;
+
+    let mut counts = Counts::default();
+    let outcome = restore(options, &mut target, &snapshots, &contents, &mut counts);
+    output::line(counts.summary(options));
+    match outcome {
+        Ok(()) if counts.failed == 0 => Ok(0),
+        Ok(()) => Err(CliError::new("Error: The keys and definitions that are listed as failed were not restored.")),
+        Err(failure) if options.source.dry_run => Err(unchanged(failure)),
+        Err(failure) => Err(CliError::new(format!(
+            "Error: {}\nThe restore is incomplete. The same command can be run again.",
+            failure.text()
+        ))),
+    }
+}
+
+/// Connects to the target, and checks that it can take `contents`.
+fn open_target<'a>(options: &'a Options, contents: &Contents) -> Result<Deployment<'a>, Failure> {
+    let mut target = Deployment::open_alone("target", &options.server)?;
+    if let Some(at) = target.infos("replication")?.iter().position(|info| info.is_replica()) {
+        return Err(Failure::Fatal(format!("Cannot write to {}, which is a replica.", target.masters[at].name)));
+    }
+    if !target.try_select(contents.highest_db)? {
+        return Err(Failure::Fatal(format!(
+            "The snapshots have keys in database {}, which the target lacks. --source-db restores a single database.",
+            contents.highest_db
+        )));
+    }
+    target.select(0)?;
+    Ok(target)
+}
+
+fn restore(
+    options: &Options,
+    target: &mut Deployment<'_>,
+    snapshots: &[Snapshot],
+    contents: &Contents,
+    counts: &mut Counts,
+) -> Result<(), Failure> {
+    // The definitions come first, so that the target indexes each key as it arrives.
+    if options.pattern.is_none() && options.source.database.unwrap_or(0) == 0 {
+        counts.failed += contents.definitions.restore_missing(options, target)?;
+    }
+    let mut writer = KeyWriter::new(options, target, counts)?;
+    let mut progress = Progress::new(contents.keys);
+    let mut done = 0;
+    for snapshot in snapshots {
+        snapshot.read_keys(options, |db, key| {
+            done += 1;
+            if done % 1024 == 0 {
+                progress.show(done, "restoring");
+            }
+            writer.add(db, key)
+        })?;
+    }
+    writer.send_batch()?;
+    // A failover may have lost keys that the former master had acknowledged.
+    target.check_layout()
+}

@@ -1,0 +1,124 @@
+//! The function libraries, search indexes and dictionaries of the snapshots.
+//!
+//! Invariants: a definition that the target has is never changed. A master creates each one in a transaction, so that
+//! an interrupted run leaves no index with only some of its fields.
+//!
+//! Counterpart in C Redis: none.
+
+use std::collections::BTreeMap;
+
+use crate::tools::cli::cluster::output;
+use crate::tools::cli::definitions::{Command, MARKER_LIBRARY, words};
+use crate::tools::cli::deployment::{Deployment, Failure, Node};
+use crate::tools::cli::options::Options;
+use crate::tools::cli::reply::Reply;
+use crate::tools::library_name;
+use crate::value::module::{AuxRecord, AuxType};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Library,
+    Index,
+    Dictionary,
+}
+
+/// The commands that create each definition, by class and name.
+#[derive(Default)]
+pub struct SavedDefinitions(BTreeMap<(Class, Vec<u8>), Vec<Command>>);
+
+impl SavedDefinitions {
+    pub fn add_library(&mut self, code: &[u8]) {
+        let name = library_name(code);
+        if name != MARKER_LIBRARY.as_bytes() {
+            self.0.entry((Class::Library, name.to_vec())).or_insert_with(|| vec![words(&[b"FUNCTION", b"LOAD", code])]);
+        }
+    }
+
+    pub fn add_record(&mut self, module: &[u8], record: &AuxRecord) {
+        let Some(aux_type) = AuxType::find(module) else { return };
+        for name in (aux_type.names)(record) {
+            let commands = (aux_type.commands)(record, name);
+            let Some(first) = commands.first() else { continue };
+            let class = if first[0] == b"FT.DICTADD" { Class::Dictionary } else { Class::Index };
+            self.0.entry((class, name.to_vec())).or_insert(commands);
+        }
+    }
+
+    /// Creates the definitions that the target lacks. Returns the number of those that it refuses.
+    pub fn restore_missing(&self, options: &Options, target: &mut Deployment<'_>) -> Result<u64, Failure> {
+        let mut refused = 0;
+        for ((class, name), commands) in &self.0 {
+            let subject = format!("the {} {}", class.name(), options.style.charset.quoted(name));
+            let outcome = class.masters_without(name, target).and_then(|masters| {
+                if options.source.dry_run && !masters.is_empty() {
+                    output::line(format!("Would restore {subject}."));
+                } else if !masters.is_empty() {
+                    masters.into_iter().try_for_each(|node| create(node, commands))?;
+                    output::line(format!("Restored {subject}."));
+                }
+                Ok(())
+            });
+            match outcome {
+                // The keys matter more, so the restore goes on.
+                Err(Failure::Fatal(reason)) => {
+                    output::warn(format!("failed: {subject}: {reason}"));
+                    refused += 1;
+                }
+                outcome => outcome?,
+            }
+        }
+        Ok(refused)
+    }
+}
+
+impl Class {
+    fn name(self) -> &'static str {
+        match self {
+            Class::Library => "library",
+            Class::Index => "index",
+            Class::Dictionary => "dictionary",
+        }
+    }
+
+    /// Returns the masters on which the definition must be created.
+    fn masters_without<'a>(self, name: &[u8], target: &'a mut Deployment<'_>) -> Result<Vec<&'a mut Node>, Failure> {
+        let mut lacking = Vec::new();
+        for node in &mut target.masters {
+            if !self.exists(name, node)? {
+                lacking.push(node);
+            } else if self != Class::Library {
+                // The masters share these definitions, so creating one would replace it on all of them.
+                return Ok(Vec::new());
+            }
+        }
+        Ok(lacking)
+    }
+
+    fn exists(self, name: &[u8], node: &mut Node) -> Result<bool, Failure> {
+        let is_name = |reply: &Reply| reply.text() == Some(name);
+        Ok(match self {
+            Class::Library => {
+                let libraries = node.call(&[b"FUNCTION", b"LIST", b"LIBRARYNAME", name])?;
+                libraries.elements().iter().filter_map(|library| library.field("library_name")).any(is_name)
+            }
+            // Only FT.INFO finds an alias of this name.
+            Class::Index => {
+                node.call(&[b"FT._LIST"])?.elements().iter().any(is_name)
+                    || node.try_call(&[b"FT.INFO", name])?.error().is_none()
+            }
+            Class::Dictionary => !node.try_call(&[b"FT.DICTDUMP", name])?.elements().is_empty(),
+        })
+    }
+}
+
+fn create(node: &mut Node, commands: &[Command]) -> Result<(), Failure> {
+    node.call(&[b"MULTI"])?;
+    let mut replies = Vec::new();
+    for command in commands {
+        replies.push(node.try_call(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())?);
+    }
+    let results = node.try_call(&[b"EXEC"])?;
+    replies.extend_from_slice(results.elements());
+    replies.push(results);
+    replies.into_iter().try_for_each(|reply| node.accept(&commands[0][0], reply).map(drop))
+}
