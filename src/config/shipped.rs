@@ -35,6 +35,17 @@ fn the_shipped_file_states_the_defaults() {
     assert_eq!(loaded.config, Config::default());
 }
 
+/// Redis refuses a file with an unknown directive, which would block a rollback.
+#[test]
+fn shipped_file_sets_only_directives_of_redis_7_0() {
+    let defaults = include_str!("../../tests/data/config-defaults-7.0.15.txt");
+    let known: BTreeSet<&str> = defaults.lines().filter_map(|line| line.split('\t').next()).collect();
+    let active = SHIPPED.lines().filter(|line| !line.starts_with('#'));
+    for name in active.filter_map(|line| line.split_whitespace().next()) {
+        assert!(known.contains(name), "{name} must be commented out");
+    }
+}
+
 #[test]
 fn shipped_file_examples_are_valid() {
     for line in examples() {
