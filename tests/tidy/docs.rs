@@ -1,4 +1,5 @@
-//! Rules for the manual: no dead links or paths, and a complete list of the pre-execution checks.
+//! Rules for the manual: no dead links or paths, a complete list of the pre-execution checks, and translations with
+//! the same commands as their originals.
 //!
 //! Every link to a page or heading, and every path in backticks that starts with a directory of the repository, must
 //! exist. External URLs are not checked.
@@ -62,6 +63,37 @@ pub fn checks_in_manual(page: &str) -> Vec<&str> {
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
 }
 
+/// Returns the path of the English original if `path` is a Chinese page.
+pub fn original_of(path: &str) -> Option<String> {
+    match path.strip_prefix("docs/zh/")? {
+        "README.md" => Some("README.md".to_owned()),
+        name => Some(format!("docs/{name}")),
+    }
+}
+
+/// Returns the commands of a page: the lines of its code blocks without trailing comments, followed by the inline code
+/// that has arguments. The inline code is sorted, because a translation may reorder a sentence.
+pub fn commands(page: &str) -> Vec<String> {
+    let mut commands = Vec::new();
+    let mut prose = Vec::new();
+    let mut is_fenced = false;
+    for line in page.lines() {
+        if line.trim_start().starts_with("```") {
+            is_fenced = !is_fenced;
+        } else if is_fenced || line.starts_with("    ") {
+            let command = line.split_once(" # ").map_or(line, |(command, _)| command);
+            commands.push(command.trim_end().to_owned());
+        } else {
+            prose.push(line.trim());
+        }
+    }
+    let prose = prose.join(" ");
+    let mut inline: Vec<&str> = prose.split('`').skip(1).step_by(2).filter(|code| code.contains(' ')).collect();
+    inline.sort_unstable();
+    commands.extend(inline.into_iter().map(str::to_owned));
+    commands
+}
+
 /// Resolves a relative link in `page` to a path from the repository root.
 fn resolve_link(page: &str, link: &str) -> String {
     let mut parts: Vec<&str> = page.split('/').collect();
@@ -87,6 +119,12 @@ fn anchor(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn commands_are_found_in_blocks_and_inline_code() {
+        let page = "Run `z 1`, `name` or `a\n  2`.\n\n    make   # builds\n```sh\ncd `pwd`\n```\nDone.";
+        assert_eq!(commands(page), ["    make", "cd `pwd`", "a 2", "z 1"]);
+    }
 
     #[test]
     fn dead_links_headings_and_paths_are_found() {

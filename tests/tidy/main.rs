@@ -113,6 +113,19 @@ fn manual_has_no_dead_links_or_paths() {
 }
 
 #[test]
+fn chinese_pages_have_the_same_commands_as_the_english_ones() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut count = 0;
+    for page in docs::read_all(root) {
+        let Some(original) = docs::original_of(&page.path) else { continue };
+        let english = std::fs::read_to_string(root.join(&original)).unwrap();
+        assert_eq!(docs::commands(&page.text), docs::commands(&english), "{} differs from {original}", page.path);
+        count += 1;
+    }
+    assert!(count >= 2, "the walk does not find the Chinese pages");
+}
+
+#[test]
 fn manual_lists_pre_execution_checks_in_order() {
     let read = |name: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap();
     let (source, page) = (read("src/server/exec/checks.rs"), read("docs/internals/requests.md"));
