@@ -97,6 +97,8 @@ fn unusable_input_changes_nothing() {
         fs::write(dir.join("b.rdb"), damaged).unwrap();
         assert_says(&restore(target.port, &dir, &["--source-db", "0"]), 1, "Nothing was changed");
     }
+    assert_says(&restore(target.port, &dir, &["-n", "0"]), 1, "Use --source-db");
+    assert_says(&restore(target.port, &dir, &["--pattern", "a", "--pattern", "b"]), 1, "takes one pattern");
     assert_says(&cli(&["-u", &uri(target.port), "--dry-run", "SET", "a", "1"]), 1, "require --restore-from");
     assert_eq!(size(&target), Reply::Int(0));
 }
@@ -115,6 +117,14 @@ fn restore_stops_before_the_target_evicts_and_can_be_run_again() {
     run(client, "CONFIG SET maxmemory 0", "");
     assert_says(&restore(target.port, &dir, &[]), 0, "kept");
     assert_eq!(size(&target), Reply::Int(2000));
+}
+
+#[test]
+fn index_that_may_not_fit_needs_allow_eviction() {
+    let (dir, target) = (snapshot_after("FT.CREATE i SCHEMA t TEXT"), Server::with_config("maxmemory 30mb\n"));
+    run(&mut target.client(), "SETRANGE key 5000000 x", "");
+    assert_says(&restore(target.port, &dir, &[]), 1, "Indexing the existing keys may");
+    assert_says(&restore(target.port, &dir, &["--allow-eviction"]), 0, "Restored the index");
 }
 
 #[test]
@@ -165,12 +175,19 @@ fn consistent_backup_shows_one_instant() {
     assert_says(&restore(target.port, &dir, &[]), 0, "Keys: 2 restored");
     let counter = |key| target.client().call(&["GET", key]).text().parse::<i64>().unwrap();
     assert!(matches!(counter("{b}") - counter("{a}"), 0 | 1));
+
+    assert_says(&back_up(&cluster, &dir, "60"), 1, "already has snapshots");
+    cluster[0].ok("SAVE");
+    fs::copy(cluster[0].dir().join("dump.rdb"), dir.join("other.rdb")).unwrap();
+    assert_says(&restore(target.port, &dir, &[]), 1, "cover the same slots");
 }
 
 #[test]
 fn failed_consistent_backup_writes_no_file_and_lifts_only_its_own_pause() {
     let (cluster, dir) = (Cluster::form(vec![binary(); 2], 2), TempDir::new());
-    cluster[1].ok("ACL SETUSER default -psync");
+    cluster[1].ok("ACL SETUSER default -client|unpause");
+    assert_says(&back_up(&cluster, &dir, "3600"), 1, "CLIENT UNPAUSE must be allowed");
+    cluster[1].ok("ACL SETUSER default +@all -psync");
     assert_says(&back_up(&cluster, &dir, "3600"), 1, "NOPERM");
     assert!(["SET {a} 1", "SET {b} 1"].iter().all(|write| cluster.routed(write) == status("OK")));
     cluster[1].ok("CLIENT PAUSE 3600000 WRITE");

@@ -191,7 +191,22 @@ impl Options {
         }
         self.args = rest.to_vec();
         self.warn_about_password &= !quiet;
+        if matches!(self.mode, Mode::Restore(_)) {
+            self.validate_restore(argv)?;
+        }
         self.validate()
+    }
+
+    /// Refuses options that would make `--restore-from` select other keys than the user expects.
+    fn validate_restore(&self, argv: &[Vec<u8>]) -> Result<(), EarlyExit> {
+        let count = |name: &str| argv.iter().filter(|arg| *arg == name.as_bytes()).count();
+        if count("-n") > 0 || self.server.login.database != 0 {
+            return usage_error("Each key is restored into its own database. Use --source-db to choose one.");
+        }
+        if count("--pattern") + count("--quoted-pattern") > 1 || count("--source-db") > 1 {
+            return usage_error("Option --restore-from takes one pattern and one database. Run it once for each.");
+        }
+        Ok(())
     }
 
     /// Checks options that exclude or require each other.

@@ -20,9 +20,6 @@ use files::{Contents, Snapshot};
 use keys::{Counts, KeyWriter};
 
 pub fn run(options: &Options, names: &[Vec<u8>]) -> Result<i32, CliError> {
-    if options.server.login.database != 0 {
-        return Err(CliError::new("Each key is restored into its own database. Use --source-db to choose one."));
-    }
     let unchanged = |failure: Failure| CliError::new(format!("Error: {}\nNothing was changed.", failure.text()));
     // A wrong address or password must not show up only after the files have been read.
     let mut contents = Contents::default();
@@ -48,8 +45,13 @@ pub fn run(options: &Options, names: &[Vec<u8>]) -> Result<i32, CliError> {
 /// Connects to the target, and checks that it can take `contents`.
 fn open_target<'a>(options: &'a Options, contents: &Contents) -> Result<Deployment<'a>, Failure> {
     let mut target = Deployment::open_alone("target", &options.server)?;
-    if let Some(at) = target.infos("replication")?.iter().position(|info| info.is_replica()) {
-        return Err(Failure::Fatal(format!("Cannot write to {}, which is a replica.", target.masters[at].name)));
+    for (info, node) in target.infos("default")?.iter().zip(&target.masters) {
+        if info.is_replica() {
+            return Err(Failure::Fatal(format!("Cannot write to {}, which is a replica.", node.name)));
+        }
+        if info.version() < (7, 0) {
+            return Err(Failure::Fatal(format!("Cannot restore into {}, which is older than Redis 7.0.", node.name)));
+        }
     }
     if !target.try_select(contents.highest_db)? {
         return Err(Failure::Fatal(format!(

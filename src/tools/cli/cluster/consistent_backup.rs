@@ -7,6 +7,7 @@
 //!
 //! Counterpart in C Redis: none.
 
+use std::fs;
 use std::io::{BufRead, Read};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -27,6 +28,11 @@ const CHILD_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn fetch_snapshots(options: &Options, masters: &[&Node], dir: &str) -> Result<(), CliError> {
+    // Earlier files would remain after a failed transfer or a failover, and the directory would then mix two instants.
+    let mut files = fs::read_dir(dir).into_iter().flatten().flatten();
+    if files.any(|file| file.path().extension().is_some_and(|extension| extension == "rdb")) {
+        return Err(CliError::new(format!("Error: The directory '{dir}' already has snapshots. Choose another one.")));
+    }
     let links = request_snapshots(options, masters)
         .map_err(|error| CliError::new(format!("{}\nNo backup was created.", error.text)))?;
     // A master closes a link that is not read for `repl-timeout`, so all links are read at the same time.
@@ -34,7 +40,10 @@ pub fn fetch_snapshots(options: &Options, masters: &[&Node], dir: &str) -> Resul
         let mut threads = Vec::new();
         for (mut link, node) in links.into_iter().zip(masters) {
             let path = snapshot_path(dir, node);
-            threads.push(scope.spawn(move || snapshot::receive(&mut link, &path)));
+            let advice = format!("The snapshot of {} is missing. See the log of that node.", node.addr);
+            threads.push(scope.spawn(move || {
+                snapshot::receive(&mut link, &path).map_err(|error| CliError::new(format!("{}\n{advice}", error.text)))
+            }));
         }
         threads.into_iter().try_for_each(|thread| thread.join().expect("receiving a snapshot does not panic"))
     })
@@ -45,6 +54,11 @@ fn request_snapshots(options: &Options, masters: &[&Node]) -> Result<Vec<Client>
     let mut cluster = Deployment::open_alone("source", &masters[0].client.server)?;
     if !masters.iter().all(|node| cluster.has_master(&node.myself.id, &node.myself.slots)) {
         return Err(CliError::new("Error: The masters of the cluster have changed."));
+    }
+    for node in &mut cluster.masters {
+        if !node.permits(&[b"CLIENT", b"UNPAUSE"])? {
+            return Err(CliError::new(format!("Error: MULTI and CLIENT UNPAUSE must be allowed on {}.", node.name)));
+        }
     }
     wait_for_children(&mut cluster)?;
     check_not_paused(&mut cluster)?;
@@ -126,7 +140,7 @@ fn wait_for_fork(link: &mut Client, deadline: Instant) -> Result<(), CliError> {
     Err(CliError::new(format!("Error: The node {} has started no snapshot: '{reply}'", link.server.endpoint())))
 }
 
-/// Errors are ignored, because the pause also ends by itself.
+/// An error is only reported, because the pause also ends by itself.
 fn lift_pause(cluster: &mut Deployment<'_>) {
     cluster.set_deadline(Some(Instant::now() + DEFAULT_MAX_PAUSE));
     for node in &mut cluster.masters {
@@ -135,6 +149,8 @@ fn lift_pause(cluster: &mut Deployment<'_>) {
         let _ = node.flush();
     }
     for node in &mut cluster.masters {
-        let _ = node.read();
+        if let Err(failure) = node.read().and_then(|reply| node.accept(b"CLIENT UNPAUSE", reply)) {
+            output::warn(format!("{} Its writes may stay paused for all of --max-pause.", failure.text()));
+        }
     }
 }

@@ -15,6 +15,9 @@ use crate::tools::cli::reply::Reply;
 use crate::tools::library_name;
 use crate::value::module::{AuxRecord, AuxType};
 
+/// A text index can take this many times the memory of its documents.
+const INDEX_MEMORY_FACTOR: u64 = 8;
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Library,
@@ -49,7 +52,10 @@ impl SavedDefinitions {
         let mut refused = 0;
         for ((class, name), commands) in &self.0 {
             let subject = format!("the {} {}", class.name(), options.style.charset.quoted(name));
-            let outcome = class.masters_without(name, target).and_then(|masters| {
+            let outcome = class.masters_without(name, target).and_then(|mut masters| {
+                if *class == Class::Index && !options.source.allow_eviction {
+                    masters.iter_mut().try_for_each(|node| check_index_memory(node))?;
+                }
                 if options.source.dry_run && !masters.is_empty() {
                     output::line(format!("Would restore {subject}."));
                 } else if !masters.is_empty() {
@@ -109,6 +115,19 @@ impl Class {
             Class::Dictionary => !node.try_call(&[b"FT.DICTDUMP", name])?.elements().is_empty(),
         })
     }
+}
+
+/// Fails if indexing the keys that a master already has could make it evict keys or reject writes.
+fn check_index_memory(node: &mut Node) -> Result<(), Failure> {
+    let info = node.info("default")?;
+    let has_keys = info.databases().any(|(db, _)| db == 0);
+    if has_keys && info.free_memory() / INDEX_MEMORY_FACTOR < info.number("used_memory_dataset") {
+        return Err(Failure::Fatal(format!(
+            "Indexing the existing keys may bring {} to its maxmemory. Raise that limit, or use --allow-eviction.",
+            node.name
+        )));
+    }
+    Ok(())
 }
 
 fn create(node: &mut Node, commands: &[Command]) -> Result<(), Failure> {

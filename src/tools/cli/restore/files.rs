@@ -27,6 +27,8 @@ pub struct Contents {
     /// The highest database with a key to restore.
     pub highest_db: u64,
     pub definitions: SavedDefinitions,
+    /// The name of each file, and the slots that its shard owned.
+    shards: Vec<(String, SlotSet)>,
 }
 
 /// A key of a snapshot.
@@ -77,7 +79,15 @@ impl Snapshot {
             }
             Ok(())
         })?;
+        // A backup directory that is reused after a failover still has the former master's file.
+        if let Some((other, _)) = contents.shards.iter().find(|(_, slots)| slots.intersects(&owned)) {
+            return Err(Failure::Fatal(format!(
+                "{other} and {} cover the same slots, so one may be outdated. Leave it out, or restore it separately.",
+                snapshot.name
+            )));
+        }
         migrating.subtract(&owned);
+        contents.shards.push((snapshot.name.clone(), owned));
         snapshot.foreign_slots = migrating;
         Ok(snapshot)
     }

@@ -19,6 +19,8 @@ use crate::tools::printable;
 
 /// The estimated memory of the keys in one batch, unless a single key is larger.
 const BATCH_BYTES: u64 = 256 << 10;
+/// A batch is at most this fraction of `maxmemory`, so that the reserve also covers a much larger index.
+const BATCHES_PER_MAXMEMORY: u64 = 500;
 /// The estimated memory of a key without its name and value.
 const KEY_OVERHEAD: u64 = 64;
 /// A master needs this many times the estimate, because it also holds the request and may index the keys.
@@ -82,6 +84,7 @@ pub struct KeyWriter<'a, 'b> {
     db: u64,
     batch: Vec<Key>,
     batch_memory: u64,
+    batch_limit: u64,
     /// In a dry run, the memory that each master would have allocated so far.
     simulated_memory: Vec<u64>,
 }
@@ -90,7 +93,10 @@ impl<'a, 'b> KeyWriter<'a, 'b> {
     pub fn new(options: &'a Options, target: &'a mut Deployment<'b>, counts: &'a mut Counts) -> Result<Self, Failure> {
         let time = target.masters[0].call(&[b"TIME"])?;
         let part = |at: usize| time.elements().get(at).and_then(|part| num::parse_i64(&bytes_of(part))).unwrap_or(0);
+        let infos = target.infos("memory")?;
+        let limits = infos.iter().map(|info| info.number("maxmemory")).filter(|limit| *limit > 0);
         Ok(KeyWriter {
+            batch_limit: limits.map(|limit| limit / BATCHES_PER_MAXMEMORY + 1).fold(BATCH_BYTES, u64::min),
             start_time_ms: part(0) * 1000 + part(1) / 1000,
             started: Instant::now(),
             size_limit: SizeLimit::read(target)?,
@@ -118,7 +124,7 @@ impl<'a, 'b> KeyWriter<'a, 'b> {
                 self.report_failure(key, &format!("The module type '{}' is unknown.", module.escape_ascii()));
             }
         }
-        if self.batch_memory >= BATCH_BYTES { self.send_batch() } else { self.target.keep_alive() }
+        if self.batch_memory >= self.batch_limit { self.send_batch() } else { self.target.keep_alive() }
     }
 
     fn add_entry(&mut self, entry: &Entry<'_>) {
