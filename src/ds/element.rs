@@ -24,6 +24,7 @@ use std::num::NonZeroUsize;
 
 pub(super) use walk::{after, find};
 
+use super::buffer;
 use crate::base::hash::HashSeed;
 use crate::base::{copy, num};
 
@@ -308,13 +309,14 @@ fn wide_int(head: u8, bytes: &[u8]) -> Option<(i64, NonZeroUsize)> {
 }
 
 /// Returns the encoded length of the element at the start of `bytes`. The element must be validly encoded.
-#[inline]
+#[inline(always)]
 pub(super) fn skip(bytes: &[u8]) -> usize {
     match bytes[0] {
         head @ 0x80..=0xbf => usize::from(head) - 0x7f,
         0x00..=0x7f => 1,
         head => match INT_LENS[usize::from(head)] {
-            0 => skip_long(head, bytes),
+            0 if head != 0xf0 => 2 + (usize::from(head & 0x0f) << 8 | usize::from(bytes[1])),
+            0 => skip_long(bytes),
             len => usize::from(len),
         },
     }
@@ -335,11 +337,8 @@ static INT_LENS: [u8; 256] = {
 
 #[cold]
 #[inline(never)]
-fn skip_long(head: u8, bytes: &[u8]) -> usize {
-    match head {
-        0xf0 => LONG_HEAD + u32::from_le_bytes([bytes[1], bytes[2], bytes[3], bytes[4]]) as usize,
-        _ => 2 + (usize::from(head & 0x0f) << 8 | usize::from(bytes[1])),
-    }
+fn skip_long(bytes: &[u8]) -> usize {
+    LONG_HEAD + u32::from_le_bytes([bytes[1], bytes[2], bytes[3], bytes[4]]) as usize
 }
 
 /// Fast path for listpack validation. Returns the encoded length of the first element if it is shorter than 32 bytes
@@ -373,6 +372,7 @@ pub(super) fn canonical_len(bytes: &[u8; 32]) -> Option<usize> {
 pub(super) fn make_room(bytes: &mut Vec<u8>, at: usize, old: usize, new: usize) {
     let len = bytes.len();
     if new > old {
+        buffer::reserve(bytes, new - old);
         bytes.resize(len + new - old, 0);
         bytes.copy_within(at + old..len, at + new);
     } else if new < old {

@@ -13,6 +13,7 @@
 //! width u32   count u32   value …                                      serialized (RDB files, DUMP)
 //! ```
 
+use super::buffer;
 use super::element::make_room;
 use crate::base::rng::Rng;
 
@@ -48,6 +49,12 @@ impl Intset {
     pub fn from_bytes(bytes: Vec<u8>) -> Intset {
         debug_assert!(Intset::validate(&bytes));
         Intset { bytes }
+    }
+
+    /// Releases the capacity beyond the smallest sufficient size class. Returns true if there was any.
+    #[inline]
+    pub(crate) fn shrink(&mut self) -> bool {
+        buffer::shrink(&mut self.bytes)
     }
 
     pub fn into_bytes(self) -> Vec<u8> {

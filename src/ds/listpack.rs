@@ -22,10 +22,12 @@ pub use reader::Reader;
 pub use writer::Writer;
 
 use super::element::{self, Elem, Needle, Pos, make_room};
-use super::pack::{COUNT_UNKNOWN, fill};
+use super::pack::fill;
 use super::quicklist::PackRun;
 
 const HEADER: usize = 6;
+/// The count in the header of a listpack with at least this many elements.
+const COUNT_UNKNOWN: usize = 0xffff;
 const END: u8 = 0xff;
 const EMPTY: [u8; HEADER + 1] = [7, 0, 0, 0, 0, 0, END];
 

@@ -12,6 +12,7 @@
 
 pub(crate) mod arena;
 pub(crate) mod blocks;
+mod buffer;
 pub mod dict;
 pub mod element;
 pub mod intset;

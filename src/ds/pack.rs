@@ -10,17 +10,22 @@
 //! Counterpart in C Redis: `listpack.c` as used for small hashes, sets and sorted sets.
 //!
 //! ```text
-//! count u16, little endian   element …       a count of 65535 means at least that many; len() then scans
+//! header u16, little endian   element …
+//!
+//! bits 0..15   the count; 32767 means at least that many, and len() then scans
+//! bit 15       a flag for the collection that owns the listpack
 //! ```
 
 mod index;
 
 pub use index::Index;
 
+use super::buffer;
 use super::element::{self, Elem, Head, Pos, make_room};
 use crate::base::copy;
 
-pub(super) const COUNT_UNKNOWN: usize = 0xffff;
+const COUNT_UNKNOWN: usize = 0x7fff;
+const FLAG: u16 = 0x8000;
 pub(super) const HEADER: usize = 2;
 const EMPTY: [u8; HEADER] = [0; HEADER];
 
@@ -65,13 +70,28 @@ impl ForwardListpack {
     /// Wraps a buffer that holds space for the header followed by `count` encoded elements, and writes the header.
     pub(super) fn with_count(bytes: Vec<u8>, count: usize) -> ForwardListpack {
         let mut pack = ForwardListpack { bytes };
+        pack.set_header(0);
         pack.set_count(count);
         pack
     }
 
-    /// Releases unused capacity.
-    pub(crate) fn shrink_to_fit(&mut self) {
-        self.bytes.shrink_to_fit();
+    /// Ensures capacity for `bytes` further bytes, growing by size classes. Without it, the `push` methods double the
+    /// capacity, which suits a caller that pushes many elements.
+    #[inline]
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        buffer::reserve(&mut self.bytes, bytes);
+    }
+
+    /// Releases the capacity beyond the smallest sufficient size class. Returns true if there was any.
+    #[inline]
+    pub(crate) fn shrink(&mut self) -> bool {
+        buffer::shrink(&mut self.bytes)
+    }
+
+    /// Sets the flag in the header. Only `clear` resets it.
+    #[inline]
+    pub(crate) fn set_flag(&mut self) {
+        self.set_header(self.as_ref().header() | FLAG);
     }
 
     pub fn into_bytes(self) -> Vec<u8> {
@@ -137,6 +157,18 @@ impl ForwardListpack {
         self.add_to_count(2);
     }
 
+    /// Inserts each of `elems` at the front in turn, shifting the existing elements only once.
+    pub(crate) fn prepend_each<'e>(&mut self, elems: impl ExactSizeIterator<Item = Elem<'e>> + Clone) {
+        let bytes = elems.clone().map(element::encoded_len).sum();
+        make_room(&mut self.bytes, HEADER, 0, bytes);
+        self.add_to_count(elems.len());
+        let mut at = HEADER + bytes;
+        for elem in elems {
+            at -= element::encoded_len(elem);
+            fill(&mut self.bytes[at..], elem);
+        }
+    }
+
     /// Replaces the element at `at`.
     pub fn replace(&mut self, at: Pos, string: &[u8]) {
         self.replace_elem(at, Elem::parse(string));
@@ -172,7 +204,12 @@ impl ForwardListpack {
 
     #[inline]
     fn set_count(&mut self, count: usize) {
-        self.bytes[..HEADER].copy_from_slice(&(count.min(COUNT_UNKNOWN) as u16).to_le_bytes());
+        self.set_header(self.as_ref().header() & FLAG | count.min(COUNT_UNKNOWN) as u16);
+    }
+
+    #[inline]
+    fn set_header(&mut self, header: u16) {
+        self.bytes[..HEADER].copy_from_slice(&header.to_le_bytes());
     }
 
     /// Returns true if `bytes` is a well-formed forward listpack.
@@ -187,7 +224,7 @@ impl ForwardListpack {
             rest = &rest[len..];
             count += 1;
         }
-        let stated = usize::from(u16::from_le_bytes(*header));
+        let stated = usize::from(u16::from_le_bytes(*header) & !FLAG);
         stated == count || stated == COUNT_UNKNOWN && count > COUNT_UNKNOWN
     }
 }
@@ -253,9 +290,20 @@ impl<'a> ForwardListpackRef<'a> {
         self.bytes.len() <= HEADER
     }
 
+    /// Returns true if `ForwardListpack::set_flag` has been called.
+    #[inline]
+    pub(crate) fn has_flag(self) -> bool {
+        self.header() & FLAG != 0
+    }
+
+    #[inline]
+    fn header(self) -> u16 {
+        u16::from_le_bytes([self.bytes[0], self.bytes[1]])
+    }
+
     #[inline]
     fn header_count(self) -> usize {
-        usize::from(u16::from_le_bytes([self.bytes[0], self.bytes[1]]))
+        usize::from(self.header() & !FLAG)
     }
 
     #[cold]

@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 
 use super::element::{self, Elem, Pos};
 use super::pack::{ForwardListpack, ForwardListpackRef};
-use node::{NEAR, Node};
+use node::{Growth, NEAR, Node};
 use nodes::Nodes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +90,14 @@ pub struct Quicklist {
     len: usize,
     limits: NodeLimits,
     tail: Vec<u32>,
+    /// Whether an element has ever been popped. The end nodes of such a list keep spare capacity.
+    is_queue: bool,
+    /// Whether a push has run out of space since the last call of `shrink`.
+    has_grown: bool,
 }
+
+/// From this many nodes on, a new node gets its full size at once, because that is a small share of the list.
+const MANY_NODES: usize = 32;
 
 /// After a pop from the right, the offsets of the last node's elements stay cached in `Quicklist::tail` only if at
 /// least this many elements remain in that node.
@@ -98,13 +105,13 @@ const MIN_CACHED_OFFSETS: usize = 8;
 
 impl Quicklist {
     pub fn new(limits: NodeLimits) -> Quicklist {
-        Quicklist { nodes: Nodes::default(), len: 0, limits, tail: Vec::new() }
+        Quicklist { nodes: Nodes::default(), len: 0, limits, tail: Vec::new(), is_queue: false, has_grown: false }
     }
 
     pub(crate) fn from_pack(pack: ForwardListpackRef<'_>, limits: NodeLimits) -> Quicklist {
         let mut list = Quicklist::new(limits);
         let len = pack.len();
-        let fits = limits.allows(pack.byte_len(), len) && pack.byte_len() < limits.plain_threshold;
+        let fits = limits.allows(pack.run().len(), len) && pack.byte_len() < limits.plain_threshold;
         if fits && len > 0 {
             list.nodes.push(End::Right, Node::from_run(pack.run(), len));
             list.len = len;
@@ -147,8 +154,44 @@ impl Quicklist {
         self.limits.bytes()
     }
 
+    /// Returns how an end node grows. A command that runs out of space for the second time is probably pushing many
+    /// elements, so the node doubles, and `shrink` releases the excess afterwards.
+    #[inline]
+    fn growth(&self) -> Growth {
+        if self.has_grown || self.nodes.len() >= MANY_NODES {
+            Growth::Double(self.target_node_bytes())
+        } else if self.is_queue {
+            Growth::Eighth(self.target_node_bytes())
+        } else {
+            Growth::Exact
+        }
+    }
+
+    /// Releases the spare capacity of the end nodes, unless it is likely to be used soon. Called after each command.
+    #[inline]
+    pub(crate) fn shrink(&mut self) {
+        let has_grown = std::mem::take(&mut self.has_grown);
+        // With fewer elements, alternating pushes and pops would halve and double the node each time.
+        let is_sparse = |node: &Node| node.count() >= 4 && node.capacity() > 3 * node.size();
+        let should_shrink = if self.is_queue {
+            self.nodes.len() == 1 && self.nodes.end(End::Left).is_some_and(is_sparse)
+        } else {
+            has_grown && self.nodes.len() < MANY_NODES
+        };
+        if should_shrink {
+            self.shrink_ends();
+        }
+    }
+
+    #[cold]
+    fn shrink_ends(&mut self) {
+        self.nodes.edit_end(End::Left, Node::shrink);
+        self.nodes.edit_end(End::Right, Node::shrink);
+        self.tail = Vec::new();
+    }
+
     fn fresh_node(&self) -> Node {
-        let whole = self.limits.fill < 0 && !self.nodes.is_empty();
+        let whole = self.limits.fill < 0 && !self.nodes.is_empty() && !matches!(self.growth(), Growth::Exact);
         Node::with_capacity(if whole { self.target_node_bytes() } else { 0 })
     }
 
@@ -171,22 +214,24 @@ impl Quicklist {
         if !room {
             self.add_node(end, elem);
         }
-        let target = self.target_node_bytes();
+        let growth = self.growth();
         self.len += 1;
         match end {
             End::Left => {
                 let moved = self
                     .nodes
-                    .edit_end(end, |node| node.push_front(elem, target))
+                    .edit_end(end, |node| node.push_front(elem, growth))
                     .expect("the list has a node at this end");
+                self.has_grown |= moved;
                 if moved && self.nodes.len() == 1 {
                     self.tail.clear();
                 }
             }
             End::Right => {
-                let pushed = self.nodes.edit_end(end, |node| (node.next_pos(), node.push_back(elem, target)));
+                let pushed = self.nodes.edit_end(end, |node| (node.next_pos(), node.push_back(elem, growth)));
                 let (pos, moved) = pushed.expect("the list has a node at this end");
                 if moved {
+                    self.has_grown = true;
                     self.tail.clear();
                 } else if !self.tail.is_empty() {
                     self.tail.push(pos);
@@ -216,7 +261,7 @@ impl Quicklist {
                     }
                     (bytes, count) = (more, count + 1);
                 }
-                node.push_run(&run[..bytes], count, limits.bytes());
+                node.push_run(&run[..bytes], count, Growth::Exact);
             });
             self.tail.clear();
             self.len += count;
@@ -258,6 +303,7 @@ impl Quicklist {
             }
         };
         self.len -= 1;
+        self.is_queue = true;
         if empty {
             self.drop_end(end);
         }
@@ -380,10 +426,9 @@ impl Quicklist {
             return self.compress_around(at, at);
         }
         if within == 0 && at > 0 && self.has_room(&self.nodes[at - 1], elem) {
-            let target = self.target_node_bytes();
             self.nodes.edit(at - 1, |node| {
                 node.decompress();
-                node.push_back(elem, target);
+                node.push_back(elem, Growth::Exact);
             });
             return self.compress_around(at - 1, at - 1);
         }
@@ -392,23 +437,24 @@ impl Quicklist {
 
     /// Splits a full node and inserts the element between the two parts.
     fn insert_split(&mut self, at: usize, within: usize, elem: Elem<'_>) {
-        let target = self.target_node_bytes();
         let mut between = at;
         if within > 0 {
             let right = self.nodes.edit(at, |node| {
                 node.decompress();
-                node.split_off(within)
+                let right = node.split_off(within);
+                node.shrink();
+                right
             });
             self.nodes.insert(at + 1, right);
             between = at + 1;
         }
         if between > at && self.has_room(&self.nodes[at], elem) {
-            self.nodes.edit(at, |node| node.push_back(elem, target));
+            self.nodes.edit(at, |node| node.push_back(elem, Growth::Exact));
         } else if between > at && self.has_room(&self.nodes[between], elem) {
-            self.nodes.edit(between, |node| node.push_front(elem, target));
+            self.nodes.edit(between, |node| node.push_front(elem, Growth::Exact));
         } else {
             let mut node = Node::default();
-            node.push_back(elem, target);
+            node.push_back(elem, Growth::Exact);
             self.nodes.insert(between, node);
         }
         self.merge_around(at);
@@ -446,7 +492,7 @@ impl Quicklist {
             node.decompress();
             if node.count() == 1 {
                 *node = Node::default();
-                node.push_back(elem, limits.bytes());
+                node.push_back(elem, Growth::Exact);
                 return true;
             }
             let offset = node.offset(within);

@@ -474,8 +474,15 @@ impl KeyEntry<'_> {
         let Some(value) = entry.object_mut() else { return };
         if value.should_delete() {
             self.take();
-        } else if let Value::Hash(fields) = value {
+            return;
+        }
+        if let Value::Hash(fields) = value {
             self.hashes.schedule(fields, self.hash, self.now);
+        }
+        if value.shrink() && value.as_inline().is_some_and(|(_, bytes)| NewValue::fits(bytes)) {
+            // Storing the value again moves it into the entry.
+            let value = NewValue::Object(Box::new(value.clone()));
+            entry.replace(entry.entry().expire_meta(), entry.entry().access(), value);
         }
     }
 

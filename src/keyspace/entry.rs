@@ -622,9 +622,12 @@ pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], meta: Option<ExpireMeta>
             NewValue::Shared(shared) => put_parts(&mut writer, BufferParts::of_shared(shared)),
             NewValue::Compressed(stored) => writer.put_length_prefixed(stored.get()),
             NewValue::Small(_, bytes) => writer.put_length_prefixed(bytes),
-            NewValue::Object(o) => match small(&o) {
+            NewValue::Object(mut o) => match small(&o) {
                 Some((_, bytes)) => writer.put_length_prefixed(bytes),
-                None => writer.put(&(Box::into_raw(o) as u64).to_ne_bytes()),
+                None => {
+                    o.shrink();
+                    writer.put(&(Box::into_raw(o) as u64).to_ne_bytes());
+                }
             },
         }
     }

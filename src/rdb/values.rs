@@ -13,6 +13,7 @@ use super::format::{Dialect, array_tag, kind, node};
 use super::output::Output;
 use crate::ds::element::Elem;
 use crate::ds::listpack::{AMBIGUOUS_LENGTHS, Listpack, has_ambiguous_element};
+use crate::ds::pack::ForwardListpackRef;
 use crate::ds::quicklist::PackRun;
 use crate::value::array::{self, ArrayRef};
 use crate::value::stream::{Group, Producers, StreamId};
@@ -28,9 +29,7 @@ impl<W: Write> Output<W> {
             View::Object(ValueRef::List(_)) => kind::LIST_QUICKLIST_2,
             View::Object(ValueRef::Set(SetRef::Ints(_))) => kind::SET_INTSET,
             View::Object(ValueRef::Set(_)) => kind::SET,
-            View::Object(ValueRef::Hash(HashRef::Packed(pack))) if !has_ambiguous_element(pack.run()) => {
-                kind::HASH_LISTPACK
-            }
+            View::Object(ValueRef::Hash(hash)) if portable_listpack(hash).is_some() => kind::HASH_LISTPACK,
             View::Object(ValueRef::Hash(hash)) if hash.first_expire().is_some() => match self.dialect {
                 Dialect::Redis => kind::HASH_EXPIRING,
                 Dialect::Valkey => kind::HASH_EXPIRING_ABSOLUTE,
@@ -110,9 +109,7 @@ impl<W: Write> Output<W> {
     }
 
     fn hash(&mut self, hash: HashRef<'_>) -> io::Result<()> {
-        if let HashRef::Packed(pack) = hash
-            && !has_ambiguous_element(pack.run())
-        {
+        if let Some(pack) = portable_listpack(hash) {
             return self.listpack(|listpack| listpack.append_run(PackRun::of(pack)));
         }
         let first = hash.first_expire();
@@ -242,6 +239,11 @@ impl<W: Write> Output<W> {
         }
         Ok(())
     }
+}
+
+/// Returns the fields and values of a hash that is written as a listpack.
+fn portable_listpack(hash: HashRef<'_>) -> Option<ForwardListpackRef<'_>> {
+    hash.as_listpack().filter(|pack| !has_ambiguous_element(pack.run()))
 }
 
 /// Returns true if the list must be written without listpacks, because it has an element that Redis and Valkey releases

@@ -4,7 +4,12 @@
 //! (field, value, expire time) when a field first gets a TTL. Beyond the size limits it becomes a [`Dict`], with TTLs
 //! in a separate `FieldExpires`. Conversions are never reversed.
 //!
-//! Invariants: fields are unique. A packed hash is within the [`Limits`] that applied when it was last modified.
+//! Redis converts a hash to a table as soon as one field or value is long. Here such a hash stays packed while it is
+//! small (`fits_packed_table`), and is called a *packed table*. The flag of its listpack is set, and clients and files
+//! see the `hashtable` encoding.
+//!
+//! Invariants: fields are unique. A packed hash without the flag is within the [`Limits`] that applied when it was last
+//! modified. A packed table has no field TTLs.
 //!
 //! Counterpart in C Redis: the first half of `t_hash.c`; `hash-max-listpack-entries`, `hash-max-listpack-value`.
 
@@ -14,8 +19,9 @@ use crate::base::millis::Millis;
 use crate::base::rng::Rng;
 use crate::ds::arena::DefragContext;
 use crate::ds::dict::{self, Dict};
-use crate::ds::element::Elem;
+use crate::ds::element::{Elem, encoded_len};
 use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef};
+use crate::ds::table::TableStats;
 
 mod builder;
 mod expires;
@@ -29,6 +35,10 @@ pub use lookup::Lookup;
 
 /// The maximum size of a packed hash in bytes, regardless of the configured limits.
 const PACK_MAX: usize = 1 << 30;
+/// The maximum number of fields of a packed table, which bounds the time of a linear search.
+const PACKED_TABLE_FIELDS: usize = 32;
+/// The maximum size of a packed table in bytes, which bounds the bytes that a write moves.
+const PACKED_TABLE_BYTES: usize = 4096;
 
 /// An owned hash value.
 #[derive(Clone, Debug)]
@@ -75,7 +85,7 @@ impl Hash {
             let mut hash = Hash::Packed(pairs);
             return (hash.convert_to_table(limits.seed).fields.len() == fields).then_some(hash);
         }
-        pairs.shrink_to_fit();
+        pairs.shrink();
         (known_unique || dup_filter::has_unique_fields(pairs.as_ref(), &limits.seed)).then_some(Hash::Packed(pairs))
     }
 
@@ -100,6 +110,27 @@ impl Hash {
         }
     }
 
+    /// Like `reserve`, for these alternating fields and values. A new hash also gets its final encoding and buffer.
+    #[inline]
+    pub(crate) fn reserve_for<'s>(&mut self, strings: impl ExactSizeIterator<Item = &'s [u8]>, limits: &Limits) {
+        let fields = strings.len() / 2;
+        self.reserve(fields, limits);
+        let Hash::Packed(pack) = self else { return };
+        if fields == 1 || !pack.is_empty() {
+            return;
+        }
+        let (mut bytes, mut longest) = (0, 0);
+        for string in strings {
+            bytes += encoded_len(Elem::Str(string));
+            longest = longest.max(string.len());
+        }
+        if longest <= limits.hash_max_listpack_value || fits_packed_table(fields, bytes) {
+            pack.reserve(bytes.min(PACK_MAX));
+        } else {
+            self.convert_to_table(limits.seed);
+        }
+    }
+
     /// Sets the value of a field and clears its TTL. Returns true if the field is new.
     pub fn set(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> bool {
         self.clear_expire(field);
@@ -111,7 +142,19 @@ impl Hash {
         let fits = |packed: usize| may_pack(field.len(), value.len(), packed, limits);
         let (is_new, fields) = match self {
             Hash::Table(table) => return table.fields.insert(field, value),
-            Hash::Packed(pack) if fits(pack.as_ref().byte_len()) => (set_packed(pack, field, value), pack.len() / 2),
+            Hash::Packed(pack) if !pack.as_ref().has_flag() && fits(pack.as_ref().byte_len()) => {
+                (set_packed(pack, field, value), pack.len() / 2)
+            }
+            Hash::Packed(pack) if fits_packed_table(pack.len() / 2, field.len() + value.len()) => {
+                pack.set_flag();
+                // The new size depends on the value that is replaced, so it is checked after the write.
+                let is_new = set_packed(pack, field, value);
+                let fields = pack.len() / 2;
+                if !fits_packed_table(fields, pack.as_ref().byte_len()) {
+                    self.convert_to_table(limits.seed);
+                }
+                (is_new, fields)
+            }
             Hash::ListpackEx(listpack) if fits(listpack.as_ref().bytes().len()) => {
                 (listpack.set(field, value), listpack.as_ref().len())
             }
@@ -162,6 +205,7 @@ impl Hash {
     pub fn set_expire(&mut self, field: &[u8], expire_at: Option<Millis>, seed: HashSeed) -> bool {
         let Some(at) = expire_at else { return self.clear_expire(field) };
         if let Hash::Packed(pack) = self
+            && !pack.as_ref().has_flag()
             && pack.as_ref().find(field, 2).is_some()
         {
             *self = Hash::ListpackEx(ListpackEx::from_pairs(pack.as_ref(), &[]));
@@ -307,6 +351,12 @@ fn may_pack(field: usize, value: usize, packed: usize, limits: &Limits) -> bool 
     field.max(value) <= limits.hash_max_listpack_value && packed + field + value <= PACK_MAX
 }
 
+/// Returns true if a hash of this size stays packed even though a field or value exceeds `hash-max-listpack-value`.
+#[inline]
+fn fits_packed_table(fields: usize, bytes: usize) -> bool {
+    fields <= PACKED_TABLE_FIELDS && bytes <= PACKED_TABLE_BYTES
+}
+
 fn set_packed(pack: &mut ForwardListpack, field: &[u8], value: &[u8]) -> bool {
     let own = pack.as_ref();
     match own.find(field, 2) {
@@ -316,8 +366,9 @@ fn set_packed(pack: &mut ForwardListpack, field: &[u8], value: &[u8]) -> bool {
             false
         }
         None => {
-            pack.push(field);
-            pack.push(value);
+            let (field, value) = (Elem::parse(field), Elem::parse(value));
+            pack.reserve(encoded_len(field) + encoded_len(value));
+            pack.push_pair([field, value]);
             true
         }
     }
@@ -511,6 +562,7 @@ impl<'a> HashRef<'a> {
     /// Returns the name reported by OBJECT ENCODING.
     pub fn encoding(self) -> &'static str {
         match self {
+            HashRef::Packed(pack) if pack.has_flag() => "hashtable",
             HashRef::Packed(_) => "listpack",
             HashRef::ListpackEx(_) => "listpackex",
             HashRef::Table(_) | HashRef::TableAt(..) => "hashtable",
@@ -538,11 +590,24 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// Returns the underlying hash table, if any, for DEBUG HTSTATS-KEY.
-    pub fn dict(self) -> Option<&'a Dict> {
+    /// Returns the fields and values if OBJECT ENCODING reports `listpack`.
+    pub(crate) fn as_listpack(self) -> Option<ForwardListpackRef<'a>> {
         match self {
+            HashRef::Packed(pack) if !pack.has_flag() => Some(pack),
+            _ => None,
+        }
+    }
+
+    /// Returns the statistics for DEBUG HTSTATS-KEY if OBJECT ENCODING reports `hashtable`. For a packed table, they
+    /// describe the table that it would be converted to.
+    pub(crate) fn table_stats(self, seed: HashSeed) -> Option<TableStats> {
+        match self {
+            HashRef::Packed(pack) if pack.has_flag() => {
+                let mut copy = Hash::from_inline(InlineEncoding::Hash, pack.bytes().to_vec());
+                Some(copy.convert_to_table(seed).fields.stats())
+            }
             HashRef::Packed(_) | HashRef::ListpackEx(_) => None,
-            HashRef::Table(table) | HashRef::TableAt(table, _) => Some(&table.fields),
+            HashRef::Table(table) | HashRef::TableAt(table, _) => Some(table.fields.stats()),
         }
     }
 }

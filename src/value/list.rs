@@ -1,10 +1,11 @@
 //! The list type: the operations behind the list commands.
 //!
-//! A short list is a `ForwardListpack` stored inline in its key's entry, and a longer one is a [`Quicklist`]. OBJECT
-//! ENCODING reports `quicklist` for both, as Redis 7.0.15 does.
+//! A short list is a `ForwardListpack`, and a longer one is a [`Quicklist`]. OBJECT ENCODING reports `quicklist` for
+//! both, as Redis 7.0.15 does. A quicklist takes about 200 bytes more, but pops in constant time. A list of medium size
+//! therefore stays packed only until its first pop.
 //!
-//! Invariants: a packed list has at most [`PACKED_BYTES`] bytes and fits in one node under `list-max-listpack-size`. A
-//! quicklist that shrinks to [`REPACKED_BYTES`] is converted back.
+//! Invariants: a packed list fits in one node under `list-max-listpack-size`. A quicklist that shrinks to
+//! [`REPACKED_BYTES`] is converted back.
 //!
 //! Counterpart in C Redis: the `listType...` functions of `t_list.c`.
 
@@ -16,8 +17,12 @@ use crate::ds::pack::{ForwardListpack, ForwardListpackRef};
 pub use crate::ds::quicklist::{End, Removed};
 use crate::ds::quicklist::{NodeLimits, PackRun, Quicklist};
 
-/// The maximum size in bytes of a list that is stored as a single listpack instead of a quicklist.
+/// The size in bytes up to which a list stays packed however it is used.
 const PACKED_BYTES: usize = 512;
+/// The maximum size in bytes of a packed list, which bounds the bytes that a push on the left moves.
+const MEDIUM_BYTES: usize = 4096;
+/// The maximum length of a packed list of more than `PACKED_BYTES`, which bounds the time to find an index.
+const MEDIUM_LEN: usize = 128;
 /// The size in bytes at which a quicklist is converted back to a packed list. It is well below `PACKED_BYTES`, so that
 /// alternating pushes and pops do not convert every time.
 const REPACKED_BYTES: usize = 128;
@@ -47,6 +52,13 @@ fn node_limits(limits: &Limits) -> NodeLimits {
         depth: limits.list_compress_depth as usize,
         plain_threshold: limits.list_packed_threshold,
     }
+}
+
+/// Returns true if a list of `len` elements and `bytes` bytes may be packed.
+#[inline]
+fn may_pack(len: usize, bytes: usize, limits: &Limits) -> bool {
+    (bytes <= PACKED_BYTES || bytes <= MEDIUM_BYTES && len <= MEDIUM_LEN)
+        && (limits.list_max_listpack_size < 0 || node_limits(limits).allows(bytes, len))
 }
 
 impl List {
@@ -97,10 +109,16 @@ impl List {
     #[inline]
     fn convert_if_full(&mut self, elem: Elem<'_>, limits: &Limits) {
         let List::Packed(pack) = self else { return };
-        let (len, elem_len) = (pack.as_ref().byte_len(), element::encoded_len(elem));
-        let fits = len + elem_len <= PACKED_BYTES && elem_len < limits.list_packed_threshold;
-        if !fits || (limits.list_max_listpack_size >= 0 && !node_limits(limits).allows(len + elem_len, pack.len() + 1))
-        {
+        let elem_len = element::encoded_len(elem);
+        let bytes = pack.as_ref().byte_len() + elem_len;
+        if elem_len >= limits.list_packed_threshold || !may_pack(pack.len() + 1, bytes, limits) {
+            self.convert_to_quicklist(limits);
+        }
+    }
+
+    #[cold]
+    fn convert_to_quicklist(&mut self, limits: &Limits) {
+        if let List::Packed(pack) = self {
             *self = List::Quick(Box::new(Quicklist::from_pack(pack.as_ref(), node_limits(limits))));
         }
     }
@@ -121,6 +139,36 @@ impl List {
         self.push_elem(end, Elem::parse(string), limits);
     }
 
+    /// Pushes each of `strings` in turn. A packed list grows, shifts or is converted only once.
+    #[inline]
+    pub(crate) fn push_all<'s>(
+        &mut self,
+        end: End,
+        strings: impl ExactSizeIterator<Item = &'s [u8]> + Clone,
+        limits: &Limits,
+    ) {
+        // More elements than bytes cannot fit, so there is no need to add up their sizes.
+        if strings.len() > PACKED_BYTES {
+            self.convert_to_quicklist(limits);
+        }
+        if let List::Packed(pack) = self {
+            // Parsing is not worth its time here. The sum is only too high if there are integers.
+            let bytes: usize = strings.clone().map(|string| element::encoded_len(Elem::Str(string))).sum();
+            let fits = may_pack(pack.len() + strings.len(), pack.as_ref().byte_len() + bytes, limits);
+            if fits && bytes < limits.list_packed_threshold {
+                pack.reserve(bytes);
+                return match end {
+                    End::Left => pack.prepend_each(strings.map(Elem::parse)),
+                    End::Right => strings.for_each(|string| pack.push(string)),
+                };
+            }
+            if bytes > MEDIUM_BYTES {
+                self.convert_to_quicklist(limits);
+            }
+        }
+        strings.for_each(|string| self.push(end, string, limits));
+    }
+
     #[inline]
     pub(crate) fn push_elem(&mut self, end: End, elem: Elem<'_>, limits: &Limits) {
         self.convert_if_full(elem, limits);
@@ -136,6 +184,14 @@ impl List {
 
     /// Appends all elements of `more`, as if each were pushed on the right.
     pub fn append(&mut self, more: ForwardListpackRef<'_>, limits: &Limits) {
+        if let List::Packed(pack) = self {
+            let bytes = more.run().len();
+            if may_pack(pack.len() + more.len(), pack.as_ref().byte_len() + bytes, limits) {
+                pack.reserve(bytes);
+            } else {
+                self.convert_to_quicklist(limits);
+            }
+        }
         for (at, elem) in more.iter() {
             match self {
                 List::Quick(list) => return list.append(more, at),
@@ -146,7 +202,10 @@ impl List {
 
     /// Removes the element at one end and returns the result of calling `take` on it.
     #[inline]
-    pub fn pop<R>(&mut self, end: End, take: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
+    pub fn pop<R>(&mut self, end: End, limits: &Limits, take: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
+        if matches!(self, List::Packed(pack) if pack.as_ref().byte_len() > PACKED_BYTES && pack.len() > 1) {
+            self.convert_to_quicklist(limits);
+        }
         match self {
             List::Quick(list) => {
                 let taken = list.pop(end, take);
@@ -202,7 +261,9 @@ impl List {
                 removed
             }
             List::Packed(pack) => {
-                if let Some(at) = pack.as_ref().nth(index) {
+                if index < pack.len()
+                    && let Some(at) = pack.as_ref().nth(index)
+                {
                     pack.remove(at, elements);
                 }
                 Removed::default()
@@ -219,10 +280,10 @@ impl List {
                 removed
             }
             List::Packed(pack) => {
-                let mut positions: Vec<_> = pack.as_ref().find_all(string).collect();
+                let searched = if from == End::Left { max } else { usize::MAX };
+                let mut positions: Vec<_> = pack.as_ref().find_all(string).take(searched).collect();
                 let skip = if from == End::Right { positions.len().saturating_sub(max) } else { 0 };
                 positions.drain(..skip);
-                positions.truncate(max);
                 // Remove from the back, so that the earlier positions stay valid.
                 positions.iter().rev().for_each(|at| pack.remove(*at, 1));
                 positions.len()
@@ -273,11 +334,13 @@ impl<'a> ListRef<'a> {
         match (self, towards) {
             (ListRef::Quick(list), _) => list.walk(index, towards, visit),
             (ListRef::Packed(pack), End::Right) => {
-                let _ = pack.iter().skip(index).try_for_each(|(_, elem)| visit(elem));
+                let Some(start) = pack.nth(index) else { return };
+                let _ = pack.iter_from(start).try_for_each(|(_, elem)| visit(elem));
             }
             (ListRef::Packed(pack), End::Left) => {
-                let elements: Vec<Elem<'_>> = pack.iter().map(|(_, elem)| elem).collect();
-                let _ = elements.get(..=index).unwrap_or_default().iter().rev().try_for_each(|elem| visit(*elem));
+                let positions = pack.positions();
+                let _ =
+                    positions.get(..=index).unwrap_or_default().iter().rev().try_for_each(|at| visit(pack.get(*at)));
             }
         }
     }

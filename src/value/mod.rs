@@ -142,6 +142,25 @@ impl Value {
         }
     }
 
+    /// Releases the buffer capacity that a command has left unused. Returns true if a value that consists of a single
+    /// buffer has shrunk, and so may now fit into its entry.
+    #[inline]
+    pub(crate) fn shrink(&mut self) -> bool {
+        match self {
+            Value::List(List::Packed(pack))
+            | Value::Set(Set::Packed(pack))
+            | Value::Hash(Hash::Packed(pack))
+            | Value::Zset(Zset::Packed(pack)) => pack.shrink(),
+            Value::Set(Set::Ints(ints)) => ints.shrink(),
+            Value::Hash(Hash::ListpackEx(listpack)) => listpack.shrink(),
+            Value::List(List::Quick(list)) => {
+                list.shrink();
+                false
+            }
+            _ => false,
+        }
+    }
+
     /// Returns true if the collection is empty and its key must be deleted. Always false for streams and module
     /// types, which may be empty.
     pub fn should_delete(&self) -> bool {

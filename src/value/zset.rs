@@ -261,7 +261,7 @@ impl ZsetBuilder {
 
     pub fn finish(mut self) -> Zset {
         if let Zset::Packed(pack) = &mut self.zset {
-            pack.shrink_to_fit();
+            pack.shrink();
         }
         self.zset
     }

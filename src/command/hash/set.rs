@@ -60,7 +60,7 @@ fn set_pairs(ks: &mut Keyspace, call: &mut Call<'_>, name: &'static str) -> Resu
     let (key, limits) = (call.arg(1), ks.settings.limits);
     let mut hash = ks.write_or_create::<Hash>(key, call)?;
     delete_expired_fields(&mut hash, key, call.args.from(2).step_by(2), call);
-    hash.reserve(call.args.len() / 2 - 1, &limits);
+    hash.reserve_for(call.args.from(2), &limits);
     let mut created = 0;
     for i in (2..call.args.len()).step_by(2) {
         created += hash.set(call.arg(i), call.arg(i + 1), &limits) as i64;

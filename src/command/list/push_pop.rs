@@ -37,9 +37,7 @@ fn push(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
     let limits = ks.settings.limits;
     let mut list = ks.write_or_create::<List>(key, call)?;
     let inner = &mut *list;
-    for element in call.args.from(2) {
-        inner.push(end, element, &limits);
-    }
+    inner.push_all(end, call.args.from(2), &limits);
     call.reply.len_of(inner.len());
     call.modified(key, pushed(end), call.args.len() as u64 - 2);
     Ok(())
@@ -73,9 +71,7 @@ fn push_if_exists(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult
         call.reply.int(0);
         return Ok(());
     };
-    for element in call.args.from(2) {
-        list.push(end, element, &limits);
-    }
+    list.push_all(end, call.args.from(2), &limits);
     call.reply.len_of(list.len());
     call.modified(key, pushed(end), call.args.len() as u64 - 2);
     Ok(())
@@ -113,6 +109,7 @@ fn pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
         _ => return Err(CmdError::Arity(if end == End::Left { "lpop" } else { "rpop" }.into())),
     };
     let key = call.arg(1);
+    let limits = ks.settings.limits;
     let Some(mut list) = ks.write_typed::<List>(key, call)? else {
         match count {
             None => call.reply.null(),
@@ -129,7 +126,7 @@ fn pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
         }
     };
     if wanted > 0 {
-        let emptied = pop_into_reply(&mut list, end, wanted, call.reply);
+        let emptied = pop_into_reply(&mut list, end, wanted, &limits, call.reply);
         drop(list);
         notify_removed(call, key, popped(end), wanted, emptied);
     }

@@ -5,9 +5,9 @@
 //!
 //! Invariants: every field is checked, so input that is read to the end without an error is a valid listpack.
 
-use super::{AMBIGUOUS_LENGTHS, END, MAX_BACKLEN_WIDTH, SHORT_COPY, backlen_width, write_backlen};
+use super::{AMBIGUOUS_LENGTHS, COUNT_UNKNOWN, END, MAX_BACKLEN_WIDTH, SHORT_COPY, backlen_width, write_backlen};
 use crate::ds::element::{self, Elem};
-use crate::ds::pack::{self, COUNT_UNKNOWN, ForwardListpack, fill};
+use crate::ds::pack::{self, ForwardListpack, fill};
 
 type Checked<T> = Result<T, &'static str>;
 

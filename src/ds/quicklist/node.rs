@@ -12,6 +12,7 @@
 use std::cell::Cell;
 
 use crate::base::lzf;
+use crate::ds::buffer::{self, size_class};
 use crate::ds::element::{self, Elem, make_room};
 use crate::ds::pack::fill;
 
@@ -60,6 +61,28 @@ impl SeekHint {
 /// A node's cached seek position (`SeekHint`) is placed this many elements before the accessed element. A backward walk
 /// also starts by computing the offsets of this many elements.
 pub(super) const NEAR: usize = 16;
+
+/// The spare capacity that a node gets when one of its ends runs out of space.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Growth {
+    /// Only the rest of the allocator's size class.
+    Exact,
+    /// An eighth of the size, up to this capacity. A queue would otherwise move its elements on most pushes.
+    Eighth(usize),
+    /// As much as the size, up to this capacity.
+    Double(usize),
+}
+
+impl Growth {
+    fn capacity(self, needed: usize) -> usize {
+        let wanted = match self {
+            Growth::Exact => needed,
+            Growth::Eighth(limit) => limit.min(needed + needed / 8),
+            Growth::Double(limit) => limit.min(2 * needed),
+        };
+        size_class(wanted.max(needed))
+    }
+}
 
 impl Node {
     pub(super) fn with_capacity(bytes: usize) -> Node {
@@ -134,22 +157,21 @@ impl Node {
         }
     }
 
-    /// Releases spare capacity if it exceeds an eighth of the size plus 64 bytes.
+    /// Releases spare capacity if the elements fit in a smaller size class.
     pub(super) fn shrink(&mut self) {
         let size = self.size();
-        if self.raw_len == 0 && self.buf.capacity() - size > size / 8 + 64 {
+        if self.raw_len == 0 && self.buf.capacity() > size_class(size) {
             self.buf = self.run().to_vec();
             self.start = 0;
         }
     }
 
-    /// Reserves `front` bytes before and `back` bytes after the elements. The buffer grows beyond `target` bytes only
-    /// if necessary. Returns true if the elements were moved.
+    /// Reserves `front` bytes before and `back` bytes after the elements. Returns true if the elements were moved.
     #[inline]
-    fn reserve(&mut self, front: usize, back: usize, target: usize) -> bool {
+    fn reserve(&mut self, front: usize, back: usize, growth: Growth) -> bool {
         let fits = front <= self.start as usize && back <= self.buf.capacity() - self.buf.len();
         if !fits {
-            self.rearrange(front, back, target);
+            self.rearrange(front, back, growth);
         }
         !fits
     }
@@ -157,11 +179,11 @@ impl Node {
     /// Moves the elements within the buffer, so that the spare capacity is on the side (front or back) that needs it.
     /// If the other side had spare capacity too, both ends are assumed to be in use and each gets half.
     #[cold]
-    fn rearrange(&mut self, front: usize, back: usize, target: usize) {
+    fn rearrange(&mut self, front: usize, back: usize, growth: Growth) {
         let (start, len, capacity) = (self.start as usize, self.buf.len(), self.buf.capacity());
         let used = len - start;
         let need = used + front + back;
-        let grown = if need <= capacity { capacity } else { need.max((2 * capacity).max(64).min(target)) };
+        let grown = capacity.max(growth.capacity(need));
         let spare = grown - used;
         let both = used > 0 && if front > 0 { capacity > len } else { start > 0 };
         let new_start = match (front > 0, both) {
@@ -187,8 +209,8 @@ impl Node {
 
     /// Appends an element. Returns true if the existing elements were moved.
     #[inline]
-    pub(super) fn push_back(&mut self, elem: Elem<'_>, target: usize) -> bool {
-        let moved = self.reserve(0, element::encoded_len(elem), target);
+    pub(super) fn push_back(&mut self, elem: Elem<'_>, growth: Growth) -> bool {
+        let moved = self.reserve(0, element::encoded_len(elem), growth);
         element::encode(&mut self.buf, elem);
         self.count += 1;
         moved
@@ -196,9 +218,9 @@ impl Node {
 
     /// Prepends an element. Returns true if the existing elements were moved.
     #[inline]
-    pub(super) fn push_front(&mut self, elem: Elem<'_>, target: usize) -> bool {
+    pub(super) fn push_front(&mut self, elem: Elem<'_>, growth: Growth) -> bool {
         let len = element::encoded_len(elem);
-        let moved = self.reserve(len, 0, target);
+        let moved = self.reserve(len, 0, growth);
         self.start -= len as u32;
         let (index, offset) = self.hint.get().parts();
         self.hint.set(SeekHint::new(index + 1, offset + len));
@@ -208,8 +230,8 @@ impl Node {
     }
 
     /// Appends a run of `elements` encoded elements.
-    pub(super) fn push_run(&mut self, run: &[u8], elements: usize, target: usize) {
-        self.reserve(0, run.len(), target);
+    pub(super) fn push_run(&mut self, run: &[u8], elements: usize, growth: Growth) {
+        self.reserve(0, run.len(), growth);
         self.buf.extend_from_slice(run);
         self.count += elements as u32;
     }
@@ -316,6 +338,7 @@ impl Node {
     }
 
     pub(super) fn append(&mut self, other: &Node) {
+        buffer::reserve(&mut self.buf, other.size());
         self.buf.extend_from_slice(other.run());
         self.count += other.count;
     }

@@ -150,6 +150,10 @@ impl Nodes {
     }
 
     pub(super) fn push(&mut self, end: End, node: Node) {
+        if self.chunks.is_empty() {
+            // Most lists never need a second chunk, and a `VecDeque` would start with capacity for four.
+            self.chunks.reserve_exact(1);
+        }
         self.len += 1;
         let outer = match end {
             End::Left => self.chunks.front_mut(),

@@ -221,3 +221,26 @@ fn quicklist_converts_from_and_to_a_listpack() {
     assert_eq!(list.to_pack(200), Some(pack.clone()));
     assert_eq!(Quicklist::from_pack(pack.as_ref(), NodeLimits { fill: 7, ..NodeLimits::default() }).node_count(), 3);
 }
+
+#[test]
+fn end_nodes_take_the_smallest_size_class_after_each_command() {
+    for (end, pushes) in [(End::Left, 1), (End::Right, 1), (End::Left, 37), (End::Right, 37)] {
+        let mut list = Quicklist::new(NodeLimits::default());
+        while list.node_count() < 4 {
+            (0..pushes).for_each(|_| list.push(end, Elem::Str(&[b'x'; 50])));
+            list.shrink();
+            assert!(list.nodes.iter().all(|node| node.capacity() <= crate::ds::buffer::size_class(node.size())));
+        }
+    }
+}
+
+#[test]
+fn draining_queue_releases_capacity_and_keeps_its_order() {
+    let mut list = Quicklist::new(NodeLimits::default());
+    (0..2000).for_each(|n| list.push(End::Left, Elem::Int(n)));
+    for n in 0..1980 {
+        assert_eq!(list.pop(End::Right, |elem| elem.as_int()), Some(Some(n)));
+        list.shrink();
+    }
+    assert!(list.nodes[0].capacity() <= 3 * list.nodes[0].size());
+}

@@ -16,6 +16,7 @@
 
 use std::ops::Range;
 
+use crate::ds::buffer::size_class;
 use crate::ds::element::{Elem, make_room};
 
 const CURSOR: usize = 0;
@@ -88,11 +89,6 @@ fn encode<'a>(elem: Elem<'a>, buf: &'a mut [u8; 8]) -> (u64, &'a [u8]) {
             (2 * len as u64 + 1, &buf[..len])
         }
     }
-}
-
-/// Rounds up to a size class of the allocator, which has four classes per power of two.
-fn size_class(len: usize) -> usize {
-    len.next_multiple_of((len.next_power_of_two() / 8).max(16))
 }
 
 /// A borrowed node.

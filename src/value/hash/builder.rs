@@ -2,13 +2,14 @@
 //!
 //! The result is the same as from individual commands, but without a linear duplicate search for each field.
 
-use super::{Hash, ListpackEx, may_pack};
+use super::{Hash, ListpackEx, fits_packed_table, may_pack};
 use crate::base::millis::Millis;
-use crate::ds::element::Elem;
+use crate::ds::element::{Elem, encoded_len};
 use crate::value::{DupFilter, Limits};
 
 pub struct HashBuilder {
     hash: Hash,
+    expected: usize,
     seen: DupFilter,
     /// The field indexes and expire times that have not been applied yet, because a plain listpack cannot store TTLs.
     expires: Vec<(usize, Millis)>,
@@ -19,7 +20,7 @@ impl HashBuilder {
     pub fn new(expected: usize, limits: &Limits) -> HashBuilder {
         let mut hash = Hash::default();
         hash.reserve(expected, limits);
-        HashBuilder { hash, seen: DupFilter::new(expected), expires: Vec::new() }
+        HashBuilder { hash, expected, seen: DupFilter::new(expected), expires: Vec::new() }
     }
 
     /// Adds a field. Returns false if it is a duplicate.
@@ -27,13 +28,22 @@ impl HashBuilder {
     pub fn add(&mut self, field: Elem<'_>, value: Elem<'_>, expire_at: Option<Millis>, limits: &Limits) -> bool {
         if let Hash::Packed(pack) = &mut self.hash {
             let (field, value, number) = (field.canonical(), value.canonical(), pack.len() / 2);
-            if self.seen.insert(field, &limits.seed)
-                && number < limits.hash_max_listpack_entries
-                && may_pack(field.str_len(), value.str_len(), pack.as_ref().byte_len(), limits)
-            {
-                pack.push_pair([field, value]);
-                self.expires.extend(expire_at.map(|at| (number, at)));
-                return true;
+            if self.seen.insert(field, &limits.seed) && number < limits.hash_max_listpack_entries {
+                let bytes = pack.as_ref().byte_len();
+                if !pack.as_ref().has_flag() && may_pack(field.str_len(), value.str_len(), bytes, limits) {
+                    pack.push_pair([field, value]);
+                    self.expires.extend(expire_at.map(|at| (number, at)));
+                    return true;
+                }
+                let bytes = bytes + encoded_len(field) + encoded_len(value);
+                let has_ttls = expire_at.is_some() || !self.expires.is_empty();
+                if !has_ttls && fits_packed_table(self.expected.max(number + 1), bytes) {
+                    pack.set_flag();
+                    pack.push_pair([field, value]);
+                    return true;
+                }
+                self.apply_expires();
+                self.hash.convert_to_table(limits.seed);
             }
             self.apply_expires();
         }

@@ -120,6 +120,11 @@ impl ListpackEx {
         ListpackEx(ForwardListpack::from_bytes(bytes))
     }
 
+    /// See `ForwardListpack::shrink`.
+    pub(crate) fn shrink(&mut self) -> bool {
+        self.0.shrink()
+    }
+
     pub(super) fn into_bytes(self) -> Vec<u8> {
         self.0.into_bytes()
     }

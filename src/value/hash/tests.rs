@@ -327,3 +327,23 @@ fn loaded_listpackex_has_little_spare_capacity() {
     let bytes = hash.into_buffer();
     assert!(!bytes.is_empty() && bytes.capacity() < bytes.len() + 16, "{} for {}", bytes.capacity(), bytes.len());
 }
+
+#[test]
+fn packed_table_converts_beyond_its_limits() {
+    let limits = limits();
+    let mut hash = Hash::default();
+    (1..PACKED_TABLE_FIELDS).for_each(|n| _ = hash.set(n.to_string().as_bytes(), b"v", &limits));
+    // A replaced value does not count against the size limit.
+    for byte in [b'a', b'b'] {
+        hash.set(b"long", &[byte; 3000], &limits);
+        assert!(matches!(hash, Hash::Packed(_)) && hash.as_ref().encoding() == "hashtable");
+    }
+    let few_entries = Limits { hash_max_listpack_entries: 5, ..limits };
+    for (field, len, limits) in [("new", 1, limits), ("1", 1500, limits), ("1", 5000, limits), ("1", 1, few_entries)] {
+        let (mut copy, mut model) = (hash.clone(), pairs(hash.as_ref()));
+        let value = vec![b'x'; len];
+        assert_eq!(copy.set(field.as_bytes(), &value, &limits), model.insert(field.into(), value).is_none());
+        assert!(matches!(copy, Hash::Table(_)));
+        assert_eq!(pairs(copy.as_ref()), model);
+    }
+}

@@ -21,7 +21,7 @@ fn change(rng: &mut Rng, list: &mut List, model: &mut Vec<Vec<u8>>, limits: &Lim
         }
         0..=2 if !model.is_empty() => {
             let expected = model.remove(if end == End::Left { 0 } else { model.len() - 1 });
-            assert_eq!(list.pop(end, |elem| elem.to_vec()), Some(expected));
+            assert_eq!(list.pop(end, limits, |elem| elem.to_vec()), Some(expected));
         }
         3 => {
             list.insert(index, &string, limits);
@@ -95,7 +95,34 @@ fn short_list_has_an_inline_encoding() {
     let (encoding, bytes) = list.as_inline().unwrap();
     assert_eq!((encoding, bytes.len()), (InlineEncoding::List, 2 + 10 * 6));
     assert_eq!(strings(ListRef::from_inline(bytes), 8, End::Right), [b"item8", b"item9"]);
-    (0..100).for_each(|i| list.push(End::Left, format!("item{i}").as_bytes(), &limits));
+    (0..MEDIUM_LEN).for_each(|i| list.push(End::Left, format!("item{i}").as_bytes(), &limits));
     assert!(list.as_inline().is_none());
     assert_eq!(list.as_ref().encoding(), "quicklist");
+}
+
+#[test]
+fn push_all_matches_individual_pushes() {
+    let (mut rng, limits) = (Rng::new(2), Limits::new(HashSeed::new(1)));
+    for _ in 0..100 {
+        let (mut at_once, mut singly) = (List::new(), List::new());
+        for _ in 0..4 {
+            let end = [End::Left, End::Right][rng.index(2)];
+            let count = [1, 3, 40, 600][rng.index(4)];
+            let batch: Vec<_> = (0..count).map(|n| n.to_string().repeat(rng.index(50))).collect();
+            at_once.push_all(end, batch.iter().map(String::as_bytes), &limits);
+            batch.iter().for_each(|string| singly.push(end, string.as_bytes(), &limits));
+        }
+        assert_eq!(at_once.len(), singly.len());
+        assert_eq!(strings(at_once.as_ref(), 0, End::Right), strings(singly.as_ref(), 0, End::Right));
+    }
+}
+
+#[test]
+fn medium_list_stays_packed_until_its_first_pop() {
+    let (mut list, limits) = (List::new(), Limits::new(HashSeed::new(1)));
+    (0..100).for_each(|_| list.push(End::Left, &[b'x'; 30], &limits));
+    list.remove(90, 10);
+    assert!(matches!(list, List::Packed(_)));
+    assert_eq!(list.pop(End::Right, &limits, |elem| elem.str_len()), Some(30));
+    assert!(matches!(list, List::Quick(_)));
 }

@@ -12,7 +12,6 @@ use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::ds::element::Elem;
 use crate::ds::listpack::Listpack;
-use crate::ds::pack::ForwardListpackRef;
 use crate::ds::quicklist::PackRun;
 use crate::ds::table::TableStats;
 use crate::keyspace::{EntryRef, ValueBuf, View};
@@ -20,7 +19,7 @@ use crate::rdb::dump_payload;
 use crate::server::Server;
 use crate::server::keys::memory::entry_bytes;
 use crate::value::zset::write_listpack;
-use crate::value::{InlineEncoding, Limits, ListRef, SetRef, ValueRef, ZsetRef};
+use crate::value::{HashRef, Limits, ListRef, SetRef, ValueRef, ZsetRef};
 
 pub(super) fn find<'s>(srv: &'s Server, call: &Call<'_>, key: &[u8]) -> Option<EntryRef<'s>> {
     let entries = &srv.ks.db(call.db()).entries;
@@ -96,9 +95,11 @@ pub(super) fn quicklist(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 pub(super) fn listpack(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
     let mut listpack = Listpack::new();
-    match entry.small() {
-        Some((InlineEncoding::Hash, bytes)) => listpack.append_run(PackRun::of(ForwardListpackRef::new(bytes))),
-        Some((InlineEncoding::Zset, bytes)) => write_listpack(ForwardListpackRef::new(bytes), &mut listpack),
+    match entry.view(&mut ValueBuf::new()) {
+        View::Object(ValueRef::Hash(hash @ HashRef::Packed(pack))) if hash.as_listpack().is_some() => {
+            listpack.append_run(PackRun::of(pack));
+        }
+        View::Object(ValueRef::Zset(ZsetRef::Packed(pack))) => write_listpack(pack, &mut listpack),
         _ => return Err(CmdError::Fixed("ERR Not a listpack encoded object.")),
     }
     let pack = listpack.as_ref();
@@ -173,7 +174,7 @@ fn write_table_stats(stats: &TableStats, text: &mut String) {
 pub(super) fn htstats_key(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
     let stats = match entry.view(&mut ValueBuf::new()) {
-        View::Object(ValueRef::Hash(hash)) => hash.dict().map(|dict| dict.stats()),
+        View::Object(ValueRef::Hash(hash)) => hash.table_stats(srv.ks.settings.limits.seed),
         View::Object(ValueRef::Set(SetRef::Table(dict))) => Some(dict.stats()),
         View::Object(ValueRef::Zset(ZsetRef::Tree(ranked))) => Some(ranked.table().stats()),
         _ => None,
