@@ -171,8 +171,8 @@ impl Quicklist {
     #[inline]
     pub(crate) fn shrink(&mut self) {
         let has_grown = std::mem::take(&mut self.has_grown);
-        // With fewer elements, alternating pushes and pops would halve and double the node each time.
-        let is_sparse = |node: &Node| node.count() >= 4 && node.capacity() > 3 * node.size();
+        // With fewer elements, alternating pushes and pops would shrink and grow the node each time.
+        let is_sparse = |node: &Node| node.count() >= 4 && 5 * node.capacity() > 9 * node.size();
         let should_shrink = if self.is_queue {
             self.nodes.len() == 1 && self.nodes.end(End::Left).is_some_and(is_sparse)
         } else {
@@ -272,8 +272,9 @@ impl Quicklist {
     /// Adds an empty node for `elem` at one end, and shrinks the node that was previously at that end.
     #[cold]
     fn add_node(&mut self, end: End, elem: Elem<'_>) {
-        let node =
-            if element::encoded_len(elem) < self.target_node_bytes() { self.fresh_node() } else { Node::default() };
+        // A node has no room for a second element of more than half its size.
+        let len = element::encoded_len(elem);
+        let node = if 2 * len <= self.target_node_bytes() { self.fresh_node() } else { Node::with_capacity(len) };
         // `tail` caches the element offsets of the last node. Clear it even when adding at the front: the old front
         // node may also be the last node, and shrinking that node can move its elements.
         if self.nodes.edit_end(end, Node::shrink).is_some() || end == End::Right {

@@ -3,7 +3,7 @@
 //! | variant | OBJECT ENCODING | used when |
 //! |---|---|---|
 //! | `Ints` | intset | all members are integers, at most `set-max-intset-entries` |
-//! | `Packed` | hashtable | at most 128 members of at most 64 bytes (`Limits`; not configurable in 7.0.15) |
+//! | `Packed` | hashtable | at most 128 members of at most 64 bytes (`Limits`), or a few longer ones |
 //! | `Table` | hashtable | otherwise |
 //!
 //! Invariants: members are unique. A set never converts back to a more compact encoding, even if its only non-integer
@@ -33,6 +33,10 @@ const MIN_BATCH: usize = 8;
 pub(crate) const MAX_BATCH: usize = 1024;
 /// The maximum size of an intset regardless of the configured limit, as in Redis 7.0.
 const INTS_MAX: usize = 1 << 30;
+/// A set takes long members without becoming a hash table while it has at most this many members and bytes. The fixed
+/// cost of a table would be a large share of such a set.
+const FEW_MEMBERS: usize = 8;
+const FEW_BYTES: usize = 4096;
 
 /// An owned set value.
 #[derive(Clone, Debug)]
@@ -122,6 +126,7 @@ impl Set {
                     return false;
                 }
                 if has_room(pack, string.len(), limits) {
+                    pack.reserve(encoded_len(member));
                     pack.push(string);
                     return true;
                 }
@@ -208,10 +213,15 @@ impl Set {
 
     /// Creates a packed set or a hash table from distinct members. A hash table is presized for `capacity` members.
     fn from_strings(members: &[Elem<'_>], capacity: usize, limits: &Limits) -> Set {
+        let mut bytes = 0;
         let fit = members.len() <= limits.set_max_listpack_entries
-            && members.iter().all(|member| member.str_len() <= limits.set_max_listpack_value);
+            && members.iter().enumerate().all(|(len, member)| {
+                let fits = may_pack(len, bytes, member.str_len(), limits);
+                bytes += encoded_len(*member);
+                fits
+            });
         if fit {
-            let mut pack = ForwardListpack::with_capacity(members.iter().map(|member| encoded_len(*member)).sum());
+            let mut pack = ForwardListpack::with_capacity(bytes);
             members.iter().for_each(|member| pack.push_elem(*member));
             return Set::Packed(pack);
         }
@@ -224,7 +234,7 @@ impl Set {
     /// Converts an intset to a listpack if that can also hold a new member of `member_len` bytes, and otherwise to a
     /// hash table.
     fn convert_from_intset(&mut self, member_len: usize, limits: &Limits) {
-        let fits = self.len() < limits.set_max_listpack_entries && member_len <= limits.set_max_listpack_value;
+        let fits = may_pack(self.len(), 0, member_len, limits);
         if !fits {
             return self.convert_to_table(limits);
         }
@@ -469,7 +479,14 @@ impl<'a> SetRef<'a> {
 }
 
 fn has_room(pack: &ForwardListpack, member_len: usize, limits: &Limits) -> bool {
-    pack.len() < limits.set_max_listpack_entries && member_len <= limits.set_max_listpack_value
+    may_pack(pack.len(), pack.as_ref().run().len(), member_len, limits)
+}
+
+/// Returns true if a member of `member_len` bytes may be added to a listpack of `len` members and `bytes` bytes.
+#[inline]
+fn may_pack(len: usize, bytes: usize, member_len: usize, limits: &Limits) -> bool {
+    len < limits.set_max_listpack_entries
+        && (member_len <= limits.set_max_listpack_value || len < FEW_MEMBERS && bytes + member_len <= FEW_BYTES)
 }
 
 /// Keeps `count` randomly chosen items. If there are no more than `count`, keeps all in their original order.

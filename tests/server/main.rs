@@ -31,6 +31,7 @@ mod cluster_config_file;
 mod cluster_keys;
 mod cluster_master_link;
 mod cluster_routes;
+mod collection_memory;
 mod compare_tool;
 mod compat_version;
 mod compression;

@@ -183,7 +183,7 @@ impl Node {
         let (start, len, capacity) = (self.start as usize, self.buf.len(), self.buf.capacity());
         let used = len - start;
         let need = used + front + back;
-        let grown = capacity.max(growth.capacity(need));
+        let grown = if used == 0 && need <= capacity { capacity } else { capacity.max(growth.capacity(need)) };
         let spare = grown - used;
         let both = used > 0 && if front > 0 { capacity > len } else { start > 0 };
         let new_start = match (front > 0, both) {

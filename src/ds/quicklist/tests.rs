@@ -242,5 +242,5 @@ fn draining_queue_releases_capacity_and_keeps_its_order() {
         assert_eq!(list.pop(End::Right, |elem| elem.as_int()), Some(Some(n)));
         list.shrink();
     }
-    assert!(list.nodes[0].capacity() <= 3 * list.nodes[0].size());
+    assert!(list.nodes[0].capacity() <= 2 * list.nodes[0].size());
 }

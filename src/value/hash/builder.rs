@@ -9,7 +9,6 @@ use crate::value::{DupFilter, Limits};
 
 pub struct HashBuilder {
     hash: Hash,
-    expected: usize,
     seen: DupFilter,
     /// The field indexes and expire times that have not been applied yet, because a plain listpack cannot store TTLs.
     expires: Vec<(usize, Millis)>,
@@ -20,7 +19,7 @@ impl HashBuilder {
     pub fn new(expected: usize, limits: &Limits) -> HashBuilder {
         let mut hash = Hash::default();
         hash.reserve(expected, limits);
-        HashBuilder { hash, expected, seen: DupFilter::new(expected), expires: Vec::new() }
+        HashBuilder { hash, seen: DupFilter::new(expected), expires: Vec::new() }
     }
 
     /// Adds a field. Returns false if it is a duplicate.
@@ -37,7 +36,7 @@ impl HashBuilder {
                 }
                 let bytes = bytes + encoded_len(field) + encoded_len(value);
                 let has_ttls = expire_at.is_some() || !self.expires.is_empty();
-                if !has_ttls && fits_packed_table(self.expected.max(number + 1), bytes) {
+                if !has_ttls && fits_packed_table(number + 1, bytes) {
                     pack.set_flag();
                     pack.push_pair([field, value]);
                     return true;

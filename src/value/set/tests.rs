@@ -96,7 +96,12 @@ fn set_encoding_changes_at_the_limits() {
         set.insert(&long[..64], &limits);
         assert!(matches!(set, Set::Packed(_)));
         set.insert(&long, &limits);
-        assert!(matches!(set, Set::Table(_)) && set.len() == 3);
+        assert!(matches!(set, Set::Packed(_)) && set.len() == 3);
+        let mut large = set.clone();
+        large.insert(&[b'x'; FEW_BYTES], &limits);
+        assert!(matches!(large, Set::Table(_)) && large.len() == 4);
+        (3..=FEW_MEMBERS).for_each(|n| _ = set.insert(&[n as u8; 65], &limits));
+        assert!(matches!(set, Set::Table(_)) && set.len() == FEW_MEMBERS + 1);
     }
     let mut ints = Intset::new();
     (0..9).for_each(|i| _ = ints.insert(i));

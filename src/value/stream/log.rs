@@ -19,9 +19,11 @@ use crate::value::Limits;
 
 /// The maximum size of an entry's fields and values in bytes.
 const MAX_ITEM_BYTES: usize = 1 << 30;
-/// If an entry of at least this many bytes starts a new node, space for the entry is allocated up front. This is also
-/// the maximum initial capacity of other new nodes, which are sized like the previous node.
-const LARGE_ENTRY: usize = 16 * 1024;
+/// If an entry of at least this many bytes starts a new node, space for the entry is allocated up front. A node of
+/// the default size holds only one such entry.
+const LARGE_ENTRY: usize = 2048;
+/// The maximum initial capacity of other new nodes, which are sized like the previous node.
+const MAX_INITIAL_CAPACITY: usize = 16 * 1024;
 /// The maximum number of trimmed nodes that are freed immediately. If there are more, the caller receives them and
 /// frees them in the background.
 const MAX_SYNC_FREE_NODES: usize = 16;
@@ -167,13 +169,13 @@ impl Log {
         // Keep the old tail node unless it starts at or after the new id. Such a node is empty: XSETID lowered the last
         // id.
         if let Some(mut full) = full.filter(|full| id > full.first) {
-            capacity = full.byte_len().min(LARGE_ENTRY);
+            capacity = full.byte_len().min(MAX_INITIAL_CAPACITY);
             full.shrink();
             self.sealed.insert(full.first, full);
         }
         if item_bytes >= LARGE_ENTRY {
             // Reserve a little extra, or appending the entry's last bytes would reallocate and copy the whole entry.
-            capacity = item_bytes + item_bytes / 64;
+            capacity = item_bytes + item_bytes / 64 + 2 * item.len();
         }
         let names = item.clone().step_by(2).map(crate::ds::element::Elem::parse);
         let tail = self.tail.get_or_insert_with(|| Node::new(id, names, capacity));
