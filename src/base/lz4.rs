@@ -1,7 +1,7 @@
 //! LZ4 block compression with a dictionary, through the C library.
 //!
 //! A dictionary is a byte string that the compressor treats as if it preceded the input, so that even a short input finds matches.
-//! [`Encoder`] indexes a dictionary once and reuses the index for every input.
+//! An [`IndexedDictionary`] is indexed once, and the index is reused for every input.
 //!
 //! Invariants: the library reads a dictionary only while the caller has it borrowed. All memory is allocated here, so it
 //! counts as used memory.
@@ -55,37 +55,50 @@ fn new_stream() -> Box<[u64]> {
     stream
 }
 
-/// The state for compressing with one dictionary.
-pub(crate) struct Encoder {
-    /// The index of the dictionary, which holds the dictionary's address.
-    indexed: Box<[u64]>,
-    working: Box<[u64]>,
-    /// The address and length of the dictionary.
-    dictionary: (usize, usize),
+pub(crate) struct IndexedDictionary {
+    /// Never modified, because `index` holds its address.
+    bytes: Vec<u8>,
+    index: Box<[u64]>,
 }
 
-impl Encoder {
-    /// The heap memory of an encoder, in bytes.
-    pub(crate) const MEMORY: usize = 2 * STREAM_WORDS * 8;
-
-    pub(crate) fn new(dictionary: &[u8]) -> Encoder {
-        let mut indexed = new_stream();
+impl IndexedDictionary {
+    pub(crate) fn new(bytes: Vec<u8>) -> IndexedDictionary {
+        let mut index = new_stream();
         // SAFETY: the stream is initialised, and the dictionary is readable for its length.
-        unsafe { LZ4_loadDictSlow(indexed.as_mut_ptr(), dictionary.as_ptr(), c_len(dictionary.len())) };
-        Encoder { indexed, working: new_stream(), dictionary: (dictionary.as_ptr() as usize, dictionary.len()) }
+        unsafe { LZ4_loadDictSlow(index.as_mut_ptr(), bytes.as_ptr(), c_len(bytes.len())) };
+        IndexedDictionary { bytes, index }
     }
 
-    /// Appends the compressed block to `out`. Panics unless `dictionary` is the slice that [`Encoder::new`] received.
-    pub(crate) fn compress(&mut self, dictionary: &[u8], input: &[u8], out: &mut Vec<u8>) {
-        assert!(self.dictionary == (dictionary.as_ptr() as usize, dictionary.len()), "the dictionary has not moved");
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub(crate) fn memory(&self) -> usize {
+        self.bytes.capacity() + size_of_val(&*self.index)
+    }
+}
+
+/// The working memory for compressing, which is allocated on first use.
+#[derive(Default)]
+pub(crate) struct Encoder(Option<Box<[u64]>>);
+
+impl Encoder {
+    pub(crate) fn memory(&self) -> usize {
+        self.0.as_deref().map_or(0, size_of_val)
+    }
+
+    /// Appends the compressed block to `out`.
+    pub(crate) fn compress(&mut self, dictionary: Option<&IndexedDictionary>, input: &[u8], out: &mut Vec<u8>) {
         let bound = input.len() + input.len() / 255 + 16;
         out.reserve(bound);
-        let (stream, output) = (self.working.as_mut_ptr(), out.spare_capacity_mut().as_mut_ptr().cast());
-        // SAFETY: both streams are initialised, and the dictionary that `indexed` points to is borrowed. The reset
+        let stream = self.0.get_or_insert_with(new_stream).as_mut_ptr();
+        let index = dictionary.map_or(std::ptr::null(), |dictionary| dictionary.index.as_ptr());
+        let output = out.spare_capacity_mut().as_mut_ptr().cast();
+        // SAFETY: `stream` is initialised, and `index` is null or belongs to the borrowed dictionary. The reset
         // removes the pointer to the previous input. `out` has room for `bound` bytes.
         let written = unsafe {
             LZ4_resetStream_fast(stream);
-            LZ4_attach_dictionary(stream, self.indexed.as_ptr());
+            LZ4_attach_dictionary(stream, index);
             LZ4_compress_fast_continue(stream, input.as_ptr(), output, c_len(input.len()), c_len(bound), 1)
         };
         assert!(written > 0, "every input fits the worst-case bound");
@@ -125,11 +138,12 @@ mod tests {
     fn lz4_round_trips_with_any_dictionary_size() {
         let (mut rng, mut text) = (Rng::new(1), vec![0; 2 * DICTIONARY_MAX]);
         rng.fill(&mut text);
+        let mut encoder = Encoder::default();
         for dictionary in [0, 3, 100, DICTIONARY_MAX].map(|len| text[..len].to_vec()) {
-            let mut encoder = Encoder::new(&dictionary);
+            let indexed = (!dictionary.is_empty()).then(|| IndexedDictionary::new(dictionary.clone()));
             for len in [0, 1, 12, 13, 400, 4096, 4097, 32_768, 400] {
                 let (input, mut block) = (&text[rng.index(text.len() - len)..][..len], Vec::new());
-                encoder.compress(&dictionary, input, &mut block);
+                encoder.compress(indexed.as_ref(), input, &mut block);
                 assert_eq!(decompress(&dictionary, &block, len).as_deref(), Some(input));
                 assert_eq!(decompress(&dictionary, &block, len + 1), None);
             }

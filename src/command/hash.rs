@@ -87,7 +87,7 @@ fn delete_expired_fields<'f>(
 /// value.
 pub(super) fn expire_field_if_needed(ks: &mut Keyspace, key: &[u8], field: &[u8], call: &mut Call<'_>) {
     let now = Keyspace::field_clock(call);
-    let is_expired = match ks.inspect_in(call.db(), key, call).and_then(EntryRef::collection) {
+    let is_expired = match ks.inspect_in(call.db(), key, call).and_then(EntryRef::uncompressed_collection) {
         Some(ValueRef::Hash(hash)) => hash.is_expired(field, now),
         _ => false,
     };

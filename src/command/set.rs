@@ -78,7 +78,7 @@ fn read_sets<'a>(
         visible.push(ks.read_typed::<Set>(key, call)?.is_some());
     }
     let entries = &ks.db(call.db()).entries;
-    let borrow = |key: &[u8]| match entries.get(entries.hash(key), key).and_then(EntryRef::collection) {
+    let borrow = |key: &[u8]| match entries.get(entries.hash(key), key).and_then(EntryRef::uncompressed_collection) {
         Some(ValueRef::Set(set)) => Some(set),
         _ => None,
     };

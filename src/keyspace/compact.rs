@@ -1,7 +1,8 @@
 //! [`Compaction`]: active defragmentation, which releases memory after many deletions.
 //!
 //! A pass scans one database in small steps and moves entries and collection members out of sparse pages. This module
-//! decides which database needs a pass and when the pass ends; [`crate::ds::blocks`] chooses where a block moves.
+//! decides which database needs a pass and when the pass ends; [`crate::ds::blocks`] chooses where a block moves. A
+//! *slab pass* does the same in all databases for the larger blocks, which belong to the global allocator.
 //!
 //! Invariants: compaction is invisible to clients. After an ineffective pass, a database is skipped until its unused
 //! memory grows.
@@ -9,6 +10,7 @@
 //! Counterpart in C Redis: `defrag.c`.
 
 use super::Keyspace;
+use super::entries::relocate::Relocate;
 use crate::ds::arena::DefragContext;
 use crate::ds::blocks::EvacuationBoundary;
 
@@ -23,6 +25,7 @@ pub struct CompactionThreshold {
 #[derive(Default)]
 pub struct Compaction {
     pass: Option<Pass>,
+    slab_pass: Option<SlabPass>,
     /// For each database, the unused bytes that remained after a defragmentation pass that freed little memory, or 0.
     unreclaimed: Vec<usize>,
     pub moves: DefragContext,
@@ -43,9 +46,19 @@ struct Pass {
     percent: usize,
 }
 
+struct SlabPass {
+    db: usize,
+    cursor: u64,
+    relocate: Relocate,
+}
+
 impl Compaction {
+    pub(crate) fn begin_slab_pass(&mut self, relocate: Relocate) {
+        self.slab_pass = Some(SlabPass { db: 0, cursor: 0, relocate });
+    }
+
     pub(crate) fn is_running(&self) -> bool {
-        self.pass.is_some()
+        self.pass.is_some() || self.slab_pass.is_some()
     }
 }
 
@@ -77,7 +90,10 @@ impl Keyspace {
     /// Runs one step of defragmentation. It processes one bucket, either of a large collection at the scan cursor or of
     /// the database's main table.
     pub(crate) fn compact_step(&mut self) {
-        let Compaction { pass, unreclaimed, moves } = &mut self.compaction;
+        if self.compaction.slab_pass.is_some() {
+            return self.slab_pass_step();
+        }
+        let Compaction { pass, unreclaimed, moves, .. } = &mut self.compaction;
         let Some(Pass { db, cursor, boundary, idle, least, freed, percent }) = pass else { return };
         let entries = &mut self.dbs[*db].entries;
         let before = entries.spare_bytes();
@@ -93,6 +109,19 @@ impl Keyspace {
             // unreclaimable. Leave out memory that became unused during the pass, which may just have been missed.
             unreclaimed[*db] = if *freed < *idle / 4 { (*idle - *freed).min(*least) } else { 0 };
             *pass = None;
+        }
+    }
+
+    fn slab_pass_step(&mut self) {
+        let Compaction { slab_pass: Some(pass), moves, .. } = &mut self.compaction else { return };
+        if pass.db >= self.dbs.len() {
+            self.compaction.slab_pass = None;
+            return;
+        }
+        let entries = &mut self.dbs[pass.db].entries;
+        pass.cursor = if entries.needs_walk() { entries.relocate_large(pass.cursor, pass.relocate, moves) } else { 0 };
+        if pass.cursor == 0 {
+            pass.db += 1;
         }
     }
 }

@@ -6,7 +6,8 @@
 //!
 //! Counterpart in C Redis: none.
 
-use super::Keyspace;
+use super::{EntryRef, Keyspace};
+use crate::call::{Call, DbId};
 use crate::value::compression::{CompressionMode, CompressionStats};
 
 pub use super::entries::compression::PassReason;
@@ -22,7 +23,34 @@ impl Keyspace {
         stats
     }
 
-    /// Starts a conversion pass in each database whose dictionary has changed.
+    /// Like [`Keyspace::read`], for a command that needs only a part of a string.
+    #[inline]
+    pub(crate) fn read_part(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
+        if self.db(call.db()).entries.compression_mode() != CompressionMode::Off {
+            self.decompress_if_read_often(call.db(), key);
+        }
+        self.read(key, call)
+    }
+
+    fn decompress_if_read_often(&mut self, db: DbId, key: &[u8]) {
+        if !self.dbs[db.0 as usize].entries.record_partial_read(key) {
+            return;
+        }
+        // Reads must not take the last memory that writes could use.
+        let limit = self.settings.memory_limit;
+        if self.room_after_evicting(limit.evictable) <= limit.bytes / 10 {
+            return;
+        }
+        let entries = &mut self.dbs[db.0 as usize].entries;
+        entries.get_mut(entries.hash(key), key).expect("the key was just found").decompress_stored();
+    }
+
+    /// Compresses some of the collections that were left uncompressed because they were written often.
+    pub fn compress_deferred(&mut self) {
+        self.dbs.iter_mut().for_each(|db| db.entries.compress_deferred());
+    }
+
+    /// Starts a conversion pass in each database whose dictionaries have changed.
     pub fn start_conversions(&mut self) {
         self.dbs.iter_mut().for_each(|db| db.entries.start_conversion_if_needed());
     }

@@ -12,6 +12,8 @@
 #![allow(unsafe_code)]
 
 pub(super) mod compression;
+mod hot_keys;
+pub(super) mod relocate;
 
 use std::collections::VecDeque;
 use std::ptr::NonNull;
@@ -26,7 +28,6 @@ use crate::ds::arena::DefragContext;
 use crate::ds::blocks::{Blocks, EvacuationBoundary};
 use crate::ds::table::{BucketDraws, Handle, Slot, Table};
 use crate::value::Value;
-use crate::value::compression::dictionary_id;
 
 pub struct Entries {
     table: Table,
@@ -331,32 +332,16 @@ impl Entries {
 
     /// Like [`Entries::iter`], for a caller that reads all entries in full, such as a snapshot. The small entries come
     /// first, in the order of their pages, so that their cost is about the same whether or not they fit in the CPU cache.
-    ///
-    /// The values of each major compression dictionary come together, in a pass of their own. A server that loads them
-    /// compresses with one dictionary at a time, and would need more memory if the kinds of values were mixed.
     pub(crate) fn iter_by_address(&self) -> impl Iterator<Item = EntryRef<'_>> {
-        let major = self.compression.as_ref().map(|compression| compression.compressor.major_dictionaries());
-        let major = major.unwrap_or_default();
-        (0..major.len().max(1)).flat_map(move |pass| {
-            let major = major.clone();
-            self.all_by_address().filter(move |entry| {
-                let position = |stored| major.iter().position(|id| *id == dictionary_id(stored));
-                major.is_empty() || entry.compressed().and_then(position).unwrap_or(0) == pass
-            })
-        })
-    }
-
-    /// Returns true if [`Entries::all_by_address`] reads the keys faster than [`Entries::iter`]. It finds the large
-    /// entries through the table, which pays only if they are few.
-    pub(crate) fn has_mostly_small_entries(&self) -> bool {
-        self.blocks.large_blocks() <= self.len() / 16
-    }
-
-    /// Iterates over the small entries in the order of their pages, and then over the large ones.
-    pub(crate) fn all_by_address(&self) -> impl Iterator<Item = EntryRef<'_>> {
         // SAFETY: every live block holds an initialised entry, and the arena is borrowed with `self`.
         let small = self.blocks.small_blocks().map(|at| unsafe { EntryRef::new(at, &self.compression) });
         small.chain(self.large_entries())
+    }
+
+    /// Returns true if [`Entries::iter_by_address`] reads the keys faster than [`Entries::iter`]. It finds the large
+    /// entries through the table, which pays only if they are few.
+    pub(crate) fn has_mostly_small_entries(&self) -> bool {
+        self.blocks.large_blocks() <= self.len() / 16
     }
 
     /// Iterates over the entries that are too large for the arena's pages, and prefetches them.
@@ -562,12 +547,12 @@ impl<'a> EntryMut<'a> {
         unsafe { EntryRef::new(self.at, &self.entries.compression) }
     }
 
-    /// Returns the stored bytes of a compressed string together with the owner of its dictionary.
+    /// Returns the entry, which cannot decompress its value, together with the compression state of its database.
     #[inline]
-    fn compressed_and_owner(&mut self) -> Option<(&[u8], &mut Compression)> {
+    fn with_compression(&mut self) -> Option<(EntryRef<'_>, &mut Compression)> {
         let compression = self.entries.compression.as_deref_mut()?;
         // SAFETY: the entry cannot change while `self` is borrowed, and is not part of `compression`.
-        Some((unsafe { EntryRef::from_ptr(self.at) }.compressed()?, compression))
+        Some((unsafe { EntryRef::from_ptr(self.at) }, compression))
     }
 
     #[inline]

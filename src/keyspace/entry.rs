@@ -11,7 +11,8 @@
 //! value       Int:    8 bytes, an i64
 //!             Inline: 1 | 4 bytes of length, the bytes; bit 6 marks a compressed string (see `value::compression`)
 //!             Raw:    24 bytes, `BufferParts`: a string that is large or was edited in place (bit 6)
-//!             Object: 8 bytes, a Box<Value>
+//!             Object: 8 bytes, a Box<Value>; with bit 6, a compressed collection instead: 1 | 4 bytes of length, the
+//!                     compressed bytes, and one byte for its InlineEncoding
 //!             Small:  1 | 4 bytes of length, the bytes of a small list, set, hash or sorted set (InlineEncoding);
 //!                     bit 6 marks a set that is an intset, a hash with field TTLs, an array (with the kind of a
 //!                     sorted set), or a value of a module type (with the kind of a list)
@@ -66,7 +67,7 @@ const FIELD_TTLS: u8 = GROWN;
 const MODULE: u8 = GROWN;
 /// Entry flag that turns the kind `ZSET` into an inline array.
 const ARRAY: u8 = GROWN;
-/// Entry flag that turns the kind `INLINE` into a compressed string.
+/// Entry flag that turns the kind `INLINE` into a compressed string, and `OBJECT` into a compressed collection.
 const COMPRESSED: u8 = GROWN;
 
 const HEAD: usize = 4;
@@ -88,7 +89,7 @@ pub enum NewValue<'a> {
     Owned(Vec<u8>),
     /// A large string whose buffer no other key holds. The entry takes this reference.
     Shared(SharedBytes),
-    /// A compressed string, which is stored inside the entry whatever its length.
+    /// A compressed value, which is stored inside the entry whatever its length.
     Compressed(CompressedBytes<'a>),
     /// The encoded bytes of a collection that is small enough to store inline.
     Small(InlineEncoding, &'a [u8]),
@@ -182,7 +183,7 @@ impl ExpireMeta {
     }
 }
 
-/// Space for the bytes of a string that its entry stores as an integer or compressed.
+/// Space for the bytes of a value that its entry stores as an integer or compressed.
 #[derive(Default)]
 pub struct ValueBuf {
     digits: IntBuf,
@@ -282,7 +283,7 @@ impl<'a> EntryRef<'a> {
         self.slice(at, len)
     }
 
-    /// Returns the value. A compressed string is decompressed into `buf`.
+    /// Returns the value. A compressed value is decompressed into `buf`.
     #[inline(always)]
     pub fn view<'b>(self, buf: &'b mut ValueBuf) -> View<'b>
     where
@@ -297,16 +298,26 @@ impl<'a> EntryRef<'a> {
         'a: 'b,
     {
         match self.stored_view() {
-            View::Str(stored) if self.is_compressed() => {
-                *decompressed = self.decompress(stored);
-                View::Str(decompressed)
+            Some(view) => view,
+            None => {
+                *decompressed = self.decompress();
+                self.view_of_decompressed(decompressed)
             }
-            view => view,
         }
     }
 
+    #[inline(always)]
+    fn view_of_decompressed(self, bytes: &[u8]) -> View<'_> {
+        match self.compressed_encoding() {
+            Some(encoding) => View::Object(ValueRef::from_inline(encoding, bytes)),
+            None => View::Str(bytes),
+        }
+    }
+
+    /// Returns the uncompressed bytes. Panics unless the value is compressed.
     #[inline(never)]
-    fn decompress(self, stored: &[u8]) -> Vec<u8> {
+    pub(super) fn decompress(self) -> Vec<u8> {
+        let stored = self.compressed().expect("the value is compressed");
         self.compression.as_ref().expect("a compressed value has a dictionary").compressor.decompress(stored)
     }
 
@@ -327,46 +338,85 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub fn string_len(self) -> Option<usize> {
         match self.stored_view() {
-            View::Int(i) => Some(num::digits10_i64(i)),
-            View::Str(stored) if self.is_compressed() => Some(plain_len(stored)),
-            View::Str(bytes) => Some(bytes.len()),
-            View::Object(_) => None,
+            Some(View::Int(i)) => Some(num::digits10_i64(i)),
+            Some(View::Str(bytes)) => Some(bytes.len()),
+            None if self.is_string() => self.compressed().map(plain_len),
+            Some(View::Object(_)) | None => None,
         }
     }
 
-    /// Returns the value unless it is a string.
+    /// Returns the value unless it is a string. A compressed value is decompressed into `buf`.
     #[inline(always)]
-    pub fn collection(self) -> Option<ValueRef<'a>> {
-        if let View::Object(value) = self.stored_view() { Some(value) } else { None }
+    pub fn collection<'b>(self, buf: &'b mut ValueBuf) -> Option<ValueRef<'b>>
+    where
+        'a: 'b,
+    {
+        if self.is_string() {
+            return None;
+        }
+        if let View::Object(value) = self.view(buf) { Some(value) } else { None }
+    }
+
+    /// Like [`EntryRef::collection`], but returns `None` for a compressed value. Suits a caller that needs neither JSON
+    /// documents nor hashes without field TTLs.
+    #[inline(always)]
+    pub fn uncompressed_collection(self) -> Option<ValueRef<'a>> {
+        if let Some(View::Object(value)) = self.stored_view() { Some(value) } else { None }
+    }
+
+    /// Like [`EntryRef::collection`], for an entry on which `EntryMut::fill_read_buffer` has just been called.
+    #[inline(always)]
+    pub(super) fn buffered_collection(self) -> Option<ValueRef<'a>> {
+        match self.stored_view() {
+            Some(View::Object(value)) => Some(value),
+            Some(_) => None,
+            None => Some(ValueRef::from_inline(self.compressed_encoding()?, &self.compression.as_ref()?.read_buffer)),
+        }
     }
 
     /// Returns the value if it is a string in a buffer of its own.
     pub(crate) fn string_buffer(self) -> Option<&'a [u8]> {
         match self.stored_view() {
-            View::Str(bytes) if self.kind() == RAW => Some(bytes),
+            Some(View::Str(bytes)) if self.kind() == RAW => Some(bytes),
             _ => None,
         }
     }
 
+    /// Returns true if the value is a `Box<Value>`.
     #[inline(always)]
-    fn is_compressed(self) -> bool {
-        self.flags() & (KIND | COMPRESSED) == INLINE | COMPRESSED
+    fn is_object(self) -> bool {
+        self.flags() & (KIND | COMPRESSED) == OBJECT
     }
 
-    /// Returns the stored bytes of a compressed string.
+    /// Returns the compressor's output if the value is compressed.
     #[inline]
     pub(super) fn compressed(self) -> Option<&'a [u8]> {
-        self.is_compressed().then(|| {
+        (self.flags() & COMPRESSED != 0 && matches!(self.kind(), INLINE | OBJECT)).then(|| {
             let (at, len) = self.inline_span();
-            self.slice(at, len)
+            self.slice(at, len - usize::from(self.kind() == OBJECT))
         })
     }
 
-    /// Like [`EntryRef::view`], but returns a compressed string as it is stored.
+    /// Returns the encoding of the uncompressed bytes if the value is a compressed collection.
+    #[inline]
+    pub(super) fn compressed_encoding(self) -> Option<InlineEncoding> {
+        (self.flags() & (KIND | COMPRESSED) == OBJECT | COMPRESSED).then(|| {
+            let [last] = self.load(self.block_len() - 1);
+            if last == InlineEncoding::Hash as u8 { InlineEncoding::Hash } else { InlineEncoding::Module }
+        })
+    }
+
+    /// Returns a decompressed copy of the value if it is a compressed collection.
+    pub(crate) fn decompressed_collection(self) -> Option<Value> {
+        Some(Value::from_inline(self.compressed_encoding()?, self.decompress()))
+    }
+
+    /// Returns the value unless it is compressed.
     #[inline(always)]
-    fn stored_view(self) -> View<'a> {
-        match self.kind() {
+    pub(super) fn stored_view(self) -> Option<View<'a>> {
+        Some(match self.kind() {
             INT => View::Int(i64::from_ne_bytes(self.load(self.value_at()))),
+            INLINE if self.flags() & COMPRESSED != 0 => return None,
             INLINE => {
                 let (at, len) = self.inline_span();
                 View::Str(self.slice(at, len))
@@ -376,21 +426,19 @@ impl<'a> EntryRef<'a> {
                 // SAFETY: the parts are those of a live buffer that this entry holds.
                 View::Str(unsafe { std::slice::from_raw_parts(parts.address, parts.len) })
             }
-            _ => View::Object(match self.object() {
-                Some(value) => value.as_ref(),
-                None => {
-                    let (encoding, bytes) = self.small().expect("the remaining kinds are inline collections");
-                    ValueRef::from_inline(encoding, bytes)
-                }
-            }),
-        }
+            OBJECT => View::Object(self.object()?.as_ref()),
+            _ => {
+                let (encoding, bytes) = self.small().expect("the remaining kinds are inline collections");
+                View::Object(ValueRef::from_inline(encoding, bytes))
+            }
+        })
     }
 
     /// Returns the value if it is a heap-allocated collection.
     #[inline]
     pub fn object(self) -> Option<&'a Value> {
         // SAFETY: an Object entry holds the pointer of a live Box<Value> that it owns.
-        (self.kind() == OBJECT).then(|| unsafe { &*self.object_ptr() })
+        self.is_object().then(|| unsafe { &*self.object_ptr() })
     }
 
     /// Returns the encoding and bytes of the value if it is an inline collection.
@@ -470,17 +518,20 @@ impl<'a> EntryRef<'a> {
     /// Returns the name reported by OBJECT ENCODING.
     pub fn encoding(self) -> &'static str {
         let is_edited = self.flags() & (KIND | GROWN) == RAW | GROWN;
-        match self.stored_view() {
-            View::Int(_) => "int",
-            View::Str(_) if self.string_len() <= Some(EMBSTR_MAX) && !is_edited => "embstr",
-            View::Str(_) => "raw",
-            View::Object(value) => value.encoding(),
+        match self.collection(&mut ValueBuf::new()) {
+            Some(value) => value.encoding(),
+            None if self.kind() == INT => "int",
+            None if self.string_len() <= Some(EMBSTR_MAX) && !is_edited => "embstr",
+            None => "raw",
         }
     }
 
     /// Returns the name reported by TYPE.
     pub fn type_name(self) -> &'static str {
-        self.collection().map_or("string", ValueRef::type_name)
+        if self.compressed_encoding() == Some(InlineEncoding::Hash) {
+            return "hash";
+        }
+        self.collection(&mut ValueBuf::new()).map_or("string", ValueRef::type_name)
     }
 
     /// Returns the size of the entry's block in bytes, rounded up to its size class.
@@ -492,7 +543,8 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub(super) fn block_len(self) -> usize {
         match self.kind() {
-            INT | OBJECT => self.value_at() + 8,
+            INT => self.value_at() + 8,
+            OBJECT if self.is_object() => self.value_at() + 8,
             RAW => self.value_at() + RAW_PARTS,
             _ => {
                 let (at, len) = self.inline_span();
@@ -600,6 +652,7 @@ pub(super) unsafe fn write(at: NonNull<u8>, key: &[u8], meta: Option<ExpireMeta>
         NewValue::Bytes(b) if b.len() <= INLINE_MAX => INLINE | long(b),
         NewValue::Bytes(_) | NewValue::Shared(_) => RAW,
         NewValue::Owned(_) => RAW | GROWN,
+        NewValue::Compressed(stored) if stored.is_collection() => OBJECT | COMPRESSED | long(stored.get()),
         NewValue::Compressed(stored) => INLINE | COMPRESSED | long(stored.get()),
         NewValue::Small(encoding, bytes) => small_kind(*encoding) | long(bytes),
         NewValue::Object(value) => small(value).map_or(OBJECT, |(encoding, bytes)| small_kind(encoding) | long(bytes)),
@@ -729,10 +782,23 @@ impl EntryCell {
         Some(result)
     }
 
+    /// Like [`EntryCell::edit_buffer`], but does not mark the string as edited, and skips a buffer that replies refer to.
+    pub(super) fn with_unshared_buffer<R>(&mut self, visit: impl FnOnce(&mut Vec<u8>) -> R) -> Option<R> {
+        let entry = self.entry();
+        // SAFETY: the parts belong to this live entry.
+        if entry.kind() != RAW || unsafe { entry.raw_parts().shared() }.is_some_and(|shared| !shared.is_unique()) {
+            return None;
+        }
+        let flags = entry.flags();
+        let result = self.edit_buffer(visit);
+        self.store(0, &[flags]);
+        result
+    }
+
     pub(super) fn object_mut(&mut self) -> Option<&mut Value> {
         let entry = self.entry();
         // SAFETY: the entry owns the `Box`, and the cell has exclusive access to the entry.
-        (entry.kind() == OBJECT).then(|| unsafe { &mut *entry.object_ptr() })
+        entry.is_object().then(|| unsafe { &mut *entry.object_ptr() })
     }
 
     /// Takes ownership of the allocations outside the block. The entry is invalid afterwards: its block may only be
@@ -743,7 +809,7 @@ impl EntryCell {
             // SAFETY: the parts belonged to this entry, which is not read again.
             RAW => unsafe { entry.raw_parts().into_removed() },
             // SAFETY: the entry owned this `Box` and is not read again.
-            OBJECT => RemovedValue::Object(unsafe { Box::from_raw(entry.object_ptr()) }),
+            OBJECT if entry.is_object() => RemovedValue::Object(unsafe { Box::from_raw(entry.object_ptr()) }),
             _ => RemovedValue::Plain,
         }
     }

@@ -234,10 +234,23 @@ impl Keyspace {
     // while the lookup's intermediate results do not.
     #[inline(never)]
     pub fn read(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
+        self.lookup_for_read(key, call).map(EntryMut::into_entry)
+    }
+
+    /// Like [`Keyspace::read`], and prepares the entry for `EntryRef::buffered_collection`.
+    #[inline(never)]
+    fn read_buffered(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
+        let mut entry = self.lookup_for_read(key, call)?;
+        entry.fill_read_buffer();
+        Some(entry.into_entry())
+    }
+
+    #[inline(always)]
+    fn lookup_for_read(&mut self, key: &[u8], call: &mut Call<'_>) -> Option<EntryMut<'_>> {
         match self.lookup(call.db(), key, call, LookupMode::Read) {
             Some(entry) => {
                 call.fx.counts.hits += 1;
-                Some(entry.into_entry())
+                Some(entry)
             }
             None => {
                 call.fx.counts.misses += 1;
@@ -300,7 +313,7 @@ impl Keyspace {
         key: &[u8],
         call: &mut Call<'_>,
     ) -> Result<Option<T::Ref<'_>>, CmdError> {
-        match self.read(key, call).map(EntryRef::collection) {
+        match self.read_buffered(key, call).map(EntryRef::buffered_collection) {
             None => Ok(None),
             Some(Some(value)) => T::of(value).map(Some).ok_or(CmdError::WrongType),
             Some(None) => Err(CmdError::WrongType),
@@ -326,7 +339,8 @@ impl Keyspace {
     /// Returns whether `key` exists, or `WRONGTYPE` if it does not hold a `T`. Looks the key up like
     /// [`Keyspace::write_typed`], but does not copy a small value out of its entry.
     pub(crate) fn exists_for_write<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<bool, CmdError> {
-        match self.write(key, call).map(|entry| entry.into_entry().collection()) {
+        let mut buf = ValueBuf::new();
+        match self.write(key, call).map(|entry| entry.into_entry().collection(&mut buf)) {
             None => Ok(false),
             Some(Some(value)) if T::of(value).is_some() => Ok(true),
             Some(_) => Err(CmdError::WrongType),

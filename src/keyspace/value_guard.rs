@@ -1,8 +1,8 @@
 //! `ValueGuard`: mutable, typed access to a collection.
 //!
-//! The guard hides where the collection is stored. A heap-allocated collection is borrowed in place. An inline
-//! collection is copied out of its entry and written back when the guard is dropped. The caller raises the keyspace
-//! events.
+//! The guard hides where the collection is stored. A heap-allocated collection is borrowed in place. An inline or
+//! compressed collection is copied out of its entry and written back when the guard is dropped. The caller raises the
+//! keyspace events.
 //!
 //! Invariants: a key whose collection is empty when the guard is dropped is deleted. A new key is inserted only when
 //! the guard is dropped, and only if its collection is not empty.
@@ -43,7 +43,10 @@ impl<'a, T: Typed> ValueGuard<'a, T> {
         let (mut held, mut spare) = (None, 0);
         match entry.small() {
             Some((encoding, bytes)) => held = Some(copy_inline::<T>(encoding, bytes, scratch)?),
-            None => spare = entry.object().filter(|value| T::of_owned(value).is_some())?.spare_bytes(),
+            None => match entry.object() {
+                Some(value) => spare = T::of_owned(value).map(|_| value.spare_bytes())?,
+                None => held = Some(entry.decompressed_collection().filter(|value| T::of_owned(value).is_some())?),
+            },
         }
         Some(ValueGuard { key_entry, held, scratch, key, access: 0, changed: false, spare, kind: PhantomData })
     }
@@ -107,7 +110,12 @@ impl<T: Typed> Drop for ValueGuard<'_, T> {
     fn drop(&mut self) {
         match self.held.take() {
             Some(value) => self.write_back(value),
-            None if self.changed => self.key_entry.on_value_changed(self.spare),
+            None if self.changed => {
+                self.key_entry.on_value_changed(self.spare);
+                if let KeyEntryState::Occupied(entry) = &mut self.key_entry.state {
+                    entry.compress_modified();
+                }
+            }
             None => {}
         }
     }

@@ -33,8 +33,8 @@ pub enum CheckNote {
 pub enum CheckEvent<'a> {
     Note(CheckNote),
     Key(KeyInfo<'a>),
-    /// The value of the following `Key`, if it is a string other than an integer.
-    String(&'a [u8]),
+    /// The value of the following `Key`, unless its type is unknown.
+    Value(View<'a>),
 }
 
 /// Information about a key in the file.
@@ -121,9 +121,7 @@ fn step<R: Read>(
     stats.items += 1;
     let note = match item {
         Item::Entry(entry) => {
-            if let View::Str(string) = entry.value.as_ref() {
-                on_event(from, CheckEvent::String(string));
-            }
+            on_event(from, CheckEvent::Value(entry.value.as_ref()));
             let ((type_name, elements), expire) = (type_and_len(&entry.value), entry.expire);
             report_key(
                 reader,

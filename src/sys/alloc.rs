@@ -25,6 +25,7 @@ use tikv_jemallocator::Jemalloc;
 #[cfg(test)]
 mod checked;
 pub(crate) mod paged;
+pub(crate) mod slabs;
 
 #[cfg(not(test))]
 #[global_allocator]

@@ -278,7 +278,7 @@ impl Report<'_> {
                 }
                 self.extra.keys.then(|| key_line(&key))
             }
-            CheckEvent::String(string) => return self.estimate.iter_mut().for_each(|estimate| estimate.add(string)),
+            CheckEvent::Value(value) => return self.estimate.iter_mut().for_each(|estimate| estimate.add(value)),
             CheckEvent::Note(note) => {
                 match note {
                     CheckNote::Checksum(checksum) => self.checksum = Some(checksum),

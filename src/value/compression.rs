@@ -1,44 +1,62 @@
-//! [`Compressor`]: dictionary compression of the string values of one database (`value-compression`).
+//! [`Compressor`]: dictionary compression of the values of one database (`value-compression`).
 //!
-//! Short values hardly shrink by themselves, but do against a dictionary, which is simply a sample of other values. New
-//! values use the *current* dictionary. Whenever `sampler` completes a sample, it is tried against the current
-//! dictionary, and replaces it if it compresses clearly better. A compressed value has this layout:
+//! Short values hardly shrink by themselves, but do against a dictionary, which is simply a sample of similar values.
+//! Each value uses the dictionary that its content resembles most (`signature`), so neither the names of the keys nor
+//! their order matter. Sampled values either extend their `dictionary` or count towards a new one (`candidates`). A
+//! compressed value has this layout:
 //!
 //! ```text
-//! 1 byte      the id of its dictionary
+//! 1 byte      the id of its dictionary, or `NO_DICTIONARY`
 //! 1 | 2       its uncompressed length: below 128 as one byte, otherwise minus 128 and with the top bit set
 //! n           an LZ4 block
 //! ```
 //!
 //! Invariants: the owner calls [`Compressor::retain`] for each value that it stores and [`Compressor::release`] for each
-//! that it removes. A dictionary never changes, and exists exactly while it is current or a value uses it.
+//! that it removes. A dictionary exists at least while a value uses it.
 //!
 //! Counterpart in C Redis: none.
 
-mod sampler;
+mod candidates;
+mod dictionary;
+mod signature;
 
-use std::cmp::Reverse;
+use std::borrow::Cow;
 
-use self::sampler::{Sample, Sampler};
+use self::candidates::{Candidates, Sample, Verdict};
+use self::dictionary::Dictionary;
+use self::signature::{CHANCE_BINS, Signature};
+use super::{HashRef, InlineEncoding, ModuleRef, ValueRef};
 use crate::base::lz4::{self, Encoder};
+use crate::base::rng::Rng;
 
 /// The range of lengths that are compressed. Shorter values save too little, and longer ones would delay each read.
 const MIN_LEN: usize = 64;
 const MAX_LEN: usize = 32 * 1024;
-/// The number of dictionary ids.
-const MAX_DICTIONARIES: usize = 256;
-/// The number of earlier dictionaries that are tried before a new one is added.
-const REUSE_CANDIDATES: usize = 3;
+/// The limit for a collection is lower, because most commands need only a small part of it.
+const MAX_COLLECTION_LEN: usize = 4096;
+/// The id in a value that resembles no dictionary and was compressed by itself. Dictionaries have the lower ids.
+const NO_DICTIONARY: u8 = u8::MAX;
+/// The dictionaries may take this many bytes, plus a quarter of the bytes that compression saves.
+const BASE_BUDGET: u64 = 2 << 20;
+/// One value is sampled for this many stored bytes, so values that compress badly are sampled most.
+const SAMPLE_INTERVAL: usize = 1024;
+/// A dictionary grows by one byte for this many stored bytes, so a rare kind of values has a small dictionary.
+const GROWTH_INTERVAL: usize = 4;
+/// The number of unmatched samples after which the general dictionary is started.
+const GENERAL_DICTIONARY_SAMPLES: u64 = 64;
+/// In [`CompressionMode::Always`], one value in this many starts a dictionary, up to `TEST_DICTIONARIES`.
+const TEST_DICTIONARY_INTERVAL: u64 = 64;
+const TEST_DICTIONARIES: u64 = 3;
 /// Each run of this many consecutive incompressible values adds one to the number of values that are skipped after a
 /// failure, up to `MAX_SKIPPED`.
-const FAILURES_PER_SKIP: u32 = 32;
-const MAX_SKIPPED: u32 = 32;
+const FAILURES_PER_SKIP: u32 = 256;
+const MAX_SKIPPED: u32 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompressionMode {
     Off,
     On,
-    /// For tests: compresses short and incompressible values too, and changes the dictionary often. Values are padded to
+    /// For tests: compresses short and incompressible values too, and creates dictionaries early. Values are padded to
     /// their uncompressed length, so that tests of `maxmemory` still fill the memory.
     Always,
 }
@@ -52,6 +70,30 @@ impl CompressionMode {
             CompressionMode::On => (MIN_LEN..=MAX_LEN).contains(&len),
             CompressionMode::Always => (1..=MAX_LEN).contains(&len),
         }
+    }
+}
+
+/// A value as the byte string that is compressed.
+pub(crate) struct Compressible<'a> {
+    /// The encoding of a collection, or `None` for a string.
+    pub encoding: Option<InlineEncoding>,
+    pub bytes: Cow<'a, [u8]>,
+}
+
+impl<'a> Compressible<'a> {
+    pub(crate) fn string(bytes: &'a [u8]) -> Compressible<'a> {
+        Compressible { encoding: None, bytes: Cow::Borrowed(bytes) }
+    }
+
+    /// Returns `None` unless the value is a small hash without field TTLs or a small value of a module type.
+    pub(crate) fn collection(value: ValueRef<'a>) -> Option<Compressible<'a>> {
+        let (encoding, bytes) = match value {
+            ValueRef::Hash(HashRef::Packed(pack)) => (InlineEncoding::Hash, Cow::Borrowed(pack.bytes())),
+            ValueRef::Module(ModuleRef::Inline(bytes)) => (InlineEncoding::Module, Cow::Borrowed(bytes)),
+            ValueRef::Module(ModuleRef::Heap(value)) => (InlineEncoding::Module, value.0.to_inline()?),
+            _ => return None,
+        };
+        (bytes.len() <= MAX_COLLECTION_LEN).then_some(Compressible { encoding: Some(encoding), bytes })
     }
 }
 
@@ -70,13 +112,14 @@ impl Sizes {
         self.stored_bytes += stored as u64;
     }
 
-    pub fn saved_bytes(&self) -> u64 {
-        self.plain_bytes.saturating_sub(self.stored_bytes)
+    fn remove(&mut self, plain: usize, stored: usize) {
+        self.values -= 1;
+        self.plain_bytes -= plain as u64;
+        self.stored_bytes -= stored as u64;
     }
 
-    /// Returns the stored size as a fraction of the uncompressed size.
-    fn fraction(&self) -> f64 {
-        self.stored_bytes as f64 / self.plain_bytes.max(1) as f64
+    pub fn saved_bytes(&self) -> u64 {
+        self.plain_bytes.saturating_sub(self.stored_bytes)
     }
 }
 
@@ -88,28 +131,19 @@ pub struct CompressionStats {
     pub memory: u64,
 }
 
-struct Dictionary {
-    bytes: Box<[u8]>,
-    users: Sizes,
-    /// True if the dictionary was made in [`CompressionMode::Always`]. See [`pad`].
-    has_padded_values: bool,
-}
-
-/// The dictionary for new values.
-struct Current {
-    id: u8,
-    encoder: Encoder,
-    /// The [`Sizes::fraction`] that the dictionary achieved when it was chosen.
-    expected: f64,
-}
-
 pub(crate) struct Compressor {
     mode: CompressionMode,
     /// Indexed by id.
     dictionaries: Vec<Option<Dictionary>>,
-    current: Option<Current>,
-    has_changed_dictionary: bool,
-    sampler: Sampler,
+    candidates: Candidates,
+    encoder: Encoder,
+    compressed: Sizes,
+    /// The number of new values that the compressor has tried to compress.
+    clock: u64,
+    /// The number of samples that had no dictionary and only a little in common with other values.
+    unmatched_samples: u64,
+    rng: Rng,
+    has_changed_dictionaries: bool,
     /// The number of consecutive values that did not shrink enough.
     failures: u32,
     /// The number of further values to store without sampling them or trying to compress them.
@@ -126,62 +160,34 @@ fn parse(stored: &[u8]) -> (u8, usize, &[u8]) {
     }
 }
 
-/// Returns the id of a compressed value's dictionary.
-pub(crate) fn dictionary_id(stored: &[u8]) -> u8 {
-    parse(stored).0
-}
-
 /// Returns the uncompressed length of a compressed value.
 pub(crate) fn plain_len(stored: &[u8]) -> usize {
     parse(stored).1
 }
 
-/// Replaces the contents of `out` with the compressed value. Returns true if that saves at least a quarter.
-fn encode(id: u8, encoder: &mut Encoder, dictionary: &[u8], plain: &[u8], out: &mut Vec<u8>) -> bool {
-    out.clear();
-    out.push(id);
-    match plain.len() {
-        len @ ..0x80 => out.push(len as u8),
-        len => out.extend_from_slice(&((len - 0x80) as u16 | 0x8000).to_be_bytes()),
-    }
-    encoder.compress(dictionary, plain, out);
-    out.len() * 4 <= plain.len() * 3
-}
-
-/// Appends zeros up to the length `len`, the last two of which hold the number of appended bytes.
+/// Appends zeros up to the length `len`, the last two of which hold the number of appended bytes. Only a padded
+/// value is as long as its uncompressed bytes.
 fn pad(stored: &mut Vec<u8>, len: usize) {
     let padding = len.saturating_sub(stored.len()).max(2);
     stored.resize(stored.len() + padding - 2, 0);
     stored.extend_from_slice(&(padding as u16).to_le_bytes());
 }
 
-/// Returns the [`Sizes::fraction`] that `values` would have with a dictionary.
-fn trial(encoder: &mut Encoder, dictionary: &[u8], values: &[Box<[u8]>]) -> f64 {
-    let (mut sizes, mut out) = (Sizes::default(), Vec::new());
-    for value in values {
-        let is_kept = encode(0, encoder, dictionary, value, &mut out);
-        sizes.add(value.len(), if is_kept { out.len() } else { value.len() });
-    }
-    sizes.fraction()
-}
-
-fn dictionary(dictionaries: &[Option<Dictionary>], id: u8) -> &Dictionary {
-    dictionaries[usize::from(id)].as_ref().expect("a dictionary exists while it is in use")
-}
-
 impl Compressor {
     pub(crate) fn new(mode: CompressionMode) -> Compressor {
-        let mut compressor = Compressor {
-            mode: CompressionMode::Off,
+        Compressor {
+            mode,
             dictionaries: Vec::new(),
-            current: None,
-            has_changed_dictionary: false,
-            sampler: Sampler::new(mode),
+            candidates: Candidates::default(),
+            encoder: Encoder::default(),
+            compressed: Sizes::default(),
+            clock: 0,
+            unmatched_samples: 0,
+            rng: Rng::new(1),
+            has_changed_dictionaries: false,
             failures: 0,
             to_skip: 0,
-        };
-        compressor.set_mode(mode);
-        compressor
+        }
     }
 
     #[inline]
@@ -189,22 +195,16 @@ impl Compressor {
         self.mode
     }
 
-    /// Changes the mode and starts again without a current dictionary. Existing values stay readable.
+    /// Changes the mode for new values. Existing values stay readable.
     pub(crate) fn set_mode(&mut self, mode: CompressionMode) {
-        (self.mode, self.sampler) = (mode, Sampler::new(mode));
-        self.set_current(None);
-        if mode == CompressionMode::Always {
-            // With an empty dictionary, even the first value is compressed.
-            let bytes: Box<[u8]> = Box::default();
-            let encoder = Encoder::new(&bytes);
-            self.add_dictionary(bytes, encoder, 1.0);
-        }
+        self.mode = mode;
+        self.failures = 0;
+        self.to_skip = 0;
     }
 
-    /// Compresses a new value into `out`, and samples it for later dictionaries. Returns false if the value should be
+    /// Compresses a new value into `out`, and may sample it for the dictionaries. Returns false if the value should be
     /// stored uncompressed.
-    #[inline]
-    pub(crate) fn compress(&mut self, plain: &[u8], out: &mut Vec<u8>) -> bool {
+    pub(crate) fn compress(&mut self, key_hash: u64, plain: &[u8], out: &mut Vec<u8>) -> bool {
         if !self.mode.accepts(plain.len()) {
             return false;
         }
@@ -212,173 +212,208 @@ impl Compressor {
             self.to_skip -= 1;
             return false;
         }
-        self.sample_and_compress(plain, out)
-    }
-
-    #[inline(never)]
-    fn sample_and_compress(&mut self, plain: &[u8], out: &mut Vec<u8>) -> bool {
-        if let Some(sample) = self.sampler.offer(plain) {
-            self.choose_dictionary(sample);
+        self.clock += 1;
+        let signature = Signature::of(plain);
+        let (id, similarity) = self.nearest_dictionary(&signature);
+        let is_compressed = self.encode(id, plain, out);
+        self.failures = if is_compressed { 0 } else { self.failures.saturating_add(1) };
+        let stored_len = if is_compressed { out.len() } else { plain.len() };
+        if self.mode == CompressionMode::Always {
+            if self.clock.is_multiple_of(TEST_DICTIONARY_INTERVAL) && self.stats().dictionaries < TEST_DICTIONARIES {
+                self.add_dictionary(plain, signature);
+            }
+        } else if self.rng.index(SAMPLE_INTERVAL) < stored_len {
+            let weight = stored_len.max(SAMPLE_INTERVAL);
+            self.learn(id, &Sample { plain, key_hash, signature, similarity, stored_len, weight });
         }
-        let is_compressed = self.compress_unsampled(plain, out);
-        // Skipping would delay the first sample of a new kind of values.
-        self.failures = if is_compressed || self.sampler.follows_change { 0 } else { self.failures.saturating_add(1) };
         self.to_skip = (self.failures / FAILURES_PER_SKIP).min(MAX_SKIPPED);
-        let stored = if is_compressed { out.len() } else { plain.len() };
-        self.sampler.record(plain.len(), stored, 1 + u64::from(self.to_skip));
         is_compressed
     }
 
-    /// Like [`Compressor::compress`], but the value has no influence on later dictionaries.
-    pub(crate) fn compress_unsampled(&mut self, plain: &[u8], out: &mut Vec<u8>) -> bool {
-        let Some(Current { id, encoder, .. }) = self.current.as_mut().filter(|_| self.mode.accepts(plain.len())) else {
+    /// Compresses a modified value with the dictionary of its `previous` compressed version, which saves computing its
+    /// signature. Returns false if the caller should use [`Compressor::compress`] instead.
+    pub(crate) fn compress_like(&mut self, previous: &[u8], plain: &[u8], out: &mut Vec<u8>) -> bool {
+        // A value that changes gradually must get the chance to choose another dictionary.
+        let is_due_for_choice = self.rng.below(8) == 0;
+        if is_due_for_choice || self.needs_conversion(previous) || !self.mode.accepts(plain.len()) {
             return false;
-        };
-        let Dictionary { bytes, has_padded_values, .. } = dictionary(&self.dictionaries, *id);
-        let is_smaller = encode(*id, encoder, bytes, plain, out);
-        if *has_padded_values {
-            pad(out, plain.len());
         }
-        is_smaller || *has_padded_values
+        self.encode(previous[0], plain, out) && out.len() <= previous.len() + previous.len() / 4
+    }
+
+    /// Like [`Compressor::compress`], but the value has no influence on the dictionaries.
+    pub(crate) fn compress_unsampled(&mut self, plain: &[u8], out: &mut Vec<u8>) -> bool {
+        self.mode.accepts(plain.len()) && self.encode(self.nearest_dictionary(&Signature::of(plain)).0, plain, out)
+    }
+
+    /// Returns the id of the most similar dictionary, and its similarity.
+    fn nearest_dictionary(&self, signature: &Signature) -> (u8, usize) {
+        let (mut nearest, mut highest) = (NO_DICTIONARY, CHANCE_BINS);
+        for (id, slot) in (0..NO_DICTIONARY).zip(&self.dictionaries) {
+            let Some(dictionary) = slot.as_ref().filter(|dictionary| !dictionary.is_retired) else { continue };
+            let similarity = dictionary.centroid.signature.similarity(signature);
+            if similarity > highest {
+                nearest = id;
+                highest = similarity;
+            } else if dictionary.is_general && nearest == NO_DICTIONARY {
+                nearest = id;
+            }
+        }
+        (nearest, highest)
+    }
+
+    /// Replaces the contents of `out` with the compressed value. Returns true if that saves at least a quarter.
+    fn encode(&mut self, id: u8, plain: &[u8], out: &mut Vec<u8>) -> bool {
+        out.clear();
+        out.push(id);
+        match plain.len() {
+            len @ ..0x80 => out.push(len as u8),
+            len => out.extend_from_slice(&((len - 0x80) as u16 | 0x8000).to_be_bytes()),
+        }
+        if let Some(Some(dictionary)) = self.dictionaries.get_mut(usize::from(id)) {
+            // This also keeps the dictionary from being freed before the caller has retained the value.
+            dictionary.chosen_at = self.clock;
+            self.encoder.compress(Some(&dictionary.content), plain, out);
+        } else {
+            self.encoder.compress(None, plain, out);
+        }
+        if self.mode == CompressionMode::Always {
+            pad(out, plain.len());
+            return true;
+        }
+        out.len() * 4 <= plain.len() * 3
     }
 
     pub(crate) fn decompress(&self, stored: &[u8]) -> Vec<u8> {
         let (id, len, block) = parse(stored);
-        let Dictionary { bytes, has_padded_values, .. } = dictionary(&self.dictionaries, id);
-        let padding = block.last_chunk().filter(|_| *has_padded_values).map_or(0, |end| u16::from_le_bytes(*end));
-        lz4::decompress(bytes, &block[..block.len() - usize::from(padding)], len).expect("a stored value is intact")
+        let dictionary = self.dictionary(id).map_or(&[][..], |dictionary| dictionary.content.bytes());
+        let padding = block.last_chunk().filter(|_| stored.len() >= len).map_or(0, |end| u16::from_le_bytes(*end));
+        lz4::decompress(dictionary, &block[..block.len() - usize::from(padding)], len)
+            .expect("a stored value is intact")
+    }
+
+    fn dictionary(&self, id: u8) -> Option<&Dictionary> {
+        self.dictionaries.get(usize::from(id))?.as_ref()
     }
 
     /// Counts a value as a user of its dictionary. Must be called before the next value is compressed.
     pub(crate) fn retain(&mut self, stored: &[u8]) {
         let (id, len, _) = parse(stored);
-        self.users(id).add(len, stored.len());
+        self.compressed.add(len, stored.len());
+        if let Some(Some(dictionary)) = self.dictionaries.get_mut(usize::from(id)) {
+            dictionary.users.add(len, stored.len());
+        }
     }
 
     /// Undoes [`Compressor::retain`]. The value cannot be decompressed afterwards.
     pub(crate) fn release(&mut self, stored: &[u8]) {
         let (id, len, _) = parse(stored);
-        let users = self.users(id);
-        users.values -= 1;
-        users.plain_bytes -= len as u64;
-        users.stored_bytes -= stored.len() as u64;
-        self.free_if_unused(id);
-    }
-
-    fn users(&mut self, id: u8) -> &mut Sizes {
-        &mut self.dictionaries[usize::from(id)].as_mut().expect("a dictionary exists while it is in use").users
-    }
-
-    fn is_current(&self, id: u8) -> bool {
-        self.current.as_ref().is_some_and(|current| current.id == id)
-    }
-
-    fn free_if_unused(&mut self, id: u8) {
-        if !self.is_current(id) && self.users(id).values == 0 {
+        self.compressed.remove(len, stored.len());
+        let Some(Some(dictionary)) = self.dictionaries.get_mut(usize::from(id)) else { return };
+        dictionary.users.remove(len, stored.len());
+        if dictionary.users.values == 0 && dictionary.is_idle(self.clock) {
             self.dictionaries[usize::from(id)] = None;
         }
     }
 
-    /// Returns true if the value's dictionary should be freed: compression is off, or the dictionary is an earlier one
-    /// that saves less than its own size.
-    pub(crate) fn has_obsolete_dictionary(&self, stored: &[u8]) -> bool {
-        let Dictionary { bytes, users, .. } = dictionary(&self.dictionaries, stored[0]);
-        self.mode == CompressionMode::Off || !self.is_current(stored[0]) && users.saved_bytes() <= bytes.len() as u64
+    /// Returns true if the value should be stored anew: compression is off, or it has no dictionary or a retired one.
+    pub(crate) fn needs_conversion(&self, stored: &[u8]) -> bool {
+        self.mode == CompressionMode::Off || self.dictionary(stored[0]).is_none_or(|dictionary| dictionary.is_retired)
     }
 
-    /// Returns true if the value has an earlier dictionary and is larger than the current one would suggest.
-    pub(crate) fn may_shrink(&self, stored: &[u8]) -> bool {
-        let (id, len, _) = parse(stored);
-        let is_better = |current: &Current| stored.len() as f64 > len as f64 * current.expected * 1.15;
-        self.current.as_ref().is_some_and(|current| current.id != id && is_better(current))
+    pub(crate) fn has_values(&self) -> bool {
+        self.compressed.values > 0
     }
 
-    /// Returns the ids of the dictionaries that hold at least a sixteenth of the values' bytes, if there are several.
-    pub(crate) fn major_dictionaries(&self) -> Vec<u8> {
-        let sizes = || (0..=u8::MAX).zip(&self.dictionaries).filter_map(|(id, slot)| Some((id, slot.as_ref()?.users)));
-        let total: u64 = sizes().map(|(_, users)| users.plain_bytes).sum();
-        let major: Vec<u8> = sizes().filter(|(_, users)| users.plain_bytes > total / 16).map(|(id, _)| id).collect();
-        if major.len() > 1 { major } else { Vec::new() }
-    }
-
-    pub(crate) fn has_dictionaries(&self) -> bool {
-        self.dictionaries.iter().any(Option::is_some)
-    }
-
-    /// Returns true if the current dictionary has changed since the last call.
+    /// Returns true if a dictionary was added or retired since the last call.
     pub(crate) fn take_dictionary_change(&mut self) -> bool {
-        std::mem::take(&mut self.has_changed_dictionary)
+        std::mem::take(&mut self.has_changed_dictionaries)
     }
 
-    /// Makes the sample, or an earlier dictionary, the current dictionary if it is clearly better on the sample's trial
-    /// values.
+    /// Uses a sampled value for a new dictionary, or for its nearest dictionary `id`.
+    fn learn(&mut self, id: u8, sample: &Sample<'_>) {
+        match self.candidates.offer(sample, &mut self.rng) {
+            // Skipping values would delay the new dictionary.
+            Verdict::Credited => self.failures = 0,
+            Verdict::NeedsDictionary => _ = self.add_dictionary(sample.plain, sample.signature),
+            Verdict::Unique => {}
+            Verdict::NoGain if id == NO_DICTIONARY => {
+                self.unmatched_samples += 1;
+                if self.unmatched_samples.is_multiple_of(GENERAL_DICTIONARY_SAMPLES)
+                    && let Some(dictionary) = self.add_dictionary(sample.plain, sample.signature)
+                {
+                    dictionary.is_general = true;
+                }
+            }
+            Verdict::NoGain => self.extend_dictionary(id, sample),
+        }
+    }
+
+    fn extend_dictionary(&mut self, id: u8, sample: &Sample<'_>) {
+        if self.dictionary(id).is_none_or(|dictionary| dictionary.room() == 0) {
+            return;
+        }
+        let has_new_content = sample.stored_len > sample.plain.len() / 16;
+        let is_due = self.rng.index(GROWTH_INTERVAL * sample.plain.len()) < sample.weight;
+        if has_new_content
+            && is_due
+            && self.is_within_budget()
+            && let Some(dictionary) = &mut self.dictionaries[usize::from(id)]
+        {
+            dictionary.centroid.add(&sample.signature);
+            dictionary.add(sample.plain);
+            self.failures = 0;
+        }
+    }
+
+    /// Starts a dictionary with one value, unless the ids or the budget are used up.
     #[cold]
-    fn choose_dictionary(&mut self, Sample { bytes, trial_values }: Sample) {
-        let mut encoder = Encoder::new(&bytes);
-        let fraction = trial(&mut encoder, &bytes, &trial_values);
-        if self.mode == CompressionMode::Always {
-            return self.add_dictionary(bytes, encoder, fraction);
-        }
-        // The required gain grows with the number of dictionaries, so that slowly drifting data cannot use up the ids.
-        let count = self.dictionaries.iter().flatten().count();
-        let good_enough = fraction * (1.06 + count as f64 / 200.0);
-        let present = self.current.as_mut().map_or(1.0, |Current { id, encoder, .. }| {
-            trial(encoder, &dictionary(&self.dictionaries, *id).bytes, &trial_values)
-        });
-        if present <= good_enough {
-            return;
-        }
-        let mut earlier: Vec<(u8, &Dictionary)> = (0..=u8::MAX)
-            .zip(&self.dictionaries)
-            .filter_map(|(id, slot)| slot.as_ref().filter(|_| !self.is_current(id)).map(|earlier| (id, earlier)))
-            .collect();
-        earlier.sort_by_key(|(_, earlier)| Reverse(earlier.users.saved_bytes()));
-        let reused = earlier.into_iter().take(REUSE_CANDIDATES).find_map(|(id, earlier)| {
-            let mut encoder = Encoder::new(&earlier.bytes);
-            let expected = trial(&mut encoder, &earlier.bytes, &trial_values);
-            (expected <= good_enough).then_some(Current { id, encoder, expected })
-        });
-        match reused {
-            Some(reused) => self.set_current(Some(reused)),
-            None => self.add_dictionary(bytes, encoder, fraction),
-        }
-    }
-
-    /// Adds a dictionary and makes it current, unless all ids are in use.
-    fn add_dictionary(&mut self, bytes: Box<[u8]>, encoder: Encoder, expected: f64) {
+    fn add_dictionary(&mut self, plain: &[u8], signature: Signature) -> Option<&mut Dictionary> {
+        self.retire_unprofitable_dictionaries();
         let id = self.dictionaries.iter().position(Option::is_none).unwrap_or(self.dictionaries.len());
-        if id == MAX_DICTIONARIES {
-            // Reporting a change makes the owner look for obsolete dictionaries, whose ids then become free.
-            self.has_changed_dictionary = true;
-            return;
+        if id == usize::from(NO_DICTIONARY) || !self.is_within_budget() {
+            return None;
         }
         if id == self.dictionaries.len() {
             self.dictionaries.push(None);
         }
-        let has_padded_values = self.mode == CompressionMode::Always;
-        self.dictionaries[id] = Some(Dictionary { bytes, users: Sizes::default(), has_padded_values });
-        self.set_current(Some(Current { id: id as u8, encoder, expected }));
+        self.has_changed_dictionaries = true;
+        Some(self.dictionaries[id].insert(Dictionary::new(plain, signature, self.clock)))
     }
 
-    fn set_current(&mut self, current: Option<Current>) {
-        self.has_changed_dictionary = current.is_some();
-        (self.failures, self.to_skip) = (0, 0);
-        self.sampler.forget_results();
-        if let Some(previous) = std::mem::replace(&mut self.current, current) {
-            self.free_if_unused(previous.id);
+    /// Retires the idle dictionaries that save less than their own size.
+    fn retire_unprofitable_dictionaries(&mut self) {
+        for slot in &mut self.dictionaries {
+            let Some(dictionary) = slot.as_mut().filter(|dictionary| dictionary.is_idle(self.clock)) else { continue };
+            if dictionary.users.values == 0 {
+                *slot = None;
+            } else if !dictionary.is_retired && dictionary.users.saved_bytes() < dictionary.memory() {
+                dictionary.is_retired = true;
+                self.has_changed_dictionaries = true;
+            }
         }
+    }
+
+    fn is_within_budget(&self) -> bool {
+        self.stats().memory < BASE_BUDGET + self.compressed.saved_bytes() / 4
+    }
+
+    fn stats(&self) -> CompressionStats {
+        let mut stats = CompressionStats::default();
+        self.add_stats(&mut stats);
+        stats
     }
 
     /// Adds this compressor's totals to `stats`.
     pub(crate) fn add_stats(&self, stats: &mut CompressionStats) {
-        for Dictionary { bytes, users, .. } in self.dictionaries.iter().flatten() {
-            stats.compressed.values += users.values;
-            stats.compressed.plain_bytes += users.plain_bytes;
-            stats.compressed.stored_bytes += users.stored_bytes;
+        stats.compressed.values += self.compressed.values;
+        stats.compressed.plain_bytes += self.compressed.plain_bytes;
+        stats.compressed.stored_bytes += self.compressed.stored_bytes;
+        for dictionary in self.dictionaries.iter().flatten() {
             stats.dictionaries += 1;
-            stats.memory += bytes.len() as u64;
+            stats.memory += dictionary.memory();
         }
-        stats.memory += (self.sampler.memory() + self.current.as_ref().map_or(0, |_| Encoder::MEMORY)) as u64;
+        stats.memory += (self.candidates.memory() + self.encoder.memory()) as u64;
     }
 }
 

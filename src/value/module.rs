@@ -10,6 +10,7 @@
 mod items;
 
 use std::any::Any;
+use std::borrow::Cow;
 use std::fmt::Debug;
 use std::sync::OnceLock;
 
@@ -102,6 +103,11 @@ pub trait ModuleValue: Clone + Debug + Send + 'static {
     /// keyspace stores a short string inside the key's entry and drops the value.
     fn as_inline(&self) -> Option<&[u8]> {
         None
+    }
+
+    /// Like `as_inline`, but may copy a value of a few kilobytes. The keyspace can store these bytes compressed.
+    fn to_inline(&self) -> Option<Cow<'_, [u8]>> {
+        self.as_inline().map(Cow::Borrowed)
     }
 
     /// Creates a value from bytes that `as_inline` returned, including the tag.
@@ -228,6 +234,7 @@ pub(crate) trait DynValue: Any + Debug + Send {
     fn linked_keys(&self) -> Vec<&[u8]>;
     fn relink(&mut self, old: &[u8], new: Option<&[u8]>);
     fn as_inline(&self) -> Option<&[u8]>;
+    fn to_inline(&self) -> Option<Cow<'_, [u8]>>;
     fn into_buffer(self: Box<Self>) -> Vec<u8>;
     fn duplicate(&self) -> ModuleBox;
 }
@@ -293,6 +300,10 @@ impl<T: ModuleValue> DynValue for Erased<T> {
         let bytes = self.0.as_inline()?;
         debug_assert!(T::INLINE_TAG.is_some() && bytes.first() == T::INLINE_TAG.as_ref());
         Some(bytes)
+    }
+
+    fn to_inline(&self) -> Option<Cow<'_, [u8]>> {
+        self.0.to_inline()
     }
 
     fn into_buffer(self: Box<Self>) -> Vec<u8> {

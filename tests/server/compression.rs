@@ -122,7 +122,7 @@ fn compression_dictionaries_are_replaced_and_flushed() {
         wait_for_number(&mut client, "compressed_values", KEYS);
         wait_for_number(&mut client, "compression_dictionaries", 1);
     }
-    // The current dictionary outlives its values, and a flush must discard it although no key is left.
+    // A recently used dictionary outlives its values, and a flush must discard it although no key is left.
     run(&mut client, &(0..KEYS).map(|n| request(&format!("DEL {n}"))).collect::<Vec<_>>());
     assert_eq!((number(&mut client, "compressed_values"), number(&mut client, "compression_dictionaries")), (0, 1));
     client.call(&["FLUSHALL"]);
@@ -145,8 +145,160 @@ fn compression_applies_while_loading_but_not_to_edited_strings() {
     assert!(replies.list()[5..].iter().all(|usage| matches!(usage, Reply::Int(400..))), "{:?}", &replies.list()[5..]);
 }
 
-/// Returns a request that reads or writes strings. Most values are of the given kind.
+#[test]
+fn compressed_size_survives_a_reload_and_a_full_sync_without_key_prefixes() {
+    let servers = [(); 2].map(|()| Server::with_config(&format!("{PLAIN}value-compression yes\n")));
+    let [mut master, mut replica] = servers.each_ref().map(Server::client);
+    let mut rng = Rng::new(0);
+    for kind in 1..=20 {
+        let common = letters(3_600, &mut Rng::new(kind));
+        let set = |_| request(&format!("SET {} {common}{}", letters(12, &mut rng), letters(600, &mut rng)));
+        run(&mut master, &(0..200).map(set).collect::<Vec<_>>());
+    }
+    let size = |client: &mut Client| {
+        wait_for_number(client, "compressed_values", 4_000);
+        number(client, "compressed_values_bytes") + number(client, "mem_compression")
+    };
+    let before = size(&mut master);
+    replica.call(&["REPLICAOF", "127.0.0.1", &servers[0].port.to_string()]);
+    let after_sync = size(&mut replica);
+    assert_eq!(master.call(&["DEBUG", "RELOAD"]), status("OK"));
+    let after_reload = size(&mut master);
+    assert!(after_sync.max(after_reload) * 10 <= before * 11, "{before}, {after_sync}, {after_reload}");
+}
+
+/// Runs the requests in a transaction, which excludes background work, and returns the key's memory after them.
+fn usage_after(client: &mut Client, key: &str, lines: &[&str]) -> i64 {
+    let usage = format!("MEMORY USAGE {key}");
+    run(client, &[&["MULTI"], lines, &[&usage]].concat().into_iter().map(request).collect::<Vec<_>>());
+    let Reply::Int(bytes) = client.call(&["EXEC"]).list()[lines.len()] else { panic!("{key} exists") };
+    bytes
+}
+
+#[test]
+fn repeated_partial_reads_undo_compression_if_memory_allows() {
+    let server = Server::with_config(&format!("{PLAIN}value-compression yes\n"));
+    let mut client = server.client();
+    for read in ["GETBIT a 9", "GETRANGE b 1 2", "BITFIELD_RO c GET u8 0", "BITCOUNT d 0 1", "BITPOS e 1"] {
+        let key = &request(read)[1];
+        client.call(&["SET", key, &"x".repeat(30_000)]);
+        assert!(usage_after(&mut client, key, &[read]) < 1_000, "{read}");
+        assert!(usage_after(&mut client, key, &[read, read]) > 30_000, "{read}");
+    }
+    client.call(&["SET", "full", &"x".repeat(30_000)]);
+    client.call(&["CONFIG", "SET", "maxmemory", "1"]);
+    run(&mut client, &["GETBIT full 9"; 3].map(request));
+    assert!(memory_usage(&mut client, "full") < 1_000);
+}
+
+#[test]
+fn hashes_and_json_are_compressed_unless_they_are_written_often() {
+    let forms = [
+        ("HSET KEY text VALUE n 0", "HINCRBY 7 n 1"),
+        (r#"JSON.SET KEY $ {"text":"VALUE","n":0}"#, "JSON.NUMINCRBY 7 n 1"),
+    ];
+    // Uncompressed, the shorter values are stored in their entries and the longer ones on the heap.
+    for ((create, update), repeats) in forms.into_iter().flat_map(|form| [(form, 1), (form, 3)]) {
+        let server = Server::with_config(PLAIN);
+        let (mut client, mut rng) = (server.client(), Rng::new(0));
+        let create = |n: u64| {
+            request(&create.replace("KEY", &n.to_string()).replace("VALUE", &value(1, &mut rng).repeat(repeats)))
+        };
+        run(&mut client, &(0..500).map(create).collect::<Vec<_>>());
+        client.call(&["CONFIG", "SET", "value-compression", "yes"]);
+        wait_for_number(&mut client, "compressed_values", 500);
+        wait_until("the key to use a dictionary", || memory_usage(&mut client, "7") < 200);
+        assert!(usage_after(&mut client, "7", &[update]) < 200, "{update}");
+        assert!(usage_after(&mut client, "7", &[update; 3]) > 400, "{update}");
+        let before = digest(&mut client);
+        wait_until("the idle key to be compressed", || memory_usage(&mut client, "7") < 200);
+        client.call(&["CONFIG", "SET", "value-compression", "no"]);
+        wait_for_number(&mut client, "mem_compression", 0);
+        assert_eq!(digest(&mut client), before);
+    }
+}
+
+#[test]
+fn defragmentation_releases_the_slabs_of_large_values() {
+    for (command, len) in [("SET KEY", 1_200), ("SET KEY", 5_000), ("HSET KEY field", 1_200)] {
+        let server = Server::with_config(&format!("{PLAIN}activedefrag yes\nactive-defrag-cycle-min 25\n"));
+        let (mut client, text, keys) = (server.client(), letters(len, &mut Rng::new(1)), 16_000_000 / len);
+        let set = |n: usize| request(&format!("{} {n}{text}", command.replace("KEY", &n.to_string())));
+        run(&mut client, &(0..keys).map(set).collect::<Vec<_>>());
+        run(&mut client, &(0..keys).filter(|n| n % 4 != 0).map(|n| request(&format!("DEL {n}"))).collect::<Vec<_>>());
+        let before = digest(&mut client);
+        wait_until("fragmentation", || number(&mut client, "allocator_frag_bytes") > 9_000_000);
+        client.call(&["CONFIG", "SET", "active-defrag-ignore-bytes", "1mb"]);
+        wait_until("defragmentation", || number(&mut client, "allocator_frag_bytes") < 4_000_000);
+        assert_eq!(digest(&mut client), before);
+    }
+}
+
+/// Returns a request that reads, writes or searches hashes and JSON documents.
+fn random_document_request(kind: u64, rng: &mut Rng) -> Request {
+    let (id, n) = (rng.below(60), rng.below(50));
+    let (hash, json) = (format!("h:{id}"), format!("j:{id}"));
+    let (prefix, index) = [("h:", "hashes"), ("j:", "documents")][rng.index(2)];
+    let key = format!("{prefix}{id}");
+    let text = match rng.below(20) {
+        0 => value(kind, rng).repeat(12),
+        1..4 => letters(1 + rng.index(60), rng),
+        _ => value(kind, rng).repeat(1 + rng.index(2)),
+    };
+    request(&match rng.below(44) {
+        0 => format!("HMGET {hash} text n more"),
+        1 => format!("HLEN {key}"),
+        2 => format!("HINCRBY {hash} n 1"),
+        3 => format!("HDEL {hash} text more"),
+        4 => format!("HGETDEL {hash} FIELDS 3 text n tag"),
+        5 => format!("HSETNX {key} more {text}"),
+        6 if n < 20 => format!("HPEXPIREAT {hash} {} FIELDS 1 tag", if n < 10 { 1 } else { 9_000_000_000_000u64 }),
+        6 => format!("HPERSIST {hash} FIELDS 1 tag"),
+        7 => "SORT list BY h:*->n GET h:*->text".to_owned(),
+        8 => format!("EVAL return(redis.call('hget',KEYS[1],'text')) 1 {hash}"),
+        9 => format!("JSON.GET {key}"),
+        10 => format!("JSON.MGET {json} j:{n} $.text"),
+        11 => format!("JSON.NUMINCRBY {key} $.n 1"),
+        12 => format!(r#"JSON.ARRAPPEND {json} $.more "{text}""#),
+        13 => format!("JSON.DEL {json} $.text"),
+        14 => format!(r#"JSON.MERGE {json} $ {{"text":"{text}","more":[]}}"#),
+        15 => format!("DUMP {json}"),
+        16 => format!("TYPE {key}"),
+        17 => format!("OBJECT ENCODING {key}"),
+        18 => format!("RENAME {key} {prefix}{n}"),
+        19 => format!("COPY {key} {prefix}{n} DB {} REPLACE", n % 2),
+        20 => format!("MOVE {key} {}", n % 2),
+        21 => format!("UNLINK {key}"),
+        22 => format!("PEXPIREAT {key} 9000000000000"),
+        23 => format!("ZUNION 1 {key}"),
+        24 => format!("FT.SEARCH {index} @tag:{{t{}}} SORTBY text RETURN 2 text n", n % 4),
+        25 => format!("FT.SEARCH documents @tag:{{t{}}} SORTBY n LIMIT 0 3", n % 4),
+        26 => format!("FT.AGGREGATE {index} * LOAD 3 @__key @text @n SORTBY 2 @__key ASC MAX 5"),
+        27..36 => format!("HSET {hash} text {text} n {n} tag t{}", n % 4),
+        _ => format!(r#"JSON.SET {json} $ {{"text":"{text}","n":{n},"tag":"t{}","more":[]}}"#, n % 4),
+    })
+}
+
+/// Creates the search indexes if a flush has dropped them, and waits until they are complete.
+fn ensure_indexes(server: &Server) {
+    let mut client = server.client();
+    for line in [
+        "FT.CREATE hashes ON HASH PREFIX 1 h: SCHEMA text TEXT n NUMERIC tag TAG",
+        "FT.CREATE documents ON JSON PREFIX 1 j: SCHEMA $.text AS text TEXT $.n AS n NUMERIC $.tag AS tag TAG",
+    ] {
+        run(&mut client, &[request(line)]);
+        wait_until("the index to be complete", || {
+            let info = client.call(&["FT.INFO", &request(line)[1]]);
+            info.list().chunks(2).any(|pair| pair[0].text() == "indexing" && pair[1] == Reply::Int(0))
+        });
+    }
+}
+
+/// Returns a request that reads or writes values. Most values are of the given kind.
 fn random_request(kind: u64, rng: &mut Rng) -> Request {
+    if rng.below(5) < 2 {
+        return random_document_request(kind, rng);
+    }
     let (key, other, db, n) = (rng.below(300), rng.below(300), rng.below(2), rng.below(500));
     let value = match rng.below(100) {
         0 => value(kind, rng).repeat(10 + rng.index(75)),
@@ -196,11 +348,11 @@ fn compare_replies(plain: &mut Client, tested: &mut Client, requests: &[Request]
     assert_eq!(digest(tested), digest(plain), "{context}");
 }
 
-/// Sends random requests until the dictionary of the selected database has been replaced twice.
+/// Sends random requests until the selected database has dictionaries for three new kinds of values.
 ///
-/// The number of dictionaries does not show this, because a conversion pass may free the old one at once. But a value
-/// shrinks only if the current dictionary has values of its kind.
-fn compare_while_replacing_dictionaries(plain: &mut Client, tested: &mut Client, seed: u64, rng: &mut Rng) {
+/// The number of dictionaries does not show this, because a conversion pass may free an old one at once. But a value
+/// shrinks only if a dictionary has values of its kind.
+fn compare_while_adding_dictionaries(plain: &mut Client, tested: &mut Client, seed: u64, rng: &mut Rng) {
     let keeps_database = |request: &Request| !["SELECT", "SWAPDB", "FLUSHDB"].contains(&request[0].as_str());
     for kind in seed + 100..seed + 103 {
         let context = format!("seed {seed}, kind {kind}");
@@ -212,7 +364,7 @@ fn compare_while_replacing_dictionaries(plain: &mut Client, tested: &mut Client,
             shrinks
         });
         assert_ne!(rounds, Some(0), "{context}: the value shrinks without a new dictionary");
-        assert_ne!(rounds, None, "{context}: the dictionary was not replaced");
+        assert_ne!(rounds, None, "{context}: no dictionary was added");
     }
 }
 
@@ -228,7 +380,11 @@ fn compare_with_plain_server(seed: u64, config: &str) {
     let (mut rng, mut most_dictionaries) = (Rng::new(seed), 0);
     for round in 0..16 {
         let requests: Vec<Request> = (0..700).map(|_| random_request(seed + round / 4, &mut rng)).collect();
-        compare_replies(&mut plain, &mut tested, &requests, &format!("seed {seed}, round {round}"));
+        // Each server rebuilds its indexes at its own pace after a database was replaced.
+        for part in requests.split_inclusive(|request| ["SWAPDB", "FLUSHDB"].contains(&request[0].as_str())) {
+            servers[..2].iter().for_each(ensure_indexes);
+            compare_replies(&mut plain, &mut tested, part, &format!("seed {seed}, round {round}"));
+        }
         most_dictionaries = most_dictionaries.max(number(&mut tested, "compression_dictionaries"));
         match round % 8 {
             0 | 1 => _ = tested.call(&["BGSAVE"]),
@@ -262,7 +418,8 @@ fn compare_with_plain_server(seed: u64, config: &str) {
     if config.contains("always") {
         assert!(most_dictionaries > 2, "seed {seed}: the dictionaries did not change");
     } else {
-        compare_while_replacing_dictionaries(&mut plain, &mut tested, seed, &mut rng);
+        servers[..2].iter().for_each(ensure_indexes);
+        compare_while_adding_dictionaries(&mut plain, &mut tested, seed, &mut rng);
         let expected = digest(&mut plain);
         wait_until("the replica to have the same data", || digest(&mut replica) == expected);
     }
@@ -282,6 +439,6 @@ fn compression_is_invisible_under_random_commands() {
 }
 
 #[test]
-fn compression_of_every_string_is_invisible_under_random_commands() {
+fn compression_of_every_value_is_invisible_under_random_commands() {
     compare_with_plain_server(seed(), "value-compression-always yes\n");
 }

@@ -19,6 +19,7 @@ pub const UNSAFE: &[&str] = &[
     "src/ds/dict.rs",
     "src/ds/zset_tree/records.rs",
     "src/keyspace/entries.rs",
+    "src/keyspace/entries/relocate.rs",
     "src/keyspace/entry.rs",
     "src/keyspace/entry/buffer.rs",
     // These files use `unsafe` for fast copies of short strings.

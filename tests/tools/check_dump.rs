@@ -179,6 +179,21 @@ fn version_names_redstart_after_the_redis_version() {
 }
 
 #[test]
+fn compression_option_includes_small_hashes() {
+    let (mut file, mut rng, mut value) = (b"REDIS0009\xfe\0".to_vec(), redstart::base::rng::Rng::new(1), [0; 400]);
+    rng.fill(&mut value);
+    for key in 0..5_000u16 {
+        rng.fill(&mut value[360..]);
+        file.extend([&[4, 2][..], &key.to_le_bytes(), b"\x01\x01f", &(0x4000u16 | 400).to_be_bytes(), &value].concat());
+    }
+    file.extend(b"\xff\0\0\0\0\0\0\0\0");
+    let out = TempDir::with(&[("hashes.rdb", &file)]).run(CHECK_DUMP, &["--compression", "hashes.rdb"], "").out;
+    assert!(out.contains("\n[compression] 5000 small hashes and JSON documents of "), "{out}");
+    let percent = out.split_once("% of these values").and_then(|(before, _)| before.rsplit(' ').next());
+    assert!((70..90).contains(&percent.unwrap().parse::<u32>().unwrap()), "{out}");
+}
+
+#[test]
 fn compression_option_estimates_the_saving() {
     let (mut file, mut rng, mut value) = (b"REDIS0009\xfe\0".to_vec(), redstart::base::rng::Rng::new(1), [0; 400]);
     rng.fill(&mut value);

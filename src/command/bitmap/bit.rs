@@ -78,7 +78,7 @@ pub(crate) const GETBIT: DataCommand = Command::new(
 fn getbit(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let offset = bit_offset(call.arg(2), None, ks.settings.max_string, call)?;
     let mut buf = ValueBuf::new();
-    let bytes = match ks.read(call.arg(1), call) {
+    let bytes = match ks.read_part(call.arg(1), call) {
         Some(entry) => bytes_of(entry, &mut buf)?,
         None => b"",
     };

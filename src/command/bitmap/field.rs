@@ -77,7 +77,7 @@ fn bitfield(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResul
     let writes = operations.iter().filter(|operation| operation.action != Action::Get);
     let Some(len) = writes.map(|operation| operation.field.end_byte()).max() else {
         let mut buf = ValueBuf::new();
-        let bytes = match ks.read(key, call) {
+        let bytes = match ks.read_part(key, call) {
             Some(entry) => bytes_of(entry, &mut buf)?,
             None => b"",
         };

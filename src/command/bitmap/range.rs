@@ -37,7 +37,7 @@ fn bitcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         _ => return Err(CmdError::Syntax),
     };
     let mut buf = ValueBuf::new();
-    let bytes = match ks.read(call.arg(1), call) {
+    let bytes = match ks.read_part(call.arg(1), call) {
         Some(entry) => bytes_of(entry, &mut buf)?,
         None => b"",
     };
@@ -83,7 +83,7 @@ fn bitpos(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         _ => return Err(CmdError::Syntax),
     };
     let mut buf = ValueBuf::new();
-    let bytes = match ks.read(call.arg(1), call) {
+    let bytes = match ks.read_part(call.arg(1), call) {
         Some(entry) => bytes_of(entry, &mut buf)?,
         None => {
             call.reply.int(if bit { -1 } else { 0 });

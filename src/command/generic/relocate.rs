@@ -217,7 +217,7 @@ const MAX_RESTORED_COPY_BYTES: usize = 16 << 20;
 fn propagate_copy_of_vector_set(ks: &mut Keyspace, to: DbId, call: &mut Call<'_>) {
     let (key, compress) = (call.arg(2), ks.settings.compress_dumps);
     let Some(entry) = ks.inspect_in(to, key, call) else { return };
-    if let Some(value @ ValueRef::Module(module)) = entry.collection()
+    if let Some(value @ ValueRef::Module(module)) = entry.uncompressed_collection()
         && module.type_name() == "vectorset"
         && value.memory() <= MAX_RESTORED_COPY_BYTES
     {
@@ -230,7 +230,7 @@ fn propagate_copy_of_vector_set(ks: &mut Keyspace, to: DbId, call: &mut Call<'_>
 
 /// Returns true if the entry is a hash whose fields have all expired but have not been deleted yet.
 fn all_fields_expired(entry: EntryRef<'_>, now: Millis) -> bool {
-    matches!(entry.collection(), Some(ValueRef::Hash(hash)) if hash.at(now).is_empty())
+    matches!(entry.uncompressed_collection(), Some(ValueRef::Hash(hash)) if hash.at(now).is_empty())
 }
 
 fn copy_options(ks: &mut Keyspace, call: &Call<'_>) -> Result<(DbId, bool), CmdError> {
@@ -253,6 +253,9 @@ fn copy_options(ks: &mut Keyspace, call: &Call<'_>) -> Result<(DbId, bool), CmdE
 /// Returns a copy of the entry's value. `buf` holds the bytes of a small value that will be stored inside the new key's
 /// entry.
 fn duplicate<'t>(entry: EntryRef<'_>, buf: &'t mut Vec<u8>) -> NewValue<'t> {
+    if let Some(value) = entry.decompressed_collection() {
+        return NewValue::Object(Box::new(value));
+    }
     match entry.view(&mut ValueBuf::new()) {
         View::Int(i) => NewValue::Int(i),
         View::Str(s) if entry.external_len() == 0 => {

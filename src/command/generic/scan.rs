@@ -51,7 +51,7 @@ fn keys(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     match tagged_prefix(pattern).and_then(|prefix| entries.entries_in_slot_if_few(prefix)) {
         Some(few) => reply_matching(call, pattern, few.into_iter().filter(is_visible)),
         None if entries.has_mostly_small_entries() => {
-            reply_matching(call, pattern, entries.all_by_address().filter(is_visible))
+            reply_matching(call, pattern, entries.iter_by_address().filter(is_visible))
         }
         None => reply_matching(call, pattern, entries.iter().filter(is_visible)),
     }

@@ -87,7 +87,7 @@ fn pfcount(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         return Ok(());
     }
     let key = call.arg(1);
-    let Some(entry) = ks.read(key, call) else {
+    let Some(entry) = ks.read_part(key, call) else {
         call.reply.int(0);
         return Ok(());
     };

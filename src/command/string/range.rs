@@ -144,7 +144,7 @@ pub(crate) const SUBSTR: DataCommand = Command::new(
 fn getrange(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (start, end) = (call.args.int(2)?, call.args.int(3)?);
     let mut buf = ValueBuf::new();
-    let bytes = match ks.read(call.arg(1), call) {
+    let bytes = match ks.read_part(call.arg(1), call) {
         Some(entry) => bytes_of(entry, &mut buf)?,
         None => b"",
     };

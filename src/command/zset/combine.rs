@@ -157,7 +157,7 @@ impl<'a> Inputs<'a> {
 }
 
 fn source_of(entry: EntryRef<'_>) -> Option<Source<'_>> {
-    match entry.collection() {
+    match entry.uncompressed_collection() {
         Some(ValueRef::Zset(zset)) => Some(Source::Zset(zset)),
         Some(ValueRef::Set(set)) => Some(Source::Set(set)),
         _ => None,

@@ -105,7 +105,7 @@ impl HashWheel {
 /// Returns the id of the timing wheel record that schedules the entry's field expiry, if the entry is a hash that has
 /// one.
 fn record_id(entry: EntryRef<'_>) -> Option<u16> {
-    match entry.collection() {
+    match entry.uncompressed_collection() {
         Some(ValueRef::Hash(hash)) => hash.wheel_record().map(|(_, record)| record),
         _ => None,
     }

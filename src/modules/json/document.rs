@@ -12,10 +12,12 @@
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
+
 use super::builder::Builder;
 use super::node::Node;
 use super::number::Number;
-use super::packed::ContainerKind;
+use super::packed::{ContainerKind, MAX_SIZE};
 use super::view::JsonRef;
 use super::{cbor, text};
 use crate::keyspace::NewValue;
@@ -117,6 +119,14 @@ impl ModuleValue for Document {
     fn as_inline(&self) -> Option<&[u8]> {
         match &self.root {
             Node::Packed(bytes) if self.is_tagged => Some(bytes),
+            _ => None,
+        }
+    }
+
+    fn to_inline(&self) -> Option<Cow<'_, [u8]>> {
+        match &self.root {
+            Node::Packed(bytes) if self.is_tagged => Some(Cow::Borrowed(bytes)),
+            Node::Packed(bytes) if bytes.len() <= MAX_SIZE => Some(Cow::Owned([&[TAG], &bytes[..]].concat())),
             _ => None,
         }
     }

@@ -12,10 +12,10 @@ use super::schema::{Definition, KeyType};
 use crate::base::float;
 use crate::base::millis::Millis;
 use crate::ds::element::Elem;
-use crate::keyspace::{Db, EntryRef};
+use crate::keyspace::{Db, EntryRef, ValueBuf};
 use crate::modules::json::{self, Budget, Json, JsonRef, Number, Path};
-use crate::value::Typed;
 use crate::value::hash::{Hash, HashRef};
+use crate::value::{Typed, ValueRef};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Document<'a> {
@@ -80,6 +80,15 @@ impl<'a> FieldValue<'a> {
         }
     }
 
+    fn into_owned(self) -> FieldValue<'static> {
+        match self {
+            FieldValue::Null => FieldValue::Null,
+            FieldValue::Integer(value) => FieldValue::Integer(value),
+            FieldValue::Float(value) => FieldValue::Float(value),
+            FieldValue::Bytes(bytes) => FieldValue::Bytes(Cow::Owned(bytes.into_owned())),
+        }
+    }
+
     /// Returns the value as a number. A string is parsed.
     pub(crate) fn as_number(&self) -> Option<f64> {
         match self {
@@ -117,8 +126,16 @@ pub(super) fn bytes_of(elem: Elem<'_>) -> Cow<'_, [u8]> {
 
 impl<'a> Document<'a> {
     /// Returns the value of `entry` as of `now`, or `None` if it is not of the type `key_type`.
-    pub(crate) fn of(entry: EntryRef<'a>, key_type: KeyType, now: Millis) -> Option<Document<'a>> {
-        let value = entry.collection()?;
+    pub(crate) fn of(
+        entry: EntryRef<'a>,
+        key_type: KeyType,
+        now: Millis,
+        buf: &'a mut ValueBuf,
+    ) -> Option<Document<'a>> {
+        Document::of_value(entry.collection(buf)?, key_type, now)
+    }
+
+    fn of_value(value: ValueRef<'a>, key_type: KeyType, now: Millis) -> Option<Document<'a>> {
         match key_type {
             KeyType::Hash => Hash::of(value).map(|hash| hash.at(now)).filter(|hash| !hash.is_empty()).map(Self::Hash),
             KeyType::Json => json::Document::of(value).map(Document::Json),
@@ -126,9 +143,30 @@ impl<'a> Document<'a> {
     }
 
     /// Looks up `key`. Returns `None` if the key is missing, has expired or is of another type.
-    pub(crate) fn open(db: &'a Db, key: &[u8], key_type: KeyType, now: Millis) -> Option<Document<'a>> {
+    pub(crate) fn open(
+        db: &'a Db,
+        key: &[u8],
+        key_type: KeyType,
+        now: Millis,
+        buf: &'a mut ValueBuf,
+    ) -> Option<Document<'a>> {
         let entry = db.entries.get(db.entries.hash(key), key).filter(|entry| !entry.is_expired(now))?;
-        Document::of(entry, key_type, now)
+        Document::of(entry, key_type, now, buf)
+    }
+
+    /// Returns one value of the document `key`. It is a copy only if the document is compressed.
+    pub(crate) fn read_field(
+        db: &'a Db,
+        key: &[u8],
+        key_type: KeyType,
+        now: Millis,
+        path: &FieldPath<'_>,
+    ) -> Option<FieldValue<'a>> {
+        let entry = db.entries.get(db.entries.hash(key), key).filter(|entry| !entry.is_expired(now))?;
+        match entry.uncompressed_collection() {
+            Some(value) => Document::of_value(value, key_type, now)?.get(path),
+            None => Some(Document::of(entry, key_type, now, &mut ValueBuf::new())?.get(path)?.into_owned()),
+        }
     }
 
     /// Returns the value of a hash field, or the first match of a JSON path.

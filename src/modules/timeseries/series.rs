@@ -113,7 +113,7 @@ impl Series {
     }
 
     pub(super) fn in_entry(entry: EntryRef<'_>) -> Option<&Series> {
-        entry.collection().and_then(<Series as Typed>::of)
+        entry.uncompressed_collection().and_then(<Series as Typed>::of)
     }
 
     /// Returns the series under `key` unless it has expired. Does not count as an access.

@@ -30,7 +30,7 @@ impl Default for Conversion {
 
 /// Returns the share of one CPU that a pass may use, in percent. The operator has not requested a pass for a new
 /// dictionary, and it can recur, so it must be cheap.
-fn cpu_percent(reason: PassReason) -> u64 {
+pub(super) fn cpu_percent(reason: PassReason) -> u32 {
     match reason {
         PassReason::ModeChanged => 25,
         PassReason::DictionaryChanged => 2,
@@ -38,8 +38,12 @@ fn cpu_percent(reason: PassReason) -> u64 {
 }
 
 impl Conversion {
-    /// Starts the passes that are needed, and resumes those that were suspended. Called ten times per second.
-    pub fn schedule(&mut self, ks: &mut Keyspace, now_us: u64) {
+    /// Compresses the keys that are no longer hot, starts the passes that are needed, and resumes those that were
+    /// suspended. Called ten times per second.
+    pub fn schedule(&mut self, ks: &mut Keyspace, persistence: &Persistence, now_us: u64) {
+        if persistence.child.is_none() {
+            ks.compress_deferred();
+        }
         ks.start_conversions();
         self.has_logged_wait &= ks.conversion_pass().is_some();
         if self.due_us == u64::MAX && ks.conversion_pass().is_some() {
@@ -63,6 +67,8 @@ impl Conversion {
         }
         let began = ticks();
         while ks.convert_step(db) && ns_since(began) / 1000 < SLICE_US && !ks.lacks_room_to_decompress() {}
-        self.due_us = now_us + (ns_since(began) / 1000 * 100 / cpu_percent(reason)).min(MAX_PAUSE_US);
+        // A conversion causes fragmentation, and must not outpace its removal.
+        let percent = if ks.compaction.is_running() { 1 } else { cpu_percent(reason) };
+        self.due_us = now_us + (ns_since(began) / 1000 * 100 / u64::from(percent)).min(MAX_PAUSE_US);
     }
 }

@@ -8,9 +8,13 @@
 //! Counterpart in C Redis: `activeDefragCycle`.
 
 use crate::config::Config;
+use crate::ds::blocks::SMALL_MAX;
+use crate::keyspace::Keyspace;
 use crate::keyspace::compact::CompactionThreshold;
+use crate::keyspace::compression::PassReason;
 use crate::server::Server;
 use crate::server::diagnostics::latency;
+use crate::sys::alloc::slabs;
 use crate::sys::clock::{ns_since, ticks};
 
 /// Duration of one time slice of active defragmentation, in microseconds.
@@ -34,8 +38,23 @@ struct DefragSettings {
 const DEFAULT_SETTINGS: DefragSettings =
     DefragSettings { ignored_bytes: 4 << 20, idle_percent: (25, 100), cpu_percent: (3, 15) };
 
+/// The fragmentation that is tolerated while compression is being switched on or off, as a percentage of `maxmemory`, or
+/// of the used memory if that is more.
+const CONVERSION_IDLE_PERCENT: u32 = 5;
+
 impl DefragSettings {
-    fn of(config: &Config) -> DefragSettings {
+    fn of(config: &Config, ks: &Keyspace, used_memory: usize) -> DefragSettings {
+        // A conversion frees blocks in all pages at once, and new keys take the saved memory. Defragmentation therefore
+        // starts early, and takes over the conversion's share of the CPU.
+        if let Some((reason @ PassReason::ModeChanged, _)) = ks.conversion_pass() {
+            let tolerated = used_memory.max(config.maxmemory as usize) / 100 * CONVERSION_IDLE_PERCENT as usize;
+            let cpu_percent = super::conversion::cpu_percent(reason);
+            return DefragSettings {
+                ignored_bytes: tolerated.max(DEFAULT_SETTINGS.ignored_bytes),
+                idle_percent: (CONVERSION_IDLE_PERCENT, 100),
+                cpu_percent: (cpu_percent, cpu_percent),
+            };
+        }
         match config.activedefrag {
             false => DEFAULT_SETTINGS,
             true => DefragSettings {
@@ -64,15 +83,38 @@ pub struct Defrag {
     began_us: u64,
     /// Total duration of the completed defragmentation passes.
     spent_us: u64,
+    /// The unused bytes in the allocator's slabs when the current slab pass began, or 0 if none is running.
+    slab_bytes: usize,
+    /// The unused bytes in slabs that the last slab pass could not release.
+    unreclaimed_slab_bytes: usize,
 }
 
 impl Default for Defrag {
     fn default() -> Defrag {
-        Defrag { due_us: u64::MAX, cpu_percent: 0, began_us: 0, spent_us: 0 }
+        Defrag { due_us: u64::MAX, cpu_percent: 0, began_us: 0, spent_us: 0, slab_bytes: 0, unreclaimed_slab_bytes: 0 }
     }
 }
 
 impl Defrag {
+    /// Starts a slab pass if the blocks outside the arenas are fragmented. No pass may be running.
+    fn start_slab_pass_if_needed(&mut self, ks: &mut Keyspace, plan: &DefragSettings, used_memory: usize) {
+        let before_last_pass = std::mem::take(&mut self.slab_bytes);
+        if !ks.dbs().iter().any(|db| db.entries.needs_walk()) {
+            return;
+        }
+        let unused = slabs::unused_bytes_above(SMALL_MAX);
+        // Not every block can be moved. After an ineffective pass, only new fragmentation counts.
+        if before_last_pass > 0 && unused > before_last_pass / 4 * 3 {
+            self.unreclaimed_slab_bytes = before_last_pass;
+        }
+        self.unreclaimed_slab_bytes = self.unreclaimed_slab_bytes.min(unused);
+        let is_new = unused > self.unreclaimed_slab_bytes + self.unreclaimed_slab_bytes / 4;
+        if is_new && unused >= plan.ignored_bytes && unused * 100 >= used_memory * plan.idle_percent.0 as usize {
+            self.slab_bytes = unused;
+            ks.compaction.begin_slab_pass(slabs::relocate);
+        }
+    }
+
     /// Returns the CPU percentage of the current defragmentation pass, or 0 if none is running.
     pub fn running_percent(&self) -> u64 {
         if self.due_us == u64::MAX { 0 } else { u64::from(self.cpu_percent) }
@@ -92,7 +134,9 @@ impl Server {
         if self.defrag.due_us != u64::MAX || !can_start {
             return;
         }
-        let plan = DefragSettings::of(&self.config);
+        let used_memory = self.used_memory();
+        let plan = DefragSettings::of(&self.config, &self.ks, used_memory);
+        self.defrag.start_slab_pass_if_needed(&mut self.ks, &plan, used_memory);
         self.ks.begin_compacting(CompactionThreshold {
             idle_bytes: plan.ignored_bytes,
             percent: plan.idle_percent.0 as usize,
@@ -105,8 +149,9 @@ impl Server {
     }
 
     fn defrag_effort(&self) -> u32 {
-        let idle_percent = self.ks.spare_bytes() * 100 / self.used_memory().max(1);
-        DefragSettings::of(&self.config).effort(idle_percent as u32)
+        let used_memory = self.used_memory();
+        let idle_percent = (self.ks.spare_bytes() + self.defrag.slab_bytes) * 100 / used_memory.max(1);
+        DefragSettings::of(&self.config, &self.ks, used_memory).effort(idle_percent as u32)
     }
 
     pub fn reset_defrag_stats(&mut self) {

@@ -72,7 +72,7 @@ impl Server {
                 self.scripts.vm_memory() + self.functions.vm_memory() + self.mem_not_counted_for_evict();
             self.huge_pages_cron();
             self.start_defrag_if_needed();
-            self.conversion.schedule(&mut self.ks, now_us);
+            self.conversion.schedule(&mut self.ks, &self.persistence, now_us);
             self.ks.expire_producer_records(self.clock.now());
         }
         notify::retry_ready();

@@ -56,7 +56,7 @@ impl LoadCheck {
                 self.add_error(format!("DB {db} is out of range even with the largest value of 'databases'"));
             }
             CheckEvent::Note(CheckNote::SelectDb(db)) => self.highest_db = self.highest_db.max(*db),
-            CheckEvent::Note(_) | CheckEvent::String(_) => {}
+            CheckEvent::Note(_) | CheckEvent::Value(_) => {}
         }
     }
 

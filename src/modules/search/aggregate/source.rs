@@ -19,7 +19,7 @@ use super::plan::{Catalog, FieldTraits, Load, Plan};
 use super::value::{Value, lowercase};
 use crate::base::millis::Millis;
 use crate::call::CmdError;
-use crate::keyspace::Db;
+use crate::keyspace::{Db, ValueBuf};
 use crate::modules::search::document::{Document, FieldPath, FieldValue};
 use crate::modules::search::index::prefetch::{Prefetching, RecordPart};
 use crate::modules::search::index::record::Record;
@@ -154,7 +154,10 @@ impl<'a> Loader<'a> {
         meter: &mut Meter,
     ) -> Result<Option<Row>, CmdError> {
         meter.work(WORK_PER_LOOKUP)?;
-        let open = || Document::open(self.db, key, self.key_type, self.now);
+        let mut buf = ValueBuf::new();
+        // The document is opened at most once, and borrows the buffer from then on.
+        let mut unused_buf = Some(&mut buf);
+        let mut open = || Document::open(self.db, key, self.key_type, self.now, unused_buf.take()?);
         let mut document = if record.is_some() { None } else { open() };
         if record.is_none() && document.is_none() {
             return Ok(None);
@@ -168,7 +171,7 @@ impl<'a> Loader<'a> {
                 (Load::Field { in_lowercase, .. }, Some(reader), Some(record))
                     if reader.read_record(record, *in_lowercase, value) => {}
                 _ => {
-                    document = document.or_else(open);
+                    document = document.or_else(&mut open);
                     let Some(document) = document else { return Ok(None) };
                     *value = self.read(document, load, reader.as_ref());
                     // A JSON path may visit the whole document without returning anything.

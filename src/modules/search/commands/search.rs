@@ -27,7 +27,7 @@ use crate::modules::context::{Context, ContextCommand};
 use crate::modules::search::INDEXED_DB;
 use crate::modules::search::args::{self, shown};
 use crate::modules::search::deadline::{Deadline, TIMEOUT, TIMEOUT_MESSAGE};
-use crate::modules::search::document::{Document, FieldPath};
+use crate::modules::search::document::{Document, FieldPath, FieldValue};
 use crate::modules::search::index::Index;
 use crate::modules::search::query::{self, Matches, TRUNCATED};
 use crate::modules::search::schema::Field;
@@ -180,7 +180,7 @@ impl<'a> Results<'a> {
         Ok(())
     }
 
-    fn document(&self, key: &[u8]) -> Option<Document<'a>> {
-        Document::open(self.db, key, self.index.definition.key_type, self.now)
+    fn read_field(&self, key: &[u8], path: &FieldPath<'_>) -> Option<FieldValue<'a>> {
+        Document::read_field(self.db, key, self.index.definition.key_type, self.now, path)
     }
 }

@@ -37,7 +37,7 @@ use super::document::Document;
 use super::filter;
 use super::schema::{Definition, Field, FieldKind, FieldOptions};
 use crate::base::millis::Millis;
-use crate::keyspace::{Db, EntryRef};
+use crate::keyspace::{Db, EntryRef, ValueBuf};
 
 pub(crate) type DocId = u32;
 pub(crate) type DocsByKey<'a> = std::iter::Map<Items<'a, Abbreviated>, fn(Abbreviated) -> DocId>;
@@ -298,7 +298,8 @@ impl Index {
     /// Indexes the value of `entry` without the hash fields that have expired at `now`.
     fn index_entry(&mut self, entry: EntryRef<'_>, now: Millis) {
         let (key, definition) = (entry.key(), &self.definition);
-        let document = Document::of(entry, definition.key_type, now);
+        let mut buf = ValueBuf::new();
+        let document = Document::of(entry, definition.key_type, now, &mut buf);
         let Some(document) = document.filter(|document| filter::accepts(definition, key, *document)) else {
             return self.on_removed(key);
         };

@@ -69,7 +69,7 @@ fn list_stats(list: ListRef<'_>, limits: &Limits) -> String {
 /// Implements DEBUG QUICKLIST, which prints the nodes of a list to stdout.
 pub(super) fn quicklist(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
-    let Some(ValueRef::List(list)) = entry.collection() else {
+    let Some(ValueRef::List(list)) = entry.uncompressed_collection() else {
         return Err(CmdError::Fixed("ERR Not a quicklist encoded object."));
     };
     let full = call.args.opt(3).is_some_and(|arg| num::parse_i64(arg).is_some_and(|n| n != 0));

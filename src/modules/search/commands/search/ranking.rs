@@ -87,7 +87,7 @@ impl<'a> Results<'a> {
         }
         let case_options =
             field.map(|(_, field)| field.options & (FieldOptions::SORTABLE | FieldOptions::UNNORMALIZED));
-        match self.document(self.index.key(doc))?.get(path)? {
+        match self.read_field(self.index.key(doc), path)? {
             FieldValue::Bytes(bytes) if !is_numeric && case_options == Some(FieldOptions::SORTABLE) => {
                 Some(SortValue::Bytes(Cow::Owned(folded(&bytes))))
             }

@@ -7,7 +7,8 @@ use std::borrow::Cow;
 use super::options::Request;
 use super::ranking::{Hit, SortValue};
 use super::{Results, Source};
-use crate::modules::search::document::{FieldPath, format_number};
+use crate::keyspace::ValueBuf;
+use crate::modules::search::document::{Document, FieldPath, format_number};
 use crate::modules::search::schema::{FieldOptions, KeyType};
 use crate::resp::{Proto, ReplyBuf};
 
@@ -19,8 +20,9 @@ fn format_distance(distance: f64) -> Vec<u8> {
 }
 
 impl<'a> Results<'a> {
-    fn fields(&self, hit: &Hit<'_>) -> Fields<'_> {
-        let (document, dialect) = (self.document(hit.key), self.request.options.dialect);
+    fn fields<'b>(&'b self, hit: &Hit<'_>, buf: &'b mut ValueBuf) -> Fields<'b> {
+        let document = Document::open(self.db, hit.key, self.index.definition.key_type, self.now, buf);
+        let dialect = self.request.options.dialect;
         let value = |source: &Source<'_>| match source {
             Source::Distance(number) => {
                 Some(Some(Cow::Owned(format_distance(self.matches.distance(*number, hit.doc)?))))
@@ -45,9 +47,7 @@ impl<'a> Results<'a> {
 
     fn payload(&self, hit: &Hit<'_>) -> Option<Cow<'a, [u8]>> {
         let definition = &self.index.definition;
-        self.document(hit.key)?
-            .get(&FieldPath::new(definition.key_type, definition.payload_field.as_ref()?))?
-            .into_bytes()
+        self.read_field(hit.key, &FieldPath::new(definition.key_type, definition.payload_field.as_ref()?))?.into_bytes()
     }
 
     fn sort_key(&self, hit: &Hit<'_>) -> Option<Cow<'a, [u8]>> {
@@ -89,7 +89,8 @@ impl<'a> Results<'a> {
             write_optional(self.sort_key(hit), reply);
         }
         if begin(self.request.has_content, "extra_attributes", reply) {
-            let fields = self.fields(hit);
+            let mut buf = ValueBuf::new();
+            let fields = self.fields(hit, &mut buf);
             reply.map(fields.len());
             for (name, value) in fields {
                 reply.bulk(&name);
