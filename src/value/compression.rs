@@ -316,7 +316,7 @@ impl Compressor {
         }
     }
 
-    /// Returns true if the value should be stored anew: compression is off, or it has no dictionary or a retired one.
+    /// Returns true if the value should be stored again: compression is off, or it has no dictionary or a retired one.
     pub(crate) fn needs_conversion(&self, stored: &[u8]) -> bool {
         self.mode == CompressionMode::Off || self.dictionary(stored[0]).is_none_or(|dictionary| dictionary.is_retired)
     }

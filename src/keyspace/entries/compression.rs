@@ -314,7 +314,7 @@ impl EntryMut<'_> {
         self.replace_verbatim(meta, access, value);
     }
 
-    /// Stores the value anew, according to the present mode and dictionaries.
+    /// Stores the value again, according to the present mode and dictionaries.
     fn convert(&mut self, reason: PassReason) {
         let hash = self.key_hash();
         self.decompress_stored();

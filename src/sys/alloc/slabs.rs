@@ -1,7 +1,7 @@
 //! Measures and reduces the fragmentation of jemalloc's slabs.
 //!
 //! A slab holds blocks of one size class, and is released when its last block is freed. jemalloc fills its oldest slabs
-//! first, so allocating every block of the partly used slabs anew empties the newer ones.
+//! first, so allocating every block of the partly used slabs again empties the newer ones.
 //!
 //! Invariants: a moved block keeps its size class, so `used_memory` does not change.
 //!
