@@ -2,7 +2,7 @@
 //!
 //! This module converts between AOF bytes and commands, and detects corruption. The caller performs the I/O and decides
 //! when to flush, when to rewrite and how to handle a truncated tail. Suggested reading order: `manifest`, `journal`,
-//! `reader`, `fault`, `checksum`, `rewrite`.
+//! `reader`, `fault`, `checksum`, `rewrite`, `timeline`.
 //!
 //! Invariants: any input yields either commands or an error with an offset and a cause. No memory is reserved based on
 //! a declared length. Files are compatible with Redis 7.0 in both directions.
@@ -15,6 +15,7 @@ pub(crate) mod journal;
 pub mod manifest;
 mod reader;
 pub mod rewrite;
+pub(crate) mod timeline;
 
 pub use checksum::{ChecksumFileError, ChecksumWriter, Checksums, Coverage, Damage, RunningChecksum, Verifier};
 pub use fault::{Fault, FaultKind};

@@ -8,6 +8,7 @@ pub(crate) mod bytes;
 pub(crate) mod codec;
 pub(crate) mod copy;
 pub mod crc64;
+pub(crate) mod date;
 pub(crate) mod errors;
 pub(crate) mod float;
 mod float_text;

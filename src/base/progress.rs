@@ -54,7 +54,7 @@ impl ProgressLog {
     }
 }
 
-fn human(bytes: u64) -> String {
+pub(crate) fn human(bytes: u64) -> String {
     let mut text = Vec::new();
     write_human(&mut text, bytes);
     String::from_utf8_lossy(&text).into_owned()

@@ -271,6 +271,10 @@ config! {
     aof_disable_auto_gc: bool = false,
     /// Whether AOF checksums are written. Redstart extension.
     aof_checksum: bool = true,
+    /// How long replaced AOF files are kept, or 0 to delete them at once. Redstart extension.
+    aof_history_seconds: u32 = 0,
+    /// The most bytes of replaced AOF files, or 0 if only the free disk space limits them. Redstart extension.
+    aof_history_max_size: u64 = 0,
 
     // Replication directives.
     replicaof: Option<MasterAddr> = None,

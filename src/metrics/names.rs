@@ -115,6 +115,8 @@ pub const GAUGES: &[Row] = &[
     ("redis_aof_enabled", "aof_enabled", "1 if the AOF is enabled"),
     ("redis_aof_current_size_bytes", "aof_current_size", "size of the AOF"),
     ("redis_aof_base_size_bytes", "aof_base_size", "size of the AOF after the last rewrite"),
+    ("redis_aof_history_size_bytes", "aof_history_size", "size of the replaced AOF files that are kept for recovery"),
+    ("redis_aof_history_oldest_timestamp_seconds", "aof_history_oldest_time", "oldest Unix time that can be recovered, or 0 without history"),
     ("redis_aof_rewrite_in_progress", "aof_rewrite_in_progress", "1 while the AOF is being rewritten"),
     ("redis_aof_rewrite_scheduled", "aof_rewrite_scheduled", "1 if an AOF rewrite will start after the running snapshot"),
     ("redis_aof_last_rewrite_duration_sec", "aof_last_rewrite_time_sec", "duration of the last AOF rewrite, or -1 if there was none"),

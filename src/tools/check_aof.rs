@@ -11,6 +11,7 @@
 //! Counterpart in C Redis: `redis-check-aof.c`.
 
 mod checksums;
+mod coverage;
 mod scan;
 mod single;
 mod truncate;
@@ -81,6 +82,7 @@ struct Check<'o> {
     line: u64,
     /// The number of commands and RDB preambles, over all files, that the server would refuse to load.
     refused: u64,
+    coverage: coverage::TimeCoverage,
 }
 
 const OPTIONS_HELP: &str =
@@ -131,8 +133,16 @@ pub fn run(
             return Ok(1);
         }
     };
-    let mut check =
-        Check { out, answers, mode, validator: CommandValidator::new(), check_libraries, line: 1, refused: 0 };
+    let mut check = Check {
+        out,
+        answers,
+        mode,
+        validator: CommandValidator::new(),
+        check_libraries,
+        line: 1,
+        refused: 0,
+        coverage: Default::default(),
+    };
     match check.check_input(file) {
         Ok(()) => Ok(i32::from(check.refused > 0)),
         Err(CheckError::Reported) => Ok(1),
@@ -160,6 +170,7 @@ impl Check<'_> {
         writeln!(self.out, "Start checking Multi Part AOF")?;
         let (manifest, dir) = (self.read_manifest(manifest_path)?, parent_dir(manifest_path));
         let path_of = |file: &aof::File| -> PathBuf { dir.join(OsStr::from_bytes(&file.name)) };
+        let mut is_truncated = false;
         if let Some(base) = &manifest.base {
             let path = path_of(base);
             if self.was_replaced(manifest_path, &manifest, &path)? {
@@ -169,6 +180,7 @@ impl Check<'_> {
             writeln!(self.out, "Start to check BASE AOF ({} format).", if preamble { "RDB" } else { "RESP" })?;
             let verdict = self.check_file(&base.name, &path, manifest.incr.is_empty(), preamble)?;
             self.print_verdict("BASE AOF", &base.name, verdict)?;
+            is_truncated |= verdict == Verdict::TimestampTruncated;
         }
         if !manifest.incr.is_empty() {
             writeln!(self.out, "Start to check INCR files.")?;
@@ -180,11 +192,32 @@ impl Check<'_> {
             }
             let verdict = self.check_file(&incr.name, &path, last, false)?;
             self.print_verdict("INCR AOF", &incr.name, verdict)?;
+            is_truncated |= verdict == Verdict::TimestampTruncated;
+        }
+        if is_truncated {
+            self.keep_recovered_aof(manifest_path, &manifest)?;
         }
         if self.refused == 0 {
             writeln!(self.out, "All AOF files and manifest are valid")?;
         }
         Ok(())
+    }
+
+    /// Protects the result of `--truncate-to-timestamp` from a full sync, which deletes the files of the manifest.
+    fn keep_recovered_aof(&mut self, manifest_path: &Path, manifest: &Manifest) -> io::Result<()> {
+        writeln!(self.out, "If a replica has taken over, the server replaces this AOF with that replica's data.")?;
+        match truncate::link_aof(manifest_path, manifest) {
+            Ok(dir) => writeln!(
+                self.out,
+                "The recovered AOF is also kept in {0} until you delete it. To get its keys back without a restart:\n  \
+                 redis-server --recover {0} --until end --output recovered.rdb\n  \
+                 redis-cli --restore-from recovered.rdb",
+                dir.display()
+            ),
+            Err(error) => {
+                writeln!(self.out, "Cannot keep a copy: {}. Copy the AOF before you start the server.", reason(&error))
+            }
+        }
     }
 
     /// Returns true if the AOF file `part` is missing because a running server has rewritten its AOF. The caller must

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use crate::aof_history::Viewer;
 use crate::harness::{Client, Reply, Server, TempDir, bulk};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/formats");
@@ -118,4 +119,14 @@ fn top_k_payload_is_unchanged() {
     run(&mut client, "TOPK.ADD key a a a b c b b");
     let Reply::Bulk(payload) = run(&mut client, "DUMP key") else { panic!("the key is missing") };
     assert_matches_samples("top-k.txt", &[escape(&payload)]);
+}
+
+#[test]
+fn aof_history_of_each_release_can_be_recovered() {
+    let viewer = Viewer::new();
+    for sample in samples("aof-history") {
+        for (until, value) in [("1600000005", "old"), ("last-flush", "old"), ("1600000015", "new")] {
+            assert_eq!(viewer.load(&sample, until).call(&["GET", "key"]), bulk(value), "{sample:?}");
+        }
+    }
 }

@@ -14,6 +14,7 @@ mod aggregate;
 mod aof;
 mod aof_damage;
 mod aof_durability;
+mod aof_history;
 mod aof_restart;
 mod arrays;
 mod atomic_migration;

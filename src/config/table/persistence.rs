@@ -2,8 +2,8 @@
 //!
 //! Invariants: bounds fit the field's type, and flags match Redis 7.0.15 (see `table/tests.rs`).
 //!
-//! Counterpart in C Redis: the same entries of `static_configs[]`. `file-lock` and `aof-checksum` are Redstart
-//! extensions.
+//! Counterpart in C Redis: the same entries of `static_configs[]`. `file-lock`, `aof-checksum` and `aof-history-*` are
+//! Redstart extensions.
 
 use super::{checks, special};
 use crate::config::directive::{Directive, Flags, Kind};
@@ -38,4 +38,6 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     yes_no!("aof-rewrite-incremental-fsync", aof_rewrite_incremental_fsync),
     yes_no!("aof-disable-auto-gc", aof_disable_auto_gc),
     yes_no!("aof-checksum", aof_checksum),
+    number!("aof-history-seconds", aof_history_seconds, 0, i32::MAX),
+    number!("aof-history-max-size", aof_history_max_size, 0, i64::MAX, NumberFormat::Memory),
 ];

@@ -8,8 +8,10 @@ use std::collections::BTreeSet;
 
 /// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
 /// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
-const EXTENSIONS: [&str; 37] = [
+const EXTENSIONS: [&str; 39] = [
     "aof-checksum",
+    "aof-history-max-size",
+    "aof-history-seconds",
     "array-slice-size",
     "array-sparse-kmax",
     "availability-zone",

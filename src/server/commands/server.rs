@@ -15,6 +15,7 @@ use crate::command::spec::*;
 use crate::config::Config;
 use crate::server::Server;
 use crate::sys::clock::wall_us;
+use crate::sys::log::user_data;
 
 pub const COMMANDS: &[ServerCommand] = &[FLUSHALL, FLUSHDB, TIME];
 
@@ -45,7 +46,7 @@ pub const FLUSHDB: ServerCommand = command(
 fn flushdb(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let lazy = is_lazy(&srv.config, call)?;
     let db = call.db().0 as usize;
-    call.fx.dirty += flush(srv, call, db..db + 1, lazy);
+    call.fx.dirty += flush(srv, call, db..db + 1, lazy, &format!("FLUSHDB of database {db}"));
     // Propagate the flush even if the database was already empty on this server.
     call.replicate_argv(call.args.to_argv());
     call.reply.ok();
@@ -66,7 +67,7 @@ fn flushall(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let lazy = is_lazy(&srv.config, call)?;
     let all = 0..srv.ks.dbs().len();
     // Update the dirty counter now, not at the end of the execution unit, because `on_flushall` may save and reset it.
-    srv.exec.dirty += flush(srv, call, all, lazy);
+    srv.exec.dirty += flush(srv, call, all, lazy, "FLUSHALL");
     srv.on_flushall();
     call.replicate_argv(call.args.to_argv());
     call.reply.ok();
@@ -74,8 +75,8 @@ fn flushall(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// Empties databases and returns the number of keys removed. Unless `lazy` is set, the caller gets its reply only when
-/// the memory has been freed.
-fn flush(srv: &mut Server, call: &mut Call<'_>, which: Range<usize>, lazy: bool) -> u64 {
+/// the memory has been freed. `label` names the command in the log.
+fn flush(srv: &mut Server, call: &mut Call<'_>, which: Range<usize>, lazy: bool, label: &str) -> u64 {
     let owns_slots = srv.cluster.as_ref().is_some_and(|node| node.core.nodes().me().owns_slots());
     if owns_slots && which.contains(&0) && !call.caller.must_obey() {
         srv.subscribers.modules.before_cluster_flush(call.now, call.fx);
@@ -84,6 +85,16 @@ fn flush(srv: &mut Server, call: &mut Call<'_>, which: Range<usize>, lazy: bool)
     let removed = srv.empty_databases(which, lazy, call.fx);
     if !lazy && call.fx.garbage.len() > queued {
         srv.exec.flush_waits.add(&mut srv.clients, call.caller);
+    }
+    if srv.persistence.loading.is_none() && srv.clients.find_any(call.caller.client).is_some() {
+        let address = srv.peer_name(call.caller.client.index);
+        srv.diagnostics.flush_log.record(srv.clock.mono_secs(), removed, || {
+            let client = &srv.clients[call.caller.client.index];
+            let name = user_data(client.name().escape_ascii());
+            let user = user_data(srv.acl.name_of(client.user).unwrap_or(b"(master)").escape_ascii());
+            let time = call.now.secs();
+            format!("{label} removed {removed} keys at Unix time {time}: addr={address} name={name} user={user}")
+        });
     }
     removed
 }

@@ -209,6 +209,9 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     }),
     on_change(&["appendonly"], stop_aof_if_disabled),
     on_change(&["aof-disable-auto-gc"], |srv| srv.persistence.aof.remove_history(&srv.bio, &srv.config)),
+    on_change(&["aof-history-seconds"], |srv| {
+        srv.persistence.aof.apply_history_config(&srv.bio, &srv.config, srv.clock.now().secs());
+    }),
     on_change(&["appendfsync"], Server::refresh_effect_mask),
     rule(&["metrics-port", "metrics-bind", "maxclients"], metrics::reserve_descriptors),
     rule(&["requirepass"], set_default_password),

@@ -11,6 +11,7 @@
 //! Counterpart in C Redis: the end of `call`, `slowlog.c`, `latency.c`, `replicationFeedMonitors`.
 
 mod crash_info;
+mod flush_log;
 pub mod hotkeys;
 pub mod info;
 pub mod latency;
@@ -41,6 +42,7 @@ pub struct Diagnostics {
     pub large_requests: SlowLog,
     pub large_replies: SlowLog,
     pub latency: Latency,
+    pub flush_log: flush_log::FlushLog,
     /// The current or last session of HOTKEYS.
     pub hotkeys: Option<Box<hotkeys::Session>>,
     pub metrics: metrics::Endpoint,

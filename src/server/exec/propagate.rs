@@ -93,7 +93,7 @@ impl Server {
             return;
         }
         if self.persistence.aof.is_open() {
-            self.persistence.aof.feed(ops, wrap, self.clock.now(), self.config.aof_timestamp_enabled);
+            self.persistence.aof.feed(ops, wrap, self.clock.now(), &self.config);
         }
         if self.replication.is_propagating() {
             self.feed_replicas(ops, wrap);

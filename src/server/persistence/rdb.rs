@@ -205,7 +205,7 @@ impl<'a> Snapshot<'a> {
         out.write_all(mark)
     }
 
-    fn write_items(&self, file: File, aof_base: bool, progress: &mut dyn FnMut(u64)) -> io::Result<File> {
+    pub fn write_items(&self, file: File, aof_base: bool, progress: &mut dyn FnMut(u64)) -> io::Result<File> {
         let sink = Sink::new(file, self.sync_every);
         Ok(self.write_to(sink, aof_base, Filter::default(), progress)?.file)
     }

@@ -21,12 +21,14 @@ pub enum StartupMode {
     CheckConfig { file: PathBuf, fix: bool, mode: Mode },
     TestMemory { megabytes: usize },
     CheckSystem,
+    Recover,
 }
 
 const USAGE: &str = "\
 Usage: redis-server [/path/to/redis.conf] [options] [-]
        redis-server - (read the configuration from standard input)
        redis-server --check-config /path/to/redis.conf [--fix]
+       redis-server --recover /path/to/appendonlydir [--until last-flush|TIME --output FILE]
        redis-server --test-memory <megabytes>
        redis-server --check-system
        redis-server /path/to/sentinel.conf --sentinel (or redis-sentinel /path/to/sentinel.conf)
@@ -53,6 +55,7 @@ pub fn parse(argv: &[OsString]) -> StartupMode {
         [b"-h" | b"--help", ..] => StartupMode::Print { text: USAGE.to_owned(), code: 1 },
         [b"--check-config", rest @ ..] => check_config(rest, mode),
         [b"--test-memory", rest @ ..] => test_memory(rest),
+        [b"--recover", ..] => StartupMode::Recover,
         [b"--check-system"] => StartupMode::CheckSystem,
         _ => StartupMode::Serve(command_line(&args), mode),
     }

@@ -12,6 +12,7 @@ mod check_config;
 mod conflicts;
 mod files;
 mod open;
+mod recover;
 mod supervisor;
 mod users;
 
@@ -50,6 +51,7 @@ pub fn main() -> i32 {
         StartupMode::UsageError(text) => fail(&text),
         StartupMode::CheckConfig { file, fix, mode } => check_config::check_config(&argv, &file, fix, mode),
         StartupMode::TestMemory { megabytes } => banner::test_memory(megabytes),
+        StartupMode::Recover => recover::recover(&argv).map_or_else(|text| fail(&text), |()| 0),
         StartupMode::CheckSystem => banner::check_system(),
         StartupMode::Serve(line, mode) => serve(&argv, line, mode),
     }

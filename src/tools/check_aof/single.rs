@@ -19,6 +19,7 @@ use super::checksums::{self, ChecksumStatus};
 use super::scan::{Command, Event, Scan, leading_number};
 use super::{Check, CheckError, Mode, Verdict, truncate};
 use crate::aof::checksum::{Coverage, Damage};
+use crate::aof::timeline::GAP;
 use crate::sys::file_lock::FileLock;
 use crate::tools::check_dump::{self, Extra, Intact};
 use crate::tools::{printable, reason};
@@ -58,9 +59,11 @@ impl Check<'_> {
         preamble: bool,
     ) -> Result<Verdict, CheckError> {
         let mut aof = self.open(name, path, last, preamble)?;
+        self.coverage.on_file(&aof.file);
         if aof.size == 0
             && !matches!(aof.checksums, ChecksumStatus::Intact(Coverage::Truncated { .. }) | ChecksumStatus::Overruled)
         {
+            self.require_coverage(&aof, false)?;
             return Ok(Verdict::Empty);
         }
         let rdb = if preamble { self.check_preamble(&mut aof, name)? } else { Intact { end: 0, is_loadable: true } };
@@ -71,6 +74,7 @@ impl Check<'_> {
         }
         let diff = aof.size - scanned.valid_up_to;
         if let (0, Mode::Timestamp(timestamp)) = (diff, self.mode) {
+            self.require_coverage(&aof, false)?;
             writeln!(self.out, "Truncate nothing in AOF {} to timestamp {timestamp}", aof.name)?;
         } else {
             let CheckedFile { name, size, .. } = &aof;
@@ -221,6 +225,7 @@ impl Check<'_> {
 
     /// Returns true if `line` is a timestamp annotation later than the time that the user gave.
     fn is_later(&mut self, line: &[u8]) -> Result<bool, CheckError> {
+        self.coverage.is_in_gap |= line.trim_ascii_end() == GAP;
         let (Mode::Timestamp(limit), Some(rest)) = (self.mode, line.strip_prefix(b"#TS:")) else {
             return Ok(false);
         };
@@ -228,7 +233,21 @@ impl Check<'_> {
         if rest.get(used) != Some(&b'\r') {
             return self.fail(format_args!("Invalid timestamp annotation"));
         }
+        if at <= limit {
+            self.coverage.on_timestamp(at);
+        }
         Ok(at > limit)
+    }
+
+    /// In the last file, fails if the commands so far may include writes after the `--truncate-to-timestamp` time.
+    fn require_coverage(&mut self, aof: &CheckedFile<'_>, has_later_timestamp: bool) -> Result<(), CheckError> {
+        match self.mode {
+            Mode::Timestamp(time) if aof.last && !self.coverage.covers(time, has_later_timestamp) => self.fail(format_args!(
+                "The AOF does not cover timestamp {time}: it has no timestamp annotations around that time, or it was \
+                 rewritten since. Nothing was changed.\n'redis-server --recover AOF_DIRECTORY' lists what can be recovered."
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn print_damage(&mut self, aof: &CheckedFile<'_>) -> Result<(), CheckError> {
@@ -342,6 +361,7 @@ impl Check<'_> {
             self.print_damage(aof)?;
             return self.invalid(&name);
         }
+        self.require_coverage(aof, true)?;
         drop(self.lock(aof)?);
         let save_tail = self.can_save_tail(aof, at)?;
         if !save_tail {

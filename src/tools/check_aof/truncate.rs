@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 
+use crate::aof::Manifest;
 use crate::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
 use crate::sys::{clock, files};
 
@@ -52,6 +53,20 @@ pub fn position_files(part: &Path) -> Vec<PathBuf> {
             && std::fs::read_to_string(path.with_extension("")).is_ok_and(|nodes| nodes.contains(" positionFile 1"))
     };
     entries.map(|entry| entry.path()).filter(is_position_file).collect()
+}
+
+/// Hard-links the files of an AOF into a new subdirectory, and returns its path. The links keep their contents, because
+/// Redstart does not append to a file that has a second link.
+pub fn link_aof(manifest_path: &Path, manifest: &Manifest) -> io::Result<PathBuf> {
+    let dir = manifest_path.with_extension(format!("recovered-{}", clock::wall_us() / 1000));
+    std::fs::create_dir(&dir)?;
+    let names = manifest.to_load().map(|file| OsStr::from_bytes(&file.name));
+    for name in names.chain(manifest_path.file_name()) {
+        std::fs::hard_link(manifest_path.with_file_name(name), dir.join(name))?;
+    }
+    files::fsync_dir(&dir)?;
+    files::fsync_dir(files::parent_dir(&dir))?;
+    Ok(dir)
 }
 
 /// Checks that there is disk space to save the `len` bytes that start at offset `from`.

@@ -11,6 +11,7 @@ mod queries;
 mod query_clients;
 mod query_links;
 mod query_model;
+mod recovery;
 mod resharding;
 mod restarts;
 mod scan;

@@ -142,7 +142,10 @@ fn append_only_growth(srv: &Server, out: &mut InfoWriter) {
         ("aof_delayed_fsync", aof.aof_delayed_fsync),
         ("aof_early_replies", aof.early_replies()),
         ("aof_bootstrapped_from_rdb", aof.aof_bootstrapped_from_rdb as u64),
+        ("aof_history_size", aof.history.bytes()),
     ]);
+    let oldest_time = aof.history.oldest_time().filter(|_| srv.config.aof_history_seconds > 0);
+    out.line("aof_history_oldest_time", oldest_time.unwrap_or(0));
 }
 
 fn progress(loading: &Loading, now_s: i64, out: &mut InfoWriter) {

@@ -25,6 +25,7 @@ use crate::server::Server;
 use crate::server::diagnostics::{Diagnostics, latency};
 use crate::server::persistence::Persistence;
 use crate::sys::bio::{Bio, Job};
+use crate::sys::file_lock::FileLock;
 use crate::sys::{clock, files, notify};
 
 /// Converts a file name from the manifest to a path.
@@ -227,6 +228,18 @@ impl Aof {
         Ok(())
     }
 
+    /// Unlocks the previous AOF directory after a rewrite. That directory no longer shares a file with the live AOF, so
+    /// another server may start there. `old` is the directory that this rewrite moved the AOF out of, if any.
+    pub(super) fn unlock_previous_dir(&mut self, locks: &mut Vec<FileLock>, old: Option<PathBuf>) {
+        let Some(previous) = std::mem::replace(&mut self.previous_dir, old) else { return };
+        let current = self.dir.canonicalize().ok();
+        if let Ok(previous) = previous.canonicalize()
+            && Some(&previous) != current.as_ref()
+        {
+            locks.retain(|lock| lock.path().parent() != Some(&previous));
+        }
+    }
+
     /// Deletes the history files that a rewrite has made obsolete, unless `aof-disable-auto-gc` is set.
     pub(in crate::server) fn remove_history(&mut self, bio: &Bio, config: &Config) {
         if config.aof_disable_auto_gc {
@@ -239,7 +252,10 @@ impl Aof {
             Vec::new()
         });
         for file in history {
-            log::info!("Removing the history file {} in the background", file.name.escape_ascii());
+            // Redis's message would suggest that the AOF history loses the file.
+            if config.aof_history_seconds == 0 {
+                log::info!("Removing the history file {} in the background", file.name.escape_ascii());
+            }
             let path = self.file_path(&file.name);
             bio.remove_in_background(&checksum_path(&path));
             bio.remove_in_background(&path);
@@ -269,18 +285,6 @@ impl Diagnostics {
 }
 
 impl Server {
-    /// Unlocks the previous AOF directory after a rewrite. That directory no longer shares a file with the live AOF, so
-    /// another server may start there. `old` is the directory that this rewrite moved the AOF out of, if any.
-    pub(super) fn unlock_previous_aof_dir(&mut self, old: Option<PathBuf>) {
-        let Some(previous) = std::mem::replace(&mut self.persistence.aof.previous_dir, old) else { return };
-        let current = self.persistence.aof.dir.canonicalize().ok();
-        if let Ok(previous) = previous.canonicalize()
-            && Some(&previous) != current.as_ref()
-        {
-            self.event_loop.locks.retain(|lock| lock.path().parent() != Some(&previous));
-        }
-    }
-
     /// Writes the current dataset as the base file of a new AOF. Until the manifest lists that file, a restart still
     /// loads the RDB snapshot.
     pub(super) fn write_base_at_start(&mut self, manifest: &mut Manifest) -> Result<(), String> {

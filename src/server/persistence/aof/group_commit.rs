@@ -358,12 +358,22 @@ impl Server {
 
     /// Processes the result of a batch from the writer thread.
     fn complete_batch(&mut self, result: AppendResult) {
-        let AppendResult { file, mut bytes, written, failure, synced, sync_ns } = result;
+        let AppendResult { file, mut bytes, written, failure, mut synced, sync_ns } = result;
         let aof = &mut self.persistence.aof;
         if let Some(incr) = aof.journal.current_incr_mut() {
             incr.return_writer_handle(file);
-            let appended = incr.on_appended(&bytes, written, failure);
-            let size = incr.size;
+            let mut appended = incr.on_appended(&bytes, written, failure);
+            let mut size = incr.size;
+            if appended.is_err() {
+                appended = aof.retry_append_without_history(&self.bio, &bytes, appended);
+                if let Some(incr) = aof.journal.current_incr_mut().filter(|_| appended.is_ok()) {
+                    size = incr.size;
+                    // The writer thread does not fsync after a failed write.
+                    if aof.group_commit.current.as_ref().is_some_and(|batch| batch.sync) {
+                        synced = incr.sync();
+                    }
+                }
+            }
             if self.on_aof_appended(&bytes, appended) {
                 bytes.clear();
                 let group_commit = &mut self.persistence.aof.group_commit;

@@ -120,6 +120,7 @@ impl Server {
                  (To load the older AOF, remove the line '#newer-snapshot' from the manifest.)",
                 self.config.dbfilename
             );
+            self.persistence.aof.keep_generation(&self.bio, &self.config, self.clock.now().secs());
             self.persistence.aof.journal.mark_superseded();
             return Ok(AofLoadOutcome::NoFiles);
         }
@@ -223,7 +224,7 @@ impl Server {
             let at = reader.offset();
             match reader.next() {
                 Ok(Chunk::Commands(commands)) => replay.run(self, part.name, commands)?,
-                Ok(Chunk::Annotation(_)) => {}
+                Ok(Chunk::Annotation(annotation)) => self.persistence.aof.history.on_loaded(annotation),
                 Ok(Chunk::End) => break None,
                 Err(ReadError::Truncated(fault)) => break Some(fault),
                 Err(ReadError::Damaged(damage)) if is_externally_modified(path, stored.as_ref(), damage) => {

@@ -4,7 +4,8 @@
 //! `group_commit` does so on a background thread, `commit_delay` decides when to submit a batch, and `pending_acks`
 //! tracks replies that wait for an fsync. `incr_file` manages the current INCR file and its checksums, and `dir` the
 //! directory and the manifest. `rewrite` produces new base files, `switch` enables and disables the AOF, `load` loads
-//! it, and `superseded` detects snapshots that are newer than a disabled AOF.
+//! it, and `superseded` detects snapshots that are newer than a disabled AOF. `history` keeps replaced files, from
+//! which `recover` rebuilds earlier data.
 //!
 //! Invariants: every file in the manifest exists on disk. The reply to a write is sent only after `Server::flush_aof`
 //! has met the guarantee of `appendfsync`. Write commands are rejected while writes or fsyncs fail, and accepted again
@@ -16,9 +17,11 @@ mod base;
 mod commit_delay;
 mod dir;
 mod group_commit;
+mod history;
 mod incr_file;
 mod load;
 mod pending_acks;
+pub(in crate::server) mod recover;
 mod relocate;
 mod replay;
 mod rewrite;
@@ -81,6 +84,7 @@ pub struct Aof {
     pending_restart: PendingRestart,
     timestamps: Timestamps,
     pub rewrites: Rewrites,
+    pub history: history::History,
     /// Microseconds to sleep before each write: DEBUG AOF-FLUSH-SLEEP.
     pub flush_sleep_us: u64,
 
@@ -169,13 +173,19 @@ impl Aof {
     }
 
     /// Appends the propagated commands of an execution unit to the AOF buffer.
-    pub fn feed(&mut self, ops: &PropagationBuffer, wrap: Wrap, now: Millis, annotate: bool) {
+    pub fn feed(&mut self, ops: &PropagationBuffer, wrap: Wrap, now: Millis, config: &Config) {
+        let has_history = config.aof_history_seconds > 0;
+        let mut annotate = (has_history || config.aof_timestamp_enabled) && self.timestamps.annotated != now.secs();
+        if annotate && has_history && !self.history.is_recording {
+            self.begin_period(now.secs());
+            annotate = false;
+        }
         if self.journal.take_needs_select() {
             self.feed.restart();
         }
         let (feed, annotated) = (&mut self.feed, &mut self.timestamps.annotated);
         self.journal.append(|buffer| {
-            if !annotate || *annotated == now.secs() {
+            if !annotate {
                 return feed.write(ops, wrap, Targets::AOF, buffer);
             }
             let before = buffer.len();

@@ -27,6 +27,7 @@ use crate::server::persistence::aof::Aof;
 use crate::sys::clock;
 use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};
+use crate::sys::temp_files::TempNames;
 use crate::sys::{files, notify};
 
 const CHILD_LABELS: ChildLabels = ChildLabels { title: "redis-aof-rewrite", noun: "AOF rewrite" };
@@ -98,6 +99,24 @@ impl Backoff {
 }
 
 impl Aof {
+    fn temp_base(&self, names: &TempNames, pid: u32) -> PathBuf {
+        // The new base file is later renamed into the AOF directory, so create it on the same file system.
+        let directory = files::parent_dir(&self.destination);
+        names.path(directory, ("temp-rewriteaof-bg-", ".aof"), pid)
+    }
+
+    /// Returns true if the rewrite must be delayed because of earlier failures.
+    fn rewrite_must_wait(&mut self, now: u64, is_replica: bool) -> bool {
+        let Rewrites { consecutive_failures, backoff, .. } = &mut self.rewrites;
+        match self.pending_restart {
+            PendingRestart::Failed(_) if !backoff.retry_due(now) => true,
+            // The AOF failed to restart, and a master rejects writes until it does. Retry without the exponential
+            // backoff.
+            PendingRestart::Failed(_) if !is_replica => false,
+            _ => backoff.should_delay(*consecutive_failures, now),
+        }
+    }
+
     fn rewrite_failed(&mut self, config: &Config) {
         self.rewrites.last_failed = true;
         self.rewrites.consecutive_failures += 1;
@@ -135,16 +154,10 @@ impl Server {
         })?;
         log::info!("Background append only file rewriting started by pid {pid}");
         self.persistence.aof.rewrites.scheduled = false;
-        let temp = self.temp_base(pid.as_raw() as u32);
+        let temp = self.persistence.aof.temp_base(&self.identity.temp_names, pid.as_raw() as u32);
         let rdb = self.config.aof_use_rdb_preamble;
         self.register_child(pid, reports, ChildPurpose::Rewrite(RewriteChild { temp, rdb }));
         Ok(())
-    }
-
-    fn temp_base(&self, pid: u32) -> PathBuf {
-        // The new base file is later renamed into the AOF directory, so create it on the same file system.
-        let directory = files::parent_dir(&self.persistence.aof.destination);
-        self.identity.temp_names.path(directory, ("temp-rewriteaof-bg-", ".aof"), pid)
     }
 
     /// Flushes the AOF and directs further changes to a new INCR file.
@@ -158,10 +171,17 @@ impl Server {
         if !self.persistence.aof.is_outside(&destination) {
             self.persistence.aof.use_directory(&self.config, destination)?;
         }
+        let now = self.clock.now().secs();
+        let was_recording = self.persistence.aof.history.is_recording;
+        self.persistence.aof.end_period(now);
         self.flush_aof(true);
         let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         let begun = journal.begin_rewrite(files.filename, &mut files);
         begun.map_err(|failure| RewriteError::new(files.error_message(&failure), &failure.error))?;
+        self.persistence.aof.history.first_since_rewrite = None;
+        if was_recording {
+            self.persistence.aof.begin_period(now);
+        }
         self.persistence.aof.timestamps.last_fsync = self.clock.mono_secs();
         self.refresh_effect_mask();
         Ok(())
@@ -225,7 +245,8 @@ impl Server {
         write: impl FnOnce(&Server, &Path) -> Result<(), String>,
     ) -> Result<(), String> {
         self.begin_incr_file().map_err(|failed| failed.message)?;
-        let rewrite = RewriteChild { temp: self.temp_base(std::process::id()), rdb };
+        let rewrite =
+            RewriteChild { temp: self.persistence.aof.temp_base(&self.identity.temp_names, std::process::id()), rdb };
         let written = write(self, &rewrite.temp);
         let installed = written.and_then(|()| self.install_base(&rewrite).map(drop).map_err(|failed| failed.message));
         if installed.is_err() {
@@ -297,6 +318,8 @@ impl Server {
         let old = self.persistence.aof.is_outside(&destination).then(|| self.persistence.aof.dir.clone());
         if old.is_some() {
             self.persistence.aof.use_directory(&self.config, destination)?;
+        } else {
+            self.persistence.aof.keep_generation(&self.bio, &self.config, self.clock.now().secs());
         }
         let began = clock::monotonic_ns();
         let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
@@ -308,9 +331,10 @@ impl Server {
         self.diagnostics.record_latency(&self.config, latency::AOF_RENAME, (clock::monotonic_ns() - began) / 1000);
         if let Ok(true) = finished {
             self.base_installed(rewrite, &renamed_base.unwrap_or_default());
-            self.unlock_previous_aof_dir(old);
+            self.persistence.aof.unlock_previous_dir(&mut self.event_loop.locks, old);
             return finished;
         }
+        self.persistence.aof.remove_unreplaced_generation(&self.bio);
         if let Some(base) = renamed_base {
             self.bio.remove_in_background(&checksum_path(&base));
             self.bio.remove_in_background(&base);
@@ -328,6 +352,7 @@ impl Server {
             rewrite.temp.display(),
             base.file_name().unwrap_or_default().display()
         );
+        self.persistence.aof.history.first_in_aof = self.persistence.aof.history.first_since_rewrite;
         if self.persistence.aof.is_on() {
             self.persistence.aof.pending_restart = PendingRestart::NotNeeded;
             self.update_disk_error_flag();
@@ -355,7 +380,7 @@ impl Server {
         if !aof.rewrites.scheduled && !grown {
             return;
         }
-        if self.rewrite_must_wait() {
+        if self.persistence.aof.rewrite_must_wait(self.clock.mono_secs(), self.replication.is_replica()) {
             return;
         }
         if !self.persistence.aof.rewrites.scheduled {
@@ -365,24 +390,11 @@ impl Server {
             self.persistence.aof.rewrite_failed(&self.config);
         }
     }
-
-    /// Returns true if the rewrite must be delayed because of earlier failures.
-    fn rewrite_must_wait(&mut self) -> bool {
-        let (now, is_replica) = (self.clock.mono_secs(), self.replication.is_replica());
-        let Rewrites { consecutive_failures, backoff, .. } = &mut self.persistence.aof.rewrites;
-        match self.persistence.aof.pending_restart {
-            PendingRestart::Failed(_) if !backoff.retry_due(now) => true,
-            // The AOF failed to restart, and a master rejects writes until it does. Retry without the exponential
-            // backoff.
-            PendingRestart::Failed(_) if !is_replica => false,
-            _ => backoff.should_delay(*consecutive_failures, now),
-        }
-    }
 }
 
 /// Writes the base file in the child process. Returns the exit code.
 fn write_base(srv: &Server, mut reporter: Reporter) -> i32 {
-    let temp = srv.temp_base(std::process::id());
+    let temp = srv.persistence.aof.temp_base(&srv.identity.temp_names, std::process::id());
     match Snapshot::in_child(srv).write_base(&temp, |keys| reporter.progress(keys)) {
         Ok(()) => {
             log_raw(Level::Notice, &format!("Successfully created the temporary AOF base file {}", temp.display()));

@@ -235,6 +235,7 @@ impl Server {
 
     /// Writes and fsyncs all remaining data before the AOF is closed. Returns an error if either step fails.
     pub(in crate::server) fn finish_aof(&mut self) -> Result<(), String> {
+        self.persistence.aof.end_period(self.clock.now().secs());
         self.flush_aof(true);
         let aof = &mut self.persistence.aof;
         let waiting = aof.journal.buffer().len();

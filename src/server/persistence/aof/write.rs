@@ -118,6 +118,7 @@ impl Server {
         let mut bytes = aof.journal.take_buffer(Vec::new());
         let Some(incr) = aof.journal.current_incr_mut() else { return false };
         let appended = incr.append(&bytes);
+        let appended = aof.retry_append_without_history(&self.bio, &bytes, appended);
         let spent_us = ns_since(began) / 1000;
         let event = match (syncing, self.persistence.child.is_some()) {
             (true, _) => latency::AOF_WRITE_PENDING_FSYNC,
@@ -249,6 +250,11 @@ impl Server {
 
     /// Runs the periodic AOF work from cron: postponed writes, error recovery and rewrites.
     pub(in crate::server) fn aof_cron(&mut self) {
+        let has_current_data = match &self.replication.replica_state {
+            Some(link) => link.is_up(),
+            None => self.cluster.as_ref().is_none_or(|node| node.core.has_accepted_files()),
+        };
+        self.persistence.aof.history_cron(&self.bio, &self.config, self.clock.now().secs(), has_current_data);
         if self.persistence.aof.state() == State::Off {
             // A BGREWRITEAOF can be scheduled even while the AOF is disabled.
             return self.rewrite_if_due();

@@ -1,0 +1,240 @@
+//! Maps times and flushes to the positions in AOF files at which a recovery must stop.
+//!
+//! The data *at* second T is the result of all commands with a timestamp before T. It is known if two consecutive
+//! timestamp annotations enclose T, with no [`GAP`] between them.
+//!
+//! Invariants: no position lies inside a transaction. A script's writes are a transaction in the AOF.
+//!
+//! Counterpart in C Redis: none.
+
+use std::io::Read;
+
+use super::{Chunk, ReadError, Reader};
+use crate::base::num;
+
+/// The annotation that says that the data between the previous timestamp and the next one is unknown. Redis skips it.
+pub const GAP: &[u8] = b"#GAP";
+
+/// A byte of one file of a generation. A generation is a base file with its INCR files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    pub generation: usize,
+    pub file: usize,
+    pub offset: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event {
+    Timestamp(i64),
+    Gap,
+    Flush(FlushScope),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FlushScope {
+    All,
+    Database(u64),
+}
+
+/// Collects the events in the files of one generation.
+pub struct Scanner {
+    /// The new and the original name of each renamed command.
+    renames: Vec<(Vec<u8>, Vec<u8>)>,
+    pub events: Vec<(Position, Event)>,
+    /// The end of the last complete command, transaction or annotation.
+    pub end: Position,
+    has_timestamp: bool,
+    /// True if a command precedes the first timestamp annotation.
+    pub has_undated_commands: bool,
+}
+
+impl Scanner {
+    pub fn new(renames: Vec<(Vec<u8>, Vec<u8>)>) -> Scanner {
+        Scanner {
+            renames,
+            events: Vec::new(),
+            end: Position::default(),
+            has_timestamp: false,
+            has_undated_commands: false,
+        }
+    }
+
+    /// Scans a file whose commands begin at `start`. After an error, only the events before the damage remain.
+    pub fn scan(&mut self, mut reader: Reader<impl Read>, start: Position) -> Result<(), ReadError> {
+        self.end = start;
+        let mut db = 0;
+        let mut is_in_transaction = false;
+        let mut flush = None;
+        loop {
+            match reader.next() {
+                Ok(Chunk::Commands(commands)) => {
+                    self.has_undated_commands |= !self.has_timestamp;
+                    for i in 0..commands.len() {
+                        let name = self.original_name(commands.arg(i, 0).unwrap_or_default());
+                        let is = |command: &str| name.eq_ignore_ascii_case(command.as_bytes());
+                        if is("select") {
+                            db = commands.arg(i, 1).and_then(num::parse_u64).unwrap_or(db);
+                        } else if is("multi") || is("exec") || is("discard") {
+                            is_in_transaction = is("multi");
+                        } else if is("flushall") {
+                            flush = Some(FlushScope::All);
+                        } else if is("flushdb") {
+                            flush.get_or_insert(FlushScope::Database(db));
+                        }
+                        if !is_in_transaction {
+                            self.complete(flush.take().map(Event::Flush), commands.end(i));
+                        }
+                    }
+                }
+                // Redis may write a timestamp inside a transaction. It then applies from the start of the transaction.
+                Ok(Chunk::Annotation(annotation)) => {
+                    let timestamp = annotation.timestamp().map(Event::Timestamp);
+                    self.has_timestamp |= timestamp.is_some();
+                    let event = timestamp.or((annotation.line == GAP).then_some(Event::Gap));
+                    self.complete(event, if is_in_transaction { self.end.offset } else { reader.offset() });
+                }
+                Ok(Chunk::End) => return Ok(()),
+                Err(error) => {
+                    // The reader may have returned commands before it reached their checksum.
+                    if let ReadError::Damaged(damage) = &error {
+                        self.events.retain(|(position, _)| *position < Position { offset: damage.from, ..start });
+                    }
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    fn original_name<'a>(&'a self, name: &'a [u8]) -> &'a [u8] {
+        self.renames.iter().find(|(new, _)| new.eq_ignore_ascii_case(name)).map_or(name, |(_, original)| original)
+    }
+
+    /// Records the event, if any, of the item that ends at `offset`.
+    fn complete(&mut self, event: Option<Event>, offset: u64) {
+        if let Some(event) = event {
+            self.events.push((self.end, event));
+        }
+        self.end.offset = offset;
+    }
+}
+
+/// A range of Unix seconds, each of which can be recovered.
+#[derive(Debug)]
+pub struct Period {
+    pub first: i64,
+    pub last: i64,
+    /// The timestamp annotations, in ascending order.
+    timestamps: Vec<(i64, Position)>,
+}
+
+impl Period {
+    /// Returns where the data at `time` ends, if this period covers that time.
+    pub fn position_at(&self, time: i64) -> Option<Position> {
+        let index = self.timestamps.partition_point(|(timestamp, _)| *timestamp < time);
+        self.timestamps.get(index).filter(|_| time >= self.first).map(|(_, position)| *position)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Flush {
+    pub scope: FlushScope,
+    pub time: Option<i64>,
+    /// The start of the command, or of the transaction that contains it.
+    pub position: Position,
+}
+
+/// The periods and the flushes in the order of the log. Periods overlap if the clock was set back.
+#[derive(Debug, Default)]
+pub struct Timeline {
+    pub periods: Vec<Period>,
+    pub flushes: Vec<Flush>,
+}
+
+impl Timeline {
+    /// Adds the events of the next generation.
+    pub fn extend(&mut self, events: &[(Position, Event)]) {
+        let mut time = None;
+        for &(position, event) in events {
+            match event {
+                Event::Gap => time = None,
+                Event::Flush(scope) => self.flushes.push(Flush { scope, time, position }),
+                Event::Timestamp(next) => {
+                    if let Some(previous) = time.filter(|previous| *previous < next) {
+                        self.cover(previous, next, position);
+                    }
+                    time = Some(next);
+                }
+            }
+        }
+    }
+
+    fn cover(&mut self, previous: i64, next: i64, position: Position) {
+        match self.periods.last_mut() {
+            Some(period) if period.last == previous => {
+                period.last = next;
+                period.timestamps.push((next, position));
+            }
+            _ => self.periods.push(Period { first: previous + 1, last: next, timestamps: vec![(next, position)] }),
+        }
+    }
+
+    /// Returns the last covered time before `time` and the first one after it, where they exist.
+    pub fn nearest(&self, time: i64) -> impl Iterator<Item = i64> {
+        let before = self.periods.iter().map(|period| period.last).filter(|last| *last < time).max();
+        let after = self.periods.iter().map(|period| period.first).filter(|first| *first > time).min();
+        before.into_iter().chain(after)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Encodes commands and annotations that are separated by semicolons.
+    fn encode(log: &str) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for item in log.split(';') {
+            if item.starts_with('#') {
+                bytes.extend(format!("{item}\r\n").bytes());
+            } else {
+                let words: Vec<&[u8]> = item.split(' ').map(str::as_bytes).collect();
+                crate::resp::encode::request(&mut bytes, words.into_iter());
+            }
+        }
+        bytes
+    }
+
+    fn timeline_of(log: &str) -> Timeline {
+        let mut scanner = Scanner::new(vec![(b"wipe".to_vec(), b"FLUSHALL".to_vec())]);
+        scanner.scan(Reader::new(&encode(log)[..], 0), Position::default()).unwrap();
+        let mut timeline = Timeline::default();
+        timeline.extend(&scanner.events);
+        timeline
+    }
+
+    #[test]
+    fn gaps_and_clock_steps_separate_periods() {
+        let cases: [(&str, &[(i64, i64)]); 5] = [
+            ("DEL a;#TS:10;DEL b", &[]),
+            ("#TS:10;#TS:12;#TS:12;#TS:20", &[(11, 20)]),
+            ("#TS:10;#TS:12;#GAP;#TS:12;#TS:20", &[(11, 20)]),
+            ("#TS:10;#TS:12;#GAP;#TS:15;#TS:20", &[(11, 12), (16, 20)]),
+            ("#TS:10;#TS:20;#TS:15;#TS:30", &[(11, 20), (16, 30)]),
+        ];
+        for (log, expected) in cases {
+            let periods: Vec<_> = timeline_of(log).periods.iter().map(|period| (period.first, period.last)).collect();
+            assert_eq!(periods, expected, "{log}");
+        }
+    }
+
+    #[test]
+    fn positions_are_never_inside_a_transaction() {
+        let before = "#TS:10;SELECT 3;DEL a";
+        let timeline = timeline_of(&format!("{before};MULTI;DEL b;#TS:12;FLUSHDB;EXEC;WIPE;MULTI;FLUSHALL"));
+        let start = Some(Position { offset: encode(before).len() as u64, ..Position::default() });
+        assert_eq!([10, 11, 12, 13].map(|time| timeline.periods[0].position_at(time)), [None, start, start, None]);
+        assert_eq!(Some(timeline.flushes[0].position), start);
+        let scopes: Vec<_> = timeline.flushes.iter().map(|flush| flush.scope).collect();
+        assert_eq!(scopes, [FlushScope::Database(3), FlushScope::All]);
+    }
+}

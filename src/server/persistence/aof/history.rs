@@ -1,0 +1,293 @@
+//! `aof-history-seconds`: keeps the AOF files that rewrites and full syncs replace, for `--recover`.
+//!
+//! Each replaced base file and its INCR files form a *generation*. It is kept as a complete AOF with its own manifest,
+//! in `APPENDFILENAME.history/NUMBER-FIRST-LAST/`. This is unrelated to the manifest's "history" files, which are
+//! waiting to be deleted.
+//!
+//! Invariants: a generation is hard-linked before the manifest drops its files, so neither a crash nor a reader misses
+//! it. No failure here fails a write or a rewrite. A server that has history disabled never deletes any.
+//!
+//! Counterpart in C Redis: none.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::dir::file_name;
+use super::incr_file::{AppendError, checksum_path};
+use super::{Aof, State};
+use crate::aof::Annotation;
+use crate::aof::manifest::{Manifest, manifest_name};
+use crate::aof::timeline::GAP;
+use crate::base::errors::reason;
+use crate::config::Config;
+use crate::sys::bio::{Bio, JobKind};
+use crate::sys::files;
+
+/// The most disk space that stays free in addition to the space for a rewrite and a snapshot.
+const MAX_MARGIN: u64 = 1 << 30;
+
+/// A generation in the history directory.
+#[derive(Debug)]
+pub(super) struct KeptGeneration {
+    pub path: PathBuf,
+    number: u64,
+    /// The first timestamp in the files, or 0 if that is unknown.
+    first: i64,
+    /// The Unix time at which the files were replaced.
+    last: i64,
+    bytes: u64,
+}
+
+impl KeptGeneration {
+    fn at(path: PathBuf) -> Option<KeptGeneration> {
+        let [number, first, last] = path.file_name()?.to_str()?.split('-').collect::<Vec<_>>()[..] else { return None };
+        let bytes = paths_in(&path).filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
+        Some(KeptGeneration {
+            number: number.parse().ok()?,
+            first: first.parse().ok()?,
+            last: last.parse().ok()?,
+            bytes,
+            path,
+        })
+    }
+
+    /// Returns true if this generation holds a hard link to `file`.
+    pub fn has_file(&self, file: &fs::Metadata) -> bool {
+        paths_in(&self.path)
+            .any(|path| path.metadata().is_ok_and(|kept| (kept.dev(), kept.ino()) == (file.dev(), file.ino())))
+    }
+}
+
+fn paths_in(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn history_dir(aof_dir: &Path, filename: &str) -> PathBuf {
+    aof_dir.join(format!("{filename}.history"))
+}
+
+/// Returns the kept generations of the AOF `filename`, oldest first.
+pub(super) fn list(aof_dir: &Path, filename: &str) -> Vec<KeptGeneration> {
+    let directories = paths_in(&history_dir(aof_dir, filename)).filter(|path| !path.is_symlink());
+    let mut generations: Vec<_> = directories.filter_map(KeptGeneration::at).collect();
+    generations.sort_by_key(|generation| generation.number);
+    generations
+}
+
+fn remove_generation(bio: &Bio, path: &Path) {
+    paths_in(path).for_each(|file| bio.remove_in_background(&file));
+    if let Err(error) = fs::remove_dir(path)
+        && error.kind() != ErrorKind::NotFound
+    {
+        log::warn!("Can't remove the AOF history {}: {}", path.display(), reason(&error));
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct History {
+    /// The AOF directory that `generations` describes.
+    listed_dir: Option<PathBuf>,
+    generations: VecDeque<KeptGeneration>,
+    /// True from the timestamp that begins a recoverable period until the gap that ends it.
+    pub(super) is_recording: bool,
+    /// The first timestamp in the files of the manifest.
+    pub(super) first_in_aof: Option<i64>,
+    /// The first timestamp since the last rewrite began.
+    pub(super) first_since_rewrite: Option<i64>,
+}
+
+impl History {
+    pub fn bytes(&self) -> u64 {
+        self.generations.iter().map(|generation| generation.bytes).sum()
+    }
+
+    /// Returns the oldest Unix time that can be recovered.
+    pub fn oldest_time(&self) -> Option<i64> {
+        let kept = self.generations.iter().map(|generation| generation.first).find(|first| *first > 0);
+        kept.or(self.first_in_aof).map(|first| first.saturating_add(1))
+    }
+
+    pub(super) fn on_loaded(&mut self, annotation: Annotation<'_>) {
+        self.first_in_aof = self.first_in_aof.or(annotation.timestamp());
+    }
+
+    /// Returns false if there is nothing to remove.
+    fn remove_oldest(&mut self, bio: &Bio, level: log::Level, why: &str) -> bool {
+        let Some(oldest) = self.generations.pop_front() else { return false };
+        log::log!(level, "Removing the AOF history {}, because {why}.", oldest.path.display());
+        remove_generation(bio, &oldest.path);
+        true
+    }
+}
+
+/// The annotations that delimit recoverable periods.
+impl Aof {
+    pub(super) fn begin_period(&mut self, now: i64) {
+        if self.history.is_recording || !self.is_open() {
+            return;
+        }
+        // The previous period has no end if the server was killed.
+        self.journal.append(|buffer| buffer.extend([GAP, format!("\r\n#TS:{now}\r\n").as_bytes()].concat()));
+        self.timestamps.annotated = now;
+        self.history.is_recording = true;
+        self.history.first_since_rewrite.get_or_insert(now);
+        if self.state() == State::On {
+            self.history.first_in_aof.get_or_insert(now);
+        }
+    }
+
+    pub(super) fn end_period(&mut self, now: i64) {
+        if std::mem::take(&mut self.history.is_recording) && self.is_open() {
+            self.journal.append(|buffer| buffer.extend([format!("#TS:{now}\r\n").as_bytes(), GAP, b"\r\n"].concat()));
+        }
+        self.timestamps.annotated = 0;
+    }
+}
+
+/// Keeping and removing generations.
+impl Aof {
+    /// Reads the history directory, unless it is known already.
+    fn list_history(&mut self, bio: &Bio, config: &Config) {
+        if self.history.listed_dir.as_ref() == Some(&self.dir) {
+            return;
+        }
+        // Without the AOF, this server has no lock on the directory, which may belong to another server.
+        if !config.appendonly {
+            return;
+        }
+        self.history.listed_dir = Some(self.dir.clone());
+        self.history.generations = list(&self.dir, &config.appendfilename).into();
+        if config.aof_history_seconds > 0 {
+            self.remove_unreplaced_generation(bio);
+        } else if !self.history.generations.is_empty() {
+            let dir = history_dir(&self.dir, &config.appendfilename);
+            log::warn!("aof-history-seconds is 0, so {} is never cleaned up. Remove it if unneeded.", dir.display());
+            self.history.generations.clear();
+        }
+    }
+
+    /// Removes the newest generation if its files are still the AOF, because their replacement failed.
+    pub(super) fn remove_unreplaced_generation(&mut self, bio: &Bio) {
+        if let Some(newest) = self.history.generations.back()
+            && let Some(base) = self.file_paths().first()
+            && base.metadata().is_ok_and(|base| newest.has_file(&base))
+        {
+            remove_generation(bio, &newest.path);
+            self.history.generations.pop_back();
+        }
+    }
+
+    /// Adds the files that a new base file is about to replace to the history.
+    pub(super) fn keep_generation(&mut self, bio: &Bio, config: &Config, now: i64) {
+        if config.aof_history_seconds == 0 {
+            return;
+        }
+        self.list_history(bio, config);
+        let mut manifest = self.journal.manifest().clone();
+        manifest.take_history();
+        manifest.forget_snapshot();
+        if self.state() == State::On {
+            // The last INCR file continues the new base file.
+            manifest.incr.pop();
+        }
+        if manifest.is_empty() || self.history.listed_dir.as_ref() != Some(&self.dir) {
+            return;
+        }
+        let number = self.history.generations.back().map_or(1, |newest| newest.number.saturating_add(1));
+        let first = self.history.first_in_aof.unwrap_or(0).max(0);
+        let path = history_dir(&self.dir, &config.appendfilename).join(format!("{number:06}-{first}-{now}"));
+        match self.link_generation(&manifest, &path, &config.appendfilename) {
+            Ok(()) => {
+                log::info!("Keeping the replaced AOF files in {}", path.display());
+                self.history.generations.extend(KeptGeneration::at(path));
+            }
+            Err(error) => {
+                log::warn!(
+                    "Can't keep the replaced AOF in {}: {}. The history has a gap.",
+                    path.display(),
+                    reason(&error)
+                );
+                remove_generation(bio, &path);
+            }
+        }
+    }
+
+    fn link_generation(&self, manifest: &Manifest, path: &Path, filename: &str) -> io::Result<()> {
+        fs::create_dir_all(path)?;
+        for file in manifest.to_load() {
+            let original = self.file_path(&file.name);
+            let link = path.join(file_name(&file.name));
+            fs::hard_link(&original, &link)?;
+            if checksum_path(&original).exists() {
+                fs::hard_link(checksum_path(&original), checksum_path(&link))?;
+            }
+        }
+        files::replace_file(&path.join(manifest_name(filename)), &manifest.to_text(), 0o644)?;
+        files::fsync_dir(files::parent_dir(path))
+    }
+
+    /// Applies CONFIG SET aof-history-seconds. Disabling the history deletes it.
+    pub(in crate::server) fn apply_history_config(&mut self, bio: &Bio, config: &Config, now: i64) {
+        if config.aof_history_seconds == 0 {
+            self.end_period(now);
+            while self.history.remove_oldest(bio, log::Level::Info, "aof-history-seconds was set to 0") {}
+        } else {
+            self.timestamps.annotated = 0;
+            self.history.listed_dir = None;
+            self.list_history(bio, config);
+        }
+    }
+
+    /// Runs from cron. `has_current_data` is false while the node may lack writes that another node has accepted.
+    pub(super) fn history_cron(&mut self, bio: &Bio, config: &Config, now: i64, has_current_data: bool) {
+        self.list_history(bio, config);
+        if config.aof_history_seconds == 0 {
+            return;
+        }
+        if has_current_data {
+            self.begin_period(now);
+        } else {
+            self.end_period(now);
+        }
+        let Some(oldest) = self.history.generations.front() else { return };
+        if now.saturating_sub(oldest.last) > i64::from(config.aof_history_seconds) {
+            self.history.remove_oldest(bio, log::Level::Info, "it is older than aof-history-seconds");
+        } else if config.aof_history_max_size > 0 && self.history.bytes() > config.aof_history_max_size {
+            self.history.remove_oldest(bio, log::Level::Warn, "the history exceeds aof-history-max-size");
+        // A removed file occupies the disk until the background thread has closed it.
+        } else if bio.pending(JobKind::Close) == 0 && self.is_disk_nearly_full() {
+            self.history.remove_oldest(bio, log::Level::Warn, "the disk is nearly full");
+        }
+    }
+
+    /// Returns true unless the disk has room for a rewrite and a snapshot, plus a margin for new writes.
+    fn is_disk_nearly_full(&self) -> bool {
+        let margin = self.history.bytes().min(MAX_MARGIN);
+        files::available_bytes(&self.dir).is_some_and(|free| free < 2 * self.aof_current_size + margin)
+    }
+
+    /// If appending `bytes` has failed for lack of space, removes history until the append succeeds. Another program can
+    /// fill the disk between two runs of cron, and a quota does not show in the free space.
+    pub(super) fn retry_append_without_history(
+        &mut self,
+        bio: &Bio,
+        bytes: &[u8],
+        mut appended: Result<(), AppendError>,
+    ) -> Result<(), AppendError> {
+        while let Err(AppendError { error, kept: 0 }) = &appended
+            && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+            && let Some(incr) = self.journal.current_incr_mut()
+        {
+            let is_freeing = self.history.is_recording && bio.pending(JobKind::Close) > 0;
+            if !is_freeing && !self.history.remove_oldest(bio, log::Level::Warn, "the disk is full") {
+                break;
+            }
+            bio.drain(JobKind::Close);
+            appended = incr.append(bytes);
+        }
+        appended
+    }
+}

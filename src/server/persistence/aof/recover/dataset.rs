@@ -1,0 +1,148 @@
+//! Loads a generation up to a position with the server's loader, and writes the result as a snapshot.
+
+use std::fs;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use super::super::replay::Replay;
+use super::generation::{AofFile, Generation};
+use super::{RecoveryPoint, print_line};
+use crate::aof::{Chunk, Reader};
+use crate::base::errors::reason;
+use crate::base::millis::Millis;
+use crate::base::progress::{Amount, ProgressLog, human};
+use crate::call::DbId;
+use crate::keyspace::{Keyspace, Removal};
+use crate::rdb;
+use crate::server::Server;
+use crate::server::persistence::DataSource;
+use crate::server::persistence::load::{LoadAbort, LoadMode};
+use crate::server::persistence::rdb::Snapshot;
+use crate::sys::{alloc, clock, files};
+
+/// Expired keys stay, because they may have been valid at the time of the recovery point.
+const LOAD_MODE: LoadMode =
+    LoadMode { merge: false, serve: false, keep_expired: true, propagate_expired: false, from_master: false };
+
+fn check_memory(needed: u64, limit: u64) -> Result<(), String> {
+    if needed <= limit {
+        return Ok(());
+    }
+    Err(format!(
+        "Not enough memory: the recovery needs at least {}, and may use {}. Copy the AOF directory to another machine, \
+         or raise --max-memory.",
+        human(needed),
+        human(limit)
+    ))
+}
+
+/// A reader that fails once the process uses more than `limit` bytes.
+struct MemoryGuard<R> {
+    input: R,
+    limit: u64,
+}
+
+impl<R: Read> Read for MemoryGuard<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        check_memory(alloc::used_memory() as u64, self.limit).map_err(io::Error::other)?;
+        self.input.read(buffer)
+    }
+}
+
+/// Loads the data at `point` into the empty server, and writes it to the new file `output`.
+pub(super) fn rebuild(
+    srv: &mut Server,
+    generation: &Generation,
+    point: RecoveryPoint,
+    memory_limit: u64,
+    output: &Path,
+) -> Result<(), String> {
+    check_memory(generation.files[0].aux_field("used-mem").unwrap_or(0).max(0) as u64, memory_limit)?;
+    let mut lengths: Vec<u64> =
+        generation.files.iter().take(point.position.file).map(|file| file.metadata.len()).collect();
+    lengths.push(point.position.offset);
+    srv.begin_loading(lengths.iter().sum());
+    let mut loaded = 0;
+    for (file, length) in generation.files.iter().zip(lengths) {
+        load_file(srv, file, length, loaded, memory_limit).map_err(|abort| {
+            format!("Can't load {}: {}", file.path.display(), abort.into_message().unwrap_or_default())
+        })?;
+        loaded += length;
+    }
+    srv.clear_loading_state();
+    if srv.persistence.source == DataSource::AlteredAof {
+        print_line("Warning: some commands failed, so keys may differ. Pass the server's configuration with --config.");
+    }
+    for record in srv.replication.slot_records.aux_values() {
+        let slots = record.split_once(' ').unwrap_or_default().1;
+        print_line(format_args!(
+            "Warning: slots {slots} were being migrated, so their keys may be incomplete or outdated."
+        ));
+    }
+    let time = point.time.map(|seconds| Millis(seconds.saturating_mul(1000)));
+    if let Some(time) = time {
+        remove_expired_keys(&mut srv.ks, time);
+    }
+    let mut snapshot = Snapshot::of(srv);
+    snapshot.created = time.unwrap_or(snapshot.created);
+    write_new_file(&snapshot, output)
+        .map_err(|error| format!("Can't write {}: {}", output.display(), reason(&error)))?;
+    print_line(format_args!("Wrote {} keys to {}.", srv.ks.total_keys(), output.display()));
+    Ok(())
+}
+
+/// Loads the first `length` bytes of a file. `loaded` is the size of the files before it.
+fn load_file(srv: &mut Server, file: &AofFile, length: u64, loaded: u64, limit: u64) -> Result<(), LoadAbort> {
+    let mut start = 0;
+    if file.is_snapshot() || file.is_rdb_base() {
+        let input = MemoryGuard { input: file.read_from(0).map_err(LoadAbort::Unloadable)?, limit };
+        let mut reader = rdb::Reader::new(input, srv.ks.read_options(&srv.config, Some(file.metadata.len())));
+        srv.new_loader(LOAD_MODE).run(srv, &mut reader)?;
+        start = reader.file_offset();
+    }
+    let input = file.read_from(start).map_err(LoadAbort::Unloadable)?;
+    let mut reader = Reader::new(input.take(length.saturating_sub(start)), start);
+    let mut replay = Replay::new(srv, loaded, start, false);
+    let name = file.path.file_name().unwrap_or_default().as_encoded_bytes();
+    loop {
+        check_memory(alloc::used_memory() as u64, limit).map_err(LoadAbort::Unloadable)?;
+        match reader.next().map_err(|error| LoadAbort::Unloadable(error.to_string()))? {
+            Chunk::Commands(commands) => replay.run(srv, name, commands)?,
+            Chunk::Annotation(_) => {}
+            Chunk::End => return Ok(()),
+        }
+    }
+}
+
+/// Removes the keys that had expired at `time`, but that the server had not deleted yet.
+fn remove_expired_keys(ks: &mut Keyspace, time: Millis) {
+    for db in (0..ks.dbs().len() as u32).map(DbId) {
+        let expired = ks.db(db).entries.iter().filter(|entry| entry.expires_at().is_some_and(|at| at < time));
+        let keys: Vec<Box<[u8]>> = expired.map(|entry| entry.key().into()).collect();
+        for key in keys {
+            ks.remove(db, &key, Removal::Expired);
+        }
+    }
+}
+
+/// Writes a file that appears only when it is complete, and that replaces no other file.
+fn write_new_file(snapshot: &Snapshot<'_>, output: &Path) -> io::Result<()> {
+    let mut temp = output.as_os_str().to_owned();
+    temp.push(format!(".{}.partial", std::process::id()));
+    let temp = PathBuf::from(temp);
+    let file = files::create_new_private(&temp)?;
+    let total = snapshot.ks.total_keys() as u64;
+    let mut progress = ProgressLog::new(clock::monotonic_ns() / 1_000_000);
+    let mut report = |done| {
+        if let Some(line) = progress.line(clock::monotonic_ns() / 1_000_000, Amount::Keys { done, total }) {
+            log::info!("Writing the snapshot: {line}");
+        }
+    };
+    let written = snapshot.write_items(file, false, &mut report).and_then(|file| {
+        file.sync_all()?;
+        // Claim the name first, because a rename would replace a file that has appeared in the meantime.
+        files::create_new_private(output)?;
+        files::rename_durable(&temp, output)
+    });
+    written.inspect_err(|_| _ = fs::remove_file(&temp))
+}

@@ -1,0 +1,185 @@
+//! Finds, opens and scans the generations of an AOF, while a server may append to, replace or remove them.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use super::super::dir::file_name;
+use super::super::{checksum_path, history};
+use crate::aof::timeline::{Event, Position, Scanner};
+use crate::aof::{Checksums, Manifest, ReadError, Reader, Verifier};
+use crate::base::errors::reason;
+use crate::base::num;
+use crate::config::Config;
+use crate::rdb::{self, Item, ReadOptions};
+use crate::server::persistence::sync::validate_rdb;
+use crate::sys::file_lock::{FileLock, LockError, LockMode};
+use crate::sys::{clock, files};
+
+/// The longest time, in seconds, from a timestamp annotation to the write of its commands.
+const MAX_WRITE_DELAY: i64 = 3;
+
+pub(super) fn unreadable(path: &Path, error: &io::Error) -> String {
+    format!("Can't read {}: {}", path.display(), reason(error))
+}
+
+/// An open AOF file. It stays readable if the server removes it.
+pub(super) struct AofFile {
+    pub path: PathBuf,
+    file: File,
+    /// The state of the file when it was opened. Later writes are ignored.
+    pub metadata: fs::Metadata,
+    checksums: Option<Checksums>,
+}
+
+impl AofFile {
+    fn open(path: &Path) -> io::Result<AofFile> {
+        let checksums = fs::read(checksum_path(path)).ok().and_then(|bytes| Checksums::parse(&bytes).ok());
+        let file = File::open(path)?;
+        Ok(AofFile { path: path.to_owned(), metadata: file.metadata()?, file, checksums })
+    }
+
+    /// Returns true if the file's name says that it holds only RDB data.
+    pub fn is_rdb_base(&self) -> bool {
+        self.path.as_os_str().as_encoded_bytes().ends_with(b".base.rdb")
+    }
+
+    pub fn is_snapshot(&self) -> bool {
+        let mut magic = [0; 6];
+        self.file.read_exact_at(&mut magic, 0).is_ok() && rdb::is_snapshot(&magic)
+    }
+
+    pub fn read_from(&self, offset: u64) -> Result<impl Read, String> {
+        (&self.file).seek(SeekFrom::Start(offset)).map_err(|error| unreadable(&self.path, &error))?;
+        Ok((&self.file).take(self.metadata.len().saturating_sub(offset)))
+    }
+
+    /// Returns a numeric aux field, if the file is in RDB format.
+    pub fn aux_field(&self, wanted: &str) -> Option<i64> {
+        let mut reader = rdb::Reader::new(self.read_from(0).ok()?, ReadOptions::default());
+        while let Ok(Item::Aux { name, value }) = reader.next_item() {
+            if name == wanted.as_bytes() {
+                return num::parse_i64(value);
+            }
+        }
+        None
+    }
+
+    /// Returns the offset of the first command.
+    fn commands_start(&self) -> Result<u64, String> {
+        if self.is_rdb_base() {
+            return Ok(self.metadata.len());
+        }
+        if !self.is_snapshot() {
+            return Ok(0);
+        }
+        // A single-file AOF from before Redis 7.0 has commands after its RDB data.
+        let preamble = validate_rdb(self.read_from(0)?, ReadOptions::default(), usize::MAX, |_| {});
+        preamble.map(|rdb| rdb.len).map_err(|_| format!("The RDB data in {} is damaged", self.path.display()))
+    }
+}
+
+/// A base file and its INCR files. There is at least one file.
+pub(super) struct Generation {
+    pub files: Vec<AofFile>,
+    /// The Unix time at which the files were opened, if a server was using them.
+    in_use_at: Option<i64>,
+}
+
+impl Generation {
+    pub fn open(manifest_path: &Path) -> Result<Generation, String> {
+        let read_manifest = || fs::read(manifest_path).map_err(|error| unreadable(manifest_path, &error));
+        let now = clock::wall_us() / 1_000_000;
+        let text = read_manifest()?;
+        let manifest = Manifest::parse(&text).map_err(|error| format!("{}: {error}", manifest_path.display()))?;
+        if manifest.is_empty() {
+            return Err(format!("{} lists no files", manifest_path.display()));
+        }
+        let mut files = Vec::new();
+        for file in manifest.to_load() {
+            let path = manifest_path.with_file_name(file_name(&file.name));
+            match AofFile::open(&path) {
+                Ok(file) => files.push(file),
+                // A rewrite has just finished.
+                Err(error) if error.kind() == ErrorKind::NotFound && read_manifest()? != text => {
+                    return Generation::open(manifest_path);
+                }
+                Err(error) => return Err(unreadable(&path, &error)),
+            }
+        }
+        let lock = FileLock::probe(&manifest_path.with_extension(""), LockMode::Shared);
+        Ok(Generation { files, in_use_at: matches!(lock, Err(LockError::Held { .. })).then_some(now) })
+    }
+
+    /// Returns the manifests of the generations that precede this one, oldest first.
+    pub fn predecessors(&self, manifest_path: &Path) -> Vec<PathBuf> {
+        let filename = manifest_path.file_stem().unwrap_or_default().to_string_lossy();
+        let kept = history::list(files::parent_dir(manifest_path), &filename);
+        let older = kept.iter().take_while(|kept| !kept.has_file(&self.files[0].metadata));
+        let manifests = older.map(|kept| kept.path.join(manifest_path.file_name().unwrap_or_default()));
+        // A generation has no manifest while the server creates or removes it.
+        manifests.filter(|manifest| manifest.try_exists().unwrap_or(true)).collect()
+    }
+
+    /// Passes the files to `scanner`, and verifies their checksums. `number` identifies this generation in positions.
+    pub fn scan(&self, number: usize, scanner: &mut Scanner, config: &Config) -> Result<(), String> {
+        for (index, file) in self.files.iter().enumerate() {
+            let offset = file.commands_start()?;
+            let mut reader = Reader::new(file.read_from(offset)?, offset);
+            if let Some(checksums) = file.checksums.as_ref().filter(|_| offset == 0 && config.aof_checksum) {
+                reader = reader.verified(Verifier::new(checksums.clone()));
+            }
+            match scanner.scan(reader, Position { generation: number, file: index, offset }) {
+                Ok(()) | Err(ReadError::Truncated(_)) => {}
+                Err(error) => return Err(format!("{} is damaged: {error}", file.path.display())),
+            }
+            // An incomplete command or transaction is normal only at the end of the log.
+            if scanner.end.offset < file.metadata.len() {
+                if self.files[index + 1..].iter().any(|later| later.metadata.len() > 0) {
+                    return Err(format!("{} is truncated at byte {}", file.path.display(), scanner.end.offset));
+                }
+                break;
+            }
+        }
+        self.add_idle_times(scanner);
+        Ok(())
+    }
+
+    /// Adds the times before the first write and after the last one, for which a server writes no timestamps.
+    fn add_idle_times(&self, scanner: &mut Scanner) {
+        let modified = self.files[1..].iter().map(|file| file.metadata.mtime()).max().unwrap_or(i64::MAX);
+        let last_timestamp = scanner.events.iter().rev().find_map(|(_, event)| match event {
+            Event::Timestamp(time) => Some(*time),
+            _ => None,
+        });
+        // Files that have changed long after their last timestamp end with writes of an unknown time.
+        if let Some(now) = self.in_use_at
+            && last_timestamp.is_some_and(|last| modified.saturating_sub(last) <= MAX_WRITE_DELAY)
+        {
+            scanner.events.push((scanner.end, Event::Timestamp(now)));
+        }
+        if let Some(created) = self.files[0].aux_field("ctime").filter(|_| !scanner.has_undated_commands) {
+            scanner.events.insert(0, (Position::default(), Event::Timestamp(created)));
+        }
+    }
+}
+
+/// Returns the manifest that `input` names, or the only one in that directory.
+pub(super) fn find_manifest(input: &Path) -> Result<PathBuf, String> {
+    let is_manifest = |path: &Path| {
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        name.ends_with(b".manifest") && !name.starts_with(b"temp-")
+    };
+    if is_manifest(input) {
+        return Ok(input.to_owned());
+    }
+    let entries = fs::read_dir(input).map_err(|error| unreadable(input, &error))?;
+    let manifests: Vec<PathBuf> =
+        entries.flatten().map(|entry| entry.path()).filter(|path| is_manifest(path)).collect();
+    match &manifests[..] {
+        [manifest] => Ok(manifest.clone()),
+        [] => Err(format!("{} has no AOF manifest. Name the AOF directory, usually appendonlydir.", input.display())),
+        _ => Err(format!("{} holds several AOFs. Name the manifest of one of them.", input.display())),
+    }
+}
