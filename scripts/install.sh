@@ -37,6 +37,8 @@ root=$(cd "$(dirname "$(readlink -f "$0")")/.." && pwd)
 # shellcheck source=packaging/programs.sh
 . "$root/packaging/programs.sh"
 bin_dir=${BIN_DIR:-${CARGO_TARGET_DIR:-$root/target}/release}
+# The portable tarball has built programs instead of sources.
+[ ! -x "$root/bin/redis-server" ] || [ -e "$root/Cargo.toml" ] || bin_dir=${BIN_DIR:-$root/bin}
 user=${SERVICE_USER:-redis}
 
 if [ ! -x "$bin_dir/redis-server" ]; then

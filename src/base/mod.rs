@@ -22,6 +22,7 @@ pub mod lzf;
 pub mod millis;
 pub(crate) mod murmur;
 pub mod num;
+pub(crate) mod prefetch;
 pub(crate) mod progress;
 pub mod quote;
 pub mod rng;

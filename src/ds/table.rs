@@ -41,6 +41,8 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::num::NonZeroU64;
 use std::ptr::NonNull;
 
+pub(crate) use crate::base::prefetch::prefetch;
+
 pub(crate) use walk::BucketDraws;
 pub use walk::{Iter, TableStats};
 
@@ -857,19 +859,6 @@ fn segment_layout(buckets: usize) -> Layout {
 
 fn allocated(memory: *mut u8, layout: Layout) -> NonNull<u8> {
     NonNull::new(memory).unwrap_or_else(|| handle_alloc_error(layout))
-}
-
-/// Asks the CPU to load the cache line at `address`, which does not need to be valid.
-#[inline(always)]
-pub(crate) fn prefetch(address: u64) {
-    #[cfg(target_arch = "x86_64")]
-    {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: a prefetch of any address is harmless.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::without_provenance(address as usize)) }
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = address;
 }
 
 #[cfg(test)]

@@ -193,7 +193,7 @@ fn largest_small(page: usize) -> usize {
     page / 2 * 7
 }
 
-/// Returns the page size that jemalloc was built for: 4 KiB, or 16 or 64 KiB on some machines.
+/// Returns the page size that jemalloc was built for: 4 KiB on x86-64 and 64 KiB on arm64.
 #[inline]
 fn page() -> usize {
     static PAGE: AtomicUsize = AtomicUsize::new(0);
@@ -425,7 +425,8 @@ mod tests {
     #[test]
     fn larger_pages_have_larger_slabs() {
         assert_eq!([4096, 16 << 10, 64 << 10].map(largest_small), [14 << 10, 56 << 10, 224 << 10]);
-        assert_eq!(page(), crate::sys::kernel::page_size(), "built for this machine");
+        let expected = if cfg!(target_arch = "aarch64") { 64 << 10 } else { crate::sys::kernel::page_size() };
+        assert_eq!(page(), expected);
     }
 
     #[test]

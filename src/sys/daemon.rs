@@ -191,11 +191,12 @@ fn tail(file: &mut File, start: u64) -> String {
 }
 
 fn memory_file() -> io::Result<File> {
+    // glibc has a wrapper for this system call only since 2.27.
     // SAFETY: the name is a C string. The descriptor is new, so nothing else owns it.
     unsafe {
-        match libc::memfd_create(c"redis-server start".as_ptr(), libc::MFD_CLOEXEC) {
+        match libc::syscall(libc::SYS_memfd_create, c"redis-server start".as_ptr(), libc::MFD_CLOEXEC) {
             -1 => Err(io::Error::last_os_error()),
-            fd => Ok(File::from(OwnedFd::from_raw_fd(fd))),
+            fd => Ok(File::from(OwnedFd::from_raw_fd(fd as libc::c_int))),
         }
     }
 }

@@ -32,6 +32,9 @@ use crate::sys::alloc::paged;
 use crate::sys::bio::SignalsBlocked;
 use crate::sys::{crash, kernel};
 
+/// From `linux/mman.h`. The libc crate does not define it for musl.
+const MADV_COLLAPSE: libc::c_int = 25;
+
 /// A memory range is collapsed into a huge page only if at most this many of its bytes are not resident. RSS grows by
 /// those bytes.
 const MAX_MISSING_BYTES: usize = 32 << 10;
@@ -187,7 +190,7 @@ fn collapse(range: usize, huge: usize) -> i32 {
         if forbidden {
             libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0);
         }
-        let refused = libc::madvise(range as *mut libc::c_void, huge, libc::MADV_COLLAPSE) != 0;
+        let refused = libc::madvise(range as *mut libc::c_void, huge, MADV_COLLAPSE) != 0;
         let errno = if refused { io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO) } else { 0 };
         if forbidden {
             libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0);
@@ -210,7 +213,7 @@ mod tests {
     fn kernel_can_collapse() -> bool {
         let setting = |name: &str| read_to_string(format!("/sys/kernel/mm/transparent_hugepage/{name}"));
         // SAFETY: with a length of 0 no memory is affected; the kernel only checks that it supports `MADV_COLLAPSE`.
-        let has_advice = unsafe { libc::madvise(std::ptr::null_mut(), 0, libc::MADV_COLLAPSE) } == 0;
+        let has_advice = unsafe { libc::madvise(std::ptr::null_mut(), 0, MADV_COLLAPSE) } == 0;
         has_advice
             && setting("enabled").is_ok_and(|modes| !modes.contains("[never]"))
             && setting("hpage_pmd_size").is_ok_and(|size| size.trim().parse().is_ok_and(|size: usize| size <= HUGE))

@@ -32,19 +32,12 @@ pub(super) fn portable<const L2: bool>(element: Element) -> Kernel {
 /// Starts loading `data` into the cache.
 #[inline(always)]
 pub(super) fn prefetch<T>(data: &[T]) {
-    #[cfg(target_arch = "x86_64")]
-    {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        let range = data.as_ptr_range();
-        let mut line = range.start.cast::<i8>().map_addr(|address| address & !63);
-        while line < range.end.cast() {
-            // SAFETY: a prefetch accepts any address, and every x86-64 CPU has SSE.
-            unsafe { _mm_prefetch::<_MM_HINT_T0>(line) };
-            line = line.wrapping_add(64);
-        }
+    let range = data.as_ptr_range();
+    let mut line = range.start.addr() & !63;
+    while line < range.end.addr() {
+        crate::base::prefetch::prefetch(line as u64);
+        line += 64;
     }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = data;
 }
 
 #[cfg(target_arch = "x86_64")]

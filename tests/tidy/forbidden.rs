@@ -33,6 +33,8 @@ pub const UNSAFE: &[&str] = &[
     "src/base/lz4.rs",
     // Requests to Valgrind are inline assembly.
     "src/base/valgrind.rs",
+    // The prefetch instruction.
+    "src/base/prefetch.rs",
     // These files use `unsafe` for SIMD instructions.
     "src/base/crc64/folded.rs",
     "src/command/bitmap/words.rs",

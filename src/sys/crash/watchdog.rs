@@ -31,8 +31,8 @@ pub(crate) fn rearm(period_ms: u32) {
         install_handler(libc::SIGALRM, on_alarm);
     }
     let period = libc::timeval {
-        tv_sec: libc::time_t::from(period_ms / 1000),
-        tv_usec: libc::suseconds_t::from(period_ms % 1000 * 1000),
+        tv_sec: (period_ms / 1000).into(),
+        tv_usec: (period_ms % 1000 * 1000).into(),
     };
     let once = libc::itimerval { it_interval: libc::timeval { tv_sec: 0, tv_usec: 0 }, it_value: period };
     // SAFETY: the timer value is valid, and the old value is not requested. The call fails only for invalid arguments.

@@ -1,0 +1,35 @@
+# shellcheck shell=bash
+# Source this file from the top directory. It sets up the toolchain that builds for glibc 2.17.
+
+OLDEST_GLIBC=2.17
+# Rust needs a standard library for arm64 of exactly the compiler's version.
+RUST_VERSION=1.94
+TOOLCHAIN=${TOOLCHAIN:-$PWD/target/portable/toolchain}
+
+# use_toolchain ARCHITECTURE: installs the toolchain if it is missing, and makes Cargo build with it for x86_64 or
+# aarch64. Exports TOOL_PREFIX, the common start of the paths of the C tools, and GLIBC_ROOT.
+use_toolchain() {
+    local target=${1}_unknown_linux_gnu
+    export TOOL_PREFIX=$TOOLCHAIN/bin/$1-conda-linux-gnu
+    export GLIBC_ROOT=$TOOLCHAIN/$1-conda-linux-gnu/sysroot
+    [ -x "$TOOL_PREFIX-gcc" ] || install_toolchain
+
+    export PATH=$TOOLCHAIN/bin:$PATH
+    export CARGO_BUILD_TARGET=$1-unknown-linux-gnu
+    export CARGO_TARGET_DIR=$PWD/target/portable
+    export "CC_$target=$TOOL_PREFIX-gcc" "AR_$target=$TOOL_PREFIX-ar" "CARGO_TARGET_${target^^}_LINKER=$TOOL_PREFIX-gcc"
+    # The compiler's installed specs would make the programs search for libraries in the toolchain's directory.
+    "$TOOL_PREFIX-gcc" -dumpspecs >"$TOOLCHAIN/$1.specs"
+    # This variable also overrides the user's flags, such as target-cpu=native.
+    export CARGO_ENCODED_RUSTFLAGS=-Clink-arg=-specs=$TOOLCHAIN/$1.specs
+}
+
+install_toolchain() {
+    if [ "$(uname -m)" != x86_64 ] || ! command -v micromamba >/dev/null; then
+        echo "The portable toolchain needs an x86-64 machine with micromamba." >&2
+        return 1
+    fi
+    micromamba create --quiet --yes --prefix "$TOOLCHAIN" --override-channels --channel conda-forge \
+        {rust,rust-std-aarch64-unknown-linux-gnu}="$RUST_VERSION" gcc_impl_linux-{64,aarch64}=14 \
+        sysroot_linux-{64,aarch64}="$OLDEST_GLIBC" >&2
+}
