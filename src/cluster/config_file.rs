@@ -12,6 +12,7 @@
 //!     [votersEpoch N] [votersPinned 1]
 //! ```
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::NodeId;
@@ -92,8 +93,8 @@ impl Cluster {
     }
 
     /// Returns all assigned slots, grouped by owner.
-    pub(crate) fn slots_by_owner(&self) -> std::collections::BTreeMap<Peer, SlotSet> {
-        let mut by_owner: std::collections::BTreeMap<Peer, SlotSet> = Default::default();
+    pub(crate) fn slots_by_owner(&self) -> BTreeMap<Peer, SlotSet> {
+        let mut by_owner: BTreeMap<Peer, SlotSet> = Default::default();
         for (first, last, owner) in self.owners().ranges() {
             by_owner.entry(owner).or_default().insert_range(first, last);
         }
@@ -102,7 +103,11 @@ impl Cluster {
 
     /// Returns one line per node. For nodes.conf (`client` is `None`), nodes in handshake are omitted.
     pub(crate) fn nodes_text(&self, facts: &Facts, client: Option<ClientTransport>) -> String {
-        let (slots, none) = (self.slots_by_owner(), SlotSet::default());
+        self.node_lines(facts, &self.slots_by_owner(), client)
+    }
+
+    fn node_lines(&self, facts: &Facts, slots: &BTreeMap<Peer, SlotSet>, client: Option<ClientTransport>) -> String {
+        let none = SlotSet::default();
         let shown = self.nodes().iter().filter(|(_, node)| !(client.is_none() && node.is_in_handshake()));
         let line = |peer| self.describe(facts, peer, slots.get(&peer).unwrap_or(&none), client) + "\n";
         shown.map(|(peer, _)| line(peer)).collect()
@@ -110,6 +115,13 @@ impl Cluster {
 
     /// Returns the contents of nodes.conf.
     pub fn config_text(&self, facts: &Facts) -> String {
+        self.config_text_with_slots(facts, &SlotSet::default())
+    }
+
+    /// Returns the contents of nodes.conf, with the `added` slots on this node's line.
+    pub(crate) fn config_text_with_slots(&self, facts: &Facts, added: &SlotSet) -> String {
+        let mut slots = self.slots_by_owner();
+        slots.entry(MYSELF).or_default().add_all(added);
         let (current, voted) = (self.current_epoch(), self.last_vote_epoch());
         let keys = match self.data.had_keys {
             true if self.data.has_position_file => " hadKeys 1 positionFile 1",
@@ -123,7 +135,19 @@ impl Cluster {
         let shard = self.nodes().me().shard.map_or_else(String::new, |id| format!(" shardId {id}"));
         let voters = format!("{voters_epoch}{pinned}");
         let vars = format!("vars currentEpoch {current} lastVoteEpoch {voted}{shard}{keys}{foreign}{aof}{voters}\n");
-        self.nodes_text(facts, None) + &vars
+        self.node_lines(facts, &slots, None) + &vars
+    }
+
+    /// Returns the slots on this node's line of a nodes.conf, or `None` if that line is missing or invalid.
+    pub(crate) fn own_slots_in(&self, text: &[u8]) -> Option<SlotSet> {
+        let mut lines = text.split(|b| *b == b'\n').filter_map(|line| Line::parse(&split_words(line)).ok());
+        let own = lines.find(|line| line.flags.has(Flags::MYSELF) && line.id == self.nodes().me().id)?;
+        let mut slots = SlotSet::default();
+        for word in own.slots.iter().filter(|word| !word.starts_with(b"[")) {
+            let (first, last) = parse_range(word)?;
+            slots.insert_range(first, last);
+        }
+        Some(slots)
     }
 
     /// Restores the cluster state from the contents of nodes.conf.
@@ -132,7 +156,7 @@ impl Cluster {
         let mut nodes = Vec::new();
         let mut epochs = None;
         for (at, line) in lines.iter().enumerate() {
-            let words: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
+            let words = split_words(line);
             let line_error = |message: String| ParseError { line: at + 1, message };
             match words.first() {
                 None => {}
@@ -279,6 +303,10 @@ impl<'a> Line<'a> {
             slots: slots.to_vec(),
         })
     }
+}
+
+fn split_words(line: &[u8]) -> Vec<&[u8]> {
+    line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect()
 }
 
 fn parse_address(text: &[u8]) -> Option<Address> {

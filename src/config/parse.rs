@@ -312,7 +312,8 @@ impl Loader {
         }
         if self.config.cluster_enabled && self.config.replicaof.is_some() {
             let origin = self.origin_of("replicaof");
-            let advice = "remove this line; a cluster node becomes a replica with CLUSTER REPLICATE";
+            let advice = "remove this line; a cluster node becomes a replica with CLUSTER REPLICATE. Start a former \
+                          replica without its data files, or it competes with its master for the slots of their keys";
             self.add_error(&origin, "replicaof directive not allowed in cluster mode", Some(advice.to_owned()));
         }
         LoadedConfig { config: self.config, findings: self.findings, origins: self.origins }

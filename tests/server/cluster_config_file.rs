@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::harness::{Server, TempDir, binary, cluster_ports, status};
+use crate::harness::{Reply, Server, TempDir, binary, cluster_ports, status};
 
 #[track_caller]
 fn start(dir: TempDir, port: u16) -> Server {
@@ -61,4 +61,56 @@ fn an_edit_while_the_node_is_stopped_is_applied_or_kept() {
     let server = restart(server, |text| text.replace("myself,master", "myself,mister").trim_end().to_owned());
     assert!(server.dir().read("nodes.conf.damaged").contains("mister"));
     assert!(server.log().contains("nodes.conf.damaged"), "{}", server.log());
+}
+
+/// Runs a CLUSTER subcommand that rewrites nodes.conf.
+#[track_caller]
+fn change(server: &Server, words: &[&str]) {
+    let reply = server.client().call(&[&["CLUSTER"], words].concat());
+    assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+}
+
+fn edit(server: &Server, from: &str, to: &str) {
+    let dir = server.dir();
+    let text = dir.read("nodes.conf");
+    assert!(text.contains(from), "{text}");
+    std::fs::rename(dir.write("draft", &text.replace(from, to)), dir.join("nodes.conf")).unwrap();
+}
+
+fn own_slots(text: &str) -> &str {
+    text.lines().next().unwrap().split_once("connected").unwrap().1.trim()
+}
+
+#[test]
+fn added_slots_survive_later_writes_but_edited_epochs_do_not() {
+    let port = cluster_ports(1);
+    let mut server = start(TempDir::new(), port);
+    change(&server, &["ADDSLOTS", "500", "600"]);
+    edit(&server, "500 600\nvars currentEpoch 0", "0-100 500\nvars currentEpoch 77");
+    for words in [["DELSLOTS", "500"], ["ADDSLOTS", "100"], ["DELSLOTS", "100"], ["SET-CONFIG-EPOCH", "5"]] {
+        change(&server, &words);
+    }
+    assert_eq!(own_slots(&server.client().call(&["CLUSTER", "NODES"]).text()), "600");
+    assert_eq!(server.stop(), Some(0));
+
+    let server = start(server.into_dir(), port);
+    assert_eq!(own_slots(&server.client().call(&["CLUSTER", "NODES"]).text()), "0-99 600");
+    assert!(server.dir().read("nodes.conf").contains("currentEpoch 5 "));
+}
+
+#[test]
+fn added_slots_are_withdrawn_by_another_edit_or_a_reset() {
+    let server = start(TempDir::new(), cluster_ports(1));
+    save(&server);
+    edit(&server, "connected", "connected 0-100");
+    change(&server, &["ADDSLOTS", "500"]);
+    edit(&server, " 0-100", " 0-50");
+    change(&server, &["ADDSLOTS", "600"]);
+    assert_eq!(own_slots(&server.dir().read("nodes.conf")), "0-50 500 600");
+    change(&server, &["RESET"]);
+    assert_eq!(own_slots(&server.dir().read("nodes.conf")), "");
+
+    edit(&server, "connected", "connected 0-16384");
+    change(&server, &["ADDSLOTS", "500"]);
+    assert_eq!(own_slots(&server.dir().read("nodes.conf")), "500");
 }

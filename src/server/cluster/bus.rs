@@ -386,9 +386,8 @@ impl Server {
     pub(super) fn save_cluster_config(&mut self, mode: SaveMode) -> Result<(), String> {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
-        let text = node.core.config_text(&facts);
         // Write nodes.conf first. A voter state file that is ahead of it shows a restore from a backup.
-        let saved = node.file.save(&text, mode == SaveMode::Durable);
+        let saved = node.file.save(&node.core, &facts, mode == SaveMode::Durable);
         let saved = saved.and_then(|()| node.file.save_votes(node.core.voters_text()));
         let saved = saved.map_err(|error| reason(&error));
         let waits = mode != SaveMode::BestEffort && saved.is_err();

@@ -64,6 +64,9 @@ const SUBCOMMANDS: &[(&str, Subcommand)] = &[
     ("replicate", replicate),
     ("reset", reset),
     ("saveconfig", |srv, call| {
+        if let Some(node) = &mut srv.cluster {
+            node.file.discard_manual_edit(&node.core);
+        }
         let saved = srv.save_cluster_config(SaveMode::Durable);
         saved.map_err(|why| CmdError::text(format!("ERR error saving the cluster node config: {why}")))?;
         call.reply.ok();
@@ -340,6 +343,9 @@ fn reset(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         flush_replica_data(srv, call);
     }
     srv.subscribers.modules.leave_cluster(call.fx);
+    if let Some(node) = &mut srv.cluster {
+        node.file.discard_manual_edit(&node.core);
+    }
     run_admin_command(srv, call, |core, facts| {
         core.reset(facts, hard);
         Ok(())

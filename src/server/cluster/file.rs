@@ -3,6 +3,11 @@
 //! Invariants: the file under the configured name is always complete, and always locked by the node that writes it.
 //! Redis 7.0 locks the same file, so two nodes never share one.
 //!
+//! A node rewrites nodes.conf more often than Redis does, because a change of voters takes a new epoch. That write
+//! cannot wait, but it must not undo the setup of an administrator who enters slots in the file and then restarts the
+//! node. Each write therefore keeps the unassigned slots that were added to this master's line. Epochs, votes, roles and
+//! the owners of all other slots always come from the running node.
+//!
 //! Counterpart in C Redis: `clusterLockConfig`, `clusterSaveConfig`.
 
 use std::fs::File;
@@ -15,8 +20,8 @@ use crate::base::errors::reason;
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
-use crate::cluster::Cluster;
 use crate::cluster::voters::VoterFileError;
+use crate::cluster::{Cluster, Facts, SlotSet};
 use crate::config::Config;
 use crate::sys::file_lock::{FlockGuard, LockMode};
 use crate::sys::files;
@@ -32,6 +37,8 @@ pub struct ConfigFile {
     /// The contents that this process last read from nodes.conf or wrote to it. `None` after the file was found
     /// missing.
     contents: Option<Vec<u8>>,
+    /// The unassigned slots that an edit has added to this node's line. The node serves them after its next start.
+    added_slots: SlotSet,
 }
 
 const MODE: u32 = 0o644;
@@ -167,7 +174,7 @@ impl ConfigFile {
         };
         let votes = load_voter_file(&path, &mut core);
         let is_new_voter = votes.is_none();
-        let mut file = ConfigFile { path, lock, is_good, votes, contents: Some(text) };
+        let mut file = ConfigFile { path, lock, is_good, votes, contents: Some(text), added_slots: SlotSet::default() };
         // Persist this node's new incarnation number (part of its voter identity) now. With a different number after
         // the next start, the node would no longer count as the same voter.
         if is_new_voter && let Err(error) = file.save_votes(core.voters_text()) {
@@ -195,9 +202,9 @@ impl ConfigFile {
     }
 
     /// Atomically replaces nodes.conf. With `sync`, the file and its directory are fsynced.
-    pub fn save(&mut self, text: &str, sync: bool) -> io::Result<()> {
+    pub fn save(&mut self, core: &Cluster, facts: &Facts, sync: bool) -> io::Result<()> {
         let temp_path = with_suffix(&self.path, &format!(".tmp-{}", std::process::id()));
-        let written = self.write_and_rename(&temp_path, text, sync);
+        let written = self.write_and_rename(&temp_path, core, facts, sync);
         if written.is_err() {
             // Remove the incomplete temporary file.
             let _ = std::fs::remove_file(&temp_path);
@@ -205,23 +212,28 @@ impl ConfigFile {
         written
     }
 
-    /// Warns, and keeps a copy, if another program has changed nodes.conf. Comparing the bytes is cheap compared with
-    /// writing the file, and unlike a timestamp check it ignores `touch`.
-    fn keep_manual_edit(&mut self) {
+    /// Makes the next write store only the state of the running node, for CLUSTER SAVECONFIG and CLUSTER RESET.
+    pub fn discard_manual_edit(&mut self, core: &Cluster) {
+        self.read_manual_edit(core);
+        self.added_slots = SlotSet::default();
+    }
+
+    /// Returns true, warns and keeps a copy if another program has changed nodes.conf. Comparing the bytes is cheap
+    /// compared with writing the file, and unlike a timestamp check it ignores `touch`.
+    fn read_manual_edit(&mut self, core: &Cluster) -> bool {
         let found = match std::fs::read(&self.path) {
             Ok(text) => Some(text),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(_) => return,
+            Err(_) => return false,
         };
         if found == self.contents {
-            return;
+            return false;
         }
         let shown = self.path.display();
         match &found {
             Some(text) => log::warn!(
                 "{shown} was edited while this node was running. The node reads it only at startup and is overwriting \
-                 it now, so the edit has no effect. {} Use CLUSTER commands such as ADDSLOTSRANGE instead, or stop the \
-                 node before editing the file.",
+                 it now. {} Use CLUSTER commands such as ADDSLOTSRANGE instead, or stop the node before editing the file.",
                 keep_copy(&self.path, ".edited", text)
             ),
             None => log::warn!(
@@ -229,20 +241,57 @@ impl ConfigFile {
                  CLUSTER RESET HARD, or stop the node before removing the file."
             ),
         }
+        let listed_in = |text: Option<&[u8]>| text.and_then(|text| core.own_slots_in(text)).unwrap_or_default();
+        // A slot that the node has given up since the last write is still in the file, but was not added by the edit.
+        let mut owned = listed_in(self.contents.as_deref());
+        owned.subtract(&self.added_slots);
+        self.added_slots = listed_in(found.as_deref());
+        self.added_slots.subtract(&owned);
         // The edited file has not been validated, so it must not replace the backup.
         self.is_good = false;
         self.contents = found;
+        true
     }
 
-    fn write_and_rename(&mut self, temp_path: &Path, text: &str, sync: bool) -> io::Result<()> {
+    /// Forgets the added slots that this node could no longer take with CLUSTER ADDSLOTS.
+    fn drop_unavailable_slots(&mut self, core: &Cluster) {
+        let is_master = core.nodes().me().is_master();
+        let dropped: SlotSet =
+            self.added_slots.iter().filter(|slot| !is_master || core.owners().of(*slot).is_some()).collect();
+        if !dropped.is_empty() {
+            let why = if is_master { "they already have an owner" } else { "this node is a replica" };
+            log::warn!("Ignoring the slots {dropped} that were added to {}, because {why}.", self.path.display());
+            self.added_slots.subtract(&dropped);
+        }
+    }
+
+    /// Writes the next version of nodes.conf to `temp_path`, and returns its contents.
+    fn write_temp(&mut self, temp_path: &Path, core: &Cluster, facts: &Facts, sync: bool) -> io::Result<String> {
+        self.drop_unavailable_slots(core);
+        let text = core.config_text_with_slots(facts, &self.added_slots);
         let mut file = File::options().write(true).create(true).truncate(true).mode(MODE).open(temp_path)?;
         file.write_all(text.as_bytes())?;
         if sync {
             file.sync_all()?;
         }
+        Ok(text)
+    }
+
+    fn write_and_rename(&mut self, temp_path: &Path, core: &Cluster, facts: &Facts, sync: bool) -> io::Result<()> {
+        let mut text = self.write_temp(temp_path, core, facts, sync)?;
+        // Checking after the fsync also finds an edit that was made during it.
+        if self.read_manual_edit(core) {
+            text = self.write_temp(temp_path, core, facts, sync)?;
+            if !self.added_slots.is_empty() {
+                log::warn!(
+                    "The added slots {} stay in {}, and this node will serve them after a restart.",
+                    self.added_slots,
+                    self.path.display()
+                );
+            }
+        }
         // Lock before renaming, so that the file is never unlocked under its final name.
         let lock = FlockGuard::acquire(temp_path, LockMode::Exclusive).ok();
-        self.keep_manual_edit();
         // Keep the previous version as a backup, in case the new one gets damaged.
         if self.is_good {
             let copy = backup_path(&self.path);
