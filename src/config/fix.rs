@@ -12,6 +12,7 @@ use super::finding::{Finding, Severity, is_fatal, redact};
 use super::obsolete;
 use super::parse::{Mode, check_line};
 use super::repair::repair;
+use super::trailing_comment;
 use super::values::Origin;
 use crate::base::{quote, text_file};
 
@@ -82,7 +83,7 @@ fn correct(line: &[u8]) -> Option<Correction> {
     if let Some(obsolete) = words.first().and_then(|name| obsolete::find(name)) {
         return Some(Correction { why: format!("obsolete: {}", obsolete.advice), line: None });
     }
-    if !is_fatal(&check_line(line)) {
+    if !is_fatal(&check_line(line)) && !trailing_comment::is_taken_as_values(line) {
         return None;
     }
     let repair = repair(line)?;

@@ -30,6 +30,7 @@ pub mod rewrite;
 #[cfg(test)]
 mod shipped;
 pub mod table;
+mod trailing_comment;
 mod typing_errors;
 pub(crate) mod values;
 

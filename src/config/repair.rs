@@ -5,10 +5,10 @@
 //!
 //! Invariants: a corrected line is returned only if the invalid line has exactly one interpretation.
 
-use super::fields::Config;
 use super::finding::redact;
 use super::parse::check_line;
-use super::table::{lookup, table};
+use super::table::table;
+use super::trailing_comment;
 use super::typing_errors::{RULES, warning};
 use crate::base::quote;
 
@@ -39,10 +39,10 @@ impl Repair {
 
 /// Returns the correction of an invalid line, if it is unambiguous.
 pub fn repair(line: &[u8]) -> Option<Repair> {
-    without_typing_errors(line).or_else(|| {
+    without_typing_errors(line).or_else(|| without_comment(line)).or_else(|| {
         let words = quote::split_args(line)?;
         let (name, values) = words.split_first()?;
-        split_save_point(name, values).or_else(|| without_comment(line, name, values))
+        split_save_point(name, values)
     })
 }
 
@@ -78,17 +78,10 @@ fn split_save_point(name: &[u8], values: &[Vec<u8>]) -> Option<Repair> {
 }
 
 /// Corrects `port 6379 # text` to `port 6379`, if the result is valid.
-fn without_comment(line: &[u8], name: &[u8], values: &[Vec<u8>]) -> Option<Repair> {
-    let directive = lookup(name)?;
-    let comment = values.iter().position(|word| word.starts_with(b"#"))?;
-    directive.set(&mut Config::default(), &values[..comment]).ok()?;
-    let blank_then_hash = |pair: &[u8]| pair[0].is_ascii_whitespace() && pair[1] == b'#';
-    let hash = line.windows(2).position(blank_then_hash)?;
-    let kept = String::from_utf8(line[..hash].trim_ascii_end().to_vec()).ok()?;
-    // The comment was removed by cutting the line at the first `#` after whitespace. That cut is wrong if the `#` is
-    // inside quotes, so verify that the shortened line still has the same values.
-    let values_match = quote::split_args(kept.as_bytes())?.get(1..)? == &values[..comment];
-    values_match.then_some(Repair { line: kept, why: "a comment needs a line of its own".to_owned() })
+fn without_comment(line: &[u8]) -> Option<Repair> {
+    let kept = str::from_utf8(trailing_comment::strip(line)?).ok()?;
+    let is_valid = check_line(kept.as_bytes()).is_empty() && warning(kept).is_none();
+    is_valid.then(|| Repair { line: kept.to_owned(), why: trailing_comment::ADVICE.to_owned() })
 }
 
 /// Returns the directive name most similar to `name`, if one is close enough.
@@ -193,7 +186,7 @@ mod tests {
     fn trailing_comment_is_removed_if_the_rest_is_valid() {
         assert_eq!(repaired("save 900 1 # text").as_deref(), Some("save 900 1"));
         assert_eq!(repaired("port 6379\t#text").as_deref(), Some("port 6379"));
-        assert_eq!(repaired("requirepass \"a #b\" #c"), None);
+        assert_eq!(repaired("requirepass \"a #b\" #c").as_deref(), Some("requirepass \"a #b\""));
         assert_eq!(repaired("port x # text"), None);
         assert_eq!(repaired("nonsense 1 # text"), None);
     }

@@ -8,6 +8,7 @@
 
 use super::repair::NON_TABLE_DIRECTIVES;
 use super::table::lookup;
+use super::trailing_comment;
 use crate::base::quote;
 
 /// One kind of mistake.
@@ -40,14 +41,20 @@ fn is_unusual_space(c: char) -> bool {
     (c.is_whitespace() && !c.is_ascii()) || matches!(c, '\u{200b}' | '\u{feff}')
 }
 
-/// Returns the advice of the first rule that applies to an invalid line.
+/// Returns the advice for an invalid line: about its trailing comment, or else that of the first rule that applies.
 pub(super) fn advice(line: &str) -> Option<&'static str> {
+    if trailing_comment::strip(line.as_bytes()).is_some() {
+        return Some(trailing_comment::ADVICE);
+    }
     RULES.iter().find(|rule| (rule.rewrite)(line).is_some_and(|new| new != line)).map(|rule| rule.advice)
 }
 
 /// Returns a warning and advice for a valid line whose values probably hold characters that were meant as syntax. Text
 /// from the first straight quote on is taken to be deliberate.
 pub(super) fn warning(line: &str) -> Option<(&'static str, &'static str)> {
+    if trailing_comment::is_taken_as_values(line.as_bytes()) {
+        return Some(("the comment is read as further values", trailing_comment::ADVICE));
+    }
     let unquoted = line.split(['"', '\'']).next()?;
     if unquoted.split_ascii_whitespace().any(|word| word.starts_with(is_curly_quote) || word.ends_with(is_curly_quote))
     {
