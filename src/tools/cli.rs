@@ -109,6 +109,7 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
         Ok(options) => run(options),
         Err(EarlyExit::Usage) => print_text(&include_str!("cli/usage.txt").replace("VERSION", version)),
         Err(EarlyExit::Version) => print_text(&super::version_line("redis-cli", version)),
+        Err(EarlyExit::RedisVersion) => print_text(&format!("redis-cli {version}\n")),
         Err(EarlyExit::Error(text)) => Err(CliError::new(text)),
     };
     done.unwrap_or_else(|CliError { text }| {

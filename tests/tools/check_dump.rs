@@ -174,6 +174,8 @@ fn version_names_redstart_after_the_redis_version() {
         let expected = format!("{name} {REDIS_VERSION} (Redstart {REDSTART_VERSION})\n");
         assert_eq!(TempDir::new().run(program, &["--version"], "").out, expected);
     }
+    let short = TempDir::new().run(env!("CARGO_BIN_EXE_redis-cli"), &["-v"], "").out;
+    assert_eq!(short, format!("redis-cli {REDIS_VERSION}\n"), "Pacemaker reads the last word");
     let server = TempDir::new().run(SERVER, &["--version"], "").out;
     assert!(server.ends_with(&format!(" build=redstart-{REDSTART_VERSION}\n")), "{server}");
 }

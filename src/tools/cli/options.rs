@@ -109,6 +109,8 @@ pub struct Options {
 pub enum EarlyExit {
     Usage,
     Version,
+    /// Prints only what Redis prints, because Pacemaker takes the last word of `redis-cli -v` as the version.
+    RedisVersion,
     Error(String),
 }
 
@@ -218,7 +220,8 @@ impl Options {
     fn parse_flag(&mut self, name: &str) -> Result<bool, EarlyExit> {
         match name {
             "--help" => return Err(EarlyExit::Usage),
-            "-v" | "--version" => return Err(EarlyExit::Version),
+            "-v" => return Err(EarlyExit::RedisVersion),
+            "--version" => return Err(EarlyExit::Version),
             "-x" => self.last_from_stdin = true,
             "-c" => self.follow_redirects = true,
             "-e" => self.exit_on_error = true,
