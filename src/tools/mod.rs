@@ -14,6 +14,7 @@ pub mod benchmark;
 pub(crate) mod check_aof;
 pub(crate) mod check_dump;
 pub mod cli;
+mod collector;
 pub(crate) mod connection;
 mod default_user;
 pub mod stat;

@@ -578,7 +578,7 @@ fn cluster_doctor_reports_problems() {
 }
 
 #[test]
-fn cluster_doctor_passes_uneven_slots_and_advises_a_witness_for_two_machines() {
+fn cluster_doctor_passes_uneven_slots_and_advises_a_replica_for_two_machines() {
     let nodes = Nodes::start(&[Path::new(SERVER); 5]);
     let hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.2", "127.0.0.1", "127.0.0.3"];
     let mut addresses = Vec::new();
@@ -589,7 +589,7 @@ fn cluster_doctor_passes_uneven_slots_and_advises_a_witness_for_two_machines() {
     let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
     let (first, witness) = (addresses[0], addresses[4]);
     let created = nodes.run_ok(&[&["create"], &addresses[..4], &["--cluster-replicas", "1", "--cluster-yes"]].concat());
-    assert!(created.contains("add a witness on a third machine"), "{created}");
+    assert!(created.contains("add a replica on a third machine"), "{created}");
     nodes.wait_until_ok(4);
     let (from, to) = (nodes.0[0].id(), nodes.0[1].id());
     let slots = ["--cluster-slots", "1000", "--cluster-yes"];
@@ -600,7 +600,11 @@ fn cluster_doctor_passes_uneven_slots_and_advises_a_witness_for_two_machines() {
         result.code == Some(0) && is_expected(&result.out)
     };
     wait_until("the doctor to pass with notes", || {
-        let notes = ["has 2 of 3 voters", "--cluster add-node WITNESS", "[NOTE] Slots are unevenly distributed"];
+        let notes = [
+            "has 2 of 3 voters",
+            "--cluster add-node NEW NODE --cluster-slave",
+            "[NOTE] Slots are unevenly distributed",
+        ];
         passes_with(&|out| notes.iter().all(|note| out.contains(note)))
     });
     nodes.run_ok(&["add-node", witness, first]);
@@ -609,5 +613,22 @@ fn cluster_doctor_passes_uneven_slots_and_advises_a_witness_for_two_machines() {
     // The manual's recipe for adding a master.
     let weight = format!("{}=0", nodes.0[4].id());
     nodes.run_ok(&["rebalance", first, "--cluster-use-empty-masters", "--cluster-weight", &weight]);
-    wait_until("even slots", || passes_with(&|out| out.contains("master, 0 slots") && !out.contains("[NOTE]")));
+    let note = format!("[NOTE] {witness} is a master without slots");
+    wait_until("even slots", || passes_with(&|out| out.contains(&note) && out.matches("[NOTE]").count() == 1));
+
+    assert_eq!(nodes.0[4].call(&["cluster", "replicate", &from]), "OK");
+    wait_until("the third machine to vote through a replica", || passes_with(&|out| !out.contains("[NOTE]")));
+}
+
+#[test]
+fn cluster_doctor_asks_a_hung_node_only_once() {
+    let mut nodes = Nodes::redstart(3, 3);
+    // Without a password, the request that times out is not part of the handshake.
+    nodes.0.iter().for_each(|node| assert_eq!(node.call(&["config", "set", "requirepass", ""]), "OK"));
+    nodes.0[2].kill();
+    let hung = std::net::TcpListener::bind(nodes.0[2].address()).unwrap();
+    let result = TempDir::new().run(CLI, &["--cluster", "doctor", &nodes.0[0].address()], "");
+    assert!(result.out.contains(&format!("[ERR] {} master", nodes.0[2].address())), "{}", result.out);
+    hung.set_nonblocking(true).unwrap();
+    assert_eq!(hung.incoming().map_while(Result::ok).count(), 1);
 }

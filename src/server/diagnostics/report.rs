@@ -153,9 +153,9 @@ pub fn doctor(latency: &Latency, config: &Config, huge_pages: fn() -> u64, now_s
         .collect();
     if huge_pages() > 0 {
         advice.push(
-            "This process uses transparent huge pages, which slow down forks and the copy-on-write that \
-             follows. Disable them (echo never > /sys/kernel/mm/transparent_hugepage/enabled) and restart the \
-             server.",
+            "The kernel gives this process transparent huge pages even for sparsely used memory, which can raise \
+             latency and memory use. Restrict them (echo madvise > /sys/kernel/mm/transparent_hugepage/enabled) and \
+             restart the server.",
         );
     }
     let mut out = String::new();

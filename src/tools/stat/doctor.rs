@@ -17,52 +17,21 @@ use super::fleet::Member;
 use super::info::Info;
 use super::metrics::{SamplePair, Unit, format_short, format_span};
 use super::options::Options;
-use super::sample::{Cluster, Connection};
+use super::sample::Cluster;
 use super::table::{server_summary, wrapped};
 use super::verdicts::{Level, Verdict, by_subject, current_problems};
 use super::{ExitError, POLL_TIMEOUT, Screen, backlog, fleet, screen, write_report};
-use crate::resp::reader::Element;
 use crate::sys::clock::wall_us;
 use crate::sys::kernel::{self, KernelChecks};
 use crate::tools::cli::reply::Reply;
+use crate::tools::collector::{self, Settings};
 use crate::tools::connection::Endpoint;
-use crate::tools::connection::elements;
 use crate::tools::default_user::{self, DefaultUser};
 use crate::tools::printable;
 
 /// The areas that `redis-stat doctor` checks on each server. The report's last line lists those without problems.
 const SUBJECTS: &[&str] =
     &["answers", "disk", "replication", "memory", "clients", "speed", "cluster", "masters", "access", "kernel"];
-
-/// The server's configuration from `CONFIG GET *`, including secrets.
-#[derive(Default)]
-struct Settings(Info);
-
-impl Settings {
-    fn read(conn: &mut Connection) -> Result<Settings, String> {
-        let reply = conn.call(&[b"CONFIG", b"GET", b"*"])?;
-        let all = elements(&reply);
-        if let Some(Element::Error(text)) = all.first() {
-            return Err(String::from_utf8_lossy(text).into_owned());
-        }
-        let text = |element: &Element<'_>| match element {
-            Element::Bulk(bytes) => String::from_utf8_lossy(bytes).replace(['\r', '\n'], " "),
-            _ => String::new(),
-        };
-        let pairs = all.get(1..).unwrap_or_default().chunks_exact(2);
-        let lines: String = pairs.map(|pair| format!("{}:{}\n", text(&pair[0]), text(&pair[1]))).collect();
-        Ok(Settings(Info::parse(lines.as_bytes())))
-    }
-
-    fn is(&self, name: &str, value: &str) -> bool {
-        self.0.is(name, value)
-    }
-
-    /// Returns true if the directive exists and is not empty.
-    fn has(&self, name: &str) -> bool {
-        self.0.text(name).is_some_and(|value| !value.is_empty())
-    }
-}
 
 pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let mut report = Vec::new();
@@ -79,12 +48,14 @@ fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
     fleet.poll(POLL_TIMEOUT);
     fleet.probe_write_pauses();
     let (mut status, mut findings, mut good) = (Status::Ok, Findings::default(), SUBJECTS.to_vec());
-    for member in &fleet.members {
+    let diagnoses = collector::query_all(&fleet.members, |member| {
+        Some(diagnose_server(member, &SamplePair { now: member.current()?, before: member.before.as_ref() }))
+    });
+    for (member, diagnosis) in fleet.members.iter().zip(diagnoses) {
         let name = printable(member.name.as_bytes());
-        let found = match member.current() {
-            Some(now) => {
+        let found = match member.current().zip(diagnosis) {
+            Some((now, (found, healthy))) => {
                 writeln!(out, "{name} {}", server_summary(&now.info))?;
-                let (found, healthy) = diagnose_server(member, &SamplePair { now, before: member.before.as_ref() });
                 good.retain(|subject| healthy.contains(subject));
                 status = found.iter().map(Verdict::status).fold(status, Status::max);
                 found
@@ -160,7 +131,10 @@ fn paragraph(word: &str, colour: &str, text: &str, screen: Screen, out: &mut dyn
 /// Checks one server. Returns the problems found, and the names of the checked areas that have no problem.
 fn diagnose_server(member: &Member, pair: &SamplePair<'_>) -> (Vec<Verdict>, Vec<&'static str>) {
     let mut conn = member.new_connection();
-    let (settings, is_sentinel) = (Settings::read(&mut conn), pair.now.info.text("sentinel_masters").is_some());
+    let settings = Settings::query(|words| {
+        Reply::parse(&conn.call(&words.map(str::as_bytes))?).ok_or_else(|| "the reply is malformed".to_owned())
+    });
+    let is_sentinel = pair.now.info.text("sentinel_masters").is_some();
     let mut found = Vec::new();
     // A sentinel has no CONFIG command, data or snapshots.
     if let (Err(why), false) = (&settings, is_sentinel) {
@@ -177,8 +151,6 @@ fn diagnose_server(member: &Member, pair: &SamplePair<'_>) -> (Vec<Verdict>, Vec
     let limit = process.and_then(|process| kernel::memory_limit_of(&process));
     let is_examined = is_local && !is_sentinel;
     let kernel = if is_examined { kernel_settings(&kernel::kernel_checks(), &settings) } else { Vec::new() };
-    let call = |words: [&str; 3]| Reply::parse(&conn.call(&words.map(str::as_bytes)).ok()?);
-    let user = if is_known { DefaultUser::query(call) } else { None };
     let mut urgent = by_subject(pair);
     let mut good = vec!["answers"];
     for (subject, is_known, additional) in [
@@ -189,7 +161,7 @@ fn diagnose_server(member: &Member, pair: &SamplePair<'_>) -> (Vec<Verdict>, Vec
         ("speed", is_known, speed(pair, &settings)),
         ("cluster", pair.now.cluster.is_some(), Vec::new()),
         ("masters", is_sentinel, Vec::new()),
-        ("access", is_known, access(&settings, user)),
+        ("access", is_known, access(&settings, settings.default_user)),
         ("kernel", is_examined, kernel),
     ] {
         let immediate = urgent.iter_mut().find(|(own, _)| *own == subject).map(|(_, found)| std::mem::take(found));
@@ -207,7 +179,7 @@ fn disk(info: &Info, settings: &Settings) -> Vec<Verdict> {
     let (saves, appends) = (settings.has("save"), info.is("aof_enabled", "1"));
     let unsaved = info.number("rdb_changes_since_last_save").unwrap_or(0.0);
     let age = info.number("rdb_last_save_time").map(|at| wall_us() as f64 / 1e6 - at).unwrap_or(0.0);
-    if settings.0.text("save").is_some() && !saves && !appends {
+    if settings.text("save").is_some() && !saves && !appends {
         let what = "persistence is off: all keys are lost on restart";
         found.push(Verdict::new(Level::Note, what, "fine for a cache; otherwise run CONFIG SET appendonly yes"));
     } else if saves && !appends && unsaved > 0.0 && age > 86_400.0 {
@@ -294,9 +266,9 @@ fn replication(pair: &SamplePair<'_>, settings: &Settings) -> Vec<Verdict> {
 
 fn access(settings: &Settings, user: Option<DefaultUser>) -> Vec<Verdict> {
     let mut found = Vec::new();
-    let password = settings.0.text("requirepass").unwrap_or("");
+    let password = settings.text("requirepass").unwrap_or("");
     let loopback = |address: &str| matches!(address.trim_start_matches('-'), "127.0.0.1" | "::1" | "localhost");
-    let bind = settings.0.text("bind").unwrap_or("");
+    let bind = settings.text("bind").unwrap_or("");
     let is_open = bind.is_empty() || !bind.split(' ').all(loopback);
     let is_unprotected = is_open && !settings.is("protected-mode", "yes");
     if let Some(what) = user.and_then(DefaultUser::ignored_password) {
@@ -326,9 +298,7 @@ fn speed(pair: &SamplePair<'_>, settings: &Settings) -> Vec<Verdict> {
     let info = &pair.now.info;
     if let Some(us) = info.number("latest_fork_usec").filter(|us| *us > 100_000.0) {
         let what = format!("the last fork blocked the server for {}", format_short(Unit::Seconds, us / 1e6));
-        let remedy =
-            "take snapshots on a replica, disable transparent huge pages, or split the data over smaller servers";
-        found.push(Verdict::new(Level::Warning, what, remedy));
+        found.push(Verdict::new(Level::Warning, what, slow_fork_remedy(info, settings)));
     }
     if let Some((name, us)) =
         pair.now.durations.as_ref().ok().and_then(|all| all.slowest()).filter(|(_, us)| *us > 100_000)
@@ -349,6 +319,18 @@ fn speed(pair: &SamplePair<'_>, settings: &Settings) -> Vec<Verdict> {
     found
 }
 
+/// Huge pages shorten a fork, because the kernel has fewer page table entries to copy.
+fn slow_fork_remedy(info: &Info, settings: &Settings) -> &'static str {
+    if settings.is("huge-pages", "no") {
+        "run CONFIG SET huge-pages yes, or take snapshots on a replica"
+    } else if info.is("mem_huge_pages", "0") {
+        "take snapshots on a replica, or let the server use huge pages, which needs Linux 6.1 and transparent huge \
+         pages set to madvise"
+    } else {
+        "take snapshots on a replica, or split the data over smaller servers"
+    }
+}
+
 fn kernel_settings(checks: &KernelChecks, settings: &Settings) -> Vec<Verdict> {
     let mut found = Vec::new();
     if checks.overcommit_memory.is_some_and(|value| value != 1) {
@@ -360,7 +342,7 @@ fn kernel_settings(checks: &KernelChecks, settings: &Settings) -> Vec<Verdict> {
         let what = "transparent huge pages slow down snapshots and increase their memory use";
         found.push(Verdict::new(Level::Warning, what, "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled"));
     }
-    let backlog = settings.0.number("tcp-backlog").unwrap_or(0.0);
+    let backlog = settings.values.number("tcp-backlog").unwrap_or(0.0);
     if let Some(somaxconn) = checks.somaxconn.filter(|somaxconn| f64::from(*somaxconn) < backlog) {
         let what = format!("the kernel limits the listen backlog to {somaxconn}, below tcp-backlog {backlog}");
         found.push(Verdict::new(Level::Note, what, format!("sysctl net.core.somaxconn={backlog}")));
@@ -427,7 +409,7 @@ fn two_machines(cluster: &Cluster) -> Option<Verdict> {
         _ => None,
     });
     let what = "the nodes run on two machines, and the crash of the one with more voters stops the cluster";
-    let advice = "add a node on a third machine; redis-cli --cluster doctor shows how";
+    let advice = "add a replica on a third machine; redis-cli --cluster doctor shows how";
     (hosts.collect::<BTreeSet<_>>().len() == 2).then(|| Verdict::new(Level::Note, what, advice))
 }
 
@@ -437,7 +419,7 @@ mod tests {
     use crate::tools::stat::sample::Node;
 
     fn settings(text: &str) -> Settings {
-        Settings(Info::parse(text.replace(' ', "\n").replace('_', " ").as_bytes()))
+        Settings { values: Info::parse(text.replace(' ', "\n").replace('_', " ").as_bytes()), default_user: None }
     }
 
     fn info(text: &str) -> Info {
@@ -476,6 +458,14 @@ mod tests {
         ] {
             assert_eq!(levels(&access(&settings(text), Some(user))), expected, "{text} {user:?}");
         }
+    }
+
+    #[test]
+    fn slow_fork_remedy_recommends_huge_pages_where_they_are_unused() {
+        let unused = info("mem_huge_pages:0");
+        assert!(slow_fork_remedy(&unused, &settings("huge-pages:no")).contains("huge-pages yes"));
+        assert!(slow_fork_remedy(&unused, &settings("huge-pages:yes")).contains("madvise"));
+        assert!(!slow_fork_remedy(&info("mem_huge_pages:2097152"), &settings("huge-pages:yes")).contains("huge"));
     }
 
     #[test]

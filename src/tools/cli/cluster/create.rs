@@ -124,7 +124,7 @@ impl Cluster<'_> {
                  replaces a failed master.",
             );
             if self.nodes.iter().map(|node| host(&node.addr)).collect::<BTreeSet<_>>().len() == 2 {
-                output::warn("[WARNING] To survive the crash of either machine, add a witness on a third machine.");
+                output::warn("[WARNING] To survive the crash of either machine, add a replica on a third machine.");
             }
         } else {
             output::warn(format!(

@@ -3,7 +3,7 @@
 //! Prints a verdict for each node and one for the whole cluster. Notes give advice on a working cluster, and do not
 //! affect the exit code. Nothing is changed.
 //!
-//! Invariants: an unresponsive node delays the report by a few seconds but does not prevent it.
+//! Invariants: unresponsive nodes delay the report by a few seconds in all, but do not prevent it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,6 +15,7 @@ use crate::repl::group::{Outage, Report, Voter, outage_without};
 use crate::tools::cli::CliError;
 use crate::tools::cli::keys::field;
 use crate::tools::cli::options::Options;
+use crate::tools::collector::{self, Settings};
 use crate::tools::default_user::{self, DefaultUser};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,27 +25,29 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 struct Facts {
     info: String,
     state: String,
-    /// The `requirepass` value. It is `None` if CONFIG GET is denied, as are `master_password` and `master_user`.
-    password: Option<String>,
-    master_password: Option<String>,
-    master_user: Option<String>,
-    /// The `cluster-databases` value, which is 1 for a server without that directive. `None` if CONFIG GET is denied.
-    databases: Option<u64>,
+    settings: Settings,
 }
 
 impl Facts {
     fn query(node: &mut Node) -> Result<Facts, String> {
-        let mut setting = |name: &str| {
-            let reply = node.call(&["CONFIG", "GET", name]).ok()?;
-            Some(String::from_utf8_lossy(reply.elements().get(1)?.text()?).into_owned())
-        };
-        let [password, master_password, master_user] = ["requirepass", "masterauth", "masteruser"].map(&mut setting);
-        let databases = setting("cluster-databases").and_then(|text| text.parse().ok());
-        let databases = databases.or(password.is_some().then_some(1));
         let info = ["server", "replication", "cluster"].map(|section| node.call_for_string(&["INFO", section]));
         let info = info.into_iter().collect::<Result<String, String>>()?;
         let state = node.call_for_string(&["CLUSTER", "INFO"])?;
-        Ok(Facts { info, state, password, master_password, master_user, databases })
+        let settings = match Settings::query(|words| node.call(&words)) {
+            Ok(settings) => settings,
+            // The node denies CONFIG GET.
+            Err(_) if node.client.is_open() => Settings::default(),
+            Err(text) => return Err(text),
+        };
+        Ok(Facts { info, state, settings })
+    }
+
+    /// Returns `cluster-databases`, which is 1 for a server without that directive, or `None` if it is unknown.
+    fn databases(&self) -> Option<u64> {
+        match self.settings.text("cluster-databases") {
+            Some(count) => count.parse().ok(),
+            None => self.settings.text("databases").map(|_| 1),
+        }
     }
 
     fn info_field(&self, name: &str) -> Option<&str> {
@@ -66,21 +69,33 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     // A node learns its own address only from its peers, so use the address from the command line.
     first.myself.addr.clone_from(&first.addr);
     let known = [vec![first.myself.clone()], first.others.clone()].concat();
-    let (mut nodes, mut unreachable) = (vec![first], Vec::new());
-    for line in &known[1..] {
-        match Node::open_with_timeout(options, &line.addr, NODE_TIMEOUT) {
-            Ok(node) => nodes.push(node),
-            Err(CliError { text }) => unreachable.push((line, text)),
+    let mut facts = vec![Facts::query(&mut first).map_err(|text| first.fatal_error(&text))?];
+    let voters = query_voters(&mut first, &known);
+    let mut nodes = vec![first];
+    let mut unreachable = Vec::new();
+    let peers = &known[1..];
+    for (line, result) in peers.iter().zip(collector::query_all(peers, |line| query_peer(options, &line.addr))) {
+        match result {
+            Ok((node, node_facts)) => {
+                nodes.push(node);
+                facts.push(node_facts);
+            }
+            Err(reason) => unreachable.push((line, reason)),
         }
     }
-    let (mut facts, mut notes) = (Vec::new(), Vec::new());
-    for node in &mut nodes {
-        if let Some(what) = DefaultUser::query(|words| node.call(&words).ok()).and_then(DefaultUser::ignored_password) {
+    let mut notes = Vec::new();
+    for (node, node_facts) in nodes.iter().zip(&facts) {
+        if let Some(what) = node_facts.settings.default_user.and_then(DefaultUser::ignored_password) {
             notes.push(format!("{}: {what}. Run {}", node.addr, default_user::ADVICE));
         }
-        facts.push(Facts::query(node).map_err(|text| node.fatal_error(&text))?);
+        if node.myself.is_witness() && known.iter().any(|line| !line.slots.is_empty()) {
+            notes.push(format!(
+                "{} is a master without slots (a witness). Spring Data Redis on Jedis fails on such a node, because \
+                 CLUSTER SLOTS omits it. Give it slots, or make it a replica with CLUSTER REPLICATE",
+                node.addr
+            ));
+        }
     }
-    let voters = query_voters(&mut nodes[0], &known);
     let cluster = Cluster::new(options, nodes);
     let mut problems = 0;
     for (node, node_facts) in cluster.nodes.iter().zip(&facts) {
@@ -88,7 +103,6 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
             print_verdict(&heading(&cluster, node, node_facts), &node_problems(&cluster, node, node_facts, &facts));
     }
     for (line, reason) in unreachable {
-        let reason = if reason.is_empty() { "No valid cluster reply from this node".to_owned() } else { reason };
         let role = if line.has("slave") { "replica" } else { "master" };
         problems += print_verdict(&format!("{} {role}", line.addr), &[reason]);
     }
@@ -98,6 +112,14 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     notes.extend(uneven_slots(&cluster));
     notes.iter().for_each(|note| output::warn(format!("[NOTE] {note}")));
     Ok(i32::from(problems > 0))
+}
+
+fn query_peer(options: &Options, addr: &str) -> Result<(Node, Facts), String> {
+    let mut node = Node::connect(options, addr, NODE_TIMEOUT)?;
+    match node.refresh().and_then(|()| Facts::query(&mut node)) {
+        Ok(facts) => Ok((node, facts)),
+        Err(text) => Err(format!("No valid cluster reply from this node: {text}")),
+    }
 }
 
 /// Returns the IDs of the voters. On a server without CLUSTER VOTERS, these are the masters with slots.
@@ -213,7 +235,7 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
 
 /// Checks that the node has as many databases as any other, since it may receive the keys of any of them.
 fn databases_problem(node: &Facts, all: &[Facts]) -> Option<String> {
-    let (own, most) = (node.databases?, all.iter().filter_map(|facts| facts.databases).max()?);
+    let (own, most) = (node.databases()?, all.iter().filter_map(Facts::databases).max()?);
     (own < most).then(|| format!("cluster-databases is {own} on this node, but {most} on another: use the same value"))
 }
 
@@ -230,17 +252,18 @@ fn guarantee_problem(node: &Facts, all: &[Facts]) -> Option<String> {
 
 /// Checks the node's `masterauth` against the passwords of all nodes, since it may become the replica of any of them.
 fn masterauth_problem(node: &Facts, all: &[Facts]) -> Option<&'static str> {
-    let mut passwords = all.iter().filter_map(|facts| facts.password.as_ref()).filter(|password| !password.is_empty());
+    let mut passwords =
+        all.iter().filter_map(|facts| facts.settings.text("requirepass")).filter(|password| !password.is_empty());
     // If `masterauth` is unset, a Redstart node authenticates to its master with its own `requirepass`.
-    let fallback = node.password.as_ref().filter(|_| node.info_field("cluster_failover").is_some());
-    let given = node.master_password.as_ref()?;
+    let fallback = node.settings.text("requirepass").filter(|_| node.info_field("cluster_failover").is_some());
+    let given = node.settings.text("masterauth")?;
     if given.is_empty() {
         let is_needed = passwords.any(|password| Some(password) != fallback);
         return is_needed
             .then_some("masterauth is missing: this node cannot replicate from a master that requires a password");
     }
     // Compare `masterauth` with `requirepass` only if `masteruser` is unset. Other users have their own passwords.
-    let differs = node.master_user.as_deref() == Some("") && passwords.any(|password| password != given);
+    let differs = node.settings.is("masteruser", "") && passwords.any(|password| password != given);
     differs.then_some("masterauth does not match the requirepass of every node")
 }
 

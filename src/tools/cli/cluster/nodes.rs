@@ -83,6 +83,11 @@ impl NodeInfo {
     pub fn is_master(&self) -> bool {
         self.has("master")
     }
+
+    /// Returns true for a master without slots.
+    pub fn is_witness(&self) -> bool {
+        self.master.is_none() && self.slots.is_empty()
+    }
 }
 
 fn slot_of(text: &str) -> Option<Slot> {
@@ -107,6 +112,8 @@ pub struct Node {
     pub others: Vec<NodeInfo>,
     /// Whether `call_slow` has given up waiting for the node. It then gets no more requests.
     is_abandoned: bool,
+    /// The timeout of a request, which also limits its retries.
+    timeout: Duration,
 }
 
 impl Node {
@@ -116,15 +123,7 @@ impl Node {
 
     /// Like `open`, but the node counts as unreachable if it does not reply within `timeout`.
     pub fn open_with_timeout(options: &Options, addr: &str, timeout: Duration) -> Result<Node, CliError> {
-        let (host, port) = split_addr(addr).ok_or_else(|| CliError::new(format!("Invalid address format: {addr}")))?;
-        let mut server = options.server.clone();
-        (server.host, server.port, server.socket) = (host.to_owned(), port, None);
-        server.login.database = 0;
-        let mut client = Client::new(server, options.protocol);
-        client.timeout = Some(timeout);
-        client.open().map_err(CliError::new)?;
-        let addr = addr.split('@').next().unwrap_or(addr).to_owned();
-        let mut node = Node { client, addr, myself: NodeInfo::default(), others: Vec::new(), is_abandoned: false };
+        let mut node = Node::connect(options, addr, timeout).map_err(CliError::new)?;
         match node.refresh() {
             Ok(()) => Ok(node),
             Err(text) if text.contains("cluster support disabled") => {
@@ -132,6 +131,19 @@ impl Node {
             }
             Err(text) => Err(output::fatal(format!("[ERR] Node {} {text}", node.addr))),
         }
+    }
+
+    /// Connects without loading the node's view of the cluster.
+    pub fn connect(options: &Options, addr: &str, timeout: Duration) -> Result<Node, String> {
+        let (host, port) = split_addr(addr).ok_or_else(|| format!("Invalid address format: {addr}"))?;
+        let mut server = options.server.clone();
+        (server.host, server.port, server.socket) = (host.to_owned(), port, None);
+        server.login.database = 0;
+        let mut client = Client::new(server, options.protocol);
+        client.timeout = Some(timeout);
+        client.open()?;
+        let addr = addr.split('@').next().unwrap_or(addr).to_owned();
+        Ok(Node { client, addr, myself: NodeInfo::default(), others: Vec::new(), is_abandoned: false, timeout })
     }
 
     /// Reloads the node's view of the cluster with CLUSTER NODES.
@@ -187,15 +199,17 @@ impl Node {
             return Err(format!("{} is unresponsive", self.addr));
         }
         let begun = Instant::now();
+        // A timeout also closes the connection, but must not cause a retry.
+        let reconnect_window = RECONNECT_WINDOW.min(self.timeout / 2);
         if !self.client.is_open() {
             self.client.open()?;
         }
         loop {
             match request(self) {
-                Err(text) if !self.client.is_open() && begun.elapsed() < RECONNECT_WINDOW => {
+                Err(text) if !self.client.is_open() && begun.elapsed() < reconnect_window => {
                     self.client.open().map_err(|_| text)?;
                 }
-                Err(text) if text.as_bytes().starts_with(LOADING_PREFIX) && begun.elapsed() < REQUEST_TIMEOUT => {
+                Err(text) if text.as_bytes().starts_with(LOADING_PREFIX) && begun.elapsed() < self.timeout => {
                     thread::sleep(Duration::from_millis(100));
                 }
                 done => return done,

@@ -21,15 +21,14 @@ pub fn critical_machines(nodes: &[NodeInfo], voters: &[String]) -> Vec<String> {
     }
     let masters: Vec<&NodeInfo> = nodes.iter().filter(|node| !node.slots.is_empty()).collect();
     let mut notes = Vec::new();
-    for machine in hosts {
+    for &machine in &hosts {
         let is_here = |node: &NodeInfo| host(&node.addr) == machine;
         let voters_here = nodes.iter().filter(|node| is_here(node) && voters.contains(&node.id)).count();
         let masters_here: Vec<&NodeInfo> = masters.iter().copied().filter(|master| is_here(master)).collect();
         let quorum = voters.len() / 2 + 1;
         if voters_here > 0 && voters.len() - voters_here < quorum {
-            let is_witness = |node: &&NodeInfo| node.master.is_none() && node.slots.is_empty();
-            let has_witness_elsewhere = nodes.iter().filter(is_witness).any(|node| !is_here(node));
-            let remedy = voter_remedy(masters.len(), &masters_here, has_witness_elsewhere);
+            let has_witness = nodes.iter().any(|node| is_here(node) && node.is_witness() && voters.contains(&node.id));
+            let remedy = voter_remedy(masters.len(), masters_here.len(), has_witness, hosts.len());
             let all = voters.len();
             notes.push(format!(
                 "Machine {machine} has {voters_here} of {all} voters: its crash stops the cluster. {remedy}"
@@ -47,19 +46,26 @@ pub fn critical_machines(nodes: &[NodeInfo], voters: &[String]) -> Vec<String> {
     notes
 }
 
-/// Says how to take the majority of the voters away from the machine that runs `masters_here`.
-fn voter_remedy(master_count: usize, masters_here: &[&NodeInfo], has_witness_elsewhere: bool) -> String {
-    if master_count >= 3 {
+/// Says how to take the majority of the voters away from a machine that runs `masters_here` of the masters.
+fn voter_remedy(masters: usize, masters_here: usize, has_witness: bool, machines: usize) -> String {
+    if masters >= 3 {
         return "Spread the masters over at least three machines".to_owned();
     }
-    let witness = "a witness on a third machine: redis-cli --cluster add-node WITNESS NODE";
-    if masters_here.len() == 2 && has_witness_elsewhere {
-        "Move one master away with CLUSTER FAILOVER".to_owned()
-    } else if masters_here.len() == 2 {
-        format!("Move one master away with CLUSTER FAILOVER, and run {witness}")
-    } else {
-        format!("Start {witness}")
+    let mut steps = Vec::new();
+    if masters_here == 2 {
+        steps.push("Move one master away with CLUSTER FAILOVER");
     }
+    // The cluster prefers a witness as a voter to any replica, wherever it runs.
+    if has_witness {
+        steps.push("Make its witness a replica with CLUSTER REPLICATE");
+    }
+    if machines < 3 {
+        steps.push("Add a replica on a third machine: redis-cli --cluster add-node NEW NODE --cluster-slave");
+    }
+    if steps.is_empty() {
+        steps.push("Check that the nodes on the other machines are up, and that cluster-voters is auto");
+    }
+    steps.join(". ")
 }
 
 #[cfg(test)]
@@ -77,12 +83,15 @@ mod tests {
     }
 
     #[test]
-    fn two_machines_need_a_witness() {
+    fn two_machines_need_a_replica_on_a_third() {
         let mut layout = vec![("a", "x", "-"), ("b", "y", "-"), ("c", "y", "a"), ("d", "x", "b")];
         let found = notes(&layout, "a b c");
         assert!(found.len() == 1 && found[0].starts_with("Machine y has 2 of 3 voters"), "{found:?}");
-        layout.push(("w", "z", "-"));
-        assert!(notes(&layout, "a b w").is_empty());
+        assert!(found[0].ends_with("--cluster-slave"), "{found:?}");
+        layout.push(("e", "z", "a"));
+        assert!(notes(&layout, "a b e").is_empty());
+        layout.push(("w", "x", "-"));
+        assert!(notes(&layout, "a b w")[0].ends_with("CLUSTER REPLICATE"));
     }
 
     #[test]
