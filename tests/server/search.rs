@@ -94,6 +94,16 @@ fn search_follows_every_way_in_which_a_key_comes_and_goes() {
 }
 
 #[test]
+fn ft_info_counts_open_cursors() {
+    let (_server, client) = &mut start("");
+    call(client, &format!("{CREATE}; FT.CREATE other SCHEMA n NUMERIC; HSET d:1 n 1; HSET d:2 n 2"));
+    call(client, "FT.AGGREGATE i * LOAD 1 n WITHCURSOR COUNT 1; FT.AGGREGATE other * LOAD 1 n WITHCURSOR COUNT 1");
+    let expected = [("global_idle", 2), ("global_total", 2), ("index_capacity", 128), ("index_total", 1)];
+    let expected = expected.map(|(name, count)| [status(name), Reply::Int(count)]).concat();
+    assert_eq!(index_info(client, "cursor_stats").list(), expected);
+}
+
+#[test]
 fn search_hides_expired_keys_and_fields_on_a_master_and_its_replica() {
     let (server, master) = &mut start("");
     let (_replica, replica) = &mut start(&format!("replicaof 127.0.0.1 {}\n", server.port));

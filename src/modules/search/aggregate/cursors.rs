@@ -51,7 +51,7 @@ impl<T> Cursors<T> {
     }
 
     /// Returns the number of cursors of an index.
-    fn count(&self, index: &[u8]) -> usize {
+    pub(crate) fn count(&self, index: &[u8]) -> usize {
         self.open.values().filter(|cursor| *cursor.index == *index).count()
     }
 

@@ -8,8 +8,8 @@ use super::SPEC;
 use super::stats::{FailureStats, IndexStats};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
+use crate::modules;
 use crate::modules::context::{Context, ContextCommand};
-use crate::modules::search::INDEXED_DB;
 use crate::modules::search::args::shown;
 use crate::modules::search::cluster::Portion;
 use crate::modules::search::deadline::Deadline;
@@ -17,6 +17,7 @@ use crate::modules::search::document::format_number;
 use crate::modules::search::index::FieldContents;
 use crate::modules::search::schema::{Definition, Field, FieldKind};
 use crate::modules::search::text::Language;
+use crate::modules::search::{INDEXED_DB, settings};
 use crate::resp::{Proto, ReplyBuf};
 
 const READ: Spec = Spec { arity: 2, flags: READONLY, syntax: "index:string", ..SPEC };
@@ -195,6 +196,7 @@ fn info(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
         ("attributes", Item::List(definition.fields.iter().map(describe_field).collect())),
     ];
     pairs.extend(statistics(&stats));
+    pairs.push(("cursor_stats", describe_cursors(context, &name)));
     if let Some(words) = &definition.stop_words {
         pairs.push(("stopwords_list", Item::List(words.iter().map(|word| Item::Bulk(word)).collect())));
     }
@@ -207,6 +209,17 @@ fn info(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     pairs.extend([("Index Errors", Item::Map(errors)), ("field statistics", Item::List(fields.collect()))]);
     Item::Map(pairs).write(call.reply);
     Ok(())
+}
+
+/// Describes the cursors that this server holds. All are idle, because no other command is running.
+fn describe_cursors(context: &Context<'_>, index: &[u8]) -> Item<'static> {
+    let cursors = &context.search.cursors;
+    Item::Map(vec![
+        ("global_idle", Item::Count(cursors.count_all() as u64)),
+        ("global_total", Item::Count(cursors.count_all() as u64)),
+        ("index_capacity", Item::Count(modules::integer(context.ks, &settings::INDEX_CURSOR_LIMIT).into())),
+        ("index_total", Item::Count(cursors.count(index) as u64)),
+    ])
 }
 
 fn describe_keys(definition: &Definition) -> Item<'_> {
