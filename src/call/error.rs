@@ -30,8 +30,8 @@ pub enum CmdError {
     ExecAbort,
     NestedMulti,
     WrongPass,
-    /// The user lacks an ACL permission.
-    NoPermission(MissingPermission),
+    /// The user lacks an ACL permission. Holds the message without the error code.
+    NoPermission(Vec<u8>),
     Busy,
     /// "wrong number of arguments for 'name' command", with the name as COMMAND reports it.
     Arity(Cow<'static, str>),
@@ -43,16 +43,6 @@ pub enum CmdError {
     Text(Vec<u8>),
     /// An error passed on by a script. It was already counted in the error stats.
     Counted(Vec<u8>),
-}
-
-/// The permission that a user lacks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MissingPermission {
-    /// Permission to run the command with this full name.
-    Command(&'static str),
-    Key,
-    Channel,
-    Database,
 }
 
 impl CmdError {
@@ -89,18 +79,8 @@ impl CmdError {
             CmdError::NestedMulti => "ERR MULTI calls can not be nested",
             CmdError::WrongPass => "WRONGPASS invalid username-password pair or user is disabled.",
             CmdError::Busy => "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
-            CmdError::NoPermission(MissingPermission::Key) => {
-                "NOPERM this user has no permissions to access one of the keys used as arguments"
-            }
-            CmdError::NoPermission(MissingPermission::Channel) => {
-                "NOPERM this user has no permissions to access one of the channels used as arguments"
-            }
-            CmdError::NoPermission(MissingPermission::Database) => "NOPERM No permissions to access database",
             CmdError::Fixed(text) => text,
-            CmdError::NoPermission(MissingPermission::Command(name)) => {
-                let text = format!("NOPERM this user has no permissions to run the '{name}' command");
-                return Cow::Owned(text.into_bytes());
-            }
+            CmdError::NoPermission(reason) => return Cow::Owned([b"NOPERM ", &reason[..]].concat()),
             CmdError::Arity(name) => {
                 return Cow::Owned(format!("ERR wrong number of arguments for '{name}' command").into_bytes());
             }

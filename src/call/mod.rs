@@ -15,4 +15,4 @@ pub(crate) mod options;
 pub use args::Args;
 pub use call::{Call, Caller, ClientId, ClientIndex, ClientRef, CmdResult, DbId, Origin};
 pub use effects::{BlockOn, Class, EffectMask, Effects, Event, Garbage, KeyspaceEvent, Touched, WaitFor};
-pub use error::{CmdError, MissingPermission};
+pub use error::CmdError;

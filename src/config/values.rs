@@ -264,6 +264,10 @@ pub enum CompatVersion {
 choice!(CompatVersion: "3.0" => Redis3, "7.0" => Redis70, "8.0" => Redis80, "8.8" => Redis88);
 
 impl CompatVersion {
+    pub(crate) fn is_redis_8(self) -> bool {
+        matches!(self, CompatVersion::Redis80 | CompatVersion::Redis88)
+    }
+
     /// Returns the Redis version that is reported to clients.
     pub const fn reported(self) -> &'static str {
         match self {

@@ -1,6 +1,6 @@
-//! `compat-version`: the reported version and the format of doubles.
+//! `compat-version`: the reported version, the format of doubles and the wording of ACL errors.
 
-use crate::harness::{Client, Reply, Server, bulk, status, wait_until};
+use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
 const LONG: &str = "0.10000000000000001";
 
@@ -89,4 +89,24 @@ fn compat_version_is_rewritten_only_if_it_is_not_the_default() {
         let text = std::fs::read_to_string(&file).unwrap();
         assert_eq!(text.lines().find(|line| line.starts_with("compat-version")), line);
     }
+}
+
+#[test]
+fn compat_version_8_words_acl_errors_as_redis_8() {
+    let server = Server::with_config("compat-version 8.8\nuser u on nopass ~a &a +get +publish +eval\n");
+    let mut admin = server.client();
+    let mut client = server.client();
+    client.call(&["AUTH", "u", "any"]);
+    for (command, reason) in [
+        (&["SET", "a", "b"][..], "User u has no permissions to run the 'set' command"),
+        (&["GET", "b"], "No permissions to access a key"),
+        (&["PUBLISH", "b", "c"], "No permissions to access a channel"),
+    ] {
+        assert_eq!(client.call(command), error(&format!("NOPERM {reason}")));
+        let script = [&["EVAL", "return redis.pcall(unpack(ARGV))", "0"], command].concat();
+        assert_eq!(client.call(&script), error(&format!("ERR ACL failure in script: {reason}")));
+    }
+    assert_eq!(admin.call(&["ACL", "LOG"]).list().len(), 6);
+    let dry_run = admin.call(&["ACL", "DRYRUN", "u", "GET", "b"]);
+    assert_eq!(dry_run, bulk("User u has no permissions to access the 'b' key"));
 }

@@ -17,7 +17,7 @@ use crate::acl::{
     AccessLog, ChannelArg, CmdId, Commands, Databases, DbContext, Denied, KeyArg, Request, RuleContext, User, UserId,
     Users,
 };
-use crate::call::{Args, ClientIndex, CmdError, DbId, MissingPermission};
+use crate::call::{Args, ClientIndex, CmdError, DbId};
 use crate::command::spec::{Spec, extract_keys};
 use crate::config::{AclPubsubDefault, Config};
 use crate::keyspace::Keyspace;
@@ -56,6 +56,33 @@ impl AclState {
         Some(&self.users.get(user?)?.name)
     }
 
+    /// Returns the NOPERM error for a denied request. `command` is the command's full name.
+    #[cold]
+    pub fn no_permission(&self, config: &Config, user: Option<UserId>, denied: Denied, command: &str) -> CmdError {
+        if config.compat_version.is_redis_8() {
+            return CmdError::NoPermission(self.redis_8_reason(user, denied, command));
+        }
+        CmdError::NoPermission(match denied {
+            Denied::Database(_) => "No permissions to access database".into(),
+            Denied::Command => format!("this user has no permissions to run the '{command}' command").into(),
+            Denied::Key(_) => "this user has no permissions to access one of the keys used as arguments".into(),
+            Denied::Channel(_) => "this user has no permissions to access one of the channels used as arguments".into(),
+        })
+    }
+
+    /// Returns the reason for a denial in the words of Redis 8.
+    pub fn redis_8_reason(&self, user: Option<UserId>, denied: Denied, command: &str) -> Vec<u8> {
+        match denied {
+            Denied::Database(_) => "No permissions to access database".into(),
+            Denied::Command => {
+                let name = self.name_of(user).unwrap_or_default();
+                [b"User ", name, b" has no permissions to run the '", command.as_bytes(), b"' command"].concat()
+            }
+            Denied::Key(_) => "No permissions to access a key".into(),
+            Denied::Channel(_) => "No permissions to access a channel".into(),
+        }
+    }
+
     /// Checks whether `user` may run the request. This is the only permission check: the pre-execution checks, EXEC,
     /// scripts, unblocked commands and ACL DRYRUN all call it.
     pub fn check(
@@ -90,16 +117,6 @@ impl Client {
 
 pub fn context_of(flags: Flags) -> Context {
     if flags.contains(Flags::MULTI) { Context::Multi } else { Context::TopLevel }
-}
-
-/// Returns the NOPERM error for a denied request. `name` is the command's full name.
-pub fn no_permission(denied: Denied, name: &'static str) -> CmdError {
-    CmdError::NoPermission(match denied {
-        Denied::Database(_) => MissingPermission::Database,
-        Denied::Command => MissingPermission::Command(name),
-        Denied::Key(_) => MissingPermission::Key,
-        Denied::Channel(_) => MissingPermission::Channel,
-    })
 }
 
 /// Returns the arguments of `command` that are channel names or patterns.

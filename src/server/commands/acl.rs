@@ -142,8 +142,9 @@ fn dryrun(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         Err(Denied::Key(at)) => ("access", args.get(at), "key"),
         Err(Denied::Channel(at)) => ("access", args.get(at), "channel"),
     };
-    let head = format!("This user has no permissions to {verb} the '");
-    call.reply.bulk(&[head.as_bytes(), what, b"' ", kind.as_bytes()].concat());
+    let subject = if srv.config.compat_version.is_redis_8() { [b"User ", name].concat() } else { "This user".into() };
+    let denial = format!(" has no permissions to {verb} the '");
+    call.reply.bulk(&[&subject[..], denial.as_bytes(), what, b"' ", kind.as_bytes()].concat());
     Ok(())
 }
 

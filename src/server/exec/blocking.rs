@@ -26,7 +26,6 @@ use crate::call::{Args, BlockOn, Caller, ClientIndex, ClientRef, CmdError, DbId,
 use crate::keyspace::Keyspace;
 use crate::resp::{Argv, ReplyBuf};
 use crate::server::Server;
-use crate::server::client::acl::no_permission;
 use crate::server::client::{Client, Flags};
 use crate::server::persistence::aof::PendingAck;
 use crate::sys::clock::Clock;
@@ -375,7 +374,12 @@ impl Server {
         else {
             return false;
         };
-        let error = no_permission(denied, self.registry.entry(blocked.command_id).spec.name);
+        let error = self.acl.no_permission(
+            &self.config,
+            client.user,
+            denied,
+            self.registry.entry(blocked.command_id).spec.name,
+        );
         let Some(blocked) = self.reject_blocked(client_ref, &error) else { return false };
         self.log_denied(client_index, blocked.db, blocked.command_id, Args::of(&blocked.argv), Context::TopLevel);
         true

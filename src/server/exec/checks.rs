@@ -18,7 +18,6 @@ use crate::resp::Proto;
 use crate::sentinel::HELLO_CHANNEL;
 use crate::server::Server;
 use crate::server::client::Flags;
-use crate::server::client::acl::no_permission;
 use crate::server::commands::{debug, module};
 use crate::server::exec::registry::{CommandId, Handler};
 use crate::server::sentinel::lease::NO_LEASE;
@@ -231,7 +230,7 @@ fn permitted(v: &CheckContext<'_>) -> Result<(), CmdError> {
     }
     let dbs = v.srv.ks.db_context(client.db_for(v.spec));
     let checked = v.srv.acl.check(&v.srv.registry, client.user, dbs, v.command_id, v.args);
-    checked.map_err(|denied| no_permission(denied, v.spec.name))
+    checked.map_err(|denied| v.srv.acl.no_permission(&v.srv.config, client.user, denied, v.spec.name))
 }
 
 /// On a replica, redirects clients with `CLIENT CAPA redirect` to the master, as Valkey does. Other clients get

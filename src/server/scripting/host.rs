@@ -377,6 +377,10 @@ impl ScriptHost<'_> {
             return self.srv.sort_acl_error(client_index, dbs.selected, command_id, args).map_or(Ok(()), Err);
         };
         self.srv.log_denied(client_index, dbs.selected, command_id, args, Context::Lua);
+        if self.srv.config.compat_version.is_redis_8() {
+            let reason = self.srv.acl.redis_8_reason(user, denied, self.srv.registry.entry(command_id).spec.name);
+            return Err(CmdError::text([b"ERR ACL failure in script: ", &reason[..]].concat()));
+        }
         Err(CmdError::Fixed(match denied {
             Denied::Database(_) => "ERR ACL failure in script: No permissions to access database",
             Denied::Command => "ERR The user executing the script can't run this command or subcommand",

@@ -30,10 +30,7 @@ pub(crate) fn rearm(period_ms: u32) {
     if ON.swap(on, SeqCst) != on && on {
         install_handler(libc::SIGALRM, on_alarm);
     }
-    let period = libc::timeval {
-        tv_sec: (period_ms / 1000).into(),
-        tv_usec: (period_ms % 1000 * 1000).into(),
-    };
+    let period = libc::timeval { tv_sec: (period_ms / 1000).into(), tv_usec: (period_ms % 1000 * 1000).into() };
     let once = libc::itimerval { it_interval: libc::timeval { tv_sec: 0, tv_usec: 0 }, it_value: period };
     // SAFETY: the timer value is valid, and the old value is not requested. The call fails only for invalid arguments.
     unsafe { libc::setitimer(libc::ITIMER_REAL, &once, std::ptr::null_mut()) };
