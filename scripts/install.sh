@@ -164,6 +164,12 @@ unit redstart "$conf" ""
 unit redstart-sentinel "$sentinel_conf --sentinel" " (sentinel)"
 # It starts the administrator's scripts.
 sed -i '/ExecPaths=/d' "$work/redstart-sentinel.service"
+# systemd before 239 (RHEL 7) does not know @system-service, and would deny nearly all system calls. It may also ignore
+# the server's requests for more time, and kill it while it loads or saves.
+systemd_version=$(systemctl --version 2>/dev/null | sed -n '1s/^systemd \([0-9]*\).*/\1/p') || true
+if [ "${systemd_version:-239}" -lt 239 ]; then
+    sed -i -e '/^SystemCall/d' -e 's/^\(Timeout[A-Za-z]*\)=.*/\1=0/' "$work"/*.service
+fi
 for name in redstart redstart-sentinel; do
     place "$work/$name.service" "$prefix/lib/systemd/system/$name.service" 644
 done

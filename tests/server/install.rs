@@ -237,3 +237,23 @@ fn rollback_guide_lists_every_directive_unknown_to_redis_7_0() {
         assert!(prefixes.iter().any(|prefix| name.starts_with(prefix)), "{name}");
     }
 }
+
+#[test]
+fn units_for_an_old_systemd_have_no_system_call_filter_and_no_timeouts() {
+    for (version, is_old) in [("219", true), ("239 (239-82.el8)", false)] {
+        let dir = TempDir::new();
+        std::os::unix::fs::symlink("/bin/sh", dir.join("redis-server")).unwrap();
+        let output = Command::new("bash")
+            .args(["-c", r#"systemctl() { echo "systemd $VERSION"; }; export -f systemctl; "$0" "$1""#])
+            .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/install.sh"))
+            .arg(dir.join("prefix"))
+            .envs([("VERSION", version), ("SERVICE_USER", "nobody")])
+            .env("BIN_DIR", dir.join(""))
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let unit = dir.read("prefix/lib/systemd/system/redstart.service");
+        assert_eq!(unit.contains("\nSystemCallFilter="), !is_old, "{unit}");
+        assert_eq!(unit.contains("\nTimeoutStartSec=0\nTimeoutStopSec=0\n"), is_old, "{unit}");
+    }
+}
