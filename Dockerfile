@@ -2,9 +2,7 @@
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-# On arm64 the kernel may use 64 KiB pages.
-RUN if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi && \
-    cargo install --locked --path . --root /built && strip --strip-debug /built/bin/*
+RUN cargo install --locked --path . --root /built && strip --strip-debug /built/bin/*
 RUN root=. && . packaging/programs.sh && \
     other_names | while read -r name program; do ln -s "$program" "/built/bin/$name"; done
 

@@ -33,3 +33,19 @@ install_toolchain() {
         {rust,rust-std-aarch64-unknown-linux-gnu}="$RUST_VERSION" gcc_impl_linux-{64,aarch64}=14 \
         sysroot_linux-{64,aarch64}="$OLDEST_GLIBC" >&2
 }
+
+# old_glibc_runner ARCHITECTURE: sets the array `runner` to a command that runs a program on the toolchain's glibc.
+old_glibc_runner() {
+    local libgcc
+    libgcc=$("$TOOL_PREFIX-gcc" -print-file-name=libgcc_s.so.1)
+    local libraries=$GLIBC_ROOT/lib64:${libgcc%/*}
+    if [ "$1" = x86_64 ]; then
+        runner=("$GLIBC_ROOT/lib64/ld-$OLDEST_GLIBC.so" --library-path "$libraries")
+    elif command -v qemu-aarch64-static >/dev/null; then
+        # QEMU's default CPU has extensions that are slow to emulate.
+        runner=(qemu-aarch64-static -cpu neoverse-n1 -L "$GLIBC_ROOT" -E "LD_LIBRARY_PATH=$libraries")
+    else
+        echo "QEMU is missing: apt-get install qemu-user-static" >&2
+        return 1
+    fi
+}
