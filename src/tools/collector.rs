@@ -37,9 +37,12 @@ impl Settings {
         if let Some(error) = reply.error() {
             return Err(String::from_utf8_lossy(error).into_owned());
         }
+        // Patterns do not match this hidden directive.
+        let hidden = call(["CONFIG", "GET", "cluster-databases"])?;
+        let pairs = reply.elements().chunks_exact(2).chain(hidden.elements().chunks_exact(2));
         // Old Redis releases reply with null for a directive that is not set.
         let text = |reply: &Reply| String::from_utf8_lossy(reply.text().unwrap_or_default()).into_owned();
-        let values = reply.elements().chunks_exact(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect();
+        let values = pairs.map(|pair| (text(&pair[0]), text(&pair[1]))).collect();
         Ok(Settings { values, default_user: DefaultUser::query(|words| call(words).ok()) })
     }
 
