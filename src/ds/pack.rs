@@ -12,8 +12,9 @@
 //! ```text
 //! header u16, little endian   element …
 //!
-//! bits 0..15   the count; 32767 means at least that many, and len() then scans
-//! bit 15       a flag for the collection that owns the listpack
+//! below 0xfeff     the count
+//! 0xfeff           at least that many elements; len() then scans
+//! 0xff00 + count   a short listpack that its collection has flagged
 //! ```
 
 mod index;
@@ -24,8 +25,9 @@ use super::buffer;
 use super::element::{self, Elem, Head, Pos, make_room};
 use crate::base::copy;
 
-const COUNT_UNKNOWN: usize = 0x7fff;
-const FLAG: u16 = 0x8000;
+const COUNT_UNKNOWN: usize = 0xfeff;
+/// The flag takes a range of header values, because a whole bit would halve the counts that `len` knows without a scan.
+const FLAG: u16 = 0xff00;
 pub(super) const HEADER: usize = 2;
 const EMPTY: [u8; HEADER] = [0; HEADER];
 
@@ -88,10 +90,10 @@ impl ForwardListpack {
         buffer::shrink(&mut self.bytes)
     }
 
-    /// Sets the flag in the header. Only `clear` resets it.
+    /// Sets the flag in the header. Only `clear` resets it. A flagged listpack must have at most 255 elements.
     #[inline]
     pub(crate) fn set_flag(&mut self) {
-        self.set_header(self.as_ref().header() | FLAG);
+        self.set_flagged_count(self.as_ref().header_count());
     }
 
     pub fn into_bytes(self) -> Vec<u8> {
@@ -204,7 +206,17 @@ impl ForwardListpack {
 
     #[inline]
     fn set_count(&mut self, count: usize) {
-        self.set_header(self.as_ref().header() & FLAG | count.min(COUNT_UNKNOWN) as u16);
+        if self.as_ref().has_flag() {
+            self.set_flagged_count(count);
+        } else {
+            self.set_header(count.min(COUNT_UNKNOWN) as u16);
+        }
+    }
+
+    #[inline]
+    fn set_flagged_count(&mut self, count: usize) {
+        let count = u8::try_from(count).expect("a flagged listpack has at most 255 elements");
+        self.set_header(FLAG | u16::from(count));
     }
 
     #[inline]
@@ -224,7 +236,7 @@ impl ForwardListpack {
             rest = &rest[len..];
             count += 1;
         }
-        let stated = usize::from(u16::from_le_bytes(*header) & !FLAG);
+        let stated = ForwardListpackRef::new(header).header_count();
         stated == count || stated == COUNT_UNKNOWN && count > COUNT_UNKNOWN
     }
 }
@@ -293,7 +305,7 @@ impl<'a> ForwardListpackRef<'a> {
     /// Returns true if `ForwardListpack::set_flag` has been called.
     #[inline]
     pub(crate) fn has_flag(self) -> bool {
-        self.header() & FLAG != 0
+        self.header() >= FLAG
     }
 
     #[inline]
@@ -303,7 +315,7 @@ impl<'a> ForwardListpackRef<'a> {
 
     #[inline]
     fn header_count(self) -> usize {
-        usize::from(self.header() & !FLAG)
+        usize::from(if self.has_flag() { self.header() - FLAG } else { self.header() })
     }
 
     #[cold]
@@ -538,6 +550,22 @@ mod tests {
         assert_eq!(find("07", 1), None);
         assert_eq!(find("9223372036854775806", 1), None);
         assert_eq!(find("", 1), None);
+    }
+
+    #[test]
+    fn header_holds_a_large_count_or_a_flagged_small_count() {
+        for (has_flag, len) in [(false, 65_000), (true, 255)] {
+            let mut pack = ForwardListpack::new();
+            pack.push(b"first");
+            if has_flag {
+                pack.set_flag();
+            }
+            (1..len).for_each(|_| pack.push(b"x"));
+            pack.remove(pack.as_ref().first().unwrap(), 1);
+            assert_eq!(pack.as_ref().header_count(), len - 1);
+            assert_eq!(pack.as_ref().has_flag(), has_flag);
+            assert!(ForwardListpack::validate(pack.as_ref().bytes()));
+        }
     }
 
     #[test]
