@@ -381,6 +381,9 @@ fn sweep(wheel: &mut Wheel, budget: usize, is_live: impl FnMut(u64, SlotId) -> b
     is_due(wheel)
 }
 
+/// A collection that shrinks to this size moves back into its entry. The size is one size class below the limit for
+/// inline values, so that a capped collection does not move out and back for each element.
+const REINLINED_BYTES: usize = 448;
 const PREFETCH: usize = 16;
 /// Active expiry leaves a hidden key to the node that serves its slot, and examines the key again after this time.
 const HIDDEN_RETRY_MS: i64 = 1000;
@@ -479,7 +482,7 @@ impl KeyEntry<'_> {
         if let Value::Hash(fields) = value {
             self.hashes.schedule(fields, self.hash, self.now);
         }
-        if value.shrink() && value.as_inline().is_some_and(|(_, bytes)| NewValue::fits(bytes)) {
+        if value.shrink() && value.as_inline().is_some_and(|(_, bytes)| bytes.len() <= REINLINED_BYTES) {
             // Storing the value again moves it into the entry.
             let value = NewValue::Object(Box::new(value.clone()));
             entry.replace(entry.entry().expire_meta(), entry.entry().access(), value);

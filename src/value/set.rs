@@ -24,6 +24,7 @@ use crate::ds::dict::{self, Dict};
 use crate::ds::element::{Elem, encoded_len};
 use crate::ds::intset::{Intset, IntsetRef};
 use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef};
+use crate::ds::table::TableStats;
 
 /// The minimum number of members left to insert for `insert_all` to deduplicate them as a batch. For fewer, a linear
 /// search per member is faster.
@@ -459,6 +460,22 @@ impl<'a> SetRef<'a> {
 
     pub fn encoding(self) -> &'static str {
         if matches!(self, SetRef::Ints(_)) { "intset" } else { "hashtable" }
+    }
+
+    /// Returns the statistics for DEBUG HTSTATS-KEY if OBJECT ENCODING reports `hashtable`. For a packed set, they
+    /// describe a table with the same members.
+    pub(crate) fn table_stats(self, seed: HashSeed) -> Option<TableStats> {
+        match self {
+            SetRef::Ints(_) => None,
+            SetRef::Packed(_) => {
+                let mut dict = Dict::keys_only(seed);
+                for member in self.iter() {
+                    dict.insert(member.to_bytes(&mut Default::default()), b"");
+                }
+                Some(dict.stats())
+            }
+            SetRef::Table(dict) => Some(dict.stats()),
+        }
     }
 
     /// Returns the heap usage in bytes.

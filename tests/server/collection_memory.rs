@@ -114,3 +114,26 @@ fn hash_that_shrinks_into_its_entry_keeps_its_ttls() {
     assert_eq!(client.call(&["HKEYS", "h"]).list(), [bulk(&fields[1])]);
     assert_eq!(client.call(&["EXPIRETIME", "h"]), Reply::Int(9_000_000_000));
 }
+
+#[test]
+fn capped_list_at_the_inline_limit_stays_outside_its_entry() {
+    let server = Server::start();
+    let client = &mut server.client();
+    let element = "x".repeat(31);
+    // Sixteen elements take 514 bytes. A copy is inline whenever it fits.
+    (0..16).for_each(|_| _ = client.call(&["RPUSH", "list", &element]));
+    for (last, is_inline) in [("14", false), ("12", true)] {
+        client.call(&["LTRIM", "list", "0", last]);
+        client.call(&["COPY", "list", "copy", "REPLACE"]);
+        let usage = client.call(&["MEMORY", "USAGE", "list"]);
+        assert_eq!(usage == client.call(&["MEMORY", "USAGE", "copy"]), is_inline, "{last}: {usage:?}");
+    }
+}
+
+#[test]
+fn packed_set_has_table_statistics() {
+    let server = Server::with_config("enable-debug-command yes\n");
+    let client = &mut server.client();
+    client.call(&["SADD", "s", "1", &"x".repeat(100)]);
+    assert!(client.call(&["DEBUG", "HTSTATS-KEY", "s"]).text().contains("number of elements: 2"));
+}

@@ -19,7 +19,7 @@ use crate::rdb::dump_payload;
 use crate::server::Server;
 use crate::server::keys::memory::entry_bytes;
 use crate::value::zset::write_listpack;
-use crate::value::{HashRef, Limits, ListRef, SetRef, ValueRef, ZsetRef};
+use crate::value::{HashRef, Limits, ListRef, ValueRef, ZsetRef};
 
 pub(super) fn find<'s>(srv: &'s Server, call: &Call<'_>, key: &[u8]) -> Option<EntryRef<'s>> {
     let entries = &srv.ks.db(call.db()).entries;
@@ -175,7 +175,7 @@ pub(super) fn htstats_key(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let entry = find(srv, call, call.arg(2)).ok_or(CmdError::NoSuchKey)?;
     let stats = match entry.view(&mut ValueBuf::new()) {
         View::Object(ValueRef::Hash(hash)) => hash.table_stats(srv.ks.settings.limits.seed),
-        View::Object(ValueRef::Set(SetRef::Table(dict))) => Some(dict.stats()),
+        View::Object(ValueRef::Set(set)) => set.table_stats(srv.ks.settings.limits.seed),
         View::Object(ValueRef::Zset(ZsetRef::Tree(ranked))) => Some(ranked.table().stats()),
         _ => None,
     };
