@@ -36,9 +36,8 @@ impl Keyspace {
         if !self.dbs[db.0 as usize].entries.record_partial_read(key) {
             return;
         }
-        // Reads must not take the last memory that writes could use.
-        let limit = self.settings.memory_limit;
-        if self.room_after_evicting(limit.evictable) <= limit.bytes / 10 {
+        // Reads must neither evict keys nor take the last memory that writes could use. A replica would not even evict.
+        if self.room_after_evicting(None) <= self.settings.memory_limit.bytes / 10 {
             return;
         }
         let entries = &mut self.dbs[db.0 as usize].entries;
@@ -48,6 +47,15 @@ impl Keyspace {
     /// Compresses some of the collections that were left uncompressed because they were written often.
     pub fn compress_deferred(&mut self) {
         self.dbs.iter_mut().for_each(|db| db.entries.compress_deferred());
+    }
+
+    /// Frees the dictionaries that no value uses, if they take over a twentieth of `maxmemory`. Otherwise only writes
+    /// to their database free them, so they could leave no room for any key.
+    pub(crate) fn limit_unused_dictionaries(&mut self) {
+        let limit = self.settings.memory_limit.bytes;
+        if limit > 0 && self.compression_stats().unused_memory > limit / 20 {
+            self.dbs.iter_mut().for_each(|db| db.entries.free_unused_dictionaries());
+        }
     }
 
     /// Starts a conversion pass in each database whose dictionaries have changed.

@@ -129,6 +129,8 @@ pub struct CompressionStats {
     pub dictionaries: u64,
     /// The bytes taken by dictionaries, samples and encoders.
     pub memory: u64,
+    /// The part of `memory` in dictionaries that no value uses.
+    pub unused_memory: u64,
 }
 
 pub(crate) struct Compressor {
@@ -199,6 +201,11 @@ impl Compressor {
     pub(crate) fn set_mode(&mut self, mode: CompressionMode) {
         self.mode = mode;
         self.failures = 0;
+        self.to_skip = 0;
+    }
+
+    /// Makes [`Compressor::compress`] try the next value, even if many values before it did not shrink.
+    pub(crate) fn stop_skipping(&mut self) {
         self.to_skip = 0;
     }
 
@@ -394,6 +401,14 @@ impl Compressor {
         }
     }
 
+    pub(crate) fn free_unused_dictionaries(&mut self) {
+        for slot in &mut self.dictionaries {
+            if slot.as_ref().is_some_and(|dictionary| dictionary.users.values == 0) {
+                *slot = None;
+            }
+        }
+    }
+
     fn is_within_budget(&self) -> bool {
         self.stats().memory < BASE_BUDGET + self.compressed.saved_bytes() / 4
     }
@@ -412,6 +427,9 @@ impl Compressor {
         for dictionary in self.dictionaries.iter().flatten() {
             stats.dictionaries += 1;
             stats.memory += dictionary.memory();
+            if dictionary.users.values == 0 {
+                stats.unused_memory += dictionary.memory();
+            }
         }
         stats.memory += (self.candidates.memory() + self.encoder.memory()) as u64;
     }

@@ -192,6 +192,43 @@ fn repeated_partial_reads_undo_compression_if_memory_allows() {
 }
 
 #[test]
+fn repeated_partial_reads_evict_no_keys() {
+    let server = Server::with_config(&format!("{PLAIN}value-compression yes\nmaxmemory-policy allkeys-lru\n"));
+    let (mut client, text) = (server.client(), "x".repeat(30_000));
+    run(&mut client, &(0..300).map(|n| request(&format!("SET {n} {text}"))).collect::<Vec<_>>());
+    let limit = (number(&mut client, "used_memory") + 3_000_000).to_string();
+    assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", &limit]), status("OK"));
+    run(&mut client, &(0..600).map(|n| request(&format!("GETRANGE {} 0 9", n / 2))).collect::<Vec<_>>());
+    assert_eq!(number(&mut client, "evicted_keys"), 0);
+}
+
+#[test]
+fn dictionaries_of_evicted_values_are_freed() {
+    let server = Server::with_config(&format!("{PLAIN}value-compression yes\nmaxmemory-policy allkeys-lru\n"));
+    let mut client = server.client();
+    fill(&mut client, 1);
+    assert!(number(&mut client, "compression_dictionaries") > 0);
+    assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", "1"]), status("OK"));
+    wait_for_number(&mut client, "compression_dictionaries", 0);
+}
+
+#[test]
+fn modified_hashes_stay_compressed_among_incompressible_values() {
+    let server = Server::with_config(&format!("{PLAIN}value-compression yes\n"));
+    let (mut client, mut rng) = (server.client(), Rng::new(0));
+    client.call(&["HSET", "hash", "text", &"x".repeat(400)]);
+    // After this many failures the compressor skips two of three values.
+    for count in 1_000..1_003 {
+        client.call(&["MULTI"]);
+        run(&mut client, &["HINCRBY hash n 1"; 2].map(request));
+        let set = |_| request(&format!("SET random {}", letters(100, &mut rng)));
+        run(&mut client, &(0..count).map(set).collect::<Vec<_>>());
+        client.call(&["EXEC"]);
+        wait_until("the idle hash to be compressed", || memory_usage(&mut client, "hash") < 200);
+    }
+}
+
+#[test]
 fn hashes_and_json_are_compressed_unless_they_are_written_often() {
     let forms = [
         ("HSET KEY text VALUE n 0", "HINCRBY 7 n 1"),

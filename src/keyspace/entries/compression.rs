@@ -103,10 +103,11 @@ impl Compression {
             if mode == CompressionMode::On && self.hot_keys.defer_if_hot(hash) {
                 return None;
             }
-            if let Some(previous) = entry.compressed()
-                && self.compressor.compress_like(previous, &value.bytes, &mut self.buffer)
-            {
-                return Some(self.take_output(value.encoding));
+            if let Some(previous) = entry.compressed() {
+                if self.compressor.compress_like(previous, &value.bytes, &mut self.buffer) {
+                    return Some(self.take_output(value.encoding));
+                }
+                self.compressor.stop_skipping();
             }
         }
         self.compress(hash, value)
@@ -152,6 +153,12 @@ impl Entries {
         self.compression = Compression::new(self.compression_mode());
     }
 
+    pub(in crate::keyspace) fn free_unused_dictionaries(&mut self) {
+        if let Some(compression) = &mut self.compression {
+            compression.compressor.free_unused_dictionaries();
+        }
+    }
+
     pub(in crate::keyspace) fn add_compression_stats(&self, stats: &mut CompressionStats) {
         if let Some(compression) = &self.compression {
             compression.compressor.add_stats(stats);
@@ -186,7 +193,10 @@ impl Entries {
         let seed = self.seed;
         for hash in compression.hot_keys.advance() {
             if let Some(mut entry) = self.find_by_hash(hash, |entry| seed.hash(entry.key()) == hash) {
-                entry.compress_stored(|compression, _, value| compression.compress(hash, value));
+                entry.compress_stored(|compression, _, value| {
+                    compression.compressor.stop_skipping();
+                    compression.compress(hash, value)
+                });
             }
         }
     }

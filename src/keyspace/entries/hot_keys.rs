@@ -1,7 +1,7 @@
 //! [`HotKeys`]: recognises the keys that are used so often that their values should be uncompressed.
 //!
-//! Each key has one slot, chosen by its hash. A key is *hot* if it finds itself in its slot. A clock hand visits the
-//! slots in turn, and frees those that were not used since its last visit.
+//! A key's hash chooses a set of slots, and the key is *hot* if it finds itself there. A clock hand visits the slots in
+//! turn, and frees those that were not used since its last visit.
 //!
 //! Invariants: a key whose compression was deferred keeps its slot until the hand reports it. So at most `SLOTS` values
 //! wait for compression, and none is forgotten.
@@ -9,6 +9,8 @@
 //! Counterpart in C Redis: none.
 
 const SLOTS: usize = 1024;
+/// With one slot per set, two keys that are used alternately would displace each other and never become hot.
+const SLOTS_PER_SET: usize = 8;
 const SLOTS_PER_STEP: usize = SLOTS / 8;
 
 #[derive(Clone, Copy, Default)]
@@ -26,25 +28,33 @@ pub(super) struct HotKeys {
 }
 
 impl HotKeys {
-    /// Records a use of the key. Returns true if the key is hot.
-    pub(super) fn record_use(&mut self, key_hash: u64) -> bool {
+    /// Records a use of the key. Returns its slot if the key is hot.
+    fn touch(&mut self, key_hash: u64) -> Option<&mut Slot> {
         if self.slots.is_empty() {
             self.slots = vec![Slot::default(); SLOTS];
         }
-        let slot = &mut self.slots[key_hash as usize % SLOTS];
-        let is_hot = slot.key_hash == key_hash;
-        if is_hot || !slot.is_deferred {
-            slot.key_hash = key_hash;
-            slot.was_used = true;
+        let first = key_hash as usize % (SLOTS / SLOTS_PER_SET) * SLOTS_PER_SET;
+        let set = &mut self.slots[first..first + SLOTS_PER_SET];
+        if let Some(position) = set.iter().position(|slot| slot.key_hash == key_hash) {
+            set[position].was_used = true;
+            return Some(&mut set[position]);
         }
-        is_hot
+        let oldest = set.iter().rposition(|slot| !slot.is_deferred)?;
+        set.copy_within(..oldest, 1);
+        set[0] = Slot { key_hash, was_used: true, is_deferred: false };
+        None
+    }
+
+    /// Records a use of the key. Returns true if the key is hot.
+    pub(super) fn record_use(&mut self, key_hash: u64) -> bool {
+        self.touch(key_hash).is_some()
     }
 
     /// Records a write. Returns true if the key is hot, in which case [`HotKeys::advance`] returns it later.
     pub(super) fn defer_if_hot(&mut self, key_hash: u64) -> bool {
-        let is_hot = self.record_use(key_hash);
-        self.slots[key_hash as usize % SLOTS].is_deferred |= is_hot;
-        is_hot
+        let Some(slot) = self.touch(key_hash) else { return false };
+        slot.is_deferred = true;
+        true
     }
 
     /// Moves the hand by an eighth of the slots. Returns the hashes of the deferred keys that are no longer hot.
@@ -74,10 +84,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn keys_of_one_set_become_hot_when_used_in_turn() {
+        let mut keys = HotKeys::default();
+        for is_hot in [false, true] {
+            for n in 1..=SLOTS_PER_SET {
+                assert_eq!(keys.defer_if_hot((7 + n * SLOTS) as u64), is_hot);
+            }
+        }
+        for _ in 0..2 {
+            assert!(!keys.defer_if_hot(7), "the set is full");
+        }
+        assert_eq!((0..40).flat_map(|_| keys.advance()).count(), SLOTS_PER_SET);
+    }
+
+    #[test]
     fn deferred_compression_is_due_once_after_the_last_write() {
-        let (mut keys, rival) = (HotKeys::default(), 7 + SLOTS as u64);
+        let mut keys = HotKeys::default();
         assert!(!keys.defer_if_hot(7));
-        for _ in 0..40 {
+        for round in 1..=40 {
+            let rival = 7 + round * SLOTS as u64;
             assert!(keys.defer_if_hot(7) && !keys.defer_if_hot(rival));
             assert!(keys.advance().is_empty());
         }

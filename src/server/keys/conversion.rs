@@ -44,6 +44,7 @@ impl Conversion {
         if persistence.child.is_none() {
             ks.compress_deferred();
         }
+        ks.limit_unused_dictionaries();
         ks.start_conversions();
         self.has_logged_wait &= ks.conversion_pass().is_some();
         if self.due_us == u64::MAX && ks.conversion_pass().is_some() {

@@ -67,7 +67,7 @@ impl Estimate {
 
     pub fn write(mut self, out: &mut dyn Write) -> io::Result<()> {
         self.end_database();
-        let CompressionStats { compressed, dictionaries, memory } = self.stats;
+        let CompressionStats { compressed, dictionaries, memory, .. } = self.stats;
         let saved = compressed.saved_bytes().saturating_sub(memory);
         writeln!(out, "[compression] {} strings of {} bytes, not counting integers", self.strings, self.string_bytes)?;
         if self.collections > 0 {
