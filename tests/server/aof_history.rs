@@ -192,11 +192,126 @@ fn recover_refuses_bad_arguments_too_little_memory_and_damage() {
 }
 
 #[test]
+fn last_flush_does_not_hide_an_earlier_flush() {
+    let viewer = Viewer::new();
+    for flush in ["FLUSHALL", "FLUSHDB"] {
+        let server = Server::with_config(&format!("{HISTORY}appendfsync always\n"));
+        send(server.client(), &format!("SELECT 1;SET other 1;SELECT 0;SET key 1;{flush}"));
+        rewrite(server.client());
+        send(server.client(), flush);
+        viewer.assert_refuses(&aof_of(&server), "last-flush", "removed no keys");
+        assert_eq!(viewer.get(&aof_of(&server), "flush-1"), bulk("1"));
+        send(server.client(), &format!("SET key 2;{flush}"));
+        let exit = viewer.try_recover(&aof_of(&server), "last-flush");
+        assert!(exit.code == Some(0) && exit.output.contains("lacks the keys that the earlier"), "{}", exit.output);
+    }
+}
+
+/// Returns the directory of an AOF with these annotations and commands.
+fn aof_with(items: &[&str]) -> TempDir {
+    let mut log = String::new();
+    for item in items {
+        if item.starts_with('#') {
+            log += &format!("{item}\r\n");
+            continue;
+        }
+        log += &format!("*{}\r\n", item.split(',').count());
+        for argument in item.split(',') {
+            log += &format!("${}\r\n{argument}\r\n", argument.len());
+        }
+    }
+    let dir = TempDir::new();
+    dir.write("appendonly.aof.manifest", "file appendonly.aof.1.incr.aof seq 1 type i\n");
+    dir.write("appendonly.aof.1.incr.aof", &log);
+    dir
+}
+
+#[test]
+fn last_flush_warns_if_it_is_old_or_precedes_a_gap() {
+    let aof = aof_with(&["#TS:10", "SET,key,1", "FLUSHALL", "#GAP", "#TS:20", "#TS:30"]);
+    let exit = Viewer::new().try_recover(aof.path(), "last-flush");
+    assert!(exit.output.contains(" h old") && exit.output.contains("a gap after"), "{}", exit.output);
+}
+
+#[test]
+fn recover_exits_with_1_if_a_command_fails() {
+    let aof = aof_with(&["SET,key,text", "INCR,key"]);
+    let exit = Viewer::new().try_recover(aof.path(), "end");
+    assert!(exit.code == Some(1) && exit.output.contains("Wrote 1 keys"), "{}", exit.output);
+}
+
+#[test]
+fn restore_skips_the_recovered_copies_of_a_slot_migration() {
+    let aof = aof_with(&[
+        "MSET,a,handed-over,b,imported,c,lost",
+        "EXISTS,redstart:slot-migration start handover-first 15495",
+        "EXISTS,redstart:slot-migration start second 3300",
+        "EXISTS,redstart:slot-migration start lost 7365",
+    ]);
+    let viewer = Viewer::new();
+    assert_eq!(viewer.try_recover(aof.path(), "end").code, Some(0));
+    let mut cli = Command::new(binary().with_file_name("redis-cli"));
+    cli.args(["-p", &viewer.0.port.to_string(), "--restore-from"]).arg(viewer.0.dir().join("dump.rdb"));
+    assert!(cli.output().unwrap().status.success());
+    assert_eq!(viewer.0.client().call(&["KEYS", "*"]).list(), [bulk("a")]);
+}
+
+#[test]
+fn recover_refuses_an_output_that_would_displace_the_history() {
+    let dir = TempDir::new();
+    let Some(disk) = SmallDisk::new(dir.join("disk")) else { return };
+    let server = disk.start_with(&dir.join("log"), &["--appendonly", "yes", "--aof-history-seconds", "1000"]);
+    send(Client::connect(server.port), &format!("SET key {};FLUSHALL", "x".repeat(400_000)));
+    rewrite(Client::connect(server.port));
+    let config = dir.write("recover.conf", "rdbcompression no\n");
+    for (output, code) in [("disk/before.rdb", 1), ("before.rdb", 0)] {
+        let mut command = disk.command(&binary());
+        command.arg("--recover").arg(dir.join("disk/appendonlydir")).arg("--config").arg(&config);
+        let exit = command.args(["--until", "last-flush", "--output"]).arg(dir.join(output)).output().unwrap();
+        assert_eq!(exit.status.code(), Some(code), "{exit:?}");
+    }
+}
+
+/// Waits for the server's next second, and returns it.
+fn next_second(mut client: Client) -> String {
+    client.wait_server_ms(1001);
+    client.call(&["TIME"]).list()[0].text()
+}
+
+#[test]
+fn recover_refuses_a_time_after_the_aof_moved_to_another_disk() {
+    let dir = TempDir::new();
+    let Some(disk) = SmallDisk::new(dir.join("disk")) else { return };
+    let options = ["--appendonly", "yes", "--aof-history-seconds", "1000", "--enable-protected-configs", "yes"];
+    let server = disk.start_with(&dir.join("log"), &options);
+    send(Client::connect(server.port), &format!("SET key old;CONFIG SET dir {}", dir.path().display()));
+    rewrite(Client::connect(server.port));
+    send(Client::connect(server.port), "SET key new");
+    let time = next_second(Client::connect(server.port));
+    let mut command = disk.command(&binary());
+    command.arg("--recover").arg(dir.join("disk/appendonlydir")).arg("--output").arg(dir.join("old.rdb"));
+    assert_eq!(command.arg("--until").arg(&time).output().unwrap().status.code(), Some(1));
+    send(Client::connect(server.port), "SET key newer;CONFIG SET appendonly no");
+    assert_eq!(Viewer::new().get(&dir.join("appendonlydir"), time), bulk("new"));
+}
+
+#[test]
+fn recover_refuses_a_time_at_which_timestamps_or_the_aof_were_disabled() {
+    let viewer = Viewer::new();
+    for directive in ["aof-timestamp-enabled", "appendonly"] {
+        let server = Server::with_config("appendonly yes\nappendfsync always\naof-timestamp-enabled yes\n");
+        send(server.client(), &format!("SET key 1;CONFIG SET {directive} no;SET key 2"));
+        let time = next_second(server.client());
+        send(server.client(), "SET key 3;CONFIG SET aof-timestamp-enabled yes;SET key 4");
+        viewer.assert_refuses(&aof_of(&server), time, "covered");
+    }
+}
+
+#[test]
 fn recover_covers_the_idle_time_of_a_running_server() {
-    let server = Server::with_config(HISTORY);
+    let server = Server::with_config(&format!("{HISTORY}appendfsync always\n"));
     send(server.client(), "SET key 1");
-    server.client().wait_server_ms(1001);
-    let now = server.client().call(&["TIME"]).list()[0].text();
+    let now = next_second(server.client());
     assert_eq!(Viewer::new().get(&aof_of(&server), now), bulk("1"));
 }
 

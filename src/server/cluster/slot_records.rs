@@ -76,6 +76,11 @@ impl SlotRecords {
         self.by_name.iter().map(|(name, record)| format!("{} {}", name.escape_ascii(), record.slots)).collect()
     }
 
+    /// Like `aux_values`, without the slots of a handover, whose keys are still complete and current.
+    pub fn aux_values_of_copies(&self) -> Vec<String> {
+        self.aux_values().into_iter().filter(|value| !value.as_bytes().starts_with(HANDOVER)).collect()
+    }
+
     /// Returns the slots that this master has lost to other nodes since its shard saved the loaded snapshot. The keys
     /// in a snapshot of another server may be the only copy, so no slot counts as lost then.
     pub(super) fn lost_since_snapshot(&self, core: &Cluster) -> SlotSet {

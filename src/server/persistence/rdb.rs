@@ -81,6 +81,20 @@ pub(super) struct Snapshot<'a> {
     pub(super) pages: Option<PageReleaser>,
 }
 
+/// A writer that only counts.
+struct ByteCounter(u64);
+
+impl Write for ByteCounter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// The format of an AOF base file.
 #[derive(Clone, Copy, Debug)]
 enum BaseFormat {
@@ -208,6 +222,11 @@ impl<'a> Snapshot<'a> {
     pub fn write_items(&self, file: File, aof_base: bool, progress: &mut dyn FnMut(u64)) -> io::Result<File> {
         let sink = Sink::new(file, self.sync_every);
         Ok(self.write_to(sink, aof_base, Filter::default(), progress)?.file)
+    }
+
+    /// Returns the size of the snapshot's file. This encodes all data.
+    pub fn file_size(&self) -> io::Result<u64> {
+        Ok(self.write_to(ByteCounter(0), false, Filter::default(), &mut |_| {})?.0)
     }
 
     fn write_to<W: Write>(

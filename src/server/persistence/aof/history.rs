@@ -38,7 +38,7 @@ pub(super) struct KeptGeneration {
     first: i64,
     /// The Unix time at which the files were replaced.
     last: i64,
-    bytes: u64,
+    pub bytes: u64,
 }
 
 impl KeptGeneration {
@@ -75,6 +75,12 @@ pub(super) fn list(aof_dir: &Path, filename: &str) -> Vec<KeptGeneration> {
     let mut generations: Vec<_> = directories.filter_map(KeptGeneration::at).collect();
     generations.sort_by_key(|generation| generation.number);
     generations
+}
+
+/// Returns the free disk space below which the server removes history: room for a rewrite and a snapshot, plus a margin
+/// for new writes.
+pub(super) fn reserved_bytes(aof_bytes: u64, history_bytes: u64) -> u64 {
+    2 * aof_bytes + history_bytes.min(MAX_MARGIN)
 }
 
 fn remove_generation(bio: &Bio, path: &Path) {
@@ -144,6 +150,14 @@ impl Aof {
             self.journal.append(|buffer| buffer.extend([format!("#TS:{now}\r\n").as_bytes(), GAP, b"\r\n"].concat()));
         }
         self.timestamps.annotated = 0;
+    }
+
+    /// Applies CONFIG SET aof-timestamp-enabled. Without a gap, later writes would seem to belong to the last timestamp.
+    pub(in crate::server) fn apply_timestamp_config(&mut self, config: &Config) {
+        if !config.aof_timestamp_enabled && config.aof_history_seconds == 0 && self.is_open() {
+            self.journal.append(|buffer| buffer.extend([GAP, b"\r\n".as_slice()].concat()));
+            self.timestamps.annotated = 0;
+        }
     }
 }
 
@@ -263,10 +277,9 @@ impl Aof {
         }
     }
 
-    /// Returns true unless the disk has room for a rewrite and a snapshot, plus a margin for new writes.
     fn is_disk_nearly_full(&self) -> bool {
-        let margin = self.history.bytes().min(MAX_MARGIN);
-        files::available_bytes(&self.dir).is_some_and(|free| free < 2 * self.aof_current_size + margin)
+        let reserved = reserved_bytes(self.aof_current_size, self.history.bytes());
+        files::available_bytes(&self.dir).is_some_and(|free| free < reserved)
     }
 
     /// If appending `bytes` has failed for lack of space, removes history until the append succeeds. Another program can

@@ -316,6 +316,13 @@ impl Server {
         self.wait_for_batch();
         let destination = self.persistence.aof.destination.clone();
         let old = self.persistence.aof.is_outside(&destination).then(|| self.persistence.aof.dir.clone());
+        if old.is_some() && self.persistence.aof.history.is_recording {
+            // The old directory stays locked, so `--recover` would take its open period for that of an idle server.
+            let now = self.clock.now().secs();
+            self.persistence.aof.end_period(now);
+            self.flush_aof(true);
+            self.persistence.aof.begin_period(now);
+        }
         if old.is_some() {
             self.persistence.aof.use_directory(&self.config, destination)?;
         } else {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use super::super::replay::Replay;
 use super::generation::{AofFile, Generation};
 use super::{RecoveryPoint, print_line};
+use crate::aof::timeline::FlushScope;
 use crate::aof::{Chunk, Reader};
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
@@ -24,6 +25,9 @@ use crate::sys::{alloc, clock, files};
 const LOAD_MODE: LoadMode =
     LoadMode { merge: false, serve: false, keep_expired: true, propagate_expired: false, from_master: false };
 
+/// A snapshot is measured first, which takes time, unless the disk has this multiple of the used memory free.
+const AMPLE_SPACE_FACTOR: u64 = 16;
+
 fn check_memory(needed: u64, limit: u64) -> Result<(), String> {
     if needed <= limit {
         return Ok(());
@@ -34,6 +38,37 @@ fn check_memory(needed: u64, limit: u64) -> Result<(), String> {
         human(needed),
         human(limit)
     ))
+}
+
+/// Fails if writing the snapshot would leave less than `reserved_bytes` free, or fill the disk of a running server.
+fn check_disk_space(snapshot: &Snapshot<'_>, output: &Path, reserved_bytes: u64) -> Result<(), String> {
+    let Some(free) = files::available_bytes(files::parent_dir(output)) else { return Ok(()) };
+    let usable = free.saturating_sub(reserved_bytes);
+    if usable / AMPLE_SPACE_FACTOR > alloc::used_memory() as u64 {
+        return Ok(());
+    }
+    let needed = snapshot.file_size().map_err(|error| reason(&error))?;
+    if needed <= usable {
+        return Ok(());
+    }
+    let reserve = match reserved_bytes {
+        0 => String::new(),
+        bytes => format!(" The server removes its history if less than {} remains.", human(bytes)),
+    };
+    Err(format!(
+        "Not enough disk space: the snapshot needs {}, and {} is free.{reserve} Choose another disk for --output.",
+        human(needed),
+        human(free)
+    ))
+}
+
+fn has_keys(ks: &Keyspace, scope: FlushScope) -> bool {
+    match scope {
+        FlushScope::All => ks.total_keys() > 0,
+        FlushScope::Database(number) => {
+            ks.dbs().get(number as usize).is_some_and(|db| db.entries.iter().next().is_some())
+        }
+    }
 }
 
 /// A reader that fails once the process uses more than `limit` bytes.
@@ -56,6 +91,7 @@ pub(super) fn rebuild(
     point: RecoveryPoint,
     memory_limit: u64,
     output: &Path,
+    reserved_bytes: u64,
 ) -> Result<(), String> {
     check_memory(generation.files[0].aux_field("used-mem").unwrap_or(0).max(0) as u64, memory_limit)?;
     let mut lengths: Vec<u64> =
@@ -70,13 +106,15 @@ pub(super) fn rebuild(
         loaded += length;
     }
     srv.clear_loading_state();
-    if srv.persistence.source == DataSource::AlteredAof {
-        print_line("Warning: some commands failed, so keys may differ. Pass the server's configuration with --config.");
+    if point.expects_keys_in.is_some_and(|scope| !has_keys(&srv.ks, scope)) {
+        return Err("The last flush removed no keys. Run without --until, and choose a listed flush.".to_owned());
     }
-    for record in srv.replication.slot_records.aux_values() {
+    let copied_slots = srv.replication.slot_records.aux_values_of_copies();
+    for record in &copied_slots {
         let slots = record.split_once(' ').unwrap_or_default().1;
         print_line(format_args!(
-            "Warning: slots {slots} were being migrated, so their keys may be incomplete or outdated."
+            "Warning: slots {slots} were being migrated, so --restore-from skips their keys in this file. The other \
+             shard has them. If its recovery prints this warning too, choose another time."
         ));
     }
     let time = point.time.map(|seconds| Millis(seconds.saturating_mul(1000)));
@@ -85,9 +123,16 @@ pub(super) fn rebuild(
     }
     let mut snapshot = Snapshot::of(srv);
     snapshot.created = time.unwrap_or(snapshot.created);
+    snapshot.slot_records = copied_slots;
+    check_disk_space(&snapshot, output, reserved_bytes)?;
     write_new_file(&snapshot, output)
         .map_err(|error| format!("Can't write {}: {}", output.display(), reason(&error)))?;
     print_line(format_args!("Wrote {} keys to {}.", srv.ks.total_keys(), output.display()));
+    if srv.persistence.source == DataSource::AlteredAof {
+        return Err(
+            "Some commands failed, so keys may differ. Pass the server's configuration with --config.".to_owned()
+        );
+    }
     Ok(())
 }
 

@@ -122,6 +122,19 @@ impl Generation {
         manifests.filter(|manifest| manifest.try_exists().unwrap_or(true)).collect()
     }
 
+    /// Returns the disk space that must stay free beside `output`, or the running server would remove its history.
+    pub fn reserved_bytes(&self, manifest_path: &Path, output: &Path) -> u64 {
+        let filename = manifest_path.file_stem().unwrap_or_default().to_string_lossy();
+        let kept = history::list(files::parent_dir(manifest_path), &filename);
+        let is_same_disk =
+            files::parent_dir(output).metadata().is_ok_and(|dir| dir.dev() == self.files[0].metadata.dev());
+        if kept.is_empty() || !is_same_disk || self.in_use_at.is_none() {
+            return 0;
+        }
+        let aof_bytes: u64 = self.files.iter().map(|file| file.metadata.len()).sum();
+        history::reserved_bytes(aof_bytes, kept.iter().map(|generation| generation.bytes).sum())
+    }
+
     /// Passes the files to `scanner`, and verifies their checksums. `number` identifies this generation in positions.
     pub fn scan(&self, number: usize, scanner: &mut Scanner, config: &Config) -> Result<(), String> {
         for (index, file) in self.files.iter().enumerate() {
@@ -153,8 +166,11 @@ impl Generation {
             Event::Timestamp(time) => Some(*time),
             _ => None,
         });
+        // A server keeps its lock after it has closed the AOF. Only one with history then ends the period with a gap.
+        let marks_gaps = scanner.events.iter().any(|(_, event)| *event == Event::Gap);
         // Files that have changed long after their last timestamp end with writes of an unknown time.
         if let Some(now) = self.in_use_at
+            && marks_gaps
             && last_timestamp.is_some_and(|last| modified.saturating_sub(last) <= MAX_WRITE_DELAY)
         {
             scanner.events.push((scanner.end, Event::Timestamp(now)));

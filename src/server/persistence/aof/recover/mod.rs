@@ -24,6 +24,7 @@ use generation::{Generation, find_manifest};
 
 /// The time between two progress lines of the scan.
 const PROGRESS_NS: u64 = 3_000_000_000;
+const SECONDS_PER_HOUR: i64 = 3600;
 
 /// The value of `--until`. Flushes and periods are numbered from 1, as in the listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +40,8 @@ struct RecoveryPoint {
     position: Position,
     /// The Unix time, if it is known.
     time: Option<i64>,
+    /// The databases that must have keys. If they are empty, the flush at this point has probably repeated another one.
+    expects_keys_in: Option<FlushScope>,
 }
 
 /// Prints a line. A closed pipe does not end the recovery.
@@ -60,6 +63,7 @@ fn describe_flush(flush: &Flush) -> String {
 
 /// An AOF and its history, after the first pass.
 pub struct ScannedAof {
+    manifest: PathBuf,
     /// The manifests of the replaced generations, oldest first.
     history: Vec<PathBuf>,
     /// This generation stays open, because a rewrite may replace it at any time.
@@ -67,6 +71,7 @@ pub struct ScannedAof {
     timeline: Timeline,
     end: Position,
     is_damaged: bool,
+    has_unscanned_generations: bool,
 }
 
 impl ScannedAof {
@@ -104,7 +109,16 @@ impl ScannedAof {
         for scanner in scanners.iter().rev() {
             timeline.extend(&scanner.events);
         }
-        Ok(ScannedAof { history, current, timeline, end: scanners[0].end, is_damaged })
+        let has_unscanned_generations = scanners.len() <= history.len();
+        Ok(ScannedAof {
+            manifest,
+            history,
+            current,
+            timeline,
+            end: scanners[0].end,
+            is_damaged,
+            has_unscanned_generations,
+        })
     }
 
     pub fn print_listing(&self) {
@@ -122,11 +136,12 @@ impl ScannedAof {
     /// Writes the data at `until` to `output`. `srv` must be empty and have no persistence of its own.
     pub fn recover(self, srv: &mut Server, until: Until, memory_limit: u64, output: &Path) -> Result<(), String> {
         let point = self.choose_point(until)?;
+        let reserved_bytes = self.current.reserved_bytes(&self.manifest, output);
         let generation = match self.history.get(point.position.generation) {
             Some(manifest) => Generation::open(manifest)?,
             None => self.current,
         };
-        dataset::rebuild(srv, &generation, point, memory_limit, output)
+        dataset::rebuild(srv, &generation, point, memory_limit, output, reserved_bytes)
     }
 
     fn choose_point(&self, until: Until) -> Result<RecoveryPoint, String> {
@@ -134,12 +149,13 @@ impl ScannedAof {
         let flush = match until {
             Until::Time { time, period } => {
                 print_line(format_args!("Recovering the data as of {time} (Unix time {}).", time.unix));
-                return Ok(RecoveryPoint { position: self.position_at(time.unix, period)?, time: Some(time.unix) });
+                let position = self.position_at(time.unix, period)?;
+                return Ok(RecoveryPoint { position, time: Some(time.unix), expects_keys_in: None });
             }
             Until::LastFlush | Until::End if self.is_damaged => {
                 return Err("The AOF is damaged. Run without --until, and choose a listed time or flush.".to_owned());
             }
-            Until::End => return Ok(RecoveryPoint { position: self.end, time: None }),
+            Until::End => return Ok(RecoveryPoint { position: self.end, time: None, expects_keys_in: None }),
             Until::LastFlush => flushes.last().ok_or(
                 "The AOF contains no flush. Without aof-history-seconds, a rewrite removes it; another node may still \
                  have it. If the command is renamed, pass --config.",
@@ -149,10 +165,32 @@ impl ScannedAof {
             }
         };
         print_line(format_args!("Recovering the data just before the {}.", describe_flush(flush)));
-        if until == Until::LastFlush && flushes.len() > 1 {
-            print_line("There are earlier flushes too. Run without --until for a list.");
+        let mut expects_keys_in = None;
+        if until == Until::LastFlush {
+            self.warn_of_other_flushes(flush);
+            expects_keys_in = (flushes.len() > 1 || self.has_unscanned_generations).then_some(flush.scope);
         }
-        Ok(RecoveryPoint { position: flush.position, time: flush.time })
+        Ok(RecoveryPoint { position: flush.position, time: flush.time, expects_keys_in })
+    }
+
+    /// Prints the reasons why `last` may not be the flush that the user means.
+    fn warn_of_other_flushes(&self, last: &Flush) {
+        if let [.., previous, _] = &self.timeline.flushes[..] {
+            print_line(format_args!(
+                "Warning: the snapshot lacks the keys that the earlier {} removed. Run without --until for a list.",
+                describe_flush(previous)
+            ));
+        } else if self.has_unscanned_generations {
+            print_line("Older files may contain earlier flushes. Run without --until for a list.");
+        }
+        let Some(time) = last.time else { return };
+        let hours = (clock::wall_us() / 1_000_000).saturating_sub(time) / SECONDS_PER_HOUR;
+        if hours > 0 {
+            print_line(format_args!("Warning: the last flush in these files is over {hours} h old."));
+        }
+        if self.timeline.periods.iter().any(|period| period.first > time.saturating_add(1)) {
+            print_line("Warning: the files have a gap after their last flush. Another node may have a later flush.");
+        }
     }
 
     fn position_at(&self, time: i64, wanted_period: Option<usize>) -> Result<Position, String> {
