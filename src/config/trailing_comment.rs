@@ -79,6 +79,13 @@ mod tests {
     }
 
     #[test]
+    fn a_trailing_comment_does_not_hide_a_misspelled_name() {
+        let mut loader = Loader::new(Mode::Sentinel);
+        parse_lines(b"prot 6379 # text", "file", &mut loader, &mut |_| Ok(Vec::new()));
+        assert!(loader.finish().findings.iter().any(|finding| finding.to_string().contains("did you mean: port")));
+    }
+
+    #[test]
     fn markers_in_values_start_no_comment() {
         for line in [
             "requirepass #a b",

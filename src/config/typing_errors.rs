@@ -41,9 +41,15 @@ fn is_unusual_space(c: char) -> bool {
     (c.is_whitespace() && !c.is_ascii()) || matches!(c, '\u{200b}' | '\u{feff}')
 }
 
+fn is_directive(name: &str) -> bool {
+    lookup(name.as_bytes()).is_some() || NON_TABLE_DIRECTIVES.contains(&name)
+}
+
 /// Returns the advice for an invalid line: about its trailing comment, or else that of the first rule that applies.
 pub(super) fn advice(line: &str) -> Option<&'static str> {
-    if trailing_comment::strip(line.as_bytes()).is_some() {
+    // Advice about the comment would hide the suggestion for a misspelled name.
+    let name = line.split_ascii_whitespace().next()?;
+    if is_directive(&name.to_ascii_lowercase()) && trailing_comment::strip(line.as_bytes()).is_some() {
         return Some(trailing_comment::ADVICE);
     }
     RULES.iter().find(|rule| (rule.rewrite)(line).is_some_and(|new| new != line)).map(|rule| rule.advice)
@@ -76,8 +82,7 @@ fn without_separator(line: &str) -> Option<String> {
     // After a space, a colon may start an IPv6 address.
     let value =
         rest.strip_prefix([':', '\u{ff1a}']).or_else(|| rest.trim_ascii_start().strip_prefix(['=', '\u{ff1d}']))?;
-    let is_known = lookup(name.as_bytes()).is_some() || NON_TABLE_DIRECTIVES.contains(&name);
-    is_known.then(|| format!("{name} {}", value.trim_ascii_start()))
+    is_directive(name).then(|| format!("{name} {}", value.trim_ascii_start()))
 }
 
 /// Replaces the curly quotes at the start and the end of words. Between double quotes, single ones are text.
