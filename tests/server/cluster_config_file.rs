@@ -114,3 +114,15 @@ fn added_slots_are_withdrawn_by_another_edit_or_a_reset() {
     change(&server, &["ADDSLOTS", "500"]);
     assert_eq!(own_slots(&server.dir().read("nodes.conf")), "500");
 }
+
+#[test]
+fn the_log_says_which_part_of_an_edit_is_kept_and_how_to_discard_it() {
+    let server = start(TempDir::new(), cluster_ports(1));
+    change(&server, &["ADDSLOTS", "500"]);
+    edit(&server, "connected 500", "connected 0-100");
+    change(&server, &["ADDSLOTS", "600"]);
+    assert_eq!(own_slots(&server.dir().read("nodes.conf")), "0-100 500 600");
+    assert!(server.log().contains("including the removal of slots. CLUSTER SAVECONFIG"), "{}", server.log());
+    save(&server);
+    assert_eq!(own_slots(&server.dir().read("nodes.conf")), "500 600");
+}

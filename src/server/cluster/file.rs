@@ -284,7 +284,8 @@ impl ConfigFile {
             text = self.write_temp(temp_path, core, facts, sync)?;
             if !self.added_slots.is_empty() {
                 log::warn!(
-                    "The added slots {} stay in {}, and this node will serve them after a restart.",
+                    "The added slots {} stay in {}, and this node will serve them after a restart. All other changes \
+                     are discarded, including the removal of slots. CLUSTER SAVECONFIG also discards the added slots.",
                     self.added_slots,
                     self.path.display()
                 );
