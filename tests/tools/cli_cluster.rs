@@ -615,6 +615,7 @@ fn cluster_doctor_passes_uneven_slots_and_advises_a_replica_for_two_machines() {
     nodes.run_ok(&["rebalance", first, "--cluster-use-empty-masters", "--cluster-weight", &weight]);
     let note = format!("[NOTE] {witness} is a master without slots");
     wait_until("even slots", || passes_with(&|out| out.contains(&note) && out.matches("[NOTE]").count() == 1));
+    wait_until("the advice about memory", || passes_with(&|out| out.contains("if it has the memory")));
 
     assert_eq!(nodes.0[4].call(&["cluster", "replicate", &from]), "OK");
     wait_until("the third machine to vote through a replica", || passes_with(&|out| !out.contains("[NOTE]")));

@@ -91,7 +91,8 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
         if node.myself.is_witness() && known.iter().any(|line| !line.slots.is_empty()) {
             notes.push(format!(
                 "{} is a master without slots (a witness). Spring Data Redis on Jedis fails on such a node, because \
-                 CLUSTER SLOTS omits it. Give it slots, or make it a replica with CLUSTER REPLICATE",
+                 CLUSTER SLOTS omits it. Give it slots, or make it a replica with CLUSTER REPLICATE if it has the \
+                 memory for a master's data",
                 node.addr
             ));
         }
