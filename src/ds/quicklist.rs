@@ -90,14 +90,16 @@ pub struct Quicklist {
     len: usize,
     limits: NodeLimits,
     tail: Vec<u32>,
-    /// Whether an element has ever been popped. The end nodes of such a list keep spare capacity.
-    is_queue: bool,
+    /// The end of the last pop. The end nodes of a list that has been popped from keep spare capacity.
+    popped_end: Option<End>,
     /// Whether a push has run out of space since the last call of `shrink`.
     has_grown: bool,
 }
 
 /// From this many nodes on, a new node gets its full size at once, because that is a small share of the list.
 const MANY_NODES: usize = 32;
+/// Up to this many nodes, the space that pops have freed in a node is a large share of the list, and is released.
+const FEW_NODES: usize = 4;
 
 /// After a pop from the right, the offsets of the last node's elements stay cached in `Quicklist::tail` only if at
 /// least this many elements remain in that node.
@@ -105,7 +107,7 @@ const MIN_CACHED_OFFSETS: usize = 8;
 
 impl Quicklist {
     pub fn new(limits: NodeLimits) -> Quicklist {
-        Quicklist { nodes: Nodes::default(), len: 0, limits, tail: Vec::new(), is_queue: false, has_grown: false }
+        Quicklist { nodes: Nodes::default(), len: 0, limits, tail: Vec::new(), popped_end: None, has_grown: false }
     }
 
     pub(crate) fn from_pack(pack: ForwardListpackRef<'_>, limits: NodeLimits) -> Quicklist {
@@ -160,7 +162,7 @@ impl Quicklist {
     fn growth(&self) -> Growth {
         if self.has_grown || self.nodes.len() >= MANY_NODES {
             Growth::Double(self.target_node_bytes())
-        } else if self.is_queue {
+        } else if self.popped_end.is_some() {
             Growth::Eighth(self.target_node_bytes())
         } else {
             Growth::Exact
@@ -173,20 +175,21 @@ impl Quicklist {
         let has_grown = std::mem::take(&mut self.has_grown);
         // With fewer elements, alternating pushes and pops would shrink and grow the node each time.
         let is_sparse = |node: &Node| node.count() >= 4 && 5 * node.capacity() > 9 * node.size();
-        let should_shrink = if self.is_queue {
-            self.nodes.len() == 1 && self.nodes.end(End::Left).is_some_and(is_sparse)
-        } else {
-            has_grown && self.nodes.len() < MANY_NODES
-        };
-        if should_shrink {
-            self.shrink_ends();
+        match self.popped_end {
+            Some(end) if self.nodes.len() <= FEW_NODES && self.nodes.end(end).is_some_and(is_sparse) => {
+                self.shrink_end(end)
+            }
+            None if has_grown && self.nodes.len() < MANY_NODES => {
+                self.shrink_end(End::Left);
+                self.shrink_end(End::Right);
+            }
+            _ => {}
         }
     }
 
     #[cold]
-    fn shrink_ends(&mut self) {
-        self.nodes.edit_end(End::Left, Node::shrink);
-        self.nodes.edit_end(End::Right, Node::shrink);
+    fn shrink_end(&mut self, end: End) {
+        self.nodes.edit_end(end, Node::shrink);
         self.tail = Vec::new();
     }
 
@@ -304,7 +307,7 @@ impl Quicklist {
             }
         };
         self.len -= 1;
-        self.is_queue = true;
+        self.popped_end = Some(end);
         if empty {
             self.drop_end(end);
         }

@@ -244,3 +244,17 @@ fn draining_queue_releases_capacity_and_keeps_its_order() {
     }
     assert!(list.nodes[0].capacity() <= 2 * list.nodes[0].size());
 }
+
+#[test]
+fn short_queue_releases_the_space_of_popped_elements() {
+    for (pushed, popped) in [(End::Left, End::Right), (End::Right, End::Left)] {
+        let mut list = Quicklist::new(NodeLimits::default());
+        (0..60).for_each(|n| list.push(pushed, Elem::Str(&[n; 200])));
+        for n in 0..30 {
+            assert_eq!(list.pop(popped, |elem| elem.to_vec()), Some(vec![n; 200]));
+            list.shrink();
+        }
+        let node = list.nodes.end(popped).unwrap();
+        assert!(list.node_count() == 2 && node.capacity() <= 2 * node.size());
+    }
+}

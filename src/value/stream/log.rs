@@ -30,7 +30,8 @@ const MAX_SYNC_FREE_NODES: usize = 16;
 
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    sealed: BTreeMap<StreamId, Node>,
+    /// The nodes are boxed, because the map allocates space for eleven values at once.
+    sealed: BTreeMap<StreamId, Box<Node>>,
     tail: Option<Node>,
     pub(super) length: u64,
     pub(super) first_id: StreamId,
@@ -136,7 +137,7 @@ impl Log {
     fn node_of(&self, id: StreamId) -> Option<&Node> {
         match &self.tail {
             Some(tail) if tail.first <= id => Some(tail),
-            _ => self.sealed.range(..=id).next_back().map(|(_, node)| node),
+            _ => self.sealed.range(..=id).next_back().map(|(_, node)| node.as_ref()),
         }
     }
 
@@ -171,7 +172,7 @@ impl Log {
         if let Some(mut full) = full.filter(|full| id > full.first) {
             capacity = full.byte_len().min(MAX_INITIAL_CAPACITY);
             full.shrink();
-            self.sealed.insert(full.first, full);
+            self.sealed.insert(full.first, Box::new(full));
         }
         if item_bytes >= LARGE_ENTRY {
             // Reserve a little extra, or appending the entry's last bytes would reallocate and copy the whole entry.
@@ -195,7 +196,7 @@ impl Log {
             return false;
         }
         if let Some(tail) = self.tail.replace(node) {
-            self.sealed.insert(tail.first, tail);
+            self.sealed.insert(tail.first, Box::new(tail));
         }
         true
     }
@@ -213,7 +214,7 @@ impl Log {
             let in_tail = self.tail.as_ref().is_some_and(|tail| tail.first <= *id);
             let node = match in_tail {
                 true => self.tail.as_mut(),
-                false => self.sealed.range_mut(..=*id).next_back().map(|(_, node)| node),
+                false => self.sealed.range_mut(..=*id).next_back().map(|(_, node)| node.as_mut()),
             };
             let Some(node) = node else {
                 ids = &ids[1..];
@@ -230,7 +231,7 @@ impl Log {
             }
             let first = node.first;
             if in_tail {
-                self.tail = self.sealed.pop_last().map(|(_, node)| node);
+                self.tail = self.sealed.pop_last().map(|(_, node)| *node);
             } else {
                 self.sealed.remove(&first);
             }
@@ -282,17 +283,17 @@ impl Log {
     }
 
     fn first_node(&self) -> Option<&Node> {
-        self.sealed.first_key_value().map(|(_, node)| node).or(self.tail.as_ref())
+        self.sealed.first_key_value().map(|(_, node)| node.as_ref()).or(self.tail.as_ref())
     }
 
     fn pop_first_node(&mut self) -> Option<Node> {
-        self.sealed.pop_first().map(|(_, node)| node).or_else(|| self.tail.take())
+        self.sealed.pop_first().map(|(_, node)| *node).or_else(|| self.tail.take())
     }
 
     fn trim_first_node(&mut self, threshold: TrimThreshold) -> u64 {
         let length = self.length;
         let node = match self.sealed.first_entry() {
-            Some(entry) => entry.into_mut(),
+            Some(entry) => entry.into_mut().as_mut(),
             None => self.tail.as_mut().expect("the caller found a node"),
         };
         let mut removed = 0;
@@ -365,9 +366,9 @@ impl Log {
     pub fn memory(&self) -> usize {
         /// The bytes per element of the `sealed` map. Doubled, because ascending inserts leave the B-tree nodes half
         /// full.
-        const SLOT: usize = (16 + size_of::<Node>()) * 2;
+        const SLOT: usize = size_of::<(StreamId, Box<Node>)>() * 2;
         const SAMPLES: usize = 8;
-        let sampled: usize = self.sealed.values().take(SAMPLES).map(Node::memory).sum();
+        let sampled: usize = self.sealed.values().take(SAMPLES).map(|node| size_of::<Node>() + node.memory()).sum();
         let per_node = sampled / self.sealed.len().clamp(1, SAMPLES) + SLOT;
         self.sealed.len() * per_node + self.tail.as_ref().map_or(0, Node::memory)
     }

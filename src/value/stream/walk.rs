@@ -12,12 +12,12 @@ use super::node::{Entry, Node};
 /// A double-ended iterator over nodes in id order.
 #[derive(Clone)]
 pub struct Nodes<'a> {
-    sealed: btree_map::Range<'a, StreamId, Node>,
+    sealed: btree_map::Range<'a, StreamId, Box<Node>>,
     tail: Option<&'a Node>,
 }
 
 impl<'a> Nodes<'a> {
-    pub(super) fn new(sealed: btree_map::Range<'a, StreamId, Node>, tail: Option<&'a Node>) -> Nodes<'a> {
+    pub(super) fn new(sealed: btree_map::Range<'a, StreamId, Box<Node>>, tail: Option<&'a Node>) -> Nodes<'a> {
         Nodes { sealed, tail }
     }
 }
@@ -26,13 +26,13 @@ impl<'a> Iterator for Nodes<'a> {
     type Item = &'a Node;
 
     fn next(&mut self) -> Option<&'a Node> {
-        self.sealed.next().map(|(_, node)| node).or_else(|| self.tail.take())
+        self.sealed.next().map(|(_, node)| node.as_ref()).or_else(|| self.tail.take())
     }
 }
 
 impl<'a> DoubleEndedIterator for Nodes<'a> {
     fn next_back(&mut self) -> Option<&'a Node> {
-        self.tail.take().or_else(|| self.sealed.next_back().map(|(_, node)| node))
+        self.tail.take().or_else(|| self.sealed.next_back().map(|(_, node)| node.as_ref()))
     }
 }
 
