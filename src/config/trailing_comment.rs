@@ -39,6 +39,11 @@ fn starts_comment(line: &[u8], at: usize, text: &[u8]) -> bool {
         let has_quote = line[at..at + word_len].iter().any(|byte| b"'\"".contains(byte));
         return words.len() > 1 && !has_quote && is_valid(at) && !is_valid(at + word_len);
     }
+    // A marker alone can be the name of a sentinel's master or of a renamed command.
+    let is_rename = words.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"rename-command"));
+    if has_name(line, &["sentinel"]) && words.len() < if is_rename { 5 } else { 3 } {
+        return false;
+    }
     // A password, its hash or a path may itself start with a marker.
     let may_be_value = words.len() == 1 || has_name(line, &["user", "sentinel"]);
     !may_be_value || text.first().is_some_and(u8::is_ascii_whitespace)
@@ -94,6 +99,8 @@ mod tests {
             "requirepass \"a # b\" c",
             "user app on #5e884898 ~http://*",
             "sentinel auth-pass m #secret",
+            "sentinel monitor # 127.0.0.1 6379 2",
+            "sentinel rename-command m # new",
         ] {
             assert_eq!(strip(line.as_bytes()), None, "{line}");
         }
