@@ -51,7 +51,7 @@ fn segfault_is_reported_and_then_reraised() {
             " # Crashed running the instruction at: 0x",
             "\n------ STACK TRACE ------\n",
             "\n------ REGISTERS ------\n",
-            "RAX:",
+            if cfg!(target_arch = "aarch64") { "X0 :" } else { "RAX:" },
             ") -> ",
             "\nBacktrace:\n",
             "write_to_a_bad_address",
