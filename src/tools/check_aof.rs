@@ -206,7 +206,7 @@ impl Check<'_> {
     /// Protects the result of `--truncate-to-timestamp` from a full sync, which deletes the files of the manifest.
     fn keep_recovered_aof(&mut self, manifest_path: &Path, manifest: &Manifest) -> io::Result<()> {
         writeln!(self.out, "If a replica has taken over, the server replaces this AOF with that replica's data.")?;
-        match truncate::link_aof(manifest_path, manifest) {
+        match truncate::copy_aof(manifest_path, manifest) {
             Ok(dir) => writeln!(
                 self.out,
                 "The recovered AOF is also kept in {0} until you delete it. To get its keys back without a restart:\n  \

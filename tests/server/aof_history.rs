@@ -465,6 +465,26 @@ fn truncate_to_timestamp_fails_for_a_time_that_is_not_covered() {
 }
 
 #[test]
+fn truncate_to_timestamp_can_be_repeated_after_a_restart() {
+    let Some(clock) = TestClock::new() else { return };
+    let config = "save \"\"\nappendonly yes\naof-timestamp-enabled yes\n";
+    let mut server = clock.start(TempDir::new(), config);
+    for second in 1..=3 {
+        clock.set(START + second, [server.client()]);
+        send(server.client(), &format!("SET key {second}"));
+    }
+    for second in [2, 1] {
+        server.stop();
+        let mut tool = Command::new(binary().with_file_name("redis-check-aof"));
+        tool.args(["--truncate-to-timestamp", &(START + second).to_string()]);
+        let output = tool.arg(aof_of(&server).join("appendonly.aof.manifest")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        server = clock.start(server.into_dir(), config);
+        assert_eq!(server.client().call(&["GET", "key"]).text(), second.to_string());
+    }
+}
+
+#[test]
 fn flush_is_logged_with_its_client_even_among_many_small_flushes() {
     let server = Server::with_config(HISTORY);
     send(server.client(), &["FLUSHALL"; 100].join(";"));

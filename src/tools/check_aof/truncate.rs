@@ -55,13 +55,22 @@ pub fn position_files(part: &Path) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).filter(is_position_file).collect()
 }
 
-/// Hard-links the files of an AOF into a new subdirectory, and returns its path. The links keep their contents, because
-/// Redstart does not append to a file that has a second link.
-pub fn link_aof(manifest_path: &Path, manifest: &Manifest) -> io::Result<PathBuf> {
+/// Keeps the files of an AOF in a new subdirectory, and returns its path. The last file is copied, because it can still
+/// be appended to or truncated again. The others are hard-linked.
+pub fn copy_aof(manifest_path: &Path, manifest: &Manifest) -> io::Result<PathBuf> {
+    let mut names: Vec<&OsStr> = manifest.to_load().map(|file| OsStr::from_bytes(&file.name)).collect();
+    let last_name = names.pop().ok_or(ErrorKind::NotFound)?;
+    let last = manifest_path.with_file_name(last_name);
+    // The server needs free space too.
+    let needed = 2 * last.metadata()?.len();
+    if files::available_bytes(files::parent_dir(&last)).is_some_and(|free| free < needed) {
+        return Err(Errno::ENOSPC.into());
+    }
     let dir = manifest_path.with_extension(format!("recovered-{}", clock::wall_us() / 1000));
     std::fs::create_dir(&dir)?;
-    let names = manifest.to_load().map(|file| OsStr::from_bytes(&file.name));
-    for name in names.chain(manifest_path.file_name()) {
+    std::fs::copy(&last, dir.join(last_name))?;
+    File::open(dir.join(last_name))?.sync_all()?;
+    for name in names.into_iter().chain(manifest_path.file_name()) {
         std::fs::hard_link(manifest_path.with_file_name(name), dir.join(name))?;
     }
     files::fsync_dir(&dir)?;
