@@ -8,14 +8,19 @@
 //! Invariants: a given seed produces the same sequences in the same order until the time limit. A failure prints the
 //! seed and the iteration number.
 //!
-//! `FUZZ_SECONDS` (default 1) sets the time per target, `FUZZ_SEED` (default 1) the seed, and `FUZZ_FROM` (default 0)
-//! the first iteration. `cargo test --release --test structures -- --nocapture` shows how many operations were run.
+//! `FUZZ_SECONDS` (default 1) sets the time per target, `REDSTART_SEED` (default 1) the seed, and `FUZZ_FROM`
+//! (default 0) the first iteration.
+//! `cargo test --release --test structures -- --nocapture` shows how many operations were run.
+
+#[path = "common/seeds.rs"]
+mod seeds;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
 
+use crate::seeds::{env_number, first_seed};
 use redstart::base::hash::HashSeed;
 use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
@@ -28,23 +33,18 @@ use redstart::ds::quicklist::{End, NodeLimits, Quicklist};
 use redstart::ds::wheel::Wheel;
 use redstart::ds::zset_tree::ZsetTree;
 
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
-}
-
 /// Calls `target` with a newly seeded RNG repeatedly until the time is up. `target` returns the number of operations
 /// that it ran.
 fn fuzz(name: &str, mut target: impl FnMut(&mut Rng) -> u64) {
-    let (seed, first) = (setting("FUZZ_SEED", 1), setting("FUZZ_FROM", 0));
-    let end = Instant::now() + Duration::from_secs(setting("FUZZ_SECONDS", 1));
+    let (seed, first) = (first_seed(1), env_number("FUZZ_FROM", 0));
+    let end = Instant::now() + Duration::from_secs(env_number("FUZZ_SECONDS", 1));
     let (mut number, mut operations) = (first, 0);
     while Instant::now() < end {
         let mut rng = Rng::new(seed ^ number << 20);
         match catch_unwind(AssertUnwindSafe(|| target(&mut rng))) {
             Ok(done) => operations += done,
             Err(panic) => {
-                eprintln!("{name}: FUZZ_SEED={seed} FUZZ_FROM={number}");
+                eprintln!("{name}: REDSTART_SEED={seed} FUZZ_FROM={number}");
                 resume_unwind(panic);
             }
         }

@@ -7,6 +7,9 @@
 //! Suggested reading order: `transcript` (parsing), `executor` (running a request), `reply` (rendering replies),
 //! `table`.
 
+#[path = "../common/seeds.rs"]
+mod seeds;
+
 mod executor;
 mod keys;
 mod replay;

@@ -4,7 +4,7 @@
 //! The test runs random requests for every write command on a few keys and elements, with short TTLs. After each
 //! request, it replays the propagated commands on a second keyspace and compares the two. Any dependence on time or
 //! hash table order must therefore be explicit in the propagated commands. The transcripts cover command semantics.
-//! `REPLAY_STEPS` sets the length of the run and `REPLAY_SEED` its seed.
+//! `REPLAY_STEPS` sets the length of the run and `REDSTART_SEED` its seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +18,7 @@ use redstart::keyspace::Keyspace;
 use redstart::resp::{Argv, Proto, ReplyBuf};
 
 use crate::reply;
+use crate::seeds::{env_number, first_seed};
 
 /// Request templates. A single capital letter is a placeholder: S string key, L list, T set, H hash, Z sorted set, X
 /// stream, Y array, K any key, F field, E element, N number, M TTL in milliseconds, A absolute time close to now, I
@@ -327,13 +328,9 @@ fn propagating_effects() -> Effects {
     Effects { mask: EffectMask { ops: true, ..EffectMask::default() }, ..Effects::default() }
 }
 
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
-}
-
 #[test]
 fn replaying_propagated_commands_gives_same_data() {
-    let (steps, seed) = (setting("REPLAY_STEPS", 25_000), setting("REPLAY_SEED", 1));
+    let (steps, seed) = (env_number("REPLAY_STEPS", 25_000), first_seed(1));
     let mut rng = Rng::new(seed);
     let (mut master, mut replica) = (Instance::new(1, Origin::Client), Instance::new(2, Origin::Master));
     let mut now = Millis(1_000_000);

@@ -7,8 +7,12 @@
 //! Invariants: a given seed produces the same inputs in the same order until the time limit. A failure prints the seed,
 //! the iteration number and the input.
 //!
-//! `FUZZ_SECONDS` (default 2) sets the time per target, `FUZZ_SEED` (default 1) the seed, and `FUZZ_FROM` (default 0)
-//! the first iteration. `cargo test --release --test fuzz -- --nocapture` shows how many inputs were tried.
+//! `FUZZ_SECONDS` (default 2) sets the time per target, `REDSTART_SEED` (default 1) the seed, and `FUZZ_FROM`
+//! (default 0) the first iteration.
+//! `cargo test --release --test fuzz -- --nocapture` shows how many inputs were tried.
+
+#[path = "../common/seeds.rs"]
+mod seeds;
 
 mod corpus;
 mod invariants;
@@ -16,6 +20,7 @@ mod invariants;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
 
+use crate::seeds::{env_number, first_seed};
 use nix::time::{ClockId, clock_gettime};
 use redstart::base::rng::Rng;
 use redstart::rdb::{Item, ReadOptions, Reader, Trailing, Unsupported, parse_payload};
@@ -35,16 +40,11 @@ fn cpu_time() -> Duration {
     Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("Linux has a CPU clock for each thread"))
 }
 
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
-}
-
 /// Feeds mutated copies of `seeds` to `target` until the time is up. `target` returns true if it accepted the input.
 fn fuzz(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -> bool) {
     redstart::modules::register();
-    let (seed, first) = (setting("FUZZ_SEED", 1), setting("FUZZ_FROM", 0));
-    let end = Instant::now() + Duration::from_secs(setting("FUZZ_SECONDS", 2));
+    let (seed, first) = (first_seed(1), env_number("FUZZ_FROM", 0));
+    let end = Instant::now() + Duration::from_secs(env_number("FUZZ_SECONDS", 2));
     let (mut number, mut accepted, mut max_peak) = (first, 0, (0, 0));
     while Instant::now() < end || number - first < MIN_INPUTS {
         let mut rng = Rng::new(seed ^ number << 20);
@@ -59,7 +59,7 @@ fn fuzz(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -
             cpu_time() - began,
             control_number(c"thread.peak.read", None).expect("jemalloc tracks per-thread peak memory") as usize,
         );
-        let shown = || format!("{name}: FUZZ_SEED={seed} FUZZ_FROM={number}: \"{}\"", input.escape_ascii());
+        let shown = || format!("{name}: REDSTART_SEED={seed} FUZZ_FROM={number}: \"{}\"", input.escape_ascii());
         match result {
             Ok(taken) => accepted += u64::from(taken),
             Err(panic) => {

@@ -8,8 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use crate::aof_history::Viewer;
 use crate::harness::{Client, Reply, Server, TempDir, bulk};
+use crate::persistence::aof_history::Viewer;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/formats");
 

@@ -18,7 +18,7 @@ const LOSSES: [Restart; 5] =
 
 /// Returns a cluster with two replicas for each master. With two masters, the replicas vote too.
 fn cluster(masters: usize, seed: u64, mutation: Option<FailPoint>) -> Shards {
-    println!("REDSTART_SIM_SEED={seed}");
+    println!("REDSTART_SEED={seed}");
     let mut shards = Shards::new(World::formed(masters, 2, seed), mutation);
     shards.run(500 + seed as i64 % 50 * STEP_MS);
     shards
@@ -463,7 +463,7 @@ fn run_episode(shards: &mut Shards, damage: Damage) {
 
 /// Returns a cluster with a spare replica, and for some seeds a further shard without slots.
 fn random_cluster(seed: u64) -> Shards {
-    println!("REDSTART_SIM_SEED={seed}");
+    println!("REDSTART_SEED={seed}");
     let mut world = World::formed(2 + seed as usize % 2, 2, seed);
     let spare = world.nodes.len();
     let masters =

@@ -23,7 +23,7 @@ struct Import {
 
 impl Import {
     fn new(masters: usize, seed: u64) -> Import {
-        println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim epochs -- --nocapture");
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim epochs -- --nocapture");
         let mut world = World::new(2 * masters, seed, 5 * TIMEOUT);
         world.form(masters);
         world.run(3 * TIMEOUT);

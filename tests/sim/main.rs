@@ -3,6 +3,9 @@
 //! They cover formation, failover, partitions and restarts, and are reproducible from a seed. Tests with real sockets
 //! and processes are in `tests/server/`.
 
+#[path = "../common/seeds.rs"]
+mod seeds;
+
 mod ack_groups;
 mod cases;
 mod epochs;

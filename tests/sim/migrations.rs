@@ -158,7 +158,7 @@ fn migrate_without_faults(driver: &mut Driver) {
 fn migrate_under_faults(name: &str, masters: usize, replicas: usize, has_empty_master: bool) {
     let mut excused = ExcusedShare::default();
     for seed in seeds(12) {
-        println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim {name} -- --nocapture");
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim {name} -- --nocapture");
         let mut driver = cluster(masters, replicas, has_empty_master, seed);
         for _ in 0..10 {
             let Some(pair) = start_migration(&mut driver) else { continue };
@@ -207,9 +207,7 @@ fn slot_migration_between_three_masters_and_empty_master_loses_no_write() {
 #[test]
 fn slot_migration_to_empty_master_survives_a_partition_at_each_step() {
     for seed in seeds(1) {
-        println!(
-            "REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim partition_at_each -- --nocapture"
-        );
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim partition_at_each -- --nocapture");
         for (masters, replicas) in [(1, 2), (3, 1)] {
             for steps in 0..STEPS_PER_JOB {
                 let mut world = World::formed(masters, replicas, seed);
@@ -259,7 +257,7 @@ fn slot_migration_cancelled_at_any_step_does_not_wait_for_the_grant_to_expire() 
 #[test]
 fn slot_migration_survives_the_loss_of_a_master_at_each_step() {
     for seed in seeds(2) {
-        println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim at_each_step -- --nocapture");
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim at_each_step -- --nocapture");
         let mut driver = cluster(2 + seed as usize % 2, 1, false, seed);
         for steps in 0..STEPS_PER_JOB {
             for (fault, side) in [Fault::Kill, Fault::Isolation].into_iter().flat_map(|fault| [(fault, 0), (fault, 1)])

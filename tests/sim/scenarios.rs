@@ -7,6 +7,7 @@ use redstart::cluster::voters::Policy;
 use redstart::cluster::wire::Body;
 use redstart::cluster::{MYSELF, SLOTS, Slot, Via};
 
+use crate::seeds::{env_number, is_seed_chosen, seed_range};
 use crate::world::{ExcusedShare, MessageFilter, TIMEOUT, World};
 
 #[test]
@@ -372,16 +373,12 @@ fn replica_ignores_gossiped_forget_of_its_master() {
 }
 
 /// Returns the value of a numeric environment variable.
-fn env_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
-}
-
 /// Measures the time to form a cluster, the idle bus traffic per node, and the failover time, with the default node
 /// timeout of 15 s. `REDSTART_SIM_NODES` sets the number of nodes.
 #[test]
 fn large_cluster_forms_and_fails_over() {
     const USUAL_TIMEOUT: i64 = 15_000;
-    let count = env_number("REDSTART_SIM_NODES").unwrap_or(100) as usize;
+    let count = env_number("REDSTART_SIM_NODES", 100) as usize;
     let mut world = World::new(count, 1, USUAL_TIMEOUT);
     let formed = world.form(count / 2);
     world.run(USUAL_TIMEOUT);
@@ -398,10 +395,9 @@ fn large_cluster_forms_and_fails_over() {
     assert!(took <= USUAL_TIMEOUT + 1_000, "{took}");
 }
 
-/// Returns the seeds for randomized runs: `REDSTART_SIM_SEEDS` seeds, starting at `REDSTART_SIM_SEED`.
+/// Returns the seeds for randomized runs: `REDSTART_SEEDS` seeds, starting at `REDSTART_SEED`.
 pub fn seeds(usual: u64) -> std::ops::Range<u64> {
-    let first = env_number("REDSTART_SIM_SEED").unwrap_or(1);
-    first..first + env_number("REDSTART_SIM_SEEDS").unwrap_or(usual)
+    seed_range(1, usual)
 }
 
 /// Which admin commands a randomized run issues along with the faults. Each variant includes the previous ones.
@@ -419,10 +415,10 @@ pub enum AdminCommands {
 fn run_random_faults(name: &str, masters: usize, replicas: usize, commands: AdminCommands) {
     // Always run these seeds: each once led to a state from which the cluster could not recover without an
     // administrator, or to two writers.
-    let regressions = [120, 149, 562, 1000].into_iter().filter(|_| env_number("REDSTART_SIM_SEED").is_none());
+    let regressions = [120, 149, 562, 1000].into_iter().filter(|_| !is_seed_chosen());
     let mut excused = ExcusedShare::default();
     for seed in seeds(40).chain(regressions) {
-        println!("REDSTART_SIM_SEED={seed} REDSTART_SIM_SEEDS=1 cargo test --test sim {name} -- --nocapture");
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim {name} -- --nocapture");
         let mut world = World::formed(masters, replicas, seed);
         world.loss = 200;
         for node in 0..world.nodes.len() {

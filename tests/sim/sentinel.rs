@@ -11,15 +11,14 @@ use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
 use redstart::sentinel::SimulatedFailure;
 
+use crate::seeds::seed_range;
 use world::{DOWN_AFTER, World};
 
 /// The maximum outage during a failover: `down-after-milliseconds` plus one second.
 const FAILOVER: i64 = DOWN_AFTER + 1_000;
 
 fn seeds(usual: u64) -> std::ops::Range<u64> {
-    let number = |name: &str| std::env::var(name).ok().map(|value| value.parse().unwrap());
-    let first = number("REDSTART_SIM_SEED").unwrap_or(0);
-    first..first + number("REDSTART_SIM_SEEDS").unwrap_or(usual)
+    seed_range(0, usual)
 }
 
 #[test]
@@ -47,7 +46,7 @@ fn dead_master_is_replaced_in_time_and_rejoins_as_replica() {
 #[test]
 fn manual_failover_loses_no_write() {
     for seed in seeds(30) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = World::formed(2 + seed as usize % 2, 3, seed);
         world.apply(1, |core, facts| core.failover(facts, world::NAME)).unwrap();
         let took = world
@@ -75,7 +74,7 @@ fn manual_failover_works_if_master_lacks_failover_command() {
 #[test]
 fn sentinel_that_missed_a_failover_does_not_demote_new_master() {
     for seed in seeds(20) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = World::formed(3, 3, seed);
         for server in &mut world.servers {
             server.is_persistent = seed % 2 == 0;
@@ -105,7 +104,7 @@ fn sentinel_that_missed_a_failover_does_not_demote_new_master() {
 #[test]
 fn old_master_that_returns_first_does_not_take_over() {
     for seed in seeds(60) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(2, 3, seed);
         world.split(&[0]);
         world.until("the other takes over", 5_000, |w| (0..3).all(|number| w.advertised_master(number) == Some(1)));
@@ -232,7 +231,7 @@ fn replica_of_wrong_master_is_reconfigured() {
 #[test]
 fn replication_cycle_gets_a_master_again() {
     for seed in seeds(10) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = World::formed(3, 3, seed);
         let machines = if seed % 2 == 0 { 0..2 } else { 0..6 };
         machines.clone().for_each(|machine| world.kill(machine));
@@ -252,7 +251,7 @@ fn replication_cycle_gets_a_master_again() {
 #[test]
 fn reselected_old_master_is_promoted_explicitly() {
     for seed in seeds(30) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(2, 3, seed);
         world.split(&[0]);
         let writes = |w: &World, it: usize| {
@@ -326,7 +325,7 @@ fn lost_writes(world: &World, since: i64) -> usize {
 #[test]
 fn sentinel_with_a_full_disk_does_not_delay_a_failover_and_follows_it() {
     for seed in seeds(30) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let (mut world, full) = (leased(3, 3, seed), seed as usize % 3);
         world.sentinels[full].is_disk_full = true;
         world.kill(0);
@@ -345,7 +344,7 @@ fn sentinel_with_a_full_disk_does_not_delay_a_failover_and_follows_it() {
 #[test]
 fn sentinels_with_full_disks_keep_the_lease_and_elect_no_leader() {
     for seed in seeds(10) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.sentinels[..2].iter_mut().for_each(|sentinel| sentinel.is_disk_full = true);
         world.sentinels[0].save();
@@ -367,7 +366,7 @@ fn sentinels_with_full_disks_keep_the_lease_and_elect_no_leader() {
 fn stalled_master_accepts_no_write_after_it_was_replaced() {
     let mut longest = 0;
     for seed in seeds(60) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         let slept = world.now;
         world.pause(0, 3_000 + seed as i64 % 100 * 20);
@@ -386,7 +385,7 @@ fn stalled_master_accepts_no_write_after_it_was_replaced() {
 #[test]
 fn partitioned_master_stops_before_successor_accepts_writes() {
     for seed in seeds(40) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         // The master's side of the partition has one sentinel and its clients.
         world.split(&[0, 3]);
@@ -406,7 +405,7 @@ fn partitioned_master_stops_before_successor_accepts_writes() {
 #[test]
 fn sentinel_that_lost_its_config_cannot_sustain_a_lease_alone() {
     for seed in seeds(20) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.kill(3);
         // With even seeds, the reset sentinel discovers one other sentinel before the partition.
@@ -451,7 +450,7 @@ fn sentinel_that_cannot_reach_the_master_does_not_end_the_lease() {
 #[test]
 fn master_reachable_by_majority_has_no_lease_when_replaced() {
     for seed in seeds(20) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 5, seed);
         for sentinel in 0..5 {
             world
@@ -472,7 +471,7 @@ fn master_reachable_by_majority_has_no_lease_when_replaced() {
 #[test]
 fn master_replaced_while_down_accepts_no_write_after_restart() {
     for seed in seeds(60) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         let ended = world.now;
         world.kill(0);
@@ -489,7 +488,7 @@ fn master_replaced_while_down_accepts_no_write_after_restart() {
 #[test]
 fn restarted_sentinel_waits_before_granting_lease_to_new_master() {
     for seed in seeds(20) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.cuts.extend([(0, 3), (3, 0)]);
         world.run(2 * DOWN_AFTER);
@@ -511,7 +510,7 @@ fn restarted_sentinel_waits_before_granting_lease_to_new_master() {
 fn replica_without_lease_support_is_promoted_after_lease_expires() {
     let mut failovers = 0;
     for seed in seeds(40) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.ledger.counts_all = true;
         world.servers[1..].iter_mut().for_each(|server| server.supports_leases = false);
@@ -538,7 +537,7 @@ fn replica_without_lease_support_is_promoted_after_lease_expires() {
 #[test]
 fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
     for seed in seeds(20) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.ledger.counts_all = true;
         world.servers[1..].iter_mut().for_each(|server| server.supports_leases = false);
@@ -568,7 +567,7 @@ fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
 #[test]
 fn long_absent_replica_can_take_over_safely() {
     for seed in seeds(10) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         [1, 2].into_iter().for_each(|replica| world.kill(replica));
         world.run(15_000);
@@ -588,7 +587,7 @@ fn long_absent_replica_can_take_over_safely() {
 #[test]
 fn leader_partitioned_with_promoted_replica_loses_no_writes() {
     for seed in seeds(30) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         world.pause(0, DOWN_AFTER + 700);
         let leader =
@@ -611,7 +610,7 @@ fn leader_partitioned_with_promoted_replica_loses_no_writes() {
 #[test]
 fn epoch_conflict_keeps_the_master_of_the_majority() {
     for seed in seeds(30) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(4, 3, seed);
         world.split(&[1, 4]);
         world.run(2 * DOWN_AFTER);
@@ -650,7 +649,7 @@ fn cause_aborted_failover(world: &mut World) {
 #[test]
 fn lost_election_with_high_quorum_does_not_stop_the_master() {
     for seed in seeds(10) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         let words = ["quorum", "3"].map(|word| word.as_bytes().to_vec());
         (0..3).for_each(|number| world.apply(number, |core, facts| core.set(facts, world::NAME, &words)).unwrap());
@@ -665,7 +664,7 @@ fn lost_election_with_high_quorum_does_not_stop_the_master() {
 #[test]
 fn master_with_two_addresses_does_not_replicate_itself() {
     for seed in seeds(10) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         let ip: std::net::IpAddr = "10.0.9.1".parse().unwrap();
         let address = redstart::sentinel::Address { host: ip.to_string(), ip, port: 6379 };
@@ -825,7 +824,7 @@ fn run_random_faults(
 ) {
     let mut failovers = 0;
     for seed in seeds(count).chain(regressions.iter().copied()) {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let mut world = World::formed_with(servers, sentinels, seed, has_lease);
         world.loss = 500;
         world.has_sticky_clients = true;

@@ -1,7 +1,7 @@
 //! `redis-cli --ldb`: stepping through a script, over a pipe and on a terminal.
 //!
 //! Compares the output with that of redis-cli 7.0.15 if it is installed, and checks that a session can end, restart and
-//! fall back to ordinary commands. `tests/server/debugger.rs` tests the debugger's own commands.
+//! fall back to ordinary commands. `tests/server/scripting/debugger.rs` tests the debugger's own commands.
 
 use std::path::{Path, PathBuf};
 

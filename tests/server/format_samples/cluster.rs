@@ -9,8 +9,8 @@ use redstart::rdb::{Item, ReadOptions, Reader};
 
 use super::tap::Tap;
 use super::{assert_matches_samples, copy_data_files, escape, record_data_files, run, samples, start_with_data_files};
+use crate::fixtures::nodes::Node;
 use crate::harness::{Reply, binary, bulk, wait_for, wait_until};
-use crate::nodes::Node;
 
 const INCR_FILE: &str = "appendonlydir/appendonly.aof.1.incr.aof";
 const DEFINITIONS: [&str; 4] = [

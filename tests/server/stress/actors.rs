@@ -11,8 +11,8 @@ use super::SPIN;
 use super::commands::{Request, key, random_command, words};
 use super::context::{Connection, StressContext, is_busy, is_error, shorten};
 use super::jobs::Ledger;
-use crate::crash::Rng;
 use crate::harness::{Reply, Server};
+use crate::persistence::crash::Rng;
 
 /// The expected reply to a request.
 enum Expected {

@@ -4,7 +4,7 @@
 //! although commands such as RENAME and COPY can store other types under it. A TTL either expires within `SOON_MS` or
 //! far outlasts the test.
 
-use crate::crash::Rng;
+use crate::persistence::crash::Rng;
 
 /// Upper bound of the short TTLs, in milliseconds.
 pub const SOON_MS: u64 = 300;

@@ -4,8 +4,8 @@
 //! older server. Active expiry is disabled where a key must be expired but not yet deleted.
 
 use super::{is_redis, limit_memory, start_replica, wait_for_offset_sync};
-use crate::crash::start;
 use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, status};
+use crate::persistence::crash::start;
 
 /// Starts a server from a pre-7.0 single-file AOF that contains `requests`.
 fn start_with_legacy_aof(requests: &[&[&str]]) -> Server {

@@ -15,8 +15,8 @@ use std::time::Duration;
 use super::SPIN;
 use super::commands::{Request, words};
 use super::context::{Connection, StressContext, is_busy};
-use crate::crash::Rng;
 use crate::harness::{Client, Reply};
+use crate::persistence::crash::Rng;
 
 const QUEUES: [&str; 4] = ["jobs:list", "jobs:moved", "jobs:sorted", "jobs:stream"];
 

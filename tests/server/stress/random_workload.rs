@@ -2,7 +2,7 @@
 //!
 //! Each round runs the actors for a few seconds. It then checks that the server is still up, that all jobs are
 //! accounted for, and that the replicas and a restart from the AOF have the master's data. Known bugs have their own
-//! tests. `REDSTART_STRESS_SECONDS` sets how long to keep starting rounds, and `REDSTART_STRESS_SEED` sets the first
+//! tests. `REDSTART_STRESS_SECONDS` sets how long to keep starting rounds, and `REDSTART_SEED` sets the first
 //! seed.
 //!
 //! Invariants: each round starts with empty servers and its own seed, so it can be rerun alone, although thread timing
@@ -17,8 +17,9 @@ use super::commands::{SOON_MS, words};
 use super::context::{StopIfPanicking, StressContext, is_error};
 use super::jobs::{self, Ledger, MAKE_GROUP};
 use super::{actors, comparison, is_redis, start_replica, wait_for_link};
-use crate::crash::{Rng, env_number, start};
 use crate::harness::{Client, Server, TEST_TIMEOUT, TempDir, bulk, poll_until, status, wait_until};
+use crate::persistence::crash::{Rng, start};
+use crate::seeds::{env_number, first_seed};
 
 const COMMON: &str = "save \"\"\nenable-debug-command yes\nbusy-reply-threshold 5\nrepl-diskless-sync-delay 0\n";
 
@@ -182,11 +183,11 @@ fn compare(ctx: &StressContext, names: [&str; 2], one: &mut Client, other: &mut 
 #[test]
 fn random_concurrent_workload_keeps_data_consistent() {
     let seconds = env_number("REDSTART_STRESS_SECONDS", 0);
-    let first = env_number("REDSTART_STRESS_SEED", 7);
+    let first = first_seed(7);
     let end = Instant::now() + Duration::from_secs(seconds);
     let mut bad = Vec::new();
     for seed in first.. {
-        println!("REDSTART_STRESS_SEED={seed} cargo test --test server stress::random_workload -- --nocapture");
+        println!("REDSTART_SEED={seed} cargo test --test server stress::random_workload -- --nocapture");
         let round = Round::new(seed);
         round.run_workload(Duration::from_millis(2_500));
         if round.verify() > 0 {

@@ -25,7 +25,7 @@ impl World {
     /// Returns a formed group with server 0 as its master and one replica for each priority. One more server, the last
     /// one, is not running and can be added later.
     fn with_ack_group(priorities: &[i64], acks: usize, seed: u64) -> World {
-        println!("REDSTART_SIM_SEED={seed}");
+        println!("REDSTART_SEED={seed}");
         let spare = priorities.len() + 1;
         let mut world = World::new(spare + 1, SENTINELS, seed, false);
         world.ack_group = Some(Nodes::new(world.now, priorities, acks, world.rng.next_u64()));

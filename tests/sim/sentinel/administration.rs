@@ -21,7 +21,7 @@ fn failover(world: &mut World, sentinel: usize) {
 /// Returns a group of three servers and three sentinels. With odd seeds, the sentinels grant write leases to the
 /// master.
 fn group(seed: u64, down_after: &str) -> World {
-    println!("REDSTART_SIM_SEED={seed}");
+    println!("REDSTART_SEED={seed}");
     let mut world = World::formed_with(3, 3, seed, seed % 2 == 1);
     (0..3).for_each(|sentinel| set(&mut world, sentinel, "down-after-milliseconds", down_after));
     world.run(3_000);

@@ -1,0 +1,5 @@
+//! `min-replicas-to-ack`: acknowledged writes survive failovers and restarts.
+
+mod cluster;
+mod faults;
+mod standalone;

@@ -1,0 +1,10 @@
+//! Connections and what clients can do with them: blocking, transactions, large values and slow readers.
+
+mod blocking;
+mod conditional_exec;
+mod connection;
+mod fairness;
+mod large_values;
+mod late_readers;
+mod management;
+mod watch;

@@ -1,0 +1,231 @@
+//! Automatic, planned and forced failovers, and whether the cluster reports correctly that one is possible.
+
+use super::fixture::{LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, form, form_with, is_error, node, slot_of, tool};
+use crate::fixtures::nodes::Cluster;
+use crate::harness::{Reply, status};
+use std::time::{Duration, Instant};
+
+/// Longer than a replica needs for an election once its master is flagged as failed.
+const ELECTION_TIME: Duration = Duration::from_millis(1500);
+
+/// Waits until every running node assigns the slot of `{b}` to `replica`.
+#[track_caller]
+fn wait_for_promotion(cluster: &Cluster, replica: usize) {
+    let id = Some(cluster[replica].id());
+    cluster.wait_at_most(PROMPTLY, "the replica is promoted", || {
+        cluster.running().all(|node| node.owner_of(slot_of("b")) == id)
+    });
+}
+
+/// Asserts that `replica` does not replace its dead master.
+#[track_caller]
+fn assert_no_promotion(cluster: &Cluster, master_id: &str, replica: usize) {
+    let replica = &cluster[replica];
+    cluster.wait("the master is flagged as failed", || {
+        replica.is_master() || replica.column_of(master_id, 2).split(',').any(|flag| flag == "fail")
+    });
+    cluster.assert_holds_for(ELECTION_TIME, "the replica is not promoted", || !replica.is_master());
+}
+
+#[test]
+fn failover_happens_when_the_master_dies_right_after_the_first_sync() {
+    let timeout = 2 * SHORT_TIMEOUT;
+    let mut cluster = form(2, 0, timeout);
+    cluster.add_replica(node(timeout), 1);
+    cluster.wait_for_voters(&[0, 1]);
+    cluster.wait("the key is written", || cluster[0].run("SET {b} v") == status("OK"));
+    let replica = cluster.add_replica(node(timeout), 0);
+    cluster.wait("a failover is possible", || cluster[1].cluster_info("cluster_failover_possible") == "1");
+    cluster[0].kill();
+    wait_for_promotion(&cluster, replica);
+    cluster.assert_key_kept("{b}");
+}
+
+#[test]
+fn failover_happens_when_a_new_node_takes_the_address_of_the_master() {
+    let mut cluster = form(3, 1, SHORT_TIMEOUT);
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 3);
+    cluster[0].kill();
+    let mut newcomer = node(SHORT_TIMEOUT);
+    (newcomer.port, newcomer.announced_port) = (cluster[0].port, cluster[0].port);
+    newcomer.start();
+    wait_for_promotion(&cluster, 3);
+    cluster.assert_key_kept("{b}");
+}
+
+#[test]
+fn restarted_replica_with_validity_factor_0_is_promoted_although_it_missed_an_epoch() {
+    let mut cluster = form_with(3, 1, SHORT_TIMEOUT, "--cluster-replica-validity-factor 0");
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 3);
+    cluster[3].ok("SAVE");
+    cluster[3].stop();
+    let (id, bumped) = (cluster[0].id(), cluster[0].text("CLUSTER BUMPEPOCH"));
+    let epoch = bumped.strip_prefix("BUMPED ").expect("a new epoch");
+    cluster.wait("the masters know the epoch", || cluster.running().all(|node| node.column_of(&id, 6) == epoch));
+    cluster[0].kill();
+    cluster[3].start();
+    wait_for_promotion(&cluster, 3);
+    cluster.assert_key_kept("{b}");
+}
+
+#[test]
+fn replica_that_has_not_synced_since_its_start_is_promoted_only_on_command() {
+    let mut cluster = form(3, 1, SHORT_TIMEOUT);
+    let id = cluster[0].id();
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 3);
+    cluster[3].ok("SAVE");
+    cluster[3].stop();
+    cluster[0].kill();
+    cluster[3].start();
+    assert_no_promotion(&cluster, &id, 3);
+    cluster[3].ok("CLUSTER FAILOVER FORCE");
+    wait_for_promotion(&cluster, 3);
+    cluster.assert_key_kept("{b}");
+}
+
+#[test]
+fn replica_with_the_data_of_another_shard_is_not_promoted() {
+    let mut cluster = form_with(3, 1, SHORT_TIMEOUT, "--cluster-allow-replica-migration no");
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 3);
+    for command in ["SET {c} v", "SAVE", "CONFIG SET repl-diskless-sync yes repl-diskless-sync-delay 600"] {
+        cluster[1].ok(command);
+    }
+    let (master, replica) = (cluster[1].id(), cluster[3].id());
+    cluster[3].ok(&format!("CLUSTER REPLICATE {master}"));
+    cluster.wait("all know the new master", || cluster.running().all(|node| node.column_of(&replica, 3) == master));
+    cluster[1].kill();
+    assert_no_promotion(&cluster, &master, 3);
+    cluster[1].start();
+    cluster.assert_key_kept("{c}");
+}
+
+#[test]
+fn planned_failover_never_answers_clusterdown() {
+    let cluster = form(2, 2, LONG_TIMEOUT);
+    cluster.wait_for_voters(&[]);
+    let (mut blocked, mut clients) = (cluster[0].client(), [cluster[0].client(), cluster[2].client()]);
+    blocked.send(&["BLPOP", "{b}queue", "0"]);
+    cluster.wait("the client is blocked", || clients[0].info("blocked_clients") == "1");
+
+    cluster[2].ok("CLUSTER FAILOVER");
+    // Follow each redirection at once, until the new master has accepted a write.
+    let (end, mut target, mut acknowledged) = (Instant::now() + PROMPTLY, 0, 0);
+    loop {
+        assert!(Instant::now() < end, "the replica was not promoted");
+        match clients[target].call(&["INCR", "{b}counter"]) {
+            Reply::Int(value) => {
+                acknowledged += 1;
+                assert_eq!(value, acknowledged, "an acknowledged write is lost");
+                if target == 1 {
+                    break;
+                }
+            }
+            reply if is_error(&reply, "MOVED") => target = 1 - target,
+            reply => panic!("a write during the failover got {reply:?}"),
+        }
+    }
+    let reply = blocked.reply();
+    assert!(is_error(&reply, "MOVED") || is_error(&reply, "UNBLOCKED"), "BLPOP got {reply:?}");
+}
+
+#[test]
+fn planned_failover_succeeds_right_after_the_replicas_restarted() {
+    let mut cluster = form(2, 2, LONG_TIMEOUT);
+    cluster.wait_for_voters(&[]);
+    cluster[0].ok("SET {b} v");
+    for replica in [2, 3] {
+        cluster[replica].restart();
+    }
+    cluster.wait_until_healthy();
+    for (master, replica) in [(0, 2), (1, 3)] {
+        let id = cluster[master].id();
+        cluster.wait("the bus link is up", || cluster[replica].column_of(&id, 7) == "connected");
+        cluster.fail_over(master, replica);
+    }
+    cluster.assert_key_kept("{b}");
+}
+
+#[test]
+fn failover_force_right_after_the_master_died_does_not_wait_for_the_node_timeout() {
+    let mut cluster = form(2, 2, LONG_TIMEOUT);
+    cluster.wait_for_voters(&[]);
+    cluster[0].ok("SET {b} v");
+    cluster.wait_replicated(0, 2);
+    cluster[0].kill();
+    cluster[2].ok("CLUSTER FAILOVER FORCE");
+    cluster.wait_at_most(PROMPTLY, "all shards accept writes", || cluster.is_writable());
+    cluster.assert_key_kept("{b}");
+}
+
+#[test]
+fn failover_force_without_a_reachable_quorum_returns_an_error() {
+    let mut cluster = form_with(2, 1, SHORT_TIMEOUT, "--cluster-voters masters");
+    let id = cluster[0].id();
+    cluster[0].kill();
+    cluster.wait("the replica suspects its master", || cluster[2].suspects(&id));
+    let reply = cluster[2].run("CLUSTER FAILOVER FORCE");
+    assert!(is_error(&reply, "ERR"), "{reply:?}");
+    assert!(!cluster[2].is_master());
+}
+
+#[test]
+fn failover_takeover_serves_without_a_majority() {
+    let mut cluster = form(2, 2, SHORT_TIMEOUT);
+    cluster.wait_for_voters(&[]);
+    for (master, replica, key) in [(0, 2, "{b}"), (1, 3, "{a}")] {
+        cluster.wait("the key is written", || cluster.routed(&format!("SET {key} v")) == status("OK"));
+        cluster.wait_replicated(master, replica);
+    }
+    cluster.0[..2].iter_mut().for_each(|master| master.kill());
+    cluster.wait("the cluster is down", || cluster.running().all(|node| node.cluster_info("cluster_state") == "fail"));
+    cluster.running().for_each(|replica| replica.ok("CLUSTER FAILOVER TAKEOVER"));
+    cluster.wait_writable_after_lease_expiry();
+    cluster.assert_key_kept("{a}");
+    cluster.assert_key_kept("{b}");
+}
+
+/// Returns whether a failover is possible according to each running node, `redis-cli --cluster doctor` and
+/// `redis-stat doctor`.
+fn failover_claims(cluster: &Cluster) -> Vec<bool> {
+    let entry = cluster[0].address();
+    let reports = |name: &str, args: &str, claim: &str| {
+        let output = tool(name, &format!("{args} {entry}")).1;
+        output.split_whitespace().collect::<Vec<_>>().join(" ").contains(claim)
+    };
+    let doctors = [
+        reports("redis-cli", "--cluster doctor", "a failover is possible"),
+        reports("redis-stat", "doctor --cluster", "each master of the cluster can be replaced"),
+    ];
+    cluster.running().map(|node| node.cluster_info("cluster_failover_possible") == "1").chain(doctors).collect()
+}
+
+#[test]
+fn failover_possible_and_both_doctors_require_a_synced_replica_for_each_master() {
+    let mut cluster = form(2, 1, LONG_TIMEOUT);
+    let unsynced = cluster.join(node(LONG_TIMEOUT).with("--masteruser unknown --masterauth wrong"));
+    let (master, replica) = (cluster[1].id(), cluster[unsynced].id());
+    cluster[unsynced].ok(&format!("CLUSTER REPLICATE {master}"));
+    cluster.wait("all know the replica", || cluster.running().all(|node| node.column_of(&replica, 3) == master));
+    cluster.wait_for_voters(&[]);
+    cluster.wait_at_most(PROMPTLY, "no node or doctor reports a failover as possible", || {
+        !failover_claims(&cluster).contains(&true)
+    });
+
+    cluster[1].ok("ACL SETUSER unknown on >wrong +@all");
+    cluster.wait("all nodes and doctors report a failover as possible", || !failover_claims(&cluster).contains(&false));
+}
+
+#[test]
+fn failover_possible_and_both_doctors_require_enough_reachable_voters() {
+    let mut cluster = form(3, 1, SHORT_TIMEOUT);
+    cluster.wait("a failover is possible", || cluster[0].cluster_info("cluster_failover_possible") == "1");
+    // After node 2 is killed, node 0 still has a replica, but only one other master is left to vote for that replica.
+    cluster[2].kill();
+    cluster.wait_at_most(PROMPTLY, "no node or doctor reports a failover as possible", || {
+        !failover_claims(&cluster).contains(&true)
+    });
+}

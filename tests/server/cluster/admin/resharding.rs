@@ -1,0 +1,186 @@
+//! Slot migration: to new masters, interrupted, and with commands in an unusual order.
+
+use super::fixture::{
+    LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, cli, close_slot, form, is_error, migrate, node, open_slot, slot_of,
+};
+use crate::fixtures::nodes::{Cluster, Node};
+use crate::harness::{Reply, encode_request, error, status};
+use std::time::Duration;
+
+/// A node timeout that is short enough to wait out after a node has joined, and long enough for a migration on a loaded
+/// machine.
+const MEDIUM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Lets one node timeout pass, so that any write lease that the new node at index `added` got when it joined has
+/// expired.
+#[track_caller]
+fn let_new_master_idle(cluster: &Cluster, added: usize) {
+    cluster.assert_holds_for(MEDIUM_TIMEOUT, "the new node is a master", || cluster[added].is_master());
+    cluster.wait_until_healthy();
+}
+
+/// Waits until every node agrees that `owner` has the slot.
+#[track_caller]
+fn wait_for_owner(cluster: &Cluster, slot: u16, owner: usize) {
+    let id = Some(cluster[owner].id());
+    cluster.wait_at_most(PROMPTLY, &format!("all nodes assign slot {slot} to node {owner}"), || {
+        cluster.running().all(|node| node.owner_of(slot) == id)
+    });
+}
+
+#[test]
+fn rebalance_to_a_third_master_keeps_all_keys() {
+    let mut cluster = form(2, 2, MEDIUM_TIMEOUT);
+    cluster.wait_for_voters(&[]);
+    // Rebalancing takes the lowest slots of each master.
+    let keys_from = |first: u16| -> Vec<String> {
+        let is_wanted = |key: &String| (first..first + 20).contains(&slot_of(key));
+        (0..).map(|number| format!("key{number}")).filter(is_wanted).take(50).collect()
+    };
+    let keys = [keys_from(0), keys_from(8192)];
+    cluster[0].set_all(&keys[0]);
+    cluster[1].set_all(&keys[1]);
+
+    let mut added = node(MEDIUM_TIMEOUT);
+    added.start();
+    let (entry, id) = (cluster[0].address(), added.id());
+    cli(&format!("--cluster add-node {} {entry}", added.address()));
+    cluster.0.push(added);
+    cluster.wait("all nodes know the new one", || cluster.running().all(|node| node.knows_all_of(&cluster)));
+    let_new_master_idle(&cluster, 4);
+    // With this small weight, the rebalance moves about 40 slots instead of 5,461.
+    cli(&format!("--cluster rebalance {entry} --cluster-use-empty-masters --cluster-weight {id}=0.005"));
+
+    for slot in [0, 8192] {
+        wait_for_owner(&cluster, slot, 4);
+    }
+    keys.iter().flatten().for_each(|key| cluster.assert_key_kept(key));
+    assert!(cluster[4].is_master() && cluster.is_writable());
+}
+
+/// Moves one slot by hand from the last master to a node that has just joined.
+fn move_slot_to_new_master(masters: usize) {
+    let mut cluster = form(masters, 2, MEDIUM_TIMEOUT);
+    cluster.wait_for_voters(&[]);
+    let added = cluster.join(node(MEDIUM_TIMEOUT));
+    let_new_master_idle(&cluster, added);
+    let (source, target, slot) = (&cluster[masters - 1], &cluster[added], slot_of("a"));
+    source.ok("MSET {a}1 v {a}2 v");
+    open_slot(slot, source, target);
+    migrate("{a}1", source, target);
+    migrate("{a}2", source, target);
+    // The target must become the slot's owner even before the source receives CLUSTER SETSLOT NODE.
+    let assign = format!("CLUSTER SETSLOT {slot} NODE {}", target.id());
+    target.ok(&assign);
+    wait_for_owner(&cluster, slot, added);
+    source.ok(&assign);
+
+    // Adding a master changes which nodes vote. The slot must keep its new owner through that change.
+    match masters {
+        1 => cluster.wait_for_voters(&[0, added]),
+        _ => cluster.wait("the masters vote", || cluster.running().all(|node| node.voting_rule() == "masters")),
+    }
+    cluster.wait_at_most(PROMPTLY, "all shards accept writes", || cluster.is_writable());
+    cluster.assert_key_kept("{a}1");
+    cluster.assert_key_kept("{a}2");
+    assert_eq!(source.owner_of(slot), Some(target.id()));
+}
+
+#[test]
+fn slot_moved_by_hand_to_a_second_master_keeps_its_keys() {
+    move_slot_to_new_master(1);
+}
+
+#[test]
+fn slot_moved_by_hand_to_a_third_master_keeps_its_keys() {
+    move_slot_to_new_master(2);
+}
+
+/// A replica learns of a slot migration later than its master. If replicas listed migrating or importing slots,
+/// `--cluster check` would find stale ones there.
+#[test]
+fn replicas_show_no_open_slots_and_check_passes_right_after_reshard() {
+    let cluster = form(3, 2, LONG_TIMEOUT);
+    let entry = cluster[0].address();
+    let has_open_slot = |node: &Node| node.text("CLUSTER NODES").contains('[');
+    open_slot(0, &cluster[0], &cluster[1]);
+    for (master, replica, key) in [(0, 3, "{b}"), (1, 4, "{c}")] {
+        cluster[master].ok(&format!("SET {key} v"));
+        cluster.wait_replicated(master, replica);
+        assert!(has_open_slot(&cluster[master]));
+    }
+    cluster.assert_holds_for(SHORT_TIMEOUT / 2, "no replica shows an open slot", || {
+        !cluster.0[3..].iter().any(has_open_slot)
+    });
+    cluster.0[..2].iter().for_each(|master| master.ok("CLUSTER SETSLOT 0 STABLE"));
+
+    let (from, to) = (cluster[0].id(), cluster[1].id());
+    let options = "--cluster-slots 5 --cluster-yes --cluster-key-by-key";
+    cli(&format!("--cluster reshard {entry} --cluster-from {from} --cluster-to {to} {options}"));
+    assert!(!cluster.running().any(has_open_slot));
+    wait_for_owner(&cluster, 4, 1);
+    cli(&format!("--cluster check {entry}"));
+}
+
+#[test]
+fn setslot_node_at_the_source_alone_completes_the_migration() {
+    let cluster = form(3, 0, LONG_TIMEOUT);
+    let slot = slot_of("b");
+    open_slot(slot, &cluster[0], &cluster[1]);
+    cluster[0].ok(&format!("CLUSTER SETSLOT {slot} NODE {}", cluster[1].id()));
+    cluster.wait_at_most(PROMPTLY, "the target serves the slot", || cluster[1].run("SET {b} v") == status("OK"));
+    wait_for_owner(&cluster, slot, 1);
+}
+
+#[test]
+fn setslot_migrating_to_the_node_itself_is_refused() {
+    let mut master = node(LONG_TIMEOUT);
+    master.start();
+    master.ok("CLUSTER ADDSLOTS 0");
+    for command in ["0 MIGRATING", "1 IMPORTING"] {
+        let reply = master.run(&format!("CLUSTER SETSLOT {command} {}", master.id()));
+        assert!(is_error(&reply, "ERR"), "{command}: {reply:?}");
+    }
+    assert!(!master.myself_line().contains('['));
+}
+
+#[test]
+fn config_set_allow_replica_migration_applies_to_the_next_pipelined_command() {
+    let mut cluster = form(3, 0, LONG_TIMEOUT);
+    let small = cluster.join(node(LONG_TIMEOUT));
+    open_slot(0, &cluster[0], &cluster[small]);
+    close_slot(0, &cluster[0], &cluster[small]);
+    wait_for_owner(&cluster, 0, small);
+
+    open_slot(0, &cluster[small], &cluster[0]);
+    let mut client = cluster[small].client();
+    let disable = encode_request(&["CONFIG", "SET", "cluster-allow-replica-migration", "no"]);
+    client.send_raw(&[disable, encode_request(&["CLUSTER", "SETSLOT", "0", "NODE", &cluster[0].id()])].concat());
+    assert_eq!((client.reply(), client.reply()), (status("OK"), status("OK")));
+    assert!(cluster[small].is_master(), "the master became a replica when it gave up its last slot");
+}
+
+#[test]
+fn promoted_replica_continues_an_open_migration_and_keeps_a_slot_just_imported() {
+    let mut cluster = form(3, 1, SHORT_TIMEOUT);
+    let (leaving, arriving) = (slot_of("b"), slot_of("c"));
+    cluster[0].ok("MSET {b}moved v {b}left v");
+    cluster[1].ok("SET {c} v");
+    open_slot(leaving, &cluster[0], &cluster[1]);
+    migrate("{b}moved", &cluster[0], &cluster[1]);
+    open_slot(arriving, &cluster[1], &cluster[0]);
+    migrate("{c}", &cluster[1], &cluster[0]);
+    cluster.wait_replicated(0, 3);
+    close_slot(arriving, &cluster[1], &cluster[0]);
+    cluster[0].kill();
+
+    wait_for_owner(&cluster, arriving, 3);
+    cluster.assert_key_kept("{c}");
+    cluster.assert_key_kept("{b}left");
+    let mut reply = Reply::Nil;
+    cluster.wait("the new master serves", || {
+        reply = cluster[3].run("GET {b}moved");
+        !is_error(&reply, "CLUSTERDOWN")
+    });
+    assert_eq!(reply, error(&format!("ASK {leaving} {}", cluster[1].address())));
+}

@@ -1,0 +1,11 @@
+//! Cluster mode: formation, routing, failover and administration.
+
+mod admin;
+mod availability;
+mod config_file;
+mod keys;
+mod master_link;
+mod routes;
+mod runbook;
+mod start_script;
+mod under_load;

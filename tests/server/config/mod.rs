@@ -1,0 +1,7 @@
+//! Directives: configuration files, CONFIG and `--check-config`.
+
+mod atomicity;
+mod check;
+mod commands;
+mod compat_version;
+mod errors;

@@ -1,0 +1,8 @@
+//! Installation, the container, and the procedures of the manual.
+
+mod container;
+mod install;
+mod instances;
+mod manual;
+mod seccomp;
+mod standalone_admin;

@@ -1,0 +1,8 @@
+//! Memory use: eviction, compression, defragmentation and limits under pressure.
+
+mod collections;
+mod compression;
+mod defrag;
+pub mod evict;
+mod overhead;
+pub mod pressure;

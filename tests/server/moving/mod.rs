@@ -1,0 +1,7 @@
+//! Copying and comparing data between servers, with MIGRATE and with redis-cli.
+
+pub mod compare_tool;
+mod migrate;
+pub mod migration_tool;
+mod old_redis;
+mod restore_tool;

@@ -1,0 +1,15 @@
+//! Snapshots and the AOF: restarts, damage, disk errors and backups.
+
+pub mod aof;
+mod aof_damage;
+mod aof_durability;
+pub mod aof_history;
+mod backups;
+mod child_failures;
+pub mod crash;
+pub mod disk_errors;
+mod foreign_snapshots;
+mod group_commit;
+mod loading;
+mod rdb;
+mod replay;

@@ -1,0 +1,8 @@
+//! The server as a process: start, shutdown, clocks and name resolution.
+
+mod clocks;
+mod name_service;
+mod setup;
+mod shutdown;
+mod smoke;
+mod start;

@@ -1,0 +1,194 @@
+//! Restarts from an AOF: a partial resync follows a clean shutdown, and a full sync follows anything that may have made
+//! the data differ.
+
+mod random;
+
+use std::time::{Duration, Instant};
+
+use crate::fixtures::nodes::{Node, copy_of};
+use crate::harness::prerequisites::redis7_binary;
+use crate::harness::{Reply, binary, bulk, encode_request, wait_until};
+
+fn server(options: &str) -> Node {
+    let mut node = Node::new(binary()).with("--cluster-enabled no").with(options);
+    node.start();
+    node
+}
+
+fn replica_of(master: &Node, options: &str) -> Node {
+    server(&format!("--replicaof 127.0.0.1 {} {options}", master.port))
+}
+
+/// Starts a master and a replica whose replication offset differs from the length of their AOFs.
+fn pair(options: &str) -> (Node, Node) {
+    let master = server(options);
+    let replica = replica_of(&master, options);
+    assert_converges(&master, &replica);
+    master.ok("SET key value-1");
+    master.run("PUBLISH news hello");
+    assert_converges(&master, &replica);
+    master.ok("CONFIG RESETSTAT");
+    (master, replica)
+}
+
+#[track_caller]
+fn assert_converges(master: &Node, replica: &Node) {
+    let position = |node: &Node| ["master_replid", "master_repl_offset"].map(|field| node.client().info(field));
+    wait_until("the replica to have the master's position and digest", || {
+        replica.client().info("master_link_status") == "up"
+            && position(master) == position(replica)
+            && master.run("DEBUG DIGEST") == replica.run("DEBUG DIGEST")
+    });
+}
+
+/// Waits until the replica equals the master, and returns the master's number of full syncs.
+#[track_caller]
+fn full_syncs(master: &Node, replica: &Node) -> u32 {
+    assert_converges(master, replica);
+    master.client().info("sync_full").parse().unwrap()
+}
+
+#[test]
+fn clean_restarts_need_no_full_sync_and_keep_the_selected_database() {
+    for options in ["", "--aof-checksum no --rdbchecksum no", "--aof-use-rdb-preamble no --aof-timestamp-enabled yes"] {
+        let (mut master, mut replica) = pair(options);
+        let mut writer = master.client();
+        writer.call(&["SELECT", "5"]);
+        writer.call(&["INCR", "counter"]);
+        assert_converges(&master, &replica);
+        replica.stop();
+        writer.call(&["INCR", "counter"]);
+        replica.restore(&copy_of(replica.dir()));
+        replica.start();
+        assert!(!replica.dir().join("dump.rdb.shutdown").exists());
+        assert_eq!(full_syncs(&master, &replica), 0, "{options}");
+
+        master.run("BGREWRITEAOF");
+        master.restart();
+        master.run("INCR counter");
+        assert_eq!(full_syncs(&master, &replica), 0, "{options}");
+    }
+}
+
+#[test]
+fn former_master_resyncs_partially_with_its_successor() {
+    for has_expired_key in [false, true] {
+        let (mut master, replica) = pair("");
+        if has_expired_key {
+            ["DEBUG SET-ACTIVE-EXPIRE 0", "SET short v PX 1"].into_iter().for_each(|command| master.ok(command));
+        }
+        master.stop();
+        replica.ok("REPLICAOF NO ONE");
+        replica.run("INCR counter");
+        let started = Instant::now();
+        master.start();
+        master.client().wait_server_ms(100);
+        master.ok(&format!("REPLICAOF 127.0.0.1 {}", replica.port));
+        let may_have_deleted_key = has_expired_key && started.elapsed() >= Duration::from_secs(2);
+        assert!(full_syncs(&replica, &master) == 0 || may_have_deleted_key);
+    }
+}
+
+#[test]
+fn altered_aof_needs_a_full_sync() {
+    let edits: [fn(&mut Vec<u8>); 4] = [
+        |aof| aof.truncate(aof.len() - 3),
+        |aof| *aof.iter_mut().nth_back(2).unwrap() = b'2',
+        |aof| aof.extend(encode_request(&["APPEND", "key", "x"])),
+        |aof| aof.extend([encode_request(&["MULTI"]), encode_request(&["DEL", "key"])].concat()),
+    ];
+    for edit in edits {
+        let (master, mut replica) = pair("--aof-checksum no");
+        replica.stop();
+        replica.edit_aof(edit);
+        replica.start();
+        assert_eq!(full_syncs(&master, &replica), 1);
+    }
+}
+
+#[test]
+fn edit_that_keeps_the_length_and_the_checksum_file_needs_a_full_sync() {
+    let (mut master, replica) = pair("");
+    master.stop();
+    master.edit_aof(|aof| *aof = str::from_utf8(aof).unwrap().replace("value-1", "changed").into_bytes());
+    master.start();
+    assert_eq!(full_syncs(&master, &replica), 1);
+    assert_eq!(replica.run("GET key"), bulk("changed"));
+}
+
+#[test]
+fn own_writes_of_a_replica_need_a_full_sync() {
+    let (master, mut replica) = pair("--replica-read-only no");
+    let library = "#!lua name=own\nredis.register_function('f', function() return 1 end)";
+    for write in [&["APPEND", "key", "x"][..], &["SWAPDB", "0", "1"], &["FUNCTION", "LOAD", library]] {
+        assert!(!matches!(replica.call(write), Reply::Error(_)));
+        replica.restart();
+        assert_eq!(full_syncs(&master, &replica), 1, "{write:?}");
+        master.ok("CONFIG RESETSTAT");
+    }
+    replica.run("GET key");
+    replica.run("PUBLISH news hello");
+    replica.restart();
+    assert_eq!(full_syncs(&master, &replica), 0, "a writable replica that nobody has written to");
+}
+
+#[test]
+fn script_write_that_bypasses_the_aof_needs_a_full_sync() {
+    let (mut master, replica) = pair("");
+    master.call(&["EVAL", "redis.set_repl(redis.REPL_REPLICA) redis.call('APPEND', 'key', 'x')", "0"]);
+    master.restart();
+    assert_eq!(full_syncs(&master, &replica), 1);
+}
+
+#[test]
+fn backup_that_is_started_twice_begins_two_histories() {
+    let (mut master, mut replica) = pair("");
+    master.stop();
+    let backup = copy_of(master.dir());
+    master.start();
+    master.run("APPEND key a");
+    assert_eq!(full_syncs(&master, &replica), 0);
+    replica.stop();
+    master.kill();
+    master.restore(&backup);
+    master.start();
+    (0..5).for_each(|_| _ = master.run("APPEND key b"));
+    replica.start();
+    assert_eq!(full_syncs(&master, &replica), 1);
+}
+
+#[test]
+fn keys_and_fields_that_expire_while_the_master_is_down_are_deleted_on_the_replica() {
+    for rewrites in [false, true] {
+        let (mut master, replica) = pair("");
+        master.ok("DEBUG SET-ACTIVE-EXPIRE 0");
+        for command in ["SET short v PX 100", "HSET hash short v long v", "HPEXPIRE hash 100 FIELDS 1 short"] {
+            master.run(command);
+        }
+        if rewrites {
+            master.run("BGREWRITEAOF");
+        }
+        master.stop();
+        replica.client().wait_server_ms(101);
+        master.start();
+        wait_until("the deletions", || replica.client().info("db0").starts_with("keys=2,expires=0"));
+        master.run("HSETNX hash short new");
+        assert_eq!(full_syncs(&master, &replica), 0);
+        assert_eq!(replica.run("HGET hash short"), bulk("new"));
+    }
+}
+
+#[test]
+fn redis_loads_the_directory_and_its_writes_void_the_record() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    let (mut master, mut replica) = pair("");
+    master.stop();
+    replica.stop();
+    master.program = redis;
+    master.start();
+    assert_eq!(master.run("APPEND key x"), Reply::Int(8));
+    master.program = binary();
+    master.restart();
+    replica.start();
+    assert_eq!(full_syncs(&master, &replica), 1);
+}

@@ -1,0 +1,11 @@
+//! Masters and replicas, also of other releases and of Redis.
+
+mod aof_restart;
+mod atomic_migration;
+mod chaos;
+mod link;
+mod master;
+mod older_replicas;
+mod replica;
+mod setup;
+mod skipped_commands;

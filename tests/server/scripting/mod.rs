@@ -1,0 +1,5 @@
+//! Lua scripts, functions and the debugger.
+
+mod debugger;
+mod eval;
+mod functions;

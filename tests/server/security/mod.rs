@@ -1,0 +1,5 @@
+//! Users, permissions and TLS.
+
+mod acl;
+pub mod tls;
+mod tls_setups;

@@ -1,0 +1,5 @@
+//! Sentinel: monitoring, failover and administration.
+
+mod admin;
+pub mod basics;
+mod partitions;
