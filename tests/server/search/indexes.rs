@@ -3,6 +3,7 @@
 
 mod model;
 mod options;
+mod permissions;
 mod shortcuts;
 
 use std::process::Command;

@@ -12,7 +12,7 @@ use crate::base::codec::codec;
 use crate::call::effects::Replicate;
 use crate::call::{Call, CmdError, CmdResult, Origin};
 use crate::modules::context::{Context, ContextHandler, KeyAccess};
-use crate::modules::search::commands::manage::{delete_slice, deletes_documents};
+use crate::modules::search::commands::manage::{check_forwarded_create, delete_slice, deletes_documents};
 use crate::modules::shards::{Audience, Role};
 
 /// How long the coordinator waits for a master to store the changed entries. A slower master gets them through `sync`.
@@ -187,6 +187,10 @@ fn coordinate(context: &mut Context<'_>, call: &mut Call<'_>, subject: Subject, 
     let mut uses_leader = context.remember(|_| Ok(uses_leader && is_first))?;
     let is_edit = context.remember(|_| Ok(is_edit))?;
 
+    if uses_leader && is_first && subject == Subject::NewIndex {
+        // The leader may have other rules for the user, or run a release that does not check the prefixes.
+        check_forwarded_create(context, call)?;
+    }
     if may_repeat && context.ask_one(call.args, Audience::Leader, || Step::IsRepeat)? {
         call.reply.ok();
         return Ok(());

@@ -15,7 +15,7 @@ use crate::modules::search::args::{self, ArgCursor, unsupported};
 use crate::modules::search::catalog::{Subject, change};
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::index::Index;
-use crate::modules::search::schema::{self, Field, IndexOptions};
+use crate::modules::search::schema::{self, Definition, Field, IndexOptions};
 use crate::modules::search::text::folded;
 use crate::resp::Argv;
 
@@ -169,6 +169,18 @@ fn scan(context: &mut Context<'_>, name: &[u8], call: &Call<'_>) {
     context.search.has_work |= index.is_scanning();
 }
 
+/// Fails unless the caller may read all keys that a new index covers, as for a query.
+fn check_prefixes(context: &Context<'_>, definition: &Definition) -> CmdResult {
+    let error = "NOPERM User does not have the required permissions to index keys with these prefixes";
+    context.check_access(&definition.prefixes, KeyAccess::Read).map_err(|_| CmdError::Fixed(error))
+}
+
+/// Checks the prefixes of an FT.CREATE that another node will run. That node reports an invalid definition.
+pub(crate) fn check_forwarded_create(context: &Context<'_>, call: &Call<'_>) -> CmdResult {
+    let definition = schema::parse_definition(call.arg(1), &args::collect(call.args, 2), false);
+    definition.map_or(Ok(()), |definition| check_prefixes(context, &definition))
+}
+
 fn create<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let (name, must_obey) = (call.arg(1), call.caller.must_obey());
     if call.db() != INDEXED_DB {
@@ -181,6 +193,7 @@ fn create<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>
         return Err(CmdError::Fixed("NOPERM User does not have the required permissions to replace the alias"));
     }
     let definition = schema::parse_definition(name, &args::collect(call.args, 2), must_obey)?;
+    check_prefixes(context, &definition)?;
     let skips_scan = definition.options.contains(IndexOptions::SKIP_INITIAL_SCAN);
     context.search.insert(Index::new(definition));
     if !skips_scan {

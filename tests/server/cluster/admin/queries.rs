@@ -323,6 +323,21 @@ fn new_index_hides_an_alias_only_if_its_user_may_delete_the_alias() {
 }
 
 #[test]
+fn new_index_needs_permission_for_its_prefixes_on_the_node_that_receives_it() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    // Each node has the stricter rules once, so that one of the rounds has a leader that would allow the command.
+    for (strict, lenient) in [(0, 1), (1, 0)] {
+        cluster[strict].ok("ACL SETUSER u reset on >secret ~own:* +@all");
+        cluster[lenient].ok("ACL SETUSER u reset on >secret ~* +@all");
+        let client = &mut cluster[strict].client();
+        assert_eq!(call(client, "AUTH u secret"), status("OK"));
+        assert!(is_error(&call(client, CREATE), "NOPERM"));
+        assert_eq!(call(client, &format!("FT.CREATE own{strict} PREFIX 1 own: SCHEMA t TEXT")), status("OK"));
+    }
+    cluster.running().for_each(|node| assert_eq!(node.run("FT._LIST").list().len(), 2));
+}
+
+#[test]
 fn every_master_checks_the_user_over_tls() {
     let cluster = Cluster::over_tls(vec![binary(); 2], 2, DEFAULT_NODE_TIMEOUT);
     add_documents(&cluster);
