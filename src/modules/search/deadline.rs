@@ -17,6 +17,11 @@ const SLICE_NS: u64 = 1_000_000;
 /// The number of cheap steps between two readings of the clock.
 const STEPS_PER_CHECK: usize = 128;
 
+/// The same for a [`SoftDeadline`], whose callers also charge an ordinary deadline between two documents.
+const STEPS_PER_SOFT_CHECK: usize = 4096;
+/// The steps that a [`SoftDeadline`] allows after the time has ended. They take some milliseconds.
+const STEPS_AFTER_TIMEOUT: usize = 1 << 20;
+
 #[derive(Clone, Debug)]
 pub(crate) struct Deadline {
     clock: Clock,
@@ -65,5 +70,47 @@ impl Deadline {
     /// Returns true if an earlier check has found that the deadline has passed.
     pub(crate) fn has_passed(&self) -> bool {
         self.has_passed
+    }
+}
+
+/// A deadline for the work within a document. It interrupts that work only well after the timeout, so that a query
+/// still scores the ordinary documents that it returns.
+#[derive(Debug)]
+pub(crate) struct SoftDeadline {
+    deadline: Deadline,
+    /// The steps since the last reading of the clock. The clock is not read again after the timeout.
+    steps: usize,
+}
+
+impl SoftDeadline {
+    pub(crate) fn new(deadline: &Deadline) -> SoftDeadline {
+        SoftDeadline { deadline: deadline.clone(), steps: 0 }
+    }
+
+    /// Counts cheap steps. Returns true if the caller must abandon the document.
+    #[inline]
+    pub(crate) fn charge(&mut self, steps: usize) -> bool {
+        self.steps += steps;
+        self.steps >= STEPS_PER_SOFT_CHECK && self.check()
+    }
+
+    #[cold]
+    fn check(&mut self) -> bool {
+        if !self.deadline.has_passed {
+            self.deadline.check();
+            self.steps = 0;
+        }
+        self.has_interrupted()
+    }
+
+    /// Returns true if a reading of the clock has found that the time has ended.
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.deadline.has_passed
+    }
+
+    /// Returns true if [`SoftDeadline::charge`] has returned true.
+    #[inline]
+    pub(crate) fn has_interrupted(&self) -> bool {
+        self.steps > STEPS_AFTER_TIMEOUT
     }
 }

@@ -52,8 +52,8 @@ pub fn check_query(text: &[u8]) {
         while options.parse_option(&mut args).expect("the options are valid") {}
         let run = |text: &[u8]| query::run(&index, text, &options, true, Millis(0), &mut { Deadline::NEVER });
         let Ok(mut matches) = run(text) else { continue };
-        assert!(query::explain(&index.definition, text, &options).is_ok());
-        assert!(matches.docs.clone().iter().all(|doc| !matches.score(doc).is_nan()));
+        assert!(query::explain(&index.definition, text, &options, Deadline::NEVER).is_ok());
+        assert!(matches.docs.clone().iter().all(|doc| matches.score(doc).is_some_and(|score| !score.is_nan())));
         // A query of only stop words matches nothing, and so does its negation.
         if let Some(negation) = run(&[b"-(", text, b")"].concat()).ok().filter(|_| !matches.docs.is_empty()) {
             assert_eq!(negation.docs, index.docs() - &matches.docs);

@@ -4,3 +4,4 @@ mod aggregate;
 mod chinese;
 mod indexes;
 mod lifecycle;
+mod limits;

@@ -106,6 +106,7 @@ impl<'a> Prepared<'a> {
         let plan = make_plan(ks, &index.definition, request, options, matches.distance_names().collect())?;
         // Only a query that is prepared for scoring can report its terms.
         if !request.adds_scores && plan.loads.iter().any(|(_, load)| *load == Load::MatchedTerms) {
+            drop(matches);
             matches = query::run(index, call.arg(2), options, true, call.now, deadline)?;
         }
         Ok(Prepared { plan, matches })

@@ -201,9 +201,10 @@ impl<'a> Loader<'a> {
     }
 }
 
+/// Returns the value of a load that comes from the query. The caller must then check [`Matches::is_interrupted`].
 fn query_value(matches: &mut Matches<'_>, doc: DocId, load: &Load) -> Option<Value> {
     Some(match load {
-        Load::Score => Value::Number(matches.score(doc)),
+        Load::Score => matches.score(doc).map_or(Value::Missing, Value::Number),
         Load::Distance(position) => matches.distance(*position, doc).map_or(Value::Missing, Value::Number),
         Load::MatchedTerms => Value::Array(matches.matched_terms(doc).into_iter().map(Value::String).collect()),
         Load::Key | Load::Field { .. } | Load::AllMatches(_) | Load::AllFields => return None,
@@ -285,7 +286,7 @@ impl<'a> LiveMatches<'a> {
                 .extend(self.loader.loads.iter().filter_map(|(_, load, _)| query_value(&mut self.matches, doc, load)));
             meter.hold(size_of::<SavedKey>() + key.len() + values[first..].iter().map(Value::memory).sum::<usize>())?;
             meter.work(self.query_work)?;
-            if meter.has_timed_out() {
+            if meter.has_timed_out() || self.matches.is_interrupted() {
                 return Err(TIMEOUT);
             }
             keys.push(Reverse((key.into(), first)));
@@ -304,7 +305,8 @@ impl Documents for LiveMatches<'_> {
         meter.work(self.query_work)?;
         let (row, record) = (std::mem::take(&mut self.spare), self.matches.index().record(doc));
         let from_query = |load: &Load| query_value(&mut self.matches, doc, load).unwrap_or_default();
-        self.loader.row(row, (record.key(), Some(record)), from_query, meter)
+        let row = self.loader.row(row, (record.key(), Some(record)), from_query, meter)?;
+        if self.matches.is_interrupted() { Err(TIMEOUT) } else { Ok(row) }
     }
 
     fn recycle(&mut self, row: Row) {

@@ -68,7 +68,8 @@ pub(super) const COMMANDS: &[ContextCommand] = &[
 fn explain<const AS_LINES: bool>(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let words = args::collect(call.args, 3);
     let request = Request::parse(context.ks, &words)?;
-    let text = query::explain(&context.index(call.arg(1))?.definition, call.arg(2), &request.options)?;
+    let deadline = Deadline::after_ms(context.env.clock, request.options.timeout_ms);
+    let text = query::explain(&context.index(call.arg(1))?.definition, call.arg(2), &request.options, deadline)?;
     if AS_LINES {
         call.reply.array(text.split('\n').count());
         text.split('\n').for_each(|line| call.reply.status_bytes(line.as_bytes()));

@@ -5,10 +5,12 @@
 use std::ops::Bound;
 
 use super::QueryOptions;
-use super::terms::expand_word;
+use super::terms::{expand_word, synonym_cost};
 use super::tree::{
     ALL_FIELDS, FieldMask, Kind, Node, NumberRange, Pattern, Proximity, Query, VectorClause, VectorLimit,
 };
+use crate::call::CmdError;
+use crate::modules::search::deadline::{Deadline, TIMEOUT};
 use crate::modules::search::schema::{Definition, FieldOptions};
 use crate::modules::search::text::STEM_MARK;
 
@@ -18,13 +20,20 @@ const MAX_BYTES: usize = 16 << 20;
 struct Printer<'a> {
     definition: &'a Definition,
     options: &'a QueryOptions<'a>,
+    /// Limits the searches for synonyms. All other work is proportional to the text.
+    deadline: Deadline,
     out: String,
     depth: usize,
 }
 
-/// Returns the text, or `None` if it is too long.
-pub(super) fn print(query: &Query, definition: &Definition, options: &QueryOptions<'_>) -> Option<String> {
-    let mut printer = Printer { definition, options, out: String::new(), depth: 0 };
+/// Returns the text. Fails if it is too long, or if the deadline passes.
+pub(super) fn print(
+    query: &Query,
+    definition: &Definition,
+    options: &QueryOptions<'_>,
+    deadline: Deadline,
+) -> Result<String, CmdError> {
+    let mut printer = Printer { definition, options, deadline, out: String::new(), depth: 0 };
     match &query.knn {
         None => printer.node(&query.root),
         Some(knn) if matches!(query.root.kind, Kind::All) => {
@@ -35,7 +44,11 @@ pub(super) fn print(query: &Query, definition: &Definition, options: &QueryOptio
             printer.append(&format!(" => {{{}}}", printer.vector(knn)));
         }
     }
-    Some(printer.out).filter(|text| text.len() <= MAX_BYTES)
+    match printer.out.len() {
+        _ if printer.deadline.has_passed() => Err(TIMEOUT),
+        ..=MAX_BYTES => Ok(printer.out),
+        _ => Err(CmdError::Fixed("ERR the query is too large to explain")),
+    }
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -87,7 +100,7 @@ impl Printer<'_> {
     }
 
     fn node(&mut self, node: &Node) {
-        if self.out.len() > MAX_BYTES {
+        if self.out.len() > MAX_BYTES || self.deadline.has_passed() {
             return;
         }
         let mut children = |opening, nodes: &[Node]| {
@@ -139,20 +152,27 @@ impl Printer<'_> {
             0 => "@NULL:".to_owned(),
             _ => format!("@{}:", fields.iter().map(|field| text(&field.name)).collect::<Vec<_>>().join("|")),
         };
-        let mut lines = vec![format!("{scope}{}", pattern_text(pattern))];
+        let mut lines = vec![pattern_text(pattern)];
         if let Pattern::Word(word) = pattern {
+            self.deadline.charge(synonym_cost(word, self.definition));
             let is_stemmed = fields.iter().any(|field| !field.has(FieldOptions::NO_STEM));
             for (other, needs_stemming) in expand_word(word, self.definition, self.options).into_iter().rev() {
                 match other.strip_prefix(&[STEM_MARK]) {
                     _ if other == *word || needs_stemming && !is_stemmed => {}
-                    Some(stem) => lines.push(format!("{scope}+{}(expanded)", text(stem))),
-                    None => lines.push(format!("{scope}{}(expanded)", text(&other))),
+                    Some(stem) => lines.push(format!("+{}(expanded)", text(stem))),
+                    None => lines.push(format!("{}(expanded)", text(&other))),
                 }
             }
         }
         match &lines[..] {
-            [line] => self.line(line),
-            _ => self.block(&format!("{scope}UNION {{"), |printer| lines.iter().for_each(|line| printer.line(line))),
+            [line] => self.line(&format!("{scope}{line}")),
+            _ => self.block(&format!("{scope}UNION {{"), |printer| {
+                for line in &lines {
+                    if printer.out.len() <= MAX_BYTES {
+                        printer.line(&format!("{scope}{line}"));
+                    }
+                }
+            }),
         }
     }
 

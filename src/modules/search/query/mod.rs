@@ -11,6 +11,7 @@ mod bounds;
 mod explain;
 mod fuzzy;
 mod lexer;
+mod matcher;
 mod options;
 mod parser;
 mod part;
@@ -27,6 +28,7 @@ use std::collections::BTreeSet;
 use roaring::RoaringBitmap;
 
 pub(crate) use self::bounds::ScoreBounds;
+use self::matcher::Matcher;
 pub(crate) use self::options::{FieldFilter, QueryOptions};
 use self::part::{Expansion, Statistics};
 pub(crate) use self::part::{Survey, Totals};
@@ -58,6 +60,7 @@ pub(crate) struct Matches<'a> {
     index: &'a Index,
     plan: Plan<'a>,
     scoring: Scoring,
+    matcher: Matcher<'a>,
     /// The factor that every score is multiplied with.
     scale: f64,
     /// The highest score before scaling, if the scorer needs it.
@@ -77,9 +80,13 @@ fn parse(text: &[u8], definition: &Definition, options: &QueryOptions<'_>) -> Re
 }
 
 /// Returns the syntax tree of a query as text.
-pub(crate) fn explain(definition: &Definition, text: &[u8], options: &QueryOptions<'_>) -> Result<String, CmdError> {
-    explain::print(&parse(text, definition, options)?, definition, options)
-        .ok_or(CmdError::Fixed("ERR the query is too large to explain"))
+pub(crate) fn explain(
+    definition: &Definition,
+    text: &[u8],
+    options: &QueryOptions<'_>,
+    deadline: Deadline,
+) -> Result<String, CmdError> {
+    explain::print(&parse(text, definition, options)?, definition, options, deadline)
 }
 
 /// A plan, and what the planner has found on the way.
@@ -162,6 +169,7 @@ pub(crate) fn run<'a>(
         index,
         plan,
         scoring: Scoring::new(options.scorer, statistics),
+        matcher: Matcher::new(deadline),
         highest_score: 0.0,
         scale: if is_wildcard && query.knn.is_some() && options.scorer != Scorer::DocumentScore { 0.0 } else { 1.0 },
         distances,
@@ -196,9 +204,19 @@ impl<'a> Matches<'a> {
         self.index.key(doc)
     }
 
-    /// Returns the score of one of `docs`. It is never NaN.
-    pub(crate) fn score(&mut self, doc: DocId) -> f64 {
-        if self.scale == 0.0 { 0.0 } else { self.scale * self.scoring.score(&self.plan, doc, self.index.record(doc)) }
+    /// Returns the score of one of `docs`, which is never NaN. Returns `None` if the query's deadline has interrupted
+    /// this or an earlier computation.
+    pub(crate) fn score(&mut self, doc: DocId) -> Option<f64> {
+        if self.scale == 0.0 {
+            return Some(0.0);
+        }
+        let score = self.scoring.score(&self.plan, doc, self.index.record(doc), &mut self.matcher);
+        (!self.is_interrupted()).then_some(self.scale * score)
+    }
+
+    /// Returns true if the deadline has interrupted the computation of a score.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.matcher.deadline.has_interrupted()
     }
 
     /// Returns upper bounds of the scores of `docs`, which must be among the matches.
@@ -223,7 +241,11 @@ impl<'a> Matches<'a> {
             if deadline.tick() {
                 break;
             } else if !bounds.is_below(doc, highest, deadline) && !deadline.charge(self.score_cost) {
-                highest = self.score(doc).max(highest);
+                let Some(score) = self.score(doc) else {
+                    deadline.check();
+                    break;
+                };
+                highest = score.max(highest);
             }
         }
         highest
@@ -241,7 +263,7 @@ impl<'a> Matches<'a> {
 
     /// Returns the words and tags of the query that the document contains.
     pub(crate) fn matched_terms(&self, doc: DocId) -> Vec<Vec<u8>> {
-        let (mut found, mut plans) = (Vec::new(), vec![&self.plan]);
+        let (mut found, mut seen, mut plans) = (Vec::new(), BTreeSet::new(), vec![&self.plan]);
         while let Some(plan) = plans.pop() {
             match &plan.operator {
                 Operator::Terms(terms) => {
@@ -253,7 +275,7 @@ impl<'a> Matches<'a> {
                     for text in words.into_iter().map(|word| &terms.words[word].text) {
                         let text =
                             text.strip_prefix(&[STEM_MARK]).map_or_else(|| text.clone(), |stem| [b"+", stem].concat());
-                        found.extend((!found.contains(&text)).then_some(text));
+                        found.extend(seen.insert(text.clone()).then_some(text));
                     }
                 }
                 Operator::And(operands, _) | Operator::Or(operands) => plans.extend(operands.iter().rev()),

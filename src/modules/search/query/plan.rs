@@ -1,10 +1,9 @@
-//! The plan of a query, and its two ways of evaluation: for all documents at once, and for one document.
+//! The plan of a query, and its evaluation for all documents at once. `matcher` evaluates it for one document.
 //!
 //! [`Plan::select`] combines sets of document ids. An intersection starts with its most selective operand, and passes
-//! the result on to the others. An operand that would produce many more documents than that tests their records instead,
-//! with [`Plan::matches`].
+//! the result on to the others. An operand that would produce many more documents than that tests their records instead.
 //!
-//! Invariants: both ways agree. After the deadline has passed, `select` may omit documents but never adds a wrong one.
+//! Invariants: both evaluations agree. After the deadline has passed, `select` may omit documents but never adds a wrong one.
 //!
 //! Counterpart in C Redis: the iterators in `index.c` of RediSearch.
 
@@ -12,7 +11,7 @@ use std::ops::{Bound, RangeInclusive};
 
 use roaring::RoaringBitmap;
 
-use super::proximity;
+use super::matcher::{Matcher, has_value};
 use super::substring::SubstringPlan;
 use super::terms::{Resolver, TermSet};
 use super::tree::{Kind, Node, NumberRange, Proximity, VectorClause, VectorLimit};
@@ -21,7 +20,7 @@ use crate::modules::search::deadline::Deadline;
 use crate::modules::search::geo::Circle;
 use crate::modules::search::index::prefetch::{Prefetching, RecordPart};
 use crate::modules::search::index::ranges::{RangeIndex, number_key};
-use crate::modules::search::index::record::{self, Record};
+use crate::modules::search::index::record::Record;
 use crate::modules::search::index::vectors::VectorSearch;
 use crate::modules::search::index::{DocId, FieldContents, Index};
 use crate::modules::search::schema::{FieldKind, HnswSpec};
@@ -138,7 +137,8 @@ impl<'a> Planner<'a, '_> {
             Kind::Optional(node) => Operator::Optional(Box::new(self.plan(node)?)),
             Kind::Fallback(node, substrings) => {
                 let plan = |substring| SubstringPlan::new(self.resolver.index, substring, self.resolver.deadline);
-                let substrings = substrings.iter().filter_map(plan).collect();
+                let substrings: Vec<_> = substrings.iter().filter_map(plan).collect();
+                self.resolver.hold(substrings.iter().map(SubstringPlan::memory).sum())?;
                 Operator::Fallback(Box::new(self.plan(node)?), substrings)
             }
             leaf => self.plan_leaf(leaf)?,
@@ -173,8 +173,9 @@ impl<'a> Planner<'a, '_> {
             _ => Err(CmdError::Syntax),
         };
         let mut terms = match *kind {
-            Kind::Text(mask, ref pattern) => self.resolver.text(mask, pattern),
-            Kind::Tag(number, ref patterns) => self.resolver.tags(number, patterns),
+            Kind::Text(..) if self.resolver.deadline.has_passed() => return Ok(Operator::Or(Vec::new())),
+            Kind::Text(mask, ref pattern) => self.resolver.text(mask, pattern)?,
+            Kind::Tag(number, ref patterns) => self.resolver.tags(number, patterns)?,
             Kind::All => return Ok(Operator::All),
             Kind::Numeric(number, range) => return Ok(Operator::Numeric(number, ranges(number)?, key_range(range))),
             Kind::Geo(number, circle) => return Ok(Operator::Geo(number, ranges(number)?, circle)),
@@ -228,12 +229,12 @@ fn collect(docs: impl Iterator<Item = DocId>, deadline: &mut Deadline) -> Roarin
 }
 
 /// Returns those of `docs` whose records pass a test, which reads `part` and costs `cost` steps of the deadline.
-fn retain(
-    index: &Index,
+fn retain<'a>(
+    index: &'a Index,
     docs: &RoaringBitmap,
     (part, cost): (RecordPart, usize),
     deadline: &mut Deadline,
-    mut keep: impl FnMut(DocId, &Record) -> bool,
+    mut keep: impl FnMut(DocId, &'a Record) -> bool,
 ) -> RoaringBitmap {
     let docs = Prefetching::new(index, docs.iter(), part).take_while(|_| !deadline.charge(cost));
     docs.filter(|doc| keep(*doc, index.record(*doc))).collect()
@@ -256,12 +257,14 @@ impl Plan<'_> {
             Operator::All | Operator::Optional(_) => universe.clone(),
             Operator::Terms(terms) => terms.select(within, deadline),
             Operator::Numeric(..) | Operator::Geo(..) if tests_records => {
-                retain(index, universe, (RecordPart::Values, 1), deadline, |doc, record| self.matches(doc, record))
+                retain(index, universe, (RecordPart::Values, 1), deadline, |_, record| {
+                    has_value(&self.operator, record)
+                })
             }
             Operator::Numeric(_, ranges, keys) => collect(ranges.docs(keys.clone()), deadline) & universe,
             Operator::Geo(_, ranges, circle) => {
                 let near = collect(circle.key_ranges().flat_map(|keys| ranges.docs(keys)), deadline) & universe;
-                retain(index, &near, (RecordPart::Values, 1), deadline, |doc, record| self.matches(doc, record))
+                retain(index, &near, (RecordPart::Values, 1), deadline, |_, record| has_value(&self.operator, record))
             }
             Operator::Missing(docs) => *docs & universe,
             Operator::Near(docs) => docs & universe,
@@ -278,61 +281,6 @@ impl Plan<'_> {
                 let excluded = plan.select(index, within, deadline);
                 if deadline.has_passed() { RoaringBitmap::new() } else { universe - excluded }
             }
-        }
-    }
-
-    /// Returns true if the document `doc`, whose record is `record`, matches.
-    pub(super) fn matches(&self, doc: DocId, record: &Record) -> bool {
-        match &self.operator {
-            Operator::All | Operator::Optional(_) => true,
-            Operator::Terms(terms) => {
-                let mut is_found = false;
-                terms.for_each_in(record, |term, _| is_found |= term.is_selected);
-                is_found
-            }
-            Operator::Numeric(number, _, keys) => {
-                record.numbers(*number).any(|value| keys.contains(&number_key(value)))
-            }
-            Operator::Geo(number, _, circle) => record.points(*number).any(|point| circle.contains(point)),
-            Operator::Missing(docs) => docs.contains(doc),
-            Operator::Near(docs) => docs.contains(doc),
-            Operator::And(..) | Operator::Or(_) => self.add_positions(doc, record, &mut Vec::new()),
-            Operator::Fallback(plan, substrings) => {
-                plan.matches(doc, record)
-                    || substrings.iter().any(|substring| substring.frequency(doc, record).is_some())
-            }
-            Operator::Not(plan) => !plan.matches(doc, record),
-        }
-    }
-
-    /// Returns true if the document matches, and in that case appends the positions of the matching words to `out`.
-    fn add_positions(&self, doc: DocId, record: &Record, out: &mut Vec<u32>) -> bool {
-        match &self.operator {
-            Operator::Terms(terms) if terms.is_text() => {
-                let start = out.len();
-                terms.for_each_in(record, |term, occurrences| {
-                    if term.is_selected {
-                        out.extend(occurrences.iter().map(record::position_of));
-                    }
-                });
-                out.len() > start
-            }
-            Operator::And(plans, proximity) => {
-                let Some(lists) = position_lists(plans, doc, record, true) else { return false };
-                let is_match = proximity::is_satisfied(*proximity, &lists);
-                out.extend(lists.iter().flatten().filter(|_| is_match));
-                is_match
-            }
-            Operator::Or(plans) => plans.iter().filter(|plan| plan.add_positions(doc, record, out)).count() > 0,
-            Operator::Fallback(plan, substrings) => {
-                let found = substrings.iter().filter(|substring| substring.add_positions(doc, record, out)).count();
-                plan.add_positions(doc, record, out) || found > 0
-            }
-            Operator::Optional(plan) => {
-                plan.add_positions(doc, record, out);
-                true
-            }
-            _ => self.matches(doc, record),
         }
     }
 
@@ -357,27 +305,6 @@ impl Plan<'_> {
     }
 }
 
-/// Returns the sorted positions of each of `plans` that matches the document. The list of an operand without words is
-/// empty. If `needs_all` is true, returns `None` unless all of them match.
-pub(super) fn position_lists(
-    plans: &[Plan<'_>],
-    doc: DocId,
-    record: &Record,
-    needs_all: bool,
-) -> Option<Vec<Vec<u32>>> {
-    let mut lists = Vec::new();
-    for plan in plans {
-        let mut positions = Vec::new();
-        if plan.add_positions(doc, record, &mut positions) {
-            positions.sort_unstable();
-            lists.push(positions);
-        } else if needs_all {
-            return None;
-        }
-    }
-    Some(lists)
-}
-
 fn select_all(
     plans: &[Plan<'_>],
     proximity: Proximity,
@@ -398,14 +325,15 @@ fn select_all(
     if proximity == Proximity::default() {
         return docs;
     }
-    let mut lists = vec![Vec::new(); plans.len()];
-    retain(index, &docs, (RecordPart::Terms, plans.iter().map(Plan::size).sum()), deadline, |doc, record| {
-        let is_found = plans.iter().zip(&mut lists).all(|(plan, positions)| {
-            positions.clear();
-            let is_found = plan.add_positions(doc, record, positions);
-            positions.sort_unstable();
-            is_found
+    let mut matcher = Matcher::new(deadline);
+    let docs =
+        retain(index, &docs, (RecordPart::Terms, plans.iter().map(Plan::size).sum()), deadline, |doc, record| {
+            !matcher.deadline.has_interrupted()
+                && matcher.matches_nearby(plans, proximity, doc, record)
+                && !matcher.deadline.has_interrupted()
         });
-        is_found && proximity::is_satisfied(proximity, &lists)
-    })
+    if matcher.deadline.has_timed_out() {
+        deadline.check();
+    }
+    docs
 }

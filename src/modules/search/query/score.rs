@@ -5,9 +5,9 @@
 //!
 //! Counterpart in C Redis: `ext/default.c` of RediSearch.
 
+use super::matcher::Matcher;
 use super::part;
-use super::plan::{Operator, Plan, position_lists};
-use super::proximity::distance_penalty;
+use super::plan::{Operator, Plan};
 use super::terms::{TermSet, Word};
 use super::tree::Proximity;
 use crate::modules::search::index::DocId;
@@ -54,17 +54,6 @@ impl Scorer {
     }
 }
 
-/// Returns the divisor for the distance between the top-level operands of a query.
-fn penalty_of(plan: &Plan<'_>, doc: DocId, record: &Record) -> f64 {
-    match &plan.operator {
-        Operator::And(plans, _) | Operator::Or(plans) => {
-            position_lists(plans, doc, record, false).map_or(1.0, |lists| distance_penalty(&lists))
-        }
-        Operator::Fallback(plan, _) => penalty_of(plan, doc, record),
-        _ => 1.0,
-    }
-}
-
 /// Computes the scores of one query.
 #[derive(Clone, Debug)]
 pub(super) struct Scoring {
@@ -82,17 +71,23 @@ impl Scoring {
     }
 
     /// Returns the score of a document that matches `plan`.
-    pub(super) fn score(&mut self, plan: &Plan<'_>, doc: DocId, record: &Record) -> f64 {
+    pub(super) fn score<'a>(
+        &mut self,
+        plan: &Plan<'_>,
+        doc: DocId,
+        record: &'a Record,
+        matcher: &mut Matcher<'a>,
+    ) -> f64 {
         let uses_terms = !matches!(self.scorer, Scorer::DocumentScore | Scorer::Hamming);
-        let sum = if uses_terms { self.sum(plan, true, doc, record).unwrap_or(0.0) } else { 0.0 };
-        let score = self.finish(sum, record.statistics(), || penalty_of(plan, doc, record));
+        let sum = if uses_terms { self.sum(plan, true, doc, record, matcher).unwrap_or(0.0) } else { 0.0 };
+        let score = self.finish(sum, record.statistics(), || matcher.penalty(plan, doc, record));
         // Extreme weights can overflow. Adding zero turns a negative zero into a positive one.
         if score.is_nan() { 0.0 } else { score + 0.0 }
     }
 
     /// Turns the sum over the words of a document into its score. `penalty` returns at least 1.
     #[inline]
-    fn finish(&self, sum: f64, statistics: Statistics, penalty: impl Fn() -> f64) -> f64 {
+    fn finish(&self, sum: f64, statistics: Statistics, penalty: impl FnOnce() -> f64) -> f64 {
         let document_score = f64::from(statistics.score);
         match self.scorer {
             Scorer::Bm25Standard | Scorer::Bm25Normalized => document_score * sum,
@@ -127,27 +122,35 @@ impl Scoring {
 
     /// Returns what `plan` adds to the score, or `None` if the document does not match it. `is_match` is true if the
     /// document is known to match.
-    fn sum(&mut self, plan: &Plan<'_>, is_match: bool, doc: DocId, record: &Record) -> Option<f64> {
-        let fails = || !is_match && !plan.matches(doc, record);
+    fn sum<'a>(
+        &mut self,
+        plan: &Plan<'_>,
+        is_match: bool,
+        doc: DocId,
+        record: &'a Record,
+        matcher: &mut Matcher<'a>,
+    ) -> Option<f64> {
+        let fails = |matcher: &mut Matcher<'a>| !is_match && !matcher.matches(plan, doc, record);
         let sum = match &plan.operator {
+            Operator::Terms(terms) if matcher.deadline.charge(terms.cost) => return None,
             Operator::Terms(terms) => self.terms(terms, record)?,
-            Operator::And(_, proximity) if *proximity != Proximity::default() && fails() => return None,
+            Operator::And(_, proximity) if *proximity != Proximity::default() && fails(matcher) => return None,
             Operator::And(plans, _) => {
-                plans.iter().map(|plan| self.sum(plan, is_match, doc, record)).sum::<Option<f64>>()?
+                plans.iter().map(|plan| self.sum(plan, is_match, doc, record, matcher)).sum::<Option<f64>>()?
             }
             Operator::Or(plans) => {
                 let combine = if self.scorer == Scorer::DisMax { f64::max } else { |a, b| a + b };
-                plans.iter().filter_map(|plan| self.sum(plan, false, doc, record)).reduce(combine)?
+                plans.iter().filter_map(|plan| self.sum(plan, false, doc, record, matcher)).reduce(combine)?
             }
-            Operator::Optional(plan) => self.sum(plan, false, doc, record).unwrap_or(0.0),
-            Operator::Fallback(plan, substrings) => self.sum(plan, false, doc, record).or_else(|| {
+            Operator::Optional(plan) => self.sum(plan, false, doc, record, matcher).unwrap_or(0.0),
+            Operator::Fallback(plan, substrings) => self.sum(plan, false, doc, record, matcher).or_else(|| {
                 let scores = substrings.iter().filter_map(|substring| {
-                    let frequency = substring.frequency(doc, record)?;
+                    let frequency = substring.frequency(doc, record, &mut matcher.deadline)?;
                     Some(substring.weight * self.term_score(frequency.into(), 1.0, record.statistics()))
                 });
                 scores.reduce(f64::max)
             })?,
-            _ if fails() => return None,
+            _ if fails(matcher) => return None,
             operator if self.counts_as_word(operator) => self.term_score(1.0, 1.0, record.statistics()),
             _ => 0.0,
         };

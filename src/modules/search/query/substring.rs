@@ -13,7 +13,7 @@ use roaring::RoaringBitmap;
 
 use super::tree::Substring;
 use crate::modules::search::chinese::{self, Unigram};
-use crate::modules::search::deadline::Deadline;
+use crate::modules::search::deadline::{Deadline, SoftDeadline};
 use crate::modules::search::index::dictionary::{Dictionary, Postings};
 use crate::modules::search::index::record::{Record, Role};
 use crate::modules::search::index::{DocId, FieldContents, Index};
@@ -131,6 +131,12 @@ impl<'a> SubstringPlan<'a> {
         self.fields.iter().map(|field| count(&field.postings[0])).sum()
     }
 
+    /// Returns the approximate bytes that the plan holds.
+    pub(super) fn memory(&self) -> usize {
+        let postings: usize = self.fields.iter().map(|field| size_of_val(&field.postings[..])).sum();
+        postings + size_of_val(&self.automaton.sequence[..]) + size_of_val(&self.automaton.failure[..])
+    }
+
     /// Returns false if every candidate matches.
     fn needs_verification(&self) -> bool {
         self.automaton.sequence.len() > 1
@@ -165,21 +171,33 @@ impl<'a> SubstringPlan<'a> {
     }
 
     /// Returns the frequency of one occurrence in the matching field with the highest weight, or `None` without a match.
-    pub(super) fn frequency(&self, doc: DocId, record: &Record) -> Option<u32> {
+    pub(super) fn frequency(&self, doc: DocId, record: &Record, deadline: &mut SoftDeadline) -> Option<u32> {
         let fields = self.fields.iter().filter(|field| field.is_candidate(doc, &self.automaton.sequence));
-        let matching = fields.filter(|field| !self.needs_verification() || !self.positions(field, record).is_empty());
+        let matching = fields.filter(|field| {
+            !self.needs_verification()
+                || !deadline.charge(record.occurrences(field.number).len()) && !self.positions(field, record).is_empty()
+        });
         matching.map(|field| field.frequency_step).max()
     }
 
-    /// Returns true if the document matches, and in that case appends the positions of the matching parts to `out`.
-    pub(super) fn add_positions(&self, doc: DocId, record: &Record, out: &mut Vec<u32>) -> bool {
-        let mut is_match = false;
+    /// Returns the positions of the matching parts in all fields, or `None` without a match.
+    pub(super) fn all_positions(
+        &self,
+        doc: DocId,
+        record: &Record,
+        deadline: &mut SoftDeadline,
+    ) -> Option<RoaringBitmap> {
+        let mut all: Option<RoaringBitmap> = None;
         for field in self.fields.iter().filter(|field| field.is_candidate(doc, &self.automaton.sequence)) {
+            if deadline.charge(record.occurrences(field.number).len()) {
+                return None;
+            }
             let positions = self.positions(field, record);
-            is_match |= !self.needs_verification() || !positions.is_empty();
-            out.extend(positions);
+            if !self.needs_verification() || !positions.is_empty() {
+                all.get_or_insert_default().extend(positions);
+            }
         }
-        is_match
+        all
     }
 
     /// Returns the positions of the parts that overlap an occurrence of the substring.

@@ -16,12 +16,21 @@ use super::tree::{FieldMask, Pattern};
 use super::{QueryOptions, fuzzy};
 use crate::base::codec::Codec;
 use crate::base::glob::{self, Case};
+use crate::call::{CmdError, CmdResult};
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::index::dictionary::{Dictionary, Postings, TermId};
 use crate::modules::search::index::record::{self, Occurrence, Record};
 use crate::modules::search::index::{FieldContents, Index};
 use crate::modules::search::schema::{Definition, Field, FieldOptions};
 use crate::modules::search::text::{STEM_MARK, is_within_edit_distance};
+
+/// The most bytes of the terms that one query refers to. Each operand can stand for hundreds of terms in each field.
+const MAX_MEMORY: usize = 128 << 20;
+
+/// Returns the steps that [`expand_word`] takes to find the synonyms of `word`, for which it reads all synonyms.
+pub(super) fn synonym_cost(word: &[u8], definition: &Definition) -> usize {
+    if definition.synonyms.contains_key(word) { definition.synonyms.len() } else { 0 }
+}
 
 /// Returns the words that `word` stands for, each with true if it applies only to fields that are stemmed.
 pub(super) fn expand_word(word: &[u8], definition: &Definition, options: &QueryOptions<'_>) -> BTreeMap<Vec<u8>, bool> {
@@ -72,6 +81,8 @@ pub(super) struct TermSet<'a> {
     fields: Vec<FieldTerms<'a>>,
     /// True if only the best word of a document counts for its score, and false if all do.
     pub are_alternatives: bool,
+    /// The most steps that [`TermSet::for_each_in`] takes.
+    pub cost: usize,
 }
 
 /// Builds the term sets of one query.
@@ -83,11 +94,31 @@ pub(super) struct Resolver<'a, 'q> {
     pub is_truncated: bool,
     /// For a part of an index, the expansions that were looked up in it.
     pub expansions: Vec<Expansion>,
+    /// The bytes that [`Resolver::hold`] has counted.
+    memory: usize,
 }
 
 impl<'a, 'q> Resolver<'a, 'q> {
     pub(super) fn new(index: &'a Index, options: &'q QueryOptions<'q>, deadline: &'q mut Deadline) -> Self {
-        Resolver { index, options, deadline, is_truncated: false, expansions: Vec::new() }
+        Resolver { index, options, deadline, is_truncated: false, expansions: Vec::new(), memory: 0 }
+    }
+
+    /// Counts bytes that are kept until the end of the query. Fails if they exceed the limit.
+    pub(super) fn hold(&mut self, bytes: usize) -> CmdResult {
+        self.memory += bytes;
+        if self.memory > MAX_MEMORY {
+            let limit = MAX_MEMORY >> 20;
+            return Err(CmdError::text(format!(
+                "The terms of the query need more than {limit} MiB of memory. Use fewer or more specific operands"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Calls [`expand_word`], and charges the deadline for it.
+    pub(super) fn expand_word(&mut self, word: &[u8]) -> BTreeMap<Vec<u8>, bool> {
+        self.deadline.charge(synonym_cost(word, &self.index.definition));
+        expand_word(word, &self.index.definition, self.options)
     }
 
     fn field_terms(&self, number: usize) -> Option<FieldTerms<'a>> {
@@ -95,56 +126,70 @@ impl<'a, 'q> Resolver<'a, 'q> {
         Some(FieldTerms { number, field: &self.index.definition.fields[number], dictionary, terms: Vec::new() })
     }
 
-    pub(super) fn text(&mut self, mask: FieldMask, pattern: &Pattern) -> TermSet<'a> {
+    pub(super) fn text(&mut self, mask: FieldMask, pattern: &Pattern) -> Result<TermSet<'a>, CmdError> {
         let numbers = self.index.definition.fields.iter().enumerate().filter(|(_, field)| field.is_text());
         let fields = numbers.filter_map(|(number, _)| self.field_terms(number)).collect();
         self.resolve(fields, mask, std::slice::from_ref(pattern))
     }
 
-    pub(super) fn tags(&mut self, number: usize, patterns: &[Pattern]) -> TermSet<'a> {
+    pub(super) fn tags(&mut self, number: usize, patterns: &[Pattern]) -> Result<TermSet<'a>, CmdError> {
         self.resolve(Vec::from_iter(self.field_terms(number)), 1, patterns)
     }
 
     /// Looks up `patterns` in `fields`, of which `mask` selects those that can match.
-    fn resolve(&mut self, mut fields: Vec<FieldTerms<'a>>, mask: FieldMask, patterns: &[Pattern]) -> TermSet<'a> {
+    fn resolve(
+        &mut self,
+        mut fields: Vec<FieldTerms<'a>>,
+        mask: FieldMask,
+        patterns: &[Pattern],
+    ) -> Result<TermSet<'a>, CmdError> {
         let is_in_mask = |bit: usize| mask >> bit & 1 == 1;
         let mut words = BTreeMap::new();
         for pattern in patterns {
             match pattern {
                 _ if self.deadline.charge(fields.len()) => break,
-                Pattern::Word(word) => words = expand_word(word, &self.index.definition, self.options),
+                Pattern::Word(word) => words = self.expand_word(word),
                 Pattern::Exact(word) => _ = words.insert(word.clone(), false),
                 _ => {
                     let selected = fields.iter().enumerate().filter(|(bit, _)| is_in_mask(*bit));
-                    let found = self.expand(pattern, &selected.map(|(_, field)| field).collect::<Vec<_>>());
+                    let found = self.expand(pattern, &selected.map(|(_, field)| field).collect::<Vec<_>>())?;
                     self.is_truncated |= found.len() > self.options.max_expansions;
                     words.extend(found.into_iter().take(self.options.max_expansions).map(|word| (word, false)));
                 }
             }
         }
+        self.hold(words.keys().map(|text| size_of::<Word>() + text.len()).sum())?;
+        let mut cost = 1;
         for (bit, FieldTerms { field, dictionary, terms, .. }) in fields.iter_mut().enumerate() {
             for (word, (text, needs_stemming)) in words.iter().enumerate().take_while(|_| !self.deadline.tick()) {
                 let is_selected = is_in_mask(bit) && !(*needs_stemming && field.has(FieldOptions::NO_STEM));
                 let step = field.frequency_step(text.first() == Some(&STEM_MARK));
                 terms.extend(dictionary.find(text).map(|id| Term { id, word, is_selected, step }));
             }
-            terms.sort_unstable_by_key(|term| term.id);
+            if !terms.is_empty() {
+                terms.sort_unstable_by_key(|term| term.id);
+                self.hold(size_of::<FieldTerms<'_>>() + terms.capacity() * size_of::<Term>())?;
+                cost += terms.len();
+            }
         }
         fields.retain(|field| !field.terms.is_empty());
         fields.shrink_to_fit();
         let words = words.into_keys().map(|text| Word { text, documents: 0 }).collect();
-        TermSet { words, fields, are_alternatives: !matches!(patterns, [Pattern::Word(_)]) }
+        Ok(TermSet { words, fields, are_alternatives: !matches!(patterns, [Pattern::Word(_)]), cost })
     }
 
     /// Like [`Resolver::find_words`], but for the whole index if this server has only a part of it.
-    fn expand(&mut self, pattern: &Pattern, fields: &[&FieldTerms<'a>]) -> Vec<Vec<u8>> {
-        let Some(totals) = self.options.totals() else { return self.find_words(pattern, fields) };
+    fn expand(&mut self, pattern: &Pattern, fields: &[&FieldTerms<'a>]) -> Result<Vec<Vec<u8>>, CmdError> {
+        let Some(totals) = self.options.totals() else { return Ok(self.find_words(pattern, fields)) };
         let identity = (pattern.clone(), fields.iter().map(|field| field.number).collect::<Vec<_>>()).encode();
-        totals.expansion(&identity).cloned().unwrap_or_else(|| {
-            let words = self.find_words(pattern, fields);
-            self.expansions.push((identity, words.clone()));
-            words
-        })
+        if let Some(words) = totals.expansion(&identity) {
+            self.deadline.charge(words.len());
+            return Ok(words.clone());
+        }
+        let words = self.find_words(pattern, fields);
+        self.hold(identity.len() + words.iter().map(|word| size_of_val(word) + word.len()).sum::<usize>())?;
+        self.expansions.push((identity, words.clone()));
+        Ok(words)
     }
 
     /// Returns the words of `fields` that match a pattern for several words, up to one more than the limit on expansions.
@@ -277,7 +322,7 @@ impl<'a> TermSet<'a> {
 
     /// Calls `visit` with each term that the document contains, and its occurrences.
     #[inline]
-    pub(super) fn for_each_in(&self, record: &Record, mut visit: impl FnMut(&Term, &[Occurrence])) {
+    pub(super) fn for_each_in<'r>(&self, record: &'r Record, mut visit: impl FnMut(&Term, &'r [Occurrence])) {
         for FieldTerms { number, terms, .. } in &self.fields {
             let occurrences = record.occurrences(*number);
             if terms.len() <= occurrences.len() {

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use super::QueryOptions;
-use super::terms::{Resolver, expand_word};
+use super::terms::Resolver;
 use super::tree::{FieldMask, Kind, Node, Pattern, Proximity, Substring};
-use crate::call::CmdError;
+use crate::call::{CmdError, CmdResult};
 use crate::modules::search::chinese::{self, Unigram};
 use crate::modules::search::deadline::Deadline;
 use crate::modules::search::index::Index;
@@ -77,38 +77,40 @@ impl QueryWords {
         deadline: &mut Deadline,
     ) -> Result<QueryWords, CmdError> {
         let (query, mut words) = (super::parse(text, &index.definition, options)?, QueryWords::default());
-        words.add(&query.root, &mut Resolver::new(index, options, deadline));
+        words.add(&query.root, &mut Resolver::new(index, options, deadline))?;
         Ok(words)
     }
 
-    fn add(&mut self, node: &Node, resolver: &mut Resolver<'_, '_>) {
+    fn add(&mut self, node: &Node, resolver: &mut Resolver<'_, '_>) -> CmdResult {
         match &node.kind {
-            _ if resolver.deadline.tick() => {}
+            _ if resolver.deadline.tick() => Ok(()),
             Kind::Text(mask, pattern) => self.add_pattern(*mask, pattern, resolver),
             Kind::And(nodes, Proximity::PHRASE) => self.add_phrase(nodes, resolver),
-            Kind::And(nodes, _) | Kind::Or(nodes) => nodes.iter().for_each(|node| self.add(node, resolver)),
+            Kind::And(nodes, _) | Kind::Or(nodes) => nodes.iter().try_for_each(|node| self.add(node, resolver)),
             Kind::Optional(node) => self.add(node, resolver),
             Kind::Fallback(node, substrings) => {
-                self.add(node, resolver);
+                self.add(node, resolver)?;
                 substrings.iter().for_each(|substring| self.add_substring(substring));
+                Ok(())
             }
-            _ => {}
+            _ => Ok(()),
         }
     }
 
-    fn add_pattern(&mut self, mask: FieldMask, pattern: &Pattern, resolver: &mut Resolver<'_, '_>) {
+    fn add_pattern(&mut self, mask: FieldMask, pattern: &Pattern, resolver: &mut Resolver<'_, '_>) -> CmdResult {
         let words = match pattern {
-            Pattern::Word(word) => expand_word(word, &resolver.index.definition, resolver.options),
-            _ => resolver.text(mask, pattern).words.into_iter().map(|word| (word.text, false)).collect(),
+            Pattern::Word(word) => resolver.expand_word(word),
+            _ => resolver.text(mask, pattern)?.words.into_iter().map(|word| (word.text, false)).collect(),
         };
         self.operands += 1;
         for (word, needs_stemming) in words {
             let scope = self.words.entry(word).or_insert(Scope::new(self.operands));
             *(if needs_stemming { &mut scope.stemmed_fields } else { &mut scope.fields }) |= mask;
         }
+        Ok(())
     }
 
-    fn add_phrase(&mut self, nodes: &[Node], resolver: &mut Resolver<'_, '_>) {
+    fn add_phrase(&mut self, nodes: &[Node], resolver: &mut Resolver<'_, '_>) -> CmdResult {
         let mut ends_pair = false;
         for (at, node) in nodes.iter().enumerate() {
             let pair = chinese_word(node).zip(nodes.get(at + 1).and_then(chinese_word));
@@ -117,10 +119,11 @@ impl QueryWords {
                 let seconds = self.pairs.entry(first.clone()).or_default();
                 seconds.entry(second.clone()).or_insert(Scope::new(self.operands)).fields |= mask;
             } else if !ends_pair {
-                self.add(node, resolver);
+                self.add(node, resolver)?;
             }
             ends_pair = pair.is_some();
         }
+        Ok(())
     }
 
     fn add_substring(&mut self, substring: &Substring) {

@@ -160,14 +160,21 @@ impl<'a> Results<'a> {
             } else if is_skipped {
                 continue;
             }
-            let score = if by_score { self.matches.score(doc) } else { 0.0 };
+            let Some(score) = (if by_score { self.matches.score(doc) } else { Some(0.0) }) else {
+                deadline.check();
+                break;
+            };
             let mut hit =
                 Hit { doc, key: index.key(doc), score, value: self.sort_value(doc).unwrap_or(SortValue::Absent) };
             if worst.is_some_and(|worst| request.compare(&hit, worst).is_gt()) {
                 continue;
             }
             if request.with_scores && !by_score {
-                hit.score = self.matches.score(doc);
+                let Some(score) = self.matches.score(doc) else {
+                    deadline.check();
+                    break;
+                };
+                hit.score = score;
             }
             hits.push(hit);
             if hits.len() >= 2 * wanted {

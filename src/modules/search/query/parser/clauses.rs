@@ -112,8 +112,13 @@ impl<'a> Parser<'a> {
 
     /// Parses `=> { $name: value; ... }` if it follows.
     pub(super) fn attributes(&mut self) -> Result<Option<Vec<Attribute<'a>>>, CmdError> {
+        // Unlike a copy, the lexer itself remembers the token for the enclosing operands.
+        if self.lexer.peek() != Token::Arrow {
+            return Ok(None);
+        }
         let mut ahead = self.lexer;
-        if ahead.advance() != Token::Arrow || ahead.advance() != Token::Symbol(b'{') {
+        ahead.advance();
+        if ahead.advance() != Token::Symbol(b'{') {
             return Ok(None);
         }
         self.lexer = ahead;
