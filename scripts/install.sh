@@ -3,7 +3,7 @@
 #
 #   PREFIX/bin                   the programs and start-cluster.sh; it names those that have not been built
 #   PREFIX/share/man/man1        their man pages
-#   PREFIX/share/redstart        prometheus-alerts.yml
+#   PREFIX/share/redstart        production.conf and prometheus-alerts.yml
 #   PREFIX/etc/redis.conf        the shipped configuration, its data folder and pid file below PREFIX/var
 #   PREFIX/var                   data; the server's user owns it
 #   PREFIX/etc/sentinel.conf     the same for a sentinel, which goes on writing it
@@ -110,6 +110,7 @@ for page in "$root"/docs/man/*.1; do
 done
 
 folder "$prefix/share/redstart" 755
+place "$root/conf/production.conf" "$prefix/share/redstart/production.conf" 644
 place "$root/conf/prometheus-alerts.yml" "$prefix/share/redstart/prometheus-alerts.yml" 644
 
 # The shipped file, with this installation's paths after it: the later line counts.

@@ -69,6 +69,7 @@ fn installed_server_runs_and_reinstall_changes_nothing() {
         "bin/redis-stat",
         "bin/start-cluster.sh",
         "share/man/man1/redis-sentinel.1",
+        "share/redstart/production.conf",
         "share/redstart/prometheus-alerts.yml",
         "etc/redis.conf",
         "etc/sentinel.conf",
