@@ -9,6 +9,7 @@
 use sha2::{Digest as _, Sha256};
 
 use super::commands::Commands;
+use super::databases::Databases;
 use super::selector::{Access, Denied, Request, RuleError, Selector, allows_channel};
 use crate::base::quote;
 use crate::call::DbId;
@@ -183,6 +184,11 @@ impl User {
     /// Returns true if a selector grants read access to `key` in `db`. Queries over several time series need this.
     pub fn reads_key(&self, db: DbId, key: &[u8]) -> bool {
         self.selectors.iter().any(|s| s.databases.allows(db) && s.reads_key(key))
+    }
+
+    /// Returns true if a selector grants read access to every key of every database.
+    pub fn reads_everything(&self) -> bool {
+        self.selectors.iter().any(|s| s.databases == Databases::All && s.reads_all_keys())
     }
 
     /// Compares a user before and after a change. If the user may have lost access to a channel, returns the channel

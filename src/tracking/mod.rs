@@ -9,7 +9,7 @@ mod keys;
 mod prefixes;
 
 pub use keys::{Keys, TrackerId};
-pub use prefixes::{Broadcast, Prefixes};
+pub use prefixes::{Broadcast, Change, Prefixes};
 
 #[derive(Default)]
 pub struct Tracking {

@@ -1,7 +1,7 @@
 //! [`Prefixes`]: clients that track every key starting with one of their prefixes (BCAST).
 //!
 //! Modified keys are collected per prefix, along with the client that modified them, until the end of the event loop
-//! iteration. They are then returned as one message per prefix. The caller applies NOLOOP.
+//! iteration. They are then returned as one message per prefix. The caller applies NOLOOP and the ACL.
 //!
 //! Invariants: a prefix without clients is not in the table. A key needs one lookup per distinct prefix length,
 //! regardless of the number of prefixes.
@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::call::{ClientId, ClientRef};
+use crate::call::{ClientId, ClientRef, DbId};
 
 #[derive(Default)]
 pub struct Prefixes {
@@ -24,14 +24,29 @@ pub struct Prefixes {
 #[derive(Default)]
 struct Prefix {
     clients: BTreeSet<ClientRef>,
-    /// The modified keys, each with the client that modified it if exactly one client did.
-    keys: BTreeMap<Box<[u8]>, Option<ClientId>>,
+    keys: BTreeMap<Box<[u8]>, Change>,
+}
+
+/// The modifications of the keys with one name, since the last broadcast.
+pub struct Change {
+    /// The client that made the modifications, if exactly one client did.
+    pub by: Option<ClientId>,
+    db: DbId,
+    /// The further databases with such a key. They are separate from `db`, so that the usual case does not allocate.
+    other_dbs: Vec<DbId>,
+}
+
+impl Change {
+    /// Returns the databases in which a key of this name was modified.
+    pub fn databases(&self) -> impl Iterator<Item = DbId> {
+        std::iter::once(self.db).chain(self.other_dbs.iter().copied())
+    }
 }
 
 /// The modified keys of one prefix and the clients that track the prefix.
 pub struct Broadcast {
     pub clients: Vec<ClientRef>,
-    pub keys: BTreeMap<Box<[u8]>, Option<ClientId>>,
+    pub keys: BTreeMap<Box<[u8]>, Change>,
 }
 
 impl Prefixes {
@@ -66,18 +81,21 @@ impl Prefixes {
         }
     }
 
-    /// Records that `key` was modified, optionally by the client `by`.
-    pub fn record_change(&mut self, key: &[u8], by: Option<ClientId>) {
+    /// Records that `key` was modified in `db`, optionally by the client `by`.
+    pub fn record_change(&mut self, db: DbId, key: &[u8], by: Option<ClientId>) {
         for length in self.lengths.keys().take_while(|length| **length <= key.len()) {
             let prefix = &key[..*length];
             if let Some(state) = self.prefixes.get_mut(prefix) {
                 if state.keys.is_empty() {
                     self.pending.insert(prefix.into());
                 }
+                let change = state.keys.entry(key.into()).or_insert(Change { by, db, other_dbs: Vec::new() });
                 // A key modified by several clients is attributed to none, so NOLOOP does not suppress it.
-                let entry = state.keys.entry(key.into()).or_insert(by);
-                if *entry != by {
-                    *entry = None;
+                if change.by != by {
+                    change.by = None;
+                }
+                if change.db != db && !change.other_dbs.contains(&db) {
+                    change.other_dbs.push(db);
                 }
             }
         }
@@ -116,14 +134,14 @@ mod tests {
         table.add(b"a:", client(3));
         table.add(b"b:", client(2));
         for (key, by) in [("a:2", Some(ClientId(9))), ("a:1", None), ("a", None), ("a:2", None)] {
-            table.record_change(key.as_bytes(), by);
+            table.record_change(DbId(0), key.as_bytes(), by);
         }
         let broadcasts: Vec<_> = table
             .take_pending()
             .into_iter()
             .map(|b| {
                 let keys: Vec<_> =
-                    b.keys.into_iter().map(|(k, by)| (String::from_utf8(k.into()).unwrap(), by)).collect();
+                    b.keys.into_iter().map(|(k, change)| (String::from_utf8(k.into()).unwrap(), change.by)).collect();
                 (b.clients.iter().map(|c| c.id.0).collect::<Vec<_>>(), keys)
             })
             .collect();
@@ -138,12 +156,12 @@ mod tests {
         let mut table = Prefixes::default();
         table.add(b"a", client(1));
         table.add(b"a", client(2));
-        table.record_change(b"abc", None);
+        table.record_change(DbId(0), b"abc", None);
         table.remove(b"a", client(1));
         assert_eq!((table.len(), table.has_pending()), (1, true));
         table.remove(b"a", client(2));
         assert!(table.is_empty() && !table.has_pending() && table.lengths.is_empty());
-        table.record_change(b"abc", None);
+        table.record_change(DbId(0), b"abc", None);
         assert!(!table.has_pending());
     }
 }

@@ -311,6 +311,7 @@ impl Server {
 
     /// Adds or replaces a user, and closes its clients that are subscribed to a channel it can no longer access.
     pub fn put_user(&mut self, user: User, current_index: ClientIndex) {
+        self.broadcast_invalidations();
         let before = self.acl.users.by_name(&user.name).cloned();
         let id = self.acl.users.put(user);
         // A new user has no clients yet.
@@ -338,6 +339,7 @@ impl Server {
 
     /// Deletes users and closes their clients. Returns the number of users deleted.
     pub fn remove_users<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, current_index: ClientIndex) -> usize {
+        self.broadcast_invalidations();
         let removed: Vec<UserId> = names.filter_map(|name| self.acl.users.remove(name)).collect();
         self.close_clients_of(|id| removed.contains(&id), current_index);
         removed.len()
@@ -346,6 +348,8 @@ impl Server {
     /// Closes the clients of deleted users. It also logs them out, because they are freed only later.
     fn close_clients_of(&mut self, is_gone: impl Fn(UserId) -> bool, current_index: ClientIndex) {
         for client_index in self.clients.indexes_where(|client| client.user.is_some_and(&is_gone)) {
+            // The redirect target must not receive the keys that the default user may read.
+            self.disable_tracking(client_index);
             self.clients.set_default_user(&self.acl, client_index);
             self.clients[client_index].flags.remove(Flags::AUTHENTICATED);
             self.close_for_acl_change(client_index, current_index);

@@ -6,14 +6,16 @@
 //! Invariants: a tracking client has `Flags::TRACKING`, which is part of `Flags::SLOW_PATH`, so reads are recorded only
 //! on the slow path of `dispatch` and other clients pay nothing. Invalidations that a command causes for its own client
 //! follow its reply; those caused before it runs (by eviction or table trimming) precede the reply. BCAST messages are
-//! batched and sent at the end of the event loop iteration.
+//! batched and sent at the end of the event loop iteration. They name only keys that the tracking client's user may
+//! read, so they are also sent before a client's permissions change: it may have cached a key under the old ones.
 //!
 //! Counterpart in C Redis: `trackingRememberKeys`, `trackingInvalidateKey`, `sendTrackingMessage`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::Flags;
+use crate::acl::{User, UserId};
 use crate::call::{Args, ClientId, ClientIndex, ClientRef, Effects, Touched};
 use crate::cluster::Slot;
 use crate::command::spec::{READONLY, extract_keys};
@@ -22,7 +24,7 @@ use crate::server::Server;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::registry::CommandId;
 use crate::sys::bio::Job;
-use crate::tracking::{Broadcast, TrackerId};
+use crate::tracking::{Broadcast, Change, TrackerId};
 
 /// The CLIENT TRACKING state that does not fit in the client's flags. It remains after tracking is turned off.
 #[derive(Debug, Default)]
@@ -199,7 +201,7 @@ impl Server {
         for key in touched {
             if !self.tracking.prefixes.is_empty() {
                 let by = by.filter(|_| !key.expired);
-                self.tracking.prefixes.record_change(&key.key, by.map(|by| by.id));
+                self.tracking.prefixes.record_change(key.db, &key.key, by.map(|by| by.id));
             }
             self.invalidate_key(&key.key, by);
         }
@@ -255,20 +257,37 @@ impl Server {
         self.refresh_tracking_flag();
     }
 
-    /// Sends the batched invalidations to BCAST clients.
+    /// Sends the batched invalidations to BCAST clients. The permissions of the tracking client apply, not those of its
+    /// redirect target.
     pub fn broadcast_invalidations(&mut self) {
         for Broadcast { clients, keys } in self.tracking.prefixes.take_pending() {
             let everything = keys_message(keys.keys());
+            // The clients of one restricted user share a message.
+            let mut by_user: BTreeMap<UserId, Option<ReplyBuf>> = BTreeMap::new();
             for client_ref in clients {
                 let Some(client) = self.clients.find(client_ref) else { continue };
-                if !client.flags.contains(Flags::TRACKING_NOLOOP) {
-                    self.send_invalidation(client_ref, everything.bytes());
-                    continue;
-                }
-                let own: Option<ClientId> = Some(client_ref.id);
-                let others = keys.iter().filter(|(_, by)| **by != own).map(|(key, _)| key);
-                if others.clone().next().is_some() {
-                    self.send_invalidation(client_ref, keys_message(others).bytes());
+                let own = client.flags.contains(Flags::TRACKING_NOLOOP).then_some(client_ref.id);
+                let user = match client.user.filter(|_| client.flags.contains(Flags::RESTRICTED)) {
+                    None => None,
+                    Some(id) => {
+                        let Some(user) = self.acl.users.get(id) else { continue };
+                        (!user.reads_everything()).then_some((id, user))
+                    }
+                };
+                let message = match (user, own) {
+                    (None, None) => Some(&everything),
+                    (Some((id, user)), None) => {
+                        by_user.entry(id).or_insert_with(|| filtered_message(&keys, Some(user), None)).as_ref()
+                    }
+                    (user, Some(_)) => {
+                        if let Some(message) = filtered_message(&keys, user.map(|(_, user)| user), own) {
+                            self.send_invalidation(client_ref, message.bytes());
+                        }
+                        continue;
+                    }
+                };
+                if let Some(message) = message {
+                    self.send_invalidation(client_ref, message.bytes());
                 }
             }
         }
@@ -341,9 +360,29 @@ impl Server {
     }
 }
 
-fn keys_message<'a>(keys: impl Iterator<Item = &'a Box<[u8]>> + Clone) -> ReplyBuf {
+/// Returns the message with the keys that `user` may read and that were not modified by the client `own` alone, or
+/// `None` if there is no such key.
+fn filtered_message(
+    keys: &BTreeMap<Box<[u8]>, Change>,
+    user: Option<&User>,
+    own: Option<ClientId>,
+) -> Option<ReplyBuf> {
     let mut message = ReplyBuf::default();
-    message.array(keys.clone().count());
+    let (header, mut count) = (message.defer(), 0);
+    for (key, change) in keys {
+        let is_own = own.is_some() && change.by == own;
+        if !is_own && user.is_none_or(|user| change.databases().any(|db| user.reads_key(db, key))) {
+            message.bulk(key);
+            count += 1;
+        }
+    }
+    message.close_array(header, count);
+    (count > 0).then_some(message)
+}
+
+fn keys_message<'a>(keys: impl ExactSizeIterator<Item = &'a Box<[u8]>>) -> ReplyBuf {
+    let mut message = ReplyBuf::default();
+    message.array(keys.len());
     keys.for_each(|key| message.bulk(key));
     message
 }

@@ -114,6 +114,9 @@ impl Server {
             self.log_failed_login(client_index, call.args, user);
             return Err(CmdError::WrongPass);
         };
+        if self.clients[client_index].flags.contains(ClientFlags::TRACKING_BCAST) {
+            self.broadcast_invalidations();
+        }
         self.clients.set_user(&self.acl, client_index, id);
         Ok(())
     }

@@ -161,6 +161,7 @@ impl Server {
         if self.config.aclfile.is_empty() {
             return Err(CmdError::Fixed(NO_FILE));
         }
+        self.broadcast_invalidations();
         let before = self
             .acl
             .read_users(&self.config)
