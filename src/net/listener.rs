@@ -57,10 +57,11 @@ impl Listener {
         }
         let fd = open(AddressFamily::Unix)?;
         bind(fd.as_raw_fd(), &UnixAddr::new(path)?)?;
-        listen(fd.as_fd(), backlog)?;
+        // Set the mode first, because a connection that is made under the umask's mode stays open.
         if permissions != 0 {
             fs::set_permissions(path, fs::Permissions::from_mode(permissions))?;
         }
+        listen(fd.as_fd(), backlog)?;
         Ok(Listener::Unix(UnixListener::from_std(std::os::unix::net::UnixListener::from(fd))))
     }
 
