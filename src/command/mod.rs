@@ -15,6 +15,7 @@ pub mod hash;
 pub(crate) mod help;
 pub(crate) mod hyperloglog;
 pub mod list;
+pub(crate) mod repeats;
 pub(crate) mod scanning;
 pub(crate) mod set;
 pub mod spec;

@@ -10,6 +10,7 @@ use std::collections::HashSet;
 use super::{HASH_SPEC, read, reply_elem};
 use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
+use crate::command::repeats::reply_with_repeats;
 use crate::command::spec::*;
 use crate::ds::element::Elem;
 use crate::keyspace::Keyspace;
@@ -53,7 +54,7 @@ fn hrandfield(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
             let mut out = Out { reply: call.reply, with_values };
             if count < 0 || count == 1 {
-                sample_with_replacement(hash, wanted, &mut rng, &mut out);
+                sample_with_replacement(hash, wanted, &mut rng, &mut out)?;
             } else {
                 sample_distinct(hash, wanted, &mut rng, &mut out);
             }
@@ -104,23 +105,18 @@ impl Out<'_> {
 }
 
 /// Replies with `wanted` fields, sampled with replacement.
-fn sample_with_replacement(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>) {
+fn sample_with_replacement(hash: HashRef<'_>, wanted: usize, rng: &mut Rng, out: &mut Out<'_>) -> CmdResult {
     out.open(wanted);
+    let with_values = out.with_values;
     if !hash.has_fast_random() && wanted > 1 {
         let all: Vec<Pair<'_>> = hash.iter().collect();
-        let mut draws = 0;
-        while draws < wanted && !out.reply.is_full() {
-            out.put(all[rng.index(all.len())]);
-            draws += 1;
-        }
-        return;
+        return reply_with_repeats(out.reply, wanted, rng, |reply, rng| {
+            Out { reply, with_values }.put(all[rng.index(all.len())]);
+        });
     }
-    for _ in 0..wanted {
-        if out.reply.is_full() {
-            return;
-        }
-        out.put(hash.random(rng).expect("a hash is never empty"));
-    }
+    reply_with_repeats(out.reply, wanted, rng, |reply, rng| {
+        Out { reply, with_values }.put(hash.random(rng).expect("a hash is never empty"));
+    })
 }
 
 /// Replies with `wanted` distinct fields, or with all fields if the hash has no more than that.

@@ -9,6 +9,7 @@ use super::{POPPED, READ_KEY, SET_SPEC, drop_set, reply_member, reply_set};
 use crate::base::num;
 use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
+use crate::command::repeats::reply_with_repeats;
 use crate::command::spec::*;
 use crate::ds::element::Elem;
 use crate::keyspace::{Keyspace, ValueGuard, event};
@@ -147,12 +148,9 @@ fn srandmember(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         (Some(set), Some(count)) if count < 0 => {
             let count = count.unsigned_abs() as usize;
             reply.array(count);
-            for _ in 0..count {
-                if reply.is_full() {
-                    break;
-                }
-                reply_member(reply, set.random(&mut rng).expect("a stored set is never empty"));
-            }
+            reply_with_repeats(reply, count, &mut rng, |reply, rng| {
+                reply_member(reply, set.random(rng).expect("a stored set is never empty"));
+            })?;
         }
         (Some(set), Some(count)) => {
             let members = set.sample(count as usize, &mut rng);

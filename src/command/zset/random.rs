@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use super::{BASE, bulk, pair, pairs_head};
 use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
+use crate::command::repeats::reply_with_repeats;
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::resp::ReplyBuf;
@@ -49,7 +50,7 @@ fn random_member(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
             let wanted = count.unsigned_abs() as usize;
             if count < 0 {
                 pairs_head(call.reply, wanted, with_scores);
-                sample_with_replacement(zset, wanted, &mut rng, call.reply, with_scores);
+                sample_with_replacement(zset, wanted, &mut rng, call.reply, with_scores)?;
             } else {
                 pairs_head(call.reply, wanted.min(zset.len()), with_scores);
                 sample_distinct(zset, wanted, &mut rng, call.reply, with_scores);
@@ -76,24 +77,24 @@ fn parse_count(call: &Call<'_>) -> Result<(i64, bool), CmdError> {
     }
 }
 
-fn sample_with_replacement(zset: ZsetRef<'_>, wanted: usize, rng: &mut Rng, reply: &mut ReplyBuf, with_scores: bool) {
+fn sample_with_replacement(
+    zset: ZsetRef<'_>,
+    wanted: usize,
+    rng: &mut Rng,
+    reply: &mut ReplyBuf,
+    with_scores: bool,
+) -> CmdResult {
     if let ZsetRef::Packed(_) = zset {
         let all: Vec<_> = zset.iter().collect();
-        let mut draws = 0;
-        while draws < wanted && !reply.is_full() {
+        return reply_with_repeats(reply, wanted, rng, |reply, rng| {
             let (member, score) = all[rng.index(all.len())];
             pair(reply, member, score, with_scores);
-            draws += 1;
-        }
-        return;
+        });
     }
-    for _ in 0..wanted {
-        if reply.is_full() {
-            return;
-        }
+    reply_with_repeats(reply, wanted, rng, |reply, rng| {
         let (member, score) = zset.random(rng).expect("a sorted set is never empty");
         pair(reply, member, score, with_scores);
-    }
+    })
 }
 
 fn sample_distinct(zset: ZsetRef<'_>, wanted: usize, rng: &mut Rng, reply: &mut ReplyBuf, with_scores: bool) {

@@ -10,6 +10,7 @@ use super::set::VectorSet;
 use super::similarity::{VADD, VSIM};
 use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult, Event};
+use crate::command::repeats::reply_with_repeats;
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::resp::ReplyBuf;
@@ -326,14 +327,21 @@ fn vrandmember(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         (None, None) => call.reply.null(),
         (None, Some(_)) => call.reply.array(0),
         (Some(set), None) => call.reply.bulk(set.members.get(rng.index(set.len()) as u32).name()),
-        (Some(set), Some(count)) => reply_sample(set, count, &mut rng, call.reply),
+        (Some(set), Some(count)) if count < 0 => {
+            let count = count.unsigned_abs() as usize;
+            call.reply.array(count);
+            reply_with_repeats(call.reply, count, &mut rng, |reply, rng| {
+                reply.bulk(set.members.get(rng.index(set.len()) as u32).name());
+            })?;
+        }
+        (Some(set), Some(count)) => reply_sample(set, count as usize, &mut rng, call.reply),
     }
     Ok(())
 }
 
-/// Replies with `count` different elements, or with `-count` elements that may repeat.
-fn reply_sample(set: &VectorSet, count: i64, rng: &mut Rng, reply: &mut ReplyBuf) {
-    let len = if count < 0 { count.unsigned_abs() as usize } else { set.len().min(count as usize) };
+/// Replies with `count` different elements, or with all elements if the set has no more than that.
+fn reply_sample(set: &VectorSet, count: usize, rng: &mut Rng, reply: &mut ReplyBuf) {
+    let len = set.len().min(count);
     // The changed positions of a partial Fisher-Yates shuffle of all slots.
     let mut moved = BTreeMap::new();
     reply.array(len);
@@ -341,12 +349,8 @@ fn reply_sample(set: &VectorSet, count: i64, rng: &mut Rng, reply: &mut ReplyBuf
         if reply.is_full() {
             break;
         }
-        let slot = if count < 0 {
-            rng.index(set.len())
-        } else {
-            let (chosen, displaced) = (position + rng.index(set.len() - position), moved.get(&position).copied());
-            moved.insert(chosen, displaced.unwrap_or(position)).unwrap_or(chosen)
-        };
+        let (chosen, displaced) = (position + rng.index(set.len() - position), moved.get(&position).copied());
+        let slot = moved.insert(chosen, displaced.unwrap_or(position)).unwrap_or(chosen);
         reply.bulk(set.members.get(slot as u32).name());
     }
 }
