@@ -73,6 +73,9 @@ pub struct Loader {
     obsolete: Vec<(&'static str, usize)>,
     mode: Mode,
     depth: usize,
+    /// True from an `include` that is nested too deeply until the outermost `include` ends. No more files are read
+    /// meanwhile, because a cycle through a pattern has exponentially many paths.
+    is_in_cycle: bool,
     /// Whether the most recent `save` line came from a file included by the text that is now being parsed.
     save_is_included: bool,
     /// False while a correction is being tried, which must not start the search for another correction.
@@ -146,7 +149,17 @@ impl Loader {
     pub fn new(mode: Mode) -> Loader {
         let (findings, origins, obsolete) = (Vec::new(), Vec::new(), Vec::new());
         let config = if mode == Mode::Sentinel { sentinel_defaults() } else { Config::default() };
-        Loader { config, findings, origins, obsolete, mode, depth: 0, save_is_included: false, suggests: true }
+        Loader {
+            config,
+            findings,
+            origins,
+            obsolete,
+            mode,
+            depth: 0,
+            is_in_cycle: false,
+            save_is_included: false,
+            suggests: true,
+        }
     }
 
     /// Sets the number of bytes that a percentage in `maxmemory` refers to.
@@ -285,8 +298,14 @@ impl Loader {
     }
 
     fn include(&mut self, pattern: &[u8], read: &mut ReadInclude<'_>) -> Result<(), String> {
+        if self.is_in_cycle {
+            return Ok(());
+        }
         if self.depth == MAX_INCLUDE_DEPTH {
-            return Err(format!("include is nested more than {MAX_INCLUDE_DEPTH} deep"));
+            self.is_in_cycle = true;
+            return Err(format!(
+                "include is nested more than {MAX_INCLUDE_DEPTH} deep; check for a file that includes itself"
+            ));
         }
         let pattern = std::str::from_utf8(pattern).map_err(|_| "the name of an included file must be UTF-8 text")?;
         let failed = |why: String| format!("Fatal error, can't open config file '{pattern}': {why}");
@@ -295,8 +314,12 @@ impl Loader {
         self.depth += 1;
         for (name, text) in texts {
             parse_lines(&text, &name, self, read);
+            if self.is_in_cycle {
+                break;
+            }
         }
         self.depth -= 1;
+        self.is_in_cycle &= self.depth > 0;
         let given = self.origins[before..].iter().map(|(directive, _)| directive);
         self.save_is_included = save_was_included || given.clone().any(|directive| directive.name == "save");
         let values = given.map(|directive| (directive.name, directive.get(&self.config)));

@@ -253,7 +253,7 @@ fn include_cycle_is_an_error() {
     let mut read = |_: Include<'_>| Ok(vec![("self.conf".to_owned(), b"include self.conf\n".to_vec())]);
     let loaded = load_with(b"include self.conf\n", &[], &mut read);
     assert_eq!(loaded.findings.len(), 1);
-    assert_eq!(loaded.findings[0].reason, "include is nested more than 16 deep");
+    assert_eq!(loaded.findings[0].reason, "include is nested more than 16 deep; check for a file that includes itself");
 }
 
 #[test]
