@@ -63,6 +63,10 @@ fn host_of(address: Option<SocketAddr>) -> Host {
 }
 
 impl ClusterNode {
+    pub(in crate::server) fn listener_count(&self) -> usize {
+        self.listeners.len()
+    }
+
     /// Queues a message until nodes.conf is written. A broadcast PONG replaces an earlier one to the same peers.
     fn hold_back(&mut self, to: To, message: Box<Message>) {
         let is_broadcast = |to: &To, message: &Message| matches!((to, &message.body), (To::Peers(_), Body::Pong(_)));
@@ -95,7 +99,10 @@ impl Server {
                         None => stream,
                         Some(acceptor) => match stream.accept_tls(acceptor) {
                             Ok(stream) => stream,
-                            Err(error) => return log::warn!("Error accepting cluster node: {}", reason(&error)),
+                            Err(error) => {
+                                log::warn!("Error accepting cluster node: {}", reason(&error));
+                                continue;
+                            }
                         },
                     };
                     let (remote, local) = (host_of(stream.peer()), host_of(stream.local()));
@@ -109,7 +116,11 @@ impl Server {
                     }
                 }
                 Ok(None) => return,
-                Err(error) => return log::warn!("Error accepting cluster node: {}", reason(&error)),
+                Err(error) => {
+                    // The kernel reports no further event for the connections that are already waiting.
+                    self.event_loop.accept_again = true;
+                    return log::warn!("Error accepting cluster node: {}", reason(&error));
+                }
             }
         }
     }

@@ -407,6 +407,7 @@ impl Server {
     pub fn retry_accepts(&mut self) {
         if std::mem::take(&mut self.event_loop.accept_again) {
             (0..self.event_loop.listeners.len()).for_each(|i| self.accept_clients(i));
+            (0..self.cluster.as_ref().map_or(0, |node| node.listener_count())).for_each(|i| self.accept_nodes(i));
         }
     }
 

@@ -150,15 +150,18 @@ struct HttpServer {
 impl HttpServer {
     fn run(&mut self) {
         let mut ready = VecDeque::new();
+        let mut must_accept = false;
         // If polling fails, the thread exits and the next `publish` returns false.
         while self.reactor.wait(Duration::from_secs(1), &mut ready).is_ok() {
             for route in ready.drain(..).map(|ready| ready.route).collect::<Vec<_>>() {
                 match route {
-                    Route::Listener => self.accept_clients(),
+                    Route::Listener => must_accept = true,
                     Route::Wakeup => while matches!(self.wake_reader.read(&mut [0; 64]), Ok(1..)) {},
                     Route::Client(number) => self.serve(number),
                 }
             }
+            // Retry after an error, because the kernel reports no further event for connections that already wait.
+            must_accept = must_accept && self.accept_clients().is_err();
             loop {
                 match self.inbox.try_recv() {
                     Ok(update) => {
@@ -187,9 +190,8 @@ impl HttpServer {
         }
     }
 
-    fn accept_clients(&mut self) {
-        // Stop at an accept error. The connection is either gone or will be accepted at the next readiness event.
-        while let Ok(Some(stream)) = self.listener.accept() {
+    fn accept_clients(&mut self) -> io::Result<()> {
+        while let Some(stream) = self.listener.accept()? {
             if self.clients.len() < MAX_CONNECTIONS {
                 let entry = self.clients.vacant_entry();
                 let mut client = HttpClient {
@@ -204,6 +206,7 @@ impl HttpServer {
                 }
             }
         }
+        Ok(())
     }
 
     fn close(&mut self, number: usize) {
