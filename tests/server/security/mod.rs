@@ -1,5 +1,8 @@
-//! Users, permissions and TLS.
+//! Users, permissions, TLS and the guards against hostile input.
 
 mod acl;
+mod guards;
+mod limits;
 pub mod tls;
 mod tls_setups;
+mod tracking;

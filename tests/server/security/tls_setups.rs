@@ -381,3 +381,29 @@ fn tls_logs_the_cause_when_the_sni_is_not_a_dns_name() {
     assert!(!pki.connect(port, "node", "-servername localhost:6379").contains("+PONG"));
     wait_until("the log names the cause", || server.log().contains("(SNI) that is not a valid DNS name"));
 }
+
+#[test]
+fn tls_certificate_name_with_a_nul_matches_no_user() {
+    let Some(pki) = Pki::new() else { return };
+    pki.issue("ann", "ca", "subjectAltName=URI:app:ann");
+    // The option `-subj` cannot express a NUL, so edit a certificate and sign it again.
+    pki.issue("ann-x", "ca", "");
+    pki.openssl("x509 -in ann-x.crt -outform DER -out edited");
+    let mut bytes = fs::read(pki.0.join("edited")).unwrap();
+    let name = bytes.windows(5).position(|window| window == b"ann-x").unwrap();
+    bytes[name + 3] = 0;
+    fs::write(pki.0.join("edited"), bytes).unwrap();
+    pki.openssl("x509 -in edited -inform DER -clrext -signkey ann-x.key -out self-signed");
+    // The URI is "app:ann\0x".
+    pki.0.write("extensions", "subjectAltName=DER:300b86096170703a616e6e0078");
+    pki.openssl("x509 -in self-signed -CA ca.crt -CAkey ca.key -extfile extensions -out ann-x.crt");
+    for field in ["CN", "URI"] {
+        let directives = format!(
+            "tls-ca-cert-file @ca.crt\nrequirepass secret\ntls-auth-clients-user {field}\n\
+             user ann on +ping\nuser app:ann on +ping"
+        );
+        let (_server, port) = pki.start(&binary(), "node", &directives);
+        assert!(pki.connect(port, "ann", "").contains("+PONG"), "{field}");
+        assert!(pki.connect(port, "ann-x", "").contains("-NOAUTH"), "{field}");
+    }
+}
