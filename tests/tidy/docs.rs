@@ -1,5 +1,5 @@
-//! Rules for the manual: no dead links or paths, a complete list of the pre-execution checks, and translations with
-//! the same commands as their originals.
+//! Rules for the manual: no dead links or paths, a complete list of the pre-execution checks, advisories that name
+//! existing tests, and translations with the same commands as their originals.
 //!
 //! Every link to a page or heading, and every path in backticks that starts with a directory of the repository, must
 //! exist. External URLs are not checked.
@@ -63,6 +63,25 @@ pub fn checks_in_manual(page: &str) -> Vec<&str> {
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
 }
 
+/// Returns the tests that the tables of `page` name but that are not in `sources`. A test's name is inline code in a
+/// row's last column that consists of three or more lowercase words joined with underscores.
+pub fn missing_tests(page: &Source, sources: &[Source]) -> Vec<Finding> {
+    let is_name = |code: &&str| {
+        code.matches('_').count() >= 2 && code.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
+    };
+    let mut findings = Vec::new();
+    for (number, line) in page.text.lines().enumerate().filter(|(_, line)| line.starts_with('|')) {
+        let cell = line.trim_end_matches('|').rsplit('|').next().unwrap_or("");
+        for name in cell.split('`').skip(1).step_by(2).filter(is_name) {
+            let head = format!("fn {name}() {{");
+            if !sources.iter().any(|source| source.text.contains(&head)) {
+                findings.push(page.finding(number + 1, format!("the test {name} does not exist")));
+            }
+        }
+    }
+    findings
+}
+
 /// Returns the path of the English original if `path` is a Chinese page.
 pub fn original_of(path: &str) -> Option<String> {
     match path.strip_prefix("docs/zh/")? {
@@ -124,6 +143,14 @@ mod tests {
     fn commands_are_found_in_blocks_and_inline_code() {
         let page = "Run `z 1`, `name` or `a\n  2`.\n\n    make   # builds\n```sh\ncd `pwd`\n```\nDone.";
         assert_eq!(commands(page), ["    make", "cd `pwd`", "a 2", "z 1"]);
+    }
+
+    #[test]
+    fn missing_test_is_found() {
+        let sources = [Source::new("tests/a.rs", "#[test]\nfn this_one_exists() {}")];
+        let page = "| `not_a_test` | `this_one_exists`, `SORT_RO` |\n| a | Guarded: `this_one_is_gone` |";
+        let findings = missing_tests(&Source::new("docs/a.md", page), &sources);
+        assert_eq!(findings.iter().map(|f| f.line).collect::<Vec<_>>(), [2]);
     }
 
     #[test]

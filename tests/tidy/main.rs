@@ -113,6 +113,13 @@ fn manual_has_no_dead_links_or_paths() {
 }
 
 #[test]
+fn advisories_name_existing_tests() {
+    let path = "docs/advisories.md";
+    let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
+    report(docs::missing_tests(&Source::new(path, &text), &tree(&["src", "tests"])));
+}
+
+#[test]
 fn chinese_pages_have_the_same_commands_as_the_english_ones() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut count = 0;
