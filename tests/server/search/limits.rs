@@ -118,3 +118,13 @@ fn search_synonyms_count_for_the_limits_of_explain() {
     assert_eq!(client.call(&["FT.ALTER", "i", "SCHEMA", "ADD", &name, "TEXT"]), status("OK"));
     assert_eq!(run(client, "FT.EXPLAIN", &format!("@{name}:w1"), ""), error("ERR the query is too large to explain"));
 }
+
+#[test]
+fn search_highlighting_stops_at_the_output_buffer_limit() {
+    let (server, client) = &mut start("", &format!("x{}", " ".repeat(200_000)));
+    assert_eq!(client.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0"]), status("OK"));
+    let names: String = (0..4000).map(|n| format!(" t AS t{n}")).collect();
+    client.send(&format!("FT.SEARCH i x HIGHLIGHT RETURN 12000{names}").split(' ').collect::<Vec<_>>());
+    client.read_until_closed();
+    assert_eq!(server.client().info("client_output_buffer_limit_disconnections"), "1");
+}

@@ -3,7 +3,8 @@
 //! [`Plan::select`] combines sets of document ids. An intersection starts with its most selective operand, and passes
 //! the result on to the others. An operand that would produce many more documents than that tests their records instead.
 //!
-//! Invariants: both evaluations agree. After the deadline has passed, `select` may omit documents but never adds a wrong one.
+//! Invariants: both evaluations agree. After the deadline has passed, `select` may omit documents but never adds a
+//! wrong one.
 //!
 //! Counterpart in C Redis: the iterators in `index.c` of RediSearch.
 

@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 
 use super::options::Request;
 use super::passages::{MarkedText, Output, Summary, Tags};
-use super::reply::Fields;
 use crate::call::{CmdError, CmdResult};
 use crate::modules::search::args::ArgCursor;
 use crate::modules::search::deadline::Deadline;
@@ -145,15 +144,16 @@ impl<'a> Highlighter<'a> {
         Language::from_name(&document.get(&path)?.into_bytes()?)
     }
 
-    /// Rewrites the values that were read from `document`.
-    pub(super) fn apply(&self, document: Document<'_>, fields: &mut Fields<'_>) {
+    /// Returns a function that takes the name and the value of a field of `document`, and returns the new value if it
+    /// changes. The caller writes each value at once, because RETURN can name one long field thousands of times.
+    pub(super) fn rewriter(&self, document: Document<'_>) -> impl FnMut(&[u8], &Cow<'_, [u8]>) -> Option<Vec<u8>> {
         let language = self.language(document).unwrap_or(self.definition.language);
         let mut output = Output::new(MAX_ADDED_BYTES);
-        for (name, value) in fields {
-            let (Some(treatment), Some(value)) = (self.treatments.get(&name[..]), value) else { continue };
+        move |name, value| {
+            let treatment = self.treatments.get(name)?;
             // Only a JSON string is borrowed from its document. Other values are JSON text, which must stay valid.
             if self.definition.key_type == KeyType::Json && matches!(value, Cow::Owned(_)) {
-                continue;
+                return None;
             }
             let searched = treatment.field.map(|field| (&self.words, field));
             let text = MarkedText::new(value, language, self.definition, searched);
@@ -161,7 +161,7 @@ impl<'a> Highlighter<'a> {
                 Some(summary) => text.summarize(summary, treatment.tags, &mut output),
                 None => text.highlight(treatment.tags, &mut output),
             }
-            *value = Cow::Owned(output.take());
+            Some(output.take())
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::modules::search::document::{Document, FieldPath, format_number};
 use crate::modules::search::schema::{FieldOptions, KeyType};
 use crate::resp::{Proto, ReplyBuf};
 
-pub(super) type Fields<'a> = Vec<(Cow<'a, [u8]>, Option<Cow<'a, [u8]>>)>;
+type Fields<'a> = Vec<(Cow<'a, [u8]>, Option<Cow<'a, [u8]>>)>;
 
 /// Formats a distance with 12 significant digits.
 fn format_distance(distance: f64) -> Vec<u8> {
@@ -20,8 +20,7 @@ fn format_distance(distance: f64) -> Vec<u8> {
 }
 
 impl<'a> Results<'a> {
-    fn fields<'b>(&'b self, hit: &Hit<'_>, buf: &'b mut ValueBuf) -> Fields<'b> {
-        let document = Document::open(self.db, hit.key, self.index.definition.key_type, self.now, buf);
+    fn fields<'b>(&'b self, hit: &Hit<'_>, document: Option<Document<'b>>) -> Fields<'b> {
         let dialect = self.request.options.dialect;
         let value = |source: &Source<'_>| match source {
             Source::Distance(number) => {
@@ -38,9 +37,6 @@ impl<'a> Results<'a> {
                     fields.push((name, Some(value)));
                 }
             }
-        }
-        if let (Some(highlighter), Some(document)) = (&self.highlighter, document) {
-            highlighter.apply(document, &mut fields);
         }
         fields
     }
@@ -90,11 +86,18 @@ impl<'a> Results<'a> {
         }
         if begin(self.request.has_content, "extra_attributes", reply) {
             let mut buf = ValueBuf::new();
-            let fields = self.fields(hit, &mut buf);
+            let document = Document::open(self.db, hit.key, self.index.definition.key_type, self.now, &mut buf);
+            let fields = self.fields(hit, document);
+            let mut rewriter = self.highlighter.as_ref().zip(document).map(|(it, document)| it.rewriter(document));
             reply.map(fields.len());
             for (name, value) in fields {
+                if reply.is_full() {
+                    return;
+                }
+                let rewritten =
+                    rewriter.as_mut().zip(value.as_ref()).and_then(|(rewrite, value)| rewrite(&name, value));
                 reply.bulk(&name);
-                write_optional(value, reply);
+                write_optional(rewritten.map(Cow::Owned).or(value), reply);
             }
         }
     }
