@@ -421,15 +421,15 @@ fn log_value(lua: &Lua, prefix: String, value: &Value) {
 
 /// Evaluates `code` as an expression or, if that does not compile, as statements.
 fn eval(lua: &Lua, code: &[u8]) -> mlua::Result<()> {
-    let compile = |text: &[u8]| lua.load(text).set_name("@ldb_eval").set_mode(mlua::ChunkMode::Text).into_function();
+    let compile = |text: &[u8]| super::source::compile(lua, text, "@ldb_eval");
     let failed = |text: &[u8]| {
         let text = text.strip_prefix(b"ERR ").unwrap_or(text);
         with_debugger(lua, |debugger| debugger.log([b"<error> ", text].concat()));
     };
     let function = match compile(&[b"return ", code].concat()).or_else(|_| compile(code)) {
         Ok(function) => function,
-        Err(error) => {
-            failed(super::api::error_message(&error).as_bytes());
+        Err(message) => {
+            failed(message.as_bytes());
             return Ok(());
         }
     };

@@ -8,7 +8,7 @@
 //!
 //! Counterpart in C Redis: `luaCallFunction`, `luaMaskCountHook`.
 
-use mlua::{ChunkMode, DebugEvent, Function, HookTriggers, Lua, Table, Value, VmState};
+use mlua::{DebugEvent, Function, HookTriggers, Lua, Table, Value, VmState};
 
 use super::api::{self, RunContext};
 use super::convert::Writer;
@@ -17,7 +17,7 @@ use super::entry::{ArgPassing, Entry, KeysAndArgs, ScriptError};
 use super::raw::{hook_gc_cycles, schedule_hook};
 use super::sandbox::{self, Sandbox};
 use super::scoped_host::ScopedHost;
-use super::{Host, Verdict};
+use super::{Host, Verdict, source};
 use crate::base::float::DoubleFormat;
 use crate::resp::{Proto, ReplyBuf};
 
@@ -57,11 +57,13 @@ pub struct ScriptEngine {
     default_version: &'static str,
     /// The current value of `redis.REDIS_VERSION`.
     version: &'static str,
+    /// True if scripts can call `setfenv`.
+    has_setfenv: bool,
 }
 
 impl ScriptEngine {
     /// Creates an engine. `version` provides `redis.REDIS_VERSION` and `redis.REDIS_VERSION_NUM`. `deprecated` exposes
-    /// `getfenv`, `setfenv` and `newproxy`, which let scripts interfere with each other.
+    /// `getfenv`, `setfenv` and `newproxy`.
     pub fn new(version: &'static str, seed: u32, deprecated: bool) -> mlua::Result<ScriptEngine> {
         let sandbox = sandbox::new(version, seed, deprecated)?;
         let functions = sandbox.lua.create_table()?;
@@ -74,6 +76,7 @@ impl ScriptEngine {
             gc_cycles_left: 0,
             default_version: version,
             version,
+            has_setfenv: deprecated,
         };
         engine.sandbox.lua.set_app_data(RunContext::default());
         set_tick_hook(&engine.sandbox.lua, TICK_INSTRUCTIONS)?;
@@ -98,11 +101,9 @@ impl ScriptEngine {
         self.sandbox.lua.used_memory()
     }
 
-    /// Compiles Lua source, or returns the compiler's error message. `name` is the chunk name shown in errors and
-    /// starts with `@`.
+    /// Calls `source::compile` with this engine's Lua state.
     pub fn compile(&self, source: &[u8], name: &str) -> Result<Function, String> {
-        let chunk = self.sandbox.lua.load(source).set_name(name).set_mode(ChunkMode::Text);
-        chunk.into_function().map_err(|error| api::error_message(&error))
+        source::compile(&self.sandbox.lua, source, name)
     }
 
     /// Stores a compiled script and returns its index. Reuses the index `replace` if given.
@@ -187,6 +188,9 @@ impl ScriptEngine {
             let mut writer = Writer { reply, proto, on_error: &mut |message| host.record_error(message) };
             self.entry.write(returned, &mut writer);
         });
+        if self.has_setfenv {
+            self.restore_environments(function);
+        }
         match &result {
             // Free the script's memory right away after an out-of-memory error. If this collection fails too, the GC
             // steps after later scripts free it.
@@ -197,6 +201,21 @@ impl ScriptEngine {
             self.reset_hook();
         }
         result
+    }
+
+    /// Undoes the calls of `setfenv` whose effect would outlast a run: those on the main thread, whose environment the
+    /// next compiled script inherits, and those on a cached script. A library function keeps its environment, as it
+    /// keeps its upvalues.
+    #[cold]
+    fn restore_environments(&self, (function, passing): (i64, ArgPassing)) {
+        let Sandbox { lua, globals_proxy, .. } = &self.sandbox;
+        // These calls only replace references, so they cannot fail.
+        let _ = lua.set_globals(globals_proxy.clone());
+        if passing == ArgPassing::Globals
+            && let Ok(script) = self.functions.raw_get::<Function>(function)
+        {
+            let _ = script.set_environment(globals_proxy.clone());
+        }
     }
 
     /// Restores the default Lua count hook after a script was aborted or debugged.

@@ -8,7 +8,7 @@
 //!
 //! Counterpart in C Redis: `function_lua.c`.
 
-use mlua::{ChunkMode, Function, Lua, Table, Value};
+use mlua::{Function, Lua, Table, Value};
 
 use super::api::error_message;
 use super::cache::ScriptFlags;
@@ -63,10 +63,9 @@ impl FunctionEngine {
     /// Runs a library's code and returns the functions it registered. On error, those functions are discarded.
     pub fn load(&mut self, code: &[u8], host: &mut dyn Host) -> Result<Vec<RegisteredFunction>, Vec<u8>> {
         let lua = &self.engine.sandbox().lua;
-        let chunk = lua.load(code).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
-        let chunk = chunk.set_environment(self.environment.clone()).into_function();
-        let chunk =
-            chunk.map_err(|error| format!("Error compiling function: {}", error_message(&error)).into_bytes())?;
+        let chunk = self.engine.compile(code, CHUNK_NAME);
+        let chunk = chunk.map_err(|message| format!("Error compiling function: {message}").into_bytes())?;
+        chunk.set_environment(self.environment.clone()).map_err(|error| error_message(&error).into_bytes())?;
         let load_state = LoadState { open: true, functions: Vec::new(), next: self.next };
         lua.set_app_data(load_state);
         let set_globals = |table: &Table| match self.environment.metatable() {

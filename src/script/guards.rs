@@ -1,8 +1,9 @@
-//! Sandbox-aware replacements for frequently called functions of the Lua base library.
+//! Sandbox-aware replacements for functions of the Lua base library.
 //!
 //! Each read-only library is exposed through an empty proxy table. `next`, `pairs` and `rawget` read the table behind
-//! the proxy, `rawset` and `setmetatable` reject proxies, and `pcall` returns errors as strings. `sandbox.lua` fills
-//! the tables `real` (proxy to protected table) and `bare` (metatables that must not get a finalizer).
+//! the proxy, `rawset` and `setmetatable` reject proxies, `setfenv` rejects the sandbox's own functions, and `pcall`
+//! returns errors as strings. `sandbox.lua` fills the tables `real` (proxy to protected table) and `bare` (metatables
+//! that must not get a finalizer).
 //!
 //! Invariants: the rules for Lua C functions in `raw.rs` apply. No function returns a protected table from `real`.
 //!
@@ -10,11 +11,13 @@
 
 #![allow(unsafe_code)]
 
+use std::ffi::CStr;
 use std::os::raw::c_int;
 
 use mlua::{Lua, Table, Value, ffi};
 
 use super::raw::{bytes_at, raise_error};
+use super::sandbox::SOURCE;
 
 /// Index of the upvalue whose table maps each read-only proxy table to the real table behind it.
 const REAL: c_int = ffi::lua_upvalueindex(1);
@@ -23,15 +26,16 @@ const REAL: c_int = ffi::lua_upvalueindex(1);
 const EXTRA: c_int = ffi::lua_upvalueindex(2);
 
 /// Adds the tables `guards` (the functions), `real` and `bare` to the table that is passed to `sandbox.lua`.
-pub fn open(lua: &Lua, shared: &Table) -> mlua::Result<()> {
-    let (guards, real, bare) = (lua.create_table()?, lua.create_table()?, lua.create_table()?);
-    let entries: [(&str, ffi::lua_CFunction, Value); 7] = [
+pub fn open(lua: &Lua, shared: &Table, real: Table) -> mlua::Result<()> {
+    let (guards, bare) = (lua.create_table()?, lua.create_table()?);
+    let entries: [(&str, ffi::lua_CFunction, Value); 8] = [
         ("next", next, Value::Nil),
         ("pairs", pairs, lua.globals().raw_get("next")?),
         ("rawget", rawget, Value::Nil),
         ("rawset", rawset, Value::Table(bare.clone())),
         ("getmetatable", getmetatable, Value::Nil),
         ("setmetatable", setmetatable, Value::Nil),
+        ("setfenv", setfenv, lua.globals().raw_get("setfenv")?),
         ("pcall", pcall, shared.raw_get("message")?),
     ];
     for (name, function, extra) in entries {
@@ -48,8 +52,8 @@ pub fn open(lua: &Lua, shared: &Table) -> mlua::Result<()> {
 /// it was found.
 ///
 /// # Safety
-/// Must only be called from a function registered by `open`, and `map` must be an upvalue that holds a table. A Lua
-/// error may longjmp over the caller, so the caller must not hold values that need dropping.
+/// Must only be called from a Lua C function, and `map` must be an upvalue that holds a table. A Lua error may longjmp
+/// over the caller, so the caller must not hold values that need dropping.
 unsafe fn find(state: *mut ffi::lua_State, map: c_int) -> bool {
     // SAFETY: guaranteed by this function's safety contract.
     unsafe {
@@ -63,7 +67,7 @@ unsafe fn find(state: *mut ffi::lua_State, map: c_int) -> bool {
 /// second argument.
 ///
 /// # Safety
-/// Same requirements as `find`.
+/// Same requirements as `find`. The caller must be a function registered by `open`.
 unsafe fn table_and_key(state: *mut ffi::lua_State) {
     // SAFETY: the caller meets the safety requirements of `find`. If the second Lua argument is missing, the nil that
     // `find` pushes takes its place.
@@ -75,14 +79,15 @@ unsafe fn table_and_key(state: *mut ffi::lua_State) {
     }
 }
 
-/// Raises an error unless the first argument is a writable table.
+/// Raises an error unless the first argument is a writable table. `read_only` is the index of the upvalue whose keys
+/// are the read-only proxies.
 ///
 /// # Safety
 /// Same requirements as `find`.
-unsafe fn check_writable(state: *mut ffi::lua_State) {
+pub unsafe fn check_writable(state: *mut ffi::lua_State, read_only: c_int) {
     // SAFETY: guaranteed by this function's safety contract.
     unsafe {
-        if find(state, REAL) {
+        if find(state, read_only) {
             ffi::lua_pushliteral(state, c"Attempt to modify a readonly table");
             ffi::lua_error(state);
         }
@@ -135,7 +140,7 @@ unsafe extern "C-unwind" fn rawget(state: *mut ffi::lua_State) -> c_int {
 unsafe extern "C-unwind" fn rawset(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: on the Lua stack, the key and value are directly above the table when they are set.
     unsafe {
-        check_writable(state);
+        check_writable(state, REAL);
         ffi::lua_settop(state, 3);
         let is_finalizer = ffi::lua_type(state, 2) == ffi::LUA_TSTRING && bytes_at(state, 2) == b"__gc";
         if !(is_finalizer && find(state, EXTRA)) {
@@ -165,7 +170,7 @@ unsafe extern "C-unwind" fn getmetatable(state: *mut ffi::lua_State) -> c_int {
 unsafe extern "C-unwind" fn setmetatable(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: on the Lua stack, the new metatable, or nil, is directly above the target table.
     unsafe {
-        check_writable(state);
+        check_writable(state, REAL);
         if !matches!(ffi::lua_type(state, 2), ffi::LUA_TNIL | ffi::LUA_TTABLE) {
             return ffi::luaL_argerror(state, 2, c"nil or table expected".as_ptr());
         }
@@ -176,6 +181,42 @@ unsafe extern "C-unwind" fn setmetatable(state: *mut ffi::lua_State) -> c_int {
         ffi::lua_setmetatable(state, 1);
     }
     1
+}
+
+/// Implements `setfenv`. All scripts share the functions of `sandbox.lua`, so their environment must not change. They
+/// get the same error as the C functions that they replace.
+unsafe extern "C-unwind" fn setfenv(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: `EXTRA` is Lua's own `setfenv`, which uses no upvalues and finds its arguments unchanged. It is called
+    // directly, because a call through Lua would add a stack level.
+    unsafe {
+        if names_sandbox_function(state) {
+            return raise_error(state, b"'setfenv' cannot change environment of given object");
+        }
+        ffi::lua_tocfunction(state, EXTRA).map_or(0, |built_in| built_in(state))
+    }
+}
+
+/// Returns true if the first argument is a function of `sandbox.lua`, or the stack level of one.
+///
+/// # Safety
+/// Must only be called from a Lua C function.
+unsafe fn names_sandbox_function(state: *mut ffi::lua_State) -> bool {
+    // SAFETY: all-zero is a valid `lua_Debug`. The option `S` sets `source` to a C string, and `>` pops the function.
+    unsafe {
+        let mut info: ffi::lua_Debug = std::mem::zeroed();
+        if ffi::lua_type(state, 1) == ffi::LUA_TFUNCTION {
+            ffi::lua_pushvalue(state, 1);
+            ffi::lua_getinfo(state, c">S".as_ptr(), &mut info);
+        } else {
+            // Lua's `setfenv` converts the level with the same function.
+            let level = ffi::luaL_checkinteger(state, 1) as c_int;
+            if level < 0 || ffi::lua_getstack(state, level, &mut info) == 0 {
+                return false;
+            }
+            ffi::lua_getinfo(state, c"S".as_ptr(), &mut info);
+        }
+        CStr::from_ptr(info.source).to_bytes() == SOURCE.as_bytes()
+    }
 }
 
 /// Implements `pcall`. An error raised by a command or a Rust function is returned as its message string.

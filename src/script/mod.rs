@@ -27,6 +27,7 @@ pub mod raise;
 mod raw;
 mod sandbox;
 mod scoped_host;
+mod source;
 mod standard;
 
 pub use engine::ScriptEngine;

@@ -6,10 +6,18 @@ local error, type, tostring, select = error, type, tostring, select
 local getmetatable, setmetatable, rawset = getmetatable, setmetatable, rawset
 local next, pcall, xpcall = next, pcall, xpcall
 local load, loadstring = load, loadstring
-local byte, sub, clock = string.byte, string.sub, os.clock
+local byte, sub, concat, clock = string.byte, string.sub, table.concat, os.clock
 local message, where, native = raw.message, raw.where, raw.native
 local look_up, is_ending = raw.look_up, raw.is_ending
 local G = _G
+
+-- The globals as scripts see them. This table becomes a read-only proxy below. It is also the environment of every
+-- function in this file, so that `getfenv` cannot return the real globals.
+local shown = setmetatable({}, {__index = G})
+setfenv(1, shown)
+
+for name, guard in next, raw.guards do G[name] = guard end
+G.unpack = raw.unpack
 
 for _, name in next, {'dofile', 'loadfile', 'print', 'require', 'module', 'package', 'os', 'io', 'debug'} do
   G[name] = nil
@@ -25,18 +33,19 @@ local function refuse()
   error('Attempt to modify a readonly table', 2)
 end
 
-local function protect(t, meta)
-  local proxy = setmetatable({}, {__index = t, __newindex = refuse, __metatable = meta or false})
+local function make_proxy(proxy, t, meta)
+  setmetatable(proxy, {__index = t, __newindex = refuse, __metatable = meta or false})
   real[proxy] = t
   return proxy
+end
+
+local function protect(t)
+  return make_proxy({}, t)
 end
 
 -- The metatables created by `newproxy`. They must not get a `__gc` finalizer, which could run at any point, including
 -- where its error cannot be caught and it cannot be interrupted.
 local bare = setmetatable(raw.bare, {__mode = 'k'})
-
-for name, guard in next, raw.guards do G[name] = guard end
-G.unpack = raw.unpack
 
 -- The functions below are wrapped by the C function `native`. They return either `false` followed by their results, or
 -- an argument number and a message, which `native` raises as an argument error.
@@ -62,49 +71,71 @@ if deprecated then
   end)
 end
 
+-- Converts an error raised by a Rust function to the string that scripts expect.
+local function plain(e)
+  if type(e) == 'userdata' then return message(e) or e end
+  return e
+end
+
 -- Lua bytecode can escape the sandbox, so only source text may be loaded.
 local BINARY = "attempt to load a binary chunk: unexpected symbol near 'char(27)'"
 
 -- The number of source bytes compiled between two checks of the script's time limit.
 local PIECE = 65536
 
-local function binary(text)
-  return byte(text, 1) == 27
+local MAX_SOURCE_LEN, TOO_LONG = raw.max_source_len, raw.source_too_long
+
+local function is_text(value)
+  return type(value) == 'string' or type(value) == 'number'
 end
 
-G.loadstring = native(function(...)
-  local text, name = ...
-  if type(text) == 'number' then text = tostring(text) end
-  if type(text) ~= 'string' then return bad(1, 'string', ...) end
-  if binary(text) then return false, nil, BINARY end
-  if #text <= PIECE then return false, loadstring(text, name) end
+-- Returns the compiled function, or nil and an error message.
+local function compile(text, name)
+  if #text > MAX_SOURCE_LEN then return nil, TOO_LONG end
+  if byte(text, 1) == 27 then return nil, BINARY end
+  if #text <= PIECE then return loadstring(text, name) end
+  -- The parser of Lua 5.1.5 protects the chunk name from the garbage collector only after it has read the first byte
+  -- (CVE-2025-49844). This reader's first piece is never empty, so the parser does not call it again before then.
   local at = 1
-  return false, load(function()
+  return load(function()
     look_up()
     at = at + PIECE
     return sub(text, at - PIECE, at - 1)
   end, name or text)
+end
+
+G.loadstring = native(function(...)
+  local text, name = ...
+  if not is_text(text) then return bad(1, 'string', ...) end
+  if name ~= nil and not is_text(name) then return bad(2, 'string', ...) end
+  return false, compile(tostring(text), name)
 end)
 
+-- Calls `reader` until it returns nil or an empty string, and returns the joined pieces.
+local function read_source(reader)
+  local pieces, count, len = {}, 0, 0
+  while true do
+    local piece = reader()
+    if piece == nil or piece == '' then return concat(pieces) end
+    if not is_text(piece) then error('reader function must return a string', 0) end
+    piece = tostring(piece)
+    len = len + #piece
+    if len > MAX_SOURCE_LEN then error(TOO_LONG, 0) end
+    count = count + 1
+    pieces[count] = piece
+  end
+end
+
+-- The script's reader finishes before the parser starts, because it could run the garbage collector at a moment at
+-- which that is unsafe for the parser.
 G.load = native(function(...)
   local reader, name = ...
+  if name ~= nil and not is_text(name) then return bad(2, 'string', ...) end
   if type(reader) ~= 'function' then return bad(1, 'function', ...) end
-  local first = true
-  return false, load(function()
-    local piece = reader()
-    if first and type(piece) == 'string' and piece ~= '' then
-      first = false
-      if binary(piece) then error(BINARY, 0) end
-    end
-    return piece
-  end, name)
+  local ok, text = pcall(read_source, reader)
+  if not ok then return false, nil, plain(text) end
+  return false, compile(text, name or '=(load)')
 end)
-
--- Converts an error raised by a Rust function to the string that scripts expect.
-local function plain(e)
-  if type(e) == 'userdata' then return message(e) or e end
-  return e
-end
 
 -- Skip the handler if the script is being killed: hooks are off until that error is caught, so it could run forever.
 G.xpcall = native(function(...)
@@ -148,8 +179,7 @@ local function missing(_, name)
   error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
 end
 setmetatable(G, {__index = missing})
-local shown = protect(G, protect({__index = missing}))
-G._G = shown
+G._G = make_proxy(shown, G, protect({__index = missing}))
 
 -- Converts an error to a table that includes its source and line.
 local function handler(e)

@@ -5,10 +5,11 @@
 //!
 //! Redis 7.0.15 patches Lua to support read-only tables. Redstart uses stock Lua, so each library is an empty proxy
 //! table whose metatable forwards reads and rejects assignments. `pairs`, `next`, `rawget`, `rawset` and `setmetatable`
-//! are aware of these proxies (`guards.rs`).
+//! are aware of these proxies (`guards.rs`), and so is `table.insert`.
 //!
 //! Invariants: only source code is compiled, never bytecode. Scripts cannot reach the real globals table, the string
-//! metatable or the tables behind the proxies, so one script cannot affect the next.
+//! metatable or the tables behind the proxies, and cannot write to a proxy. A script therefore has no place in which
+//! to keep a value for the next, and `Entry` relies on that when it reuses `KEYS` and `ARGV`.
 //!
 //! Counterpart in C Redis: `luaLoadLibraries`, `luaSetErrorMetatable`, `luaSetTableProtectionRecursively`.
 
@@ -16,7 +17,7 @@ use mlua::{Function, Lua, LuaOptions, StdLib, Table};
 
 use super::engine::tick;
 use super::memory::AllocatorGuard;
-use super::{api, guards, libs, raw, standard};
+use super::{api, guards, libs, raw, source, standard};
 
 /// Chunk name of `sandbox.lua`.
 pub const SOURCE: &str = "=sandbox";
@@ -29,6 +30,8 @@ pub struct Sandbox {
     pub lua: Lua,
     /// The real globals table, which scripts cannot reach.
     pub globals: Table,
+    /// The read-only proxy of `globals`, which is the environment of every script.
+    pub globals_proxy: Table,
     /// Lua helper that calls a given function without arguments. It returns `true` and the result, or `false` and an
     /// error table.
     pub run: Function,
@@ -49,16 +52,20 @@ pub fn new(version: &str, seed: u32, deprecated: bool) -> mlua::Result<Sandbox> 
     let globals = lua.globals();
     let timeout_check = lua.create_function(|lua, ()| tick(lua).map(|_| ()))?;
     raw::init(&lua, timeout_check.clone())?;
-    standard::open(&lua)?;
+    // Maps each read-only proxy to its real table.
+    let real = lua.create_table()?;
+    standard::open(&lua, &real)?;
     libs::random::open(&lua, seed)?;
     let shared = api::raw(&lua, version)?;
     shared.raw_set("look_up", timeout_check)?;
-    guards::open(&lua, &shared)?;
+    shared.raw_set("max_source_len", source::MAX_LEN)?;
+    shared.raw_set("source_too_long", source::TOO_LONG)?;
+    guards::open(&lua, &shared, real)?;
     let setup = lua.load(include_str!("sandbox.lua")).set_name(SOURCE);
     let (globals_proxy, run, handler, redis, protect): (Table, Function, Function, Table, Function) =
         setup.call((shared, libs(&lua)?, deprecated))?;
-    lua.set_globals(globals_proxy)?;
-    Ok(Sandbox { _allocator: allocator, lua, globals, run, handler, redis, protect })
+    lua.set_globals(globals_proxy.clone())?;
+    Ok(Sandbox { _allocator: allocator, lua, globals, globals_proxy, run, handler, redis, protect })
 }
 
 /// Returns a table of the libraries implemented in Rust, keyed by their global names.

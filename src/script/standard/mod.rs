@@ -20,11 +20,13 @@ use mlua::{Lua, Table, Value};
 use super::raw::{self, CFunctionEntry};
 
 /// Installs the interruptible replacement functions in the `string` and `table` libraries of this Lua state.
-pub fn open(lua: &Lua) -> mlua::Result<()> {
+/// The keys of `read_only` are the tables that these functions must not modify.
+pub fn open(lua: &Lua, read_only: &Table) -> mlua::Result<()> {
+    let read_only = Value::Table(read_only.clone());
     for (library, entries) in [("string", strings::FUNCTIONS), ("table", tables::FUNCTIONS)] {
         let library: Table = lua.globals().raw_get(library)?;
-        // SAFETY: these functions never read their third upvalue, so nil is a valid value for it.
-        unsafe { raw::register_functions(lua, &library, entries, &Value::Nil)? };
+        // SAFETY: these functions expect that table as their third upvalue.
+        unsafe { raw::register_functions(lua, &library, entries, &read_only)? };
     }
     Ok(())
 }

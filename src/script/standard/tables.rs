@@ -2,7 +2,8 @@
 //!
 //! Results and the order of comparisons match Lua 5.1.5, so equal elements end up in the same positions.
 //!
-//! Invariants: no value that needs dropping is alive where Lua can raise an error.
+//! Invariants: no value that needs dropping is alive where Lua can raise an error. A read-only proxy is always empty,
+//! so `insert` is the only function here that could write to one.
 //!
 //! Counterpart in C Redis: `deps/lua/src/ltablib.c`.
 
@@ -11,10 +12,14 @@ use std::os::raw::c_int;
 use mlua::ffi;
 
 use super::CFunctionEntry;
+use crate::script::guards::check_writable;
 use crate::script::raw::{BYTES_PER_STEP, LuaBuffer, StepBudget, bytes_at, string};
 
 pub const FUNCTIONS: &[CFunctionEntry] =
     &[("concat", concat), ("insert", insert), ("remove", remove), ("maxn", maxn), ("sort", sort)];
+
+/// Index of the upvalue whose keys are the read-only tables.
+const READ_ONLY: c_int = ffi::lua_upvalueindex(3);
 
 /// Checks that the first argument is a table and returns its length.
 ///
@@ -65,7 +70,13 @@ unsafe extern "C-unwind" fn insert(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: at most one value is pushed above the arguments.
     unsafe {
         let steps = StepBudget::of(state);
-        let mut end = length(state).wrapping_add(1);
+        let len = length(state);
+        // Only an empty table with a metatable can be a read-only proxy, and these two tests cost less than the lookup.
+        if len == 0 && ffi::lua_getmetatable(state, 1) != 0 {
+            ffi::lua_settop(state, -2);
+            check_writable(state, READ_ONLY);
+        }
+        let mut end = len.wrapping_add(1);
         let pos = match ffi::lua_gettop(state) {
             2 => end,
             3 => {

@@ -9,7 +9,7 @@ use super::*;
 fn states(timeout_check: &str) -> (Lua, Lua) {
     let (ours, plain) = (Lua::new(), Lua::new());
     raw::init(&ours, ours.load(timeout_check).into_function().unwrap()).unwrap();
-    open(&ours).unwrap();
+    open(&ours, &ours.create_table().unwrap()).unwrap();
     (ours, plain)
 }
 

@@ -5,7 +5,7 @@
 use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, error, status, wait_until};
 
 #[track_caller]
-fn eval(client: &mut Client, script: &str) -> Reply {
+pub fn eval(client: &mut Client, script: &str) -> Reply {
     client.call(&["EVAL", script, "1", "k", "a"])
 }
 
@@ -34,7 +34,7 @@ fn eval_converts_values_between_lua_and_resp() {
 
 /// Evaluates the Lua expressions in `code` and returns their values as one space-separated string.
 #[track_caller]
-fn results(client: &mut Client, code: &str) -> Reply {
+pub fn results(client: &mut Client, code: &str) -> Reply {
     let join = "local function join(...) local t = {...} for i = 1, select('#', ...) do t[i] = tostring(t[i]) end \
                 return table.concat(t, ' ') end";
     eval(client, &format!("{join} return join({code})"))
@@ -109,26 +109,6 @@ fn script_errors_include_sha_and_line_number() {
     assert_eq!(eval(&mut client, "x+"), error(compile));
     assert_eq!(eval(&mut client, "\u{1b}Lua"), client.call(&["SCRIPT", "LOAD", "\u{1b}Lua"]));
     assert_eq!(eval(&mut client, "return loadstring(string.dump(function() end))"), Reply::Nil);
-}
-
-#[test]
-fn sandbox_keeps_no_state_between_scripts() {
-    let server = Server::start();
-    let mut client = server.client();
-    for script in [
-        "rawset(_G, 'left', 1)",
-        "loadstring('left = 1')()",
-        "setmetatable(_G, {__index = {left = 1}})",
-        "local _, t = pairs(redis) t.left = 1",
-        "getmetatable(_G).__index = {left = 1}",
-        "coroutine.wrap(function() left = 1 end)()",
-    ] {
-        assert!(matches!(eval(&mut client, script), Reply::Error(_)), "{script}");
-    }
-    assert_eq!(eval(&mut client, "return {rawget(_G, 'left'), redis.left}"), Reply::Array(vec![]));
-    let gone = "local n = 0 for _, name in pairs({'dofile', 'loadfile', 'print', 'io', 'debug', 'require', \
-                'getfenv', 'setfenv', 'newproxy'}) do if rawget(_G, name) ~= nil then n = n + 1 end end return n";
-    assert_eq!(eval(&mut client, gone), Reply::Int(0));
 }
 
 #[test]

@@ -3,3 +3,4 @@
 mod debugger;
 mod eval;
 mod functions;
+mod sandbox;
