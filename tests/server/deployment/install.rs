@@ -1,6 +1,6 @@
 //! Installation: the install script is complete and idempotent, and works if the service user does not exist yet.
 
-use crate::harness::{Server, TempDir, binary, cluster_ports, skip_missing, status};
+use crate::harness::{Server, TempDir, binary, cluster_ports, free_port, skip_missing, status};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -88,6 +88,38 @@ fn installed_server_runs_and_reinstall_changes_nothing() {
     let server = Server::with_args(dir, |port| vec![conf.clone(), "--port".to_string(), port.to_string()]);
     assert_eq!(server.client().config("dir"), format!("{prefix}/var"));
     assert_eq!(server.client().call(&["SAVE"]), status("OK"));
+}
+
+#[test]
+fn production_guide_configures_an_installed_server() {
+    let dir = TempDir::new();
+    let prefix = dir.join("prefix").to_str().unwrap().to_string();
+    install(&prefix);
+    let guide = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/production.md")).unwrap();
+    let (_, rest) = guide.split_once("redis.conf <<END\n").unwrap();
+    let (lines, _) = rest.split_once("END\n").unwrap();
+    let lines = lines.replace("/opt/redstart", &prefix).replace("$address ", "").replace("$address", "127.0.0.1");
+    let conf = format!("{prefix}/etc/redis.conf");
+    let ports = format!("metrics-port {}\ncluster-port {}\n", free_port(), free_port());
+    std::fs::write(&conf, std::fs::read_to_string(&conf).unwrap() + &lines + &ports).unwrap();
+
+    let shipped = std::fs::read_to_string(format!("{prefix}/share/redstart/production.conf")).unwrap();
+    let names = shipped.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(' '));
+    let names: Vec<&str> = names.map(|(name, _)| name).collect();
+    // The second start reads the file that CONFIG REWRITE has written.
+    let [first, second] = [(); 2].map(|()| {
+        let arguments = |port: u16| vec![conf.clone(), "--port".to_string(), port.to_string()];
+        let mut server = Server::with_args(TempDir::new(), arguments);
+        let mut client = server.client();
+        assert_eq!(client.call(&["AUTH", "$REDISCLI_AUTH"]), status("OK"));
+        assert_eq!(client.config("shutdown-on-sigterm"), "failover");
+        assert_ne!(client.config("maxmemory"), "0");
+        let values: Vec<String> = names.iter().map(|name| client.config(name)).collect();
+        assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+        assert_eq!(server.stop(), Some(0));
+        values
+    });
+    assert_eq!(first, second, "{names:?}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::harness::running::RunningProcess;
-use crate::harness::{Reply, Server, TempDir, bulk, status};
+use crate::harness::{Reply, Server, TempDir, bulk, status, wait_until};
 
 fn read(path: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
@@ -158,6 +158,25 @@ fn set_state(dir: &TempDir, state: &str) {
     assert_eq!(client.call(&["SET", "state", state]), status("OK"));
     assert_eq!(client.call(&["SAVE"]), status("OK"));
     server.stop();
+}
+
+#[test]
+fn aof_backup_leaves_out_the_history_and_can_be_restored() {
+    let (data, backup) = (TempDir::new(), TempDir::new());
+    let config = format!("appendonly yes\naof-history-seconds 86400\ndir {}\n", data.path().display());
+    let server = Server::with_config(&config);
+    let mut client = server.client();
+    assert_eq!(client.call(&["SET", "state", "rewritten"]), status("OK"));
+    client.call(&["BGREWRITEAOF"]);
+    wait_until("the rewrite has left a history", || client.info("aof_history_size") != "0");
+    assert_eq!(client.call(&["SET", "state", "backup"]), status("OK"));
+    run_recipe("## Back up the AOF", &data, &backup);
+    let history = "appendonlydir/appendonly.aof.history";
+    assert!(data.join(history).is_dir() && !backup.join(history).exists());
+
+    let restored = TempDir::new();
+    run_recipe("## Restore the AOF", &restored, &backup);
+    assert_eq!(state_in(restored.path(), "yes"), bulk("backup"));
 }
 
 #[test]
