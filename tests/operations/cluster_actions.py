@@ -452,16 +452,21 @@ def full_restart(
 ) -> None:
     """Stops all nodes, then starts all. The last `late` of them start only after the others have missed them."""
     nodes = {role: cluster.node(role) for role in stops}
-    masters = [shard.master for shard in cluster.shards]
     cluster.load.phase("stopping")
     cluster.load.burst()
     for role in stops:
-        nodes[role].interrupt(fault)
+        node, shard = nodes[role], cluster.shard_of(nodes[role])
+        node.interrupt(fault)
+        if fault == "stop" and node.includes_production_conf and shard and node is shard.master:
+            cluster.await_promotion(shard, [replica for replica in shard.replicas if replica.running], 0)
         if reboot:
-            nodes[role].change_boot_id()
-        if fault == "stop" and all(master.running for master in masters):
-            # The masters acknowledge writes that this replica does not have in its files.
+            node.change_boot_id()
+        if fault == "stop" and all(each.master.running for each in cluster.shards):
+            # The masters acknowledge writes that this node does not have in its files.
             time.sleep(0.3)
+    # A master may have handed over at its shutdown. The roles that are late must be the same on both sides.
+    nodes = {role: cluster.node(role) for role in starts}
+    masters = [shard.master for shard in cluster.shards]
     early = len(starts) - late
     for name, group in (("early nodes", starts[:early]), ("late nodes", starts[early:])):
         if not group:

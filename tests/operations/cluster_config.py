@@ -4,9 +4,11 @@ import random
 from dataclasses import dataclass, replace
 from typing import Literal
 
+import production_conf
+
 from .features import Features, draw_features
 
-# A typical small production deployment, whose settings are fixed.
+# A typical small production deployment, with the settings of conf/production.conf.
 PRODUCTION = "production"
 # The replicas of each master, and whether there is a witness: a master without slots. The shapes that differ most from
 # the production shape come first, because a short run reaches only those.
@@ -37,12 +39,13 @@ class Settings:
         return f"{self.shape}, {persistence}, node timeout {self.timeout:g} s"
 
     def directives(self) -> list[str]:
-        lines = [
+        # Replicas stay in their shards, or the two sides would drift apart.
+        lines = ["cluster-migration-barrier 99", "repl-diskless-sync-delay 0"]
+        if self.features.production_conf:
+            return lines
+        lines += [
             "cluster-enabled yes",
             f"cluster-node-timeout {round(self.timeout * 1000)}",
-            # Replicas stay in their shards, or the two sides would drift apart.
-            "cluster-migration-barrier 99",
-            "repl-diskless-sync-delay 0",
             f"appendonly {'yes' if self.persistence == 'AOF' else 'no'}",
         ]
         if self.shape != PRODUCTION:
@@ -50,13 +53,20 @@ class Settings:
         return lines
 
 
+def production_settings(features: Features) -> Settings:
+    """Returns what the plan must know about nodes that include conf/production.conf."""
+    values = production_conf.settings()
+    features = replace(features, production_conf=True, idle_timeout=int(values["timeout"]))
+    persistence: Persistence = "AOF" if values["appendonly"] == "yes" else "RDB"
+    return Settings(PRODUCTION, int(values["cluster-node-timeout"]) / 1000, persistence, features)
+
+
 def choose_settings(seed: int, rng: random.Random, shapes: list[str]) -> Settings:
     """Gives even seeds the production shape. The others go through all other shapes, with and without an AOF."""
     features = draw_features(seed)
     others = [shape for shape in shapes if shape != PRODUCTION]
     if PRODUCTION in shapes and (seed % 2 == 0 or not others):
-        features = replace(features, password=True, idle_timeout=300, daemonize=True, search_language="chinese")
-        return Settings(PRODUCTION, 5.0, "AOF", features)
+        return production_settings(replace(features, password=True, daemonize=True, search_language="chinese"))
     turn, index = divmod(seed // 2 if PRODUCTION in shapes else seed, len(others))
     timeout = rng.choice(TIMEOUTS)
     persistence: Persistence = "AOF" if (turn + index) % 2 else rng.choice(("none", "none", "RDB"))

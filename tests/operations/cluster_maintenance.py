@@ -79,20 +79,27 @@ def overload(cluster: Cluster, seconds: float) -> None:
         raise Stuck("the overload has caused a failover")
 
 
-def flush_and_restore(cluster: Cluster, shard: int) -> None:
-    """FLUSHALL reaches one master by mistake. Its shard is restored from a snapshot, as the manual describes."""
+def flush_and_restore(cluster: Cluster, shard: int, *, stop_replicas: bool) -> None:
+    """FLUSHALL reaches one master by mistake. Its shard is restored from a snapshot, in one of the manual's two ways."""
     master, *replicas = cluster.shards[shard].members
     cluster.load.at_risk(master.address)
     await_answer(master, ["SAVE"])
     backup = (master.disk.data / "dump.rdb").read_bytes()
     has_aof = master.fields("INFO", "persistence")["aof_enabled"] == "1"
+    cluster.expect_no_loss([cluster.shards[shard]])
     cluster.load.phase("flush and restore", outage_accepted=True)
     cluster.load.is_flushed = True
     master.command("FLUSHALL")
     if cluster.fleet.has_search and len(cluster.shards) > 1:
         for node in cluster.nodes:
             await_answer(node, catalogue.list_keys())
-    for node in [*replicas, master]:
+    stopped, running = (replicas, []) if stop_replicas else ([], replicas)
+    for node in running:
+        node.command("CONFIG", "SET", "cluster-replica-no-failover", "yes")
+    if running:
+        # A handover at shutdown would promote such a replica too, and the master would then copy the flushed data.
+        master.command("CONFIG", "SET", "shutdown-on-sigterm", "default")
+    for node in [*stopped, master]:
         node.interrupt("stop")
         shutil.rmtree(node.disk.data / "appendonlydir", ignore_errors=True)
         (node.disk.data / "dump.rdb").unlink(missing_ok=True)
@@ -100,11 +107,19 @@ def flush_and_restore(cluster: Cluster, shard: int) -> None:
     _start_from_snapshot(master, cluster.limit, has_aof=has_aof)
     cluster.load.is_flushed = False
     cluster.load.end_risks()
-    for node in replicas:
+    for node in stopped:
         node.resume()
+    if running:
+        cluster.settle()
+    for node in running:
+        node.command("CONFIG", "SET", "cluster-replica-no-failover", "no")
 
 
 def _start_from_snapshot(node: Node, seconds: float, *, has_aof: bool) -> None:
+    if node.is_redstart:
+        node.resume()
+        return
+    # With `appendonly yes`, Redis would ignore the snapshot.
     config = node.config_file.read_text()
     node.config_file.write_text(f"{config}appendonly no\n")
     node.resume()

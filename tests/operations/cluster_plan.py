@@ -25,8 +25,8 @@ MIGRATION_TURNS = 10
 MIGRATION = "atomic migration"
 # The share of maintenance among the actions of the production shape.
 MAINTENANCE_SHARE = 0.75
-# With this value, the short plans of seeds 1 to 5, which CI runs, include migrations and each maintenance action
-# on some shape. Choose it again when the weights change.
+# With this value, the short plans of seeds 3 to 6, which CI runs with one durable seed, include a migration and each
+# maintenance action on some shape. Choose it again when the weights change.
 SALT = 2961
 
 P = ParamSpec("P")
@@ -383,7 +383,9 @@ class Planner:
     def _flush_and_restore(self) -> None:
         if self._settings.persistence != "none":
             shard = self._rng.randrange(len(self._layout.shards))
-            self._append("flush and restore", self._fixed(8), maintenance.flush_and_restore, shard=shard)
+            # A random choice here would change the later actions of every seed, and so what CI covers.
+            stop_replicas, play = len(self.actions) % 2 == 0, maintenance.flush_and_restore
+            self._append("flush and restore", self._fixed(8), play, shard=shard, stop_replicas=stop_replicas)
 
     def _change_password(self) -> None:
         if self._settings.features.password:

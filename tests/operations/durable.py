@@ -130,6 +130,8 @@ def plan_cluster(seed: int, old_programs: Path | None) -> Scenario[Cluster]:
     replicas = 2 * features.acks
     # The production shape has `appendfsync everysec`, with which only a clean shutdown shows that an AOF is complete.
     settings = cluster_config.Settings(cluster_config.PRODUCTION, 3.0, rng.choice(("AOF", "AOF", "RDB")), features)
+    if seed % 2 == 0:
+        settings = cluster_config.production_settings(features)
     layout = Layout([ShardLayout(list(WRITER_SLOTS[index::2]), replicas) for index in range(2)], witness=False)
     roles = [Role(shard, member) for shard in range(2) for member in range(1 + replicas)]
     order, starts = rng.sample(roles, len(roles)), rng.sample(roles, len(roles))
@@ -155,7 +157,7 @@ def plan_cluster(seed: int, old_programs: Path | None) -> Scenario[Cluster]:
     # The other actions address the nodes of two shards, so the third one comes last.
     actions = [*_shuffled_actions(rng, plays), Action("add master", "", _add_shard)]
     deploy = partial(DurableCluster, layout=layout, settings=settings, programs=old_programs)
-    return Scenario(f"2+{2 * replicas}, {settings.persistence}", features, deploy, actions)
+    return Scenario(f"2+{2 * replicas}, {settings.persistence}", settings.features, deploy, actions)
 
 
 def plan_group(seed: int, old_programs: Path | None) -> Scenario[Group]:

@@ -19,9 +19,12 @@ class Features:
     daemonize: bool = False
     # The directive `min-replicas-to-ack`.
     acks: int = 0
+    # The settings of conf/production.conf, for a cluster.
+    production_conf: bool = False
 
     def __str__(self) -> str:
-        parts = ["password"] * self.password + [f"timeout {self.idle_timeout}"]
+        parts = ["production.conf"] * self.production_conf + ["password"] * self.password
+        parts += [f"timeout {self.idle_timeout}"]
         parts += [f"min-replicas-to-ack {self.acks}"] * bool(self.acks)
         return ", ".join(parts + ["compression"] * self.compression + ["search"] * self.search)
 

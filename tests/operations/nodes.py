@@ -15,6 +15,8 @@ from functools import cache
 from pathlib import Path
 from typing import Literal
 
+import production_conf
+
 from . import namespaces
 from .daemon import Daemon
 from .disk import Disk
@@ -50,6 +52,8 @@ class Node:
         self.password = fleet.sentinel_password if is_sentinel else fleet.password
         self.config_file = fleet.directory / f"{name}.conf"
         self.disk = Disk(fleet.directory / name, mounted=fleet.small_disks and not is_sentinel)
+        # An upgrade keeps the configuration file, so this depends on the program for which the file was written.
+        self.includes_production_conf = False
         self._fleet = fleet
         self._is_sentinel = is_sentinel
         self._boot_id = fleet.directory / f"{name}.boot-id"
@@ -75,6 +79,10 @@ class Node:
         """Writes a new configuration file with these directives and those of the seed's features."""
         features = self._fleet.features
         lines = [f"timeout {features.idle_timeout}"]
+        if features.production_conf:
+            shipped = production_conf.directives(self.programs / "redis-server")
+            self.includes_production_conf = "include" in shipped
+            lines = [f'{name} "{value}"' for name, value in shipped.items()]
         if self.password:
             lines += [f"requirepass {self.password}"] + [f"masterauth {self.password}"] * (not self._is_sentinel)
         if features.compression and self.is_redstart and not self._is_sentinel:
@@ -92,6 +100,8 @@ class Node:
         host = self.address.host
         # Redis takes only 127.0.0.1 for loopback in protected mode.
         network = {"bind": host, "bind-source-addr": host, "port": str(PORT), "protected-mode": "no"}
+        if self.includes_production_conf:
+            network["metrics-bind"] = host
         command = [str(self.programs / "redis-server"), str(self.config_file)] + ["--sentinel"] * self._is_sentinel
         for name, value in network.items():
             command += [f"--{name}", value]

@@ -13,6 +13,7 @@ from typing import Generic
 
 from .compression import require_compressed_values
 from .maintenance import FULL_DISK
+from .metrics import require_metrics
 from .nodes import Fleet
 from .scenario import Action, D, Scenario
 from .search import Search
@@ -89,6 +90,7 @@ class Side(Generic[D]):
                 outcome.answers = self._search.check(deployment.data_servers(), outcome.audits)
             if self._fleet.features.compression:
                 require_compressed_values(self._fleet, self._clients, deployment.limit)
+            require_metrics(self._fleet, deployment.limit)
             load.restock()
         except Stuck as error:
             outcome.stuck = str(error)
