@@ -24,6 +24,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::socket;
 use nix::unistd::Pid;
 use redstart::resp::reader::{self, Element};
+use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -115,9 +116,20 @@ impl TempDir {
     /// Another process creates the file. If this one did, a child that another thread starts meanwhile would inherit
     /// the open descriptor, and executing the file would fail with ETXTBSY.
     pub fn write_executable(&self, name: &str, text: &str) -> String {
-        let (source, path) = (self.write(&format!("{name}.source"), text), self.join(name));
+        let source = self.write(&format!("{name}.source"), text);
+        self.install(Path::new(&source), name.as_ref()).to_str().unwrap().to_string()
+    }
+
+    /// Copies a program into this directory and returns the copy's path. A test that switches to another user needs
+    /// this, because that user may be unable to enter the directory of the source tree.
+    pub fn copy_program(&self, program: &Path) -> PathBuf {
+        self.install(program, program.file_name().unwrap())
+    }
+
+    fn install(&self, source: &Path, name: &OsStr) -> PathBuf {
+        let path = self.0.join(name);
         assert!(Command::new("install").args(["-m", "755"]).arg(source).arg(&path).status().unwrap().success());
-        path.to_str().unwrap().to_string()
+        path
     }
 
     /// Returns the contents of a file, or an empty string if the file does not exist.

@@ -51,13 +51,14 @@ fn entrypoint_passes_arguments_to_the_server_or_runs_a_command() {
 /// `wrapper` is a command prefix. The `data` subdirectory stands in for `/data`.
 fn start_in_namespace(prepare: &str, wrapper: &str) -> Option<Server> {
     let dir = TempDir::new();
-    let path = on_path(&dir, "redis-server", &format!("#!/bin/sh\nexec '{}' \"$@\"\n", binary().display()));
+    let (server, entrypoint) = (dir.copy_program(&binary()), dir.copy_program(&entrypoint()));
+    let path = on_path(&dir, "redis-server", &format!("#!/bin/sh\nexec '{}' \"$@\"\n", server.display()));
     std::fs::create_dir(dir.join("data")).unwrap();
     dir.write("data/of-root", "");
     let script = format!(
         "mount --bind '{0}/data' '{0}/data' && {prepare} && cd '{0}/data' && exec {wrapper} '{1}' \"$@\"",
         dir.path().display(),
-        entrypoint().display()
+        entrypoint.display()
     );
     let possible = Command::new("unshare").args(["-m", "mount", "--bind", "/tmp", "/tmp"]).status();
     if !possible.is_ok_and(|status| status.success()) {
