@@ -16,6 +16,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TypeAlias
 
+import production_conf
+
 HOST = "127.0.0.1"
 TIMEOUT_SECONDS = 600
 # These ports and their cluster bus ports lie below those of the Rust tests and of outgoing connections.
@@ -216,6 +218,11 @@ class Server(contextlib.ExitStack):
         self.process.terminate()
         if self.process.wait(TIMEOUT_SECONDS) != 0:
             raise ServerError(f"{self.directory.name} exited with status {self.process.returncode} after SIGTERM")
+
+
+def production_node(programs: Path | str, directory: Path | str, *options: object) -> Server:
+    """Returns a cluster node without slots that has the settings of conf/production.conf."""
+    return Server(programs, directory, *production_conf.options(Path(programs, "redis-server"), free_port()), *options)
 
 
 @contextlib.contextmanager
