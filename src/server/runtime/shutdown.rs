@@ -277,6 +277,8 @@ impl Server {
         if options.failover {
             shutdown_failover::force_at_exit(self, begun);
         }
+        // Set the exit code first, because `serve_replicas` calls `continue_shutdown`, which would start over.
+        self.event_loop.exit = Some(0);
         self.serve_replicas();
         self.write_replies();
         // Close the listeners first, so that a client that sees its connection close cannot reconnect.
@@ -287,7 +289,6 @@ impl Server {
         self.replication.record_group_shutdown(self.rdb_repl_info());
         crate::server::startup::notify_supervisor("STOPPING=1\n");
         log::warn!("{} is now ready to exit, bye bye...", if self.sentinel.is_some() { "Sentinel" } else { "Redis" });
-        self.event_loop.exit = Some(0);
         self.exec.set_flag(SlowPathFlags::EXITING, true);
         Ok(())
     }

@@ -4,5 +4,6 @@ mod clocks;
 mod name_service;
 mod setup;
 mod shutdown;
+mod shutdown_once;
 mod smoke;
 mod start;
