@@ -64,7 +64,14 @@ pub(crate) fn rename_durable(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Atomically replaces the contents of a file by writing, fsyncing and renaming a temporary file. Preserves the owner
 /// and permissions, and follows a symlink at `path`. `mode` applies only if the file does not exist yet.
+///
+/// Some volumes, such as SMB shares, refuse `chmod`. The file then stays private, or has the mode that the volume sets.
 pub(crate) fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
+    write_and_rename(path, text, mode, false)
+}
+
+/// Implements `replace_file`. With `needs_mode`, fails and keeps the old file if the permissions cannot be set.
+fn write_and_rename(path: &Path, text: &[u8], mode: u32, needs_mode: bool) -> io::Result<()> {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let before = std::fs::metadata(&path).ok();
     if before.as_ref().is_some_and(|before| !before.is_file()) {
@@ -80,7 +87,10 @@ pub(crate) fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()
     let written = file
         .write_all(text)
         .and_then(|()| before.map_or(Ok(()), |before| copy_ownership(&before, &file)))
-        .and_then(|()| file.set_permissions(std::fs::Permissions::from_mode(mode)))
+        .and_then(|()| {
+            let changed = file.set_permissions(std::fs::Permissions::from_mode(mode));
+            if needs_mode { changed } else { Ok(()) }
+        })
         .and_then(|()| file.sync_all())
         .and_then(|()| rename_durable(&temp, &path));
     if written.is_err() {
@@ -91,9 +101,10 @@ pub(crate) fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()
 }
 
 /// Like `replace_file`, but for user-supplied files. Overwrites the file in place if it cannot be replaced, as with a
-/// single file that is bind-mounted into a container.
+/// single file that is bind-mounted into a container, or if a replacement would lose its permissions.
 pub(crate) fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
-    replace_file(path, text, mode).or_else(|error| match requires_in_place_write(&error) && path.is_file() {
+    let exists = path.is_file();
+    write_and_rename(path, text, mode, exists).or_else(|error| match requires_in_place_write(&error) && exists {
         true => write_in_place(path, text),
         false => Err(error),
     })

@@ -3,6 +3,7 @@
 mod admin;
 mod availability;
 mod config_file;
+mod file_share;
 mod keys;
 mod master_link;
 mod routes;
