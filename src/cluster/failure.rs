@@ -307,9 +307,7 @@ impl Cluster {
                 && !self.has_voter_config()
                 && self.nodes.slot_owners().count() < 3
             {
-                let text = "With fewer than three masters there is no automatic failover. Run CLUSTER FAILOVER TAKEOVER \
-                    on a replica to promote it";
-                self.log(Level::Warning, text.to_owned());
+                self.log(Level::Warning, self.no_config_reason(facts).no_failover_warning());
             }
             self.push_action(Action::OwnersChanged);
         }

@@ -38,23 +38,45 @@ pub enum NoConfigReason {
     TooFew,
     /// `cluster-voters` names an unknown node.
     Unknown,
+    /// The cluster has enough nodes, but a master is down, and creating the voter configuration needs every master.
+    MasterDown,
     /// The voter configuration is about to be created.
     Soon,
+}
+
+impl NoConfigReason {
+    /// Returns the log line for a cluster that has lost a master and cannot replace it.
+    pub(crate) fn no_failover_warning(self) -> String {
+        const TOO_FEW_MASTERS: &str = "With fewer than three masters there is no automatic failover";
+        let why = match self {
+            Self::Policy => format!("{TOO_FEW_MASTERS} while 'cluster-voters masters' is set"),
+            Self::Foreign => format!("{TOO_FEW_MASTERS} while a node runs Redis or Valkey"),
+            Self::TooFew => format!("{TOO_FEW_MASTERS} without three nodes, including a replica that may take over"),
+            Self::Unknown => format!("{TOO_FEW_MASTERS} while 'cluster-voters' names an unknown node"),
+            Self::MasterDown | Self::Soon => "There is no automatic failover, because a master became unreachable \
+                before the cluster had chosen a tie-breaker"
+                .to_owned(),
+        };
+        format!("{why}. Bring the master back, or run CLUSTER FAILOVER TAKEOVER on its replica to promote it")
+    }
 }
 
 impl Cluster {
     pub(crate) fn no_config_reason(&self, facts: &Facts) -> NoConfigReason {
         let responsive = self.nodes.iter().filter(|(peer, _)| self.is_responsive(facts, *peer)).count();
+        let known = self.nodes.iter().filter(|(_, node)| !node.is_in_handshake()).count();
+        let is_master_down = self.nodes.slot_owners().any(|(_, node)| node.is_failing());
         match &self.settings.voters {
             Policy::Masters => NoConfigReason::Policy,
             _ if self.has_foreign_node() => NoConfigReason::Foreign,
             Policy::Explicit(nodes) if nodes.iter().any(|id| self.nodes.find(*id).is_none()) => NoConfigReason::Unknown,
             Policy::Auto
-                if responsive < VOTER_COUNT
+                if (if is_master_down { known } else { responsive }) < VOTER_COUNT
                     || self.nodes.slot_owners().count() == 1 && !self.has_replica_for_failover() =>
             {
                 NoConfigReason::TooFew
             }
+            _ if is_master_down => NoConfigReason::MasterDown,
             _ => NoConfigReason::Soon,
         }
     }

@@ -70,6 +70,10 @@ impl Server {
                     NoConfigReason::Foreign => "add masters until there are three, or run Redstart on all nodes",
                     NoConfigReason::TooFew => "add replicas until there are three nodes",
                     NoConfigReason::Unknown => "use CLUSTER MEET to add the nodes that 'cluster-voters' names",
+                    NoConfigReason::MasterDown => {
+                        "a master failed before a tie-breaker was chosen: bring it back, or run CLUSTER FAILOVER \
+                         TAKEOVER on its replica"
+                    }
                     NoConfigReason::Soon => "wait a moment: the nodes are still choosing the failover voters",
                 };
                 format!("{topology}: no failover is possible; {advice}")
