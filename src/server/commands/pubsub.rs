@@ -229,9 +229,11 @@ fn publish(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     }
     srv.observe_hello(call.arg(1), call.arg(2));
     let receivers = srv.publish(call.arg(1), call.arg(2));
-    // With `min-replicas-to-ack`, a propagated hello would be a write that all later replies wait for. Sentinels publish
-    // to each replica themselves.
-    if !(srv.replication.group.is_on() && call.arg(1) == HELLO_CHANNEL) {
+    // Sentinels publish their hellos to each replica themselves. With `min-replicas-to-ack`, a propagated hello would be
+    // a write that all later replies wait for. A master without replicas may have been replaced, and a hello in its
+    // replication stream would cost it the partial resync with the new master.
+    let skips_hellos = srv.replication.group.is_on() || srv.cluster.is_none() && srv.replication.replicas.is_empty();
+    if !(skips_hellos && call.arg(1) == HELLO_CHANNEL) {
         propagate_publish(srv, call, false);
     }
     call.reply.len_of(receivers);

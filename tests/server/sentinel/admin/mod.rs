@@ -9,4 +9,5 @@ mod failover;
 mod files;
 mod fixture;
 mod full_disk;
+mod hello;
 mod lease;
