@@ -5,12 +5,13 @@
 //!
 //! Invariants: a load either completes or fails, and a corrupt file is never modified. Only the last file may be
 //! truncated, and only if `aof-load-truncated` allows it; the removed tail is saved to a separate file if there is
-//! space. An incomplete transaction is dropped entirely.
+//! space. Zeros at the end of that file belong to the tail. An incomplete transaction is dropped entirely.
 //!
 //! Counterpart in C Redis: `loadAppendOnlyFiles`, `loadSingleAppendOnlyFile`.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::super::DataSource;
@@ -69,6 +70,35 @@ fn read_aof_checksums(config: &Config, path: &Path) -> Option<Checksums> {
             None
         }
     }
+}
+
+/// Returns the offset at which the zeros at the end of `start..end` begin, or `end` if there are none.
+///
+/// A power failure leaves such zeros if the file's length reached the disk but its last blocks did not. They are never
+/// part of a complete command, which ends with a newline.
+pub(super) fn zero_tail_start(file: &File, start: u64, mut end: u64) -> io::Result<u64> {
+    let mut buffer = vec![0; 64 * 1024];
+    while end > start {
+        let from = end.saturating_sub(buffer.len() as u64).max(start);
+        let piece = &mut buffer[..(end - from) as usize];
+        file.read_exact_at(piece, from)?;
+        if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
+            return Ok(from + last as u64 + 1);
+        }
+        end = from;
+    }
+    Ok(end)
+}
+
+/// Returns the offset at which the loader stops reading `file`, and whether zeros follow that offset.
+fn find_data_end(part: &Part<'_>, file: &File, begin: u64) -> io::Result<(u64, bool)> {
+    let len = file.metadata()?.len();
+    let end = if part.is_last { zero_tail_start(file, begin, len)? } else { len };
+    if end < len {
+        let (name, zeros) = (part.name.escape_ascii(), len - end);
+        log::warn!("The AOF file {name} ends in {zeros} zero bytes, as after a power failure. It counts as truncated.");
+    }
+    Ok((end, end < len))
 }
 
 /// Truncates an AOF file with an incomplete tail at offset `valid`, if `aof-load-truncated` allows it. Saves the
@@ -215,7 +245,9 @@ impl Server {
         let stored = if begin == 0 { read_aof_checksums(&self.config, path) } else { None };
         // Set if another program has modified the file: the offset up to which the checksums still apply.
         let mut modified_at = None;
-        let mut reader = Reader::new(file, begin);
+        let (data_end, has_zero_tail) = find_data_end(part, &file, begin).map_err(|error| unreadable(path, &error))?;
+        let read_from = |file: File, at: u64| Reader::new(file.take(data_end.saturating_sub(at)), at);
+        let mut reader = read_from(file, begin);
         if let Some(checksums) = &stored {
             reader = reader.verified(Verifier::new(checksums.clone()));
         }
@@ -236,7 +268,7 @@ impl Server {
                     );
                     let mut file = File::open(path).map_err(|error| unreadable(path, &error))?;
                     file.seek(SeekFrom::Start(at)).map_err(|error| unreadable(path, &error))?;
-                    reader = Reader::new(file, at);
+                    reader = read_from(file, at);
                     modified_at = Some(damage.from);
                 }
                 Err(error) => return Err(LoadAbort::Unloadable(report(part, path, &error))),
@@ -244,17 +276,13 @@ impl Server {
         };
         let coverage = reader.verifier().map(Verifier::coverage);
         if let Some(Coverage::Truncated { written, .. }) = coverage {
-            log::warn!(
-                "{} is shorter than its checksums: they cover {written} bytes, but the file ends at byte {}. \
-                 This is normal for a backup; otherwise the last writes have been lost.",
-                path.display(),
-                reader.offset()
-            );
+            report_short_file(path, written, reader.offset());
         }
         if replay.open_transaction().is_some() {
             log::warn!("Revert incomplete MULTI/EXEC transaction in AOF file {}", part.name.escape_ascii());
         }
-        let torn = end.map(|fault: Fault| fault.offset).or_else(|| replay.open_transaction().map(|_| reader.offset()));
+        let has_tail = has_zero_tail || replay.open_transaction().is_some();
+        let torn = end.map(|fault: Fault| fault.offset).or(has_tail.then_some(reader.offset()));
         let is_cut = matches!(coverage, Some(Coverage::Truncated { .. }));
         self.persistence.aof.contradicts_checksums |= is_cut || modified_at.is_some();
         if torn.is_none() && !is_cut && modified_at.is_none() {
@@ -349,6 +377,14 @@ fn report(part: &Part<'_>, path: &Path, error: &ReadError) -> String {
             )
         }
     }
+}
+
+fn report_short_file(path: &Path, written: u64, end: u64) {
+    log::warn!(
+        "{} is shorter than its checksums: they cover {written} bytes, but the file ends at byte {end}. This is normal \
+         for a backup; otherwise the last writes have been lost.",
+        path.display()
+    );
 }
 
 fn report_damage(path: &Path, damage: Damage) -> String {

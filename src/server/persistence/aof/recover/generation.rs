@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::super::dir::file_name;
+use super::super::load::zero_tail_start;
 use super::super::{checksum_path, history};
 use crate::aof::timeline::{Event, Position, Scanner};
 use crate::aof::{Checksums, Manifest, ReadError, Reader, Verifier};
@@ -139,7 +140,9 @@ impl Generation {
     pub fn scan(&self, number: usize, scanner: &mut Scanner, config: &Config) -> Result<(), String> {
         for (index, file) in self.files.iter().enumerate() {
             let offset = file.commands_start()?;
-            let mut reader = Reader::new(file.read_from(offset)?, offset);
+            let end = zero_tail_start(&file.file, offset, file.metadata.len());
+            let end = end.map_err(|error| unreadable(&file.path, &error))?;
+            let mut reader = Reader::new(file.read_from(offset)?.take(end.saturating_sub(offset)), offset);
             if let Some(checksums) = file.checksums.as_ref().filter(|_| offset == 0 && config.aof_checksum) {
                 reader = reader.verified(Verifier::new(checksums.clone()));
             }
