@@ -35,6 +35,8 @@ pub struct RunContext {
     pub doubles: DoubleFormat,
     /// True if the server has asked to abort the script.
     pub stopped: bool,
+    /// True if an older Redis has run the script before, and logged or replicated its source code.
+    pub is_replayed: bool,
     /// A debugger is attached and must be notified of each command.
     pub debugging: bool,
     /// Bytes that Lua library functions have processed since the script's time limit was last checked.
@@ -73,6 +75,7 @@ pub fn raw(lua: &Lua, version: &str) -> mlua::Result<Table> {
     raw.set("native", lua.create_function(native)?)?;
     raw.set("unpack", unpack(lua)?)?;
     raw.set("is_ending", lua.create_function(|lua, ()| Ok(with_context(lua, |run| run.stopped)))?)?;
+    raw.set("is_replayed", lua.create_function(|lua, ()| Ok(with_context(lua, |run| run.is_replayed)))?)?;
     raw.set("message", lua.create_function(|_, error: Value| Ok(message(&error)))?)?;
     raw.set("where", lua.create_function(|lua, ()| Ok(error_location(lua)))?)?;
     raw.set("redis", redis(lua, version)?)?;

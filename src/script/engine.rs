@@ -130,6 +130,13 @@ impl ScriptEngine {
         let _ = function.and_then(|function| function.call::<()>(seed));
     }
 
+    /// Sets whether subsequent scripts are replayed. Such a script gets the error of Redis 3.0 for creating a global.
+    pub fn set_replayed(&self, is_replayed: bool) {
+        if let Some(mut run) = self.sandbox.lua.app_data_mut::<RunContext>() {
+            run.is_replayed = is_replayed;
+        }
+    }
+
     /// Attaches a Lua debugger to subsequent script runs.
     pub fn debug(&self, mut debugger: Debugger) -> mlua::Result<()> {
         let lua = &self.sandbox.lua;

@@ -8,7 +8,7 @@ local next, pcall, xpcall = next, pcall, xpcall
 local load, loadstring = load, loadstring
 local byte, sub, concat, clock = string.byte, string.sub, table.concat, os.clock
 local message, where, native = raw.message, raw.where, raw.native
-local look_up, is_ending = raw.look_up, raw.is_ending
+local look_up, is_ending, is_replayed = raw.look_up, raw.is_ending, raw.is_replayed
 local G = _G
 
 -- The globals as scripts see them. This table becomes a read-only proxy below. It is also the environment of every
@@ -29,7 +29,14 @@ end
 -- Maps each read-only proxy to its real table. A proxy is empty, so every assignment reaches `__newindex` and fails.
 local real = raw.real
 
-local function refuse()
+-- Old releases let a script change a library or an existing global, and let a chunk of `loadstring` create a global.
+-- They refused only a new global in the script itself. A replayed script gets their error for that, which shows the
+-- server that the script failed there too. They had neither `os` nor `server`.
+local function refuse(t, name)
+  if t == shown and type(name) == 'string' and is_replayed() and where() == '@user_script'
+      and (rawget(G, name) == nil or name == 'os' or name == 'server') then
+    error("Script attempted to create global variable '" .. name .. "'", 2)
+  end
   error('Attempt to modify a readonly table', 2)
 end
 

@@ -40,11 +40,12 @@ pub fn sort_reply(reply: &mut ReplyBuf, start: usize, sort_key: Option<SortKey>)
 }
 
 /// Returns true if a script's error comes from a restriction that old releases lack. Any other error may have occurred
-/// there too, because they also propagate a script that has failed.
+/// there too, because they also propagate a script that has failed. That includes the creation of a global, for which
+/// the sandbox gives a replayed script a separate error.
 pub fn is_sandbox_error(message: &[u8]) -> bool {
     let message = String::from_utf8_lossy(message);
     message.contains("Attempt to modify a readonly table")
-        || REMOVED_GLOBALS.iter().any(|name| message.contains(&format!("nonexistent global variable '{name}'")))
+        || REMOVED_GLOBALS.iter().any(|name| message.contains(&format!("global variable '{name}'")))
 }
 
 /// Returns true if a replicated script has failed in a way in which it cannot have failed on its master.

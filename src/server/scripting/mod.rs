@@ -132,12 +132,14 @@ impl Server {
         self.declare_keys(call.caller.client, given.keys());
         let is_replayed = call.caller.must_obey();
         if is_replayed {
+            engine.set_replayed(true);
             engine.seed_random(legacy::RANDOM_SEED);
         }
         let result = self.run_script(call, ScriptKind::Script, permissions, |host, reply| {
             engine.eval(script.number, given, host, reply)
         });
         if is_replayed {
+            engine.set_replayed(false);
             // The scripts of clients must not get predictable numbers.
             engine.seed_random(self.ks.rng.next_u64() as u32);
         }

@@ -55,6 +55,28 @@ fn aof_with_a_script_that_fails_only_here_is_refused() {
 }
 
 #[test]
+fn script_with_a_forgotten_local_is_replayed_up_to_its_error() {
+    let scripts =
+        ["count", "_G.count", "server", "os"].map(|name| format!("{name} = redis.call('incr', 'n') return 1"));
+    let commands = scripts.each_ref().map(|script| ["EVAL", script, "0"]);
+    let server = Server::in_dir(dir_with_aof(&commands.each_ref().map(|words| &words[..])), "appendonly yes\n");
+    let mut client = server.client();
+    assert_eq!(client.call(&["GET", "n"]), bulk("4"));
+    assert_eq!(client.call(&["REPLAY", "0", "EVAL", &scripts[0], "0"]), Reply::Int(0));
+    let error = server.client().call(&commands[0]).text();
+    assert!(error.contains("Attempt to modify a readonly table"), "{error}");
+}
+
+#[test]
+fn aof_with_an_assignment_to_a_global_that_old_releases_allow_is_refused() {
+    for script in ["type = 1", "KEYS = {}", "print = 1", "loadstring('count = 1')()", "rawset(_G, 'count', 1)"] {
+        let dir = dir_with_aof(&[&["EVAL", script, "0"]]);
+        let Err((_, exit)) = Server::try_start(dir, "appendonly yes\n", &[]) else { panic!("{script} was loaded") };
+        assert!(exit.output.contains("BGREWRITEAOF"), "{script}: {}", exit.output);
+    }
+}
+
+#[test]
 fn replica_counts_a_script_that_fails_only_here() {
     let master = TcpListener::bind("127.0.0.1:0").unwrap();
     let replica = Server::with_config(&format!("replicaof 127.0.0.1 {}\n", master.local_addr().unwrap().port()));
