@@ -75,7 +75,7 @@ pub struct Loader {
     depth: usize,
     /// True from an `include` that is nested too deeply until the outermost `include` ends. No more files are read
     /// meanwhile, because a cycle through a pattern has exponentially many paths.
-    is_in_cycle: bool,
+    is_too_deep: bool,
     /// Whether the most recent `save` line came from a file included by the text that is now being parsed.
     save_is_included: bool,
     /// False while a correction is being tried, which must not start the search for another correction.
@@ -156,7 +156,7 @@ impl Loader {
             obsolete,
             mode,
             depth: 0,
-            is_in_cycle: false,
+            is_too_deep: false,
             save_is_included: false,
             suggests: true,
         }
@@ -298,11 +298,11 @@ impl Loader {
     }
 
     fn include(&mut self, pattern: &[u8], read: &mut ReadInclude<'_>) -> Result<(), String> {
-        if self.is_in_cycle {
+        if self.is_too_deep {
             return Ok(());
         }
         if self.depth == MAX_INCLUDE_DEPTH {
-            self.is_in_cycle = true;
+            self.is_too_deep = true;
             return Err(format!(
                 "include is nested more than {MAX_INCLUDE_DEPTH} deep; check for a file that includes itself"
             ));
@@ -314,12 +314,12 @@ impl Loader {
         self.depth += 1;
         for (name, text) in texts {
             parse_lines(&text, &name, self, read);
-            if self.is_in_cycle {
+            if self.is_too_deep {
                 break;
             }
         }
         self.depth -= 1;
-        self.is_in_cycle &= self.depth > 0;
+        self.is_too_deep &= self.depth > 0;
         let given = self.origins[before..].iter().map(|(directive, _)| directive);
         self.save_is_included = save_was_included || given.clone().any(|directive| directive.name == "save");
         let values = given.map(|directive| (directive.name, directive.get(&self.config)));

@@ -118,6 +118,9 @@ G.loadstring = native(function(...)
   return false, compile(tostring(text), name)
 end)
 
+-- Stops a reader that returns the same short piece forever, long before it has produced `MAX_SOURCE_LEN` bytes.
+local MAX_PIECES = 2^21
+
 -- Calls `reader` until it returns nil or an empty string, and returns the joined pieces.
 local function read_source(reader)
   local pieces, count, len = {}, 0, 0
@@ -129,6 +132,7 @@ local function read_source(reader)
     len = len + #piece
     if len > MAX_SOURCE_LEN then error(TOO_LONG, 0) end
     count = count + 1
+    if count > MAX_PIECES then error('reader function has returned too many pieces', 0) end
     pieces[count] = piece
   end
 end

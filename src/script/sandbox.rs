@@ -9,7 +9,8 @@
 //!
 //! Invariants: only source code is compiled, never bytecode. Scripts cannot reach the real globals table, the string
 //! metatable or the tables behind the proxies, and cannot write to a proxy. A script therefore has no place in which
-//! to keep a value for the next, and `Entry` relies on that when it reuses `KEYS` and `ARGV`.
+//! to keep a reference for the next, and `Entry` relies on that when it reuses `KEYS` and `ARGV`. As in Redis, the
+//! settings of `cjson` and of the garbage collector, and the state of `math.random`, outlast a script.
 //!
 //! Counterpart in C Redis: `luaLoadLibraries`, `luaSetErrorMetatable`, `luaSetTableProtectionRecursively`.
 

@@ -52,6 +52,23 @@ fn load_returns_the_results_and_errors_of_lua() {
 }
 
 #[test]
+fn load_stops_a_reader_that_repeats_its_piece_forever() {
+    let server = Server::start();
+    let message = "nil reader function has returned too many pieces";
+    assert_eq!(results(&mut server.client(), "load(function() return 'return 1' end)"), bulk(message));
+}
+
+#[test]
+fn unpack_refuses_a_range_whose_length_overflows() {
+    let server = Server::start();
+    let mut client = server.client();
+    for range in ["0, 2^31 - 1", "-1, 2^31 - 1", "-2^31, 2^31 - 1", "-2^31, 0"] {
+        let code = format!("pcall(unpack, {{1}}, {range})");
+        assert_eq!(results(&mut client, &code), bulk("false too many results to unpack"), "{range}");
+    }
+}
+
+#[test]
 fn script_kill_ends_a_reader_that_never_returns() {
     let server = Server::with_config("save \"\"\nbusy-reply-threshold 20\n");
     let (mut slow, mut other) = (server.client(), server.client());
