@@ -97,7 +97,8 @@ fn vector_graph_stays_connected_under_random_writes() {
             }
         }
         for (&id, vector) in &vectors {
-            let limits = Limits { filter: Some(&mut |other| other == id), ..Limits::NONE };
+            let mut is_wanted = |other| other == id;
+            let limits = Limits { filter: Some(&mut is_wanted), ..Limits::NONE };
             assert_eq!(index.nearest(vector, 1, 1, limits).hits, [Hit { id, distance: 0.0 }]);
         }
     }
@@ -160,7 +161,8 @@ fn vector_range_queries_filters_and_stop() {
         let query = clustered(index.space(), &mut rng);
         let exact =
             index.scan(&query, 60, f64::INFINITY, Limits { filter: Some(&mut |id| id % 2 == 0), ..Limits::NONE });
-        let limits = Limits { filter: Some(&mut |id| id % 2 == 0), ..Limits::NONE };
+        let mut is_even = |id| id % 2 == 0;
+        let limits = Limits { filter: Some(&mut is_even), ..Limits::NONE };
         assert_eq!(index.within(&query, exact.hits[59].distance, 0.2, limits).hits, exact.hits);
         assert_eq!(index.distance(&query, exact.hits[0].id), Some(exact.hits[0].distance));
         assert!(index.within(&query, 1e9, 0.0, Limits { stop: Some(&mut || true), ..Limits::NONE }).stopped);

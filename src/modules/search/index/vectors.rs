@@ -145,7 +145,8 @@ impl VectorSearch<'_> {
     /// Returns the documents whose distance is at most `radius`, with their distances.
     pub(crate) fn within(&self, radius: f64, epsilon: f64, deadline: &mut Deadline) -> Vec<(DocId, f64)> {
         let graph = &self.field.graph;
-        let limits = Limits { stop: Some(&mut || deadline.check()), ..Limits::NONE };
+        let mut stop = || deadline.check();
+        let limits = Limits { stop: Some(&mut stop), ..Limits::NONE };
         self.by_document(&match self.is_exact || graph.len() <= MAX_EXACT_VECTORS {
             true => graph.scan(&self.query, graph.len(), radius, limits),
             false => graph.within(&self.query, radius, epsilon, limits),
@@ -174,7 +175,8 @@ impl VectorSearch<'_> {
         loop {
             let mut filter = candidates.map(|docs| |node| docs.contains(self.field.owner(node)));
             let filter = filter.as_mut().map(|filter| filter as _);
-            let limits = Limits { filter, stop: Some(&mut || deadline.check()), ..Limits::NONE };
+            let mut stop = || deadline.check();
+            let limits = Limits { filter, stop: Some(&mut stop), ..Limits::NONE };
             let found = match ef {
                 Some(ef) => self.field.graph.nearest(&self.query, wanted, ef.max(wanted), limits),
                 None => self.field.graph.scan(&self.query, wanted, f64::INFINITY, limits),

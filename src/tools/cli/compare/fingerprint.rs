@@ -439,7 +439,7 @@ fn next_stream_id(reply: &Reply, round: &Round) -> Option<Vec<u8>> {
 
 /// Hashes the registers of a valid HyperLogLog, because equal ones can differ in their encoding and cached count.
 fn hash_hyperloglog(string: &[u8]) -> u64 {
-    let mut registers: hll::Registers = [0; _];
+    let mut registers = [0; size_of::<hll::Registers>()];
     let is_valid = hll::encoding(string).is_some() && hll::merge(&mut registers, string).is_ok();
     if is_valid { hash(1, &registers) } else { hash(0, string) }
 }
