@@ -16,6 +16,7 @@ mod scenarios;
 mod second_master;
 mod sentinel;
 mod sentinel_votes;
+mod slow_nodes;
 mod voter_sets;
 mod world;
 mod write_ledger;

@@ -578,7 +578,7 @@ impl World {
         }
     }
 
-    fn is_paused(&self, number: usize) -> bool {
+    pub fn is_paused(&self, number: usize) -> bool {
         self.nodes[number].paused_until > self.now
     }
 

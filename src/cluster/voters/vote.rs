@@ -120,8 +120,11 @@ impl Cluster {
             return facts.now.since(expired_at) > 3 * limit;
         }
         // The master must also be unresponsive now. An old last PONG does not prove a failure, because a newly promoted
-        // master was pinged rarely while it was a replica.
-        let has_timed_out = self.nodes[shard].acked_ping_sent.is_none_or(is_late) && !self.is_responsive(facts, shard);
+        // master was pinged rarely while it was a replica. Every node counts as responsive right after this node has
+        // stalled, for example in an fsync. That must not end the election of a failing master's replica, so only a
+        // PONG, which clears the failure flags, does.
+        let is_silent = self.nodes[shard].is_failing() || !self.is_responsive(facts, shard);
+        let has_timed_out = self.nodes[shard].acked_ping_sent.is_none_or(is_late) && is_silent;
         self.manual_failover.can_start_election()
             || has_timed_out && !self.supports_other(facts, self.grant_expiry_ms())
     }
