@@ -43,10 +43,16 @@ fn build(definition: Definition, ks: &mut Keyspace) -> Index {
     index
 }
 
-/// Runs a query in both dialects. Its negation must match exactly the other documents.
-pub fn check_query(text: &[u8]) {
+/// Returns an index of `DOCUMENTS` with the definition `SCHEMA`, and the keyspace that holds them.
+pub(super) fn sample_index() -> (Index, Keyspace) {
     let mut ks = Keyspace::new(1, 1);
     let index = build(parse_definition(b"i", &words(SCHEMA), false).expect("the schema is valid"), &mut ks);
+    (index, ks)
+}
+
+/// Runs a query in both dialects. Its negation must match exactly the other documents.
+pub fn check_query(text: &[u8]) {
+    let (index, ks) = sample_index();
     for options in ["DIALECT 1 SCORER TFIDF", "DIALECT 2 PARAMS 6 v ab w sea n 2"].map(words) {
         let (mut args, mut options) = (ArgCursor::new(&options), QueryOptions::new(&ks));
         while options.parse_option(&mut args).expect("the options are valid") {}

@@ -27,11 +27,11 @@ impl ScriptedCluster {
 
     /// Runs the script with `input` on stdin. Returns whether it succeeded, and its stdout followed by its stderr.
     fn run(&self, args: &[&str], input: &str) -> (bool, String) {
-        self.run_with(&mut Command::new(SCRIPT), args, input)
+        self.run_with(&mut Command::new(SCRIPT), binary().parent().unwrap(), args, input)
     }
 
-    fn run_with(&self, command: &mut Command, args: &[&str], input: &str) -> (bool, String) {
-        command.args(args).arg("--dir").arg(self.dir.join("a cluster")).arg("--bin").arg(binary().parent().unwrap());
+    fn run_with(&self, command: &mut Command, programs: &Path, args: &[&str], input: &str) -> (bool, String) {
+        command.args(args).arg("--dir").arg(self.dir.join("a cluster")).arg("--bin").arg(programs);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         // Ignore write errors, because only some invocations read stdin.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
@@ -78,6 +78,7 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/start-cluster
 const PASSWORD: &str = "jö \"h\\n ny$";
 
 #[test]
+#[ignore = "slow"]
 fn start_cluster_script_supports_start_status_stop_and_clean() {
     let cluster = ScriptedCluster::new(4);
     let port = cluster.first.to_string();
@@ -156,8 +157,14 @@ fn nodes_of_another_user_are_not_treated_as_stopped() {
     cluster.assert_succeeds(&start, "");
     let given = Command::new("chown").args(["-R", "65534:65534"]).arg(cluster.dir.path()).status();
     assert!(given.unwrap().success());
+    let public = TempDir::new();
+    let script = public.copy_program(Path::new(SCRIPT));
+    public.copy_program(&binary());
+    public.copy_program(&binary().with_file_name("redis-cli"));
     for verb in ["status", "stop", "clean"] {
-        let (succeeded, text) = cluster.run_with(Command::new(SCRIPT).uid(65_534).gid(65_534), &[verb], "");
+        let mut command = Command::new(&script);
+        command.uid(65_534).gid(65_534).current_dir(public.path());
+        let (succeeded, text) = cluster.run_with(&mut command, public.path(), &[verb], "");
         assert!(!succeeded && text.contains("was started by another user"), "{verb}: {text}");
     }
     assert_eq!(Client::connect(cluster.first).call(&["PING"]), status("PONG"));
@@ -187,19 +194,23 @@ fn symlinked_script_finds_binaries_relative_to_its_real_path() {
     assert!(stderr_text.contains("there is no cluster of this script"), "{stderr_text}");
 }
 
-/// Returns the total CPU time of all threads of these processes, in nanoseconds.
-fn cpu_time_ns(pids: &[Pid]) -> u64 {
+/// Adds up a counter of all threads of these processes. It is the number after `label` in each thread's `file`.
+fn thread_total(pids: &[Pid], file: &str, label: &str) -> u64 {
     let threads = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).unwrap());
-    let used = |thread: fs::DirEntry| {
+    let count = |thread: fs::DirEntry| {
         // A thread may just have ended.
-        let text = fs::read_to_string(thread.path().join("schedstat")).unwrap_or_default();
-        text.split(' ').next().and_then(|first| first.parse::<u64>().ok()).unwrap_or(0)
+        let text = fs::read_to_string(thread.path().join(file)).ok()?;
+        let rest = text.lines().find_map(|line| line.strip_prefix(label))?;
+        rest.split_whitespace().next()?.parse::<u64>().ok()
     };
-    threads.map(|thread| used(thread.unwrap())).sum()
+    threads.filter_map(|thread| count(thread.unwrap())).sum()
 }
 
+/// An idle node has only its timers and the pings of the bus to handle. A busy machine can only lower these rates.
+///
 /// `REDSTART_CLUSTER_MASTERS` sets the number of masters, each of which has one replica.
 #[test]
+#[ignore = "slow"]
 fn idle_cluster_nodes_use_little_cpu() {
     let masters = std::env::var("REDSTART_CLUSTER_MASTERS").map_or(3, |text| text.parse().expect("a number"));
     let cluster = ScriptedCluster::new(2 * masters);
@@ -212,17 +223,28 @@ fn idle_cluster_nodes_use_little_cpu() {
     };
     // Nodes learn which master a replica has only through PING messages, which each node sends infrequently.
     assert!(poll_until(Duration::from_secs(60), || cluster.ports().all(knows_all)));
-    let (pids, started) = (cluster.pids(), Instant::now());
-    let before = cpu_time_ns(&pids);
+    let mut clients: Vec<Client> = cluster.ports().map(Client::connect).collect();
+    let pids = cluster.pids();
+    let mut counters = || {
+        let iterations = clients.iter_mut().map(|client| client.info("eventloop_cycles").parse::<u64>().unwrap()).sum();
+        [iterations, thread_total(&pids, "status", "voluntary_ctxt_switches:"), thread_total(&pids, "schedstat", "")]
+    };
+    let started = Instant::now();
+    let before = counters();
+    // This is the period of the measurement. A wait that polled a node would add work.
     std::thread::sleep(Duration::from_secs(5));
-    let used = (cpu_time_ns(&pids) - before) as f64 / 1e9;
-    let percent = 100.0 * used / started.elapsed().as_secs_f64() / pids.len() as f64;
-    println!("each of {} nodes uses {percent:.3} % of a CPU", pids.len());
-    // The limit allows for a debug build, which uses ten times the CPU of a release build.
-    assert!(percent < 3.0);
+    let after = counters();
+    let node_seconds = pids.len() as f64 * started.elapsed().as_secs_f64();
+    let [iterations, wakeups, cpu_ns] = [0, 1, 2].map(|at| after[at].saturating_sub(before[at]) as f64 / node_seconds);
+    println!("each of {} nodes uses {:.3} % of a CPU", pids.len(), cpu_ns / 1e7);
+    println!("per second, it has {iterations:.0} event loop iterations and {wakeups:.0} wakeups");
+    // The timer runs ten times per second, and each peer adds a few messages.
+    let limit = 30.0 + 3.0 * pids.len() as f64;
+    assert!(iterations < limit && wakeups < limit);
 }
 
 #[test]
+#[ignore = "slow"]
 fn start_cluster_status_warns_if_one_failure_would_stop_writes() {
     let cluster = ScriptedCluster::new(4);
     cluster.assert_succeeds(&["--masters", "2", "--replicas", "1", "--port", &cluster.first.to_string()], "");

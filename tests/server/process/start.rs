@@ -49,7 +49,8 @@ fn unwritable_dir_allows_startup_unless_aof_is_enabled() {
     }
     let dir = TempDir::new();
     fs::create_dir(dir.join("data")).unwrap();
-    let mut command = Command::new(binary());
+    let program = dir.copy_program(&binary());
+    let mut command = Command::new(&program);
     command.args(["--dir", "data"]).uid(NOBODY).gid(NOBODY);
     let server = start_server(dir, &mut command);
     let mut client = server.client();
@@ -58,7 +59,7 @@ fn unwritable_dir_allows_startup_unless_aof_is_enabled() {
     assert!(client.call(&["SAVE"]).text().starts_with("ERR"));
 
     let dir = server.into_dir();
-    let mut command = Command::new(binary());
+    let mut command = Command::new(&program);
     command.args(["--dir", "data", "--appendonly", "yes"]).uid(NOBODY).gid(NOBODY);
     let (_, ended) =
         Server::from_command(dir, &mut command).err().expect("startup fails because the AOF cannot be created");

@@ -18,6 +18,9 @@ pub(super) struct DocSlots {
     used: SlotSet,
     /// The documents of recently used sets of slots, the latest last. They may include removed documents.
     selections: Vec<(SlotSet, RoaringBitmap)>,
+    /// The number of documents that `select` has visited.
+    #[cfg(test)]
+    visited: u64,
 }
 
 impl DocSlots {
@@ -38,7 +41,13 @@ impl DocSlots {
     fn select(&mut self, slots: &SlotSet, all: &RoaringBitmap) -> &RoaringBitmap {
         let selection = match self.selections.iter().position(|(known, _)| known == slots) {
             Some(position) => self.selections.remove(position),
-            None => (slots.clone(), all.iter().filter(|doc| slots.has(self.by_doc[*doc as usize])).collect()),
+            None => {
+                #[cfg(test)]
+                {
+                    self.visited += all.len();
+                }
+                (slots.clone(), all.iter().filter(|doc| slots.has(self.by_doc[*doc as usize])).collect())
+            }
         };
         if self.selections.len() == MAX_SELECTIONS {
             self.selections.remove(0);
@@ -73,5 +82,30 @@ impl Index {
         }
         docs.extend(scope.skipped_keys.iter().filter_map(|key| self.find(key)));
         docs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::modules::search::fuzzing::sample_index;
+
+    /// Returns the number of documents that were visited for one query during which `open_slot` migrates.
+    fn visits_of_query(index: &mut Index, open_slot: Slot) -> u64 {
+        let visited = |index: &Index| index.slots.as_ref().map_or(0, |table| table.visited);
+        let before = visited(index);
+        let slots = Slot::all().filter(|slot| *slot != open_slot).collect();
+        index.docs_outside(&Scope { slots, ..Scope::default() });
+        index.keys_in(&SlotSet::from_iter([open_slot]));
+        visited(index) - before
+    }
+
+    #[test]
+    fn only_the_first_query_during_a_migration_visits_all_documents() {
+        let (mut index, _) = sample_index();
+        assert_eq!(visits_of_query(&mut index, Slot::of(b"no document is in this slot")), 0);
+        let used_slot = Slot::of(index.key(index.docs.min().unwrap()));
+        assert_eq!(visits_of_query(&mut index, used_slot), 2 * index.docs.len());
+        assert_eq!(visits_of_query(&mut index, used_slot), 0);
     }
 }

@@ -1,7 +1,7 @@
 //! Search commands that client libraries send to any node or to all nodes, and what commands cost in a cluster.
 
 use super::fixture::{LONG_TIMEOUT, form_with, is_error, node, open_slot, slot_of};
-use super::queries::{COUNT, CREATE, OPTIONS, add_documents, assert_error, call, fill, names, statistic, total};
+use super::queries::{COUNT, CREATE, OPTIONS, add_documents, assert_error, call, fill, names, total};
 use crate::fixtures::nodes::Node;
 use crate::harness::{Client, Reply, status};
 
@@ -83,30 +83,38 @@ fn replica_of_the_only_shard_asks_its_master_until_its_first_sync() {
     assert_eq!(cluster[1].run("DBSIZE"), Reply::Int(0));
 }
 
-/// Returns the least time in microseconds that `node` spends on one of 20 commands called `name`.
-fn least_cost(node: &Node, name: &str, mut run: impl FnMut(usize)) -> u64 {
+/// Returns the fewest bytes that the main thread of `node` allocates during one of 20 calls of `run`. The minimum leaves
+/// out the node's periodic work.
+fn least_cost(node: &Node, mut run: impl FnMut(usize)) -> i64 {
+    let mut client = node.client();
+    let mut allocated = || match call(&mut client, "DEBUG MALLCTL thread.allocated") {
+        Reply::Int(bytes) => bytes,
+        other => panic!("{other:?}"),
+    };
     let cost = |number| {
-        let before = statistic(node, name, "usec");
+        let before = allocated();
         run(number);
-        statistic(node, name, "usec") - before
+        allocated() - before
     };
     (0..20).map(cost).min().unwrap()
 }
 
+/// A unit test of `index::slots` counts the visits that allocate nothing.
 #[test]
+#[ignore = "slow"]
 fn open_slot_does_not_make_a_query_visit_all_documents() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     cluster[0].ok(CREATE);
     fill(&cluster[1], "a", 30_000);
-    let cost =
-        || least_cost(&cluster[1], "ft.search", |_| assert_eq!(cluster[0].run("FT.SEARCH i word7").list().len(), 3));
+    let cost = || least_cost(&cluster[1], |_| assert_eq!(cluster[0].run("FT.SEARCH i word7").list().len(), 3));
     let before = cost();
     open_slot(slot_of("b"), &cluster[0], &cluster[1]);
     let during = cost();
-    assert!(during < 5 * before, "{before} us, then {during} us");
+    assert!(during < 2 * before, "{before} bytes, then {during}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn change_of_a_long_word_list_costs_the_same_and_reaches_all_nodes() {
     let cluster = form_with(2, 2, LONG_TIMEOUT, OPTIONS);
     cluster[0].ok(CREATE);
@@ -114,12 +122,11 @@ fn change_of_a_long_word_list_costs_the_same_and_reaches_all_nodes() {
     for (name, target, dump) in [("ft.synupdate", "i group", "FT.SYNDUMP i"), ("ft.dictadd", "d", "FT.DICTDUMP d")] {
         let add =
             |words: &str| assert!(!matches!(cluster[1].run(&format!("{name} {target} {words}")), Reply::Error(_)));
-        let costs =
-            |prefix| [0, 1].map(|at| least_cost(&cluster[at], name, |number| add(&format!("{prefix}{at}x{number}"))));
+        let costs = |prefix| [0, 1].map(|at| least_cost(&cluster[at], |number| add(&format!("{prefix}{at}x{number}"))));
         let short = costs("a");
         add(&words);
         let long = costs("b");
-        assert!((0..2).all(|at| long[at] < 5 * short[at]), "{name}: {short:?} us, then {long:?} us");
+        assert!((0..2).all(|at| long[at] < 2 * short[at]), "{name}: {short:?} bytes, then {long:?}");
 
         // The second master misses this change, so it needs the whole list with the next one.
         cluster[0].run(&format!("EVAL return(redis.call(unpack(ARGV))) 0 {name} {target} missed"));
