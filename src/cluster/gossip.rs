@@ -269,12 +269,14 @@ impl Cluster {
         for (peer, node) in self.nodes.iter().filter(|(peer, node)| *peer != MYSELF && is_connectable(node)) {
             let is_stuck = |since: Millis| {
                 let is_old = |at: Millis| facts.now.since(at) > timeout_ms;
-                facts.now.since(since) > self.settings.node_timeout
-                    && node.ping_sent.is_some_and(is_old)
-                    // A master that still sends data may have withheld its PONG on purpose, so ping it again. Use a new
-                    // connection, so that its PONG cannot be the answer to an older ping. A firewall may also have
-                    // dropped only the outgoing connection, which carries votes and lease requests.
-                    && (self.takes_part_in_failover(node) || node.data_received.is_none_or(is_old))
+                // A master that still sends data may have withheld its PONG on purpose, so ping it again. Use a new
+                // connection, so that its PONG cannot be the answer to an older ping. A firewall may also have dropped
+                // only the outgoing connection, which carries votes and lease requests.
+                let is_urgent = self.takes_part_in_failover(node) || node.data_received.is_none_or(is_old);
+                // Other nodes get more time, because published messages may be queued before the ping. Their links
+                // must work again in the end, since any replica can be chosen for a manual failover.
+                let limit = if is_urgent { timeout_ms } else { timeout };
+                facts.now.since(since) > timeout && node.ping_sent.is_some_and(|at| facts.now.since(at) > limit)
             };
             match node.link {
                 Link::Down => down.push((peer, false)),

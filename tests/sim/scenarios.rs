@@ -41,6 +41,7 @@ fn check_failover_of_dead_master(masters: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_completes_within_a_second_after_node_timeout() {
     check_failover_of_dead_master(3);
 }
@@ -48,6 +49,7 @@ fn failover_completes_within_a_second_after_node_timeout() {
 /// The surviving master is not a majority of the masters, so the election also needs the vote of a replica (the
 /// tie-breaker).
 #[test]
+#[ignore = "slow"]
 fn failover_works_with_two_masters() {
     check_failover_of_dead_master(2);
 }
@@ -69,6 +71,7 @@ fn failover_works_with_two_masters_on_slow_disks() {
 /// The master dies just before the stalled replica resumes, and the replica cannot know how long the master has been
 /// down.
 #[test]
+#[ignore = "slow"]
 fn stalled_replica_does_not_mark_master_failing_on_resume() {
     for seed in 0..30 {
         let mut world = World::formed(1, 1, seed);
@@ -84,6 +87,7 @@ fn stalled_replica_does_not_mark_master_failing_on_resume() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn minority_master_stops_writes_within_node_timeout() {
     for seed in 0..10 {
         let mut world = World::formed(3, 1, seed);
@@ -112,6 +116,7 @@ fn replaced_master_accepts_no_writes_after_a_stall() {
 /// On a slow network, the old master receives replies to its pings before it learns of its successor. The simulator
 /// checks at every step that no slot is writable on two nodes.
 #[test]
+#[ignore = "slow"]
 fn master_resuming_during_election_never_overlaps_with_successor() {
     for sleep in (TIMEOUT..2 * TIMEOUT).step_by(5) {
         let mut world = World::formed(3, 1, sleep as u64);
@@ -124,6 +129,7 @@ fn master_resuming_during_election_never_overlaps_with_successor() {
 /// Each node loads its dataset for up to two node timeouts, during which a master does not respond. With even seeds the
 /// nodes restart empty, like a cache.
 #[test]
+#[ignore = "slow"]
 fn cluster_recovers_after_all_nodes_restart() {
     for seed in 0..20 {
         let mut world = World::formed(3, 1, seed);
@@ -188,6 +194,7 @@ fn master_restarted_empty_does_not_wait_for_a_displaced_master() {
 
 /// A frozen master closes no connection, so only unanswered pings show the failure.
 #[test]
+#[ignore = "slow"]
 fn frozen_master_is_replaced_within_a_second_after_the_timeout() {
     const LONG: i64 = 10_000;
     for seed in 0..20 {
@@ -249,6 +256,16 @@ fn late_request_for_a_new_epoch_starts_no_second_election() {
     });
     world.run(TIMEOUT);
     assert_eq!(config_epoch(&world), after);
+}
+
+/// The replica keeps sending on its own links, but gets its votes only on those that the masters have opened.
+#[test]
+fn manual_failover_succeeds_after_the_links_to_the_replica_were_silently_dropped() {
+    let (mut world, replica) = (World::formed(3, 1, 1), 3);
+    (0..3).for_each(|master| world.forget_connection(master, replica));
+    world.run(2 * TIMEOUT);
+    world.apply(replica, |core, facts| core.fail_over(facts, FailoverMode::Default).unwrap());
+    world.until("the replica takes over", 5_000, |w| w.writes(replica));
 }
 
 /// The paused master stands for a proxy that accepts connections for a master that has exited.
@@ -333,6 +350,7 @@ fn forgotten_node_can_rejoin_with_meet() {
 
 /// One node is partitioned during the FORGET, and the forgotten node keeps pinging all nodes.
 #[test]
+#[ignore = "slow"]
 fn forget_propagates_to_all_nodes() {
     for seed in 0..10 {
         let mut world = World::formed(3, 1, seed);
@@ -376,6 +394,7 @@ fn replica_ignores_gossiped_forget_of_its_master() {
 /// Measures the time to form a cluster, the idle bus traffic per node, and the failover time, with the default node
 /// timeout of 15 s. `REDSTART_SIM_NODES` sets the number of nodes.
 #[test]
+#[ignore = "slow"]
 fn large_cluster_forms_and_fails_over() {
     const USUAL_TIMEOUT: i64 = 15_000;
     let count = env_number("REDSTART_SIM_NODES", 100) as usize;
@@ -418,7 +437,7 @@ fn run_random_faults(name: &str, masters: usize, replicas: usize, commands: Admi
     let regressions = [120, 149, 562, 1000].into_iter().filter(|_| !is_seed_chosen());
     let mut excused = ExcusedShare::default();
     for seed in seeds(40).chain(regressions) {
-        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim {name} -- --nocapture");
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 scripts/test-sim {name} --nocapture");
         let mut world = World::formed(masters, replicas, seed);
         world.loss = 200;
         for node in 0..world.nodes.len() {
@@ -499,52 +518,62 @@ pub fn inject_fault(world: &mut World, decided: Option<usize>, commands: AdminCo
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_masters_converge_after_random_faults() {
     run_random_faults("three_masters_converge_after_random_faults", 3, 1, AdminCommands::None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_masters_converge_after_faults_and_admin_commands() {
     run_random_faults("three_masters_converge_after_faults_and_admin", 3, 1, AdminCommands::All);
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_master_cluster_converges_after_random_faults() {
     run_random_faults("two_master_cluster_converges_after_random_faults", 2, 1, AdminCommands::None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_master_cluster_converges_after_faults_and_admin_commands() {
     run_random_faults("two_master_cluster_converges_after_faults_and_admin", 2, 1, AdminCommands::All);
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_master_with_two_replicas_converges_after_faults() {
     run_random_faults("one_master_with_two_replicas", 1, 2, AdminCommands::None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_master_with_three_replicas_converges_after_faults() {
     run_random_faults("one_master_with_three_replicas", 1, 3, AdminCommands::None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_master_with_four_replicas_converges_after_faults() {
     run_random_faults("one_master_with_four_replicas", 1, 4, AdminCommands::None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_master_cluster_converges_after_faults_and_voter_changes() {
     run_random_faults("two_master_cluster_converges_after_faults_and_voter", 2, 1, AdminCommands::VoterChanges);
 }
 
 /// This topology also exercises replica migration.
 #[test]
+#[ignore = "slow"]
 fn two_masters_with_two_replicas_converge_after_faults() {
     run_random_faults("two_masters_with_two", 2, 2, AdminCommands::None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_master_cluster_converges_after_faults_and_manual_failovers() {
     run_random_faults("two_master_cluster_converges_after_faults_and_manual", 2, 1, AdminCommands::Failovers);
 }
@@ -660,6 +689,7 @@ fn replica_applies_setslot_from_its_master() {
 
 /// All nodes lose their voter configuration after a restore from a backup, which omits the voter state file.
 #[test]
+#[ignore = "slow"]
 fn voter_config_is_recreated_after_all_nodes_lose_it() {
     for seed in 0..5 {
         let mut world = World::formed(2, 1, seed);
@@ -682,6 +712,7 @@ pub fn voters_of(world: &World, node: usize) -> Vec<RunId> {
 
 /// Removes the replicas one after the other, as `redis-cli --cluster del-node` does.
 #[test]
+#[ignore = "slow"]
 fn forgotten_voters_are_replaced_immediately() {
     for seed in 0..20 {
         let mut world = World::formed(1, 4, seed);
@@ -787,6 +818,7 @@ fn voters_chosen_by_command_stay_until_one_fails() {
 
 /// The two masters cannot reach each other, but the third voter, a replica, reaches both.
 #[test]
+#[ignore = "slow"]
 fn voter_unreachable_from_one_node_stays_a_voter() {
     for seed in 0..10 {
         let mut world = World::formed(2, 1, seed);
@@ -802,6 +834,7 @@ fn voter_unreachable_from_one_node_stays_a_voter() {
 
 /// The named nodes vote regardless of the number of masters, and a failed voter is not replaced.
 #[test]
+#[ignore = "slow"]
 fn cluster_voters_with_node_ids_fixes_the_voters() {
     for (masters, voter_count) in [(2, 3), (3, 1), (3, 5)] {
         let mut world = World::formed(masters, 1, voter_count as u64);
