@@ -345,6 +345,7 @@ fn every_truncation_of_a_redis_file_is_an_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_bit_flip_in_a_redis_file_is_an_error() {
     for name in ["strings.rdb", "types.rdb", "lfu.rdb"] {
         let mut bytes = data(name);

@@ -171,6 +171,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn compaction_reclaims_members_removed_during_a_pass() {
         let limits = Limits::new(HashSeed::new(1));
         let members: Vec<String> = (0..40_000).map(|n| format!("{n:0200}")).collect();

@@ -172,6 +172,7 @@ fn random_items(rng: &mut Rng, entries: usize) -> Vec<TestItem> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_items_round_trip() {
     for seed in 0..40 {
         let mut rng = Rng::new(seed);

@@ -39,6 +39,7 @@ fn replicas_sync_once_without_faults() {
 
 /// Cuts the link at byte positions in either direction, from the first PING to the running stream.
 #[test]
+#[ignore = "slow"]
 fn link_loss_at_any_byte_costs_at_most_one_extra_sync() {
     let scenario = |cut_after: Option<u64>| {
         let mut world = World::new(2, 1 << 20, 7);

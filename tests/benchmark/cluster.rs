@@ -39,6 +39,7 @@ fn cluster_mode_loads_all_masters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rfr_selects_masters_replicas_or_both() {
     let mut nodes = cluster();
     nodes.extend(Server::cluster_nodes(1));

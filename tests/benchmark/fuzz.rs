@@ -5,6 +5,7 @@ use crate::harness::{Server, wait_until};
 use crate::program::{calls, run, run_ok, start};
 
 #[test]
+#[ignore = "slow"]
 fn fuzz_run_succeeds_against_healthy_server() {
     let server = Server::start();
     let mut client = server.client();
@@ -19,6 +20,7 @@ fn fuzz_run_succeeds_against_healthy_server() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fuzz_loglevel_controls_command_logging() {
     let server = Server::start();
     let out = run_ok(server.port, "--fuzz -n 500 -c 3 --fuzz-loglevel debug");

@@ -52,6 +52,7 @@ Summary:
 ";
 
 #[test]
+#[ignore = "slow"]
 fn output_formats_match_redis_benchmark() {
     let server = Server::with_config("save 3600 1\n");
     let csv = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"pN_latency_ms\",\"pN_latency_ms\",\

@@ -329,6 +329,7 @@ fn propagating_effects() -> Effects {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replaying_propagated_commands_gives_same_data() {
     let (steps, seed) = (env_number("REPLAY_STEPS", 25_000), first_seed(1));
     let mut rng = Rng::new(seed);

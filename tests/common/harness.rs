@@ -12,11 +12,13 @@
 
 mod ports;
 pub mod prerequisites;
+mod programs;
 pub mod running;
 pub mod socket_state;
 
 pub use ports::{cluster_ports, free_port};
 pub use prerequisites::skip_missing;
+pub use programs::program;
 
 use socket_state::has_read_all;
 
@@ -81,7 +83,7 @@ impl Drop for SetOnDrop<'_> {
 
 pub fn binary() -> PathBuf {
     let other = std::env::var_os("REDSTART_TEST_SERVER");
-    other.map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_redis-server")), PathBuf::from)
+    other.map_or_else(|| program("redis-server"), PathBuf::from)
 }
 
 /// A temporary directory for one test. It is removed on drop unless the test fails.

@@ -51,6 +51,7 @@ fn restart_master_empty(shards: &mut Shards) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_resume_within_the_node_timeout_plus_three_seconds_after_any_single_fault() {
     let faults: [fn(&mut Shards); 8] = [
         isolate_master,
@@ -89,6 +90,7 @@ fn replica_does_not_replace_a_master_that_is_cut_off_with_the_other_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_that_is_cut_off_from_its_replicas_is_replaced() {
     for seed in seeds(4) {
         let mut shards = cluster(2 + seed as usize % 2, seed, None);
@@ -122,6 +124,7 @@ fn master_accepts_writes_after_all_its_replicas_were_recreated() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forced_failover_resumes_writes_without_a_quorum() {
     for mode in [FailoverMode::Force, FailoverMode::Takeover] {
         let mut shards = cluster(3, 1, None);
@@ -151,6 +154,7 @@ fn merge_into_first_shard(shards: &mut Shards, master: usize, slots: SlotSet) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn old_master_follows_the_target_after_its_shard_was_removed() {
     for is_stopped in [true, false] {
         let mut shards = cluster(3, 1, None);
@@ -171,6 +175,7 @@ fn old_master_follows_the_target_after_its_shard_was_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn source_learns_the_verdict_after_the_target_was_removed() {
     let mut world = World::formed(3, 2, 1);
     let target = world.join_empty_master();
@@ -256,6 +261,7 @@ fn target_refuses_a_late_offer_although_it_was_assigned_one_of_the_slots() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn source_does_not_take_back_slots_that_moved_on_after_the_verdict_was_lost() {
     assert!(!takes_back_moved_slot(None));
     assert!(takes_back_moved_slot(Some(FailPoint::RefusesMovedSlots)));
@@ -316,6 +322,7 @@ fn replica_does_not_replace_the_master_of_a_shard_that_it_has_not_joined() {
 
 /// Stops or isolates either master at each moment of a handover.
 #[test]
+#[ignore = "slow"]
 fn handover_survives_the_failure_of_either_master() {
     let (mut moved, mut interrupted) = (0, 0);
     for (seed, delay) in (0..12).map(|step| (step, step as i64 * STEP_MS)) {
@@ -356,6 +363,7 @@ fn loses_writes(mutation: Option<FailPoint>, fault: fn(&mut Shards), seed: u64) 
 }
 
 #[test]
+#[ignore = "slow"]
 fn breaking_any_rule_loses_writes() {
     let cases: [(_, fn(&mut Shards)); 4] = [
         (FailPoint::ReplyBeforeCommit, isolate_master),
@@ -479,6 +487,7 @@ fn random_cluster(seed: u64) -> Shards {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_loses_no_write_and_recovers_after_random_faults() {
     let mut totals = [0; 4];
     for seed in seeds(20) {

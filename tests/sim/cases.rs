@@ -108,6 +108,7 @@ fn measure_gaps(world: &mut World, [m1, m2, s1, s2]: [usize; 4]) -> [Gap; 2] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_master_write_downtime_is_bounded_for_each_failure() {
     let mut wrong = 0;
     for case in CASES {

@@ -23,7 +23,7 @@ struct Import {
 
 impl Import {
     fn new(masters: usize, seed: u64) -> Import {
-        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim epochs -- --nocapture");
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 scripts/test-sim epochs --nocapture");
         let mut world = World::new(2 * masters, seed, 5 * TIMEOUT);
         world.form(masters);
         world.run(3 * TIMEOUT);
@@ -74,6 +74,7 @@ fn config_epoch(world: &World, node: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn import_does_not_undo_a_manual_failover() {
     let filters: [MessageFilter; 2] =
         [|message| message.body == Body::VoteRequest, |message| message.body == Body::Vote];
@@ -90,6 +91,7 @@ fn import_does_not_undo_a_manual_failover() {
 
 /// The target has not heard of the election, so only the voters can keep it from taking an epoch.
 #[test]
+#[ignore = "slow"]
 fn import_does_not_undo_a_forced_failover_that_the_master_has_missed() {
     for (seed, masters) in seeds(2).flat_map(|seed| [(seed, 2), (seed, 3)]) {
         let mut import = Import::new(masters, seed);

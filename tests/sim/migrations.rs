@@ -158,7 +158,7 @@ fn migrate_without_faults(driver: &mut Driver) {
 fn migrate_under_faults(name: &str, masters: usize, replicas: usize, has_empty_master: bool) {
     let mut excused = ExcusedShare::default();
     for seed in seeds(12) {
-        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim {name} -- --nocapture");
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 scripts/test-sim {name} --nocapture");
         let mut driver = cluster(masters, replicas, has_empty_master, seed);
         for _ in 0..10 {
             let Some(pair) = start_migration(&mut driver) else { continue };
@@ -178,26 +178,31 @@ fn migrate_under_faults(name: &str, masters: usize, replicas: usize, has_empty_m
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_migration_between_three_masters_loses_no_write() {
     migrate_under_faults("slot_migration_between_three_masters_loses", 3, 1, false);
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_migration_between_two_masters_with_voters_loses_no_write() {
     migrate_under_faults("slot_migration_between_two_masters", 2, 1, false);
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_migration_between_masters_without_replicas_loses_no_write() {
     migrate_under_faults("slot_migration_between_masters_without_replicas", 3, 0, false);
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_migration_between_single_master_and_empty_master_loses_no_write() {
     migrate_under_faults("slot_migration_between_single_master", 1, 2, true);
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_migration_between_three_masters_and_empty_master_loses_no_write() {
     migrate_under_faults("slot_migration_between_three_masters_and_empty", 3, 1, true);
 }
@@ -205,9 +210,10 @@ fn slot_migration_between_three_masters_and_empty_master_loses_no_write() {
 /// The source's replica takes over on the other side of the partition, and accepts writes to the slots. The target's
 /// claim must not override that when the partition ends.
 #[test]
+#[ignore = "slow"]
 fn slot_migration_to_empty_master_survives_a_partition_at_each_step() {
     for seed in seeds(1) {
-        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim partition_at_each -- --nocapture");
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 scripts/test-sim partition_at_each --nocapture");
         for (masters, replicas) in [(1, 2), (3, 1)] {
             for steps in 0..STEPS_PER_JOB {
                 let mut world = World::formed(masters, replicas, seed);
@@ -241,6 +247,7 @@ fn slot_migration_source_resumes_at_once_after_a_manual_failover_of_the_target()
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_migration_cancelled_at_any_step_does_not_wait_for_the_grant_to_expire() {
     let mut driver = cluster(3, 1, false, 1);
     driver.world.loss = 0;
@@ -255,9 +262,10 @@ fn slot_migration_cancelled_at_any_step_does_not_wait_for_the_grant_to_expire() 
 
 /// Tries each step of the protocol in turn. The fault lasts long enough for a failover and for the end of a grant.
 #[test]
+#[ignore = "slow"]
 fn slot_migration_survives_the_loss_of_a_master_at_each_step() {
     for seed in seeds(2) {
-        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim at_each_step -- --nocapture");
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 scripts/test-sim at_each_step --nocapture");
         let mut driver = cluster(2 + seed as usize % 2, 1, false, seed);
         for steps in 0..STEPS_PER_JOB {
             for (fault, side) in [Fault::Kill, Fault::Isolation].into_iter().flat_map(|fault| [(fault, 0), (fault, 1)])

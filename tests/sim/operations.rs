@@ -299,11 +299,12 @@ impl Operator {
 }
 
 #[test]
+#[ignore = "slow"]
 fn routine_operations_keep_the_cluster_serving() {
     let mut excused = ExcusedShare::default();
     // With seed 1033, replicas synchronize with their restarted master before it answers them on the bus.
     for seed in seeds(40).chain([1033]) {
-        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim routine_operations -- --nocapture");
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 scripts/test-sim routine_operations --nocapture");
         let (masters, replicas, witnesses) = SHAPES[seed as usize % SHAPES.len()];
         // With the longer node timeout, even one needless wait for that timeout exceeds the allowed downtime and fails
         // the test.

@@ -670,6 +670,7 @@ fn run_scenario(mutation: &Mutation, seed: u64, disabled_rule: Option<Rule>) -> 
 
 /// A scenario depends on timing to within a few ms, so several seeds are tried.
 #[test]
+#[ignore = "slow"]
 fn disabling_each_voter_rule_causes_a_violation() {
     let mut wrong = 0;
     for mutation in MUTATIONS {

@@ -15,7 +15,7 @@ const REPLICAS: [usize; 2] = [1, 2];
 
 /// Returns a cluster whose voters are one master and its replicas, and the new masters without slots.
 fn cluster<const N: usize>(seed: u64) -> (World, [usize; N]) {
-    println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 cargo test --test sim second_master -- --nocapture");
+    println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 scripts/test-sim second_master --nocapture");
     let mut world = World::formed(1, 2, seed);
     world.run(3 * TIMEOUT);
     // Keep the new masters from becoming witnesses while they join.
@@ -53,6 +53,7 @@ fn wait_until_writable(world: &mut World, masters: &[usize]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn second_master_in_a_partition_causes_no_split_brain() {
     for (seed, restarts) in seeds(3).flat_map(|seed| [(seed, false), (seed, true)]) {
         let (mut world, [new]) = cluster(seed);

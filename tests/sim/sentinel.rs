@@ -22,6 +22,7 @@ fn seeds(usual: u64) -> std::ops::Range<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dead_master_is_replaced_in_time_and_rejoins_as_replica() {
     let (mut longest, mut back) = (0, 0);
     for seed in 0..30 {
@@ -72,6 +73,7 @@ fn manual_failover_works_if_master_lacks_failover_command() {
 /// A sentinel has missed a failover. It knows only the old master, which is running again, and sees the new master as a
 /// misconfigured replica.
 #[test]
+#[ignore = "slow"]
 fn sentinel_that_missed_a_failover_does_not_demote_new_master() {
     for seed in seeds(20) {
         println!("REDSTART_SEED={seed}");
@@ -102,6 +104,7 @@ fn sentinel_that_missed_a_failover_does_not_demote_new_master() {
 /// The sentinels are partitioned from both the old and the new master. When the partition heals, the old master
 /// responds first.
 #[test]
+#[ignore = "slow"]
 fn old_master_that_returns_first_does_not_take_over() {
     for seed in seeds(60) {
         println!("REDSTART_SEED={seed}");
@@ -156,6 +159,7 @@ fn minority_does_not_fail_over_and_learns_new_master_later() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_priority_outranks_offset_and_zero_is_never_promoted() {
     for seed in 0..20 {
         let mut world = World::formed(4, 3, seed);
@@ -174,6 +178,7 @@ fn replica_priority_outranks_offset_and_zero_is_never_promoted() {
 
 /// The replica has just come from another master and has not completed its full sync.
 #[test]
+#[ignore = "slow"]
 fn replica_with_unrelated_data_is_the_last_choice() {
     for seed in 0..20 {
         let (servers, is_manual) = (2 + seed as usize % 2, seed % 4 == 1);
@@ -197,6 +202,7 @@ fn replica_with_unrelated_data_is_the_last_choice() {
 
 /// The master is healthy and has acknowledged writes that the replica has not received.
 #[test]
+#[ignore = "slow"]
 fn manual_failover_does_not_promote_disconnected_replica() {
     for seed in 0..20 {
         let mut world = World::formed(2, 3, seed);
@@ -249,6 +255,7 @@ fn replication_cycle_gets_a_master_again() {
 /// The sentinels choose the old master again. It never changed its role, but it had been replaced, so it accepts writes
 /// again only after an explicit promotion.
 #[test]
+#[ignore = "slow"]
 fn reselected_old_master_is_promoted_explicitly() {
     for seed in seeds(30) {
         println!("REDSTART_SEED={seed}");
@@ -323,6 +330,7 @@ fn lost_writes(world: &World, since: i64) -> usize {
 
 /// The sentinel learns of its full disk when it saves its vote, which in some runs is a vote for itself.
 #[test]
+#[ignore = "slow"]
 fn sentinel_with_a_full_disk_does_not_delay_a_failover_and_follows_it() {
     for seed in seeds(30) {
         println!("REDSTART_SEED={seed}");
@@ -342,6 +350,7 @@ fn sentinel_with_a_full_disk_does_not_delay_a_failover_and_follows_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sentinels_with_full_disks_keep_the_lease_and_elect_no_leader() {
     for seed in seeds(10) {
         println!("REDSTART_SEED={seed}");
@@ -363,6 +372,7 @@ fn sentinels_with_full_disks_keep_the_lease_and_elect_no_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_master_accepts_no_write_after_it_was_replaced() {
     let mut longest = 0;
     for seed in seeds(60) {
@@ -383,6 +393,7 @@ fn stalled_master_accepts_no_write_after_it_was_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn partitioned_master_stops_before_successor_accepts_writes() {
     for seed in seeds(40) {
         println!("REDSTART_SEED={seed}");
@@ -403,6 +414,7 @@ fn partitioned_master_stops_before_successor_accepts_writes() {
 /// A sentinel that has lost its configuration knows no other sentinel, or only an unreachable one. It therefore
 /// believes that it alone makes up at least half of all sentinels.
 #[test]
+#[ignore = "slow"]
 fn sentinel_that_lost_its_config_cannot_sustain_a_lease_alone() {
     for seed in seeds(20) {
         println!("REDSTART_SEED={seed}");
@@ -431,6 +443,7 @@ fn sentinel_that_lost_its_config_cannot_sustain_a_lease_alone() {
 /// One sentinel has never been able to reach the new master, and the restarted sentinels have lost their in-memory
 /// state.
 #[test]
+#[ignore = "slow"]
 fn sentinel_that_cannot_reach_the_master_does_not_end_the_lease() {
     for seed in 0..10 {
         let mut world = leased(3, 3, seed);
@@ -448,6 +461,7 @@ fn sentinel_that_cannot_reach_the_master_does_not_end_the_lease() {
 /// Two of five sentinels cannot reach the master. The other three vote for a failover, although they and the clients
 /// still reach the master.
 #[test]
+#[ignore = "slow"]
 fn master_reachable_by_majority_has_no_lease_when_replaced() {
     for seed in seeds(20) {
         println!("REDSTART_SEED={seed}");
@@ -469,6 +483,7 @@ fn master_reachable_by_majority_has_no_lease_when_replaced() {
 
 /// Clients connect to the old master before any sentinel has demoted it.
 #[test]
+#[ignore = "slow"]
 fn master_replaced_while_down_accepts_no_write_after_restart() {
     for seed in seeds(60) {
         println!("REDSTART_SEED={seed}");
@@ -486,6 +501,7 @@ fn master_replaced_while_down_accepts_no_write_after_restart() {
 
 /// The restarted sentinel has forgotten the write lease that it granted to the old master, which it can still reach.
 #[test]
+#[ignore = "slow"]
 fn restarted_sentinel_waits_before_granting_lease_to_new_master() {
     for seed in seeds(20) {
         println!("REDSTART_SEED={seed}");
@@ -507,6 +523,7 @@ fn restarted_sentinel_waits_before_granting_lease_to_new_master() {
 /// Replicas that do not support write leases accept writes as soon as they are promoted. The sentinels must therefore
 /// delay the promotion until the old master's lease has expired.
 #[test]
+#[ignore = "slow"]
 fn replica_without_lease_support_is_promoted_after_lease_expires() {
     let mut failovers = 0;
     for seed in seeds(40) {
@@ -535,6 +552,7 @@ fn replica_without_lease_support_is_promoted_after_lease_expires() {
 /// One sentinel reports the master as down, and then renews the master's write lease. Meanwhile a failover leader is
 /// elected without that sentinel's vote.
 #[test]
+#[ignore = "slow"]
 fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
     for seed in seeds(20) {
         println!("REDSTART_SEED={seed}");
@@ -565,6 +583,7 @@ fn promotion_waits_for_lease_renewed_by_non_voting_sentinel() {
 
 /// The replica's data is old, but after its restart the replica cannot know that, so it is promoted.
 #[test]
+#[ignore = "slow"]
 fn long_absent_replica_can_take_over_safely() {
     for seed in seeds(10) {
         println!("REDSTART_SEED={seed}");
@@ -585,6 +604,7 @@ fn long_absent_replica_can_take_over_safely() {
 /// The failover leader is partitioned together with the replica that it promotes. The master stalls, resumes, and
 /// continues with the other sentinels, which never learn of the promoted replica.
 #[test]
+#[ignore = "slow"]
 fn leader_partitioned_with_promoted_replica_loses_no_writes() {
     for seed in seeds(30) {
         println!("REDSTART_SEED={seed}");
@@ -608,6 +628,7 @@ fn leader_partitioned_with_promoted_replica_loses_no_writes() {
 
 /// SENTINEL FAILOVER runs on both sides of a partition. The minority side proceeds without votes, in the same epoch.
 #[test]
+#[ignore = "slow"]
 fn epoch_conflict_keeps_the_master_of_the_majority() {
     for seed in seeds(30) {
         println!("REDSTART_SEED={seed}");
@@ -662,6 +683,7 @@ fn lost_election_with_high_quorum_does_not_stop_the_master() {
 
 /// One sentinel monitors the master at a different address, and then learns the other address with a newer epoch.
 #[test]
+#[ignore = "slow"]
 fn master_with_two_addresses_does_not_replicate_itself() {
     for seed in seeds(10) {
         println!("REDSTART_SEED={seed}");
@@ -718,6 +740,7 @@ fn recent_writes(world: &World) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn group_recovers_after_all_machines_restart() {
     let mut longest = 0;
     for seed in 0..20 {
@@ -857,21 +880,25 @@ fn run_random_faults(
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_sentinels_converge_after_faults() {
     run_random_faults(3, 3, false, true, 100, &[16, 498, 5_106, 200_122]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn five_sentinels_converge_after_faults() {
     run_random_faults(3, 5, false, true, 40, &[281]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn leased_group_converges_after_faults_and_manual_failovers() {
     run_random_faults(4, 3, true, true, 60, &[596, 100_166, 100_586, 100_753, 100_776]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn sentinels_without_leases_converge_after_faults_and_manual_failovers() {
     run_random_faults(3, 3, true, false, 60, &[]);
 }

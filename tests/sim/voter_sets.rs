@@ -34,6 +34,7 @@ fn chosen_voters_after_failover(seed: u64) -> World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn chosen_voters_cause_no_split_brain_after_a_failover() {
     for seed in seeds(3) {
         partition_and_heal(&mut chosen_voters_after_failover(seed), &[1, 2]);
@@ -50,6 +51,7 @@ fn masters_serve_after_their_chosen_voters_shut_down_together() {
 
 /// Until the voters have been changed, the old master and the other replica are a quorum.
 #[test]
+#[ignore = "slow"]
 fn partition_right_after_a_failover_causes_no_split_brain() {
     for seed in seeds(3) {
         let mut world = World::formed(2, 1, seed);
@@ -63,6 +65,7 @@ fn partition_right_after_a_failover_causes_no_split_brain() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_master_survives_the_loss_of_any_two_of_four_replicas() {
     for (first, second) in (1..5).flat_map(|first| (first + 1..5).map(move |second| (first, second))) {
         let mut world = World::formed(1, 4, 1);
@@ -78,6 +81,7 @@ fn single_master_survives_the_loss_of_any_two_of_four_replicas() {
 
 /// The master must not replace the two voters with the two other replicas, which are stopping too.
 #[test]
+#[ignore = "slow"]
 fn single_master_serves_after_voters_and_other_replicas_shut_down_together() {
     for gap_ms in (0..200).step_by(20) {
         let mut world = World::new(5, 1, TIMEOUT);
@@ -96,6 +100,7 @@ fn single_master_serves_after_voters_and_other_replicas_shut_down_together() {
 
 /// The backup has no voter state files, so each node keeps its own. They hold votes for the failover.
 #[test]
+#[ignore = "slow"]
 fn cluster_restored_from_before_a_failover_serves_at_once() {
     for (masters, replicas, promoted, starts_replicas) in
         [(2, 1, 2, true), (2, 1, 3, true), (2, 1, 2, false), (2, 1, 3, false), (1, 2, 1, true)]

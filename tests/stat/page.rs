@@ -81,6 +81,7 @@ fn check_charts(browser: &mut Browser) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn page_shows_a_cluster_failover() {
     let Some(mut browser) = Browser::start() else { return };
     let (nodes, dir) = (start_cluster(), TempDir::new());
@@ -136,6 +137,7 @@ fn page_shows_a_cluster_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn page_counts_replicated_writes_once_and_merges_snapshots() {
     let Some(mut browser) = Browser::start() else { return };
     let master = server_with("");

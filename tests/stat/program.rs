@@ -1,12 +1,12 @@
 //! Helpers to run redis-stat to completion or in the background.
 
 pub use crate::harness::running::{ProcessOutput, RunningProcess};
-use crate::harness::wait_until;
+use crate::harness::{program, wait_until};
 use std::process::Command;
 
 /// Starts redis-stat with the arguments in `line` and a screen of 80 columns.
 pub fn start(line: &str, environment: &[(&str, &str)]) -> RunningProcess {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_redis-stat"));
+    let mut command = Command::new(program("redis-stat"));
     command.env_remove("REDISCLI_AUTH").env("COLUMNS", "80").env("LC_ALL", "C").envs(environment.iter().copied());
     RunningProcess::new(command.args(line.split_ascii_whitespace()), b"")
 }

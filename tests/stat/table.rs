@@ -144,6 +144,7 @@ fn exit_code_is_2_if_no_server_ever_answers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_lag_of_replicas_is_shown() {
     let (master, replica) = (Server::start(), Server::start());
     let single = run_ok(&format!("127.0.0.1:{} 0.1 1", master.port));

@@ -232,6 +232,7 @@ fn unloadable_commands_are_reported_with_offsets() {
 
 /// Each randomly damaged file is fixed, and the result is compared with Redis's tool if it is installed.
 #[test]
+#[ignore = "slow"]
 fn random_damage_is_reported_as_in_redis_and_can_be_fixed() {
     let whole =
         [with_timestamps(), commands(&[&["multi"], &["rpush", "list", "a", "b"], &["exec"]]), foo_bar()].concat();

@@ -257,16 +257,19 @@ fn create_reports_failover_ability_of_small_clusters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reshard_and_rebalance_preserve_keys() {
     moves_slots(&Nodes::redstart(4, 3), &[]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn reshard_and_rebalance_key_by_key_preserve_keys() {
     moves_slots(&Nodes::redstart(4, 3), &[KEY_BY_KEY]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_mixed_cluster_moves_slots_both_ways() {
     if let Some(redis) = redis7_binary("redis-server") {
         let ours = Path::new(SERVER);
@@ -424,6 +427,7 @@ fn fix_assigns_uncovered_slots() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn target_crash_during_reshard_loses_no_key() {
     let mut nodes = Nodes::redstart(3, 3);
     let (first, ids) = (nodes.0[0].address(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
@@ -469,6 +473,7 @@ fn pipelined_setslot_changes_survive_a_crash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deleted_node_can_be_added_again() {
     let program = redis7_binary("redis-server").unwrap_or_else(|| SERVER.into());
     let nodes = Nodes::create_cluster(&[program.as_path(); 4], 3, "0");
@@ -578,6 +583,7 @@ fn cluster_doctor_reports_problems() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_doctor_passes_uneven_slots_and_advises_a_replica_for_two_machines() {
     let nodes = Nodes::start(&[Path::new(SERVER); 5]);
     let hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.2", "127.0.0.1", "127.0.0.3"];

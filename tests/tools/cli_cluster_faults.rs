@@ -140,6 +140,7 @@ fn reshard_unblocks_node_that_stalls_pipelined_requests() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reshard_failure_at_any_step_loses_no_key_and_is_fixable() {
     const SLOTS: usize = 16;
     let nodes = Nodes::redstart(3, 3);

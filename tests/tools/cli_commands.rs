@@ -37,6 +37,7 @@ fn difference(one: &str, other: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_replies_are_printed_as_redis_cli_prints_them() {
     assert!(COMMANDS.lines().filter(|line| !line.starts_with('#') && !line.is_empty()).count() > 300);
     let servers: Vec<PathBuf> = [Some(SERVER.into()), redis7_binary("redis-server")].into_iter().flatten().collect();

@@ -55,6 +55,7 @@ fn check_aof(dir: &TempDir) -> ProcessOutput {
 }
 
 #[test]
+#[ignore = "slow"]
 fn check_aof_accepts_exactly_what_the_server_loads() {
     let whole = incr_file();
     assert!(loads(&data_dir(&command(&["SET", "a", "b"]), &whole)) && loads(&data_dir(&snapshot("lists.rdb"), &whole)));

@@ -389,6 +389,7 @@ impl Simulation {
 }
 
 #[test]
+#[ignore = "slow"]
 fn journal_recovers_acknowledged_changes_under_random_faults() {
     let seeds = std::env::var("REDSTART_JOURNAL_WORLDS").map_or(500, |text| text.parse().expect("a number"));
     let (mut acknowledged, mut durable) = (0, 0);

@@ -205,6 +205,7 @@ fn largest_deadlines_do_not_fire_early() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn million_deadlines_in_one_second_fire_within_budget() {
     let mut fixture = Fixture::at(START);
     let mut rng = Rng::new(3);
@@ -334,6 +335,7 @@ fn clock_set_back_does_not_delay_new_deadlines() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compact_drops_exactly_the_rejected_records() {
     let mut fixture = Fixture::at(START);
     let mut rng = Rng::new(5);

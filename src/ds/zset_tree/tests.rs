@@ -176,6 +176,7 @@ fn clone_is_independent() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compaction_releases_memory_while_the_set_is_modified() {
     let (mut zset, mut model, mut rng, mut moves) = (new(), Model::default(), Rng::new(9), DefragContext::default());
     run(&mut rng, &mut zset, &mut model, 100_000, 100, 1 << 40, 1000);

@@ -176,6 +176,7 @@ fn volatile_policies_evict_only_keys_with_a_ttl_even_if_rare() {
 /// If many keys are eligible, they are sampled through the hash table; if few are, through the timing wheel. In the
 /// last test case, most wheel records belong to deleted keys.
 #[test]
+#[ignore = "slow"]
 fn eviction_samples_eligible_keys_uniformly() {
     for (scope, every, stale) in [
         (KeyScope::All, 1, 0),

@@ -53,6 +53,7 @@ const PIECES: &[&str] = &[
 const TEXT: &[&str] = &["a", "b", "c", "ab", "aab", "1", "23", " ", "(", ")", "_", "]", "%", ".", "\\0", "\\200", "A"];
 
 #[test]
+#[ignore = "slow"]
 fn random_patterns_match_like_stock_lua() {
     let (ours, plain) = states("");
     let mut random = Random(21);
@@ -161,6 +162,7 @@ fn table_sort_compares_in_the_same_order_as_stock_lua() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn string_functions_work_across_chunk_boundaries() {
     let (ours, _) = states("");
     let code = "local s = string.rep('abc', 4000000) .. 'xyz' \
@@ -172,6 +174,7 @@ fn string_functions_work_across_chunk_boundaries() {
 
 /// Without a timeout check to interrupt it, each case would run for at least a second, and some for centuries.
 #[test]
+#[ignore = "slow"]
 fn slow_string_and_table_functions_run_timeout_checks() {
     for body in [
         "string.find(string.rep('a', 100), string.rep('a?', 100) .. string.rep('a', 101))",

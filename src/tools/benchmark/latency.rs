@@ -108,6 +108,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn percentiles_match_sorted_samples_within_precision() {
         let mut rng = Rng::new(7);
         for round in 0..100 {

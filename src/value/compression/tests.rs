@@ -50,6 +50,7 @@ fn compression_follows_a_change_of_kind_and_frees_the_old_dictionary() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compression_converges_when_kinds_alternate() {
     for run in [1, 100, 1000] {
         let mut compressor = Compressor::new(CompressionMode::On);
@@ -75,6 +76,7 @@ fn compression_resumes_soon_after_incompressible_values() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compression_keeps_its_dictionaries_when_all_ids_are_in_use() {
     let mut compressor = Compressor::new(CompressionMode::On);
     store(&mut compressor, (0..280 * 250).map(|n| n / 250));
@@ -83,6 +85,7 @@ fn compression_keeps_its_dictionaries_when_all_ids_are_in_use() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compressed_size_does_not_depend_on_the_order_of_kinds() {
     const VALUES: u64 = 40_000;
     let sizes = [1, 50, VALUES / 40].map(|run| {

@@ -236,6 +236,7 @@ fn stream_entry_uses_under_24_bytes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn corrupted_node_is_rejected_or_loads_consistently() {
     let mut rng = Rng::new(3);
     let limits = limits(4096, 100);

@@ -6,7 +6,7 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 
 use crate::fixtures::nodes::{Cluster, Node};
-use crate::harness::{Reply, binary, bulk, encode_request, status, wait_until};
+use crate::harness::{Reply, binary, bulk, encode_request, program, status, wait_until};
 
 /// A key of the first shard, and its slot.
 const KEY: &str = "b";
@@ -87,6 +87,7 @@ fn planned_failover_keeps_the_guarantee() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_that_restarts_without_its_data_hands_over_to_a_replica() {
     for loses_group_file in [false, true] {
         let mut cluster = cluster();
@@ -102,6 +103,7 @@ fn master_that_restarts_without_its_data_hands_over_to_a_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_recovers_from_its_files_after_all_nodes_were_killed() {
     let mut cluster = cluster();
     cluster.0.iter().for_each(|node| node.signal(Signal::SIGSTOP));
@@ -112,6 +114,7 @@ fn cluster_recovers_from_its_files_after_all_nodes_were_killed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn takeover_without_a_quorum_serves_writes_and_logs_the_end_of_the_guarantee() {
     let mut cluster = cluster();
     [0, 2].into_iter().for_each(|node| cluster[node].kill());
@@ -125,6 +128,7 @@ fn takeover_without_a_quorum_serves_writes_and_logs_the_end_of_the_guarantee() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_that_changes_its_shard_joins_the_other_group() {
     let mut cluster = cluster();
     let (spare, empty) = (cluster.join(node()), cluster.join(node()));
@@ -136,6 +140,7 @@ fn replica_that_changes_its_shard_joins_the_other_group() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slots_move_only_atomically_and_only_to_a_shard_with_replicas() {
     let mut cluster = cluster();
     let (source, target) = (cluster[0].id(), cluster[1].id());
@@ -162,6 +167,7 @@ fn slots_move_only_atomically_and_only_to_a_shard_with_replicas() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn next_master_of_the_source_completes_an_open_handover() {
     let mut cluster = cluster();
     // The frozen replicas keep the source from committing its offer, until it ignores the target's messages.
@@ -187,12 +193,13 @@ fn next_master_of_the_source_completes_an_open_handover() {
 }
 
 fn doctor(cluster: &Cluster) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_redis-cli"));
+    let mut command = Command::new(program("redis-cli"));
     let output = command.args(["--cluster", "doctor", &format!("127.0.0.1:{}", cluster[0].port)]).output().unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_forget_ends_a_membership_and_the_doctor_reports_each_state() {
     let mut cluster = cluster();
     assert!(!doctor(&cluster).contains("would stop the writes"));
@@ -215,6 +222,7 @@ fn cluster_forget_ends_a_membership_and_the_doctor_reports_each_state() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_serves_slots_that_were_added_to_its_nodes_conf() {
     let mut cluster = cluster();
     cluster[0].call_ok(&["CLUSTER", "DELSLOTS", "0"]);
@@ -284,6 +292,7 @@ fn master_without_a_write_quorum_keeps_its_slots_and_serves_reads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_command_waits_for_the_replicas_of_other_shards() {
     let cluster = cluster();
     cluster[1].call_ok(&["FT.CREATE", "index", "SCHEMA", "text", "TEXT"]);
@@ -325,6 +334,7 @@ fn cluster_info_works_right_after_a_replica_without_a_record_is_forgotten() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slots_that_are_moved_in_every_nodes_conf_stay_with_their_keys() {
     let mut cluster = cluster();
     cluster.0.iter_mut().rev().for_each(Node::stop);

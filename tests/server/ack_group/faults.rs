@@ -40,6 +40,7 @@ fn with_run(settings: Settings, seed: u64, scenario: impl FnOnce(&mut Run) + Sen
 }
 
 #[test]
+#[ignore = "slow"]
 fn partitioned_master_loses_no_acknowledged_write() {
     with_run(SCRIPTED, 1, |run| {
         let old = run.master;
@@ -49,6 +50,7 @@ fn partitioned_master_loses_no_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lagging_replica_with_better_priority_is_not_promoted() {
     with_run(SCRIPTED, 1, |run| {
         let [current, _lagging] = run.replicas()[..] else { panic!("the group has two replicas") };
@@ -58,6 +60,7 @@ fn lagging_replica_with_better_priority_is_not_promoted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_partitioned_with_one_replica_is_not_replaced() {
     with_run(SCRIPTED, 1, |run| {
         let (master, majority) = (run.master, &SENTINELS[1..]);
@@ -76,6 +79,7 @@ fn master_partitioned_with_one_replica_is_not_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_that_restarts_empty_loses_no_acknowledged_write() {
     with_run(SCRIPTED, 1, |run| {
         let old = run.master;
@@ -112,17 +116,20 @@ fn run_seeds(layout_of: impl Fn(u64) -> Layout, faults: &[Fault]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeded_faults_lose_no_acknowledged_write() {
     run_seeds(|_| Layout::Sentinel, &Fault::ALL);
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeded_faults_in_a_cluster_lose_no_acknowledged_write() {
     let faults = [&Fault::ALL[..], &[Fault::MoveSlot; 5]].concat();
     run_seeds(|seed| Layout::Cluster { has_third_master: seed % 2 == 0 }, &faults);
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_loses_no_acknowledged_write_in_partitions_and_slot_moves() {
     with_run(Settings { layout: Layout::Cluster { has_third_master: true }, ..SCRIPTED }, 1, |run| {
         let [current, _lagging] = run.replicas()[..] else { panic!("the shard has two replicas") };

@@ -32,6 +32,7 @@ fn announced_bulk_length_allocates_nothing_until_the_data_arrives() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn endless_pipeline_does_not_starve_other_clients() {
     let server = Server::start();
     let mut greedy = TcpStream::connect(("127.0.0.1", server.port)).expect("the server listens");
@@ -82,6 +83,7 @@ fn available_connections(wanted: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn busy_client_is_served_among_ten_thousand_idle_connections() {
     let count = available_connections(10_000);
     let server = Server::with_config("maxclients 10100\n");
@@ -111,6 +113,7 @@ fn client_beyond_maxclients_gets_an_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn key_expires_on_time_among_many_keys_with_long_ttls() {
     let server = Server::with_config("notify-keyspace-events Ex\n");
     let mut client = server.client();

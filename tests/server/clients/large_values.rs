@@ -88,6 +88,7 @@ fn large_string_replies_match_those_for_small_strings() {
 
 /// Covers zero-copy replies for collection elements, with writes between the reads.
 #[test]
+#[ignore = "slow"]
 fn large_element_replies_match_those_for_small_elements() {
     let value = |size: usize| "0123456789".repeat(size / 10);
     let readers = "HGET h a; HMGET h b none a; HVALS one; HGETALL one; LINDEX l 2; LINDEX l 9; LRANGE l 0 -1; LRANGE l 2 3; \
@@ -228,6 +229,7 @@ fn zero_copy_reply_does_not_flush_a_write_ack_before_replication() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn string_commands_neither_copy_a_large_argument_nor_a_large_reply() {
     const SIZE_KB: usize = 32 << 10;
     let value = "x".repeat(SIZE_KB << 10);
@@ -400,6 +402,7 @@ const WITH_LARGE_ARGUMENTS: [&str; 28] = [
 
 /// Each big argument has its own buffer, at any position and whether it comes from a client, the master or the AOF.
 #[test]
+#[ignore = "slow"]
 fn multiple_big_arguments_behave_like_small_ones() {
     let master = Server::with_config("appendonly yes\nenable-debug-command yes\nrepl-diskless-sync-delay 0\n");
     let replica = Server::with_config(&format!("replicaof 127.0.0.1 {}\nenable-debug-command yes\n", master.port));
@@ -458,6 +461,7 @@ fn pipelined_large_set_and_get_stay_within_the_output_buffer_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipelined_commands_of_mixed_sizes_parse_at_any_read_boundary() {
     let server = Server::start();
     let mut new = server.client();

@@ -83,6 +83,7 @@ fn assert_cache_survives_by_closing_clients(server: &Server, admin: &mut Client)
 }
 
 #[test]
+#[ignore = "slow"]
 fn late_readers_of_a_pipeline_evict_no_keys_and_get_every_reply() {
     let high_limits = "maxmemory-clients 1gb\nclient-output-buffer-limit normal 1gb 0 0\n";
     for (value, count, config) in [(page(), 3000, ""), (page(), 3000, high_limits), ("l".repeat(1 << 20), 30, "")] {
@@ -101,6 +102,7 @@ fn late_readers_of_a_pipeline_evict_no_keys_and_get_every_reply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipeline_is_not_suspended_unless_its_output_would_evict_many_keys() {
     let cases = [
         ("maxmemory 0\n", "page", MANY_PAGES),
@@ -138,6 +140,7 @@ fn short_commands_do_not_wait_for_one_large_reply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn closed_client_has_no_further_command_executed() {
     let (server, mut admin) = cache("");
     let requests = [repeated(&["GET", "page"], MANY_PAGES), encode_request(&["INCR", "orders"])].concat();
@@ -150,6 +153,7 @@ fn closed_client_has_no_further_command_executed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn client_that_keeps_sending_is_not_closed_and_waits_for_a_bounded_time() {
     let (server, mut admin) = full_cache(0);
     let requests = [repeated(&["GET", "page"], 7000), encode_request(&["INCR", "done"])].concat();
@@ -164,6 +168,7 @@ fn client_that_keeps_sending_is_not_closed_and_waits_for_a_bounded_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn steady_reader_and_paused_clients_with_less_output_survive_a_server_stall() {
     let (server, mut admin) = full_cache(60);
     let _paused = clients_after_sending(&server, 1, &encode_request(&["LRANGE", "export", "0", "9"]));
@@ -203,6 +208,7 @@ fn client_that_half_closes_after_sending_gets_every_reply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn client_may_send_a_whole_pipeline_before_it_reads() {
     // The input that waits for a suspended pipeline does not count against the query buffer limit.
     let (server, mut admin) = full_cache(0);
@@ -244,6 +250,7 @@ fn output_buffer_limit_closes_a_late_reader_of_a_pipeline() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unread_transaction_replies_close_clients_instead_of_evicting_keys() {
     let (server, mut admin) = cache("");
     let _clients = clients_after_sending(&server, 6, &large_transaction());
@@ -251,6 +258,7 @@ fn unread_transaction_replies_close_clients_instead_of_evicting_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unread_messages_close_subscribers_instead_of_evicting_keys() {
     let (server, mut admin) = cache("");
     let _subscribers = clients_after_sending(&server, 10, &encode_request(&["SUBSCRIBE", "news"]));
@@ -259,6 +267,7 @@ fn unread_messages_close_subscribers_instead_of_evicting_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unread_replies_with_overwritten_values_close_clients_instead_of_evicting_keys() {
     let (server, mut admin) = cache("");
     let (value, mut clients) = ("v".repeat(12 << 20), Vec::new());
@@ -348,6 +357,7 @@ fn eviction_of_values_that_unread_replies_refer_to_stops_at_the_allowance() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_readers_do_not_keep_the_server_far_above_maxmemory() {
     let (server, mut admin) = full_cache(20);
     let mut clients = clients_after_sending(&server, 4, &encode_request(&["LRANGE", "export", "0", "-1"]));

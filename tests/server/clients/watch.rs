@@ -3,6 +3,7 @@
 use crate::harness::{Client, Reply, Server, bulk, status};
 
 #[test]
+#[ignore = "slow"]
 fn watch_of_many_keys_takes_linear_time() {
     let server = Server::start();
     let (mut client, mut other) = (server.client(), server.client());

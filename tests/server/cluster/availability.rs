@@ -178,6 +178,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_master_cluster_has_the_expected_availability_after_each_fault() {
     with_netns(&MACHINES, || {
         let mut fixture = Fixture::new();

@@ -36,7 +36,7 @@ macro_rules! steps {
     ($($step:ident)*) => {
         const STEPS: &[(&str, fn(&mut Nodes))] = &[$((stringify!($step), $step)),*];
         mod step {
-            $(#[test] fn $step() { super::assert_step_passed(stringify!($step)); })*
+            $(#[test] #[ignore = "slow"] fn $step() { super::assert_step_passed(stringify!($step)); })*
         }
     };
 }

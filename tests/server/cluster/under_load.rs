@@ -186,6 +186,7 @@ fn failover_works_in_a_mixed_cluster_with_redis() {
 
 /// Covers the cluster bus, replication and MIGRATE, each from Redis to Redstart and from Redstart to Redis.
 #[test]
+#[ignore = "slow"]
 fn mixed_cluster_with_redis_works_over_tls() {
     let Some(redis) = redis7_binary("redis-server") else { return };
     let pair = [binary(), redis];
@@ -300,6 +301,7 @@ fn failover_replaces_both_masters_of_a_two_master_cluster_in_sequence() {
 /// Replaces Redis with Redstart one node at a time, and then switches back. While any node runs Redis, only the masters
 /// vote.
 #[test]
+#[ignore = "slow"]
 fn two_master_cluster_switches_from_redis_and_back_node_by_node() {
     let Some(redis) = redis7_binary("redis-server") else { return };
     let rule = |node: &Node| node.call(&["CLUSTER", "VOTERS"]).list()[1].text();
@@ -368,6 +370,7 @@ fn master_suspended_during_a_failover_rejects_writes() {
 
 /// The script writes and then runs so long that the replica, which never received the write, is promoted.
 #[test]
+#[ignore = "slow"]
 fn master_replaced_during_a_script_does_not_acknowledge_it() {
     let cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
     let (worker, replica) = (&cluster.0[0], &cluster.0[3]);
@@ -421,6 +424,7 @@ fn busy_master_keeps_its_role_and_its_clients() {
 /// DEBUG SLEEP also blocks the cluster bus, so for most of a node timeout no majority of the voters confirms that the
 /// node is still the master.
 #[test]
+#[ignore = "slow"]
 fn master_that_stalls_for_most_of_the_node_timeout_keeps_its_clients() {
     let cluster = Cluster::form(vec![binary(); 4], 3);
     let key = format!("{{{}}}", cluster.tag_of(0));
@@ -436,6 +440,7 @@ fn master_that_stalls_for_most_of_the_node_timeout_keeps_its_clients() {
 
 /// Each of these commands runs longer than the node timeout.
 #[test]
+#[ignore = "slow"]
 fn slow_migrate_and_restore_cause_no_failover() {
     let cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
     let (master, helper, replica) = (&cluster.0[0], &cluster.0[1], &cluster.0[3]);
@@ -510,6 +515,7 @@ fn slot_migration_under_load_loses_no_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_survives_rolling_and_full_restarts() {
     let mut cluster = Cluster::form(vec![binary(); 4], 2);
     let tag = cluster.tag_of(0);

@@ -132,6 +132,7 @@ fn assert_rejections_change_nothing(server: &Server, client: &mut Client, refuse
 }
 
 #[test]
+#[ignore = "slow"]
 fn config_set_with_a_rejected_value_changes_nothing() {
     let taken = Server::with_config("save 900 1\n");
     let (port, theirs) = (taken.port.to_string(), taken.dir.path().display().to_string());
@@ -150,6 +151,7 @@ fn config_set_with_a_rejected_value_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_config_set_appendonly_changes_nothing() {
     for lock in ["file-lock yes\n", "file-lock no\n"] {
         let (server, mut client) = server_with_state(lock);

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::harness::{ExitInfo, Server, TempDir, cluster_ports, free_port, run, status};
+use crate::harness::{ExitInfo, Server, TempDir, cluster_ports, free_port, program, run, status};
 
 /// Runs `--check-config` on a new configuration file in an empty directory. The file sets a free port, which `lines`
 /// may override.
@@ -140,7 +140,7 @@ fn check_config_fixes_the_file_although_its_output_is_closed() {
     let dir = TempDir::new();
     let file = dir.write("new.conf", &format!("bind 127.0.0.1\nport={}\n", free_port()));
     let (_, output) = std::io::pipe().unwrap();
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_redis-server"));
+    let mut command = std::process::Command::new(program("redis-server"));
     command.args(["--check-config", &file, "--fix"]).current_dir(dir.path()).stdout(output);
     assert_eq!(command.status().unwrap().code(), Some(0));
 }

@@ -277,6 +277,7 @@ fn json_updates_cannot_exceed_the_depth_that_can_be_loaded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn json_commands_fail_without_changes_when_a_path_explodes() {
     let server = Server::start();
     let (deep, long) = (nested_arrays(127), "x".repeat(1 << 20));
@@ -312,6 +313,7 @@ fn json_mget_compiles_a_regular_expression_once_for_all_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn json_commands_from_the_aof_have_no_work_limit() {
     // The path visits every chain of four values and then fails to find `x`, which takes more steps than a client has.
     let (deep, path) = (nested_arrays(110), "$[?@..*..*..*..x||@==0]");

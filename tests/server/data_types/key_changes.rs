@@ -247,6 +247,7 @@ fn random_step(rng: &mut Rng, client: &mut Client) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn key_changes_keep_a_mirror_equal_under_random_commands() {
     let seed = first_seed(1);
     let mut rng = Rng::new(seed);

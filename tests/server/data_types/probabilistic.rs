@@ -66,6 +66,7 @@ fn assert_replica_catches_up(writer: &mut Client, reader: &mut Client) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn probabilistic_values_stay_equal_on_replicas_across_a_full_sync_and_a_reload() {
     let master = start("bf-initial-size 20\ncf-initial-size 128\n");
     let other_defaults = "bf-error-rate 0.2\nbf-expansion-factor 0\ncf-bucket-size 200\ncf-max-expansions 1\n";

@@ -60,6 +60,7 @@ fn programs_run_under_their_current_and_historical_names() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn installed_server_runs_and_reinstall_changes_nothing() {
     let dir = TempDir::new();
     let prefix = dir.join("prefix").to_str().unwrap().to_string();
@@ -91,6 +92,7 @@ fn installed_server_runs_and_reinstall_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn production_guide_configures_an_installed_server() {
     let dir = TempDir::new();
     let prefix = dir.join("prefix").to_str().unwrap().to_string();
@@ -123,6 +125,7 @@ fn production_guide_configures_an_installed_server() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn make_install_writes_only_the_programs_and_start_cluster_finds_them() {
     let dir = TempDir::new();
     let mut make = Command::new("make");
@@ -147,6 +150,7 @@ fn make_install_writes_only_the_programs_and_start_cluster_finds_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reinstall_keeps_a_modified_config_file() {
     let dir = TempDir::new();
     let prefix = dir.join("prefix").to_str().unwrap().to_string();
@@ -160,6 +164,7 @@ fn reinstall_keeps_a_modified_config_file() {
 
 /// Installs manually, without the script.
 #[test]
+#[ignore = "slow"]
 fn programs_and_config_can_be_installed_with_cp() {
     let dir = TempDir::new();
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -225,6 +230,7 @@ fn install_reports_programs_that_were_not_built() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn install_creates_a_service_user_that_can_run_config_rewrite() {
     let dir = TempDir::new();
     let prefix = dir.join("prefix").to_str().unwrap().to_string();

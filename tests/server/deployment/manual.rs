@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::harness::running::RunningProcess;
-use crate::harness::{Reply, Server, TempDir, bulk, status, wait_until};
+use crate::harness::{Reply, Server, TempDir, bulk, program, status, wait_until};
 
 fn read(path: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
@@ -66,7 +66,7 @@ fn transcripts_get_the_replies_that_they_show() {
         let server = Server::start();
         for block in transcripts(page) {
             let commands: Vec<&str> = block.iter().filter_map(|line| line.strip_prefix("> ")).collect();
-            let mut cli = Command::new(env!("CARGO_BIN_EXE_redis-cli"));
+            let mut cli = Command::new(program("redis-cli"));
             cli.args(["--no-raw", "-p", &server.port.to_string()]);
             let output = RunningProcess::new(&mut cli, (commands.join("\n") + "\n").as_bytes()).wait_for_exit();
             let shown = block.iter().copied().filter(|line| !line.starts_with("> "));

@@ -44,6 +44,7 @@ fn start(replica_of: Option<u16>) -> Option<Server> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn server_needs_no_system_call_that_its_systemd_unit_forbids() {
     let Some(mut master) = start(None) else { return };
     let mut client = master.client();

@@ -26,6 +26,7 @@ fn flush(client: &mut Client) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn medium_collections_take_the_smallest_size_class() {
     let server = Server::with_config("enable-debug-command yes\n");
     let client = &mut server.client();

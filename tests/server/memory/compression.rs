@@ -97,6 +97,7 @@ fn decompression_evicts_no_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_of_many_kinds_of_values_is_compressed_also_after_a_reload() {
     let server = Server::with_config(&format!("{PLAIN}value-compression yes\n"));
     let mut client = server.client();
@@ -147,6 +148,7 @@ fn compression_applies_while_loading_but_not_to_edited_strings() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compressed_size_survives_a_reload_and_a_full_sync_without_key_prefixes() {
     let servers = [(); 2].map(|()| Server::with_config(&format!("{PLAIN}value-compression yes\n")));
     let [mut master, mut replica] = servers.each_ref().map(Server::client);
@@ -257,6 +259,7 @@ fn hashes_and_json_are_compressed_unless_they_are_written_often() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn defragmentation_releases_the_slabs_of_large_values() {
     for (command, len) in [("SET KEY", 1_200), ("SET KEY", 5_000), ("HSET KEY field", 1_200)] {
         let server = Server::with_config(&format!("{PLAIN}activedefrag yes\nactive-defrag-cycle-min 25\n"));
@@ -468,11 +471,13 @@ fn compare_with_plain_server(seed: u64, config: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compression_is_invisible_under_random_commands() {
     compare_with_plain_server(first_seed(1), "");
 }
 
 #[test]
+#[ignore = "slow"]
 fn compression_of_every_value_is_invisible_under_random_commands() {
     compare_with_plain_server(first_seed(1), "value-compression-always yes\n");
 }

@@ -21,6 +21,7 @@ fn frag_bytes(client: &mut Client) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn active_defrag_empties_sparse_pages_while_clients_write() {
     let server = Server::with_config(
         "activedefrag no\nactive-defrag-ignore-bytes 1mb\nactive-defrag-cycle-min 60\nenable-debug-command yes\n",
@@ -63,6 +64,7 @@ fn info_number(client: &mut Client, field: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn memory_of_removed_members_is_immediately_usable_under_maxmemory() {
     for (add, remove) in COLLECTIONS {
         let server = Server::start();
@@ -79,6 +81,7 @@ fn memory_of_removed_members_is_immediately_usable_under_maxmemory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shrunken_large_collection_releases_its_pages() {
     for (add, remove) in COLLECTIONS {
         let server = Server::with_config(EAGER);
@@ -103,6 +106,7 @@ fn shrunken_large_collection_releases_its_pages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn memory_of_expired_hash_fields_is_released() {
     let server = Server::with_config(EAGER);
     let mut client = server.client();

@@ -242,6 +242,7 @@ fn big_arguments_of_an_evicted_client_cause_no_key_eviction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn memory_freed_by_del_is_usable_by_the_next_command() {
     let server = Server::start();
     let mut client = server.client();

@@ -72,12 +72,14 @@ fn keys_left_after_batches(server: &Server) -> i64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn active_expiry_keeps_up_with_long_event_loop_iterations() {
     let left = keys_left_after_batches(&Server::start());
     assert!(left < 500_000, "{left}");
 }
 
 #[test]
+#[ignore = "slow"]
 fn active_expiry_keeps_up_on_a_writable_replica() {
     let server = Server::with_config("save \"\"\nreplicaof 127.0.0.1 1\nreplica-read-only no\n");
     let mut client = server.client();

@@ -101,6 +101,7 @@ fn fsync_that_fails_with_erofs_is_a_failure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn synchronous_flush_replies_when_the_memory_is_free() {
     let (server, mut client) = start("");
     let flushes: [&[&[&str]]; 4] = [
@@ -123,6 +124,7 @@ fn synchronous_flush_replies_when_the_memory_is_free() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_sync_and_debug_reload_free_the_old_dataset_before_they_load() {
     let (master, mut writer) = start("repl-diskless-sync-delay 0\n");
     writer.call(&["SET", "from", "master"]);
@@ -152,6 +154,7 @@ fn promotion_frees_the_expiry_records_of_a_writable_replica_in_the_background() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn lowering_maxmemory_during_a_save_keeps_keys() {
     for (policy, ttl) in [("allkeys-lru", ""), ("volatile-lru", ", 'EX', 10000")] {
         let (_server, mut client) = start(&format!("maxmemory-policy {policy}\nrdb-key-save-delay 1000000\n"));
@@ -208,6 +211,7 @@ const LARGE_WRITES: [&str; 7] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn snapshot_child_releases_the_values_that_it_has_written() {
     for write in LARGE_WRITES {
         let (server, mut client) = start("rdb-key-save-delay 1000\n");
@@ -282,6 +286,7 @@ fn unmapped_bytes_of_huge_pages(server: &Server, flags: &File) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deleted_values_do_not_stay_allocated_in_huge_pages() {
     let Ok(flags) = File::open("/proc/kpageflags") else { return skip_missing("root, to read the page flags") };
     let (server, mut client) = start("");

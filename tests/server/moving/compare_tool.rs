@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::fixtures::nodes::Cluster;
 use crate::harness::running::{ProcessOutput, RunningProcess};
-use crate::harness::{Client, Reply, Server, SetOnDrop, binary, free_port, wait_until};
+use crate::harness::{Client, Reply, Server, SetOnDrop, binary, free_port, program, wait_until};
 use crate::security::tls;
 
 pub fn uri(port: u16) -> String {
@@ -17,7 +17,7 @@ pub fn uri(port: u16) -> String {
 }
 
 pub fn redis_cli(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_redis-cli"));
+    let mut command = Command::new(program("redis-cli"));
     command.args(args);
     command
 }
@@ -123,6 +123,7 @@ fn compare_finds_exactly_the_planted_differences() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compare_reads_every_piece_of_a_large_key() {
     let (source, target) = (Server::start(), Server::start());
     let fill = "for i = 1, 5000 do

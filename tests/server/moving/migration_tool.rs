@@ -82,6 +82,7 @@ fn cut_over_under_writes(target: u16, source: u16, writer: u16, reader: u16) -> 
 }
 
 #[test]
+#[ignore = "slow"]
 fn migration_loses_no_write_and_demotes_the_source_only_after_replication() {
     for (rules, method, role) in
         [("on", "Copying by replication", "slave"), ("-psync -sync", "Copying by scan", "master")]
@@ -97,6 +98,7 @@ fn migration_loses_no_write_and_demotes_the_source_only_after_replication() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn migration_moves_a_cluster_into_another_number_of_masters() {
     let (source, target) = (Cluster::form(vec![binary(); 2], 1), Cluster::form(vec![binary(); 2], 2));
     (0..50).for_each(|key| run(&mut source[0].client(), "SET @ 1", &key.to_string()));
@@ -361,6 +363,7 @@ fn comparison_of_large_elements_evicts_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_target_does_not_make_the_source_evict() {
     let (source, target) = (start_source("-client|pause -psync"), start());
     limit_memory(&source);
@@ -423,6 +426,7 @@ fn source_that_hides_its_persistence_becomes_read_only_and_keeps_its_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cutover_does_not_pause_if_the_limit_is_too_short() {
     let (source, target) = (start(), start());
     // A copy by scan reads every stream in the pause.

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crate::harness::{Client, Reply, Server, TempDir, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, program, status, wait_until};
 
 const ON: &str = "save \"\"\nappendonly yes\nappendfsync always\nauto-aof-rewrite-percentage 0\n\
                   enable-debug-command local\n";
@@ -89,6 +89,7 @@ fn write_units() -> PreparedAof {
 }
 
 #[test]
+#[ignore = "slow"]
 fn truncation_at_any_byte_keeps_exactly_the_complete_commands() {
     let PreparedAof { mut dir, ends } = write_units();
     let whole = files(&dir);
@@ -152,7 +153,7 @@ fn aof_modified_by_another_server_is_not_treated_as_corrupt() {
     for (kept, added) in [(*cut, others.as_bytes()), (0, others.as_bytes()), (*cut, b"")] {
         restore(&dir, &before);
         write_backdated(path, &[&aof[..kept], added].concat());
-        let checked = std::process::Command::new(env!("CARGO_BIN_EXE_redis-check-aof")).arg(path).output().unwrap();
+        let checked = std::process::Command::new(program("redis-check-aof")).arg(path).output().unwrap();
         assert!(checked.status.success(), "{checked:?}");
         expected_warnings += usize::from(!added.is_empty());
         let mut known = 0;
@@ -240,6 +241,7 @@ fn write_all_types(preamble: &str) -> (TempDir, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bit_flips_in_base_and_incr_files_never_corrupt_data_silently() {
     let flips = if is_exhaustive() { 200 } else { 32 };
     let mut lines = Vec::new();

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-use crate::harness::{Client, Reply, Server, TempDir, bulk, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, program, status, wait_until};
 use crate::persistence::aof::{ON, kill, start};
 
 const MANIFEST: &str = "appendonlydir/appendonly.aof.manifest";
@@ -255,7 +255,7 @@ fn restore(path: &Path, bytes: &str) {
 }
 
 fn check_aof(options: &[&str], directory: &TempDir) -> Option<i32> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_redis-check-aof"));
+    let mut command = Command::new(program("redis-check-aof"));
     command.args(options).arg(directory.join(MANIFEST)).output().unwrap().status.code()
 }
 

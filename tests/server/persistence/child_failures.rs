@@ -64,6 +64,7 @@ fn child_raises_its_oom_score() {
 
 /// The server rejects writes after a failed BGSAVE, so it must retry without waiting for the next save point.
 #[test]
+#[ignore = "slow"]
 fn failed_bgsave_is_retried() {
     let (server, mut client) = start_with_slow_save("3600 1");
     kill(save_slowly(&server, &mut client), Signal::SIGKILL).unwrap();

@@ -306,6 +306,7 @@ pub fn shim(dir: &TempDir) -> Option<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fsync_failure_rejects_writes_until_an_aof_rewrite_succeeds() {
     for fsync in ["always", "everysec"] {
         let dir = TempDir::new();

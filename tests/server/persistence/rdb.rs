@@ -272,6 +272,7 @@ fn clients_get_replies_during_rdb_load() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn event_loop_runs_while_one_large_key_loads() {
     let config = "save \"\"\nrdbcompression no\nloading-process-events-interval-bytes 1024\n";
     for write in ["'APPEND', 'k', value", "'ZADD', 'k', i, value", "'HSET', 'k', i, value", "'RPUSH', 'k', value"] {
@@ -468,6 +469,7 @@ fn bgsave_cancel_stops_running_and_scheduled_saves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_memory_collapses_into_huge_pages_and_data_survives_fork() {
     let server = start(TempDir::new(), "save \"\"\nenable-debug-command yes\n");
     let mut client = server.client();

@@ -506,11 +506,13 @@ fn seconds() -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn datasets_converge_after_faults_and_master_kills() {
     chaos(Termination::Killed, seconds());
 }
 
 #[test]
+#[ignore = "slow"]
 fn datasets_converge_after_faults_and_graceful_master_restarts() {
     chaos(Termination::Graceful, seconds());
 }

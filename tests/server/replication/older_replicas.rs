@@ -222,6 +222,7 @@ fn payload(body: &[u8], version: u16) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn newer_commands_give_the_same_data_on_the_replica() {
     let Some(mut pair) = Pair::with_older_replica() else { return };
     pair.check(CASES);

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::harness::{Client, Reply, Server, TempDir, bulk, error, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, error, program, status, wait_until};
 
 const NO_SAVE: &str = "save \"\"\n";
 
@@ -20,6 +20,7 @@ fn wait_for_link(replica: &mut Client) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slaveof_directive_works_and_a_mistyped_port_is_diagnosed() {
     let master = Server::with_config(&format!("{NO_SAVE}requirepass johnny\n"));
     let text = format!("{NO_SAVE}slaveof 127.0.0.1 {}\nmasterauth johnny\n", master.port);
@@ -77,7 +78,7 @@ fn auth_works_directly_and_through_redis_cli() {
     assert_eq!(client.call(&["GET", "a"]), Reply::Nil);
 
     let typed = server.dir.write("typed", "get a\nauth johnny\nset a 1\n");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_redis-cli"));
+    let mut command = Command::new(program("redis-cli"));
     command.args(["-p", &server.port.to_string()]).stdin(File::open(typed).unwrap()).env_remove("REDISCLI_AUTH");
     let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
     assert_eq!(output.lines().collect::<Vec<_>>(), ["NOAUTH Authentication required.", "", "OK", "OK"]);

@@ -244,6 +244,7 @@ fn a_busy_script_can_be_killed_until_it_writes() {
 
 /// In each of these scripts, a single call or a few VM instructions run for seconds or far longer.
 #[test]
+#[ignore = "slow"]
 fn script_kill_interrupts_long_running_library_calls() {
     let server = Server::with_config("save \"\"\nbusy-reply-threshold 20\n");
     let (mut slow, mut other) = (server.client(), server.client());

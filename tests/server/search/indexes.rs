@@ -10,7 +10,7 @@ use std::process::Command;
 
 use redstart::base::rng::Rng;
 
-use crate::harness::{Client, Reply, Server, bulk, encode_request, error, status, wait_until};
+use crate::harness::{Client, Reply, Server, bulk, encode_request, error, program, status, wait_until};
 
 const CONFIG: &str = "save \"\"\nenable-debug-command yes\nrepl-diskless-sync-delay 0\nsearch-timeout 0\n";
 const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG n NUMERIC";
@@ -158,7 +158,7 @@ fn search_gives_the_same_answers_after_loading_a_snapshot_that_redis_check_rdb_a
     call(&mut client, "DEBUG RELOAD");
     assert_eq!(answers(&mut client, true), before);
     let dir = server.into_dir();
-    let check = Command::new(env!("CARGO_BIN_EXE_redis-check-dump")).arg(dir.join("dump.rdb")).output().unwrap();
+    let check = Command::new(program("redis-check-dump")).arg(dir.join("dump.rdb")).output().unwrap();
     assert!(check.status.success(), "{check:?}");
     let server = Server::in_dir(dir, CONFIG);
     assert_eq!(answers(&mut server.client(), true), before);
@@ -187,6 +187,7 @@ fn search_restores_a_graph_whose_keys_have_partly_expired_or_whose_links_are_dam
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_gives_the_same_answers_after_loading_an_aof() {
     for (preamble, rewrites) in [("yes", false), ("yes", true), ("no", true)] {
         let config = format!("appendonly yes\naof-use-rdb-preamble {preamble}\n");
@@ -229,6 +230,7 @@ fn search_gives_the_same_answers_on_replicas() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_indexes_and_deletes_many_keys_in_slices() {
     const KEYS: i64 = 10_000;
     let (server, client) = &mut start("");
@@ -254,6 +256,7 @@ fn search_indexes_and_deletes_many_keys_in_slices() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_returns_its_memory_when_documents_are_deleted() {
     let (_server, client) = &mut start("");
     let used = |client: &mut Client| client.info("used_memory").parse::<i64>().unwrap();

@@ -85,6 +85,7 @@ fn search_scan_evicts_keys_if_the_policy_allows_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_indexing_in_a_diskless_load_logs_its_progress_and_keeps_the_master_link_alive() {
     let master = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\nrepl-timeout 4\n");
     let client = &mut master.client();
@@ -118,6 +119,7 @@ fn search_fields_named_like_options_survive_an_aof_rewrite() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_dropindex_dd_deletes_only_the_documents_of_the_index_that_it_began_with() {
     let moves_alias = &["FT.ALIASUPDATE alias other"][..];
     let replaces_index = &["FT.DROPINDEX i", "FT.CREATE i PREFIX 1 kept: SCHEMA t TAG"][..];

@@ -108,6 +108,7 @@ impl Pki {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_enforces_the_constraints_of_every_ca_in_the_file() {
     let Some(pki) = Pki::new() else { return };
     pki.issue("for-servers", "ca", &format!("{CA}\nextendedKeyUsage=serverAuth"));
@@ -237,6 +238,7 @@ fn replica_names_a_rejected_certificate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_accepts_unusual_client_certificates() {
     let Some(pki) = Pki::new() else { return };
     pki.issue("version-1", "ca", "");
@@ -356,6 +358,7 @@ fn tls_uses_the_supported_part_of_cipher_and_protocol_lists() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_decrypts_keys_of_older_and_newer_tools() {
     let Some(pki) = Pki::new() else { return };
     pki.bundle("encrypted", &["node"]);

@@ -389,6 +389,7 @@ fn stopped_master_acknowledges_no_lost_writes_after_resuming() {
 
 /// Covers a master whose write lease no sentinel renews, and the manual override FAILOVER LEASE OFF.
 #[test]
+#[ignore = "slow"]
 fn master_without_sentinels_falls_back_to_replica_acknowledgements() {
     let redstart = binary();
     let mut deployment = Deployment::new([&redstart; 3], [&redstart; 3]);
@@ -441,6 +442,7 @@ fn graceful_stop_of_all_sentinels_ends_the_lease() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_sentinel_in_group_disables_lease_and_reason_is_reported() {
     let (redstart, Some(redis)) = (binary(), redis7_binary("redis-server")) else { return };
     let redis = redis.as_path();
@@ -576,6 +578,7 @@ fn manual_sentinel_failover_loses_no_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_works_in_mixed_redis_and_redstart_groups() {
     let (redstart, Some(redis)) = (binary(), redis7_binary("redis-server")) else { return };
     let redis = redis.as_path();
@@ -605,6 +608,7 @@ fn failover_works_in_mixed_redis_and_redstart_groups() {
 /// All links between the processes use TLS. The first server is Redis, the second is Redstart, and each fails over to
 /// the other.
 #[test]
+#[ignore = "slow"]
 fn failover_between_redis_and_redstart_works_over_tls() {
     let (redstart, Some(redis)) = (binary(), redis7_binary("redis-server")) else { return };
     let redis = redis.as_path();

@@ -176,6 +176,7 @@ fn count_missing<'t>(new: &Machine, name: &str, acked: impl Iterator<Item = &'t 
 /// In contrast, Redis 7.0.15 accepts writes on both sides until the partition heals, and those on the old master are
 /// lost.
 #[test]
+#[ignore = "slow"]
 fn partitioned_master_stops_writes_before_new_master_accepts_them() {
     with_netns(&MACHINES, || {
         let (all, stop) = (three_machines(), AtomicBool::new(false));

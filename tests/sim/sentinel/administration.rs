@@ -49,6 +49,7 @@ fn default_master_accepts_writes_without_sentinels_and_replicas() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lease_ends_when_one_sentinel_disables_it() {
     for seed in seeds(10) {
         let mut world = leased(3, 3, seed);
@@ -74,6 +75,7 @@ fn lease_file_does_not_block_writes_under_default_sentinels() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn promoted_master_that_restarts_as_replica_keeps_role_only_with_newest_data() {
     for seed in seeds(30) {
         let mut world = group(seed, "1000");
@@ -133,6 +135,7 @@ fn sentinels_with_new_files_vote_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn manual_failover_does_not_wait_for_a_master_that_stops() {
     for seed in seeds(60) {
         let mut world = group(seed, LONG);
@@ -167,6 +170,7 @@ fn manual_failover_works_without_a_majority() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn aborted_manual_failover_does_not_pause_writes() {
     for seed in seeds(10) {
         let mut world = group(seed, LONG);
@@ -180,6 +184,7 @@ fn aborted_manual_failover_does_not_pause_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sentinels_that_restart_in_turn_do_not_pause_writes() {
     for seed in seeds(20) {
         let mut world = group(seed, LONG);
@@ -231,6 +236,7 @@ fn manual_failover_keeps_data_if_master_restarted_with_less_or_is_loading() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn handover_is_completed_when_its_sentinel_stops_or_is_reset() {
     for seed in seeds(20) {
         let mut world = group(seed, LONG);

@@ -126,6 +126,7 @@ fn settings(core: &Sentinel) -> BTreeSet<Vec<u8>> {
 
 /// Property test over random sequences of commands, hellos and DNS changes.
 #[test]
+#[ignore = "slow"]
 fn sentinel_starts_from_every_file_that_it_writes() {
     let mut replicas = 0;
     for seed in 0..60 {

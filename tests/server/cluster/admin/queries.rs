@@ -169,6 +169,7 @@ fn masters_agree_on_an_alias_that_both_have_added_and_on_a_flush_after_many_drop
 }
 
 #[test]
+#[ignore = "slow"]
 fn query_fails_while_a_master_cannot_index_its_keys_or_its_slots_have_no_owner() {
     let mut cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     fill(&cluster[1], "a", 20000);

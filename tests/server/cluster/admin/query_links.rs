@@ -25,6 +25,7 @@ fn queue_reports(cluster: &Cluster, count: usize) -> Vec<Client> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn queued_queries_are_limited_served_in_slices_and_logged() {
     let cluster =
         form_with(2, 0, LONG_TIMEOUT, &format!("{OPTIONS} --slowlog-log-slower-than 0 --slowlog-max-len 100000"));

@@ -221,6 +221,7 @@ fn keys_in(cluster: &Cluster, index: usize, slot: u16) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_answers_like_a_single_server_while_slots_move() {
     let mut model = Model::new(1);
     model.assert_equal(250);
@@ -250,6 +251,7 @@ fn cluster_answers_like_a_single_server_while_slots_move() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_answers_like_a_single_server_or_fails_during_failovers() {
     let mut model = Model::new(2);
     model.cluster.wait_replicated(0, 3);

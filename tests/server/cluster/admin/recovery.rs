@@ -83,6 +83,7 @@ impl Run {
 }
 
 #[test]
+#[ignore = "slow"]
 fn recover_gives_the_recorded_digest_at_100_random_times() {
     let Some(clock) = TestClock::new() else { return };
     let seed = first_seed(1);

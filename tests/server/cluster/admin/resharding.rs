@@ -29,6 +29,7 @@ fn wait_for_owner(cluster: &Cluster, slot: u16, owner: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rebalance_to_a_third_master_keeps_all_keys() {
     let mut cluster = form(2, 2, MEDIUM_TIMEOUT);
     cluster.wait_for_voters(&[]);

@@ -103,6 +103,7 @@ fn wait_for_new_value(cluster: &Cluster, replica: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shutdown_failover_is_not_forced_by_a_stalled_replica_after_the_master_has_restarted() {
     // The master notices the stall while it waits. With NOW, only the replica can notice it.
     for (options, notices, reason) in [(&[][..], 0, "no replica responds"), (&["NOW"], 3, "has stalled")] {

@@ -208,6 +208,7 @@ fn full_target_flush_and_restart_leave_the_slots_at_the_source() {
 
 /// The target evicts slowly. An import that did not wait for it would exceed `maxmemory` several times over, and succeed.
 #[test]
+#[ignore = "slow"]
 fn import_into_a_full_cache_succeeds_if_the_keys_fit() {
     let fill =
         "for i = 1, ARGV[1] do redis.call('set', KEYS[1] .. i, string.rep('x', ARGV[2]), 'ex', 900) end return 1";

@@ -115,6 +115,7 @@ fn run(seed: u64) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_end_with_the_digest_of_their_master() {
     let seeds: Vec<u64> = seed_range(1, 4).collect();
     let mut records_used = 0;

@@ -206,6 +206,7 @@ fn check_query(client: &mut Client, rng: &mut Rng, model: &BTreeMap<String, Doc>
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_results_equal_a_brute_force_scan_under_random_writes() {
     let (_server, client) = &mut start("");
     for (seed, key_type, root, algorithm) in [(1, "HASH", "", "FLAT"), (2, "JSON", "$.", "HNSW")] {

@@ -156,16 +156,19 @@ fn compare_with_plain_evaluation(seed: u64, is_json: bool, has_text: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_shortcuts_equal_a_plain_evaluation_for_hashes() {
     compare_with_plain_evaluation(1, false, true);
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_shortcuts_equal_a_plain_evaluation_for_json() {
     compare_with_plain_evaluation(2, true, true);
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_shortcuts_equal_a_plain_evaluation_without_text() {
     compare_with_plain_evaluation(3, false, false);
 }

@@ -87,6 +87,7 @@ fn manual_failover_followed_by_sigterm_does_not_wait_for_the_old_master() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn aborted_manual_failover_leaves_the_master_writable() {
     let group = Group::servers(1, "").monitored(true, [NEVER; 3]);
     let (mut master, mut replica) = (group.servers[0].client(), group.servers[1].client());

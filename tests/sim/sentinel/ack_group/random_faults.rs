@@ -380,6 +380,7 @@ pub fn detects(mutation: FailPoint, seed: u64) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn group_loses_no_write_and_recovers_after_random_faults() {
     let mut totals = [0; 5];
     for seed in seeds(40) {

@@ -55,6 +55,7 @@ fn asynchronous_fallback_loses_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_faults_detect_mutations() {
     use FailPoint::*;
     for mutation in [

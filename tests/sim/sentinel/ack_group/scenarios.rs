@@ -367,6 +367,7 @@ fn check_single_faults(number: usize, count: u64, limit: i64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_resume_in_time_after_each_fault_of_the_master() {
     check_single_faults(0, 4, OUTAGE_MS);
 }
