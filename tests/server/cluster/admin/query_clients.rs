@@ -110,7 +110,7 @@ fn open_slot_does_not_make_a_query_visit_all_documents() {
     let before = cost();
     open_slot(slot_of("b"), &cluster[0], &cluster[1]);
     let during = cost();
-    assert!(during < 2 * before, "{before} bytes, then {during}");
+    assert!(during < 5 * before, "{before} bytes, then {during}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Recovery of earlier data in a cluster. `REDSTART_SEED=7 cargo test --test server recovery` runs another seed.
+//! Recovery of earlier data in a cluster. `REDSTART_SEED=7` runs another seed.
 
 use redstart::base::rng::Rng;
 

@@ -1,6 +1,6 @@
 //! Seeded runs of restarts, kills, rewrites, truncations and restored copies, under writes that are not idempotent.
 //!
-//! `REDSTART_SEEDS=200 cargo test --test server aof_restart::random` runs more seeds.
+//! `REDSTART_SEEDS=200` runs more seeds.
 
 use redstart::base::rng::Rng;
 
