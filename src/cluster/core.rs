@@ -335,6 +335,9 @@ impl Cluster {
     /// Handles every message other than PING, PONG and MEET. Messages from unknown nodes are ignored.
     fn on_control_message(&mut self, facts: &Facts, sender: Option<Peer>, message: &Message) {
         let Some(sender) = sender.filter(|sender| *sender != MYSELF) else { return };
+        if matches!(message.body, Body::VoteRequest | Body::ManualFailover) {
+            self.nodes[sender].failover_requested_at = Some(facts.now);
+        }
         match &message.body {
             Body::Fail(node) => self.on_fail(facts, sender, *node),
             Body::Publish { is_sharded, channel, message } => {

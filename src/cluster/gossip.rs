@@ -269,14 +269,12 @@ impl Cluster {
         for (peer, node) in self.nodes.iter().filter(|(peer, node)| *peer != MYSELF && is_connectable(node)) {
             let is_stuck = |since: Millis| {
                 let is_old = |at: Millis| facts.now.since(at) > timeout_ms;
-                // A master that still sends data may have withheld its PONG on purpose, so ping it again. Use a new
-                // connection, so that its PONG cannot be the answer to an older ping. A firewall may also have dropped
-                // only the outgoing connection, which carries votes and lease requests.
-                let is_urgent = self.takes_part_in_failover(node) || node.data_received.is_none_or(is_old);
-                // Other nodes get more time, because published messages may be queued before the ping. Their links
-                // must work again in the end, since any replica can be chosen for a manual failover.
-                let limit = if is_urgent { timeout_ms } else { timeout };
-                facts.now.since(since) > timeout && node.ping_sent.is_some_and(|at| facts.now.since(at) > limit)
+                facts.now.since(since) > self.settings.node_timeout
+                    && node.ping_sent.is_some_and(is_old)
+                    // A master that still sends data may have withheld its PONG on purpose, so ping it again. Use a new
+                    // connection, so that its PONG cannot be the answer to an older ping. A firewall may also have
+                    // dropped only the outgoing connection, which carries votes and lease requests.
+                    && (self.takes_part_in_failover(facts, node) || node.data_received.is_none_or(is_old))
             };
             match node.link {
                 Link::Down => down.push((peer, false)),
@@ -290,9 +288,12 @@ impl Cluster {
     }
 
     /// Returns true if the node votes in the cluster's or its group's elections, or is a replica that may stand in one.
-    fn takes_part_in_failover(&self, node: &Node) -> bool {
+    /// Links to other nodes are kept while those send data, because a new link would lose queued Pub/Sub messages.
+    fn takes_part_in_failover(&self, facts: &Facts, node: &Node) -> bool {
         let has_failing_master = node.master.and_then(|master| self.nodes.get(master)).is_some_and(Node::is_failing);
-        node.owns_slots() || self.voters.config.has(node.id) || has_failing_master || node.has_ack_group()
+        let has_asked = node.failover_requested_at.is_some_and(|at| facts.now.since(at) <= self.settings.node_timeout);
+        let is_candidate = has_failing_master || has_asked;
+        node.owns_slots() || self.voters.config.has(node.id) || is_candidate || node.has_ack_group()
     }
 
     /// Pings one randomly sampled node per second, and every node whose ping is due.

@@ -180,6 +180,8 @@ pub struct Node {
     pub answered_at: Option<Millis>,
     /// When, and for which replica, the local node voted in an automatic failover of this master.
     pub failover_vote: Option<(Millis, Peer)>,
+    /// When this node last asked the local node for a vote, or to pause its writes for a manual failover.
+    pub failover_requested_at: Option<Millis>,
     pub offset: u64,
     /// Since when the node has been a master with slots but no working replica.
     pub orphaned_at: Option<Millis>,
@@ -245,6 +247,7 @@ impl Node {
             voted_at: None,
             answered_at: None,
             failover_vote: None,
+            failover_requested_at: None,
             offset: 0,
             orphaned_at: None,
             reports: Vec::new(),

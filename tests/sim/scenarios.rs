@@ -258,14 +258,18 @@ fn late_request_for_a_new_epoch_starts_no_second_election() {
     assert_eq!(config_epoch(&world), after);
 }
 
-/// The replica keeps sending on its own links, but gets its votes only on those that the masters have opened.
+/// The replica keeps sending on its own links, but gets its votes only on those that the voters have opened.
 #[test]
 fn manual_failover_succeeds_after_the_links_to_the_replica_were_silently_dropped() {
-    let (mut world, replica) = (World::formed(3, 1, 1), 3);
-    (0..3).for_each(|master| world.forget_connection(master, replica));
-    world.run(2 * TIMEOUT);
-    world.apply(replica, |core, facts| core.fail_over(facts, FailoverMode::Default).unwrap());
-    world.until("the replica takes over", 5_000, |w| w.writes(replica));
+    for mode in [FailoverMode::Default, FailoverMode::Force] {
+        let mut world = World::formed(2, 1, 1);
+        world.run(3 * TIMEOUT);
+        let replica = if voters_of(&world, 0).contains(&world.id(2)) { 3 } else { 2 };
+        (0..4).for_each(|node| world.forget_connection(node, replica));
+        world.run(2 * TIMEOUT);
+        world.apply(replica, |core, facts| core.fail_over(facts, mode).unwrap());
+        world.until("the replica takes over", 5_000, |w| w.writes(replica));
+    }
 }
 
 /// The paused master stands for a proxy that accepts connections for a master that has exited.
