@@ -55,6 +55,14 @@ fn aof_that_ends_in_zeros_loads_its_complete_commands() {
 }
 
 #[test]
+fn single_aof_file_with_zeros_only_is_refused() {
+    let dir = TempDir::new();
+    fs::write(dir.join("appendonly.aof"), [0; 4096]).unwrap();
+    let Err((_, exit)) = Server::try_start(dir, ON, &[]) else { panic!("the server has started without its data") };
+    assert!(exit.code == Some(1) && exit.output.contains("Bad file format"), "{}", exit.output);
+}
+
+#[test]
 fn aof_that_ends_in_zeros_is_refused_without_aof_load_truncated() {
     assert_refused_and_unchanged(edited_aof(true, zero_tail(0, 100)), STRICT);
 }

@@ -94,6 +94,10 @@ pub(super) fn zero_tail_start(file: &File, start: u64, mut end: u64) -> io::Resu
 fn find_data_end(part: &Part<'_>, file: &File, begin: u64) -> io::Result<(u64, bool)> {
     let len = file.metadata()?.len();
     let end = if part.is_last { zero_tail_start(file, begin, len)? } else { len };
+    // A base file is fsynced before it is used, so a power failure cannot leave it with zeros only.
+    if end == 0 && part.is_base {
+        return Ok((len, false));
+    }
     if end < len {
         let (name, zeros) = (part.name.escape_ascii(), len - end);
         log::warn!("The AOF file {name} ends in {zeros} zero bytes, as after a power failure. It counts as truncated.");
