@@ -18,7 +18,7 @@ use crate::config::{Finding, Severity, check, finding, fix};
 use crate::net::listener;
 use crate::server::cluster::check_cluster_config;
 use crate::sys::clock::Clock;
-use crate::sys::files::replace_file;
+use crate::sys::files::rewrite_file;
 use crate::sys::kernel;
 use crate::sys::log::{self as server_log, LogOptions};
 
@@ -40,7 +40,7 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
         let (fixed, changes) = fix::fix(&text, file);
         changes.iter().for_each(print_line);
         if fixed != text {
-            if let Err(error) = replace_file(path, &fixed, FIXED_MODE) {
+            if let Err(error) = rewrite_file(path, &fixed, FIXED_MODE) {
                 eprintln!("Can't write '{file}': {}", reason(&error));
                 return 1;
             }
