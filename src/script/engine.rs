@@ -273,11 +273,17 @@ impl ScriptEngine {
     /// Runs an incremental GC step if the heap has reached the threshold. With only short scripts, Lua would take a
     /// long time to collect on its own.
     fn collect(&mut self) {
+        let memory = self.memory();
+        if memory < GC_MIN_THRESHOLD {
+            // Lua may have finished the cycle during the script. Another step would then start the next cycle at once.
+            (self.gc_cycles_left, self.gc_threshold) = (0, GC_MIN_THRESHOLD);
+            return;
+        }
         if self.gc_cycles_left == 0 {
-            if self.memory() < self.gc_threshold {
+            if memory < self.gc_threshold {
                 return;
             }
-            let above_watermark = self.memory() > GC_HIGH_WATERMARK;
+            let above_watermark = memory > GC_HIGH_WATERMARK;
             if above_watermark {
                 // `KEYS` and `ARGV` may account for most of the heap, so drop them. Freeing them takes extra GC cycles,
                 // because a cycle already in progress keeps whatever was alive when it started.

@@ -448,6 +448,27 @@ mod tests {
         }
     }
 
+    /// For some amounts of garbage, a GC cycle ends within a script instead of in the engine's step after it.
+    #[test]
+    fn gc_pauses_between_cycles_whatever_a_short_script_allocates() {
+        for tables in 10..40 {
+            let mut runs = Runner::new();
+            // Each GC cycle empties this table.
+            let weak: Table = runs.0.sandbox().lua.load("setmetatable({}, {__mode = 'v'})").eval().unwrap();
+            let script = format!("for i = 1, {tables} do local t = {{}} table.insert(t, i) end");
+            let mut peak = usize::MAX;
+            for _ in 0..200 {
+                runs.run(&script, &[], &[]);
+                peak = peak.max(runs.0.memory());
+                if weak.raw_len() == 0 {
+                    assert!(peak > 80 * 1024, "with {tables} tables, a cycle ran at {peak} bytes");
+                    peak = 0;
+                    weak.raw_set(1, runs.0.sandbox().lua.create_table().unwrap()).unwrap();
+                }
+            }
+        }
+    }
+
     #[test]
     fn gc_keeps_the_heap_small_during_short_runs() {
         let mut runs = Runner::new();

@@ -113,9 +113,12 @@ end
 
 G.loadstring = native(function(...)
   local text, name = ...
-  if not is_text(text) then return bad(1, 'string', ...) end
+  if type(text) ~= 'string' then
+    if type(text) ~= 'number' then return bad(1, 'string', ...) end
+    text = tostring(text)
+  end
   if name ~= nil and not is_text(name) then return bad(2, 'string', ...) end
-  return false, compile(tostring(text), name)
+  return false, compile(text, name)
 end)
 
 -- Stops a reader that returns the same short piece forever, long before it has produced `MAX_SOURCE_LEN` bytes.
