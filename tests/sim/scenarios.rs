@@ -267,7 +267,7 @@ fn manual_failover_succeeds_after_the_links_to_the_replica_were_silently_dropped
         let replica = if voters_of(&world, 0).contains(&world.id(2)) { 3 } else { 2 };
         (0..4).for_each(|node| world.forget_connection(node, replica));
         world.run(2 * TIMEOUT);
-        world.apply(replica, |core, facts| core.fail_over(facts, mode).unwrap());
+        world.fail_over(replica, mode).unwrap();
         world.until("the replica takes over", 5_000, |w| w.writes(replica));
     }
 }
