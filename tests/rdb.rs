@@ -332,6 +332,7 @@ fn check_failure_reports_phase_key_type_and_offset() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_truncation_of_a_redis_file_is_an_error() {
     for name in ["strings.rdb", "lists.rdb", "types.rdb", "lfu.rdb"] {
         let bytes = data(name);

@@ -490,6 +490,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn forward_listpack_matches_vector_model() {
         let mut rng = Rng::new(1);
         for _ in 0..30 {

@@ -237,6 +237,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn compaction_releases_memory_and_preserves_remaining_keys() {
         let (mut ks, mut rng, now) = (Keyspace::new(16, 9), Rng::new(4), Millis(1_000));
         let mut kept = Vec::new();

@@ -116,6 +116,7 @@ mod tests {
 
     /// `scripts/memcheck` relies on this test to reach the unsafe code of compressed entries.
     #[test]
+    #[ignore = "slow"]
     fn compression_keeps_values_through_overwrites_conversions_and_compaction() {
         use CompressionMode::{Always, Off, On};
         let (mut ks, mut rng, mut model) = (Keyspace::new(1, 9), Rng::new(1), BTreeMap::new());

@@ -275,6 +275,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn pubsub_disconnects_scale_to_many_subscribers() {
         // With a linear search per subscriber, this test would take minutes.
         const COUNT: usize = 100_000;

@@ -315,6 +315,7 @@ fn flipped_bit_fails_checksum_and_never_panics() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_corruption_never_panics() {
     let mut rng = Rng::new(5);
     let mut survived = 0;

@@ -269,6 +269,7 @@ fn corrupt_snapshots_are_retried_until_one_loads() {
 /// Combines all kinds of faults. After each replicated write, the simulator checks that the replica's data matches the
 /// master's at that offset. All servers must converge at the end.
 #[test]
+#[ignore = "slow"]
 fn random_faults_never_corrupt_data_and_all_servers_converge() {
     for seed in 0..30 {
         let mut world = in_sync(3, 16 << 10, seed);

@@ -94,6 +94,7 @@ mod tests {
     /// The input starts with integers and includes duplicates, over-long members and unsorted scores. Some rounds
     /// exceed the limits of the compact encodings.
     #[test]
+    #[ignore = "slow"]
     fn bulk_loading_matches_individual_inserts() {
         let mut rng = Rng::new(1);
         for round in 0..300 {

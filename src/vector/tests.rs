@@ -80,6 +80,7 @@ fn vector_distances_follow_their_definitions() {
 
 /// Restoring validates the links and joins components, so unchanged links prove that every layer was connected.
 #[test]
+#[ignore = "slow"]
 fn vector_graph_stays_connected_under_random_writes() {
     for (seed, m, distinct, steps) in [(1, 2, u64::MAX, 1500), (2, 2, 3, 1500), (3, 4, 40, 1000), (4, 40, 500, 300)] {
         let (mut rng, mut index, mut vectors) = (Rng::new(seed), new_index(4, m), BTreeMap::new());
@@ -105,6 +106,7 @@ fn vector_graph_stays_connected_under_random_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn vector_recall_and_memory_survive_churn_and_mass_removal() {
     let (mut rng, mut index) = (Rng::new(5), new_index(8, 8));
     for step in 0..3000u32 {

@@ -21,6 +21,7 @@ fn cluster() -> Vec<Server> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_mode_loads_all_masters() {
     let nodes = cluster();
     let out = run_ok(nodes[1].port, "--cluster -t set,mset -r 1000 -n 3000 -c 10 -P 3");

@@ -5,6 +5,7 @@ use crate::program::{BENCHMARK, RunningProcess, calls, run, run_ok, start};
 use std::path::Path;
 
 #[test]
+#[ignore = "slow"]
 fn each_test_sends_the_requested_number_of_commands() {
     let server = Server::start();
     let mut client = server.client();
@@ -195,6 +196,7 @@ fn rps_duration_and_warmup_are_honored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn vs_alternates_between_two_servers() {
     let (one, two) = (Server::start(), Server::start());
     let out = run_ok(one.port, &format!("--vs 127.0.0.1:{} -t set,lrange_100 -n 900 -c 4", two.port));

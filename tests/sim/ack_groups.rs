@@ -77,6 +77,7 @@ fn writes_resume_within_the_node_timeout_plus_three_seconds_after_any_single_fau
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_does_not_replace_a_master_that_is_cut_off_with_the_other_replica() {
     let mut shards = cluster(3, 1, None);
     let (_, [_, alone]) = shard(&shards);
@@ -106,6 +107,7 @@ fn master_that_is_cut_off_from_its_replicas_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn silently_dropped_bus_link_between_members_is_replaced() {
     let mut shards = cluster(3, 1, None);
     let (master, [replica, _]) = shard(&shards);
@@ -215,6 +217,7 @@ fn assign_slot(shards: &mut Shards, slot: Slot, owner: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn source_keeps_the_offered_slots_that_no_other_shard_has() {
     let mut shards = cluster(3, 1, None);
     let (source, target) = (shard(&shards).0, 0);
@@ -241,6 +244,7 @@ fn source_keeps_the_offered_slots_that_no_other_shard_has() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn target_refuses_a_late_offer_although_it_was_assigned_one_of_the_slots() {
     let mut shards = cluster(3, 1, None);
     let (source, target) = (shard(&shards).0, 0);

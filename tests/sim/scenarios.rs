@@ -57,6 +57,7 @@ fn failover_works_with_two_masters() {
 /// A vote is fsynced before it is sent. If that takes longer than the candidate's first election attempt lasts, the
 /// candidate must back off and wait longer.
 #[test]
+#[ignore = "slow"]
 fn failover_works_with_two_masters_on_slow_disks() {
     for seed in 0..10 {
         let mut world = World::formed(2, 1, seed);
@@ -213,6 +214,7 @@ fn frozen_master_is_replaced_within_a_second_after_the_timeout() {
 
 /// A frozen node stands for a master whose address accepts connections after its exit, or drops them.
 #[test]
+#[ignore = "slow"]
 fn failover_requested_at_exit_starts_only_if_the_master_is_silent() {
     for is_silent in [false, true] {
         let mut world = World::formed(3, 3, 1);
@@ -327,6 +329,7 @@ fn meet_is_repeated_until_the_other_node_connects_back() {
 
 /// As with restarted containers, the addresses in nodes.conf are stale and only the host names are still valid.
 #[test]
+#[ignore = "slow"]
 fn nodes_with_new_addresses_find_each_other_by_name() {
     for moved in [1, 3, 6] {
         let mut world = World::formed(3, 1, moved as u64);

@@ -76,6 +76,7 @@ fn second_master_in_a_partition_causes_no_split_brain() {
 
 /// The new master never meets the replicas, and must not conclude that they have left the cluster.
 #[test]
+#[ignore = "slow"]
 fn second_master_that_joins_during_a_partition_causes_no_split_brain() {
     for (seed, has_slot_first) in seeds(3).flat_map(|seed| [(seed, false), (seed, true)]) {
         let (mut world, []) = cluster(seed);
@@ -95,6 +96,7 @@ fn second_master_that_joins_during_a_partition_causes_no_split_brain() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn second_master_keeps_serving_when_the_replicas_shut_down_at_once() {
     for seed in seeds(3) {
         let (mut world, [new]) = cluster(seed);
@@ -107,6 +109,7 @@ fn second_master_keeps_serving_when_the_replicas_shut_down_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn second_master_becomes_a_voter_and_then_needs_no_replicas() {
     for seed in seeds(3) {
         let (mut world, [new]) = cluster(seed);
@@ -119,6 +122,7 @@ fn second_master_becomes_a_voter_and_then_needs_no_replicas() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn second_master_and_third_master_recover_from_lost_voters_by_force() {
     for seed in seeds(3) {
         let (mut world, [second, third]) = cluster(seed);

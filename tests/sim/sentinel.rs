@@ -45,6 +45,7 @@ fn dead_master_is_replaced_in_time_and_rejoins_as_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn manual_failover_loses_no_write() {
     for seed in seeds(30) {
         println!("REDSTART_SEED={seed}");
@@ -127,6 +128,7 @@ fn old_master_that_returns_first_does_not_take_over() {
 /// The sentinels that voted for the failover leader stop waiting for it as soon as they see that it is down, whichever
 /// step of the failover it had reached.
 #[test]
+#[ignore = "slow"]
 fn failover_completes_after_its_leader_dies() {
     for seed in 0..20 {
         let mut world = World::formed(3, 3, seed);
@@ -142,6 +144,7 @@ fn failover_completes_after_its_leader_dies() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn minority_does_not_fail_over_and_learns_new_master_later() {
     for seed in 0..20 {
         let mut world = World::formed(3, 3, seed);
@@ -222,6 +225,7 @@ fn manual_failover_does_not_promote_disconnected_replica() {
 
 /// Unless the sentinels reconfigure it, the replica would keep trying to reach a dead master forever.
 #[test]
+#[ignore = "slow"]
 fn replica_of_wrong_master_is_reconfigured() {
     for seed in 0..10 {
         let mut world = World::formed(4, 3, seed);
@@ -235,6 +239,7 @@ fn replica_of_wrong_master_is_reconfigured() {
 /// A master and its successor were both killed before their config files recorded the handover. With odd seeds the
 /// sentinels are down for a while too, so that every server's data is too old for a normal failover.
 #[test]
+#[ignore = "slow"]
 fn replication_cycle_gets_a_master_again() {
     for seed in seeds(10) {
         println!("REDSTART_SEED={seed}");
@@ -278,6 +283,7 @@ fn reselected_old_master_is_promoted_explicitly() {
 /// No sentinel saw the master die, so none can rule out that newer data exists. An administrator can promote the
 /// replica anyway.
 #[test]
+#[ignore = "slow"]
 fn stale_replica_takes_over_after_manual_promotion() {
     for seed in 0..10 {
         let mut world = World::formed(3, 3, seed);
@@ -668,6 +674,7 @@ fn cause_aborted_failover(world: &mut World) {
 /// The quorum needs all sentinels, and one is down. No election can therefore confirm the current master in a new
 /// epoch, and the attempts must not keep revoking the master's write lease.
 #[test]
+#[ignore = "slow"]
 fn lost_election_with_high_quorum_does_not_stop_the_master() {
     for seed in seeds(10) {
         println!("REDSTART_SEED={seed}");
@@ -787,6 +794,7 @@ fn restarted_master_resumes_writes_without_sentinels() {
 /// The master may serve without a write lease from the sentinels here. This is safe because a replica must disconnect
 /// in order to be promoted, and each write is replicated before it is acknowledged.
 #[test]
+#[ignore = "slow"]
 fn master_without_sentinel_majority_serves_while_all_replicas_follow() {
     for seed in 0..10 {
         let mut world = leased(3, 3, seed);

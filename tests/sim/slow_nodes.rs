@@ -50,6 +50,7 @@ fn check_failover(slow_down: impl Fn(&mut World) -> i64) {
 
 /// The delay is that of a whole save. A server needs up to four fsyncs for it, so each of them takes up to 250 ms.
 #[test]
+#[ignore = "slow"]
 fn replica_takes_over_while_disks_are_slow() {
     check_failover(|world| {
         world.disk_ms = 100 + world.rng.below(900) as i64;

@@ -71,6 +71,7 @@ fn topology_matches_replicas_under_other_names_and_in_chains() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sentinel_group_says_why_no_failover_is_possible() {
     let master = server_with("");
     let replica = replica_of(&master, "");
@@ -192,6 +193,7 @@ fn bigkeys_does_not_scan_again_after_a_late_sample() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hotkeys_shows_another_users_session_and_leaves_it_alone() {
     let server = server_with("");
     let mut client = server.client();

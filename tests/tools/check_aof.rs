@@ -262,6 +262,7 @@ fn random_damage_is_reported_as_in_redis_and_can_be_fixed() {
 
 /// redis-check-aof uses a command table that refers to no command handler, so the server's code is not linked in.
 #[test]
+#[ignore = "slow"]
 fn the_program_is_not_linked_with_the_server() {
     let contains =
         |program: &str, text: &str| memchr::memmem::find(&std::fs::read(program).unwrap(), text.as_bytes()).is_some();

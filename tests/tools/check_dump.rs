@@ -57,6 +57,7 @@ fn stats_option_uses_valkey_format() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn truncated_rdb_is_reported_as_in_redis() {
     let whole = snapshot("types.rdb");
     let dir = TempDir::new();

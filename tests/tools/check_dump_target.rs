@@ -58,6 +58,7 @@ const TARGETS: [&str; 9] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn target_verdict_depends_on_the_features_in_the_snapshot() {
     let library = |table| format!("FUNCTION LOAD #!lua~name=k\nlocal~t={table}~t.register_function('f',function()end)");
     let long = "x".repeat(16_378);

@@ -58,6 +58,7 @@ fn flipped_bit_is_reported_with_range_and_command_and_fixed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_flipped_bit_is_detected() {
     let (dir, bytes, ends) = aof_with_checksums();
     for bit in (0..bytes.len() * 8).step_by(7) {

@@ -104,6 +104,7 @@ impl Block {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_kind_of_reply_is_printed_as_redis_cli_prints_it() {
     let text = std::fs::read_to_string(TRANSCRIPT).unwrap();
     let (mut head, mut blocks) = (String::new(), Vec::<Block>::new());

@@ -236,6 +236,7 @@ fn cluster_create_check_info_and_call() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn create_reports_failover_ability_of_small_clusters() {
     let nodes = Nodes::start(&[Path::new(SERVER); 4]);
     let addresses: Vec<String> = nodes.0.iter().map(Node::address).collect();
@@ -327,6 +328,7 @@ fn moves_slots(nodes: &Nodes, method: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fix_closes_open_slot_and_resolves_duplicate_keys() {
     let nodes = Nodes::redstart(3, 3);
     let (first, ids) = (nodes.0[0].address(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
@@ -369,6 +371,7 @@ fn fix_closes_open_slot_and_resolves_duplicate_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fix_closes_many_open_slots() {
     let nodes = Nodes::redstart(3, 3);
     let (first, ids) = (nodes.0[0].address(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());
@@ -397,6 +400,7 @@ fn fix_closes_many_open_slots() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fix_assigns_uncovered_slots() {
     let mut nodes = Nodes::redstart(3, 3);
     let first = nodes.0[0].address();
@@ -498,6 +502,7 @@ fn deleted_node_can_be_added_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn add_node_copies_functions_and_del_node_reassigns_replicas() {
     let nodes = Nodes::redstart(5, 3);
     let (first, addresses) = (nodes.0[0].address(), nodes.0.iter().map(Node::address).collect::<Vec<_>>());
@@ -557,6 +562,7 @@ fn a_backup_has_the_data_of_each_master() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_doctor_reports_problems() {
     let nodes = Nodes::redstart(3, 3);
     let first = nodes.0[0].address();

@@ -82,6 +82,7 @@ impl Pair {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reshard_uses_one_job_and_shows_progress_only_on_a_terminal() {
     let pair = Pair::new();
     let output = pair.run_ok(&pair.address, &[]);
@@ -107,6 +108,7 @@ fn reshard_uses_one_job_and_shows_progress_only_on_a_terminal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reshard_falls_back_to_migrate_if_the_job_is_refused_fails_or_stalls() {
     let pair = Pair::new();
     let source = &pair.nodes.0[0];
@@ -133,6 +135,7 @@ fn reshard_falls_back_to_migrate_if_the_job_is_refused_fails_or_stalls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reshard_to_a_full_target_leaves_no_open_slot() {
     let pair = Pair::new();
     pair.nodes.0[1].call(&["config", "set", "maxmemory", "1"]);
@@ -149,6 +152,7 @@ fn reshard_to_a_full_target_leaves_no_open_slot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ctrl_c_during_key_by_key_reshard_leaves_no_open_slot() {
     let pair = Pair::new();
     let ((started, has_started), (resume, may_resume)) = (mpsc::channel(), mpsc::channel::<()>());

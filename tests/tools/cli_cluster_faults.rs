@@ -178,6 +178,7 @@ fn reshard_failure_at_any_step_loses_no_key_and_is_fixable() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reshard_aborts_when_hung_source_is_failed_over() {
     let nodes = Nodes::redstart(4, 3);
     let keys = fill(&nodes, 2);

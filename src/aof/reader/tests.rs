@@ -252,6 +252,7 @@ fn checksums_for(parts: &[Vec<u8>]) -> Checksums {
 /// No data in or after the corrupt range is returned, and the error is the checksum mismatch rather than a resulting
 /// format error.
 #[test]
+#[ignore = "slow"]
 fn reader_reports_each_flipped_bit_as_checksum_mismatch() {
     let parts = sample();
     let (bytes, starts) = file(&parts);

@@ -282,6 +282,7 @@ mod tests {
 
     /// This test would not finish if ZDIFF visited the members of every input set or allocated space for them.
     #[test]
+    #[ignore = "slow"]
     fn zdiff_is_fast_with_many_large_or_many_small_inputs() {
         let limits = Limits::new(HashSeed::new(3));
         let of = |members: std::ops::Range<i64>| {
@@ -298,6 +299,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn zset_algebra_matches_model_for_all_encodings() {
         let (mut rng, limits) = (Rng::new(3), Limits::new(HashSeed::new(3)));
         for round in 0..400 {

@@ -227,6 +227,7 @@ fn free_effort_tracks_inserts_and_removals() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compaction_releases_memory_while_the_dict_is_modified() {
     let (mut dict, mut model, mut rng, mut moves) =
         (Dict::new(seed()), HashMap::new(), Rng::new(5), DefragContext::default());

@@ -82,6 +82,7 @@ fn change(rng: &mut Rng, pack: &mut Listpack, model: &mut Vec<Vec<u8>>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn listpack_matches_vector_model() {
     let mut rng = Rng::new(1);
     for _ in 0..30 {

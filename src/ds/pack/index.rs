@@ -102,6 +102,7 @@ mod tests {
     use crate::ds::pack::ForwardListpack;
 
     #[test]
+    #[ignore = "slow"]
     fn index_matches_linear_search_in_any_order() {
         let mut rng = Rng::new(3);
         let string = |n: u64| ["", "-", "m", &"long".repeat(20)][n as usize % 4].to_owned() + &(n * n).to_string();

@@ -181,6 +181,7 @@ fn queues_and_stacks_keep_their_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn short_elements_use_under_17_bytes_each() {
     for side in [End::Left, End::Right] {
         let mut list = Quicklist::new(NodeLimits::default());

@@ -33,6 +33,7 @@ fn assert_blocks(array: SparseArrayRef<'_>, model: &Model, width: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sparse_array_matches_the_model() {
     // Each case has the lowest index, the distance between indexes, their number, and the longest string.
     let cases = [

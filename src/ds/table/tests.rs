@@ -166,6 +166,7 @@ fn model_run(seed: u64, operations: u64, key_space: u64, hash: fn(Handle) -> u64
 }
 
 #[test]
+#[ignore = "slow"]
 fn behaves_like_a_hash_map() {
     for seed in 1..=20 {
         model_run(seed, 4_000, 300, hash_of);

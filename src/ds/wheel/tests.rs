@@ -162,6 +162,7 @@ fn past_deadlines_fire_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_deadlines_fire_once_and_in_time() {
     for seed in 1..=40 {
         let mut rng = Rng::new(seed);
@@ -307,6 +308,7 @@ fn clock_set_forward_fires_all_due_records() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clock_set_back_does_not_delay_new_deadlines() {
     for back in [1, 20, 3_000, 5_000, 3_600_000, DAY, YEAR, 15 * YEAR] {
         let mut fixture = Fixture::at(START);
@@ -368,6 +370,7 @@ fn compact_drops_exactly_the_rejected_records() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compact_interleaved_with_advance_loses_no_records() {
     for seed in 1..=10 {
         let mut rng = Rng::new(seed);

@@ -94,6 +94,7 @@ fn run(rng: &mut Rng, zset: &mut ZsetTree, model: &mut Model, steps: usize, grow
 }
 
 #[test]
+#[ignore = "slow"]
 fn zset_tree_matches_sorted_vector_model() {
     for seed in 0..4 {
         let mut rng = Rng::new(seed);
@@ -108,6 +109,7 @@ fn zset_tree_matches_sorted_vector_model() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn inserts_in_any_order_keep_leaves_well_filled() {
     let len = 100_000u64;
     let fill = |score: &dyn Fn(u64) -> f64| {

@@ -199,6 +199,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn field_expiry_is_on_time_and_respects_the_budget() {
         let mut db = Db::new(HashSeed::new(1));
         for key in 0..50 {

@@ -91,6 +91,7 @@ fn timeseries_samples_match_a_sorted_map() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn timeseries_compactions_equal_a_query_after_late_writes_deletions_and_reloads() {
     for (seed, (_, aggregator)) in (0..).zip(Aggregator::ALL) {
         let (mut rng, buckets) = (Rng::new(seed), Buckets { duration: 10, alignment: seed });

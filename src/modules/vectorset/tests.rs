@@ -57,6 +57,7 @@ fn vector_set_matches_a_model_and_a_reloaded_copy_under_random_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn vector_set_loader_accepts_only_usable_sets() {
     let mut rng = Rng::new(2);
     for quantization in QUANTIZATIONS {

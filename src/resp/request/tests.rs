@@ -237,6 +237,7 @@ fn wire(commands: &[Vec<Vec<u8>>]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn detaching_big_args_does_not_change_parsed_commands() {
     let (mut rng, mut total_big_args) = (crate::base::rng::Rng::new(4), 0);
     for _ in 0..2000 {

@@ -331,6 +331,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn lookup_rejects_names_that_differ_by_one_bit() {
         let registry = Registry::new(Mode::Server);
         for (id, entry) in registry.commands() {

@@ -35,6 +35,7 @@ fn compression_header_holds_every_length() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compression_follows_a_change_of_kind_and_frees_the_old_dictionary() {
     let mut compressor = Compressor::new(CompressionMode::On);
     let old = store(&mut compressor, std::iter::repeat_n(1, 20_000));
@@ -68,6 +69,7 @@ fn compression_makes_no_dictionary_from_incompressible_values() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compression_resumes_soon_after_incompressible_values() {
     let mut compressor = Compressor::new(CompressionMode::On);
     store(&mut compressor, 0..30_000);

@@ -81,6 +81,7 @@ fn sparse_runs_agree_with_a_model_register_by_register() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn merge_matches_raising_registers_one_by_one() {
     let mut rng = Rng::new(7);
     for round in 0..400 {

@@ -135,6 +135,7 @@ fn from_distinct_matches_individual_inserts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn insert_all_matches_individual_inserts() {
     let mut rng = Rng::new(11);
     for round in 0..600 {

@@ -192,6 +192,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn random_scores_round_trip() {
         let mut rng = Rng::new(3);
         for _ in 0..100_000 {

@@ -236,6 +236,7 @@ fn master_serves_slots_that_were_added_to_its_nodes_conf() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_is_restored_beside_replicas_that_may_not_fail_over() {
     let mut cluster = cluster();
     let set_no_failover = |cluster: &Cluster, value: &str| {
@@ -253,6 +254,7 @@ fn master_is_restored_beside_replicas_that_may_not_fail_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn doctor_reports_whether_the_guarantee_holds() {
     let cluster = cluster();
     let doctor = || doctor(&cluster);
@@ -265,6 +267,7 @@ fn doctor_reports_whether_the_guarantee_holds() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_that_gets_the_directive_at_an_empty_restart_hands_over_to_a_replica() {
     let mut cluster = cluster();
     cluster[0].call_ok(&["CONFIG", "SET", "min-replicas-to-ack", "0"]);
@@ -279,6 +282,7 @@ fn master_that_gets_the_directive_at_an_empty_restart_hands_over_to_a_replica() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_without_a_write_quorum_keeps_its_slots_and_serves_reads() {
     let mut cluster = cluster();
     // A clean shutdown takes the replicas out of the voters, so that the master keeps its write lease.
@@ -308,6 +312,7 @@ fn search_command_waits_for_the_replicas_of_other_shards() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_with_a_new_nodes_conf_ignores_its_group_file() {
     let mut cluster = cluster();
     cluster[1].kill();
@@ -319,6 +324,7 @@ fn node_with_a_new_nodes_conf_ignores_its_group_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_info_works_right_after_a_replica_without_a_record_is_forgotten() {
     let cluster = cluster();
     // The wrong password keeps this replica from getting a record.

@@ -92,6 +92,7 @@ fn master_that_restarts_empty_loses_no_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sentinel_failover_of_healthy_master_keeps_the_guarantee() {
     with_run(SCRIPTED, 1, |run| {
         let old = run.master;

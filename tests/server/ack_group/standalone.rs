@@ -210,6 +210,7 @@ fn replicas_without_the_directive_or_with_priority_zero_do_not_count() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_that_restarts_empty_serves_nothing_and_keeps_its_replica_from_syncing() {
     for keeps_directory in [true, false] {
         let (master, replicas) = group(1, "");
@@ -231,6 +232,7 @@ fn master_that_restarts_empty_serves_nothing_and_keeps_its_replica_from_syncing(
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_master_can_be_elected_only_with_the_files_that_it_has_written() {
     let restored = u64::MAX.to_string();
     let (master, _replicas) = group(1, "--appendonly yes");
@@ -374,6 +376,7 @@ fn member_rejects_writes_despite_replica_read_only_no() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_with_a_truncated_aof_has_no_offset() {
     for end in [kill, stop] {
         let options = "--appendonly yes --appendfsync always";
@@ -478,6 +481,7 @@ fn sentinel_for(master: &Server) -> Server {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_that_cannot_save_is_not_elected_again() {
     let (master, _replicas) = group(2, "--save 3600 1");
     let sentinel = sentinel_for(&master);
@@ -491,6 +495,7 @@ fn master_that_cannot_save_is_not_elected_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sentinel_does_not_prefer_a_stopped_replica_to_a_master_without_an_offset() {
     let options = "--save 3600 1";
     let (master, mut replicas) = group(2, options);

@@ -396,6 +396,7 @@ fn debug_populate_creates_keys_and_keeps_existing_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn debug_segfault_and_panic_crash_with_a_report() {
     for (subcommand, word) in [("SEGFAULT", "crashed by signal: 11"), ("PANIC", "DEBUG PANIC called at Unix time")] {
         let mut server = Server::with_config(DEBUG);

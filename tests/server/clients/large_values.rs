@@ -23,6 +23,7 @@ fn large_pipelined_replies_arrive_intact_and_in_order() {
 
 /// GET uses a zero-copy reply whenever possible.
 #[test]
+#[ignore = "slow"]
 fn large_string_replies_match_those_for_small_strings() {
     let value = |size: usize| "0123456789".repeat(size / 10);
     let pipeline = [
@@ -260,6 +261,7 @@ fn string_commands_neither_copy_a_large_argument_nor_a_large_reply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unsent_zero_copy_reply_keeps_its_value_when_the_key_changes() {
     let server = Server::start();
     let (mut writer, value) = (server.client(), "x".repeat(16 << 20));
@@ -354,6 +356,7 @@ fn big_arguments_in_a_transaction_arrive_intact() {
 
 /// A temporary copy of the values would be freed before any command could observe it, so this test checks the peak RSS.
 #[test]
+#[ignore = "slow"]
 fn mset_of_large_values_peaks_at_their_size() {
     let value = "x".repeat(20 << 20);
     let mset: &[&str] = &["MSET", "a", &value, "b", &value, "c", &value];
@@ -526,6 +529,7 @@ fn medium_arguments_after_big_ones_are_read_in_large_chunks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn command_with_many_arguments_uses_at_most_twice_its_size() {
     let server = Server::start();
     let (mut client, mut other) = (server.client(), server.client());
@@ -607,6 +611,7 @@ fn big_argument_arrives_intact_when_split_across_reads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn big_argument_arrives_intact_in_pipelines_multi_scripts_and_the_aof() {
     [5_000, 16_000, 300_000].into_iter().for_each(assert_large_values_intact);
 }

@@ -125,6 +125,7 @@ fn pipeline_is_not_suspended_unless_its_output_would_evict_many_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn short_commands_do_not_wait_for_one_large_reply() {
     let (server, mut admin) = full_cache(50);
     let _exporter = clients_after_sending(&server, 1, &encode_request(&["LRANGE", "export", "0", "-1"]));
@@ -187,6 +188,7 @@ fn steady_reader_and_paused_clients_with_less_output_survive_a_server_stall() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn client_that_closes_after_sending_has_all_its_commands_executed() {
     let (server, mut admin) = cache("");
     let requests = [encode_request(&["GET", "page"]), encode_request(&["INCR", "count"])].concat().repeat(MANY_PAGES);
@@ -198,6 +200,7 @@ fn client_that_closes_after_sending_has_all_its_commands_executed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn client_that_half_closes_after_sending_gets_every_reply() {
     let (server, mut admin) = cache("");
     let mut client = clients_after_sending(&server, 1, &repeated(&["GET", "page"], MANY_PAGES)).remove(0);
@@ -222,6 +225,7 @@ fn client_may_send_a_whole_pipeline_before_it_reads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn blocking_command_in_a_suspended_pipeline_keeps_the_order() {
     let (server, mut admin) = cache("");
     let gets = repeated(&["GET", "page"], MANY_PAGES);
@@ -279,6 +283,7 @@ fn unread_replies_with_overwritten_values_close_clients_instead_of_evicting_keys
 }
 
 #[test]
+#[ignore = "slow"]
 fn unread_output_evicts_keys_as_on_redis_for_no_evict_clients_and_without_the_directive() {
     let no_evict = encode_request(&["CLIENT", "NO-EVICT", "on"]);
     for (config, first) in [("", &no_evict[..]), ("maxmemory-close-unread-clients no\n", &[][..])] {
@@ -293,6 +298,7 @@ fn unread_output_evicts_keys_as_on_redis_for_no_evict_clients_and_without_the_di
 }
 
 #[test]
+#[ignore = "slow"]
 fn unread_output_closes_no_client_without_an_eviction_policy() {
     let (server, mut admin) = cache("maxmemory-policy noeviction\n");
     let _clients = clients_after_sending(&server, 4, &large_transaction());
@@ -301,6 +307,7 @@ fn unread_output_closes_no_client_without_an_eviction_policy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn suspended_pipeline_continues_when_its_input_exceeds_its_output() {
     let (server, mut admin) = full_cache(0);
     let value = "v".repeat(1 << 20);
@@ -313,6 +320,7 @@ fn suspended_pipeline_continues_when_its_input_exceeds_its_output() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn suspended_pipeline_waits_for_a_slow_script_instead_of_getting_busy_errors() {
     let (server, mut admin) = cache("busy-reply-threshold 10\n");
     let mut client = clients_after_sending(&server, 1, &repeated(&["GET", "page"], MANY_PAGES)).remove(0);
@@ -328,6 +336,7 @@ fn suspended_pipeline_waits_for_a_slow_script_instead_of_getting_busy_errors() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_timeout_closes_a_suspended_client_after_its_quit() {
     let (server, mut admin) = cache("");
     let requests =

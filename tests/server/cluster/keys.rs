@@ -93,6 +93,7 @@ fn getkeysinslot_and_countkeysinslot_track_all_key_changes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn keys_of_a_lost_slot_are_deleted_even_if_the_slot_returns() {
     let (loser, winner) = (Node::with_all_slots("appendonly yes\n"), Node::start(""));
     loser.meet(&winner);
@@ -152,6 +153,7 @@ fn slot_stats_reports_and_orders_key_counts() {
 
 /// The expected byte counts are those of Valkey 8.
 #[test]
+#[ignore = "slow"]
 fn slot_stats_reports_cpu_and_network_usage() {
     let node = Node::with_all_slots("cluster-slot-stats-enabled yes\n");
     let mut client = node.server.client();

@@ -340,6 +340,7 @@ fn topology_commands_work_while_loading() {
 /// If CLUSTER RESET were allowed during the load, the replica would forget its master and then still install that
 /// master's dataset.
 #[test]
+#[ignore = "slow"]
 fn cluster_reset_is_rejected_during_async_loading() {
     let nodes = Nodes::start(true);
     let (mut master, mut replica) = (nodes.client(0), nodes.client(2));

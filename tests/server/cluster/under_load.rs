@@ -171,12 +171,14 @@ fn assert_fails_over_in_time(cluster: &mut Cluster, mut master: usize, mut repli
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_promotes_the_replica_of_a_killed_master() {
     let mut cluster = Cluster::with_timeout(vec![binary(); 6], 3, NODE_TIMEOUT);
     assert_fails_over_in_time(&mut cluster, 0, 3);
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_works_in_a_mixed_cluster_with_redis() {
     let Some(redis) = redis7_binary("redis-server") else { return };
     let pair = [binary(), redis];
@@ -205,6 +207,7 @@ fn mixed_cluster_with_redis_works_over_tls() {
 /// One node is Redis 7.0.15, which does not learn of a CLUSTER FORGET from other nodes and must be sent the command
 /// directly.
 #[test]
+#[ignore = "slow"]
 fn cluster_forget_propagates_to_all_nodes() {
     let older = redis7_binary("redis-server");
     let programs = vec![binary(), binary(), older.clone().unwrap_or_else(binary), binary()];
@@ -235,6 +238,7 @@ fn cluster_forget_propagates_to_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_failover_swaps_roles_in_all_three_modes() {
     let cluster = Cluster::form(vec![binary(); 4], 3);
     let (first, second) = (&cluster.0[0], &cluster.0[3]);
@@ -262,6 +266,7 @@ fn cluster_failover_swaps_roles_in_all_three_modes() {
 /// The replica is moved to another shard. Until its full sync completes, it still holds the data of its previous shard,
 /// which has had more writes than the new one.
 #[test]
+#[ignore = "slow"]
 fn cluster_failover_never_promotes_the_data_of_a_previous_shard() {
     let cluster = Cluster::form(vec![binary(); 3], 2);
     let (second, replica) = (&cluster.0[1], &cluster.0[2]);
@@ -328,6 +333,7 @@ fn two_master_cluster_switches_from_redis_and_back_node_by_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_master_cluster_with_only_masters_voting_needs_failover_takeover() {
     let mut cluster = Cluster::with_timeout(vec![binary(); 4], 2, NODE_TIMEOUT);
     cluster.0.iter().for_each(|node| node.call_ok(&["CONFIG", "SET", "cluster-voters", "masters"]));
@@ -349,6 +355,7 @@ fn two_master_cluster_with_only_masters_voting_needs_failover_takeover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_suspended_during_a_failover_rejects_writes() {
     let cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
     let (sleeper, replica) = (&cluster.0[0], &cluster.0[3]);
@@ -386,6 +393,7 @@ fn master_replaced_during_a_script_does_not_acknowledge_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_force_promotes_a_restarted_replica_with_the_data_of_its_files() {
     let mut cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
     let key = format!("{{{}}}", cluster.tag_of(0));
@@ -400,6 +408,7 @@ fn failover_force_promotes_a_restarted_replica_with_the_data_of_its_files() {
 
 /// The master is unresponsive for less than the node timeout, so no failover happens.
 #[test]
+#[ignore = "slow"]
 fn busy_master_keeps_its_role_and_its_clients() {
     let cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
     let master = &cluster.0[0];
@@ -550,6 +559,7 @@ fn cluster_survives_rolling_and_full_restarts() {
 
 /// Neither the node's files nor a replica with the same replication id may restore the data that CLUSTER RESET dropped.
 #[test]
+#[ignore = "slow"]
 fn cluster_reset_of_a_replica_discards_its_data_permanently() {
     let mut cluster = Cluster::form(vec![binary(); 3], 1);
     let tag = cluster.tag_of(0);

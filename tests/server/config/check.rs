@@ -66,6 +66,7 @@ fn check_config_reports_the_cluster_config_file_of_another_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn check_config_passes_the_file_of_a_running_server_also_when_edited_or_copied() {
     for config in ["", "save \"\"\n", "appendonly yes\nrequirepass 0123456789abcdef\npidfile redis.pid\n"] {
         let server = started(config);

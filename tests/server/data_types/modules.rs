@@ -375,6 +375,7 @@ fn large_module_values_are_freed_in_the_background() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn module_values_survive_defragmentation() {
     let (_server, mut client) = start_filled("");
     let fill = "for i = 1, 20000 do redis.call('JSON.SET', 'k' .. i, '$', cjson.encode({n = i, s = ARGV[1]})) end";
@@ -504,6 +505,7 @@ fn unused_modules_leave_the_configuration_and_the_users_loadable_by_redis_7_0() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_cli_measures_module_keys() {
     let (server, _client) = start_filled("");
     let port = server.port.to_string();

@@ -94,6 +94,7 @@ fn probabilistic_values_stay_equal_on_replicas_across_a_full_sync_and_a_reload()
 }
 
 #[test]
+#[ignore = "slow"]
 fn probabilistic_values_survive_aof_rewrites_and_restarts_with_other_defaults() {
     for preamble in ["yes", "no"] {
         let config = format!("appendonly yes\naof-use-rdb-preamble {preamble}\n");

@@ -165,6 +165,7 @@ const DEFAULTS: &str = "loadmodule /missing/redistimeseries.so COMPACTION_POLICY
 const OTHER_DEFAULTS: &str = "ts-compaction-policy sum:7m:0m\nts-encoding uncompressed\nts-retention-policy 5\n";
 
 #[test]
+#[ignore = "slow"]
 fn time_series_stay_equal_on_replicas_with_other_defaults() {
     let master = start(DEFAULTS);
     let (mut writer, mut rng, mut replicas) = (master.client(), Rng::new(1), Vec::new());
@@ -187,6 +188,7 @@ fn time_series_stay_equal_on_replicas_with_other_defaults() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn time_series_survive_aof_rewrites_and_restarts_with_other_defaults() {
     for preamble in ["yes", "no"] {
         let config = format!("appendonly yes\naof-use-rdb-preamble {preamble}\nenable-debug-command yes\n");

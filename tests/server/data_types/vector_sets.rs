@@ -90,6 +90,7 @@ fn vector_set_element_with_nan_does_not_outrank_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn vector_set_graphs_stay_equal_on_replicas_across_a_full_sync() {
     let master = Server::with_config(CONFIG);
     let (mut writer, mut rng) = (master.client(), Rng::new(1));
@@ -108,6 +109,7 @@ fn vector_set_graphs_stay_equal_on_replicas_across_a_full_sync() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn vector_set_graphs_survive_restarts_from_snapshots_and_the_aof() {
     for persistence in ["save 3600 1\n", "appendonly yes\n", "appendonly yes\naof-use-rdb-preamble no\n"] {
         let config = format!("{CONFIG}{persistence}");

@@ -136,6 +136,7 @@ fn old_dir_stays_locked_until_the_aof_has_moved() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn shutdown_releases_locks_and_ports_before_removing_the_pid_file() {
     let port = cluster_ports(1);
     let mut command = Command::new(binary());

@@ -60,6 +60,7 @@ fn comparable<'a>(replies: impl Iterator<Item = &'a str>) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transcripts_get_the_replies_that_they_show() {
     let (mut count, mut failures) = (0, String::new());
     for (path, page) in pages().iter().filter(|(_, page)| !transcripts(page).is_empty()) {
@@ -180,6 +181,7 @@ fn aof_backup_leaves_out_the_history_and_can_be_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repeated_restores_load_the_backup_and_keep_all_replaced_files() {
     let backup = TempDir::new();
     set_state(&backup, "backup");

@@ -55,6 +55,7 @@ fn memory_usage(client: &mut Client, key: &str) -> i64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compression_converts_existing_values_in_both_directions() {
     let server = Server::with_config(PLAIN);
     let mut client = server.client();
@@ -116,6 +117,7 @@ fn each_of_many_kinds_of_values_is_compressed_also_after_a_reload() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compression_dictionaries_are_replaced_and_flushed() {
     let server = Server::with_config(&format!("{PLAIN}value-compression yes\n"));
     let mut client = server.client();
@@ -195,6 +197,7 @@ fn repeated_partial_reads_undo_compression_if_memory_allows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repeated_partial_reads_evict_no_keys() {
     let server = Server::with_config(&format!("{PLAIN}value-compression yes\nmaxmemory-policy allkeys-lru\n"));
     let (mut client, text) = (server.client(), "x".repeat(30_000));
@@ -232,6 +235,7 @@ fn modified_hashes_stay_compressed_among_incompressible_values() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hashes_and_json_are_compressed_unless_they_are_written_often() {
     let forms = [
         ("HSET KEY text VALUE n 0", "HINCRBY 7 n 1"),

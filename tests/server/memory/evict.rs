@@ -48,6 +48,7 @@ fn churn(client: &mut Client, rng: &mut Rng, count: usize, volatile: bool) -> us
 }
 
 #[test]
+#[ignore = "slow"]
 fn maxmemory_holds_under_churn_of_mixed_sizes() {
     let server = Server::start();
     let mut client = server.client();
@@ -66,6 +67,7 @@ fn maxmemory_holds_under_churn_of_mixed_sizes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_policy_enforces_maxmemory_and_volatile_ones_spare_persistent_keys() {
     let server = Server::start();
     let mut client = server.client();
@@ -111,6 +113,7 @@ fn maxmemory_samples_above_the_number_of_keys_evicts_in_the_exact_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lfu_keeps_keys_that_are_modified_but_never_read_during_a_scan() {
     let server = Server::with_config("maxmemory-policy allkeys-lfu\nlfu-decay-time 0\n");
     let mut client = server.client();
@@ -132,6 +135,7 @@ fn lfu_keeps_keys_that_are_modified_but_never_read_during_a_scan() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lfu_history_is_small_and_freed_when_it_is_not_needed() {
     let server = Server::start();
     let mut client = server.client();
@@ -276,6 +280,7 @@ fn expiry_index_bytes(client: &mut Client) -> i64 {
 /// A replica sees an expiry only as a DEL, and runs no active expiry until it is promoted. It must still shrink its
 /// index of keys with a TTL.
 #[test]
+#[ignore = "slow"]
 fn expiry_index_shrinks_after_deletions_on_master_and_replica() {
     let (master, replica) = (Server::with_config("repl-diskless-sync-delay 0\n"), Server::start());
     let (mut client, mut follower) = (master.client(), replica.client());

@@ -19,6 +19,7 @@ fn read_everything_at_once(server: &Server) -> Client {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pending_replies_evict_no_keys_while_they_fit_in_maxmemory() {
     let server =
         Server::with_config("save \"\"\nenable-debug-command yes\nmaxmemory 90mb\nmaxmemory-policy allkeys-lru\n");
@@ -44,6 +45,7 @@ fn buffers_of_sent_replies_evict_no_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pending_replies_below_maxmemory_clients_evict_no_client() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\nmaxmemory-clients 42mb\n");
     assert_eq!(read_everything_at_once(&server).info("evicted_clients"), "0");

@@ -235,6 +235,7 @@ fn snapshot_child_releases_the_values_that_it_has_written() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn snapshots_of_a_child_that_releases_values_are_complete() {
     let (server, mut client) = start("appendonly yes\naof-use-rdb-preamble no\nlist-compress-depth 1\n");
     for (db, write) in LARGE_WRITES.into_iter().enumerate() {

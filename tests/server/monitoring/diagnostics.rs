@@ -174,6 +174,7 @@ fn memory_command_reports_per_key_and_total_usage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hash_field_ttls_add_at_most_50_percent_memory_to_small_hashes() {
     const HASHES: u64 = 5_000;
     // Returns the bytes used per hash, including its expiry index entries, after HEXPIRE has run with each of

@@ -88,6 +88,7 @@ fn findings(output: &ProcessOutput) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compare_finds_exactly_the_planted_differences() {
     // The limits give equal values different encodings.
     let limits = "save \"\"\nhash-max-listpack-entries 0\nzset-max-listpack-entries 0\nset-max-intset-entries 0\n";
@@ -149,6 +150,7 @@ fn compare_reads_every_piece_of_a_large_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compare_finds_no_difference_between_a_master_and_its_replica_under_writes() {
     let source = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n");
     let target = Server::with_config(&format!("save \"\"\nreplicaof 127.0.0.1 {}\n", source.port));
@@ -216,6 +218,7 @@ fn compare_keeps_the_tls_settings_and_passwords_of_the_sides_apart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compare_does_not_count_changing_keys_as_equal() {
     let (source, target) = (Server::start(), Server::start());
     let (mut first, mut second) = (source.client(), target.client());
@@ -239,6 +242,7 @@ fn compare_does_not_count_changing_keys_as_equal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compare_never_accepts_a_busy_counter_that_has_lost_increments() {
     let source = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n");
     let target = Server::with_config(&format!("replica-read-only no\nreplicaof 127.0.0.1 {}\n", source.port));

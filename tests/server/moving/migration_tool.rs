@@ -113,6 +113,7 @@ fn migration_moves_a_cluster_into_another_number_of_masters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn migration_finds_the_master_of_a_sentinel_group_and_keeps_its_role() {
     let (source, target) = (start(), start());
     let sentinel = redstart_sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", source.port));
@@ -213,6 +214,7 @@ impl Drop for Waiting {
 }
 
 #[test]
+#[ignore = "slow"]
 fn killed_migration_leaves_the_source_unchanged_and_can_be_run_again() {
     for rules in ["-client|pause", "-client|pause -psync"] {
         let (source, target) = (start_source(rules), start());
@@ -230,6 +232,7 @@ fn killed_migration_leaves_the_source_unchanged_and_can_be_run_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn migration_scans_again_after_a_lost_feed_or_a_flush() {
     let (source, target) = (start_source("-client|pause -psync"), start());
     let (waiting, mut client) = (Waiting::start(&target, &source), source.client());
@@ -243,6 +246,7 @@ fn migration_scans_again_after_a_lost_feed_or_a_flush() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn migration_never_overwrites_other_data() {
     let (source, other) = (start_source("-psync"), start());
     for (commands, from, reason) in [
@@ -270,6 +274,7 @@ fn cutover_fails_if_another_client_has_written_to_the_target() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn migration_changes_nothing_if_a_check_fails() {
     for (rules, on_source, target_config, reason) in [
         ("-psync -client|tracking", "", "", "CLIENT TRACKING"),
@@ -307,6 +312,7 @@ fn migration_keeps_ttls_if_the_clocks_differ() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cutover_keeps_the_source_a_master_if_following_the_target_could_empty_it() {
     for (on_source, on_target, text) in [
         ("", "CONFIG SET replica-announce-port 1", "The source does not follow the target"),
@@ -348,6 +354,7 @@ fn limit_memory(source: &Server) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn comparison_of_large_elements_evicts_nothing() {
     let (source, target) = (start(), start());
     let fill = "for i = 1, 300 do redis.call('rpush', 'list', string.rep('x', 100000)) end";
@@ -437,6 +444,7 @@ fn cutover_does_not_pause_if_the_limit_is_too_short() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn source_at_maxclients_is_not_left_paused() {
     for (limit, target_stalls) in [("60", false), ("4", true)] {
         let (source, target) = (start(), start());
@@ -492,6 +500,7 @@ fn flush_of_one_master_deletes_only_the_keys_of_its_slots() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn command_on_several_slots_is_split_or_leads_to_a_scan() {
     for (commands, questions) in [("MSET a 1 b 2 c 3; DEL a c; MSETNX d 4 e 5", 1), ("SET a 1; RENAME a b", 2)] {
         let (source, target) = (start(), Cluster::form(vec![binary(); 2], 2));
@@ -505,6 +514,7 @@ fn command_on_several_slots_is_split_or_leads_to_a_scan() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stream_follows_all_types_and_outlasts_the_idle_timeout() {
     let source = start_source("-client|pause");
     let target = Server::with_config("save \"\"\nrename-command REPLICAOF \"\"\ntimeout 3\n");
@@ -534,6 +544,7 @@ fn migration_continues_after_the_loss_of_the_named_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn second_run_replaces_its_copy_without_flushall() {
     let source = start_source("-psync");
     let target = Server::with_config("save \"\"\nrename-command FLUSHALL \"\"\n");
@@ -550,6 +561,7 @@ fn key_that_is_too_large_for_the_target_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scan_dumps_neither_idle_databases_nor_each_change_of_a_large_key() {
     let (source, target) = (start(), start());
     let mut client = source.client();

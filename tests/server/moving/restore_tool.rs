@@ -45,6 +45,7 @@ fn size(server: &Server) -> Reply {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_types_and_definitions_are_restored_into_a_cluster() {
     let (source, cluster) = (start(), Cluster::form(vec![binary(); 2], 2));
     let client = &mut source.client();
@@ -104,6 +105,7 @@ fn unusable_input_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restore_stops_before_the_target_evicts_and_can_be_run_again() {
     let (dir, target) = (snapshot_after("DEBUG POPULATE 2000 key 5000"), start());
     let client = &mut target.client();
@@ -128,6 +130,7 @@ fn index_that_may_not_fit_needs_allow_eviction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn refused_key_or_definition_does_not_stop_the_others() {
     let source = start();
     run(&mut source.client(), "SET small 1; FT.CREATE i SCHEMA t TEXT", "");

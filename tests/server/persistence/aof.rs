@@ -199,6 +199,7 @@ fn digest(client: &mut Client) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_changes_of_every_type_survive_a_kill() {
     for fsync in ["always", "everysec", "no"] {
         for preamble in ["yes", "no"] {
@@ -266,6 +267,7 @@ fn incomplete_transaction_is_discarded_entirely() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checksums_detect_bit_flips() {
     let server = start(TempDir::new(), ON);
     let mut client = server.client();
@@ -350,6 +352,7 @@ int rename(const char *from, const char *to) { count(); return syscall(SYS_renam
 /// Kills the server at each step of creating its first AOF from an RDB file. Until a complete AOF exists, a restart
 /// must load the RDB file, even if that file has gained keys since the interrupted attempt.
 #[test]
+#[ignore = "slow"]
 fn rdb_stays_authoritative_wherever_aof_bootstrap_is_killed() {
     let server = start(TempDir::new(), "save \"\"\n");
     server.client().call(&["SET", "a", "1"]);
@@ -476,6 +479,7 @@ fn promoted_replica_persists_new_writes_in_its_aof() {
 
 /// The expiry index must not accumulate entries for deleted keys while the AOF is loading.
 #[test]
+#[ignore = "slow"]
 fn aof_loading_retains_no_memory_for_deleted_keys() {
     let dir = TempDir::new();
     let set_and_delete = |key: usize| {

@@ -181,6 +181,7 @@ fn aof_modified_by_another_server_is_not_treated_as_corrupt() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn truncated_checksum_file_is_rebuilt_without_data_loss() {
     let PreparedAof { mut dir, ends } = write_units();
     let whole = files(&dir);

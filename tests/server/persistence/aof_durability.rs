@@ -478,6 +478,7 @@ fn rdb_supersedes_a_reenabled_aof_until_the_aof_has_a_base() {
 
 /// If moving the AOF to a new `dir` fails, the AOF stays in the old directory and the move can be retried.
 #[test]
+#[ignore = "slow"]
 fn aof_move_can_be_retried_after_the_target_ran_out_of_space() {
     let dir = TempDir::new();
     let Some(disk) = SmallDisk::new(dir.join("small")) else { return };

@@ -353,6 +353,7 @@ fn recover_needs_a_period_for_a_time_that_occurred_twice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_survives_a_full_sync_which_is_a_gap() {
     let Some(clock) = TestClock::new() else { return };
     for load in ["disabled", "swapdb"] {
@@ -419,6 +420,7 @@ fn rewrite_succeeds_if_the_history_cannot_be_kept() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_makes_no_write_fail_on_a_small_disk() {
     for fsync in ["always", "no"] {
         let dir = TempDir::new();

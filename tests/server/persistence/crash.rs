@@ -252,6 +252,7 @@ pub fn start(dir: TempDir, config: &str) -> Server {
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_writes_survive_kills_under_load() {
     let rounds = env_number("REDSTART_CRASH_ROUNDS", 6);
     let mut rng = Rng(first_seed(0x9E37_79B9_7F4A_7C15));

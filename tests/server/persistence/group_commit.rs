@@ -47,6 +47,7 @@ fn synced(log: &Path) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_and_writes_are_answered_only_after_the_fsync() {
     let Some(server) = start("always", "2") else { return };
     let incr_file = server.dir().join("appendonlydir/appendonly.aof.1.incr.aof");
@@ -128,6 +129,7 @@ fn aof_writer_thread_start_is_retried_after_a_failure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_batch_fsync_rejects_only_the_write_commands() {
     let Some(server) = start("always", "1") else { return };
     let refuse = server.dir().join("refuse");

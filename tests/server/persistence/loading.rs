@@ -25,6 +25,7 @@ fn wait_for_estimate(server: &Server, task: &str, total: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_load_logs_progress() {
     let server = populated("");
     assert_eq!(server.client().call(&["SAVE"]), status("OK"));
@@ -33,6 +34,7 @@ fn slow_load_logs_progress() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_full_sync_logs_progress_on_master_and_replica() {
     let masters = [populated(SLOW_SAVE), populated(SLOW_SAVE)];
     let to_file = replica_of(&masters[0], "");

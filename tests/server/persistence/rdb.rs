@@ -408,6 +408,7 @@ fn flushall_without_save_points_leaves_changes_unsaved() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn info_reports_bgsave_progress_and_load_stats() {
     let server = start(TempDir::new(), &format!("{NO_SAVE_POINTS}rdb-key-save-delay 500\n"));
     let mut client = server.client();

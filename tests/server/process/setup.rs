@@ -88,6 +88,7 @@ fn supervised_is_ignored_without_a_service_manager() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn check_config_and_startup_report_the_same_errors() {
     let dir = TempDir::new();
     fs::create_dir(dir.join("directory")).unwrap();

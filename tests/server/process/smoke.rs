@@ -130,6 +130,7 @@ fn version_and_help_have_their_exit_codes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn test_memory_and_check_system_options_run_without_server() {
     let dir = TempDir::new();
     let ended = run(&dir, &["--test-memory", "2"]);

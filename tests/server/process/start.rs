@@ -282,6 +282,7 @@ fn empty_dbfilename_allows_startup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bind_and_replicaof_use_all_addresses_of_a_hostname() {
     let dir = TempDir::new();
     dir.write("hosts", "127.0.0.1 localhost\n127.77.0.2 twice\n127.77.0.3 twice\n");

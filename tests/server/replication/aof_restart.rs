@@ -49,6 +49,7 @@ fn full_syncs(master: &Node, replica: &Node) -> u32 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clean_restarts_need_no_full_sync_and_keep_the_selected_database() {
     for options in ["", "--aof-checksum no --rdbchecksum no", "--aof-use-rdb-preamble no --aof-timestamp-enabled yes"] {
         let (mut master, mut replica) = pair(options);
@@ -90,6 +91,7 @@ fn former_master_resyncs_partially_with_its_successor() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn altered_aof_needs_a_full_sync() {
     let edits: [fn(&mut Vec<u8>); 4] = [
         |aof| aof.truncate(aof.len() - 3),

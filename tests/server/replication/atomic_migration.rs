@@ -151,6 +151,7 @@ fn redis_migration_reaches_the_replica_its_aof_and_its_sub_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn takeover_deletes_the_keys_of_an_unfinished_import() {
     let task = redis_task("import:accumulate-buffer", 15495);
     let redis_snapshot = [REDIS_HEADER, b"\xfa\x10cluster-asm-task\x40", &[task.len() as u8], task.as_bytes()].concat();

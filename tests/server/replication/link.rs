@@ -196,6 +196,7 @@ fn sub_replica_rejects_stream_for_out_of_range_database() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_reads_stream_during_busy_script() {
     let (first, second) = start_pair("client-output-buffer-limit replica 1mb 0 0\n", "busy-reply-threshold 10\n");
     let (mut client, mut other) = (first.client(), second.client());

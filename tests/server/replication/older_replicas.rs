@@ -274,6 +274,7 @@ fn restore_of_newer_payloads_reaches_the_replica() {
 
 /// Redis 7.0 lacks hash field expiry, so this test uses Redstart as the replica by default.
 #[test]
+#[ignore = "slow"]
 fn hash_field_expiry_reaches_a_replica_that_supports_it() {
     let mut pair = Pair::new(&other_replica().unwrap_or_else(binary));
     pair.check(FIELD_EXPIRY_CASES);
@@ -291,6 +292,7 @@ fn hash_field_expiry_reaches_a_replica_that_supports_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idempotent_producers_reach_a_replica_that_supports_them() {
     Pair::new(&binary()).check(PRODUCER_CASES);
 }

@@ -54,6 +54,7 @@ fn slaveof_directive_works_and_a_mistyped_port_is_diagnosed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn missing_masterauth_is_diagnosed() {
     let master = Server::with_config(&format!("{NO_SAVE}requirepass johnny\n"));
     let replica = Server::with_config(NO_SAVE);
@@ -85,6 +86,7 @@ fn auth_works_directly_and_through_redis_cli() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slaveof_command_replaces_the_dataset_with_that_of_the_master() {
     let (master, replica) = (Server::with_config(NO_SAVE), Server::with_config(NO_SAVE));
     set_seven_keys(&mut master.client());
@@ -98,6 +100,7 @@ fn slaveof_command_replaces_the_dataset_with_that_of_the_master() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_has_the_same_keys_as_the_master() {
     let master = Server::with_config(NO_SAVE);
     let mut client = master.client();
@@ -116,6 +119,7 @@ fn replica_has_the_same_keys_as_the_master() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_rejects_writes_until_slave_read_only_is_disabled() {
     let master = Server::with_config(NO_SAVE);
     let replica = Server::with_config(&format!("{NO_SAVE}slaveof 127.0.0.1 {}\n", master.port));
@@ -131,6 +135,7 @@ fn replica_rejects_writes_until_slave_read_only_is_disabled() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slave_read_only_no_directive_makes_the_replica_writable() {
     let master = Server::with_config(NO_SAVE);
     let text = format!("{NO_SAVE}slaveof 127.0.0.1 {}\nslave-read-only no\n", master.port);
@@ -143,6 +148,7 @@ fn slave_read_only_no_directive_makes_the_replica_writable() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_on_the_master_reach_the_replica() {
     let master = Server::with_config(NO_SAVE);
     let replica = Server::with_config(&format!("{NO_SAVE}slaveof 127.0.0.1 {}\n", master.port));

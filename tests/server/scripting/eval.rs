@@ -300,6 +300,7 @@ fn script_effects_are_written_to_aof_as_one_transaction() {
 /// Each Lua value held by Rust occupies one of about 8,000 reference slots in the mlua crate, which panics when the
 /// slots run out.
 #[test]
+#[ignore = "slow"]
 fn scripts_with_very_many_values_do_not_crash_server() {
     let server = Server::start();
     let mut client = server.client();

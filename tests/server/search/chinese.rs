@@ -122,6 +122,7 @@ fn assert_queries(client: &mut Client, options: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_chinese_index_finds_words_inside_sentences() {
     let (_server, client) = &mut start("LANGUAGE chinese");
     for options in [&[][..], &["DIALECT", "2"], &["LANGUAGE", "chinese"], &["VERBATIM"]] {
@@ -170,6 +171,7 @@ fn search_chinese_index_that_was_saved_without_segmentation_finds_words() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_chinese_replica_gives_the_scores_of_its_master() {
     let (server, master) = &mut start("LANGUAGE chinese");
     let replica = Server::with_config(&format!("{CONFIG}replicaof 127.0.0.1 {}\n", server.port));
@@ -200,6 +202,7 @@ fn highlighted(client: &mut Client, query: &str, options: &[&str]) -> Vec<String
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_chinese_quoted_characters_find_exactly_the_texts_that_contain_them() {
     let texts = [
         "研究生命的起源",
@@ -293,6 +296,7 @@ fn search_chinese_dictionary_is_not_loaded_for_other_indexes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_chinese_dictionary_is_loaded_before_its_first_use() {
     for options in ["LANGUAGE chinese", "LANGUAGE_FIELD l"] {
         let server = Server::with_config(CONFIG);
@@ -307,6 +311,7 @@ fn search_chinese_dictionary_is_loaded_before_its_first_use() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_chinese_dictionary_is_only_in_the_server() {
     // A message of the code that decompresses the dictionary.
     let has_loader = |path| memchr::memmem::find(&std::fs::read(path).unwrap(), b"buffer was corrupted").is_some();

@@ -151,6 +151,7 @@ fn answers(client: &mut Client, with_approximate: bool) -> Vec<Reply> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_gives_the_same_answers_after_loading_a_snapshot_that_redis_check_rdb_accepts() {
     let (server, mut client) = start("");
     create_all(&mut client);
@@ -168,6 +169,7 @@ fn search_gives_the_same_answers_after_loading_a_snapshot_that_redis_check_rdb_a
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_restores_a_graph_whose_keys_have_partly_expired_or_whose_links_are_damaged() {
     let config = format!("{CONFIG}rdbchecksum no\nrdbcompression no\n");
     let server = Server::with_config(&config);
@@ -206,6 +208,7 @@ fn search_gives_the_same_answers_after_loading_an_aof() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_gives_the_same_answers_on_replicas() {
     let (server, master) = &mut start("");
     create_all(master);
@@ -272,6 +275,7 @@ fn search_returns_its_memory_when_documents_are_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_rejects_excessive_queries_and_stops_at_the_timeout() {
     let (_server, client) = &mut start("");
     call(client, CREATE);

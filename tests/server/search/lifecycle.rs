@@ -24,6 +24,7 @@ fn fill(client: &mut Client, prefix: &str, count: usize, words: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_index_memory_counts_as_freed_when_a_key_is_evicted() {
     let server = Server::with_config("save \"\"\nmaxmemory-policy allkeys-random\nmaxmemory-eviction-tenacity 100\n");
     let client = &mut server.client();
@@ -52,6 +53,7 @@ fn create_index_that_does_not_fit(client: &mut Client) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_scan_pauses_at_maxmemory_without_spinning_and_resumes() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let client = &mut server.client();

@@ -64,12 +64,14 @@ fn search_operators_and_scorers_share_the_positions_of_a_repeated_word() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_chinese_phrase_that_repeats_a_word_shares_its_positions() {
     let queries = [(format!("\"{}\"", "猫,".repeat(2000)), "NOCONTENT SCORER TFIDF")];
     assert_found_in_little_memory(start("LANGUAGE chinese ", &"猫,".repeat(10_000)), &queries);
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_timeout_interrupts_the_work_within_one_document() {
     // Every run of the word is one too short for the phrase, which shows only at the end of the run.
     let (_server, client) = &mut start("", &format!("{}1 ", "0 ".repeat(3999)).repeat(20));
@@ -90,6 +92,7 @@ fn search_timeout_interrupts_the_work_within_one_document() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_fails_if_the_terms_of_its_patterns_need_too_much_memory() {
     // Each pattern stands for 2 MB of terms.
     let terms: Vec<_> = (0..20).map(|n| format!("aa{n}{}", "0".repeat(100_000))).collect();

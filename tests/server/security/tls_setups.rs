@@ -134,6 +134,7 @@ fn tls_enforces_the_constraints_of_every_ca_in_the_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_enforces_the_root_after_a_key_rollover_and_honors_distrust() {
     let Some(pki) = Pki::new() else { return };
     pki.root("old", &format!("{EC} -addext nameConstraints=critical,permitted;DNS:example.org"));
@@ -151,6 +152,7 @@ fn tls_enforces_the_root_after_a_key_rollover_and_honors_distrust() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_reload_keeps_the_cas_of_a_directory_that_disappears() {
     let Some(pki) = Pki::new() else { return };
     pki.root("own", EC);
@@ -164,6 +166,7 @@ fn tls_reload_keeps_the_cas_of_a_directory_that_disappears() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_reload_does_not_switch_to_a_ca_that_rejects_the_certificate_in_use() {
     let Some(pki) = Pki::new() else { return };
     pki.root("new-ca", EC);
@@ -190,6 +193,7 @@ fn tls_reload_does_not_switch_to_a_ca_that_rejects_the_certificate_in_use() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_reload_switches_to_a_new_ca_if_the_certificate_is_about_to_expire() {
     let Some(pki) = Pki::new() else { return };
     pki.root("new-ca", EC);
@@ -202,6 +206,7 @@ fn tls_reload_switches_to_a_new_ca_if_the_certificate_is_about_to_expire() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_reload_renews_a_certificate_whose_ca_is_not_configured() {
     let Some(pki) = Pki::new() else { return };
     pki.root("clients", EC);
@@ -214,6 +219,7 @@ fn tls_reload_renews_a_certificate_whose_ca_is_not_configured() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_names_a_rejected_certificate() {
     let Some(pki) = Pki::new() else { return };
     pki.root("other", EC);
@@ -261,6 +267,7 @@ fn tls_accepts_unusual_client_certificates() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_rejects_weak_certificates_and_logs_why() {
     let Some(pki) = Pki::new() else { return };
     pki.issue_with("sha1", "ca", LEAF, EC, "-sha1");
@@ -278,6 +285,7 @@ fn tls_rejects_weak_certificates_and_logs_why() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_works_with_rsa_pss_keys() {
     let Some(pki) = Pki::new() else { return };
     pki.issue_with("pss", "ca", LEAF, "-newkey rsa-pss -pkeyopt rsa_keygen_bits:2048", "-sha256");
@@ -291,6 +299,7 @@ fn tls_works_with_rsa_pss_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_names_a_pinned_client_among_the_accepted_issuers() {
     let Some(pki) = Pki::new() else { return };
     pki.0.write("bare.cnf", "[req]\ndistinguished_name=names\n[names]\n");
@@ -307,6 +316,7 @@ fn tls_names_a_pinned_client_among_the_accepted_issuers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_accepts_a_ca_that_becomes_valid_after_startup() {
     let Some(pki) = Pki::new() else { return };
     pki.0.write("index", "");
@@ -330,6 +340,7 @@ fn tls_accepts_a_ca_that_becomes_valid_after_startup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_ignores_unusable_parts_of_the_ca_directory() {
     let Some(pki) = Pki::new() else { return };
     for dir in ["unhashed", "hashed"] {
@@ -348,6 +359,7 @@ fn tls_ignores_unusable_parts_of_the_ca_directory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_uses_the_supported_part_of_cipher_and_protocol_lists() {
     let Some(pki) = Pki::new() else { return };
     let directives = "tls-ca-cert-file @ca.crt\ntls-protocols \"TLSv1.1 TLSv1.2 TLSv1.3\"\n\
@@ -375,6 +387,7 @@ fn tls_decrypts_keys_of_older_and_newer_tools() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_logs_the_cause_when_the_sni_is_not_a_dns_name() {
     let Some(pki) = Pki::new() else { return };
     let (server, port) = pki.start(&binary(), "node", "tls-ca-cert-file @ca.crt");

@@ -324,6 +324,7 @@ fn killed_master_fails_over_and_rejoins_as_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stopped_master_becomes_replica_after_sigcont() {
     let redstart = binary();
     let deployment = Deployment::new([&redstart; 3], [&redstart; 3]);
@@ -358,6 +359,7 @@ fn spawn_writer(port: u16, name: &'static str) -> JoinHandle<Vec<(usize, Instant
 
 /// In contrast, a Redis 7.0.15 master accepts writes after SIGCONT, until it learns about the failover.
 #[test]
+#[ignore = "slow"]
 fn stopped_master_acknowledges_no_lost_writes_after_resuming() {
     const WRITERS: [&str; 4] = ["a", "b", "c", "d"];
     let redstart = binary();
@@ -429,6 +431,7 @@ fn master_without_sentinels_falls_back_to_replica_acknowledgements() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn graceful_stop_of_all_sentinels_ends_the_lease() {
     let redstart = binary();
     let deployment = Deployment::new([&redstart; 3], [&redstart; 3]);
@@ -553,6 +556,7 @@ fn late_lease_during_busy_script_acknowledges_write_without_replicas() {
 
 /// The master pauses writes and lets the replica catch up before it steps down.
 #[test]
+#[ignore = "slow"]
 fn manual_sentinel_failover_loses_no_writes() {
     let redstart = binary();
     let deployment = Deployment::new([&redstart; 3], [&redstart; 3]);

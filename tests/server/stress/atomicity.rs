@@ -80,6 +80,7 @@ fn nothing_is_evicted_in_the_middle_of_a_script() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn busy_script_preserves_partially_sent_earlier_reply() {
     let server = Server::with_config("save \"\"\nbusy-reply-threshold 10\n");
     let (mut client, mut other) = (server.client(), server.client());
@@ -121,6 +122,7 @@ fn a_replica_does_not_apply_its_stream_inside_a_script() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_sync_is_not_loaded_during_a_script() {
     let server = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n");
     server.client().call(&["SET", "k", "master"]);

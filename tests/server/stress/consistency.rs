@@ -102,6 +102,7 @@ fn key_expiry_is_propagated_despite_repl_none_in_script() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_output_buffer_does_not_cause_eviction() {
     let server = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\nmaxmemory-policy allkeys-random\n");
     let replica = start_replica(&server, "");

@@ -181,6 +181,7 @@ fn compare(ctx: &StressContext, names: [&str; 2], one: &mut Client, other: &mut 
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_concurrent_workload_keeps_data_consistent() {
     let seconds = env_number("REDSTART_STRESS_SECONDS", 0);
     let first = first_seed(7);

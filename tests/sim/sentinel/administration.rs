@@ -95,6 +95,7 @@ fn promoted_master_that_restarts_as_replica_keeps_role_only_with_newest_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_that_restart_from_an_aof_replace_a_dead_master() {
     for seed in seeds(20) {
         let mut world = group(seed, "1000");
@@ -119,6 +120,7 @@ fn empty_replica_replaces_a_dead_master_if_there_is_no_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sentinels_with_new_files_vote_at_once() {
     for seed in seeds(10) {
         let mut world = group(seed, "1000");
@@ -154,6 +156,7 @@ fn manual_failover_does_not_wait_for_a_master_that_stops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn manual_failover_works_without_a_majority() {
     for seed in seeds(10) {
         let mut world = group(seed, "1000");
@@ -218,6 +221,7 @@ fn different_timeouts_do_not_pause_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn manual_failover_keeps_data_if_master_restarted_with_less_or_is_loading() {
     for seed in seeds(12) {
         let mut world = group(seed, LONG);

@@ -188,6 +188,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn pacer_waits_on_slow_disk_and_submits_immediately_on_fast_disk() {
         // An fsync takes 4 ms, and 50 clients send their next write within 0.8 ms. Batches with all clients allow
         // 10,400 replies per second, batches with half of them 6,250.

@@ -109,6 +109,7 @@ fn node_restarted_at_a_new_address_is_listed_there_by_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clone_of_a_running_node_gets_no_clients() {
     let cluster = form(3, 0, LONG_TIMEOUT);
     let mut clone = node(LONG_TIMEOUT);

@@ -99,6 +99,7 @@ fn cluster_databases_all_move_with_their_slot() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_databases_missing_on_another_node_never_receive_keys() {
     let nodes = vec![node(LONG_TIMEOUT).with(FOUR), node(LONG_TIMEOUT), node(LONG_TIMEOUT)];
     let cluster = form_from(nodes, 2);

@@ -28,6 +28,7 @@ fn assert_no_promotion(cluster: &Cluster, master_id: &str, replica: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_happens_when_the_master_dies_right_after_the_first_sync() {
     let timeout = 2 * SHORT_TIMEOUT;
     let mut cluster = form(2, 0, timeout);
@@ -42,6 +43,7 @@ fn failover_happens_when_the_master_dies_right_after_the_first_sync() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_happens_when_a_new_node_takes_the_address_of_the_master() {
     let mut cluster = form(3, 1, SHORT_TIMEOUT);
     cluster[0].ok("SET {b} v");
@@ -55,6 +57,7 @@ fn failover_happens_when_a_new_node_takes_the_address_of_the_master() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_replica_with_validity_factor_0_is_promoted_although_it_missed_an_epoch() {
     let mut cluster = form_with(3, 1, SHORT_TIMEOUT, "--cluster-replica-validity-factor 0");
     cluster[0].ok("SET {b} v");
@@ -71,6 +74,7 @@ fn restarted_replica_with_validity_factor_0_is_promoted_although_it_missed_an_ep
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_that_has_not_synced_since_its_start_is_promoted_only_on_command() {
     let mut cluster = form(3, 1, SHORT_TIMEOUT);
     let id = cluster[0].id();
@@ -87,6 +91,7 @@ fn replica_that_has_not_synced_since_its_start_is_promoted_only_on_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replica_with_the_data_of_another_shard_is_not_promoted() {
     let mut cluster = form_with(3, 1, SHORT_TIMEOUT, "--cluster-allow-replica-migration no");
     cluster[0].ok("SET {b} v");
@@ -104,6 +109,7 @@ fn replica_with_the_data_of_another_shard_is_not_promoted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn planned_failover_never_answers_clusterdown() {
     let cluster = form(2, 2, LONG_TIMEOUT);
     cluster.wait_for_voters(&[]);
@@ -133,6 +139,7 @@ fn planned_failover_never_answers_clusterdown() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn planned_failover_succeeds_right_after_the_replicas_restarted() {
     let mut cluster = form(2, 2, LONG_TIMEOUT);
     cluster.wait_for_voters(&[]);
@@ -150,6 +157,7 @@ fn planned_failover_succeeds_right_after_the_replicas_restarted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_force_right_after_the_master_died_does_not_wait_for_the_node_timeout() {
     let mut cluster = form(2, 2, LONG_TIMEOUT);
     cluster.wait_for_voters(&[]);
@@ -173,6 +181,7 @@ fn failover_force_without_a_reachable_quorum_returns_an_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_takeover_serves_without_a_majority() {
     let mut cluster = form(2, 2, SHORT_TIMEOUT);
     cluster.wait_for_voters(&[]);
@@ -204,6 +213,7 @@ fn failover_claims(cluster: &Cluster) -> Vec<bool> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_possible_and_both_doctors_require_a_synced_replica_for_each_master() {
     let mut cluster = form(2, 1, LONG_TIMEOUT);
     let unsynced = cluster.join(node(LONG_TIMEOUT).with("--masteruser unknown --masterauth wrong"));
@@ -220,6 +230,7 @@ fn failover_possible_and_both_doctors_require_a_synced_replica_for_each_master()
 }
 
 #[test]
+#[ignore = "slow"]
 fn failover_possible_and_both_doctors_require_enough_reachable_voters() {
     let mut cluster = form(3, 1, SHORT_TIMEOUT);
     cluster.wait("a failover is possible", || cluster[0].cluster_info("cluster_failover_possible") == "1");

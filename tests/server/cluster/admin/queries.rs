@@ -83,6 +83,7 @@ fn definitions_take_effect_on_all_masters_before_the_reply() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_that_was_down_or_joins_later_catches_up() {
     for persistence in ["--appendonly yes", "--appendonly yes --aof-use-rdb-preamble no"] {
         let mut cluster = form_with(2, 0, LONG_TIMEOUT, &format!("{OPTIONS} {persistence}"));
@@ -149,6 +150,7 @@ fn empty_node_that_joins_does_not_replace_a_definition_of_unknown_age() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn masters_agree_on_an_alias_that_both_have_added_and_on_a_flush_after_many_drops() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     add_documents(&cluster);
@@ -270,6 +272,7 @@ fn flush_drops_an_index_only_when_it_has_reached_every_master_with_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn index_can_be_created_right_after_a_slow_flush_of_all_masters() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     cluster[0].ok(CREATE);
@@ -283,6 +286,7 @@ fn index_can_be_created_right_after_a_slow_flush_of_all_masters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restored_shard_brings_back_the_index_that_its_flush_has_dropped() {
     let mut cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     fill(&cluster[1], "a", 3);

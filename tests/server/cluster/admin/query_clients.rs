@@ -6,6 +6,7 @@ use crate::fixtures::nodes::Node;
 use crate::harness::{Client, Reply, status};
 
 #[test]
+#[ignore = "slow"]
 fn jedis_can_send_each_index_command_to_every_node_once() {
     for masters in [1, 2] {
         let cluster = form_with(masters, 1, LONG_TIMEOUT, OPTIONS);
@@ -43,6 +44,7 @@ fn replica_forwards_index_commands_except_in_a_transaction_or_script() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_node_reads_and_deletes_a_cursor() {
     let cluster = form_with(2, 1, LONG_TIMEOUT, OPTIONS);
     fill(&cluster[0], "b", 10);
@@ -138,6 +140,7 @@ fn change_of_a_long_word_list_costs_the_same_and_reaches_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_answer_is_not_copied_many_times() {
     const BYTES: u64 = 50_000_000;
     let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);

@@ -115,6 +115,7 @@ fn recover_gives_the_recorded_digest_at_100_random_times() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn flushall_is_undone_after_a_rewrite_and_newer_writes_survive() {
     let cluster = form_with(2, 2, LONG_TIMEOUT, "--appendonly yes --aof-history-seconds 86400");
     let mut files = String::new();

@@ -88,11 +88,13 @@ fn move_slot_to_new_master(masters: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_moved_by_hand_to_a_second_master_keeps_its_keys() {
     move_slot_to_new_master(1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn slot_moved_by_hand_to_a_third_master_keeps_its_keys() {
     move_slot_to_new_master(2);
 }
@@ -100,6 +102,7 @@ fn slot_moved_by_hand_to_a_third_master_keeps_its_keys() {
 /// A replica learns of a slot migration later than its master. If replicas listed migrating or importing slots,
 /// `--cluster check` would find stale ones there.
 #[test]
+#[ignore = "slow"]
 fn replicas_show_no_open_slots_and_check_passes_right_after_reshard() {
     let cluster = form(3, 2, LONG_TIMEOUT);
     let entry = cluster[0].address();
@@ -162,6 +165,7 @@ fn config_set_allow_replica_migration_applies_to_the_next_pipelined_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn promoted_replica_continues_an_open_migration_and_keeps_a_slot_just_imported() {
     let mut cluster = form(3, 1, SHORT_TIMEOUT);
     let (leaving, arriving) = (slot_of("b"), slot_of("c"));

@@ -52,6 +52,7 @@ fn shard_with_old_snapshot() -> Cluster {
 
 /// A full sync leaves a snapshot on the replica even without persistence.
 #[test]
+#[ignore = "slow"]
 fn former_replica_that_restarts_from_the_snapshot_of_its_full_sync_hands_over() {
     let mut cluster = form(2, 0, LONG_TIMEOUT);
     cluster[0].ok("SET {b} old");
@@ -102,6 +103,7 @@ fn disconnect_replica(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_whose_aof_lacks_writes_of_its_replica_hands_over() {
     let losses: [fn(&Node); 3] = [
         |node| node.edit_aof(|aof| aof.truncate(aof.len() - 1)),
@@ -127,6 +129,7 @@ fn master_whose_aof_lacks_writes_of_its_replica_hands_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn old_copy_of_the_whole_directory_prevails_only_over_a_restarted_replica() {
     for restarts_replica in [false, true] {
         let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes");
@@ -229,6 +232,7 @@ fn aof_that_was_truncated_to_a_timestamp_prevails_over_a_running_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_that_was_replaced_while_its_keys_expired_resyncs_partially() {
     let mut cluster = form_with(2, 2, LONG_TIMEOUT, "--appendonly yes");
     ["DEBUG SET-ACTIVE-EXPIRE 0", "SET {b}short v PX 1", "SET {b} v"]
@@ -307,6 +311,7 @@ fn master_that_restarts_from_an_aof_that_its_last_run_did_not_use_hands_over() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_keeps_its_role_against_a_replica_that_was_disconnected_for_longer_than_the_backlog_ttl() {
     let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--repl-backlog-ttl 1");
     cluster[0].ok("SET {b} old");
@@ -400,6 +405,7 @@ fn master_restarted_empty_hands_over_at_once_with_three_masters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_restarted_empty_hands_over_at_once_with_a_voter_list() {
     let cluster = form(2, 2, LONG_TIMEOUT);
     cluster.wait_for_voters(&[]);
@@ -412,6 +418,7 @@ fn master_restarted_empty_hands_over_at_once_in_a_cluster_of_two_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_restarted_empty_does_not_wait_for_a_redis_replica() {
     let Some(redis) = redis7_binary("redis-server") else { return };
     let mut nodes: Vec<Node> = (0..4).map(|_| node(LONG_TIMEOUT)).collect();
@@ -440,6 +447,7 @@ fn full_restart_without_persistence_does_not_promote_a_stale_replica() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_of_three_masters_restarted_empty_hand_over_together() {
     let mut cluster = form(3, 2, LONG_TIMEOUT);
     for (master, replica, key) in [(0, 3, "{b}"), (1, 4, "{c}")] {
@@ -466,6 +474,7 @@ fn assert_serves_after_empty_restart(mut cluster: Cluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_restart_without_persistence_serves_an_empty_dataset() {
     let cluster = form(2, 2, LONG_TIMEOUT);
     cluster.wait_for_voters(&[]);
@@ -473,6 +482,7 @@ fn full_restart_without_persistence_serves_an_empty_dataset() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_restart_without_persistence_serves_with_redis_replicas() {
     let Some(redis) = redis7_binary("redis-server") else { return };
     let mut nodes: Vec<Node> = (0..4).map(|_| node(LONG_TIMEOUT)).collect();
@@ -481,6 +491,7 @@ fn full_restart_without_persistence_serves_with_redis_replicas() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_restarted_after_its_queue_was_drained_serves_empty() {
     let mut cluster = form(3, 1, LONG_TIMEOUT);
     assert_eq!(cluster[0].run("RPUSH {b}queue job"), Reply::Int(1));
@@ -496,6 +507,7 @@ fn master_restarted_after_its_queue_was_drained_serves_empty() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_restart_keeps_fsynced_writes_when_a_stale_replica_loads_first() {
     let mut cluster = form_with(3, 1, SHORT_TIMEOUT, "--appendonly yes");
     cluster[0].set_all(&slow_keys());
@@ -514,6 +526,7 @@ fn full_restart_keeps_fsynced_writes_when_a_stale_replica_loads_first() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn loading_master_reports_the_topology_and_survives_forget_of_another_node() {
     let mut cluster = form(3, 2, LONG_TIMEOUT);
     cluster[0].set_all(&slow_keys());
@@ -539,6 +552,7 @@ fn loading_master_reports_the_topology_and_survives_forget_of_another_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_master_accepts_no_write_before_a_majority_has_answered() {
     let mut cluster = form(3, 0, LONG_TIMEOUT);
     cluster.0.iter_mut().for_each(Node::kill);

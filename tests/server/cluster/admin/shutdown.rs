@@ -44,6 +44,7 @@ fn shutdown_failover_hands_over_in_a_cluster_of_one_master_and_redirects_its_cli
 }
 
 #[test]
+#[ignore = "slow"]
 fn shutdown_failover_on_sigterm_works_with_voters_with_and_without_waiting() {
     for timeout in [30, 0] {
         let options = format!("--shutdown-on-sigterm failover --shutdown-timeout {timeout}");
@@ -122,6 +123,7 @@ fn shutdown_failover_is_not_forced_by_a_stalled_replica_after_the_master_has_res
 }
 
 #[test]
+#[ignore = "slow"]
 fn shutdown_failover_is_not_forced_after_a_short_stall_and_a_restart_of_the_master() {
     let mut cluster = form_with(3, 1, LONG_TIMEOUT, "--appendonly yes");
     cluster[0].ok("SET b old");

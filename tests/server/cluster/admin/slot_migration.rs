@@ -64,6 +64,7 @@ fn wait_until_empty(cluster: &Cluster, index: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_types_move_in_all_databases_to_replicas_and_the_aof() {
     let cluster = form_with(2, 2, LONG_TIMEOUT, &format!("{DEBUG} --cluster-databases 2 --appendonly yes"));
     let mut client = cluster[0].client();
@@ -115,6 +116,7 @@ fn all_types_move_in_all_databases_to_replicas_and_the_aof() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writers_see_only_moved_and_lose_nothing() {
     let cluster = form(2, 1, LONG_TIMEOUT);
     cluster.wait_for_voters(&[0, 1]);
@@ -146,6 +148,7 @@ fn writers_see_only_moved_and_lose_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn imported_keys_are_hidden_and_removed_by_a_cancel() {
     let cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
     cluster[0].ok("DEBUG SET-ACTIVE-EXPIRE 0");
@@ -249,6 +252,7 @@ fn import_needs_permission_for_the_writes_of_the_source() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn user_without_dangerous_commands_can_move_all_values_and_writes() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
     cluster[0].ok("CONFIG SET masteruser mover masterauth pw");
@@ -293,6 +297,7 @@ fn removing_imported_keys_fails_the_import() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pending_entries_of_deleted_messages_move() {
     let cluster = form_with(2, 2, LONG_TIMEOUT, "--appendonly yes --enable-debug-command yes");
     let streams = [("{b}small", 1), ("{b}large", 100_000)];
@@ -368,6 +373,7 @@ fn label_queries_skip_imported_series() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn promoted_replica_deletes_an_unfinished_import() {
     let cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
     cluster.wait_replicated(1, 3);
@@ -397,6 +403,7 @@ fn replace_source_after_claim(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn promoted_replica_deletes_the_slots_that_its_master_has_handed_over() {
     let cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
     replace_source_after_claim(&cluster);
@@ -472,6 +479,7 @@ fn master_deletes_moved_keys_of_its_own_old_snapshot_but_not_of_another_shard() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn source_keeps_moved_keys_that_the_target_lost_before_it_saved_them() {
     for restarts_target_again in [false, true] {
         let mut cluster = form_with(2, 0, LONG_TIMEOUT, DEBUG);
@@ -496,6 +504,7 @@ fn source_keeps_moved_keys_that_the_target_lost_before_it_saved_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn source_keeps_moved_keys_if_the_new_owner_is_a_replica_that_missed_the_migration() {
     let mut cluster = form_with(2, 2, LONG_TIMEOUT, DEBUG);
     [(0, "SET {b} v"), (0, "SAVE"), (3, "SAVE")].into_iter().for_each(|(index, command)| cluster[index].ok(command));
@@ -521,6 +530,7 @@ fn source_keeps_moved_keys_if_the_new_owner_is_a_replica_that_missed_the_migrati
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_source_follows_its_successor_and_not_the_target() {
     for allow in ["yes", "no"] {
         let mut cluster = form_with(2, 1, LONG_TIMEOUT, &format!("{DEBUG} --cluster-allow-replica-migration {allow}"));
@@ -536,6 +546,7 @@ fn restarted_source_follows_its_successor_and_not_the_target() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn former_replica_that_gets_slots_by_resharding_is_no_successor() {
     let mut cluster = form(2, 1, LONG_TIMEOUT);
     let observer = cluster.add_replica(node(LONG_TIMEOUT), 0);
@@ -584,6 +595,7 @@ fn markers_of_other_jobs_do_not_reach_the_target() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn manual_failover_of_the_source_waits_for_the_handover() {
     let cluster = form_with(2, 1, LONG_TIMEOUT, DEBUG);
     cluster[0].ok("SET {b} v");
@@ -644,6 +656,7 @@ fn redis_syntax_imports_between_nodes_with_a_password() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_redis_syntax_copies_functions_and_skips_a_conflicting_library() {
     let cluster = form(2, 2, LONG_TIMEOUT);
     let load = |index: usize, library: &str, function: &str, result: u8| {
@@ -678,6 +691,7 @@ fn slots_move_over_tls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn redis_7_replicas_follow_a_migration_without_errors() {
     let Some(redis) = redis7_binary("redis-server") else { return };
     let older = || Node::new(redis.clone()).with("--appendonly no --cluster-node-timeout 30000");

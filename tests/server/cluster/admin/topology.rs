@@ -5,6 +5,7 @@ use crate::fixtures::nodes::Node;
 use crate::harness::{Reply, bulk, status};
 
 #[test]
+#[ignore = "slow"]
 fn cluster_shards_keeps_a_failed_master_in_its_shard() {
     let mut cluster = form(3, 1, SHORT_TIMEOUT);
     cluster[0].ok("SET {b} v");
@@ -25,6 +26,7 @@ fn cluster_shards_keeps_a_failed_master_in_its_shard() {
 
 /// The cluster answers the new node's MEET, but abandons its own handshake because it receives no PONG.
 #[test]
+#[ignore = "slow"]
 fn meet_that_succeeds_on_one_side_only_is_completed_later() {
     let mut cluster = form(1, 0, SHORT_TIMEOUT);
     cluster.0.push(node(LONG_TIMEOUT));

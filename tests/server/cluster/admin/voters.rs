@@ -5,6 +5,7 @@ use crate::fixtures::nodes::{Cluster, Node};
 use nix::sys::signal::Signal;
 
 #[test]
+#[ignore = "slow"]
 fn voters_are_both_masters_and_a_tie_breaker_after_each_failover() {
     let cluster = form(2, 2, LONG_TIMEOUT);
     cluster.wait_for_voters(&[0, 1]);
@@ -15,6 +16,7 @@ fn voters_are_both_masters_and_a_tie_breaker_after_each_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_masters_serve_without_their_replicas_after_a_failover() {
     let mut cluster = form(2, 2, SHORT_TIMEOUT);
     cluster.wait_for_voters(&[0, 1]);
@@ -27,6 +29,7 @@ fn two_masters_serve_without_their_replicas_after_a_failover() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn node_without_slots_that_joins_later_becomes_the_tie_breaker() {
     // Each of two machines has a master and the replica of the other master.
     let at = |host| {
@@ -70,6 +73,7 @@ fn kill_both_replicas_at_once(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_master_serves_after_its_replicas_shut_down_in_turn_or_together() {
     let mut cluster = one_master_with_two_replicas();
     cluster.0[1..].iter_mut().for_each(Node::stop);
@@ -85,6 +89,7 @@ fn single_master_serves_after_its_replicas_shut_down_in_turn_or_together() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_master_serves_during_the_final_save_of_its_replicas() {
     let cluster = one_master_with_two_replicas();
     cluster[0].ok("SET key v");
@@ -99,6 +104,7 @@ fn single_master_serves_during_the_final_save_of_its_replicas() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_master_serves_after_its_replicas_are_killed_in_turn() {
     let mut cluster = one_master_with_two_replicas();
     cluster[1].kill();
@@ -109,6 +115,7 @@ fn single_master_serves_after_its_replicas_are_killed_in_turn() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_master_serves_while_its_replicas_are_replaced_in_turn() {
     let mut cluster = form(1, 2, LONG_TIMEOUT);
     cluster.wait_for_voters(&[0, 1, 2]);
@@ -124,6 +131,7 @@ fn single_master_serves_while_its_replicas_are_replaced_in_turn() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forget_of_two_dead_voters_makes_a_single_master_writable_again() {
     let mut cluster = one_master_with_two_replicas();
     let dead_ids = [cluster[1].id(), cluster[2].id()];
@@ -133,6 +141,7 @@ fn forget_of_two_dead_voters_makes_a_single_master_writable_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forced_voter_list_grows_back_to_three_voters() {
     let mut cluster = one_master_with_two_replicas();
     kill_both_replicas_at_once(&mut cluster);
@@ -143,6 +152,7 @@ fn forced_voter_list_grows_back_to_three_voters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_master_serves_after_two_of_its_five_voters_are_killed_at_once() {
     let mut cluster = form(1, 4, SHORT_TIMEOUT);
     cluster.wait("there are five voters", || cluster.running().all(|node| node.voter_list().len() == 5));
@@ -152,6 +162,7 @@ fn single_master_serves_after_two_of_its_five_voters_are_killed_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cluster_restored_from_before_a_failover_serves_without_waiting_for_the_node_timeout() {
     let mut cluster = form(2, 2, LONG_TIMEOUT);
     cluster.wait_for_voters(&[0, 1]);

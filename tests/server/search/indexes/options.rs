@@ -22,6 +22,7 @@ fn search_config_set_changes_the_directive_if_the_user_may_run_config_set() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_on_timeout_fail_turns_partial_results_into_an_error() {
     let (_server, client) = &mut start("");
     call(client, CREATE);

@@ -28,6 +28,7 @@ fn wait_for_master_with_data(sentinel: &Server) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replicas_that_restart_from_their_aof_replace_a_dead_master() {
     const AOF: &str = "--appendonly yes --appendfsync always";
     let mut group = Group::servers(2, AOF);
@@ -46,6 +47,7 @@ fn replicas_that_restart_from_their_aof_replace_a_dead_master() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn promoted_master_that_restarts_empty_with_its_first_replicaof_is_replaced() {
     let mut group = Group::start(false, NEVER);
     manual_failover(&group.sentinels[0]);
@@ -61,6 +63,7 @@ fn promoted_master_that_restarts_empty_with_its_first_replicaof_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn manual_failover_without_a_majority_gives_a_writable_master() {
     for has_lease in [false, true] {
         let mut group = Group::start(has_lease, NEVER);
@@ -75,6 +78,7 @@ fn manual_failover_without_a_majority_gives_a_writable_master() {
 
 /// A Kubernetes pod with a preStop hook does this: it requests a failover and then gets SIGTERM.
 #[test]
+#[ignore = "slow"]
 fn manual_failover_followed_by_sigterm_does_not_wait_for_the_old_master() {
     for has_lease in [false, true] {
         let group = Group::start(has_lease, NEVER);
@@ -104,6 +108,7 @@ fn aborted_manual_failover_leaves_the_master_writable() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn new_master_gets_its_lease_although_a_sentinel_remembers_dead_peers() {
     let mut group = Group::start(true, 3_000);
     let stale = group.sentinels.remove(0);

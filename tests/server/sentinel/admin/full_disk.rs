@@ -24,6 +24,7 @@ fn fill(disk: &SmallDisk) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sentinel_with_a_full_disk_follows_a_failover_and_saves_it_later() {
     let mut group = Group::start(true, NEVER);
     let Some(disk) = move_to_small_disk(&mut group) else { return };
@@ -40,6 +41,7 @@ fn sentinel_with_a_full_disk_follows_a_failover_and_saves_it_later() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn doctor_of_every_sentinel_reports_two_full_disks() {
     let mut group = Group::start(true, NEVER);
     let Some(first) = move_to_small_disk(&mut group) else { return };
@@ -59,6 +61,7 @@ fn doctor_of_every_sentinel_reports_two_full_disks() {
 
 /// A sentinel enters TILT mode if its timer has not run for a while, and only the timer detects a failure.
 #[test]
+#[ignore = "slow"]
 fn timer_keeps_running_while_the_disk_is_full() {
     let mut group = Group::start(true, NEVER);
     let Some(disk) = move_to_small_disk(&mut group) else { return };

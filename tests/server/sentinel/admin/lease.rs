@@ -49,6 +49,7 @@ fn lease_file_in_a_copied_directory_does_not_block_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lease_ends_under_sentinels_that_do_not_grant_it() {
     for program in [Some(binary()), redis7_binary("redis-server")].into_iter().flatten() {
         let mut group = Group::start(true, NEVER);

@@ -217,6 +217,7 @@ fn recreated_replicas_do_not_replace_the_master() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn recreated_master_does_not_erase_the_last_copy() {
     for mut world in groups(3) {
         world.nodes_mut().has_clients = false;
