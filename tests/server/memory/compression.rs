@@ -155,11 +155,15 @@ fn compressed_size_survives_a_reload_and_a_full_sync_without_key_prefixes() {
     let servers = [(); 2].map(|()| Server::with_config(&format!("{PLAIN}value-compression yes\n")));
     let [mut master, mut replica] = servers.each_ref().map(Server::client);
     let mut rng = Rng::new(0);
+    // The transaction makes the conversion pass start after the last write. A kind that only extends a dictionary starts
+    // no pass of its own, so its first value would otherwise stay uncompressed if an earlier pass had already ended.
+    master.call(&["MULTI"]);
     for kind in 1..=20 {
         let common = letters(3_600, &mut Rng::new(kind));
         let set = |_| request(&format!("SET {} {common}{}", letters(12, &mut rng), letters(600, &mut rng)));
         run(&mut master, &(0..200).map(set).collect::<Vec<_>>());
     }
+    assert_eq!(master.call(&["EXEC"]).list().len(), 4_000);
     let size = |client: &mut Client| {
         wait_for_number(client, "compressed_values", 4_000);
         number(client, "compressed_values_bytes") + number(client, "mem_compression")
