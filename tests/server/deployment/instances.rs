@@ -4,6 +4,8 @@ use std::fs::File;
 use std::net::TcpStream;
 use std::process::Command;
 
+use nix::fcntl::{Flock, FlockArg};
+
 use crate::fixtures::netns::with_netns;
 use crate::harness::{Client, READY, Server, TempDir, binary, bulk, cluster_ports, free_port, run, status, wait_until};
 
@@ -155,11 +157,12 @@ fn shutdown_releases_locks_and_ports_before_removing_the_pid_file() {
     assert_eq!(server.client().call(&["DEBUG", "POPULATE", "100000"]), status("OK"));
     let locked = [".dump.rdb.lock", "appendonlydir/.appendonly.aof.lock", "."];
     let files = locked.map(|name| File::open(server.dir.join(name)).unwrap());
-    assert!(files.iter().all(|file| file.try_lock().is_err()));
+    let can_lock = |file: &File| Flock::lock(file.try_clone().unwrap(), FlockArg::LockExclusiveNonblock).is_ok();
+    assert!(!files.iter().any(can_lock));
     server.signal(nix::sys::signal::Signal::SIGTERM);
     wait_until("the pid file to be removed", || !server.dir.join("pid").exists());
-    assert!(files.iter().all(|file| file.try_lock().is_ok()));
-    assert!(File::open(server.dir.join("nodes.conf")).unwrap().try_lock().is_ok());
+    assert!(files.iter().all(can_lock));
+    assert!(can_lock(&File::open(server.dir.join("nodes.conf")).unwrap()));
     assert!(TcpStream::connect(("127.0.0.1", port + 10_000)).is_err());
     assert_eq!(server.wait(), Some(0));
 }
@@ -171,7 +174,7 @@ fn startup_waits_for_a_file_lock() {
     wait_until("a server to start after waiting for the lock", || {
         let directory = TempDir::new();
         let (lock, log) = (File::create(directory.join(".dump.rdb.lock")).unwrap(), directory.join("stdout"));
-        lock.lock().unwrap();
+        let lock = Flock::lock(lock, FlockArg::LockExclusive).unwrap();
         let holder = std::thread::spawn(move || {
             wait_until("the server to wait", || {
                 std::fs::read_to_string(&log).is_ok_and(|log| log.contains("Waiting up to"))
