@@ -75,7 +75,11 @@ fn idle_timeout_spares_blocked_monitoring_and_slow_reading_clients() {
     let value = "0123456789abcdef".repeat(2 << 20);
     server.client().call(&["SET", "big", &value]);
     let mut workers: Vec<Client> = (0..4).map(|_| server.client()).collect();
-    workers.iter_mut().for_each(|worker| worker.send(&["BLPOP", "jobs", "0"]));
+    // The jobs go to the workers in the order in which the server has read their requests.
+    for worker in &mut workers {
+        worker.send(&["BLPOP", "jobs", "0"]);
+        worker.wait_until_read();
+    }
     let mut monitor = server.client();
     assert_eq!(monitor.call(&["MONITOR"]), status("OK"));
     // This read takes longer than the idle `timeout`, so the blocked clients and the MONITOR client also wait longer
