@@ -14,7 +14,8 @@ use super::commands::{CmdId, Commands, MAX_COMMANDS};
 use super::databases::{Databases, DbArg};
 use super::has_spaces;
 use crate::base::glob::{self, Case};
-use crate::spec::{Categories, KeyFlags, NO_AUTH};
+use crate::call::Args;
+use crate::spec::{Categories, KeyFlags, KeySpec, MOVABLEKEYS, NO_AUTH, PUBSUB, Spec};
 
 const WORDS: usize = MAX_COMMANDS / 64;
 /// Reserved bit in the bitmap of allowed commands. It says whether commands added in the future are allowed. Only
@@ -363,6 +364,20 @@ impl Selector {
             denied.map_or(Ok(()), |channel| Err(Denied::Channel(channel.at)))?;
         }
         Ok(())
+    }
+
+    /// Returns true if a quick test, which builds no `Request`, shows that `check` would succeed. It requires every
+    /// kind of access that the command's options could ask for.
+    #[inline]
+    pub fn allows_quickly(&self, id: CmdId, spec: &Spec, args: Args<'_>) -> bool {
+        let allows_keys = |keys: &KeySpec| {
+            let allows = |at| self.allows_key(&KeyArg { at, name: args.get(at), flags: keys.flags });
+            keys.positions(args).is_some_and(|mut positions| positions.all(allows))
+        };
+        matches!(self.databases, Databases::All)
+            && self.allowed.has(id)
+            && (self.all_channels || !spec.flags.has(PUBSUB))
+            && (self.all_keys || !spec.flags.has(MOVABLEKEYS) && spec.keys.iter().all(allows_keys))
     }
 
     /// Checks that the command is allowed, ignoring its keys and channels. Commands that can run before authentication

@@ -17,9 +17,7 @@ pub fn extract_keys(spec: &Spec, args: Args<'_>) -> Vec<(usize, KeyFlags)> {
     let mut found = Vec::new();
     for keys in spec.keys.iter().filter(|keys| !keys.flags.has(KeyFlags::NOT_KEY)) {
         match keys.positions(args) {
-            Some(positions) if !positions.is_empty() => {
-                found.extend(positions.into_iter().map(|at| (at, keys.flags)));
-            }
+            Some(positions) if positions.len() > 0 => found.extend(positions.map(|at| (at, keys.flags))),
             // Not an error: a keyword may be absent, and keys at unknown positions are skipped.
             _ if !matches!(keys.begin, Begin::Index(_)) => {}
             _ => return Vec::new(),
@@ -136,7 +134,7 @@ impl KeySpec {
 
     /// Returns the argument indices of this specification's keys, or `None` if the positions are unknown or the
     /// arguments are malformed.
-    pub(crate) fn positions(&self, args: Args<'_>) -> Option<Vec<usize>> {
+    pub(crate) fn positions(&self, args: Args<'_>) -> Option<impl ExactSizeIterator<Item = usize> + use<>> {
         let argc = args.len() as i64;
         let begin = match self.begin {
             Begin::Index(i) => i as i64,
@@ -163,7 +161,7 @@ impl KeySpec {
         if last >= argc || step <= 0 {
             return None;
         }
-        Some((first..=last).step_by(step as usize).map(|i| i as usize).collect())
+        Some((first as usize..(last + 1).max(0) as usize).step_by(step as usize))
     }
 }
 

@@ -3,8 +3,8 @@
 //! `AclState::check` extracts the keys and channels of a request and checks them against the user's permissions.
 //! Denials go to the ACL log. The rule language is in `crate::acl` and the ACL command is in `commands/acl.rs`.
 //!
-//! Invariants: a client whose user is unrestricted does not have the `RESTRICTED` flag, so the fast path in `dispatch`
-//! skips ACL checks. Any command that changes whether a user is unrestricted calls `Clients::refresh_restricted_flags`.
+//! Invariants: a client whose user is unrestricted does not have the `RESTRICTED` flag, so its commands
+//! skip ACL checks. Any command that changes whether a user is unrestricted calls `Clients::refresh_restricted_flags`.
 //! A client without a user is internal and unrestricted. Clients of a deleted user are deauthenticated and closed.
 //!
 //! Counterpart in C Redis: the callers of `ACLCheckAllPerm` and `addACLLogEntry`, `ACLFreeUserAndKillClients`.
@@ -83,8 +83,15 @@ impl AclState {
         }
     }
 
-    /// Checks whether `user` may run the request. This is the only permission check: the pre-execution checks, EXEC,
-    /// scripts, unblocked commands and ACL DRYRUN all call it.
+    /// Returns true if a quick test shows that `user` may run the request. Otherwise `check` decides.
+    #[inline(never)]
+    pub fn allows_quickly(&self, user: Option<UserId>, command_id: CommandId, spec: &Spec, args: Args<'_>) -> bool {
+        let Some(user) = user.and_then(|user| self.users.get(user)) else { return false };
+        user.selectors.iter().any(|selector| selector.allows_quickly(CmdId(command_id.0), spec, args))
+    }
+
+    /// Checks whether `user` may run the request. The pre-execution checks, EXEC, scripts, unblocked commands and
+    /// ACL DRYRUN all call this function.
     pub fn check(
         &self,
         registry: &Registry,

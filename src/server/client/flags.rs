@@ -79,7 +79,7 @@ bitflags::bitflags! {
 }
 
 impl Flags {
-    /// Flags that disable the fast path, so that each command goes through all pre-execution checks.
+    /// Flags that disable the fast path, because they can fail a pre-execution check or change how a reply is sent.
     pub const SLOW_PATH: Flags = Flags::MULTI
         .union(Flags::SUBSCRIBED)
         .union(Flags::REPLY_OFF)
@@ -88,7 +88,6 @@ impl Flags {
         .union(Flags::MONITOR)
         .union(Flags::REPLICA)
         .union(Flags::IMPORT)
-        .union(Flags::RESTRICTED)
         .union(Flags::TRACKING)
         .union(Flags::CAPA_REDIRECT)
         .union(Flags::ASKING);

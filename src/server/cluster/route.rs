@@ -19,7 +19,7 @@ use crate::resp::Argv;
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::cluster::{ClusterNode, scan};
-use crate::server::exec::checks::SlowPathFlags;
+use crate::server::exec::checks::MAY_CHANGE;
 use crate::server::exec::pause::PausePurpose;
 use crate::server::exec::registry::{CommandId, Registry};
 use crate::spec::extract_keys;
@@ -95,11 +95,10 @@ fn is_about_channels(name: &str) -> bool {
 }
 
 impl ClusterNode {
-    /// Returns true if this node may accept writes and has no slot in the migrating or importing state.
-    fn is_stable(&self, now: Millis) -> bool {
+    /// Returns true if the cluster is up and this node has no slot in the migrating or importing state.
+    fn is_stable(&self) -> bool {
         let owners = self.core.owners();
-        let is_up = self.core.state().is_ok && self.core.may_write(now) && !self.waits_for_disk;
-        is_up && owners.migrating.is_empty() && owners.importing.is_empty()
+        self.core.state().is_ok && !self.waits_for_disk && owners.migrating.is_empty() && owners.importing.is_empty()
     }
 }
 
@@ -127,36 +126,43 @@ impl Registry {
         }
         extract_keys(spec, args).into_iter().filter_map(|(at, _)| args.opt(at)).collect()
     }
+
+    /// Returns the slot of a request that has keys in exactly one slot. EXEC is left out, because of its queue.
+    #[inline(never)]
+    fn slot_of_movable_keys(&self, command_id: CommandId, args: Args<'_>) -> Option<Slot> {
+        let spec = Some(self.entry(command_id).spec).filter(|spec| spec.name != "exec")?;
+        let mut slots = extract_keys(spec, args).into_iter().filter_map(|(at, _)| args.opt(at)).map(Slot::of);
+        slots.next().filter(|slot| slots.all(|other| other == *slot))
+    }
 }
 
 impl Server {
-    /// Returns true if the request may skip the pre-execution checks: cluster mode is the only reason to run them, and
-    /// all its keys are in one slot that this node owns.
+    /// Returns the slot of a request's keys, if it has any, provided that a quick test shows that this node serves the
+    /// request. Otherwise returns `None`, and `route_requests` decides. `client` has the flags of the request's client.
     #[inline]
-    pub fn is_cluster_fast_path(&self, command_id: CommandId, args: Args<'_>) -> bool {
-        self.exec.slow_path_flags == SlowPathFlags::CLUSTER && self.is_served_locally_fast(command_id, args)
-    }
-
-    /// Returns true if a quick check, limited to commands with fixed key positions, shows that this node serves the
-    /// request. Otherwise `check_cluster_redirect` decides.
-    #[inline]
-    pub(in crate::server) fn is_served_locally_fast(&self, command_id: CommandId, args: Args<'_>) -> bool {
-        let (Some(node), command) = (&self.cluster, self.registry.entry(command_id)) else { return false };
-        let (first, last, step) = command.key_range;
-        if first == 0 {
-            return command.spec.keys.is_empty() && command.spec.name != "exec";
-        }
-        if command.spec.flags.has(MOVABLEKEYS) || !node.is_stable(self.clock.mono_ms()) {
-            return false;
-        }
-        let Some(key) = args.opt(first as usize) else { return false };
-        let slot = Slot::of(key);
-        if !node.core.owners().is_own(slot) {
-            return false;
-        }
-        let last = if last < 0 { args.len() as i64 + last } else { last };
-        let others = (first + step..=last).step_by(step.max(1) as usize);
-        last == first || others.into_iter().all(|at| args.opt(at as usize).is_some_and(|key| Slot::of(key) == slot))
+    pub fn route_quickly(&self, client: Flags, command_id: CommandId, args: Args<'_>) -> Option<Option<Slot>> {
+        let (node, command) = (self.cluster.as_ref()?, self.registry.entry(command_id));
+        let (spec, (first, last, step)) = (command.spec, command.key_range);
+        let holds_lease = || node.core.may_write(self.clock.mono_ms());
+        let slot = if spec.flags.has(MOVABLEKEYS) {
+            self.registry.slot_of_movable_keys(command_id, args)?
+        } else if first == 0 {
+            return (spec.keys.is_empty() && (!spec.flags.has(MAY_CHANGE) || holds_lease())).then_some(None);
+        } else {
+            let slot = Slot::of(args.opt(first as usize)?);
+            let last = if last < 0 { args.len() as i64 + last } else { last };
+            let others = || (first + step..=last).step_by(step.max(1) as usize);
+            let is_in_slot = |at: i64| args.opt(at as usize).is_some_and(|key| Slot::of(key) == slot);
+            (last == first || others().all(is_in_slot)).then_some(slot)?
+        };
+        let owners = node.core.owners();
+        let reads_on_replica = || {
+            client.contains(Flags::READONLY)
+                && !spec.flags.has(MAY_CHANGE)
+                && owners.of(slot).is_some_and(|owner| node.core.nodes().me().master == Some(owner))
+        };
+        let is_served = if owners.is_own(slot) { holds_lease() } else { reads_on_replica() };
+        (is_served && node.is_stable()).then_some(Some(slot))
     }
 
     /// Returns a redirection error if this cluster node does not serve the request. Called before a command runs.
@@ -190,9 +196,8 @@ impl Server {
         command_id: CommandId,
         args: Args<'_>,
     ) -> Result<Option<Slot>, Redirect> {
-        if self.is_served_locally_fast(command_id, args) {
-            let first = self.registry.entry(command_id).key_range.0 as usize;
-            return Ok(args.opt(first).filter(|_| first > 0).map(Slot::of));
+        if let Some(slot) = self.route_quickly(flags, command_id, args) {
+            return Ok(slot);
         }
         self.route_requests(
             std::iter::once((command_id, args)),

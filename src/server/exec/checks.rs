@@ -1,14 +1,15 @@
 //! Pre-execution checks: the conditions under which a known command is rejected.
 //!
-//! `CHECKS` defines the order in which they run.
+//! Each state that can fail a check sets a bit in `SlowPathFlags`. `remaining_flags` clears the bits that cannot affect
+//! a request, and `run_checks` runs the checks of the other bits in the order of `CHECKS`. If no bit remains,
+//! `dispatch` takes the fast path.
 //!
-//! Invariants: the fast path in `dispatch` skips the checks only when none of them could fail, which requires that no
-//! relevant slow-path flag is set and that the client is in no special state. Debug builds assert this.
+//! Invariants: skipping checks never changes the result. Debug builds assert this.
 //!
 //! Counterpart in C Redis: the body of `processCommand`.
 
-use crate::base::errors::reason;
-use crate::call::{Args, ClientIndex, CmdError};
+use crate::base::errors;
+use crate::call::{Args, ClientIndex, CmdError, CmdResult};
 use crate::command::spec::{
     ALLOW_BUSY, DENYOOM, Flags as CommandFlags, LOADING, MAY_REPLICATE, NO_ASYNC_LOADING, NO_AUTH, NO_MANDATORY_KEYS,
     NO_MULTI, READONLY, STALE, Spec, WRITE,
@@ -69,6 +70,16 @@ impl<'a> CheckContext<'a> {
             || self.has_conditions() && flags.has(READONLY)
     }
 
+    /// Returns the error of `Server::check_writable` for `reason` if the command writes.
+    fn reject_write(&self, reason: SlowPathFlags) -> CmdResult {
+        if self.has_any(WRITE) { self.srv.check_writable(&[reason]) } else { Ok(()) }
+    }
+
+    /// Runs the checks that belong to `flags` and returns the first error.
+    fn run(&self, flags: SlowPathFlags) -> CmdResult {
+        CHECKS.iter().filter(|(flag, _)| flags.intersects(*flag)).try_for_each(|(_, check)| check(self))
+    }
+
     /// Returns true if the command has `flag`. For EXEC, every queued command must have it too.
     fn all_have(&self, flag: CommandFlags) -> bool {
         self.flags.has(flag)
@@ -92,30 +103,34 @@ impl<'a> CheckContext<'a> {
 
 type Check = fn(&CheckContext<'_>) -> Result<(), CmdError>;
 
-const CHECKS: &[Check] = &[
-    arity,
-    protected_command,
-    authenticated,
-    allowed_in_multi,
-    permitted,
-    master_redirect,
-    cluster_redirect,
-    memory,
-    disk_error,
-    min_replicas,
-    ack_group,
-    read_only,
-    leased,
-    pubsub_context,
-    stale,
-    loading,
-    async_loading,
-    busy,
-    replica_or_monitor,
+/// The checks in the order of Redis, each with the flags under which it can fail.
+const CHECKS: &[(SlowPathFlags, Check)] = &[
+    (SlowPathFlags::CLIENT, arity),
+    (SlowPathFlags::all(), protected_command),
+    (SlowPathFlags::CLIENT, authenticated),
+    (SlowPathFlags::CLIENT, allowed_in_multi),
+    (SlowPathFlags::ACL, permitted),
+    (SlowPathFlags::CLIENT, master_redirect),
+    (SlowPathFlags::CLUSTER, cluster_redirect),
+    (SlowPathFlags::MEMORY, memory),
+    (SlowPathFlags::DISK_ERROR, disk_error),
+    (SlowPathFlags::MIN_REPLICAS, min_replicas),
+    (SlowPathFlags::ACK_GROUP, ack_group),
+    (SlowPathFlags::READ_ONLY, read_only),
+    (SlowPathFlags::LEASE, leased),
+    (SlowPathFlags::CLIENT, pubsub_context),
+    (SlowPathFlags::STALE, stale),
+    (SlowPathFlags::LOADING, loading),
+    (SlowPathFlags::ASYNC_LOADING, async_loading),
+    (SlowPathFlags::BUSY, busy),
+    (SlowPathFlags::CLIENT, replica_or_monitor),
 ];
 
+/// The flags of the commands that may write. Scripts, functions and EXEC have `NO_MANDATORY_KEYS`.
+pub const MAY_CHANGE: CommandFlags = WRITE.or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
+
 bitflags::bitflags! {
-    /// Server states in which a command cannot take the fast path, which skips the pre-execution checks.
+    /// States that can keep a command from taking the fast path, which skips the pre-execution checks.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct SlowPathFlags: u32 {
         const LOADING = 1 << 0;
@@ -149,18 +164,81 @@ bitflags::bitflags! {
         const LEASE = 1 << 14;
         /// `min-replicas-to-ack` is set, so the output of a master waits for replicas.
         const ACK_GROUP = 1 << 15;
+        /// The client has one of `Flags::SLOW_PATH`. This flag and the next belong to a request, never to the server.
+        const CLIENT = 1 << 16;
+        /// The client's user has ACL restrictions.
+        const ACL = 1 << 17;
     }
 }
 
-/// Runs all pre-execution checks and returns the first error.
+/// Returns the flags that can affect a request.
+///
+/// Each state that lasts in normal operation has a quick test that clears its own flag, so the costs of several states
+/// only add up. A quick test may keep a flag needlessly, because the checks then decide.
+#[inline(always)]
+pub fn remaining_flags(
+    srv: &Server,
+    client_index: ClientIndex,
+    command_id: CommandId,
+    args: Args<'_>,
+) -> SlowPathFlags {
+    let (client, spec) = (&srv.clients[client_index], srv.registry.entry(command_id).spec);
+    let mut flags = srv.exec.slow_path_flags;
+    if !client.flags.contains(Flags::AUTHENTICATED) || !spec.arity_fits(args.len()) {
+        return SlowPathFlags::all();
+    }
+    if flags.is_empty() && !client.flags.intersects(Flags::SLOW_PATH | Flags::RESTRICTED) {
+        return flags;
+    }
+    // Deferred actions run before the checks, and can change any state.
+    if flags.contains(SlowPathFlags::DEFERRED) {
+        return SlowPathFlags::all();
+    }
+    if client.flags.intersects(Flags::SLOW_PATH) {
+        flags.insert(SlowPathFlags::CLIENT);
+    }
+    if client.flags.contains(Flags::RESTRICTED) && !srv.acl.allows_quickly(client.user, command_id, spec, args) {
+        flags.insert(SlowPathFlags::ACL);
+    }
+    if flags.contains(SlowPathFlags::MEMORY) && srv.can_skip_eviction() {
+        flags.remove(SlowPathFlags::MEMORY);
+    }
+    if flags.contains(SlowPathFlags::CLUSTER) && srv.route_quickly(client.flags, command_id, args).is_some() {
+        flags.remove(SlowPathFlags::CLUSTER);
+    }
+    if !spec.flags.has(MAY_CHANGE) {
+        flags.remove(SlowPathFlags::READ_ONLY | SlowPathFlags::MIN_REPLICAS);
+    }
+    if flags.contains(SlowPathFlags::MIN_REPLICAS) && srv.replication.has_enough_replicas(&srv.clock, &srv.config) {
+        flags.remove(SlowPathFlags::MIN_REPLICAS);
+    }
+    // A command that does not use the dataset takes the slow path, which exempts its reply from waiting for replicas.
+    if flags.contains(SlowPathFlags::ACK_GROUP)
+        && spec.flags.has(WRITE.or(READONLY))
+        && !srv.replication.group.rejects_writes()
+    {
+        flags.remove(SlowPathFlags::ACK_GROUP);
+    }
+    flags
+}
+
+/// Runs the checks that belong to `flags`, the result of `remaining_flags`, and returns the first error.
 pub fn run_checks(
     srv: &Server,
     client_index: ClientIndex,
     command_id: CommandId,
     args: Args<'_>,
+    flags: SlowPathFlags,
 ) -> Result<(), CmdError> {
     let context = CheckContext::new(srv, client_index, command_id, args);
-    CHECKS.iter().try_for_each(|check| check(&context)).map_err(|error| match srv.config.compat_version {
+    let result = context.run(flags);
+    debug_assert_eq!(
+        result.as_ref().map_err(CmdError::message),
+        context.run(SlowPathFlags::all()).as_ref().map_err(CmdError::message),
+        "{} fails a check that {flags:?} skips",
+        context.spec.name
+    );
+    result.map_err(|error| match srv.config.compat_version {
         CompatVersion::Redis3 => to_legacy_wording(error),
         _ => error,
     })
@@ -179,7 +257,8 @@ pub fn assert_fast_path_passes(srv: &Server, client_index: ClientIndex, command_
     if protected_command(&context).is_err() {
         return;
     }
-    if let Some(error) = CHECKS.iter().find_map(|check| check(&context).err()) {
+    let sort_error = || srv.sort_acl_error(client_index, srv.clients[client_index].db, command_id, args);
+    if let Some(error) = context.run(SlowPathFlags::all()).err().or_else(sort_error) {
         panic!("{} took the fast path but fails a check: {}", context.spec.name, error.message().escape_ascii());
     }
 }
@@ -245,32 +324,18 @@ fn cluster_redirect(v: &CheckContext<'_>) -> Result<(), CmdError> {
 }
 
 fn memory(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if !v.srv.exec.has_flag(SlowPathFlags::MEMORY) || !v.srv.evict.out_of_memory {
-        return Ok(());
-    }
+    let Err(error) = v.srv.check_writable(&[SlowPathFlags::MEMORY]) else { return Ok(()) };
     // Inside MULTI, any command that would be queued counts as using memory, even if it only reads.
     let takes_memory = match (v.srv.clients[v.client_index].flags.contains(Flags::MULTI), v.spec.name) {
         (true, "exec") => v.srv.queued_flags(v.client_index).has(DENYOOM),
         (true, "discard" | "quit" | "reset") => false,
         (inside, _) => inside || v.flags.has(DENYOOM),
     };
-    if takes_memory { Err(CmdError::Oom) } else { Ok(()) }
+    if takes_memory { Err(error) } else { Ok(()) }
 }
 
 fn disk_error(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if v.has_any(WRITE) || v.spec.name == "ping" { check_disk_error(v.srv) } else { Ok(()) }
-}
-
-/// Returns a MISCONF error if persistence is failing, so that a write would be lost.
-pub fn check_disk_error(srv: &Server) -> Result<(), CmdError> {
-    if !srv.exec.has_flag(SlowPathFlags::DISK_ERROR) {
-        return Ok(());
-    }
-    match srv.persistence.aof.error() {
-        _ if srv.persistence.snapshot_error_blocks_writes(&srv.config) => Err(CmdError::MisconfRdb),
-        Some(errno) => Err(CmdError::MisconfAof(reason(&errno.into()))),
-        None => Ok(()),
-    }
+    if v.has_any(WRITE) || v.spec.name == "ping" { v.srv.check_writable(&[SlowPathFlags::DISK_ERROR]) } else { Ok(()) }
 }
 
 fn pubsub_context(v: &CheckContext<'_>) -> Result<(), CmdError> {
@@ -317,12 +382,7 @@ fn loading(v: &CheckContext<'_>) -> Result<(), CmdError> {
 
 /// Rejects writes if fewer good replicas are connected than `min-replicas-to-write` requires.
 fn min_replicas(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if !v.srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS)
-        || v.srv.replication.has_enough_replicas(&v.srv.clock, &v.srv.config)
-    {
-        return Ok(());
-    }
-    if v.has_any(WRITE) { Err(CmdError::Fixed("NOREPLICAS Not enough good replicas to write.")) } else { Ok(()) }
+    v.reject_write(SlowPathFlags::MIN_REPLICAS)
 }
 
 /// Rejects the commands whose replies would only wait for replicas that are missing (`min-replicas-to-ack`).
@@ -341,25 +401,16 @@ fn async_loading(v: &CheckContext<'_>) -> Result<(), CmdError> {
 }
 
 fn read_only(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if !v.srv.exec.has_flag(SlowPathFlags::READ_ONLY) {
-        return Ok(());
-    }
-    if v.has_any(WRITE) && !v.is_forwarded() { Err(CmdError::ReadOnly) } else { Ok(()) }
+    if v.is_forwarded() { Ok(()) } else { v.reject_write(SlowPathFlags::READ_ONLY) }
 }
 
 fn leased(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if !v.srv.exec.has_flag(SlowPathFlags::LEASE) {
-        return Ok(());
-    }
-    if v.has_any(WRITE) { Err(NO_LEASE) } else { Ok(()) }
+    v.reject_write(SlowPathFlags::LEASE)
 }
 
 /// Enforces `replica-serve-stale-data no`.
 fn stale(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if !v.srv.exec.has_flag(SlowPathFlags::STALE) {
-        return Ok(());
-    }
-    if v.all_have(STALE) {
+    if !v.srv.exec.has_flag(SlowPathFlags::STALE) || v.all_have(STALE) {
         return Ok(());
     }
     Err(CmdError::Fixed("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."))
@@ -376,6 +427,27 @@ fn replica_or_monitor(v: &CheckContext<'_>) -> Result<(), CmdError> {
 }
 
 impl Server {
+    /// Returns the error for the first of `reasons` that makes this node reject writes now. The caller chooses the
+    /// order, because Redis has one for commands and another for scripts. Pass `MEMORY` only if the write needs memory.
+    #[inline]
+    pub fn check_writable(&self, reasons: &[SlowPathFlags]) -> CmdResult {
+        let Server { persistence, replication, config, .. } = self;
+        reasons.iter().filter(|reason| self.exec.has_flag(**reason)).try_for_each(|reason| match *reason {
+            SlowPathFlags::MEMORY if self.evict.out_of_memory => Err(CmdError::Oom),
+            SlowPathFlags::DISK_ERROR if persistence.snapshot_error_blocks_writes(config) => Err(CmdError::MisconfRdb),
+            SlowPathFlags::DISK_ERROR => {
+                persistence.aof.error().map_or(Ok(()), |errno| Err(CmdError::MisconfAof(errors::reason(&errno.into()))))
+            }
+            SlowPathFlags::MIN_REPLICAS if !replication.has_enough_replicas(&self.clock, config) => {
+                Err(CmdError::NoReplicas)
+            }
+            SlowPathFlags::ACK_GROUP => replication.group.check_access(true),
+            SlowPathFlags::READ_ONLY => Err(CmdError::ReadOnly),
+            SlowPathFlags::LEASE => Err(NO_LEASE),
+            _ => Ok(()),
+        })
+    }
+
     /// Returns the REDIRECT error if this is a standalone replica, the client has `CLIENT CAPA redirect`, and its command
     /// belongs on the master. `has_any` returns true if the command has one of the given flags.
     pub fn redirect_to_master(

@@ -6,7 +6,7 @@
 //! Counterpart in C Redis: `processCommand`.
 
 use crate::call::{Args, ClientIndex, CmdError, Effects};
-use crate::command::spec::{Flags as CommandFlags, MAY_REPLICATE, NO_MANDATORY_KEYS, READONLY, WRITE};
+use crate::command::spec::WRITE;
 use crate::config::{AppendFsync, Config};
 use crate::resp::{Proto, ReplyBuf};
 use crate::sentinel::HELLO_CHANNEL;
@@ -36,27 +36,19 @@ pub fn dispatch(
         Ok(found) => found,
         Err(unknown) => return reject_unknown(srv, client_index, unknown, args, reply),
     };
-    let server_allows_fast_path = srv.exec.slow_path_flags.is_empty()
-        || srv.memory_fast_path_ok()
-        || srv.replica_fast_path_ok(command_id)
-        || srv.is_cluster_fast_path(command_id, args);
-    let group_allows_fast_path = !server_allows_fast_path && srv.ack_group_fast_path_ok(command_id, args);
-    let client = &mut srv.clients[client_index];
-    client.last_command = Some(command_id);
-    let use_fast_path = (server_allows_fast_path || group_allows_fast_path)
-        && client.flags.contains(Flags::AUTHENTICATED)
-        && !client.flags.intersects(Flags::SLOW_PATH)
-        && srv.registry.entry(command_id).spec.arity_fits(args.len());
-    if use_fast_path {
-        let caller = client.caller(client_index);
-        #[cfg(debug_assertions)]
-        checks::assert_fast_path_passes(srv, client_index, command_id, args);
-        let is_group_write = group_allows_fast_path && srv.registry.entry(command_id).spec.flags.has(WRITE);
-        let offset = is_group_write.then(|| srv.replication.backlog.offset());
-        srv.run_unit(command_id, args, &caller, reply, fx);
-        return srv.replication.replicate_empty_write(offset);
+    srv.clients[client_index].last_command = Some(command_id);
+    let flags = checks::remaining_flags(srv, client_index, command_id, args);
+    if !flags.is_empty() {
+        return dispatch_slow_path(srv, client_index, (command_id, flags), args, reply, fx);
     }
-    dispatch_slow_path(srv, client_index, command_id, args, reply, fx);
+    #[cfg(debug_assertions)]
+    checks::assert_fast_path_passes(srv, client_index, command_id, args);
+    let caller = srv.clients[client_index].caller(client_index);
+    let is_group_write =
+        srv.exec.has_flag(SlowPathFlags::ACK_GROUP) && srv.registry.entry(command_id).spec.flags.has(WRITE);
+    let offset = is_group_write.then(|| srv.replication.backlog.offset());
+    srv.run_unit(command_id, args, &caller, reply, fx);
+    srv.replication.replicate_empty_write(offset);
 }
 
 #[cold]
@@ -94,11 +86,12 @@ fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }
 
+/// Handles a request for which `checks::remaining_flags` has returned `flags`.
 #[cold]
 fn dispatch_slow_path(
     srv: &mut Server,
     client_index: ClientIndex,
-    command_id: CommandId,
+    (command_id, flags): (CommandId, SlowPathFlags),
     args: Args<'_>,
     reply: &mut ReplyBuf,
     fx: &mut Effects,
@@ -112,16 +105,16 @@ fn dispatch_slow_path(
     }
     begin_reply_mode(&mut srv.clients[client_index].flags);
     if !srv.exec.units.is_open() {
-        srv.prepare_for_command(reply);
+        srv.prepare_for_command(flags, reply);
         if srv.clients[client_index].flags.contains(Flags::CLOSE_ASAP) {
             return;
         }
     }
-    if srv.exec.has_flag(SlowPathFlags::CLUSTER) {
+    if flags.contains(SlowPathFlags::CLUSTER) {
         srv.revalidate_leadership();
     }
     let is_replica = srv.clients[client_index].flags.contains(Flags::REPLICA);
-    let passed = checks::run_checks(srv, client_index, command_id, args);
+    let passed = checks::run_checks(srv, client_index, command_id, args, flags);
     // Push messages generated before the command runs must precede its reply.
     srv.clients.append_pending_pushes(client_index, reply);
     let before = reply.len();
@@ -323,34 +316,6 @@ fn clip(bytes: &[u8], max: usize) -> &[u8] {
     &bytes[..bytes.len().min(max)]
 }
 
-/// The flags of the commands that a read-only replica must check.
-const MAY_CHANGE: CommandFlags = WRITE.or(MAY_REPLICATE).or(NO_MANDATORY_KEYS);
-
-impl Server {
-    /// Returns true if a command may skip the pre-execution checks on a read-only replica: the only slow-path flag is
-    /// `READ_ONLY`, and the command cannot write. Scripts and functions (`NO_MANDATORY_KEYS`) still need the checks.
-    #[inline]
-    fn replica_fast_path_ok(&self, command_id: CommandId) -> bool {
-        self.exec.slow_path_flags == SlowPathFlags::READ_ONLY
-            && !self.registry.entry(command_id).spec.flags.has(MAY_CHANGE)
-    }
-
-    /// Returns true if a command may skip the pre-execution checks under `min-replicas-to-ack`. A command that does not
-    /// use the dataset takes the slow path, which exempts its reply from waiting for replicas.
-    #[inline]
-    fn ack_group_fast_path_ok(&self, command_id: CommandId, args: Args<'_>) -> bool {
-        let (state, flags) = (self.exec.slow_path_flags, || self.registry.entry(command_id).spec.flags);
-        if state.difference(SlowPathFlags::CLUSTER) == SlowPathFlags::ACK_GROUP {
-            return !self.replication.group.rejects_writes()
-                && flags().has(WRITE.or(READONLY))
-                && (self.cluster.is_none() || self.is_served_locally_fast(command_id, args));
-        }
-        state == SlowPathFlags::ACK_GROUP | SlowPathFlags::READ_ONLY
-            && flags().has(READONLY)
-            && !flags().has(MAY_CHANGE)
-    }
-}
-
 /// Minimum interval between two warnings about HTTP requests, in microseconds.
 const HTTP_WARNING_US: u64 = 60_000_000;
 
@@ -382,7 +347,7 @@ impl Aof {
 impl Server {
     /// Does the work required before a command may run: deferred actions, eviction, and trimming of the CLIENT TRACKING
     /// table.
-    fn prepare_for_command(&mut self, reply: &ReplyBuf) {
+    fn prepare_for_command(&mut self, flags: SlowPathFlags, reply: &ReplyBuf) {
         if self.exec.has_flag(SlowPathFlags::DEFERRED) {
             self.run_deferred();
         }
@@ -390,7 +355,9 @@ impl Server {
             self.evict_clients();
         }
         // Evict keys only after evicting clients, because disconnecting clients may already free enough memory.
-        self.perform_evictions(Some(reply));
+        if flags.contains(SlowPathFlags::MEMORY) {
+            self.perform_evictions(Some(reply));
+        }
         if self.exec.has_flag(SlowPathFlags::TRACKING) {
             self.trim_tracking();
         }

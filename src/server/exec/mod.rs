@@ -44,7 +44,7 @@ pub struct Exec {
     /// Which side effects of commands need recording because something consumes them, such as watching clients or
     /// subscribers. See `Server::refresh_effect_mask`.
     pub effect_mask: EffectMask,
-    /// Server states that require the pre-execution checks. If none is set, `dispatch` can skip those checks.
+    /// The server states that can require pre-execution checks. See `checks::remaining_flags`.
     pub slow_path_flags: SlowPathFlags,
     /// Number of changes to the dataset since the last successful save.
     pub dirty: u64,

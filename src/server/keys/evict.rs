@@ -70,6 +70,18 @@ pub struct Evict {
     exceeded_since_us: Option<u64>,
     /// Total duration of the earlier periods in which used memory was above `maxmemory`.
     exceeded_us: u64,
+    /// The state in which used memory was last found to be within `maxmemory`.
+    last_fit: MemoryState,
+}
+
+/// Values that are cheap to read, and of which at least one changes when memory can have grown beyond `maxmemory`.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct MemoryState {
+    allocated: usize,
+    /// A write can fill free space in an arena without allocating.
+    dirty: u64,
+    limit: u64,
+    uncounted_output: usize,
 }
 
 impl Evict {
@@ -133,10 +145,13 @@ pub(in crate::server) fn has_evictable_keys(ks: &Keyspace, config: &Config) -> b
 /// Returns false while the server must not evict. During a load, the best keys to evict may not be loaded yet. During a
 /// client pause, the dataset must not change.
 pub(in crate::server) fn is_active(srv: &Server) -> bool {
-    let left_to_master = srv.replication.is_replica() && srv.config.replica_ignore_maxmemory;
     let writes_paused =
         srv.pause.is_on() || srv.exec.has_flag(SlowPathFlags::LEASE) || srv.replication.group.rejects_writes();
-    !(srv.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || left_to_master)
+    !(srv.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || is_left_to_master(srv))
+}
+
+fn is_left_to_master(srv: &Server) -> bool {
+    srv.replication.is_replica() && srv.config.replica_ignore_maxmemory
 }
 
 /// Frees the record of evicted keys if the configuration no longer needs it, or if it is too large for the remaining
@@ -175,15 +190,24 @@ impl Server {
         used.checked_sub(limit).filter(|excess| *excess > 0)
     }
 
-    /// Returns true if a command may skip the pre-execution checks although `maxmemory` is set: usage is clearly below
-    /// the limit, and no slow-path flag other than `MEMORY` is set.
     #[inline]
-    pub fn memory_fast_path_ok(&self) -> bool {
-        self.exec.slow_path_flags == SlowPathFlags::MEMORY
-            && self.evict.exceeded_since_us.is_none()
-            // Take the slow path to clear `out_of_memory`, or scripts would read a stale value.
-            && !self.evict.out_of_memory
-            && alloc::used_memory() as u64 <= self.config.maxmemory
+    fn memory_state(&self) -> MemoryState {
+        MemoryState {
+            allocated: alloc::used_memory(),
+            dirty: self.exec.dirty,
+            limit: self.config.maxmemory,
+            uncounted_output: self.evict.unread.not_counted,
+        }
+    }
+
+    /// Returns true if a quick test shows that `perform_evictions` has nothing to do. In a full cache the allocator's
+    /// total is always above the limit, so the test also accepts the state that `excess_memory` has last accepted.
+    #[inline]
+    pub fn can_skip_eviction(&self) -> bool {
+        let state = self.memory_state();
+        let fits = state.allocated as u64 <= state.limit || state == self.evict.last_fit;
+        // Only `perform_evictions` resets these two fields.
+        !self.evict.out_of_memory && (fits && self.evict.exceeded_since_us.is_none() || is_left_to_master(self))
     }
 
     /// Evicts keys before a command if needed, and records whether the server is still out of memory. `reply` is
@@ -207,8 +231,12 @@ impl Server {
             return EvictResult::Fits;
         }
         unread::check(self, reply);
+        let state = self.memory_state();
         let memory = match self.excess_memory() {
-            None => EvictResult::Fits,
+            None => {
+                self.evict.last_fit = state;
+                EvictResult::Fits
+            }
             Some(excess) => {
                 let began = ticks();
                 let memory = self.evict_keys(excess);

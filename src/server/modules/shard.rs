@@ -12,7 +12,7 @@ use crate::modules::context::ContextHandler;
 use crate::modules::shards::{MALFORMED, Scope, ShardCall};
 use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::server::Server;
-use crate::server::exec::checks::{SlowPathFlags, check_disk_error};
+use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::registry::{CommandId, Handler, Registry};
 use crate::server::runtime::links::LinkId;
 
@@ -82,13 +82,7 @@ pub(super) fn serve(
         if srv.pause.is_on() || !cluster.is_settled_master() || lacks_lease {
             return Ok(Reply::NotReady(b"a master does not accept writes".to_vec()));
         }
-        check_disk_error(srv)?;
-        srv.replication.group.check_access(true)?;
-        if srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS)
-            && !srv.replication.has_enough_replicas(&srv.clock, &srv.config)
-        {
-            return Err(CmdError::NoReplicas);
-        }
+        srv.check_writable(&[SlowPathFlags::DISK_ERROR, SlowPathFlags::ACK_GROUP, SlowPathFlags::MIN_REPLICAS])?;
     }
 
     skipped_keys.sort_unstable();

@@ -24,9 +24,8 @@ use crate::script::{Host, ScriptPermissions, Verdict, refusal};
 use crate::server::Server;
 use crate::server::client::{Client, Flags as ClientFlags};
 use crate::server::cluster::Redirect;
-use crate::server::exec::checks::{self, SlowPathFlags};
+use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::registry::{CommandId, Unknown};
-use crate::server::sentinel::lease::NO_LEASE;
 use crate::sys::clock::{ns_since, ticks};
 
 /// The server's script execution state.
@@ -138,7 +137,7 @@ const CHECK_INTERVAL_TICKS: u64 = 1 << 21;
 type Check = fn(&ScriptHost<'_>, Flags) -> Result<(), CmdError>;
 
 /// Checks applied in this order to each command of a script, after the lookup, arity and ACL checks.
-const CHECKS: &[Check] = &[stale, may_write, replica, leased, disk_error, min_replicas, memory];
+const CHECKS: &[Check] = &[stale, read_only_script, writable];
 
 impl ScriptRunState {
     /// Implements SCRIPT KILL and FUNCTION KILL. Sets a flag that the running script polls periodically.
@@ -484,51 +483,28 @@ fn stale(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn may_write(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
+fn read_only_script(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
     if host.permissions.read_only && flags.has(WRITE.or(MAY_REPLICATE)) {
         return Err(CmdError::Fixed("ERR Write commands are not allowed from read-only scripts."));
     }
     Ok(())
 }
 
-impl ScriptHost<'_> {
-    /// Returns true if the command is a write that may be rejected. Once a script has written, its later writes are not
-    /// rejected, so that it stays atomic.
-    fn may_refuse_write(&self, flags: Flags) -> bool {
-        flags.has(WRITE) && !self.written && !self.must_obey
+/// Once a script has written, its later writes are not rejected, so that it stays atomic.
+fn writable(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
+    const REASONS: &[SlowPathFlags] =
+        &[SlowPathFlags::READ_ONLY, SlowPathFlags::LEASE, SlowPathFlags::DISK_ERROR, SlowPathFlags::MIN_REPLICAS];
+    if host.written || host.must_obey {
+        return Ok(());
     }
-}
-
-fn replica(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
-    let refused = host.may_refuse_write(flags) && host.srv.exec.has_flag(SlowPathFlags::READ_ONLY);
-    if refused { Err(CmdError::ReadOnly) } else { Ok(()) }
-}
-
-fn leased(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
-    let refused = host.may_refuse_write(flags) && host.srv.exec.has_flag(SlowPathFlags::LEASE);
-    if refused { Err(NO_LEASE) } else { Ok(()) }
-}
-
-fn disk_error(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
-    if host.may_refuse_write(flags) { checks::check_disk_error(host.srv) } else { Ok(()) }
-}
-
-fn min_replicas(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
-    let srv = &host.srv;
-    let few =
-        srv.exec.has_flag(SlowPathFlags::MIN_REPLICAS) && !srv.replication.has_enough_replicas(&srv.clock, &srv.config);
-    let cannot_commit = srv.replication.group.rejects_writes() && flags.has(WRITE.or(MAY_REPLICATE));
-    if few && host.may_refuse_write(flags) || cannot_commit && host.may_refuse_write(WRITE) {
-        Err(CmdError::NoReplicas)
-    } else {
-        Ok(())
+    if flags.has(WRITE) {
+        host.srv.check_writable(REASONS)?;
     }
-}
-
-fn memory(host: &ScriptHost<'_>, flags: Flags) -> Result<(), CmdError> {
-    let needs_memory = flags.has(DENYOOM) && !host.written && !host.must_obey && !host.permissions.allow_oom;
-    if needs_memory && host.srv.exec.has_flag(SlowPathFlags::MEMORY) && host.srv.evict.out_of_memory {
-        return Err(CmdError::Oom);
+    if flags.has(WRITE.or(MAY_REPLICATE)) {
+        host.srv.check_writable(&[SlowPathFlags::ACK_GROUP])?;
+    }
+    if flags.has(DENYOOM) && !host.permissions.allow_oom {
+        host.srv.check_writable(&[SlowPathFlags::MEMORY])?;
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ pub(crate) mod ldb;
 pub(crate) mod legacy;
 
 use super::Server;
-use super::exec::checks::{self, SlowPathFlags};
+use super::exec::checks::SlowPathFlags;
 use super::exec::registry::CommandId;
 use super::runtime::version::REDIS_VERSION;
 use crate::call::{Args, Call, Caller, CmdError, CmdResult};
@@ -200,22 +200,17 @@ impl Server {
         let must_obey = caller.must_obey();
         if !flags.no_writes {
             if !must_obey {
-                self.script_may_write()?;
+                self.check_writable(&[SlowPathFlags::READ_ONLY, SlowPathFlags::DISK_ERROR])
+                    .map_err(to_script_wording)?;
             }
             if read_only {
                 return Err(CmdError::Fixed("ERR Can not execute a script with write flag using *_ro command."));
             }
-            if self.exec.has_flag(SlowPathFlags::MIN_REPLICAS)
-                && !self.replication.has_enough_replicas(&self.clock, &self.config)
-            {
-                return Err(CmdError::NoReplicas);
-            }
+            self.check_writable(&[SlowPathFlags::MIN_REPLICAS])?;
         }
         let allow_oom = flags.allow_oom || flags.no_writes;
-        if !allow_oom && !must_obey && self.exec.has_flag(SlowPathFlags::MEMORY) && self.evict.out_of_memory {
-            return Err(CmdError::Fixed(
-                "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
-            ));
+        if !allow_oom && !must_obey {
+            self.check_writable(&[SlowPathFlags::MEMORY]).map_err(to_script_wording)?;
         }
         Ok(ScriptPermissions {
             read_only: read_only || flags.no_writes,
@@ -224,46 +219,38 @@ impl Server {
         })
     }
 
-    fn script_may_write(&self) -> Result<(), CmdError> {
-        if self.exec.has_flag(SlowPathFlags::READ_ONLY) {
-            return Err(CmdError::Fixed("READONLY Can not run script with write flag on readonly replica."));
-        }
-        const FLAG: &str = "Writable scripts are blocked. Use 'no-writes' flag for read only scripts.";
-        match checks::check_disk_error(self) {
-            Ok(()) => Ok(()),
-            Err(CmdError::MisconfAof(why)) => Err(CmdError::text(format!(
-                "MISCONF Redis is configured to persist data to AOF, but it's currently unable to persist to disk. \
-                 {FLAG} AOF error: {why}"
-            ))),
-            Err(_) => Err(CmdError::text(format!(
-                "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. \
-                 {FLAG}"
-            ))),
-        }
-    }
-
     /// Returns a command's effective flags for the pre-execution checks. For EVAL or FCALL, they are derived from the
     /// flags that the script or function declares, if any.
     pub(crate) fn effective_flags(&self, command_id: CommandId, args: Args<'_>) -> Flags {
         let spec = self.registry.entry(command_id).spec;
-        let script = match spec.name {
-            "eval" | "eval_ro" => args.opt(1).map(digest),
-            "evalsha" | "evalsha_ro" => args.opt(1).and_then(parse_digest),
-            "fcall" | "fcall_ro" => {
-                let function = args.opt(1).and_then(|name| self.functions.libraries().function(name));
-                return function.map_or(spec.flags, |function| apply_script_flags(spec.flags, function.flags));
+        let flags = match spec.name {
+            "eval" | "eval_ro" => args.opt(1).and_then(ScriptFlags::declared),
+            "evalsha" | "evalsha_ro" => {
+                args.opt(1).and_then(parse_digest).and_then(|digest| self.scripts.cache.get(&digest)?.flags)
             }
-            _ => return spec.flags,
-        };
-        let flags = match (script, spec.name) {
-            (Some(script), "eval" | "eval_ro") => match self.scripts.cache.get(&script) {
-                Some(script) => script.flags,
-                None => args.opt(1).and_then(ScriptFlags::declared),
-            },
-            (Some(script), _) => self.scripts.cache.get(&script).and_then(|script| script.flags),
+            "fcall" | "fcall_ro" => args.opt(1).and_then(|name| Some(self.functions.libraries().function(name)?.flags)),
             _ => None,
         };
         flags.map_or(spec.flags, |flags| apply_script_flags(spec.flags, flags))
+    }
+}
+
+/// Rewords an error of `Server::check_writable` for a script that is rejected because of its shebang flags.
+fn to_script_wording(error: CmdError) -> CmdError {
+    const FLAG: &str = "Writable scripts are blocked. Use 'no-writes' flag for read only scripts.";
+    match error {
+        CmdError::ReadOnly => CmdError::Fixed("READONLY Can not run script with write flag on readonly replica."),
+        CmdError::MisconfAof(why) => CmdError::text(format!(
+            "MISCONF Redis is configured to persist data to AOF, but it's currently unable to persist to disk. {FLAG} \
+             AOF error: {why}"
+        )),
+        CmdError::MisconfRdb => CmdError::text(format!(
+            "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. {FLAG}"
+        )),
+        CmdError::Oom => CmdError::Fixed(
+            "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
+        ),
+        other => other,
     }
 }
 

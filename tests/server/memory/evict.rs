@@ -48,6 +48,25 @@ fn churn(client: &mut Client, rng: &mut Rng, count: usize, volatile: bool) -> us
 }
 
 #[test]
+fn writes_that_reuse_freed_space_count_toward_maxmemory() {
+    let server = Server::start();
+    let mut client = server.client();
+    let value = "v".repeat(200);
+    let keys: Vec<String> = (1000..2000).map(|n| format!("key:{n}")).collect();
+    keys.iter().for_each(|key| client.send(&["SET", key, &value]));
+    keys.iter().step_by(2).for_each(|key| client.send(&["DEL", key]));
+    (0..1500).for_each(|_| _ = client.reply());
+    assert_eq!(client.call(&["GET", &keys[0]]), Reply::Nil);
+    limit_to(&mut client, 40_000, "noeviction");
+    // The deleted keys have left room for 100 kB, so these writes allocate nothing.
+    let is_rejected = keys.iter().step_by(2).any(|key| {
+        assert_eq!(client.call(&["GET", key]), Reply::Nil);
+        client.call(&["SET", key, &value]) == error(OOM)
+    });
+    assert!(is_rejected);
+}
+
+#[test]
 #[ignore = "slow"]
 fn maxmemory_holds_under_churn_of_mixed_sizes() {
     let server = Server::start();

@@ -42,6 +42,27 @@ fn is_closed(mut client: Client) -> bool {
 }
 
 #[test]
+fn key_permissions_cover_every_key_and_option_of_a_request() {
+    let server = Server::start();
+    ok(&mut server.client(), "ACL SETUSER bob on >pw +@all ~own* %W~write* %R~read* (~other* +@all)");
+    let mut bob = login(&server, "bob", "pw");
+    for allowed in ["SET write v", "MSET own read write read", "MSET other1 v other2 v"] {
+        ok(&mut bob, allowed);
+    }
+    for denied in [
+        "SET write v GET",
+        "MSET own v read v",
+        "MSET own v other v",
+        "RENAME own read",
+        "BITOP AND own own write",
+        "GEORADIUS own 0 0 1 m STORE own STORE read",
+        "EVAL return 2 own read",
+    ] {
+        assert_eq!(call(&mut bob, denied), error(NO_KEY), "{denied}");
+    }
+}
+
+#[test]
 fn rules_restrict_commands_keys_and_channels() {
     let server = Server::start();
     let mut admin = server.client();

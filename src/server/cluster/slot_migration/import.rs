@@ -23,7 +23,7 @@ use crate::resp::{Argv, ReplyBuf, encode};
 use crate::server::Server;
 use crate::server::client::Flags;
 use crate::server::cluster::keys::filled_slots;
-use crate::server::exec::checks::{SlowPathFlags, check_disk_error};
+use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::registry::{CommandId, Registry};
 use crate::server::persistence::aof::AofOffset;
 use crate::server::persistence::load::batch::{self, Batch};
@@ -289,12 +289,9 @@ fn check_may_write(srv: &mut Server, client_index: ClientIndex, needs_memory: bo
     if !of_client(srv, client_index).is_some_and(|incoming| incoming.accepts_writes) || srv.replication.is_replica() {
         return Err(CmdError::Fixed("ERR this node accepts no keys at this stage of the import"));
     }
-    srv.replication.group.check_access(true)?;
     srv.perform_evictions(None);
-    if needs_memory && srv.exec.has_flag(SlowPathFlags::MEMORY) && srv.evict.out_of_memory {
-        return Err(CmdError::Oom);
-    }
-    check_disk_error(srv)
+    let memory = if needs_memory { SlowPathFlags::MEMORY } else { SlowPathFlags::empty() };
+    srv.check_writable(&[SlowPathFlags::ACK_GROUP, memory, SlowPathFlags::DISK_ERROR])
 }
 
 /// Returns true if the source's user may overwrite any key with SET or RESTORE. No other write can do more than that.

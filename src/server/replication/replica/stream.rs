@@ -24,7 +24,7 @@ use crate::server::Server;
 use crate::server::client::clients::Clients;
 use crate::server::client::{BatchScratch, Flags};
 use crate::server::cluster::slot_records;
-use crate::server::exec::checks::{self, SlowPathFlags};
+use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::dispatch;
 use crate::server::exec::prefetch::Prefetcher;
 use crate::server::exec::registry::{CommandId, Unknown};
@@ -400,7 +400,7 @@ impl Server {
         let now = self.clock.steady();
         let Some(replica) = &self.replication.replica_state else { return };
         let warned_recently = replica.disk_warning_at.is_some_and(|at| now.since(at) < DISK_WARNING_MS);
-        if !warned_recently && checks::check_disk_error(self).is_err() {
+        if !warned_recently && self.check_writable(&[SlowPathFlags::DISK_ERROR]).is_err() {
             log::warn!("Replica is applying a command even though it is unable to write to disk.");
             if let Some(replica) = &mut self.replication.replica_state {
                 replica.disk_warning_at = Some(now);
