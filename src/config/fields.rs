@@ -297,6 +297,8 @@ config! {
     repl_diskless_sync_delay: u32 = 5,
     repl_diskless_sync_max_replicas: u32 = 0,
     repl_diskless_load: ReplDisklessLoad = ReplDisklessLoad::Disabled,
+    /// How long the files that a full sync replaces are kept, or 0 to keep none. Redstart extension.
+    presync_copy_seconds: u32 = 86_400,
     min_replicas_to_write: u32 = 0,
     min_replicas_max_lag: u32 = 10,
     min_replicas_to_ack: u32 = 0,

@@ -62,7 +62,8 @@ pub(crate) fn hints(findings: &[Finding], mode: Mode) -> Vec<String> {
     files.into_iter().map(hint).collect()
 }
 
-fn shell_word(text: &str) -> String {
+/// Quotes `text` for a shell, if that is necessary.
+pub(crate) fn shell_word(text: &str) -> String {
     let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

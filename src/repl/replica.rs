@@ -841,6 +841,16 @@ impl MasterLink {
         }
     }
 
+    /// Returns the master's replication offset for the full sync in progress.
+    pub fn transfer_offset(&self) -> Option<u64> {
+        match &self.state {
+            State::Header { offset, .. } | State::Transfer { offset, .. } | State::Loading { offset, .. } => {
+                Some(*offset)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns `master_last_io_seconds_ago`, if the link is online.
     pub fn last_io_secs(&self, now: Millis) -> Option<i64> {
         self.is_online().then(|| now.since(self.last_io) / 1_000)

@@ -214,6 +214,16 @@ impl Sentinel {
                  have no lease."
             );
         }
+        for server in [&master.server].into_iter().chain(master.replicas.values().map(|replica| &replica.server)) {
+            if let Some(path) = &server.info.presync_copy {
+                let address = self.display_address(&server.address);
+                text += &format!(
+                    "\n\
+                     {address} keeps the data that a full sync replaced in {path}. If keys are missing, run the \
+                     commands in its log."
+                );
+            }
+        }
         Ok(text)
     }
 

@@ -49,6 +49,8 @@ pub struct Info {
     /// The value of `min-replicas-to-ack`, and whether the server rejects writes because of it.
     pub acks: usize,
     pub ack_rejects_writes: bool,
+    /// The path at which the server keeps the data that a full sync has replaced.
+    pub presync_copy: Option<String>,
 }
 
 impl Default for Info {
@@ -77,6 +79,7 @@ impl Default for Info {
             ack_problem: None,
             acks: 0,
             ack_rejects_writes: false,
+            presync_copy: None,
         }
     }
 }
@@ -115,6 +118,7 @@ impl Info {
                 b"ack_group_report" => info.ack_report = group::parse(value),
                 b"ack_refused_replicas" => info.replicas.extend(addresses(&string())),
                 b"ack_guarantee_reason" => info.ack_problem = Some(string()),
+                b"presync_copy_path" => info.presync_copy = Some(string()),
                 b"sentinel_lease" => info.uses_lease = true,
                 b"sentinel_lease_reason" => info.uses_lease = value != NOT_OFFERED.as_bytes(),
                 _ if name.starts_with(b"db") => info.keys = info.keys.saturating_add(keys(value).unwrap_or(0)),

@@ -30,6 +30,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     number!("repl-diskless-sync-delay", repl_diskless_sync_delay, 0, i32::MAX),
     number!("repl-diskless-sync-max-replicas", repl_diskless_sync_max_replicas, 0, i32::MAX),
     choice!("repl-diskless-load", repl_diskless_load).flags(Flags::DEBUG).flags(Flags::DENY_LOADING),
+    number!("presync-copy-seconds", presync_copy_seconds, 0, i32::MAX),
     number!("min-replicas-to-write", min_replicas_to_write, 0, i32::MAX).alias("min-slaves-to-write"),
     number!("min-replicas-max-lag", min_replicas_max_lag, 0, i32::MAX).alias("min-slaves-max-lag"),
     number!("min-replicas-to-ack", min_replicas_to_ack, 0, 100).flags(Flags::DENY_LOADING),

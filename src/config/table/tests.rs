@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
 /// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
-const EXTENSIONS: [&str; 39] = [
+const EXTENSIONS: [&str; 40] = [
     "aof-checksum",
     "aof-history-max-size",
     "aof-history-seconds",
@@ -42,6 +42,7 @@ const EXTENSIONS: [&str; 39] = [
     "metrics-bind",
     "metrics-port",
     "min-replicas-to-ack",
+    "presync-copy-seconds",
     "slot-migration-max-failover-repl-bytes",
     "stream-idmp-duration",
     "stream-idmp-maxsize",

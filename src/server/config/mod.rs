@@ -212,6 +212,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["aof-history-seconds"], |srv| {
         srv.persistence.aof.apply_history_config(&srv.bio, &srv.config, srv.clock.now().secs());
     }),
+    on_change(&["presync-copy-seconds"], |srv| srv.persistence.aof.apply_presync_config(&srv.bio, &srv.config)),
     on_change(&["aof-timestamp-enabled"], |srv| srv.persistence.aof.apply_timestamp_config(&srv.config)),
     on_change(&["appendfsync"], Server::refresh_effect_mask),
     rule(&["metrics-port", "metrics-bind", "maxclients"], metrics::reserve_descriptors),

@@ -15,6 +15,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::aof::ReclaimingFile;
 use super::child::ChildPurpose;
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
@@ -79,6 +80,8 @@ pub(super) struct Snapshot<'a> {
     saved: Option<RdbReplInfo>,
     /// Present in a child process, which releases each value after writing it.
     pub(super) pages: Option<PageReleaser>,
+    /// The files to delete if the disk is full.
+    presync_copy: Option<PathBuf>,
 }
 
 /// A writer that only counts.
@@ -140,6 +143,7 @@ impl<'a> Snapshot<'a> {
             used_memory: srv.used_memory() as u64,
             saved: srv.rdb_repl_info(),
             pages: None,
+            presync_copy: srv.persistence.aof.presync.path(),
             sync_base: config.aof_rewrite_incremental_fsync,
             annotate: config.aof_timestamp_enabled,
             base_format: match config.aof_use_rdb_preamble {
@@ -220,8 +224,13 @@ impl<'a> Snapshot<'a> {
     }
 
     pub fn write_items(&self, file: File, aof_base: bool, progress: &mut dyn FnMut(u64)) -> io::Result<File> {
-        let sink = Sink::new(file, self.sync_every);
-        Ok(self.write_to(sink, aof_base, Filter::default(), progress)?.file)
+        Ok(self.write_to(self.sink(file), aof_base, Filter::default(), progress)?.into_file())
+    }
+
+    pub fn sink(&self, file: File) -> Sink {
+        let output =
+            ReclaimingFile { file, presync_copy: self.presync_copy.clone(), is_in_child: self.pages.is_some() };
+        Sink { output, unsynced: 0, sync_every: self.sync_every }
     }
 
     /// Returns the size of the snapshot's file. This encodes all data.
@@ -317,28 +326,24 @@ pub(super) fn create(path: &Path) -> io::Result<File> {
 
 /// A file writer that fsyncs every `sync_every` bytes, or never if that is 0.
 pub(super) struct Sink {
-    file: File,
+    output: ReclaimingFile,
     unsynced: u64,
     sync_every: u64,
 }
 
 impl Sink {
-    pub fn new(file: File, sync_every: u64) -> Sink {
-        Sink { file, unsynced: 0, sync_every }
-    }
-
     pub fn into_file(self) -> File {
-        self.file
+        self.output.file
     }
 }
 
 impl Write for Sink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(bytes)?;
+        let written = self.output.write(bytes)?;
         self.unsynced += written as u64;
         if self.sync_every > 0 && self.unsynced >= self.sync_every {
             self.unsynced = 0;
-            self.file.sync_data()?;
+            self.output.file.sync_data()?;
         }
         Ok(written)
     }

@@ -212,6 +212,7 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
     srv.replication.group.restore(&srv.config, &srv.clock, &srv.persistence);
     srv.cluster_loaded()?;
     set_cpu_affinity(&srv.config);
+    srv.persistence.aof.find_presync_copy(&srv.bio, &srv.config);
     srv.follow_configured_master();
     if srv.replication.group.is_on() {
         crate::server::replication::group::update(srv);

@@ -198,6 +198,15 @@ fn disk(info: &Info, settings: &Settings) -> Vec<Verdict> {
         let what = "the AOF is not fsynced: the kernel may take about 30 s to write it to disk";
         found.push(Verdict::new(Level::Note, what, "CONFIG SET appendfsync everysec"));
     }
+    if let Some(path) = info.text("presync_copy_path") {
+        let age = (wall_us() as f64 / 1e6 - info.number("presync_copy_time").unwrap_or(0.0)).max(0.0);
+        let what = format!(
+            "a full sync {} ago replaced data that the master may lack: {} is kept in {path}",
+            format_span(age),
+            format_short(Unit::Bytes, info.number("presync_copy_size").unwrap_or(0.0))
+        );
+        found.push(Verdict::new(Level::Note, what, "if keys are missing, run the commands in this server's log"));
+    }
     found
 }
 

@@ -172,8 +172,9 @@ fn aof_backup_leaves_out_the_history_and_can_be_restored() {
     wait_until("the rewrite has left a history", || client.info("aof_history_size") != "0");
     assert_eq!(client.call(&["SET", "state", "backup"]), status("OK"));
     run_recipe("## Back up the AOF", &data, &backup);
-    let history = "appendonlydir/appendonly.aof.history";
+    let history = "appendonlydir.appendonly.aof.history";
     assert!(data.join(history).is_dir() && !backup.join(history).exists());
+    assert!(fs::read_dir(backup.join("appendonlydir")).unwrap().all(|entry| entry.unwrap().path().is_file()));
 
     let restored = TempDir::new();
     run_recipe("## Restore the AOF", &restored, &backup);

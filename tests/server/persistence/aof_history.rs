@@ -1,6 +1,7 @@
 //! `aof-history-seconds`, `--recover` and the log line of a flush. `cluster::admin::recovery` has the cluster tests.
 
 use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -10,7 +11,7 @@ use crate::harness::{
 use crate::persistence::disk_errors::SmallDisk;
 
 const HISTORY: &str = "save \"\"\nappendonly yes\naof-history-seconds 86400\nenable-debug-command yes\n";
-const HISTORY_DIR: &str = "appendonlydir/appendonly.aof.history";
+const HISTORY_DIR: &str = "appendonlydir.appendonly.aof.history";
 
 /// Stops the wall clock at the modification time of a file.
 const FIXED_CLOCK: &str = r#"
@@ -63,7 +64,7 @@ impl TestClock {
         self.dir.write_executable("server", &script).into()
     }
 
-    fn start(&self, dir: TempDir, config: &str) -> Server {
+    pub fn start(&self, dir: TempDir, config: &str) -> Server {
         let file = self.dir.join("clock");
         let environment = [("LD_PRELOAD", self.library.as_str()), ("CLOCK_FILE", file.to_str().unwrap())];
         Server::try_start(dir, config, &environment).unwrap_or_else(|(_, exit)| panic!("{}", exit.output))
@@ -114,7 +115,7 @@ impl Viewer {
 
     /// Returns the recovered value of `key`.
     #[track_caller]
-    fn get(&self, aof: &Path, until: impl ToString) -> Reply {
+    pub fn get(&self, aof: &Path, until: impl ToString) -> Reply {
         self.load(aof, until).call(&["GET", "key"])
     }
 
@@ -408,6 +409,38 @@ fn history_is_limited_by_age_and_size_and_deleted_only_on_request() {
     assert_eq!(Viewer::new().get(&aof_of(&server), client.info("aof_history_oldest_time")), bulk("3"));
     send(server.client(), "CONFIG SET aof-history-seconds 0");
     assert_eq!(generations(&server), 0);
+}
+
+#[test]
+fn history_is_beside_the_aof_directory_and_as_private() {
+    let server = Server::with_config(HISTORY);
+    fs::set_permissions(aof_of(&server), fs::Permissions::from_mode(0o700)).unwrap();
+    send(server.client(), "SET key 1;FLUSHALL");
+    rewrite(server.client());
+    assert!(fs::read_dir(aof_of(&server)).unwrap().all(|entry| entry.unwrap().path().is_file()));
+    assert_eq!(server.dir().join(HISTORY_DIR).metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    let elsewhere = TempDir::new();
+    std::os::unix::fs::symlink(aof_of(&server), elsewhere.join("link")).unwrap();
+    let viewer = Viewer::new();
+    for input in [server.dir().join("appendonlydir/"), aof_of(&server).join("."), elsewhere.join("link")] {
+        assert_eq!(viewer.get(&input, "last-flush"), bulk("1"), "{input:?}");
+    }
+}
+
+#[test]
+fn history_of_release_0_3_moves_out_of_the_aof_directory() {
+    let dir = TempDir::new();
+    let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/formats/0.3.0/aof-history");
+    assert!(Command::new("cp").arg("-r").arg(sample).arg(dir.join("appendonlydir")).status().unwrap().success());
+    let server = Server::in_dir(dir, &format!("{HISTORY}aof-history-seconds {}\n", i32::MAX));
+    rewrite(server.client());
+    assert!(!aof_of(&server).join("appendonly.aof.history").exists());
+    assert_eq!(generations(&server), 2);
+    assert_eq!(server.client().info("aof_history_oldest_time"), (START + 1).to_string());
+    let viewer = Viewer::new();
+    for (time, value) in [(START + 5, "old"), (START + 15, "new")] {
+        assert_eq!(viewer.get(&aof_of(&server), time), bulk(value));
+    }
 }
 
 #[test]

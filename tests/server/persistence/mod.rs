@@ -12,5 +12,6 @@ pub mod disk_errors;
 mod foreign_snapshots;
 mod group_commit;
 mod loading;
+pub mod presync_copy;
 mod rdb;
 mod replay;

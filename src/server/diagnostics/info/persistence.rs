@@ -102,6 +102,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
     append_only_file(srv, out);
     out.numbers(&[("module_fork_in_progress", 0), ("module_fork_last_cow_size", 0)]);
     out.numbers(&[("slot_migration_fork_in_progress", srv.persistence.slot_snapshot_job().is_some() as u64)]);
+    presync_copy(srv, out);
     append_only_growth(srv, out);
     if let Some(loading) = &status.loading {
         progress(loading, srv.clock.now().secs(), out);
@@ -125,6 +126,15 @@ fn append_only_file(srv: &Server, out: &mut InfoWriter) {
     ]);
     out.line("aof_last_write_status", if aof.error().is_some() { "err" } else { "ok" });
     out.line("aof_last_cow_size", aof.rewrites.last_cow_bytes);
+}
+
+fn presync_copy(srv: &Server, out: &mut InfoWriter) {
+    let copy = srv.persistence.aof.presync.copy();
+    out.line("presync_copy_size", copy.map_or(0, |copy| copy.bytes));
+    out.line("presync_copy_time", copy.map_or(0, |copy| copy.data.time));
+    if let Some(copy) = copy {
+        out.line("presync_copy_path", copy.path.to_string_lossy().replace(['\r', '\n'], "_"));
+    }
 }
 
 /// Writes the fields that are present only while the AOF is enabled.

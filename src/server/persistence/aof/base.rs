@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-use super::super::rdb::{KeyDelay, REPORT_BYTES, REPORT_KEYS, Sink, Snapshot, create};
+use super::super::rdb::{KeyDelay, REPORT_BYTES, REPORT_KEYS, Snapshot, create};
 use super::incr_file::checksum_path;
 use crate::aof::ChecksumWriter;
 use crate::aof::rewrite::Writer;
@@ -27,7 +27,7 @@ impl Snapshot<'_> {
         with_checksums: bool,
         progress: &mut dyn FnMut(u64),
     ) -> io::Result<File> {
-        let sink = Sink::new(file, self.sync_every);
+        let sink = self.sink(file);
         if !with_checksums {
             return Ok(self.put_commands(sink, progress)?.into_file());
         }

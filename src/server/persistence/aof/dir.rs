@@ -13,8 +13,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use super::super::rdb::{Snapshot, create};
-use super::Aof;
 use super::incr_file::{IncrFile, checksum_path, remove_if_exists};
+use super::{Aof, side_files};
 use crate::aof::CHECKSUM_SUFFIX;
 use crate::aof::checksum::HEADER;
 use crate::aof::journal::{AofDir, AofOffset, Journal, JournalError, Step};
@@ -26,7 +26,7 @@ use crate::server::diagnostics::{Diagnostics, latency};
 use crate::server::persistence::Persistence;
 use crate::sys::bio::{Bio, Job};
 use crate::sys::file_lock::FileLock;
-use crate::sys::{clock, files, notify};
+use crate::sys::{clock, files, notify, temp_files};
 
 /// Converts a file name from the manifest to a path.
 pub(super) fn file_name(bytes: &[u8]) -> &Path {
@@ -111,6 +111,10 @@ impl Aof {
                     log::warn!("Removing {} failed: {}", path.display(), reason(&error));
                 }
             }
+        }
+        if side_files::is_own_mount(&self.dir) {
+            // Rewrites then write their base file here. Ignore errors: a leftover file only wastes disk space.
+            let _ = temp_files::clear(&self.dir, "");
         }
         for path in orphaned_checksum_files(&self.dir, name) {
             // Ignore errors: a leftover file only wastes disk space.
@@ -251,6 +255,8 @@ impl Aof {
             log::warn!("{}", files.error_message(&failure));
             Vec::new()
         });
+        let obsolete: Vec<PathBuf> = history.iter().map(|file| self.file_path(&file.name)).collect();
+        self.presync.rename_obsolete(bio, config, |path| obsolete.iter().any(|file| file == path));
         for file in history {
             // Redis's message would suggest that the AOF history loses the file.
             if config.aof_history_seconds == 0 {

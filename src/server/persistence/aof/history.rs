@@ -1,8 +1,8 @@
 //! `aof-history-seconds`: keeps the AOF files that rewrites and full syncs replace, for `--recover`.
 //!
 //! Each replaced base file and its INCR files form a *generation*. It is kept as a complete AOF with its own manifest,
-//! in `APPENDFILENAME.history/NUMBER-FIRST-LAST/`. This is unrelated to the manifest's "history" files, which are
-//! waiting to be deleted.
+//! in `APPENDDIRNAME.APPENDFILENAME.history/NUMBER-FIRST-LAST/` (see `side_files`). This is unrelated to the manifest's
+//! "history" files, which are waiting to be deleted.
 //!
 //! Invariants: a generation is hard-linked before the manifest drops its files, so neither a crash nor a reader misses
 //! it. No failure here fails a write or a rewrite. A server that has history disabled never deletes any.
@@ -11,12 +11,13 @@
 
 use std::collections::VecDeque;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::dir::file_name;
 use super::incr_file::{AppendError, checksum_path};
+use super::side_files::{self, is_disk_full, paths_in};
 use super::{Aof, State};
 use crate::aof::Annotation;
 use crate::aof::manifest::{Manifest, manifest_name};
@@ -61,17 +62,22 @@ impl KeptGeneration {
     }
 }
 
-fn paths_in(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
-}
-
-fn history_dir(aof_dir: &Path, filename: &str) -> PathBuf {
-    aof_dir.join(format!("{filename}.history"))
+fn history_name(filename: &str) -> String {
+    format!("{filename}.history")
 }
 
 /// Returns the kept generations of the AOF `filename`, oldest first.
 pub(super) fn list(aof_dir: &Path, filename: &str) -> Vec<KeptGeneration> {
-    let directories = paths_in(&history_dir(aof_dir, filename)).filter(|path| !path.is_symlink());
+    let mut roots = side_files::possible_paths(aof_dir, &history_name(filename));
+    // The input of `--recover` may be `.` or a symbolic link.
+    if !roots.iter().any(|root| root.exists())
+        && let Ok(real_dir) = aof_dir.canonicalize()
+    {
+        roots = side_files::possible_paths(&real_dir, &history_name(filename));
+    }
+    // Redstart 0.3.0 kept the history in this subdirectory.
+    roots.push(aof_dir.join(history_name(filename)));
+    let directories = roots.iter().flat_map(|root| paths_in(root)).filter(|path| !path.is_symlink());
     let mut generations: Vec<_> = directories.filter_map(KeptGeneration::at).collect();
     generations.sort_by_key(|generation| generation.number);
     generations
@@ -83,13 +89,28 @@ pub(super) fn reserved_bytes(aof_bytes: u64, history_bytes: u64) -> u64 {
     2 * aof_bytes + history_bytes.min(MAX_MARGIN)
 }
 
-fn remove_generation(bio: &Bio, path: &Path) {
-    paths_in(path).for_each(|file| bio.remove_in_background(&file));
-    if let Err(error) = fs::remove_dir(path)
-        && error.kind() != ErrorKind::NotFound
-    {
-        log::warn!("Can't remove the AOF history {}: {}", path.display(), reason(&error));
+fn generation_path(aof_dir: &Path, filename: &str, number: u64, (first, last): (i64, i64)) -> PathBuf {
+    side_files::path_for(aof_dir, &history_name(filename)).join(format!("{number:06}-{first}-{last}"))
+}
+
+/// Moves the history of Redstart 0.3.0 out of the AOF directory. Generations that cannot be moved are used in place.
+fn migrate(aof_dir: &Path, filename: &str) -> io::Result<()> {
+    let old_root = aof_dir.join(history_name(filename));
+    if !old_root.symlink_metadata().is_ok_and(|root| root.is_dir()) {
+        return Ok(());
     }
+    let (old, moved): (Vec<_>, Vec<_>) =
+        list(aof_dir, filename).into_iter().partition(|generation| generation.path.starts_with(&old_root));
+    // After a rollback to that release, its numbers have started again at 1.
+    let mut number = moved.last().map_or(0, |newest| newest.number);
+    for generation in old {
+        number = generation.number.max(number.saturating_add(1));
+        let path = generation_path(aof_dir, filename, number, (generation.first, generation.last));
+        side_files::create_dir(files::parent_dir(&path), aof_dir)?;
+        fs::rename(&generation.path, &path)?;
+        log::info!("Moved the AOF history {} to {}", generation.path.display(), path.display());
+    }
+    fs::remove_dir(old_root)
 }
 
 #[derive(Debug, Default)]
@@ -124,7 +145,7 @@ impl History {
     fn remove_oldest(&mut self, bio: &Bio, level: log::Level, why: &str) -> bool {
         let Some(oldest) = self.generations.pop_front() else { return false };
         log::log!(level, "Removing the AOF history {}, because {why}.", oldest.path.display());
-        remove_generation(bio, &oldest.path);
+        side_files::remove(bio, &oldest.path);
         true
     }
 }
@@ -173,11 +194,16 @@ impl Aof {
             return;
         }
         self.history.listed_dir = Some(self.dir.clone());
+        if config.aof_history_seconds > 0
+            && let Err(error) = migrate(&self.dir, &config.appendfilename)
+        {
+            log::warn!("Can't move the AOF history out of {}: {}. It stays there.", self.dir.display(), reason(&error));
+        }
         self.history.generations = list(&self.dir, &config.appendfilename).into();
         if config.aof_history_seconds > 0 {
             self.remove_unreplaced_generation(bio);
-        } else if !self.history.generations.is_empty() {
-            let dir = history_dir(&self.dir, &config.appendfilename);
+        } else if let Some(oldest) = self.history.generations.front() {
+            let dir = files::parent_dir(&oldest.path);
             log::warn!("aof-history-seconds is 0, so {} is never cleaned up. Remove it if unneeded.", dir.display());
             self.history.generations.clear();
         }
@@ -189,9 +215,17 @@ impl Aof {
             && let Some(base) = self.file_paths().first()
             && base.metadata().is_ok_and(|base| newest.has_file(&base))
         {
-            remove_generation(bio, &newest.path);
+            side_files::remove(bio, &newest.path);
             self.history.generations.pop_back();
         }
+    }
+
+    /// Returns the manifest for a copy of the files that a restart loads.
+    pub(super) fn standalone_manifest(&self) -> Manifest {
+        let mut manifest = self.journal.manifest().clone();
+        manifest.take_history();
+        manifest.forget_snapshot();
+        manifest
     }
 
     /// Adds the files that a new base file is about to replace to the history.
@@ -200,9 +234,7 @@ impl Aof {
             return;
         }
         self.list_history(bio, config);
-        let mut manifest = self.journal.manifest().clone();
-        manifest.take_history();
-        manifest.forget_snapshot();
+        let mut manifest = self.standalone_manifest();
         if self.state() == State::On {
             // The last INCR file continues the new base file.
             manifest.incr.pop();
@@ -212,7 +244,7 @@ impl Aof {
         }
         let number = self.history.generations.back().map_or(1, |newest| newest.number.saturating_add(1));
         let first = self.history.first_in_aof.unwrap_or(0).max(0);
-        let path = history_dir(&self.dir, &config.appendfilename).join(format!("{number:06}-{first}-{now}"));
+        let path = generation_path(&self.dir, &config.appendfilename, number, (first, now));
         match self.link_generation(&manifest, &path, &config.appendfilename) {
             Ok(()) => {
                 log::info!("Keeping the replaced AOF files in {}", path.display());
@@ -224,13 +256,13 @@ impl Aof {
                     path.display(),
                     reason(&error)
                 );
-                remove_generation(bio, &path);
+                side_files::remove(bio, &path);
             }
         }
     }
 
     fn link_generation(&self, manifest: &Manifest, path: &Path, filename: &str) -> io::Result<()> {
-        fs::create_dir_all(path)?;
+        side_files::create_dir(path, &self.dir)?;
         for file in manifest.to_load() {
             let original = self.file_path(&file.name);
             let link = path.join(file_name(&file.name));
@@ -272,18 +304,20 @@ impl Aof {
         } else if config.aof_history_max_size > 0 && self.history.bytes() > config.aof_history_max_size {
             self.history.remove_oldest(bio, log::Level::Warn, "the history exceeds aof-history-max-size");
         // A removed file occupies the disk until the background thread has closed it.
-        } else if bio.pending(JobKind::Close) == 0 && self.is_disk_nearly_full() {
+        } else if bio.pending(JobKind::Close) == 0 && self.history_lacks_space() {
             self.history.remove_oldest(bio, log::Level::Warn, "the disk is nearly full");
         }
     }
 
-    fn is_disk_nearly_full(&self) -> bool {
+    /// Returns true if there is a history, and the disk is nearly full.
+    pub(super) fn history_lacks_space(&self) -> bool {
         let reserved = reserved_bytes(self.aof_current_size, self.history.bytes());
-        files::available_bytes(&self.dir).is_some_and(|free| free < reserved)
+        !self.history.generations.is_empty() && files::available_bytes(&self.dir).is_some_and(|free| free < reserved)
     }
 
-    /// If appending `bytes` has failed for lack of space, removes history until the append succeeds. Another program can
-    /// fill the disk between two runs of cron, and a quota does not show in the free space.
+    /// If appending `bytes` has failed for lack of space, removes history, and then the pre-sync copy, until the
+    /// append succeeds. Another program can fill the disk between two runs of cron, and a quota does not show in the
+    /// free space.
     pub(super) fn retry_append_without_history(
         &mut self,
         bio: &Bio,
@@ -291,11 +325,14 @@ impl Aof {
         mut appended: Result<(), AppendError>,
     ) -> Result<(), AppendError> {
         while let Err(AppendError { error, kept: 0 }) = &appended
-            && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+            && is_disk_full(error)
             && let Some(incr) = self.journal.current_incr_mut()
         {
-            let is_freeing = self.history.is_recording && bio.pending(JobKind::Close) > 0;
-            if !is_freeing && !self.history.remove_oldest(bio, log::Level::Warn, "the disk is full") {
+            let is_freeing = (self.history.is_recording || self.presync.is_freeing) && bio.pending(JobKind::Close) > 0;
+            if !is_freeing
+                && !self.history.remove_oldest(bio, log::Level::Warn, "the disk is full")
+                && !self.presync.remove(bio, log::Level::Warn, "the disk is full")
+            {
                 break;
             }
             bio.drain(JobKind::Close);

@@ -5,7 +5,7 @@
 //! tracks replies that wait for an fsync. `incr_file` manages the current INCR file and its checksums, and `dir` the
 //! directory and the manifest. `rewrite` produces new base files, `switch` enables and disables the AOF, `load` loads
 //! it, and `superseded` detects snapshots that are newer than a disabled AOF. `history` keeps replaced files, from
-//! which `recover` rebuilds earlier data.
+//! which `recover` rebuilds earlier data. `presync` keeps what a full sync replaces, and `side_files` places both.
 //!
 //! Invariants: every file in the manifest exists on disk. The reply to a write is sent only after `Server::flush_aof`
 //! has met the guarantee of `appendfsync`. Write commands are rejected while writes or fsyncs fail, and accepted again
@@ -21,16 +21,19 @@ mod history;
 mod incr_file;
 mod load;
 mod pending_acks;
+mod presync;
 pub(in crate::server) mod recover;
 mod relocate;
 mod replay;
 mod rewrite;
+mod side_files;
 mod superseded;
 mod switch;
 mod write;
 
 pub(super) use incr_file::checksum_path;
 pub(super) use load::AofLoadOutcome;
+pub(in crate::server) use presync::{ReclaimingFile, ReplacedData};
 pub use rewrite::RewriteChild;
 pub use superseded::PreviousRdb;
 
@@ -68,6 +71,8 @@ pub struct Aof {
     dir: PathBuf,
     /// The directory that receives the base file of the current rewrite. It is chosen when the rewrite begins.
     destination: PathBuf,
+    /// The directory in which the current rewrite writes its base file, which is on the same mount as `destination`.
+    temp_dir: PathBuf,
     /// True if the AOF must move to the configured `dir` without waiting for a regular rewrite, because a restart is
     /// expected to look for it there.
     move_requested: bool,
@@ -85,6 +90,7 @@ pub struct Aof {
     timestamps: Timestamps,
     pub rewrites: Rewrites,
     pub history: history::History,
+    pub presync: presync::Presync,
     /// Microseconds to sleep before each write: DEBUG AOF-FLUSH-SLEEP.
     pub flush_sleep_us: u64,
 

@@ -9,11 +9,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use super::State;
+use super::{State, side_files};
 use crate::aof::manifest;
 use crate::config::Config;
 use crate::server::persistence::Persistence;
 use crate::server::persistence::aof::Aof;
+use crate::sys::files;
 
 /// The AOF directory according to the configuration file or the command line. The server will use it after a restart.
 #[derive(Debug)]
@@ -96,6 +97,8 @@ impl Aof {
     pub(super) fn choose_rewrite_destination(&mut self, config: &Config) {
         let stays = self.is_outside(&config.aof_dir()) && self.move_is_blocked(config);
         self.destination = if stays { self.dir.clone() } else { config.aof_dir() };
+        let is_own_mount = side_files::is_own_mount(&self.destination);
+        self.temp_dir = if is_own_mount { &self.destination } else { files::parent_dir(&self.destination) }.to_owned();
     }
 }
 

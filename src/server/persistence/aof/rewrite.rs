@@ -24,11 +24,10 @@ use crate::server::Server;
 use crate::server::diagnostics::latency;
 use crate::server::exec::execution_unit::NoOpenUnit;
 use crate::server::persistence::aof::Aof;
-use crate::sys::clock;
 use crate::sys::fork::ExitStatus;
 use crate::sys::log::{Level, log_raw};
 use crate::sys::temp_files::TempNames;
-use crate::sys::{files, notify};
+use crate::sys::{clock, notify};
 
 const CHILD_LABELS: ChildLabels = ChildLabels { title: "redis-aof-rewrite", noun: "AOF rewrite" };
 
@@ -100,9 +99,7 @@ impl Backoff {
 
 impl Aof {
     fn temp_base(&self, names: &TempNames, pid: u32) -> PathBuf {
-        // The new base file is later renamed into the AOF directory, so create it on the same file system.
-        let directory = files::parent_dir(&self.destination);
-        names.path(directory, ("temp-rewriteaof-bg-", ".aof"), pid)
+        names.path(&self.temp_dir, ("temp-rewriteaof-bg-", ".aof"), pid)
     }
 
     /// Returns true if the rewrite must be delayed because of earlier failures.
@@ -171,6 +168,7 @@ impl Server {
         if !self.persistence.aof.is_outside(&destination) {
             self.persistence.aof.use_directory(&self.config, destination)?;
         }
+        self.persistence.aof.presync.make_room_for_small_files(&self.bio, &self.persistence.aof.dir);
         let now = self.clock.now().secs();
         let was_recording = self.persistence.aof.history.is_recording;
         self.persistence.aof.end_period(now);
@@ -315,6 +313,7 @@ impl Server {
     fn install_base(&mut self, rewrite: &RewriteChild) -> Result<bool, RewriteError> {
         self.wait_for_batch();
         let destination = self.persistence.aof.destination.clone();
+        self.persistence.aof.presync.make_room_for_small_files(&self.bio, &destination);
         let old = self.persistence.aof.is_outside(&destination).then(|| self.persistence.aof.dir.clone());
         if old.is_some() && self.persistence.aof.history.is_recording {
             // The old directory stays locked, so `--recover` would take its open period for that of an idle server.

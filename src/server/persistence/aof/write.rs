@@ -255,6 +255,7 @@ impl Server {
             None => self.cluster.as_ref().is_none_or(|node| node.core.has_accepted_files()),
         };
         self.persistence.aof.history_cron(&self.bio, &self.config, self.clock.now().secs(), has_current_data);
+        self.persistence.aof.presync_cron(&self.bio, &self.config, self.clock.now().secs());
         if self.persistence.aof.state() == State::Off {
             // A BGREWRITEAOF can be scheduled even while the AOF is disabled.
             return self.rewrite_if_due();

@@ -9,7 +9,6 @@
 //!
 //! Counterpart in C Redis: `readSyncBulkPayload`, `replicationAttachToNewMaster`.
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -28,6 +27,7 @@ use crate::repl::replica::transfer::Kind;
 use crate::repl::replica::{LoadError, LoadFailure};
 use crate::server::Server;
 use crate::server::persistence::Persistence;
+use crate::server::persistence::aof::{ReclaimingFile, ReplacedData};
 use crate::server::persistence::load::progress_amount;
 use crate::server::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
 use crate::server::replication::Replication;
@@ -42,7 +42,7 @@ const FILE_MODE: u32 = 0o644;
 /// An RDB that is being received into a temporary file.
 pub(super) struct IncomingRdb {
     path: PathBuf,
-    file: File,
+    file: ReclaimingFile,
     len: u64,
     validator: RdbValidator,
     log: ProgressLog,
@@ -82,6 +82,11 @@ impl IncomingRdb {
 }
 
 impl Persistence {
+    /// Makes the snapshot the pre-sync copy, if that had to wait because the file system has no hard links.
+    fn on_snapshot_outdated(&mut self, bio: &Bio, config: &Config) {
+        self.aof.presync.rename_obsolete(bio, config, |path| path == config.snapshot_path());
+    }
+
     /// Renames the received RDB file to the snapshot path. With `rdb-del-sync-files` and no persistence, removes the
     /// file instead.
     fn install_received_rdb(&mut self, bio: &Bio, config: &Config, path: &Path) {
@@ -110,6 +115,15 @@ impl Persistence {
 }
 
 impl Replication {
+    /// Returns true if the full sync in progress continues this server's replication history, so that the master has
+    /// received every write that this server has.
+    fn is_only_behind_master(&self) -> bool {
+        self.replica_state.as_ref().is_some_and(|replica| {
+            replica.link.transfer_id() == Some(self.ids.id)
+                && replica.link.transfer_offset().is_some_and(|offset| offset >= self.backlog.offset())
+        })
+    }
+
     pub(super) fn abort_transfer(&mut self) {
         if let Some(receiving) = self.replica_state.as_mut().and_then(|replica| replica.receiving.take()) {
             receiving.discard();
@@ -171,6 +185,7 @@ impl Server {
             ".rdb",
         );
         let file = temp_files::create(&path, FILE_MODE)?;
+        let file = ReclaimingFile { file, presync_copy: self.persistence.aof.presync.path(), is_in_child: false };
         match start_validator(&path) {
             Ok(validator) => {
                 Ok(IncomingRdb { path, file, len: 0, validator, log: ProgressLog::new(self.clock.mono_us() / 1000) })
@@ -249,6 +264,7 @@ impl Server {
             copy.wait();
         }
         let arrived = self.load_sync_file(&file.path, || copy.as_mut().is_none_or(BaseCopy::poll));
+        self.persistence.on_snapshot_outdated(&self.bio, &self.config);
         let arrived = arrived.map_err(|failed| self.flush_after_failed_load(failed))?;
         self.persistence.install_received_rdb(&self.bio, &self.config, &file.path);
         if let Some(base) = copy.as_ref().and_then(BaseCopy::completed) {
@@ -266,6 +282,11 @@ impl Server {
     }
 
     fn discard_repl_history(&mut self) {
+        let keys = self.ks.total_keys() as u64;
+        if keys > 0 && (self.persistence.aof.differs_from_stream || !self.replication.is_only_behind_master()) {
+            let data = ReplacedData { time: self.clock.now().secs(), keys, memory: self.memory_report().dataset };
+            self.persistence.aof.keep_presync_copy(&self.bio, &self.config, &self.identity.config_file, data);
+        }
         if self.persistence.aof.is_on() {
             self.stop_aof();
         }
@@ -371,6 +392,7 @@ impl Server {
     /// Replaces the old dataset with the one loaded into temporary databases.
     fn swap_in(&mut self, arrived: LoadedDataset) {
         self.discard_repl_history();
+        self.persistence.on_snapshot_outdated(&self.bio, &self.config);
         log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
         let spare: Vec<Db> = arrived.temp_dbs.unwrap_or_default();
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };

@@ -30,7 +30,8 @@ struct Facts {
 
 impl Facts {
     fn query(node: &mut Node) -> Result<Facts, String> {
-        let info = ["server", "replication", "cluster"].map(|section| node.call_for_string(&["INFO", section]));
+        let info =
+            ["server", "persistence", "replication", "cluster"].map(|section| node.call_for_string(&["INFO", section]));
         let info = info.into_iter().collect::<Result<String, String>>()?;
         let state = node.call_for_string(&["CLUSTER", "INFO"])?;
         let settings = match Settings::query(|words| node.call(&words)) {
@@ -87,6 +88,13 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     for (node, node_facts) in nodes.iter().zip(&facts) {
         if let Some(what) = node_facts.settings.default_user.and_then(DefaultUser::ignored_password) {
             notes.push(format!("{}: {what}. Run {}", node.addr, default_user::ADVICE));
+        }
+        if let Some(path) = node_facts.info_field("presync_copy_path") {
+            notes.push(format!(
+                "{} keeps the data that a full sync replaced in {path}. If keys are missing, run the commands in \
+                 its log",
+                node.addr
+            ));
         }
         if node.myself.is_witness() && known.iter().any(|line| !line.slots.is_empty()) {
             notes.push(format!(

@@ -6,6 +6,7 @@ use super::fixture::{LONG_TIMEOUT, cli, form_from, form_with, slot_of, tool};
 use crate::fixtures::nodes::{Cluster, Node};
 use crate::harness::{Reply, bulk};
 use crate::persistence::aof_history::{START, TestClock, Viewer, rewrite, send};
+use crate::persistence::presync_copy::run_logged_commands;
 use crate::seeds::first_seed;
 
 /// Two shards. Node `n` and node `n ^ 2` form a shard.
@@ -150,4 +151,32 @@ fn aof_that_was_truncated_to_a_timestamp_is_kept_if_the_replica_takes_over() {
     cluster[0].start();
     cluster.wait("the full sync", || cluster[0].is_replica_of(&cluster[1]));
     assert_eq!(Viewer::new().load(kept.as_ref(), "end").call(&["GET", "key"]), bulk("wanted"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn presync_copy_restores_the_keys_of_a_master_that_came_back_empty() {
+    for appendonly in ["yes", "no"] {
+        // Without the second option, the replica would take over and lose nothing.
+        let options = format!("--appendonly {appendonly} --cluster-replica-no-failover yes");
+        let mut cluster = form_with(2, 2, LONG_TIMEOUT, &options);
+        send(cluster[0].client(), "MSET {b}1 one {b}2 two");
+        cluster.wait_replicated(0, 2);
+        if appendonly == "no" {
+            cluster[2].call_ok(&["CONFIG", "SET", "save", "3600 1"]);
+            cluster[2].ok("SAVE");
+        }
+        cluster[0].kill();
+        // The master has at most one of these.
+        let _ = std::fs::remove_dir_all(cluster[0].dir().join("appendonlydir"));
+        let _ = std::fs::remove_file(cluster[0].dir().join("dump.rdb"));
+        cluster[0].start();
+        cluster.wait("the replica is empty", || cluster[2].run("DBSIZE") == Reply::Int(0));
+        cluster.wait_until_healthy();
+        cluster.wait("the cluster accepts writes", || cluster.is_writable());
+        let (_, report) = tool("redis-cli", &format!("--cluster doctor {}", cluster[1].address()));
+        assert!(report.contains(&cluster[2].client().info("presync_copy_path")), "{report}");
+        run_logged_commands(&cluster[2].log());
+        assert_eq!(cluster.routed("MGET {b}1 {b}2").list(), [bulk("one"), bulk("two")]);
+    }
 }

@@ -1,0 +1,412 @@
+//! `presync-copy-seconds`: keeps the AOF or the snapshot that a full sync replaces, as the *pre-sync copy*.
+//!
+//! The copy of an AOF is a directory with a complete AOF, and that of a snapshot is one file. Both consist of hard
+//! links, which are made before the old data is flushed. Without hard links, the files are renamed once they are
+//! obsolete.
+//!
+//! Invariants: an earlier copy is removed only when the next one is complete. No failure here fails a sync. A write
+//! that finds the disk full removes the copy and is repeated.
+//!
+//! Counterpart in C Redis: none.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::super::rdb::create;
+use super::history::reserved_bytes;
+use super::side_files::{self, is_disk_full, paths_in};
+use super::{Aof, State, checksum_path};
+use crate::aof::manifest::manifest_name;
+use crate::base::errors::reason;
+use crate::base::progress::human;
+use crate::config::Config;
+use crate::config::fix::shell_word;
+use crate::rdb::{Item, ReadOptions, Reader};
+use crate::sys::bio::{Bio, Job, JobKind};
+use crate::sys::files;
+use crate::sys::log::{Level, log_raw};
+
+/// The memory of a dataset is known only to about this many bytes.
+const MEMORY_TOLERANCE: u64 = 1 << 20;
+/// The copy's size divided by this stays free, in addition to the space for a rewrite and a snapshot.
+const MARGIN_DIVISOR: u64 = 8;
+/// Enough disk space for a manifest and a new INCR file.
+const SMALL_FILES_BYTES: u64 = 64 << 10;
+/// The longest time that a write on a full disk waits for another thread to free the blocks of the copy.
+const FREE_WAIT: Duration = Duration::from_secs(2);
+
+/// The dataset that a full sync is about to replace.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplacedData {
+    /// The Unix time of the sync.
+    pub time: i64,
+    pub keys: u64,
+    pub memory: u64,
+}
+
+/// A pre-sync copy. Its name ends in `.presync-TIME-KEYS-MEMORY`.
+#[derive(Debug)]
+pub struct PresyncCopy {
+    pub path: PathBuf,
+    pub data: ReplacedData,
+    pub bytes: u64,
+    is_aof: bool,
+}
+
+fn name_prefix(filename: &str) -> String {
+    format!("{filename}.presync-")
+}
+
+fn file_size(path: &Path) -> u64 {
+    path.metadata().map_or(0, |file| file.len())
+}
+
+impl PresyncCopy {
+    /// Returns the copies whose paths begin with `prefix`.
+    fn find(prefix: &Path) -> impl Iterator<Item = PresyncCopy> + use<> {
+        let start = prefix.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        paths_in(files::parent_dir(prefix)).filter_map(move |path| {
+            let name = path.file_name()?.to_string_lossy();
+            let [time, keys, memory] = name.strip_prefix(&start)?.split('-').collect::<Vec<_>>()[..] else {
+                return None;
+            };
+            let data =
+                ReplacedData { time: time.parse().ok()?, keys: keys.parse().ok()?, memory: memory.parse().ok()? };
+            let is_aof = path.is_dir();
+            let bytes = if is_aof { paths_in(&path).map(|file| file_size(&file)).sum() } else { file_size(&path) };
+            Some(PresyncCopy { path, data, bytes, is_aof })
+        })
+    }
+
+    /// Returns true if this copy has less than half the data of `other`.
+    fn is_much_smaller_than(&self, other: &PresyncCopy) -> bool {
+        if self.is_aof {
+            // The size of an AOF depends mostly on the time of its last rewrite.
+            self.data.keys * 2 < other.data.keys || (self.data.memory + MEMORY_TOLERANCE) * 2 < other.data.memory
+        } else {
+            // A snapshot may have far fewer keys than the dataset had.
+            self.bytes * 2 < other.bytes
+        }
+    }
+
+    /// Returns the shell commands that write the keys of this copy to the master.
+    fn restore_commands(&self, config: &Config, config_file: &Path) -> Vec<String> {
+        let word = |path: &Path| shell_word(&path.to_string_lossy());
+        let master =
+            config.replicaof.as_ref().map(|master| format!("-h {} -p {}", shell_word(&master.host), master.port));
+        let restore = |file: &str| format!("redis-cli {} --restore-from {file}", master.unwrap_or_default());
+        if !self.is_aof {
+            return vec![restore(&word(&self.path))];
+        }
+        let output = format!("presync-{}-{}.rdb", config.main_port(), self.data.time);
+        let mut recover = format!("redis-server --recover {} --until end --output {output}", word(&self.path));
+        if config_file.is_file() {
+            recover += &format!(" --config {}", word(config_file));
+        }
+        vec![recover, restore(&output)]
+    }
+}
+
+/// A copy that is not complete yet.
+#[derive(Debug)]
+struct NewCopy {
+    copy: PresyncCopy,
+    originals: Vec<PathBuf>,
+    /// The path and the text of the manifest, for the copy of an AOF.
+    manifest: Option<(PathBuf, Vec<u8>)>,
+    commands: Vec<String>,
+}
+
+impl NewCopy {
+    /// Links or renames the original files into the copy.
+    fn add_files(&self, add: impl Fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
+        for original in &self.originals {
+            if !self.copy.is_aof {
+                return add(original, &self.copy.path);
+            }
+            side_files::create_dir(&self.copy.path, files::parent_dir(original))?;
+            let target = self.copy.path.join(original.file_name().unwrap_or_default());
+            add(original, &target)?;
+            if checksum_path(original).exists() {
+                add(&checksum_path(original), &checksum_path(&target))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the manifest. The fsyncs run in the background, so that a slow disk does not delay the sync.
+    fn complete(&self, bio: &Bio) -> io::Result<()> {
+        let fsync = |file: File| bio.submit(Job::Close { fd: file.into(), fsync: true });
+        if let Some((path, text)) = &self.manifest {
+            let mut file = create(path)?;
+            file.write_all(text)?;
+            fsync(file);
+            fsync(File::open(&self.copy.path)?);
+        }
+        File::open(files::parent_dir(&self.copy.path)).map(fsync)
+    }
+}
+
+/// Returns false if the snapshot is missing or has no keys. Reads only up to the first database.
+fn snapshot_has_keys(path: &Path) -> bool {
+    let Some(file) = path.is_file().then(|| File::open(path).ok()).flatten() else { return false };
+    let mut reader = Reader::new(file, ReadOptions::default());
+    loop {
+        match reader.next_item() {
+            Ok(Item::Eof(_)) => return false,
+            Ok(Item::SelectDb(_) | Item::Entry(_)) | Err(_) => return true,
+            Ok(_) => {}
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Presync {
+    copy: Option<PresyncCopy>,
+    /// The next copy, while its files are still in use and cannot be linked.
+    to_rename: Option<NewCopy>,
+    /// True while the background thread may still be freeing the blocks of a removed copy.
+    pub(super) is_freeing: bool,
+}
+
+impl Presync {
+    pub fn copy(&self) -> Option<&PresyncCopy> {
+        self.copy.as_ref()
+    }
+
+    pub(in crate::server) fn path(&self) -> Option<PathBuf> {
+        self.copy.as_ref().map(|copy| copy.path.clone())
+    }
+
+    /// Returns false if there is no copy.
+    pub(super) fn remove(&mut self, bio: &Bio, level: log::Level, why: &str) -> bool {
+        let Some(copy) = self.copy.take() else { return false };
+        log::log!(level, "Removing the pre-sync copy {}, because {why}.", copy.path.display());
+        side_files::remove(bio, &copy.path);
+        self.is_freeing = true;
+        true
+    }
+
+    /// Removes the copy if the disk of `dir` has no room even for a manifest. Another program can fill the disk between
+    /// two runs of cron.
+    pub(super) fn make_room_for_small_files(&mut self, bio: &Bio, dir: &Path) {
+        if (self.copy.is_some() || self.is_freeing)
+            && files::available_bytes(dir).is_some_and(|free| free < SMALL_FILES_BYTES)
+        {
+            self.remove(bio, log::Level::Warn, "the disk is full");
+            bio.drain(JobKind::Close);
+        }
+    }
+
+    fn install(&mut self, bio: &Bio, config: &Config, new: NewCopy, added: io::Result<()>) {
+        let path = new.copy.path.display();
+        if let Err(error) = added.and_then(|()| new.complete(bio)) {
+            log::warn!("Can't keep the data that the full sync replaces in {path}: {}.", reason(&error));
+            return side_files::remove(bio, &new.copy.path);
+        }
+        self.remove(bio, log::Level::Warn, "a full sync has made a newer one");
+        let what = match new.copy.is_aof {
+            true => format!("The AOF with these {} keys", new.copy.data.keys),
+            false => "The last snapshot".to_owned(),
+        };
+        log::warn!(
+            "The full sync replaces data that the master may lack. {what} ({}) is kept for {} seconds \
+             (presync-copy-seconds) in {path}. If keys are missing, these commands add them to the master. They also \
+             bring back keys that were deleted on purpose. Add your options for a password or TLS to redis-cli.",
+            human(new.copy.bytes),
+            config.presync_copy_seconds
+        );
+        new.commands.iter().for_each(|command| log::warn!("    {command}"));
+        self.copy = Some(new.copy);
+    }
+
+    /// Completes a copy without hard links, if `is_obsolete` says that the server no longer needs its files.
+    pub(in crate::server) fn rename_obsolete(
+        &mut self,
+        bio: &Bio,
+        config: &Config,
+        is_obsolete: impl Fn(&Path) -> bool,
+    ) {
+        if let Some(new) = self.to_rename.take_if(|new| is_obsolete(&new.originals[0])) {
+            let added = new.add_files(|from, to| fs::rename(from, to));
+            self.install(bio, config, new, added);
+        }
+    }
+}
+
+impl Aof {
+    /// Finds the copy of an earlier run. A crash may have left an incomplete or a second one, which is removed.
+    pub(in crate::server) fn find_presync_copy(&mut self, bio: &Bio, config: &Config) {
+        // Files that this server does not write may belong to another server in the same directory.
+        let mut prefixes = Vec::new();
+        if config.appendonly {
+            prefixes = side_files::possible_paths(&self.dir, &name_prefix(&config.appendfilename));
+        }
+        if !config.save.is_empty() {
+            prefixes.push(config.data_dir().join(name_prefix(&config.dbfilename)));
+        }
+        let mut copies: Vec<PresyncCopy> = prefixes.iter().flat_map(|prefix| PresyncCopy::find(prefix)).collect();
+        let known = self.presync.copy.take().filter(|known| known.path.exists());
+        copies.extend(known.filter(|known| copies.iter().all(|copy| copy.path != known.path)));
+        copies.sort_by_key(|copy| copy.data.time);
+        for copy in copies {
+            if copy.is_aof && file_size(&copy.path.join(manifest_name(&config.appendfilename))) == 0 {
+                side_files::remove(bio, &copy.path);
+            } else {
+                self.presync.remove(bio, log::Level::Info, "there is a newer one");
+                self.presync.copy = Some(copy);
+            }
+        }
+    }
+
+    /// Chooses the files that have the most recent state of the dataset. Returns `None` if no file has keys.
+    fn plan_presync_copy(&self, config: &Config, config_file: &Path, data: ReplacedData) -> Option<NewCopy> {
+        let name = |filename| format!("{}{}-{}-{}", name_prefix(filename), data.time, data.keys, data.memory);
+        let is_aof = self.state() == State::On || config.save.is_empty();
+        let (path, originals, manifest) = if is_aof {
+            let path = side_files::path_for(&self.dir, &name(&config.appendfilename));
+            let manifest = (path.join(manifest_name(&config.appendfilename)), self.standalone_manifest().to_text());
+            (path, self.file_paths(), Some(manifest))
+        } else {
+            let snapshot = Some(config.snapshot_path()).filter(|path| snapshot_has_keys(path));
+            (config.data_dir().join(name(&config.dbfilename)), Vec::from_iter(snapshot), None)
+        };
+        let copy = PresyncCopy { path, data, bytes: originals.iter().map(|file| file_size(file)).sum(), is_aof };
+        let commands = copy.restore_commands(config, config_file);
+        (!originals.is_empty()).then_some(NewCopy { copy, originals, manifest, commands })
+    }
+
+    /// Keeps the files of a dataset that the master may lack. Call this before a full sync stops the AOF.
+    pub(in crate::server) fn keep_presync_copy(
+        &mut self,
+        bio: &Bio,
+        config: &Config,
+        config_file: &Path,
+        data: ReplacedData,
+    ) {
+        if config.presync_copy_seconds == 0 || !config.appendonly && config.save.is_empty() {
+            return;
+        }
+        self.find_presync_copy(bio, config);
+        let Some(new) = self.plan_presync_copy(config, config_file, data) else {
+            return log::warn!("The full sync replaces {} keys that were never saved, so no copy is kept.", data.keys);
+        };
+        if let Some(old) = &self.presync.copy {
+            if new.copy.is_much_smaller_than(old) {
+                let (keys, path) = (data.keys, old.path.display());
+                return log::warn!(
+                    "The full sync replaces {keys} keys. They are not kept, because {path} is much larger."
+                );
+            }
+            if old.path == new.copy.path {
+                self.presync.remove(bio, log::Level::Info, "a full sync makes a newer one of the same name");
+            }
+        }
+        if new.add_files(|from, to| fs::hard_link(from, to)).is_ok() {
+            self.presync.to_rename = None;
+            self.presync.install(bio, config, new, Ok(()));
+        } else {
+            side_files::remove(bio, &new.copy.path);
+            self.presync.to_rename = Some(new);
+        }
+    }
+
+    /// Applies CONFIG SET presync-copy-seconds. The value 0 deletes the copy.
+    pub(in crate::server) fn apply_presync_config(&mut self, bio: &Bio, config: &Config) {
+        if config.presync_copy_seconds == 0 {
+            self.find_presync_copy(bio, config);
+            self.presync.to_rename = None;
+            self.presync.remove(bio, log::Level::Info, "presync-copy-seconds is 0");
+        }
+    }
+
+    /// Runs from cron. Removes the copy if it is too old, or if the disk is nearly full.
+    pub(super) fn presync_cron(&mut self, bio: &Bio, config: &Config, now: i64) {
+        // A removed file occupies the disk until the background thread has closed it.
+        let is_closing = bio.pending(JobKind::Close) > 0;
+        self.presync.is_freeing &= is_closing;
+        let Some(copy) = &self.presync.copy else { return };
+        let seconds = i64::from(config.presync_copy_seconds);
+        if copy.path.try_exists().is_ok_and(|exists| !exists) {
+            log::info!("The pre-sync copy {} no longer exists.", copy.path.display());
+            self.presync.copy = None;
+        } else if seconds == 0 || now.saturating_sub(copy.data.time) > seconds {
+            self.presync.remove(bio, log::Level::Info, "it is older than presync-copy-seconds");
+        // The history goes first, because the copy may be the only one of its keys.
+        } else if !is_closing && self.lacks_space_for(copy, config) && !self.history_lacks_space() {
+            self.presync.remove(bio, log::Level::Warn, "the disk is nearly full");
+        }
+    }
+
+    fn lacks_space_for(&self, copy: &PresyncCopy, config: &Config) -> bool {
+        let data_bytes = if self.is_on() {
+            self.aof_current_size
+        } else {
+            // After a diskless load, the snapshot is a link to the copy until the next save.
+            config.snapshot_path().metadata().map_or(0, |file| if file.nlink() > 1 { 0 } else { file.len() })
+        };
+        let reserved = reserved_bytes(data_bytes, copy.bytes / MARGIN_DIVISOR);
+        files::available_bytes(files::parent_dir(&copy.path)).is_some_and(|free| free < reserved)
+    }
+}
+
+/// A snapshot or a base file that is being written. If the disk is full, it deletes the pre-sync copy and continues.
+/// This also works in a child process.
+pub(in crate::server) struct ReclaimingFile {
+    pub file: File,
+    pub presync_copy: Option<PathBuf>,
+    pub is_in_child: bool,
+}
+
+impl Write for ReclaimingFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut written = self.file.write(bytes);
+        let Some(copy) = self.presync_copy.take_if(|_| written.as_ref().is_err_and(is_disk_full)) else {
+            return written;
+        };
+        let removed = if copy.is_dir() { fs::remove_dir_all(&copy) } else { fs::remove_file(&copy) };
+        if removed.is_ok() {
+            log_raw(
+                Level::Warning,
+                &format!("Removed the pre-sync copy {}, because the disk is full.", copy.display()),
+            );
+        }
+        // If cron has removed the copy first or at the same time, the server may still be freeing its blocks.
+        let may_wait = removed.is_err() || self.is_in_child;
+        let deadline = Instant::now() + if may_wait { FREE_WAIT } else { Duration::ZERO };
+        written = self.file.write(bytes);
+        while written.as_ref().is_err_and(is_disk_full) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+            written = self.file.write(bytes);
+        }
+        written
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn copy(is_aof: bool, keys: u64, memory: u64, bytes: u64) -> PresyncCopy {
+        PresyncCopy { path: PathBuf::new(), data: ReplacedData { time: 0, keys, memory }, bytes, is_aof }
+    }
+
+    #[test]
+    fn presync_copies_are_compared_by_their_data() {
+        let aof = copy(true, 1000, 100 << 20, 900 << 20);
+        assert!(copy(true, 499, 100 << 20, 900 << 20).is_much_smaller_than(&aof), "fewer keys");
+        assert!(copy(true, 1000, 1 << 20, 900 << 20).is_much_smaller_than(&aof), "smaller values");
+        assert!(!copy(true, 1000, 100 << 20, 50 << 20).is_much_smaller_than(&aof), "a rewritten AOF");
+        assert!(!copy(true, 10, 0, 100).is_much_smaller_than(&copy(true, 10, 1 << 20, 100)), "an inexact memory size");
+        let snapshot = copy(false, 1000, 1 << 20, 50_000);
+        assert!(copy(false, 1000, 1 << 20, 300).is_much_smaller_than(&snapshot), "most keys were not saved");
+        assert!(!copy(false, 1, 0, 25_000).is_much_smaller_than(&snapshot));
+    }
+}
