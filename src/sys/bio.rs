@@ -19,7 +19,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 
-use crate::sys::{affinity, crash, signals};
+use crate::sys::{affinity, alloc, crash, signals};
 
 /// A job for a background thread.
 pub enum Job {
@@ -30,6 +30,8 @@ pub enum Job {
     Close { fd: OwnedFd, fsync: bool },
     /// Frees a value. `objects` and `bytes` (as far as known) feed the lazyfree counters.
     Drop { value: Box<dyn Send>, objects: usize, bytes: usize },
+    /// Returns the allocator's unused pages to the kernel. Runs on the thread that frees values.
+    Purge,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,7 +180,7 @@ impl Job {
         match self {
             Job::Fsync { .. } => JobKind::Fsync,
             Job::Close { .. } => JobKind::Close,
-            Job::Drop { .. } => JobKind::Drop,
+            Job::Drop { .. } | Job::Purge => JobKind::Drop,
         }
     }
 
@@ -197,6 +199,7 @@ impl Job {
             }
             Job::Close { fd, fsync: true } => _ = fsync(&fd),
             Job::Close { fsync: false, .. } => {}
+            Job::Purge => _ = alloc::purge(),
             Job::Drop { value, objects, bytes } => {
                 drop(value);
                 PENDING_BYTES.fetch_sub(bytes, Ordering::Release);

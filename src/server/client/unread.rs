@@ -1,13 +1,13 @@
-//! Keeps the output that clients have not read from evicting the dataset (`maxmemory-close-unread-clients`).
+//! Limits how far unread output evicts keys and how far it exceeds `maxmemory` (`maxmemory-close-unread-clients`).
 //!
-//! Unsent output counts toward `maxmemory` only up to an allowance. The rest evicts no keys, so it can take the server
-//! above `maxmemory`. The output *overflows* when it does so by a quarter of `maxmemory`. Growing pipelines are then
-//! suspended (`suspend`). If the overflow outlasts a grace period, the server closes the client with the most output,
-//! provided that this client is stalled. Otherwise the pipelines continue and their output evicts keys, as on Redis.
+//! Unsent output counts toward `maxmemory` up to an allowance. A further quarter of `maxmemory` is exempt, and the rest
+//! evicts keys, as on Redis. The output *overflows* when it keeps the server that quarter above `maxmemory`. Growing
+//! pipelines are then suspended (`suspend`) for a grace period.
 //!
-//! Invariants: a client is closed only at the end of a grace period, when that still saves the keys. Replication links,
-//! slot imports and clients with CLIENT NO-EVICT are neither suspended nor closed, and their output is accounted as on
-//! Redis.
+//! Invariants: the exempt output never exceeds the quarter, because a container would otherwise be killed. A client is
+//! closed only at the end of a grace period, if it is stalled and either its pipeline would produce more output or no
+//! key is left to evict. Replication links, slot imports and clients with CLIENT NO-EVICT are neither suspended nor
+//! closed, and their output is accounted as on Redis.
 //!
 //! Counterpart in C Redis: none.
 
@@ -21,6 +21,7 @@ use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::keys::evict;
 use crate::sys::alloc;
+use crate::sys::bio::{Job, JobKind};
 
 /// The allowance is `1 / ALLOWANCE_SHARE` of `maxmemory`, but at least `ALLOWANCE_MIN` bytes.
 const ALLOWANCE_SHARE: usize = 20;
@@ -42,8 +43,8 @@ enum Overflow {
     None,
     /// The grace period has begun at this monotonic time. Pipelines are suspended.
     Grace { since_ms: u64 },
-    /// The grace period is over. Pipelines run, the overflowing output evicts keys, and no client is closed.
-    Evicting,
+    /// The grace period is over. Pipelines run, and no client is closed.
+    AfterGrace,
 }
 
 /// The last measurement of the unsent output. Measuring visits every client, so it is repeated only when memory usage
@@ -92,6 +93,11 @@ fn allowance(limit: usize) -> usize {
     (limit / ALLOWANCE_SHARE).max(ALLOWANCE_MIN)
 }
 
+/// Returns the bytes by which used memory, including all unsent output, exceeds `limit`.
+fn bytes_above(srv: &Server, limit: usize) -> usize {
+    srv.used_memory().saturating_sub(srv.mem_not_counted_for_evict()).saturating_sub(limit)
+}
+
 impl Client {
     /// Returns the memory that closing this client would free: its unsent output, and the input that waits after it.
     fn unread_bytes(&self) -> usize {
@@ -114,26 +120,36 @@ fn measure(srv: &mut Server, running: Option<&ReplyBuf>) -> usize {
     let tolerated = limit / OVERFLOW_SHARE;
     let now_ms = srv.clock.mono_us() / 1000;
     let mut output = 0;
-    // Without evictable keys there is nothing to protect. Writes are then rejected, as on Redis.
-    if limit > 0 && srv.config.maxmemory_close_unread_clients && evict::has_evictable_keys(&srv.ks, &srv.config) {
+    // Without evictable keys, writes are rejected as on Redis. An overflow continues if it has evicted the last one.
+    let applies = match srv.evict.unread.overflow {
+        Overflow::None => evict::has_evictable_keys(&srv.ks, &srv.config),
+        _ => evict::active_policy(&srv.config).is_some(),
+    };
+    if limit > 0 && srv.config.maxmemory_close_unread_clients && applies {
         output += srv.clients.iter().map(|(_, client)| client.unread_bytes()).sum::<usize>();
         output += running.map_or(0, ReplyBuf::retained_bytes);
     }
     let beyond_allowance = output.saturating_sub(allowance(limit));
-    let above_limit = srv.used_memory().saturating_sub(srv.mem_not_counted_for_evict()).saturating_sub(limit);
+    let above_limit = bytes_above(srv, limit);
     let excess = match srv.evict.unread.overflow {
         _ if above_limit == 0 || !evict::is_active(srv) => 0,
-        // Evictions reduce memory to the tolerated amount, which must not begin another grace period.
-        Overflow::Evicting => beyond_allowance.saturating_sub(tolerated),
-        _ => beyond_allowance.min(above_limit).saturating_sub(tolerated),
+        Overflow::None => beyond_allowance.min(above_limit).saturating_sub(tolerated),
+        // Evictions reduce memory to the tolerated amount, which must not end the overflow.
+        _ => beyond_allowance.saturating_sub(tolerated),
     };
+    // Evict for the output even if no further command arrives.
+    srv.evict.running |= excess > 0 && above_limit > tolerated;
+    // Reply blocks rarely fit into the space of evicted values, which jemalloc would keep resident for seconds.
+    if excess > 0 && srv.evict.unread.evicted_since > 0 && srv.bio.pending(JobKind::Drop) == 0 {
+        srv.bio.submit(Job::Purge);
+    }
     let unread = &mut srv.evict.unread;
     if excess == 0 {
         unread.set_overflow(&mut srv.clients, Overflow::None);
     } else if unread.overflow == Overflow::None {
         unread.set_overflow(&mut srv.clients, Overflow::Grace { since_ms: now_ms });
     }
-    unread.not_counted = if unread.overflow == Overflow::Evicting { tolerated } else { beyond_allowance };
+    unread.not_counted = beyond_allowance.min(tolerated);
     unread.evicted_since = 0;
     unread.allocated = alloc::used_memory();
     unread.measured_ms = now_ms;
@@ -149,8 +165,7 @@ pub fn cron(srv: &mut Server) {
     let Overflow::Grace { since_ms } = srv.evict.unread.overflow else { return };
     let is_grace_over = srv.evict.unread.retried_ms >= since_ms + GRACE_MS;
     if is_grace_over && close_stalled_clients(srv, excess) < excess {
-        srv.evict.unread.set_overflow(&mut srv.clients, Overflow::Evicting);
-        srv.evict.running = true;
+        srv.evict.unread.set_overflow(&mut srv.clients, Overflow::AfterGrace);
     }
     retry_blocked_writes(&mut srv.clients);
     srv.evict.unread.retried_ms = srv.clock.mono_us() / 1000;
@@ -166,9 +181,12 @@ fn retry_blocked_writes(clients: &mut Clients) {
     }
 }
 
-/// Closes the client with the most output as long as that client is stalled, until `to_free` bytes are freed. Returns
-/// the bytes freed. The commands that a closed client has sent and that have not run yet are discarded.
+/// Closes the client with the most output as long as the module's invariants allow that, until `to_free` bytes are
+/// freed. Returns the bytes freed. The commands that a closed client has sent and that have not run yet are discarded.
 fn close_stalled_clients(srv: &mut Server, to_free: usize) -> usize {
+    let limit = memory_limit(&srv.config);
+    let can_evict = evict::has_evictable_keys(&srv.ks, &srv.config);
+    let beyond_eviction = if can_evict { 0 } else { bytes_above(srv, limit).saturating_sub(limit / OVERFLOW_SHARE) };
     let mut by_size: BinaryHeap<(usize, ClientIndex)> =
         srv.clients.iter().map(|(client_index, client)| (client.unread_bytes(), client_index)).collect();
     let mut freed = 0;
@@ -178,12 +196,13 @@ fn close_stalled_clients(srv: &mut Server, to_free: usize) -> usize {
         let client = &srv.clients[client_index];
         if !client.flags.contains(Flags::CLOSE_ASAP) {
             let is_idle = client.last_seen_ms + STALL_MS <= srv.evict.unread.retried_ms;
-            if !is_idle || !client.flags.contains(Flags::WRITE_BLOCKED) {
+            let endangers_server = client.is_suspended() || freed < beyond_eviction;
+            if !is_idle || !client.flags.contains(Flags::WRITE_BLOCKED) || !endangers_server {
                 break;
             }
             log::warn!(
-                "Closing a client that does not read its {bytes} bytes of output fast enough. They would otherwise \
-                 evict keys. 'maxmemory-close-unread-clients no' disables this. Client: {}",
+                "Closing a client that does not read its {bytes} bytes of output fast enough. They keep the server \
+                 far above 'maxmemory'. 'maxmemory-close-unread-clients no' disables this. Client: {}",
                 srv.describe(client_index)
             );
             srv.stats.unread_output_disconnections += 1;

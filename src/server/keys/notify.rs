@@ -1,11 +1,14 @@
 //! Delivery of pub/sub messages and keyspace notifications.
 //!
-//! Each message is appended to every subscriber's output, in that subscriber's protocol.
+//! Each message is appended to every subscriber's output, in that subscriber's protocol. The subscribers of a large
+//! message share one copy of it.
 //!
 //! Counterpart in C Redis: `pubsubPublishMessage`, `notifyKeyspaceEvent`.
 
+use crate::base::shared_bytes::{SHARED_MIN, SharedBytes};
 use crate::call::{Class, Effects, KeyspaceEvent};
 use crate::config::NotifyFlags;
+use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::Client;
 
@@ -29,6 +32,30 @@ const CLASSES: [(NotifyFlags, Class); 16] = [
     (NotifyFlags::SUBKEY_CHANNELS, Class::SUBKEYS),
 ];
 
+/// The payload of a message that is being delivered.
+enum Payload<'a> {
+    Copied(&'a [u8]),
+    Shared(SharedBytes),
+}
+
+impl Payload<'_> {
+    fn new(message: &[u8], receivers: usize) -> Payload<'_> {
+        if message.len() >= SHARED_MIN && receivers > 1 {
+            Payload::Shared(SharedBytes::new(message.to_vec()))
+        } else {
+            Payload::Copied(message)
+        }
+    }
+
+    #[inline]
+    fn write(&self, out: &mut ReplyBuf) {
+        match self {
+            Payload::Copied(message) => out.bulk(message),
+            Payload::Shared(message) => out.bulk_shared(message.clone()),
+        }
+    }
+}
+
 impl Server {
     /// Sends a message to all subscribers of `channel` and returns their number.
     pub fn publish(&mut self, channel: &[u8], message: &[u8]) -> usize {
@@ -37,6 +64,7 @@ impl Server {
         }
         let receivers = self.pubsub.receivers(channel);
         let count = receivers.len();
+        let payload = Payload::new(message, count);
         for (client_ref, pattern) in receivers {
             let Some(out) = self.clients.find(client_ref).and_then(Client::push_buffer) else { continue };
             match pattern {
@@ -51,7 +79,7 @@ impl Server {
                 }
             }
             out.bulk(channel);
-            out.bulk(message);
+            payload.write(out);
             self.after_output(client_ref.index);
         }
         count
@@ -60,12 +88,13 @@ impl Server {
     /// Sends a message to the subscribers of a shard channel and returns their number.
     pub fn publish_to_shard(&mut self, channel: &[u8], message: &[u8]) -> usize {
         let receivers = self.pubsub.shard_receivers(channel);
+        let payload = Payload::new(message, receivers.len());
         for client_ref in &receivers {
             let Some(out) = self.clients.find(*client_ref).and_then(Client::push_buffer) else { continue };
             out.push(3);
             out.bulk(b"smessage");
             out.bulk(channel);
-            out.bulk(message);
+            payload.write(out);
             self.after_output(client_ref.index);
         }
         self.charge_message(channel, message, receivers.len());

@@ -1,5 +1,5 @@
 //! Clients that read their replies late or never: ordinary ones are treated as on Redis, and the output of the others
-//! does not empty a cache.
+//! keeps the server near `maxmemory`.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ const PAGE_BYTES: usize = 8000;
 const MANY_PAGES: usize = 12_000;
 /// The memory of `cache` with the tolerated amount of unread output, and a margin for the last replies.
 const TOLERATED_MEMORY: i64 = 130 << 20;
-/// How long the server waits before it closes a client or evicts keys.
+/// How long the server waits before it closes a client or continues its pipeline.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Starts a server with the key `page`, which is too short for a zero-copy reply.
@@ -26,9 +26,9 @@ fn page() -> String {
     "p".repeat(PAGE_BYTES)
 }
 
-/// Starts an LRU cache whose keys take two thirds of its limit.
+/// Starts a cache whose keys take two thirds of its limit. Under LFU, the keys that a test reads are evicted last.
 fn cache(config: &str) -> (Server, Client) {
-    let (server, mut admin) = server_with_page(&format!("maxmemory 100mb\nmaxmemory-policy allkeys-lru\n{config}"));
+    let (server, mut admin) = server_with_page(&format!("maxmemory 100mb\nmaxmemory-policy allkeys-lfu\n{config}"));
     assert_eq!(admin.call(&["DEBUG", "POPULATE", &CACHE_KEYS.to_string(), "key", "1000"]), status("OK"));
     (server, admin)
 }
@@ -74,17 +74,20 @@ fn large_transaction() -> Vec<u8> {
     [encode_request(&["MULTI"]), repeated(&["GET", "page"], 3000), encode_request(&["EXEC"])].concat()
 }
 
-fn assert_cache_survives_by_closing_clients(server: &Server, admin: &mut Client) {
-    wait_until("clients to be closed", || number(admin, "client_unread_output_disconnections") > 0);
+fn wait_for_memory_near_the_limit(admin: &mut Client) {
     wait_until("memory to be near the limit", || number(admin, "used_memory") <= TOLERATED_MEMORY);
-    assert_eq!(admin.call(&["SET", "one-more", "v"]), status("OK"));
-    assert_eq!(number(admin, "evicted_keys"), 0);
+}
+
+fn assert_server_recovers_by_closing_clients(server: &Server, admin: &mut Client) {
+    wait_until("clients to be closed", || number(admin, "client_unread_output_disconnections") > 0);
+    wait_for_memory_near_the_limit(admin);
+    wait_until("a write to succeed", || admin.call(&["SET", "one-more", "v"]) == status("OK"));
     assert!(server.log().contains("Closing a client that does not read its"));
 }
 
 #[test]
 #[ignore = "slow"]
-fn late_readers_of_a_pipeline_evict_no_keys_and_get_every_reply() {
+fn late_readers_of_a_pipeline_evict_few_keys_and_get_every_reply() {
     let high_limits = "maxmemory-clients 1gb\nclient-output-buffer-limit normal 1gb 0 0\n";
     for (value, count, config) in [(page(), 3000, ""), (page(), 3000, high_limits), ("l".repeat(1 << 20), 30, "")] {
         let (server, mut admin) = cache(config);
@@ -97,7 +100,9 @@ fn late_readers_of_a_pipeline_evict_no_keys_and_get_every_reply() {
         for _ in 0..count {
             readers.iter_mut().for_each(|reader| assert!(reader.reply() == bulk(&value)));
         }
-        assert_eq!(number(&mut admin, "evicted_keys"), 0);
+        // Only the copied replies exceed the exempt quarter, by what the pipelines add until they are suspended.
+        let (evicted, most) = (number(&mut admin, "evicted_keys"), if value == page() { CACHE_KEYS / 3 } else { 0 });
+        assert!(evicted <= most || value == page() && started.elapsed() >= GRACE, "{evicted}");
     }
 }
 
@@ -127,7 +132,7 @@ fn pipeline_is_not_suspended_unless_its_output_would_evict_many_keys() {
 #[test]
 #[ignore = "slow"]
 fn short_commands_do_not_wait_for_one_large_reply() {
-    let (server, mut admin) = full_cache(50);
+    let (server, mut admin) = full_cache(45);
     let _exporter = clients_after_sending(&server, 1, &encode_request(&["LRANGE", "export", "0", "-1"]));
     // An earlier reply that the client has read must not count as the start of a growing output.
     let mut client = server.client();
@@ -148,7 +153,8 @@ fn closed_client_has_no_further_command_executed() {
     let _client = clients_after_sending(&server, 1, &requests);
     wait_until("CLIENT LIST to show the suspension", || admin.call(&["CLIENT", "LIST"]).text().contains(" flags=w "));
     assert_eq!(number(&mut admin, "client_pipeline_suspensions"), 1);
-    assert_cache_survives_by_closing_clients(&server, &mut admin);
+    assert_server_recovers_by_closing_clients(&server, &mut admin);
+    assert!(number(&mut admin, "evicted_keys") < CACHE_KEYS / 4);
     wait_until("the client to be freed", || number(&mut admin, "connected_clients") == 1);
     assert_eq!(admin.call(&["GET", "orders"]), Reply::Nil);
 }
@@ -172,18 +178,19 @@ fn client_that_keeps_sending_is_not_closed_and_waits_for_a_bounded_time() {
 #[ignore = "slow"]
 fn steady_reader_and_paused_clients_with_less_output_survive_a_server_stall() {
     let (server, mut admin) = full_cache(60);
-    let _paused = clients_after_sending(&server, 1, &encode_request(&["LRANGE", "export", "0", "9"]));
+    let _paused = clients_after_sending(&server, 1, &encode_request(&["LRANGE", "export", "0", "19"]));
     let mut reader = clients_after_sending(&server, 1, &encode_request(&["LRANGE", "export", "0", "-1"])).remove(0);
     admin.call(&["PING"]);
     admin.send(&["DEBUG", "SLEEP", &(GRACE.as_secs() + 1).to_string()]);
     admin.wait_until_read();
     _ = reader.skip_bytes(500_000);
     assert_eq!(admin.reply(), status("OK"));
-    // The allowance alone evicts about 100 keys. Further evictions show that the grace period has ended.
-    wait_until("the output to evict keys", || {
-        _ = reader.skip_bytes(20_000);
-        number(&mut admin, "evicted_keys") > 200
-    });
+    // The grace period ends within the next two runs of cron.
+    for _ in 0..10 {
+        _ = reader.skip_bytes(200_000);
+        admin.wait_server_ms(100);
+    }
+    assert!(number(&mut admin, "evicted_keys") > 200);
     assert_eq!(number(&mut admin, "client_unread_output_disconnections"), 0);
 }
 
@@ -255,31 +262,85 @@ fn output_buffer_limit_closes_a_late_reader_of_a_pipeline() {
 
 #[test]
 #[ignore = "slow"]
-fn unread_transaction_replies_close_clients_instead_of_evicting_keys() {
-    let (server, mut admin) = cache("");
-    let _clients = clients_after_sending(&server, 6, &large_transaction());
-    assert_cache_survives_by_closing_clients(&server, &mut admin);
+fn unread_transaction_replies_beyond_the_quarter_evict_keys_and_close_no_client() {
+    let (server, mut admin) = full_cache(0);
+    let mut clients = clients_after_sending(&server, 3, &large_transaction());
+    wait_until("the replies to evict keys", || number(&mut admin, "evicted_keys") > 200);
+    wait_for_memory_near_the_limit(&mut admin);
+    let idle_seconds = (GRACE.as_secs() + 1).to_string();
+    wait_until("the grace period to end", || {
+        admin.call(&["CLIENT", "LIST", "IDLE", &idle_seconds]).text().matches("cmd=exec").count() == clients.len()
+    });
+    for client in &mut clients {
+        (0..=3000).for_each(|_| _ = client.reply());
+        assert_eq!(client.reply().list().len(), 3000);
+    }
+}
+
+#[test]
+fn unread_messages_beyond_the_quarter_evict_keys_at_once() {
+    let (server, mut admin) = server_with_page("maxmemory 40mb\nmaxmemory-policy allkeys-lru\n");
+    admin.call(&["CONFIG", "SET", "maxmemory-eviction-tenacity", "100"]);
+    admin.call(&["DEBUG", "POPULATE", "38", "key", "1000000"]);
+    let _subscribers = clients_after_sending(&server, 2, &encode_request(&["SUBSCRIBE", "news"]));
+    let message = "m".repeat(1_000_000);
+    for _ in 0..30 {
+        assert_eq!(admin.call(&["PUBLISH", "news", &message]), Reply::Int(2));
+        let used = number(&mut admin, "used_memory");
+        assert!(used < 54 << 20, "{used}");
+    }
+}
+
+#[test]
+fn subscribers_of_every_kind_share_a_large_message() {
+    const SUBSCRIBERS: usize = 10;
+    let (server, mut admin) = server_with_page("");
+    let message = "m".repeat(500_000);
+    for (subscribe, publish) in [("SUBSCRIBE", "PUBLISH"), ("PSUBSCRIBE", "PUBLISH"), ("SSUBSCRIBE", "SPUBLISH")] {
+        let mut subscribers = clients_after_sending(&server, SUBSCRIBERS, &encode_request(&[subscribe, subscribe]));
+        subscribers.iter_mut().for_each(|subscriber| _ = subscriber.reply());
+        // Within the transaction, no output has been sent yet.
+        let requests: [&[&str]; 4] =
+            [&["MULTI"], &["INFO", "memory"], &[publish, subscribe, &message], &["INFO", "memory"]];
+        requests.iter().for_each(|request| _ = admin.call(request));
+        let replies = admin.call(&["EXEC"]);
+        let [before, after] = [0, 2].map(|at| {
+            let info = replies.list()[at].text();
+            info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap().parse::<usize>().unwrap()
+        });
+        assert!(after < before + 2 * message.len(), "{subscribe}: from {before} to {after}");
+        subscribers
+            .iter_mut()
+            .for_each(|subscriber| assert!(subscriber.reply().list().last() == Some(&bulk(&message))));
+    }
 }
 
 #[test]
 #[ignore = "slow"]
-fn unread_messages_close_subscribers_instead_of_evicting_keys() {
-    let (server, mut admin) = cache("");
-    let _subscribers = clients_after_sending(&server, 10, &encode_request(&["SUBSCRIBE", "news"]));
-    (0..2500).for_each(|_| _ = admin.call(&["PUBLISH", "news", &page()]));
-    assert_cache_survives_by_closing_clients(&server, &mut admin);
+fn paused_subscribers_are_closed_when_no_key_is_left_to_evict() {
+    let (server, mut admin) = server_with_page("maxmemory 100mb\nmaxmemory-policy allkeys-lru\n");
+    admin.call(&["DEBUG", "POPULATE", "60", "key", "1000000"]);
+    let mut subscribers = clients_after_sending(&server, 10, &encode_request(&["SUBSCRIBE", "news"]));
+    subscribers.iter_mut().for_each(|subscriber| _ = subscriber.reply());
+    admin.call(&["EVAL", "for i = 1, 2500 do redis.call('PUBLISH', 'news', ARGV[1]) end", "0", &page()]);
+    assert_server_recovers_by_closing_clients(&server, &mut admin);
+    assert_eq!(number(&mut admin, "evicted_keys"), 61);
+    assert!(number(&mut admin, "client_unread_output_disconnections") < 10);
 }
 
 #[test]
 #[ignore = "slow"]
-fn unread_replies_with_overwritten_values_close_clients_instead_of_evicting_keys() {
-    let (server, mut admin) = cache("");
+fn unread_replies_with_deleted_values_are_exempt_only_up_to_the_quarter() {
+    let (server, mut admin) = full_cache(0);
     let (value, mut clients) = ("v".repeat(12 << 20), Vec::new());
-    for _ in 0..7 {
+    for _ in 0..5 {
         assert_eq!(admin.call(&["SET", "large", &value]), status("OK"));
         clients.extend(clients_after_sending(&server, 1, &encode_request(&["GETDEL", "large"])));
     }
-    assert_cache_survives_by_closing_clients(&server, &mut admin);
+    wait_for_memory_near_the_limit(&mut admin);
+    // Without the exemption, the 60 MB would evict 960 keys.
+    assert!(number(&mut admin, "evicted_keys") < 850);
+    clients.iter_mut().for_each(|client| assert!(client.reply() == bulk(&value)));
 }
 
 #[test]
@@ -370,12 +431,12 @@ fn eviction_of_values_that_unread_replies_refer_to_stops_at_the_allowance() {
 fn slow_readers_do_not_keep_the_server_far_above_maxmemory() {
     let (server, mut admin) = full_cache(20);
     let mut clients = clients_after_sending(&server, 4, &encode_request(&["LRANGE", "export", "0", "-1"]));
-    wait_until("the replies", || number(&mut admin, "used_memory") > TOLERATED_MEMORY);
+    wait_until("the replies to evict keys", || number(&mut admin, "evicted_keys") > 200);
     wait_until("memory to be near the limit", || {
         clients.iter_mut().for_each(|client| _ = client.skip_bytes(2000));
         number(&mut admin, "used_memory") <= TOLERATED_MEMORY
     });
-    // The keys are gone, so closing a client that now pauses would save nothing.
+    // Eviction has made room, so a client that now pauses does not endanger the server.
     let is_paused = |admin: &mut Client| admin.call(&["CLIENT", "LIST", "IDLE", "7"]).text().contains("cmd=lrange");
     wait_until("the clients to have paused", || is_paused(&mut admin));
     assert_eq!(number(&mut admin, "client_unread_output_disconnections"), 0);
