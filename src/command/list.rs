@@ -17,8 +17,8 @@ use crate::call::{Call, Class, CmdError, Event, Garbage};
 use crate::ds::element::Elem;
 use crate::keyspace::event;
 use crate::resp::ReplyBuf;
+use crate::value::List;
 use crate::value::list::{End, Removed};
-use crate::value::{Limits, List};
 
 #[rustfmt::skip]
 pub const COMMANDS: &[DataCommand] = &[
@@ -72,9 +72,9 @@ fn clip(start: i64, stop: i64, len: usize) -> (usize, usize) {
 
 /// Pops `count` elements from one end of a list and writes them to the reply in that order. Returns true if the list is
 /// then empty.
-fn pop_into_reply(list: &mut List, end: End, count: usize, limits: &Limits, reply: &mut ReplyBuf) -> bool {
+fn pop_into_reply(list: &mut List, end: End, count: usize, reply: &mut ReplyBuf) -> bool {
     for _ in 0..count {
-        list.pop(end, limits, |elem| write_element(reply, elem));
+        list.pop(end, |elem| write_element(reply, elem));
     }
     list.is_empty()
 }

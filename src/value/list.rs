@@ -1,11 +1,10 @@
 //! The list type: the operations behind the list commands.
 //!
 //! A short list is a `ForwardListpack`, and a longer one is a [`Quicklist`]. OBJECT ENCODING reports `quicklist` for
-//! both, as Redis 7.0.15 does. A quicklist takes about 200 bytes more, but pops in constant time. A list of medium size
-//! therefore stays packed only until its first pop.
+//! both, as Redis 7.0.15 does. A quicklist takes about 200 bytes more, but pops in constant time.
 //!
-//! Invariants: a packed list fits in one node under `list-max-listpack-size`. A quicklist that shrinks to
-//! [`REPACKED_BYTES`] is converted back.
+//! Invariants: a packed list fits in one node under `list-max-listpack-size`. A quicklist that shrinks to one
+//! node and to half the limits of a packed list is converted back.
 //!
 //! Counterpart in C Redis: the `listType...` functions of `t_list.c`.
 
@@ -17,15 +16,12 @@ use crate::ds::pack::{ForwardListpack, ForwardListpackRef};
 pub use crate::ds::quicklist::{End, Removed};
 use crate::ds::quicklist::{NodeLimits, PackRun, Quicklist};
 
-/// The size in bytes up to which a list stays packed however it is used.
+/// The size in bytes up to which a list stays packed whatever its length.
 const PACKED_BYTES: usize = 512;
-/// The maximum size in bytes of a packed list, which bounds the bytes that a push on the left moves.
+/// The maximum size in bytes of a packed list, which bounds the bytes that a push or pop on the left moves.
 const MEDIUM_BYTES: usize = 4096;
 /// The maximum length of a packed list of more than `PACKED_BYTES`, which bounds the time to find an index.
 const MEDIUM_LEN: usize = 128;
-/// The size in bytes at which a quicklist is converted back to a packed list. It is well below `PACKED_BYTES`, so that
-/// alternating pushes and pops do not convert every time.
-const REPACKED_BYTES: usize = 128;
 
 #[derive(Clone, Debug)]
 pub enum List {
@@ -123,12 +119,13 @@ impl List {
         }
     }
 
-    /// Converts a quicklist back to a packed list if it has become small enough.
+    /// Converts a quicklist back to a packed list at half the limits, so that alternating pushes and pops do not
+    /// convert it every time.
     #[inline]
     fn pack_if_small(&mut self) {
         if let List::Quick(list) = self
             && list.node_count() == 1
-            && let Some(pack) = list.to_pack(REPACKED_BYTES)
+            && let Some(pack) = list.to_pack(if list.len() <= MEDIUM_LEN / 2 { MEDIUM_BYTES } else { PACKED_BYTES } / 2)
         {
             *self = List::Packed(pack);
         }
@@ -202,10 +199,7 @@ impl List {
 
     /// Removes the element at one end and returns the result of calling `take` on it.
     #[inline]
-    pub fn pop<R>(&mut self, end: End, limits: &Limits, take: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
-        if matches!(self, List::Packed(pack) if pack.as_ref().byte_len() > PACKED_BYTES && pack.len() > 1) {
-            self.convert_to_quicklist(limits);
-        }
+    pub fn pop<R>(&mut self, end: End, take: impl FnOnce(Elem<'_>) -> R) -> Option<R> {
         match self {
             List::Quick(list) => {
                 let taken = list.pop(end, take);

@@ -144,7 +144,7 @@ fn change(value: &mut Value, limits: &Limits, rng: &mut Rng) {
             list.insert(middle, string, limits);
             list.replace(rng.index(list.len()), b"0", limits);
             list.push([End::Left, End::Right][rng.index(2)], string, limits);
-            list.pop([End::Left, End::Right][rng.index(2)], limits, |_| ());
+            list.pop([End::Left, End::Right][rng.index(2)], |_| ());
             list.remove_matching(string, 1, End::Right);
             drop(list.remove(middle, rng.index(4)));
         }

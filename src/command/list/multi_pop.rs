@@ -49,7 +49,6 @@ fn blocking_pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
     let last = call.args.len() - 1;
     let deadline = timeout_seconds(call.arg(last), call.now)?;
     let keys = call.args.from(1).take(last - 1);
-    let limits = ks.settings.limits;
     for key in keys.clone() {
         if !call.may_serve_from(key) {
             continue;
@@ -59,7 +58,7 @@ fn blocking_pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
         };
         call.reply.array(2);
         call.reply.bulk(key);
-        let emptied = pop_into_reply(&mut list, end, 1, &limits, call.reply);
+        let emptied = pop_into_reply(&mut list, end, 1, call.reply);
         drop(list);
         notify_removed(call, key, popped(end), 1, emptied);
         call.replicate_as(&[pop_name(end), key]);
@@ -159,7 +158,6 @@ impl MpopArgs {
     /// Pops from the first existing list and replies with its key and the elements. Returns false if none of the lists
     /// exists.
     fn try_pop(&self, ks: &mut Keyspace, call: &mut Call<'_>) -> Result<bool, CmdError> {
-        let limits = ks.settings.limits;
         for key in call.args.from(self.first_key).take(self.keys) {
             if !call.may_serve_from(key) {
                 continue;
@@ -171,7 +169,7 @@ impl MpopArgs {
             call.reply.array(2);
             call.reply.bulk(key);
             call.reply.array(count);
-            let emptied = pop_into_reply(&mut list, self.end, count, &limits, call.reply);
+            let emptied = pop_into_reply(&mut list, self.end, count, call.reply);
             drop(list);
             notify_removed(call, key, popped(self.end), count, emptied);
             let mut digits = [0; num::MAX_DECIMAL_LEN];

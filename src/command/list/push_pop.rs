@@ -109,7 +109,6 @@ fn pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
         _ => return Err(CmdError::Arity(if end == End::Left { "lpop" } else { "rpop" }.into())),
     };
     let key = call.arg(1);
-    let limits = ks.settings.limits;
     let Some(mut list) = ks.write_typed::<List>(key, call)? else {
         match count {
             None => call.reply.null(),
@@ -126,7 +125,7 @@ fn pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
         }
     };
     if wanted > 0 {
-        let emptied = pop_into_reply(&mut list, end, wanted, &limits, call.reply);
+        let emptied = pop_into_reply(&mut list, end, wanted, call.reply);
         drop(list);
         notify_removed(call, key, popped(end), wanted, emptied);
     }

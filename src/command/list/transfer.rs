@@ -134,7 +134,7 @@ fn transfer(ks: &mut Keyspace, call: &mut Call<'_>, from: End, to: End) -> Resul
     }
     let limits = ks.settings.limits;
     let mut list = ks.write_typed::<List>(source, call)?.expect("the source key was just looked up");
-    let element = list.pop(from, &limits, |elem| elem.to_vec()).expect("a stored list is never empty");
+    let element = list.pop(from, |elem| elem.to_vec()).expect("a stored list is never empty");
     if same {
         list.push(to, &element, &limits);
     }

@@ -14,8 +14,8 @@ use crate::call::options::timeout_seconds;
 use crate::call::{BlockOn, Call, CmdError, CmdResult, WaitFor};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};
+use crate::value::List;
 use crate::value::list::End;
-use crate::value::{Limits, List};
 
 const COMPLEXITY: &str = "O(N) for N moved elements.";
 
@@ -109,7 +109,7 @@ impl MoveArgs {
         // Check the destination's type before popping, so that a WRONGTYPE error does not lose the elements.
         ks.exists_for_write::<List>(destination, call)?;
         let mut list = ks.write_typed::<List>(source, call)?.expect("the source key was just looked up");
-        let mut moved = Popped::take(&mut list, self.from, count, &limits);
+        let mut moved = Popped::take(&mut list, self.from, count);
         // Arrange the elements as they will be in the destination, from left to right.
         let is_reversed = if self.keeps_order { self.from == End::Right } else { self.to == End::Left };
         if is_reversed {
@@ -172,11 +172,11 @@ struct Popped {
 
 impl Popped {
     /// Pops `count` elements and stores them in that order.
-    fn take(list: &mut List, end: End, count: usize, limits: &Limits) -> Popped {
+    fn take(list: &mut List, end: End, count: usize) -> Popped {
         let (mut bytes, mut ranges, mut digits) = (Vec::new(), Vec::with_capacity(count), Default::default());
         for _ in 0..count {
             let start = bytes.len();
-            list.pop(end, limits, |element| bytes.extend_from_slice(element.to_bytes(&mut digits)));
+            list.pop(end, |element| bytes.extend_from_slice(element.to_bytes(&mut digits)));
             ranges.push(start..bytes.len());
         }
         Popped { bytes, ranges }

@@ -21,7 +21,7 @@ fn change(rng: &mut Rng, list: &mut List, model: &mut Vec<Vec<u8>>, limits: &Lim
         }
         0..=2 if !model.is_empty() => {
             let expected = model.remove(if end == End::Left { 0 } else { model.len() - 1 });
-            assert_eq!(list.pop(end, limits, |elem| elem.to_vec()), Some(expected));
+            assert_eq!(list.pop(end, |elem| elem.to_vec()), Some(expected));
         }
         3 => {
             list.insert(index, &string, limits);
@@ -118,11 +118,25 @@ fn push_all_matches_individual_pushes() {
 }
 
 #[test]
-fn medium_list_stays_packed_until_its_first_pop() {
+fn medium_list_stays_packed_after_pops() {
     let (mut list, limits) = (List::new(), Limits::new(HashSeed::new(1)));
     (0..100).for_each(|_| list.push(End::Left, &[b'x'; 30], &limits));
     list.remove(90, 10);
-    assert!(matches!(list, List::Packed(_)));
-    assert_eq!(list.pop(End::Right, &limits, |elem| elem.str_len()), Some(30));
-    assert!(matches!(list, List::Quick(_)));
+    for end in [End::Left, End::Right] {
+        assert_eq!(list.pop(end, |elem| elem.str_len()), Some(30));
+        assert!(matches!(list, List::Packed(_)));
+    }
+}
+
+#[test]
+fn popped_quicklist_is_packed_again_at_half_the_limits() {
+    let limits = Limits::new(HashSeed::new(1));
+    for (element_len, pushed, packed_len) in [(300, 20, 6), (10, 200, MEDIUM_LEN / 2)] {
+        let mut list = List::new();
+        (0..pushed).for_each(|_| list.push(End::Right, &vec![b'x'; element_len], &limits));
+        while matches!(list, List::Quick(_)) {
+            list.pop(End::Left, |_| ());
+        }
+        assert_eq!(list.len(), packed_len);
+    }
 }
