@@ -35,3 +35,12 @@ pub mod vector;
 
 /// The core of `min-replicas-to-ack`, for the simulation.
 pub use repl::group as ack_group;
+
+/// What the simulator needs to model a node's files.
+#[doc(hidden)]
+pub mod files {
+    pub use crate::repl::RdbReplInfo;
+    pub use crate::repl::freshness::*;
+    pub use crate::repl::position::{IncrSize, Position};
+    pub use crate::repl::shutdown_record::{Fingerprint, ShutdownRecord};
+}

@@ -3,14 +3,16 @@
 //! Counterpart in C Redis: `verifyClusterConfigWithData`.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::NodeId;
 use super::core::{Cluster, Facts, Level};
-use super::nodes::MYSELF;
+use super::nodes::{MYSELF, Peer};
 use super::slots::SlotSet;
-use super::wire::HistoryTag;
+use super::wire::{HistoryTag, Message};
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
+use crate::repl::freshness::{ClusterEvidence, Freshness};
 
 /// The minimum time for which a node does not vote after starting from a damaged nodes.conf.
 const NO_VOTE_MIN_MS: i64 = 5_000;
@@ -21,14 +23,32 @@ const EMPTY_MS: i64 = 10_000;
 /// What is known about the files that this node loaded at startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadedFiles {
-    /// The replication id to which the offset of the files refers.
+    /// The replication offset of the files, or 0 if it is unknown.
+    pub offset: u64,
+    /// The replication id to which that offset refers.
     pub history: Option<HistoryTag>,
     /// The replication id that this node had when it stopped.
     pub last_history: Option<HistoryTag>,
     /// The files are an AOF that is not known to lack anything.
     pub is_intact_aof: bool,
+    pub is_aof_with_keys: bool,
     /// The files were written after this node's shard had received all of its slots.
     pub has_slot_data: bool,
+}
+
+impl LoadedFiles {
+    /// `snapshot_covers_shard` is true if the shard has received no slot since the loaded snapshot was saved.
+    pub fn new(freshness: &Freshness, snapshot_covers_shard: bool) -> LoadedFiles {
+        LoadedFiles {
+            // A replica with keys advertises at least 1, so the same minimum applies here.
+            offset: freshness.end.map_or(0, |(_, offset)| offset.max(1)),
+            history: freshness.end.map(|(id, _)| HistoryTag::of(id)),
+            last_history: freshness.last_id.map(HistoryTag::of),
+            is_intact_aof: freshness.is_intact_aof,
+            is_aof_with_keys: freshness.is_aof_with_keys,
+            has_slot_data: freshness.is_intact_aof || snapshot_covers_shard,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -48,6 +68,8 @@ pub struct DataState {
     /// This node's replication id, and the one before it.
     pub history: Option<HistoryTag>,
     pub previous_history: Option<HistoryTag>,
+    /// The replication offsets at the end of the stream that hold no write, only commands such as PING.
+    control_range: Range<u64>,
     /// The slots that have moved to other shards since the loaded snapshot was saved, and whose keys are still here.
     pub moved_slots: SlotSet,
     /// Whether this replica could stand for a failover election, as last announced to its peers.
@@ -74,12 +96,30 @@ impl Cluster {
     /// Returns the replication offset that this node advertises, or 0 if it has no usable data.
     ///
     /// A replica that has loaded its own files, or is loading them at startup, may not know its offset. It advertises
-    /// at least 1, to rank above an empty replica.
+    /// the estimate for its files, and at least 1, to rank above an empty replica.
     pub(crate) fn advertised_offset(&self, facts: &Facts) -> u64 {
         let is_replica = self.nodes.me().master.is_some();
         let is_initial_load = facts.is_loading && !self.data.has_loaded;
         let has_nothing = self.data.is_foreign || is_replica && facts.is_loading && !is_initial_load;
-        if has_nothing { 0 } else { facts.offset.max(u64::from(is_replica && (facts.has_keys || is_initial_load))) }
+        match facts.offset {
+            _ if has_nothing => 0,
+            0 if is_replica && facts.has_keys && facts.data_age.is_none() => self.data.files.offset.max(1),
+            0 => u64::from(is_replica && (facts.has_keys || is_initial_load)),
+            offset => offset,
+        }
+    }
+
+    pub fn set_control_range(&mut self, range: Range<u64>) {
+        self.data.control_range = range;
+    }
+
+    /// Makes a disconnected replica report the offset of its last write to its master. The master may have restarted
+    /// from an AOF, which lacks the PINGs after that write.
+    pub(super) fn omit_control_commands(&self, facts: &Facts, message: &mut Message, to: Option<Peer>) {
+        let range = &self.data.control_range;
+        if to.is_some() && to == self.nodes.me().master && !facts.is_in_sync && message.offset == range.end {
+            message.offset = range.start.max(1).min(range.end);
+        }
     }
 
     /// Updates this node's record of whether it has keys. Notifies the peers if this replica has become able or unable
@@ -108,8 +148,14 @@ impl Cluster {
         &self.data
     }
 
+    /// Returns what nodes.conf says about the other files.
+    pub fn evidence(&self) -> ClusterEvidence<'static> {
+        let DataState { has_position_file, is_aof_stale, .. } = self.data;
+        ClusterEvidence { has_position_file, is_aof_stale, ..ClusterEvidence::default() }
+    }
+
     /// Describes the loaded files for [`Cluster::loaded`]. The position file replaces `is_aof_stale` from now on.
-    pub(crate) fn describe_files(&mut self, files: LoadedFiles, moved_slots: SlotSet) {
+    pub fn describe_files(&mut self, files: LoadedFiles, moved_slots: SlotSet) {
         if !self.data.has_position_file {
             self.save_later();
         }
@@ -121,11 +167,11 @@ impl Cluster {
     }
 
     /// Returns true once this node has loaded its files and no longer compares them with the data of its replicas.
-    pub(crate) fn has_accepted_files(&self) -> bool {
+    pub fn has_accepted_files(&self) -> bool {
         self.data.has_loaded && !self.may_have_old_data()
     }
 
-    pub(crate) fn set_replication_id(&mut self, id: RunId) {
+    pub fn set_replication_id(&mut self, id: RunId) {
         let history = Some(HistoryTag::of(id));
         if history != self.data.history {
             self.data.previous_history = std::mem::replace(&mut self.data.history, history);

@@ -159,7 +159,7 @@ impl Cluster {
     pub(super) fn rank(&self, facts: &Facts, master: Peer) -> usize {
         let is_better = |(peer, node): &(Peer, &Node)| {
             *peer != MYSELF
-                && (node.offset, node.id) > (facts.offset, self.nodes.me().id)
+                && (node.offset, node.id) > (self.advertised_offset(facts), self.nodes.me().id)
                 && self.is_candidate(facts, *peer, node)
         };
         self.nodes.replicas_of(master).filter(is_better).count()

@@ -76,6 +76,11 @@ impl Cluster {
             return;
         }
         let mut message = self.message(facts, body);
+        if let To::Peers(peers) = &to
+            && let [peer] = peers[..]
+        {
+            self.omit_control_commands(facts, &mut message, Some(peer));
+        }
         self.hide_tls_port(&mut message, &to, None);
         self.push_action(Action::Send(to, message));
     }
@@ -122,6 +127,7 @@ impl Cluster {
         let payload = self.build_ping_payload(facts, sender);
         let mut message = self.message(facts, Body::Pong(payload));
         message.lease_header = header.or(message.lease_header);
+        self.omit_control_commands(facts, &mut message, sender);
         self.hide_tls_port(&mut message, &To::Incoming(link), sender);
         self.push_action(Action::Send(To::Incoming(link), message));
     }

@@ -16,7 +16,7 @@ pub(crate) mod claims;
 pub mod config_file;
 pub mod core;
 pub(crate) mod coverage;
-pub(crate) mod data;
+pub mod data;
 pub(crate) mod election;
 mod epoch;
 pub(crate) mod failure;

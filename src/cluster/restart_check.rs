@@ -6,7 +6,8 @@
 //! masters can do this at once.
 //!
 //! Only a replica that has synchronized since its own start counts. After a full restart or a restore from a backup,
-//! the master's files therefore prevail.
+//! the master's files therefore prevail. An AOF with keys also prevails over an empty replica, because removing a
+//! FLUSHALL from the AOF is the usual way to undo that command.
 
 use super::core::{Cluster, Facts, Level, To};
 use super::data::LoadedFiles;
@@ -118,9 +119,12 @@ impl Cluster {
 }
 
 impl LoadedFiles {
-    /// Returns true if `replica` has newer data than these files, which end at the replication offset `offset`.
+    /// Returns true if the data of `replica` should replace these files, which end at the replication offset `offset`.
     fn are_older_than(&self, replica: &Node, offset: u64) -> bool {
         let header = replica.lease_header.unwrap_or_default();
+        if self.is_aof_with_keys && header.is_empty {
+            return false;
+        }
         if header.history.is_none() {
             // The replica does not send its replication id. A start from an AOF may have reset this master's offset, so
             // a higher offset is no evidence against an intact AOF.

@@ -184,6 +184,7 @@ impl Cluster {
             has_query_revision_2: true,
             has_ack_group: self.settings.has_ack_group,
             has_slot_data: self.data.files.has_slot_data,
+            is_empty: !facts.has_keys,
             history: self.data.history,
             previous_history: self.data.previous_history,
         }

@@ -65,6 +65,7 @@ const SHARD_QUERIES: u8 = 1;
 const ACK_GROUP: u8 = 2;
 const SLOT_DATA: u8 = 4;
 const QUERY_REVISION_2: u8 = 8;
+const EMPTY: u8 = 16;
 /// Valkey's extension types for `cluster-announce-client-*`. Redis 8 uses type 4 for a secret, so these are never sent
 /// to Redis.
 const CLIENT_IPV4: u16 = 4;
@@ -140,6 +141,8 @@ pub struct LeaseHeader {
     pub has_ack_group: bool,
     /// The sender has not lost the keys of an imported slot in a recent restart. See `moved_slots`.
     pub has_slot_data: bool,
+    /// The sender has no keys. Releases before 0.3.0 never set this.
+    pub is_empty: bool,
     /// The replication id to which the sender's offset refers. Releases before 0.3.0 send none.
     pub history: Option<HistoryTag>,
     /// The replication id that the sender had before that one.
@@ -183,6 +186,7 @@ impl LeaseHeader {
             has_query_revision_2: more_bits & QUERY_REVISION_2 != 0,
             has_ack_group: more_bits & ACK_GROUP != 0,
             has_slot_data: more_bits & SLOT_DATA != 0,
+            is_empty: more_bits & EMPTY != 0,
             history,
             previous_history,
         })
@@ -211,6 +215,7 @@ impl LeaseHeader {
             (self.has_query_revision_2, QUERY_REVISION_2),
             (self.has_ack_group, ACK_GROUP),
             (self.has_slot_data, SLOT_DATA),
+            (self.is_empty, EMPTY),
         ]));
         put16(out, [self.history, self.previous_history].map(|tag| tag.map_or(0, |tag| tag.0.get())));
     }

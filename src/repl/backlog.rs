@@ -28,6 +28,12 @@ const TRIM_BLOCKS: usize = 256;
 const SPARE_CAPACITY: usize = 64;
 const BLOCK_OVERHEAD: u64 = size_of::<Block>() as u64;
 
+/// Returns true for a PING or REPLCONF GETACK. Masters and replicas append each of them in a call of its own.
+#[inline]
+fn is_control_command(bytes: &[u8]) -> bool {
+    bytes.eq_ignore_ascii_case(b"*1\r\n$4\r\nPING\r\n") || bytes.starts_with(b"*3\r\n$8\r\nREPLCONF\r\n")
+}
+
 #[derive(Debug)]
 struct Block {
     /// The replication offset just before the block's first byte.
@@ -73,6 +79,8 @@ pub struct Backlog {
     first: u64,
     /// `master_repl_offset`.
     end: u64,
+    /// The number of bytes at the end of the stream that belong to commands such as PING, which change no data.
+    control_bytes: u64,
     blocks: VecDeque<Block>,
     /// The total capacity of all blocks.
     allocated: u64,
@@ -90,6 +98,7 @@ impl Backlog {
             size: size.max(SIZE_MIN),
             first: 0,
             end: 0,
+            control_bytes: 0,
             blocks: VecDeque::new(),
             allocated: 0,
             cursors: Vec::new(),
@@ -124,6 +133,7 @@ impl Backlog {
         self.allocated = 0;
         self.first = offset;
         self.end = offset;
+        self.control_bytes = 0;
     }
 
     /// Adds `by` to all offsets. Used when a master loads an RDB file: data appended during the load must come after
@@ -138,6 +148,11 @@ impl Backlog {
     /// Returns `master_repl_offset`: the total number of bytes in the stream so far.
     pub fn offset(&self) -> u64 {
         self.end
+    }
+
+    /// Returns the offset without the PING and REPLCONF GETACK commands at the end of the stream.
+    pub fn data_offset(&self) -> u64 {
+        self.end - self.control_bytes
     }
 
     /// Returns the offset before the first stored byte. INFO's `repl_backlog_first_byte_offset` is one more.
@@ -173,6 +188,7 @@ impl Backlog {
         if !self.active {
             return false;
         }
+        self.control_bytes = if is_control_command(bytes) { self.control_bytes + bytes.len() as u64 } else { 0 };
         let mut opened = false;
         while !bytes.is_empty() {
             let room = self.blocks.back().map_or(0, |block| block.bytes.capacity() - block.bytes.len());

@@ -13,9 +13,11 @@
 
 pub mod backlog;
 pub mod failover;
+pub mod freshness;
 pub mod group;
 pub mod ids;
 pub mod master;
+pub mod position;
 pub mod replica;
 pub mod shutdown_record;
 

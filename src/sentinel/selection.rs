@@ -50,11 +50,22 @@ fn lacks_data_of(info: &Info, other: &Info) -> bool {
     !info.has_data() && other.has_data() && !continues && !info.had_keys
 }
 
+/// Returns true if this replica has not been connected to its master since it started, so its data may be of any age.
+fn has_only_its_files(info: &Info) -> bool {
+    info.role == Some(Role::Replica) && !info.is_link_up && info.link_down_ms < 0
+}
+
+/// Returns true if this replica has started from files that do not give their offset, such as an AOF after a crash.
+fn has_unknown_offset(info: &Info) -> bool {
+    has_only_its_files(info) && info.offset <= 1
+}
+
 /// Returns true if a replica may have writes that its restarted master lacks.
 pub(super) fn is_ahead(replica: &Info, master: &Info) -> bool {
     let has_more_keys = replica.replid != master.replid && replica.keys > master.keys;
-    lacks_data_of(master, replica)
-        || !lacks_data_of(replica, master) && (replica.offset > master.offset || has_more_keys)
+    let has_higher_offset =
+        replica.offset > master.offset && !(has_unknown_offset(master) && has_only_its_files(replica));
+    lacks_data_of(master, replica) || !lacks_data_of(replica, master) && (has_higher_offset || has_more_keys)
 }
 
 impl Sentinel {
@@ -111,21 +122,26 @@ impl Sentinel {
         let is_eligible =
             |replica: &&Replica| accepts(&replica.server) && self.ineligible_reason(facts, master, replica).is_none();
         let eligible: Vec<&Replica> = master.replicas.values().filter(is_eligible).collect();
-        let rank = |replica: &&&Replica| {
+        let rank = |replica: &&Replica| {
             let (server, info) = (&replica.server, &replica.server.info);
             let is_empty = eligible.iter().any(|other| lacks_data_of(info, &other.server.info));
-            let is_master = info.role == Some(Role::Master);
-            let data = (
-                is_empty,
-                !self.is_successor(master, server),
-                is_master,
-                data_origin(&master.server, server),
-                info.has_skipped,
-            );
+            let role = (is_empty, !self.is_successor(master, server), info.role == Some(Role::Master));
+            let data = (role, data_origin(&master.server, server), info.has_skipped);
             // Replicas that restarted from an AOF all report the offset 1, so rank them by their number of keys.
             let keys = if info.offset <= 1 { info.keys } else { 0 };
             (data, info.priority, Reverse((info.offset, keys)), info.run_id.is_none(), info.run_id.clone())
         };
-        eligible.iter().min_by_key(rank).map(|replica| replica.key)
+        let best = eligible.iter().copied().min_by_key(rank)?;
+        if !has_only_its_files(&best.server.info) || has_unknown_offset(&best.server.info) {
+            return Some(best.key);
+        }
+        // An unknown offset is not a low one: `best` may have been stopped long before another replica crashed. Only
+        // the numbers of keys can be compared. A tie favours the crash, which may be the one that the master had too.
+        let crashed = eligible.iter().copied().filter(|replica| has_unknown_offset(&replica.server.info));
+        let rank_by_keys = |replica: &&Replica| {
+            let (((is_empty, ..), ..), priority, ..) = rank(replica);
+            (is_empty, priority, Reverse(replica.server.info.keys))
+        };
+        crashed.min_by_key(rank).into_iter().chain([best]).min_by_key(rank_by_keys).map(|replica| replica.key)
     }
 }

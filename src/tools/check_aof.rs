@@ -163,7 +163,8 @@ impl Check<'_> {
     fn check_old_style(&mut self, path: &Path, name: &[u8], preamble: bool) -> Result<(), CheckError> {
         writeln!(self.out, "Start checking Old-Style AOF")?;
         let verdict = self.check_file(name, path, true, preamble)?;
-        self.print_verdict("AOF", name, verdict)
+        self.print_verdict("AOF", name, verdict)?;
+        Ok(self.finish_accept(path)?)
     }
 
     fn check_multi_part(&mut self, manifest_path: &Path) -> Result<(), CheckError> {
@@ -196,6 +197,9 @@ impl Check<'_> {
         }
         if is_truncated {
             self.keep_recovered_aof(manifest_path, &manifest)?;
+        }
+        if let Some(last) = manifest.to_load().last() {
+            self.finish_accept(&path_of(last))?;
         }
         if self.refused == 0 {
             writeln!(self.out, "All AOF files and manifest are valid")?;

@@ -20,6 +20,7 @@ use redstart::cluster::{
 
 pub mod ack_group_driver;
 mod checks;
+pub mod disks;
 mod excuses;
 pub mod migration_driver;
 
@@ -80,6 +81,8 @@ pub struct Node {
     clock: Clock,
     /// The node's replication offset.
     pub offset: u64,
+    /// Set by `disks`. Otherwise a node has keys if its offset is not 0.
+    has_keys: Option<bool>,
     /// The node has all of its shard's writes up to this time.
     synced_until: i64,
     /// The index of this node's master. `fresh_at` is when this node was last fully caught up with it.
@@ -252,6 +255,7 @@ impl World {
             paused_until: 0,
             clock: Clock { since: self.now, reading: self.now, drift: 0 },
             offset: 0,
+            has_keys: None,
             synced_until: self.now,
             source: None,
             fresh_at: None,
@@ -332,7 +336,8 @@ impl World {
         let offset = node.map_or(0, |node| node.offset);
         let is_in_sync = node.is_some_and(|node| node.is_in_sync);
         let is_loading = node.is_some_and(|node| node.loads_until.is_some());
-        Facts { now, wall, offset, data_age: age, is_loading, is_in_sync, has_keys: offset > 0 }
+        let has_keys = node.and_then(|node| node.has_keys).unwrap_or(offset > 0);
+        Facts { now, wall, offset, data_age: age, is_loading, is_in_sync, has_keys }
     }
 
     fn schedule(&mut self, delay: i64, event: Event) {

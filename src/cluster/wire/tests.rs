@@ -63,6 +63,7 @@ fn lease_header(rng: &mut Rng) -> LeaseHeader {
         has_query_revision_2: rng.below(2) == 0,
         has_ack_group: rng.below(2) == 0,
         has_slot_data: rng.below(2) == 0,
+        is_empty: rng.below(2) == 0,
         history: (rng.below(2) == 0).then(|| HistoryTag::of(RunId::random(rng))),
         previous_history: (rng.below(2) == 0).then(|| HistoryTag::of(RunId::random(rng))),
     }

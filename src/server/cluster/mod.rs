@@ -40,6 +40,7 @@ use super::startup;
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
 use crate::call::ClientRef;
+use crate::cluster::data::LoadedFiles;
 use crate::cluster::nodes::Link;
 use crate::cluster::voters::Policy;
 use crate::cluster::wire::Kind;
@@ -250,13 +251,10 @@ impl Server {
         if node.core.nodes().me().is_master() {
             keys::check_databases(&self.ks)?;
         }
-        let (mut files, offset) = node.locate_files(&self.bio, &self.replication, &self.persistence);
-        let had_keys = facts.has_keys || self.persistence.rdb_last_load_keys_expired > 0;
-        let offset = offset.filter(|_| had_keys || files.is_intact_aof);
-        files.history = files.history.filter(|_| offset.is_some());
-        // Use the offset of the files, because deleting expired keys has advanced the current one. A replica with keys
-        // advertises at least 1, so the same minimum applies here.
-        facts.offset = offset.map_or(0, |offset| offset.max(1));
+        let freshness = node.assess_files(&self.bio, &self.replication, &self.persistence);
+        let files = LoadedFiles::new(&freshness, self.replication.slot_records.snapshot_covers_shard(&node.core));
+        // Use the offset of the files, because deleting expired keys has advanced the current one.
+        facts.offset = files.offset;
         self.replication.group.core().into_iter().for_each(|group| node.core.read_group(group, None));
         let mut lost = self.replication.slot_records.lost_since_snapshot(&node.core);
         lost.subtract(&node.core.recorded_slots().unwrap_or_default());

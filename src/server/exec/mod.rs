@@ -293,8 +293,9 @@ impl Server {
         }
         if caller.origin != Origin::Master && self.replication.is_writable_replica(&self.config) {
             self.record_local_expires(&fx.touched);
-            let has_written = !fx.touched.is_empty() || fx.ops.iter().any(|op| op.to.has(Targets::AOF));
-            self.persistence.aof.differs_from_stream |= has_written;
+            if !fx.touched.is_empty() || fx.ops.iter().any(|op| op.to.has(Targets::AOF)) {
+                self.record_replica_write();
+            }
         }
         self.exec.current = Some(caller.client);
         let scattered = self.registry.entry(command_id).spec.flags.has(TOUCHES_ARBITRARY_KEYS);

@@ -218,7 +218,7 @@ impl Server {
         self.persistence.aof.read_unused_manifest(&self.bio, &self.config);
         self.load_snapshot()?;
         if self.event_loop.exit.is_none() {
-            self.persistence.apply_shutdown_record(&self.bio, &self.config, self.ks.total_keys());
+            self.persistence.assess_files(&self.bio, &self.config, self.ks.total_keys());
         }
         Ok(())
     }
@@ -251,7 +251,8 @@ impl Server {
                 None
             }
         };
-        if let Some(position) = self.persistence.apply_shutdown_record(&self.bio, &self.config, self.ks.total_keys()) {
+        let freshness = self.persistence.assess_files(&self.bio, &self.config, self.ks.total_keys());
+        if let Some(position) = freshness.resume.filter(|_| self.persistence.source.is_aof()) {
             log::info!("The AOF ends at offset {} of the replication ID {}.", position.offset, position.id);
             self.replication.backlog.activate();
             self.restore_repl_info(Some(position));
@@ -281,6 +282,7 @@ impl Server {
         if self.persistence.loading.is_some() {
             return Ok(true);
         }
+        self.persistence.evidence.snapshot_position = found.flatten();
         self.restore_repl_info(found.flatten());
         if found.is_some() {
             self.persistence.source = DataSource::Snapshot;

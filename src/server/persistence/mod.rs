@@ -27,7 +27,8 @@ use super::exec::checks::SlowPathFlags;
 use crate::base::millis::Millis;
 use crate::call::{CmdError, Effects};
 use crate::config::Config;
-use crate::repl::RdbReplInfo;
+pub use crate::repl::freshness::DataSource;
+use crate::repl::freshness::Evidence;
 use crate::server::exec::execution_unit::Deferred;
 use crate::sys::clock;
 use crate::sys::fork::Pid;
@@ -40,18 +41,6 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 6;
 
 fn monotonic_secs() -> u64 {
     clock::monotonic_ns() / 1_000_000_000
-}
-
-/// The files from which the dataset was loaded at startup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DataSource {
-    Nothing,
-    Snapshot,
-    Aof,
-    /// An AOF that was edited, that ended within a command or transaction, or in which a command failed.
-    AlteredAof,
-    /// An AOF whose checksum file shows that it has lost its end.
-    ShortenedAof,
 }
 
 /// Persistence state. Fields named after INFO fields hold the values that INFO reports.
@@ -95,9 +84,8 @@ pub struct Persistence {
     pub async_loading: bool,
     pub aof: aof::Aof,
     pub source: DataSource,
-    /// The position in the shutdown record, if the loaded files have matched that record. This does not show that the
-    /// earlier process had every write, because it may itself have started from incomplete files.
-    pub shutdown_position: Option<RdbReplInfo>,
+    /// What the start has found, without the records of a cluster node or a group.
+    pub evidence: Evidence<'static>,
 }
 
 impl Persistence {
@@ -125,7 +113,7 @@ impl Persistence {
             async_loading: false,
             aof: aof::Aof::default(),
             source: DataSource::Nothing,
-            shutdown_position: None,
+            evidence: Evidence::default(),
         }
     }
 

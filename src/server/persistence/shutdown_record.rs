@@ -21,6 +21,7 @@ use crate::base::crc64;
 use crate::base::errors::reason;
 use crate::config::Config;
 use crate::repl::RdbReplInfo;
+use crate::repl::freshness::{Evidence, Freshness, assess};
 use crate::repl::shutdown_record::{Fingerprint, ShutdownRecord};
 use crate::sys::bio::Bio;
 use crate::sys::files;
@@ -119,36 +120,35 @@ impl Persistence {
         }
     }
 
-    /// Removes the record, and compares it with the files that have just been loaded. If they are an AOF that matches,
-    /// returns its position in the replication stream.
-    pub(super) fn apply_shutdown_record(&mut self, bio: &Bio, config: &Config, keys: usize) -> Option<RdbReplInfo> {
+    /// Removes the record, gathers the evidence about the files that have just been loaded, and assesses it.
+    pub(super) fn assess_files(&mut self, bio: &Bio, config: &Config, keys: usize) -> Freshness {
         let path = record_path(config);
         let record = match take_record(&path) {
-            Ok(record) => record,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+            Ok(record) => Some(record),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
                 log::warn!("Ignoring {}: {}.", path.display(), reason(&error));
-                return None;
+                None
             }
         };
-        let matches = |recorded: Option<Fingerprint>, paths: &[PathBuf]| {
-            recorded.is_some() && recorded == fingerprint(config, paths)
+        let recorded_snapshot = record.and_then(|it| it.snapshot).filter(|_| self.source == DataSource::Snapshot);
+        self.evidence = Evidence {
+            source: self.source,
+            keys,
+            had_expired_keys: self.rdb_last_load_keys_expired > 0,
+            contradicts_checksums: self.aof.contradicts_checksums,
+            shutdown_record: record,
+            aof: record.and_then(|it| it.aof).and_then(|_| fingerprint(config, &self.aof.file_paths())),
+            snapshot: recorded_snapshot.and_then(|_| fingerprint(config, &[config.snapshot_path()])),
+            ..self.evidence
         };
-        let aof_matches = matches(record.aof, &self.aof.file_paths());
-        self.aof.contradicts_checksums |= record.aof.is_some() && !aof_matches;
-        match self.source {
-            DataSource::Aof if aof_matches && keys == record.keys => {
-                self.shutdown_position = record.position;
-                return record.position;
-            }
-            DataSource::Snapshot if matches(record.snapshot, &[config.snapshot_path()]) => {
-                self.shutdown_position = record.position;
-                if aof_matches && !config.appendonly {
-                    self.aof.supersede_by_snapshot(bio, config);
-                }
-            }
-            _ => log::info!("The loaded data is not that of the last shutdown, so {} is ignored.", path.display()),
+        let freshness = assess(&self.evidence);
+        if record.is_some() && !freshness.matches_shutdown {
+            log::info!("The loaded data is not that of the last shutdown, so {} is ignored.", path.display());
         }
-        None
+        if freshness.snapshot_replaces_aof && !config.appendonly {
+            self.aof.supersede_by_snapshot(bio, config);
+        }
+        freshness
     }
 }

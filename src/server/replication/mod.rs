@@ -109,6 +109,14 @@ impl Replication {
 }
 
 impl Server {
+    /// Records that this server, if it is a replica, has made a change that its master has not sent.
+    pub(in crate::server) fn record_replica_write(&mut self) {
+        if let Some(replica) = &mut self.replication.replica_state {
+            replica.has_own_writes = true;
+            self.persistence.aof.differs_from_stream = true;
+        }
+    }
+
     /// Appends the commands of an execution unit to the replication stream.
     pub(in crate::server) fn feed_replicas(&mut self, ops: &PropagationBuffer, wrap: Wrap) {
         let replication = &mut self.replication;

@@ -51,6 +51,8 @@ pub struct ReplicaState {
     receiving: Option<IncomingRdb>,
     /// True once an RDB transfer has begun, which may have replaced the dataset.
     pub(super) has_begun_full_sync: bool,
+    /// True if a client or an eviction has changed the dataset since the last full sync.
+    pub(super) has_own_writes: bool,
     /// True if the stream has selected a database that does not exist on this server.
     lacks_database: bool,
     /// Why the connection to the master is being closed, if known.
@@ -187,6 +189,7 @@ impl Server {
             head: Vec::new(),
             receiving: None,
             has_begun_full_sync: false,
+            has_own_writes: false,
             lacks_database: false,
             close_reason: None,
             unapplied: Vec::new(),
@@ -206,15 +209,21 @@ impl Server {
             self.update_lease_on_promotion(true);
             return false;
         };
+        let has_own_writes = replica.has_own_writes;
         replica.link.stop(now);
         self.run_master_link_actions();
         self.replication.replica_state = None;
         let mut bytes = [0; RunId::LEN / 2];
         self.ks.rng.fill(&mut bytes);
         let replication = &mut self.replication;
-        let line = replication.ids.shift(RunId::from_bytes(&bytes), replication.backlog.offset());
+        if has_own_writes {
+            // The other servers of the old replication id lack those writes, and a partial resync would not send them.
+            replication.ids.change(RunId::from_bytes(&bytes));
+            log::warn!("This server has changed its data while it was a replica, so its replicas need a full sync.");
+        } else {
+            write_log(&replication.ids.shift(RunId::from_bytes(&bytes), replication.backlog.offset()));
+        }
         replication.feed.restart();
-        write_log(&line);
         // Disconnect this server's replicas, so that they learn the new replication id when they reconnect. They can
         // then resync partially.
         self.drop_replicas();
@@ -394,6 +403,7 @@ impl Server {
                 self.drop_replicas();
                 let replication = &mut self.replication;
                 replication.on_group_dataset_replaced();
+                replication.replica_state.iter_mut().for_each(|replica| replica.has_own_writes = false);
                 replication.ids.adopt(id.unwrap_or_else(|| RunId::from_bytes(&bytes)));
                 replication.backlog.restart_at(offset);
                 replication.backlog.activate();

@@ -368,7 +368,21 @@ impl Check<'_> {
             self.confirm()?;
         }
         self.shrink(aof, at, save_tail, format_args!("{failed}"))?;
-        for path in truncate::position_files(aof.path) {
+        self.remove_position_files(aof.path)?;
+        Ok(Verdict::TimestampTruncated)
+    }
+
+    /// Completes `--accept`, also if the checksums already matched: the files may be an old copy.
+    pub(super) fn finish_accept(&mut self, part: &Path) -> io::Result<()> {
+        let is_accepted = self.mode == Mode::Accept && self.refused == 0;
+        if is_accepted && !truncate::position_files(part).is_empty() && truncate::lock_aof(part).is_ok() {
+            self.remove_position_files(part)?;
+        }
+        Ok(())
+    }
+
+    fn remove_position_files(&mut self, part: &Path) -> io::Result<()> {
+        for path in truncate::position_files(part) {
             match std::fs::remove_file(&path) {
                 Ok(()) => writeln!(self.out, "Removed {}, so that a cluster master keeps this data", path.display())?,
                 Err(error) => {
@@ -381,7 +395,7 @@ impl Check<'_> {
                 }
             }
         }
-        Ok(Verdict::TimestampTruncated)
+        Ok(())
     }
 
     /// Locks the AOF so that no server can use it, and checks that the file's size has not changed. The caller must not

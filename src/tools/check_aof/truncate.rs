@@ -45,7 +45,7 @@ fn lock_path(part: &Path) -> PathBuf {
 }
 
 /// Returns the position files of cluster nodes in the data directory of the AOF file `part`. With such a file, a master
-/// would take a deliberate truncation for a loss, and would let a replica with the unwanted data take over.
+/// would take a deliberate change for a loss, and would let a replica with the unwanted data take over.
 pub fn position_files(part: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(files::parent_dir(part).join("..")).into_iter().flatten().flatten();
     let is_position_file = |path: &PathBuf| {

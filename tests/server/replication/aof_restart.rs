@@ -135,6 +135,35 @@ fn own_writes_of_a_replica_need_a_full_sync() {
 }
 
 #[test]
+fn own_writes_of_a_promoted_replica_reach_the_other_servers() {
+    let (mut old, new) = pair("--replica-read-only no");
+    let other = replica_of(&old, "");
+    assert_converges(&old, &other);
+    new.run("APPEND key x");
+    old.stop();
+    new.ok("REPLICAOF NO ONE");
+    old.add_options(&format!("--replicaof 127.0.0.1 {}", new.port));
+    old.start();
+    other.ok(&format!("REPLICAOF 127.0.0.1 {}", new.port));
+    assert_converges(&new, &other);
+    assert_eq!((full_syncs(&new, &old), old.run("GET key")), (2, bulk("value-1x")));
+}
+
+#[test]
+fn promoted_replica_whose_own_writes_were_replaced_accepts_a_partial_resync() {
+    let (old, new) = pair("--replica-read-only no");
+    new.run("APPEND key x");
+    old.ok("DEBUG CHANGE-REPL-ID");
+    old.run("CLIENT KILL TYPE replica");
+    assert_eq!(full_syncs(&old, &new), 1);
+    old.ok("CONFIG SET repl-ping-replica-period 3600");
+    assert_converges(&old, &new);
+    new.ok("REPLICAOF NO ONE");
+    old.ok(&format!("REPLICAOF 127.0.0.1 {}", new.port));
+    assert_eq!(full_syncs(&new, &old), 0);
+}
+
+#[test]
 fn script_write_that_bypasses_the_aof_needs_a_full_sync() {
     let (mut master, replica) = pair("");
     master.call(&["EVAL", "redis.set_repl(redis.REPL_REPLICA) redis.call('APPEND', 'key', 'x')", "0"]);

@@ -110,6 +110,52 @@ fn replicas_that_restart_from_an_aof_replace_a_dead_master() {
     }
 }
 
+/// Stops replica 1 and later kills the master and replica 2, which does not know its offset after a restart.
+fn crash_after_maintenance(seed: u64) -> World {
+    let mut world = group(seed, "1000");
+    world.kill(1);
+    world.run(1_000);
+    [0, 2].into_iter().for_each(|server| world.servers[server].restores_offset = false);
+    [0, 2].into_iter().for_each(|server| world.kill(server));
+    world
+}
+
+#[test]
+fn replica_that_crashed_with_its_master_precedes_one_that_was_stopped_earlier() {
+    for seed in [0, 2] {
+        let mut world = crash_after_maintenance(seed);
+        let sentinels = if seed == 0 { 3..6 } else { 0..0 };
+        sentinels.for_each(|machine| world.kill(machine));
+        (1..6).for_each(|machine| world.start(machine));
+        world.until("a new master", FAILOVER + 1_500, |world| world.advertised_master(1) != Some(0));
+        assert_eq!(world.advertised_master(1), Some(2));
+    }
+}
+
+#[test]
+fn replica_that_was_stopped_last_precedes_one_that_crashed_earlier() {
+    let mut world = group(0, "1000");
+    world.servers[1].restores_offset = false;
+    world.kill(1);
+    world.run(1_000);
+    [0, 2].into_iter().for_each(|server| world.kill(server));
+    (1..3).for_each(|server| world.start(server));
+    world.until("a new master", FAILOVER + 1_500, |world| world.advertised_master(1) != Some(0));
+    assert_eq!(world.advertised_master(1), Some(2));
+}
+
+#[test]
+#[ignore = "slow"]
+fn crashed_master_that_starts_as_a_replica_precedes_a_replica_that_was_stopped_earlier() {
+    let mut world = crash_after_maintenance(0);
+    let writes = world.servers[0].writes.clone();
+    world.servers[0].disk = Some(1);
+    (0..3).for_each(|server| world.start(server));
+    world.until("one server is the master", 30_000, World::is_converged);
+    assert_eq!(world.advertised_master(0), Some(0));
+    assert!(world.servers[0].writes.starts_with(&writes));
+}
+
 #[test]
 fn empty_replica_replaces_a_dead_master_if_there_is_no_other() {
     let mut world = World::formed(2, 3, 1);

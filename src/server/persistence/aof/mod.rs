@@ -48,6 +48,7 @@ use crate::aof::journal::Journal;
 use crate::base::millis::Millis;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::config::Config;
+use crate::repl::position::IncrSize;
 use crate::server::exec::propagate::{Feed, Wrap};
 use incr_file::IncrFile;
 use pending_acks::PendingAcks;
@@ -58,7 +59,7 @@ pub struct Aof {
     /// The AOF state machine, which tracks the buffered changes, the open files and the offset up to which the AOF is
     /// fsynced.
     journal: Journal<IncrFile>,
-    /// True if a loaded file was shorter than its checksums, or did not match them or the shutdown record.
+    /// True if a loaded file was shorter than its checksums, or did not match them.
     pub contradicts_checksums: bool,
     /// True if the AOF files are stale: the dataset came from them, but later changes were not appended to them.
     superseded: bool,
@@ -100,13 +101,6 @@ pub struct Aof {
     pub aof_delayed_fsync: u64,
     /// The dataset was loaded from an RDB file because there was no AOF.
     pub aof_bootstrapped_from_rdb: bool,
-}
-
-/// The sequence number and the length of an INCR file.
-#[derive(Clone, Copy, Debug)]
-pub struct IncrSize {
-    pub seq: i64,
-    pub bytes: u64,
 }
 
 /// The current AOF write or fsync error.

@@ -24,8 +24,10 @@ use std::time::UNIX_EPOCH;
 
 use crate::base::crc64;
 use crate::base::errors::reason;
+use crate::base::ids::RunId;
 use crate::config::Config;
 use crate::repl::RdbReplInfo;
+use crate::repl::freshness::{Evidence, GroupEvidence, GroupShutdown, assess};
 use crate::repl::group::{Files, Record, Store};
 use crate::server::persistence::Persistence;
 use crate::sys::files;
@@ -85,22 +87,16 @@ impl GroupFile {
             }
         };
         let loaded = match persistence.aof.complete_file() {
-            Some(_) if persistence.aof.contradicts_checksums => [None, None],
             Some(path) => [aof_identity(path, true), aof_identity(path, false)],
             None if config.appendonly => [None, None],
             None => [snapshot_identity(&config.snapshot_path()), None],
         };
         self.saved_data = value(&text, "data ").map(str::to_owned);
-        self.data = self.saved_data.clone().filter(|_| loaded.contains(&self.saved_data));
-        // A restored backup may bring its own shutdown record.
-        let position = persistence.shutdown_position.map(position_text);
-        let is_same_shutdown = position.is_some() && position.as_deref() == value(&text, "position ");
-        let files = match value(&text, "shutdown ").and_then(|offset| offset.parse().ok()) {
-            Some(offset) if is_same_shutdown => Files::OfShutdown(offset),
-            _ if self.data.is_some() => Files::Intact,
-            _ => Files::Unverified,
-        };
-        Some((record, files))
+        let names_loaded_file = self.saved_data.is_some() && loaded.contains(&self.saved_data);
+        let group = GroupEvidence { names_loaded_file, shutdown: parse_shutdown(&text) };
+        let freshness = assess(&Evidence { group, ..persistence.evidence });
+        self.data = self.saved_data.clone().filter(|_| freshness.is_named_by_group);
+        Some((record, freshness.group_files))
     }
 
     /// Returns the record and the text of its slot.
@@ -192,6 +188,12 @@ impl GroupFile {
 
 fn position_text(position: RdbReplInfo) -> String {
     format!("{} {}", position.id, position.offset)
+}
+
+fn parse_shutdown(text: &str) -> Option<GroupShutdown> {
+    let (id, offset) = value(text, "position ")?.split_once(' ')?;
+    let position = (RunId::parse(id.as_bytes())?, offset.parse().ok()?);
+    Some(GroupShutdown { offset: value(text, "shutdown ")?.parse().ok()?, position })
 }
 
 fn value<'a>(text: &'a str, name: &str) -> Option<&'a str> {

@@ -169,6 +169,57 @@ fn killed_master_with_a_whole_aof_keeps_its_role() {
     }
 }
 
+/// A write to a frozen file system would block the event loop.
+#[test]
+fn position_file_is_not_written_for_commands_that_change_no_data() {
+    let cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes --repl-ping-replica-period 1");
+    let mut client = cluster[0].client();
+    let positions = || {
+        cluster.wait_replicated(0, 1);
+        // A node updates the file before it replies.
+        cluster.0.iter().map(|node| (node.run("PING"), node.dir().read("nodes.conf.position"))).collect::<Vec<_>>()
+    };
+    client.call(&["SET", "{b}", "v"]);
+    let before = positions();
+    client.call(&["WAIT", "2", "1"]);
+    let offset = client.info("master_repl_offset");
+    wait_until("a PING", || client.info("master_repl_offset") != offset);
+    assert_eq!(positions(), before);
+}
+
+/// Forms a shard with the key `{b}`, runs `commands`, stops the master and removes those commands from its AOF.
+fn shard_with_undone_commands(options: &str, commands: &[&str]) -> Cluster {
+    let mut cluster = form_with(1, 1, LONG_TIMEOUT, &format!("--appendonly yes --appendfsync always {options}"));
+    cluster[0].ok("SET {b} wanted");
+    let length = cluster[0].last_incr_file().metadata().unwrap().len() as usize;
+    commands.iter().for_each(|command| cluster[0].ok(command));
+    cluster.wait_replicated(0, 1);
+    cluster[0].stop();
+    cluster[0].edit_aof(|aof| aof.truncate(length));
+    cluster
+}
+
+#[test]
+fn aof_without_its_flushall_prevails_over_an_empty_replica() {
+    let mut cluster = shard_with_undone_commands("", &["FLUSHALL"]);
+    assert_start_keeps_role(&mut cluster, "wanted");
+    cluster.wait("equal data", || cluster[0].run("DEBUG DIGEST") == cluster[1].run("DEBUG DIGEST"));
+}
+
+#[test]
+fn accepted_aof_prevails_over_a_running_replica() {
+    for options in ["", "--aof-checksum no"] {
+        let mut cluster = shard_with_undone_commands(options, &["FLUSHALL", "SET {b} later"]);
+        let manifest = cluster[0].dir().join("appendonlydir/appendonly.aof.manifest");
+        let accept = || tool("redis-check-aof", &format!("--accept {}", manifest.display()));
+        let (is_ok, output) = accept();
+        assert!(is_ok, "{output}");
+        assert_start_keeps_role(&mut cluster, "wanted");
+        accept();
+        assert!(cluster[0].dir().join("nodes.conf.position").exists(), "the file of a running server stays");
+    }
+}
+
 #[test]
 fn replica_with_a_higher_offset_of_an_earlier_history_does_not_take_over() {
     let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes --appendfsync always");

@@ -4,10 +4,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use redstart::ack_group::{Files, Group, Hello, Marker, NodeId, Record, Store};
+use redstart::ack_group::{Group, Hello, Marker, NodeId, Record, Store};
 use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
+use redstart::files::{
+    DataSource, Evidence, Fingerprint, GroupEvidence, GroupShutdown, RdbReplInfo, ShutdownRecord, assess,
+};
 
 #[derive(Clone, Debug)]
 pub enum Entry {
@@ -218,11 +221,23 @@ impl Node {
 
     /// Reads the group file after the load (`AckGroup::restore`).
     pub fn restore(&mut self, now: i64) {
-        let files = match self.file.shutdown.take() {
-            Some(offset) => Files::OfShutdown(offset),
-            None if self.file.names_data => Files::Intact,
-            None => Files::Unverified,
+        let (id, offset, fingerprint) = (self.run_id, self.data.offset, Some(Fingerprint::default()));
+        let position = Some(RdbReplInfo { id, offset, stream_db: 0 });
+        let shutdown = self.file.shutdown.take().map(|it| GroupShutdown { offset: it, position: (id, offset) });
+        let evidence = Evidence {
+            source: match self.restart {
+                // A test may have written the `shutdown` line of a server whose last stop was not clean.
+                _ if shutdown.is_some() => DataSource::Snapshot,
+                Restart::Aof => DataSource::Aof,
+                Restart::FinalSnapshot | Restart::OldSnapshot => DataSource::Snapshot,
+                Restart::Empty | Restart::NoFiles => DataSource::Nothing,
+            },
+            shutdown_record: shutdown.map(|_| ShutdownRecord { keys: 0, aof: None, snapshot: fingerprint, position }),
+            snapshot: fingerprint,
+            group: GroupEvidence { names_loaded_file: self.file.names_data, shutdown },
+            ..Evidence::default()
         };
+        let files = assess(&evidence).group_files;
         self.loads_until = None;
         self.file.has_complete_data = self.file.names_data;
         self.core.restore(self.file.record.clone(), files, Millis(now), &mut self.file);
