@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn get_star_returns_all_redis_7_0_15_and_redstart_names() {
-        assert_eq!(names(&["*"]).len(), 192 + 39 + crate::config::module::directives().count());
+        assert_eq!(names(&["*"]).len(), 192 + 40 + crate::config::module::directives().count());
     }
 
     #[test]
