@@ -394,7 +394,8 @@ clean() {
     for port in "${ports[@]}"; do
         folder=$dir/$port
         [ -d "$folder" ] || continue
-        rm -rf "$folder/appendonlydir"
+        rm -rf "$folder"/appendonlydir{,.appendonly.aof.history} \
+            "$folder"/{appendonlydir.appendonly.aof,dump.rdb}.presync-*
         rm -f "$folder"/redis.{conf,conf.new,log,pid} "$folder"/nodes.conf{,.before,.voters,.position} \
             "$folder"/nodes.conf.tmp-* "$folder"/dump.rdb{,.shutdown} "$folder"/.dump.rdb.lock "$folder"/temp-*.rdb \
             "$folder"/ack-group-*

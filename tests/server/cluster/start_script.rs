@@ -124,6 +124,10 @@ fn start_cluster_script_supports_start_status_stop_and_clean() {
     cluster.assert_succeeds(&["stop"], "");
     assert_eq!(cluster.pids(), []);
 
+    for name in ["appendonlydir.appendonly.aof.history", "appendonlydir.appendonly.aof.presync-1-1-1"] {
+        fs::create_dir(cluster.dir.join(&cluster.file(cluster.first, name))).unwrap();
+    }
+    cluster.dir.write(&cluster.file(cluster.first, "dump.rdb.presync-1-1-1"), "");
     let kept = cluster.dir.write(&cluster.file(last, "mine"), "");
     assert!(cluster.assert_succeeds(&["clean"], "").contains("kept"));
     let left: Vec<_> = fs::read_dir(cluster.dir.join("a cluster")).unwrap().collect();
