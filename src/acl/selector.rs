@@ -15,7 +15,7 @@ use super::databases::{Databases, DbArg};
 use super::has_spaces;
 use crate::base::glob::{self, Case};
 use crate::call::Args;
-use crate::spec::{Categories, KeyFlags, KeySpec, MOVABLEKEYS, NO_AUTH, PUBSUB, Spec};
+use crate::spec::{Begin, Categories, Find, KeyFlags, KeySpec, MOVABLEKEYS, NO_AUTH, PUBSUB, Spec};
 
 const WORDS: usize = MAX_COMMANDS / 64;
 /// Reserved bit in the bitmap of allowed commands. It says whether commands added in the future are allowed. Only
@@ -372,7 +372,10 @@ impl Selector {
     pub fn allows_quickly(&self, id: CmdId, spec: &Spec, args: Args<'_>) -> bool {
         let allows_keys = |keys: &KeySpec| {
             let allows = |at| self.allows_key(&KeyArg { at, name: args.get(at), flags: keys.flags });
-            keys.positions(args).is_some_and(|mut positions| positions.all(allows))
+            match (keys.begin, keys.find) {
+                (Begin::Index(at), Find::Range { last: 0, .. }) if (at as usize) < args.len() => allows(at as usize),
+                _ => keys.positions(args).is_some_and(|mut positions| positions.all(allows)),
+            }
         };
         matches!(self.databases, Databases::All)
             && self.allowed.has(id)

@@ -279,7 +279,8 @@ impl Spec {
 
     #[inline]
     pub fn arity_fits(&self, argc: usize) -> bool {
-        if self.arity >= 0 { argc == self.arity as usize } else { argc >= self.arity.unsigned_abs() as usize }
+        let (argc, arity) = (argc as i64, i64::from(self.arity));
+        argc == arity || arity < 0 && argc >= -arity
     }
 
     /// Returns all ACL categories of the command: the explicit ones and those implied by its flags. As in

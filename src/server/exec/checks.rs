@@ -171,7 +171,7 @@ bitflags::bitflags! {
     }
 }
 
-/// Returns the flags that can affect a request.
+/// Returns the flags that can affect a request that has the right arity and comes from an authenticated client.
 ///
 /// Each state that lasts in normal operation has a quick test that clears its own flag, so the costs of several states
 /// only add up. A quick test may keep a flag needlessly, because the checks then decide.
@@ -184,12 +184,6 @@ pub fn remaining_flags(
 ) -> SlowPathFlags {
     let (client, spec) = (&srv.clients[client_index], srv.registry.entry(command_id).spec);
     let mut flags = srv.exec.slow_path_flags;
-    if !client.flags.contains(Flags::AUTHENTICATED) || !spec.arity_fits(args.len()) {
-        return SlowPathFlags::all();
-    }
-    if flags.is_empty() && !client.flags.intersects(Flags::SLOW_PATH | Flags::RESTRICTED) {
-        return flags;
-    }
     // Deferred actions run before the checks, and can change any state.
     if flags.contains(SlowPathFlags::DEFERRED) {
         return SlowPathFlags::all();
@@ -222,7 +216,7 @@ pub fn remaining_flags(
     flags
 }
 
-/// Runs the checks that belong to `flags`, the result of `remaining_flags`, and returns the first error.
+/// Runs the checks that belong to `flags`, the flags that can affect the request, and returns the first error.
 pub fn run_checks(
     srv: &Server,
     client_index: ClientIndex,

@@ -36,17 +36,25 @@ pub fn dispatch(
         Ok(found) => found,
         Err(unknown) => return reject_unknown(srv, client_index, unknown, args, reply),
     };
-    srv.clients[client_index].last_command = Some(command_id);
-    let flags = checks::remaining_flags(srv, client_index, command_id, args);
-    if !flags.is_empty() {
-        return dispatch_slow_path(srv, client_index, (command_id, flags), args, reply, fx);
+    let client = &mut srv.clients[client_index];
+    client.last_command = Some(command_id);
+    let (caller, spec) = (client.caller(client_index), srv.registry.entry(command_id).spec);
+    let is_valid = client.flags.contains(Flags::AUTHENTICATED) && spec.arity_fits(args.len());
+    let mut offset = None;
+    if !is_valid
+        || client.flags.intersects(Flags::SLOW_PATH | Flags::RESTRICTED)
+        || !srv.exec.slow_path_flags.is_empty()
+    {
+        let flags =
+            if is_valid { checks::remaining_flags(srv, client_index, command_id, args) } else { SlowPathFlags::all() };
+        if !flags.is_empty() {
+            return dispatch_slow_path(srv, client_index, (command_id, flags), args, reply, fx);
+        }
+        let is_group_write = srv.exec.has_flag(SlowPathFlags::ACK_GROUP) && spec.flags.has(WRITE);
+        offset = is_group_write.then(|| srv.replication.backlog.offset());
     }
     #[cfg(debug_assertions)]
     checks::assert_fast_path_passes(srv, client_index, command_id, args);
-    let caller = srv.clients[client_index].caller(client_index);
-    let is_group_write =
-        srv.exec.has_flag(SlowPathFlags::ACK_GROUP) && srv.registry.entry(command_id).spec.flags.has(WRITE);
-    let offset = is_group_write.then(|| srv.replication.backlog.offset());
     srv.run_unit(command_id, args, &caller, reply, fx);
     srv.replication.replicate_empty_write(offset);
 }
@@ -86,7 +94,7 @@ fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }
 
-/// Handles a request for which `checks::remaining_flags` has returned `flags`.
+/// Handles a request that `flags` can affect.
 #[cold]
 fn dispatch_slow_path(
     srv: &mut Server,
@@ -118,7 +126,10 @@ fn dispatch_slow_path(
     // Push messages generated before the command runs must precede its reply.
     srv.clients.append_pending_pushes(client_index, reply);
     let before = reply.len();
-    let holds_replies = srv.exec.has_flag(SlowPathFlags::ACK_GROUP);
+    let is_in_group = srv.exec.has_flag(SlowPathFlags::ACK_GROUP);
+    // Replies wait for replicas by default, so an ordinary command that uses the dataset needs no decision.
+    let holds_replies =
+        is_in_group && (passed.is_err() || flags.intersects(SlowPathFlags::ACK_GROUP | SlowPathFlags::CLIENT));
     let subscribes_to_hellos =
         holds_replies && begin_held_command(srv, client_index, passed.is_ok().then_some(command_id), args, reply);
     if let Err(error) = passed {
@@ -141,7 +152,7 @@ fn dispatch_slow_path(
         reject(srv, client_index, Some(command_id), &error, reply);
     } else {
         let caller = srv.clients[client_index].caller(client_index);
-        let offset = holds_replies.then(|| CheckContext::new(srv, client_index, command_id, args).offset_if_write());
+        let offset = is_in_group.then(|| CheckContext::new(srv, client_index, command_id, args).offset_if_write());
         // Restart the timer, so that the command's duration excludes the pre-execution checks.
         srv.exec.start_timing();
         srv.run_unit(command_id, args, &caller, reply, fx);
