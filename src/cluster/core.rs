@@ -210,7 +210,10 @@ impl Cluster {
     /// Queues a write and fsync of nodes.conf, for state that must be on disk before the next bus messages are sent.
     pub(super) fn save_now(&mut self) {
         self.unsaved = false;
-        self.push_action(Action::SaveConfig { sync: true });
+        // A write stores the state at the time when it runs, so one that is still queued covers this change too.
+        if !self.actions.iter().any(|action| matches!(action, Action::SaveConfig { sync: true })) {
+            self.push_action(Action::SaveConfig { sync: true });
+        }
     }
 
     pub fn nodes(&self) -> &Nodes {

@@ -67,44 +67,79 @@ pub(crate) fn rename_durable(from: &Path, to: &Path) -> io::Result<()> {
 ///
 /// Some volumes, such as SMB shares, refuse `chmod`. The file then stays private, or has the mode that the volume sets.
 pub(crate) fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
-    write_and_rename(path, text, mode, false)
+    Replacement::write(path, text, mode)?.commit()
 }
 
-/// Implements `replace_file`. With `needs_mode`, fails and keeps the old file if the permissions cannot be set.
-fn write_and_rename(path: &Path, text: &[u8], mode: u32, needs_mode: bool) -> io::Result<()> {
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let before = std::fs::metadata(&path).ok();
-    if before.as_ref().is_some_and(|before| !before.is_file()) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
+/// The new contents of a file, written and fsynced under a temporary name. This is the first half of `replace_file`.
+pub(crate) struct Replacement {
+    path: PathBuf,
+    temp: PathBuf,
+}
+
+impl Replacement {
+    pub(crate) fn write(path: &Path, text: &[u8], mode: u32) -> io::Result<Replacement> {
+        Replacement::write_checked(path, text, mode, false)
     }
-    let mode = before.as_ref().map_or(mode, |before| before.permissions().mode() & 0o7777);
-    let mut temp = path.as_os_str().to_owned();
-    temp.push(format!(".{}.tmp", std::process::id()));
-    let temp = PathBuf::from(temp);
-    // Remove a temporary file left by an earlier process with the same pid. No running server can be using it.
-    let _ = std::fs::remove_file(&temp);
-    let mut file = create_new_private(&temp)?;
-    let written = file
-        .write_all(text)
-        .and_then(|()| before.map_or(Ok(()), |before| copy_ownership(&before, &file)))
-        .and_then(|()| {
-            let changed = file.set_permissions(std::fs::Permissions::from_mode(mode));
-            if needs_mode { changed } else { Ok(()) }
-        })
-        .and_then(|()| file.sync_all())
-        .and_then(|()| rename_durable(&temp, &path));
-    if written.is_err() {
-        // Report the original error, not a failure of the cleanup.
+
+    /// With `needs_mode`, fails if the permissions cannot be set.
+    fn write_checked(path: &Path, text: &[u8], mode: u32, needs_mode: bool) -> io::Result<Replacement> {
+        let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let before = std::fs::metadata(&path).ok();
+        if before.as_ref().is_some_and(|before| !before.is_file()) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
+        }
+        let mode = before.as_ref().map_or(mode, |before| before.permissions().mode() & 0o7777);
+        let mut temp = path.as_os_str().to_owned();
+        temp.push(format!(".{}.tmp", std::process::id()));
+        let temp = PathBuf::from(temp);
+        // Remove a temporary file left by an earlier process with the same pid. No running server can be using it.
         let _ = std::fs::remove_file(&temp);
+        let mut file = create_new_private(&temp)?;
+        let replacement = Replacement { path, temp };
+        file.write_all(text)?;
+        if let Some(before) = before {
+            copy_ownership(&before, &file)?;
+        }
+        let changed = file.set_permissions(std::fs::Permissions::from_mode(mode));
+        if needs_mode {
+            changed?;
+        }
+        file.sync_all()?;
+        Ok(replacement)
     }
-    written
+
+    /// Gives the new contents the file's name, and fsyncs the directory.
+    pub(crate) fn commit(&self) -> io::Result<()> {
+        rename_durable(&self.temp, &self.path)
+    }
+}
+
+impl Drop for Replacement {
+    /// Removes the temporary file, which still exists unless it was committed.
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.temp);
+    }
+}
+
+/// Runs two disk operations at the same time, so that a slow disk delays the caller only once. Runs them in turn if no
+/// thread can be started.
+pub(crate) fn overlap<A, B: Send>(first: impl FnOnce() -> A, second: impl Fn() -> B + Sync) -> (A, B) {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("fsync".to_owned()).spawn_scoped(scope, &second);
+        let result = first();
+        match thread {
+            Ok(thread) => (result, thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))),
+            Err(_) => (result, second()),
+        }
+    })
 }
 
 /// Like `replace_file`, but for user-supplied files. Overwrites the file in place if it cannot be replaced, as with a
 /// single file that is bind-mounted into a container, or if a replacement would lose its permissions.
 pub(crate) fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     let exists = path.is_file();
-    write_and_rename(path, text, mode, exists).or_else(|error| match requires_in_place_write(&error) && exists {
+    let replaced = Replacement::write_checked(path, text, mode, exists).and_then(|replacement| replacement.commit());
+    replaced.or_else(|error| match requires_in_place_write(&error) && exists {
         true => write_in_place(path, text),
         false => Err(error),
     })

@@ -214,7 +214,13 @@ impl Server {
 
     /// Passes a bus message to the cluster state machine. Returns false if the link has been closed.
     fn handle_bus_message(&mut self, link: LinkId, end: BusLink, message: &Message) -> bool {
-        let (facts, is_outside_unit) = (self.cluster_facts(), self.between_units().is_some());
+        let is_outside_unit = self.between_units().is_some();
+        if is_outside_unit {
+            // A slow command or fsync may have come first. With the time from before it, a lease that this node grants
+            // would seem to begin before its request was sent, and so would expire too early.
+            self.clock.refresh();
+        }
+        let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return false };
         if node.waits_for_disk || [DROP_ALL, message.body.kind().index() as i64].contains(&node.drop_filter) {
             return true;
@@ -280,6 +286,10 @@ impl Server {
                 Action::SaveConfig { sync: true } => {
                     if self.save_cluster_config(SaveMode::Durable).is_err() {
                         return;
+                    }
+                    // The next tick must see how long the fsync has taken.
+                    if self.between_units().is_some() {
+                        self.clock.refresh();
                     }
                 }
                 Action::ReplicateFrom(address) => self.replicate_cluster_node(&address),
@@ -397,10 +407,7 @@ impl Server {
     pub(super) fn save_cluster_config(&mut self, mode: SaveMode) -> Result<(), String> {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
-        // Write nodes.conf first. A voter state file that is ahead of it shows a restore from a backup.
-        let saved = node.file.save(&node.core, &facts, mode == SaveMode::Durable);
-        let saved = saved.and_then(|()| node.file.save_votes(node.core.voters_text()));
-        let saved = saved.map_err(|error| reason(&error));
+        let saved = node.file.save(&node.core, &facts, mode == SaveMode::Durable).map_err(|error| reason(&error));
         let waits = mode != SaveMode::BestEffort && saved.is_err();
         let waited = std::mem::replace(&mut node.waits_for_disk, waits);
         let before = std::mem::replace(&mut node.save_error, saved.clone().err());

@@ -192,17 +192,36 @@ impl ConfigFile {
         }
     }
 
-    /// Writes and fsyncs the voter state file if its contents have changed.
-    pub fn save_votes(&mut self, votes: String) -> io::Result<()> {
-        if self.votes.as_ref() != Some(&votes) {
-            files::replace_file(&voters_path(&self.path), votes.as_bytes(), MODE)?;
-            self.votes = Some(votes);
-        }
+    fn save_votes(&mut self, votes: String) -> io::Result<()> {
+        files::replace_file(&voters_path(&self.path), votes.as_bytes(), MODE)?;
+        self.votes = Some(votes);
         Ok(())
     }
 
-    /// Atomically replaces nodes.conf. With `sync`, the file and its directory are fsynced.
+    /// Atomically replaces nodes.conf, and the voter state file if its contents have changed. The voter state file is
+    /// always fsynced, and nodes.conf with `sync`.
+    ///
+    /// The node answers no pings meanwhile. The fsyncs of the two files therefore overlap, or a vote on a slow disk
+    /// could take as long as the node timeout.
     pub fn save(&mut self, core: &Cluster, facts: &Facts, sync: bool) -> io::Result<()> {
+        let (votes, path) = (core.voters_text(), self.path.clone());
+        let sync_directory = || if sync { files::fsync_dir(files::parent_dir(&path)) } else { Ok(()) };
+        if self.votes.as_ref() == Some(&votes) {
+            self.replace_nodes_conf(core, facts, sync)?;
+            return sync_directory();
+        }
+        let write_votes = || files::Replacement::write(&voters_path(&path), votes.as_bytes(), MODE);
+        let (replaced, new_votes) = files::overlap(|| self.replace_nodes_conf(core, facts, sync), write_votes);
+        // Rename nodes.conf first. A voter state file that is ahead of it shows a restore from a backup.
+        replaced?;
+        let (committed, synced) = files::overlap(|| new_votes?.commit(), sync_directory);
+        committed.and(synced)?;
+        self.votes = Some(votes);
+        Ok(())
+    }
+
+    /// Writes and renames nodes.conf, but does not fsync its directory.
+    fn replace_nodes_conf(&mut self, core: &Cluster, facts: &Facts, sync: bool) -> io::Result<()> {
         let temp_path = with_suffix(&self.path, &format!(".tmp-{}", std::process::id()));
         let written = self.write_and_rename(&temp_path, core, facts, sync);
         if written.is_err() {
@@ -303,6 +322,6 @@ impl ConfigFile {
         self.is_good = true;
         self.contents = Some(text.into());
         self.lock = lock;
-        if sync { files::fsync_dir(files::parent_dir(&self.path)) } else { Ok(()) }
+        Ok(())
     }
 }
