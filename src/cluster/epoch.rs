@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use super::core::{Cluster, Facts};
 use super::manual_failover::TIMEOUT_MS;
-use super::nodes::{MYSELF, Peer};
+use super::nodes::{MYSELF, Node, Peer};
 use super::slots::SlotSet;
 use super::voters::ConfigVersion;
 use crate::base::millis::Millis;
@@ -24,6 +24,8 @@ use crate::base::millis::Millis;
 pub(super) struct Ballot {
     pub epoch: u64,
     pub opened_at: Millis,
+    /// When this node last asked the voters for their consent.
+    pub requested_at: Millis,
     /// Consent counts only under the voter configuration in which the ballot was opened.
     pub config_version: ConfigVersion,
     pub consents: BTreeSet<Peer>,
@@ -44,7 +46,28 @@ impl Cluster {
     pub(super) fn open_ballot(&mut self, facts: &Facts, step: u64) -> Ballot {
         let epoch = self.new_epoch(step);
         self.save_now();
-        Ballot { epoch, opened_at: facts.now, config_version: self.voters.config.version, consents: BTreeSet::new() }
+        let (now, config_version) = (facts.now, self.voters.config.version);
+        Ballot { epoch, opened_at: now, requested_at: now, config_version, consents: BTreeSet::new() }
+    }
+
+    /// Returns true if the voters may still answer a request that this node sent at `requested_at`, and pings them to
+    /// find out. A new epoch would discard those answers, and make each voter fsync once more.
+    ///
+    /// A voter does not reply to a request that it refuses, and a slow disk delays its consent by an unknown time. It
+    /// handles a link's messages in order, though, so its PONG to a later ping shows that it has handled the request.
+    pub(super) fn awaits_answers(&mut self, facts: &Facts, requested_at: Millis) -> bool {
+        let has_answered = |node: &Node| node.echoed_ping_sent.or(node.acked_ping_sent) > Some(requested_at);
+        if facts.now.since(requested_at) > self.election_ms()
+            || self.is_majority(|peer| peer == MYSELF || has_answered(&self.nodes[peer]))
+        {
+            return false;
+        }
+        for peer in self.linked_peers(|node| node.ping_sent.is_none() && !has_answered(node)) {
+            if self.is_voting_member(peer) {
+                self.ping(facts, peer);
+            }
+        }
+        true
     }
 
     pub(super) fn is_ballot_current(&self, ballot: &Ballot) -> bool {

@@ -108,6 +108,12 @@ impl StallDetector {
 }
 
 impl Cluster {
+    /// Returns true if this node has stalled for more than `limit_ms` within the last node timeout.
+    pub(super) fn has_recently_stalled(&self, now: Millis, limit_ms: i64) -> bool {
+        let detector = &self.stall_detector;
+        detector.stall_ms > limit_ms && now.since(detector.resumed_at) < self.settings.node_timeout
+    }
+
     /// Records a run of the cluster timer, and detects whether this node has stalled since the previous run.
     pub(super) fn record_tick(&mut self, now: Millis) {
         let resumed_at = self.awake_since(now);

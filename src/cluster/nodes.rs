@@ -199,6 +199,9 @@ pub struct Node {
     pub grant_given: Option<Grant>,
     /// When the local node sent the latest lease request that this peer granted.
     pub grant_received: Option<Millis>,
+    /// The send time of the last ping that the node has answered, as its PONG repeats it. `acked_ping_sent` can be later
+    /// than that if several pings were unanswered.
+    pub(super) echoed_ping_sent: Option<Millis>,
     /// In its last reply, this peer refused the local node a write lease, because the peer has voted in a newer epoch.
     pub needs_new_epoch: bool,
     /// The incarnation number in this peer's last ping, which changes when the peer loses its voter state file. `Some`
@@ -256,6 +259,7 @@ impl Node {
             lease_header: None,
             grant_given: None,
             grant_received: None,
+            echoed_ping_sent: None,
             needs_new_epoch: false,
             ping_incarnation: None,
             repeats_meet: false,

@@ -6,6 +6,7 @@
 use super::core::{Cluster, Facts};
 use super::nodes::{Flags, MYSELF, Node, Peer};
 use super::voters::Policy;
+use crate::base::millis::Millis;
 
 /// A node is unresponsive if a ping has been unanswered for this long, or for the node timeout if that is shorter.
 const PING_LIMIT_MS: i64 = 2_000;
@@ -32,9 +33,10 @@ impl Cluster {
     pub(crate) fn is_responsive(&self, facts: &Facts, peer: Peer) -> bool {
         let node = &self.nodes[peer];
         let limit = if Cluster::is_linked(node) { self.ping_limit() } else { RECONNECT_LIMIT_MS };
-        // Do not count the time for which this node was stalled, because the peer's PONG may be waiting unread.
-        let awake_since = self.awake_since(facts.now);
-        let is_on_time = node.ping_sent.is_none_or(|at| facts.now.since(at.max(awake_since)) <= limit);
+        // Do not count the time for which this node was stalled, because the peer's PONG may be waiting unread. That
+        // does not apply to a failed peer, or a node that stalls often would never find it unresponsive.
+        let counted_from = |at: Millis| if node.has_failed() { at } else { at.max(self.awake_since(facts.now)) };
+        let is_on_time = node.ping_sent.is_none_or(|at| facts.now.since(counted_from(at)) <= limit);
         peer == MYSELF || node.acked_ping_sent.is_some() && is_on_time && !node.flags.has(Flags::PFAIL)
     }
 

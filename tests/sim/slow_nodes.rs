@@ -7,7 +7,9 @@ use crate::world::World;
 
 const NODE_TIMEOUT: i64 = 5_000;
 const MASTER: usize = 0;
+const OTHER_MASTER: usize = 1;
 const REPLICA: usize = 2;
+const OTHER_REPLICA: usize = 3;
 
 fn two_plus_two(seed: u64) -> World {
     let mut world = World::new(4, seed, NODE_TIMEOUT);
@@ -17,12 +19,12 @@ fn two_plus_two(seed: u64) -> World {
     world
 }
 
-/// Runs the world until the replica accepts writes or `limit_ms` has passed. Meanwhile, every node executes commands
-/// that block it for up to `command_ms`. Returns true if the replica has taken over.
-fn takes_over_within(world: &mut World, limit_ms: i64, command_ms: i64) -> bool {
+/// Runs the world until `is_reached` holds or `limit_ms` has passed, and returns true in the first case. Meanwhile,
+/// every node executes commands that block it for `command_ms`.
+fn happens_within(world: &mut World, limit_ms: i64, command_ms: i64, is_reached: impl Fn(&World) -> bool) -> bool {
     let end = world.now + limit_ms;
     let mut next_command = [world.now; 4];
-    while world.now < end && !world.writes(REPLICA) {
+    while world.now < end && !is_reached(world) {
         for (node, next) in next_command.iter_mut().enumerate() {
             if command_ms > 0 && world.now >= *next && !world.is_paused(node) {
                 world.pause(node, command_ms);
@@ -31,7 +33,18 @@ fn takes_over_within(world: &mut World, limit_ms: i64, command_ms: i64) -> bool 
         }
         world.run(10);
     }
-    world.writes(REPLICA)
+    is_reached(world)
+}
+
+fn is_master(world: &World, node: usize) -> bool {
+    world.nodes[node].core.nodes().me().is_master()
+}
+
+/// Returns true if all running nodes have replaced the dead master as a voter, so that they survive another failure.
+fn has_new_voters(world: &World) -> bool {
+    let dead = world.nodes[MASTER].core.nodes().me().id;
+    let mut configs = world.nodes.iter().filter(|node| node.is_up).map(|node| node.core.voter_config());
+    configs.all(|config| config.version.is_committed && !config.all().any(|voter| voter.node == dead))
 }
 
 /// `slow_down` changes the world, and returns the duration of its commands.
@@ -39,21 +52,49 @@ fn check_failover(slow_down: impl Fn(&mut World) -> i64) {
     for seed in seed_range(0, 12) {
         let mut world = two_plus_two(seed);
         let command_ms = slow_down(&mut world);
-        let delays = format!("seed {seed}: fsync {}, command {command_ms}, network {} ms", world.disk_ms, world.delay);
-        assert!(!takes_over_within(&mut world, 2 * NODE_TIMEOUT, command_ms), "healthy master replaced, {delays}");
+        let delays = format!("seed {seed}: save {}, command {command_ms}, network {} ms", world.disk_ms, world.delay);
+        let is_replaced = |w: &World| is_master(w, REPLICA);
+        assert!(
+            !happens_within(&mut world, 2 * NODE_TIMEOUT, command_ms, is_replaced),
+            "healthy master lost, {delays}"
+        );
         world.kill(MASTER);
         let killed_at = world.now;
-        assert!(takes_over_within(&mut world, 4 * NODE_TIMEOUT, command_ms), "no failover, {delays}");
-        println!("{delays}: replaced after {} ms", world.now - killed_at);
+        assert!(
+            happens_within(&mut world, 4 * NODE_TIMEOUT, command_ms, |w| w.writes(REPLICA)),
+            "no failover, {delays}"
+        );
+        let replaced_at = world.now;
+        let is_up = |w: &World| [REPLICA, OTHER_MASTER].iter().all(|node| w.nodes[*node].core.state().is_ok);
+        assert!(happens_within(&mut world, NODE_TIMEOUT, command_ms, is_up), "the cluster stays down, {delays}");
+        // The nodes now replace the dead voter, which takes each of them several saves.
+        let is_disturbed = |w: &World| !is_up(w) || is_master(w, OTHER_REPLICA);
+        if happens_within(&mut world, 6 * NODE_TIMEOUT, command_ms, is_disturbed) {
+            world.fail(&format!("an outage after the failover, {delays}"));
+        }
+        if !has_new_voters(&world) {
+            world.fail(&format!("the dead master is still a voter, {delays}"));
+        }
+        println!("{delays}: replaced after {} ms", replaced_at - killed_at);
     }
 }
 
-/// The delay is that of a whole save. A server needs up to four fsyncs for it, so each of them takes up to 250 ms.
+/// The delay is that of a whole save. It takes a server as long as two fsyncs, of the files and of their directory.
 #[test]
 #[ignore = "slow"]
 fn replica_takes_over_while_disks_are_slow() {
     check_failover(|world| {
-        world.disk_ms = 100 + world.rng.below(900) as i64;
+        world.disk_ms = 100 + world.rng.below(2_100) as i64;
+        0
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn replica_takes_over_while_some_disks_are_slow() {
+    check_failover(|world| {
+        world.disk_ms = 100 + world.rng.below(2_100) as i64;
+        world.fast_disks = (0..4).filter(|_| world.rng.below(2) == 0).collect();
         0
     });
 }

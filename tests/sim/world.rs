@@ -134,6 +134,8 @@ pub struct World {
     pub delay: i64,
     /// How long an fsync blocks a node.
     pub disk_ms: i64,
+    /// The nodes to which `disk_ms` does not apply.
+    pub fast_disks: Vec<usize>,
     /// Rules for holding messages back: sender, receiver and filter. Later messages on the same connection are held
     /// too.
     pub hold_rules: Vec<(usize, usize, MessageFilter)>,
@@ -209,6 +211,7 @@ impl World {
             loss: 0,
             delay: 2,
             disk_ms: 0,
+            fast_disks: Vec::new(),
             hold_rules: Vec::new(),
             held: Vec::new(),
             ledger: checks::Ledger::default(),
@@ -389,8 +392,9 @@ impl World {
                 Action::Send(to, message) => self.send(number, &to, *message),
                 Action::SaveConfig { sync: true } => {
                     self.write_disk(number);
+                    let disk_ms = if self.fast_disks.contains(&number) { 0 } else { self.disk_ms };
                     let node = &mut self.nodes[number];
-                    node.paused_until = node.paused_until.max(self.now) + self.disk_ms;
+                    node.paused_until = node.paused_until.max(self.now) + disk_ms;
                 }
                 Action::SaveConfig { sync: false } => self.nodes[number].is_unwritten = true,
                 Action::ReplicateFrom(address) => {

@@ -34,13 +34,19 @@ const DEBOUNCE_MS: i64 = 1_000;
 const BACKOFF_MS: i64 = 500;
 const DOUBLINGS: u32 = 3;
 const BACKOFF_JITTER_MS: u64 = 500;
+/// How long a slow change pauses before its next phase. Each phase makes the proposer and then the voters fsync, and a
+/// node neither requests nor grants a write lease during its fsync. The masters renew their leases in this pause.
+const RENEWAL_PAUSE_MS: i64 = 500;
 
 /// A change of the voter configuration that this node is proposing.
 #[derive(Debug)]
 pub(super) struct Change {
     wanted: VoterConfig,
     ballot: Ballot,
+    /// When this node stops repeating its requests.
     ends: Millis,
+    /// When the current phase got its quorum, while the change pauses before the next one.
+    paused_at: Option<Millis>,
     state: VoterState,
     /// The joint configuration (old and new voters together), and the nodes that have persisted it.
     record: Option<(VoterConfig, BTreeSet<Peer>)>,
@@ -50,12 +56,21 @@ impl Cluster {
     /// Continues the current change of the voter configuration, or starts one if needed. Called once per tick.
     pub(super) fn tick_voter_config(&mut self, facts: &Facts) {
         if let Some(change) = &self.voters.change {
+            if change.paused_at.is_some() {
+                return self.end_pause(facts);
+            }
             if facts.now < change.ends {
                 return self.continue_change(facts);
+            }
+            if self.awaits_answers(facts, change.ballot.requested_at) {
+                return;
             }
             self.voters.change = None;
         }
         if self.is_bus_suspended(facts) || self.is_awaiting_voter_config() || !self.is_proposer(facts) {
+            return;
+        }
+        if self.may_be_storing_config(facts) {
             return;
         }
         if !self.voters.config.version.is_committed && !self.rule_disabled(Rule::PendingChangeFinishesFirst) {
@@ -63,11 +78,53 @@ impl Cluster {
         }
         let wanted = self.propose_config(facts);
         self.voters.outdated_since = wanted.as_ref().map(|_| self.voters.outdated_since.unwrap_or(facts.now));
-        if let (Some(wanted), Some(since)) = (wanted, self.voters.outdated_since)
-            && (wanted.is_urgent || facts.now.since(since) >= DEBOUNCE_MS)
-        {
+        let (Some(wanted), Some(since)) = (wanted, self.voters.outdated_since) else { return };
+        let delay = match wanted.is_urgent {
+            true if self.has_recently_stalled(facts.now, self.slow_phase_ms()) => RENEWAL_PAUSE_MS,
+            true => 0,
+            false => DEBOUNCE_MS,
+        };
+        if facts.now.since(since) >= delay {
             self.begin_change(facts, wanted.config);
         }
+    }
+
+    /// Returns true if a connected node is late right after a change, but has not timed out. It may be writing that
+    /// change to a slow disk. If it counted as failed, each change would cause another one.
+    fn may_be_storing_config(&self, facts: &Facts) -> bool {
+        let is_late = |(peer, node): (Peer, &Node)| {
+            Cluster::is_linked(node)
+                && node.acked_ping_sent.is_some()
+                && !node.is_failing()
+                && !self.is_responsive(facts, peer)
+        };
+        self.config_changed_recently(facts) && self.nodes.iter().any(is_late)
+    }
+
+    /// Returns the duration from which several phases in a row could outlast a write lease.
+    fn slow_phase_ms(&self) -> i64 {
+        self.settings.node_timeout / 4
+    }
+
+    /// Returns true if the change must pause although its current phase has a quorum.
+    fn must_pause(&mut self, facts: &Facts) -> bool {
+        let slow_ms = self.slow_phase_ms();
+        let Some(change) = &mut self.voters.change else { return false };
+        let is_slow = facts.now.since(change.ballot.opened_at) > slow_ms;
+        is_slow && facts.now.since(*change.paused_at.get_or_insert(facts.now)) < RENEWAL_PAUSE_MS
+    }
+
+    /// Starts the next phase if the pause is over.
+    fn end_pause(&mut self, facts: &Facts) {
+        if self.must_pause(facts) {
+            return;
+        }
+        match &self.voters.change {
+            Some(Change { record: None, .. }) => self.check_promise_quorum(facts),
+            _ => self.commit_if_accepted(facts),
+        }
+        // The quorum may have been lost during the pause.
+        self.voters.change.iter_mut().for_each(|change| change.paused_at = None);
     }
 
     /// Returns true if this node is the voter that proposes changes of the voter configuration. Only one voter does, so
@@ -142,11 +199,14 @@ impl Cluster {
         let pause = BACKOFF_MS << self.voters.attempts.min(DOUBLINGS);
         let ends = facts.now.plus(pause + self.rng.below(BACKOFF_JITTER_MS) as i64);
         self.voters.attempts += 1;
-        self.voters.change = Some(Change { wanted, ballot, ends, state: VoterState::default(), record: None });
+        let state = VoterState::default();
+        self.voters.change = Some(Change { wanted, ballot, ends, paused_at: None, state, record: None });
         self.continue_change(facts);
     }
 
     fn continue_change(&mut self, facts: &Facts) {
+        let Some(change) = &mut self.voters.change else { return };
+        change.ballot.requested_at = facts.now;
         let Some(change) = &self.voters.change else { return };
         if let Some((record, stored)) = &change.record {
             let (record, missing) = (record.clone(), self.linked_peers_except(stored));
@@ -201,6 +261,9 @@ impl Cluster {
         if !self.is_ballot_current(&change.ballot) || !(has_majority || self.rule_disabled(Rule::ChangeNeedsElection)) {
             return;
         }
+        if self.must_pause(facts) {
+            return;
+        }
         if self.is_valid_voter(MYSELF) {
             if self.epoch_refusal(epoch).is_some() {
                 self.voters.change = None;
@@ -216,6 +279,7 @@ impl Cluster {
             record.members.clone_from(&record.next);
         }
         change.record = Some((record.clone(), BTreeSet::new()));
+        change.paused_at = None;
         let state = change.state.clone();
         self.store_voter_config(facts, &record, &state);
         self.commit_if_accepted(facts);
@@ -254,6 +318,9 @@ impl Cluster {
             return;
         }
         let (committed, state) = (record.committed(), state.clone());
+        if self.must_pause(facts) {
+            return;
+        }
         self.voters.change = None;
         self.store_voter_config(facts, &committed, &state);
         let all = self.linked_peers(|node| node.lease_header.is_some());

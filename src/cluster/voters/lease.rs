@@ -64,6 +64,7 @@ impl Cluster {
     /// Records the write lease, if any, that the voter `by` has granted to this master in a PONG.
     pub(in crate::cluster) fn record_grant(&mut self, by: Peer, header: &LeaseHeader, voter_epoch: u64) {
         let request_time = Millis(header.request_time as i64);
+        self.nodes[by].echoed_ping_sent = Some(request_time);
         // Ignore a request for a new epoch unless the voter's epoch is above this master's config epoch. Otherwise each
         // late answer would start another election.
         self.nodes[by].needs_new_epoch = header.needs_new_epoch && voter_epoch > self.nodes.me().config_epoch;

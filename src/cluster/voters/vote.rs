@@ -19,11 +19,10 @@ use crate::cluster::nodes::{MYSELF, Peer};
 use crate::cluster::slots::SlotSet;
 use crate::cluster::wire::{Body, LeaseHeader, Message};
 
-/// How long a candidate without a quorum waits before it moves to a new epoch, plus random jitter.
+/// How long a candidate without a quorum repeats its request in one epoch, plus random jitter.
 const EPOCH_MS: i64 = 200;
 const EPOCH_RANDOM_MS: u64 = 200;
-/// The maximum number of times that a candidate doubles its wait for votes after failed attempts. A vote is fsynced
-/// before it is sent, so without backoff all votes would arrive too late on a slow disk.
+/// The maximum number of times that a candidate doubles that time after failed attempts. Each epoch costs an fsync.
 const DOUBLINGS: u32 = 3;
 /// How long a replica delays its election for each replica of the same master that has more data. Voters do not vote
 /// until the write lease that they last granted to the old master has expired. They may have granted it up to one ping
@@ -120,11 +119,8 @@ impl Cluster {
             return facts.now.since(expired_at) > 3 * limit;
         }
         // The master must also be unresponsive now. An old last PONG does not prove a failure, because a newly promoted
-        // master was pinged rarely while it was a replica. Every node counts as responsive right after this node has
-        // stalled, for example in an fsync. That must not end the election of a failing master's replica, so only a
-        // PONG, which clears the failure flags, does.
-        let is_silent = self.nodes[shard].is_failing() || !self.is_responsive(facts, shard);
-        let has_timed_out = self.nodes[shard].acked_ping_sent.is_none_or(is_late) && is_silent;
+        // master was pinged rarely while it was a replica.
+        let has_timed_out = self.nodes[shard].acked_ping_sent.is_none_or(is_late) && !self.is_responsive(facts, shard);
         self.manual_failover.can_start_election()
             || has_timed_out && !self.supports_other(facts, self.grant_expiry_ms())
     }
@@ -152,10 +148,14 @@ impl Cluster {
 
     fn request_votes_from_voters(&mut self, facts: &Facts, is_manual: bool) {
         let is_over = self.voters.candidate.ballot_ends.is_none_or(|at| facts.now >= at);
-        let epoch = match self.current_ballot().filter(|_| !is_over) {
-            Some(ballot) => ballot.epoch,
-            None => self.begin_attempt(facts),
+        let epoch = match self.current_ballot().map(|ballot| (ballot.epoch, ballot.requested_at)) {
+            Some((epoch, _)) if !is_over => epoch,
+            Some((_, requested_at)) if self.awaits_answers(facts, requested_at) => return self.count_votes(facts),
+            _ => self.begin_attempt(facts),
         };
+        if let Some(ballot) = &mut self.voters.candidate.ballot {
+            ballot.requested_at = facts.now;
+        }
         let peers = self.linked_peers(|node| self.voters.config.has(node.id));
         let mut request = self.message(facts, Body::VoteRequest);
         request.is_forced = is_manual || self.voters.candidate.relies_on_lease;
