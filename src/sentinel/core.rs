@@ -150,6 +150,8 @@ pub struct Sentinel {
     /// When TILT mode last ended.
     pub(super) tilt_ended_at: Option<Millis>,
     pub(super) ticked_at: Option<Millis>,
+    /// The time spent writing sentinel.conf that no gap between two ticks has included yet.
+    pub(super) saving_ms: i64,
     pub(super) simulated: SimulatedFailure,
     /// True if sentinel.conf is out of date because the last write failed.
     pub(super) is_unsaved: bool,
@@ -184,6 +186,7 @@ impl Sentinel {
             tilt_since: None,
             tilt_ended_at: None,
             ticked_at: None,
+            saving_ms: 0,
             simulated: SimulatedFailure::default(),
             is_unsaved: false,
             duplicate_id: None,
@@ -249,7 +252,13 @@ impl Sentinel {
     fn check_tilt(&mut self, facts: &Facts) {
         let gap = self.ticked_at.replace(facts.now).map_or(0, |at| facts.now.since(at));
         let event = |name, text: &str| Action::Emit(Event { level: Level::Warning, name, text: text.to_string() });
-        if gap > self.times.tilt_trigger {
+        // Each vote needs a write of sentinel.conf, so a slow disk would suspend every election. The write does not
+        // count as a stall, unless the gap is long enough to make an instance look down.
+        let saving_ms = self.saving_ms.min(gap);
+        self.saving_ms -= saving_ms;
+        let is_short = self.masters.values().all(|master| gap <= master.config.down_after / 2);
+        let stall_ms = if is_short { gap - saving_ms } else { gap };
+        if stall_ms > self.times.tilt_trigger {
             self.tilt_since = Some(facts.now);
             self.push_action(event("+tilt", "#tilt mode entered"));
         } else if self.tilt_since.is_some_and(|since| facts.now.since(since) >= self.times.tilt_period) {

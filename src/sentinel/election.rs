@@ -54,8 +54,9 @@ impl Sentinel {
 
     /// Handles the result of a write of sentinel.conf. If this sentinel may no longer vote, it withdraws from its own
     /// elections.
-    pub fn on_saved(&mut self, is_saved: bool) {
+    pub fn on_saved(&mut self, is_saved: bool, duration_ms: i64) {
         self.is_unsaved = !is_saved;
+        self.saving_ms += duration_ms;
         // The write covered the current state, which includes the changes of all queued saves.
         self.cancel_saves();
         if self.may_vote() {

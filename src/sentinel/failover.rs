@@ -255,8 +255,10 @@ impl Sentinel {
                 let rank = self.rank(master);
                 self.abort_failover(facts, key, "-failover-abort-not-elected", leader);
                 if outcome == Outcome::Split {
-                    // Every sentinel sees the split vote. Retry soon, with a delay that differs for each sentinel.
-                    let until = facts.now.plus(RANK_MS / 2 + rank * RANK_MS);
+                    // Every sentinel sees the split vote. Retry soon, with a delay that differs for each sentinel. On a
+                    // slow disk or network, a vote request takes longer than `RANK_MS`, but not longer than this
+                    // election took.
+                    let until = facts.now.plus(RANK_MS / 2 + rank * (RANK_MS + waited.min(limit)));
                     let master = self.masters.get_mut(&key).expect("master exists");
                     master.backoff = Some(FailoverBackoff { until, leader: None, is_logged: true });
                 }

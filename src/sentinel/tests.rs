@@ -299,7 +299,7 @@ fn run_timer(sentinel: &mut Sentinel, times: std::ops::Range<i64>) -> (Vec<i64>,
                 Action::Emit(event) if event.name == "+try-failover" => elections.push(now),
                 Action::Save { .. } => {
                     writes += 1;
-                    sentinel.on_saved(true);
+                    sentinel.on_saved(true, 0);
                 }
                 _ => {}
             }

@@ -5,6 +5,7 @@ pub mod ack_group;
 mod administration;
 mod checks;
 mod server;
+mod slow_nodes;
 mod world;
 
 use redstart::base::ids::RunId;

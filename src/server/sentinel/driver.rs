@@ -167,6 +167,9 @@ impl Server {
 
     /// Passes all complete replies received on a connection to the Sentinel state machine.
     fn read_sentinel_link(&mut self, id: LinkId) {
+        // A slow write of sentinel.conf may have come first. A lease grant runs from the arrival of a reply, and would
+        // expire too early with the time from before that write.
+        self.clock.refresh();
         let facts = sentinel_facts(&self.clock);
         while let Some(node) = &mut self.sentinel
             && let Some(conn) = node.connections.get_mut(&id)

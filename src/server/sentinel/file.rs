@@ -8,6 +8,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
+use std::time::Instant;
 
 use super::SentinelNode;
 use crate::base::errors::reason;
@@ -92,10 +93,12 @@ impl Server {
     /// Writes sentinel.conf and returns true on success. A failed write is retried at each tick.
     pub(super) fn save_sentinel(&mut self) -> bool {
         let path = self.identity.config_file.as_path();
+        let started = Instant::now();
         let written = self.replace_config(path, false);
+        let duration_ms = started.elapsed().as_millis() as i64;
         let Some(node) = &mut self.sentinel else { return true };
         let was_unsaved = node.core.is_unsaved();
-        node.core.on_saved(written.is_ok());
+        node.core.on_saved(written.is_ok(), duration_ms);
         for receiver in node.vote_receivers.drain(..).filter(|_| !node.core.may_vote()) {
             // The reply is already in the output buffer, so only closing the connection withholds the vote.
             if let Some(client) = self.clients.find_any(receiver) {

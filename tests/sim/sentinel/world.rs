@@ -69,6 +69,8 @@ pub struct SimSentinel {
     pub is_up: bool,
     disk: Vec<Vec<u8>>,
     pub is_disk_full: bool,
+    /// How long a write of sentinel.conf blocks the sentinel.
+    pub save_ms: i64,
     links: BTreeMap<LinkId, usize>,
     log: Vec<String>,
 }
@@ -78,7 +80,7 @@ impl SimSentinel {
         if !self.is_disk_full {
             self.disk = self.core.config_lines();
         }
-        self.core.on_saved(!self.is_disk_full);
+        self.core.on_saved(!self.is_disk_full, self.save_ms);
     }
 
     /// Returns true if a log line contains this text.
@@ -95,6 +97,8 @@ pub struct World {
     pub sentinels: Vec<SimSentinel>,
     start_counts: Vec<u32>,
     paused_until: Vec<i64>,
+    /// When each machine's write of sentinel.conf ends. Its messages leave after that.
+    saving_until: Vec<i64>,
     conns: Vec<Conn>,
     events: BinaryHeap<std::cmp::Reverse<(i64, u64)>>,
     payload: BTreeMap<u64, Event>,
@@ -159,6 +163,7 @@ impl World {
             sentinels: Vec::new(),
             start_counts: vec![0; servers + sentinels],
             paused_until: vec![0; servers + sentinels],
+            saving_until: vec![0; servers + sentinels],
             conns: Vec::new(),
             events: BinaryHeap::new(),
             payload: BTreeMap::new(),
@@ -186,6 +191,7 @@ impl World {
                 is_up: true,
                 disk,
                 is_disk_full: false,
+                save_ms: 0,
                 links: BTreeMap::new(),
                 log: Vec::new(),
             });
@@ -298,7 +304,12 @@ impl World {
                     self.transmit(conn, false, |conn| Event::Request { conn, words });
                 }
                 Action::Resolve(host) => panic!("no name is used here: {host}"),
-                Action::Save { .. } => self.sentinels[number].save(),
+                Action::Save { .. } => {
+                    self.sentinels[number].save();
+                    let (machine, save_ms) = (self.machine(number), self.sentinels[number].save_ms);
+                    self.saving_until[machine] = self.saving_until[machine].max(self.now) + save_ms;
+                    self.paused_until[machine] = self.paused_until[machine].max(self.saving_until[machine]);
+                }
                 Action::Emit(event) => {
                     if event.level > Level::Debug {
                         self.log_sentinel(number, format!("{} {}", event.name, event.text));
@@ -365,7 +376,7 @@ impl World {
         if link.is_stalled {
             return;
         }
-        let arrives = (self.now + latency).max(link.busy_until[usize::from(back)]);
+        let arrives = (self.now.max(self.saving_until[from]) + latency).max(link.busy_until[usize::from(back)]);
         link.busy_until[usize::from(back)] = arrives;
         let is_lost = self.loss > 0 && self.rng.below(self.loss) == 0;
         let event = if is_lost { Event::Broken { conn } } else { event(conn) };
