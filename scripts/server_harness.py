@@ -180,16 +180,24 @@ class Server(contextlib.ExitStack):
     """The redis-server of the directory `programs`, which has loaded its data. Leaving the context kills it.
 
     The server has no save points, keeps its files in `directory`, and appends its output to the file `log` there.
+    `preload` is a shared library for LD_PRELOAD.
     """
 
     def __init__(
-        self, programs: Path | str, directory: Path | str, *options: object, config: Path | None = None, port: int = 0
+        self,
+        programs: Path | str,
+        directory: Path | str,
+        *options: object,
+        config: Path | None = None,
+        port: int = 0,
+        preload: Path | None = None,
     ) -> None:
         super().__init__()
         self.directory, self.port = Path(directory), port or free_port()
         self.directory.mkdir(exist_ok=True)
         self.log = self.directory / "log"
-        command: list[object] = [Path(programs, "redis-server"), *([config] if config else [])]
+        command: list[object] = ["env", f"LD_PRELOAD={preload}"] if preload else []
+        command += [Path(programs, "redis-server"), *([config] if config else [])]
         command += ["--port", self.port, "--bind", HOST, "--dir", directory, "--save", "", *options]
         with contextlib.ExitStack() as stack:
             self.process = stack.enter_context(spawned(*command, log=self.log))
