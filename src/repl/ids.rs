@@ -35,6 +35,7 @@ struct SecondId {
     id: RunId,
     /// The replication offset that this server had reached under the previous id.
     offset: u64,
+    has_diverged: bool,
 }
 
 impl Ids {
@@ -53,10 +54,10 @@ impl Ids {
         self.second.map_or(-1, |second| byte_number(second.offset))
     }
 
-    /// Returns the offset that this server had reached under `master_replid2`. For a master that has just started, that
-    /// is the offset of its RDB file.
-    pub fn offset_of_second_id(&self) -> Option<u64> {
-        self.second.map(|second| second.offset)
+    /// Refuses a partial resync under the second id, because this server changed its data while it was a replica. The
+    /// other servers of that id lack those changes, which the stream does not contain.
+    pub fn invalidate_second_id(&mut self) {
+        self.second.iter_mut().for_each(|second| second.has_diverged = true);
     }
 
     /// Sets a new replication id and clears `master_replid2`, so that no replica can resync partially under an old id.
@@ -80,7 +81,7 @@ impl Ids {
     /// Switches to a new replication id. The old id becomes `master_replid2`, valid up to `offset`. Used on a replica
     /// whose newly promoted master replies `+CONTINUE` with a new id.
     pub fn rotate(&mut self, new: RunId, offset: u64) {
-        self.second = Some(SecondId { id: self.id, offset });
+        self.second = Some(SecondId { id: self.id, offset, has_diverged: false });
         self.id = new;
     }
 
@@ -93,7 +94,7 @@ impl Ids {
     /// snapshot are lost, so `master_replid` must be new. Replicas that were not ahead of the snapshot can still resync
     /// partially.
     pub fn resume_as_master(&mut self, saved: &RdbReplInfo) {
-        self.second = Some(SecondId { id: saved.id, offset: saved.offset });
+        self.second = Some(SecondId { id: saved.id, offset: saved.offset, has_diverged: false });
     }
 }
 
@@ -139,6 +140,8 @@ pub enum FullResyncReason {
     UnknownId { requested: Vec<u8>, ids: Ids },
     /// The request matches `master_replid2`, but the replica has writes under that id that this server never received.
     BeyondSecond { byte: i64, limit: i64 },
+    /// The request matches `master_replid2`, but this server made changes of its own under that id.
+    Diverged,
     /// The id matches, but the offset is outside the backlog.
     NotInBacklog { byte: i64, ahead: bool },
 }
@@ -165,6 +168,9 @@ fn match_id(request: &Request<'_>, ids: &Ids) -> Result<Match, FullResyncReason>
         return Ok(Match::Current);
     }
     let second = request.id.eq_ignore_ascii_case(ids.second_id().as_bytes());
+    if second && ids.second.is_some_and(|second| second.has_diverged) {
+        return Err(FullResyncReason::Diverged);
+    }
     if second && request.byte <= ids.second_offset() {
         return Ok(Match::Second);
     }
@@ -210,6 +216,9 @@ impl FullResyncReason {
             FullResyncReason::BeyondSecond { byte, limit } => vec![LogLine::notice(format!(
                 "{NOT_ACCEPTED} Requested offset for second ID was {byte}, but I can reply up to {limit}"
             ))],
+            FullResyncReason::Diverged => {
+                vec![LogLine::notice(format!("{NOT_ACCEPTED} This server changed its data while it was a replica"))]
+            }
             FullResyncReason::NotInBacklog { byte, ahead } => {
                 let mut lines = vec![LogLine::notice(format!(
                     "Unable to partial resync with replica {replica} for lack of backlog (Replica request was: {byte})."

@@ -1,3 +1,5 @@
+//! Tests of `assess` with the evidence of crashes, clean shutdowns and changed files.
+
 use super::*;
 
 const INCR_FILES: [IncrSize; 1] = [IncrSize { seq: 4, bytes: 60 }];

@@ -294,7 +294,7 @@ impl Server {
         if caller.origin != Origin::Master && self.replication.is_writable_replica(&self.config) {
             self.record_local_expires(&fx.touched);
             if !fx.touched.is_empty() || fx.ops.iter().any(|op| op.to.has(Targets::AOF)) {
-                self.record_replica_write();
+                self.replication.record_replica_write(&mut self.persistence.aof);
             }
         }
         self.exec.current = Some(caller.client);

@@ -274,7 +274,7 @@ impl Server {
             _ => return EvictResult::Fits,
         }
         let Some(policy) = active_policy(&self.config) else { return EvictResult::OutOfMemory };
-        self.record_replica_write();
+        self.replication.record_replica_write(&mut self.persistence.aof);
         let mut freed = pending as isize;
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         let (mut evicted, mut key) = (0, Vec::new());

@@ -15,6 +15,7 @@ use crate::repl::{Backlog, Failover, Ids, Replicas, Resume, command};
 use crate::server::Server;
 use crate::server::cluster::slot_records::SlotRecords;
 use crate::server::exec::propagate::{Feed, Wrap};
+use crate::server::persistence::aof::Aof;
 use crate::server::sentinel::lease::LeaseState;
 
 /// The argument of REPLCONF GETACK that asks a replica to fsync its AOF. Other servers ignore the argument.
@@ -102,6 +103,14 @@ impl Replication {
         self.replica
     }
 
+    /// Records that this server, if it is a replica, has made a change that its master has not sent.
+    pub(in crate::server) fn record_replica_write(&mut self, aof: &mut Aof) {
+        if let Some(replica) = &mut self.replica_state {
+            replica.has_own_writes = true;
+            aof.differs_from_stream = true;
+        }
+    }
+
     /// Sets the configured role at startup, before the dataset is loaded.
     pub fn expect_role(&mut self, replica: bool) {
         self.replica = replica;
@@ -109,14 +118,6 @@ impl Replication {
 }
 
 impl Server {
-    /// Records that this server, if it is a replica, has made a change that its master has not sent.
-    pub(in crate::server) fn record_replica_write(&mut self) {
-        if let Some(replica) = &mut self.replication.replica_state {
-            replica.has_own_writes = true;
-            self.persistence.aof.differs_from_stream = true;
-        }
-    }
-
     /// Appends the commands of an execution unit to the replication stream.
     pub(in crate::server) fn feed_replicas(&mut self, ops: &PropagationBuffer, wrap: Wrap) {
         let replication = &mut self.replication;

@@ -216,14 +216,12 @@ impl Server {
         let mut bytes = [0; RunId::LEN / 2];
         self.ks.rng.fill(&mut bytes);
         let replication = &mut self.replication;
+        let line = replication.ids.shift(RunId::from_bytes(&bytes), replication.backlog.offset());
         if has_own_writes {
-            // The other servers of the old replication id lack those writes, and a partial resync would not send them.
-            replication.ids.change(RunId::from_bytes(&bytes));
-            log::warn!("This server has changed its data while it was a replica, so its replicas need a full sync.");
-        } else {
-            write_log(&replication.ids.shift(RunId::from_bytes(&bytes), replication.backlog.offset()));
+            replication.ids.invalidate_second_id();
         }
         replication.feed.restart();
+        write_log(&line);
         // Disconnect this server's replicas, so that they learn the new replication id when they reconnect. They can
         // then resync partially.
         self.drop_replicas();
