@@ -7,7 +7,7 @@ use std::process::Command;
 use super::aof_history::{START, TestClock, Viewer, rewrite, send};
 use super::disk_errors::SmallDisk;
 use crate::harness::{
-    Client, Reply, Server, TempDir, binary, build_preload_library, bulk, free_port, program, wait_for, wait_until,
+    Client, Reply, Server, TempDir, binary, build_preload_library, bulk, free_port, program, wait_until,
 };
 use crate::sentinel::basics::redstart_sentinel;
 
@@ -33,11 +33,19 @@ fn new_master() -> Server {
     master_on(free_port())
 }
 
+fn set_keys(count: i64) -> String {
+    (0..count).fold("MSET".to_owned(), |command, n| command + &format!(" key:{n} value:{n}"))
+}
+
 /// Writes `count` keys, and saves a snapshot.
-fn fill(mut client: Client, count: i64) {
-    let pairs: Vec<String> = (0..count).map(|n| format!("key:{n} value:{n}")).collect();
-    client.call(&format!("MSET {}", pairs.join(" ")).split(' ').collect::<Vec<_>>());
-    send(client, "SAVE");
+fn fill(client: Client, count: i64) {
+    send(client, &format!("{};SAVE", set_keys(count)));
+}
+
+fn wait_for_rewrite(client: &mut Client) {
+    wait_until("the new AOF", || {
+        client.info("aof_rewrite_scheduled") == "0" && client.info("aof_rewrite_in_progress") == "0"
+    });
 }
 
 fn wait_for_sync(replica: &mut Client, master: &Server) {
@@ -84,7 +92,9 @@ fn lose_all_keys(replica: &Server, master: Server) -> Server {
     let port = master.port;
     send(replica.client(), &format!("REPLICAOF 127.0.0.1 {port}"));
     wait_for_sync(&mut replica.client(), &master);
-    fill(master.client(), KEYS);
+    // Without hard links, a child process writes the base file after a sync.
+    wait_for_rewrite(&mut replica.client());
+    send(master.client(), &set_keys(KEYS));
     wait_for_sync(&mut replica.client(), &master);
     if !replica.client().config("save").is_empty() {
         send(replica.client(), "SAVE");
@@ -263,6 +273,46 @@ fn presync_copy_makes_no_write_save_rewrite_or_sync_fail_on_a_small_disk() {
 
 #[test]
 #[ignore = "slow"]
+fn presync_copy_stays_if_its_removal_would_free_no_space() {
+    let empty = new_master();
+    for history_seconds in ["0", "1000"] {
+        let dir = TempDir::new();
+        let Some(disk) = SmallDisk::new(dir.join("disk")) else { return };
+        let (small, large) = (dir.join("disk").display().to_string(), dir.path().display().to_string());
+        // Without history, the copy is on another disk. With history, it shares its files.
+        let data_dir = if history_seconds == "0" { &large } else { &small };
+        let options = format!(
+            "--appendonly yes --rdbcompression no --enable-protected-configs yes --dir {data_dir} \
+             --aof-history-seconds {history_seconds}"
+        );
+        let server = disk.start_with(&dir.join("log"), &options.split(' ').collect::<Vec<_>>());
+        let mut client = Client::connect(server.port);
+        send(Client::connect(server.port), "SET key old");
+        replace_data(server.port, &empty);
+        send(Client::connect(server.port), &format!("CONFIG SET dir {small};SETRANGE key 2000000 x"));
+        assert!(matches!(client.call(&["SAVE"]), Reply::Error(_)));
+        assert!(!dir.read("log").contains("the pre-sync copy"), "{}", dir.read("log"));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn presync_copy_needs_no_room_for_a_rewrite_of_the_replaced_data() {
+    let dir = TempDir::new();
+    // On a mount of its own, the AOF gets its new base file from a child process.
+    let Some(disk) = SmallDisk::new(dir.join("appendonlydir")) else { return };
+    let options = ["--appendonly", "yes", "--rdb-key-save-delay", "500000", "--dir", dir.path().to_str().unwrap()];
+    let (server, master) = (disk.start_with(&dir.join("log"), &options), new_master());
+    let mut client = Client::connect(server.port);
+    send(Client::connect(server.port), &format!("SET old {}", "x".repeat(450_000)));
+    send(master.client(), "SET new 1");
+    replace_data(server.port, &master);
+    wait_for_rewrite(&mut client);
+    assert_ne!(client.info("presync_copy_size"), "0", "{}", dir.read("log"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn aof_directory_that_is_its_own_mount_has_rewrites_a_history_and_a_presync_copy() {
     let dir = TempDir::new();
     let Some(disk) = SmallDisk::new(dir.join("appendonlydir")) else { return };
@@ -273,10 +323,8 @@ fn aof_directory_that_is_its_own_mount_has_rewrites_a_history_and_a_presync_copy
     rewrite(Client::connect(server.port));
     assert_eq!(client.info("aof_last_bgrewrite_status"), "ok");
     replace_data(server.port, &new_master());
-    let copy = wait_for("the new AOF", || {
-        let is_idle = client.info("aof_rewrite_scheduled") == "0" && client.info("aof_rewrite_in_progress") == "0";
-        is_idle.then(|| client.info("presync_copy_path"))
-    });
+    wait_for_rewrite(&mut client);
+    let copy = client.info("presync_copy_path");
     assert_eq!(client.info("aof_last_bgrewrite_status"), "ok");
     disk.run("mkdir ../backup && cp * ../backup && cp -a . ../whole");
     let viewer = Viewer::new();

@@ -331,7 +331,7 @@ impl Aof {
             let is_freeing = (self.history.is_recording || self.presync.is_freeing) && bio.pending(JobKind::Close) > 0;
             if !is_freeing
                 && !self.history.remove_oldest(bio, log::Level::Warn, "the disk is full")
-                && !self.presync.remove(bio, log::Level::Warn, "the disk is full")
+                && !self.presync.remove_for_full_disk(bio, &self.dir)
             {
                 break;
             }

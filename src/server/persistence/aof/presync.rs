@@ -5,7 +5,7 @@
 //! obsolete.
 //!
 //! Invariants: an earlier copy is removed only when the next one is complete. No failure here fails a sync. A write
-//! that finds the disk full removes the copy and is repeated.
+//! that finds the disk full removes the copy, if that frees space on this disk, and is repeated.
 //!
 //! Counterpart in C Redis: none.
 
@@ -35,7 +35,7 @@ const MEMORY_TOLERANCE: u64 = 1 << 20;
 const MARGIN_DIVISOR: u64 = 8;
 /// Enough disk space for a manifest and a new INCR file.
 const SMALL_FILES_BYTES: u64 = 64 << 10;
-/// The longest time that a write on a full disk waits for another thread to free the blocks of the copy.
+/// The longest time that a write on a full disk waits for the server to free the blocks of the history or the copy.
 const FREE_WAIT: Duration = Duration::from_secs(2);
 
 /// The dataset that a full sync is about to replace.
@@ -62,6 +62,18 @@ fn name_prefix(filename: &str) -> String {
 
 fn file_size(path: &Path) -> u64 {
     path.metadata().map_or(0, |file| file.len())
+}
+
+/// Returns true if deleting the copy at `path` frees space on the file system `device`. It frees none while its files
+/// have other hard links, such as those of the history.
+fn frees_space_on(path: &Path, device: u64) -> bool {
+    // On an overlay file system, files and directories report different devices.
+    let is_dir_on_device = files::parent_dir(path).metadata().is_ok_and(|dir| dir.dev() == device);
+    let data_files = paths_in(path).filter(|file| file.extension().is_none_or(|extension| extension != "manifest"));
+    data_files
+        .chain([path.to_owned()])
+        .filter_map(|file| file.metadata().ok())
+        .any(|file| file.is_file() && file.nlink() == 1 && (is_dir_on_device || file.dev() == device))
 }
 
 impl PresyncCopy {
@@ -181,13 +193,23 @@ impl Presync {
         self.copy.as_ref().map(|copy| copy.path.clone())
     }
 
-    /// Returns false if there is no copy.
-    pub(super) fn remove(&mut self, bio: &Bio, level: log::Level, why: &str) -> bool {
-        let Some(copy) = self.copy.take() else { return false };
+    fn remove(&mut self, bio: &Bio, level: log::Level, why: &str) {
+        let Some(copy) = self.copy.take() else { return };
         log::log!(level, "Removing the pre-sync copy {}, because {why}.", copy.path.display());
         side_files::remove(bio, &copy.path);
         self.is_freeing = true;
-        true
+    }
+
+    /// Removes the copy if that frees space on the full disk of `dir`. Returns true if it was removed.
+    pub(super) fn remove_for_full_disk(&mut self, bio: &Bio, dir: &Path) -> bool {
+        let frees_space = self
+            .copy
+            .as_ref()
+            .is_some_and(|copy| dir.metadata().is_ok_and(|dir| frees_space_on(&copy.path, dir.dev())));
+        if frees_space {
+            self.remove(bio, log::Level::Warn, "the disk is full");
+        }
+        frees_space
     }
 
     /// Removes the copy if the disk of `dir` has no room even for a manifest. Another program can fill the disk between
@@ -196,7 +218,7 @@ impl Presync {
         if (self.copy.is_some() || self.is_freeing)
             && files::available_bytes(dir).is_some_and(|free| free < SMALL_FILES_BYTES)
         {
-            self.remove(bio, log::Level::Warn, "the disk is full");
+            self.remove_for_full_disk(bio, dir);
             bio.drain(JobKind::Close);
         }
     }
@@ -342,8 +364,11 @@ impl Aof {
     }
 
     fn lacks_space_for(&self, copy: &PresyncCopy, config: &Config) -> bool {
-        let data_bytes = if self.is_on() {
+        let data_bytes = if self.state() == State::On {
             self.aof_current_size
+        } else if config.appendonly {
+            // The new AOF has no base file yet, so the known sizes are those of the replaced data.
+            0
         } else {
             // After a diskless load, the snapshot is a link to the copy until the next save.
             config.snapshot_path().metadata().map_or(0, |file| if file.nlink() > 1 { 0 } else { file.len() })
@@ -353,12 +378,25 @@ impl Aof {
     }
 }
 
-/// A snapshot or a base file that is being written. If the disk is full, it deletes the pre-sync copy and continues.
-/// This also works in a child process.
+/// A snapshot or a base file that is being written. If the pre-sync copy fills its disk, it deletes the copy and
+/// continues. This also works in a child process.
 pub(in crate::server) struct ReclaimingFile {
     pub file: File,
     pub presync_copy: Option<PathBuf>,
     pub is_in_child: bool,
+}
+
+impl ReclaimingFile {
+    fn delete_to_free_space(&self, copy: &Path) {
+        if !self.file.metadata().is_ok_and(|file| frees_space_on(copy, file.dev())) {
+            return;
+        }
+        let removed = if copy.is_dir() { fs::remove_dir_all(copy) } else { fs::remove_file(copy) };
+        if removed.is_ok() {
+            let message = format!("Removed the pre-sync copy {}, because the disk is full.", copy.display());
+            log_raw(Level::Warning, &message);
+        }
+    }
 }
 
 impl Write for ReclaimingFile {
@@ -367,21 +405,19 @@ impl Write for ReclaimingFile {
         let Some(copy) = self.presync_copy.take_if(|_| written.as_ref().is_err_and(is_disk_full)) else {
             return written;
         };
-        let removed = if copy.is_dir() { fs::remove_dir_all(&copy) } else { fs::remove_file(&copy) };
-        if removed.is_ok() {
-            log_raw(
-                Level::Warning,
-                &format!("Removed the pre-sync copy {}, because the disk is full.", copy.display()),
-            );
-        }
-        // If cron has removed the copy first or at the same time, the server may still be freeing its blocks.
-        let may_wait = removed.is_err() || self.is_in_child;
+        // Cron keeps removing history while a child runs. If it has removed the copy, the blocks may not be free yet.
+        let may_wait = self.is_in_child || !copy.exists();
         let deadline = Instant::now() + if may_wait { FREE_WAIT } else { Duration::ZERO };
-        written = self.file.write(bytes);
-        while written.as_ref().is_err_and(is_disk_full) && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(10));
+        loop {
+            self.delete_to_free_space(&copy);
             written = self.file.write(bytes);
+            if !written.as_ref().is_err_and(is_disk_full) || Instant::now() >= deadline {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(10));
         }
+        // Removing the history may have been enough so far.
+        self.presync_copy = (written.is_ok() && copy.exists()).then_some(copy);
         written
     }
 
