@@ -8,6 +8,7 @@
 //! Counterpart in C Redis: `defragLater` and `defragLaterStep` of `defrag.c`.
 #![allow(unsafe_code)]
 
+use std::alloc::{Layout, alloc, dealloc};
 use std::ptr::NonNull;
 
 use super::blocks::{Blocks, EvacuationBoundary, SMALL_MAX};
@@ -54,9 +55,11 @@ impl Pass {
 pub struct DefragContext {
     /// The records of the hash table bucket that is being defragmented.
     pub bucket: Vec<Handle>,
-    /// `scanned` counts the records visited, and `moved` those that were relocated.
+    /// `scanned` counts the blocks visited, and `moved` those that were relocated.
     pub scanned: u64,
     pub moved: u64,
+    /// The size of the largest block that the global allocator places in a slab. Larger blocks cause no fragmentation.
+    pub largest_slab_block: usize,
 }
 
 impl DefragContext {
@@ -66,6 +69,56 @@ impl DefragContext {
         let next = table.scan(cursor, |handle| self.bucket.push(handle));
         self.scanned += self.bucket.len() as u64;
         next
+    }
+
+    /// Counts the move of a block that `load_bucket` has not counted as scanned.
+    fn record_move(&mut self) {
+        self.scanned += 1;
+        self.moved += 1;
+    }
+
+    /// Moves a block of the global allocator to a new one, unless it is too large for a slab. Returns its address.
+    ///
+    /// # Safety
+    /// Unless its size is 0, `block` must be a live allocation with this layout. Only the result may be used afterwards.
+    pub(crate) unsafe fn reallocate(&mut self, block: NonNull<u8>, layout: Layout) -> NonNull<u8> {
+        if !(1..=self.largest_slab_block).contains(&layout.size()) {
+            return block;
+        }
+        // SAFETY: the size is not 0, both blocks have this layout, and the caller gives up the old one.
+        unsafe {
+            let Some(moved) = NonNull::new(alloc(layout)) else { return block };
+            moved.copy_from_nonoverlapping(block, layout.size());
+            dealloc(block.as_ptr(), layout);
+            self.record_move();
+            moved
+        }
+    }
+
+    /// Moves a value to a new box. What the value points to stays in place.
+    pub(crate) fn reallocate_box<T>(&mut self, boxed: &mut Box<T>) {
+        // SAFETY: a box owns a block with the layout of `T`. Nothing can panic before `boxed` is valid again.
+        unsafe {
+            let old = NonNull::new_unchecked(Box::into_raw(std::ptr::read(boxed)));
+            let new = self.reallocate(old.cast(), Layout::new::<T>());
+            std::ptr::write(boxed, Box::from_raw(new.cast().as_ptr()));
+        }
+    }
+
+    /// Moves a buffer to a new one of the same capacity, unless it is too large for a slab.
+    pub(crate) fn reallocate_buffer(&mut self, buffer: &mut Vec<u8>) {
+        if buffer.capacity() <= self.largest_slab_block {
+            let mut moved = Vec::with_capacity(buffer.capacity());
+            moved.extend_from_slice(buffer);
+            *buffer = moved;
+            self.record_move();
+        }
+    }
+
+    /// Replaces a small value by its clone, which reallocates all its blocks.
+    pub(crate) fn reallocate_by_cloning<T: Clone>(&mut self, value: &mut T) {
+        *value = value.clone();
+        self.record_move();
     }
 }
 

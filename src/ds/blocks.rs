@@ -558,7 +558,7 @@ fn chunk_layout(pages: usize) -> Layout {
     Layout::from_size_align(pages * PAGE, PAGE).expect("a chunk is at most 512 KiB and its alignment is a power of two")
 }
 
-fn large_layout(size: usize) -> Layout {
+pub(crate) fn large_layout(size: usize) -> Layout {
     Layout::from_size_align(size, ALIGN).expect("the size of data in memory fits in a layout")
 }
 

@@ -271,6 +271,26 @@ impl Dict {
         true
     }
 
+    /// Reallocates what the bucket at this SCAN cursor has from the global allocator. Returns the next cursor. Unlike
+    /// cloning, this keeps the order of iteration, on which a client that pairs HKEYS with HVALS relies.
+    pub(crate) fn reallocate(&mut self, cursor: u64, moves: &mut DefragContext) -> u64 {
+        let next = self.table.reallocate_bucket(cursor, moves);
+        while let Some(old) = moves.bucket.pop() {
+            let (at, len) = (pointer_of(old), self.record(old).len(self.has_payloads));
+            if len > moves.largest_slab_block || len <= SMALL_MAX && self.arena.is_some() {
+                continue;
+            }
+            let slot = self.table.find(self.hash(self.record(old).key()), |other| other == old);
+            let new = self.allocate(len);
+            // SAFETY: both blocks have `len` bytes, and the new one overlaps nothing.
+            unsafe { new.copy_from_nonoverlapping(at, len) };
+            self.table.replace(slot.expect("the handle was just read from the table"), handle_of(new));
+            self.free_record(at);
+            moves.moved += 1;
+        }
+        next
+    }
+
     /// Returns the approximate number of `free` calls needed to drop the dict.
     pub fn free_effort(&self) -> usize {
         let small = match &self.arena {

@@ -18,6 +18,7 @@ mod nodes;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
+use super::arena::DefragContext;
 use super::element::{self, Elem, Pos};
 use super::pack::{ForwardListpack, ForwardListpackRef};
 use node::{Growth, NEAR, Node};
@@ -623,6 +624,15 @@ impl Quicklist {
     /// node.
     pub fn memory(&self) -> usize {
         self.nodes.memory() + self.tail.capacity() * std::mem::size_of::<u32>() + std::mem::size_of::<Quicklist>()
+    }
+
+    /// Reallocates the node before the index `cursor`, or the last node if `cursor` is 0. Returns the next cursor. The
+    /// cursor decreases, so that a growing list cannot prolong the walk.
+    pub(crate) fn reallocate(&mut self, cursor: usize, moves: &mut DefragContext) -> usize {
+        let end = if cursor == 0 { self.nodes.len() } else { cursor.min(self.nodes.len()) };
+        let Some(at) = end.checked_sub(1) else { return 0 };
+        self.nodes.edit(at, |node| node.reallocate(moves));
+        at
     }
 
     pub fn free_effort(&self) -> usize {

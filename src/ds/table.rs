@@ -41,6 +41,7 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::num::NonZeroU64;
 use std::ptr::NonNull;
 
+use super::arena::DefragContext;
 pub(crate) use crate::base::prefetch::prefetch;
 
 pub(crate) use walk::BucketDraws;
@@ -304,6 +305,24 @@ impl Table {
         while split_point(self.buckets as usize) < expected && (self.buckets as usize) < BUCKETS_MAX {
             self.push_bucket();
         }
+    }
+
+    /// Reallocates the overflow nodes of the bucket at this SCAN cursor, and at cursor 0 the first segment. Loads the
+    /// bucket's handles into `moves` and returns the next cursor.
+    pub(crate) fn reallocate_bucket(&mut self, cursor: u64, moves: &mut DefragContext) -> u64 {
+        if cursor == 0 {
+            // SAFETY: `resize_first` allocated the segment with this layout, and nothing else points to it.
+            self.first = unsafe { moves.reallocate(self.first, segment_layout(self.first_capacity as usize)) };
+        }
+        let mut parent = (self.buckets > 0).then(|| self.bucket(self.index(cursor)));
+        while let Some(node) = parent {
+            // SAFETY: `allocate_node` allocated the child with this layout, and only its parent points to it.
+            parent = node.child().map(|old| Node(unsafe { moves.reallocate(old.0, node_layout(old.lane_count())) }));
+            if let Some(child) = parent {
+                node.link_child(child);
+            }
+        }
+        moves.load_bucket(self, cursor)
     }
 
     /// Removes all entries and frees the table's memory. The caller must free whatever the handles point to.

@@ -193,6 +193,21 @@ impl ZsetTree {
         true
     }
 
+    /// Reallocates what the bucket at this SCAN cursor has from the global allocator. Returns the next cursor. The nodes
+    /// of the tree stay in place.
+    pub(crate) fn reallocate(&mut self, cursor: u64, moves: &mut DefragContext) -> u64 {
+        let ZsetTree { table, tree, records, seed } = self;
+        let next = table.reallocate_bucket(cursor, moves);
+        while let Some(old) = moves.bucket.pop() {
+            let Some(new) = records.copy_out_of_slab(old, moves.largest_slab_block) else { continue };
+            table.replace(slot_of(table, seed.hash(records.member(old)), old), new);
+            tree.replace(old, new, records);
+            records.free(old);
+            moves.moved += 1;
+        }
+        next
+    }
+
     /// Returns the approximate number of `free` calls needed to drop the set.
     pub fn free_effort(&self) -> usize {
         self.tree.blocks() + self.records.free_effort(self.len()) + self.table.free_effort()

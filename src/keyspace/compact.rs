@@ -2,7 +2,7 @@
 //!
 //! A pass scans one database in small steps and moves entries and collection members out of sparse pages. This module
 //! decides which database needs a pass and when the pass ends; [`crate::ds::blocks`] chooses where a block moves. A
-//! *slab pass* does the same in all databases for the larger blocks, which belong to the global allocator.
+//! *slab pass* does the same in all databases for the blocks of the global allocator, by allocating them again.
 //!
 //! Invariants: compaction is invisible to clients. After an ineffective pass, a database is skipped until its unused
 //! memory grows.
@@ -10,7 +10,6 @@
 //! Counterpart in C Redis: `defrag.c`.
 
 use super::Keyspace;
-use super::entries::relocate::Relocate;
 use crate::ds::arena::DefragContext;
 use crate::ds::blocks::EvacuationBoundary;
 
@@ -48,13 +47,21 @@ struct Pass {
 
 struct SlabPass {
     db: usize,
-    cursor: u64,
-    relocate: Relocate,
+    /// The SCAN cursor of the next bucket, or `None` after the last one.
+    cursor: Option<u64>,
+    /// The keys of the last bucket whose collections remain to be moved, each with its cursor for `Value::reallocate`.
+    collections: Vec<(Box<[u8]>, u128)>,
 }
 
 impl Compaction {
-    pub(crate) fn begin_slab_pass(&mut self, relocate: Relocate) {
-        self.slab_pass = Some(SlabPass { db: 0, cursor: 0, relocate });
+    /// Starts a slab pass that moves blocks of up to `largest_block` bytes.
+    pub(crate) fn begin_slab_pass(&mut self, largest_block: usize) {
+        self.moves.largest_slab_block = largest_block;
+        self.slab_pass = Some(SlabPass { db: 0, cursor: Some(0), collections: Vec::new() });
+    }
+
+    pub(crate) fn is_in_slab_pass(&self) -> bool {
+        self.slab_pass.is_some()
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -119,9 +126,16 @@ impl Keyspace {
             return;
         }
         let entries = &mut self.dbs[pass.db].entries;
-        pass.cursor = if entries.needs_walk() { entries.relocate_large(pass.cursor, pass.relocate, moves) } else { 0 };
-        if pass.cursor == 0 {
-            pass.db += 1;
+        if let Some((key, cursor)) = pass.collections.last_mut() {
+            *cursor = entries.reallocate_collection(key, *cursor, moves);
+            if *cursor == 0 {
+                pass.collections.pop();
+            }
+        } else if let Some(cursor) = pass.cursor.filter(|_| entries.needs_walk()) {
+            let next = entries.reallocate_bucket(cursor, moves, |key| pass.collections.push((key.into(), 0)));
+            pass.cursor = Some(next).filter(|next| *next != 0);
+        } else {
+            (pass.db, pass.cursor) = (pass.db + 1, Some(0));
         }
     }
 }

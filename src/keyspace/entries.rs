@@ -13,7 +13,7 @@
 
 pub(super) mod compression;
 mod hot_keys;
-pub(super) mod relocate;
+mod relocate;
 
 use std::collections::VecDeque;
 use std::ptr::NonNull;

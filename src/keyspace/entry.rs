@@ -35,6 +35,7 @@ use crate::base::copy;
 use crate::base::millis::Millis;
 use crate::base::num::{self, IntBuf};
 use crate::base::shared_bytes::SharedBytes;
+use crate::ds::arena::DefragContext;
 use crate::ds::blocks::{Blocks, SMALL_MAX};
 use crate::ds::table::prefetch;
 use crate::value::compression::plain_len;
@@ -802,6 +803,17 @@ impl EntryCell {
         let entry = self.entry();
         // SAFETY: the entry owns the `Box`, and the cell has exclusive access to the entry.
         entry.is_object().then(|| unsafe { &mut *entry.object_ptr() })
+    }
+
+    /// Moves the `Value` of a collection outside the entry to a new block.
+    pub(super) fn reallocate_object_box(&mut self, moves: &mut DefragContext) {
+        let entry = self.entry();
+        if entry.is_object() {
+            // SAFETY: the entry owns the `Box`, and gets it back below.
+            let (at, mut value) = (entry.value_at(), unsafe { Box::from_raw(entry.object_ptr()) });
+            moves.reallocate_box(&mut value);
+            self.store(at, &(Box::into_raw(value) as u64).to_ne_bytes());
+        }
     }
 
     /// Takes ownership of the allocations outside the block. The entry is invalid afterwards: its block may only be

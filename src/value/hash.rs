@@ -625,6 +625,25 @@ impl TableHash {
             || self.expires.as_mut().is_some_and(|expires| expires.at.compact(percent, moves))
     }
 
+    /// Runs [`Dict::reallocate`] over the fields and then over their TTLs. Returns the next cursor, or 0 at the end.
+    pub(super) fn reallocate(&mut self, cursor: u128, moves: &mut DefragContext) -> u128 {
+        const IN_TTLS: u128 = 1 << 64;
+        if cursor < IN_TTLS {
+            return match self.fields.reallocate(cursor as u64, moves) {
+                0 => IN_TTLS,
+                next => next.into(),
+            };
+        }
+        let Some(expires) = &mut self.expires else { return 0 };
+        if cursor == IN_TTLS {
+            moves.reallocate_box(expires);
+        }
+        match expires.reallocate(cursor as u64, moves) {
+            0 => 0,
+            next => IN_TTLS | u128::from(next),
+        }
+    }
+
     /// Returns the TTL index, creating it if needed.
     fn expires_mut(&mut self, seed: HashSeed) -> &mut FieldExpires {
         self.expires.get_or_insert_with(|| Box::new(FieldExpires::new(seed)))

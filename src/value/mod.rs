@@ -202,6 +202,51 @@ impl Value {
         }
     }
 
+    /// Runs one short step of moving the value to new blocks of the global allocator. Start with cursor 0. Returns the
+    /// next cursor, or 0 at the end. The value may change or be replaced between two steps.
+    pub(crate) fn reallocate(&mut self, cursor: u128, moves: &mut DefragContext) -> u128 {
+        if cursor == 0 && self.may_reallocate_by_cloning(moves.largest_slab_block) {
+            moves.reallocate_by_cloning(self);
+            return 0;
+        }
+        match self {
+            Value::Set(Set::Table(dict)) if cursor == 0 => moves.reallocate_box(dict),
+            Value::Hash(Hash::Table(table)) if cursor == 0 => moves.reallocate_box(table),
+            _ => {}
+        }
+        match self {
+            Value::Set(Set::Table(dict)) => dict.reallocate(cursor as u64, moves).into(),
+            Value::Hash(Hash::Table(table)) => table.reallocate(cursor, moves),
+            Value::Zset(Zset::Tree(tree)) => tree.reallocate(cursor as u64, moves).into(),
+            Value::List(List::Quick(list)) => list.reallocate(cursor as usize, moves) as u128,
+            Value::Stream(stream) => stream.log_mut().reallocate(cursor, moves),
+            _ => 0,
+        }
+    }
+
+    /// Returns true if a clone is quick to make and clients cannot distinguish it from the value.
+    fn may_reallocate_by_cloning(&self, largest_slab_block: usize) -> bool {
+        /// Cloning this many bytes of small members takes about as long as a time slice of defragmentation.
+        const MAX_BYTES: usize = 64 << 10;
+        /// The memory of lists and streams is exact only up to this many nodes, and an estimate could miss a huge one.
+        const MAX_NODES: usize = 8;
+        /// Likewise, the estimate for a stream could miss a consumer group with many pending entries.
+        const MAX_PARTS: usize = 1024;
+        if let Some((_, bytes)) = self.as_inline() {
+            return bytes.len() <= largest_slab_block;
+        }
+        let is_eligible = match self {
+            // The clone of a table has another order.
+            Value::Set(_) | Value::Hash(_) => false,
+            Value::List(list) => list.as_ref().node_count() <= MAX_NODES,
+            Value::Stream(stream) => stream.log().node_count() <= MAX_NODES && stream.free_effort() <= MAX_PARTS,
+            // A clone has no links to other keys.
+            Value::Module(value) => value.0.linked_keys().is_empty(),
+            Value::Zset(_) | Value::Array(_) => true,
+        };
+        is_eligible && self.memory() <= MAX_BYTES
+    }
+
     /// Returns the number of `free` calls needed to drop the value, which decides whether it is freed on the background
     /// thread.
     pub fn free_effort(&self) -> usize {

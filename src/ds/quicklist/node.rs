@@ -12,6 +12,7 @@
 use std::cell::Cell;
 
 use crate::base::lzf;
+use crate::ds::arena::DefragContext;
 use crate::ds::buffer::{self, size_class};
 use crate::ds::element::{self, Elem, make_room};
 use crate::ds::pack::fill;
@@ -102,6 +103,10 @@ impl Node {
     #[inline]
     pub(super) fn size(&self) -> usize {
         if self.raw_len == 0 { self.buf.len() - self.start as usize } else { self.raw_len as usize }
+    }
+
+    pub(super) fn reallocate(&mut self, moves: &mut DefragContext) {
+        moves.reallocate_buffer(&mut self.buf);
     }
 
     pub(super) fn capacity(&self) -> usize {

@@ -136,6 +136,15 @@ impl Records {
         Some(Handle::new(new.as_ptr().expose_provenance() as u64))
     }
 
+    /// Returns a copy of a record of up to `largest` bytes that comes from the global allocator, or else `None`.
+    pub(crate) fn copy_out_of_slab(&mut self, record: Handle, largest: usize) -> Option<Handle> {
+        let (block, size) = self.block(record);
+        let new = (size <= largest && (size > SMALL_MAX || self.arena.is_none())).then(|| self.alloc(size))?;
+        // SAFETY: both blocks have `size` bytes, and the new one overlaps nothing.
+        unsafe { new.copy_from_nonoverlapping(block, size) };
+        Some(Handle::new(new.as_ptr().expose_provenance() as u64))
+    }
+
     /// See [`Arena::spare_bytes`].
     #[inline]
     pub(crate) fn spare_bytes(&self) -> usize {

@@ -8,7 +8,6 @@
 //! Counterpart in C Redis: `activeDefragCycle`.
 
 use crate::config::Config;
-use crate::ds::blocks::SMALL_MAX;
 use crate::keyspace::Keyspace;
 use crate::keyspace::compact::CompactionThreshold;
 use crate::keyspace::compression::PassReason;
@@ -19,8 +18,6 @@ use crate::sys::clock::{ns_since, ticks};
 
 /// Duration of one time slice of active defragmentation, in microseconds.
 const SLICE_US: u64 = 500;
-/// Number of hash table buckets defragmented between two checks of the elapsed time.
-const BUCKETS: usize = 16;
 
 /// The thresholds for starting defragmentation, and its CPU budget.
 struct DefragSettings {
@@ -102,7 +99,7 @@ impl Defrag {
         if !ks.dbs().iter().any(|db| db.entries.needs_walk()) {
             return;
         }
-        let unused = slabs::unused_bytes_above(SMALL_MAX);
+        let unused = slabs::unused_bytes();
         // Not every block can be moved. After an ineffective pass, only new fragmentation counts.
         if before_last_pass > 0 && unused > before_last_pass / 4 * 3 {
             self.unreclaimed_slab_bytes = before_last_pass;
@@ -111,7 +108,7 @@ impl Defrag {
         let is_new = unused > self.unreclaimed_slab_bytes + self.unreclaimed_slab_bytes / 4;
         if is_new && unused >= plan.ignored_bytes && unused * 100 >= used_memory * plan.idle_percent.0 as usize {
             self.slab_bytes = unused;
-            ks.compaction.begin_slab_pass(slabs::relocate);
+            ks.compaction.begin_slab_pass(slabs::largest_block());
         }
     }
 
@@ -167,13 +164,19 @@ impl Server {
             return;
         }
         let began = ticks();
-        let taken_us = loop {
-            (0..BUCKETS).for_each(|_| self.ks.compact_step());
-            let taken_us = ns_since(began) / 1000;
-            if taken_us >= SLICE_US || !self.ks.compaction.is_running() {
-                break taken_us;
+        let is_slab_pass = self.ks.compaction.is_in_slab_pass();
+        let mut run = || loop {
+            self.ks.compact_step();
+            if ns_since(began) / 1000 >= SLICE_US || !self.ks.compaction.is_running() {
+                break;
             }
         };
+        if is_slab_pass {
+            slabs::without_thread_cache(run)
+        } else {
+            run()
+        }
+        let taken_us = ns_since(began) / 1000;
         self.diagnostics.record_latency(&self.config, latency::ACTIVE_DEFRAG_CYCLE, taken_us);
         if self.ks.compaction.is_running() {
             self.defrag.cpu_percent = self.defrag_effort();

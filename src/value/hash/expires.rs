@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use crate::base::hash::HashSeed;
 use crate::base::millis::Millis;
+use crate::ds::arena::DefragContext;
 use crate::ds::dict::Dict;
 
 #[derive(Clone, Debug)]
@@ -34,6 +35,16 @@ impl FieldExpires {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.order.is_empty()
+    }
+
+    /// See [`Dict::reallocate`].
+    pub(super) fn reallocate(&mut self, cursor: u64, moves: &mut DefragContext) -> u64 {
+        /// The largest `order` that is cloned, which takes some tens of microseconds.
+        const CLONED_MAX: usize = 4096;
+        if cursor == 0 && self.order.len() <= CLONED_MAX {
+            moves.reallocate_by_cloning(&mut self.order);
+        }
+        self.at.reallocate(cursor, moves)
     }
 
     /// Returns the earliest expire time.

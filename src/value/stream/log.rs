@@ -15,6 +15,7 @@ use super::node::{Item, Node};
 use super::radix;
 use super::refs::DeletionSteps;
 use super::walk::{Backward, Forward, Nodes};
+use crate::ds::arena::DefragContext;
 use crate::value::Limits;
 
 /// The maximum size of an entry's fields and values in bytes.
@@ -91,6 +92,20 @@ impl Log {
 
     pub(crate) fn node_count(&self) -> usize {
         self.sealed.len() + usize::from(self.tail.is_some())
+    }
+
+    /// Reallocates the sealed node before the id that `cursor` encodes, or the last node if `cursor` is 0. Returns the
+    /// next cursor. The cursor decreases, so that a growing stream cannot prolong the walk.
+    pub(crate) fn reallocate(&mut self, cursor: u128, moves: &mut DefragContext) -> u128 {
+        if cursor == 0 {
+            self.tail.iter_mut().for_each(|tail| tail.reallocate(moves));
+            return u128::MAX;
+        }
+        let end = StreamId { ms: (cursor >> 64) as u64, seq: cursor as u64 };
+        let Some((first, node)) = self.sealed.range_mut(..end).next_back() else { return 0 };
+        moves.reallocate_box(node);
+        node.reallocate(moves);
+        u128::from(first.ms) << 64 | u128::from(first.seq)
     }
 
     /// Returns the number of nodes that the radix tree in Redis 7.0 would have. Extrapolated for large streams.

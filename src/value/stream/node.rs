@@ -25,6 +25,7 @@
 use std::ops::Range;
 
 use super::id::StreamId;
+use crate::ds::arena::DefragContext;
 use crate::ds::element::{self, Elem};
 use crate::ds::listpack::element_len;
 use crate::value::Limits;
@@ -91,6 +92,10 @@ impl Node {
     /// Returns the heap usage in bytes.
     pub fn memory(&self) -> usize {
         self.bytes.capacity()
+    }
+
+    pub(super) fn reallocate(&mut self, moves: &mut DefragContext) {
+        moves.reallocate_buffer(&mut self.bytes);
     }
 
     pub(super) fn byte_len(&self) -> usize {

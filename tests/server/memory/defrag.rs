@@ -119,3 +119,69 @@ fn memory_of_expired_hash_fields_is_released() {
     });
     assert_eq!(client.call(&["DEL", "k"]), Reply::Int(1));
 }
+
+/// Runs `add` for each element `n` of each key `k`, with a string `v` of `len` bytes. Neighbouring blocks then belong to
+/// different keys. Deletes three quarters of the keys, and asserts that defragmentation releases their slabs.
+fn assert_slabs_are_released(add: &str, keys: usize, elements: usize, len: usize) {
+    let server = Server::with_config("activedefrag yes\nactive-defrag-cycle-min 60\nenable-debug-command yes\n");
+    let mut client = server.client();
+    let fill = format!(
+        "local v = string.rep('v', {len}) for n = 1, {elements} do for k = 1, {keys} do redis.call({add}) end end"
+    );
+    assert_eq!(client.call(&["EVAL", &fill, "0"]), Reply::Nil, "{add}");
+    let thin_out = format!("for k = 1, {keys} do if k % 4 > 0 then redis.call('DEL', k) end end");
+    assert_eq!(client.call(&["EVAL", &thin_out, "0"]), Reply::Nil);
+    // The replies show the order of a table, which the digest ignores.
+    let state = |client: &mut Client| {
+        [&["DEBUG", "DIGEST"][..], &["HKEYS", "4"], &["SMEMBERS", "4"]].map(|request| client.call(request))
+    };
+    let before = state(&mut client);
+    wait_until(&format!("fragmentation after {add}"), || frag_bytes(&mut client) > 5 << 20);
+    client.call(&["CONFIG", "SET", "active-defrag-ignore-bytes", "100kb"]);
+    wait_until(&format!("defragmentation after {add}"), || frag_bytes(&mut client) < 3 << 20);
+    assert!(state(&mut client) == before, "{add}");
+    assert_eq!(client.call(&["FLUSHALL", "SYNC"]), status("OK"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn active_defrag_moves_hashes_and_sets_without_changing_their_order() {
+    assert_slabs_are_released("'HSET', k, n, v", 1000, 40, 300);
+    assert_slabs_are_released("'HSET', k, n, v", 4, 3000, 1100);
+    assert_slabs_are_released("'HSETEX', k, 'EX', 9000, 'FIELDS', 1, n .. v, 'x'", 200, 100, 300);
+    assert_slabs_are_released("'SADD', k, n .. v", 200, 200, 300);
+}
+
+#[test]
+#[ignore = "slow"]
+fn active_defrag_moves_small_and_large_sorted_sets_lists_and_streams() {
+    assert_slabs_are_released("'ZADD', k, n, n .. v", 1000, 40, 300);
+    assert_slabs_are_released("'ZADD', k, n, n .. v", 4, 3000, 1100);
+    for (keys, elements) in [(1200, 2), (4, 600)] {
+        assert_slabs_are_released("'RPUSH', k, v", keys, elements, 4500);
+        assert_slabs_are_released("'XADD', k, n, 'f', v", keys, elements, 4500);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn active_defrag_moves_json_documents() {
+    assert_slabs_are_released("'JSON.SET', k, '$', cjson.encode({v})", 10_000, 1, 1100);
+}
+
+#[test]
+fn active_defrag_keeps_the_rules_of_time_series() {
+    let server = Server::start();
+    let mut client = server.client();
+    client.call(&["TS.CREATE", "source"]);
+    client.call(&["TS.CREATE", "sums"]);
+    assert_eq!(client.call(&["TS.CREATERULE", "source", "sums", "AGGREGATION", "sum", "10"]), status("OK"));
+    let state = |client: &mut Client| ["source", "sums"].map(|key| client.call(&["TS.INFO", key]));
+    let before = state(&mut client);
+    let eager = ["active-defrag-ignore-bytes", "1", "active-defrag-threshold-lower", "0", "activedefrag", "yes"];
+    assert_eq!(client.call(&[&["CONFIG", "SET"][..], &eager].concat()), status("OK"));
+    wait_until("a pass to end", || {
+        client.info("active_defrag_hits") != "0" && client.info("active_defrag_running") == "0"
+    });
+    assert_eq!(state(&mut client), before);
+}
