@@ -18,6 +18,10 @@ const PIECE: usize = 1024;
 /// longer.
 const L2_CACHE_BYTES: usize = 1 << 20;
 
+/// When a buffer grows for large data, it gets this much more room for what follows, such as a line end and a
+/// command's options. Growing once more would copy the large data again.
+const TRAILER: usize = 128;
+
 const PAGE: usize = 4096;
 const SLOW_OFFSETS: std::ops::Range<usize> = 1..32;
 
@@ -81,7 +85,9 @@ pub(crate) fn append_short(out: &mut Vec<u8>, head: u8, bytes: &[u8]) {
 }
 
 fn append_large(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.reserve(bytes.len());
+    if bytes.len() > out.capacity() - out.len() {
+        out.reserve(bytes.len() + TRAILER);
+    }
     pieces(bytes, out.as_ptr_range().end).for_each(|piece| out.extend_from_slice(piece));
 }
 

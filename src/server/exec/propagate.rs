@@ -44,32 +44,39 @@ impl Feed {
         self.selected
     }
 
-    /// Appends to `out` the commands in `ops` whose targets include `to`.
-    pub fn write(&mut self, ops: &PropagationBuffer, wrap: Wrap, to: Targets, out: &mut Vec<u8>) {
+    /// Passes to `out` the encoded commands in `ops` whose targets include `to`.
+    pub fn write(&mut self, ops: &PropagationBuffer, wrap: Wrap, to: Targets, mut out: impl FnMut(&[u8])) {
         let mut mine = ops.iter().filter(|op| op.to.has(to)).peekable();
         let Some(first) = mine.peek() else { return };
         let as_one = wrap == Wrap::IfMultiple && ops.len() > 1;
         // Emit SELECT before MULTI so that it is not part of the transaction.
-        self.select(first.db, out);
+        self.select(first.db, &mut out);
         if as_one {
-            out.extend_from_slice(MULTI);
+            out(MULTI);
         }
         for op in mine {
-            self.select(op.db, out);
-            out.extend_from_slice(op.bytes);
+            self.select(op.db, &mut out);
+            out(op.bytes);
         }
         if as_one {
-            out.extend_from_slice(EXEC);
+            out(EXEC);
         }
     }
 
     #[inline]
-    fn select(&mut self, db: DbId, out: &mut Vec<u8>) {
+    fn select(&mut self, db: DbId, out: &mut impl FnMut(&[u8])) {
         if self.selected != Some(db) {
             self.selected = Some(db);
-            encode::request(out, [b"SELECT".as_slice(), db.0.to_string().as_bytes()].into_iter());
+            out(&select_command(db));
         }
     }
+}
+
+#[cold]
+fn select_command(db: DbId) -> Vec<u8> {
+    let mut command = Vec::with_capacity(32);
+    encode::request(&mut command, [b"SELECT".as_slice(), db.0.to_string().as_bytes()].into_iter());
+    command
 }
 
 impl Server {
@@ -121,7 +128,7 @@ mod tests {
     /// Returns the commands written to the stream, one string each.
     fn fed(feed: &mut Feed, ops: &PropagationBuffer, wrap: Wrap) -> Vec<String> {
         let mut out = Vec::new();
-        feed.write(ops, wrap, Targets::AOF, &mut out);
+        feed.write(ops, wrap, Targets::AOF, |bytes| out.extend_from_slice(bytes));
         let text = String::from_utf8(out).unwrap();
         let words = |command: &str| command.split("\r\n").skip(2).step_by(2).collect::<Vec<_>>().join(" ");
         text.split('*').skip(1).map(|command| words(command).trim_end().to_owned()).collect()

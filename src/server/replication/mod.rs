@@ -27,9 +27,6 @@ pub mod replica;
 
 pub use replica::{LocalExpires, ReplicaState};
 
-/// The buffer that encodes commands for the replication stream is freed after use if its capacity exceeds this.
-const SCRATCH_MAX: usize = 256 * 1024;
-
 #[derive(Debug)]
 pub struct Replication {
     pub ids: Ids,
@@ -55,8 +52,6 @@ pub struct Replication {
     /// True if this server is a replica, or will be one once loading has finished.
     replica: bool,
     feed: Feed,
-    /// The buffer in which the writes of a command, transaction or script are encoded for the replication stream.
-    scratch: Vec<u8>,
     /// The latest range of replication offsets that contains no writes, only this server's PING and REPLCONF GETACK
     /// commands.
     control_range: (u64, u64),
@@ -78,7 +73,6 @@ impl Replication {
             slot_records: SlotRecords::default(),
             replica: false,
             feed: Feed::default(),
-            scratch: Vec::new(),
             control_range: (0, 0),
         }
     }
@@ -121,19 +115,14 @@ impl Server {
     /// Appends the commands of an execution unit to the replication stream.
     pub(in crate::server) fn feed_replicas(&mut self, ops: &PropagationBuffer, wrap: Wrap) {
         let replication = &mut self.replication;
-        replication.scratch.clear();
-        replication.feed.write(ops, wrap, Targets::REPLICAS, &mut replication.scratch);
-        if !replication.scratch.is_empty() {
-            let (opened, streamed) = (replication.backlog.append(&replication.scratch), replication.scratch.len());
-            // Free a buffer that a large command or transaction has grown. It would count toward `maxmemory` and cause
-            // evictions.
-            if replication.scratch.capacity() > SCRATCH_MAX {
-                replication.scratch = Vec::new();
-            }
-            self.charge_stream(streamed);
-            if opened {
-                self.check_replicas_output();
-            }
+        let (start, mut opened) = (replication.backlog.offset(), false);
+        replication.feed.write(ops, wrap, Targets::REPLICAS, |bytes| opened |= replication.backlog.append(bytes));
+        let streamed = replication.backlog.offset() - start;
+        if streamed > 0 {
+            self.charge_stream(streamed as usize);
+        }
+        if opened {
+            self.check_replicas_output();
         }
     }
 

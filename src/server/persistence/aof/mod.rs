@@ -45,6 +45,7 @@ pub use crate::aof::journal::{AofOffset, State};
 pub use pending_acks::PendingAck;
 
 use crate::aof::journal::Journal;
+use crate::base::copy;
 use crate::base::millis::Millis;
 use crate::call::effects::{PropagationBuffer, Targets};
 use crate::config::Config;
@@ -186,12 +187,12 @@ impl Aof {
         let (feed, annotated) = (&mut self.feed, &mut self.timestamps.annotated);
         self.journal.append(|buffer| {
             if !annotate {
-                return feed.write(ops, wrap, Targets::AOF, buffer);
+                return feed.write(ops, wrap, Targets::AOF, |bytes| copy::append(buffer, bytes));
             }
             let before = buffer.len();
             buffer.extend_from_slice(format!("#TS:{}\r\n", now.secs()).as_bytes());
             let annotation = buffer.len();
-            feed.write(ops, wrap, Targets::AOF, buffer);
+            feed.write(ops, wrap, Targets::AOF, |bytes| copy::append(buffer, bytes));
             if buffer.len() == annotation {
                 buffer.truncate(before);
             } else {
