@@ -12,7 +12,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TypeAlias
 
@@ -139,6 +139,14 @@ class Client:
 
     def cpu_seconds(self) -> float:
         return self.info("used_cpu_sys", "used_cpu_user")
+
+
+def wait_until(what: str, condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not condition():
+        if time.monotonic() > deadline:
+            raise ServerError(f"timed out waiting for {what}")
+        time.sleep(0.1)
 
 
 _candidates = itertools.cycle(PORTS)
