@@ -103,6 +103,8 @@ pub enum Action {
     SaveConfig {
         sync: bool,
     },
+    /// Write nodes.conf without an fsync, and execute further actions only once that has succeeded.
+    WriteConfig,
     /// Become a replica of the server at this address.
     ReplicateFrom(Address),
     /// Become a master.

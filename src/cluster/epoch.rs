@@ -4,15 +4,15 @@
 //! use that epoch once a quorum has consented. They differ only in the message that carries the consent. Admin commands
 //! and epoch collisions use `new_epoch` without a ballot, as in Redis.
 //!
-//! Invariants: a node asks for consent only in an epoch that it has opened and persisted, and never uses a lower epoch
-//! than one in which it has received consent. A master's config epoch never decreases, and rises without a vote or an
-//! admin command only while no replica can be replacing that master.
+//! Invariants: a node asks for consent only in an epoch that it has opened and written to nodes.conf, and never uses a
+//! lower epoch than one in which it has received consent. A master's config epoch never decreases, and rises without a
+//! vote or an admin command only while no replica can be replacing that master.
 //!
 //! Counterpart in C Redis: `failover_auth_epoch`, `clusterBumpConfigEpochWithoutConsensus`.
 
 use std::collections::BTreeSet;
 
-use super::core::{Cluster, Facts};
+use super::core::{Action, Cluster, Facts};
 use super::manual_failover::TIMEOUT_MS;
 use super::nodes::{MYSELF, Node, Peer};
 use super::slots::SlotSet;
@@ -44,8 +44,20 @@ impl Cluster {
 
     /// Opens a ballot for an epoch that is `step` above every known epoch.
     pub(super) fn open_ballot(&mut self, facts: &Facts, step: u64) -> Ballot {
-        let epoch = self.new_epoch(step);
         self.save_now();
+        self.new_ballot(facts, step)
+    }
+
+    /// Opens the ballot of an election among the voters, without waiting for an fsync. A candidate that forgets the
+    /// epoch in a power failure may ask in it again, but each voter still votes only once in that epoch.
+    pub(super) fn open_election_ballot(&mut self, facts: &Facts) -> Ballot {
+        // A node that cannot write nodes.conf could not take over, so it must not use up the votes.
+        self.push_action(Action::WriteConfig);
+        self.new_ballot(facts, 1)
+    }
+
+    fn new_ballot(&mut self, facts: &Facts, step: u64) -> Ballot {
+        let epoch = self.new_epoch(step);
         let (now, config_version) = (facts.now, self.voters.config.version);
         Ballot { epoch, opened_at: now, requested_at: now, config_version, consents: BTreeSet::new() }
     }
@@ -54,7 +66,8 @@ impl Cluster {
     /// find out. A new epoch would discard those answers, and make each voter fsync once more.
     ///
     /// A voter does not reply to a request that it refuses, and a slow disk delays its consent by an unknown time. It
-    /// handles a link's messages in order, though, so its PONG to a later ping shows that it has handled the request.
+    /// handles a link's messages in order, though. Its PONG to a ping that followed the request therefore shows that it
+    /// has sent any consent. That consent takes another link, and if it is still under way, the attempt is repeated.
     pub(super) fn awaits_answers(&mut self, facts: &Facts, requested_at: Millis) -> bool {
         let has_answered = |node: &Node| node.echoed_ping_sent.or(node.acked_ping_sent) > Some(requested_at);
         if facts.now.since(requested_at) > self.election_ms()

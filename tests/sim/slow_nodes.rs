@@ -47,6 +47,17 @@ fn has_new_voters(world: &World) -> bool {
     configs.all(|config| config.version.is_committed && !config.all().any(|voter| voter.node == dead))
 }
 
+/// Kills the master, and returns the time until its replica accepts writes.
+fn time_failover(world: &mut World, command_ms: i64, delays: &str) -> i64 {
+    // The master fails at a random moment between two pings.
+    let wait_ms = world.rng.below(1_000) as i64;
+    happens_within(world, wait_ms, command_ms, |_| false);
+    world.kill(MASTER);
+    let killed_at = world.now;
+    assert!(happens_within(world, 4 * NODE_TIMEOUT, command_ms, |w| w.writes(REPLICA)), "no failover, {delays}");
+    world.now - killed_at
+}
+
 /// `slow_down` changes the world, and returns the duration of its commands.
 fn check_failover(slow_down: impl Fn(&mut World) -> i64) {
     for seed in seed_range(0, 12) {
@@ -58,15 +69,10 @@ fn check_failover(slow_down: impl Fn(&mut World) -> i64) {
             !happens_within(&mut world, 2 * NODE_TIMEOUT, command_ms, is_replaced),
             "healthy master lost, {delays}"
         );
-        world.kill(MASTER);
-        let killed_at = world.now;
-        assert!(
-            happens_within(&mut world, 4 * NODE_TIMEOUT, command_ms, |w| w.writes(REPLICA)),
-            "no failover, {delays}"
-        );
-        let replaced_at = world.now;
+        let took = time_failover(&mut world, command_ms, &delays);
         let is_up = |w: &World| [REPLICA, OTHER_MASTER].iter().all(|node| w.nodes[*node].core.state().is_ok);
-        assert!(happens_within(&mut world, NODE_TIMEOUT, command_ms, is_up), "the cluster stays down, {delays}");
+        let is_known = |w: &World| is_up(w) && w.is_converged();
+        assert!(happens_within(&mut world, NODE_TIMEOUT, command_ms, is_known), "the cluster stays down, {delays}");
         // The nodes now replace the dead voter, which takes each of them several saves.
         let is_disturbed = |w: &World| !is_up(w) || is_master(w, OTHER_REPLICA);
         if happens_within(&mut world, 6 * NODE_TIMEOUT, command_ms, is_disturbed) {
@@ -75,7 +81,7 @@ fn check_failover(slow_down: impl Fn(&mut World) -> i64) {
         if !has_new_voters(&world) {
             world.fail(&format!("the dead master is still a voter, {delays}"));
         }
-        println!("{delays}: replaced after {} ms", replaced_at - killed_at);
+        println!("{delays}: replaced after {took} ms");
     }
 }
 
@@ -97,6 +103,18 @@ fn replica_takes_over_while_some_disks_are_slow() {
         world.fast_disks = (0..4).filter(|_| world.rng.below(2) == 0).collect();
         0
     });
+}
+
+/// A save of more than half a node timeout is too slow for uninterrupted service, but the failover must still happen.
+#[test]
+#[ignore = "slow"]
+fn replica_takes_over_while_a_save_takes_most_of_the_node_timeout() {
+    for seed in seed_range(0, 12) {
+        let mut world = two_plus_two(seed);
+        world.disk_ms = NODE_TIMEOUT / 2 - 300 + world.rng.below(2_000) as i64;
+        let delays = format!("seed {seed}: save {} ms", world.disk_ms);
+        println!("{delays}: replaced after {} ms", time_failover(&mut world, 0, &delays));
+    }
 }
 
 #[test]

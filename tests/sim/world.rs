@@ -396,7 +396,7 @@ impl World {
                     let node = &mut self.nodes[number];
                     node.paused_until = node.paused_until.max(self.now) + disk_ms;
                 }
-                Action::SaveConfig { sync: false } => self.nodes[number].is_unwritten = true,
+                Action::SaveConfig { sync: false } | Action::WriteConfig => self.nodes[number].is_unwritten = true,
                 Action::ReplicateFrom(address) => {
                     let source = self.find(address);
                     let node = &mut self.nodes[number];

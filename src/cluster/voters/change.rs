@@ -34,9 +34,6 @@ const DEBOUNCE_MS: i64 = 1_000;
 const BACKOFF_MS: i64 = 500;
 const DOUBLINGS: u32 = 3;
 const BACKOFF_JITTER_MS: u64 = 500;
-/// How long a slow change pauses before its next phase. Each phase makes the proposer and then the voters fsync, and a
-/// node neither requests nor grants a write lease during its fsync. The masters renew their leases in this pause.
-const RENEWAL_PAUSE_MS: i64 = 500;
 
 /// A change of the voter configuration that this node is proposing.
 #[derive(Debug)]
@@ -80,7 +77,7 @@ impl Cluster {
         self.voters.outdated_since = wanted.as_ref().map(|_| self.voters.outdated_since.unwrap_or(facts.now));
         let (Some(wanted), Some(since)) = (wanted, self.voters.outdated_since) else { return };
         let delay = match wanted.is_urgent {
-            true if self.has_recently_stalled(facts.now, self.slow_phase_ms()) => RENEWAL_PAUSE_MS,
+            true if self.has_recently_stalled(facts.now, self.slow_phase_ms()) => self.renewal_pause_ms(),
             true => 0,
             false => DEBOUNCE_MS,
         };
@@ -89,8 +86,8 @@ impl Cluster {
         }
     }
 
-    /// Returns true if a connected node is late right after a change, but has not timed out. It may be writing that
-    /// change to a slow disk. If it counted as failed, each change would cause another one.
+    /// Returns true if a connected node is late during or right after a change, but has not timed out. It may be
+    /// writing that change to a slow disk. If it counted as failed, each change would cause another one.
     fn may_be_storing_config(&self, facts: &Facts) -> bool {
         let is_late = |(peer, node): (Peer, &Node)| {
             Cluster::is_linked(node)
@@ -98,20 +95,27 @@ impl Cluster {
                 && !node.is_failing()
                 && !self.is_responsive(facts, peer)
         };
-        self.config_changed_recently(facts) && self.nodes.iter().any(is_late)
+        let is_changing = self.has_voter_config() && !self.voters.config.version.is_committed;
+        (is_changing || self.config_changed_recently(facts)) && self.nodes.iter().any(is_late)
     }
 
-    /// Returns the duration from which several phases in a row could outlast a write lease.
+    /// A change that takes longer than this pauses between its phases.
     fn slow_phase_ms(&self) -> i64 {
         self.settings.node_timeout / 4
     }
 
+    /// Returns the length of that pause, in which the masters renew their write leases. Each phase makes the proposer
+    /// and then the voters fsync, and a node neither requests nor grants a lease during its fsync.
+    fn renewal_pause_ms(&self) -> i64 {
+        self.settings.node_timeout / 2
+    }
+
     /// Returns true if the change must pause although its current phase has a quorum.
     fn must_pause(&mut self, facts: &Facts) -> bool {
-        let slow_ms = self.slow_phase_ms();
+        let (slow_ms, pause_ms) = (self.slow_phase_ms(), self.renewal_pause_ms());
         let Some(change) = &mut self.voters.change else { return false };
         let is_slow = facts.now.since(change.ballot.opened_at) > slow_ms;
-        is_slow && facts.now.since(*change.paused_at.get_or_insert(facts.now)) < RENEWAL_PAUSE_MS
+        is_slow && facts.now.since(*change.paused_at.get_or_insert(facts.now)) < pause_ms
     }
 
     /// Starts the next phase if the pause is over.

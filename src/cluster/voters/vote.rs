@@ -22,7 +22,7 @@ use crate::cluster::wire::{Body, LeaseHeader, Message};
 /// How long a candidate without a quorum repeats its request in one epoch, plus random jitter.
 const EPOCH_MS: i64 = 200;
 const EPOCH_RANDOM_MS: u64 = 200;
-/// The maximum number of times that a candidate doubles that time after failed attempts. Each epoch costs an fsync.
+/// The maximum number of times that a candidate doubles that time after failed attempts.
 const DOUBLINGS: u32 = 3;
 /// How long a replica delays its election for each replica of the same master that has more data. Voters do not vote
 /// until the write lease that they last granted to the old master has expired. They may have granted it up to one ping
@@ -119,8 +119,12 @@ impl Cluster {
             return facts.now.since(expired_at) > 3 * limit;
         }
         // The master must also be unresponsive now. An old last PONG does not prove a failure, because a newly promoted
-        // master was pinged rarely while it was a replica.
-        let has_timed_out = self.nodes[shard].acked_ping_sent.is_none_or(is_late) && !self.is_responsive(facts, shard);
+        // master was pinged rarely while it was a replica. A stall of this node can make the master count as
+        // responsive, so an election that has begun ends only with a PONG.
+        let is_still_waiting = |ballot: &Ballot| self.nodes[shard].ping_sent.is_some_and(|at| at <= ballot.opened_at);
+        let is_silent =
+            self.voters.candidate.ballot.as_ref().is_some_and(is_still_waiting) || !self.is_responsive(facts, shard);
+        let has_timed_out = self.nodes[shard].acked_ping_sent.is_none_or(is_late) && is_silent;
         self.manual_failover.can_start_election()
             || has_timed_out && !self.supports_other(facts, self.grant_expiry_ms())
     }
@@ -166,7 +170,7 @@ impl Cluster {
 
     /// Opens the ballot of the next election attempt, and returns its epoch.
     fn begin_attempt(&mut self, facts: &Facts) -> u64 {
-        let ballot = self.open_ballot(facts, 1);
+        let ballot = self.open_election_ballot(facts);
         let (epoch, lasts) = (ballot.epoch, EPOCH_MS + self.rng.below(EPOCH_RANDOM_MS) as i64);
         let is_leased = self.nodes.me().owns_slots() && self.may_write(facts.now);
         let candidate = &mut self.voters.candidate;

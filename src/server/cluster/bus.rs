@@ -39,8 +39,8 @@ pub enum BusLink {
 pub(super) enum SaveMode {
     /// If writing nodes.conf fails, the next cluster timer tick retries it.
     BestEffort,
-    /// The reply to an admin command depends on writing nodes.conf. If the write fails, the node sends no bus messages
-    /// until a retry succeeds.
+    /// A vote request or the reply to an admin command depends on writing nodes.conf. If the write fails, the node
+    /// sends no bus messages until a retry succeeds.
     Required,
     /// Like `Required`, but the file is also fsynced.
     Durable,
@@ -290,6 +290,11 @@ impl Server {
                     // The next tick must see how long the fsync has taken.
                     if self.between_units().is_some() {
                         self.clock.refresh();
+                    }
+                }
+                Action::WriteConfig => {
+                    if self.save_cluster_config(SaveMode::Required).is_err() {
+                        return;
                     }
                 }
                 Action::ReplicateFrom(address) => self.replicate_cluster_node(&address),
