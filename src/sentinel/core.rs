@@ -152,6 +152,8 @@ pub struct Sentinel {
     pub(super) ticked_at: Option<Millis>,
     /// The time spent writing sentinel.conf that no gap between two ticks has included yet.
     pub(super) saving_ms: i64,
+    /// When the last stall ended, whether or not it started TILT mode.
+    pub(super) stall_ended_at: Option<Millis>,
     pub(super) simulated: SimulatedFailure,
     /// True if sentinel.conf is out of date because the last write failed.
     pub(super) is_unsaved: bool,
@@ -187,6 +189,7 @@ impl Sentinel {
             tilt_ended_at: None,
             ticked_at: None,
             saving_ms: 0,
+            stall_ended_at: None,
             simulated: SimulatedFailure::default(),
             is_unsaved: false,
             duplicate_id: None,
@@ -227,6 +230,8 @@ impl Sentinel {
         if self.epoch_change.0 != self.current_epoch {
             self.epoch_change = (self.current_epoch, Some(facts.now));
         }
+        // After a slow write of sentinel.conf, the instances get time to answer the pings that the write has delayed.
+        let awaits_replies = self.stall_ended_at.is_some_and(|at| facts.now.since(at) < self.times.ping_period);
         for key in self.masters.keys().copied().collect::<Vec<_>>() {
             let master = &self.masters[&key];
             let replicas = master.replicas.keys().map(|replica| InstanceId::Replica(key, *replica));
@@ -234,7 +239,7 @@ impl Sentinel {
             for instance in [InstanceId::Master(key)].into_iter().chain(replicas).chain(peers).collect::<Vec<_>>() {
                 self.connect(facts, instance);
                 self.poll(facts, instance);
-                if self.tilt_since.is_none() {
+                if self.tilt_since.is_none() && !awaits_replies {
                     self.check_down(facts, instance);
                 }
             }
@@ -252,13 +257,13 @@ impl Sentinel {
     fn check_tilt(&mut self, facts: &Facts) {
         let gap = self.ticked_at.replace(facts.now).map_or(0, |at| facts.now.since(at));
         let event = |name, text: &str| Action::Emit(Event { level: Level::Warning, name, text: text.to_string() });
-        // Each vote needs a write of sentinel.conf, so a slow disk would suspend every election. The write does not
-        // count as a stall, unless the gap is long enough to make an instance look down.
+        // Each vote needs a write of sentinel.conf, so TILT mode after a slow write would suspend every election.
         let saving_ms = self.saving_ms.min(gap);
         self.saving_ms -= saving_ms;
-        let is_short = self.masters.values().all(|master| gap <= master.config.down_after / 2);
-        let stall_ms = if is_short { gap - saving_ms } else { gap };
-        if stall_ms > self.times.tilt_trigger {
+        if gap > self.times.tilt_trigger {
+            self.stall_ended_at = Some(facts.now);
+        }
+        if gap - saving_ms > self.times.tilt_trigger {
             self.tilt_since = Some(facts.now);
             self.push_action(event("+tilt", "#tilt mode entered"));
         } else if self.tilt_since.is_some_and(|since| facts.now.since(since) >= self.times.tilt_period) {

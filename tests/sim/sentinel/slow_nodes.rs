@@ -30,7 +30,7 @@ fn check_failover(slow_down: impl Fn(&mut World) -> i64) {
 #[ignore = "slow"]
 fn replica_takes_over_while_the_sentinels_disks_are_slow() {
     check_failover(|world| {
-        let save_ms = 50 + world.rng.below(2_200) as i64;
+        let save_ms = 50 + world.rng.below(3_500) as i64;
         world.sentinels.iter_mut().for_each(|sentinel| sentinel.save_ms = save_ms);
         save_ms
     });
