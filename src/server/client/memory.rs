@@ -110,8 +110,12 @@ impl Server {
         let is_replica = self.clients[client_index].flags.contains(Flags::REPLICA);
         let memory = if is_replica { Memory::default() } else { self.client_memory(client_index) };
         // `maxmemory-clients` covers the strings of zero-copy replies, because a client keeps them alive after their
-        // keys have changed. Without that limit, leave them out, so that INFO does not count them twice.
-        let bytes = memory.total() - if self.clients.memory_limit == 0 { memory.shared } else { 0 };
+        // keys have changed. Without that limit, count only this client's share of those that no key holds, such as
+        // Pub/Sub messages, so that INFO counts each string once.
+        let mut bytes = memory.total();
+        if self.clients.memory_limit == 0 && memory.shared > 0 {
+            bytes = bytes - memory.shared - memory.reply + self.clients[client_index].reply.retained_bytes();
+        }
         self.clients.set_accounted_memory(client_index, bytes);
         if self.clients.over_memory_limit() {
             self.exec.set_flag(SlowPathFlags::CLIENT_MEMORY, true);

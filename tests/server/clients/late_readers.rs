@@ -316,6 +316,21 @@ fn subscribers_of_every_kind_share_a_large_message() {
 }
 
 #[test]
+fn info_counts_unread_shared_messages_once_as_client_memory() {
+    let (server, mut admin) = server_with_page("");
+    let _subscribers = clients_after_sending(&server, 4, &encode_request(&["SUBSCRIBE", "news"]));
+    let message = "m".repeat(20 << 20);
+    assert_eq!(admin.call(&["PUBLISH", "news", &message]), Reply::Int(4));
+    // The publisher's input buffer must not pass for the message.
+    drop(admin);
+    let mut admin = server.client();
+    wait_until("the publisher to be freed", || number(&mut admin, "connected_clients") == 5);
+    wait_until("the message to be counted", || {
+        (20 << 20..22 << 20).contains(&number(&mut admin, "mem_clients_normal"))
+    });
+}
+
+#[test]
 #[ignore = "slow"]
 fn paused_subscribers_are_closed_when_no_key_is_left_to_evict() {
     let (server, mut admin) = server_with_page("maxmemory 100mb\nmaxmemory-policy allkeys-lru\n");
