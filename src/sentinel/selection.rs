@@ -135,6 +135,12 @@ impl Sentinel {
         if !has_only_its_files(&best.server.info) || has_unknown_offset(&best.server.info) {
             return Some(best.key);
         }
+        // A replica that the master's last INFO no longer listed has stopped before one that it did list.
+        let was_connected = |replica: &Replica| {
+            let is_replica = |(host, port): &(String, u16)| self.matches_address(host, *port, &replica.server.address);
+            master.server.info.replicas.iter().any(is_replica)
+        };
+        let may_be_newer = |replica: &&Replica| was_connected(replica) || !was_connected(best);
         // An unknown offset is not a low one: `best` may have been stopped long before another replica crashed. Only
         // the numbers of keys can be compared. A tie favours the crash, which may be the one that the master had too.
         let crashed = eligible.iter().copied().filter(|replica| has_unknown_offset(&replica.server.info));
@@ -142,6 +148,7 @@ impl Sentinel {
             let (((is_empty, ..), ..), priority, ..) = rank(replica);
             (is_empty, priority, Reverse(replica.server.info.keys))
         };
-        crashed.min_by_key(rank).into_iter().chain([best]).min_by_key(rank_by_keys).map(|replica| replica.key)
+        let crashed = crashed.filter(may_be_newer).min_by_key(rank);
+        crashed.into_iter().chain([best]).min_by_key(rank_by_keys).map(|replica| replica.key)
     }
 }

@@ -145,6 +145,20 @@ fn replica_that_was_stopped_last_precedes_one_that_crashed_earlier() {
 }
 
 #[test]
+fn replica_that_the_master_listed_last_precedes_a_crashed_one_with_more_keys() {
+    let mut world = group(0, "1000");
+    world.servers[1].restores_offset = false;
+    world.kill(1);
+    world.run(11_000);
+    [0, 2].into_iter().for_each(|server| world.kill(server));
+    // The number of keys is that of the writes, so this stands for keys that the master has deleted since.
+    world.servers[1].writes = world.servers[2].writes.repeat(2);
+    (1..3).for_each(|server| world.start(server));
+    world.until("a new master", FAILOVER + 1_500, |world| world.advertised_master(1) != Some(0));
+    assert_eq!(world.advertised_master(1), Some(2));
+}
+
+#[test]
 #[ignore = "slow"]
 fn crashed_master_that_starts_as_a_replica_precedes_a_replica_that_was_stopped_earlier() {
     let mut world = crash_after_maintenance(0);
