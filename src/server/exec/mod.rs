@@ -18,7 +18,7 @@ pub mod registry;
 
 use crate::call::effects::{Counts, Replicate, Targets, Touched};
 use crate::call::{Args, Call, Caller, ClientRef, CmdError, CmdResult, EffectMask, Effects, Garbage, Origin};
-use crate::command::spec::TOUCHES_ARBITRARY_KEYS;
+use crate::command::spec::{READONLY, TOUCHES_ARBITRARY_KEYS};
 use crate::config::Config;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
@@ -293,7 +293,9 @@ impl Server {
         }
         if caller.origin != Origin::Master && self.replication.is_writable_replica(&self.config) {
             self.record_local_expires(&fx.touched);
-            if !fx.touched.is_empty() || fx.ops.iter().any(|op| op.to.has(Targets::AOF)) {
+            // PFCOUNT stores its result in the value, as it does on a read-only replica.
+            let is_read = self.registry.entry(command_id).spec.flags.has(READONLY);
+            if !is_read && (!fx.touched.is_empty() || fx.ops.iter().any(|op| op.to.has(Targets::AOF))) {
                 self.replication.record_replica_write(&mut self.persistence.aof);
             }
         }

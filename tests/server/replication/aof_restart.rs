@@ -164,6 +164,19 @@ fn promoted_replica_whose_own_writes_were_replaced_accepts_a_partial_resync() {
 }
 
 #[test]
+fn promoted_replica_that_has_only_served_pfcount_accepts_a_partial_resync() {
+    let (old, new) = pair("--replica-read-only no");
+    old.ok("CONFIG SET repl-ping-replica-period 3600");
+    old.run("PFADD visitors a b");
+    assert_converges(&old, &new);
+    new.run("PFCOUNT visitors");
+    new.ok("REPLICAOF NO ONE");
+    old.ok(&format!("REPLICAOF 127.0.0.1 {}", new.port));
+    wait_until("the link is up", || old.client().info("master_link_status") == "up");
+    assert_eq!(new.client().info("sync_full"), "0");
+}
+
+#[test]
 fn script_write_that_bypasses_the_aof_needs_a_full_sync() {
     let (mut master, replica) = pair("");
     master.call(&["EVAL", "redis.set_repl(redis.REPL_REPLICA) redis.call('APPEND', 'key', 'x')", "0"]);
