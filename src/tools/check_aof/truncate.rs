@@ -17,7 +17,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 
 use crate::aof::Manifest;
-use crate::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
+use crate::sys::file_lock::{FileLock, FlockGuard, LockError, LockInfo, LockMode};
 use crate::sys::{clock, files};
 
 /// Locks the AOF that `part` belongs to, so that no server can use it until the lock is dropped. Fails if a running
@@ -44,13 +44,18 @@ fn lock_path(part: &Path) -> PathBuf {
     part.with_file_name(OsStr::from_bytes(&name[..len]))
 }
 
-/// Returns the position files of cluster nodes in the data directory of the AOF file `part`. With such a file, a master
-/// would take a deliberate change for a loss, and would let a replica with the unwanted data take over.
+/// Returns the position files of stopped cluster nodes in the data directory of the AOF file `part`. With such a file,
+/// a master would take a deliberate change for a loss, and would let a replica with the unwanted data take over.
 pub fn position_files(part: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(files::parent_dir(part).join("..")).into_iter().flatten().flatten();
+    // Nodes can share a directory, and `part` can be in a copy of the AOF directory. A running node locks nodes.conf.
+    let is_running = |nodes: &Path| {
+        FlockGuard::acquire(nodes, LockMode::Shared).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    };
     let is_position_file = |path: &PathBuf| {
         path.extension() == Some(OsStr::new("position"))
             && std::fs::read_to_string(path.with_extension("")).is_ok_and(|nodes| nodes.contains(" positionFile 1"))
+            && !is_running(&path.with_extension(""))
     };
     entries.map(|entry| entry.path()).filter(is_position_file).collect()
 }

@@ -221,6 +221,18 @@ fn accepted_aof_prevails_over_a_running_replica() {
 }
 
 #[test]
+fn accepting_another_aof_keeps_the_position_file_of_a_running_node() {
+    let cluster = form_with(1, 0, LONG_TIMEOUT, "--appendonly yes");
+    let dir = cluster[0].dir();
+    cluster[0].ok("SET {b} v");
+    wait_until("nodes.conf names the position file", || dir.read("nodes.conf").contains("positionFile"));
+    std::fs::create_dir(dir.join("other")).unwrap();
+    dir.write("other/appendonly.aof", "*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n");
+    let (is_ok, output) = tool("redis-check-aof", &format!("--accept {}", dir.join("other/appendonly.aof").display()));
+    assert!(is_ok && dir.join("nodes.conf.position").exists(), "{output}");
+}
+
+#[test]
 fn replica_with_a_higher_offset_of_an_earlier_history_does_not_take_over() {
     let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes --appendfsync always");
     cluster[0].ok(&format!("MSET {{b}} old {{b}}large {}", "x".repeat(10_000)));
