@@ -60,7 +60,7 @@ fn script_is_one_execution_unit() {
     assert_eq!(replies, ["+OK\r\n", ":2\r\n", "+OK\r\n", "$1\r\n2\r\n"]);
     assert_eq!((fx.dirty, fx.touched.len(), fx.events.len(), fx.replicate), (3, 3, 3, Replicate::Rewritten));
     let mut stream = Vec::new();
-    Feed::default().write(&fx.ops, Wrap::IfMultiple, Targets::AOF, &mut stream);
+    Feed::default().write(&fx.ops, Wrap::IfMultiple, Targets::AOF, |bytes| stream.extend_from_slice(bytes));
     let stream = String::from_utf8(stream).unwrap();
     let names = ["SELECT", "MULTI", "SET", "INCR", "SET", "EXEC"];
     let firsts = stream.split('*').skip(1).map(|request| request.split("\r\n").nth(2).unwrap());
