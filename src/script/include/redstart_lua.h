@@ -1,12 +1,13 @@
 /* Optimizations compiled into Lua's sources. `.cargo/config.toml` sets this file as LUA_USER_H.
  *
- * Integers are formatted without sprintf, which dominates the cost of `"key:" .. i`. The interpreter loop is aligned,
- * and its table lookups are inlined.
+ * Integers are formatted without sprintf, which dominates the cost of `"key:" .. i`, and parsed without strtod, which
+ * dominates that of `tonumber(ARGV[1])`. The interpreter loop is aligned, and its table lookups are inlined.
  * Invariant: this file affects only performance, because not every build includes it.
  * Cargo does not track this file. After a change, run `cargo clean -p mlua-sys`, and again with `--release`.
  */
 
 #include <stdio.h>
+#include <stdlib.h>
 
 /* Without alignment the interpreter loop takes up to 30% longer, depending on where the linker places it. */
 #if defined(lvm_c) && defined(__x86_64__) && defined(__GNUC__) && !defined(__clang__)
@@ -61,5 +62,17 @@ static inline void redstart_number_to_text(char *text, double number) {
     for (long long rest = (long long)size; rest > 0; rest /= 10) *--text = (char)('0' + rest % 10);
 }
 
+static inline double redstart_text_to_number(const char *text, char **end) {
+    const char *digits = text + (*text == '-'), *next = digits;
+    long long size = 0;
+    /* 18 digits cannot overflow, and the conversion to double rounds as strtod does. */
+    while (*next >= '0' && *next <= '9' && next - digits < 18) size = size * 10 + (*next++ - '0');
+    if (next == digits || *next != '\0') return strtod(text, end);
+    *end = (char *)next;
+    return digits == text ? (double)size : -(double)size;
+}
+
+#undef lua_str2number
+#define lua_str2number redstart_text_to_number
 #undef lua_number2str
 #define lua_number2str redstart_number_to_text

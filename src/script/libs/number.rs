@@ -207,6 +207,20 @@ mod tests {
         }
     }
 
+    /// Covers the integer path of `redstart_lua.h` and the inputs that it must leave to `strtod`.
+    #[test]
+    fn lua_tonumber_matches_strtod() {
+        let lua = mlua::Lua::new();
+        let tonumber: mlua::Function = lua.globals().get("tonumber").unwrap();
+        let parse = |text: &str| tonumber.call::<Option<f64>>(text).unwrap();
+        let long = ["9007199254740993", "999999999999999999", "-9999999999999999999", "123456789012345678901234"];
+        for text in ["0", "007", "-12", "+12", "1e3", "1.5", "12a", "-", "--1", ""].into_iter().chain(long) {
+            assert_eq!(parse(text), text.parse().ok(), "{text}");
+        }
+        assert_eq!([" 12", "12 ", "0x10"].map(parse), [12.0, 12.0, 16.0].map(Some));
+        assert_eq!(lua.load("return 1 / tonumber('-0')").eval::<f64>().unwrap(), f64::NEG_INFINITY);
+    }
+
     /// Compares with Lua's `tostring`, which uses C's `%.14g`.
     #[test]
     fn format_g_matches_lua_tostring_for_random_numbers() {
