@@ -5,17 +5,18 @@
 //!
 //! Invariants: the servers enforce the rules, so a stale or concurrent failover can delay writes but not lose them.
 //! A server is fenced only if the election is expected to succeed, because a fence stops a working replication link.
-//! A server of another group is neither fenced, counted nor promoted.
+//! A server of another group, or of a later generation than the master's, is neither fenced, counted nor elected. A
+//! server of an earlier generation is counted but not elected.
 //!
 //! Counterpart in C Redis: none.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 
 use super::core::{Action, Facts, Level, Sentinel};
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Server};
 use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
-use crate::repl::group::{Outage, Report, Term, Voter, choose, outage_without};
+use crate::repl::group::{DataRank, GroupId, Outage, Record, Report, Term, Voter, choose, outage_without};
 use crate::resp::reader::Element;
 
 /// A server counts as reachable for this long after its last INFO, which is requested every second.
@@ -47,18 +48,6 @@ pub(super) enum Step {
     Impossible(String),
 }
 
-/// Orders servers by how new their data probably is. The fields compare in this order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct DataRank {
-    has_data: bool,
-    term: Term,
-    has_offset: bool,
-    /// No replica is ahead of the master of its term, although its offset also counts PINGs.
-    has_led: bool,
-    offset: Option<u64>,
-    keys: u64,
-}
-
 /// A reachable server of the group.
 struct RankedServer<'a> {
     rank: DataRank,
@@ -72,8 +61,20 @@ impl Master {
         [(InstanceId::Master(key), &self.server)].into_iter().chain(replicas)
     }
 
-    /// Returns true if the server belongs to another group than the monitored one.
+    /// Compares the generation of a server's record with the monitored one. An unknown generation counts as equal.
+    fn compare_generation(&self, record: &Record) -> Ordering {
+        let both = record.lineage().zip(self.generation);
+        both.map_or(Ordering::Equal, |(theirs, own)| theirs.generation.cmp(&own))
+    }
+
+    /// Returns true if the server belongs to another group than the monitored one, or has been detached from it by a
+    /// forced promotion of another server than the master.
     pub(super) fn is_foreign(&self, server: &Server) -> bool {
+        let is_detached = |report: &Report| self.compare_generation(&report.record).is_gt();
+        self.is_of_other_group(server) || server.info.ack_report.as_ref().is_some_and(is_detached)
+    }
+
+    fn is_of_other_group(&self, server: &Server) -> bool {
         let Some(report) = &server.info.ack_report else { return false };
         if let (Some(own), Some(theirs)) = (self.group_id, report.record.group_id()) {
             return own != theirs;
@@ -84,6 +85,29 @@ impl Master {
     /// Returns the server's last report, unless it belongs to another group.
     pub(super) fn report_of<'a>(&self, server: &'a Server) -> Option<&'a Report> {
         server.info.ack_report.as_ref().filter(|_| !self.is_foreign(server))
+    }
+
+    /// Returns true if the monitored master's report with another id shows that the old group has ended. It may instead
+    /// come from a recreated server, or from the master of another group that has got this address.
+    fn may_adopt(&self, id: GroupId, term: Term) -> bool {
+        // Only an administrator starts a group by a command or with the keys of a backup.
+        let is_deliberate = term.has_named(id) && (!term.is_first() || self.server.info.has_loaded_keys);
+        let may_be_member = |server: &Server| {
+            let theirs = server.info.ack_report.as_ref().and_then(|report| report.record.group_id());
+            let is_gone = is_deliberate && server.down_since.is_some();
+            !is_gone && (server.info_at.is_none() || server.info.is_loading || theirs == self.group_id)
+        };
+        self.group_id.is_none_or(|own| own == id) || !self.replicas.values().any(|it| may_be_member(&it.server))
+    }
+
+    /// Returns true if the master has lost its record, and no replica can be of the monitored generation.
+    fn has_generation_ended(&self) -> bool {
+        let is_elsewhere = |server: &Server| {
+            let record = server.info.ack_report.as_ref().map(|report| &report.record);
+            let generation = record.and_then(Record::lineage).map(|lineage| lineage.generation);
+            server.info_at.is_some() && !server.info.is_loading && generation != self.generation
+        };
+        is_elsewhere(&self.server) && self.replicas.values().all(|replica| is_elsewhere(&replica.server))
     }
 
     /// Returns true if this replica of the master needs a REPLICAOF command that lets it leave another group.
@@ -173,6 +197,7 @@ impl Sentinel {
             // A server with a full disk sends reports, but answers PING with an error, so no replica could follow it.
             let fails_pings = self.unresponsive_ms(facts, instance) > master.config.down_after;
             let priority = match server.info.priority {
+                _ if master.compare_generation(&report.record).is_lt() => None,
                 _ if is_master => (!excludes_master && !fails_pings).then_some(0),
                 0 => None,
                 _ if fails_pings => Some(i64::MAX),
@@ -192,32 +217,32 @@ impl Sentinel {
         takes_part: impl Fn(InstanceId, &Server, &Report) -> bool,
     ) -> Result<(InstanceId, &Report), String> {
         let (instances, voters) = self.voters(facts, key, takes_part);
+        let is_earlier = |voter: &Voter<'_>| self.masters[&key].compare_generation(&voter.report.record).is_lt();
+        if !voters.is_empty() && voters.iter().all(is_earlier) {
+            return Err(
+                "the servers that answer have not synchronized since the master was promoted by force".to_owned()
+            );
+        }
         choose(&voters).map(|index| (instances[index], voters[index].report))
     }
 
-    /// Stores the id of the master's group, unless the master may have been recreated while a replica has the data.
+    /// Stores the id and the generation that the master reports, unless a replica may have the data of another group.
     pub(super) fn learn_group_id(&mut self, key: Key) {
         let master = self.masters.get_mut(&key).expect("master exists");
-        let id = match &master.server.info.ack_report {
-            Some(report) => {
-                let Some(id) = report.record.group_id() else { return };
-                let may_be_member = |server: &Server| {
-                    let theirs = server.info.ack_report.as_ref().and_then(|report| report.record.group_id());
-                    server.info_at.is_none() || server.info.is_loading || theirs == master.group_id
-                };
-                // Any other term comes from a decision of an administrator or a sentinel.
-                let may_be_recreated = master.group_id.is_some() && report.record.term.is_founding();
-                if may_be_recreated && master.replicas.values().any(|replica| may_be_member(&replica.server)) {
-                    return;
-                }
-                Some(id)
-            }
-            None if master.is_ack_group() => return,
-            None => None,
+        let record = master.server.info.ack_report.as_ref().map(|report| &report.record);
+        let learned = match record.and_then(|record| Some((record.lineage()?, record.term))) {
+            Some((lineage, term)) if master.may_adopt(lineage.id, term) => (Some(lineage.id), Some(lineage.generation)),
+            Some(_) => return,
+            None if record.is_none() && !master.is_ack_group() => (None, None),
+            // The replicas of the previous generation have the newest data that is left.
+            None if master.has_generation_ended() => (master.group_id, None),
+            None => return,
         };
-        if master.group_id != id {
-            master.group_id = id;
-            self.push_action(Action::Save { sync: true });
+        if (master.group_id, master.generation) != learned {
+            // Without the generation, a restarted sentinel only repeats the wait for the master's report.
+            let sync = learned.0 != master.group_id || learned.1 > Some(0);
+            (master.group_id, master.generation) = learned;
+            self.push_action(Action::Save { sync });
         }
     }
 
@@ -316,6 +341,7 @@ impl Sentinel {
         let reports = || master.servers(key).filter_map(|(id, it)| Some((id, master.report_of(it)?)));
         let highest = reports().map(|(_, report)| report.record.promised).max().unwrap_or_default();
         let instances: Vec<InstanceId> = reports().map(|(instance, _)| instance).collect();
+        debug_assert!(!instances.is_empty(), "the election is expected to succeed");
         let term = highest.next(self.rng.next_u64());
         for instance in instances {
             let request = vec![b"SLAVEOF".to_vec(), b"FENCE".to_vec(), term.to_string().into_bytes()];
@@ -355,18 +381,14 @@ impl Sentinel {
     /// Returns the reachable servers of the group, beginning with the one that probably has the newest data.
     fn servers_by_data(&self, facts: &Facts, key: Key) -> Vec<RankedServer<'_>> {
         let master = &self.masters[&key];
+        let has_master = self.is_reachable(facts, &master.server) && master.server.down_since.is_none();
         let mut ranked = Vec::new();
         for (instance, server) in master.servers(key).filter(|(_, server)| self.is_reachable(facts, server)) {
-            let Some(report) = master.report_of(server) else { continue };
-            let rank = DataRank {
-                has_data: report.offset.is_some() || server.info.keys > 0,
-                term: report.record.term,
-                has_offset: report.offset.is_some(),
-                has_led: report.record.has_led,
-                offset: report.offset,
-                keys: server.info.keys,
-            };
-            ranked.push(RankedServer { rank, instance, server });
+            // An administrator may have replaced a master that does not answer by promoting a replica directly.
+            let is_left_out = if has_master { master.is_foreign(server) } else { master.is_of_other_group(server) };
+            if let Some(report) = server.info.ack_report.as_ref().filter(|_| !is_left_out) {
+                ranked.push(RankedServer { rank: DataRank::new(report, server.info.keys), instance, server });
+            }
         }
         ranked.sort_by_key(|RankedServer { rank, instance, server }| {
             (Reverse(*rank), *instance != InstanceId::Master(key), server.info.priority == 0, server.info.priority)
@@ -374,17 +396,12 @@ impl Sentinel {
         ranked
     }
 
-    /// Returns the reachable servers that may have the newest data. A server that has crashed does not know its offset, so
-    /// it may be ahead of any replica of its term.
+    /// Returns the reachable servers that may have the newest data.
     fn newest_servers(&self, facts: &Facts, key: Key) -> Vec<RankedServer<'_>> {
         let mut ranked = self.servers_by_data(facts, key).into_iter().filter(|it| it.rank.has_data);
         let Some(first) = ranked.next() else { return Vec::new() };
         let best = first.rank;
-        let mut newest = vec![first];
-        if !(best.has_led && best.has_offset) {
-            newest.extend(ranked.filter(|it| it.rank.term == best.term && !it.rank.has_offset));
-        }
-        newest
+        [first].into_iter().chain(ranked.filter(|it| it.rank.may_be_ahead_of(best))).collect()
     }
 
     /// Returns true if the master is reachable, and a promotion without an election could discard data that it has.
@@ -471,9 +488,17 @@ impl Sentinel {
                 critical.push(self.display_address(self.address_of(instance)?));
             }
         }
+        let has_excluded = self.masters[&key].replicas.values().any(|replica| replica.server.info.priority == 0);
+        let advice = match has_excluded {
+            true => {
+                " A replica with replica-priority 0 does not count. To steer a failover, give it a high value instead."
+            }
+            false => "",
+        };
         (!critical.is_empty()).then(|| {
             format!(
-                "The failure of {} would stop writes, because too few replicas would remain for min-replicas-to-ack.",
+                "The failure of {} would stop writes, because too few replicas would remain for \
+                 min-replicas-to-ack.{advice}",
                 critical.join(" or ")
             )
         })

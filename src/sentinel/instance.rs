@@ -152,6 +152,9 @@ pub struct Master {
     pub(super) cut_off_since: Option<Millis>,
     /// The id of the servers' acknowledgement group. Servers with another id take no part in an election.
     pub(super) group_id: Option<GroupId>,
+    /// The generation of that group that the master has reported. Only its servers can be elected. `None` until a new
+    /// master has reported one.
+    pub(super) generation: Option<u64>,
     pub(super) failover: Option<Failover>,
     /// No automatic failover starts until this backoff ends.
     pub(super) backoff: Option<FailoverBackoff>,

@@ -65,7 +65,9 @@ impl Replication {
                 "this master waits for its first replica, or for an election if it has lost its files".to_owned()
             }
             () if !core.is_leading() && config.cluster_enabled => {
-                "this master has restarted or was just promoted and waits for an election".to_owned()
+                "this master has restarted or was just promoted and waits for an election; if none is possible \
+                 redis-cli --cluster doctor names the way to resume"
+                    .to_owned()
             }
             () if !core.is_leading() => "this master has restarted or is being replaced and waits for an election; \
                                          without sentinels run REPLICAOF NO ONE on the server with the newest data"
