@@ -281,6 +281,18 @@ impl PropagationBuffer {
         }
     }
 
+    /// If the buffer holds only one command, which is large and is meant for `db` and `to`, removes and returns it. A
+    /// buffer of that size would not be reused anyway.
+    #[inline]
+    pub(crate) fn take_large_command(&mut self, db: DbId, to: Targets) -> Option<Vec<u8>> {
+        let is_wanted = self.bytes.len() > RETAINED_CAPACITY_MAX
+            && matches!(self.marks.as_slice(), [only] if only.db == db && only.to.has(to));
+        is_wanted.then(|| {
+            self.marks.clear();
+            std::mem::take(&mut self.bytes)
+        })
+    }
+
     pub fn clear(&mut self) {
         self.marks.clear();
         self.bytes.clear();

@@ -99,14 +99,15 @@ impl Server {
             ops.clear();
             return;
         }
-        if self.persistence.aof.is_open() {
-            self.persistence.aof.feed(ops, wrap, self.clock.now(), &self.config);
-        }
         if self.replication.is_propagating() {
             self.feed_replicas(ops, wrap);
         }
         if export::needs_writes(self) {
             export::feed(self, ops);
+        }
+        // The AOF comes last, because it may take a large command out of `ops` instead of copying it.
+        if self.persistence.aof.is_open() {
+            self.persistence.aof.feed(ops, wrap, self.clock.now(), &self.config);
         }
         ops.clear();
     }

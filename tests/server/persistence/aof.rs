@@ -48,6 +48,31 @@ fn startup_removes_orphaned_checksum_files() {
     assert!(server.dir.join(&checksum_path(1)).exists() && server.dir.join("appendonlydir/mine.sum").exists());
 }
 
+/// A large command becomes the AOF buffer instead of being copied into it, unless something must precede it.
+#[test]
+fn large_commands_keep_their_database_and_their_order() {
+    let server = start(TempDir::new(), ON);
+    let (mut client, large) = (server.client(), "x".repeat(100_000));
+    for db in ["0", "1", "1", "0"] {
+        client.call(&["SELECT", db]);
+        client.call(&["APPEND", "text", &large]);
+        client.call(&["APPEND", "text", db]);
+        client.call(&[
+            "EVAL",
+            "for _, part in ipairs(ARGV) do redis.call('APPEND', 'text', part) end",
+            "0",
+            &large,
+            ".",
+        ]);
+    }
+    let server = start(kill(server), ON);
+    let mut client = server.client();
+    for db in ["0", "1"] {
+        client.call(&["SELECT", db]);
+        assert!(client.call(&["GET", "text"]).text() == format!("{large}{db}{large}.").repeat(2), "database {db}");
+    }
+}
+
 /// Redis 8.6 writes XADD to the AOF with its idempotency option (IDMP), even for an XADD that it has discarded as a
 /// duplicate. Loading must discard the duplicate too.
 #[test]

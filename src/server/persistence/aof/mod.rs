@@ -174,7 +174,7 @@ impl Aof {
     }
 
     /// Appends the propagated commands of an execution unit to the AOF buffer.
-    pub fn feed(&mut self, ops: &PropagationBuffer, wrap: Wrap, now: Millis, config: &Config) {
+    pub fn feed(&mut self, ops: &mut PropagationBuffer, wrap: Wrap, now: Millis, config: &Config) {
         let has_history = config.aof_history_seconds > 0;
         let mut annotate = (has_history || config.aof_timestamp_enabled) && self.timestamps.annotated != now.secs();
         if annotate && has_history && !self.history.is_recording {
@@ -186,6 +186,13 @@ impl Aof {
         }
         let (feed, annotated) = (&mut self.feed, &mut self.timestamps.annotated);
         self.journal.append(|buffer| {
+            if !annotate
+                && buffer.is_empty()
+                && let Some(command) = feed.selected().and_then(|db| ops.take_large_command(db, Targets::AOF))
+            {
+                *buffer = command;
+                return;
+            }
             if !annotate {
                 return feed.write(ops, wrap, Targets::AOF, |bytes| copy::append(buffer, bytes));
             }
