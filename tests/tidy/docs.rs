@@ -48,7 +48,7 @@ pub fn dead_links(page: &Source, read: impl Fn(&str) -> io::Result<String>) -> V
 /// Returns the names of the checks that the server runs before it executes a command, in the order in which they run.
 pub fn checks_in_source(source: &str) -> Vec<&str> {
     let list = source.lines().skip_while(|line| !line.starts_with("const CHECKS")).skip(1);
-    list.take_while(|line| *line != "];").map(|line| line.trim().trim_end_matches(',')).collect()
+    list.take_while(|line| *line != "];").filter_map(|line| line.trim_end_matches("),").rsplit(' ').next()).collect()
 }
 
 /// Returns the pre-execution checks of commands that the manual lists: the names in backticks in the first column of

@@ -133,14 +133,7 @@ fn dispatch_slow_path(
     let subscribes_to_hellos =
         holds_replies && begin_held_command(srv, client_index, passed.is_ok().then_some(command_id), args, reply);
     if let Err(error) = passed {
-        if matches!(error, CmdError::NoPermission(_)) {
-            let client = &srv.clients[client_index];
-            let db = client.db_for(srv.registry.entry(command_id).spec);
-            srv.log_denied(client_index, db, command_id, args, context_of(client.flags));
-        }
-        let is_exec = srv.registry.entry(command_id).spec.name == "exec";
-        let error = if is_exec { abort_rejected_exec(srv, client_index, error) } else { error };
-        reject(srv, client_index, Some(command_id), &error, reply);
+        reject_failed_check(srv, client_index, command_id, args, error, reply);
     } else if srv.must_postpone(client_index, command_id, args) {
         return postpone(srv, client_index, args);
     } else if srv.clients[client_index].flags.contains(Flags::MULTI)
@@ -168,6 +161,24 @@ fn dispatch_slow_path(
     if holds_replies {
         srv.replication.group.held.end_command(&srv.clients[client_index], client_index, reply, subscribes_to_hellos);
     }
+}
+
+fn reject_failed_check(
+    srv: &mut Server,
+    client_index: ClientIndex,
+    command_id: CommandId,
+    args: Args<'_>,
+    error: CmdError,
+    reply: &mut ReplyBuf,
+) {
+    if matches!(error, CmdError::NoPermission(_)) {
+        let client = &srv.clients[client_index];
+        let db = client.db_for(srv.registry.entry(command_id).spec);
+        srv.log_denied(client_index, db, command_id, args, context_of(client.flags));
+    }
+    let is_exec = srv.registry.entry(command_id).spec.name == "exec";
+    let error = if is_exec { abort_rejected_exec(srv, client_index, error) } else { error };
+    reject(srv, client_index, Some(command_id), &error, reply);
 }
 
 /// Decides whether the reply to a command waits for replicas. `accepted` is `None` if the command is rejected. Returns
