@@ -48,6 +48,7 @@ use crate::server::Server;
 use crate::server::client::unread::{self, UnreadOutput};
 use crate::server::diagnostics::latency;
 use crate::server::exec::checks::SlowPathFlags;
+use crate::server::replication::Replication;
 use crate::sys::alloc;
 use crate::sys::clock::{ns_since, ticks};
 
@@ -147,11 +148,11 @@ pub(in crate::server) fn has_evictable_keys(ks: &Keyspace, config: &Config) -> b
 pub(in crate::server) fn is_active(srv: &Server) -> bool {
     let writes_paused =
         srv.pause.is_on() || srv.exec.has_flag(SlowPathFlags::LEASE) || srv.replication.group.rejects_writes();
-    !(srv.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || is_left_to_master(srv))
+    !(srv.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || is_left_to_master(&srv.replication, &srv.config))
 }
 
-fn is_left_to_master(srv: &Server) -> bool {
-    srv.replication.is_replica() && srv.config.replica_ignore_maxmemory
+fn is_left_to_master(replication: &Replication, config: &Config) -> bool {
+    replication.is_replica() && config.replica_ignore_maxmemory
 }
 
 /// Frees the record of evicted keys if the configuration no longer needs it, or if it is too large for the remaining
@@ -207,7 +208,8 @@ impl Server {
         let state = self.memory_state();
         let fits = state.allocated as u64 <= state.limit || state == self.evict.last_fit;
         // Only `perform_evictions` resets these two fields.
-        !self.evict.out_of_memory && (fits && self.evict.exceeded_since_us.is_none() || is_left_to_master(self))
+        !self.evict.out_of_memory
+            && (fits && self.evict.exceeded_since_us.is_none() || is_left_to_master(&self.replication, &self.config))
     }
 
     /// Evicts keys before a command if needed, and records whether the server is still out of memory. `reply` is
