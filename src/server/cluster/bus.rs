@@ -283,18 +283,14 @@ impl Server {
                 Action::Send(to, message) if node.is_config_dirty => node.hold_back(to, message),
                 Action::Send(to, message) => self.send_message(&to, &message),
                 Action::SaveConfig { sync: false } => node.is_config_dirty = true,
-                Action::SaveConfig { sync: true } => {
-                    if self.save_cluster_config(SaveMode::Durable).is_err() {
+                Action::SaveConfig { sync: true } | Action::WriteConfig => {
+                    let syncs = matches!(action, Action::SaveConfig { .. });
+                    if self.save_cluster_config(if syncs { SaveMode::Durable } else { SaveMode::Required }).is_err() {
                         return;
                     }
                     // The next tick must see how long the fsync has taken.
                     if self.between_units().is_some() {
                         self.clock.refresh();
-                    }
-                }
-                Action::WriteConfig => {
-                    if self.save_cluster_config(SaveMode::Required).is_err() {
-                        return;
                     }
                 }
                 Action::ReplicateFrom(address) => self.replicate_cluster_node(&address),
