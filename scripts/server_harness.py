@@ -12,7 +12,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import TypeAlias
 
@@ -141,6 +141,15 @@ class Client:
         return self.info("used_cpu_sys", "used_cpu_user")
 
 
+def succeeds(client: Client, *words: object) -> bool:
+    """Runs a command, and returns false if its reply is an error."""
+    try:
+        client.call(*words)
+    except ReplyError:
+        return False
+    return True
+
+
 def wait_until(what: str, condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
@@ -188,7 +197,7 @@ class Server(contextlib.ExitStack):
     """The redis-server of the directory `programs`, which has loaded its data. Leaving the context kills it.
 
     The server has no save points, keeps its files in `directory`, and appends its output to the file `log` there.
-    `preload` is a shared library for LD_PRELOAD.
+    `launcher` is a command that runs the server in its own process, such as `env` or `valgrind`.
     """
 
     def __init__(
@@ -198,14 +207,13 @@ class Server(contextlib.ExitStack):
         *options: object,
         config: Path | None = None,
         port: int = 0,
-        preload: Path | None = None,
+        launcher: Sequence[object] = (),
     ) -> None:
         super().__init__()
         self.directory, self.port = Path(directory), port or free_port()
         self.directory.mkdir(exist_ok=True)
         self.log = self.directory / "log"
-        command: list[object] = ["env", f"LD_PRELOAD={preload}"] if preload else []
-        command += [Path(programs, "redis-server"), *([config] if config else [])]
+        command = [*launcher, Path(programs, "redis-server"), *([config] if config else [])]
         command += ["--port", self.port, "--bind", HOST, "--dir", directory, "--save", "", *options]
         with contextlib.ExitStack() as stack:
             self.process = stack.enter_context(spawned(*command, log=self.log))
