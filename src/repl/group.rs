@@ -178,15 +178,15 @@ impl Group {
     }
 
     /// Continues the term of a lone master that an administrator has started, and returns false for any other record.
-    /// Call this before `restore` if the node starts as a master with a dataset. No election could find that master's
-    /// writes, so without its record it would count as empty and copy the data of a former member.
+    /// Call this before `restore` if the node starts as a master with all its data. No election could find that
+    /// master's writes, so without its record it would count as empty and copy the data of a former member.
     pub fn resume(&mut self, stored: &Record, store: &mut impl Store) -> bool {
         debug_assert!(self.record.promised.is_none(), "the node has just started");
         if !stored.is_lone_master() || stored.term.is_first() || stored.promised != stored.term {
             return false;
         }
         let mut leader = Leader::default();
-        leader.inherits_committed_data = true;
+        (leader.inherits_committed_data, leader.is_resumed) = (true, true);
         self.begin_lone_term(stored.clone(), leader, Promotion::Resumed, store);
         true
     }
@@ -204,9 +204,15 @@ impl Group {
         self.leader.is_some()
     }
 
-    /// Returns true from a forced promotion until the group has members again.
+    /// Returns true from a forced promotion until the group has members again or this node restarts.
     pub fn is_forced(&self) -> bool {
-        self.is_leading() && self.record.role == Role::ForcedMaster
+        self.is_leading() && self.record.role == Role::ForcedMaster && !self.is_resumed()
+    }
+
+    /// Returns true for a master that has had no members since it resumed its term. It rejects writes, because it may
+    /// have been replaced while it was down.
+    pub fn is_resumed(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.is_resumed) && self.record.is_lone_master()
     }
 
     /// Returns this node's report. `applied` is the offset of its dataset in the replication stream, or `None` while a
@@ -350,10 +356,10 @@ impl Group {
         self.begin_lone_term(record, Leader::alone(last_write), Promotion::NewGroup, store);
     }
 
-    /// Promotes this node without an election, unless it is leading. Writes are outside the guarantee until the group has
-    /// members again. A cluster node passes its shard record as `attachment`.
+    /// Promotes this node without an election, unless it is leading a term that it has not resumed. Writes are outside
+    /// the guarantee until the group has members again. A cluster node passes its shard record as `attachment`.
     pub fn force(&mut self, term: Term, last_write: u64, attachment: Option<String>, store: &mut impl Store) {
-        if self.is_leading() {
+        if self.is_leading() && !self.is_resumed() {
             return;
         }
         let mut record = self.record.successor(term, Role::ForcedMaster);

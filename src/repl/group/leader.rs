@@ -50,6 +50,8 @@ pub(super) struct Leader {
     pub readable: Option<u64>,
     /// True until the first commit, if the data with which the term begins needs no ACK.
     pub inherits_committed_data: bool,
+    /// True if the term began before this node's last restart.
+    pub is_resumed: bool,
     /// For each session, the offset at the end of the first marker that named it.
     greetings: Vec<(u64, u64)>,
     /// The offset at the end of the marker that must be committed before the membership changes again.

@@ -28,7 +28,7 @@ const MAY_CHANGE_GROUP: &str = "may-change-group";
 pub enum Role {
     Replica = 0,
     Master = 1,
-    /// A master that was promoted by force and has no members yet. It does not wait for replicas.
+    /// A master that was promoted by force and has no members yet. It does not wait for replicas until it restarts.
     ForcedMaster = 2,
 }
 

@@ -605,9 +605,39 @@ fn forced_master_continues_after_a_restart() {
     assert_eq!(call(&replicas[0], "REPLICAOF NO ONE"), status("OK"));
     let (dir, port) = stop(replicas.remove(0));
     let master = start(dir, port, options);
+    // It may have been replaced while it was down.
+    assert_error(call(&master, "SET late 1"), "NOREPLICAS");
+    wait_for_text(&master, "REPLICAOF NO ONE resumes writes");
+    assert_eq!(call(&master, "REPLICAOF NO ONE"), status("OK"));
     assert_eq!(call(&master, "SET late 1"), status("OK"));
+    let (dir, port) = kill(master);
+    let master = start(dir, port, options);
     let replica = start(old_dir, old_port, &format!("{options} --replicaof 127.0.0.1 {port}"));
     assert_late_write_is_kept(&master, &replica);
+}
+
+#[test]
+fn master_without_members_continues_only_from_the_snapshot_of_its_shutdown() {
+    for (switches_off, saves) in [(false, false), (false, true), (true, false), (true, true)] {
+        let master = start(TempDir::new(), free_port(), "");
+        assert_eq!(call(&master, "REPLICAOF NO ONE"), status("OK"));
+        if switches_off {
+            assert_eq!(call(&master, "CONFIG SET min-replicas-to-ack 0"), status("OK"));
+        }
+        assert_eq!(call(&master, "SAVE"), status("OK"));
+        assert_eq!(call(&master, "SET late 1"), status("OK"));
+        if saves {
+            assert_eq!(master.client().call(&["CONFIG", "SET", "save", "3600 1"]), status("OK"));
+        }
+        let (dir, port) = stop(master);
+        let master = start(dir, port, "");
+        if saves {
+            assert_eq!(call(&master, "GET late"), bulk("1"));
+        } else {
+            assert_error(call(&master, "GET late"), "MASTERDOWN");
+            assert_eq!(report(&master)[1], "0.0.0");
+        }
+    }
 }
 
 #[test]

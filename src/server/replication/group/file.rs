@@ -68,10 +68,16 @@ fn identity(file: &Metadata) -> String {
     format!("{} {}", file.ino(), created.map_or(0, |time| time.as_nanos()))
 }
 
+impl Config {
+    /// Returns the path of the group file. The name includes the port, because servers may share a directory.
+    pub(in crate::server) fn ack_group_path(&self) -> PathBuf {
+        self.data_dir().join(format!("ack-group-{}", self.main_port()))
+    }
+}
+
 impl GroupFile {
-    /// The name includes the port, because servers may share a directory.
     pub fn new(config: &Config) -> GroupFile {
-        let path = config.data_dir().join(format!("ack-group-{}", config.main_port()));
+        let path = config.ack_group_path();
         GroupFile { path: std::path::absolute(&path).unwrap_or(path), ..GroupFile::default() }
     }
 

@@ -8,7 +8,7 @@ use crate::base::rng::Rng;
 use crate::call::{Call, ClientIndex, CmdError, CmdResult};
 use crate::config::{Config, MasterAddr};
 use crate::repl::RdbReplInfo;
-use crate::repl::freshness::DataSource;
+use crate::repl::freshness::{DataSource, assess};
 use crate::repl::group::{Access, Files, Group, Hello, Marker, NodeId, Record, Refusal, Role, Term, parse};
 use crate::repl::master::PeerState;
 use crate::repl::replica::CloseReason;
@@ -60,26 +60,31 @@ impl AckGroup {
 
     /// Restores the record from the group file. Called after the dataset has been loaded.
     pub fn restore(&mut self, config: &Config, clock: &Clock, rng: &mut Rng, persistence: &Persistence) {
-        let is_master_with_files = config.replicaof.is_none() && persistence.evidence.source != DataSource::Nothing;
+        // Any other snapshot may lack guaranteed writes, which the former members would lose by copying it.
+        let is_complete =
+            persistence.evidence.source == DataSource::Aof || assess(&persistence.evidence).matches_shutdown;
+        let is_master = config.replicaof.is_none();
         let Some(core) = &mut self.core else {
             let mut file = GroupFile::new(config);
             let record = file.record();
             if record.as_ref().is_some_and(|record| !record.is_lone_master()) {
                 log::warn!("The guarantee of min-replicas-to-ack has ended: this server was started without it.");
             }
-            let master = record.filter(|record| record.has_led() && is_master_with_files);
+            let master = record.filter(|record| record.has_led() && is_master && is_complete);
             return end_membership(&mut file, master.as_ref(), clock, rng);
         };
         let (record, files) = self.file.load(config, persistence).unzip();
-        if is_master_with_files && record.as_ref().is_some_and(|record| core.resume(record, &mut self.file)) {
+        let files = files.unwrap_or(Files::Unverified);
+        let may_resume = is_master && (is_complete || files != Files::Unverified);
+        if may_resume && record.as_ref().is_some_and(|record| core.resume(record, &mut self.file)) {
             log::warn!(
                 "This master has had no members since an administrator promoted it or changed min-replicas-to-ack. It \
-                 continues with the data of its files."
+                 continues with the data of its files, and rejects writes until it has replicas."
             );
         } else {
-            core.restore(record, files.unwrap_or(Files::Unverified), clock.steady(), &mut self.file);
+            core.restore(record, files, clock.steady(), &mut self.file);
         }
-        if config.replicaof.is_none() {
+        if is_master {
             self.held.switch_on();
         }
     }
@@ -247,7 +252,7 @@ pub(in crate::server) fn apply_config(srv: &mut Server) {
     }
 }
 
-/// Handles a promotion without an election. A master that is already leading keeps its term.
+/// Handles a promotion without an election. A master that is already leading keeps its term, unless it has resumed it.
 pub(in crate::server) fn force_promotion(srv: &mut Server) {
     let last_write = srv.replication.last_write_offset();
     if let AckGroup { core: Some(core), file, .. } = &mut srv.replication.group {

@@ -76,6 +76,11 @@ impl Replication {
                 "this master was promoted by force and does not wait for replicas until enough of them are connected"
                     .to_owned()
             }
+            () if core.is_resumed() => format!(
+                "this master has restarted without members and waits for replicas; if no other server has replaced it \
+                 {} resumes writes",
+                if config.cluster_enabled { "CONFIG SET min-replicas-to-ack 0" } else { "REPLICAOF NO ONE" }
+            ),
             () if self.group.access == Access::All => return foreign,
             () if usable < acks => format!("eligible replicas are missing: {usable} of {acks} are connected"),
             () if self.group.file.has_outdated_data_line() => "the group file is out of date".to_owned(),

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use redstart::ack_group::{Group, Hello, Marker, NodeId, Record, Store};
+use redstart::ack_group::{Files, Group, Hello, Marker, NodeId, Record, Store};
 use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
@@ -244,9 +244,9 @@ impl Node {
         let files = assess(&evidence).group_files;
         self.loads_until = None;
         self.file.has_complete_data = self.file.names_data;
-        let (stored, is_master_with_files) =
-            (self.file.record.clone(), self.master.is_none() && evidence.source != DataSource::Nothing);
-        if !(is_master_with_files && stored.as_ref().is_some_and(|record| self.core.resume(record, &mut self.file))) {
+        let stored = self.file.record.clone();
+        let may_resume = self.master.is_none() && (evidence.source == DataSource::Aof || files != Files::Unverified);
+        if !(may_resume && stored.as_ref().is_some_and(|record| self.core.resume(record, &mut self.file))) {
             self.core.restore(stored, files, Millis(now), &mut self.file);
         }
     }

@@ -351,11 +351,26 @@ fn forced_master_keeps_its_writes_although_the_former_members_restart_first() {
 }
 
 #[test]
-fn forced_master_accepts_writes_after_its_restart() {
+fn restarted_forced_master_accepts_writes_only_after_another_command() {
     for mut world in groups(2) {
         promote_survivor(&mut world);
         world.restart_server(2, Restart::FinalSnapshot);
+        let newest = world.nodes().ledger.newest_write;
+        world.run(3_000);
+        assert_eq!((world.nodes().leader(), world.nodes().ledger.newest_write), (Some(2), newest));
+        world.nodes_mut().replicaof(2, None);
         world.until_writes_resume(1_000);
+    }
+}
+
+#[test]
+fn former_members_take_over_if_the_forced_master_restarts_from_an_old_snapshot() {
+    for mut world in groups(2) {
+        promote_survivor(&mut world);
+        let writes = world.nodes().all[1].data.writes.clone();
+        world.restart_server(2, Restart::OldSnapshot);
+        repair(&mut world);
+        assert!(world.nodes().all[2].data.writes.starts_with(&writes));
     }
 }
 
