@@ -5,8 +5,9 @@
 //!
 //! Invariants: the servers enforce the rules, so a stale or concurrent failover can delay writes but not lose them.
 //! A server is fenced only if the election is expected to succeed, because a fence stops a working replication link.
-//! A server of another group, or of a later generation than the master's, is neither fenced, counted nor elected. A
-//! server of an earlier generation is counted but not elected.
+//! A server of another group is neither fenced, counted nor elected. Nor is one of a later generation than the
+//! master's, unless that generation has replaced the master. A server of an earlier generation is counted but not
+//! elected.
 //!
 //! Counterpart in C Redis: none.
 
@@ -21,6 +22,8 @@ use crate::resp::reader::Element;
 
 /// A server counts as reachable for this long after its last INFO, which is requested every second.
 const REACHABLE_MS: i64 = 2_000;
+/// After this long without an INFO, the sentinel may have missed the failure of a server or its promotion.
+const WATCHED_MS: i64 = 3_000;
 /// How long the master must be without a usable term before it counts as down. A handover takes less time.
 const GRACE_MS: i64 = 400;
 /// How long each step waits for the servers that have not replied, if the others are enough.
@@ -70,8 +73,44 @@ impl Master {
     /// Returns true if the server belongs to another group than the monitored one, or has been detached from it by a
     /// forced promotion of another server than the master.
     pub(super) fn is_foreign(&self, server: &Server) -> bool {
-        let is_detached = |report: &Report| self.compare_generation(&report.record).is_gt();
-        self.is_of_other_group(server) || server.info.ack_report.as_ref().is_some_and(is_detached)
+        self.is_of_other_group(server) || self.has_later_generation(server) && !self.is_successor(server)
+    }
+
+    fn has_later_generation(&self, server: &Server) -> bool {
+        let is_later = |report: &Report| self.compare_generation(&report.record).is_gt();
+        !self.is_of_other_group(server) && server.info.ack_report.as_ref().is_some_and(is_later)
+    }
+
+    /// Returns true if this sentinel has seen the server leave a master that has kept running.
+    pub(super) fn is_detached(&self, server: &Server) -> bool {
+        server.is_watched && self.has_later_generation(server)
+    }
+
+    /// Returns true if an administrator has replaced the master by promoting this server or its master directly.
+    pub(super) fn is_successor(&self, server: &Server) -> bool {
+        let Some(theirs) = &server.info.ack_report else { return false };
+        let (own, theirs) = (self.server.info.ack_report.as_ref(), &theirs.record.membership);
+        // A master that has removed all those servers from its members has acknowledged writes without them.
+        let members = own.map(|own| &own.record.membership).filter(|members| !members.is_empty());
+        let has_member = theirs.all().any(|id| members.is_none_or(|members| members.all().any(|it| it == id)));
+        let accepts_writes = self.is_leading() && !self.server.info.ack_rejects_writes;
+        self.has_later_generation(server) && !server.is_watched && has_member && !accepts_writes
+    }
+
+    fn is_leading(&self) -> bool {
+        self.server.down_since.is_none() && self.server.info.ack_report.as_ref().is_some_and(|own| own.is_leading)
+    }
+
+    /// Updates `Server::is_watched` of each replica.
+    fn watch_replicas(&mut self, now: Millis) {
+        let is_recent = |server: &Server| server.info_at.is_some_and(|at| now.since(at) <= WATCHED_MS);
+        let is_leading = self.is_leading() && is_recent(&self.server);
+        for replica in self.replicas.values_mut() {
+            let server = &mut replica.server;
+            let lineage = server.info.ack_report.as_ref().and_then(|report| report.record.lineage());
+            let is_current = lineage.is_some_and(|lineage| Some(lineage.generation) == self.generation);
+            server.is_watched = is_leading && is_recent(server) && (server.is_watched || is_current);
+        }
     }
 
     fn is_of_other_group(&self, server: &Server) -> bool {
@@ -115,7 +154,7 @@ impl Master {
         // A master that has started its group by itself may be the one that was recreated.
         let is_confirmed = self.report_of(&self.server).is_some_and(|report| !report.record.term.is_founding());
         let is_refused = self.is_foreign(replica) && !replica.info.is_link_up && !replica.info.is_syncing;
-        is_refused && (is_confirmed || !replica.info.has_data())
+        is_refused && (is_confirmed || self.is_detached(replica) || !replica.info.has_data())
     }
 
     /// Returns true if a server has `min-replicas-to-ack` set.
@@ -278,6 +317,7 @@ impl Sentinel {
 
     /// Updates whether the master needs an election: it has no term, or an unfinished election has fenced a replica.
     pub(super) fn check_master_term(&mut self, facts: &Facts, key: Key) {
+        self.masters.get_mut(&key).expect("master exists").watch_replicas(facts.now);
         let master = &self.masters[&key];
         let needs_election = master.server.info.ack_report.as_ref().is_some_and(|own| {
             let is_fenced = |server: &Server| {

@@ -71,6 +71,9 @@ pub struct Server {
     pub(super) role_since: Millis,
     /// When the server began to replicate from its current master.
     pub(super) followed_since: Millis,
+    /// True for a replica that has reported the master's generation, if both have answered and the master has led its
+    /// group ever since (`min-replicas-to-ack`).
+    pub(super) is_watched: bool,
 }
 
 impl Server {
@@ -89,6 +92,7 @@ impl Server {
             role,
             role_since: now,
             followed_since: now,
+            is_watched: false,
         }
     }
 

@@ -374,6 +374,55 @@ fn former_members_take_over_if_the_forced_master_restarts_from_an_old_snapshot()
     }
 }
 
+/// Promotes server 1 without the sentinels, and returns once server 2 is its member.
+fn promote_directly(world: &mut World) {
+    world.nodes_mut().ledger.allows_force = true;
+    world.nodes_mut().replicaof(1, None);
+    world.nodes_mut().replicaof(2, Some(1));
+    world.until("they form a group", 5_000, |w| w.nodes().all[2].core.record().lineage().unwrap().generation > 0);
+}
+
+#[test]
+fn sentinels_follow_a_direct_promotion_that_replaces_a_stopped_master() {
+    for returns_at_once in [false, true] {
+        for mut world in groups(2) {
+            world.stop_server(0, Restart::FinalSnapshot);
+            promote_directly(&mut world);
+            let writes = world.nodes().all[1].data.writes.clone();
+            if returns_at_once {
+                world.start_server(0);
+            }
+            world.until("the sentinels follow", 2 * OUTAGE_MS, |w| matches!(w.advertised_master(0), Some(1 | 2)));
+            repair(&mut world);
+            assert!(world.nodes().all[0].data.writes.starts_with(&writes));
+        }
+    }
+}
+
+#[test]
+fn replaced_master_that_still_leads_does_not_erase_its_successor() {
+    for mut world in groups(2) {
+        world.split(&[1, 2]);
+        promote_directly(&mut world);
+        world.run(5_000);
+        let writes = world.nodes().all[1].data.writes.clone();
+        world.cuts.clear();
+        world.until("the sentinels follow", 40_000, |w| matches!(w.advertised_master(0), Some(1 | 2)));
+        repair(&mut world);
+        assert!(world.nodes().all[0].data.writes.starts_with(&writes));
+    }
+}
+
+#[test]
+fn healthy_master_gets_all_its_detached_replicas_back() {
+    for mut world in groups(2) {
+        promote_directly(&mut world);
+        world.until("the copies return", 60_000, World::is_healthy);
+        assert_eq!(world.nodes().leader(), Some(0));
+        repair(&mut world);
+    }
+}
+
 #[test]
 fn former_members_take_over_if_the_forced_master_restarts_empty() {
     for mut world in groups(2) {
