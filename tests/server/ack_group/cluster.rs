@@ -392,6 +392,10 @@ fn doctor_names_the_running_replica_if_no_election_is_possible() {
     let advice = format!("127.0.0.1:{} (1 keys) probably has the newest data", cluster[4].port);
     wait_until("the advice", || doctor(&cluster).contains(&advice));
     assert!(doctor(&cluster).contains("run CLUSTER FAILOVER TAKEOVER on it"));
+    let mut check = Command::new(program("redis-cli"));
+    let output = check.args(["--cluster", "check", &format!("127.0.0.1:{}", cluster[1].port)]).output().unwrap();
+    assert!(String::from_utf8(output.stdout).unwrap().contains("serves no data until an election"));
+    assert_eq!(output.status.code(), Some(1));
     cluster[4].call_ok(&["CLUSTER", "FAILOVER", "TAKEOVER"]);
     assert_eq!(wait_for_key(&cluster), 4);
 }
