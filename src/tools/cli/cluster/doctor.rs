@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::nodes::{Node, NodeInfo, ranges};
 use super::topology::Cluster;
 use super::{output, placement, reshard};
-use crate::repl::group::{DataRank, Outage, Report, Voter, choose, outage_without};
+use crate::repl::group::{Outage, Report, Voter, outage_without};
 use crate::tools::cli::CliError;
 use crate::tools::cli::keys::field;
 use crate::tools::cli::options::Options;
@@ -30,8 +30,8 @@ struct Facts {
 
 impl Facts {
     fn query(node: &mut Node) -> Result<Facts, String> {
-        let sections = ["server", "persistence", "replication", "cluster", "keyspace"];
-        let info = sections.map(|section| node.call_for_string(&["INFO", section]));
+        let info =
+            ["server", "persistence", "replication", "cluster"].map(|section| node.call_for_string(&["INFO", section]));
         let info = info.into_iter().collect::<Result<String, String>>()?;
         let state = node.call_for_string(&["CLUSTER", "INFO"])?;
         let settings = match Settings::query(|words| node.call(&words)) {
@@ -54,12 +54,6 @@ impl Facts {
     fn info_field(&self, name: &str) -> Option<&str> {
         let lines = self.info.lines().chain(self.state.lines());
         lines.filter_map(|line| line.split_once(':')).find(|(found, _)| *found == name).map(|(_, value)| value)
-    }
-
-    /// Returns the number of keys in all databases.
-    fn keys(&self) -> u64 {
-        let counts = self.info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
-        counts.filter_map(|(_, rest)| rest.split(',').next()?.parse::<u64>().ok()).sum()
     }
 
     fn version(&self) -> String {
@@ -290,24 +284,20 @@ fn check_group(
     problems: &mut Vec<String>,
     notes: &mut Vec<String>,
 ) {
-    let mut members: Vec<(&Node, Report, u64)> = Vec::new();
+    let mut members: Vec<(&Node, Report)> = Vec::new();
     for (node, facts) in cluster.nodes.iter().zip(all) {
         let is_in_shard = node.myself.master.as_ref().unwrap_or(&node.myself.id) == &master.myself.id;
         if is_in_shard && let Some(report) = facts.info_field("ack_group_report").and_then(|text| text.parse().ok()) {
-            members.push((node, report, facts.keys()));
+            members.push((node, report));
         }
     }
     let mut voters = Vec::new();
-    for (node, report, _) in &members {
+    for (node, report) in &members {
         let priority = (!node.myself.has("nofailover")).then_some(0);
         voters.push(Voter { report, priority, is_master: node.myself.master.is_none() });
     }
-    let awaits_election = voters.iter().any(|voter| voter.is_master && !voter.report.is_leading);
-    if awaits_election && let (Err(why), Some(advice)) = (choose(&voters), recovery_advice(&members)) {
-        return problems.push(format!("{} serves no data (min-replicas-to-ack): {why}. {advice}", master.addr));
-    }
     let mut critical = Vec::new();
-    for (index, (node, ..)) in members.iter().enumerate() {
+    for (index, (node, _)) in members.iter().enumerate() {
         match outage_without(&voters, index) {
             Some(Outage::NoMaster(why)) if voters[index].is_master => {
                 problems.push(format!("No replica could replace {} (min-replicas-to-ack): {why}", node.addr));
@@ -319,34 +309,10 @@ fn check_group(
     }
     if !critical.is_empty() {
         notes.push(format!(
-            "The failure of {} would stop the writes of its shard (min-replicas-to-ack): add a replica without \
-             cluster-replica-no-failover",
+            "The failure of {} would stop the writes of its shard (min-replicas-to-ack): add a replica",
             critical.join(" or ")
         ));
     }
-}
-
-/// Names the node that probably has the newest data, and the command that promotes it. `members` has the report and
-/// the number of keys of each node of a shard.
-fn recovery_advice(members: &[(&Node, Report, u64)]) -> Option<String> {
-    let ranked = || members.iter().map(|(node, report, keys)| (DataRank::new(report, *keys), *node, *keys));
-    let (best, node, keys) = ranked().max_by_key(|(rank, node, _)| (*rank, node.is_master()))?;
-    if !best.has_data && members.iter().all(|(_, report, _)| report.record.promised.is_none()) {
-        return None;
-    }
-    let command = match node.is_master() {
-        true => "CONFIG SET min-replicas-to-ack 0 on it, and then set the directive back",
-        false => "CLUSTER FAILOVER TAKEOVER on it",
-    };
-    let mut text = format!(
-        "Start the missing nodes, if there are any. Of those that answer, {} ({keys} keys) probably has the newest \
-         data. To continue with that data only, run {command}.",
-        node.addr
-    );
-    for (_, other, keys) in ranked().filter(|(rank, other, _)| other.addr != node.addr && rank.may_be_ahead_of(best)) {
-        text += &format!(" {} ({keys} keys) has crashed, and may have later writes.", other.addr);
-    }
-    Some(text)
 }
 
 /// Returns a description of whether a failover is possible now, and the cluster-wide problems.
