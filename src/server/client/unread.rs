@@ -133,8 +133,10 @@ fn measure(srv: &mut Server, running: Option<&ReplyBuf>) -> usize {
     let above_limit = bytes_above(srv, limit);
     let excess = match srv.evict.unread.overflow {
         _ if above_limit == 0 || !evict::is_active(srv) => 0,
-        Overflow::None => beyond_allowance.min(above_limit).saturating_sub(tolerated),
-        // Evictions reduce memory to the tolerated amount, which must not end the overflow.
+        Overflow::None if srv.evict.unread.evicted_since == 0 => {
+            beyond_allowance.min(above_limit).saturating_sub(tolerated)
+        }
+        // Evictions reduce memory to the tolerated amount, which must neither hide nor end the overflow.
         _ => beyond_allowance.saturating_sub(tolerated),
     };
     // Evict for the output even if no further command arrives.
