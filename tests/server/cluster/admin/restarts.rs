@@ -632,6 +632,8 @@ fn restarted_master_accepts_no_write_before_a_majority_has_answered() {
 fn node_keeps_its_identity_when_the_last_line_of_nodes_conf_is_truncated() {
     let mut cluster = form(3, 0, LONG_TIMEOUT);
     let id = cluster[1].id();
+    // The node starts from the previous version of the file, which must already list the other nodes.
+    cluster[1].ok("CLUSTER SAVECONFIG");
     cluster[1].kill();
     let text = cluster[1].dir().read("nodes.conf");
     cluster[1].dir().write("nodes.conf", &text[..text.find("\nvars").unwrap() + "\nva".len()]);
