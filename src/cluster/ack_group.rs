@@ -175,6 +175,11 @@ impl Cluster {
         self.settings.has_ack_group && self.nodes.me().is_master() && !self.group.is_leading
     }
 
+    /// Returns true for a master that waits for a term, although the nodes that answer cannot elect a master.
+    pub fn is_group_election_blocked(&self) -> bool {
+        self.awaits_term() && self.group.election.problem().is_some()
+    }
+
     pub(super) fn is_group_member(&self) -> bool {
         self.group.has_members
     }

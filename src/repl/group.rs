@@ -9,13 +9,14 @@
 //! [`GroupAction`]s for the driver.
 //!
 //! Invariants: a [`Record`] is on disk before the node acts on it. A node leads only after an election, a handover or an
-//! administrator's command, or as the first master of a new group. A restart always ends its term.
+//! administrator's command, or as the first master of a new group. A restart ends every term that has members.
 //!
 //! Counterpart in C Redis: none.
 
 mod election;
 mod fail_point;
 mod leader;
+mod lineage;
 mod master;
 mod membership;
 mod messages;
@@ -26,13 +27,14 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::base::millis::Millis;
-pub use election::{Outage, Voter, choose, outage_without};
+pub use election::{DataRank, Outage, Voter, choose, outage_without};
 pub use fail_point::FailPoint;
 use leader::Leader;
 pub use leader::{Follower, LeaderFacts};
+pub use lineage::{GroupId, Lineage};
 pub use master::Access;
 pub use membership::{MemberSet, Membership, NodeId};
-pub use messages::{GroupId, Hello, InvalidText, Marker, Record, Report, parse};
+pub use messages::{Hello, InvalidText, Marker, Record, Report, Role, parse};
 pub use term::Term;
 
 /// How long a master without a record waits before it starts a new group. If it has only lost its files, the replicas
@@ -65,6 +67,8 @@ pub enum Promotion {
     Handover,
     /// An administrator has promoted a node that may lack acknowledged writes.
     Forced,
+    /// A master without members continues its term after a restart.
+    Resumed,
 }
 
 /// What is known about the files that a node has loaded at its start.
@@ -121,8 +125,9 @@ pub struct Group {
     is_saved: bool,
     data: Data,
     leader: Option<Leader>,
-    /// True from a forced promotion until the group has formed again. The master does not wait for replicas then.
-    is_forced: bool,
+    /// The group of a replica that has asked this master for a sync. A master that has lost its record continues that
+    /// group if an administrator promotes it.
+    replicas_group: Option<GroupId>,
     /// When this node may start a new group. `None` once it has seen a replica of an existing group.
     may_start_at: Option<Millis>,
     /// The session of this replica's latest connection to its master.
@@ -143,7 +148,7 @@ impl Group {
             is_saved: false,
             data: Data::Unknown,
             leader: None,
-            is_forced: false,
+            replicas_group: None,
             may_start_at: Some(now.plus(DISCOVERY_MS)),
             session: None,
             may_change_group: false,
@@ -156,20 +161,34 @@ impl Group {
     /// Continues with the stored record, if there is one, after the dataset has been loaded.
     pub fn restore(&mut self, stored: Option<Record>, files: Files, now: Millis, store: &mut impl Store) {
         *self = Group { fail_point: self.fail_point, ..Group::new(self.record.id, now) };
-        // No other node knows the term of a lone master, so it could never be elected with that record.
+        // No other node knows the term of a lone master, so it could never be elected with that record. See `resume`.
         if let Some(record) = stored.filter(|record| !record.is_lone_master()) {
             self.data = match files {
                 Files::OfShutdown(offset) => Data::Ended(offset),
                 // Only a master waits for its AOF before it acknowledges a write.
-                Files::Intact if record.has_led => Data::Ended(Report::RESTORED),
+                Files::Intact if record.has_led() => Data::Ended(Report::RESTORED),
                 Files::Intact | Files::Unverified => Data::Unknown,
             };
             self.record = record;
         }
         self.is_saved = store.save(&self.record);
-        if self.fails_at(FailPoint::RestartedMasterLeads) && self.record.has_led {
+        if self.fails_at(FailPoint::RestartedMasterLeads) && self.record.has_led() {
             _ = self.begin_term(self.record.promised.next(0), Promotion::Election, store);
         }
+    }
+
+    /// Continues the term of a lone master that an administrator has started, and returns false for any other record.
+    /// Call this before `restore` if the node starts as a master with all its data. No election could find that
+    /// master's writes, so without its record it would count as empty and copy the data of a former member.
+    pub fn resume(&mut self, stored: &Record, store: &mut impl Store) -> bool {
+        debug_assert!(self.record.promised.is_none(), "the node has just started");
+        if !stored.is_lone_master() || stored.term.is_first() || stored.promised != stored.term {
+            return false;
+        }
+        let mut leader = Leader::default();
+        (leader.inherits_committed_data, leader.is_resumed) = (true, true);
+        self.begin_lone_term(stored.clone(), leader, Promotion::Resumed, store);
+        true
     }
 
     /// Returns the next task for the driver.
@@ -185,8 +204,15 @@ impl Group {
         self.leader.is_some()
     }
 
+    /// Returns true from a forced promotion until the group has members again or this node restarts.
     pub fn is_forced(&self) -> bool {
-        self.is_forced
+        self.is_leading() && self.record.role == Role::ForcedMaster && !self.is_resumed()
+    }
+
+    /// Returns true for a master that has had no members since it resumed its term. It rejects writes, because it may
+    /// have been replaced while it was down.
+    pub fn is_resumed(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.is_resumed) && self.record.is_lone_master()
     }
 
     /// Returns this node's report. `applied` is the offset of its dataset in the replication stream, or `None` while a
@@ -303,7 +329,7 @@ impl Group {
                 return Err(Refusal::OtherTerm);
             }
             let has_all_writes = master.offset.is_some() && self.offset(applied) >= master.offset;
-            if master.record.has_led && self.record.term == term && has_all_writes {
+            if master.record.has_led() && self.record.term == term && has_all_writes {
                 return self.begin_term(term.after_handover(), Promotion::Handover, store);
             }
         }
@@ -315,38 +341,38 @@ impl Group {
     fn begin_term(&mut self, term: Term, promotion: Promotion, store: &mut impl Store) -> Result<(), Refusal> {
         debug_assert!(term > self.record.term, "a term begins only once");
         // In a pair, whatever the replica has received is on both members, so it can be read without a further ACK.
-        let is_pair = matches!(&self.record.membership.0[..], [set] if set.nodes.len() == 2);
-        let mut leader = Leader::new(0);
-        leader.inherits_committed_data = is_pair && !self.record.has_led;
-        self.persist(Record { promised: term, term, has_led: true, ..self.record.clone() }, store)?;
-        self.is_forced = false;
+        let mut leader = Leader::default();
+        leader.inherits_committed_data = self.record.membership.is_pair() && !self.record.has_led();
+        self.persist(Record { promised: term, term, role: Role::Master, ..self.record.clone() }, store)?;
         self.become_leader(leader, promotion);
         Ok(())
     }
 
-    /// Makes this master the first one of a new group. The writes up to `last_write` are outside the guarantee.
-    pub fn start_group(&mut self, term: Term, last_write: u64, store: &mut impl Store) {
+    /// Makes this master the first one of a new group, or of the next generation of `predecessor`'s group. The writes
+    /// up to `last_write` are outside the guarantee.
+    pub fn start_group(&mut self, term: Term, predecessor: Option<&Record>, last_write: u64, store: &mut impl Store) {
         debug_assert!(self.record.promised.is_none(), "a member never starts another group");
-        self.record_lone_term(term, String::new(), store);
-        self.become_leader(Leader::new(last_write), Promotion::NewGroup);
+        let record = Record { id: self.record.id, ..predecessor.unwrap_or(&self.record).successor(term, Role::Master) };
+        self.begin_lone_term(record, Leader::alone(last_write), Promotion::NewGroup, store);
     }
 
-    /// Promotes this node without an election, unless it is leading. Writes are outside the guarantee until the group has
-    /// members again. The node keeps its attachment, unless `attachment` has another.
+    /// Promotes this node without an election, unless it is leading a term that it has not resumed. Writes are outside
+    /// the guarantee until the group has members again. A cluster node passes its shard record as `attachment`.
     pub fn force(&mut self, term: Term, last_write: u64, attachment: Option<String>, store: &mut impl Store) {
-        if self.is_leading() {
+        if self.is_leading() && !self.is_resumed() {
             return;
         }
-        let attachment = attachment.unwrap_or_else(|| self.record.attachment.clone());
-        self.record_lone_term(term, attachment, store);
-        self.is_forced = true;
-        self.become_leader(Leader::new(last_write), Promotion::Forced);
+        let mut record = self.record.successor(term, Role::ForcedMaster);
+        record.attachment = attachment.unwrap_or(record.attachment);
+        self.begin_lone_term(record, Leader::alone(last_write), Promotion::Forced, store);
     }
 
-    fn record_lone_term(&mut self, term: Term, attachment: String, store: &mut impl Store) {
-        self.record = Record { promised: term, term, has_led: true, attachment, ..Record::new(self.record.id) };
+    fn begin_lone_term(&mut self, record: Record, leader: Leader, promotion: Promotion, store: &mut impl Store) {
+        debug_assert!(record.is_lone_master());
+        self.record = record;
         // A failure is ignored, because a forced promotion must always work. The first membership saves the record too.
         self.is_saved = store.save(&self.record);
+        self.become_leader(leader, promotion);
     }
 
     fn become_leader(&mut self, leader: Leader, promotion: Promotion) {
@@ -410,7 +436,7 @@ impl Group {
             id: self.record.id,
             promised: self.record.promised.max(marker.term),
             term: marker.term,
-            has_led: false,
+            role: Role::Replica,
             membership: marker.membership.clone(),
             attachment: marker.attachment.clone(),
         };
@@ -418,7 +444,6 @@ impl Group {
         self.data = Data::Unknown;
         self.persist(record, store)?;
         self.data = Data::Current;
-        self.is_forced = false;
         self.may_change_group = false;
         Ok(())
     }
@@ -428,7 +453,6 @@ impl Group {
         debug_assert!(!self.is_leading());
         self.record = Record::new(self.next_id());
         self.data = Data::Unknown;
-        self.is_forced = false;
         // After a failure the old record stays on disk, which only makes the node more cautious at its next start.
         self.is_saved = store.save(&self.record);
     }

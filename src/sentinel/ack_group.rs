@@ -5,21 +5,25 @@
 //!
 //! Invariants: the servers enforce the rules, so a stale or concurrent failover can delay writes but not lose them.
 //! A server is fenced only if the election is expected to succeed, because a fence stops a working replication link.
-//! A server of another group is neither fenced, counted nor promoted.
+//! A server of another group is neither fenced, counted nor elected. Nor is one of a later generation than the
+//! master's, unless that generation has replaced the master. A server of an earlier generation is counted but not
+//! elected.
 //!
 //! Counterpart in C Redis: none.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 
 use super::core::{Action, Facts, Level, Sentinel};
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Server};
 use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
-use crate::repl::group::{Outage, Report, Term, Voter, choose, outage_without};
+use crate::repl::group::{DataRank, GroupId, Outage, Record, Report, Term, Voter, choose, outage_without};
 use crate::resp::reader::Element;
 
 /// A server counts as reachable for this long after its last INFO, which is requested every second.
 const REACHABLE_MS: i64 = 2_000;
+/// After this long without an INFO, the sentinel may have missed the failure of a server or its promotion.
+const WATCHED_MS: i64 = 3_000;
 /// How long the master must be without a usable term before it counts as down. A handover takes less time.
 const GRACE_MS: i64 = 400;
 /// How long each step waits for the servers that have not replied, if the others are enough.
@@ -47,18 +51,6 @@ pub(super) enum Step {
     Impossible(String),
 }
 
-/// Orders servers by how new their data probably is. The fields compare in this order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct DataRank {
-    has_data: bool,
-    term: Term,
-    has_offset: bool,
-    /// No replica is ahead of the master of its term, although its offset also counts PINGs.
-    has_led: bool,
-    offset: Option<u64>,
-    keys: u64,
-}
-
 /// A reachable server of the group.
 struct RankedServer<'a> {
     rank: DataRank,
@@ -72,8 +64,56 @@ impl Master {
         [(InstanceId::Master(key), &self.server)].into_iter().chain(replicas)
     }
 
-    /// Returns true if the server belongs to another group than the monitored one.
+    /// Compares the generation of a server's record with the monitored one. An unknown generation counts as equal.
+    fn compare_generation(&self, record: &Record) -> Ordering {
+        let both = record.lineage().zip(self.generation);
+        both.map_or(Ordering::Equal, |(theirs, own)| theirs.generation.cmp(&own))
+    }
+
+    /// Returns true if the server belongs to another group than the monitored one, or has been detached from it by a
+    /// forced promotion of another server than the master.
     pub(super) fn is_foreign(&self, server: &Server) -> bool {
+        self.is_of_other_group(server) || self.has_later_generation(server) && !self.is_successor(server)
+    }
+
+    fn has_later_generation(&self, server: &Server) -> bool {
+        let is_later = |report: &Report| self.compare_generation(&report.record).is_gt();
+        !self.is_of_other_group(server) && server.info.ack_report.as_ref().is_some_and(is_later)
+    }
+
+    /// Returns true if this sentinel has seen the server leave a master that has kept running.
+    pub(super) fn is_detached(&self, server: &Server) -> bool {
+        server.is_watched && self.has_later_generation(server)
+    }
+
+    /// Returns true if an administrator has replaced the master by promoting this server or its master directly.
+    pub(super) fn is_successor(&self, server: &Server) -> bool {
+        let Some(theirs) = &server.info.ack_report else { return false };
+        let (own, theirs) = (self.server.info.ack_report.as_ref(), &theirs.record.membership);
+        // A master that has removed all those servers from its members has acknowledged writes without them.
+        let members = own.map(|own| &own.record.membership).filter(|members| !members.is_empty());
+        let has_member = theirs.all().any(|id| members.is_none_or(|members| members.all().any(|it| it == id)));
+        let accepts_writes = self.is_leading() && !self.server.info.ack_rejects_writes;
+        self.has_later_generation(server) && !server.is_watched && has_member && !accepts_writes
+    }
+
+    fn is_leading(&self) -> bool {
+        self.server.down_since.is_none() && self.server.info.ack_report.as_ref().is_some_and(|own| own.is_leading)
+    }
+
+    /// Updates `Server::is_watched` of each replica.
+    fn watch_replicas(&mut self, now: Millis) {
+        let is_recent = |server: &Server| server.info_at.is_some_and(|at| now.since(at) <= WATCHED_MS);
+        let is_leading = self.is_leading() && is_recent(&self.server);
+        for replica in self.replicas.values_mut() {
+            let server = &mut replica.server;
+            let lineage = server.info.ack_report.as_ref().and_then(|report| report.record.lineage());
+            let is_current = lineage.is_some_and(|lineage| Some(lineage.generation) == self.generation);
+            server.is_watched = is_leading && is_recent(server) && (server.is_watched || is_current);
+        }
+    }
+
+    fn is_of_other_group(&self, server: &Server) -> bool {
         let Some(report) = &server.info.ack_report else { return false };
         if let (Some(own), Some(theirs)) = (self.group_id, report.record.group_id()) {
             return own != theirs;
@@ -86,12 +126,35 @@ impl Master {
         server.info.ack_report.as_ref().filter(|_| !self.is_foreign(server))
     }
 
+    /// Returns true if the monitored master's report with another id shows that the old group has ended. It may instead
+    /// come from a recreated server, or from the master of another group that has got this address.
+    fn may_adopt(&self, id: GroupId, term: Term) -> bool {
+        // Only an administrator starts a group by a command or with the keys of a backup.
+        let is_deliberate = term.has_named(id) && (!term.is_first() || self.server.info.has_loaded_keys);
+        let may_be_member = |server: &Server| {
+            let theirs = server.info.ack_report.as_ref().and_then(|report| report.record.group_id());
+            let is_gone = is_deliberate && server.down_since.is_some();
+            !is_gone && (server.info_at.is_none() || server.info.is_loading || theirs == self.group_id)
+        };
+        self.group_id.is_none_or(|own| own == id) || !self.replicas.values().any(|it| may_be_member(&it.server))
+    }
+
+    /// Returns true if the master has lost its record, and no replica can be of the monitored generation.
+    fn has_generation_ended(&self) -> bool {
+        let is_elsewhere = |server: &Server| {
+            let record = server.info.ack_report.as_ref().map(|report| &report.record);
+            let generation = record.and_then(Record::lineage).map(|lineage| lineage.generation);
+            server.info_at.is_some() && !server.info.is_loading && generation != self.generation
+        };
+        is_elsewhere(&self.server) && self.replicas.values().all(|replica| is_elsewhere(&replica.server))
+    }
+
     /// Returns true if this replica of the master needs a REPLICAOF command that lets it leave another group.
     pub(super) fn must_change_group(&self, replica: &Server) -> bool {
         // A master that has started its group by itself may be the one that was recreated.
         let is_confirmed = self.report_of(&self.server).is_some_and(|report| !report.record.term.is_founding());
         let is_refused = self.is_foreign(replica) && !replica.info.is_link_up && !replica.info.is_syncing;
-        is_refused && (is_confirmed || !replica.info.has_data())
+        is_refused && (is_confirmed || self.is_detached(replica) || !replica.info.has_data())
     }
 
     /// Returns true if a server has `min-replicas-to-ack` set.
@@ -173,6 +236,7 @@ impl Sentinel {
             // A server with a full disk sends reports, but answers PING with an error, so no replica could follow it.
             let fails_pings = self.unresponsive_ms(facts, instance) > master.config.down_after;
             let priority = match server.info.priority {
+                _ if master.compare_generation(&report.record).is_lt() => None,
                 _ if is_master => (!excludes_master && !fails_pings).then_some(0),
                 0 => None,
                 _ if fails_pings => Some(i64::MAX),
@@ -192,32 +256,32 @@ impl Sentinel {
         takes_part: impl Fn(InstanceId, &Server, &Report) -> bool,
     ) -> Result<(InstanceId, &Report), String> {
         let (instances, voters) = self.voters(facts, key, takes_part);
+        let is_earlier = |voter: &Voter<'_>| self.masters[&key].compare_generation(&voter.report.record).is_lt();
+        if !voters.is_empty() && voters.iter().all(is_earlier) {
+            return Err(
+                "the servers that answer have not synchronized since the master was promoted by force".to_owned()
+            );
+        }
         choose(&voters).map(|index| (instances[index], voters[index].report))
     }
 
-    /// Stores the id of the master's group, unless the master may have been recreated while a replica has the data.
+    /// Stores the id and the generation that the master reports, unless a replica may have the data of another group.
     pub(super) fn learn_group_id(&mut self, key: Key) {
         let master = self.masters.get_mut(&key).expect("master exists");
-        let id = match &master.server.info.ack_report {
-            Some(report) => {
-                let Some(id) = report.record.group_id() else { return };
-                let may_be_member = |server: &Server| {
-                    let theirs = server.info.ack_report.as_ref().and_then(|report| report.record.group_id());
-                    server.info_at.is_none() || server.info.is_loading || theirs == master.group_id
-                };
-                // Any other term comes from a decision of an administrator or a sentinel.
-                let may_be_recreated = master.group_id.is_some() && report.record.term.is_founding();
-                if may_be_recreated && master.replicas.values().any(|replica| may_be_member(&replica.server)) {
-                    return;
-                }
-                Some(id)
-            }
-            None if master.is_ack_group() => return,
-            None => None,
+        let record = master.server.info.ack_report.as_ref().map(|report| &report.record);
+        let learned = match record.and_then(|record| Some((record.lineage()?, record.term))) {
+            Some((lineage, term)) if master.may_adopt(lineage.id, term) => (Some(lineage.id), Some(lineage.generation)),
+            Some(_) => return,
+            None if record.is_none() && !master.is_ack_group() => (None, None),
+            // The replicas of the previous generation have the newest data that is left.
+            None if master.has_generation_ended() => (master.group_id, None),
+            None => return,
         };
-        if master.group_id != id {
-            master.group_id = id;
-            self.push_action(Action::Save { sync: true });
+        if (master.group_id, master.generation) != learned {
+            // Without the generation, a restarted sentinel only repeats the wait for the master's report.
+            let sync = learned.0 != master.group_id || learned.1 > Some(0);
+            (master.group_id, master.generation) = learned;
+            self.push_action(Action::Save { sync });
         }
     }
 
@@ -253,6 +317,7 @@ impl Sentinel {
 
     /// Updates whether the master needs an election: it has no term, or an unfinished election has fenced a replica.
     pub(super) fn check_master_term(&mut self, facts: &Facts, key: Key) {
+        self.masters.get_mut(&key).expect("master exists").watch_replicas(facts.now);
         let master = &self.masters[&key];
         let needs_election = master.server.info.ack_report.as_ref().is_some_and(|own| {
             let is_fenced = |server: &Server| {
@@ -316,6 +381,7 @@ impl Sentinel {
         let reports = || master.servers(key).filter_map(|(id, it)| Some((id, master.report_of(it)?)));
         let highest = reports().map(|(_, report)| report.record.promised).max().unwrap_or_default();
         let instances: Vec<InstanceId> = reports().map(|(instance, _)| instance).collect();
+        debug_assert!(!instances.is_empty(), "the election is expected to succeed");
         let term = highest.next(self.rng.next_u64());
         for instance in instances {
             let request = vec![b"SLAVEOF".to_vec(), b"FENCE".to_vec(), term.to_string().into_bytes()];
@@ -355,18 +421,14 @@ impl Sentinel {
     /// Returns the reachable servers of the group, beginning with the one that probably has the newest data.
     fn servers_by_data(&self, facts: &Facts, key: Key) -> Vec<RankedServer<'_>> {
         let master = &self.masters[&key];
+        let has_master = self.is_reachable(facts, &master.server) && master.server.down_since.is_none();
         let mut ranked = Vec::new();
         for (instance, server) in master.servers(key).filter(|(_, server)| self.is_reachable(facts, server)) {
-            let Some(report) = master.report_of(server) else { continue };
-            let rank = DataRank {
-                has_data: report.offset.is_some() || server.info.keys > 0,
-                term: report.record.term,
-                has_offset: report.offset.is_some(),
-                has_led: report.record.has_led,
-                offset: report.offset,
-                keys: server.info.keys,
-            };
-            ranked.push(RankedServer { rank, instance, server });
+            // An administrator may have replaced a master that does not answer by promoting a replica directly.
+            let is_left_out = if has_master { master.is_foreign(server) } else { master.is_of_other_group(server) };
+            if let Some(report) = server.info.ack_report.as_ref().filter(|_| !is_left_out) {
+                ranked.push(RankedServer { rank: DataRank::new(report, server.info.keys), instance, server });
+            }
         }
         ranked.sort_by_key(|RankedServer { rank, instance, server }| {
             (Reverse(*rank), *instance != InstanceId::Master(key), server.info.priority == 0, server.info.priority)
@@ -374,17 +436,12 @@ impl Sentinel {
         ranked
     }
 
-    /// Returns the reachable servers that may have the newest data. A server that has crashed does not know its offset, so
-    /// it may be ahead of any replica of its term.
+    /// Returns the reachable servers that may have the newest data.
     fn newest_servers(&self, facts: &Facts, key: Key) -> Vec<RankedServer<'_>> {
         let mut ranked = self.servers_by_data(facts, key).into_iter().filter(|it| it.rank.has_data);
         let Some(first) = ranked.next() else { return Vec::new() };
         let best = first.rank;
-        let mut newest = vec![first];
-        if !(best.has_led && best.has_offset) {
-            newest.extend(ranked.filter(|it| it.rank.term == best.term && !it.rank.has_offset));
-        }
-        newest
+        [first].into_iter().chain(ranked.filter(|it| it.rank.may_be_ahead_of(best))).collect()
     }
 
     /// Returns true if the master is reachable, and a promotion without an election could discard data that it has.
@@ -471,9 +528,17 @@ impl Sentinel {
                 critical.push(self.display_address(self.address_of(instance)?));
             }
         }
+        let has_excluded = self.masters[&key].replicas.values().any(|replica| replica.server.info.priority == 0);
+        let advice = match has_excluded {
+            true => {
+                " A replica with replica-priority 0 does not count. To steer a failover, give it a high value instead."
+            }
+            false => "",
+        };
         (!critical.is_empty()).then(|| {
             format!(
-                "The failure of {} would stop writes, because too few replicas would remain for min-replicas-to-ack.",
+                "The failure of {} would stop writes, because too few replicas would remain for \
+                 min-replicas-to-ack.{advice}",
                 critical.join(" or ")
             )
         })

@@ -13,10 +13,12 @@ use super::core::{Address, Facts, Sentinel};
 use super::instance::{Key, Master};
 use crate::base::num;
 use crate::base::quote;
+use crate::repl::group;
 
 /// The id of an acknowledgement group is stored as the new name of this command, which does not exist. Redis and earlier
 /// releases would refuse to start from a file with an unknown option.
 const GROUP_ID: &[u8] = b"ack-group-id";
+const GENERATION: &[u8] = b"ack-group-generation";
 
 /// Returns the order in which a sentinel.conf line is applied, regardless of its position in the file: 0 for global
 /// options, 1 for `monitor`, 2 for everything else.
@@ -166,7 +168,8 @@ impl Sentinel {
                 let ms = Some(number(ms)).filter(|ms| *ms >= 0);
                 config.reboot_down_after = ms.ok_or("negative time parameter.")?;
             }
-            (b"rename-command", [old, id]) if old == GROUP_ID => master.group_id = num::parse_u64(id),
+            (b"rename-command", [old, id]) if old == GROUP_ID => master.group_id = group::parse(id),
+            (b"rename-command", [old, number]) if old == GENERATION => master.generation = num::parse_u64(number),
             (b"rename-command", [old, new]) => {
                 let names = (old.clone(), new.clone());
                 if config.renamed.insert(old.to_ascii_lowercase(), names).is_some() {
@@ -267,6 +270,9 @@ impl Sentinel {
         }
         if let Some(id) = master.group_id {
             lines.add("rename-command", &[name, GROUP_ID, id.to_string().as_bytes()]);
+        }
+        if let Some(generation) = master.generation {
+            lines.add("rename-command", &[name, GENERATION, generation.to_string().as_bytes()]);
         }
         for (old, new) in config.renamed.values() {
             lines.add("rename-command", &[name, old, new]);

@@ -38,6 +38,8 @@ pub struct Info {
     /// replication id since.
     pub had_keys: bool,
     pub is_loading: bool,
+    /// True if the last snapshot that the server has loaded had keys.
+    pub has_loaded_keys: bool,
     /// True if the replica has skipped a command from its master because it could not execute it.
     pub has_skipped: bool,
     /// True if a sentinel has offered this master a write lease, or if its lease file says that it needed one before a
@@ -73,6 +75,7 @@ impl Default for Info {
             keys: 0,
             had_keys: false,
             is_loading: false,
+            has_loaded_keys: false,
             has_skipped: false,
             uses_lease: false,
             ack_report: None,
@@ -113,6 +116,7 @@ impl Info {
                 b"master_failover_state" => info.is_handing_over = value != b"no-failover",
                 b"slave_skipped_commands" => info.has_skipped = value == b"1",
                 b"loading" => info.is_loading = value == b"1",
+                b"rdb_last_load_keys_loaded" => info.has_loaded_keys = number() > 0,
                 b"min_replicas_to_ack" => info.acks = number().max(0) as usize,
                 b"ack_rejects_writes" => info.ack_rejects_writes = value == b"1",
                 b"ack_group_report" => info.ack_report = group::parse(value),

@@ -53,6 +53,7 @@ impl Sentinel {
             needs_election_since: None,
             cut_off_since: None,
             group_id: None,
+            generation: None,
             failover: None,
             backoff: None,
             failures: 0,
@@ -136,7 +137,7 @@ impl Sentinel {
         master.server = Server::new(master.server.address.clone(), instance_link, Role::Master, facts.now);
         master.vote.leader = None;
         (master.odown_since, master.rebooted_at, master.needs_election_since) = (None, None, None);
-        master.cut_off_since = None;
+        (master.cut_off_since, master.generation) = (None, None);
         (master.failover, master.backoff, master.failures) = (None, None, 0);
         (master.reconfirmation, master.epoch_conflict) = (None, None);
         master.grants.reset();

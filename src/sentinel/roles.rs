@@ -229,7 +229,8 @@ impl Sentinel {
             .replicas
             .get(&replica)
             .is_some_and(|it| run_id(&it.server).is_some() && run_id(&it.server) == run_id(&master.server));
-        let is_certain = master.epoch_conflict_since().is_none() && !is_master;
+        let is_successor = master.replicas.get(&replica).is_some_and(|it| master.is_successor(&it.server));
+        let is_certain = master.epoch_conflict_since().is_none() && !is_master && !is_successor;
         if is_certain && self.send_replicaof(instance, Some(&to)) {
             let master = self.masters.get_mut(&key).expect("master exists");
             master.replicas.get_mut(&replica).expect("replica exists").corrected_at = Some(facts.now);
@@ -250,7 +251,7 @@ impl Sentinel {
             (None, None) => vec!["SLAVEOF".into(), "NO".into(), "ONE".into()],
         };
         let role_change: Vec<&str> = role_change.iter().map(String::as_str).collect();
-        let requests: [&[&str]; 6] = [
+        let mut requests: Vec<&[&str]> = vec![
             &["MULTI"],
             &role_change,
             &["CONFIG", "REWRITE"],
@@ -259,6 +260,11 @@ impl Sentinel {
             &["EXEC"],
         ];
         let failover = self.masters.get(&instance.master()).and_then(|master| master.failover.as_ref());
+        let monitored = self.masters.get(&instance.master()).zip(self.server(instance));
+        if master.is_some() && failover.is_none() && monitored.is_some_and(|(it, server)| it.is_detached(server)) {
+            // A master without a write quorum refuses a later generation. This makes a replica forget its record.
+            requests.insert(1, &["SLAVEOF", "NO", "ONE"]);
+        }
         let epoch = failover.filter(|_| master.is_none()).map(|failover| failover.epoch);
         requests.iter().all(|args| {
             let request = args.iter().map(|word| word.as_bytes().to_vec()).collect();

@@ -1,13 +1,15 @@
 """Scenarios with `min-replicas-to-ack`: each kind of maintenance once, or an upgrade.
 
-Redis takes no part. No acknowledged write may be lost, and the administrator never switches the directive off.
+Redis takes no part. No acknowledged write may be lost, not even one that follows a command that resumes writes.
 """
 
 import random
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Literal, get_args
 
 from . import (
     cluster_actions,
@@ -26,9 +28,12 @@ from .maintenance import FULL_DISK
 from .nodes import Node
 from .scenario import Action, D, Scenario
 from .sentinel import Comeback, Group
-from .waiting import require
+from .sentinel_config import MASTER_NAME
+from .waiting import Stuck, require
 
 FORGET = "REPLICAOF FORGET ABSENT"
+# The rows of "Resume writes" in docs/durable-writes.md.
+Remedy = Literal["switch off", "promote replica", "promote master"]
 
 
 def _incomplete_group(servers: Sequence[Node]) -> str | None:
@@ -113,8 +118,83 @@ def _replace_replicas_as_advised(group: Group) -> None:
     group.master.command(*FORGET.split())
 
 
+def _set_acks(node: Node, acks: int) -> None:
+    node.command("CONFIG", "SET", "min-replicas-to-ack", acks)
+
+
+def _resume_shard(cluster: Cluster, shard: int, remedy: Remedy, order: Sequence[int]) -> None:
+    """Resumes the writes of a shard that has lost its quorum. Its master then restarts, and the other nodes return."""
+    cluster.load.phase("resuming writes")
+    nodes = list(cluster.shards[shard].members)
+    master = nodes[0]
+    for replica in nodes[2 if remedy == "promote replica" else 1 :]:
+        replica.interrupt("stop")
+    if remedy == "promote replica":
+        cluster.checkpoint(cluster.shards[shard])
+        master.interrupt("kill")
+        master = nodes[1]
+        cluster.fail_over(cluster.shards[shard], master, "TAKEOVER")
+    else:
+        if remedy == "promote master":
+            master.interrupt("stop")
+            master.resume()
+        _set_acks(master, 0)
+    cluster.load.await_service()
+    if remedy == "promote master":
+        _set_acks(master, cluster.fleet.features.acks)
+    master.interrupt("stop")
+    # In a cluster, the former members would elect one of them if they missed the master.
+    for node in [master, *(nodes[index] for index in order if nodes[index] is not master)]:
+        node.resume()
+
+
+def _resume_group(group: Group, remedy: Remedy, order: Sequence[int]) -> None:
+    """Resumes the writes of a group that has lost its quorum. Its master then restarts, and the others return."""
+    group.load.phase("resuming writes")
+    servers, old = list(group.servers), group.master
+    if remedy == "promote replica":
+        survivor = next(it for it in group.replicas if it.fields("INFO", "replication")["slave_priority"] != "0")
+        group.interrupt([replica for replica in group.replicas if replica is not survivor], "stop")
+        Group.checkpoint(group)
+        old.interrupt("stop")
+        group.hold(must_serve=False)
+
+        def obstacle() -> str | None:
+            # The sentinel refuses while it attempts a failover of its own, and disconnects the new master's clients.
+            with suppress(Stuck):
+                if survivor.fields("INFO", "replication")["role"] == "master":
+                    return None
+                group.sentinels[0].command("SENTINEL", "FAILOVER", MASTER_NAME)
+            return f"{survivor} is still a replica"
+
+        require(group.limit, obstacle)
+        group.await_successor(old)
+    else:
+        group.interrupt(group.replicas, "stop")
+        if remedy == "promote master":
+            old.interrupt("stop")
+            group.start(old)
+            old.command("REPLICAOF", "NO", "ONE")
+        else:
+            _set_acks(old, 0)
+    group.hold()
+    master = group.master
+    master.interrupt("stop")
+    starts = [servers[index] for index in order]
+    if remedy == "switch off":
+        # The sentinels cannot tell the former members from the replicas of a master without the directive.
+        starts.sort(key=lambda server: server is not master)
+    for server in starts:
+        group.start(server)
+
+
 def _features(seed: int) -> Features:
     return replace(draw_features(seed), acks=2 if seed % 4 == 3 else 1)
+
+
+def _remedy(seed: int) -> Remedy:
+    remedies: tuple[Remedy, ...] = get_args(Remedy)
+    return remedies[seed % len(remedies)]
 
 
 def _shuffled_actions(rng: random.Random, plays: Sequence[tuple[str, Callable[[D], None]]]) -> list[Action[D]]:
@@ -140,6 +220,7 @@ def plan_cluster(seed: int, old_programs: Path | None) -> Scenario[Cluster]:
     lose_master = partial(cluster_actions.lose_master, shard=shard, fault="kill")
     reboot = partial(cluster_actions.full_restart, fault="stop", late=0, reboot=True)
     add_and_remove = partial(cluster_actions.add_and_remove_replica, shard=shard)
+    returns = rng.sample(range(1 + replicas), 1 + replicas)
     plays: list[tuple[str, Callable[[Cluster], None]]] = [
         ("rolling restart", partial(cluster_actions.rolling_restart, order=order, hand_over=hand_over, reboot=True)),
         ("full restart", partial(reboot, stops=order, starts=starts)),
@@ -149,6 +230,7 @@ def plan_cluster(seed: int, old_programs: Path | None) -> Scenario[Cluster]:
         (FULL_DISK, partial(cluster_maintenance.fill_disk, role=Role(shard, rng.randrange(2)), seconds=1)),
         ("move directory", partial(cluster_maintenance.move_directory, role=Role(shard, rng.randrange(2)))),
         ("forget connections", cluster_maintenance.forget_connections),
+        ("resume writes", partial(_resume_shard, shard=shard, remedy=_remedy(seed), order=returns)),
     ]
     if old_programs:
         upgrade = partial(cluster_upgrade.upgrade_node, hand_over=hand_over)
@@ -186,6 +268,7 @@ def plan_group(seed: int, old_programs: Path | None) -> Scenario[Group]:
         (FULL_DISK, partial(sentinel_maintenance.fill_disk, server=rng.randrange(2))),
         ("move directory", partial(sentinel_maintenance.move_directory, server=rng.randrange(2))),
         ("forget connections", partial(sentinel_maintenance.forget_connections, sentinel=0)),
+        ("resume writes", partial(_resume_group, remedy=_remedy(seed), order=order)),
     ]
     if old_programs:
         upgrade = partial(sentinel_upgrade.upgrade_machine, hand_over=rng.random() < 0.5, master_last=seed % 2 == 0)

@@ -143,6 +143,26 @@ fn forced_failover_resumes_writes_without_a_quorum() {
     }
 }
 
+#[test]
+#[ignore = "slow"]
+fn forced_master_keeps_its_writes_after_a_restart() {
+    for (seed, kind) in seeds(4).zip([Restart::FinalSnapshot, Restart::Aof].into_iter().cycle()) {
+        let mut shards = cluster(3, seed, None);
+        let (master, [replica, alone]) = shard(&shards);
+        [master, replica].into_iter().for_each(|node| shards.stop(node, Restart::FinalSnapshot));
+        shards.allows_loss = true;
+        shards.run(3 * TIMEOUT);
+        shards.world.fail_over(alone, FailoverMode::Takeover).unwrap();
+        shards.until_writes_resume(2_000);
+        shards.run(TIMEOUT);
+        let writes = shards.servers.all[alone].data.writes.clone();
+        restart(&mut shards, alone, kind);
+        shards.repair();
+        shards.until("the group forms again", RECOVERY_MS, Shards::is_healthy);
+        assert!(shards.servers.all[master].data.writes.starts_with(&writes));
+    }
+}
+
 /// Moves all slots of `master` to node 0, and makes the nodes of its shard replicas of node 0.
 fn merge_into_first_shard(shards: &mut Shards, master: usize, slots: SlotSet) {
     let (name, id) = (shards.migrate(master, 0, slots).unwrap(), shards.world.id(0));

@@ -206,7 +206,15 @@ impl Cluster {
 
     /// Decides whether this replica should replace its unresponsive master.
     fn predict_election(&mut self, facts: &Facts, own: &Report, waited: i64) {
-        let (master, winner) = (self.shard_master(), self.elect(own, |_| true, true));
+        let (master, mut winner) = (self.shard_master(), self.elect(own, |_| true, true));
+        debug_assert!(master != MYSELF);
+        // Without its only replica, a master accepts writes only after an administrator's command, of which this node
+        // cannot know. Its promotion would not resume writes either.
+        if own.record.membership.is_pair() && self.nodes[master].data_received.is_none() {
+            winner = Err("this replica has not reached its master since it started, and that master may have \
+                          continued without it; start the master or run CLUSTER FAILOVER FORCE"
+                .to_owned());
+        }
         self.group.election.may_stand = winner == Ok(MYSELF);
         self.set_election_problem(winner.err().filter(|_| self.nodes[master].is_failing() && waited >= DISCOVERY_MS));
         if self.group.election.may_stand && self.is_eligible(facts) && self.nodes[master].has_failed() {
@@ -267,6 +275,7 @@ impl Cluster {
     }
 
     fn fence_and_lead(&mut self, cx: &mut GroupContext<'_, impl Store>) {
+        debug_assert!(self.nodes.me().is_master(), "replicas accept a fence only from their master");
         self.set_election_problem(None);
         self.group.election.successor = None;
         let promises = self.group_reports().map(|(_, (report, _))| report.record.promised);

@@ -114,14 +114,14 @@ mod tests {
 
     #[test]
     fn record_survives_its_text_form() {
-        let mut record = ShardRecord::new(7, NodeId::ZERO, SlotSet::default());
+        let mut record = ShardRecord::new(GroupId(7), NodeId::ZERO, SlotSet::default());
         assert_eq!(ShardRecord::parse(&record.to_string()).as_ref(), Some(&record));
         record.slots = parse_slots("0-5,9").unwrap();
-        record.handover = Some(Handover { target: 8, job: JobName::ZERO, slots: parse_slots("6,8").unwrap() });
+        record.handover = Some(Handover { target: GroupId(8), job: JobName::ZERO, slots: parse_slots("6,8").unwrap() });
         for number in 0..2 * VERDICTS_MAX as u64 {
-            record.add_verdict(number, Verdict { number, is_accepted: number % 2 == 0 });
+            record.add_verdict(GroupId(number), Verdict { number, is_accepted: number % 2 == 0 });
         }
-        assert_eq!(record.verdicts.keys().next(), Some(&(VERDICTS_MAX as u64)));
+        assert_eq!(record.verdicts.keys().next(), Some(&GroupId(VERDICTS_MAX as u64)));
         assert_eq!(ShardRecord::parse(&format!("{record};later")), Some(record));
         assert_eq!(["", "7;x;;0;;"].map(ShardRecord::parse), [None, None]);
     }

@@ -17,7 +17,7 @@ use crate::cluster::core::{Action, Cluster, Facts, Level};
 use crate::cluster::nodes::{MYSELF, Peer};
 use crate::cluster::slot_migration::{Job, JobName, Outcome, State};
 use crate::cluster::slots::{Slot, SlotSet};
-use crate::repl::group::{FailPoint, Record, Store};
+use crate::repl::group::{FailPoint, GroupId, Record, Store};
 
 const AWAITS_TERM: &str = "This master waits for an election (min-replicas-to-ack). See ack_guarantee_reason in INFO";
 
@@ -186,7 +186,7 @@ impl Cluster {
             }
         } else if self.group.configured_slots.is_none() {
             // After a handover, an unrecorded slot may instead be one that has moved since nodes.conf was written.
-            let is_edited = own.has_led && record.last_number == 0;
+            let is_edited = own.has_led() && record.last_number == 0;
             let unrecorded = without(&self.owners.slots_of(MYSELF), &record.slots);
             self.group.configured_slots = Some(if is_edited { unrecorded } else { SlotSet::default() });
         }
@@ -296,6 +296,8 @@ impl Cluster {
 
     /// Stores a new record, and returns true if that has succeeded.
     fn store_record(&mut self, cx: &mut GroupContext<'_, impl Store>, record: &ShardRecord) -> bool {
+        debug_assert!(self.group.record.as_ref().is_none_or(|old| old.group == record.group), "a group keeps its id");
+        debug_assert!(self.group.record.as_ref().is_none_or(|old| old.last_number <= record.last_number));
         let is_stored = cx.group.attach(record.to_string(), cx.store).is_ok();
         self.read_group(cx.group, cx.applied);
         is_stored
@@ -305,7 +307,7 @@ impl Cluster {
     fn record_slot_changes(&mut self, cx: &mut GroupContext<'_, impl Store>) -> bool {
         let (term, own) = (cx.group.record().term, self.owners.slots_of(MYSELF));
         let mut record = self.group.record.clone().unwrap_or_else(|| {
-            let group = cx.group.record().group_id().unwrap_or_else(|| self.rng.next_u64());
+            let group = cx.group.record().group_id().unwrap_or_else(|| GroupId(self.rng.next_u64()));
             ShardRecord::new(group, self.nodes.me().shard.unwrap_or(NodeId::ZERO), own.clone())
         });
         if let Some((_, seen)) = self.group.seen_slots.as_ref().filter(|(seen_in, _)| *seen_in == term) {

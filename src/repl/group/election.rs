@@ -30,6 +30,33 @@ pub fn choose(voters: &[Voter<'_>]) -> Result<usize, String> {
     newest_with_quorum(voters, false).or_else(|| newest_with_quorum(voters, true)).ok_or_else(|| shortfall(voters))
 }
 
+/// Orders nodes by how new their data probably is, for an administrator who must choose one without an election. The
+/// fields compare in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DataRank {
+    pub has_data: bool,
+    term: Term,
+    has_offset: bool,
+    /// No replica is ahead of the master of its term, although its offset also counts PINGs.
+    has_led: bool,
+    offset: Option<u64>,
+    keys: u64,
+}
+
+impl DataRank {
+    pub fn new(report: &Report, keys: u64) -> DataRank {
+        let (has_offset, record) = (report.offset.is_some(), &report.record);
+        let has_data = has_offset || keys > 0;
+        DataRank { has_data, term: record.term, has_offset, has_led: record.has_led(), offset: report.offset, keys }
+    }
+
+    /// Returns true if this node may have writes that the higher ranked `best` lacks. A node that has crashed does not
+    /// know its offset, so it may be ahead of any replica of its term.
+    pub fn may_be_ahead_of(self, best: DataRank) -> bool {
+        self.has_data && self.term == best.term && !self.has_offset && !(best.has_led && best.has_offset)
+    }
+}
+
 /// What the failure of one node would do to its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outage {
@@ -57,7 +84,7 @@ fn newest_with_quorum(voters: &[Voter<'_>], trusts_files: bool) -> Option<usize>
     // Returns the highest position that a voter can have acknowledged. No node is ahead of the master of its term.
     let position = |voter: &Voter<'_>| -> (Term, u64) {
         let term = voter.report.record.term;
-        let masters = voters.iter().filter(|it| it.report.record.has_led && it.report.record.term == term);
+        let masters = voters.iter().filter(|it| it.report.record.has_led() && it.report.record.term == term);
         (term, masters.chain([voter]).filter_map(offset).min().unwrap_or(u64::MAX))
     };
     let has_quorum = |candidate: &Voter<'_>| {

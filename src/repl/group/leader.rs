@@ -45,10 +45,13 @@ pub struct LeaderFacts<'a> {
 pub(super) struct Leader {
     pub committed: u64,
     /// Output up to this offset needs no further ACK, because only markers follow the committed writes. A master without
-    /// a write quorum therefore keeps serving reads when a new replica connects.
-    pub readable: u64,
-    /// True until the first commit, if the data with which the term begins is on a write quorum already.
+    /// a write quorum therefore keeps serving reads when a new replica connects. `None` before the first commit
+    /// of the term: the data with which a master begins may be on no other node.
+    pub readable: Option<u64>,
+    /// True until the first commit, if the data with which the term begins needs no ACK.
     pub inherits_committed_data: bool,
+    /// True if the term began before this node's last restart.
+    pub is_resumed: bool,
     /// For each session, the offset at the end of the first marker that named it.
     greetings: Vec<(u64, u64)>,
     /// The offset at the end of the marker that must be committed before the membership changes again.
@@ -62,8 +65,9 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    pub fn new(committed: u64) -> Leader {
-        Leader { committed, ..Leader::default() }
+    /// Returns the state of a master without members, whose writes up to `last_write` are outside the guarantee.
+    pub fn alone(last_write: u64) -> Leader {
+        Leader { committed: last_write, readable: Some(last_write), ..Leader::default() }
     }
 
     pub fn is_committed(&self, marker_end: Option<u64>) -> bool {
@@ -97,20 +101,21 @@ impl Leader {
         self.attachment_end.get_or_insert(end);
         // A new attachment can change the slots of a shard, so it counts as a write.
         let is_write = self.has_changed_attachment && !self.is_committed(self.attachment_end);
-        if !is_write && self.committed.max(self.readable) >= facts.last_write {
-            self.readable = end;
+        if !is_write && self.readable >= Some(facts.last_write) {
+            self.readable = Some(end);
         }
     }
 
     /// Raises the committed offset to the highest one that a write quorum has acknowledged.
     pub fn commit(&mut self, record: &Record, facts: &LeaderFacts<'_>) {
         if std::mem::take(&mut self.inherits_committed_data) {
-            self.readable = facts.last_write;
+            self.readable = Some(facts.last_write);
         }
         for follower in facts.followers {
             let has_offset = |id: NodeId| self.has_offset(record, facts.followers, id, follower.acked);
             if follower.acked > self.committed && record.membership.has_write_quorum(has_offset) {
                 self.committed = follower.acked;
+                self.readable = self.readable.max(Some(self.committed));
             }
             if follower.silent_ms <= ABSENT_MS {
                 self.forgotten.remove(&follower.id);

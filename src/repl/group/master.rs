@@ -3,7 +3,9 @@
 //! Invariant: a master that leads has promised no later term than its own.
 
 use super::leader::ABSENT_MS;
-use super::{FailPoint, Group, Hello, LeaderFacts, Marker, NodeId, Record, Refusal, Store, Term};
+use super::{
+    FailPoint, Group, GroupId, Hello, LeaderFacts, Lineage, Marker, NodeId, Record, Refusal, Role, Store, Term,
+};
 use crate::base::millis::Millis;
 
 /// With more known addresses than this, the master keeps only those of the members.
@@ -25,19 +27,28 @@ pub enum Access {
 impl Group {
     /// Returns true if the replica at `address` must forget its record before it syncs. `connected` has the id of each
     /// connected replica, and the time since its last ACK.
-    pub fn must_leave(&self, hello: &Hello, address: &str, mut connected: impl Iterator<Item = (NodeId, i64)>) -> bool {
+    pub fn must_leave(&self, hello: &Hello, address: &str, connected: impl Iterator<Item = (NodeId, i64)>) -> bool {
         let theirs = &hello.report.record;
         if !self.is_leading() || theirs.promised.is_none() {
             return false;
         }
         // Two servers that run from copies of one directory must not count as the same member.
         let has_moved = self.addresses.get(&theirs.id).is_some_and(|known| known != address);
-        let is_connected = connected.any(|(id, silent_ms)| id == theirs.id && silent_ms <= ABSENT_MS);
-        if theirs.id == self.record.id || has_moved && is_connected {
+        let present: Vec<NodeId> =
+            connected.filter(|(_, silent_ms)| *silent_ms <= ABSENT_MS).map(|(id, _)| id).collect();
+        if theirs.id == self.record.id || has_moved && present.contains(&theirs.id) {
             return true;
         }
         // A replica that only reconnects keeps its data, because this master may have been recreated empty.
-        hello.may_change_group && self.record.is_of_other_group(theirs)
+        if !hello.may_change_group {
+            return false;
+        }
+        // A later generation is a detached copy only if this master works without it. Otherwise it has replaced this
+        // master, and the command may come from a sentinel that does not know that yet.
+        let is_later = |(own, theirs): (Lineage, Lineage)| theirs.generation > own.generation;
+        let is_detached = self.record.lineage().zip(theirs.lineage()).is_some_and(is_later)
+            && self.record.membership.has_write_quorum(|id| id == self.record.id || present.contains(&id));
+        is_detached || self.record.is_of_other_group(theirs)
     }
 
     /// Starts a new group for a replica that asks for a sync, unless this master may belong to an existing one.
@@ -50,11 +61,12 @@ impl Group {
         last_write: u64,
         store: &mut impl Store,
     ) {
-        if hello.is_some_and(|hello| !hello.report.record.promised.is_none()) {
+        if let Some(theirs) = hello.map(|hello| &hello.report.record).filter(|theirs| !theirs.promised.is_none()) {
             self.may_start_at = None;
+            self.replicas_group = theirs.lineage().map(|lineage| lineage.id).or(self.replicas_group);
         }
         if self.record.promised.is_none() && self.may_start_at.is_some_and(|at| now >= at) {
-            self.start_group(Term::first(nonce), last_write, store);
+            self.start_group(Term::first(nonce), None, last_write, store);
         }
     }
 
@@ -65,6 +77,10 @@ impl Group {
         }
         let Some(hello) = hello else { return Ok(()) };
         let theirs = &hello.report.record;
+        // A cluster node has no lineage. It checks the node id and the shard of its master instead.
+        if self.record.lineage().zip(theirs.lineage()).is_some_and(|(own, theirs)| own.id != theirs.id) {
+            return Err(Refusal::OtherGroup);
+        }
         if !self.record.term.admits(theirs.promised) {
             return Err(if self.record.is_of_other_group(theirs) { Refusal::OtherGroup } else { Refusal::OtherTerm });
         }
@@ -88,10 +104,10 @@ impl Group {
     /// Returns the offset up to which output may be sent, or `None` if this node is not leading.
     pub fn committed(&self) -> Option<u64> {
         let leader = self.leader.as_ref()?;
-        if self.is_forced || self.fails_at(FailPoint::ReplyBeforeCommit) {
+        if self.is_forced() || self.fails_at(FailPoint::ReplyBeforeCommit) {
             return Some(u64::MAX);
         }
-        Some(leader.committed.max(leader.readable))
+        Some(leader.readable.unwrap_or(0))
     }
 
     /// Changes the attachment, which must have no spaces. The next call of `advance` appends a marker with it.
@@ -122,7 +138,7 @@ impl Group {
         append: impl FnOnce(&Marker) -> u64,
     ) -> Access {
         let Some(leader) = &mut self.leader else { return Access::Nothing };
-        debug_assert!(self.record.has_led && self.record.promised == self.record.term);
+        debug_assert!(self.record.has_led() && self.record.promised == self.record.term);
         leader.commit(&self.record, facts);
         self.update_record(facts, store);
         let last_write = self.append_marker(facts, append).unwrap_or(facts.last_write);
@@ -130,10 +146,10 @@ impl Group {
             && !self.has_write_quorum(&LeaderFacts { max_silence_ms: FALLBACK_MS, ..*facts })
             && let Some(leader) = &mut self.leader
         {
-            leader.readable = last_write;
+            leader.readable = Some(last_write);
             return Access::All;
         }
-        if self.is_forced || self.has_write_quorum(facts) {
+        if self.is_forced() || self.has_write_quorum(facts) {
             Access::All
         } else if self.committed() >= Some(last_write) {
             Access::Reads
@@ -154,17 +170,23 @@ impl Group {
     /// Stores the next membership if a change is due, and gives the group an id if it has none.
     fn update_record(&mut self, facts: &LeaderFacts<'_>, store: &mut impl Store) {
         let Some(leader) = &mut self.leader else { return };
+        let was_lone = self.record.is_lone_master();
         if let Some(membership) = leader.next_membership(&self.record, facts, &self.addresses) {
             debug_assert!(membership.0.len() <= 2);
-            let is_stored = self.persist(Record { membership, ..self.record.clone() }, store).is_ok();
+            let is_stored =
+                self.persist(Record { membership, role: Role::Master, ..self.record.clone() }, store).is_ok();
             if is_stored && let Some(leader) = &mut self.leader {
                 leader.membership_end = None;
-                self.is_forced = false;
             }
         }
         if self.record.attachment.is_empty() && !self.record.membership.is_empty() && self.is_saved {
+            let term = self.record.term;
+            let lineage = match self.replicas_group.filter(|_| was_lone && !term.is_first()) {
+                Some(id) => Lineage { id, generation: term.number() },
+                None => Lineage { id: GroupId(term.nonce()), generation: 0 },
+            };
             // After a failure, the next change of the record leads to another attempt.
-            _ = self.attach(self.record.term.nonce().to_string(), store);
+            _ = self.attach(lineage.to_string(), store);
         }
     }
 

@@ -43,6 +43,11 @@ impl Membership {
         self.0.is_empty()
     }
 
+    /// Returns true for a group of two, in which every write is on both members.
+    pub fn is_pair(&self) -> bool {
+        matches!(&self.0[..], [set] if set.nodes.len() == 2)
+    }
+
     /// Returns true if the node is in every set.
     pub fn includes(&self, id: NodeId) -> bool {
         !self.is_empty() && self.0.iter().all(|set| set.nodes.contains(&id))

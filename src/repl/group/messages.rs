@@ -7,7 +7,7 @@ use std::fmt;
 use std::num::ParseIntError;
 use std::str::{FromStr, Split};
 
-use super::{Membership, NodeId, Term};
+use super::{GroupId, Lineage, Membership, NodeId, Term};
 
 /// The error for a text that cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,11 +19,18 @@ impl From<ParseIntError> for InvalidText {
     }
 }
 
-/// The random id of a group.
-pub type GroupId = u64;
-
 /// The last word of a [`Hello`] with `may_change_group`.
 const MAY_CHANGE_GROUP: &str = "may-change-group";
+
+/// A node's part in the term of its record. The values are those of the text form, in which earlier releases read
+/// every value but 0 as `Master`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Replica = 0,
+    Master = 1,
+    /// A master that was promoted by force and has no members yet. It does not wait for replicas until it restarts.
+    ForcedMaster = 2,
+}
 
 /// The state of a node that survives a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,11 +40,10 @@ pub struct Record {
     pub promised: Term,
     /// The latest term in which the node has been the master or has acknowledged writes.
     pub term: Term,
-    /// True if the node was the master of `term`.
-    pub has_led: bool,
+    pub role: Role,
     pub membership: Membership,
-    /// A word that the master sets and that travels like the membership. It is the group's id. In a cluster, a
-    /// semicolon and the shard's slots follow.
+    /// A word that the master sets and that travels like the membership. It is the group's [`Lineage`], or in a
+    /// cluster the shard record. Both begin with the group's id.
     pub attachment: String,
 }
 
@@ -79,7 +85,26 @@ impl Record {
     /// Returns the record of a node that has never been in a group.
     pub fn new(id: NodeId) -> Record {
         let (none, membership) = (Term::default(), Membership::default());
-        Record { id, promised: none, term: none, has_led: false, membership, attachment: String::new() }
+        Record { id, promised: none, term: none, role: Role::Replica, membership, attachment: String::new() }
+    }
+
+    /// Returns true if the node was the master of `term`.
+    pub fn has_led(&self) -> bool {
+        self.role != Role::Replica
+    }
+
+    /// Returns `None` in a cluster, and for a group without an id.
+    pub fn lineage(&self) -> Option<Lineage> {
+        self.attachment.parse().ok()
+    }
+
+    /// Returns the record with which this node begins a term that an administrator has decided on. That starts a new
+    /// generation of its group. A shard record is left out, because its slots may no longer be current.
+    pub fn successor(&self, term: Term, role: Role) -> Record {
+        debug_assert!(term > self.promised && role != Role::Replica);
+        let lineage = self.lineage().map(|lineage| Lineage { generation: term.number(), ..lineage });
+        let attachment = lineage.map_or_else(String::new, |lineage| lineage.to_string());
+        Record { promised: term, term, role, attachment, ..Record::new(self.id) }
     }
 
     /// Returns the id of the node's group. A master of an earlier release gives only a cluster shard an id.
@@ -96,10 +121,10 @@ impl Record {
         !self.membership.is_empty() && !other.membership.is_empty() && !has_common_member
     }
 
-    /// Returns true for a master whose group has never had members. It has acknowledged nothing under the guarantee, and
-    /// no other node knows its term.
+    /// Returns true for a master that has had no members in its term. It has acknowledged nothing under the guarantee,
+    /// and no other node knows that term.
     pub fn is_lone_master(&self) -> bool {
-        self.has_led && self.membership.is_empty()
+        self.has_led() && self.membership.is_empty()
     }
 }
 
@@ -134,7 +159,11 @@ impl<'a> Words<'a> {
             id: self.value()?,
             promised: self.value()?,
             term: self.value()?,
-            has_led: self.flag()?,
+            role: match self.value::<u8>()? {
+                0 => Role::Replica,
+                2 => Role::ForcedMaster,
+                _ => Role::Master,
+            },
             membership: self.value()?,
             attachment: String::new(),
         })
@@ -152,7 +181,7 @@ impl<'a> Words<'a> {
 }
 
 fn write_record(f: &mut fmt::Formatter<'_>, record: &Record) -> fmt::Result {
-    write!(f, "{} {} {} {} {}", record.id, record.promised, record.term, u8::from(record.has_led), record.membership)
+    write!(f, "{} {} {} {} {}", record.id, record.promised, record.term, record.role as u8, record.membership)
 }
 
 fn write_attachment(f: &mut fmt::Formatter<'_>, attachment: &str) -> fmt::Result {

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::InvalidText;
+use super::{GroupId, InvalidText};
 
 /// Terms compare field by field. The default value means "no term" and is lower than all others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +53,15 @@ impl Term {
     /// Returns true for the term in which a master without a record has started its group.
     pub fn is_founding(self) -> bool {
         self.is_first() && self.handovers == 0
+    }
+
+    /// Returns true if the group got its id in this term, and has had no other master since.
+    pub fn has_named(self, group: GroupId) -> bool {
+        self.nonce == group.0 && self.handovers == 0
+    }
+
+    pub(super) fn number(self) -> u64 {
+        self.number
     }
 
     pub(super) fn nonce(self) -> u64 {

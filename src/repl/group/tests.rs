@@ -32,7 +32,7 @@ fn replica(id: u64, term: &str, offset: &str) -> Report {
 
 fn master(id: u64, term: &str, offset: &str) -> Report {
     let report = replica(id, term, offset);
-    Report { record: Record { has_led: true, ..report.record }, ..report }
+    Report { record: Record { role: Role::Master, ..report.record }, ..report }
 }
 
 /// Returns the id of the elected node. A higher id has a better priority.
@@ -219,6 +219,19 @@ fn nodes_of_different_groups_hold_no_common_election() {
     assert_eq!(elect(&reports), Some(3));
     reports[1].record.attachment = "8".to_owned();
     assert_eq!(elect(&reports), None);
+}
+
+#[test]
+fn later_generation_leaves_only_for_a_master_that_has_a_write_quorum() {
+    let mut master = Master::new();
+    master.run_with(&[3]);
+    let record = master.group.record().successor(term("1000.1.0"), Role::ForcedMaster);
+    assert_eq!(record.to_string().parse(), Ok(record.clone()));
+    let report = Report { record: Record { id: NodeId(1), ..record }, offset: Some(0), is_leading: false };
+    let hello = Hello { session: 1, is_eligible: true, report, may_change_group: true };
+    assert!(master.group.must_leave(&hello, "", [(NodeId(3), 0)].into_iter()));
+    assert!(!master.group.must_leave(&hello, "", std::iter::empty()));
+    assert_eq!(master.group.admit(Some(&hello), ""), Err(Refusal::OtherTerm));
 }
 
 #[test]

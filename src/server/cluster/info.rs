@@ -24,9 +24,9 @@ pub(super) fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 impl super::ClusterNode {
     /// Returns true if `cluster_state` is `ok`. As in request routing, the cluster also counts as down while nodes.conf
-    /// cannot be written.
+    /// cannot be written. It also counts as down on a master whose group cannot hold an election.
     pub fn is_state_ok(&self) -> bool {
-        self.core.state().is_ok && !self.waits_for_disk
+        self.core.state().is_ok && !self.waits_for_disk && !self.core.is_group_election_blocked()
     }
 }
 

@@ -98,6 +98,10 @@ impl Server {
                 )
             }
         };
-        Some((core.state().reason.to_string(), failover))
+        let fault = match core.state().is_ok && core.is_group_election_blocked() {
+            true => "this master waits for an election that its group cannot hold (min-replicas-to-ack)".to_owned(),
+            false => core.state().reason.to_string(),
+        };
+        Some((fault, failover))
     }
 }

@@ -106,8 +106,8 @@ impl Persistence {
         let position = position.filter(|_| !self.aof.differs_from_stream);
         let has_aof = self.aof.has_whole_dataset(config);
         // A snapshot contains its position. Only a group of `min-replicas-to-ack` must know that it was the last one.
-        let is_useful =
-            if has_aof { position.is_some() || has_saved } else { has_saved && config.min_replicas_to_ack > 0 };
+        let has_group = config.min_replicas_to_ack > 0 || config.ack_group_path().exists();
+        let is_useful = if has_aof { position.is_some() || has_saved } else { has_saved && has_group };
         if !is_useful {
             return;
         }

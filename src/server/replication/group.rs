@@ -16,8 +16,10 @@ mod status;
 
 use std::collections::VecDeque;
 
+use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::call::{CmdError, CmdResult};
+use crate::cluster::Cluster;
 use crate::config::{AppendFsync, Config};
 use crate::repl::group::{Access, Follower, Group, GroupAction, LeaderFacts, Promotion, Report};
 use crate::repl::master::PeerState;
@@ -140,7 +142,9 @@ impl AckGroup {
         }
     }
 
-    fn collect_followers(&mut self, replicas: &Replicas, now: Millis) {
+    fn collect_followers(&mut self, replicas: &Replicas, cluster: Option<&Cluster>, now: Millis) {
+        // A node that the cluster has forgotten can still sync, but could not take part in an election.
+        let is_known = |id: RunId| cluster.is_none_or(|cluster| cluster.nodes().find(id).is_some());
         let online = replicas.iter().filter(|peer| peer.state == PeerState::Online);
         self.followers.clear();
         self.followers.extend(online.filter_map(|peer| {
@@ -148,7 +152,7 @@ impl AckGroup {
             Some(Follower {
                 id: hello.report.record.id,
                 session: hello.session,
-                is_eligible: hello.is_eligible,
+                is_eligible: hello.is_eligible && peer.options.node_id.is_none_or(is_known),
                 acked: peer.ack_offset,
                 silent_ms: now.since(peer.ack_time),
             })
@@ -187,8 +191,8 @@ impl Replication {
     }
 
     /// Commits the writes that enough replicas have acknowledged, and returns the commands that can be served.
-    fn advance_group(&mut self, config: &Config, now: Millis) -> Access {
-        self.group.collect_followers(&self.replicas, now);
+    fn advance_group(&mut self, config: &Config, cluster: Option<&Cluster>, now: Millis) -> Access {
+        self.group.collect_followers(&self.replicas, cluster, now);
         let last_write = self.last_write_offset();
         let AckGroup { core: Some(core), file, followers, .. } = &mut self.group else { return Access::All };
         let acks = config.min_replicas_to_ack as usize;
@@ -273,7 +277,7 @@ pub(in crate::server) fn update(srv: &mut Server) {
         }
         return set_access(srv, Access::All);
     }
-    let mut access = replication.advance_group(&srv.config, now);
+    let mut access = replication.advance_group(&srv.config, srv.cluster.as_ref().map(|node| &node.core), now);
     let last_write = replication.last_write_offset();
     let group = &mut replication.group;
     let written = group.aof.advance(&srv.persistence.aof, last_write);

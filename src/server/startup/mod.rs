@@ -209,7 +209,7 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
         // A shutdown was requested during loading.
         return Ok(());
     }
-    srv.replication.group.restore(&srv.config, &srv.clock, &srv.persistence);
+    srv.replication.group.restore(&srv.config, &srv.clock, &mut srv.ks.rng, &srv.persistence);
     srv.cluster_loaded()?;
     set_cpu_affinity(&srv.config);
     srv.persistence.aof.find_presync_copy(&srv.bio, &srv.config);

@@ -130,7 +130,9 @@ pub fn run(options: &Options, words: &[Vec<u8>]) -> Result<i32, CliError> {
         "check" | "fix" => {
             let mut cluster = open(args)?;
             cluster.info()?;
-            Ok(i32::from(!cluster.check_or_fix(false, *name == "fix")?))
+            let has_valid_slots = cluster.check_or_fix(false, *name == "fix")?;
+            let has_masters = *name == "fix" || cluster.check_elections();
+            Ok(i32::from(!(has_valid_slots && has_masters)))
         }
         "doctor" => doctor::run(options, &addr_from_args(args)?),
         "reshard" => open(args)?.reshard(),

@@ -355,3 +355,64 @@ fn slots_that_are_moved_in_every_nodes_conf_stay_with_their_keys() {
     });
     assert_eq!(wait_for_key(&cluster), 0);
 }
+
+#[test]
+#[ignore = "slow"]
+fn forgotten_replica_that_syncs_again_is_no_member() {
+    let mut cluster = cluster();
+    let id = cluster[4].id();
+    cluster[4].stop();
+    for node in [0, 1, 2, 3, 5] {
+        wait_until("the node to forget it", || {
+            cluster[node].call(&["CLUSTER", "FORGET", &id]);
+            !cluster[node].call(&["CLUSTER", "NODES"]).text().contains(&id)
+        });
+    }
+    wait_for_group(&cluster, &[0, 2]);
+    let new = cluster.join(node());
+    cluster[4].start();
+    wait_until("its marker", || cluster[4].client().info("ack_group_members") == "2");
+    // The master decides on new members before it adds a later replica.
+    cluster[new].call_ok(&["CLUSTER", "REPLICATE", &cluster[0].id()]);
+    wait_for_group(&cluster, &[0, 2, new]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn doctor_names_the_running_replica_if_no_election_is_possible() {
+    let mut cluster = cluster();
+    wait_until("the replica to have the key", || cluster[4].call(&["DBSIZE"]) == Reply::Int(1));
+    [0, 2].into_iter().for_each(|node| cluster[node].kill());
+    for node in [0, 2] {
+        std::fs::remove_dir_all(cluster[node].dir().join("appendonlydir")).unwrap();
+        cluster[node].start();
+    }
+    wait_until("the reason", || cluster[0].client().info("ack_guarantee_reason").contains("have restarted, are"));
+    assert!(cluster[0].call(&["CLUSTER", "INFO"]).text().contains("cluster_state:fail"));
+    let advice = format!("127.0.0.1:{} (1 keys) probably has the newest data", cluster[4].port);
+    wait_until("the advice", || doctor(&cluster).contains(&advice));
+    assert!(doctor(&cluster).contains("run CLUSTER FAILOVER TAKEOVER on it"));
+    let mut check = Command::new(program("redis-cli"));
+    let output = check.args(["--cluster", "check", &format!("127.0.0.1:{}", cluster[1].port)]).output().unwrap();
+    assert!(String::from_utf8(output.stdout).unwrap().contains("serves no data until an election"));
+    assert_eq!(output.status.code(), Some(1));
+    cluster[4].call_ok(&["CLUSTER", "FAILOVER", "TAKEOVER"]);
+    assert_eq!(wait_for_key(&cluster), 4);
+}
+
+#[test]
+#[ignore = "slow"]
+fn only_replica_waits_for_a_master_that_has_continued_without_it() {
+    let node = || node().with("--cluster-node-timeout 2000");
+    let mut cluster = Cluster::from_nodes((0..6).map(|_| node()).collect(), 3);
+    wait_for_group(&cluster, &[0, 3]);
+    cluster[3].stop();
+    cluster[0].call_ok(&["CONFIG", "SET", "min-replicas-to-ack", "0"]);
+    wait_until("a write", || cluster[0].call(&["SET", KEY, "kept"]) == status("OK"));
+    cluster[0].stop();
+    cluster[3].start();
+    wait_until("the refusal", || has_logged(&cluster[3], "has not reached its master since it started"));
+    cluster[0].start();
+    wait_for_group(&cluster, &[0, 3]);
+    wait_for_key(&cluster);
+}

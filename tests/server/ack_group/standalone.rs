@@ -566,3 +566,93 @@ fn replica_of_a_replica_is_not_ready() {
     wait_for(&chained, "master_link_status", "up");
     assert!(readiness(metrics_port).contains("503"));
 }
+
+/// Waits until a master acknowledges a write, and checks that its replica then has the key `late`.
+#[track_caller]
+fn assert_late_write_is_kept(master: &Server, replica: &Server) {
+    wait_until("a write", || call(master, "SET b 1") == status("OK"));
+    wait_until("the replica has synced", || call(replica, "GET b") == bulk("1"));
+    assert_eq!(call(replica, "GET late"), bulk("1"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn master_keeps_the_writes_that_it_accepted_without_the_directive() {
+    for starts_without_it in [false, true] {
+        let options = "--appendonly yes";
+        let (mut master, mut replicas) = group(1, options);
+        let (replica_dir, replica_port) = stop(replicas.remove(0));
+        if starts_without_it {
+            let (dir, port) = stop(master);
+            master = start(dir, port, "--appendonly yes --min-replicas-to-ack 0");
+        }
+        assert_eq!(call(&master, "CONFIG SET min-replicas-to-ack 0"), status("OK"));
+        assert_eq!(call(&master, "SET late 1"), status("OK"));
+        let (dir, port) = stop(master);
+        let master = start(dir, port, options);
+        assert_eq!(call(&master, "GET late"), bulk("1"));
+        assert_error(call(&master, "SET a 1"), "NOREPLICAS");
+        let replica = start(replica_dir, replica_port, &format!("{options} --replicaof 127.0.0.1 {port}"));
+        assert_late_write_is_kept(&master, &replica);
+    }
+}
+
+#[test]
+fn forced_master_continues_after_a_restart() {
+    let options = "--appendonly yes";
+    let (master, mut replicas) = group(1, options);
+    let (old_dir, old_port) = stop(master);
+    assert_eq!(call(&replicas[0], "REPLICAOF NO ONE"), status("OK"));
+    let (dir, port) = stop(replicas.remove(0));
+    let master = start(dir, port, options);
+    // It may have been replaced while it was down.
+    assert_error(call(&master, "SET late 1"), "NOREPLICAS");
+    wait_for_text(&master, "REPLICAOF NO ONE resumes writes");
+    assert_eq!(call(&master, "REPLICAOF NO ONE"), status("OK"));
+    assert_eq!(call(&master, "SET late 1"), status("OK"));
+    let (dir, port) = kill(master);
+    let master = start(dir, port, options);
+    let replica = start(old_dir, old_port, &format!("{options} --replicaof 127.0.0.1 {port}"));
+    assert_late_write_is_kept(&master, &replica);
+}
+
+#[test]
+fn master_without_members_continues_only_from_the_snapshot_of_its_shutdown() {
+    for (switches_off, saves) in [(false, false), (false, true), (true, false), (true, true)] {
+        let master = start(TempDir::new(), free_port(), "");
+        assert_eq!(call(&master, "REPLICAOF NO ONE"), status("OK"));
+        if switches_off {
+            assert_eq!(call(&master, "CONFIG SET min-replicas-to-ack 0"), status("OK"));
+        }
+        assert_eq!(call(&master, "SAVE"), status("OK"));
+        assert_eq!(call(&master, "SET late 1"), status("OK"));
+        if saves {
+            assert_eq!(master.client().call(&["CONFIG", "SET", "save", "3600 1"]), status("OK"));
+        }
+        let (dir, port) = stop(master);
+        let master = start(dir, port, "");
+        if saves {
+            assert_eq!(call(&master, "GET late"), bulk("1"));
+        } else {
+            assert_error(call(&master, "GET late"), "MASTERDOWN");
+            assert_eq!(report(&master)[1], "0.0.0");
+        }
+    }
+}
+
+#[test]
+fn master_without_the_directive_removes_its_group_file_when_it_becomes_a_replica() {
+    let (master, replicas) = group(1, "");
+    let file = master.dir().join(&format!("ack-group-{}", master.port));
+    assert_eq!(call(&master, "CONFIG SET min-replicas-to-ack 0"), status("OK"));
+    assert!(file.exists());
+    assert_eq!(call(&master, &format!("REPLICAOF 127.0.0.1 {}", replicas[0].port)), status("OK"));
+    assert!(!file.exists());
+}
+
+#[test]
+fn replica_warns_when_priority_zero_ends_its_membership() {
+    let (_master, replicas) = group(1, "");
+    assert_eq!(call(&replicas[0], "CONFIG SET replica-priority 0"), status("OK"));
+    assert!(replicas[0].log().contains("the failure of either stops writes"));
+}

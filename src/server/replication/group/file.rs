@@ -68,10 +68,16 @@ fn identity(file: &Metadata) -> String {
     format!("{} {}", file.ino(), created.map_or(0, |time| time.as_nanos()))
 }
 
+impl Config {
+    /// Returns the path of the group file. The name includes the port, because servers may share a directory.
+    pub(in crate::server) fn ack_group_path(&self) -> PathBuf {
+        self.data_dir().join(format!("ack-group-{}", self.main_port()))
+    }
+}
+
 impl GroupFile {
-    /// The name includes the port, because servers may share a directory.
     pub fn new(config: &Config) -> GroupFile {
-        let path = config.data_dir().join(format!("ack-group-{}", config.main_port()));
+        let path = config.ack_group_path();
         GroupFile { path: std::path::absolute(&path).unwrap_or(path), ..GroupFile::default() }
     }
 
@@ -99,6 +105,18 @@ impl GroupFile {
         Some((record, freshness.group_files))
     }
 
+    /// Returns the record, if there is a valid file.
+    pub fn record(&self) -> Option<Record> {
+        self.read().ok().map(|(record, _)| record)
+    }
+
+    /// Replaces the file with the record of a master that continues without the directive. That record does not change
+    /// any more, so it is written as at a shutdown, which keeps it valid in a moved directory.
+    pub fn save_final(&mut self, record: &Record) {
+        self.data = None;
+        self.save_at_shutdown(record, None, None);
+    }
+
     /// Returns the record and the text of its slot.
     fn read(&self) -> io::Result<(Record, String)> {
         let bytes = std::fs::read(&self.path)?;
@@ -116,7 +134,7 @@ impl GroupFile {
     /// Changes the `data` line.
     pub fn set_data(&mut self, data: Option<String>, record: &Record) {
         self.data = data;
-        if record.has_led && self.data != self.saved_data {
+        if record.has_led() && self.data != self.saved_data {
             self.save(record);
         }
     }
@@ -138,18 +156,17 @@ impl GroupFile {
         }
     }
 
-    /// Removes the file, and returns true if there was one.
-    pub fn remove(&self) -> bool {
-        let exists = self.path.exists();
-        if exists && let Err(error) = std::fs::remove_file(&self.path) {
+    pub fn remove(&self) {
+        if self.path.exists()
+            && let Err(error) = std::fs::remove_file(&self.path)
+        {
             log::warn!("Can't remove '{}': {}.", self.path.display(), reason(&error));
         }
-        exists
     }
 
     fn lines(&self, record: &Record) -> String {
         match &self.data {
-            Some(data) if record.has_led => format!("record {record}\ndata {data}\n"),
+            Some(data) if record.has_led() => format!("record {record}\ndata {data}\n"),
             _ => format!("record {record}\n"),
         }
     }
@@ -226,7 +243,7 @@ impl Store for GroupFile {
     fn save(&mut self, record: &Record) -> bool {
         let result = self.write(&self.lines(record));
         if result.is_ok() {
-            self.saved_data = self.data.clone().filter(|_| record.has_led);
+            self.saved_data = self.data.clone().filter(|_| record.has_led());
         }
         let error = result.err().map(|error| format!("can't write '{}': {}", self.path.display(), reason(&error)));
         if let Some(text) = error.as_ref().filter(|_| self.error.is_none()) {

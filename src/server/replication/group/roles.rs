@@ -8,7 +8,8 @@ use crate::base::rng::Rng;
 use crate::call::{Call, ClientIndex, CmdError, CmdResult};
 use crate::config::{Config, MasterAddr};
 use crate::repl::RdbReplInfo;
-use crate::repl::group::{Access, Files, Group, Hello, Marker, NodeId, Refusal, Term, parse};
+use crate::repl::freshness::{DataSource, assess};
+use crate::repl::group::{Access, Files, Group, Hello, Marker, NodeId, Record, Refusal, Role, Term, parse};
 use crate::repl::master::PeerState;
 use crate::repl::replica::CloseReason;
 use crate::server::Server;
@@ -29,8 +30,18 @@ fn refused(refusal: Refusal) -> CmdError {
 }
 
 /// Returns a term for an administrator's decision.
-fn forced_term(core: &Group, clock: &Clock, rng: &mut Rng) -> Term {
-    core.record().promised.forced(clock.now().0.max(0) as u64, rng.next_u64())
+fn forced_term(record: &Record, clock: &Clock, rng: &mut Rng) -> Term {
+    record.promised.forced(clock.now().0.max(0) as u64, rng.next_u64())
+}
+
+/// Ends the membership of a server that continues without the directive. `master` is its record if it is a master. The
+/// file then starts a new generation, so that no former member replaces this master's data once it has the directive
+/// again.
+fn end_membership(file: &mut GroupFile, master: Option<&Record>, clock: &Clock, rng: &mut Rng) {
+    match master {
+        Some(record) => file.save_final(&record.successor(forced_term(record, clock, rng), Role::Master)),
+        None => file.remove(),
+    }
 }
 
 fn address_text((host, port): &(String, i64)) -> String {
@@ -48,17 +59,32 @@ impl AckGroup {
     }
 
     /// Restores the record from the group file. Called after the dataset has been loaded.
-    pub fn restore(&mut self, config: &Config, clock: &Clock, persistence: &Persistence) {
+    pub fn restore(&mut self, config: &Config, clock: &Clock, rng: &mut Rng, persistence: &Persistence) {
+        // Any other snapshot may lack guaranteed writes, which the former members would lose by copying it.
+        let is_complete =
+            persistence.evidence.source == DataSource::Aof || assess(&persistence.evidence).matches_shutdown;
+        let is_master = config.replicaof.is_none();
         let Some(core) = &mut self.core else {
-            // The writes from now on are outside the guarantee, so the record would be wrong at a later start.
-            if GroupFile::new(config).remove() {
+            let mut file = GroupFile::new(config);
+            let record = file.record();
+            if record.as_ref().is_some_and(|record| !record.is_lone_master()) {
                 log::warn!("The guarantee of min-replicas-to-ack has ended: this server was started without it.");
             }
-            return;
+            let master = record.filter(|record| record.has_led() && is_master && is_complete);
+            return end_membership(&mut file, master.as_ref(), clock, rng);
         };
         let (record, files) = self.file.load(config, persistence).unzip();
-        core.restore(record, files.unwrap_or(Files::Unverified), clock.steady(), &mut self.file);
-        if config.replicaof.is_none() {
+        let files = files.unwrap_or(Files::Unverified);
+        let may_resume = is_master && (is_complete || files != Files::Unverified);
+        if may_resume && record.as_ref().is_some_and(|record| core.resume(record, &mut self.file)) {
+            log::warn!(
+                "This master has had no members since an administrator promoted it or changed min-replicas-to-ack. It \
+                 continues with the data of its files, and rejects writes until it has replicas."
+            );
+        } else {
+            core.restore(record, files, clock.steady(), &mut self.file);
+        }
+        if is_master {
             self.held.switch_on();
         }
     }
@@ -186,17 +212,21 @@ pub(in crate::server) fn apply_config(srv: &mut Server) {
         replication.group.prepare(&srv.config, &srv.clock, &mut srv.ks.rng);
         let last_write = replication.last_write_offset();
         if let AckGroup { core: Some(core), file, .. } = &mut replication.group {
-            core.restore(None, Files::Unverified, srv.clock.steady(), file);
             if replication.replica_state.is_none() {
-                core.start_group(forced_term(core, &srv.clock, &mut srv.ks.rng), last_write, file);
+                let predecessor = file.record();
+                let term = forced_term(predecessor.as_ref().unwrap_or(core.record()), &srv.clock, &mut srv.ks.rng);
+                core.start_group(term, predecessor.as_ref(), last_write, file);
                 update(srv);
+            } else {
+                core.restore(None, Files::Unverified, srv.clock.steady(), file);
             }
         }
     } else if was_on && !is_on {
         log::warn!("The guarantee of min-replicas-to-ack has ended: the directive was set to 0.");
         replication.group.held.reset(&mut srv.clients);
-        replication.group.file.remove();
-        replication.group = AckGroup::default();
+        let AckGroup { core, mut file, .. } = std::mem::take(&mut replication.group);
+        let master = core.as_ref().map(Group::record).filter(|_| replication.replica_state.is_none());
+        end_membership(&mut file, master, &srv.clock, &mut srv.ks.rng);
         srv.refresh_hide_expired();
         // The replicas learn of the change when they reconnect.
         srv.drop_replicas();
@@ -210,17 +240,23 @@ pub(in crate::server) fn apply_config(srv: &mut Server) {
     }
     let Some(replica) = &mut srv.replication.replica_state else { return };
     let announced = replica.link.group_hello.as_ref().map(|hello| hello.is_eligible);
+    if is_on && announced == Some(true) && !srv.config.is_eligible_replica() {
+        log::warn!(
+            "This replica can no longer be promoted, so it leaves the members of its group (min-replicas-to-ack). If \
+             only two members remain, the failure of either stops writes."
+        );
+    }
     if announced != is_on.then_some(srv.config.is_eligible_replica()) && !replica.link.is_loading() {
         replica.link.reconnect(srv.clock.steady());
         srv.run_master_link_actions();
     }
 }
 
-/// Handles a promotion without an election. A master that is already leading keeps its term.
+/// Handles a promotion without an election. A master that is already leading keeps its term, unless it has resumed it.
 pub(in crate::server) fn force_promotion(srv: &mut Server) {
     let last_write = srv.replication.last_write_offset();
     if let AckGroup { core: Some(core), file, .. } = &mut srv.replication.group {
-        core.force(forced_term(core, &srv.clock, &mut srv.ks.rng), last_write, None, file);
+        core.force(forced_term(core.record(), &srv.clock, &mut srv.ks.rng), last_write, None, file);
     }
     if run_actions(srv) {
         update(srv);
@@ -242,7 +278,8 @@ pub(in crate::server::replication) fn on_role_changed(srv: &mut Server) {
 /// Ends this master's term before it becomes a replica.
 pub(in crate::server::replication) fn on_demotion(srv: &mut Server) {
     if !srv.replication.group.is_on() {
-        return;
+        // The file may be left from the time when this master had the directive.
+        return GroupFile::new(&srv.config).remove();
     }
     update(srv);
     let last_write = srv.replication.last_write_offset();
@@ -294,7 +331,7 @@ pub(in crate::server::replication) fn take_over(srv: &mut Server, hello: Option<
         srv.stop_following();
         return Ok(());
     };
-    let forced = forced_term(core, &srv.clock, &mut srv.ks.rng);
+    let forced = forced_term(core.record(), &srv.clock, &mut srv.ks.rng);
     core.take_over(hello.map(|hello| &hello.report), applied, forced, file).map_err(refused)?;
     run_actions(srv);
     Ok(())

@@ -65,7 +65,9 @@ impl Replication {
                 "this master waits for its first replica, or for an election if it has lost its files".to_owned()
             }
             () if !core.is_leading() && config.cluster_enabled => {
-                "this master has restarted or was just promoted and waits for an election".to_owned()
+                "this master has restarted or was just promoted and waits for an election; if none is possible \
+                 redis-cli --cluster doctor names the way to resume"
+                    .to_owned()
             }
             () if !core.is_leading() => "this master has restarted or is being replaced and waits for an election; \
                                          without sentinels run REPLICAOF NO ONE on the server with the newest data"
@@ -74,6 +76,11 @@ impl Replication {
                 "this master was promoted by force and does not wait for replicas until enough of them are connected"
                     .to_owned()
             }
+            () if core.is_resumed() => format!(
+                "this master has restarted without members and waits for replicas; if no other server has replaced it \
+                 {} resumes writes",
+                if config.cluster_enabled { "CONFIG SET min-replicas-to-ack 0" } else { "REPLICAOF NO ONE" }
+            ),
             () if self.group.access == Access::All => return foreign,
             () if usable < acks => format!("eligible replicas are missing: {usable} of {acks} are connected"),
             () if self.group.file.has_outdated_data_line() => "the group file is out of date".to_owned(),

@@ -11,6 +11,7 @@ use super::nodes::{Node, OpenSlot, ranges};
 use super::output;
 use super::topology::Cluster;
 use crate::cluster::slots::{SLOTS, Slot, SlotSet};
+use crate::repl::group::Report;
 use crate::tools::cli::CliError;
 
 impl Cluster<'_> {
@@ -90,6 +91,24 @@ impl Cluster<'_> {
         Ok(is_healthy)
     }
 
+    /// Reports each master that waits for an election which its shard cannot hold (`min-replicas-to-ack`), and returns
+    /// true if there is none.
+    pub fn check_elections(&mut self) -> bool {
+        let mut is_healthy = true;
+        for at in self.masters() {
+            let node = &mut self.nodes[at];
+            if !node.myself.slots.is_empty() && awaits_election(node) {
+                let text = format!(
+                    "[ERR] Node {} serves no data until an election (min-replicas-to-ack). See --cluster doctor.",
+                    node.addr
+                );
+                self.report_error(&text);
+                is_healthy = false;
+            }
+        }
+        is_healthy
+    }
+
     fn report_error(&mut self, text: &str) {
         self.error_count += 1;
         output::error(text);
@@ -116,6 +135,14 @@ impl Cluster<'_> {
     pub(crate) fn uncovered(&self) -> SlotSet {
         Slot::all().filter(|slot| !self.nodes.iter().any(|node| node.myself.slots.has(*slot))).collect()
     }
+}
+
+/// Returns true for a master without a term that reports the cluster as down. A normal election leaves the state `ok`.
+fn awaits_election(node: &mut Node) -> bool {
+    let info = node.call_for_string(&["INFO", "replication"]).unwrap_or_default();
+    let report = info.lines().find_map(|line| line.strip_prefix("ack_group_report:")?.parse::<Report>().ok());
+    report.is_some_and(|report| !report.is_leading)
+        && node.call_for_string(&["CLUSTER", "INFO"]).is_ok_and(|state| state.contains("cluster_state:fail"))
 }
 
 fn join_slots<'s>(slots: impl IntoIterator<Item = &'s Slot>) -> String {

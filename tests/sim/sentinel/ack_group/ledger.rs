@@ -1,10 +1,11 @@
-//! The safety check: every acknowledged write is in the data with which the master of each higher term began.
+//! The safety check: every write that was acknowledged or read is in the data with which the master of each
+//! higher term began.
 //!
 //! Terms, not times, order the masters. A delayed REPLICAOF LEAD can start a term that a higher one has already
 //! replaced, and a delayed ACK can commit a write after the next term has begun. The check covers both orders of
 //! events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use redstart::ack_group::Term;
 
@@ -12,6 +13,8 @@ use redstart::ack_group::Term;
 pub struct Ledger {
     /// The writes that the guarantee covers, each with the term in which it was acknowledged.
     acknowledged: Vec<(u64, Term)>,
+    /// The writes that clients have read.
+    read: BTreeSet<u64>,
     /// The master of each term, and its writes at the start of the term.
     leaders: BTreeMap<Term, (usize, Vec<u64>)>,
     /// The term in which the group was started.
@@ -76,6 +79,17 @@ impl Ledger {
 
     pub fn record_acknowledgement(&mut self, write: u64, term: Term) {
         self.newest_write = self.newest_write.max(write);
+        self.record_visible(write, term);
+    }
+
+    /// Records that a client has read a write, which must then survive like an acknowledged one.
+    pub fn record_read(&mut self, write: u64, term: Term) {
+        if !self.is_of_other_group(term) && self.read.insert(write) {
+            self.record_visible(write, term);
+        }
+    }
+
+    fn record_visible(&mut self, write: u64, term: Term) {
         self.acknowledged.push((write, term));
         let lacking = self.leaders.range(term..).find(|(at, (_, writes))| **at > term && !has(writes, write));
         if let Some((later, (number, _))) = lacking {

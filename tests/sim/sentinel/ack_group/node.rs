@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use redstart::ack_group::{Group, Hello, Marker, NodeId, Record, Store};
+use redstart::ack_group::{Files, Group, Hello, Marker, NodeId, Record, Store};
 use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
@@ -60,7 +60,7 @@ pub struct GroupFile {
 impl Store for GroupFile {
     fn save(&mut self, record: &Record) -> bool {
         if !self.is_failing {
-            (self.record, self.names_data) = (Some(record.clone()), self.has_complete_data && record.has_led);
+            (self.record, self.names_data) = (Some(record.clone()), self.has_complete_data && record.has_led());
         }
         !self.is_failing
     }
@@ -135,6 +135,8 @@ pub struct Node {
     was_replaced: bool,
     pub snapshot: Dataset,
     pub restart: Restart,
+    /// The number of writes that the server loaded at its start.
+    pub loaded_keys: usize,
     /// The end of the load at startup, while it lasts.
     pub loads_until: Option<i64>,
     /// The previous replication id and the offset at which it ended.
@@ -173,6 +175,7 @@ impl Node {
             was_replaced: false,
             snapshot: Dataset::default(),
             restart: Restart::NoFiles,
+            loaded_keys: 0,
             loads_until: None,
             previous: None,
             backlog: Vec::new(),
@@ -204,6 +207,7 @@ impl Node {
             Restart::FinalSnapshot | Restart::OldSnapshot => old.snapshot,
             Restart::Empty | Restart::NoFiles => Dataset::default(),
         };
+        self.loaded_keys = self.data.writes.len();
         (self.snapshot, self.last_write) = (self.data.clone(), self.data.offset);
         if self.master.is_none() {
             self.shift_replid(RunId::random(rng));
@@ -240,13 +244,17 @@ impl Node {
         let files = assess(&evidence).group_files;
         self.loads_until = None;
         self.file.has_complete_data = self.file.names_data;
-        self.core.restore(self.file.record.clone(), files, Millis(now), &mut self.file);
+        let stored = self.file.record.clone();
+        let may_resume = self.master.is_none() && (evidence.source == DataSource::Aof || files != Files::Unverified);
+        if !(may_resume && stored.as_ref().is_some_and(|record| self.core.resume(record, &mut self.file))) {
+            self.core.restore(stored, files, Millis(now), &mut self.file);
+        }
     }
 
     /// Keeps the `data` line current (`AckGroup::track_aof`).
     pub fn track_aof(&mut self) {
         self.file.has_complete_data = self.core.offset(self.applied()).is_some();
-        if self.core.record().has_led && self.file.names_data != self.file.has_complete_data {
+        if self.core.record().has_led() && self.file.names_data != self.file.has_complete_data {
             self.file.save(self.core.record());
         }
     }

@@ -182,6 +182,15 @@ impl Nodes {
             self.ledger.record_acknowledgement(reply.write, node.core.record().term);
             node.held.pop_front();
         }
+        // A client reads whenever the master would answer at once, and sees the latest write.
+        if self.has_clients
+            && access != Access::Nothing
+            && committed >= Some(node.last_write)
+            && !node.core.record().membership.is_empty()
+            && let Some(write) = node.data.writes.last()
+        {
+            self.ledger.record_read(*write, node.core.record().term);
+        }
         node.held.retain(|reply| now - reply.since <= MAX_LAG_MS);
     }
 }
@@ -250,7 +259,9 @@ impl Nodes {
         if promotion == Promotion::Forced {
             self.ledger.record_forced_promotion(number);
         }
-        self.ledger.record_leader(number, term, &node.data.writes);
+        if promotion != Promotion::Resumed {
+            self.ledger.record_leader(number, term, &node.data.writes);
+        }
     }
 
     /// Applies CONFIG SET replica-priority.
@@ -390,6 +401,7 @@ impl Nodes {
         let rejects_writes = node.master.is_none() && !node.accepts_writes;
         text += &format!("min_replicas_to_ack:{}\r\nack_rejects_writes:{}\r\n", node.acks, u8::from(rejects_writes));
         text += &format!("ack_group_report:{}\r\n", self.report(number));
+        text += &format!("rdb_last_load_keys_loaded:{}\r\n", node.loaded_keys);
         text + &format!("db0:keys={},expires=0\r\n", node.data.writes.len())
     }
 }

@@ -9,8 +9,8 @@
 //!
 //! - Two servers that have no promise at the same time. `recreate_replicas` covers that between the episodes.
 //! - A change of K that the running replicas cannot satisfy, because the master must then reject writes.
-//! - The stop of a master that an administrator has promoted by force and that has no members yet. It drops its record,
-//!   and its full syncs may have emptied the former members, so the administrator may have to promote it again.
+//! - A lossy restart of a master that an administrator has promoted by force and that has no members yet. Its full
+//!   syncs may have emptied the former members, so the administrator may have to promote it again.
 //! - Sentinels that lose their configuration. They forget the replicas, which only a working master lists again.
 
 use std::collections::BTreeSet;
@@ -138,14 +138,15 @@ impl Episode<'_> {
         let restart = if self.damage == Damage::None { Restart::Aof } else { RESTARTS[self.below(5) as usize] };
         let node = &self.world.nodes().all[number];
         let loses_id = restart == Restart::NoFiles || node.file.record.is_none();
-        let is_forced = node.core.record().has_led && node.core.record().membership.is_empty();
-        if !node.is_up || is_forced || loses_id && !self.others_have_promised(number) {
+        let is_alone = node.file.record.as_ref().is_some_and(|record| record.is_lone_master());
+        let keeps_data = matches!(restart, Restart::Aof | Restart::FinalSnapshot) && node.configured_master.is_none();
+        if !node.is_up || is_alone && !keeps_data || loses_id && !self.others_have_promised(number) {
             return;
         }
         if self.damage == Damage::None || self.try_damage(number, loses_id) {
             self.world.stop_server(number, restart);
             self.stopped.insert(number);
-            if self.below(5) == 0 {
+            if self.below(5) == 0 && !is_alone {
                 self.world.restore_original_config(number);
             }
         }

@@ -1,5 +1,8 @@
 //! Scripted faults in a group with two replicas and K = 1. Server 2 has the better priority.
 
+use redstart::ack_group::Files;
+use redstart::base::millis::Millis;
+
 use super::super::seeds;
 use super::super::server::PORT;
 use super::super::world::{DOWN_AFTER, NAME, World, ip};
@@ -283,6 +286,13 @@ fn doctor_warns_if_one_failure_would_stop_writes() {
 }
 
 #[test]
+fn doctor_explains_that_a_replica_with_priority_zero_does_not_count() {
+    let mut world = World::with_ack_group(&[100, 0], 1, 1);
+    let report = world.apply(0, |core, facts| core.doctor_report(facts, NAME)).unwrap();
+    assert!(report.contains("would stop writes") && report.contains("replica-priority 0 does not count"), "{report}");
+}
+
+#[test]
 fn replicas_elect_a_master_after_their_clean_restart() {
     for mut world in groups(3) {
         world.stop_server(0, Restart::NoFiles);
@@ -312,25 +322,196 @@ fn manual_failover_without_election_quorum_promotes_by_force() {
     }
 }
 
-/// The members elect a master again while the forced master is unreachable. The writes of that term are under the
-/// guarantee, so the forced master must not take over when only it is reachable.
+/// Promotes server 2 by force while the other servers are stopped, and returns once all sentinels monitor it.
+fn promote_survivor(world: &mut World) {
+    (0..2).for_each(|number| world.stop_server(number, Restart::FinalSnapshot));
+    world.run(3_000);
+    world.nodes_mut().ledger.allows_force = true;
+    world.until("no failover runs", 5_000, |w| !w.is_failing_over(0));
+    world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
+    world.until("the sentinels agree", 10_000, |w| (0..SENTINELS).all(|it| w.advertised_master(it) == Some(2)));
+    world.run(2_000);
+}
+
 #[test]
-fn forced_master_is_not_elected_after_a_later_term() {
+fn forced_master_keeps_its_writes_although_the_former_members_restart_first() {
+    for restart in [Restart::FinalSnapshot, Restart::Aof] {
+        for mut world in groups(2) {
+            promote_survivor(&mut world);
+            let writes = world.nodes().all[2].data.writes.clone();
+            world.stop_server(2, restart);
+            restart_sentinels(&mut world);
+            (0..2).for_each(|number| world.start_server(number));
+            world.run(8_000);
+            assert_eq!(world.nodes().leader(), None);
+            repair(&mut world);
+            assert!(world.nodes().all[0].data.writes.starts_with(&writes));
+        }
+    }
+}
+
+#[test]
+fn restarted_forced_master_accepts_writes_only_after_another_command() {
     for mut world in groups(2) {
-        force_promotion(&mut world);
-        world.run(2_000);
-        world.cuts.clear();
-        world.split(&[2]);
-        world.until("the members have a master again", 10_000, |w| {
-            (0..SENTINELS).all(|number| w.advertised_master(number).is_some_and(|it| it != 2))
-                && w.advertised_master(0) == w.nodes().leader()
-        });
+        promote_survivor(&mut world);
+        world.restart_server(2, Restart::FinalSnapshot);
+        let newest = world.nodes().ledger.newest_write;
         world.run(3_000);
-        let leader = world.nodes().leader();
+        assert_eq!((world.nodes().leader(), world.nodes().ledger.newest_write), (Some(2), newest));
+        world.nodes_mut().replicaof(2, None);
+        world.until_writes_resume(1_000);
+    }
+}
+
+#[test]
+fn former_members_take_over_if_the_forced_master_restarts_from_an_old_snapshot() {
+    for mut world in groups(2) {
+        promote_survivor(&mut world);
+        let writes = world.nodes().all[1].data.writes.clone();
+        world.restart_server(2, Restart::OldSnapshot);
+        repair(&mut world);
+        assert!(world.nodes().all[2].data.writes.starts_with(&writes));
+    }
+}
+
+/// Promotes server 1 without the sentinels, and returns once server 2 is its member.
+fn promote_directly(world: &mut World) {
+    world.nodes_mut().ledger.allows_force = true;
+    world.nodes_mut().replicaof(1, None);
+    world.nodes_mut().replicaof(2, Some(1));
+    world.until("they form a group", 5_000, |w| w.nodes().all[2].core.record().lineage().unwrap().generation > 0);
+}
+
+#[test]
+fn sentinels_follow_a_direct_promotion_that_replaces_a_stopped_master() {
+    for returns_at_once in [false, true] {
+        for mut world in groups(2) {
+            world.stop_server(0, Restart::FinalSnapshot);
+            promote_directly(&mut world);
+            let writes = world.nodes().all[1].data.writes.clone();
+            if returns_at_once {
+                world.start_server(0);
+            }
+            world.until("the sentinels follow", 2 * OUTAGE_MS, |w| matches!(w.advertised_master(0), Some(1 | 2)));
+            repair(&mut world);
+            assert!(world.nodes().all[0].data.writes.starts_with(&writes));
+        }
+    }
+}
+
+#[test]
+fn replaced_master_that_still_leads_does_not_erase_its_successor() {
+    for mut world in groups(2) {
+        world.split(&[1, 2]);
+        promote_directly(&mut world);
+        world.run(5_000);
+        let writes = world.nodes().all[1].data.writes.clone();
         world.cuts.clear();
-        isolate_master_with_replica(&mut world);
-        world.run(10_000);
-        assert_eq!(world.nodes().leader(), leader);
+        world.until("the sentinels follow", 40_000, |w| matches!(w.advertised_master(0), Some(1 | 2)));
+        repair(&mut world);
+        assert!(world.nodes().all[0].data.writes.starts_with(&writes));
+    }
+}
+
+#[test]
+fn healthy_master_gets_all_its_detached_replicas_back() {
+    for mut world in groups(2) {
+        promote_directly(&mut world);
+        world.until("the copies return", 60_000, World::is_healthy);
+        assert_eq!(world.nodes().leader(), Some(0));
+        repair(&mut world);
+    }
+}
+
+#[test]
+fn former_members_take_over_if_the_forced_master_restarts_empty() {
+    for mut world in groups(2) {
+        promote_survivor(&mut world);
+        let writes = world.nodes().all[1].data.writes.clone();
+        world.restart_server(2, Restart::Empty);
+        (0..2).for_each(|number| world.start_server(number));
+        repair(&mut world);
+        assert!(world.nodes().all[2].data.writes.starts_with(&writes));
+    }
+}
+
+#[test]
+fn manual_failover_replaces_a_forced_master_that_is_gone() {
+    for mut world in groups(2) {
+        promote_survivor(&mut world);
+        world.stop_server(2, Restart::FinalSnapshot);
+        (0..2).for_each(|number| world.start_server(number));
+        world.run(5_000);
+        world.until("no failover runs", 5_000, |w| !w.is_failing_over(0));
+        world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
+        world.check_recovery(40_000);
+    }
+}
+
+#[test]
+fn detached_replicas_do_not_replace_the_master() {
+    for seed in seeds(2) {
+        let mut world = World::with_ack_group(&[100; 4], 1, seed);
+        world.nodes_mut().ledger.allows_force = true;
+        world.nodes_mut().replicaof(3, None);
+        world.run(500);
+        world.nodes_mut().replicaof(4, Some(3));
+        world
+            .until("the copy has members", 5_000, |w| w.nodes().all[4].core.record().lineage().unwrap().generation > 0);
+        let writes = world.nodes().all[0].data.writes.clone();
+        world.until("the copies return", 60_000, World::is_healthy);
+        assert_eq!(world.nodes().leader(), Some(0));
+        assert!(world.nodes().all[4].data.writes.starts_with(&writes));
+    }
+}
+
+#[test]
+fn master_of_another_group_at_the_masters_address_is_replaced() {
+    for mut world in groups(3) {
+        world.nodes_mut().has_clients = false;
+        world.restart_server(0, Restart::NoFiles);
+        world.until("it has loaded", 1_000, |w| !w.nodes().all[0].is_loading());
+        let node = &mut world.nodes_mut().all[0];
+        let (term, next) = ("99999999999999.1.0", "99999999999999.2.0".parse().unwrap());
+        let record = format!("f {term} {term} 0 1+e+f @7").parse().unwrap();
+        node.core.restore(Some(record), Files::OfShutdown(0), Millis(0), &mut node.file);
+        node.core.fence(next, 0, &mut node.file).unwrap();
+        node.core.lead(next, Default::default(), Some(0), &mut node.file).unwrap();
+        // The ledger must not take that term for one of this group.
+        while node.core.take_action().is_some() {}
+        world.until("a replica leads", 2 * OUTAGE_MS, |w| (1..3).any(|it| w.nodes().all[it].core.is_leading()));
+        assert_eq!((world.nodes().lost_writes(1), world.nodes().lost_writes(2)), (0, 0));
+    }
+}
+
+#[test]
+fn sentinels_accept_a_restored_master_although_they_list_a_stopped_replica() {
+    for mut world in groups(2) {
+        (0..3).for_each(|number| world.stop_server(number, Restart::OldSnapshot));
+        (0..2).for_each(|number| world.nodes_mut().all[number].file.record = None);
+        world.nodes_mut().ledger = Default::default();
+        (0..2).for_each(|number| world.start_server(number));
+        restart_sentinels(&mut world);
+        world.run(8_000);
+        for number in 0..SENTINELS {
+            let report = world.apply(number, |core, facts| core.doctor_report(facts, NAME)).unwrap();
+            assert!(report.contains("would succeed") && !report.contains("another group"), "{report}");
+        }
+    }
+}
+
+#[test]
+fn restarted_master_shows_no_write_that_no_replica_has() {
+    for mut world in groups(2) {
+        world.stop_server(2, Restart::FinalSnapshot);
+        world.cuts.extend([(0, 1), (1, 0)]);
+        world.run(200);
+        world.restart_server(0, Restart::Aof);
+        world.until("it is elected again", 2 * OUTAGE_MS, |w| w.nodes().leader() == Some(0));
+        world.run(200);
+        world.stop_server(0, Restart::Aof);
+        world.start_server(2);
+        world.until_writes_resume(40_000);
         repair(&mut world);
     }
 }
