@@ -61,6 +61,7 @@ pub(super) struct GroupState {
     has_members: bool,
     has_position: bool,
     is_leading: bool,
+    is_resuming: bool,
     is_committed: bool,
     accepts_writes: bool,
     /// A master of another shard has claimed slots of this master, with a higher config epoch.
@@ -104,10 +105,14 @@ impl Cluster {
             state.attachment.clone_from(&record.attachment);
             state.record = ShardRecord::parse(&record.attachment);
         }
-        let flags = (group.is_leading(), group.is_attachment_committed());
-        state.must_poll |= flags != (state.is_leading, state.is_committed);
-        (state.is_leading, state.is_committed) = flags;
-        (state.has_members, state.has_position) = (!record.membership.is_empty(), group.offset(applied).is_some());
+        let is_committed = group.is_attachment_committed();
+        state.must_poll |= state.is_leading != group.is_leading() || state.is_committed != is_committed;
+        state.is_leading = group.is_leading();
+        state.is_committed = is_committed;
+        state.is_resuming = group.is_resuming();
+        state.has_members = !record.membership.is_empty();
+        state.has_position = group.offset(applied).is_some();
+        debug_assert!(state.is_leading || !state.is_committed, "only a master commits its record");
     }
 
     /// Runs the group's elections and handovers. Must be called after every other input and after the group has
@@ -147,6 +152,7 @@ impl Cluster {
     /// Ends the membership of the nodes that have left the shard, for example through CLUSTER FORGET. The cluster does not
     /// store the members' ids, so that is known only when all remaining nodes have reported theirs.
     fn forget_removed_members(&self, group: &mut Group) {
+        debug_assert!(self.nodes.me().is_master());
         let member_id = |(peer, _): (Peer, &Node)| {
             let record = &self.group.reports.get(&peer)?.message.report.record;
             // A node that is loading reports a temporary id and no term.
@@ -178,6 +184,11 @@ impl Cluster {
     /// Returns true for a master that waits for a term, although the nodes that answer cannot elect a master.
     pub fn is_group_election_blocked(&self) -> bool {
         self.awaits_term() && self.group.election.problem().is_some()
+    }
+
+    /// Returns true while this master loads writes that none of its replicas has received.
+    pub(super) fn is_resuming_alone(&self) -> bool {
+        self.group.is_resuming
     }
 
     pub(super) fn is_group_member(&self) -> bool {

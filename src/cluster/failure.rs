@@ -404,10 +404,10 @@ impl Cluster {
 
     /// Returns true while this master deliberately sends nothing on the bus, so that it appears failed and a replica
     /// takes over. This is the case while it loads its data, as with a Redis master, and while `must_appear_failed` is
-    /// true.
+    /// true. A master that has continued without its group must not be replaced while it loads.
     pub(super) fn is_bus_suspended(&self, facts: &Facts) -> bool {
         self.must_appear_failed()
-            || facts.is_loading && self.nodes.me().is_master() && self.nodes.replicas_of(MYSELF).next().is_some()
+            || facts.is_loading && self.nodes.me().is_master() && self.has_replicas() && !self.is_resuming_alone()
     }
 
     /// Returns true if the outgoing link to this node is up.

@@ -81,6 +81,8 @@ pub struct ClusterEvidence<'a> {
 pub struct GroupEvidence {
     /// The file that is named as having every acknowledged write is the one that was loaded.
     pub names_loaded_file: bool,
+    /// The AOF has held this master's whole dataset at some time since the master last had members.
+    pub has_used_aof: bool,
     pub shutdown: Option<GroupShutdown>,
 }
 
@@ -117,6 +119,8 @@ pub struct Freshness {
     pub group_files: Files,
     /// The loaded file is still the one that has every write that the group has acknowledged.
     pub is_named_by_group: bool,
+    /// The files are not older than the data with which a master has continued without its members.
+    pub may_resume_alone: bool,
 }
 
 /// What a cluster node must do with its position file, so that another restart reaches the same conclusion.
@@ -158,6 +162,8 @@ pub fn assess(evidence: &Evidence<'_>) -> Freshness {
 
     let is_edited = evidence.contradicts_checksums || record.aof.is_some() && !aof_matches;
     let is_named_by_group = evidence.group.names_loaded_file && !(is_edited && source != DataSource::Snapshot);
+    // A crash may leave an incomplete last command, which does not contradict the checksums.
+    let is_recent_aof = source.is_aof() && evidence.group.has_used_aof && !is_edited;
     Freshness {
         matches_shutdown,
         resume,
@@ -173,6 +179,7 @@ pub fn assess(evidence: &Evidence<'_>) -> Freshness {
         },
         group_files: group_files(evidence.group.shutdown, shutdown_position, is_named_by_group),
         is_named_by_group,
+        may_resume_alone: matches_shutdown || is_recent_aof,
     }
 }
 

@@ -31,7 +31,7 @@ pub use election::{DataRank, Outage, Voter, choose, outage_without};
 pub use fail_point::FailPoint;
 use leader::Leader;
 pub use leader::{Follower, LeaderFacts};
-pub use lineage::{GroupId, Lineage};
+pub use lineage::{GroupId, Lineage, Position};
 pub use master::Access;
 pub use membership::{MemberSet, Membership, NodeId};
 pub use messages::{Hello, InvalidText, Marker, Record, Report, Role, parse};
@@ -56,12 +56,16 @@ pub enum GroupAction {
     Connect,
     /// This node has begun a term: stop replicating, and keep a replication backlog.
     Lead(Promotion),
+    /// Add a PING to the stream, because a replica has left. The other replicas' ACKs then raise [`Group::progress`]
+    /// beyond that replica's offset, even if no client writes.
+    Ping,
 }
 
 /// How a term has begun.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Promotion {
     /// The node is the first master of a new group.
+    #[default]
     NewGroup,
     Election,
     Handover,
@@ -107,13 +111,16 @@ impl Refusal {
     }
 }
 
-/// What a node knows about its dataset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Data {
+/// What a node is doing, and what it therefore knows about its dataset.
+#[derive(Debug)]
+enum State {
+    /// The node is loading its files, after which it may resume the term of this stored record.
+    Resuming(Record),
     /// The dataset may lack writes that the node has acknowledged.
     Unknown,
-    /// The dataset has the replication stream up to the node's current offset.
-    Current,
+    /// This replica's dataset has the replication stream up to the current offset.
+    Following,
+    Leading(Leader),
     /// The node no longer follows or leads its term. The dataset has that term's writes up to this offset.
     Ended(u64),
 }
@@ -123,8 +130,7 @@ pub struct Group {
     record: Record,
     /// False until the store is known to hold `record`.
     is_saved: bool,
-    data: Data,
-    leader: Option<Leader>,
+    state: State,
     /// The group of a replica that has asked this master for a sync. A master that has lost its record continues that
     /// group if an administrator promotes it.
     replicas_group: Option<GroupId>,
@@ -146,8 +152,7 @@ impl Group {
         Group {
             record: Record::new(id),
             is_saved: false,
-            data: Data::Unknown,
-            leader: None,
+            state: State::Unknown,
             replicas_group: None,
             may_start_at: Some(now.plus(DISCOVERY_MS)),
             session: None,
@@ -163,11 +168,11 @@ impl Group {
         *self = Group { fail_point: self.fail_point, ..Group::new(self.record.id, now) };
         // No other node knows the term of a lone master, so it could never be elected with that record. See `resume`.
         if let Some(record) = stored.filter(|record| !record.is_lone_master()) {
-            self.data = match files {
-                Files::OfShutdown(offset) => Data::Ended(offset),
+            self.state = match files {
+                Files::OfShutdown(offset) => State::Ended(offset),
                 // Only a master waits for its AOF before it acknowledges a write.
-                Files::Intact if record.has_led() => Data::Ended(Report::RESTORED),
-                Files::Intact | Files::Unverified => Data::Unknown,
+                Files::Intact if record.has_led() => State::Ended(Report::RESTORED),
+                Files::Intact | Files::Unverified => State::Unknown,
             };
             self.record = record;
         }
@@ -177,18 +182,19 @@ impl Group {
         }
     }
 
-    /// Continues the term of a lone master that an administrator has started, and returns false for any other record.
-    /// Call this before `restore` if the node starts as a master with all its data. No election could find that
-    /// master's writes, so without its record it would count as empty and copy the data of a former member.
-    pub fn resume(&mut self, stored: &Record, store: &mut impl Store) -> bool {
-        debug_assert!(self.record.promised.is_none(), "the node has just started");
-        if !stored.is_lone_master() || stored.term.is_first() || stored.promised != stored.term {
-            return false;
+    /// Reports the stored record of a lone master while it loads its files. Any other master counts as empty meanwhile,
+    /// so that a replica replaces it without delay.
+    pub fn prepare_to_resume(&mut self, stored: Record) {
+        if stored.is_resumable() {
+            self.state = State::Resuming(stored);
         }
-        let mut leader = Leader::default();
-        (leader.inherits_committed_data, leader.is_resumed) = (true, true);
-        self.begin_lone_term(stored.clone(), leader, Promotion::Resumed, store);
-        true
+    }
+
+    /// Continues the term of a lone master, instead of `restore`, if its files have the data with which the term began.
+    /// No election could find that master's writes, so it would otherwise copy the data of a former member.
+    pub fn resume(&mut self, stored: Record, store: &mut impl Store) {
+        debug_assert!(stored.is_resumable());
+        self.begin_lone_term(stored, Leader::new(Promotion::Resumed, true), store);
     }
 
     /// Returns the next task for the driver.
@@ -200,26 +206,39 @@ impl Group {
         &self.record
     }
 
+    fn leader(&self) -> Option<&Leader> {
+        if let State::Leading(leader) = &self.state { Some(leader) } else { None }
+    }
+
     pub fn is_leading(&self) -> bool {
-        self.leader.is_some()
+        self.leader().is_some()
+    }
+
+    /// Returns true while a lone master loads its files.
+    pub fn is_resuming(&self) -> bool {
+        matches!(self.state, State::Resuming(_))
+    }
+
+    fn leads_alone_after(&self, promotion: Promotion) -> bool {
+        self.record.is_lone_master() && self.leader().is_some_and(|leader| leader.promotion == promotion)
     }
 
     /// Returns true from a forced promotion until the group has members again or this node restarts.
     pub fn is_forced(&self) -> bool {
-        self.is_leading() && self.record.role == Role::ForcedMaster && !self.is_resumed()
+        self.leads_alone_after(Promotion::Forced)
     }
 
     /// Returns true for a master that has had no members since it resumed its term. It rejects writes, because it may
     /// have been replaced while it was down.
     pub fn is_resumed(&self) -> bool {
-        self.leader.as_ref().is_some_and(|leader| leader.is_resumed) && self.record.is_lone_master()
+        self.leads_alone_after(Promotion::Resumed)
     }
 
     /// Returns this node's report. `applied` is the offset of its dataset in the replication stream, or `None` while a
     /// full sync replaces the dataset.
     pub fn report(&self, applied: Option<u64>) -> Report {
-        let mut report =
-            Report { record: self.record.clone(), offset: self.offset(applied), is_leading: self.is_leading() };
+        let record = if let State::Resuming(stored) = &self.state { stored } else { &self.record };
+        let mut report = Report { record: record.clone(), offset: self.offset(applied), is_leading: self.is_leading() };
         if self.fails_at(FailPoint::NoElection) {
             report.record.membership = Membership(vec![MemberSet { acks: 0, nodes: [self.record.id].into() }]);
             report.offset = Some(0);
@@ -229,11 +248,11 @@ impl Group {
 
     /// Returns the offset of [`Group::report`].
     pub fn offset(&self, applied: Option<u64>) -> Option<u64> {
-        match self.data {
-            Data::Unknown if self.fails_at(FailPoint::RestartedReplicaCounts) => applied,
-            Data::Unknown => None,
-            Data::Current => applied,
-            Data::Ended(end) => applied.and(Some(end)),
+        match self.state {
+            State::Unknown if self.fails_at(FailPoint::RestartedReplicaCounts) => applied,
+            State::Unknown | State::Resuming(_) => None,
+            State::Following | State::Leading(_) => applied,
+            State::Ended(end) => applied.and(Some(end)),
         }
     }
 
@@ -272,8 +291,8 @@ impl Group {
 
     /// Ends this node's term, if it is leading.
     fn step_down(&mut self, last_write: u64) {
-        if self.leader.take().is_some() {
-            self.data = Data::Ended(last_write);
+        if self.is_leading() {
+            self.state = State::Ended(last_write);
         }
     }
 
@@ -289,7 +308,7 @@ impl Group {
     /// Fixes the position of a replica that becomes a master. Until it leads, its stream belongs to no term.
     pub fn stop_replicating(&mut self, applied: Option<u64>) {
         if !self.is_leading() {
-            self.data = self.offset(applied).map_or(Data::Unknown, Data::Ended);
+            self.state = self.offset(applied).map_or(State::Unknown, State::Ended);
         }
     }
 
@@ -341,10 +360,10 @@ impl Group {
     fn begin_term(&mut self, term: Term, promotion: Promotion, store: &mut impl Store) -> Result<(), Refusal> {
         debug_assert!(term > self.record.term, "a term begins only once");
         // In a pair, whatever the replica has received is on both members, so it can be read without a further ACK.
-        let mut leader = Leader::default();
-        leader.inherits_committed_data = self.record.membership.is_pair() && !self.record.has_led();
-        self.persist(Record { promised: term, term, role: Role::Master, ..self.record.clone() }, store)?;
-        self.become_leader(leader, promotion);
+        let inherits_committed_data = self.record.membership.is_pair() && !self.record.has_led();
+        let role = Role::of_master(&self.record.membership);
+        self.persist(Record { promised: term, term, role, ..self.record.clone() }, store)?;
+        self.become_leader(Leader::new(promotion, inherits_committed_data));
         Ok(())
     }
 
@@ -352,8 +371,8 @@ impl Group {
     /// up to `last_write` are outside the guarantee.
     pub fn start_group(&mut self, term: Term, predecessor: Option<&Record>, last_write: u64, store: &mut impl Store) {
         debug_assert!(self.record.promised.is_none(), "a member never starts another group");
-        let record = Record { id: self.record.id, ..predecessor.unwrap_or(&self.record).successor(term, Role::Master) };
-        self.begin_lone_term(record, Leader::alone(last_write), Promotion::NewGroup, store);
+        let record = Record { id: self.record.id, ..predecessor.unwrap_or(&self.record).successor(term, None) };
+        self.begin_lone_term(record, Leader::alone(Promotion::NewGroup, last_write), store);
     }
 
     /// Promotes this node without an election, unless it is leading a term that it has not resumed. Writes are outside
@@ -362,24 +381,23 @@ impl Group {
         if self.is_leading() && !self.is_resumed() {
             return;
         }
-        let mut record = self.record.successor(term, Role::ForcedMaster);
+        let mut record = self.record.successor(term, self.offset(Some(last_write)));
         record.attachment = attachment.unwrap_or(record.attachment);
-        self.begin_lone_term(record, Leader::alone(last_write), Promotion::Forced, store);
+        self.begin_lone_term(record, Leader::alone(Promotion::Forced, last_write), store);
     }
 
-    fn begin_lone_term(&mut self, record: Record, leader: Leader, promotion: Promotion, store: &mut impl Store) {
+    fn begin_lone_term(&mut self, record: Record, leader: Leader, store: &mut impl Store) {
         debug_assert!(record.is_lone_master());
         self.record = record;
         // A failure is ignored, because a forced promotion must always work. The first membership saves the record too.
         self.is_saved = store.save(&self.record);
-        self.become_leader(leader, promotion);
+        self.become_leader(leader);
     }
 
-    fn become_leader(&mut self, leader: Leader, promotion: Promotion) {
-        self.data = Data::Current;
-        self.leader = Some(leader);
+    fn become_leader(&mut self, leader: Leader) {
+        self.actions.push_back(GroupAction::Lead(leader.promotion));
+        self.state = State::Leading(leader);
         self.may_change_group = false;
-        self.actions.push_back(GroupAction::Lead(promotion));
     }
 
     /// Makes this node one that has never been in a group.
@@ -422,14 +440,15 @@ impl Group {
 
     /// Records that a full sync has replaced the dataset.
     pub fn on_dataset_replaced(&mut self) {
-        self.data = Data::Unknown;
+        debug_assert!(!self.is_leading());
+        self.state = State::Unknown;
     }
 
     /// Applies a marker from the replication stream. After an error, the link ends without an ACK for the marker.
     pub fn on_marker(&mut self, marker: &Marker, store: &mut impl Store) -> Result<(), Refusal> {
         // After a restart, the replica can receive markers that are older than its earlier ACKs.
         let is_named = self.session.is_some_and(|session| marker.sessions.contains(&session));
-        if !is_named && (self.data == Data::Unknown || marker.term < self.record.term) {
+        if !is_named && (matches!(self.state, State::Unknown) || marker.term < self.record.term) {
             return Ok(());
         }
         let record = Record {
@@ -441,9 +460,9 @@ impl Group {
             attachment: marker.attachment.clone(),
         };
         // The partial resync after a failure skips the marker, so the offset no longer matches the record.
-        self.data = Data::Unknown;
+        self.state = State::Unknown;
         self.persist(record, store)?;
-        self.data = Data::Current;
+        self.state = State::Following;
         self.may_change_group = false;
         Ok(())
     }
@@ -452,7 +471,7 @@ impl Group {
     pub fn leave(&mut self, store: &mut impl Store) {
         debug_assert!(!self.is_leading());
         self.record = Record::new(self.next_id());
-        self.data = Data::Unknown;
+        self.state = State::Unknown;
         // After a failure the old record stays on disk, which only makes the node more cautious at its next start.
         self.is_saved = store.save(&self.record);
     }

@@ -1,29 +1,26 @@
 //! The failover of a group that uses `min-replicas-to-ack`.
 //!
 //! The sentinel that leads the failover fences the servers, reads their positions from INFO, and promotes the newest.
-//! The old master takes part too, and may be elected again. `crate::repl::group` has the rules.
+//! The old master takes part too, and may be elected again. `crate::repl::group` has the rules. `lineage` decides which
+//! servers belong to the group, and `advice` helps the administrator if no election is possible.
 //!
 //! Invariants: the servers enforce the rules, so a stale or concurrent failover can delay writes but not lose them.
 //! A server is fenced only if the election is expected to succeed, because a fence stops a working replication link.
-//! A server of another group is neither fenced, counted nor elected. Nor is one of a later generation than the
-//! master's, unless that generation has replaced the master. A server of an earlier generation is counted but not
-//! elected.
 //!
 //! Counterpart in C Redis: none.
 
-use std::cmp::{Ordering, Reverse};
+mod advice;
+mod lineage;
 
-use super::core::{Action, Facts, Level, Sentinel};
+use super::core::{Facts, Level, Sentinel};
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Server};
 use super::instance_link::PendingRequest;
 use crate::base::millis::Millis;
-use crate::repl::group::{DataRank, GroupId, Outage, Record, Report, Term, Voter, choose, outage_without};
+use crate::repl::group::{Report, Term, Voter, choose, outage_without};
 use crate::resp::reader::Element;
 
 /// A server counts as reachable for this long after its last INFO, which is requested every second.
 const REACHABLE_MS: i64 = 2_000;
-/// After this long without an INFO, the sentinel may have missed the failure of a server or its promotion.
-const WATCHED_MS: i64 = 3_000;
 /// How long the master must be without a usable term before it counts as down. A handover takes less time.
 const GRACE_MS: i64 = 400;
 /// How long each step waits for the servers that have not replied, if the others are enough.
@@ -51,110 +48,10 @@ pub(super) enum Step {
     Impossible(String),
 }
 
-/// A reachable server of the group.
-struct RankedServer<'a> {
-    rank: DataRank,
-    instance: InstanceId,
-    server: &'a Server,
-}
-
 impl Master {
     fn servers(&self, key: Key) -> impl Iterator<Item = (InstanceId, &Server)> {
         let replicas = self.replicas.values().map(move |it| (InstanceId::Replica(key, it.key), &it.server));
         [(InstanceId::Master(key), &self.server)].into_iter().chain(replicas)
-    }
-
-    /// Compares the generation of a server's record with the monitored one. An unknown generation counts as equal.
-    fn compare_generation(&self, record: &Record) -> Ordering {
-        let both = record.lineage().zip(self.generation);
-        both.map_or(Ordering::Equal, |(theirs, own)| theirs.generation.cmp(&own))
-    }
-
-    /// Returns true if the server belongs to another group than the monitored one, or has been detached from it by a
-    /// forced promotion of another server than the master.
-    pub(super) fn is_foreign(&self, server: &Server) -> bool {
-        self.is_of_other_group(server) || self.has_later_generation(server) && !self.is_successor(server)
-    }
-
-    fn has_later_generation(&self, server: &Server) -> bool {
-        let is_later = |report: &Report| self.compare_generation(&report.record).is_gt();
-        !self.is_of_other_group(server) && server.info.ack_report.as_ref().is_some_and(is_later)
-    }
-
-    /// Returns true if this sentinel has seen the server leave a master that has kept running.
-    pub(super) fn is_detached(&self, server: &Server) -> bool {
-        server.is_watched && self.has_later_generation(server)
-    }
-
-    /// Returns true if an administrator has replaced the master by promoting this server or its master directly.
-    pub(super) fn is_successor(&self, server: &Server) -> bool {
-        let Some(theirs) = &server.info.ack_report else { return false };
-        let (own, theirs) = (self.server.info.ack_report.as_ref(), &theirs.record.membership);
-        // A master that has removed all those servers from its members has acknowledged writes without them.
-        let members = own.map(|own| &own.record.membership).filter(|members| !members.is_empty());
-        let has_member = theirs.all().any(|id| members.is_none_or(|members| members.all().any(|it| it == id)));
-        let accepts_writes = self.is_leading() && !self.server.info.ack_rejects_writes;
-        self.has_later_generation(server) && !server.is_watched && has_member && !accepts_writes
-    }
-
-    fn is_leading(&self) -> bool {
-        self.server.down_since.is_none() && self.server.info.ack_report.as_ref().is_some_and(|own| own.is_leading)
-    }
-
-    /// Updates `Server::is_watched` of each replica.
-    fn watch_replicas(&mut self, now: Millis) {
-        let is_recent = |server: &Server| server.info_at.is_some_and(|at| now.since(at) <= WATCHED_MS);
-        let is_leading = self.is_leading() && is_recent(&self.server);
-        for replica in self.replicas.values_mut() {
-            let server = &mut replica.server;
-            let lineage = server.info.ack_report.as_ref().and_then(|report| report.record.lineage());
-            let is_current = lineage.is_some_and(|lineage| Some(lineage.generation) == self.generation);
-            server.is_watched = is_leading && is_recent(server) && (server.is_watched || is_current);
-        }
-    }
-
-    fn is_of_other_group(&self, server: &Server) -> bool {
-        let Some(report) = &server.info.ack_report else { return false };
-        if let (Some(own), Some(theirs)) = (self.group_id, report.record.group_id()) {
-            return own != theirs;
-        }
-        self.server.info.ack_report.as_ref().is_some_and(|master| master.record.is_of_other_group(&report.record))
-    }
-
-    /// Returns the server's last report, unless it belongs to another group.
-    pub(super) fn report_of<'a>(&self, server: &'a Server) -> Option<&'a Report> {
-        server.info.ack_report.as_ref().filter(|_| !self.is_foreign(server))
-    }
-
-    /// Returns true if the monitored master's report with another id shows that the old group has ended. It may instead
-    /// come from a recreated server, or from the master of another group that has got this address.
-    fn may_adopt(&self, id: GroupId, term: Term) -> bool {
-        // Only an administrator starts a group by a command or with the keys of a backup.
-        let is_deliberate = term.has_named(id) && (!term.is_first() || self.server.info.has_loaded_keys);
-        let may_be_member = |server: &Server| {
-            let theirs = server.info.ack_report.as_ref().and_then(|report| report.record.group_id());
-            let is_gone = is_deliberate && server.down_since.is_some();
-            !is_gone && (server.info_at.is_none() || server.info.is_loading || theirs == self.group_id)
-        };
-        self.group_id.is_none_or(|own| own == id) || !self.replicas.values().any(|it| may_be_member(&it.server))
-    }
-
-    /// Returns true if the master has lost its record, and no replica can be of the monitored generation.
-    fn has_generation_ended(&self) -> bool {
-        let is_elsewhere = |server: &Server| {
-            let record = server.info.ack_report.as_ref().map(|report| &report.record);
-            let generation = record.and_then(Record::lineage).map(|lineage| lineage.generation);
-            server.info_at.is_some() && !server.info.is_loading && generation != self.generation
-        };
-        is_elsewhere(&self.server) && self.replicas.values().all(|replica| is_elsewhere(&replica.server))
-    }
-
-    /// Returns true if this replica of the master needs a REPLICAOF command that lets it leave another group.
-    pub(super) fn must_change_group(&self, replica: &Server) -> bool {
-        // A master that has started its group by itself may be the one that was recreated.
-        let is_confirmed = self.report_of(&self.server).is_some_and(|report| !report.record.term.is_founding());
-        let is_refused = self.is_foreign(replica) && !replica.info.is_link_up && !replica.info.is_syncing;
-        is_refused && (is_confirmed || self.is_detached(replica) || !replica.info.has_data())
     }
 
     /// Returns true if a server has `min-replicas-to-ack` set.
@@ -236,7 +133,7 @@ impl Sentinel {
             // A server with a full disk sends reports, but answers PING with an error, so no replica could follow it.
             let fails_pings = self.unresponsive_ms(facts, instance) > master.config.down_after;
             let priority = match server.info.priority {
-                _ if master.compare_generation(&report.record).is_lt() => None,
+                _ if master.is_former_member(server) => None,
                 _ if is_master => (!excludes_master && !fails_pings).then_some(0),
                 0 => None,
                 _ if fails_pings => Some(i64::MAX),
@@ -256,33 +153,13 @@ impl Sentinel {
         takes_part: impl Fn(InstanceId, &Server, &Report) -> bool,
     ) -> Result<(InstanceId, &Report), String> {
         let (instances, voters) = self.voters(facts, key, takes_part);
-        let is_earlier = |voter: &Voter<'_>| self.masters[&key].compare_generation(&voter.report.record).is_lt();
-        if !voters.is_empty() && voters.iter().all(is_earlier) {
+        let is_former = |id: &InstanceId| self.server(*id).is_some_and(|it| self.masters[&key].is_former_member(it));
+        if !instances.is_empty() && instances.iter().all(is_former) {
             return Err(
-                "the servers that answer have not synchronized since the master was promoted by force".to_owned()
+                "the servers that answer have not synchronized since the master continued without them".to_owned()
             );
         }
         choose(&voters).map(|index| (instances[index], voters[index].report))
-    }
-
-    /// Stores the id and the generation that the master reports, unless a replica may have the data of another group.
-    pub(super) fn learn_group_id(&mut self, key: Key) {
-        let master = self.masters.get_mut(&key).expect("master exists");
-        let record = master.server.info.ack_report.as_ref().map(|report| &report.record);
-        let learned = match record.and_then(|record| Some((record.lineage()?, record.term))) {
-            Some((lineage, term)) if master.may_adopt(lineage.id, term) => (Some(lineage.id), Some(lineage.generation)),
-            Some(_) => return,
-            None if record.is_none() && !master.is_ack_group() => (None, None),
-            // The replicas of the previous generation have the newest data that is left.
-            None if master.has_generation_ended() => (master.group_id, None),
-            None => return,
-        };
-        if (master.group_id, master.generation) != learned {
-            // Without the generation, a restarted sentinel only repeats the wait for the master's report.
-            let sync = learned.0 != master.group_id || learned.1 > Some(0);
-            (master.group_id, master.generation) = learned;
-            self.push_action(Action::Save { sync });
-        }
     }
 
     /// Returns true if the master rejects writes, although its replicas could elect one of them and acknowledge writes.
@@ -317,7 +194,6 @@ impl Sentinel {
 
     /// Updates whether the master needs an election: it has no term, or an unfinished election has fenced a replica.
     pub(super) fn check_master_term(&mut self, facts: &Facts, key: Key) {
-        self.masters.get_mut(&key).expect("master exists").watch_replicas(facts.now);
         let master = &self.masters[&key];
         let needs_election = master.server.info.ack_report.as_ref().is_some_and(|own| {
             let is_fenced = |server: &Server| {
@@ -327,7 +203,9 @@ impl Sentinel {
                 self.is_reachable(facts, server) && promised.is_some_and(|it| !own.record.term.admits(it))
             };
             let has_fenced_replica = master.replicas.values().any(|replica| is_fenced(&replica.server));
+            let is_resuming = master.server.info.is_loading && own.record.is_resumable();
             master.has_members()
+                && !is_resuming
                 && (!own.is_leading || has_fenced_replica && self.predict_election(facts, key, false).is_ok())
         });
         let is_cut_off = self.is_master_cut_off(facts, key);
@@ -353,7 +231,8 @@ impl Sentinel {
             let is_alive = server.down_since.is_none() || server.info_at >= Some(started);
             self.is_up(server) && is_alive && master.report_of(server).is_some_and(is_behind)
         };
-        let (awaits, waited) = (master.servers(key).any(|(_, it)| is_awaited(it)), facts.now.since(ballot.since));
+        let awaits = master.servers(key).any(|(_, it)| is_awaited(it));
+        let waited = facts.now.since(ballot.since);
         let (instance, report) = match self.elect_among(facts, key, |_, server, it| self.is_up(server) && is_fenced(it))
         {
             Ok(_) if awaits && waited < REPLY_MS => return Step::Waiting,
@@ -362,6 +241,7 @@ impl Sentinel {
             Ok(elected) => elected,
         };
         let elected = report.offset.map(|offset| (report.record.term, offset));
+        debug_assert!(elected.is_some(), "a candidate knows its offset");
         self.set_ballot(key, Some(Ballot { elected, ..ballot }));
         match instance {
             InstanceId::Replica(_, replica) => Step::Promote(replica),
@@ -416,159 +296,5 @@ impl Sentinel {
         self.abandon_failover(key);
         let master = self.masters.get_mut(&key).expect("master exists");
         master.backoff = Some(FailoverBackoff { until: facts.now.plus(RECOVERY_MS), leader: None, is_logged: true });
-    }
-
-    /// Returns the reachable servers of the group, beginning with the one that probably has the newest data.
-    fn servers_by_data(&self, facts: &Facts, key: Key) -> Vec<RankedServer<'_>> {
-        let master = &self.masters[&key];
-        let has_master = self.is_reachable(facts, &master.server) && master.server.down_since.is_none();
-        let mut ranked = Vec::new();
-        for (instance, server) in master.servers(key).filter(|(_, server)| self.is_reachable(facts, server)) {
-            // An administrator may have replaced a master that does not answer by promoting a replica directly.
-            let is_left_out = if has_master { master.is_foreign(server) } else { master.is_of_other_group(server) };
-            if let Some(report) = server.info.ack_report.as_ref().filter(|_| !is_left_out) {
-                ranked.push(RankedServer { rank: DataRank::new(report, server.info.keys), instance, server });
-            }
-        }
-        ranked.sort_by_key(|RankedServer { rank, instance, server }| {
-            (Reverse(*rank), *instance != InstanceId::Master(key), server.info.priority == 0, server.info.priority)
-        });
-        ranked
-    }
-
-    /// Returns the reachable servers that may have the newest data.
-    fn newest_servers(&self, facts: &Facts, key: Key) -> Vec<RankedServer<'_>> {
-        let mut ranked = self.servers_by_data(facts, key).into_iter().filter(|it| it.rank.has_data);
-        let Some(first) = ranked.next() else { return Vec::new() };
-        let best = first.rank;
-        [first].into_iter().chain(ranked.filter(|it| it.rank.may_be_ahead_of(best))).collect()
-    }
-
-    /// Returns true if the master is reachable, and a promotion without an election could discard data that it has.
-    pub(super) fn has_master_newest_data(&self, facts: &Facts, key: Key) -> bool {
-        let master = &self.masters[&key];
-        let server = &master.server;
-        // Right after a failover or a start of this sentinel, the master has not sent its INFO yet.
-        if server.info_at.is_none() || server.info.is_loading || !self.is_reachable(facts, server) {
-            return self.is_up(server) && (server.down_since.is_none() || self.is_reachable(facts, server));
-        }
-        self.newest_servers(facts, key).iter().any(|it| it.instance == InstanceId::Master(key))
-    }
-
-    /// Returns the replica that SENTINEL FAILOVER promotes if no election is possible.
-    pub(super) fn replica_to_force(&self, facts: &Facts, key: Key) -> Option<Key> {
-        if self.has_master_newest_data(facts, key) {
-            return None;
-        }
-        for RankedServer { instance, server, .. } in self.servers_by_data(facts, key) {
-            if let InstanceId::Replica(_, replica) = instance
-                && server.info.priority != 0
-            {
-                return Some(replica);
-            }
-        }
-        let master = &self.masters[&key];
-        self.select_among(facts, master, |server| !master.is_foreign(server))
-    }
-
-    /// Returns the command that resumes service with the smallest loss if no election is possible, as a sentence.
-    pub(super) fn recovery_advice(&self, facts: &Facts, key: Key) -> String {
-        let master = &self.masters[&key];
-        let name = &master.name;
-        if master.servers(key).any(|(_, server)| server.info.is_loading && self.is_reachable(facts, server)) {
-            return "Wait until all servers have loaded their data.".to_owned();
-        }
-        let (instance, server) = match &self.newest_servers(facts, key)[..] {
-            [] if master.is_foreign(&master.server) => {
-                return format!(
-                    "The master has started a new group. If the old members are gone for good, run 'SENTINEL RESET {name}'."
-                );
-            }
-            [] if master.servers(key).all(|(_, server)| self.is_reachable(facts, server)) => {
-                return "No server has any data. To start empty, run 'REPLICAOF NO ONE' on the master.".to_owned();
-            }
-            [] if self.is_reachable(facts, &master.server) => {
-                return format!("Start the missing servers. If they are gone for good, run 'SENTINEL RESET {name}'.");
-            }
-            [] => return "Start the missing servers.".to_owned(),
-            [newest] => (newest.instance, newest.server),
-            several => {
-                let describe = |it: &RankedServer<'_>| {
-                    format!("{} ({} keys)", self.display_address(&it.server.address), it.server.info.keys)
-                };
-                return format!(
-                    "It is unknown which of these servers has the latest writes: {}. Compare their files and logs, and \
-                     stop all but the best one. This message then names the next step.",
-                    several.iter().map(describe).collect::<Vec<_>>().join(", ")
-                );
-            }
-        };
-        let command = match instance {
-            InstanceId::Master(_) if master.report_of(server).is_some_and(|report| report.is_leading) => {
-                return "The master keeps its role. Try again when its replicas have caught up.".to_owned();
-            }
-            InstanceId::Master(_) => "run 'REPLICAOF NO ONE' on it".to_owned(),
-            _ if server.info.priority == 0 => format!("give it a replica-priority and run 'SENTINEL FAILOVER {name}'"),
-            _ => format!("run 'SENTINEL FAILOVER {name}'"),
-        };
-        format!(
-            "Of the servers that answer, {} has the newest data ({} keys). A missing server may have more. To continue \
-             with that data only, {command}.",
-            self.display_address(&server.address),
-            server.info.keys
-        )
-    }
-
-    /// Returns a sentence that names the servers whose failure would stop writes, if there are any.
-    pub(super) fn write_outage_warning(&self, facts: &Facts, key: Key) -> Option<String> {
-        let (instances, voters) = self.voters(facts, key, |_, server, _| self.is_reachable(facts, server));
-        let mut critical = Vec::new();
-        for (index, instance) in instances.into_iter().enumerate() {
-            if outage_without(&voters, index) == Some(Outage::NoWrites) {
-                critical.push(self.display_address(self.address_of(instance)?));
-            }
-        }
-        let has_excluded = self.masters[&key].replicas.values().any(|replica| replica.server.info.priority == 0);
-        let advice = match has_excluded {
-            true => {
-                " A replica with replica-priority 0 does not count. To steer a failover, give it a high value instead."
-            }
-            false => "",
-        };
-        (!critical.is_empty()).then(|| {
-            format!(
-                "The failure of {} would stop writes, because too few replicas would remain for \
-                 min-replicas-to-ack.{advice}",
-                critical.join(" or ")
-            )
-        })
-    }
-
-    /// Returns the sentence of SENTINEL DOCTOR about the guarantee, if a server has `min-replicas-to-ack` set.
-    pub(super) fn guarantee_report(&self, key: Key) -> Option<String> {
-        let master = self.masters.get(&key).filter(|master| master.has_ack_reports())?;
-        let known = master.servers(key).filter(|(_, it)| it.info_at.is_some() && it.down_since.is_none());
-        let problems = known.filter_map(|(_, server)| {
-            let address = self.display_address(&server.address);
-            match &server.info.ack_report {
-                None => Some(format!("{address} is a Redis or Valkey server or does not have the directive")),
-                Some(_) if master.is_foreign(server) => Some(format!("{address} belongs to another group")),
-                Some(_) => server.info.ack_problem.as_ref().map(|problem| format!("{address} says: {problem}")),
-            }
-        });
-        let peers = master.peers.values().filter(|peer| peer.holds_elections == Some(false)).map(|peer| {
-            format!(
-                "the sentinel at {} would promote a replica without an election",
-                self.display_address(&peer.address)
-            )
-        });
-        let mut reasons: Vec<String> = problems.chain(peers).collect();
-        if master.server.down_since.is_some() {
-            reasons.push("the master is down or waits for an election".to_owned());
-        }
-        Some(match reasons.is_empty() {
-            true => "The guarantee of min-replicas-to-ack holds: a failover loses no acknowledged write.".to_owned(),
-            false => format!("The guarantee of min-replicas-to-ack needs attention: {}.", reasons.join("; ")),
-        })
     }
 }

@@ -51,6 +51,8 @@ pub struct Info {
     /// The value of `min-replicas-to-ack`, and whether the server rejects writes because of it.
     pub acks: usize,
     pub ack_rejects_writes: bool,
+    /// A master's [`group::Group::progress`].
+    pub ack_progress: Option<u64>,
     /// The path at which the server keeps the data that a full sync has replaced.
     pub presync_copy: Option<String>,
 }
@@ -79,6 +81,7 @@ impl Default for Info {
             has_skipped: false,
             uses_lease: false,
             ack_report: None,
+            ack_progress: None,
             ack_problem: None,
             acks: 0,
             ack_rejects_writes: false,
@@ -119,6 +122,7 @@ impl Info {
                 b"rdb_last_load_keys_loaded" => info.has_loaded_keys = number() > 0,
                 b"min_replicas_to_ack" => info.acks = number().max(0) as usize,
                 b"ack_rejects_writes" => info.ack_rejects_writes = value == b"1",
+                b"ack_group_progress" => info.ack_progress = group::parse(value),
                 b"ack_group_report" => info.ack_report = group::parse(value),
                 b"ack_refused_replicas" => info.replicas.extend(addresses(&string())),
                 b"ack_guarantee_reason" => info.ack_problem = Some(string()),

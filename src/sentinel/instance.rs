@@ -71,9 +71,6 @@ pub struct Server {
     pub(super) role_since: Millis,
     /// When the server began to replicate from its current master.
     pub(super) followed_since: Millis,
-    /// True for a replica that has reported the master's generation, if both have answered and the master has led its
-    /// group ever since (`min-replicas-to-ack`).
-    pub(super) is_watched: bool,
 }
 
 impl Server {
@@ -92,7 +89,6 @@ impl Server {
             role,
             role_since: now,
             followed_since: now,
-            is_watched: false,
         }
     }
 
@@ -156,8 +152,8 @@ pub struct Master {
     pub(super) cut_off_since: Option<Millis>,
     /// The id of the servers' acknowledgement group. Servers with another id take no part in an election.
     pub(super) group_id: Option<GroupId>,
-    /// The generation of that group that the master has reported. Only its servers can be elected. `None` until a new
-    /// master has reported one.
+    /// The generation of that group that the master has reported. No server of an earlier one is elected. `None`
+    /// until a new master has reported one.
     pub(super) generation: Option<u64>,
     pub(super) failover: Option<Failover>,
     /// No automatic failover starts until this backoff ends.

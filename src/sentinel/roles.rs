@@ -251,7 +251,7 @@ impl Sentinel {
             (None, None) => vec!["SLAVEOF".into(), "NO".into(), "ONE".into()],
         };
         let role_change: Vec<&str> = role_change.iter().map(String::as_str).collect();
-        let mut requests: Vec<&[&str]> = vec![
+        let requests: [&[&str]; 6] = [
             &["MULTI"],
             &role_change,
             &["CONFIG", "REWRITE"],
@@ -260,11 +260,6 @@ impl Sentinel {
             &["EXEC"],
         ];
         let failover = self.masters.get(&instance.master()).and_then(|master| master.failover.as_ref());
-        let monitored = self.masters.get(&instance.master()).zip(self.server(instance));
-        if master.is_some() && failover.is_none() && monitored.is_some_and(|(it, server)| it.is_detached(server)) {
-            // A master without a write quorum refuses a later generation. This makes a replica forget its record.
-            requests.insert(1, &["SLAVEOF", "NO", "ONE"]);
-        }
         let epoch = failover.filter(|_| master.is_none()).map(|failover| failover.epoch);
         requests.iter().all(|args| {
             let request = args.iter().map(|word| word.as_bytes().to_vec()).collect();

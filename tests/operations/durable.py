@@ -32,8 +32,8 @@ from .sentinel_config import MASTER_NAME
 from .waiting import Stuck, require
 
 FORGET = "REPLICAOF FORGET ABSENT"
-# The rows of "Resume writes" in docs/durable-writes.md.
-Remedy = Literal["switch off", "promote replica", "promote master"]
+# The rows of "Resume writes" in docs/durable-writes.md. The last one applies only under Sentinel.
+Remedy = Literal["switch off", "promote replica", "promote master", "choose successor"]
 
 
 def _incomplete_group(servers: Sequence[Node]) -> str | None:
@@ -148,6 +148,20 @@ def _resume_shard(cluster: Cluster, shard: int, remedy: Remedy, order: Sequence[
         node.resume()
 
 
+def _choose_successor(group: Group) -> None:
+    """Replaces a stopped master by hand. The sentinels are stopped meanwhile, so that they hold no election first."""
+    old, successor, *others = group.servers
+    group.interrupt(group.sentinels, "stop")
+    old.interrupt("stop")
+    successor.command("REPLICAOF", "NO", "ONE")
+    for replica in others:
+        replica.command("REPLICAOF", group.settings.host(successor), successor.address.port)
+    require(group.limit, lambda: _incomplete_group([successor, *others]))
+    for sentinel in group.sentinels:
+        group.start(sentinel)
+    group.await_successor(old)
+
+
 def _resume_group(group: Group, remedy: Remedy, order: Sequence[int]) -> None:
     """Resumes the writes of a group that has lost its quorum. Its master then restarts, and the others return."""
     group.load.phase("resuming writes")
@@ -169,6 +183,8 @@ def _resume_group(group: Group, remedy: Remedy, order: Sequence[int]) -> None:
 
         require(group.limit, obstacle)
         group.await_successor(old)
+    elif remedy == "choose successor":
+        _choose_successor(group)
     else:
         group.interrupt(group.replicas, "stop")
         if remedy == "promote master":
@@ -180,21 +196,20 @@ def _resume_group(group: Group, remedy: Remedy, order: Sequence[int]) -> None:
     group.hold()
     master = group.master
     master.interrupt("stop")
-    starts = [servers[index] for index in order]
-    if remedy == "switch off":
-        # The sentinels cannot tell the former members from the replicas of a master without the directive.
-        starts.sort(key=lambda server: server is not master)
-    for server in starts:
-        group.start(server)
+    for index in order:
+        if not servers[index].running:
+            group.start(servers[index])
+            group.hold(must_serve=False)
 
 
 def _features(seed: int) -> Features:
     return replace(draw_features(seed), acks=2 if seed % 4 == 3 else 1)
 
 
-def _remedy(seed: int) -> Remedy:
+def _remedy(seed: int, *, has_sentinels: bool) -> Remedy:
     remedies: tuple[Remedy, ...] = get_args(Remedy)
-    return remedies[seed % len(remedies)]
+    # Every fourth seed has a larger group, which must meet each remedy too.
+    return remedies[(seed + seed // 4) % 4 if has_sentinels else seed % 3]
 
 
 def _shuffled_actions(rng: random.Random, plays: Sequence[tuple[str, Callable[[D], None]]]) -> list[Action[D]]:
@@ -220,6 +235,7 @@ def plan_cluster(seed: int, old_programs: Path | None) -> Scenario[Cluster]:
     lose_master = partial(cluster_actions.lose_master, shard=shard, fault="kill")
     reboot = partial(cluster_actions.full_restart, fault="stop", late=0, reboot=True)
     add_and_remove = partial(cluster_actions.add_and_remove_replica, shard=shard)
+    remedy = _remedy(seed, has_sentinels=False)
     returns = rng.sample(range(1 + replicas), 1 + replicas)
     plays: list[tuple[str, Callable[[Cluster], None]]] = [
         ("rolling restart", partial(cluster_actions.rolling_restart, order=order, hand_over=hand_over, reboot=True)),
@@ -230,7 +246,7 @@ def plan_cluster(seed: int, old_programs: Path | None) -> Scenario[Cluster]:
         (FULL_DISK, partial(cluster_maintenance.fill_disk, role=Role(shard, rng.randrange(2)), seconds=1)),
         ("move directory", partial(cluster_maintenance.move_directory, role=Role(shard, rng.randrange(2)))),
         ("forget connections", cluster_maintenance.forget_connections),
-        ("resume writes", partial(_resume_shard, shard=shard, remedy=_remedy(seed), order=returns)),
+        ("resume writes", partial(_resume_shard, shard=shard, remedy=remedy, order=returns)),
     ]
     if old_programs:
         upgrade = partial(cluster_upgrade.upgrade_node, hand_over=hand_over)
@@ -268,7 +284,7 @@ def plan_group(seed: int, old_programs: Path | None) -> Scenario[Group]:
         (FULL_DISK, partial(sentinel_maintenance.fill_disk, server=rng.randrange(2))),
         ("move directory", partial(sentinel_maintenance.move_directory, server=rng.randrange(2))),
         ("forget connections", partial(sentinel_maintenance.forget_connections, sentinel=0)),
-        ("resume writes", partial(_resume_group, remedy=_remedy(seed), order=order)),
+        ("resume writes", partial(_resume_group, remedy=_remedy(seed, has_sentinels=True), order=order)),
     ]
     if old_programs:
         upgrade = partial(sentinel_upgrade.upgrade_machine, hand_over=rng.random() < 0.5, master_last=seed % 2 == 0)

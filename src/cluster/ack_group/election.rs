@@ -21,6 +21,14 @@ const TAKEOVER_MS: i64 = 2_000;
 /// How long a master that was promoted by force tries to win an election, before it begins a term without one.
 const FORCE_MS: i64 = 1_000;
 
+/// Another node of this group, with its latest report.
+struct GroupPeer<'a> {
+    peer: Peer,
+    report: &'a Report,
+    /// False if the node must not be promoted.
+    is_eligible: bool,
+}
+
 #[derive(Default)]
 pub(super) struct Election {
     /// Since when this master has needed a term, or this replica's master has been unresponsive.
@@ -89,11 +97,14 @@ impl Cluster {
     /// Ends the election, because this node is promoted or gets another master.
     pub(in crate::cluster) fn on_shard_master_changed(&mut self, facts: &Facts) {
         if self.nodes.me().is_master() && self.has_foreign_record() {
-            (self.group.must_leave, self.group.record) = (true, None);
+            self.group.must_leave = true;
+            self.group.record = None;
         }
         let is_forced = self.group.election.forced_until.is_some_and(|until| facts.now <= until);
         self.group.election = Election { is_forced: is_forced && self.nodes.me().is_master(), ..Election::default() };
-        (self.group.is_leading, self.group.is_committed, self.group.must_poll) = (false, false, true);
+        self.group.is_leading = false;
+        self.group.is_committed = false;
+        self.group.must_poll = true;
     }
 
     /// Returns true if this newly promoted node takes over a slot that the slot table assigns to its old master.
@@ -110,6 +121,7 @@ impl Cluster {
     pub(super) fn run_group_election(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>) {
         let (own, master) = (cx.group.report(cx.applied), self.shard_master());
         let is_needed = match master {
+            MYSELF if cx.group.is_resuming() => false,
             MYSELF => !own.is_leading || self.has_fenced_replica(&own),
             _ => self.needs_group_election() && (self.nodes[master].is_failing() || !self.is_responsive(facts, master)),
         };
@@ -144,7 +156,7 @@ impl Cluster {
             Ok(replica) => self.ask_to_take_over(replica),
             Err(why) => {
                 self.group.election.successor = None;
-                let has_group = self.group.has_members || self.group_reports().any(|(_, it)| it.0.offset.is_some());
+                let has_group = self.group.has_members || self.group_reports().any(|it| it.report.offset.is_some());
                 self.set_election_problem((has_group && !own.is_leading && waited >= DISCOVERY_MS).then_some(why));
             }
         }
@@ -157,7 +169,7 @@ impl Cluster {
             return false;
         }
         let declines = |peer: Peer| self.group.reports.get(&peer).is_some_and(|report| !report.message.is_eligible);
-        let has_group = self.group_reports().any(|(_, (report, _))| !report.record.promised.is_none());
+        let has_group = self.group_reports().any(|it| !it.report.record.promised.is_none());
         has_group && self.shard_peers().all(|(peer, node)| node.master == Some(MYSELF) && declines(peer))
     }
 
@@ -167,16 +179,29 @@ impl Cluster {
             return false;
         }
         let mut voters = Vec::new();
-        for (_, (report, is_eligible)) in self.group_reports() {
+        for GroupPeer { report, is_eligible, .. } in self.group_reports() {
             voters.push(Voter { report, priority: is_eligible.then_some(0), is_master: false });
         }
         choose(&voters).is_err()
     }
 
-    /// Returns the reports of the other nodes of this group, and whether each may be promoted.
-    fn group_reports(&self) -> impl Iterator<Item = (Peer, (&Report, bool))> {
+    /// On a restarted master that cannot be elected, returns the address of a running replica with newer data.
+    pub fn newer_running_member(&self) -> Option<String> {
+        if !self.awaits_term() || self.group.has_position {
+            return None;
+        }
+        let members = self.group_reports().filter(|it| it.is_eligible && it.report.offset.is_some());
+        let newer = members.map(|it| &self.nodes[it.peer]).filter(|node| self.is_ahead_of_files(node));
+        newer.max_by_key(|node| node.offset).map(|node| format!("{}:{}", node.address.host, node.address.port))
+    }
+
+    fn group_reports(&self) -> impl Iterator<Item = GroupPeer<'_>> {
         let own_group = self.group.reports.iter().filter(|(peer, report)| self.is_in_own_group(**peer, report));
-        own_group.map(|(peer, report)| (*peer, (&report.message.report, report.message.is_eligible)))
+        own_group.map(|(peer, it)| GroupPeer {
+            peer: *peer,
+            report: &it.message.report,
+            is_eligible: it.message.is_eligible,
+        })
     }
 
     /// Returns true if an election that this master did not win has made a replica refuse it.
@@ -184,7 +209,7 @@ impl Cluster {
         // A node that was promoted by force forgets its term when it becomes a replica again.
         let refuses =
             |report: &Report| !report.record.is_lone_master() && !own.record.term.admits(report.record.promised);
-        self.group_reports().any(|(_, (report, _))| refuses(report))
+        self.group_reports().any(|it| refuses(it.report))
     }
 
     /// Applies the election rules to this node and to the others whose reports satisfy `takes_part`. This node wins a
@@ -195,8 +220,9 @@ impl Cluster {
         takes_part: impl Fn(&Report) -> bool,
         may_choose_other: bool,
     ) -> Result<Peer, String> {
-        let (mut peers, mut voters) = (vec![MYSELF], vec![Voter { report: own, priority: Some(0), is_master: true }]);
-        for (peer, (report, is_eligible)) in self.group_reports().filter(|(_, (report, _))| takes_part(report)) {
+        let mut peers = vec![MYSELF];
+        let mut voters = vec![Voter { report: own, priority: Some(0), is_master: true }];
+        for GroupPeer { peer, report, is_eligible } in self.group_reports().filter(|it| takes_part(it.report)) {
             let is_candidate = may_choose_other && is_eligible && peer != self.shard_master();
             peers.push(peer);
             voters.push(Voter { report, priority: is_candidate.then_some(0), is_master: false });
@@ -206,7 +232,8 @@ impl Cluster {
 
     /// Decides whether this replica should replace its unresponsive master.
     fn predict_election(&mut self, facts: &Facts, own: &Report, waited: i64) {
-        let (master, mut winner) = (self.shard_master(), self.elect(own, |_| true, true));
+        let master = self.shard_master();
+        let mut winner = self.elect(own, |_| true, true);
         debug_assert!(master != MYSELF);
         // Without its only replica, a master accepts writes only after an administrator's command, of which this node
         // cannot know. Its promotion would not resume writes either.
@@ -266,6 +293,7 @@ impl Cluster {
     }
 
     fn ask_to_take_over(&mut self, replica: Peer) {
+        debug_assert!(replica != MYSELF);
         self.set_election_problem(None);
         if self.group.election.successor.replace(replica) != Some(replica) {
             let name = self.nodes[replica].display_name();
@@ -278,7 +306,7 @@ impl Cluster {
         debug_assert!(self.nodes.me().is_master(), "replicas accept a fence only from their master");
         self.set_election_problem(None);
         self.group.election.successor = None;
-        let promises = self.group_reports().map(|(_, (report, _))| report.record.promised);
+        let promises = self.group_reports().map(|it| it.report.record.promised);
         let highest = promises.fold(cx.group.record().promised, Term::max);
         if self.group.election.term != Some(highest) {
             let term = highest.next(self.rng.next_u64());
@@ -286,7 +314,8 @@ impl Cluster {
                 return;
             }
             self.log(Level::Notice, format!("Starting an election for term {term} (min-replicas-to-ack)."));
-            (self.group.election.term, self.group.must_poll) = (Some(term), true);
+            self.group.election.term = Some(term);
+            self.group.must_poll = true;
         }
         let own = cx.group.report(cx.applied);
         let term = own.record.promised;

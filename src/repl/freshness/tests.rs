@@ -21,7 +21,7 @@ fn after_crash() -> Evidence<'static> {
         source: DataSource::Aof,
         keys: 3,
         cluster: ClusterEvidence { position, incr_files: &INCR_FILES, has_position_file: true, ..Default::default() },
-        group: GroupEvidence { names_loaded_file: true, shutdown: None },
+        group: GroupEvidence { names_loaded_file: true, has_used_aof: true, shutdown: None },
         ..Evidence::default()
     }
 }
@@ -67,7 +67,7 @@ fn aof_that_differs_from_the_shutdown_record_is_not_resumed() {
 fn shutdown_record_of_a_backup_does_not_count_for_the_group() {
     let mut evidence = after_shutdown();
     let shutdown = Some(GroupShutdown { offset: 2000, position: (id(1), 2000) });
-    evidence.group = GroupEvidence { names_loaded_file: false, shutdown };
+    evidence.group = GroupEvidence { names_loaded_file: false, has_used_aof: false, shutdown };
     assert_eq!(assess(&evidence).group_files, Files::Unverified);
 }
 
@@ -94,4 +94,13 @@ fn aof_from_before_the_last_rewrite_stays_incomplete_after_another_restart() {
         assert_eq!(freshness.position_file, PositionUpdate::MarkIncomplete);
         evidence.cluster.position = Some(Position::new(id(1), None, None));
     }
+}
+
+#[test]
+fn lone_master_resumes_from_an_aof_that_it_has_used_unless_it_was_edited() {
+    assert!(assess(&after_crash()).may_resume_alone);
+    assert!(assess(&Evidence { source: DataSource::AlteredAof, ..after_crash() }).may_resume_alone);
+    assert!(!assess(&Evidence { contradicts_checksums: true, ..after_crash() }).may_resume_alone);
+    assert!(!assess(&Evidence { source: DataSource::Snapshot, ..after_crash() }).may_resume_alone);
+    assert!(!assess(&Evidence { group: GroupEvidence::default(), ..after_crash() }).may_resume_alone);
 }

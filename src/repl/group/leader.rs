@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{MemberSet, Membership, NodeId, Record};
+use super::{MemberSet, Membership, NodeId, Promotion, Record};
 use crate::base::millis::Millis;
 
 /// A replica sends an ACK every second. It counts as absent after this much silence.
@@ -41,8 +41,17 @@ pub struct LeaderFacts<'a> {
     pub followers: &'a [Follower],
 }
 
+impl LeaderFacts<'_> {
+    /// Returns true if the master and the replicas that have sent an ACK within this time are a write quorum.
+    pub(super) fn has_write_quorum(&self, master: &Record, max_silence_ms: i64) -> bool {
+        let responds = |id: NodeId| self.followers.iter().any(|it| it.id == id && it.silent_ms <= max_silence_ms);
+        master.membership.has_write_quorum(|id| id == master.id || responds(id))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Leader {
+    pub promotion: Promotion,
     pub committed: u64,
     /// Output up to this offset needs no further ACK, because only markers follow the committed writes. A master without
     /// a write quorum therefore keeps serving reads when a new replica connects. `None` before the first commit
@@ -50,8 +59,10 @@ pub(super) struct Leader {
     pub readable: Option<u64>,
     /// True until the first commit, if the data with which the term begins needs no ACK.
     pub inherits_committed_data: bool,
-    /// True if the term began before this node's last restart.
-    pub is_resumed: bool,
+    /// The end of the stream when the connected members were last too silent for a write quorum.
+    cut_off_at: u64,
+    /// The number of followers at the last call of `Group::advance`.
+    pub follower_count: usize,
     /// For each session, the offset at the end of the first marker that named it.
     greetings: Vec<(u64, u64)>,
     /// The offset at the end of the marker that must be committed before the membership changes again.
@@ -65,9 +76,18 @@ pub(super) struct Leader {
 }
 
 impl Leader {
+    pub fn new(promotion: Promotion, inherits_committed_data: bool) -> Leader {
+        Leader { promotion, inherits_committed_data, ..Leader::default() }
+    }
+
     /// Returns the state of a master without members, whose writes up to `last_write` are outside the guarantee.
-    pub fn alone(last_write: u64) -> Leader {
-        Leader { committed: last_write, readable: Some(last_write), ..Leader::default() }
+    pub fn alone(promotion: Promotion, last_write: u64) -> Leader {
+        Leader { promotion, committed: last_write, readable: Some(last_write), ..Leader::default() }
+    }
+
+    /// Returns the committed offset, unless nothing was committed since the term began or the master was last cut off.
+    pub fn progress(&self) -> Option<u64> {
+        (self.committed > self.cut_off_at).then_some(self.committed)
     }
 
     pub fn is_committed(&self, marker_end: Option<u64>) -> bool {
@@ -120,6 +140,11 @@ impl Leader {
             if follower.silent_ms <= ABSENT_MS {
                 self.forgotten.remove(&follower.id);
             }
+        }
+        // A replica that is detached closes its link. One that is cut off only stops responding.
+        let has_quorum = |max_silence_ms| facts.has_write_quorum(record, max_silence_ms);
+        if facts.followers.iter().any(|it| it.silent_ms > ABSENT_MS) && !has_quorum(ABSENT_MS) && has_quorum(i64::MAX) {
+            self.cut_off_at = facts.last_write.max(self.committed);
         }
     }
 

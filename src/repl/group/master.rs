@@ -4,7 +4,8 @@
 
 use super::leader::ABSENT_MS;
 use super::{
-    FailPoint, Group, GroupId, Hello, LeaderFacts, Lineage, Marker, NodeId, Record, Refusal, Role, Store, Term,
+    FailPoint, Group, GroupAction, GroupId, Hello, LeaderFacts, Lineage, Marker, NodeId, Record, Refusal, Role, State,
+    Store, Term,
 };
 use crate::base::millis::Millis;
 
@@ -43,12 +44,14 @@ impl Group {
         if !hello.may_change_group {
             return false;
         }
-        // A later generation is a detached copy only if this master works without it. Otherwise it has replaced this
-        // master, and the command may come from a sentinel that does not know that yet.
-        let is_later = |(own, theirs): (Lineage, Lineage)| theirs.generation > own.generation;
-        let is_detached = self.record.lineage().zip(theirs.lineage()).is_some_and(is_later)
-            && self.record.membership.has_write_quorum(|id| id == self.record.id || present.contains(&id));
-        is_detached || self.record.is_of_other_group(theirs)
+        if self.record.is_of_other_group(theirs) {
+            return true;
+        }
+        // A later generation is a detached copy only if this master has worked without it. Otherwise it has replaced
+        // this master, and the command may come from a sentinel that does not know that yet.
+        let (Some(own), Some(theirs)) = (self.record.lineage(), theirs.lineage()) else { return false };
+        let has_quorum = self.record.membership.has_write_quorum(|id| id == self.record.id || present.contains(&id));
+        theirs.generation > own.generation && (has_quorum || theirs.is_detached_from(self.record.term, self.progress()))
     }
 
     /// Starts a new group for a replica that asks for a sync, unless this master may belong to an existing one.
@@ -93,7 +96,7 @@ impl Group {
 
     /// Declares which members an administrator has removed for good. This has no effect on a member that is connected.
     pub fn forget_members(&mut self, is_removed: impl Fn(NodeId) -> bool) -> Result<(), Refusal> {
-        let leader = self.leader.as_mut().ok_or(Refusal::NotLeading)?;
+        let State::Leading(leader) = &mut self.state else { return Err(Refusal::NotLeading) };
         leader.forgotten = self.record.membership.all().filter(|id| *id != self.record.id && is_removed(*id)).collect();
         Ok(())
     }
@@ -103,11 +106,17 @@ impl Group {
 impl Group {
     /// Returns the offset up to which output may be sent, or `None` if this node is not leading.
     pub fn committed(&self) -> Option<u64> {
-        let leader = self.leader.as_ref()?;
+        let leader = self.leader()?;
         if self.is_forced() || self.fails_at(FailPoint::ReplyBeforeCommit) {
             return Some(u64::MAX);
         }
         Some(leader.readable.unwrap_or(0))
+    }
+
+    /// Returns the offset up to which this master has had a write quorum. `None` if it is cut off from its members, or
+    /// has had none in its term. A forced master needs no quorum.
+    pub fn progress(&self) -> Option<u64> {
+        if self.is_forced() { Some(u64::MAX) } else { self.leader()?.progress() }
     }
 
     /// Changes the attachment, which must have no spaces. The next call of `advance` appends a marker with it.
@@ -117,7 +126,7 @@ impl Group {
             return Err(Refusal::NotLeading);
         }
         self.persist(Record { attachment, ..self.record.clone() }, store)?;
-        if let Some(leader) = &mut self.leader {
+        if let State::Leading(leader) = &mut self.state {
             leader.attachment_end = None;
             leader.has_changed_attachment = true;
         }
@@ -126,7 +135,7 @@ impl Group {
 
     /// Returns true if this master's attachment is committed, so that every later master starts with it or a newer one.
     pub fn is_attachment_committed(&self) -> bool {
-        self.leader.as_ref().is_some_and(|leader| leader.is_committed(leader.attachment_end))
+        self.leader().is_some_and(|leader| leader.is_committed(leader.attachment_end))
     }
 
     /// Processes the replicas' ACKs, and returns the commands that this master can serve. Calls `append` if a marker must
@@ -137,14 +146,19 @@ impl Group {
         store: &mut impl Store,
         append: impl FnOnce(&Marker) -> u64,
     ) -> Access {
-        let Some(leader) = &mut self.leader else { return Access::Nothing };
+        let State::Leading(leader) = &mut self.state else { return Access::Nothing };
         debug_assert!(self.record.has_led() && self.record.promised == self.record.term);
         leader.commit(&self.record, facts);
+        let has_lost_follower = facts.followers.len() < leader.follower_count;
+        leader.follower_count = facts.followers.len();
+        if has_lost_follower && !facts.followers.is_empty() && self.record.lineage().is_some() {
+            self.actions.push_back(GroupAction::Ping);
+        }
         self.update_record(facts, store);
         let last_write = self.append_marker(facts, append).unwrap_or(facts.last_write);
         if self.fails_at(FailPoint::AsynchronousFallback)
             && !self.has_write_quorum(&LeaderFacts { max_silence_ms: FALLBACK_MS, ..*facts })
-            && let Some(leader) = &mut self.leader
+            && let State::Leading(leader) = &mut self.state
         {
             leader.readable = Some(last_write);
             return Access::All;
@@ -160,30 +174,28 @@ impl Group {
 
     /// Returns true if enough members respond for new writes to be acknowledged.
     fn has_write_quorum(&self, facts: &LeaderFacts<'_>) -> bool {
-        let responds =
-            |id: NodeId| facts.followers.iter().any(|it| it.id == id && it.silent_ms <= facts.max_silence_ms);
         // The membership lags behind a raised `min-replicas-to-ack` while there are too few replicas for the new value.
         let has_acks = self.record.membership.0.last().is_some_and(|set| set.acks >= facts.acks);
-        has_acks && self.record.membership.has_write_quorum(|id| id == self.record.id || responds(id))
+        has_acks && facts.has_write_quorum(&self.record, facts.max_silence_ms)
     }
 
     /// Stores the next membership if a change is due, and gives the group an id if it has none.
     fn update_record(&mut self, facts: &LeaderFacts<'_>, store: &mut impl Store) {
-        let Some(leader) = &mut self.leader else { return };
+        let State::Leading(leader) = &mut self.state else { return };
         let was_lone = self.record.is_lone_master();
         if let Some(membership) = leader.next_membership(&self.record, facts, &self.addresses) {
             debug_assert!(membership.0.len() <= 2);
             let is_stored =
                 self.persist(Record { membership, role: Role::Master, ..self.record.clone() }, store).is_ok();
-            if is_stored && let Some(leader) = &mut self.leader {
+            if is_stored && let State::Leading(leader) = &mut self.state {
                 leader.membership_end = None;
             }
         }
         if self.record.attachment.is_empty() && !self.record.membership.is_empty() && self.is_saved {
             let term = self.record.term;
             let lineage = match self.replicas_group.filter(|_| was_lone && !term.is_first()) {
-                Some(id) => Lineage { id, generation: term.number() },
-                None => Lineage { id: GroupId(term.nonce()), generation: 0 },
+                Some(id) => Lineage { generation: term.number(), ..Lineage::first(id) },
+                None => Lineage::first(GroupId(term.nonce())),
             };
             // After a failure, the next change of the record leads to another attempt.
             _ = self.attach(lineage.to_string(), store);
@@ -192,7 +204,7 @@ impl Group {
 
     /// Appends a marker if the replicas need one, and returns the offset at its end.
     fn append_marker(&mut self, facts: &LeaderFacts<'_>, append: impl FnOnce(&Marker) -> u64) -> Option<u64> {
-        let leader = self.leader.as_mut()?;
+        let State::Leading(leader) = &mut self.state else { return None };
         if self.record.membership.is_empty() || !leader.needs_marker(facts.followers) {
             return None;
         }

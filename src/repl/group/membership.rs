@@ -58,6 +58,11 @@ impl Membership {
         self.0.iter().flat_map(|set| &set.nodes).copied()
     }
 
+    /// Returns true if the two memberships have a common node.
+    pub fn overlaps(&self, other: &Membership) -> bool {
+        self.all().any(|id| other.all().any(|it| it == id))
+    }
+
     /// Returns true if the given nodes are enough to acknowledge a write.
     pub fn has_write_quorum(&self, is_counted: impl Fn(NodeId) -> bool) -> bool {
         !self.is_empty() && self.0.iter().all(|set| set.count(&is_counted) > set.acks)

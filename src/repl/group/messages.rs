@@ -7,7 +7,7 @@ use std::fmt;
 use std::num::ParseIntError;
 use std::str::{FromStr, Split};
 
-use super::{GroupId, Lineage, Membership, NodeId, Term};
+use super::{GroupId, Lineage, Membership, NodeId, Position, Term};
 
 /// The error for a text that cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,14 +22,20 @@ impl From<ParseIntError> for InvalidText {
 /// The last word of a [`Hello`] with `may_change_group`.
 const MAY_CHANGE_GROUP: &str = "may-change-group";
 
-/// A node's part in the term of its record. The values are those of the text form, in which earlier releases read
-/// every value but 0 as `Master`.
+/// A node's part in the term of its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    Replica = 0,
-    Master = 1,
-    /// A master that was promoted by force and has no members yet. It does not wait for replicas until it restarts.
-    ForcedMaster = 2,
+    Replica,
+    Master,
+    /// A master that has had no members in its term. It has acknowledged nothing under the guarantee, and no other node
+    /// knows that term.
+    LoneMaster,
+}
+
+impl Role {
+    pub(super) fn of_master(membership: &Membership) -> Role {
+        if membership.is_empty() { Role::LoneMaster } else { Role::Master }
+    }
 }
 
 /// The state of a node that survives a restart.
@@ -100,11 +106,19 @@ impl Record {
 
     /// Returns the record with which this node begins a term that an administrator has decided on. That starts a new
     /// generation of its group. A shard record is left out, because its slots may no longer be current.
-    pub fn successor(&self, term: Term, role: Role) -> Record {
-        debug_assert!(term > self.promised && role != Role::Replica);
-        let lineage = self.lineage().map(|lineage| Lineage { generation: term.number(), ..lineage });
-        let attachment = lineage.map_or_else(String::new, |lineage| lineage.to_string());
-        Record { promised: term, term, role, attachment, ..Record::new(self.id) }
+    /// `offset` is the node's offset in the term of this record.
+    pub fn successor(&self, term: Term, offset: Option<u64>) -> Record {
+        debug_assert!(term > self.promised);
+        let mut record = Record { promised: term, term, role: Role::LoneMaster, ..Record::new(self.id) };
+        if let Some(mut lineage) = self.lineage() {
+            lineage.generation = term.number();
+            // No other node could compare its position with one in the term of a lone master.
+            if !self.is_lone_master() {
+                lineage.origin = Position { term: self.term, offset: offset.unwrap_or(0) };
+            }
+            record.attachment = lineage.to_string();
+        }
+        record
     }
 
     /// Returns the id of the node's group. A master of an earlier release gives only a cluster shard an id.
@@ -117,14 +131,16 @@ impl Record {
         if let (Some(own), Some(theirs)) = (self.group_id(), other.group_id()) {
             return own != theirs;
         }
-        let has_common_member = self.membership.all().any(|id| other.membership.all().any(|it| it == id));
-        !self.membership.is_empty() && !other.membership.is_empty() && !has_common_member
+        !self.membership.is_empty() && !other.membership.is_empty() && !self.membership.overlaps(&other.membership)
     }
 
-    /// Returns true for a master that has had no members in its term. It has acknowledged nothing under the guarantee,
-    /// and no other node knows that term.
     pub fn is_lone_master(&self) -> bool {
-        self.has_led() && self.membership.is_empty()
+        self.role == Role::LoneMaster
+    }
+
+    /// Returns true for a lone master whose term an administrator has started, and no election has ended.
+    pub fn is_resumable(&self) -> bool {
+        self.is_lone_master() && !self.term.is_first() && self.promised == self.term
     }
 }
 
@@ -155,18 +171,13 @@ impl<'a> Words<'a> {
 
     /// Reads a record without its attachment.
     fn record(&mut self) -> Result<Record, InvalidText> {
-        Ok(Record {
-            id: self.value()?,
-            promised: self.value()?,
-            term: self.value()?,
-            role: match self.value::<u8>()? {
-                0 => Role::Replica,
-                2 => Role::ForcedMaster,
-                _ => Role::Master,
-            },
-            membership: self.value()?,
-            attachment: String::new(),
-        })
+        let id = self.value()?;
+        let promised = self.value()?;
+        let term = self.value()?;
+        let has_led = self.flag()?;
+        let membership = self.value()?;
+        let role = if has_led { Role::of_master(&membership) } else { Role::Replica };
+        Ok(Record { id, promised, term, role, membership, attachment: String::new() })
     }
 
     fn report(&mut self) -> Result<Report, InvalidText> {
@@ -181,7 +192,7 @@ impl<'a> Words<'a> {
 }
 
 fn write_record(f: &mut fmt::Formatter<'_>, record: &Record) -> fmt::Result {
-    write!(f, "{} {} {} {} {}", record.id, record.promised, record.term, record.role as u8, record.membership)
+    write!(f, "{} {} {} {} {}", record.id, record.promised, record.term, u8::from(record.has_led()), record.membership)
 }
 
 fn write_attachment(f: &mut fmt::Formatter<'_>, attachment: &str) -> fmt::Result {

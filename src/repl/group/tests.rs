@@ -222,16 +222,20 @@ fn nodes_of_different_groups_hold_no_common_election() {
 }
 
 #[test]
-fn later_generation_leaves_only_for_a_master_that_has_a_write_quorum() {
+fn later_generation_leaves_only_for_a_master_that_has_worked_without_it() {
     let mut master = Master::new();
     master.run_with(&[3]);
-    let record = master.group.record().successor(term("1000.1.0"), Role::ForcedMaster);
-    assert_eq!(record.to_string().parse(), Ok(record.clone()));
-    let report = Report { record: Record { id: NodeId(1), ..record }, offset: Some(0), is_leading: false };
-    let hello = Hello { session: 1, is_eligible: true, report, may_change_group: true };
-    assert!(master.group.must_leave(&hello, "", [(NodeId(3), 0)].into_iter()));
-    assert!(!master.group.must_leave(&hello, "", std::iter::empty()));
-    assert_eq!(master.group.admit(Some(&hello), ""), Err(Refusal::OtherTerm));
+    let forced_at = |offset: u64| {
+        let record = master.group.record().successor(term("1000.1.0"), Some(offset));
+        assert_eq!(record.to_string().parse(), Ok(record.clone()));
+        let report = Report { record: Record { id: NodeId(1), ..record }, offset: Some(0), is_leading: false };
+        Hello { session: 1, is_eligible: true, report, may_change_group: true }
+    };
+    let (behind, current) = (forced_at(master.offset - 1), forced_at(master.offset));
+    assert!(master.group.must_leave(&behind, "", std::iter::empty()));
+    assert!(master.group.must_leave(&current, "", [(NodeId(3), 0)].into_iter()));
+    assert!(!master.group.must_leave(&current, "", std::iter::empty()));
+    assert_eq!(master.group.admit(Some(&current), ""), Err(Refusal::OtherTerm));
 }
 
 #[test]
@@ -239,5 +243,6 @@ fn group_messages_match_format_samples() {
     samples::check("ack-group.Record", samples::text::<Record>);
     samples::check("ack-group.Report", samples::text::<Report>);
     samples::check("ack-group.Hello", samples::text::<Hello>);
+    samples::check("ack-group.Lineage", samples::text::<Lineage>);
     samples::check("ack-group.Marker", samples::text::<Marker>);
 }

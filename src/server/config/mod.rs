@@ -84,6 +84,9 @@ const PREPARE_RULES: &[Rule<PrepareFn>] = &[
     rule(&["oom-score-adj", "oom-score-adj-values"], |srv, new_config| prepare::oom_score(srv, new_config)),
     rule(&["jemalloc-bg-thread"], prepare::allocator_thread),
     on_change(&["maxclients"], prepare::file_limit),
+    on_change(&["min-replicas-to-ack"], |srv, new_config| {
+        prepare::ack_group(srv.cluster.as_ref().map(|node| &node.core), new_config)
+    }),
     rule(&["locale-collate"], prepare::locale),
 ];
 

@@ -16,6 +16,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use crate::base::errors::reason;
+use crate::cluster::Cluster;
 use crate::config::{Config, OomScoreAdj};
 use crate::net::{Listener, SuspendedListeners};
 use crate::server::diagnostics::metrics;
@@ -45,6 +46,17 @@ pub type PrepareFn = fn(&Server, wished: &mut Config) -> Result<PreparedChange, 
 /// Returns a `PreparedChange` with nothing to commit, for prepare functions that only validate a setting.
 fn nothing_to_do() -> PreparedChange {
     PreparedChange::new(|_| ())
+}
+
+/// Refuses to switch `min-replicas-to-ack` off on a restarted master whose data would then replace newer data.
+pub fn ack_group(cluster: Option<&Cluster>, new_config: &Config) -> Result<PreparedChange, String> {
+    match cluster.and_then(Cluster::newer_running_member).filter(|_| new_config.min_replicas_to_ack == 0) {
+        Some(replica) => Err(format!(
+            "replica {replica} has kept running and has newer data. Run CLUSTER FAILOVER TAKEOVER on it, or stop it \
+             first to discard its data"
+        )),
+        None => Ok(nothing_to_do()),
+    }
 }
 
 /// A guard that undoes a change to a process setting when it is dropped, unless `keep` was called.

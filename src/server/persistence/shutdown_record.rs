@@ -107,7 +107,7 @@ impl Persistence {
         let has_aof = self.aof.has_whole_dataset(config);
         // A snapshot contains its position. Only a group of `min-replicas-to-ack` must know that it was the last one.
         let has_group = config.min_replicas_to_ack > 0 || config.ack_group_path().exists();
-        let is_useful = if has_aof { position.is_some() || has_saved } else { has_saved && has_group };
+        let is_useful = if has_aof { position.is_some() || has_saved || has_group } else { has_saved && has_group };
         if !is_useful {
             return;
         }

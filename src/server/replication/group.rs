@@ -66,6 +66,8 @@ pub struct AckGroup {
     cluster_problem: Option<String>,
     /// On a replica, the offset of the last ACK that was sent without a request.
     acked: u64,
+    /// True if CONFIG SET has removed the directive. The configuration file may still have it.
+    is_switched_off: bool,
 }
 
 /// Tracks which writes have reached the AOF file. A master waits for that too, even if the disk is slow, so that its
@@ -236,6 +238,9 @@ fn run_actions(srv: &mut Server) -> bool {
                 }
                 srv.run_master_link_actions();
             }
+            // A failover or a shutdown waits for the offset at which it has paused writes.
+            GroupAction::Ping if srv.pause.is_on() => {}
+            GroupAction::Ping => srv.feed_control_command(&[b"PING"]),
             GroupAction::Lead(promotion) => {
                 // The cluster logs its own forced promotions.
                 if promotion == Promotion::Forced && srv.cluster.is_none() {
@@ -304,6 +309,7 @@ pub(in crate::server) fn update(srv: &mut Server) {
         );
     }
     set_access(srv, access);
+    run_actions(srv);
 }
 
 fn set_access(srv: &mut Server, access: Access) {

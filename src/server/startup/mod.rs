@@ -204,6 +204,9 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
     srv.join_cluster()?;
     srv.replication.expect_role(srv.config.replicaof.is_some());
     srv.replication.group.prepare(&srv.config, &srv.clock, &mut srv.ks.rng);
+    if let (Some(node), Some(group)) = (&mut srv.cluster, srv.replication.group.core()) {
+        node.core.read_group(group, None);
+    }
     srv.load_at_start()?;
     if srv.event_loop.exit.is_some() {
         // A shutdown was requested during loading.

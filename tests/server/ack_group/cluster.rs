@@ -416,3 +416,48 @@ fn only_replica_waits_for_a_master_that_has_continued_without_it() {
     wait_for_group(&cluster, &[0, 3]);
     wait_for_key(&cluster);
 }
+
+#[test]
+#[ignore = "slow"]
+fn switching_the_directive_off_does_not_erase_a_replica_that_kept_running() {
+    let mut cluster = cluster();
+    let length = cluster[0].last_incr_file().metadata().unwrap().len() as usize;
+    cluster[0].call_ok(&["SET", "{b}late", "1"]);
+    wait_until("the replica to have both keys", || cluster[4].call(&["DBSIZE"]) == Reply::Int(2));
+    [0, 2].into_iter().for_each(|node| cluster[node].kill());
+    cluster[0].edit_aof(|bytes| bytes.truncate(length));
+    // The copy has another inode. As after a power loss, the group file does not show that it is complete.
+    let (aof, copy) = (cluster[0].last_incr_file(), cluster[0].dir().join("copy"));
+    std::fs::copy(&aof, &copy).unwrap();
+    std::fs::rename(&copy, &aof).unwrap();
+    cluster[0].start();
+    wait_until("the replica's report", || cluster[0].client().info("ack_guarantee_reason").contains("restarted, are"));
+    let switch_off = ["CONFIG", "SET", "min-replicas-to-ack", "0"];
+    assert_error(cluster[0].call(&switch_off), &format!("127.0.0.1:{} has kept running", cluster[4].port));
+    cluster[4].stop();
+    wait_until("the master to accept it", || cluster[0].call(&switch_off) == status("OK"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn former_members_do_not_replace_a_lone_master_while_it_loads() {
+    let node = || node().with("--cluster-node-timeout 2000");
+    let mut cluster = Cluster::from_nodes((0..6).map(|_| node()).collect(), 2);
+    SHARDS.iter().for_each(|shard| wait_for_group(&cluster, shard));
+    let can_fail_over = |node: &Node| node.call(&["CLUSTER", "INFO"]).text().contains("cluster_failover_possible:1");
+    wait_until("failovers to be possible", || cluster.0.iter().all(can_fail_over));
+    [2, 4].into_iter().for_each(|node| cluster[node].stop());
+    cluster[0].call_ok(&["CONFIG", "SET", "min-replicas-to-ack", "0"]);
+    let value = "x".repeat(1024);
+    for number in 0..800 {
+        wait_until("a write", || cluster[0].call(&["SET", &format!("{{b}}{number}"), &value]) == status("OK"));
+    }
+    cluster[0].call_ok(&["SET", KEY, "kept"]);
+    cluster[0].stop();
+    // The load takes four node timeouts.
+    cluster[0].add_options("--key-load-delay 10000 --loading-process-events-interval-bytes 1024");
+    cluster[0].start_loading();
+    [2, 4].into_iter().for_each(|node| cluster[node].start());
+    wait_for_group(&cluster, &SHARDS[0]);
+    assert_eq!(wait_for_key(&cluster), 0);
+}

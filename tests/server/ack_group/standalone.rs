@@ -656,3 +656,46 @@ fn replica_warns_when_priority_zero_ends_its_membership() {
     assert_eq!(call(&replicas[0], "CONFIG SET replica-priority 0"), status("OK"));
     assert!(replicas[0].log().contains("the failure of either stops writes"));
 }
+
+#[test]
+fn lone_master_does_not_resume_from_an_aof_that_ended_before_its_term() {
+    for step in ["REPLICAOF NO ONE", "CONFIG SET min-replicas-to-ack 0"] {
+        let (master, mut replicas) = group(1, "--appendonly yes");
+        for server in [&master, &replicas[0]] {
+            assert_eq!(call(server, "CONFIG SET appendonly no"), status("OK"));
+        }
+        assert_eq!(call(&master, "SET guaranteed 1"), status("OK"));
+        let lone = if step == "REPLICAOF NO ONE" { replicas.remove(0) } else { master };
+        assert_eq!(call(&lone, step), status("OK"));
+        let (dir, port) = stop(lone);
+        let lone = start(dir, port, "--appendonly yes");
+        assert_error(call(&lone, "GET guaranteed"), "MASTERDOWN");
+    }
+}
+
+#[test]
+fn replica_that_is_promoted_without_the_directive_keeps_its_writes() {
+    let options = "--appendonly yes";
+    let (master, mut replicas) = group(1, options);
+    let (old_dir, old_port) = stop(master);
+    for line in ["CONFIG SET min-replicas-to-ack 0", "REPLICAOF NO ONE", "SET late 1"] {
+        assert_eq!(call(&replicas[0], line), status("OK"));
+    }
+    let (dir, port) = stop(replicas.remove(0));
+    let master = start(dir, port, options);
+    let replica = start(old_dir, old_port, &format!("{options} --replicaof 127.0.0.1 {port}"));
+    assert_late_write_is_kept(&master, &replica);
+}
+
+#[test]
+fn idle_master_takes_back_the_replicas_that_were_detached_from_it() {
+    let (master, replicas) = group(2, "--repl-ping-replica-period 3600");
+    assert_eq!(call(&replicas[0], "REPLICAOF NO ONE"), status("OK"));
+    let origin: u64 = report(&replicas[0])[7].rsplit(';').next().unwrap().parse().unwrap();
+    wait_until("a later commit", || master.client().info("ack_group_progress").parse::<u64>().unwrap() > origin);
+    assert_eq!(call(&replicas[1], &format!("REPLICAOF 127.0.0.1 {}", replicas[0].port)), status("OK"));
+    wait_until("the copy's group", || report(&replicas[1])[7] == report(&replicas[0])[7]);
+    assert_eq!(call(&replicas[1], &format!("REPLICAOF 127.0.0.1 {}", master.port)), status("OK"));
+    assert_eq!(call(&replicas[0], &format!("REPLICAOF 127.0.0.1 {}", master.port)), status("OK"));
+    wait_until("a write", || call(&master, "SET a 1") == status("OK"));
+}

@@ -1,9 +1,10 @@
 //! Sentinel groups with `min-replicas-to-ack`: the real sentinels and the real `Group` core in model servers.
 //!
 //! `node` holds one server's state, `nodes` and `replication` drive it as `src/server/replication/group` does, and
-//! `ledger` checks safety. `scenarios`, `rule_mutations` and `random_faults` contain the tests. This file connects the
+//! `ledger` checks safety. The other modules contain the tests. This file connects the
 //! model to `World`. The cluster's simulation (`world::ack_group_driver`) uses the same model servers.
 
+mod forced_steps;
 mod ledger;
 pub mod node;
 mod nodes;

@@ -8,6 +8,7 @@
 //! | `inode` | The file's own inode number, by which a copy is recognized |
 //! | `record` | The record |
 //! | `data` | On a master, the AOF that has every acknowledged write. It counts after a crash |
+//! | `aof` | On a lone master, `used` once the AOF has held the whole dataset in this term |
 //! | `shutdown` | From a clean shutdown until the next start, the node's offset or `-` |
 //! | `position` | With `shutdown`, the replication ID and offset by which the matching shutdown record is recognized |
 //! | `checksum` | The CRC-64 of the lines above |
@@ -27,9 +28,10 @@ use crate::base::errors::reason;
 use crate::base::ids::RunId;
 use crate::config::Config;
 use crate::repl::RdbReplInfo;
-use crate::repl::freshness::{Evidence, GroupEvidence, GroupShutdown, assess};
-use crate::repl::group::{Files, Record, Store};
+use crate::repl::freshness::{Evidence, Freshness, GroupEvidence, GroupShutdown, assess};
+use crate::repl::group::{Record, Store};
 use crate::server::persistence::Persistence;
+use crate::server::persistence::aof::Aof;
 use crate::sys::files;
 
 /// The smallest size of a slot. It is a multiple of the block size, so that the slots share no block.
@@ -42,6 +44,8 @@ pub(super) struct GroupFile {
     data: Option<String>,
     /// The value of the `data` line on disk.
     saved_data: Option<String>,
+    /// True if the record of a lone master gets the `aof` line.
+    has_used_aof: bool,
     /// Why the last write failed, if it did.
     pub error: Option<String>,
 }
@@ -82,7 +86,7 @@ impl GroupFile {
     }
 
     /// Returns the record and what the file says about the loaded dataset, or `None` if there is no valid file.
-    pub fn load(&mut self, config: &Config, persistence: &Persistence) -> Option<(Record, Files)> {
+    pub fn load(&mut self, config: &Config, persistence: &Persistence) -> Option<(Record, Freshness)> {
         let (record, text) = match self.read() {
             Ok(found) => found,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
@@ -99,10 +103,12 @@ impl GroupFile {
         };
         self.saved_data = value(&text, "data ").map(str::to_owned);
         let names_loaded_file = self.saved_data.is_some() && loaded.contains(&self.saved_data);
-        let group = GroupEvidence { names_loaded_file, shutdown: parse_shutdown(&text) };
+        let has_used_aof = value(&text, "aof ").or(value(&text, "data aof ")).is_some();
+        let group = GroupEvidence { names_loaded_file, has_used_aof, shutdown: parse_shutdown(&text) };
         let freshness = assess(&Evidence { group, ..persistence.evidence });
         self.data = self.saved_data.clone().filter(|_| freshness.is_named_by_group);
-        Some((record, freshness.group_files))
+        self.has_used_aof = has_used_aof;
+        Some((record, freshness))
     }
 
     /// Returns the record, if there is a valid file.
@@ -112,8 +118,9 @@ impl GroupFile {
 
     /// Replaces the file with the record of a master that continues without the directive. That record does not change
     /// any more, so it is written as at a shutdown, which keeps it valid in a moved directory.
-    pub fn save_final(&mut self, record: &Record) {
+    pub fn save_final(&mut self, record: &Record, aof: &Aof) {
         self.data = None;
+        self.has_used_aof |= aof.complete_file().is_some();
         self.save_at_shutdown(record, None, None);
     }
 
@@ -133,6 +140,8 @@ impl GroupFile {
 
     /// Changes the `data` line.
     pub fn set_data(&mut self, data: Option<String>, record: &Record) {
+        // An AOF that stops during a lone term is still newer than the data of the former members.
+        self.has_used_aof = data.is_some() || self.has_used_aof && record.is_lone_master();
         self.data = data;
         if record.has_led() && self.data != self.saved_data {
             self.save(record);
@@ -165,10 +174,14 @@ impl GroupFile {
     }
 
     fn lines(&self, record: &Record) -> String {
-        match &self.data {
-            Some(data) if record.has_led() => format!("record {record}\ndata {data}\n"),
-            _ => format!("record {record}\n"),
+        let mut lines = format!("record {record}\n");
+        if let Some(data) = self.data.as_ref().filter(|_| record.has_led()) {
+            lines += &format!("data {data}\n");
         }
+        if self.has_used_aof && record.is_lone_master() {
+            lines += "aof used\n";
+        }
+        lines
     }
 
     fn write(&self, lines: &str) -> io::Result<()> {

@@ -8,8 +8,7 @@ use crate::base::rng::Rng;
 use crate::call::{Call, ClientIndex, CmdError, CmdResult};
 use crate::config::{Config, MasterAddr};
 use crate::repl::RdbReplInfo;
-use crate::repl::freshness::{DataSource, assess};
-use crate::repl::group::{Access, Files, Group, Hello, Marker, NodeId, Record, Refusal, Role, Term, parse};
+use crate::repl::group::{Access, Files, Group, Hello, Marker, NodeId, Record, Refusal, Term, parse};
 use crate::repl::master::PeerState;
 use crate::repl::replica::CloseReason;
 use crate::server::Server;
@@ -17,6 +16,7 @@ use crate::server::client::clients::Clients;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::pause::PausePurpose;
 use crate::server::persistence::Persistence;
+use crate::server::persistence::aof::Aof;
 use crate::server::replication::Replication;
 use crate::sys::clock::Clock;
 
@@ -34,14 +34,10 @@ fn forced_term(record: &Record, clock: &Clock, rng: &mut Rng) -> Term {
     record.promised.forced(clock.now().0.max(0) as u64, rng.next_u64())
 }
 
-/// Ends the membership of a server that continues without the directive. `master` is its record if it is a master. The
-/// file then starts a new generation, so that no former member replaces this master's data once it has the directive
-/// again.
-fn end_membership(file: &mut GroupFile, master: Option<&Record>, clock: &Clock, rng: &mut Rng) {
-    match master {
-        Some(record) => file.save_final(&record.successor(forced_term(record, clock, rng), Role::Master)),
-        None => file.remove(),
-    }
+/// Starts a new generation in the file of a master that runs without the directive, so that no former member replaces
+/// its data once it has the directive again.
+fn continue_alone(file: &mut GroupFile, record: &Record, aof: &Aof, clock: &Clock, rng: &mut Rng) {
+    file.save_final(&record.successor(forced_term(record, clock, rng), None), aof);
 }
 
 fn address_text((host, port): &(String, i64)) -> String {
@@ -50,39 +46,45 @@ fn address_text((host, port): &(String, i64)) -> String {
 
 impl AckGroup {
     /// Makes this server a node without a record, if the directive is set. It reports that state while it loads its
-    /// dataset, so that sentinels do not wait for the load.
+    /// dataset, so that sentinels do not wait for the load. A lone master reports its stored record instead.
     pub fn prepare(&mut self, config: &Config, clock: &Clock, rng: &mut Rng) {
         if config.min_replicas_to_ack > 0 {
-            self.core = Some(Group::new(NodeId(rng.next_u64()), clock.steady()));
+            let core = self.core.insert(Group::new(NodeId(rng.next_u64()), clock.steady()));
             self.file = GroupFile::new(config);
+            if let Some(stored) = self.file.record().filter(|_| config.replicaof.is_none()) {
+                core.prepare_to_resume(stored);
+            }
         }
     }
 
     /// Restores the record from the group file. Called after the dataset has been loaded.
     pub fn restore(&mut self, config: &Config, clock: &Clock, rng: &mut Rng, persistence: &Persistence) {
-        // Any other snapshot may lack guaranteed writes, which the former members would lose by copying it.
-        let is_complete =
-            persistence.evidence.source == DataSource::Aof || assess(&persistence.evidence).matches_shutdown;
+        self.file = GroupFile::new(config);
+        let (record, freshness) = self.file.load(config, persistence).unzip();
         let is_master = config.replicaof.is_none();
+        // Older files may lack guaranteed writes, which the former members would lose by copying them.
+        let may_resume = is_master && freshness.is_some_and(|it| it.may_resume_alone);
         let Some(core) = &mut self.core else {
-            let mut file = GroupFile::new(config);
-            let record = file.record();
             if record.as_ref().is_some_and(|record| !record.is_lone_master()) {
                 log::warn!("The guarantee of min-replicas-to-ack has ended: this server was started without it.");
             }
-            let master = record.filter(|record| record.has_led() && is_master && is_complete);
-            return end_membership(&mut file, master.as_ref(), clock, rng);
+            return match record.filter(|_| may_resume) {
+                Some(record) => continue_alone(&mut self.file, &record, &persistence.aof, clock, rng),
+                None => self.file.remove(),
+            };
         };
-        let (record, files) = self.file.load(config, persistence).unzip();
-        let files = files.unwrap_or(Files::Unverified);
-        let may_resume = is_master && (is_complete || files != Files::Unverified);
-        if may_resume && record.as_ref().is_some_and(|record| core.resume(record, &mut self.file)) {
-            log::warn!(
-                "This master has had no members since an administrator promoted it or changed min-replicas-to-ack. It \
-                 continues with the data of its files, and rejects writes until it has replicas."
-            );
-        } else {
-            core.restore(record, files, clock.steady(), &mut self.file);
+        match record {
+            Some(record) if may_resume && record.is_resumable() => {
+                log::warn!(
+                    "This master has had no members since an administrator promoted it or changed min-replicas-to-ack. \
+                     It continues with the data of its files, and rejects writes until it has replicas."
+                );
+                core.resume(record, &mut self.file);
+            }
+            _ => {
+                let files = freshness.map_or(Files::Unverified, |it| it.group_files);
+                core.restore(record, files, clock.steady(), &mut self.file);
+            }
         }
         if is_master {
             self.held.switch_on();
@@ -225,8 +227,13 @@ pub(in crate::server) fn apply_config(srv: &mut Server) {
         log::warn!("The guarantee of min-replicas-to-ack has ended: the directive was set to 0.");
         replication.group.held.reset(&mut srv.clients);
         let AckGroup { core, mut file, .. } = std::mem::take(&mut replication.group);
-        let master = core.as_ref().map(Group::record).filter(|_| replication.replica_state.is_none());
-        end_membership(&mut file, master, &srv.clock, &mut srv.ks.rng);
+        replication.group.is_switched_off = true;
+        match core.filter(|_| replication.replica_state.is_none()) {
+            // `AckGroup::restore` still needs the stored record.
+            Some(core) if core.is_resuming() => {}
+            Some(core) => continue_alone(&mut file, core.record(), &srv.persistence.aof, &srv.clock, &mut srv.ks.rng),
+            None => file.remove(),
+        }
         srv.refresh_hide_expired();
         // The replicas learn of the change when they reconnect.
         srv.drop_replicas();
@@ -263,7 +270,7 @@ pub(in crate::server) fn force_promotion(srv: &mut Server) {
     }
 }
 
-/// Starts or stops holding output after the role has changed.
+/// Starts or stops holding output after the role has changed. Without the directive, only a master keeps a group file.
 pub(in crate::server::replication) fn on_role_changed(srv: &mut Server) {
     let group = &mut srv.replication.group;
     if group.is_on() && srv.replication.replica_state.is_none() {
@@ -272,14 +279,18 @@ pub(in crate::server::replication) fn on_role_changed(srv: &mut Server) {
     } else if group.is_on() {
         group.held.reset(&mut srv.clients);
         set_access(srv, Access::All);
+    } else if srv.replication.replica_state.is_some() {
+        GroupFile::new(&srv.config).remove();
+    } else if group.is_switched_off {
+        let record = Record::new(NodeId(srv.ks.rng.next_u64()));
+        continue_alone(&mut GroupFile::new(&srv.config), &record, &srv.persistence.aof, &srv.clock, &mut srv.ks.rng);
     }
 }
 
 /// Ends this master's term before it becomes a replica.
 pub(in crate::server::replication) fn on_demotion(srv: &mut Server) {
     if !srv.replication.group.is_on() {
-        // The file may be left from the time when this master had the directive.
-        return GroupFile::new(&srv.config).remove();
+        return;
     }
     update(srv);
     let last_write = srv.replication.last_write_offset();

@@ -21,6 +21,9 @@ impl Replication {
         if !self.is_replica() && !self.group.refused.is_empty() {
             out.line("ack_refused_replicas", self.group.refused.join(" "));
         }
+        if let Some(offset) = core.progress() {
+            out.line("ack_group_progress", offset.to_string());
+        }
         out.line("ack_group_report", core.report(self.applied_offset()).to_string());
     }
 

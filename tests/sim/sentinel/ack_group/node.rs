@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use redstart::ack_group::{Files, Group, Hello, Marker, NodeId, Record, Store};
+use redstart::ack_group::{Group, Hello, Marker, NodeId, Record, Store};
 use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
@@ -122,6 +122,8 @@ pub struct Node {
     pub is_up: bool,
     pub run_id: RunId,
     pub acks: usize,
+    /// True on a master whose directive CONFIG SET has removed. It has the directive again after a restart.
+    pub is_switched_off: bool,
     pub priority: i64,
     pub master: Option<usize>,
     /// The `replicaof` directive in the configuration file.
@@ -165,6 +167,7 @@ impl Node {
             is_up: false,
             run_id: RunId::ZERO,
             acks,
+            is_switched_off: false,
             priority,
             master,
             configured_master: master,
@@ -200,6 +203,9 @@ impl Node {
         (self.file, self.restart, self.lag, self.original_master) =
             (old.file, old.restart, old.lag, old.original_master);
         self.core = Group::new(NodeId(rng.next_u64()), Millis(now));
+        if let Some(stored) = self.file.record.clone().filter(|_| self.master.is_none()) {
+            self.core.prepare_to_resume(stored);
+        }
         self.loads_until = Some(old.loads_until.unwrap_or(0).max(now + rng.below(300) as i64));
         self.data = match self.restart {
             Restart::Aof => Dataset { writes: old.data.writes, ..Dataset::default() },
@@ -219,7 +225,8 @@ impl Node {
         (self.is_up, self.restart) = (false, restart);
         self.file.names_data &= matches!(restart, Restart::Aof | Restart::FinalSnapshot);
         let is_clean = restart == Restart::FinalSnapshot && !self.file.is_failing;
-        self.file.shutdown = self.core.offset(self.applied()).filter(|_| is_clean);
+        self.file.shutdown =
+            self.core.offset(self.applied()).or(self.is_switched_off.then_some(0)).filter(|_| is_clean);
         self.file.record.take_if(|_| restart == Restart::NoFiles);
     }
 
@@ -238,16 +245,16 @@ impl Node {
             },
             shutdown_record: shutdown.map(|_| ShutdownRecord { keys: 0, aof: None, snapshot: fingerprint, position }),
             snapshot: fingerprint,
-            group: GroupEvidence { names_loaded_file: self.file.names_data, shutdown },
+            group: GroupEvidence { names_loaded_file: self.file.names_data, has_used_aof: true, shutdown },
             ..Evidence::default()
         };
-        let files = assess(&evidence).group_files;
+        let freshness = assess(&evidence);
         self.loads_until = None;
         self.file.has_complete_data = self.file.names_data;
-        let stored = self.file.record.clone();
-        let may_resume = self.master.is_none() && (evidence.source == DataSource::Aof || files != Files::Unverified);
-        if !(may_resume && stored.as_ref().is_some_and(|record| self.core.resume(record, &mut self.file))) {
-            self.core.restore(stored, files, Millis(now), &mut self.file);
+        let may_resume = self.master.is_none() && freshness.may_resume_alone;
+        match self.file.record.clone() {
+            Some(stored) if may_resume && stored.is_resumable() => self.core.resume(stored, &mut self.file),
+            stored => self.core.restore(stored, freshness.group_files, Millis(now), &mut self.file),
         }
     }
 

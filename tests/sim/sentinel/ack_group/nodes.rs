@@ -1,10 +1,10 @@
 //! [`Nodes`]: the data servers of a group, with their clients, the commands of the sentinels and the changes of role.
 //!
-//! The `Group` core makes the decisions, and this model executes its actions. Every server has the directive set, and
-//! every write reaches the AOF at once.
+//! The `Group` core makes the decisions, and this model executes its actions. Only a master can run without the
+//! directive, and every write reaches the AOF at once.
 
 use redstart::ack_group::{
-    Access, FailPoint, Follower, GroupAction, LeaderFacts, NodeId, Promotion, Refusal, Term, parse,
+    Access, FailPoint, Follower, Group, GroupAction, LeaderFacts, NodeId, Promotion, Refusal, Term, parse,
 };
 use redstart::base::ids::RunId;
 use redstart::base::millis::Millis;
@@ -135,7 +135,8 @@ impl Nodes {
         let node = &mut self.all[number];
         let is_paused = node.handover.is_some() || self.now < node.paused_until;
         // The guarantee does not cover a group that recreated servers have started.
-        let has_clients = self.has_clients && !self.ledger.is_of_other_group(node.core.record().term);
+        let has_clients =
+            self.has_clients && (node.is_switched_off || !self.ledger.is_of_other_group(node.core.record().term));
         if has_clients && node.master.is_none() && node.accepts_writes && !is_paused && self.rng.below(2) == 0 {
             self.last_sent += 1;
             node.append(Entry::Write(self.last_sent));
@@ -149,6 +150,11 @@ impl Nodes {
         node.track_aof();
         if node.master.is_some() {
             return;
+        }
+        if node.is_switched_off {
+            node.accepts_writes = true;
+            let term = node.file.record.as_ref().unwrap().term;
+            return node.held.drain(..).for_each(|reply| self.ledger.record_acknowledgement(reply.write, term));
         }
         let online = node.peers.iter().filter(|peer| peer.full_sync.is_none());
         let followers: Vec<Follower> = online
@@ -192,6 +198,7 @@ impl Nodes {
             self.ledger.record_read(*write, node.core.record().term);
         }
         node.held.retain(|reply| now - reply.since <= MAX_LAG_MS);
+        self.run_actions(number);
     }
 }
 
@@ -242,6 +249,8 @@ impl Nodes {
                     self.drop_replicas(number);
                 }
                 GroupAction::Connect => self.all[number].connects_at = self.now,
+                GroupAction::Ping if self.all[number].handover.is_some() => {}
+                GroupAction::Ping => self.all[number].append(Entry::Ping),
                 GroupAction::Lead(promotion) => {
                     self.all[number].handover = None;
                     self.stop_following(number);
@@ -262,6 +271,27 @@ impl Nodes {
         if promotion != Promotion::Resumed {
             self.ledger.record_leader(number, term, &node.data.writes);
         }
+    }
+
+    /// Applies CONFIG SET min-replicas-to-ack 0 on a master.
+    pub fn switch_off(&mut self, number: usize) {
+        let term = self.forced_term(number);
+        let node = &mut self.all[number];
+        node.file.record = Some(node.core.record().successor(term, None));
+        node.core = Group::new(NodeId(self.rng.next_u64()), Millis(self.now));
+        node.is_switched_off = true;
+        self.ledger.record_forced_promotion(number);
+        self.drop_replicas(number);
+    }
+
+    /// Undoes `switch_off`.
+    pub fn switch_on(&mut self, number: usize) {
+        let node = &mut self.all[number];
+        let stored = node.file.record.clone().unwrap();
+        let term = stored.promised.forced(self.now as u64, self.rng.next_u64());
+        node.is_switched_off = false;
+        node.core.start_group(term, Some(&stored), node.last_write, &mut node.file);
+        self.run_actions(number);
     }
 
     /// Applies CONFIG SET replica-priority.
@@ -398,9 +428,15 @@ impl Nodes {
         }
         let previous = node.previous.map_or(RunId::ZERO, |(replid, _)| replid);
         text += &format!("master_replid:{}\r\nmaster_replid2:{previous}\r\n", node.data.replid.unwrap_or(node.run_id));
-        let rejects_writes = node.master.is_none() && !node.accepts_writes;
-        text += &format!("min_replicas_to_ack:{}\r\nack_rejects_writes:{}\r\n", node.acks, u8::from(rejects_writes));
-        text += &format!("ack_group_report:{}\r\n", self.report(number));
+        if !node.is_switched_off {
+            let rejects_writes = node.master.is_none() && !node.accepts_writes;
+            text +=
+                &format!("min_replicas_to_ack:{}\r\nack_rejects_writes:{}\r\n", node.acks, u8::from(rejects_writes));
+            text += &format!("ack_group_report:{}\r\n", self.report(number));
+        }
+        if let Some(offset) = node.core.progress() {
+            text += &format!("ack_group_progress:{offset}\r\n");
+        }
         text += &format!("rdb_last_load_keys_loaded:{}\r\n", node.loaded_keys);
         text + &format!("db0:keys={},expires=0\r\n", node.data.writes.len())
     }

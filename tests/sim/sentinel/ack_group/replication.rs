@@ -194,6 +194,9 @@ impl Nodes {
 
     fn must_leave(&self, number: usize, from: usize, hello: &Hello) -> bool {
         let node = &self.all[number];
+        if node.is_switched_off {
+            return !hello.report.record.promised.is_none();
+        }
         let connected = node.peers.iter().map(|peer| (peer.hello.report.record.id, self.now - peer.acked_at));
         node.core.must_leave(hello, &from.to_string(), connected)
     }
@@ -202,6 +205,9 @@ impl Nodes {
         let node = &mut self.all[number];
         if node.master.is_some() {
             return false;
+        }
+        if node.is_switched_off {
+            return true;
         }
         node.core.on_sync_request(Some(hello), Millis(self.now), self.rng.next_u64(), node.last_write, &mut node.file);
         let is_admitted = node.core.admit(Some(hello), &from.to_string()).is_ok() && node.handover.is_none();

@@ -11,9 +11,9 @@ use super::node::{Handover, Restart};
 use super::nodes::MAX_LAG_MS;
 
 /// The longest interruption of writes after a single fault.
-const OUTAGE_MS: i64 = DOWN_AFTER + 3_000;
+pub const OUTAGE_MS: i64 = DOWN_AFTER + 3_000;
 
-fn groups(count: u64) -> impl Iterator<Item = World> {
+pub fn groups(count: u64) -> impl Iterator<Item = World> {
     seeds(count).map(|seed| World::with_ack_group(&[100, 10], 1, seed))
 }
 
@@ -54,7 +54,7 @@ pub fn lose_master_and_newest_replica(world: &mut World) {
     world.restart_server(1, Restart::Empty);
 }
 
-fn restart_sentinels(world: &mut World) {
+pub fn restart_sentinels(world: &mut World) {
     for number in 0..SENTINELS {
         world.kill(world.sentinel_machine(number));
         world.start(world.sentinel_machine(number));
@@ -63,7 +63,7 @@ fn restart_sentinels(world: &mut World) {
 
 /// Ends the partitions, starts the original servers and checks the recovery.
 #[track_caller]
-fn repair(world: &mut World) {
+pub fn repair(world: &mut World) {
     world.cuts.clear();
     (0..3).for_each(|number| world.start_server(number));
     world.check_recovery(40_000);
@@ -300,168 +300,6 @@ fn replicas_elect_a_master_after_their_clean_restart() {
         world.restart_server(2, Restart::FinalSnapshot);
         world.until_writes_resume(OUTAGE_MS);
         repair(&mut world);
-    }
-}
-
-/// Isolates the other servers and promotes server 2 with SENTINEL FAILOVER.
-fn force_promotion(world: &mut World) {
-    isolate_master_with_replica(world);
-    world.run(3_000);
-    world.nodes_mut().ledger.allows_force = true;
-    world.until("no failover runs", 5_000, |w| !w.is_failing_over(0));
-    world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
-    world.until("the replica leads", 3_000, |w| w.nodes().leader() == Some(2));
-}
-
-#[test]
-fn manual_failover_without_election_quorum_promotes_by_force() {
-    for mut world in groups(3) {
-        force_promotion(&mut world);
-        assert!(world.sentinels[0].has_logged("ends the guarantee"));
-        repair(&mut world);
-    }
-}
-
-/// Promotes server 2 by force while the other servers are stopped, and returns once all sentinels monitor it.
-fn promote_survivor(world: &mut World) {
-    (0..2).for_each(|number| world.stop_server(number, Restart::FinalSnapshot));
-    world.run(3_000);
-    world.nodes_mut().ledger.allows_force = true;
-    world.until("no failover runs", 5_000, |w| !w.is_failing_over(0));
-    world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
-    world.until("the sentinels agree", 10_000, |w| (0..SENTINELS).all(|it| w.advertised_master(it) == Some(2)));
-    world.run(2_000);
-}
-
-#[test]
-fn forced_master_keeps_its_writes_although_the_former_members_restart_first() {
-    for restart in [Restart::FinalSnapshot, Restart::Aof] {
-        for mut world in groups(2) {
-            promote_survivor(&mut world);
-            let writes = world.nodes().all[2].data.writes.clone();
-            world.stop_server(2, restart);
-            restart_sentinels(&mut world);
-            (0..2).for_each(|number| world.start_server(number));
-            world.run(8_000);
-            assert_eq!(world.nodes().leader(), None);
-            repair(&mut world);
-            assert!(world.nodes().all[0].data.writes.starts_with(&writes));
-        }
-    }
-}
-
-#[test]
-fn restarted_forced_master_accepts_writes_only_after_another_command() {
-    for mut world in groups(2) {
-        promote_survivor(&mut world);
-        world.restart_server(2, Restart::FinalSnapshot);
-        let newest = world.nodes().ledger.newest_write;
-        world.run(3_000);
-        assert_eq!((world.nodes().leader(), world.nodes().ledger.newest_write), (Some(2), newest));
-        world.nodes_mut().replicaof(2, None);
-        world.until_writes_resume(1_000);
-    }
-}
-
-#[test]
-fn former_members_take_over_if_the_forced_master_restarts_from_an_old_snapshot() {
-    for mut world in groups(2) {
-        promote_survivor(&mut world);
-        let writes = world.nodes().all[1].data.writes.clone();
-        world.restart_server(2, Restart::OldSnapshot);
-        repair(&mut world);
-        assert!(world.nodes().all[2].data.writes.starts_with(&writes));
-    }
-}
-
-/// Promotes server 1 without the sentinels, and returns once server 2 is its member.
-fn promote_directly(world: &mut World) {
-    world.nodes_mut().ledger.allows_force = true;
-    world.nodes_mut().replicaof(1, None);
-    world.nodes_mut().replicaof(2, Some(1));
-    world.until("they form a group", 5_000, |w| w.nodes().all[2].core.record().lineage().unwrap().generation > 0);
-}
-
-#[test]
-fn sentinels_follow_a_direct_promotion_that_replaces_a_stopped_master() {
-    for returns_at_once in [false, true] {
-        for mut world in groups(2) {
-            world.stop_server(0, Restart::FinalSnapshot);
-            promote_directly(&mut world);
-            let writes = world.nodes().all[1].data.writes.clone();
-            if returns_at_once {
-                world.start_server(0);
-            }
-            world.until("the sentinels follow", 2 * OUTAGE_MS, |w| matches!(w.advertised_master(0), Some(1 | 2)));
-            repair(&mut world);
-            assert!(world.nodes().all[0].data.writes.starts_with(&writes));
-        }
-    }
-}
-
-#[test]
-fn replaced_master_that_still_leads_does_not_erase_its_successor() {
-    for mut world in groups(2) {
-        world.split(&[1, 2]);
-        promote_directly(&mut world);
-        world.run(5_000);
-        let writes = world.nodes().all[1].data.writes.clone();
-        world.cuts.clear();
-        world.until("the sentinels follow", 40_000, |w| matches!(w.advertised_master(0), Some(1 | 2)));
-        repair(&mut world);
-        assert!(world.nodes().all[0].data.writes.starts_with(&writes));
-    }
-}
-
-#[test]
-fn healthy_master_gets_all_its_detached_replicas_back() {
-    for mut world in groups(2) {
-        promote_directly(&mut world);
-        world.until("the copies return", 60_000, World::is_healthy);
-        assert_eq!(world.nodes().leader(), Some(0));
-        repair(&mut world);
-    }
-}
-
-#[test]
-fn former_members_take_over_if_the_forced_master_restarts_empty() {
-    for mut world in groups(2) {
-        promote_survivor(&mut world);
-        let writes = world.nodes().all[1].data.writes.clone();
-        world.restart_server(2, Restart::Empty);
-        (0..2).for_each(|number| world.start_server(number));
-        repair(&mut world);
-        assert!(world.nodes().all[2].data.writes.starts_with(&writes));
-    }
-}
-
-#[test]
-fn manual_failover_replaces_a_forced_master_that_is_gone() {
-    for mut world in groups(2) {
-        promote_survivor(&mut world);
-        world.stop_server(2, Restart::FinalSnapshot);
-        (0..2).for_each(|number| world.start_server(number));
-        world.run(5_000);
-        world.until("no failover runs", 5_000, |w| !w.is_failing_over(0));
-        world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
-        world.check_recovery(40_000);
-    }
-}
-
-#[test]
-fn detached_replicas_do_not_replace_the_master() {
-    for seed in seeds(2) {
-        let mut world = World::with_ack_group(&[100; 4], 1, seed);
-        world.nodes_mut().ledger.allows_force = true;
-        world.nodes_mut().replicaof(3, None);
-        world.run(500);
-        world.nodes_mut().replicaof(4, Some(3));
-        world
-            .until("the copy has members", 5_000, |w| w.nodes().all[4].core.record().lineage().unwrap().generation > 0);
-        let writes = world.nodes().all[0].data.writes.clone();
-        world.until("the copies return", 60_000, World::is_healthy);
-        assert_eq!(world.nodes().leader(), Some(0));
-        assert!(world.nodes().all[4].data.writes.starts_with(&writes));
     }
 }
 

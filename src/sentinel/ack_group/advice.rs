@@ -1,0 +1,172 @@
+//! What a sentinel reports about its group, and the choice of a server if an administrator forces a promotion.
+
+use std::cmp::Reverse;
+
+use super::lineage::Relation;
+use crate::repl::group::{DataRank, Outage, outage_without};
+use crate::sentinel::core::{Facts, Sentinel};
+use crate::sentinel::instance::{InstanceId, Key, Server};
+
+/// A reachable server of the group.
+struct RankedServer<'a> {
+    rank: DataRank,
+    instance: InstanceId,
+    server: &'a Server,
+}
+
+impl Sentinel {
+    /// Returns the reachable servers of the group, beginning with the one that probably has the newest data.
+    fn servers_by_data(&self, facts: &Facts, key: Key) -> Vec<RankedServer<'_>> {
+        let master = &self.masters[&key];
+        let has_master = self.is_reachable(facts, &master.server) && master.server.down_since.is_none();
+        let mut ranked = Vec::new();
+        for (instance, server) in master.servers(key).filter(|(_, server)| self.is_reachable(facts, server)) {
+            // An administrator may have replaced a master that does not answer by promoting a replica directly.
+            let is_left_out =
+                if has_master { master.is_foreign(server) } else { master.relation(server) == Relation::OtherGroup };
+            if let Some(report) = server.info.ack_report.as_ref().filter(|_| !is_left_out) {
+                ranked.push(RankedServer { rank: DataRank::new(report, server.info.keys), instance, server });
+            }
+        }
+        ranked.sort_by_key(|RankedServer { rank, instance, server }| {
+            (Reverse(*rank), *instance != InstanceId::Master(key), server.info.priority == 0, server.info.priority)
+        });
+        ranked
+    }
+
+    /// Returns the reachable servers that may have the newest data.
+    fn newest_servers(&self, facts: &Facts, key: Key) -> Vec<RankedServer<'_>> {
+        let mut ranked = self.servers_by_data(facts, key).into_iter().filter(|it| it.rank.has_data);
+        let Some(first) = ranked.next() else { return Vec::new() };
+        let best = first.rank;
+        [first].into_iter().chain(ranked.filter(|it| it.rank.may_be_ahead_of(best))).collect()
+    }
+
+    /// Returns true if the master is reachable, and a promotion without an election could discard data that it has.
+    pub(in crate::sentinel) fn has_master_newest_data(&self, facts: &Facts, key: Key) -> bool {
+        let master = &self.masters[&key];
+        let server = &master.server;
+        // Right after a failover or a start of this sentinel, the master has not sent its INFO yet.
+        if server.info_at.is_none() || server.info.is_loading || !self.is_reachable(facts, server) {
+            return self.is_up(server) && (server.down_since.is_none() || self.is_reachable(facts, server));
+        }
+        self.newest_servers(facts, key).iter().any(|it| it.instance == InstanceId::Master(key))
+    }
+
+    /// Returns the replica that SENTINEL FAILOVER promotes if no election is possible.
+    pub(in crate::sentinel) fn replica_to_force(&self, facts: &Facts, key: Key) -> Option<Key> {
+        if self.has_master_newest_data(facts, key) {
+            return None;
+        }
+        for RankedServer { instance, server, .. } in self.servers_by_data(facts, key) {
+            if let InstanceId::Replica(_, replica) = instance
+                && server.info.priority != 0
+            {
+                return Some(replica);
+            }
+        }
+        let master = &self.masters[&key];
+        self.select_among(facts, master, |server| !master.is_foreign(server))
+    }
+
+    /// Returns the command that resumes service with the smallest loss if no election is possible, as a sentence.
+    pub(in crate::sentinel) fn recovery_advice(&self, facts: &Facts, key: Key) -> String {
+        let master = &self.masters[&key];
+        let name = &master.name;
+        if master.servers(key).any(|(_, server)| server.info.is_loading && self.is_reachable(facts, server)) {
+            return "Wait until all servers have loaded their data.".to_owned();
+        }
+        let (instance, server) = match &self.newest_servers(facts, key)[..] {
+            [] if master.is_foreign(&master.server) => {
+                return format!(
+                    "The master has started a new group. If the old members are gone for good, run 'SENTINEL RESET {name}'."
+                );
+            }
+            [] if master.servers(key).all(|(_, server)| self.is_reachable(facts, server)) => {
+                return "No server has any data. To start empty, run 'REPLICAOF NO ONE' on the master.".to_owned();
+            }
+            [] if self.is_reachable(facts, &master.server) => {
+                return format!("Start the missing servers. If they are gone for good, run 'SENTINEL RESET {name}'.");
+            }
+            [] => return "Start the missing servers.".to_owned(),
+            [newest] => (newest.instance, newest.server),
+            several => {
+                let describe = |it: &RankedServer<'_>| {
+                    format!("{} ({} keys)", self.display_address(&it.server.address), it.server.info.keys)
+                };
+                return format!(
+                    "It is unknown which of these servers has the latest writes: {}. Compare their files and logs, and \
+                     stop all but the best one. This message then names the next step.",
+                    several.iter().map(describe).collect::<Vec<_>>().join(", ")
+                );
+            }
+        };
+        let command = match instance {
+            InstanceId::Master(_) if master.report_of(server).is_some_and(|report| report.is_leading) => {
+                return "The master keeps its role. Try again when its replicas have caught up.".to_owned();
+            }
+            InstanceId::Master(_) => "run 'REPLICAOF NO ONE' on it".to_owned(),
+            _ if server.info.priority == 0 => format!("give it a replica-priority and run 'SENTINEL FAILOVER {name}'"),
+            _ => format!("run 'SENTINEL FAILOVER {name}'"),
+        };
+        format!(
+            "Of the servers that answer, {} has the newest data ({} keys). A missing server may have more. To continue \
+             with that data only, {command}.",
+            self.display_address(&server.address),
+            server.info.keys
+        )
+    }
+
+    /// Returns a sentence that names the servers whose failure would stop writes, if there are any.
+    pub(in crate::sentinel) fn write_outage_warning(&self, facts: &Facts, key: Key) -> Option<String> {
+        let (instances, voters) = self.voters(facts, key, |_, server, _| self.is_reachable(facts, server));
+        let mut critical = Vec::new();
+        for (index, instance) in instances.into_iter().enumerate() {
+            if outage_without(&voters, index) == Some(Outage::NoWrites) {
+                critical.push(self.display_address(self.address_of(instance)?));
+            }
+        }
+        let has_excluded = self.masters[&key].replicas.values().any(|replica| replica.server.info.priority == 0);
+        let advice = match has_excluded {
+            true => {
+                " A replica with replica-priority 0 does not count. To steer a failover, give it a high value instead."
+            }
+            false => "",
+        };
+        (!critical.is_empty()).then(|| {
+            format!(
+                "The failure of {} would stop writes, because too few replicas would remain for \
+                 min-replicas-to-ack.{advice}",
+                critical.join(" or ")
+            )
+        })
+    }
+
+    /// Returns the sentence of SENTINEL DOCTOR about the guarantee, if a server has `min-replicas-to-ack` set.
+    pub(in crate::sentinel) fn guarantee_report(&self, key: Key) -> Option<String> {
+        let master = self.masters.get(&key).filter(|master| master.has_ack_reports())?;
+        let known = master.servers(key).filter(|(_, it)| it.info_at.is_some() && it.down_since.is_none());
+        let problems = known.filter_map(|(_, server)| {
+            let address = self.display_address(&server.address);
+            match &server.info.ack_report {
+                None => Some(format!("{address} is a Redis or Valkey server or does not have the directive")),
+                Some(_) if master.is_foreign(server) => Some(format!("{address} belongs to another group")),
+                Some(_) => server.info.ack_problem.as_ref().map(|problem| format!("{address} says: {problem}")),
+            }
+        });
+        let peers = master.peers.values().filter(|peer| peer.holds_elections == Some(false)).map(|peer| {
+            format!(
+                "the sentinel at {} would promote a replica without an election",
+                self.display_address(&peer.address)
+            )
+        });
+        let mut reasons: Vec<String> = problems.chain(peers).collect();
+        if master.server.down_since.is_some() {
+            reasons.push("the master is down or waits for an election".to_owned());
+        }
+        Some(match reasons.is_empty() {
+            true => "The guarantee of min-replicas-to-ack holds: a failover loses no acknowledged write.".to_owned(),
+            false => format!("The guarantee of min-replicas-to-ack needs attention: {}.", reasons.join("; ")),
+        })
+    }
+}
