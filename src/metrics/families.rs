@@ -200,6 +200,13 @@ fn cluster(text: &mut Text<'_>) {
     text.single("redis_cluster_state", Gauge, "1 if this node considers the cluster up", |source| {
         Some(flag(source.cluster?.text("cluster_state")? == "ok"))
     });
+    text.single("redis_cluster_failover_possible", Gauge, "1 if a failed master could be replaced now", |source| {
+        // The field of this name ignores masters that have no replicas. Redstart 0.3.0 does not count those.
+        let is_possible = source.cluster?.text("cluster_failover_possible")? == "1";
+        let lacks_replicas =
+            source.cluster?.number("cluster_masters_without_replicas").is_some_and(|count| count > 0.0);
+        Some(flag(is_possible && !lacks_replicas))
+    });
     for (kind, table) in [(Gauge, CLUSTER_GAUGES), (Counter, CLUSTER_COUNTERS)] {
         for (name, field, help) in table {
             text.single(name, kind, help, |source| source.cluster?.number(field));

@@ -119,6 +119,9 @@ pub const GAUGES: &[Row] = &[
     ("redis_aof_base_size_bytes", "aof_base_size", "size of the AOF after the last rewrite"),
     ("redis_aof_history_size_bytes", "aof_history_size", "size of the replaced AOF files that are kept for recovery"),
     ("redis_aof_history_oldest_timestamp_seconds", "aof_history_oldest_time", "oldest Unix time that can be recovered, or 0 without history"),
+    ("redis_aof_history_configured_seconds", "aof_history_configured_seconds", "value of the aof-history-seconds directive"),
+    ("redis_aof_history_covered_seconds", "aof_history_covered_seconds", "age of the oldest time that can be recovered"),
+    ("redis_aof_history_shortened", "aof_history_shortened", "1 if the history has lost files and covers less than the configured time"),
     ("redis_aof_rewrite_in_progress", "aof_rewrite_in_progress", "1 while the AOF is being rewritten"),
     ("redis_aof_rewrite_scheduled", "aof_rewrite_scheduled", "1 if an AOF rewrite will start after the running snapshot"),
     ("redis_aof_last_rewrite_duration_sec", "aof_last_rewrite_time_sec", "duration of the last AOF rewrite, or -1 if there was none"),
@@ -226,7 +229,7 @@ pub const CLUSTER_GAUGES: &[Row] = &[
     ("redis_cluster_voters", "cluster_voters", "nodes that vote in a failover"),
     ("redis_cluster_quorum", "cluster_quorum", "votes that a failover needs"),
     ("redis_cluster_voters_reachable", "cluster_voters_reachable", "voters that respond"),
-    ("redis_cluster_failover_possible", "cluster_failover_possible", "1 if a failed master could be replaced now"),
+    ("redis_cluster_masters_without_replicas", "cluster_masters_without_replicas", "masters that own slots and have no replica that is up"),
 ];
 
 /// Fields of CLUSTER INFO that are counters.

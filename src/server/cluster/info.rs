@@ -4,6 +4,7 @@
 //!
 //! Counterpart in C Redis: `clusterReplyMultiBulkSlots`, `clusterReplyShards`, `addReplyClusterLinksDescription`.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use super::commands::{core, node_of};
@@ -75,8 +76,16 @@ impl Server {
         line("cluster_quorum", quorum as u64);
         line("cluster_voters_reachable", reachable as u64);
         line("cluster_failover_possible", u64::from(core.failover_blocker(&facts).is_none()));
+        line("cluster_masters_without_replicas", count_masters_without_replicas(nodes) as u64);
         format!("cluster_state:{}\r\n{text}", if node.is_state_ok() { "ok" } else { "fail" })
     }
+}
+
+/// Counts the masters that own slots and have no replica, or only failing ones.
+fn count_masters_without_replicas(nodes: &Nodes) -> usize {
+    let working = nodes.iter().filter(|(_, node)| !node.is_failing());
+    let replicated: BTreeSet<Peer> = working.filter_map(|(_, node)| node.master).collect();
+    nodes.slot_owners().filter(|(master, _)| !replicated.contains(master)).count()
 }
 
 pub(super) fn failure_reports(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {

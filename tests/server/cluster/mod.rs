@@ -1,6 +1,6 @@
 //! Cluster mode: formation, routing, failover and administration.
 
-mod admin;
+pub mod admin;
 mod availability;
 mod config_file;
 mod file_share;

@@ -1,5 +1,6 @@
 //! `metrics-port`: the metrics, the probes, the limits on HTTP connections, and changes at runtime.
 
+use crate::cluster::admin::fixture::{SHORT_TIMEOUT, form};
 use crate::fixtures::nodes::Node;
 use crate::harness::{Client, Reply, Server, TempDir, binary, cluster_ports, free_port, run, status, wait_until};
 use nix::sys::resource::{Resource, setrlimit};
@@ -322,6 +323,23 @@ fn metrics_port_reports_a_cluster_node_as_ready_only_while_the_cluster_is_up() {
         ["redis_cluster_state ", "redis_cluster_failover_possible "].map(|s| http.metric(s)),
         [1.0, 0.0].map(Some)
     );
+}
+
+#[test]
+#[ignore = "slow"]
+fn metrics_port_reports_no_possible_failover_once_a_master_has_no_replica() {
+    let http = Http::new();
+    let mut cluster = form(2, 2, SHORT_TIMEOUT);
+    cluster[1].ok(&format!("CONFIG SET metrics-port {}", http.0));
+    cluster.wait("a possible failover", || http.metric("redis_cluster_failover_possible ") == Some(1.0));
+    cluster[0].kill();
+    cluster.wait("a failover after which the other master can still be replaced", || {
+        http.metric("redis_cluster_masters_without_replicas ") == Some(1.0)
+            && cluster[1].cluster_info("cluster_failover_possible") == "1"
+    });
+    assert_eq!(http.metric("redis_cluster_failover_possible "), Some(0.0));
+    cluster[0].start();
+    cluster.wait("the returned replica", || http.metric("redis_cluster_failover_possible ") == Some(1.0));
 }
 
 #[test]

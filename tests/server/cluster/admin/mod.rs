@@ -6,7 +6,7 @@
 mod addresses;
 mod databases;
 mod failover;
-mod fixture;
+pub mod fixture;
 mod no_tie_breaker;
 mod queries;
 mod query_clients;
