@@ -36,9 +36,20 @@ groups:
         annotations:
           summary: "Replication to or from {{ $labels.instance }} is disconnected or more than 10 seconds behind"
 
+      # This includes a master that has no replica left.
       - alert: RedisFailoverImpossible
         expr: redis_cluster_failover_possible == 0 or redis_sentinel_master_failover_possible == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} reports that a failed master could not be replaced"
+
+      - alert: RedisHistoryShort
+        expr: redis_aof_history_covered_seconds and redis_aof_history_shortened == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The AOF history of {{ $labels.instance }} covers {{ $value | humanizeDuration }} of
+            {{ range printf "redis_aof_history_configured_seconds{instance=%q,server=%q}" $labels.instance $labels.server
+            | query }}{{ .Value | humanizeDuration }}{{ end }}; its log says why

@@ -155,6 +155,11 @@ impl Checker<'_> {
             let reason = "'appendfsync always' has no effect, because the append only file is off";
             self.warn("appendfsync", reason, "set appendonly yes, or remove appendfsync");
         }
+        if !self.config().appendonly && self.config().aof_history_seconds > 0 {
+            let reason =
+                "aof-history-seconds has no effect, because the append only file is off: no mistake can be undone";
+            self.warn("aof-history-seconds", reason, "set appendonly yes, or remove aof-history-seconds");
+        }
     }
 
     fn check_replication(&mut self) {
@@ -243,6 +248,12 @@ mod tests {
         assert_eq!(summarize("appendonly yes\nappendfsync always\n"), []);
         assert_eq!(summarize("appendfsync no\n"), []);
         assert_eq!(summarize("appendfsync everysec\n"), [], "every shipped redis.conf sets this");
+    }
+
+    #[test]
+    fn history_without_aof_causes_a_warning() {
+        assert_eq!(summarize("aof-history-seconds 60\n"), [(Severity::Warning, 1, "aof-history-seconds".to_owned())]);
+        assert_eq!(summarize("aof-history-seconds 60\nappendonly yes\n"), []);
     }
 
     #[test]

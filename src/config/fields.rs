@@ -273,8 +273,9 @@ config! {
     aof_checksum: bool = true,
     /// How long replaced AOF files are kept, or 0 to delete them at once. Redstart extension.
     aof_history_seconds: u32 = 0,
-    /// The most bytes of replaced AOF files, or 0 if only the free disk space limits them. Redstart extension.
-    aof_history_max_size: u64 = 0,
+    /// The most bytes of replaced AOF files, or 0 if only the free disk space limits them. A negative value is a
+    /// percentage of the file system. Redstart extension.
+    aof_history_max_size: i64 = 0,
 
     // Replication directives.
     replicaof: Option<MasterAddr> = None,

@@ -32,6 +32,12 @@ pub(crate) fn available_bytes(path: &Path) -> Option<u64> {
     Some(stats.blocks_available().saturating_mul(stats.fragment_size()))
 }
 
+/// Returns the size of the file system that holds `path`, or `None` if it reports none.
+pub(crate) fn total_bytes(path: &Path) -> Option<u64> {
+    let stats = nix::sys::statvfs::statvfs(path).ok()?;
+    Some(stats.blocks().saturating_mul(stats.fragment_size())).filter(|bytes| *bytes > 0)
+}
+
 /// Checks that `path` can be written, or created if it does not exist. Creates nothing.
 pub fn may_write(path: &Path) -> io::Result<()> {
     match std::fs::metadata(path) {

@@ -39,5 +39,5 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     yes_no!("aof-disable-auto-gc", aof_disable_auto_gc),
     yes_no!("aof-checksum", aof_checksum),
     number!("aof-history-seconds", aof_history_seconds, 0, i32::MAX),
-    number!("aof-history-max-size", aof_history_max_size, 0, i64::MAX, NumberFormat::Memory),
+    number!("aof-history-max-size", aof_history_max_size, -100, i64::MAX, NumberFormat::MemoryOrPercent),
 ];

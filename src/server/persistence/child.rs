@@ -182,6 +182,7 @@ impl Server {
     ) -> std::io::Result<(Pid, ReportReader)> {
         let (reader, writer) = fork::report_pipe()?;
         let (server, reader_fd) = (unistd::getpid(), reader.fd().as_raw_fd());
+        self.persistence.aof.finish_history_removal(&self.bio);
         huge_pages::stop();
         let began = clock::monotonic_ns();
         let pid = fork::fork_child(|| {

@@ -15,7 +15,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::aof::ReclaimingFile;
+use super::aof::{Reclaimable, ReclaimingFile};
 use super::child::ChildPurpose;
 use crate::base::errors::reason;
 use crate::base::millis::Millis;
@@ -81,7 +81,7 @@ pub(super) struct Snapshot<'a> {
     /// Present in a child process, which releases each value after writing it.
     pub(super) pages: Option<PageReleaser>,
     /// The files to delete if the disk is full.
-    presync_copy: Option<PathBuf>,
+    reclaimable: Vec<Reclaimable>,
 }
 
 /// A writer that only counts.
@@ -143,7 +143,7 @@ impl<'a> Snapshot<'a> {
             used_memory: srv.used_memory() as u64,
             saved: srv.rdb_repl_info(),
             pages: None,
-            presync_copy: srv.persistence.aof.presync.path(),
+            reclaimable: srv.persistence.aof.reclaimable(),
             sync_base: config.aof_rewrite_incremental_fsync,
             annotate: config.aof_timestamp_enabled,
             base_format: match config.aof_use_rdb_preamble {
@@ -228,8 +228,7 @@ impl<'a> Snapshot<'a> {
     }
 
     pub fn sink(&self, file: File) -> Sink {
-        let output =
-            ReclaimingFile { file, presync_copy: self.presync_copy.clone(), is_in_child: self.pages.is_some() };
+        let output = ReclaimingFile { file, reclaimable: self.reclaimable.clone(), is_in_child: self.pages.is_some() };
         Sink { output, unsynced: 0, sync_every: self.sync_every }
     }
 
@@ -474,6 +473,7 @@ impl Server {
     /// Saves in the foreground, for SAVE, shutdown, FLUSHALL and DEBUG RELOAD. Logs the outcome, and also returns any
     /// error to the caller.
     pub fn save_now(&mut self) -> Result<(), String> {
+        self.persistence.aof.finish_history_removal(&self.bio);
         let temp = self.identity.temp_file(&self.config, std::process::id());
         signals::set_temp_file(Some(&temp));
         let saved = match self.persistence.loading {

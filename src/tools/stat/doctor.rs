@@ -27,7 +27,7 @@ use crate::tools::cli::reply::Reply;
 use crate::tools::collector::{self, Settings};
 use crate::tools::connection::Endpoint;
 use crate::tools::default_user::{self, DefaultUser};
-use crate::tools::printable;
+use crate::tools::{printable, short_history};
 
 /// The areas that `redis-stat doctor` checks on each server. The report's last line lists those without problems.
 const SUBJECTS: &[&str] =
@@ -197,6 +197,9 @@ fn disk(info: &Info, settings: &Settings) -> Vec<Verdict> {
     if appends && settings.is("appendfsync", "no") {
         let what = "the AOF is not fsynced: the kernel may take about 30 s to write it to disk";
         found.push(Verdict::new(Level::Note, what, "CONFIG SET appendfsync everysec"));
+    }
+    if let Some(what) = short_history::describe(info) {
+        found.push(Verdict::new(Level::Warning, what, short_history::ADVICE));
     }
     if let Some(path) = info.text("presync_copy_path") {
         let age = (wall_us() as f64 / 1e6 - info.number("presync_copy_time").unwrap_or(0.0)).max(0.0);

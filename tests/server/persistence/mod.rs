@@ -4,6 +4,7 @@ pub mod aof;
 mod aof_damage;
 mod aof_durability;
 pub mod aof_history;
+mod aof_history_limits;
 mod aof_zero_tail;
 mod backups;
 mod child_failures;

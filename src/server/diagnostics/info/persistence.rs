@@ -156,6 +156,14 @@ fn append_only_growth(srv: &Server, out: &mut InfoWriter) {
     ]);
     let oldest_time = aof.history.oldest_time().filter(|_| srv.config.aof_history_seconds > 0);
     out.line("aof_history_oldest_time", oldest_time.unwrap_or(0));
+    if srv.config.aof_history_seconds > 0 {
+        let now = srv.clock.now().secs();
+        out.numbers(&[
+            ("aof_history_configured_seconds", srv.config.aof_history_seconds.into()),
+            ("aof_history_covered_seconds", aof.history.covered_seconds(now)),
+            ("aof_history_shortened", aof.history.is_shortened(&srv.config, now).into()),
+        ]);
+    }
 }
 
 fn progress(loading: &Loading, now_s: i64, out: &mut InfoWriter) {

@@ -16,8 +16,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::dir::file_name;
-use super::incr_file::{AppendError, checksum_path};
-use super::side_files::{self, is_disk_full, paths_in};
+use super::incr_file::checksum_path;
+use super::reclaim::{MARGIN_DIVISOR, SMALL_FILES_BYTES};
+use super::side_files::{self, paths_in};
 use super::{Aof, State};
 use crate::aof::Annotation;
 use crate::aof::manifest::{Manifest, manifest_name};
@@ -36,9 +37,9 @@ pub(super) struct KeptGeneration {
     pub path: PathBuf,
     number: u64,
     /// The first timestamp in the files, or 0 if that is unknown.
-    first: i64,
+    pub first: i64,
     /// The Unix time at which the files were replaced.
-    last: i64,
+    pub last: i64,
     pub bytes: u64,
 }
 
@@ -118,6 +119,10 @@ pub struct History {
     /// The AOF directory that `generations` describes.
     listed_dir: Option<PathBuf>,
     generations: VecDeque<KeptGeneration>,
+    /// The number of the newest generation, even if that was removed or could not be kept. Numbers start at 1.
+    last_number: u64,
+    /// The size of the removed generations whose blocks the background thread may still be freeing.
+    pub(super) bytes_being_freed: u64,
     /// True from the timestamp that begins a recoverable period until the gap that ends it.
     pub(super) is_recording: bool,
     /// The first timestamp in the files of the manifest.
@@ -137,15 +142,33 @@ impl History {
         kept.or(self.first_in_aof).map(|first| first.saturating_add(1))
     }
 
+    /// Returns the age of the oldest time that can be recovered.
+    pub fn covered_seconds(&self, now: i64) -> u64 {
+        self.oldest_time().map_or(0, |oldest| now.saturating_sub(oldest).max(0) as u64)
+    }
+
+    /// Returns true if generations are missing, and the rest covers less than `aof-history-seconds`. A new history
+    /// covers less too, but needs no attention.
+    pub fn is_shortened(&self, config: &Config, now: i64) -> bool {
+        let lacks_generations = self.last_number > self.generations.len() as u64;
+        lacks_generations && self.covered_seconds(now) < u64::from(config.aof_history_seconds)
+    }
+
+    /// Returns the directories of the generations, oldest first.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.generations.iter().map(|generation| generation.path.as_path())
+    }
+
     pub(super) fn on_loaded(&mut self, annotation: Annotation<'_>) {
         self.first_in_aof = self.first_in_aof.or(annotation.timestamp());
     }
 
     /// Returns false if there is nothing to remove.
-    fn remove_oldest(&mut self, bio: &Bio, level: log::Level, why: &str) -> bool {
+    pub(super) fn remove_oldest(&mut self, bio: &Bio, level: log::Level, why: &str) -> bool {
         let Some(oldest) = self.generations.pop_front() else { return false };
         log::log!(level, "Removing the AOF history {}, because {why}.", oldest.path.display());
         side_files::remove(bio, &oldest.path);
+        self.bytes_being_freed += oldest.bytes;
         true
     }
 }
@@ -184,6 +207,10 @@ impl Aof {
 
 /// Keeping and removing generations.
 impl Aof {
+    fn history_dir(&self, config: &Config) -> PathBuf {
+        side_files::path_for(&self.dir, &history_name(&config.appendfilename))
+    }
+
     /// Reads the history directory, unless it is known already.
     fn list_history(&mut self, bio: &Bio, config: &Config) {
         if self.history.listed_dir.as_ref() == Some(&self.dir) {
@@ -201,6 +228,11 @@ impl Aof {
         }
         self.history.generations = list(&self.dir, &config.appendfilename).into();
         if config.aof_history_seconds > 0 {
+            self.history.last_number = match self.history.generations.back() {
+                Some(newest) => newest.number,
+                // An empty history directory has had at least one generation.
+                None => u64::from(self.history_dir(config).exists()),
+            };
             self.remove_unreplaced_generation(bio);
         } else if let Some(oldest) = self.history.generations.front() {
             let dir = files::parent_dir(&oldest.path);
@@ -216,6 +248,10 @@ impl Aof {
             && base.metadata().is_ok_and(|base| newest.has_file(&base))
         {
             side_files::remove(bio, &newest.path);
+            self.history.last_number = newest.number.saturating_sub(1);
+            if self.history.last_number == 0 {
+                let _ = fs::remove_dir(files::parent_dir(&newest.path));
+            }
             self.history.generations.pop_back();
         }
     }
@@ -242,7 +278,8 @@ impl Aof {
         if manifest.is_empty() || self.history.listed_dir.as_ref() != Some(&self.dir) {
             return;
         }
-        let number = self.history.generations.back().map_or(1, |newest| newest.number.saturating_add(1));
+        let number = self.history.last_number.saturating_add(1);
+        self.history.last_number = number;
         let first = self.history.first_in_aof.unwrap_or(0).max(0);
         let path = generation_path(&self.dir, &config.appendfilename, number, (first, now));
         match self.link_generation(&manifest, &path, &config.appendfilename) {
@@ -280,6 +317,10 @@ impl Aof {
         if config.aof_history_seconds == 0 {
             self.end_period(now);
             while self.history.remove_oldest(bio, log::Level::Info, "aof-history-seconds was set to 0") {}
+            // With the empty directory, the next history would count as shortened.
+            if std::mem::take(&mut self.history.last_number) > 0 {
+                let _ = fs::remove_dir(self.history_dir(config));
+            }
         } else {
             self.timestamps.annotated = 0;
             self.history.listed_dir = None;
@@ -289,6 +330,9 @@ impl Aof {
 
     /// Runs from cron. `has_current_data` is false while the node may lack writes that another node has accepted.
     pub(super) fn history_cron(&mut self, bio: &Bio, config: &Config, now: i64, has_current_data: bool) {
+        if bio.pending(JobKind::Close) == 0 {
+            self.history.bytes_being_freed = 0;
+        }
         self.list_history(bio, config);
         if config.aof_history_seconds == 0 {
             return;
@@ -298,46 +342,54 @@ impl Aof {
         } else {
             self.end_period(now);
         }
+        self.trim_history(bio, config, now);
+    }
+
+    /// Removes the oldest generation if it is too old, or if the history takes too much space.
+    fn trim_history(&mut self, bio: &Bio, config: &Config, now: i64) {
         let Some(oldest) = self.history.generations.front() else { return };
-        if now.saturating_sub(oldest.last) > i64::from(config.aof_history_seconds) {
+        if oldest.path.try_exists().is_ok_and(|exists| !exists) {
+            log::info!("The AOF history {} no longer exists.", oldest.path.display());
+            self.history.generations.pop_front();
+        } else if now.saturating_sub(oldest.last) > i64::from(config.aof_history_seconds) {
             self.history.remove_oldest(bio, log::Level::Info, "it is older than aof-history-seconds");
-        } else if config.aof_history_max_size > 0 && self.history.bytes() > config.aof_history_max_size {
+        } else if self.history_exceeds_max_size(config) {
             self.history.remove_oldest(bio, log::Level::Warn, "the history exceeds aof-history-max-size");
         // A removed file occupies the disk until the background thread has closed it.
-        } else if bio.pending(JobKind::Close) == 0 && self.history_lacks_space() {
+        } else if bio.pending(JobKind::Close) == 0 && self.history_lacks_space() && !self.can_spare_history() {
             self.history.remove_oldest(bio, log::Level::Warn, "the disk is nearly full");
         }
+    }
+
+    /// Returns true if the history is over its limit. A share of the disk always allows one generation, because the same
+    /// setting must suit disks of any size.
+    fn history_exceeds_max_size(&self, config: &Config) -> bool {
+        let limit = config.aof_history_max_size.unsigned_abs();
+        let is_percentage = config.aof_history_max_size < 0;
+        if is_percentage {
+            self.history.generations.len() > 1
+                && files::total_bytes(&self.dir).is_some_and(|disk| self.history.bytes() > disk / 100 * limit)
+        } else {
+            limit > 0 && self.history.bytes() > limit
+        }
+    }
+
+    /// Returns true if only the newest generation is left, and its space is not needed yet. It may be the only copy of
+    /// flushed data, so it may use the room for a rewrite or a snapshot until one of them fills the disk.
+    fn can_spare_history(&self) -> bool {
+        let generations = &self.history.generations;
+        let Some(newest) = generations.back().filter(|_| generations.len() == 1) else { return false };
+        // Files that the pre-sync copy shares could not be freed by deleting either of the two.
+        let is_shared = self.presync.copy().is_some_and(|copy| {
+            paths_in(&copy.path).any(|path| path.metadata().is_ok_and(|file| newest.has_file(&file)))
+        });
+        let margin = (newest.bytes / MARGIN_DIVISOR).clamp(SMALL_FILES_BYTES, MAX_MARGIN);
+        !is_shared && files::available_bytes(&self.dir).is_some_and(|free| free >= margin)
     }
 
     /// Returns true if there is a history, and the disk is nearly full.
     pub(super) fn history_lacks_space(&self) -> bool {
         let reserved = reserved_bytes(self.aof_current_size, self.history.bytes());
         !self.history.generations.is_empty() && files::available_bytes(&self.dir).is_some_and(|free| free < reserved)
-    }
-
-    /// If appending `bytes` has failed for lack of space, removes history, and then the pre-sync copy, until the
-    /// append succeeds. Another program can fill the disk between two runs of cron, and a quota does not show in the
-    /// free space.
-    pub(super) fn retry_append_without_history(
-        &mut self,
-        bio: &Bio,
-        bytes: &[u8],
-        mut appended: Result<(), AppendError>,
-    ) -> Result<(), AppendError> {
-        while let Err(AppendError { error, kept: 0 }) = &appended
-            && is_disk_full(error)
-            && let Some(incr) = self.journal.current_incr_mut()
-        {
-            let is_freeing = (self.history.is_recording || self.presync.is_freeing) && bio.pending(JobKind::Close) > 0;
-            if !is_freeing
-                && !self.history.remove_oldest(bio, log::Level::Warn, "the disk is full")
-                && !self.presync.remove_for_full_disk(bio, &self.dir)
-            {
-                break;
-            }
-            bio.drain(JobKind::Close);
-            appended = incr.append(bytes);
-        }
-        appended
     }
 }

@@ -6,6 +6,7 @@
 //! directory and the manifest. `rewrite` produces new base files, `switch` enables and disables the AOF, `load` loads
 //! it, and `superseded` detects snapshots that are newer than a disabled AOF. `history` keeps replaced files, from
 //! which `recover` rebuilds earlier data. `presync` keeps what a full sync replaces, and `side_files` places both.
+//! `reclaim` deletes them when a write finds the disk full.
 //!
 //! Invariants: every file in the manifest exists on disk. The reply to a write is sent only after `Server::flush_aof`
 //! has met the guarantee of `appendfsync`. Write commands are rejected while writes or fsyncs fail, and accepted again
@@ -22,6 +23,7 @@ mod incr_file;
 mod load;
 mod pending_acks;
 mod presync;
+mod reclaim;
 pub(in crate::server) mod recover;
 mod relocate;
 mod replay;
@@ -33,7 +35,8 @@ mod write;
 
 pub(super) use incr_file::checksum_path;
 pub(super) use load::AofLoadOutcome;
-pub(in crate::server) use presync::{ReclaimingFile, ReplacedData};
+pub(in crate::server) use presync::ReplacedData;
+pub(in crate::server) use reclaim::{Reclaimable, ReclaimingFile};
 pub use rewrite::RewriteChild;
 pub use superseded::PreviousRdb;
 

@@ -13,11 +13,11 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use super::super::rdb::create;
 use super::history::reserved_bytes;
-use super::side_files::{self, is_disk_full, paths_in};
+use super::reclaim::{MARGIN_DIVISOR, frees_space_on};
+use super::side_files::{self, paths_in};
 use super::{Aof, State, checksum_path};
 use crate::aof::manifest::manifest_name;
 use crate::base::errors::reason;
@@ -27,16 +27,9 @@ use crate::config::fix::shell_word;
 use crate::rdb::{Item, ReadOptions, Reader};
 use crate::sys::bio::{Bio, Job, JobKind};
 use crate::sys::files;
-use crate::sys::log::{Level, log_raw};
 
 /// The memory of a dataset is known only to about this many bytes.
 const MEMORY_TOLERANCE: u64 = 1 << 20;
-/// The copy's size divided by this stays free, in addition to the space for a rewrite and a snapshot.
-const MARGIN_DIVISOR: u64 = 8;
-/// Enough disk space for a manifest and a new INCR file.
-const SMALL_FILES_BYTES: u64 = 64 << 10;
-/// The longest time that a write on a full disk waits for the server to free the blocks of the history or the copy.
-const FREE_WAIT: Duration = Duration::from_secs(2);
 
 /// The dataset that a full sync is about to replace.
 #[derive(Clone, Copy, Debug)]
@@ -62,18 +55,6 @@ fn name_prefix(filename: &str) -> String {
 
 fn file_size(path: &Path) -> u64 {
     path.metadata().map_or(0, |file| file.len())
-}
-
-/// Returns true if deleting the copy at `path` frees space on the file system `device`. It frees none while its files
-/// have other hard links, such as those of the history.
-fn frees_space_on(path: &Path, device: u64) -> bool {
-    // On an overlay file system, files and directories report different devices.
-    let is_dir_on_device = files::parent_dir(path).metadata().is_ok_and(|dir| dir.dev() == device);
-    let data_files = paths_in(path).filter(|file| file.extension().is_none_or(|extension| extension != "manifest"));
-    data_files
-        .chain([path.to_owned()])
-        .filter_map(|file| file.metadata().ok())
-        .any(|file| file.is_file() && file.nlink() == 1 && (is_dir_on_device || file.dev() == device))
 }
 
 impl PresyncCopy {
@@ -189,10 +170,6 @@ impl Presync {
         self.copy.as_ref()
     }
 
-    pub(in crate::server) fn path(&self) -> Option<PathBuf> {
-        self.copy.as_ref().map(|copy| copy.path.clone())
-    }
-
     fn remove(&mut self, bio: &Bio, level: log::Level, why: &str) {
         let Some(copy) = self.copy.take() else { return };
         log::log!(level, "Removing the pre-sync copy {}, because {why}.", copy.path.display());
@@ -210,17 +187,6 @@ impl Presync {
             self.remove(bio, log::Level::Warn, "the disk is full");
         }
         frees_space
-    }
-
-    /// Removes the copy if the disk of `dir` has no room even for a manifest. Another program can fill the disk between
-    /// two runs of cron.
-    pub(super) fn make_room_for_small_files(&mut self, bio: &Bio, dir: &Path) {
-        if (self.copy.is_some() || self.is_freeing)
-            && files::available_bytes(dir).is_some_and(|free| free < SMALL_FILES_BYTES)
-        {
-            self.remove_for_full_disk(bio, dir);
-            bio.drain(JobKind::Close);
-        }
     }
 
     fn install(&mut self, bio: &Bio, config: &Config, new: NewCopy, added: io::Result<()>) {
@@ -375,54 +341,6 @@ impl Aof {
         };
         let reserved = reserved_bytes(data_bytes, copy.bytes / MARGIN_DIVISOR);
         files::available_bytes(files::parent_dir(&copy.path)).is_some_and(|free| free < reserved)
-    }
-}
-
-/// A snapshot or a base file that is being written. If the pre-sync copy fills its disk, it deletes the copy and
-/// continues. This also works in a child process.
-pub(in crate::server) struct ReclaimingFile {
-    pub file: File,
-    pub presync_copy: Option<PathBuf>,
-    pub is_in_child: bool,
-}
-
-impl ReclaimingFile {
-    fn delete_to_free_space(&self, copy: &Path) {
-        if !self.file.metadata().is_ok_and(|file| frees_space_on(copy, file.dev())) {
-            return;
-        }
-        let removed = if copy.is_dir() { fs::remove_dir_all(copy) } else { fs::remove_file(copy) };
-        if removed.is_ok() {
-            let message = format!("Removed the pre-sync copy {}, because the disk is full.", copy.display());
-            log_raw(Level::Warning, &message);
-        }
-    }
-}
-
-impl Write for ReclaimingFile {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut written = self.file.write(bytes);
-        let Some(copy) = self.presync_copy.take_if(|_| written.as_ref().is_err_and(is_disk_full)) else {
-            return written;
-        };
-        // Cron keeps removing history while a child runs. If it has removed the copy, the blocks may not be free yet.
-        let may_wait = self.is_in_child || !copy.exists();
-        let deadline = Instant::now() + if may_wait { FREE_WAIT } else { Duration::ZERO };
-        loop {
-            self.delete_to_free_space(&copy);
-            written = self.file.write(bytes);
-            if !written.as_ref().is_err_and(is_disk_full) || Instant::now() >= deadline {
-                break;
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        // Removing the history may have been enough so far.
-        self.presync_copy = (written.is_ok() && copy.exists()).then_some(copy);
-        written
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 

@@ -168,7 +168,7 @@ impl Server {
         if !self.persistence.aof.is_outside(&destination) {
             self.persistence.aof.use_directory(&self.config, destination)?;
         }
-        self.persistence.aof.presync.make_room_for_small_files(&self.bio, &self.persistence.aof.dir);
+        self.persistence.aof.make_room_for_small_files(&self.bio, &self.persistence.aof.dir.clone());
         let now = self.clock.now().secs();
         let was_recording = self.persistence.aof.history.is_recording;
         self.persistence.aof.end_period(now);
@@ -313,7 +313,7 @@ impl Server {
     fn install_base(&mut self, rewrite: &RewriteChild) -> Result<bool, RewriteError> {
         self.wait_for_batch();
         let destination = self.persistence.aof.destination.clone();
-        self.persistence.aof.presync.make_room_for_small_files(&self.bio, &destination);
+        self.persistence.aof.make_room_for_small_files(&self.bio, &destination);
         let old = self.persistence.aof.is_outside(&destination).then(|| self.persistence.aof.dir.clone());
         if old.is_some() && self.persistence.aof.history.is_recording {
             // The old directory stays locked, so `--recover` would take its open period for that of an idle server.

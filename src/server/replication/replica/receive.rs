@@ -184,8 +184,9 @@ impl Server {
             std::process::id(),
             ".rdb",
         );
+        self.persistence.aof.finish_history_removal(&self.bio);
         let file = temp_files::create(&path, FILE_MODE)?;
-        let file = ReclaimingFile { file, presync_copy: self.persistence.aof.presync.path(), is_in_child: false };
+        let file = ReclaimingFile { file, reclaimable: self.persistence.aof.reclaimable(), is_in_child: false };
         match start_validator(&path) {
             Ok(validator) => {
                 Ok(IncomingRdb { path, file, len: 0, validator, log: ProgressLog::new(self.clock.mono_us() / 1000) })

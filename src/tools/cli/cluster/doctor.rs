@@ -11,12 +11,14 @@ use std::time::Duration;
 use super::nodes::{Node, NodeInfo, ranges};
 use super::topology::Cluster;
 use super::{output, placement, reshard};
+use crate::metrics::info::Info;
 use crate::repl::group::{Outage, Report, Voter, outage_without};
 use crate::tools::cli::CliError;
 use crate::tools::cli::keys::field;
 use crate::tools::cli::options::Options;
 use crate::tools::collector::{self, Settings};
 use crate::tools::default_user::{self, DefaultUser};
+use crate::tools::short_history;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -88,6 +90,9 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     for (node, node_facts) in nodes.iter().zip(&facts) {
         if let Some(what) = node_facts.settings.default_user.and_then(DefaultUser::ignored_password) {
             notes.push(format!("{}: {what}. Run {}", node.addr, default_user::ADVICE));
+        }
+        if let Some(what) = short_history::describe(&Info::parse(node_facts.info.as_bytes())) {
+            notes.push(format!("{}: {what}; {}", node.addr, short_history::ADVICE));
         }
         if let Some(path) = node_facts.info_field("presync_copy_path") {
             notes.push(format!(

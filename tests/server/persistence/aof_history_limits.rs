@@ -1,0 +1,165 @@
+//! The disk space of the AOF history, and the reports of a history that covers less than `aof-history-seconds`.
+
+use super::aof_history::{START, TestClock, Viewer, rewrite, send};
+use super::disk_errors::{SmallDisk, SmallDiskServer};
+use crate::cluster::admin::fixture::tool;
+use crate::harness::{Client, Server, TempDir, binary, build_preload_library, bulk, cluster_ports, wait_until};
+
+/// Delays the closing of a large deleted file, which is what frees its blocks.
+const SLOW_CLOSE: &str = r"
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int close(int fd) {
+    struct stat file;
+    if (fstat(fd, &file) == 0 && file.st_nlink == 0 && file.st_size > 500000) sleep(1);
+    return syscall(SYS_close, fd);
+}
+";
+
+/// Starts a server whose history may take a quarter of the disk's 1 MiB.
+fn start_on(disk: &SmallDisk, dir: &TempDir) -> SmallDiskServer {
+    let options = "--appendonly yes --aof-history-seconds 1000 --aof-history-max-size 25% --rdbcompression no";
+    disk.start_with(&dir.join("log"), &options.split(' ').collect::<Vec<_>>())
+}
+
+/// Leaves a generation that exceeds the limit, and that takes more than the free space.
+fn flush_large_value(port: u16) -> String {
+    let value = "x".repeat(600_000);
+    send(Client::connect(port), &format!("SET key {value};FLUSHALL"));
+    rewrite(Client::connect(port));
+    // Cron removes at most one generation in each run.
+    Client::connect(port).wait_server_ms(300);
+    value
+}
+
+#[test]
+fn history_is_limited_to_a_share_of_the_disk() {
+    let dir = TempDir::new();
+    let Some(disk) = SmallDisk::new(dir.join("disk")) else { return };
+    let server = start_on(&disk, &dir);
+    let mut client = Client::connect(server.port);
+    assert_eq!(client.config("aof-history-max-size"), "25%");
+    for _ in 0..4 {
+        send(Client::connect(server.port), &format!("SET key {};DEL key", "x".repeat(100_000)));
+        rewrite(Client::connect(server.port));
+    }
+    wait_until("two generations", || client.info("aof_history_size").parse::<u64>().unwrap() / 100_000 == 2);
+    assert!(dir.read("log").contains("exceeds aof-history-max-size"));
+}
+
+#[test]
+fn history_keeps_a_flush_on_a_small_disk() {
+    let dir = TempDir::new();
+    let Some(disk) = SmallDisk::new(dir.join("disk")) else { return };
+    let server = start_on(&disk, &dir);
+    let value = flush_large_value(server.port);
+    disk.run("cp -a . ../copy");
+    assert_eq!(Viewer::new().get(&dir.join("copy/appendonlydir"), "last-flush"), bulk(&value));
+}
+
+#[test]
+#[ignore = "slow"]
+fn history_gives_up_its_newest_generation_when_the_space_is_needed() {
+    let master = Server::with_config("rdbcompression no\nrepl-diskless-sync-delay 0\n");
+    send(master.client(), "SETRANGE key 480000 x");
+    for commands in [
+        &format!("SET key {}", "x".repeat(700_000)),
+        "SETRANGE key 700000 x;BGREWRITEAOF",
+        "SETRANGE key 700000 x;SAVE",
+        "SETRANGE key 700000 x;BGSAVE",
+        &format!("REPLICAOF 127.0.0.1 {}", master.port),
+        "another program",
+    ] {
+        let dir = TempDir::new();
+        let Some(disk) = SmallDisk::new(dir.join("disk")) else { return };
+        let server = start_on(&disk, &dir);
+        let mut client = Client::connect(server.port);
+        flush_large_value(server.port);
+        assert_eq!(client.info("aof_history_shortened"), "0");
+        if commands == "another program" {
+            disk.run("head -c 380000 /dev/zero > other");
+        } else {
+            send(Client::connect(server.port), commands);
+            wait_until("the key", || client.call(&["INFO", "keyspace"]).text().contains("keys=1"));
+        }
+        wait_until("the removal and the end of the work", || {
+            let info = client.call(&["INFO", "persistence"]).text();
+            let fields = ["aof_history_shortened:1", "aof_rewrite_in_progress:0", "rdb_bgsave_in_progress:0"];
+            fields.iter().all(|field| info.contains(field))
+        });
+        let log = dir.read("log");
+        assert!(!log.contains("No space left"), "{log}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn history_that_was_just_removed_makes_no_save_or_rewrite_fail() {
+    for save in ["SAVE", "BGSAVE", "BGREWRITEAOF"] {
+        let dir = TempDir::new();
+        let Some(library) = build_preload_library(&dir, SLOW_CLOSE) else { return };
+        let Some(disk) = SmallDisk::new(dir.join("disk")) else { return };
+        let mut command = disk.command(&binary());
+        command.env("LD_PRELOAD", library).arg("--dir").arg(dir.join("disk"));
+        command.args("--appendonly yes --aof-history-seconds 1000 --rdbcompression no".split(' '));
+        let server =
+            Server::from_command(TempDir::new(), &mut command).unwrap_or_else(|(_, exit)| panic!("{}", exit.output));
+        let mut client = server.client();
+        flush_large_value(server.port);
+        send(server.client(), "SETRANGE key 700000 x;CONFIG SET aof-history-max-size 1");
+        wait_until("the removal", || client.info("aof_history_size") == "0");
+        send(server.client(), save);
+        wait_until(save, || {
+            client.info("aof_rewrite_in_progress") == "0" && client.info("rdb_bgsave_in_progress") == "0"
+        });
+        assert!(!server.log().contains("No space left"), "{}", server.log());
+    }
+}
+
+#[test]
+fn history_counts_as_shortened_across_restarts_until_it_covers_its_time() {
+    let Some(clock) = TestClock::new() else { return };
+    let config = "appendonly yes\naof-history-seconds 1000\n";
+    let is_shortened = |server: &Server| server.client().info("aof_history_shortened") == "1";
+    let mut server = clock.start(TempDir::new(), config);
+    rewrite(server.client());
+    assert!(!is_shortened(&server), "a new history");
+    send(server.client(), "CONFIG SET aof-history-seconds 0;CONFIG SET aof-history-seconds 1000");
+    rewrite(server.client());
+    assert!(!is_shortened(&server), "a history that was deleted on request");
+
+    send(server.client(), "CONFIG SET aof-history-max-size 1");
+    wait_until("the removal", || is_shortened(&server));
+    // The first restart finds no generation, and the second finds one.
+    for _ in 0..2 {
+        server = clock.start(server.into_dir(), config);
+        rewrite(server.client());
+        assert!(is_shortened(&server));
+    }
+    clock.set(START + 1001, [server.client()]);
+    wait_until("the removal by age", || server.client().info("aof_history_size") == "0");
+    assert!(!is_shortened(&server));
+}
+
+#[test]
+fn history_that_is_shortened_is_reported_by_both_doctors() {
+    let Some(clock) = TestClock::new() else { return };
+    let production = include_str!("../../../conf/production.conf");
+    let config = format!("{production}metrics-port 0\ncluster-port {}\n", cluster_ports(1));
+    let server = clock.start(TempDir::new(), &config);
+    let reports = || {
+        [("redis-stat", "doctor"), ("redis-cli", "--cluster doctor")].map(|(name, command)| {
+            let (_, output) = tool(name, &format!("{command} 127.0.0.1:{}", server.port));
+            output.contains("history covers 40 minutes of 24 hours")
+        })
+    };
+    send(server.client(), "CLUSTER ADDSLOTSRANGE 0 16383");
+    wait_until("the start of the history", || server.client().info("aof_history_oldest_time") != "0");
+    rewrite(server.client());
+    clock.set(START + 2430, [server.client()]);
+    assert_eq!(reports(), [false; 2]);
+    send(server.client(), "CONFIG SET aof-history-max-size 1");
+    wait_until("the removal", || server.client().info("aof_history_size") == "0");
+    assert_eq!(reports(), [true; 2]);
+}
