@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Source this file from the top directory. It sets up the toolchain that builds for glibc 2.17.
+# Source this file from the top directory. It sets up the toolchain that builds for glibc 2.17, and lays out the tarball.
 
 OLDEST_GLIBC=2.17
 # Rust needs a standard library for arm64 of exactly the compiler's version.
@@ -48,4 +48,13 @@ old_glibc_runner() {
         echo "QEMU is missing: apt-get install qemu-user-static" >&2
         return 1
     fi
+}
+
+# lay_out_tarball PROGRAMS DIRECTORY: fills DIRECTORY with the files of a tarball for the built programs in PROGRAMS.
+lay_out_tarball() {
+    BIN_DIR=$1 scripts/install.sh --programs-only "$2" >/dev/null
+    # The manual with the pages that it links to, and the installer with the files that it reads.
+    cp -r --parents {README,BUILD,CHANGELOG,SECURITY}.md LICENSE docs scripts/README.md tests/commands/FORMAT.md \
+        scripts/{install.sh,start-cluster.sh,redstart-backup} conf packaging/{programs,programs.sh,redis.service} "$2"
+    cp --parents Dockerfile packaging/{docker-entrypoint.sh,kubernetes.yaml} "$2"
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the built programs: scripts/install.sh [--programs-only] PREFIX
 #
-#   PREFIX/bin                   the programs and start-cluster.sh; it names those that have not been built
+#   PREFIX/bin                   the programs, start-cluster.sh and redstart-backup; it names those that have not been built
 #   PREFIX/share/man/man1        their man pages
 #   PREFIX/share/redstart        production.conf and prometheus-alerts.yml
 #   PREFIX/etc/redis.conf        the shipped configuration, its data folder and pid file below PREFIX/var
@@ -102,6 +102,7 @@ other_names | while read -r name program; do
     fi
 done
 place "$root/scripts/start-cluster.sh" "$prefix/bin/start-cluster.sh" 755
+place "$root/scripts/redstart-backup" "$prefix/bin/redstart-backup" 755
 [ -z "$programs_only" ] || exit 0
 
 folder "$prefix/share/man/man1" 755

@@ -30,7 +30,8 @@ fn options(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn man_pages_cover_every_option_in_help() {
-    let mut programs = vec![("start-cluster.sh", Path::new(ROOT).join("scripts/start-cluster.sh"))];
+    let scripts = Path::new(ROOT).join("scripts");
+    let mut programs = ["start-cluster.sh", "redstart-backup"].map(|name| (name, scripts.join(name))).to_vec();
     for line in include_str!("../../packaging/programs").lines().filter(|line| !line.starts_with('#')) {
         let fields: Vec<&str> = line.split('|').map(str::trim).collect();
         programs.push((fields[0], binary().with_file_name(fields[1].strip_prefix('=').unwrap_or(fields[0]))));

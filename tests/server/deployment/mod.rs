@@ -1,5 +1,6 @@
 //! Installation, the container, and the procedures of the manual.
 
+mod backup_job;
 mod container;
 mod install;
 mod instances;

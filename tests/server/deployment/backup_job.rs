@@ -1,0 +1,98 @@
+//! `redstart-backup`, the installed backup job.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+use std::process::{Command, Output};
+
+use crate::harness::{Server, TempDir, binary, bulk, cluster_ports, status};
+
+const CONFIG: &str = "requirepass secret\nrepl-diskless-sync-delay 0\n";
+/// The last of these is from a time at which the clock was wrong.
+const EARLIER_BACKUPS: [&str; 3] = ["20200101T030000Z", "20200101T030000Z-renamed", "29990101T030000Z"];
+
+/// Returns a directory with the job, its programs, a password file and earlier backups.
+fn installation() -> TempDir {
+    let dir = TempDir::new();
+    dir.write_executable("redstart-backup", include_str!("../../../scripts/redstart-backup"));
+    symlink(binary().with_file_name("redis-cli"), dir.join("redis-cli")).unwrap();
+    symlink(binary().with_file_name("redis-check-dump"), dir.join("redis-check-rdb")).unwrap();
+    dir.write("password", "secret\n");
+    for name in EARLIER_BACKUPS {
+        fs::create_dir_all(dir.join("my backups").join(name)).unwrap();
+        dir.write(&format!("my backups/{name}/dump.rdb"), "");
+    }
+    dir
+}
+
+/// Runs the job in the environment of cron.
+fn run_job(dir: &TempDir, server: &Server, options: &str) -> Output {
+    let mut command = Command::new(dir.join("redstart-backup"));
+    command.env_clear().env("PATH", "/usr/bin:/bin").current_dir(dir.path()).args(["--dir", "my backups"]);
+    command.args(options.split(' ')).args(["--", "-p", &server.port.to_string()]).output().unwrap()
+}
+
+fn names_in(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).unwrap();
+    let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn backup_job_saves_the_data_and_deletes_only_its_surplus_backups() {
+    let server = Server::with_config(CONFIG);
+    let mut client = server.client();
+    client.call(&["AUTH", "secret"]);
+    client.call(&["SET", "key", "value"]);
+    for (keep, kept) in
+        [("", &EARLIER_BACKUPS[..]), (" --keep 2", &EARLIER_BACKUPS[1..]), (" --keep 1", &EARLIER_BACKUPS[1..2])]
+    {
+        let dir = installation();
+        let output = run_job(&dir, &server, &format!("--password-file password{keep}"));
+        assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+        let backup = Path::new(str::from_utf8(&output.stdout).unwrap().trim_end());
+        assert_eq!(backup.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+        let mut others = names_in(&dir.join("my backups"));
+        others.retain(|name| !backup.ends_with(name));
+        assert_eq!(others, kept);
+
+        let data = TempDir::new();
+        fs::copy(backup.join("dump.rdb"), data.join("dump.rdb")).unwrap();
+        assert_eq!(Server::in_dir(data, "").client().call(&["GET", "key"]), bulk("value"));
+    }
+}
+
+#[test]
+fn backup_job_copies_the_files_that_the_server_names() {
+    let dir = installation();
+    let users = dir.write("accounts", "user default on >secret ~* &* +@all\n");
+    let cluster = format!("cluster-enabled yes\ncluster-config-file shard.conf\ncluster-port {}", cluster_ports(1));
+    let server = Server::with_config(&format!("{CONFIG}{cluster}\naclfile {users}\n"));
+    let output = run_job(&dir, &server, "--password-file password");
+    assert!(output.status.success(), "{output:?}");
+    let backup = Path::new(str::from_utf8(&output.stdout).unwrap().trim_end());
+    for (name, text) in [("redis.conf", "shard.conf"), ("nodes.conf", "myself"), ("users.acl", "user default")] {
+        assert!(fs::read_to_string(backup.join(name)).unwrap().contains(text), "{name}");
+    }
+}
+
+#[test]
+fn backup_job_that_fails_says_why_and_changes_nothing() {
+    let dir = installation();
+    let server = Server::with_config(CONFIG);
+    let mut client = server.client();
+    client.call(&["AUTH", "secret"]);
+    assert_eq!(client.call(&["ACL", "SETUSER", "default", "-sync", "-psync"]), status("OK"));
+    for (options, reason) in [
+        ("--keep 1", "NOAUTH"),
+        ("--keep 1 --password-file password", "NOPERM"),
+        ("--keep 1 --password-file missing", "cannot read the password"),
+        ("--keep 0", "needs a number"),
+        ("--days 1", "unknown option"),
+    ] {
+        let output = run_job(&dir, &server, options);
+        assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
+        assert_eq!(names_in(&dir.join("my backups")), EARLIER_BACKUPS);
+    }
+}
