@@ -69,6 +69,7 @@ fn installed_server_runs_and_reinstall_changes_nothing() {
         "bin/redis-server",
         "bin/redis-stat",
         "bin/start-cluster.sh",
+        "bin/redstart-backup",
         "share/man/man1/redis-sentinel.1",
         "share/redstart/production.conf",
         "share/redstart/prometheus-alerts.yml",
@@ -113,7 +114,7 @@ fn production_guide_configures_an_installed_server() {
         let arguments = |port: u16| vec![conf.clone(), "--port".to_string(), port.to_string()];
         let mut server = Server::with_args(TempDir::new(), arguments);
         let mut client = server.client();
-        assert_eq!(client.call(&["AUTH", "$REDISCLI_AUTH"]), status("OK"));
+        assert_eq!(client.call(&["AUTH", "$password"]), status("OK"));
         assert_eq!(client.config("shutdown-on-sigterm"), "failover");
         assert_ne!(client.config("maxmemory"), "0");
         let values: Vec<String> = names.iter().map(|name| client.config(name)).collect();
@@ -139,6 +140,7 @@ fn make_install_writes_only_the_programs_and_start_cluster_finds_them() {
     for (name, _) in programs() {
         assert!(prefix.join("bin").join(name).is_file(), "{name}");
     }
+    assert!(prefix.join("bin/redstart-backup").is_file());
 
     let script = |args: &[&str]| {
         let mut command = Command::new(prefix.join("bin/start-cluster.sh"));
