@@ -71,6 +71,8 @@ pub(super) struct GroupState {
     unread: BTreeSet<Peer>,
     /// This replica's master has begun a term since the last call of `advance_group`.
     has_master_begun_term: bool,
+    /// Whether this replica's master continues without members. `None` until that master has sent a report.
+    is_master_alone: Option<bool>,
     /// True if the requests to other nodes should be sent without waiting for the next tick.
     must_poll: bool,
     has_ticked: bool,
@@ -263,6 +265,9 @@ impl Cluster {
         }
         let is_new = report.is_leading && !had_led && self.shard_master() == sender && !facts.is_in_sync;
         self.group.has_master_begun_term |= is_new;
+        if self.shard_master() == sender {
+            self.group.is_master_alone = Some(report.record.is_resumable());
+        }
     }
 
     fn answer_group_request(&mut self, facts: &Facts, cx: &mut GroupContext<'_, impl Store>, peer: Peer) {

@@ -31,7 +31,7 @@ pub use election::{DataRank, Outage, Voter, choose, outage_without};
 pub use fail_point::FailPoint;
 use leader::Leader;
 pub use leader::{Follower, LeaderFacts};
-pub use lineage::{GroupId, Lineage, Position};
+pub use lineage::{GroupId, Lineage};
 pub use master::Access;
 pub use membership::{MemberSet, Membership, NodeId};
 pub use messages::{Hello, InvalidText, Marker, Record, Report, Role, parse};
@@ -56,8 +56,8 @@ pub enum GroupAction {
     Connect,
     /// This node has begun a term: stop replicating, and keep a replication backlog.
     Lead(Promotion),
-    /// Add a PING to the stream, because a replica has left. The other replicas' ACKs then raise [`Group::progress`]
-    /// beyond that replica's offset, even if no client writes.
+    /// Add a PING to the stream, because a replica has left. The other replicas' ACKs then raise [`Group::progress`],
+    /// even if no client writes.
     Ping,
 }
 
@@ -134,6 +134,8 @@ pub struct Group {
     /// The group of a replica that has asked this master for a sync. A master that has lost its record continues that
     /// group if an administrator promotes it.
     replicas_group: Option<GroupId>,
+    /// The offset at which this node has last stopped replicating, if its link was working then.
+    detached_at: Option<u64>,
     /// When this node may start a new group. `None` once it has seen a replica of an existing group.
     may_start_at: Option<Millis>,
     /// The session of this replica's latest connection to its master.
@@ -154,6 +156,7 @@ impl Group {
             is_saved: false,
             state: State::Unknown,
             replicas_group: None,
+            detached_at: None,
             may_start_at: Some(now.plus(DISCOVERY_MS)),
             session: None,
             may_change_group: false,
@@ -306,8 +309,9 @@ impl Group {
     }
 
     /// Fixes the position of a replica that becomes a master. Until it leads, its stream belongs to no term.
-    pub fn stop_replicating(&mut self, applied: Option<u64>) {
+    pub fn stop_replicating(&mut self, applied: Option<u64>, is_link_up: bool) {
         if !self.is_leading() {
+            self.detached_at = self.offset(applied).filter(|_| is_link_up);
             self.state = self.offset(applied).map_or(State::Unknown, State::Ended);
         }
     }
@@ -381,7 +385,7 @@ impl Group {
         if self.is_leading() && !self.is_resumed() {
             return;
         }
-        let mut record = self.record.successor(term, self.offset(Some(last_write)));
+        let mut record = self.record.successor(term, self.detached_at.take());
         record.attachment = attachment.unwrap_or(record.attachment);
         self.begin_lone_term(record, Leader::alone(Promotion::Forced, last_write), store);
     }

@@ -104,6 +104,7 @@ impl Cluster {
         self.group.election = Election { is_forced: is_forced && self.nodes.me().is_master(), ..Election::default() };
         self.group.is_leading = false;
         self.group.is_committed = false;
+        self.group.is_master_alone = None;
         self.group.must_poll = true;
     }
 
@@ -235,12 +236,14 @@ impl Cluster {
         let master = self.shard_master();
         let mut winner = self.elect(own, |_| true, true);
         debug_assert!(master != MYSELF);
-        // Without its only replica, a master accepts writes only after an administrator's command, of which this node
-        // cannot know. Its promotion would not resume writes either.
-        if own.record.membership.is_pair() && self.nodes[master].data_received.is_none() {
-            winner = Err("this replica has not reached its master since it started, and that master may have \
-                          continued without it; start the master or run CLUSTER FAILOVER FORCE"
-                .to_owned());
+        // A pair's only way to keep writing without the replica is an administrator's command, which this node may have
+        // missed. Its promotion would erase those writes.
+        let may_be_outdated = self.group.is_master_alone.unwrap_or(facts.data_age.is_none());
+        if own.record.membership.is_pair() && may_be_outdated {
+            winner =
+                Err("the master may have continued without this replica; start the master or run CLUSTER FAILOVER \
+                          FORCE"
+                    .to_owned());
         }
         self.group.election.may_stand = winner == Ok(MYSELF);
         self.set_election_problem(winner.err().filter(|_| self.nodes[master].is_failing() && waited >= DISCOVERY_MS));

@@ -32,7 +32,7 @@ pub fn choose(voters: &[Voter<'_>]) -> Result<usize, String> {
 
 /// Orders nodes by how new their data probably is, for an administrator who must choose one without an election. The
 /// fields compare in this order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DataRank {
     pub has_data: bool,
     term: Term,
@@ -48,6 +48,11 @@ impl DataRank {
         let (has_offset, record) = (report.offset.is_some(), &report.record);
         let has_data = has_offset || keys > 0;
         DataRank { has_data, term: record.term, has_offset, has_led: record.has_led(), offset: report.offset, keys }
+    }
+
+    /// Returns the rank of a node whose term says nothing about the age of its data.
+    pub fn without_term(keys: u64) -> DataRank {
+        DataRank { has_data: keys > 0, keys, ..DataRank::default() }
     }
 
     /// Returns true if this node may have writes that the higher ranked `best` lacks. A node that has crashed does not

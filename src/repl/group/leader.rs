@@ -41,14 +41,6 @@ pub struct LeaderFacts<'a> {
     pub followers: &'a [Follower],
 }
 
-impl LeaderFacts<'_> {
-    /// Returns true if the master and the replicas that have sent an ACK within this time are a write quorum.
-    pub(super) fn has_write_quorum(&self, master: &Record, max_silence_ms: i64) -> bool {
-        let responds = |id: NodeId| self.followers.iter().any(|it| it.id == id && it.silent_ms <= max_silence_ms);
-        master.membership.has_write_quorum(|id| id == master.id || responds(id))
-    }
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Leader {
     pub promotion: Promotion,
@@ -59,10 +51,11 @@ pub(super) struct Leader {
     pub readable: Option<u64>,
     /// True until the first commit, if the data with which the term begins needs no ACK.
     pub inherits_committed_data: bool,
-    /// The end of the stream when the connected members were last too silent for a write quorum.
-    cut_off_at: u64,
-    /// The number of followers at the last call of `Group::advance`.
-    pub follower_count: usize,
+    follower_count: usize,
+    /// The end of the stream when a follower last left, until a later offset is committed.
+    departure: Option<u64>,
+    /// The result of `Group::progress`.
+    pub progress: Option<u64>,
     /// For each session, the offset at the end of the first marker that named it.
     greetings: Vec<(u64, u64)>,
     /// The offset at the end of the marker that must be committed before the membership changes again.
@@ -85,9 +78,17 @@ impl Leader {
         Leader { promotion, committed: last_write, readable: Some(last_write), ..Leader::default() }
     }
 
-    /// Returns the committed offset, unless nothing was committed since the term began or the master was last cut off.
-    pub fn progress(&self) -> Option<u64> {
-        (self.committed > self.cut_off_at).then_some(self.committed)
+    /// Updates `progress`, and returns true if a follower has left since the last call.
+    pub fn track_departures(&mut self, facts: &LeaderFacts<'_>) -> bool {
+        if self.departure.take_if(|offset| self.committed > *offset).is_some() {
+            self.progress = Some(self.committed);
+        }
+        let has_left = facts.followers.len() < self.follower_count;
+        self.follower_count = facts.followers.len();
+        if has_left {
+            self.departure = Some(facts.last_write.max(self.committed));
+        }
+        has_left
     }
 
     pub fn is_committed(&self, marker_end: Option<u64>) -> bool {
@@ -140,11 +141,6 @@ impl Leader {
             if follower.silent_ms <= ABSENT_MS {
                 self.forgotten.remove(&follower.id);
             }
-        }
-        // A replica that is detached closes its link. One that is cut off only stops responding.
-        let has_quorum = |max_silence_ms| facts.has_write_quorum(record, max_silence_ms);
-        if facts.followers.iter().any(|it| it.silent_ms > ABSENT_MS) && !has_quorum(ABSENT_MS) && has_quorum(i64::MAX) {
-            self.cut_off_at = facts.last_write.max(self.committed);
         }
     }
 

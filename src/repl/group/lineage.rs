@@ -18,27 +18,22 @@ pub struct Lineage {
     /// The number of the term in which an administrator has last forced a promotion or switched the directive, or 0.
     /// An election finds only the writes of one generation.
     pub generation: u64,
-    /// Where this generation has left its predecessor. It lacks the predecessor's later writes.
-    pub origin: Position,
-}
-
-/// A point in a group's replication stream. Positions compare by term first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
-    pub term: Term,
-    pub offset: u64,
+    /// The predecessor's term from which this generation has its data, if that is known.
+    pub previous_term: Term,
+    /// The offset in that term, if the promoted node was a replica with a working link.
+    pub detached_at: Option<u64>,
 }
 
 impl Lineage {
     /// Returns the lineage of a new group.
     pub fn first(id: GroupId) -> Lineage {
-        Lineage { id, generation: 0, origin: Position::default() }
+        Lineage { id, generation: 0, previous_term: Term::default(), detached_at: None }
     }
 
-    /// Returns true if a master of an earlier generation has kept its write quorum after this generation left it.
-    /// `progress` is that master's [`Group::progress`](super::Group::progress).
+    /// Returns true if the master of `term` still had a write quorum after this generation had left it. `progress` is
+    /// that master's [`Group::progress`](super::Group::progress).
     pub fn is_detached_from(&self, term: Term, progress: Option<u64>) -> bool {
-        progress.is_some_and(|offset| Position { term, offset } > self.origin)
+        term == self.previous_term && self.detached_at.is_some() && progress > self.detached_at
     }
 }
 
@@ -64,7 +59,8 @@ impl FromStr for GroupId {
 
 impl fmt::Display for Lineage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Lineage { id, generation, origin: Position { term, offset } } = self;
+        let Lineage { id, generation, previous_term: term, detached_at } = self;
+        let offset = detached_at.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
         if *generation == 0 { write!(f, "{id}") } else { write!(f, "{id};{generation};{term};{offset}") }
     }
 }
@@ -76,8 +72,13 @@ impl FromStr for Lineage {
         match text.split(';').collect::<Vec<_>>()[..] {
             [id] => Ok(Lineage::first(id.parse()?)),
             [id, generation, term, offset, ..] => {
-                let origin = Position { term: term.parse()?, offset: offset.parse()? };
-                Ok(Lineage { id: id.parse()?, generation: generation.parse()?, origin })
+                let detached_at = if offset == "-" { None } else { Some(offset.parse()?) };
+                Ok(Lineage {
+                    id: id.parse()?,
+                    generation: generation.parse()?,
+                    previous_term: term.parse()?,
+                    detached_at,
+                })
             }
             _ => Err(InvalidText),
         }

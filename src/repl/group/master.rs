@@ -51,7 +51,8 @@ impl Group {
         // this master, and the command may come from a sentinel that does not know that yet.
         let (Some(own), Some(theirs)) = (self.record.lineage(), theirs.lineage()) else { return false };
         let has_quorum = self.record.membership.has_write_quorum(|id| id == self.record.id || present.contains(&id));
-        theirs.generation > own.generation && (has_quorum || theirs.is_detached_from(self.record.term, self.progress()))
+        let has_continued = self.is_forced() || theirs.is_detached_from(self.record.term, self.progress());
+        theirs.generation > own.generation && (has_quorum || has_continued)
     }
 
     /// Starts a new group for a replica that asks for a sync, unless this master may belong to an existing one.
@@ -87,6 +88,11 @@ impl Group {
         if !self.record.term.admits(theirs.promised) {
             return Err(if self.record.is_of_other_group(theirs) { Refusal::OtherGroup } else { Refusal::OtherTerm });
         }
+        // The former members may have elected another master and acknowledged writes while this one was away.
+        let previous = self.record.lineage().map(|own| own.previous_term).filter(|term| !term.is_none());
+        if self.is_resumed() && !hello.may_change_group && previous.is_some_and(|term| theirs.term > term) {
+            return Err(Refusal::OtherTerm);
+        }
         if self.addresses.len() >= ADDRESSES_MAX {
             self.addresses.retain(|id, _| self.record.membership.includes(*id));
         }
@@ -113,10 +119,9 @@ impl Group {
         Some(leader.readable.unwrap_or(0))
     }
 
-    /// Returns the offset up to which this master has had a write quorum. `None` if it is cut off from its members, or
-    /// has had none in its term. A forced master needs no quorum.
+    /// Returns the offset of this master's latest commit that has followed the departure of a replica.
     pub fn progress(&self) -> Option<u64> {
-        if self.is_forced() { Some(u64::MAX) } else { self.leader()?.progress() }
+        self.leader()?.progress
     }
 
     /// Changes the attachment, which must have no spaces. The next call of `advance` appends a marker with it.
@@ -149,9 +154,7 @@ impl Group {
         let State::Leading(leader) = &mut self.state else { return Access::Nothing };
         debug_assert!(self.record.has_led() && self.record.promised == self.record.term);
         leader.commit(&self.record, facts);
-        let has_lost_follower = facts.followers.len() < leader.follower_count;
-        leader.follower_count = facts.followers.len();
-        if has_lost_follower && !facts.followers.is_empty() && self.record.lineage().is_some() {
+        if leader.track_departures(facts) && !facts.followers.is_empty() && self.record.lineage().is_some() {
             self.actions.push_back(GroupAction::Ping);
         }
         self.update_record(facts, store);
@@ -174,9 +177,11 @@ impl Group {
 
     /// Returns true if enough members respond for new writes to be acknowledged.
     fn has_write_quorum(&self, facts: &LeaderFacts<'_>) -> bool {
+        let responds =
+            |id: NodeId| facts.followers.iter().any(|it| it.id == id && it.silent_ms <= facts.max_silence_ms);
         // The membership lags behind a raised `min-replicas-to-ack` while there are too few replicas for the new value.
         let has_acks = self.record.membership.0.last().is_some_and(|set| set.acks >= facts.acks);
-        has_acks && facts.has_write_quorum(&self.record, facts.max_silence_ms)
+        has_acks && self.record.membership.has_write_quorum(|id| id == self.record.id || responds(id))
     }
 
     /// Stores the next membership if a change is due, and gives the group an id if it has none.

@@ -7,7 +7,7 @@ use std::fmt;
 use std::num::ParseIntError;
 use std::str::{FromStr, Split};
 
-use super::{GroupId, Lineage, Membership, NodeId, Position, Term};
+use super::{GroupId, Lineage, Membership, NodeId, Term};
 
 /// The error for a text that cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,15 +106,15 @@ impl Record {
 
     /// Returns the record with which this node begins a term that an administrator has decided on. That starts a new
     /// generation of its group. A shard record is left out, because its slots may no longer be current.
-    /// `offset` is the node's offset in the term of this record.
-    pub fn successor(&self, term: Term, offset: Option<u64>) -> Record {
+    pub fn successor(&self, term: Term, detached_at: Option<u64>) -> Record {
         debug_assert!(term > self.promised);
         let mut record = Record { promised: term, term, role: Role::LoneMaster, ..Record::new(self.id) };
         if let Some(mut lineage) = self.lineage() {
             lineage.generation = term.number();
             // No other node could compare its position with one in the term of a lone master.
             if !self.is_lone_master() {
-                lineage.origin = Position { term: self.term, offset: offset.unwrap_or(0) };
+                lineage.previous_term = self.term;
+                lineage.detached_at = detached_at;
             }
             record.attachment = lineage.to_string();
         }

@@ -224,6 +224,9 @@ fn nodes_of_different_groups_hold_no_common_election() {
 #[test]
 fn later_generation_leaves_only_for_a_master_that_has_worked_without_it() {
     let mut master = Master::new();
+    master.run_with(&[1, 3]);
+    master.run_with(&[3]);
+    master.offset += 10;
     master.run_with(&[3]);
     let forced_at = |offset: u64| {
         let record = master.group.record().successor(term("1000.1.0"), Some(offset));

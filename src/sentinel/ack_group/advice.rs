@@ -21,12 +21,16 @@ impl Sentinel {
         let has_master = self.is_reachable(facts, &master.server) && master.server.down_since.is_none();
         let mut ranked = Vec::new();
         for (instance, server) in master.servers(key).filter(|(_, server)| self.is_reachable(facts, server)) {
-            // An administrator may have replaced a master that does not answer by promoting a replica directly.
-            let is_left_out =
-                if has_master { master.is_foreign(server) } else { master.relation(server) == Relation::OtherGroup };
-            if let Some(report) = server.info.ack_report.as_ref().filter(|_| !is_left_out) {
-                ranked.push(RankedServer { rank: DataRank::new(report, server.info.keys), instance, server });
-            }
+            let Some(report) = &server.info.ack_report else { continue };
+            // An administrator may just have replaced a master that does not answer by promoting this server.
+            let is_forced = report.record.is_lone_master() && !server.info.ack_rejects_writes;
+            let rank = match master.relation(server) {
+                Relation::OtherGroup => continue,
+                Relation::DetachedCopy if has_master => continue,
+                Relation::DetachedCopy if !is_forced => DataRank::without_term(server.info.keys),
+                _ => DataRank::new(report, server.info.keys),
+            };
+            ranked.push(RankedServer { rank, instance, server });
         }
         ranked.sort_by_key(|RankedServer { rank, instance, server }| {
             (Reverse(*rank), *instance != InstanceId::Master(key), server.info.priority == 0, server.info.priority)

@@ -61,7 +61,9 @@ impl Master {
         let is_running = self.server.down_since.is_none();
         let Some(own) = self.server.record() else { return !is_running };
         let has_removed_them = !own.membership.is_empty() && !own.membership.overlaps(&theirs.membership);
-        let has_continued = is_running && lineage.is_detached_from(own.term, self.server.info.ack_progress);
+        let info = &self.server.info;
+        let is_forced = own.is_lone_master() && !info.ack_rejects_writes;
+        let has_continued = is_running && (is_forced || lineage.is_detached_from(own.term, info.ack_progress));
         !has_removed_them && !has_continued
     }
 

@@ -411,7 +411,15 @@ fn only_replica_waits_for_a_master_that_has_continued_without_it() {
     wait_until("a write", || cluster[0].call(&["SET", KEY, "kept"]) == status("OK"));
     cluster[0].stop();
     cluster[3].start();
-    wait_until("the refusal", || has_logged(&cluster[3], "has not reached its master since it started"));
+    wait_until("the refusal", || has_logged(&cluster[3], "may have continued without this replica"));
+    // The master returns, and crashes before the replica has synced.
+    let waits = |node: &Node| node.client().info("ack_guarantee_reason").contains("may have continued");
+    cluster[3].call_ok(&["CONFIG", "SET", "masteruser", "unknown", "masterauth", "wrong"]);
+    cluster[0].start();
+    wait_until("the master's return", || !waits(&cluster[3]));
+    cluster[0].kill();
+    wait_until("the second refusal", || waits(&cluster[3]));
+    cluster[3].call_ok(&["CONFIG", "SET", "masteruser", "", "masterauth", ""]);
     cluster[0].start();
     wait_for_group(&cluster, &[0, 3]);
     wait_for_key(&cluster);

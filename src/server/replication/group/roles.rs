@@ -179,7 +179,7 @@ impl Replication {
     pub(in crate::server::replication) fn fix_group_position(&mut self) {
         let applied = self.applied_offset();
         if let Some(core) = &mut self.group.core {
-            core.stop_replicating(applied);
+            core.stop_replicating(applied, self.replica_state.as_ref().is_some_and(|replica| replica.is_up()));
         }
     }
 

@@ -12,7 +12,7 @@ use super::nodes::{Node, NodeInfo, ranges};
 use super::topology::Cluster;
 use super::{output, placement, reshard};
 use crate::metrics::info::Info;
-use crate::repl::group::{Outage, Report, Voter, outage_without};
+use crate::repl::group::{DataRank, Outage, Report, Voter, choose, outage_without};
 use crate::tools::cli::CliError;
 use crate::tools::cli::keys::field;
 use crate::tools::cli::options::Options;
@@ -32,8 +32,8 @@ struct Facts {
 
 impl Facts {
     fn query(node: &mut Node) -> Result<Facts, String> {
-        let info =
-            ["server", "persistence", "replication", "cluster"].map(|section| node.call_for_string(&["INFO", section]));
+        let sections = ["server", "persistence", "replication", "cluster", "keyspace"];
+        let info = sections.map(|section| node.call_for_string(&["INFO", section]));
         let info = info.into_iter().collect::<Result<String, String>>()?;
         let state = node.call_for_string(&["CLUSTER", "INFO"])?;
         let settings = match Settings::query(|words| node.call(&words)) {
@@ -56,6 +56,12 @@ impl Facts {
     fn info_field(&self, name: &str) -> Option<&str> {
         let lines = self.info.lines().chain(self.state.lines());
         lines.filter_map(|line| line.split_once(':')).find(|(found, _)| *found == name).map(|(_, value)| value)
+    }
+
+    /// Returns the number of keys in all databases.
+    fn keys(&self) -> u64 {
+        let counts = self.info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
+        counts.filter_map(|(_, rest)| rest.split(',').next()?.parse::<u64>().ok()).sum()
     }
 
     fn version(&self) -> String {
@@ -289,20 +295,24 @@ fn check_group(
     problems: &mut Vec<String>,
     notes: &mut Vec<String>,
 ) {
-    let mut members: Vec<(&Node, Report)> = Vec::new();
+    let mut members: Vec<Member<'_>> = Vec::new();
     for (node, facts) in cluster.nodes.iter().zip(all) {
         let is_in_shard = node.myself.master.as_ref().unwrap_or(&node.myself.id) == &master.myself.id;
         if is_in_shard && let Some(report) = facts.info_field("ack_group_report").and_then(|text| text.parse().ok()) {
-            members.push((node, report));
+            members.push(Member { node, report, facts });
         }
     }
     let mut voters = Vec::new();
-    for (node, report) in &members {
+    for Member { node, report, .. } in &members {
         let priority = (!node.myself.has("nofailover")).then_some(0);
         voters.push(Voter { report, priority, is_master: node.myself.master.is_none() });
     }
+    let awaits_election = voters.iter().any(|voter| voter.is_master && !voter.report.is_leading);
+    if awaits_election && let (Err(why), Some(advice)) = (choose(&voters), recovery_advice(&members)) {
+        return problems.push(format!("{} serves no data (min-replicas-to-ack): {why}. {advice}", master.addr));
+    }
     let mut critical = Vec::new();
-    for (index, (node, _)) in members.iter().enumerate() {
+    for (index, Member { node, .. }) in members.iter().enumerate() {
         match outage_without(&voters, index) {
             Some(Outage::NoMaster(why)) if voters[index].is_master => {
                 problems.push(format!("No replica could replace {} (min-replicas-to-ack): {why}", node.addr));
@@ -314,10 +324,50 @@ fn check_group(
     }
     if !critical.is_empty() {
         notes.push(format!(
-            "The failure of {} would stop the writes of its shard (min-replicas-to-ack): add a replica",
+            "The failure of {} would stop the writes of its shard (min-replicas-to-ack): add a replica without \
+             cluster-replica-no-failover",
             critical.join(" or ")
         ));
     }
+}
+
+/// A node of a shard with `min-replicas-to-ack`.
+struct Member<'a> {
+    node: &'a Node,
+    report: Report,
+    facts: &'a Facts,
+}
+
+impl Member<'_> {
+    fn rank(&self) -> DataRank {
+        // A replica that has not synced since its start may have been stopped long before its master crashed.
+        let has_restarted = self.facts.info_field("master_link_down_since_seconds") == Some("-1");
+        let offset = self.report.offset.filter(|_| !has_restarted);
+        DataRank::new(&Report { offset, ..self.report.clone() }, self.facts.keys())
+    }
+}
+
+/// Names the node that probably has the newest data, and the command that promotes it.
+fn recovery_advice(members: &[Member<'_>]) -> Option<String> {
+    let best = members.iter().max_by_key(|member| (member.rank(), member.node.is_master()))?;
+    let (node, keys) = (best.node, best.facts.keys());
+    if !best.rank().has_data && members.iter().all(|member| member.report.record.promised.is_none()) {
+        return None;
+    }
+    let command = match node.is_master() {
+        true => "CONFIG SET min-replicas-to-ack 0 on it, and then set the directive back",
+        false => "CLUSTER FAILOVER TAKEOVER on it",
+    };
+    let mut text = format!(
+        "Start the missing nodes, if there are any. Of those that answer, {} ({keys} keys) probably has the newest \
+         data. To continue with that data only, run {command}.",
+        node.addr
+    );
+    for other in members.iter().filter(|it| it.node.addr != node.addr && it.rank().may_be_ahead_of(best.rank())) {
+        text +=
+            &format!(" {} ({} keys) has restarted, and may have later writes.", other.node.addr, other.facts.keys());
+    }
+    Some(text)
 }
 
 /// Returns a description of whether a failover is possible now, and the cluster-wide problems.

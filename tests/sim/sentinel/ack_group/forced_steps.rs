@@ -135,6 +135,8 @@ fn sentinels_follow_a_direct_promotion_while_they_reach_a_master_that_is_cut_off
 #[test]
 fn sentinels_follow_a_direct_promotion_during_a_short_freeze_of_the_master() {
     let freeze = |world: &mut World| {
+        world.cuts.extend([(0, 1), (1, 0)]);
+        world.run(200);
         world.pause(0, 500);
         world.run(100);
     };
@@ -267,5 +269,57 @@ fn failover_works_after_the_master_has_switched_the_directive_off_and_on() {
         world.stop_server(0, Restart::Aof);
         world.until_writes_resume(OUTAGE_MS);
         repair(&mut world);
+    }
+}
+
+#[test]
+fn sentinels_follow_a_direct_promotion_after_the_links_have_closed() {
+    let close_links = |world: &mut World| {
+        for number in 1..3 {
+            world.nodes_mut().disconnect(number, 60_000);
+            world.run(200);
+        }
+    };
+    check_direct_promotion_during(close_links, 1_000);
+}
+
+#[test]
+fn resumed_master_does_not_erase_the_members_that_have_replaced_it() {
+    for mut world in groups(2) {
+        world.split(&[0]);
+        world.nodes_mut().ledger.allows_force = true;
+        world.nodes_mut().switch_off(0);
+        world.stop_server(0, Restart::FinalSnapshot);
+        world.until_writes_resume(OUTAGE_MS);
+        world.run(3_000);
+        world.cuts.clear();
+        let writes = world.nodes().all[1].data.writes.clone();
+        (0..SENTINELS).for_each(|number| world.kill(world.sentinel_machine(number)));
+        for number in 1..3 {
+            world.restore_original_config(number);
+            world.restart_server(number, Restart::FinalSnapshot);
+        }
+        world.start_server(0);
+        world.run(3_000);
+        (0..SENTINELS).for_each(|number| world.start(world.sentinel_machine(number)));
+        repair(&mut world);
+        assert!(world.nodes().all[0].data.writes.starts_with(&writes));
+    }
+}
+
+#[test]
+fn manual_failover_prefers_a_member_to_a_restarted_copy() {
+    for mut world in groups(2) {
+        world.nodes_mut().ledger.allows_force = true;
+        world.nodes_mut().replicaof(2, None);
+        world.nodes_mut().all[2].configured_master = None;
+        world.stop_server(2, Restart::FinalSnapshot);
+        world.run(200);
+        world.stop_server(0, Restart::Aof);
+        world.start_server(2);
+        world.run(5_000);
+        world.until("no failover runs", 5_000, |w| !w.is_failing_over(0));
+        world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
+        world.until("the member leads", 5_000, |w| w.nodes().leader() == Some(1));
     }
 }

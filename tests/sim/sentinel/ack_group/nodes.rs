@@ -228,7 +228,8 @@ impl Nodes {
     pub fn stop_following(&mut self, number: usize) {
         if self.all[number].master.is_some() {
             let applied = self.all[number].applied();
-            self.all[number].core.stop_replicating(applied);
+            let is_link_up = self.all[number].is_online();
+            self.all[number].core.stop_replicating(applied, is_link_up);
             self.disconnect(number, 0);
             self.all[number].master = None;
             self.all[number].shift_replid(RunId::random(&mut self.rng));
