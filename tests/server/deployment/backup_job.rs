@@ -8,21 +8,30 @@ use std::process::{Command, Output};
 use crate::harness::{Server, TempDir, binary, bulk, cluster_ports, status};
 
 const CONFIG: &str = "requirepass secret\nrepl-diskless-sync-delay 0\n";
-/// The last of these is from a time at which the clock was wrong.
-const EARLIER_BACKUPS: [&str; 3] = ["20200101T030000Z", "20200101T030000Z-renamed", "29990101T030000Z"];
 
-/// Returns a directory with the job, its programs, a password file and earlier backups.
+/// Returns a directory with the job, its programs and a password file.
 fn installation() -> TempDir {
     let dir = TempDir::new();
     dir.write_executable("redstart-backup", include_str!("../../../scripts/redstart-backup"));
     symlink(binary().with_file_name("redis-cli"), dir.join("redis-cli")).unwrap();
     symlink(binary().with_file_name("redis-check-dump"), dir.join("redis-check-rdb")).unwrap();
     dir.write("password", "secret\n");
-    for name in EARLIER_BACKUPS {
+    dir
+}
+
+/// Adds an old backup, a renamed one, one of another server, and one from a time at which the clock was wrong.
+fn add_earlier_backups(dir: &TempDir, port: u16) -> [String; 4] {
+    let names = [
+        format!("20200101T030000Z-{port}"),
+        format!("20200102T030000Z-{port}-renamed"),
+        "20200103T030000Z-1".to_owned(),
+        format!("29990101T030000Z-{port}"),
+    ];
+    for name in &names {
         fs::create_dir_all(dir.join("my backups").join(name)).unwrap();
         dir.write(&format!("my backups/{name}/dump.rdb"), "");
     }
-    dir
+    names
 }
 
 /// Runs the job in the environment of cron.
@@ -45,22 +54,35 @@ fn backup_job_saves_the_data_and_deletes_only_its_surplus_backups() {
     let mut client = server.client();
     client.call(&["AUTH", "secret"]);
     client.call(&["SET", "key", "value"]);
-    for (keep, kept) in
-        [("", &EARLIER_BACKUPS[..]), (" --keep 2", &EARLIER_BACKUPS[1..]), (" --keep 1", &EARLIER_BACKUPS[1..2])]
-    {
+    for (keep, kept) in [("", 0..4), (" --keep 2", 1..4), (" --keep 1", 1..3)] {
         let dir = installation();
+        let earlier = add_earlier_backups(&dir, server.port);
         let output = run_job(&dir, &server, &format!("--password-file password{keep}"));
         assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
         let backup = Path::new(str::from_utf8(&output.stdout).unwrap().trim_end());
         assert_eq!(backup.metadata().unwrap().permissions().mode() & 0o777, 0o700);
         let mut others = names_in(&dir.join("my backups"));
         others.retain(|name| !backup.ends_with(name));
-        assert_eq!(others, kept);
+        assert_eq!(others, earlier[kept]);
 
         let data = TempDir::new();
         fs::copy(backup.join("dump.rdb"), data.join("dump.rdb")).unwrap();
         assert_eq!(Server::in_dir(data, "").client().call(&["GET", "key"]), bulk("value"));
     }
+}
+
+#[test]
+fn backup_job_deletes_neither_added_files_nor_a_linked_backup() {
+    let dir = installation();
+    let server = Server::with_config(CONFIG);
+    let [old, _, _, linked] = add_earlier_backups(&dir, server.port).map(|name| dir.join("my backups").join(name));
+    fs::write(old.join("recovered.rdb"), "").unwrap();
+    fs::rename(&linked, dir.join("archive")).unwrap();
+    symlink(dir.join("archive"), &linked).unwrap();
+    let output = run_job(&dir, &server, "--password-file password --keep 1");
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(names_in(&old), ["recovered.rdb"]);
+    assert_eq!(names_in(&linked), ["dump.rdb"]);
 }
 
 #[test]
@@ -84,6 +106,7 @@ fn backup_job_that_fails_says_why_and_changes_nothing() {
     let mut client = server.client();
     client.call(&["AUTH", "secret"]);
     assert_eq!(client.call(&["ACL", "SETUSER", "default", "-sync", "-psync"]), status("OK"));
+    let earlier = add_earlier_backups(&dir, server.port);
     for (options, reason) in [
         ("--keep 1", "NOAUTH"),
         ("--keep 1 --password-file password", "NOPERM"),
@@ -93,6 +116,6 @@ fn backup_job_that_fails_says_why_and_changes_nothing() {
     ] {
         let output = run_job(&dir, &server, options);
         assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
-        assert_eq!(names_in(&dir.join("my backups")), EARLIER_BACKUPS);
+        assert_eq!(names_in(&dir.join("my backups")), earlier);
     }
 }
