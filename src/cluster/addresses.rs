@@ -87,7 +87,7 @@ impl Cluster {
         let name = id.unwrap_or_else(|| NodeId::random(&mut self.rng));
         let node = Node { has_expected_id: id.is_some(), hostname, ..Node::new(name, flags, address, facts.now) };
         let peer = self.nodes.insert(node);
-        self.connect(facts, peer);
+        self.connect(peer);
     }
 
     /// Records that the connection to `peer` was established at `host`. If the node was met by host name and is still
@@ -118,12 +118,16 @@ impl Cluster {
     pub(super) fn learn_inbound_address(&mut self, facts: &Facts, sender: Peer, remote: Host, message: &Message) {
         let (node, address) = (&mut self.nodes[sender], announced_address(remote, message));
         if address == node.address {
+            // The node is back at its recorded address, and its host name does not lead to it.
+            if node.is_by_name && node.is_link_unanswered(facts.now) {
+                self.reconnect(sender);
+            }
             return;
         }
         if Cluster::is_linked(node) && !node.is_by_name {
             node.pending_address = Some((address, node.pending_address.map_or(facts.now, |(_, since)| since)));
         } else {
-            self.set_address(facts, sender, address);
+            self.set_address(sender, address);
         }
     }
 
@@ -138,7 +142,7 @@ impl Cluster {
             if node.acked_ping_sent.is_some_and(|at| at >= since) {
                 node.pending_address = None;
             } else if has_timed_out || !Cluster::is_linked(node) {
-                self.set_address(facts, peer, address);
+                self.set_address(peer, address);
             } else if node.ping_sent.is_none() && node.pinged.is_none_or(|at| facts.now.since(at) > PROBE_MS / 2) {
                 self.ping(facts, peer);
             }
@@ -147,15 +151,15 @@ impl Cluster {
 
     /// Adopts the address that a node announces in a reply. The reply came from the node's recorded address, so it is
     /// authentic.
-    pub(super) fn learn_announced_address(&mut self, facts: &Facts, peer: Peer, message: &Message) {
+    pub(super) fn learn_announced_address(&mut self, peer: Peer, message: &Message) {
         let node = &self.nodes[peer];
         let address = announced_address(node.address.host, message);
         if address != node.address && !address.host.is_empty() {
-            self.set_address(facts, peer, address);
+            self.set_address(peer, address);
         }
     }
 
-    pub(super) fn set_address(&mut self, facts: &Facts, peer: Peer, address: Address) {
+    pub(super) fn set_address(&mut self, peer: Peer, address: Address) {
         let node = &mut self.nodes[peer];
         let before = std::mem::replace(&mut node.address, address);
         node.pending_address = None;
@@ -166,7 +170,7 @@ impl Cluster {
             self.log(Level::Notice, text);
         }
         if (address.host, address.bus_port) != (before.host, before.bus_port) {
-            self.reconnect(facts, peer);
+            self.reconnect(peer);
         }
         if self.nodes.me().master == Some(peer) {
             self.push_action(Action::ReplicateFrom(address));

@@ -96,6 +96,8 @@ pub enum Action {
     Connect(Peer, Address),
     /// Like `Connect`, but resolve the node's host name instead of using its address.
     ConnectByName(Peer),
+    /// Open an additional connection to this node's host name. If that succeeds, call `Cluster::adopt_probe`.
+    ProbeHostname(Peer),
     /// Close the connection to this node, without calling `Cluster::on_link`.
     Disconnect(Peer),
     Send(To, Box<Message>),
@@ -414,7 +416,7 @@ impl Cluster {
                 self.record_grant(peer, header, message.current_epoch);
             }
             self.on_pong(facts, peer);
-            self.learn_announced_address(facts, peer, message);
+            self.learn_announced_address(peer, message);
         }
         Some(peer)
     }
@@ -466,6 +468,7 @@ impl Cluster {
         self.expire_handshakes(facts);
         self.check_pending_addresses(facts);
         self.maintain_links(facts);
+        self.probe_hostnames(facts);
         self.send_periodic_pings(facts);
         self.report_late_master(facts);
         self.check_node_timeouts(facts);

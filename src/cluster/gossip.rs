@@ -221,26 +221,25 @@ impl Cluster {
         }
     }
 
-    /// Connects to a node's recorded address. If the node is failing, its host name is also tried periodically, because
-    /// all nodes may have new addresses after a restart.
-    pub(super) fn connect(&mut self, facts: &Facts, peer: Peer) {
-        let timeout = self.settings.node_timeout;
+    /// Connects to a node's recorded address, or to the host name given in CLUSTER MEET.
+    pub(super) fn connect(&mut self, peer: Peer) {
         let node = &mut self.nodes[peer];
         node.link = Link::Connecting;
-        let is_met_by_name = node.is_in_handshake() && node.address.host.is_empty();
-        node.is_by_name =
-            is_met_by_name || node.is_unreachable_with_hostname() && node.is_lookup_due(facts.now, timeout);
+        node.is_by_name = node.is_in_handshake() && node.address.host.is_empty();
         if node.is_by_name {
-            node.looked_up_at = Some(facts.now);
             return self.push_action(Action::ConnectByName(peer));
         }
         let address = node.address;
         self.push_action(Action::Connect(peer, address));
     }
 
-    pub(super) fn reconnect(&mut self, facts: &Facts, peer: Peer) {
+    pub(super) fn reconnect(&mut self, peer: Peer) {
         self.push_action(Action::Disconnect(peer));
-        self.connect(facts, peer);
+        if self.nodes[peer].flags.has(Flags::NO_ADDRESS) {
+            self.nodes[peer].link = Link::Down;
+        } else {
+            self.connect(peer);
+        }
     }
 
     /// Handles the result of a connection attempt, or the loss of an outgoing link.
@@ -267,11 +266,7 @@ impl Cluster {
         }
         let timeout_ms = self.settings.node_timeout / 2;
         let mut down = Vec::new();
-        let timeout = self.settings.node_timeout;
-        let is_connectable = |node: &Node| {
-            !node.flags.has(Flags::NO_ADDRESS)
-                || node.is_unreachable_with_hostname() && node.is_lookup_due(facts.now, timeout)
-        };
+        let is_connectable = |node: &Node| !node.flags.has(Flags::NO_ADDRESS) || Cluster::is_linked(node);
         for (peer, node) in self.nodes.iter().filter(|(peer, node)| *peer != MYSELF && is_connectable(node)) {
             let is_stuck = |since: Millis| {
                 let is_old = |at: Millis| facts.now.since(at) > timeout_ms;
@@ -289,7 +284,7 @@ impl Cluster {
             }
         }
         for (peer, was_up) in down {
-            if was_up { self.reconnect(facts, peer) } else { self.connect(facts, peer) }
+            if was_up { self.reconnect(peer) } else { self.connect(peer) }
         }
     }
 
@@ -434,7 +429,7 @@ impl Cluster {
             if is_lost && is_reported_healthy && entry.address != node.address && !entry.address.host.is_empty() {
                 // The node does not respond at its recorded address, so adopt the address at which the gossip sender
                 // reaches it.
-                self.set_address(facts, peer, entry.address);
+                self.set_address(peer, entry.address);
             }
         }
     }

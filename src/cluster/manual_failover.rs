@@ -130,7 +130,7 @@ impl Cluster {
         }
         let master = self.nodes.me().master.ok_or("This node is not a replica")?;
         self.end_election();
-        self.reconnect(facts, master);
+        self.reconnect(master);
         self.manual_failover = ManualFailover::ProbingMaster { ticks_left: PROBE_TICKS };
         Ok(())
     }

@@ -21,6 +21,7 @@ pub(crate) mod election;
 mod epoch;
 pub(crate) mod failure;
 pub(crate) mod gossip;
+mod hostnames;
 pub mod manual_failover;
 mod moved_slots;
 pub(crate) mod nodes;

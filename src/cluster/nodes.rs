@@ -161,8 +161,8 @@ pub struct Node {
     pub link: Link,
     /// The link was opened to the node's host name instead of its recorded address.
     pub is_by_name: bool,
-    /// When a connection to the node's host name was last attempted.
-    pub looked_up_at: Option<Millis>,
+    /// When to connect to the node's host name, if the node is still unreachable then.
+    pub next_hostname_probe: Option<Millis>,
     pub created: Millis,
     /// The send time of the oldest unanswered ping.
     pub ping_sent: Option<Millis>,
@@ -239,7 +239,7 @@ impl Node {
             master: None,
             link: Link::Down,
             is_by_name: false,
-            looked_up_at: None,
+            next_hostname_probe: None,
             created: now,
             ping_sent: None,
             pong_received: None,
@@ -288,17 +288,6 @@ impl Node {
 
     pub(crate) fn is_failing(&self) -> bool {
         self.flags.has(Flags::FAIL.or(Flags::PFAIL))
-    }
-
-    /// Returns true if the node is unreachable at its recorded address but has a host name to try.
-    pub(crate) fn is_unreachable_with_hostname(&self) -> bool {
-        (self.is_failing() || self.flags.has(Flags::NO_ADDRESS)) && !self.hostname.is_empty()
-    }
-
-    /// Returns true if the next connection attempt should use the host name. Attempts alternate between the host name
-    /// and the address.
-    pub(crate) fn is_lookup_due(&self, now: Millis, node_timeout: i64) -> bool {
-        self.looked_up_at.is_none_or(|at| now.since(at) > node_timeout / 2)
     }
 
     /// Returns true if a different node now responds at this node's address. Redis keeps serving the other slots in

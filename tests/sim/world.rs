@@ -379,16 +379,9 @@ impl World {
         while let Some(action) = self.nodes[number].core.take_action() {
             match action {
                 Action::Connect(peer, address) => self.connect(number, peer, self.find(address)),
-                Action::ConnectByName(peer) => {
-                    let name = &self.nodes[number].core.nodes()[peer].hostname;
-                    let to = std::str::from_utf8(name).unwrap().strip_prefix("node-").unwrap().parse().unwrap();
-                    self.connect(number, peer, Some(to));
-                }
-                Action::Disconnect(peer) => {
-                    if let Some(conn) = self.nodes[number].conns.remove(&peer) {
-                        self.conns[conn].is_open = false;
-                    }
-                }
+                Action::ConnectByName(peer) => self.connect(number, peer, Some(self.resolve(number, peer))),
+                Action::ProbeHostname(peer) => self.probe_hostname(number, peer),
+                Action::Disconnect(peer) => self.disconnect(number, peer),
                 Action::Send(to, message) => self.send(number, &to, *message),
                 Action::SaveConfig { sync: true } => {
                     self.write_disk(number);
@@ -422,6 +415,28 @@ impl World {
 
     fn find(&self, address: Address) -> Option<usize> {
         (0..self.nodes.len()).find(|number| host(self.host_indexes[*number]) == address.host)
+    }
+
+    /// Returns the node that has the host name of this peer of `from`.
+    fn resolve(&self, from: usize, peer: Peer) -> usize {
+        let name = &self.nodes[from].core.nodes()[peer].hostname;
+        std::str::from_utf8(name).unwrap().strip_prefix("node-").unwrap().parse().unwrap()
+    }
+
+    fn probe_hostname(&mut self, from: usize, peer: Peer) {
+        let to = self.resolve(from, peer);
+        let is_reachable = self.nodes[to].is_up && !self.is_cut(from, to) && !self.is_cut(to, from);
+        let facts = self.facts_of(Some(&self.nodes[from]));
+        if is_reachable && self.nodes[from].core.adopt_probe(&facts, peer, host(self.host_indexes[to])) {
+            self.disconnect(from, peer);
+            self.connect(from, peer, Some(to));
+        }
+    }
+
+    fn disconnect(&mut self, from: usize, peer: Peer) {
+        if let Some(conn) = self.nodes[from].conns.remove(&peer) {
+            self.conns[conn].is_open = false;
+        }
     }
 
     fn connect(&mut self, from: usize, peer: Peer, to: Option<usize>) {

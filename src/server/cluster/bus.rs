@@ -22,7 +22,7 @@ use crate::server::exec::execution_unit::Deferred;
 use crate::server::exec::pause::{PausePurpose, PauseScope};
 use crate::server::replication::group::cluster::ELECTION_PAUSE_MS;
 use crate::server::runtime::event_loop::{Reactor, Route};
-use crate::server::runtime::links::{BATCH_BYTES, Event, Fallback, LinkId, Links, Owner, Target};
+use crate::server::runtime::links::{BATCH_BYTES, Event, LinkId, Links, Owner, Target};
 use crate::server::{Server, modules};
 
 /// Identifies a cluster bus connection.
@@ -32,6 +32,15 @@ pub enum BusLink {
     Outgoing(Peer),
     /// The accepted link with this id.
     Incoming(u64),
+}
+
+/// Where an outgoing connection to a node goes.
+#[derive(Clone, Copy)]
+enum Destination {
+    Address(Address),
+    Hostname,
+    /// The host name, without replacing the node's outgoing link yet.
+    HostnameProbe,
 }
 
 /// How to write nodes.conf, and what happens if the write fails.
@@ -153,14 +162,24 @@ impl Server {
     fn on_bus_link_change(&mut self, link: LinkId, end: BusLink, is_up: bool) {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return };
+        let remote = self.links.ends(link).map(|(remote, _)| host_of(Some(SocketAddr::new(remote, 0))));
+        if let BusLink::Outgoing(peer) = end
+            && node.probes.remove(peer, link)
+        {
+            if !remote.is_some_and(|host| node.core.adopt_probe(&facts, peer, host)) {
+                return self.links.close(&mut self.net, link);
+            }
+            node.close_outgoing(&mut self.net, &mut self.links, peer);
+            node.outgoing.insert(peer, link);
+        }
         match end {
             BusLink::Incoming(number) if !is_up => drop(node.incoming.remove(&number)),
             BusLink::Incoming(_) => {}
             BusLink::Outgoing(peer) if node.outgoing.get(&peer) == Some(&link) => {
                 if !is_up {
                     node.outgoing.remove(&peer);
-                } else if let Some((remote, _)) = self.links.ends(link) {
-                    node.core.on_resolved(peer, host_of(Some(SocketAddr::new(remote, 0))));
+                } else if let Some(host) = remote {
+                    node.core.on_resolved(peer, host);
                 }
                 node.core.on_link(&facts, peer, is_up);
                 self.run_cluster_actions();
@@ -269,16 +288,9 @@ impl Server {
             }
             let Some(node) = &mut self.cluster else { return };
             match action {
-                Action::Connect(peer, address) => {
-                    self.connect_node(peer, address.host.as_str(), address.bus_port, None)
-                }
-                Action::ConnectByName(peer) => {
-                    let Some(other) = node.core.nodes().get(peer) else { continue };
-                    let (name, port) = (String::from_utf8_lossy(&other.hostname).into_owned(), other.address.bus_port);
-                    // A slow lookup must not keep the node from being reached at its recorded address.
-                    let fallback = other.address.host.as_str().parse().ok().map(|ip| Fallback::prompt(ip, port));
-                    self.connect_node(peer, &name, port, fallback);
-                }
+                Action::Connect(peer, address) => self.connect_node(peer, Destination::Address(address)),
+                Action::ConnectByName(peer) => self.connect_node(peer, Destination::Hostname),
+                Action::ProbeHostname(peer) => self.connect_node(peer, Destination::HostnameProbe),
                 Action::Disconnect(peer) => node.close_outgoing(&mut self.net, &mut self.links, peer),
                 Action::Send(to, message) if node.is_config_dirty => node.hold_back(to, message),
                 Action::Send(to, message) => self.send_message(&to, &message),
@@ -325,14 +337,28 @@ impl Server {
         }
     }
 
-    fn connect_node(&mut self, peer: Peer, host: &str, port: u16, fallback: Option<Fallback>) {
+    fn connect_node(&mut self, peer: Peer, destination: Destination) {
+        let Some(node) = &mut self.cluster else { return };
+        let is_probe = matches!(destination, Destination::HostnameProbe);
+        // Each lookup occupies a thread until the name service answers.
+        if is_probe && node.probes.is_looking_up(&self.links, peer) {
+            return;
+        }
+        let (host, port) = if let Destination::Address(address) = destination {
+            (address.host.to_string(), address.bus_port)
+        } else {
+            let Some(other) = node.core.nodes().get(peer) else { return };
+            (String::from_utf8_lossy(&other.hostname).into_owned(), other.address.bus_port)
+        };
         let source = self.config.bind_source_addr.parse().ok();
         let limit_us = Some(self.config.cluster_node_timeout.saturating_mul(1000));
         let tls = self.tls.connector.as_ref().filter(|_| self.config.tls_cluster);
-        let to = Target { host, port, source, limit_us, tls };
+        let to = Target { host: &host, port, source, limit_us, tls };
         let owner = Owner::Bus(BusLink::Outgoing(peer));
-        let link = self.links.open_with_fallback(&mut self.net, owner, &to, fallback, self.clock.mono_us());
-        if let Some(node) = &mut self.cluster {
+        let link = self.links.open(&mut self.net, owner, &to, self.clock.mono_us());
+        if is_probe {
+            node.probes.add(&mut self.net, &mut self.links, peer, link);
+        } else {
             node.close_outgoing(&mut self.net, &mut self.links, peer);
             node.outgoing.insert(peer, link);
         }

@@ -12,6 +12,7 @@ mod bus_stats;
 mod bus_while_blocked;
 pub(crate) mod commands;
 mod file;
+mod hostname_probes;
 mod info;
 mod keys;
 mod position;
@@ -51,6 +52,7 @@ use crate::sys::clock::monotonic_ns;
 
 pub struct ClusterNode {
     pub core: Cluster,
+    probes: hostname_probes::HostnameProbes,
     /// The outgoing bus links by peer. The next field holds the incoming links by id.
     outgoing: BTreeMap<Peer, LinkId>,
     incoming: BTreeMap<u64, Incoming>,
@@ -204,6 +206,7 @@ impl Server {
         }
         self.cluster = Some(Box::new(ClusterNode {
             core,
+            probes: Default::default(),
             outgoing: BTreeMap::new(),
             incoming: BTreeMap::new(),
             accepted: 0,

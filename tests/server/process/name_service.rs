@@ -1,14 +1,15 @@
 //! Sentinels, replicas and cluster nodes reach a server at its last known address while the name service fails.
+//! Cluster nodes with new addresses find each other by name.
 //!
 //! Each test runs in its own network namespace. Each server has a mount namespace in which the resolver's files point
 //! to a mock name server on the loopback interface.
 
-use std::net::{Ipv4Addr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 
 use nix::sys::signal::Signal;
 
-use crate::fixtures::netns::with_netns;
+use crate::fixtures::netns::{cut_link, with_netns};
 use crate::harness::{Client, Server, TempDir, binary, bulk, status, wait_until};
 use crate::sentinel::basics::field;
 
@@ -191,4 +192,91 @@ fn cluster_node_reconnects_to_the_recorded_address_of_a_failed_node() {
             wait_until("the node to be reached again", || !nodes(&first).contains("fail"));
         });
     }
+}
+
+/// Starts the cluster node `node-INDEX` at `address`. Its node timeout is longer than any wait of a test.
+fn named_node(names: &NameService, dir: TempDir, index: u16, address: &str) -> Server {
+    let args = format!(
+        "--cluster-enabled yes --cluster-node-timeout 3600000 --cluster-announce-hostname node-{index} \
+         --bind {address} 127.0.0.1 --bind-source-addr {address}"
+    );
+    names.start(dir, PORT + index, &args)
+}
+
+/// Waits until `server` has the other node at `address`, and no unanswered ping to it.
+#[track_caller]
+fn wait_for_peer(server: &Server, address: &str) {
+    wait_until(&format!("a PONG from {address}"), || {
+        let nodes = server.client().call(&["CLUSTER", "NODES"]).text();
+        let is_answering = |line: &str| line.contains(" master - 0 ") && line.ends_with(" connected");
+        nodes.lines().any(|line| line.contains(address) && line.contains(",node-") && is_answering(line))
+    });
+}
+
+/// Returns a cluster of two nodes, at 192.0.2.1 and 192.0.2.2.
+fn named_cluster(names: &NameService) -> [Server; 2] {
+    let first = named_node(names, TempDir::new(), 0, "192.0.2.1");
+    let second = named_node(names, TempDir::new(), 1, "192.0.2.2");
+    assert_eq!(first.client().call(&["CLUSTER", "MEET", "192.0.2.2", &second.port.to_string()]), status("OK"));
+    wait_for_peer(&first, "192.0.2.2");
+    wait_for_peer(&second, "192.0.2.1");
+    [first, second]
+}
+
+/// Returns the number of unanswered connection attempts to `address`.
+fn pending_connections(address: &str) -> usize {
+    let output = Command::new("ss").args(["-Htn", "state", "syn-sent", "dst", address]).output().unwrap();
+    String::from_utf8_lossy(&output.stdout).lines().count()
+}
+
+#[test]
+#[ignore = "slow"]
+fn cluster_nodes_follow_late_dns_records_while_the_old_addresses_drop_packets() {
+    with_netns(&["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"], || {
+        let names = NameService::new();
+        names.dir.write("hosts", "192.0.2.1 node-0\n192.0.2.2 node-1\n");
+        let [first_dir, second_dir] = named_cluster(&names).map(Server::into_dir);
+        cut_link("192.0.2.3", "192.0.2.2");
+        cut_link("192.0.2.4", "192.0.2.1");
+        let first = named_node(&names, first_dir, 0, "192.0.2.3");
+        let second = named_node(&names, second_dir, 1, "192.0.2.4");
+        wait_until("the attempt by address and two by name", || pending_connections("192.0.2.2") == 3);
+        names.dir.write("hosts", "192.0.2.3 node-0\n192.0.2.4 node-1\n");
+        wait_for_peer(&first, "192.0.2.4");
+        wait_for_peer(&second, "192.0.2.3");
+    });
+}
+
+#[test]
+fn cluster_nodes_that_swap_addresses_find_each_other_by_name() {
+    with_netns(&["192.0.2.1", "192.0.2.2"], || {
+        let names = NameService::new();
+        let [first_dir, second_dir] = named_cluster(&names).map(Server::into_dir);
+        names.dir.write("hosts", "192.0.2.2 node-0\n192.0.2.1 node-1\n");
+        let first = named_node(&names, first_dir, 0, "192.0.2.2");
+        let second = named_node(&names, second_dir, 1, "192.0.2.1");
+        wait_for_peer(&first, "192.0.2.1");
+        wait_for_peer(&second, "192.0.2.2");
+    });
+}
+
+/// The host name may be that of a load balancer for clients.
+#[test]
+#[ignore = "slow"]
+fn cluster_node_returns_to_the_recorded_address_if_the_host_name_does_not_answer() {
+    with_netns(&["192.0.2.1", "192.0.2.2"], || {
+        let names = NameService::new();
+        let [first, second] = named_cluster(&names);
+        let proxy = TcpListener::bind(("127.0.0.9", second.port + 10_000)).unwrap();
+        proxy.set_nonblocking(true).unwrap();
+        names.dir.write("hosts", "127.0.0.9 node-1\n");
+        let dir = second.into_dir();
+        let mut accepted = Vec::new();
+        wait_until("a connection to the host name", || {
+            accepted.extend(proxy.accept());
+            !accepted.is_empty()
+        });
+        let _second = named_node(&names, dir, 1, "192.0.2.2");
+        wait_for_peer(&first, "192.0.2.2");
+    });
 }
