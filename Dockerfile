@@ -1,17 +1,26 @@
-# docker build -t redstart .        docs/containers.md explains how to run it
-FROM rust:1-bookworm AS build
+# In the source tree:                 docker build -t redstart .
+# In the unpacked portable tarball:   docker build -t redstart --build-arg BUILDER=debian:bookworm-slim .
+# docs/containers.md explains how to run the image.
+ARG BUILDER=rust:1-bookworm
+ARG BASE=debian:bookworm-slim
+
+FROM $BUILDER AS build
 WORKDIR /source
 COPY . .
-RUN cargo install --locked --path . --root /built && strip --strip-debug /built/bin/*
-RUN root=. && . packaging/programs.sh && \
-    other_names | while read -r name program; do ln -s "$program" "/built/bin/$name"; done
+# The portable tarball has its programs in bin/ already.
+RUN if [ -e Cargo.toml ]; then cargo install --locked --path . --root /source && strip --strip-debug bin/*; fi
+RUN BIN_DIR=bin scripts/install.sh --programs-only /built && \
+    ln -s redis-server /built/bin/valkey-server && ln -s redis-cli /built/bin/valkey-cli
 
-FROM debian:bookworm-slim
-# Use the same UID and GID as the official Redis image, so that its volumes remain readable.
+FROM $BASE
+# Use the same UID and GID as the official Redis image, so that its volumes remain readable. Group 0 can write to /data,
+# because root without capabilities can neither switch to that user nor override permissions.
 RUN groupadd --system --gid 999 redis && useradd --system --uid 999 --gid redis --home-dir /data redis && \
-    install -d -o redis -g redis /data
+    install -d -o redis -g 0 -m 775 /data
 COPY --from=build /built/bin/ /usr/local/bin/
-COPY packaging/docker-entrypoint.sh scripts/start-cluster.sh /usr/local/bin/
+COPY packaging/docker-entrypoint.sh /usr/local/bin/
+# Network access to a container is controlled outside it. A variable also reaches commands that bypass the entrypoint.
+ENV REDSTART_PROTECTED_MODE_DEFAULT=no
 VOLUME /data
 WORKDIR /data
 EXPOSE 6379

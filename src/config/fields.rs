@@ -58,6 +58,8 @@ config! {
     /// Idle time in seconds after which a client is closed. 0 disables the timeout.
     timeout: u32 = 0,
     protected_mode: bool = true,
+    /// The value of `protected_mode` if no line sets it. Not a directive: the server takes it from its environment.
+    protected_mode_default: bool = true,
     unixsocket: String = none(),
     /// The permission bits of the Unix socket file. With 0, the umask determines them.
     unixsocketperm: u32 = 0,

@@ -147,7 +147,7 @@ impl ModuleNumber {
 /// Returns the default configuration, changed by the arguments of the `loadmodule` lines in `config`. CONFIG REWRITE
 /// keeps those lines, so it needs to write only the values that differ from this result.
 pub(super) fn defaults_after_loadmodule(config: &Config) -> Config {
-    let mut defaults = Config::default();
+    let mut defaults = Config { protected_mode: config.protected_mode_default, ..Config::default() };
     let requests = config.loadmodule.iter().filter_map(|line| parse_load_request(&line.words));
     for (directive, value) in requests.flat_map(|request| request.settings) {
         // An invalid argument is accepted at startup only if the file also has the directive, whose line is kept.

@@ -168,6 +168,13 @@ impl Loader {
         self
     }
 
+    /// Turns protected mode off unless a line sets it. A sentinel has that default anyway.
+    pub(crate) fn unprotected_by_default(mut self) -> Loader {
+        self.config.protected_mode = false;
+        self.config.protected_mode_default = false;
+        self
+    }
+
     /// Parses one line that is neither blank nor a comment.
     fn parse_line(&mut self, parse_line: &[u8], origin: Origin, read: &mut ReadInclude<'_>) {
         let Some(words) = quote::split_args(parse_line) else {

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use super::{StartupConfig, conflicts, files, open, prepare, users};
 use crate::base::errors::reason;
-use crate::config::parse::{self, Loader, Mode};
+use crate::config::parse::{self, Mode};
 use crate::config::values::Origin;
 use crate::config::{Finding, Severity, check, finding, fix};
 use crate::net::listener;
@@ -28,6 +28,13 @@ const FIXED_MODE: u32 = 0o640;
 /// Runs `--check-config`: prints all problems found, writes a corrected configuration file if `repair` is set, and
 /// returns the exit code.
 pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) -> i32 {
+    let mut loader = match files::new_loader(mode) {
+        Ok(loader) => loader,
+        Err(error) => {
+            eprintln!("{error}");
+            return 1;
+        }
+    };
     let file = &path.display().to_string();
     let text = match std::fs::read(path) {
         Ok(text) => text,
@@ -54,7 +61,6 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     };
     // Resolved before `finish_and_validate` changes the working directory.
     let absolute_path = files::to_absolute(path);
-    let mut loader = Loader::new(mode).with_available_memory(kernel::available_memory());
     parse::parse_lines(&text, file, &mut loader, &mut files::read_include);
     let source = files::finish_and_validate(loader, None, mode);
     let mut findings = source.loaded.findings.clone();

@@ -27,9 +27,23 @@ use crate::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
 use crate::sys::files::{may_create, may_write};
 use crate::sys::{kernel, process};
 
+/// The environment variable with which the container image changes the default of `protected-mode`.
+const PROTECTED_MODE_DEFAULT: &str = "REDSTART_PROTECTED_MODE_DEFAULT";
+
+/// Returns a loader with the defaults that depend on the machine and the environment.
+pub fn new_loader(mode: Mode) -> Result<Loader, StartupError> {
+    let loader = Loader::new(mode).with_available_memory(kernel::available_memory());
+    let value = std::env::var_os(PROTECTED_MODE_DEFAULT).unwrap_or_default();
+    match value.to_ascii_lowercase().as_bytes() {
+        b"" | b"yes" => Ok(loader),
+        b"no" => Ok(loader.unprotected_by_default()),
+        _ => Err(format!("{PROTECTED_MODE_DEFAULT} must be 'yes' or 'no', not '{}'.", value.as_bytes().escape_ascii())),
+    }
+}
+
 /// Reads all configuration sources. An error is the text to print to standard error.
 pub fn load(line: &CommandLine, mode: Mode) -> Result<StartupConfig, StartupError> {
-    let mut loader = Loader::new(mode).with_available_memory(kernel::available_memory());
+    let mut loader = new_loader(mode)?;
     let mut file = None;
     let mut name = String::new();
     if let Some(path) = &line.file {
