@@ -57,9 +57,9 @@ def _decode(reply: RawReply) -> Reply:
 class Client:
     """A blocking connection. Only `exchange` can receive RESP3."""
 
-    def __init__(self, port: int, timeout: float = TIMEOUT_SECONDS) -> None:
+    def __init__(self, port: int, timeout: float = TIMEOUT_SECONDS, host: str = HOST) -> None:
         self.port = port
-        self._socket = socket.create_connection((HOST, port), timeout)
+        self._socket = socket.create_connection((host, port), timeout)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._input = io.BufferedReader(self._socket.makefile("rb", 0), 1 << 16)
 

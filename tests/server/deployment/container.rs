@@ -1,12 +1,14 @@
-//! Tests `packaging/docker-entrypoint.sh`, the first process of the container, without a container.
+//! Tests the image's entry point and environment, and the settings of the Kubernetes manifest, without a container.
 //!
-//! Covers argument handling, the user that the server runs as, and a read-only root file system. The last two need root
-//! and `unshare`. The Dockerfile itself is not tested.
+//! The tests of the server's user and of a read-only root file system need root and `unshare`. `scripts/check-image`
+//! builds the image, and `scripts/check-kubernetes` runs the manifest.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::harness::{Server, TempDir, binary, skip_missing, status};
+
+const PROTECTED_MODE_DEFAULT: &str = "REDSTART_PROTECTED_MODE_DEFAULT";
 
 fn entrypoint() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("packaging/docker-entrypoint.sh")
@@ -19,36 +21,110 @@ fn on_path(dir: &TempDir, name: &str, script: &str) -> String {
     format!("{}:{}", dir.join("bin").display(), std::env::var("PATH").unwrap())
 }
 
+/// Returns the command that the entry point runs, with a `|` after each word. `args` are separated by spaces.
+fn entrypoint_command(args: &str, redis_args: &str) -> String {
+    let dir = TempDir::new();
+    let path = on_path(&dir, "id", "#!/bin/sh\necho 1000\n");
+    for name in ["redis-server", "valkey-server", "redis-sentinel", "redis-cli"] {
+        on_path(&dir, name, &format!("#!/bin/sh\nprintf '%s|' {name} \"$@\"\n"));
+    }
+    let mut command = Command::new(entrypoint());
+    command.args(args.split_whitespace()).env("PATH", path).env("REDIS_ARGS", redis_args).current_dir(dir.path());
+    String::from_utf8(command.output().unwrap().stdout).unwrap()
+}
+
 #[test]
 fn entrypoint_passes_arguments_to_the_server_or_runs_a_command() {
-    let dir = TempDir::new();
-    on_path(&dir, "id", "#!/bin/sh\necho 1000\n");
-    let path = on_path(&dir, "redis-server", "#!/bin/sh\necho redis-server \"$@\"\n");
-    dir.write("plain.conf", "port 7000\n");
-    dir.write("guarded.conf", "port 7000\n  Protected-Mode yes\n");
-    dir.write("parts.conf", "include other.conf\n");
     for (args, expected) in [
-        ("", "redis-server --protected-mode no"),
-        ("redis-server", "redis-server --protected-mode no"),
-        ("--port 7000", "redis-server --port 7000 --protected-mode no"),
-        ("redis-server --protected-mode yes", "redis-server --protected-mode yes"),
-        ("plain.conf --port 1", "redis-server plain.conf --port 1 --protected-mode no"),
-        ("guarded.conf", "redis-server guarded.conf"),
-        ("parts.conf", "redis-server parts.conf"),
-        ("redis-server guarded.conf --port 1", "redis-server guarded.conf --port 1"),
-        ("--include plain.conf --include guarded.conf", "redis-server --include plain.conf --include guarded.conf"),
-        ("--include plain.conf", "redis-server --include plain.conf --protected-mode no"),
-        ("redis-server --port 1 -", "redis-server --port 1 -"),
-        ("echo redis-cli -p 7000", "redis-cli -p 7000"),
+        ("", "redis-server|"),
+        ("redis-server", "redis-server|"),
+        ("--port 7000", "redis-server|--port|7000|"),
+        ("a.conf --port 1", "redis-server|a.conf|--port|1|"),
+        ("redis-server --port 1 -", "redis-server|--port|1|-|"),
+        ("redis-cli -p 7000", "redis-cli|-p|7000|"),
     ] {
-        let mut command = Command::new(entrypoint());
-        let output = command.args(args.split_whitespace()).env("PATH", &path).current_dir(dir.path()).output().unwrap();
-        assert_eq!(String::from_utf8_lossy(&output.stdout).trim_end(), expected, "{args}");
+        assert_eq!(entrypoint_command(args, ""), expected, "{args}");
     }
 }
 
-/// Starts the server through the entry point in a mount namespace. `prepare` is a shell command that runs first, and
-/// `wrapper` is a command prefix. The `data` subdirectory stands in for `/data`.
+#[test]
+fn entrypoint_puts_redis_args_between_the_file_and_the_options() {
+    for (args, expected) in [
+        ("", "redis-server|--requirepass|x|"),
+        ("bin/redis-server", "redis-server|--requirepass|x|"),
+        ("valkey-server settings", "valkey-server|settings|--requirepass|x|"),
+        ("a.conf --port 1", "redis-server|a.conf|--requirepass|x|--port|1|"),
+        ("--port 1 -", "redis-server|--requirepass|x|--port|1|-|"),
+        ("- --port 1", "redis-server|-|--requirepass|x|--port|1|"),
+    ] {
+        assert_eq!(entrypoint_command(args, "--requirepass x"), expected, "{args}");
+    }
+}
+
+#[test]
+fn entrypoint_gives_redis_args_only_to_a_data_server() {
+    for args in [
+        "redis-server --check-config a.conf",
+        "redis-server --check-system",
+        "redis-server --recover appendonlydir",
+        "redis-server --test-memory 1",
+        "redis-server --version",
+        "redis-server a.conf --sentinel",
+        "redis-sentinel a.conf",
+        "redis-cli ping",
+    ] {
+        assert_eq!(entrypoint_command(args, "--requirepass x"), args.replace(' ', "|") + "|");
+    }
+}
+
+#[test]
+fn entrypoint_does_not_interpret_redis_args() {
+    let command = entrypoint_command("", " --bind *\n--requirepass\t$(id);`id`$PATH'\"\\ ");
+    assert_eq!(command, "redis-server|--bind|*|--requirepass|$(id);`id`$PATH'\"\\|");
+}
+
+/// Starts a server with the Dockerfile's default for protected mode.
+fn start_with_image_default(text: &str) -> Server {
+    let prefix = format!("ENV {PROTECTED_MODE_DEFAULT}=");
+    let value = include_str!("../../../Dockerfile").lines().find_map(|line| line.strip_prefix(&prefix)).unwrap();
+    Server::try_start(TempDir::new(), &format!("bind 127.0.0.1\n{text}"), &[(PROTECTED_MODE_DEFAULT, value)])
+        .unwrap_or_else(|(_, exited)| panic!("{}", exited.output))
+}
+
+#[test]
+fn image_turns_protected_mode_off_unless_it_is_configured() {
+    assert_eq!(start_with_image_default("").client().config("protected-mode"), "no");
+    assert_eq!(start_with_image_default("protected-mode yes\n").client().config("protected-mode"), "yes");
+}
+
+#[test]
+fn config_rewrite_in_the_image_writes_protected_mode_only_if_it_is_on() {
+    let server = start_with_image_default("");
+    let mut client = server.client();
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+    assert!(!server.dir.read("redis.conf").contains("protected-mode"));
+    assert_eq!(client.call(&["CONFIG", "SET", "protected-mode", "yes"]), status("OK"));
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+    assert!(server.dir.read("redis.conf").contains("protected-mode yes"));
+}
+
+#[test]
+fn invalid_protected_mode_default_is_refused() {
+    let (_, exited) = Server::try_start(TempDir::new(), "", &[(PROTECTED_MODE_DEFAULT, "off\n")]).err().unwrap();
+    assert!(exited.output.contains("must be 'yes' or 'no', not 'off\\n'"), "{}", exited.output);
+}
+
+#[test]
+fn kubernetes_manifest_has_the_settings_of_production_conf() {
+    let (_, rest) = include_str!("../../../packaging/kubernetes.yaml").split_once("  production.conf: |\n").unwrap();
+    let in_manifest: Vec<&str> = rest.lines().map_while(|line| line.strip_prefix("    ")).collect();
+    let lines = include_str!("../../../conf/production.conf").lines();
+    let recommended: Vec<&str> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    assert_eq!(in_manifest, recommended);
+}
+
+/// Starts the server by its full path through the entry point, in a mount namespace. `prepare` is a shell command that
+/// runs first, and `wrapper` is a command prefix. The `data` subdirectory stands in for `/data`.
 fn start_in_namespace(prepare: &str, wrapper: &str) -> Option<Server> {
     let dir = TempDir::new();
     let (server, entrypoint) = (dir.copy_program(&binary()), dir.copy_program(&entrypoint()));
@@ -66,7 +142,8 @@ fn start_in_namespace(prepare: &str, wrapper: &str) -> Option<Server> {
         return None;
     }
     let mut command = Command::new("unshare");
-    command.args(["-m", "sh", "-c", &script, "sh", "--bind", "127.0.0.1"]).env("PATH", path);
+    command.args(["-m", "sh", "-c", &script, "sh"]).arg(dir.join("bin/redis-server"));
+    command.args(["--bind", "127.0.0.1"]).env("PATH", path);
     Some(Server::from_command(dir, &mut command).unwrap_or_else(|(_, exited)| panic!("{}", exited.output)))
 }
 
@@ -102,4 +179,14 @@ fn entrypoint_as_root_chowns_the_data_and_switches_to_user_redis() {
         let owner = std::os::unix::fs::MetadataExt::uid(&server.dir.join(name).metadata().unwrap());
         assert_eq!(owner, user, "{name}");
     }
+}
+
+#[test]
+fn entrypoint_without_capabilities_stays_root_and_says_so() {
+    let Some(mut server) = start_in_namespace("true", "setpriv --bounding-set=-all --inh-caps=-all") else { return };
+    assert_eq!(user(&server), 0);
+    assert!(server.log().contains("Running as root"), "{}", server.log());
+    assert_eq!(server.client().call(&["SET", "k", "v"]), status("OK"));
+    assert_eq!(server.stop(), Some(0));
+    assert!(server.dir.join("data/dump.rdb").exists());
 }
