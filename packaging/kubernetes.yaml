@@ -13,6 +13,7 @@ data:
     maxmemory 60%
     appendonly yes
     aof-history-seconds 86400
+    aof-history-max-size 25%
     repl-backlog-size 256mb
     shutdown-on-sigterm failover
     metrics-port 9121
