@@ -38,6 +38,7 @@ data:
     change() { echo "$*"; cli "$@" >/dev/null; }
     wait_for() { echo "Waiting for $*"; return 1; }
     knows_no_peer() { [[ ${view[$1]} != *$'\n'* ]]; }
+    knows() { grep -q "^${id[$2]}" <<<"${view[$1]}"; }
 
     read_pods() {
       local pod own_line
@@ -64,6 +65,21 @@ data:
       change redstart-1 cluster addslotsrange 8192 16383 && read_pods
     }
 
+    # A pod that starts with data but without nodes.conf claims the slots of its keys. If it met their owner, one of
+    # the two would delete its keys.
+    check_slot_owners() {
+      local pod range slot owners=()
+      for pod in "${pods[@]}"; do
+        # Slots in migration follow in brackets.
+        for range in ${slots[$pod]%%\[*}; do
+          for ((slot = ${range%-*}; slot <= ${range#*-}; slot++)); do
+            [[ -z ${owners[slot]:-} ]] || wait_for "${owners[slot]} or $pod to give up slot $slot" || return
+            owners[slot]=$pod
+          done
+        done
+      done
+    }
+
     # Prints the lines of a pod's view that have the host name of one of the pods, but no longer its node ID.
     lost_nodes() {
       awk -v ids="${id[*]}" '$2 ~ /,redstart-[0-3]\./ && $3 !~ /handshake/ && !index(ids, $1)' <<<"${view[$1]}"
@@ -82,22 +98,32 @@ data:
       done
     }
 
+    meet() {
+      local address
+      address=$(cli "$2" config get cluster-announce-ip | tail -n 1) && change "$1" cluster meet "$address" 6379
+    }
+
     introduce_pods() {
-      local pod other address seed=${pods[0]}
+      local pod other seed=${pods[0]}
       for pod in "${pods[@]}"; do
         if [[ -n ${slots[$pod]} ]] && ! knows_no_peer "$pod"; then
           seed=$pod
         fi
       done
-      address=$(cli "$seed" config get cluster-announce-ip | tail -n 1) || return
       for pod in "${pods[@]}"; do
         if [[ $pod != "$seed" ]] && knows_no_peer "$pod"; then
-          change "$pod" cluster meet "$address" 6379 || return
+          meet "$pod" "$seed" || return
         fi
+        # A volume can be put back after an earlier run has removed its node ID from the other pods.
+        for other in "${pods[@]}"; do
+          if knows "$pod" "$other" && ! knows "$other" "$pod"; then
+            meet "$other" "$pod" || return
+          fi
+        done
       done
       for pod in "${pods[@]}"; do
         for other in "${pods[@]}"; do
-          grep -q "^${id[$other]}" <<<"${view[$pod]}" || wait_for "$pod to learn of $other" || return
+          knows "$pod" "$other" || wait_for "$pod to learn of $other" || return
         done
       done
     }
@@ -125,7 +151,8 @@ data:
       done
     }
 
-    until read_pods && assign_slots_if_new && forget_lost_nodes && introduce_pods && assign_replicas && check_health; do
+    until read_pods && assign_slots_if_new && check_slot_owners && forget_lost_nodes && introduce_pods &&
+      assign_replicas && check_health; do
       if ((SECONDS >= max_wait_seconds)); then
         echo "The cluster is not complete after $SECONDS seconds. See 'Replace a lost volume' in docs/containers.md." >&2
         exit 1
