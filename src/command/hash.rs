@@ -28,6 +28,7 @@ mod set;
 mod ttl;
 
 pub use import::Fieldsets;
+pub(crate) use set::HMSET;
 
 #[rustfmt::skip]
 pub const COMMANDS: &[DataCommand] = &[

@@ -27,6 +27,10 @@ pub(crate) fn bad_value(option: &str, reason: &str) -> CmdError {
     CmdError::text(format!("Bad arguments for {option}: {reason}"))
 }
 
+pub(crate) fn out_of_bounds(option: &str) -> CmdError {
+    bad_value(option, "Value is outside acceptable bounds")
+}
+
 /// Returns true if `arg` is `keyword`, ignoring case.
 pub(crate) fn is_keyword(arg: &[u8], keyword: &str) -> bool {
     arg.eq_ignore_ascii_case(keyword.as_bytes())
@@ -83,7 +87,7 @@ impl<'s, 'a> ArgCursor<'s, 'a> {
 
     /// Returns the next argument as an integer that is not negative.
     pub(crate) fn count(&mut self, option: &str) -> Result<usize, CmdError> {
-        usize::try_from(self.integer(option)?).map_err(|_| bad_value(option, "Value is outside acceptable bounds"))
+        usize::try_from(self.integer(option)?).map_err(|_| out_of_bounds(option))
     }
 
     pub(crate) fn number(&mut self, option: &str) -> Result<f64, CmdError> {

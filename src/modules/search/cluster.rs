@@ -11,6 +11,7 @@ use super::deadline::{Deadline, TIMEOUT};
 use super::index::Index;
 use super::query::{QueryOptions, Survey, Totals};
 use crate::base::codec::{Codec, codec};
+use crate::base::millis::Millis;
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::cluster::slots::Slot;
 use crate::keyspace::Keyspace;
@@ -32,7 +33,7 @@ struct Step {
 }
 codec!(struct Step { index, task });
 
-/// The task of a step of FT.SEARCH or FT.AGGREGATE.
+/// The task of a step of FT.SEARCH or FT.AGGREGATE, or of a survey of FT.HYBRID.
 #[derive(Debug)]
 pub(super) struct QueryTask {
     totals: Totals,
@@ -114,14 +115,27 @@ impl Context<'_> {
         options: &QueryOptions<'_>,
         needs_scores: bool,
     ) -> Result<PreparedQuery<'a>, CmdError> {
-        let surveys = Survey::needed_for(&self.index(call.arg(1))?.definition, call.arg(2), options, needs_scores)?;
-        let (mut totals, timeout_ms) = (Totals::new(options), options.timeout_ms);
-        for survey in surveys {
-            let task = || QueryTask { totals: totals.clone(), survey: Some(survey), needs_contents: false };
-            let answers = self.ask_about(index, call.args, timeout_ms, task)?;
+        let totals = self.collect_totals(index, call, call.arg(2), options, needs_scores, |task| task)?;
+        Ok(PreparedQuery { index, totals, timeout_ms: options.timeout_ms })
+    }
+
+    /// Runs the surveys that the query `text` needs. `wrap` turns each into the task that the handler of `call` expects.
+    pub(super) fn collect_totals<T: Codec>(
+        &mut self,
+        index: &SpreadIndex,
+        call: &Call<'_>,
+        text: &[u8],
+        options: &QueryOptions<'_>,
+        needs_scores: bool,
+        wrap: fn(QueryTask) -> T,
+    ) -> Result<Totals, CmdError> {
+        let mut totals = Totals::new(options);
+        for survey in Survey::needed_for(&self.index(call.arg(1))?.definition, text, options, needs_scores)? {
+            let task = || wrap(QueryTask { totals: totals.clone(), survey: Some(survey), needs_contents: false });
+            let answers = self.ask_about(index, call.args, options.timeout_ms, task)?;
             totals.add(survey, answers);
         }
-        Ok(PreparedQuery { index, totals, timeout_ms })
+        Ok(totals)
     }
 
     /// Runs a query on all masters.
@@ -137,23 +151,24 @@ impl Context<'_> {
     }
 
     /// On a master, restricts `options` to its part, and answers if the task is a survey. Otherwise returns the index, on
-    /// which the caller must run the query.
+    /// which the caller must run the query `text`.
     pub(super) fn begin_query(
         &mut self,
         (task, portion): (QueryTask, Portion),
-        call: &Call<'_>,
+        text: &[u8],
+        now: Millis,
         options: &mut QueryOptions<'_>,
     ) -> Result<Option<(&Index, &Keyspace, Deadline)>, CmdError> {
         self.require_indexed(&portion.name)?;
         options.set_part(portion.foreign, task.totals);
         let mut deadline = Deadline::after_ms(self.env.clock, options.timeout_ms);
         let Some(survey) = task.survey else {
-            let (index, ks) = self.open(&portion.name, call.now, &mut deadline)?;
+            let (index, ks) = self.open(&portion.name, now, &mut deadline)?;
             return Ok(Some((index, ks, deadline)));
         };
         let index = self.search.indexes.get_mut(&portion.name).ok_or(MALFORMED)?;
-        index.expire_fields(self.ks.db(INDEXED_DB), call.now, &mut deadline);
-        let answer = survey.answer(index, call.arg(2), options, call.now, &mut deadline)?;
+        index.expire_fields(self.ks.db(INDEXED_DB), now, &mut deadline);
+        let answer = survey.answer(index, text, options, now, &mut deadline)?;
         if deadline.has_passed() { Err(TIMEOUT) } else { self.answer(&answer).map(|()| None) }
     }
 }

@@ -1,4 +1,4 @@
-//! The FILTER expression of an index, which selects the documents to index.
+//! Conditions on one document: the FILTER of an index, which selects the documents to index, and the IF of FT.ADD.
 //!
 //! Counterpart in C Redis: `SchemaRule_ShouldIndex` of RediSearch.
 
@@ -12,10 +12,13 @@ pub(super) fn validate(expression: &[u8]) -> Result<(), String> {
     parsed.map(drop).map_err(|error| String::from_utf8_lossy(&error.message()).into_owned())
 }
 
-/// Returns true if the document belongs in the index. It does not if the expression fails, for example because it uses
-/// a field that the document lacks.
+/// Returns true if the document belongs in the index.
 pub(super) fn accepts(definition: &Definition, key: &[u8], document: Document<'_>) -> bool {
-    let Some(source) = &definition.filter else { return true };
+    definition.filter.as_ref().is_none_or(|source| is_true(source, definition, key, document))
+}
+
+/// Evaluates the expression `source`. Returns false if it fails, for example because the document lacks a field.
+pub(super) fn is_true(source: &[u8], definition: &Definition, key: &[u8], document: Document<'_>) -> bool {
     let mut names = Vec::new();
     let Ok(expression) = Expression::parse(source, &mut names) else { return false };
     let read = |name: &Vec<u8>| match name.as_slice() {

@@ -6,7 +6,7 @@
 //! | `index/` | the contents of an index |
 //! | `query/` | parsing, planning, evaluating and scoring queries |
 //! | `document`, `text`, `chinese`, `geo` | reading values, and analysing them |
-//! | `aggregate/` | FT.AGGREGATE, its expressions and its cursors |
+//! | `aggregate/` | FT.AGGREGATE, its expressions and its cursors; FT.HYBRID |
 //! | `suggestions`, `dictionaries` | the FT.SUG* and FT.DICT* commands |
 //! | `catalog/`, `cluster` | sharing definitions with the other masters of a cluster, and querying them |
 //! | `commands/` | the command handlers |

@@ -243,7 +243,7 @@ impl Coordinator {
     }
 
     pub(super) fn on_reply(&mut self, network: &mut Network<'_>, id: u64, reply: Reply) {
-        let Some(SentRequest { client, referrals: depth, .. }) = self.requests.remove(&id) else { return };
+        let Some(SentRequest { client, to: node, referrals: depth }) = self.requests.remove(&id) else { return };
         let Some(round) = self.round(client) else { return };
         round.open.retain(|open| *open != id);
         let retry_us = network.now_us + RETRY_US;
@@ -262,6 +262,12 @@ impl Coordinator {
             }
             _ if round.is_optional => {}
             Reply::NotReady(reason) => return self.end_round(network, client, Phase::Pausing(reason, retry_us)),
+            // This node knows the command, so the error would mislead the client without the other node's address.
+            Reply::Failed(error) if error.starts_with(b"ERR unknown command") => {
+                let node = peers::describe(network.cluster, node);
+                let error = format!("ERR the node {node} does not support this command. Upgrade all masters first");
+                return self.end_round(network, client, Phase::Failed(CmdError::text(error)));
+            }
             Reply::Failed(error) => return self.end_round(network, client, Phase::Failed(CmdError::Text(error))),
         }
         if let Some(command) = self.commands.get_mut(&client)

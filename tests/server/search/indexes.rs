@@ -1,6 +1,7 @@
 //! Search indexes on a running server: consistency with the keyspace, persistence, replication, permissions and
 //! background work. `model` compares the results of queries with a brute-force scan.
 
+mod hybrid;
 mod model;
 mod options;
 mod permissions;

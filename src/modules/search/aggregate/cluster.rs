@@ -121,7 +121,9 @@ pub(super) fn answer(
     (request, mut options): (Request<'_>, QueryOptions<'_>),
 ) -> CmdResult {
     let rng = &mut Rng::new(context.ks.rng.next_u64());
-    let Some((index, ks, mut deadline)) = context.begin_query(task, call, &mut options)? else { return Ok(()) };
+    let Some((index, ks, mut deadline)) = context.begin_query(task, call.arg(2), call.now, &mut options)? else {
+        return Ok(());
+    };
     let Prepared { mut plan, matches } = Prepared::new(index, ks, call, (&request, &options), &mut deadline)?;
     let split = Split::of(&mut plan, &request);
     let mut partial = Partial {
@@ -164,7 +166,7 @@ pub(super) fn answer(
     if meter.has_timed_out() { Err(TIMEOUT) } else { context.answer(&partial) }
 }
 
-/// Asks the masters for the documents of a cursor's next batch.
+/// Asks the masters for the documents of a cursor's next batch, or for those that FT.HYBRID has ranked.
 #[derive(Debug)]
 pub(super) struct Fetch {
     keys: Vec<Vec<u8>>,
@@ -192,10 +194,10 @@ impl Fetched {
 
 impl Aggregation {
     pub(super) fn next_fetch(&mut self) -> Fetch {
-        let Plan { loads, width, stages, .. } = &self.pipeline.plan;
-        let skipped = stages.iter().map(|stage| if let Stage::Limit { skip, .. } = stage { *skip } else { 0 });
+        let plan = &self.pipeline.plan;
+        let skipped = plan.stages.iter().map(|stage| if let Stage::Limit { skip, .. } = stage { *skip } else { 0 });
         let keys = self.matches.next_keys(skipped.fold(self.count, usize::saturating_add));
-        Fetch { keys, loads: loads.clone(), width: *width, dialect: self.dialect, timeout_ms: self.timeout_ms }
+        Fetch::new(keys, plan, self.dialect, self.timeout_ms)
     }
 
     /// Returns the rows of the fetched documents that pass the plan.
@@ -212,6 +214,10 @@ impl Aggregation {
 }
 
 impl Fetch {
+    pub(super) fn new(keys: Vec<Vec<u8>>, plan: &Plan, dialect: u32, timeout_ms: u64) -> Fetch {
+        Fetch { keys, loads: plan.loads.clone(), width: plan.width, dialect, timeout_ms }
+    }
+
     pub(super) fn run(self, context: &mut Context<'_>, index: &SpreadIndex) -> Result<Fetched, CmdError> {
         // Another client may read from the same cursor meanwhile.
         context.depend_on(&self.keys);

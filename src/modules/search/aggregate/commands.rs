@@ -9,7 +9,7 @@ use super::limits::{Meter, TIMEOUT};
 use super::pipeline::{Batch, NoDocuments, Pipeline};
 use super::plan::{Load, Plan, Stage};
 use super::remote_cursor;
-use super::request::{CursorOptions, Request, Step};
+use super::request::{CursorOptions, Request};
 use super::source::{IndexCatalog, LiveMatches, Loader, SavedMatches};
 use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
@@ -121,10 +121,7 @@ fn parse<'a>(ks: &Keyspace, words: &'a [&'a [u8]]) -> Result<(Request<'a>, Query
             return Err(CmdError::text(format!("Unknown argument `{}`", shown(word))));
         }
     }
-    let max = modules::integer(ks, &settings::MAX_AGGREGATE_RESULTS) as usize;
-    if request.steps.iter().any(|step| matches!(step, Step::Arrange(step) if step.count > Some(max))) {
-        return Err(CmdError::text(format!("LIMIT exceeds maximum of {max}")));
-    }
+    request.check_limits(modules::integer(ks, &settings::MAX_AGGREGATE_RESULTS) as usize)?;
     Ok((request, options))
 }
 
@@ -148,9 +145,7 @@ pub(crate) fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>, profile:
     let (meter, loads) = (&mut Meter::new(deadline), plan.loads.clone());
     let loader = Loader::new((&loads, plan.width), definition, ks.db(INDEXED_DB), options.dialect, call.now);
     let mut documents = LiveMatches::new(matches, loader, &plan, meter)?;
-    if meter.has_timed_out() {
-        return Err(TIMEOUT);
-    }
+    meter.check_timeout()?;
     let mut pipeline = Pipeline::start(plan, &mut documents, &mut rng, meter)?;
     pipeline.warning = warning;
     let count = request.cursor.map_or(usize::MAX, |cursor| cursor.count.unwrap_or(DEFAULT_CURSOR_COUNT));

@@ -65,6 +65,11 @@ impl Meter {
         self.deadline.has_passed()
     }
 
+    /// Fails if [`Meter::has_timed_out`].
+    pub(super) fn check_timeout(&self) -> Result<(), CmdError> {
+        if self.has_timed_out() { Err(TIMEOUT) } else { Ok(()) }
+    }
+
     /// Records work. Fails only well after the timeout, so that an ordinary row is completed.
     pub(super) fn work(&mut self, amount: usize) -> Result<(), CmdError> {
         self.work = self.work.saturating_add(amount);

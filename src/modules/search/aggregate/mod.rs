@@ -1,7 +1,7 @@
 //! FT.AGGREGATE: turns the documents that match a query into rows, and transforms, groups and sorts the rows.
 //!
 //! `request` parses the arguments into steps, `plan` resolves their property names, and `pipeline` runs the plan. `cluster`
-//! divides a plan among the masters of a cluster.
+//! divides a plan among the masters of a cluster. `hybrid` runs a plan on the results of FT.HYBRID.
 //!
 //! Invariants: the time and the memory that a request takes are bounded; see `limits`.
 //!
@@ -12,6 +12,7 @@ mod commands;
 mod cursors;
 mod expr;
 mod group;
+pub(super) mod hybrid;
 mod limits;
 mod pipeline;
 mod plan;

@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 
 use super::group::Groups;
-use super::limits::{Meter, TIMEOUT, TIMEOUT_MESSAGE};
+use super::limits::{Meter, TIMEOUT_MESSAGE};
 use super::plan::{Plan, Stage};
 use super::sort::TopRows;
 use super::value::Value;
@@ -138,6 +138,11 @@ impl Pipeline {
         self.input.rows.is_none()
     }
 
+    /// Returns the number of documents or groups, minus the rows that FILTER has dropped so far.
+    pub(super) fn total(&self) -> usize {
+        self.input.total
+    }
+
     /// Returns true if a LIMIT lets no further row pass.
     pub(super) fn has_reached_limit(&self) -> bool {
         self.plan.stages[self.first_stage..].iter().any(Stage::is_exhausted)
@@ -197,7 +202,7 @@ impl Pipeline {
     }
 
     /// Writes the properties of a row, followed by the fields of `LOAD *` that have other names.
-    fn reply_row(&self, row: &[Value], reply: &mut ReplyBuf) {
+    pub(super) fn reply_row(&self, row: &[Value], reply: &mut ReplyBuf) {
         let columns = &self.plan.columns;
         let properties = columns.iter().map(|column| (column.name.as_slice(), &row[column.reply_slot]));
         let fields = self.plan.all_fields.map_or(&[][..], |slot| row[slot].elements()).chunks_exact(2);
@@ -246,9 +251,7 @@ impl Input {
         mut consume: impl FnMut(&mut Row, &mut Meter) -> Result<(), CmdError>,
     ) -> Result<(), CmdError> {
         while wanted > 0 && !self.is_finished(stages, documents) {
-            if meter.has_timed_out() {
-                return Err(TIMEOUT);
-            }
+            meter.check_timeout()?;
             if let Some(mut row) = self.pull(stages, documents, meter)? {
                 consume(&mut row, meter)?;
                 documents.recycle(row);

@@ -17,8 +17,8 @@ use crate::base::codec::codec;
 use crate::call::CmdError;
 use crate::modules::search::args::shown;
 
-const KEY: &[u8] = b"__key";
-const SCORE: &[u8] = b"__score";
+pub(super) const KEY: &[u8] = b"__key";
+pub(super) const SCORE: &[u8] = b"__score";
 /// The rows that a SORTBY without MAX or LIMIT returns.
 const DEFAULT_SORTED_ROWS: usize = 10;
 
@@ -124,7 +124,8 @@ impl Stage {
 
 impl Plan {
     pub(super) fn new(request: &Request<'_>, catalog: &dyn Catalog) -> Result<Plan, CmdError> {
-        let mut planner = Planner { plan: Plan::default(), catalog, width: 0, last_group: None };
+        let mut planner =
+            Planner { plan: Plan::default(), catalog, is_ranked: request.is_ranked, width: 0, last_group: None };
         for (position, name) in catalog.distances().iter().enumerate() {
             planner.load(name, Load::Distance(position))?;
         }
@@ -178,6 +179,8 @@ impl Plan {
 struct Planner<'a> {
     plan: Plan,
     catalog: &'a dyn Catalog,
+    /// See [`Request::is_ranked`].
+    is_ranked: bool,
     /// The positions that are in use since the last GROUPBY.
     width: usize,
     /// The position of the last GROUPBY in `plan.stages`. Rows after it no longer belong to documents.
@@ -254,7 +257,7 @@ impl Planner<'_> {
         let load = match self.catalog.distances().iter().position(|distance| *distance == field) {
             Some(position) => Load::Distance(position),
             None if field == KEY => Load::Key,
-            None if field == SCORE && self.find_load(&Load::Score).is_some() => Load::Score,
+            None if field == SCORE && (self.is_ranked || self.find_load(&Load::Score).is_some()) => Load::Score,
             None => Load::Field { name: field.to_vec(), in_lowercase: false },
         };
         let shows_all_matches =
@@ -280,6 +283,7 @@ impl Planner<'_> {
         let field = |in_lowercase| Load::Field { name: name.to_vec(), in_lowercase };
         let load = match self.catalog.field(name) {
             None if name == KEY => Load::Key,
+            None if name == SCORE && self.is_ranked => Load::Score,
             _ if self.plan.all_fields.is_some() && !self.catalog.is_json() => field(false),
             Some(traits) if traits.is_sortable => field(traits.is_normalized),
             Some(_) if any_field => field(false),
@@ -330,9 +334,13 @@ impl Planner<'_> {
             }
             let capacity = step.offset.saturating_add(take);
             self.plan.stages.push(Stage::Sort { keys, capacity });
-        } else if take == 0 && self.plan.stages.iter().any(|stage| matches!(stage, Stage::Filter(_))) {
-            // `LIMIT 0 0` asks for the count, so every row must pass the filters. An empty sort reads and drops them.
-            self.plan.stages.push(Stage::Sort { keys, capacity: 0 });
+        } else if (take == 0 || self.is_ranked)
+            && self.plan.stages.iter().any(|stage| matches!(stage, Stage::Filter(_)))
+        {
+            // `LIMIT 0 0` and FT.HYBRID need the exact count, so every row must pass the filters. A sort without keys
+            // reads all rows, and keeps the first ones in their order.
+            let capacity = if take == 0 { 0 } else { step.offset.saturating_add(take) };
+            self.plan.stages.push(Stage::Sort { keys, capacity });
         }
         self.plan.stages.push(Stage::Limit { skip: step.offset, take });
         Ok(())

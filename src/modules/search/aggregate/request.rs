@@ -15,6 +15,8 @@ type Words<'a> = &'a [&'a [u8]];
 pub(super) struct Request<'a> {
     pub steps: Vec<Step<'a>>,
     pub adds_scores: bool,
+    /// True for FT.HYBRID, whose rows have a score without ADDSCORES, and whose total counts all rows that pass FILTER.
+    pub is_ranked: bool,
     pub cursor: Option<CursorOptions>,
 }
 
@@ -170,8 +172,16 @@ impl<'a> Request<'a> {
         Ok(true)
     }
 
+    /// Fails if a LIMIT or MAX asks for more than `max` rows.
+    pub(super) fn check_limits(&self, max: usize) -> Result<(), CmdError> {
+        if self.steps.iter().any(|step| matches!(step, Step::Arrange(step) if step.count > Some(max))) {
+            return Err(CmdError::text(format!("LIMIT exceeds maximum of {max}")));
+        }
+        Ok(())
+    }
+
     /// Applies a SORTBY or LIMIT to the step that it belongs to, which may be a new one.
-    fn change_arrange_step(
+    pub(super) fn change_arrange_step(
         &mut self,
         change: impl FnOnce(&mut Arrange<'a>) -> Result<(), CmdError>,
     ) -> Result<(), CmdError> {

@@ -5,7 +5,7 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-use super::limits::{Meter, TIMEOUT};
+use super::limits::Meter;
 use super::value::Value;
 use super::{Row, row_memory};
 use crate::call::CmdError;
@@ -91,9 +91,7 @@ impl<'a> TopRows<'a> {
         let mut rows = Vec::with_capacity(self.heap.len());
         while let Some(entry) = self.heap.pop() {
             meter.work(row_memory(&entry.row))?;
-            if meter.has_timed_out() {
-                return Err(TIMEOUT);
-            }
+            meter.check_timeout()?;
             rows.push(entry.row);
         }
         rows.reverse();

@@ -88,15 +88,6 @@ const fn named(name: &'static str, run: ContextHandler, spec: Spec) -> ContextCo
     Command::new(run, Spec { name, ..spec })
 }
 
-const DELETE: Spec = Spec {
-    arity: -3,
-    flags: WRITE,
-    keys: &[KeySpec::one(2, KeyFlags::RM.or(KeyFlags::DELETE))],
-    summary: "Deletes a key. Older clients use it instead of DEL.",
-    syntax: "index:string key [DD]",
-    ..SPEC
-};
-
 /// Returns a handler that applies `$handler` to the whole cluster, if there is one.
 macro_rules! changing {
     ($subject:expr, $handler:expr) => {
@@ -109,7 +100,6 @@ const DROPS_WITH_DOCUMENTS: Subject = Subject::DroppedIndex { deletes_by_default
 
 /// The names with `_` are those that RediSearch propagates. Redis 8 puts another `_` in front.
 pub(super) const COMMANDS: &[ContextCommand] = &[
-    named("ft.del", delete, DELETE),
     named("ft.create", changing!(Subject::NewIndex, create::<false>), CREATE),
     named("ft._createifnx", changing!(Subject::NewIndex, create::<true>), CREATE),
     named("_ft._createifnx", changing!(Subject::NewIndex, create::<true>), CREATE),
@@ -279,18 +269,6 @@ pub(crate) fn deletes_documents(call: &Call<'_>, by_default: bool) -> Result<boo
         b"" => Ok(deletes),
         _ => Err(CmdError::Fixed("Unknown argument")),
     })
-}
-
-fn delete(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
-    context.index(call.arg(1))?;
-    let key = call.arg(2);
-    let is_deleted = context.ks.delete(key, call);
-    if is_deleted {
-        call.modified(key, event::DEL, 1);
-        call.replicate_as(&[b"DEL", key]);
-    }
-    call.reply.int(is_deleted.into());
-    Ok(())
 }
 
 /// Deletes the keys of an index, or one slice of them if the caller can be blocked. Returns true if none is left.

@@ -7,6 +7,7 @@
 //! Counterpart in C Redis: `module.c` of RediSearch.
 
 mod config;
+mod documents;
 mod info;
 pub(super) mod manage;
 mod profile;
@@ -14,6 +15,7 @@ mod search;
 mod stats;
 
 pub(super) use self::profile::Profile;
+pub(super) use self::search::best_matches;
 use super::args::{shown, unsupported};
 use super::deadline::Deadline;
 use super::index::Index;
@@ -27,10 +29,12 @@ use crate::modules::context::{Context, ContextCommand, KeyAccess};
 pub(crate) const ALL: &[ContextCommand] = &ContextCommand::concat::<{ ContextCommand::count(LISTS) }>(LISTS);
 
 const LISTS: &[&[ContextCommand]] = &[
+    documents::COMMANDS,
     manage::COMMANDS,
     info::COMMANDS,
     search::COMMANDS,
     aggregate::COMMANDS,
+    aggregate::hybrid::COMMANDS,
     dictionaries::COMMANDS,
     config::COMMANDS,
     profile::COMMANDS,
@@ -97,4 +101,4 @@ const fn missing(name: &'static str) -> ContextCommand {
     Command::new(reject, spec)
 }
 
-const MISSING: &[ContextCommand] = &[missing("ft.hybrid"), missing("ft.spellcheck")];
+const MISSING: &[ContextCommand] = &[missing("ft.spellcheck")];

@@ -29,7 +29,7 @@ use crate::modules::search::args::{self, shown};
 use crate::modules::search::deadline::{Deadline, TIMEOUT, TIMEOUT_MESSAGE};
 use crate::modules::search::document::{Document, FieldPath, FieldValue};
 use crate::modules::search::index::Index;
-use crate::modules::search::query::{self, Matches, TRUNCATED};
+use crate::modules::search::query::{self, Matches, QueryOptions, Ranking, TRUNCATED};
 use crate::modules::search::schema::Field;
 
 const EXPLAIN: Spec = Spec {
@@ -110,7 +110,7 @@ pub(super) fn search(context: &mut Context<'_>, call: &mut Call<'_>, profile: &m
     let mut deadline = Deadline::after_ms(context.env.clock, request.options.timeout_ms);
     let pause_warning = context.pause_warning(call.arg(1));
     let (index, ks) = context.open(call.arg(1), call.now, &mut deadline)?;
-    let mut results = Results::find(index, ks, call, &request, &mut deadline)?;
+    let mut results = Results::find(index, ks, call.arg(2), &request, call.now, &mut deadline)?;
     let total = results.matches.docs.len();
     profile.end_stage("Index", total);
     let hits = results.rank(&mut deadline);
@@ -126,16 +126,33 @@ pub(super) fn search(context: &mut Context<'_>, call: &mut Call<'_>, profile: &m
     Ok(())
 }
 
+/// Returns the first `count` results of FT.SEARCH for the query `text`, with their scores.
+pub(crate) fn best_matches(
+    index: &Index,
+    ks: &Keyspace,
+    text: &[u8],
+    options: QueryOptions<'_>,
+    count: usize,
+    now: Millis,
+    deadline: &mut Deadline,
+) -> Result<Ranking, CmdError> {
+    let request = Request::new(options, count.min(index.len()));
+    let mut results = Results::find(index, ks, text, &request, now, deadline)?;
+    let hits = results.rank(deadline).iter().map(|hit| (hit.key.to_vec(), hit.score)).collect();
+    Ok(Ranking { hits, is_truncated: results.matches.is_truncated })
+}
+
 impl<'a> Results<'a> {
-    /// Runs the query of `call`.
+    /// Runs the query `text`.
     fn find(
         index: &'a Index,
         ks: &'a Keyspace,
-        call: &Call<'_>,
+        text: &[u8],
         request: &'a Request<'a>,
+        now: Millis,
         deadline: &mut Deadline,
     ) -> Result<Results<'a>, CmdError> {
-        let (text, db, now) = (call.arg(2), ks.db(INDEXED_DB), call.now);
+        let db = ks.db(INDEXED_DB);
         let matches = query::run(index, text, &request.options, request.needs_scores(), now, deadline)?;
         let highlighter = Highlighter::new(index, text, request, deadline)?;
         let mut results =

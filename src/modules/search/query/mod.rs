@@ -12,6 +12,7 @@ mod explain;
 mod fuzzy;
 mod lexer;
 mod matcher;
+mod nearest;
 mod options;
 mod parser;
 mod part;
@@ -29,12 +30,14 @@ use roaring::RoaringBitmap;
 
 pub(crate) use self::bounds::ScoreBounds;
 use self::matcher::Matcher;
+pub(crate) use self::nearest::VectorQuery;
 pub(crate) use self::options::{FieldFilter, QueryOptions};
 use self::part::{Expansion, Statistics};
 pub(crate) use self::part::{Survey, Totals};
 use self::plan::{Distances, Operator, Plan, Planner};
 use self::score::{Scorer, Scoring};
 use self::terms::Resolver;
+pub(crate) use self::tree::VectorLimit;
 use self::tree::{Kind, Proximity, Query};
 pub(crate) use self::words::{OperandId, QueryWords, TextField};
 use super::args::shown;
@@ -42,6 +45,7 @@ use super::deadline::Deadline;
 use super::index::{DocId, Index};
 use super::schema::{Definition, Field};
 use super::text::STEM_MARK;
+use crate::base::codec::codec;
 use crate::base::millis::Millis;
 use crate::call::CmdError;
 
@@ -68,6 +72,16 @@ pub(crate) struct Matches<'a> {
     /// The distances that have a name. Those of the KNN clause come first.
     distances: Vec<Distances>,
 }
+
+/// The best results of a query.
+#[derive(Debug, Default)]
+pub(crate) struct Ranking {
+    /// Keys with their scores or distances, in any order.
+    pub hits: Vec<(Vec<u8>, f64)>,
+    /// See [`Matches::is_truncated`].
+    pub is_truncated: bool,
+}
+codec!(struct Ranking { hits, is_truncated });
 
 fn parse(text: &[u8], definition: &Definition, options: &QueryOptions<'_>) -> Result<Query, CmdError> {
     let Query { root, knn } = parser::parse(text, definition, options)?;
@@ -286,3 +300,6 @@ impl<'a> Matches<'a> {
         found
     }
 }
+
+#[cfg(test)]
+crate::base::samples::codec_samples!(query: Ranking);

@@ -1,4 +1,4 @@
-//! The options that FT.SEARCH, FT.AGGREGATE and FT.EXPLAIN share.
+//! The options that FT.SEARCH, FT.AGGREGATE, FT.HYBRID and FT.EXPLAIN share.
 //!
 //! Counterpart in C Redis: `RSSearchOptions` and `handleCommonArgs` of RediSearch.
 
@@ -33,6 +33,8 @@ pub(crate) struct QueryOptions<'a> {
     pub timeout_ms: u64,
     /// True if a query that runs out of time is an error, and false if it returns what it has found.
     pub fails_on_timeout: bool,
+    /// True for the queries within FT.HYBRID. As in RediSearch, they have no vector clauses, and tags add no score.
+    pub is_hybrid: bool,
     pub filters: Vec<(&'a [u8], FieldFilter)>,
     parameters: BTreeMap<&'a [u8], &'a [u8]>,
     pub(super) is_verbatim: bool,
@@ -56,6 +58,7 @@ impl<'a> QueryOptions<'a> {
             scorer: Scorer::Bm25Standard,
             timeout_ms: modules::integer(ks, &settings::TIMEOUT).into(),
             fails_on_timeout: modules::text(ks, &settings::ON_TIMEOUT) == "fail",
+            is_hybrid: false,
             filters: Vec::new(),
             parameters: BTreeMap::new(),
             is_verbatim: false,
@@ -75,6 +78,17 @@ impl<'a> QueryOptions<'a> {
         self.parameters.get(name).copied()
     }
 
+    /// Like [`QueryOptions::parameter`], but fails if there is no such parameter.
+    pub(super) fn required_parameter(&self, name: &[u8]) -> Result<&'a [u8], CmdError> {
+        self.parameter(name).ok_or_else(|| CmdError::text(format!("No such parameter `{}`", shown(name))))
+    }
+
+    pub(crate) fn set_scorer(&mut self, name: &[u8]) -> Result<(), CmdError> {
+        let scorer = find_keyword(&Scorer::NAMES, name);
+        self.scorer = scorer.ok_or_else(|| CmdError::text(format!("No such scorer {}", shown(name))))?;
+        Ok(())
+    }
+
     /// Parses the next option if it is one of the shared ones. Returns true if it is.
     pub(crate) fn parse_option(&mut self, args: &mut ArgCursor<'a, 'a>) -> Result<bool, CmdError> {
         let mut rest = *args;
@@ -85,11 +99,7 @@ impl<'a> QueryOptions<'a> {
                 let error = CmdError::Fixed("DIALECT requires a non negative integer >=1 and <= 4");
                 self.dialect = dialect.ok_or(error)? as u32;
             }
-            b"SCORER" => {
-                let name = rest.value("SCORER")?;
-                let scorer = find_keyword(&Scorer::NAMES, name);
-                self.scorer = scorer.ok_or_else(|| CmdError::text(format!("No such scorer {}", shown(name))))?;
-            }
+            b"SCORER" => self.set_scorer(rest.value("SCORER")?)?,
             b"LANGUAGE" => {
                 let language =
                     Language::from_name(rest.value("LANGUAGE")?).ok_or(CmdError::Fixed("No such language"))?;

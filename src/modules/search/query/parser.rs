@@ -118,8 +118,7 @@ impl<'a> Parser<'a> {
         if !self.is_modern() {
             return Err(self.syntax_error());
         }
-        let value = self.options.parameter(name);
-        let value = value.ok_or_else(|| CmdError::text(format!("No such parameter `{}`", shown(name))))?;
+        let value = self.options.required_parameter(name)?;
         self.count_bytes(value.len())?;
         Ok(value)
     }

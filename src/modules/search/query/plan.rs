@@ -43,7 +43,7 @@ pub(crate) struct Distances {
 }
 
 impl Distances {
-    /// Runs a vector clause. A KNN clause considers only `candidates`, if they are given.
+    /// Runs a vector clause. It considers only `candidates`, if they are given.
     pub(super) fn compute(
         index: &Index,
         clause: &VectorClause,
@@ -62,7 +62,11 @@ impl Distances {
                 VectorLimit::Count(k) => {
                     search.nearest(k, clause.ef_runtime.unwrap_or(ef_runtime), candidates, deadline)
                 }
-                VectorLimit::Radius(radius) => search.within(radius, clause.epsilon.unwrap_or(epsilon), deadline),
+                VectorLimit::Radius(radius) => {
+                    let mut found = search.within(radius, clause.epsilon.unwrap_or(epsilon), deadline);
+                    found.retain(|(doc, _)| candidates.is_none_or(|docs| docs.contains(*doc)));
+                    found
+                }
             };
         }
         by_doc.sort_unstable_by_key(|(doc, _)| *doc);
@@ -160,7 +164,8 @@ impl<'a> Planner<'a, '_> {
             }
             Operator::All | Operator::Not(_) | Operator::Optional(_) => self.resolver.index.len(),
         };
-        Ok(Plan { operator, weight: node.weight, estimate })
+        let is_unscored = self.resolver.options.is_hybrid && matches!(node.kind, Kind::Tag(..));
+        Ok(Plan { operator, weight: if is_unscored { 0.0 } else { node.weight }, estimate })
     }
 
     fn plan_all(&mut self, nodes: &[Node]) -> Result<Vec<Plan<'a>>, CmdError> {

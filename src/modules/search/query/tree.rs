@@ -17,7 +17,7 @@ pub(super) const ALL_FIELDS: FieldMask = FieldMask::MAX;
 #[derive(Clone, Debug)]
 pub(super) struct Query {
     pub root: Node,
-    /// The KNN clause, which selects among the documents that match `root`.
+    /// The KNN clause, or the VSIM clause of FT.HYBRID, which selects among the documents that match `root`.
     pub knn: Option<VectorClause>,
 }
 
@@ -115,7 +115,7 @@ pub(super) struct VectorClause {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum VectorLimit {
+pub(crate) enum VectorLimit {
     Count(usize),
     Radius(f64),
 }

@@ -394,3 +394,39 @@ fn master_that_runs_redis_is_named_and_the_directive_keeps_the_local_series() {
     assert_eq!(names(&cluster[0], "TS.QUERYINDEX a=b"), ["{b}"]);
     assert!(cluster.is_writable());
 }
+
+const VECTOR_FIELD: &str = "v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
+const HYBRID: &str = "FT.HYBRID i SEARCH word VSIM @v $q LOAD 1 @v PARAMS 2 q aa";
+
+#[test]
+fn hybrid_query_applies_the_acl_rules_of_every_master_and_needs_all_masters() {
+    let mut cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    cluster[0].ok(&format!("{CREATE} {VECTOR_FIELD}"));
+    cluster[0].ok("FT.ADD i d:{b} 1 FIELDS t word v zz");
+    cluster[1].ok("FT.ADD i d:{a} 1 FIELDS t word v ab");
+    assert_error(&cluster[0].run("FT.ADD i d:{a} 1 FIELDS t word"), "MOVED");
+    assert_error(&cluster[0].run("FT.MGET i d:{b} d:{a}"), "CROSSSLOT");
+
+    cluster.running().for_each(|node| node.ok("ACL SETUSER u on >secret %R~d:* +ft.hybrid"));
+    let client = &mut cluster[0].client();
+    assert_eq!(call(client, "AUTH u secret"), status("OK"));
+    let vectors: Vec<_> = call(client, HYBRID).list()[3].list().iter().map(|row| row.list()[1].text()).collect();
+    assert_eq!(vectors, ["ab", "zz"]);
+    for rules in ["resetkeys ~d:1*", "~* -ft.hybrid"] {
+        cluster[1].ok(&format!("ACL SETUSER u {rules}"));
+        assert_error(&call(client, HYBRID), "NOPERM");
+    }
+    cluster[1].kill();
+    assert_error(&cluster[0].run(HYBRID), "CLUSTERDOWN");
+}
+
+#[test]
+fn hybrid_query_names_the_master_that_lacks_the_command() {
+    // In older releases, FT.HYBRID has the same handler as FT.SPELLCHECK.
+    let older = node(LONG_TIMEOUT).with("--rename-command FT.HYBRID unused --rename-command FT.SPELLCHECK FT.HYBRID");
+    let cluster = form_from(vec![node(LONG_TIMEOUT).with(OPTIONS), older], 2);
+    cluster[0].ok(&format!("{CREATE} {VECTOR_FIELD}"));
+    add_documents(&cluster);
+    assert_error(&cluster[0].run(HYBRID), &format!("{} does not support this command", cluster[1].address()));
+    assert_eq!(cluster[0].run(COUNT), total(2));
+}

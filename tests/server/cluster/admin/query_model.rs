@@ -15,6 +15,7 @@ const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT SORTABLE b TEXT WEIG
                       v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
 const WORDS: [&str; 14] =
     ["run", "runs", "running", "rust", "rule", "ruby", "rumor", "rural", "cat", "cats", "car", "cart", "dog", "river"];
+const SCORERS: [&str; 6] = ["BM25STD", "BM25STD", "BM25STD.NORM", "BM25", "TFIDF", "DISMAX"];
 /// The keys share this many hash tags, so that a migration can stop in the middle of a slot.
 const TAGS: u64 = 24;
 
@@ -42,6 +43,12 @@ fn answer(client: &mut Client, command: &str) -> Reply {
             Reply::Int(id) => reply = call(client, &format!("FT.CURSOR READ i {id}")),
             _ => panic!("{command}: {reply:?}"),
         }
+    }
+    if command.starts_with("FT.HYBRID")
+        && let Reply::Array(items) | Reply::Map(items) = &mut reply
+    {
+        // The last value is the execution time.
+        items.pop();
     }
     if command.starts_with("FT.INFO") && !matches!(reply, Reply::Error(_)) {
         return reply.list().chunks(2).find(|pair| pair[0].text() == "num_docs").unwrap()[1].clone();
@@ -103,13 +110,42 @@ fn condition(rng: &mut Rng, depth: u32) -> String {
     }
 }
 
+fn hybrid_query(rng: &mut Rng) -> String {
+    let text = if rng.below(8) == 0 { "*".to_owned() } else { condition(rng, 2) };
+    let scorer = pick(rng, &SCORERS);
+    let method = match rng.below(4) {
+        0 => String::new(),
+        1 => format!(" RANGE 2 RADIUS 0.{}", rng.below(10)),
+        _ => format!(" KNN 2 K {}", 1 + rng.below(40)),
+    };
+    let filter = if rng.below(2) == 0 { String::new() } else { format!(" FILTER {}", condition(rng, 1)) };
+    let combine = pick(rng, &["RRF 2", "RRF 4 CONSTANT 1.5", "LINEAR 2", "LINEAR 6 ALPHA 0.8 BETA 0.2"]);
+    let steps = [
+        "LIMIT 0 10",
+        "NOSORT",
+        "LOAD * LIMIT 3 20",
+        "LOAD 3 @__key @__score @b FILTER exists(@n)&&@n>20 LIMIT 1 5",
+        "APPLY case(exists(@near),@near,0)+@__score AS sum SORTBY 2 @sum ASC",
+        "SORTBY 4 @t DESC @n ASC LIMIT 0 30",
+        "GROUPBY 1 @g REDUCE SUM 1 @__score REDUCE TOLIST 1 @__key REDUCE FIRST_VALUE 1 @n",
+    ];
+    let (window, steps, vector) = (1 + rng.below(50), pick(rng, &steps), vector(rng));
+    format!(
+        "FT.HYBRID i SEARCH {text} SCORER {scorer} YIELD_SCORE_AS text VSIM @v $q{method}{filter} YIELD_SCORE_AS near \
+         COMBINE {combine} WINDOW {window} {steps} PARAMS 2 q {vector}"
+    )
+}
+
 fn query(rng: &mut Rng) -> String {
+    if rng.below(8) == 0 {
+        return hybrid_query(rng);
+    }
     let filter = if rng.below(4) == 0 { "*".to_owned() } else { format!("({})", condition(rng, 2)) };
     let (text, parameters) = match rng.below(5) {
         0 => (format!("{filter}=>[KNN·{}·@v·$q·AS·d]", 1 + rng.below(30)), format!(" PARAMS 2 q {}", vector(rng))),
         _ => (filter, String::new()),
     };
-    let scorer = pick(rng, &["BM25STD", "BM25STD", "BM25STD.NORM", "BM25", "TFIDF", "DISMAX"]);
+    let scorer = pick(rng, &SCORERS);
     let tail = format!(" SCORER {scorer}{parameters} DIALECT 2");
     let page = format!("LIMIT {} {}", pick(rng, &["0", "0", "3", "70"]), pick(rng, &["0", "5", "10", "500"]));
     match rng.below(10) {
@@ -150,12 +186,17 @@ fn query(rng: &mut Rng) -> String {
 
 /// Sends a random query to a random node. Returns the node's error, and panics if it gives a wrong answer.
 fn compare(cluster: &Cluster, single: &Server, rng: &mut Rng) -> Result<(), String> {
+    compare_command(cluster, single, &query(rng), rng)
+}
+
+/// Like `compare`, for a given query.
+fn compare_command(cluster: &Cluster, single: &Server, command: &str, rng: &mut Rng) -> Result<(), String> {
     let nodes: Vec<_> = cluster.running().collect();
-    let (command, mut clients) = (query(rng), [single.client(), nodes[rng.index(nodes.len())].client()]);
+    let mut clients = [single.client(), nodes[rng.index(nodes.len())].client()];
     if rng.below(3) == 0 {
         clients.iter_mut().for_each(|client| _ = client.call(&["HELLO", "3"]));
     }
-    match clients.map(|mut client| answer(&mut client, &command)) {
+    match clients.map(|mut client| answer(&mut client, command)) {
         [Reply::Error(error), _] => panic!("{command}: {error}"),
         [_, Reply::Error(error)] => return Err(format!("{command}: {error}")),
         [expected, actual] => assert!(actual == expected, "{command}\n{}\n{}", shown(&expected), shown(&actual)),
@@ -166,9 +207,13 @@ fn compare(cluster: &Cluster, single: &Server, rng: &mut Rng) -> Result<(), Stri
 impl Model {
     /// Forms three masters, of which the first has the replica 3, and fills them. `REDSTART_SEED` overrides `seed`.
     fn new(seed: u64) -> Model {
+        Model::of(form_with(3, 1, LONG_TIMEOUT, OPTIONS), seed)
+    }
+
+    fn of(cluster: Cluster, seed: u64) -> Model {
         let single = Server::with_config(&OPTIONS.replace("--", "\n"));
         let seed = first_seed(seed);
-        let mut model = Model { cluster: form_with(3, 1, LONG_TIMEOUT, OPTIONS), single, rng: Rng::new(seed) };
+        let mut model = Model { cluster, single, rng: Rng::new(seed) };
         call(&mut model.single.client(), CREATE);
         model.cluster[1].ok(CREATE);
         model.write(400);
@@ -267,4 +312,18 @@ fn cluster_answers_like_a_single_server_or_fails_during_failovers() {
         cluster.wait("the cluster accepts writes", || cluster.is_writable());
     });
     model.assert_equal(100);
+}
+
+#[test]
+#[ignore = "slow"]
+fn hybrid_queries_on_two_masters_with_replicas_answer_like_a_single_server() {
+    let mut model = Model::of(form_with(2, 2, LONG_TIMEOUT, OPTIONS), 3);
+    model.assert_equal(0);
+    for _ in 0..5 {
+        for _ in 0..100 {
+            let command = hybrid_query(&mut model.rng);
+            compare_command(&model.cluster, &model.single, &command, &mut model.rng).unwrap();
+        }
+        model.write(40);
+    }
 }

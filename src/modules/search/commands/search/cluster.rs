@@ -143,8 +143,11 @@ pub(super) fn answer(
     mut request: Request<'_>,
 ) -> CmdResult {
     let needs_contents = task.0.needs_contents;
-    let Some((index, ks, mut deadline)) = context.begin_query(task, call, &mut request.options)? else { return Ok(()) };
-    let mut results = Results::find(index, ks, call, &request, &mut deadline)?;
+    let Some((index, ks, mut deadline)) = context.begin_query(task, call.arg(2), call.now, &mut request.options)?
+    else {
+        return Ok(());
+    };
+    let mut results = Results::find(index, ks, call.arg(2), &request, call.now, &mut deadline)?;
     let (total, is_truncated) = (results.matches.docs.len(), results.matches.is_truncated);
     let hits = results.rank(&mut deadline);
     let count = hits.len();

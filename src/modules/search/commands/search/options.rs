@@ -32,10 +32,10 @@ pub(super) struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    pub(super) fn parse(ks: &Keyspace, words: &'a [&'a [u8]]) -> Result<Request<'a>, CmdError> {
-        let limit = crate::modules::integer(ks, &settings::MAX_SEARCH_RESULTS) as usize;
-        let mut request = Request {
-            options: QueryOptions::new(ks),
+    /// Returns a request for the `count` documents with the highest scores.
+    pub(super) fn new(options: QueryOptions<'a>, count: usize) -> Request<'a> {
+        Request {
+            options,
             has_content: true,
             with_scores: false,
             with_payloads: false,
@@ -45,8 +45,13 @@ impl<'a> Request<'a> {
             sort_by: None,
             is_descending: false,
             offset: 0,
-            count: limit.min(10),
-        };
+            count,
+        }
+    }
+
+    pub(super) fn parse(ks: &Keyspace, words: &'a [&'a [u8]]) -> Result<Request<'a>, CmdError> {
+        let limit = crate::modules::integer(ks, &settings::MAX_SEARCH_RESULTS) as usize;
+        let mut request = Request::new(QueryOptions::new(ks), limit.min(10));
         let mut args = ArgCursor::new(words);
         while args.peek().is_some() {
             if !request.options.parse_option(&mut args)? {

@@ -11,7 +11,7 @@ use crate::modules::search::args::{find_keyword, is_keyword, shown, unsupported}
 use crate::modules::search::geo::Circle;
 use crate::modules::search::query::lexer::{Token, unescape};
 use crate::modules::search::query::tree::{Kind, Node, Pattern, VectorClause, VectorLimit};
-use crate::modules::search::schema::{FieldKind, FieldOptions};
+use crate::modules::search::schema::{FieldKind, FieldOptions, VectorSpec};
 use crate::modules::search::text::folded;
 
 pub(super) const NEEDS_INDEX_EMPTY: CmdError =
@@ -57,7 +57,25 @@ pub(super) fn apply_attributes(node: &mut Node, attributes: &[Attribute<'_>]) ->
 }
 
 impl VectorClause {
-    fn set_option(&mut self, attribute @ (name, value): &Attribute<'_>) -> Result<(), CmdError> {
+    pub(crate) fn new(
+        field: usize,
+        spec: VectorSpec,
+        blob: &[u8],
+        limit: VectorLimit,
+    ) -> Result<VectorClause, CmdError> {
+        if blob.len() != spec.blob_size() {
+            return Err(CmdError::text(format!(
+                "Error parsing vector similarity query: query vector blob size ({}) does not match index's expected \
+                 size ({}).",
+                blob.len(),
+                spec.blob_size()
+            )));
+        }
+        let blob = blob.to_vec();
+        Ok(VectorClause { field, blob, limit, alias: None, ef_runtime: None, epsilon: None, is_exact: false })
+    }
+
+    pub(crate) fn set_option(&mut self, attribute @ (name, value): &Attribute<'_>) -> Result<(), CmdError> {
         let invalid = |reason: &str| CmdError::text(format!("Error parsing vector similarity parameters: {reason}"));
         let positive = || num::parse_i64(value).filter(|count| *count > 0).ok_or_else(|| invalid_attribute(attribute));
         match (&name.to_ascii_uppercase()[..], self.limit) {
@@ -245,19 +263,13 @@ impl<'a> Parser<'a> {
 
     /// Parses the parameter that holds the query vector.
     fn vector_clause(&mut self, name: &FieldName<'a>, limit: VectorLimit) -> Result<VectorClause, CmdError> {
+        if self.options.is_hybrid {
+            return Err(CmdError::Fixed("A query within FT.HYBRID cannot contain KNN or VECTOR_RANGE. Use VSIM"));
+        }
         let Token::Parameter(parameter) = self.lexer.advance() else { return Err(self.syntax_error()) };
         let field = self.field(name, "VECTOR")?.map(|(number, field)| (number, field.kind));
         let Some((field, FieldKind::Vector(spec))) = field else { return Err(self.syntax_error()) };
-        let blob = self.parameter(parameter)?.to_vec();
-        if blob.len() != spec.blob_size() {
-            return Err(CmdError::text(format!(
-                "Error parsing vector similarity query: query vector blob size ({}) does not match index's expected \
-                 size ({}).",
-                blob.len(),
-                spec.blob_size()
-            )));
-        }
-        Ok(VectorClause { field, blob, limit, alias: None, ef_runtime: None, epsilon: None, is_exact: false })
+        VectorClause::new(field, spec, self.parameter(parameter)?, limit)
     }
 
     /// Parses the rest of `=>[KNN k @field $vector option value ...]`.
