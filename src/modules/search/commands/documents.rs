@@ -100,7 +100,7 @@ impl<'a> AddRequest<'a> {
                 b"NOCREATE" => request.must_exist = true,
                 b"IF" => request.condition = Some(args.value("IF")?),
                 b"LANGUAGE" => request.set_language(definition, args.value("LANGUAGE")?)?,
-                b"PAYLOAD" => request.store("PAYLOAD", definition.payload_field.as_deref(), args.value("PAYLOAD")?)?,
+                b"PAYLOAD" => request.store("PAYLOAD", definition.payload_source(), args.value("PAYLOAD")?)?,
                 b"NOSAVE" => return Err(unsupported("NOSAVE")),
                 _ => return Err(CmdError::text(format!("Unknown argument `{}`", shown(word)))),
             }
@@ -173,7 +173,7 @@ fn add(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
 /// FT.GET, and FT.MGET, which replies `AS_ARRAY`.
 fn get<const AS_ARRAY: bool>(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let (definition, ks) = hash_index(context, call.arg(1))?;
-    let hidden = [&definition.score_field, &definition.language_field, &definition.payload_field].map(Option::as_deref);
+    let hidden = [definition.score_field.as_deref(), definition.language_field.as_deref(), definition.payload_source()];
     let keys = call.args.from(2);
     if AS_ARRAY {
         call.reply.array(keys.len());

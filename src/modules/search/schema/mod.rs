@@ -375,6 +375,15 @@ impl Definition {
         self.filter.as_ref().map_or(Ok(()), |expression| filter::validate(expression))
     }
 
+    /// Returns the field that holds a document's payload. The default for hashes is the field that the FT.ADD of
+    /// RediSearch writes.
+    pub(super) fn payload_source(&self) -> Option<&[u8]> {
+        match (&self.payload_field, self.key_type) {
+            (None, KeyType::Hash) => Some(b"__payload"),
+            (field, _) => field.as_deref(),
+        }
+    }
+
     pub(super) fn can_hold_chinese(&self) -> bool {
         self.language == Language::CHINESE || self.language_field.is_some()
     }

@@ -43,7 +43,7 @@ impl<'a> Results<'a> {
 
     fn payload(&self, hit: &Hit<'_>) -> Option<Cow<'a, [u8]>> {
         let definition = &self.index.definition;
-        self.read_field(hit.key, &FieldPath::new(definition.key_type, definition.payload_field.as_ref()?))?.into_bytes()
+        self.read_field(hit.key, &FieldPath::new(definition.key_type, definition.payload_source()?))?.into_bytes()
     }
 
     fn sort_key(&self, hit: &Hit<'_>) -> Option<Cow<'a, [u8]>> {
