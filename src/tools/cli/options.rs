@@ -227,6 +227,9 @@ impl Options {
         if has_restore_option && !matches!(self.mode, Mode::Restore(_)) {
             return usage_error("Options --replace, --dry-run and --source-db require --restore-from.");
         }
+        if self.source.strict && !matches!(self.mode, Mode::Restore(_)) {
+            return usage_error("Option --strict requires --restore-from.");
+        }
         if self.debugging.is_some() {
             if !matches!(self.mode, Mode::Eval(_)) {
                 return usage_error(

@@ -25,6 +25,8 @@ pub struct SourceOptions {
     pub allow_eviction: bool,
     pub replace: bool,
     pub dry_run: bool,
+    /// Whether a restore fails if it leaves keys that differ from the snapshots.
+    pub strict: bool,
     /// The only database to restore.
     pub database: Option<u64>,
 }
@@ -43,6 +45,7 @@ impl Default for SourceOptions {
             allow_eviction: false,
             replace: false,
             dry_run: false,
+            strict: false,
             database: None,
         }
     }
@@ -61,6 +64,7 @@ impl SourceOptions {
             "--cutover" => self.cutover = true,
             "--replace" => self.replace = true,
             "--dry-run" => self.dry_run = true,
+            "--strict" => self.strict = true,
             "--no-psync" => self.no_psync = true,
             "--allow-eviction" => self.allow_eviction = true,
             _ => return without_prefix(name).is_some_and(|name| self.server.tls.flag(&name)),
