@@ -218,7 +218,8 @@ impl Failover {
         let is_caught_up = |replica: &&Candidate| replica.online && replica.ack_offset >= facts.offset;
         let chosen = match &target {
             Some(target) => find(facts.replicas, target).filter(is_caught_up),
-            None => facts.replicas.iter().find(is_caught_up),
+            // A program that only reads the stream, such as `redis-cli --migrate-from`, announces no port.
+            None => facts.replicas.iter().filter(|replica| replica.port != 0).find(is_caught_up),
         };
         if let Some(target) = chosen.and_then(|replica| address((replica.host.clone(), replica.port))) {
             self.notice(format!("Failover target {target} is synced, failing over."));

@@ -66,8 +66,12 @@ pub const FLUSHALL: ServerCommand = command(
 fn flushall(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let lazy = is_lazy(&srv.config, call)?;
     let all = 0..srv.ks.dbs().len();
-    // Update the dirty counter now, not at the end of the execution unit, because `on_flushall` may save and reset it.
-    srv.exec.dirty += flush(srv, call, all, lazy, "FLUSHALL");
+    let removed = flush(srv, call, all, lazy, "FLUSHALL");
+    // Update the counters now, not at the end of the execution unit, because `on_flushall` may save and reset `dirty`.
+    srv.exec.dirty += removed;
+    if let Ok(command_id) = srv.registry.lookup(call.args) {
+        srv.registry.count_changes(command_id, call.caller, removed);
+    }
     srv.on_flushall();
     call.replicate_argv(call.args.to_argv());
     call.reply.ok();

@@ -41,6 +41,13 @@ pub fn table() -> Table {
     Table::new(&DATA, SERVER.iter().chain(&CONTEXT))
 }
 
+/// Returns true for the write commands that `redis-cli --migrate-from` sends to its target, and those with which a
+/// cluster spreads their indexes.
+pub fn is_sent_by_migration(name: &str) -> bool {
+    ["restore-asking", "replay", "ft.create", "ft.dropindex"].contains(&name)
+        || ["function|", "ft.syn", "_ft.", "ft._"].iter().any(|prefix| name.starts_with(prefix))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -340,6 +340,7 @@ impl Server {
         self.exec.start_timing();
         let start = reply.len();
         self.call_or_rerun(blocked.command_id, Args::of(&blocked.argv), &caller, Some(key), &mut reply, &mut fx);
+        self.registry.count_changes(blocked.command_id, &caller, fx.dirty);
         let wait = fx.block.take();
         let still_waits = wait.is_some();
         let retry_at = wait.and_then(|wait| wait.retry_at).map(|at| self.clock.to_steady(at));

@@ -279,6 +279,7 @@ impl Server {
     pub fn finish_unit(&mut self, command_id: CommandId, args: Args<'_>, caller: &Caller, fx: &mut Effects) {
         if fx.dirty != 0 {
             self.exec.dirty += fx.dirty;
+            self.registry.count_changes(command_id, caller, fx.dirty);
             fx.dirty = 0;
         }
         if !fx.is_quiet() {

@@ -9,7 +9,7 @@ use std::cell::OnceCell;
 
 use crate::base::histogram::Histogram;
 use crate::call::args::word_of;
-use crate::call::{Args, Call, CmdResult};
+use crate::call::{Args, Call, Caller, CmdResult};
 use crate::command::spec::names::{NameIndex, lower_case, lowercase_word, tails_match};
 use crate::command::spec::{DataCommand, DataHandler, Spec};
 use crate::config::Mode;
@@ -59,6 +59,8 @@ pub struct CommandEntry {
     pub container: Option<CommandId>,
     pub subcommands: Vec<CommandId>,
     pub stats: CommandStats,
+    /// The changes to the dataset that clients have made with this command. CONFIG RESETSTAT keeps them.
+    changes: u64,
     /// Histogram of call durations in ticks. `None` until `latency-tracking` has recorded a call.
     pub durations: Option<Box<Histogram>>,
     /// The indexes of the first and last key arguments and the step between keys. All zero if no key has a fixed
@@ -168,10 +170,30 @@ impl Registry {
         registry
     }
 
+    /// Counts changes to the dataset for `client_changes`, unless they come from another server or from the AOF.
+    #[inline]
+    pub fn count_changes(&mut self, command_id: CommandId, caller: &Caller, changes: u64) {
+        if !caller.must_obey() {
+            self.entry_mut(command_id).changes += changes;
+        }
+    }
+
+    /// Returns how many changes ordinary clients have made since the server started. With this number,
+    /// `redis-cli --migrate-from` detects other writers.
+    pub fn client_changes(&self) -> u64 {
+        // These commands move keys within a cluster, or update a cached result.
+        let keeps_data = |name: &str| matches!(name, "migrate" | "pfcount");
+        let used = self.entries.iter().filter(|entry| entry.changes > 0);
+        let counted =
+            used.filter(|entry| !specs::is_sent_by_migration(entry.spec.name) && !keeps_data(entry.spec.name));
+        counted.map(|entry| entry.changes).sum()
+    }
+
     fn register(&mut self, spec: &'static Spec, run: Handler) {
         self.entries.push(CommandEntry {
             spec,
             run,
+            changes: 0,
             is_data: matches!(run, Handler::Data(_)),
             name: spec.short_name().as_bytes().to_vec(),
             word: word_of(spec.short_name().as_bytes()),

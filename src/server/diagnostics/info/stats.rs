@@ -107,6 +107,7 @@ fn errors_and_event_loop(srv: &Server, out: &mut InfoWriter) {
         ("client_output_buffer_limit_disconnections", stats.output_buffer_limit_disconnections),
         ("client_unread_output_disconnections", stats.unread_output_disconnections),
         ("client_pipeline_suspensions", stats.pipeline_suspensions),
+        ("total_client_changes", srv.registry.client_changes()),
         ("reply_buffer_shrinks", 0),
         ("reply_buffer_expands", 0),
         ("eventloop_cycles", srv.event_loop.iterations),
