@@ -17,7 +17,7 @@ mod import_backup;
 mod interrupt;
 mod members;
 mod migration;
-mod migration_job;
+pub mod migration_job;
 pub mod nodes;
 mod options;
 pub mod output;

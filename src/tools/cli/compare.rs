@@ -66,14 +66,7 @@ pub fn compare(
     follower: &mut dyn Follower,
     has_delivery_counts: bool,
 ) -> Result<Report, Failure> {
-    let mut comparison = Comparison {
-        pair,
-        follower,
-        reader: Reader::new(has_delivery_counts),
-        tolerance_ms: options.source.ttl_tolerance_ms,
-        suspects: Vec::new(),
-        report: Report::new(options.source.max_differences),
-    };
+    let mut comparison = Comparison::new(options, pair, follower, has_delivery_counts);
     comparison.compare_definitions()?;
     comparison.compare_keys()?;
     let report = comparison.report;
@@ -81,6 +74,32 @@ pub fn compare(
     pair.source.check_layout()?;
     pair.target.check_layout()?;
     Ok(report)
+}
+
+/// Compares `keys` while the source accepts writes. The report's `busy_keys` are those that changed meanwhile.
+pub fn compare_running(
+    options: &Options,
+    pair: &mut Pair<'_>,
+    follower: &mut dyn Follower,
+    keys: &[BusyKey],
+) -> Result<Report, Failure> {
+    let mut comparison = Comparison::new(options, pair, follower, false);
+    for keys in keys.chunk_by(|first, second| first.db == second.db) {
+        let (db, names) = (keys[0].db, keys.iter().map(|busy| busy.key.as_slice()).collect::<Vec<_>>());
+        let mut differing = Vec::new();
+        for (busy, reading) in keys.iter().zip(comparison.check(db, &names)?) {
+            if reading.has_changed || matches!(reading.mismatch, Some(Mismatch::NotComparable(_))) {
+                comparison.report.busy_keys.push(busy.clone());
+            } else if reading.mismatch.is_some() {
+                differing.push(busy.key.clone());
+            }
+        }
+        if !differing.is_empty() {
+            comparison.check_batch(Batch { db, keys: differing })?;
+        }
+    }
+    comparison.resolve_suspects()?;
+    Ok(comparison.report)
 }
 
 /// A key that changed too often to be compared.
@@ -147,7 +166,23 @@ struct Comparison<'a, 'b> {
     report: Report,
 }
 
-impl Comparison<'_, '_> {
+impl<'a, 'b> Comparison<'a, 'b> {
+    fn new(
+        options: &Options,
+        pair: &'a mut Pair<'b>,
+        follower: &'a mut dyn Follower,
+        has_delivery_counts: bool,
+    ) -> Self {
+        Comparison {
+            pair,
+            follower,
+            reader: Reader::new(has_delivery_counts),
+            tolerance_ms: options.source.ttl_tolerance_ms,
+            suspects: Vec::new(),
+            report: Report::new(options.source.max_differences),
+        }
+    }
+
     fn compare_keys(&mut self) -> Result<(), Failure> {
         // The scan covers the scripts that have run so far.
         self.follower.take_script_keys();
@@ -201,6 +236,9 @@ impl Comparison<'_, '_> {
             let is_explained = self.follower.is_changing(keys[at]) || self.reader.is_expiring(&sources[at], 0);
             let has_changed =
                 !earlier[at].is_unchanged(&target, self.tolerance_ms) || (mismatch.is_some() && is_explained);
+            if mismatch == Some(Mismatch::Ttl) && !has_changed {
+                self.follower.correct_ttl(db, keys[at]);
+            }
             readings.push(Reading { target, mismatch, has_changed });
         }
         Ok(readings)

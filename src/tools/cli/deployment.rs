@@ -20,7 +20,7 @@ use super::options::Options;
 use super::reply::Reply;
 use crate::cluster::slots::{Slot, SlotSet};
 use crate::tools::connection::{Endpoint, Server};
-pub use node::{Failure, Info, Node, TIMEOUT, Version, broadcast, bytes_of, is_unknown, text_of};
+pub use node::{Failure, Info, Node, TIMEOUT, Version, broadcast, bytes_of, is_demoted, is_unknown, text_of};
 pub use size_limit::SizeLimit;
 
 /// The number of keys that one SCAN call asks for, and that one pipeline handles. It is large because each batch takes
@@ -40,11 +40,11 @@ pub enum Kind {
     Sentinel,
 }
 
-struct Master {
+pub struct Master {
     /// The node ID in a cluster, and otherwise the address.
-    id: String,
-    endpoint: Endpoint,
-    slots: SlotSet,
+    pub id: String,
+    pub endpoint: Endpoint,
+    pub slots: SlotSet,
 }
 
 impl Master {
@@ -55,7 +55,7 @@ impl Master {
 
 #[derive(Default)]
 pub struct Layout {
-    masters: Vec<Master>,
+    pub masters: Vec<Master>,
     /// The replicas that a failover can promote.
     pub replicas: Vec<Endpoint>,
     /// The `down-after-milliseconds` of a Sentinel group.
@@ -165,7 +165,8 @@ impl<'a> Deployment<'a> {
         master_name: Option<&'a [u8]>,
         known: &mut Vec<Endpoint>,
     ) -> Result<Self, Failure> {
-        let open_other = || known.iter().find_map(|endpoint| Node::open(side, server, endpoint).ok());
+        let mut others = known.iter().filter(|endpoint| **endpoint != server.endpoint());
+        let mut open_other = || others.find_map(|endpoint| Node::open(side, server, endpoint).ok());
         let mut entry = Node::open(side, server, &server.endpoint()).or_else(|failure| open_other().ok_or(failure))?;
         let info = entry.info("server")?;
         let kind = match [info.text("redis_mode"), info.text("server_mode")] {
@@ -233,6 +234,12 @@ impl<'a> Deployment<'a> {
             self.keep_alive()?;
         }
         Ok(failures)
+    }
+
+    /// Closes the connections that `reserve_connections` has opened.
+    pub fn release_connections(&mut self) {
+        self.replicas.clear();
+        self.sentinel = None;
     }
 
     /// Returns the connections to the masters, followed by the reserved ones to the replicas.

@@ -220,6 +220,12 @@ impl Options {
         if self.last_from_stdin && self.tag_from_stdin.is_some() {
             return usage_error("Options -x and -X are mutually exclusive.");
         }
+        if self.source.follow && self.mode != Mode::Migrate {
+            return usage_error("Option --follow requires --migrate-from.");
+        }
+        if self.source.follow && self.source.cutover {
+            return usage_error("Options --follow and --cutover are mutually exclusive.");
+        }
         if self.source.cutover && self.mode != Mode::Migrate {
             return usage_error("Option --cutover requires --migrate-from.");
         }

@@ -20,6 +20,8 @@ pub struct SourceOptions {
     pub max_differences: usize,
     pub ttl_tolerance_ms: u64,
     pub cutover: bool,
+    /// Whether the cutover waits for the word `cutover` on standard input.
+    pub follow: bool,
     pub max_pause: Option<Duration>,
     pub no_psync: bool,
     pub allow_eviction: bool,
@@ -40,6 +42,7 @@ impl Default for SourceOptions {
             max_differences: 1000,
             ttl_tolerance_ms: 1000,
             cutover: false,
+            follow: false,
             max_pause: None,
             no_psync: false,
             allow_eviction: false,
@@ -57,10 +60,16 @@ fn without_prefix(name: &str) -> Option<String> {
 }
 
 impl SourceOptions {
+    /// Returns false for a rehearsal.
+    pub fn may_cut_over(&self) -> bool {
+        self.cutover || self.follow
+    }
+
     /// Applies an option without a value. Returns false if `name` is not such an option.
     pub fn parse_flag(&mut self, name: &str) -> bool {
         match name {
             "--source-askpass" => self.ask_password = true,
+            "--follow" => self.follow = true,
             "--cutover" => self.cutover = true,
             "--replace" => self.replace = true,
             "--dry-run" => self.dry_run = true,

@@ -91,6 +91,11 @@ impl Interrupts {
         Ok(Interrupts { signal_fd, signals })
     }
 
+    /// Keeps the watched signals from taking effect for the rest of the program.
+    pub fn ignore_until_exit(self) {
+        std::mem::forget(self);
+    }
+
     /// Waits until a watched signal arrives or `limit` has passed.
     pub fn wait(&self, limit: Duration) -> io::Result<()> {
         let timeout = PollTimeout::try_from(limit).unwrap_or(PollTimeout::MAX);

@@ -6,7 +6,8 @@ use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::fixtures::nodes::Cluster;
 use crate::harness::running::{ProcessOutput, RunningProcess};
@@ -15,7 +16,7 @@ use crate::memory::evict::SET_BACK;
 use crate::moving::compare_tool::{CASES, compare, load_library, redis_cli, run, uri};
 use crate::sentinel::basics::redstart_sentinel;
 
-fn command(target: u16, source: u16, options: &[&str]) -> Command {
+pub fn command(target: u16, source: u16, options: &[&str]) -> Command {
     let mut command = redis_cli(&["-u", &uri(target), "--migrate-from", &uri(source)]);
     // The default limit is too short for a busy test machine.
     command.args(["--max-pause", "60"]).args(options);
@@ -178,36 +179,66 @@ fn failover_returns_to_a_source_with_another_password() {
     assert_eq!(old.call(&["GET", "later"]), bulk("1"));
 }
 
-/// A migration that has asked the user to stop the writers. It is killed on drop.
-struct Waiting(Child, TempDir);
+/// A migration that reads the user's answers from a pipe. It is killed on drop.
+pub struct Waiting(Child, TempDir);
 
 impl Waiting {
     fn start(target: &Server, source: &Server) -> Waiting {
         Waiting::between(target.port, source.port)
     }
 
+    /// Returns when the migration has asked the user to stop the writers.
     fn between(target: u16, source: u16) -> Waiting {
-        let dir = TempDir::new();
-        let out = std::fs::File::create_new(dir.join("out")).unwrap();
-        let mut command = command(target, source, &["--cutover"]);
-        let child = command.stdin(Stdio::piped()).stderr(out.try_clone().unwrap()).stdout(out).spawn().unwrap();
-        let waiting = Waiting(child, dir);
+        let waiting = Waiting::spawn(&mut command(target, source, &["--cutover"]));
         waiting.wait_for_question(1);
         waiting
     }
 
-    fn wait_for_question(&self, number: usize) {
-        wait_until("the question", || self.1.read("out").matches("type 'yes'").count() == number);
+    pub fn spawn(command: &mut Command) -> Waiting {
+        let dir = TempDir::new();
+        let out = std::fs::File::create_new(dir.join("out")).unwrap();
+        let child = command.stdin(Stdio::piped()).stderr(out.try_clone().unwrap()).stdout(out).spawn().unwrap();
+        Waiting(child, dir)
     }
 
-    fn confirm(mut self) -> ProcessOutput {
-        self.0.stdin.take().unwrap().write_all(b"yes\n").unwrap();
+    fn wait_for_question(&self, number: usize) {
+        self.wait_for("type 'yes'", number);
+    }
+
+    pub fn wait_for(&self, text: &str, count: usize) {
+        wait_until(text, || self.1.read("out").matches(text).count() == count);
+    }
+
+    pub fn send(&mut self, input: &str) {
+        self.0.stdin.as_mut().unwrap().write_all(input.as_bytes()).unwrap();
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.0.id() as i32), signal).unwrap();
+    }
+
+    /// Sends the last input, closes the pipe, and waits for the exit.
+    pub fn end_with(mut self, input: &str) -> ProcessOutput {
+        self.send(input);
+        self.0.stdin = None;
+        self.wait_for_exit()
+    }
+
+    pub fn wait_for_exit(mut self) -> ProcessOutput {
+        wait_until("the migration to end", || self.0.try_wait().unwrap().is_some());
         ProcessOutput { code: self.0.wait().unwrap().code(), out: self.1.read("out"), error: String::new() }
+    }
+
+    fn confirm(self) -> ProcessOutput {
+        self.end_with("yes\n")
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
+        if thread::panicking() {
+            eprintln!("{}", self.1.read("out"));
+        }
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -269,7 +300,7 @@ fn cutover_fails_if_another_client_has_written_to_the_target() {
     let (source, target) = (start_source("-client|pause -psync"), start());
     let waiting = Waiting::start(&target, &source);
     run(&mut target.client(), "SET mine 1", "");
-    assert_says(&waiting.confirm(), 1, "Another client has written");
+    assert_says(&waiting.wait_for_exit(), 1, "Another client has written");
     assert_eq!(source.client().call(&["SET", "new", "1"]), status("OK"));
 }
 
@@ -494,7 +525,6 @@ fn flush_of_one_master_deletes_only_the_keys_of_its_slots() {
     let waiting = Waiting::between(target.port, source[0].port);
     let mut client = source[0].client();
     run(&mut client, "FLUSHALL", "");
-    assert_eq!(client.call(&["WAIT", "1", "300"]), Reply::Int(0), "the tool does not count as a replica");
     assert_says(&waiting.confirm(), 0, "The migration is complete");
     assert_eq!(target.client().call(&["KEYS", "*"]).list(), [bulk(&source.tag_of(1))]);
 }

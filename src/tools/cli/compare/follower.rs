@@ -27,6 +27,9 @@ pub trait Follower {
         false
     }
 
+    /// Is called for a key whose TTL seems wrong in the target. The next `catch_up` may copy that TTL again.
+    fn correct_ttl(&mut self, _db: u64, _key: &[u8]) {}
+
     /// Returns the keys of the scripts that the target has run since the last call.
     fn take_script_keys(&mut self) -> ScriptKeys {
         ScriptKeys::default()

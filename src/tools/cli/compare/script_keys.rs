@@ -22,8 +22,25 @@ pub struct ScriptKeys {
 
 impl ScriptKeys {
     pub fn add(&mut self, db: u64, key: &[u8], has_failed: bool) {
-        let name = (db, key.to_vec());
-        if self.keys.len() < KEYS_MAX || self.keys.contains_key(&name) {
+        self.insert((db, key.to_vec()), has_failed, KEYS_MAX);
+    }
+
+    /// Adds the keys of `other`. Beyond `limit` keys they are only counted, or beyond twice that for failed scripts.
+    pub fn merge(&mut self, other: ScriptKeys, limit: usize) {
+        self.omitted += other.omitted;
+        for (name, has_failed) in other.keys {
+            self.insert(name, has_failed, if has_failed { 2 * limit } else { limit });
+        }
+    }
+
+    /// Removes and returns up to `count` keys, or `None` if there are none.
+    pub fn take(&mut self, count: usize) -> Option<ScriptKeys> {
+        let keys: BTreeMap<_, _> = std::iter::from_fn(|| self.keys.pop_first()).take(count).collect();
+        (!keys.is_empty()).then_some(ScriptKeys { keys, omitted: 0 })
+    }
+
+    fn insert(&mut self, name: (u64, Vec<u8>), has_failed: bool, limit: usize) {
+        if self.keys.len() < limit || self.keys.contains_key(&name) {
             *self.keys.entry(name).or_default() |= has_failed;
         } else {
             self.omitted += 1;
@@ -49,11 +66,12 @@ impl ScriptKeys {
         batches
     }
 
-    /// Returns as many keys as one pipeline can read. It prefers those of failed scripts, which are most likely to differ.
-    pub fn select_for_pause(&self, target: &mut Deployment<'_>) -> Result<Vec<BusyKey>, Failure> {
+    /// Returns up to `count` keys that one pipeline can read. It prefers those of failed scripts, which are most likely to
+    /// differ.
+    pub fn select(&self, target: &mut Deployment<'_>, count: usize) -> Result<Vec<BusyKey>, Failure> {
         let mut candidates: Vec<_> = self.keys.iter().collect();
         candidates.sort_by_key(|(_, has_failed)| !**has_failed);
-        let names: Vec<_> = candidates.into_iter().take(SUSPECT_BATCH_KEYS).map(|(name, _)| name).collect();
+        let names: Vec<_> = candidates.into_iter().take(count.min(SUSPECT_BATCH_KEYS)).map(|(name, _)| name).collect();
         let mut selected = Vec::new();
         let mut room = PIPELINE_BYTES;
         for names in names.chunk_by(|(db, _), (next_db, _)| db == next_db) {

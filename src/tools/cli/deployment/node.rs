@@ -52,6 +52,7 @@ pub struct Node {
     pub endpoint: Endpoint,
     /// The side and address for messages, such as `the source 10.0.0.1:6379`.
     pub name: String,
+    is_source: bool,
     pub session: Session,
     queued: Vec<u8>,
     queued_commands: usize,
@@ -81,6 +82,7 @@ impl Node {
         let mut node = Node {
             endpoint: endpoint.clone(),
             name,
+            is_source: side == "source",
             session,
             queued: Vec::new(),
             queued_commands: 0,
@@ -91,7 +93,13 @@ impl Node {
             deadline: Some(Instant::now() + limit),
         };
         if let Some(auth) = server.login.auth() {
-            let reply = node.try_call(&auth)?;
+            let mut reply = node.try_call(&auth)?;
+            // Before Redis 6.0, AUTH takes no user name.
+            if let [command, b"default", password] = auth[..]
+                && reply.error().is_some_and(|text| text.starts_with(b"ERR wrong number"))
+            {
+                reply = node.try_call(&[command, password])?;
+            }
             // A sentinel often needs no password although its master does.
             if reply.error().is_some() && !text_of(&node.try_call(&[b"INFO", b"server"])?).contains("_mode:sentinel") {
                 return Err(Failure::Fatal(format!("Cannot log in to {}: wrong user or password.", node.name)));
@@ -216,7 +224,15 @@ impl Node {
         let Reply::Error(text) = &reply else { return Ok(reply) };
         // The error for an unknown command repeats the arguments.
         let text = if is_unknown(&reply) { b"unknown command".as_slice() } else { text };
-        Err(Failure::Fatal(format!("{} failed on {}: {}", printable(command), self.name, printable(text))))
+        let message = format!("{} failed on {}: {}", printable(command), self.name, printable(text));
+        if text.starts_with(b"NOAUTH") {
+            let options = match self.is_source {
+                true => "--source-askpass or REDISCLI_SOURCE_AUTH",
+                false => "--askpass or REDISCLI_AUTH",
+            };
+            return Err(Failure::Fatal(format!("{message} Give its password with {options}.")));
+        }
+        Err(if is_demoted(&reply) { Failure::Transient(message) } else { Failure::Fatal(message) })
     }
 
     pub fn info(&mut self, section: &str) -> Result<Info, Failure> {
@@ -260,6 +276,11 @@ pub fn is_unknown(reply: &Reply) -> bool {
     reply.error().is_some_and(|text| text.starts_with(b"ERR unknown"))
 }
 
+/// Returns true if `reply`, the reply of a master to a write, says that it has become a replica.
+pub fn is_demoted(reply: &Reply) -> bool {
+    reply.error().is_some_and(|text| text.starts_with(b"READONLY "))
+}
+
 /// Returns the bytes of a string or integer reply. They are empty for any other reply.
 pub fn bytes_of(reply: &Reply) -> Vec<u8> {
     match reply {
@@ -274,6 +295,13 @@ pub fn text_of(reply: &Reply) -> String {
 
 /// A major and a minor version of Redis.
 pub type Version = (u32, u32);
+
+/// A replica, as the INFO of its master lists it.
+pub struct ListedReplica {
+    pub endpoint: Endpoint,
+    /// The offset that it has acknowledged, or `None` during a full sync.
+    pub offset: Option<u64>,
+}
 
 pub struct Info(BTreeMap<String, String>);
 
@@ -321,6 +349,17 @@ impl Info {
 
     pub fn is_replica(&self) -> bool {
         self.text("role") == "slave"
+    }
+
+    /// Returns the connected replicas. It omits programs that only read the replication stream, which have no port.
+    pub fn replicas(&self) -> impl Iterator<Item = ListedReplica> {
+        (0..self.number("connected_slaves")).filter_map(|at| {
+            let line = self.text(&format!("slave{at}"));
+            let field = |name: &str| line.split(',').find_map(|pair| pair.strip_prefix(name)).unwrap_or_default();
+            let port = field("port=").parse().ok().filter(|port| *port != 0)?;
+            let offset = field("offset=").parse().ok().filter(|_| field("state=") == "online");
+            Some(ListedReplica { endpoint: Endpoint::Tcp { host: field("ip=").to_owned(), port }, offset })
+        })
     }
 
     /// For each field such as `db3:keys=5,expires=0` with the prefix `db`, returns the rest of the name and the first

@@ -1,4 +1,4 @@
-//! `Budget`: how long the cutover may stop the source's writes, how long it is expected to, and which keys fit in.
+//! `Budget`: how long the cutover may stop the source's writes, and how long it is expected to.
 //!
 //! Invariants: all times are measured while the source still accepts writes.
 //!
@@ -7,8 +7,8 @@
 use std::time::{Duration, Instant};
 
 use super::Copier;
+use super::unverified::Unverified;
 use crate::tools::cli::cluster::output;
-use crate::tools::cli::compare::{self, BusyKey};
 use crate::tools::cli::deployment::{Deployment, Failure, Pair};
 use crate::tools::cli::options::Options;
 
@@ -23,19 +23,11 @@ const ROUNDS_MAX: u32 = 20;
 
 pub struct Budget {
     pub limit: Duration,
-    expected: Duration,
-    /// The keys to compare while the writes are stopped.
-    pub keys: Vec<BusyKey>,
+    pub expected: Duration,
 }
 
 impl Budget {
-    /// Also brings the target as close to the source as it gets.
-    pub fn measure(
-        options: &Options,
-        pair: &mut Pair<'_>,
-        copier: &mut dyn Copier,
-        mut keys: Vec<BusyKey>,
-    ) -> Result<Budget, Failure> {
+    pub fn new(options: &Options, pair: &mut Pair<'_>) -> Result<Budget, Failure> {
         let timeout = pair.source.failure_timeout()?.unwrap_or(Duration::MAX);
         let limit = options.source.max_pause.unwrap_or(DEFAULT_LIMIT.min(timeout / 2));
         if limit >= timeout {
@@ -44,21 +36,24 @@ impl Budget {
                 timeout.as_millis()
             ));
         }
-        let mut expected =
+        Ok(Budget { limit, expected: Duration::ZERO })
+    }
+
+    /// Updates the expected pause. Also brings the target as close to the source as it gets.
+    pub fn measure(
+        &mut self,
+        options: &Options,
+        pair: &mut Pair<'_>,
+        copier: &mut dyn Copier,
+        unverified: &mut Unverified,
+    ) -> Result<(), Failure> {
+        let round_trips =
             SOURCE_ROUND_TRIPS * round_trip(&mut pair.source)? + TARGET_ROUND_TRIPS * round_trip(&mut pair.target)?;
-        keys.sort_by_key(|key| key.bytes);
-        while !keys.is_empty() {
-            let begun = Instant::now();
-            compare::compare_stopped(options, pair, &keys)?;
-            if begun.elapsed() <= COMPARISON_TIME.min(limit / 4) {
-                expected += begun.elapsed();
-                break;
-            }
-            keys.truncate(keys.len() / 2);
-            copier.keep_up(pair)?;
-        }
-        expected += reduce_lag(pair, copier)?;
-        Ok(Budget { limit, expected, keys })
+        // The writes that have not been applied yet can add keys to the comparison.
+        copier.keep_up(pair)?;
+        let comparison = unverified.fit_into(COMPARISON_TIME.min(self.limit / 4), options, pair, copier)?;
+        self.expected = round_trips + comparison + reduce_lag(pair, copier)?;
+        Ok(())
     }
 
     /// Returns the time within which the cutover must be committed. The rest of the limit is left for undoing it.
@@ -74,25 +69,23 @@ impl Budget {
         )
     }
 
-    /// Fails if the cutover is not expected to fit.
-    pub fn check(&self) -> Result<(), Failure> {
-        if self.expected < self.commit_time() {
-            return Ok(());
-        }
+    /// Returns why the cutover must not begin, if it is not expected to fit.
+    pub fn obstacle(&self) -> Option<String> {
         let advice = "Reduce the writes, run this command closer to the servers, or raise --max-pause.";
-        Err(Failure::Fatal(format!("{} {advice}", self.describe())))
+        (self.expected >= self.commit_time()).then(|| format!("{} {advice}", self.describe()))
     }
 }
 
-/// Returns the fastest of several round trips to all masters.
+/// Returns the median of several round trips to all masters.
 fn round_trip(side: &mut Deployment<'_>) -> Result<Duration, Failure> {
-    let mut fastest = Duration::MAX;
-    for _ in 0..3 {
+    let mut times = [Duration::ZERO; 3];
+    for time in &mut times {
         let begun = Instant::now();
-        side.infos("default")?;
-        fastest = fastest.min(begun.elapsed());
+        side.infos("all")?;
+        *time = begun.elapsed();
     }
-    Ok(fastest)
+    times.sort();
+    Ok(times[1])
 }
 
 /// Catches up until the lag no longer shrinks, and returns how long the last round took.

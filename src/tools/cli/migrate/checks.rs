@@ -5,14 +5,17 @@
 //! Counterpart in C Redis: none.
 
 use std::collections::BTreeMap;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use super::durability::Durability;
 use super::feed::Feed;
 use super::fence::Fence;
 use super::method::{self, Method};
-use super::ownership;
 use super::sentinels::{self, Monitoring};
+use super::writers::WriterWatch;
+use super::{ownership, slot_ranges};
+use crate::tools::cli::cluster::migration_job::{Job, LIST_JOBS};
 use crate::tools::cli::cluster::output;
 use crate::tools::cli::definitions::{Class, Definitions};
 use crate::tools::cli::deployment::{
@@ -26,6 +29,9 @@ use crate::tools::printable;
 pub const MEMORY_MARGIN: u64 = 8 << 20;
 /// Clocks that differ by less count as equal. It is half of the default tolerance of the comparison.
 const CLOCK_TOLERANCE_MS: i64 = 500;
+/// How long the slots of the target must stay in place before another attempt.
+const STABLE_TIME: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub const REPLICAOF_WARNING: &str = "The target was a replica before this run. If its configuration file or command line has \
     'replicaof', remove it at the cutover (CONFIG REWRITE does so for the file). Otherwise its next restart discards its \
@@ -81,6 +87,7 @@ pub fn run(
     pair: &mut Pair<'_>,
     first_method: Method,
     baseline: &mut Baseline,
+    writers: &WriterWatch,
 ) -> Result<Plan, Failure> {
     pair.check_distinct()?;
     let (sources, targets) = (pair.source.infos("all")?, pair.target.infos("all")?);
@@ -92,7 +99,7 @@ pub fn run(
     }
     // A read-only replica has no data of its own, and cannot answer while it loads the source's.
     if !targets[0].is_replica() {
-        ownership::check_keys(&mut pair.target, &sources)?;
+        writers.check_keys(&mut pair.target, &sources)?;
         ownership::check_definitions(pair)?;
     }
     check_capacity(options, pair, &sources, &targets)?;
@@ -122,15 +129,35 @@ pub fn run(
     }
     plan.method = method::choose(options, pair, &plan, &sources, may_link)?;
     check_permissions(pair, &plan)?;
-    if options.source.cutover && plan.pause_obstacle.is_none() && plan.has_write_pause() {
+    if options.source.may_cut_over() && plan.pause_obstacle.is_none() && plan.has_write_pause() {
         pause::check_not_paused(&mut pair.source)?;
     }
     name_omissions(pair, &plan, &sources)?;
     name_risks(pair, &plan, &sources, &targets)?;
-    if let Some(obstacle) = plan.pause_obstacle.filter(|_| options.source.cutover) {
+    if let Some(obstacle) = plan.pause_obstacle.filter(|_| options.source.may_cut_over()) {
         output::warn(format!("The cutover will ask you to stop the writers, because {obstacle}."));
     }
     Ok(plan)
+}
+
+/// Fails while a failover or a resharding of the target is still going on. Another copy would make the source fork, and
+/// then fail too.
+pub fn check_target_stable(pair: &mut Pair<'_>) -> Result<(), Failure> {
+    let begun = Instant::now();
+    while pair.target.kind == Kind::Cluster && begun.elapsed() < STABLE_TIME {
+        pair.target.check_layout()?;
+        for node in &mut pair.target.masters {
+            if Info::parse(&node.try_call(&[b"CLUSTER", b"INFO"])?).text("cluster_state") == "fail" {
+                return Err(Failure::Transient("The cluster of the target is down.".to_owned()));
+            }
+            if Job::list(&node.try_call(&LIST_JOBS)?).iter().any(Job::is_running) {
+                return Err(Failure::Transient("Slots of the target are being migrated.".to_owned()));
+            }
+        }
+        pair.keep_alive()?;
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
 }
 
 /// Checks the versions and roles.
@@ -154,7 +181,8 @@ fn check_servers(pair: &mut Pair<'_>, sources: &[Info], targets: &[Info]) -> Res
         let is_source =
             master == pair.source.masters[0].endpoint || info.text("master_replid") == sources[0].replication_id();
         if info.is_replica() && !(is_source && pair.source.kind == Kind::Single && pair.target.kind == Kind::Single) {
-            return fatal(format!("The target must be a master, but {} is a replica of {master}.", node.name));
+            let text = format!("The target must be a master, but {} is a replica of {master}.", node.name);
+            return Err(if pair.target.kind == Kind::Single { Failure::Fatal(text) } else { Failure::Transient(text) });
         }
         if info.is_replica() && info.number("slave_read_only") != 1 {
             return fatal(format!(
@@ -261,6 +289,13 @@ fn name_risks(pair: &mut Pair<'_>, plan: &Plan, sources: &[Info], targets: &[Inf
             "The cutover will disconnect the source's clients and change its password, which also stops reads. In \
              this release of Redis, scripts could otherwise go on writing.",
         );
+    }
+    let has_run_scripts = sources.iter().any(|info| info.counts("cmdstat_eval").next().is_some());
+    if plan.version < (5, 0)
+        && has_run_scripts
+        && let Some(advice) = slot_ranges::advice(pair)
+    {
+        output::warn(advice);
     }
     if plan.baseline.was_target_replica {
         output::warn(REPLICAOF_WARNING);

@@ -21,10 +21,10 @@ use super::checks::{self, Plan};
 use super::demotion::{self, Demotion};
 use super::fence::{self, Fence};
 use super::method::Method;
-use super::{Copier, durability, ownership};
+use super::unverified::Unverified;
+use super::{Copier, VerifiedCopy, durability, ownership, replicas};
 use crate::base::errors::reason;
 use crate::tools::cli::cluster::output;
-use crate::tools::cli::compare::{self, BusyKey, Report};
 use crate::tools::cli::definitions::{Command, MARKER_LIBRARY, words};
 use crate::tools::cli::deployment::pause::{ServerState, check_not_paused, pause, read_states};
 use crate::tools::cli::deployment::{Deployment, Failure, Kind, Node, Pair};
@@ -36,6 +36,14 @@ const LONG_PAUSE: Duration = Duration::from_secs(24 * 3600);
 const REPLY_WAIT: Duration = Duration::from_secs(5);
 /// How long the source must run no write, if it cannot be paused.
 const QUIET_TIME: Duration = Duration::from_secs(1);
+/// How long the cutover waits for a replica of the target that has fallen behind again.
+const REPLICA_WAIT: Duration = Duration::from_secs(2);
+
+pub enum Outcome {
+    Complete,
+    /// The cutover has not begun, for this reason. The copy is intact, and the source's clients have noticed nothing.
+    Refused(String),
+}
 
 struct Cutover<'a, 'b> {
     options: &'a Options,
@@ -43,36 +51,52 @@ struct Cutover<'a, 'b> {
     copier: &'a mut dyn Copier,
     plan: &'a Plan,
     fence: Option<Fence>,
-    /// The number of keys that have changed too often to be compared.
-    unverified: usize,
+    unverified: &'a mut Unverified,
+    /// The number of keys that the cutover has not compared either.
+    unverified_count: usize,
     is_target_saved: bool,
 }
 
-pub fn run(
-    options: &Options,
-    pair: &mut Pair<'_>,
-    copier: &mut dyn Copier,
-    plan: &Plan,
-    report: Report,
-) -> Result<(), Failure> {
+pub fn run(copy: &mut VerifiedCopy<'_, '_>) -> Result<Outcome, Failure> {
+    if let Some(obstacle) = copy.replicas.wait(copy.pair, copy.copier, REPLICA_WAIT)? {
+        return Ok(Outcome::Refused(obstacle));
+    }
     output::step("Cutting over.");
-    let mut cutover =
-        Cutover { options, pair, copier, plan, fence: None, unverified: report.changing, is_target_saved: false };
-    match plan.pause_obstacle {
-        None => cutover.with_pause(report.busy_keys),
-        Some(obstacle) => cutover.without_pause(obstacle, &report.busy_keys),
-    }?;
+    let plan = copy.plan;
+    let mut cutover = Cutover {
+        options: copy.options,
+        pair: copy.pair,
+        copier: copy.copier,
+        plan,
+        fence: None,
+        unverified: &mut copy.unverified,
+        unverified_count: 0,
+        is_target_saved: false,
+    };
+    if let Some(obstacle) = plan.pause_obstacle {
+        cutover.without_pause(obstacle)?;
+    } else if let Outcome::Refused(reason) = cutover.with_pause(&mut copy.budget)? {
+        copy.pair.source.release_connections();
+        copy.pair.target.release_connections();
+        return Ok(Outcome::Refused(reason));
+    }
     if !cutover.is_target_saved {
         cutover.start_snapshots();
     }
-    if cutover.unverified > 0 {
-        output::warn(format!("Keys that were copied, but changed too often to be verified: {}.", cutover.unverified));
+    if cutover.unverified_count > 0 {
+        output::warn(format!(
+            "Keys that were copied, but changed too often to be verified: {}. The target has received all their \
+             writes. To verify them, run this command with --compare in place of --migrate-from and its options. That \
+             also lists the keys that clients have changed in the target since.",
+            cutover.unverified_count
+        ));
     }
+    copy.replicas.warn_about_missing();
     if plan.baseline.was_target_replica {
         output::warn(checks::REPLICAOF_WARNING);
     }
-    output::success(format!("The migration is complete. Point the clients at {}.", pair.target.masters[0].name));
-    Ok(())
+    output::success(format!("The migration is complete. Point the clients at {}.", copy.pair.target.masters[0].name));
+    Ok(Outcome::Complete)
 }
 
 impl Cutover<'_, '_> {
@@ -107,29 +131,35 @@ impl Cutover<'_, '_> {
         self.pair.target.set_deadline(deadline);
     }
 
-    fn with_pause(&mut self, busy_keys: Vec<BusyKey>) -> Result<(), Failure> {
+    fn with_pause(&mut self, budget: &mut Budget) -> Result<Outcome, Failure> {
         self.prepare()?;
         if self.plan.has_write_pause() {
-            check_not_paused(&mut self.pair.source)?;
-        } else if let Some(fence) = &self.fence {
-            output::line(format!("If this program is killed now, restore the source:\n{}", fence.instructions()));
-        } else {
-            return Err(Failure::Fatal("A replica of the source does not allow CONFIG, CLIENT or ACL.".to_owned()));
+            match check_not_paused(&mut self.pair.source) {
+                Err(Failure::Fatal(reason)) => return Ok(Outcome::Refused(reason)),
+                checked => checked?,
+            }
+        } else if self.fence.is_none() {
+            return Ok(Outcome::Refused("A replica of the source does not allow CONFIG, CLIENT or ACL.".to_owned()));
         }
         let demotion = match Demotion::prepare(self.pair, self.plan) {
             Err(Failure::Transient(reason)) => return Err(Failure::Transient(reason)),
             demotion => demotion,
         };
         checks::check_memory(self.pair, self.plan)?;
-        let budget = Budget::measure(self.options, self.pair, self.copier, busy_keys)?;
-        budget.check()?;
+        budget.measure(self.options, self.pair, self.copier, self.unverified)?;
+        if let Some(obstacle) = budget.obstacle() {
+            return Ok(Outcome::Refused(obstacle));
+        }
+        self.copier.check_target(self.pair)?;
         output::line(budget.describe());
+        if let Some(fence) = self.fence.as_ref().filter(|_| !self.plan.has_write_pause()) {
+            output::line(format!("If this program is killed now, restore the source:\n{}", fence.instructions()));
+        }
         let states = read_states(&mut self.pair.source)?;
-        let signals = Interrupts::watch_with(&[Signal::SIGTERM, Signal::SIGHUP, Signal::SIGTSTP])
-            .map_err(|error| Failure::Fatal(format!("Cannot catch signals: {}", reason(&error))))?;
+        let signals = defer_signals()?;
         let begun = Instant::now();
         self.set_deadline(Some(begun + budget.commit_time()));
-        if let Err(failure) = self.stop_and_copy(&budget, &signals).and_then(|()| self.commit(&states)) {
+        if let Err(failure) = self.stop_and_copy(budget, &signals).and_then(|()| self.commit(&states)) {
             if !self.release(true) {
                 let advice = self.fence.as_ref().map(Fence::instructions).unwrap_or_default();
                 return Err(Failure::Fatal(format!(
@@ -140,16 +170,19 @@ impl Cutover<'_, '_> {
             // A signal must also prevent the next attempt.
             return check_signals(&signals).and(Err(failure));
         }
+        // The exit code must show that the cutover took place.
+        signals.ignore_until_exit();
         self.set_deadline(Some(Instant::now() + REPLY_WAIT));
         self.remove_markers();
         output::line(format!(
             "The writes were paused for {} ms. The target takes writes now.",
             begun.elapsed().as_millis()
         ));
+        self.confirm_last_writes();
         self.set_deadline(None);
         let state = self.retire_source(demotion);
         output::line(state);
-        Ok(())
+        Ok(Outcome::Complete)
     }
 
     /// Stops the writes of the source's masters, and completes the copy.
@@ -160,23 +193,14 @@ impl Cutover<'_, '_> {
             _ => pause(&mut self.pair.source.masters, budget.limit)?,
         }
         self.copier.complete(self.pair)?;
-        self.verify(&budget.keys)?;
+        self.verify()?;
         check_signals(signals)?;
         self.copier.finish(self.pair)
     }
 
     /// Checks the copy while the writes are stopped.
-    fn verify(&mut self, busy_keys: &[BusyKey]) -> Result<(), Failure> {
-        let mut script_keys = self.copier.take_script_keys();
-        busy_keys.iter().for_each(|busy| script_keys.remove(busy.db, &busy.key));
-        self.unverified += script_keys.count();
-        let keys = [busy_keys, &script_keys.select_for_pause(&mut self.pair.target)?].concat();
-        let report = compare::compare_stopped(self.options, self.pair, &keys)?;
-        if report.differences > 0 {
-            let findings = report.text(self.options.style.charset);
-            return Err(Failure::Fatal(format!("The copy differs from the source.\n{findings}")));
-        }
-        self.unverified = (self.unverified + report.changing + report.not_comparable).saturating_sub(keys.len());
+    fn verify(&mut self) -> Result<(), Failure> {
+        self.unverified_count = self.unverified.verify(self.options, self.pair, self.copier)?;
         checks::check_memory(self.pair, self.plan).map(drop)
     }
 
@@ -250,6 +274,13 @@ impl Cutover<'_, '_> {
         }
     }
 
+    fn confirm_last_writes(&mut self) {
+        if let Err(failure) = replicas::confirm_last_writes(&mut self.pair.target) {
+            output::warn(format!("{} Its replicas may lack the last writes.", failure.text()));
+            self.pair.target.nodes().for_each(Node::abandon_replies);
+        }
+    }
+
     fn start_snapshots(&mut self) {
         self.set_deadline(Some(Instant::now() + REPLY_WAIT));
         for node in &mut self.pair.target.masters {
@@ -296,7 +327,7 @@ impl Cutover<'_, '_> {
     }
 
     /// Like `with_pause`, but the user stops the writers.
-    fn without_pause(&mut self, obstacle: &str, busy_keys: &[BusyKey]) -> Result<(), Failure> {
+    fn without_pause(&mut self, obstacle: &str) -> Result<(), Failure> {
         output::warn(format!("This program cannot stop the source's writes, because {obstacle}."));
         let quiet = loop {
             output::partial_line("Stop all writers of the source, then type 'yes': ");
@@ -315,8 +346,9 @@ impl Cutover<'_, '_> {
             }
             output::warn("The source is still running write commands.");
         };
-        self.verify(busy_keys)?;
+        self.verify()?;
         self.prepare()?;
+        let signals = defer_signals()?;
         self.copier.finish(self.pair)?;
         let source = &mut self.pair.source;
         let servers = 0..source.nodes().count();
@@ -329,7 +361,9 @@ impl Cutover<'_, '_> {
             Ok(_) => return Err(Failure::Fatal(format!("The source has run a write after the last copy.\n{state}"))),
             Err(failure) => return Err(Failure::Fatal(format!("{}\n{state}", failure.text()))),
         }
+        signals.ignore_until_exit();
         self.remove_markers();
+        self.confirm_last_writes();
         output::line(state);
         if self.plan.is_old() {
             output::warn("Scripts can still write to the source. Keep its writers stopped.");
@@ -347,8 +381,13 @@ fn write_digests(source: &mut Deployment<'_>) -> Result<Vec<String>, Failure> {
     Ok(source.infos("all")?.iter().map(ownership::write_digest).collect())
 }
 
-fn is_readable(fd: BorrowedFd<'_>, wait_ms: u8) -> bool {
+pub fn is_readable(fd: BorrowedFd<'_>, wait_ms: u8) -> bool {
     poll(&mut [PollFd::new(fd, PollFlags::POLLIN)], PollTimeout::from(wait_ms)).is_ok_and(|ready| ready > 0)
+}
+
+fn defer_signals() -> Result<Interrupts, Failure> {
+    Interrupts::watch_with(&[Signal::SIGTERM, Signal::SIGHUP, Signal::SIGTSTP])
+        .map_err(|error| Failure::Fatal(format!("Cannot catch signals: {}", reason(&error))))
 }
 
 fn check_signals(signals: &Interrupts) -> Result<(), Failure> {

@@ -7,11 +7,9 @@
 
 use std::collections::HashSet;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::thread;
 use std::time::Duration;
 
-use nix::sys::signal::SigSet;
-
+use super::spawn;
 use crate::tools::cli::deployment::{Deployment, Failure, Node, bytes_of};
 use crate::tools::cli::reply::Reply;
 
@@ -47,9 +45,7 @@ impl Feed {
             opened => opened,
         }?;
         let ((requests, request_receiver), (result_sender, results)) = (mpsc::channel(), mpsc::channel());
-        thread::spawn(move || {
-            // The cutover defers signals in the main thread, so this thread must not receive them.
-            let _ = SigSet::all().thread_block();
+        spawn(move || {
             while let Some(result) = collect(&mut node, &request_receiver).transpose() {
                 let has_failed = result.is_err();
                 if result_sender.send(result).is_err() || has_failed {

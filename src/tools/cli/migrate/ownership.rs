@@ -1,8 +1,8 @@
 //! Decides whether the target's data is an earlier copy of the same source, which a migration may replace.
 //!
-//! A copy carries a marker: a function library that names the source, and records how often the target has run each
-//! write command. A migration writes keys only with RESTORE-ASKING and REPLAY, which ordinary clients do not use, so
-//! any other count that has changed proves that another client has written.
+//! A copy carries a marker: a function library that names the source, and records how many changes clients have made on
+//! this master. A migration writes keys only with RESTORE-ASKING and REPLAY, which the server does not count. For
+//! releases without that counter, the marker also records how often each other write command has run.
 //!
 //! Invariants: in doubt, such as after a restart of the target, the data counts as another client's.
 //!
@@ -24,19 +24,34 @@ const CLIENT_NAME_PREFIX: &str = "redis-cli-migration-";
 /// Returns a hash of the server's run ID and of the number of calls of each write command, except those that a
 /// migration sends to the target. `info` must have the sections `server` and `commandstats`.
 pub fn write_digest(info: &Info) -> String {
-    let is_own = |name: &str| {
-        ["restore-asking", "replay", "ft.create", "ft.dropindex"].contains(&name)
-            || ["function|", "ft.syn", "_ft.", "ft._"].iter().any(|prefix| name.starts_with(prefix))
-    };
     let is_write = |name: &str| specs::all().any(|spec| spec.name == name && spec.flags.has(Flags::WRITE));
     let mut text = info.text("run_id").to_owned();
     for (name, calls) in info.counts("cmdstat_") {
         let name = name.to_ascii_lowercase();
-        if calls > 0 && is_write(&name) && !is_own(&name) {
+        if calls > 0 && is_write(&name) && !specs::is_sent_by_migration(&name) {
             text += &format!(" {name} {calls}");
         }
     }
     format!("{:016x}", XxHash3_64::oneshot(text.as_bytes()))
+}
+
+/// Returns the number of changes that ordinary clients have made on this server. Earlier releases do not show it.
+pub fn client_changes(info: &Info) -> Option<u64> {
+    info.text("total_client_changes").parse().ok()
+}
+
+/// Returns the marker's line for `client_changes`. It has the replication ID because the counter omits the changes
+/// that the server receives as a replica.
+fn changes_line(info: &Info) -> Option<String> {
+    Some(format!("-- changes {} {} {}\n", info.text("run_id"), info.replication_id(), client_changes(info)?))
+}
+
+/// Returns true if another client has written to a master between two readings of its INFO.
+pub fn has_other_writes(before: &Info, now: &Info) -> bool {
+    match client_changes(before) {
+        Some(changes) => client_changes(now) != Some(changes),
+        None => write_digest(now) != write_digest(before),
+    }
 }
 
 /// Returns the IDs by which a master is recognized. A failover or a restart changes the run ID, and the first replica
@@ -54,8 +69,10 @@ pub fn marker(sources: &[Info], target: &Info) -> String {
          -- redis-cli --migrate-from marks an unfinished copy with this library, and removes it at the cutover.\n\
          -- source {ids}\n\
          -- writes {}\n\
+         {}\
          redis.register_function('{MARKER_LIBRARY}', function() return 1 end)\n",
-        write_digest(target)
+        write_digest(target),
+        changes_line(target).unwrap_or_default()
     )
 }
 
@@ -69,15 +86,30 @@ pub fn remove_markers(target: &mut Deployment<'_>) -> Result<(), Failure> {
     masters.try_for_each(|node| node.call(&[b"FUNCTION", b"DELETE", MARKER_LIBRARY.as_bytes()]).map(drop))
 }
 
+fn names_sources(marker: &str, sources: &[Info]) -> bool {
+    sources.iter().all(|source| identities(source).any(|id| marker.contains(id)))
+}
+
+/// Returns true if the target has markers, and all of them name `sources`. A master that was just added has none.
+pub fn is_marked_for(target: &mut Deployment<'_>, sources: &[Info]) -> Result<bool, Failure> {
+    let mut markers = Vec::new();
+    for node in &mut target.masters {
+        markers.extend(read_marker(node)?);
+    }
+    Ok(!markers.is_empty() && markers.iter().all(|marker| names_sources(marker, sources)))
+}
+
 /// Returns the reason why the keys of a master of the target may be other data than a copy of `sources`.
 fn find_doubt(marker: Option<&str>, info: &Info, sources: &[Info]) -> Option<&'static str> {
     let Some(marker) = marker else { return Some("is not empty") };
     // CONFIG RESETSTAT removes the counts, including that of the command that loaded the marker.
     let has_counts = info.counts("cmdstat_function|load").any(|(_, calls)| calls > 0);
-    if !sources.iter().all(|source| identities(source).any(|id| marker.contains(id))) {
+    let has_same_calls = has_counts && marker.contains(&write_digest(info));
+    let has_same_changes = changes_line(info).is_some_and(|line| marker.contains(&line));
+    if !names_sources(marker, sources) {
         Some("holds a copy of another source, or the source has restarted since the copy")
-    } else if !has_counts || !marker.contains(&write_digest(info)) {
-        Some("holds an earlier copy, but another client has written to it since, or it has restarted")
+    } else if !has_same_calls && !has_same_changes {
+        Some("holds an earlier copy, but has failed over or restarted since, or another client has written to it")
     } else {
         None
     }

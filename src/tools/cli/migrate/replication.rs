@@ -97,6 +97,11 @@ impl Follower for Replica {
 }
 
 impl Copier for Replica {
+    /// A read-only replica has no other writers, so it only needs to be following the source.
+    fn check_target(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
+        self.catch_up(pair)
+    }
+
     fn finish(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
         let sources = pair.source.infos("default")?;
         target::promote(&mut pair.target.masters[0], &sources)

@@ -14,11 +14,12 @@ use super::Copier;
 use super::checks::{self, MEMORY_MARGIN, Plan};
 use super::feed::Feed;
 use super::target::{ClearedTarget, copy_definitions};
+use super::writers::WriterWatch;
 use crate::base::hash::HashSeed;
 use crate::rdb::{self, ValueOwned, View};
 use crate::tools::cli::compare::Follower;
 use crate::tools::cli::deployment::{
-    BATCH_KEYS, Deployment, Failure, Info, Kind, PIPELINE_BYTES, Pair, estimated_bytes, pipelines,
+    BATCH_KEYS, Deployment, Failure, Info, Kind, PIPELINE_BYTES, Pair, estimated_bytes, is_demoted, pipelines,
 };
 use crate::tools::cli::escape::Charset;
 use crate::tools::cli::options::Options;
@@ -73,7 +74,7 @@ pub struct ScanCopy<'a> {
     streams: BTreeMap<u64, HashMap<Vec<u8>, CopiedStream>>,
     /// The INFO of the masters when the copy began.
     sources: Vec<Info>,
-    target: ClearedTarget,
+    target: ClearedTarget<'a>,
     /// The keys that are larger than a pipeline, by name.
     large_keys: HashMap<Vec<u8>, Backoff>,
     /// How many bytes each master of the source had free at the last reading of the feeds.
@@ -85,7 +86,12 @@ pub struct ScanCopy<'a> {
 
 impl<'a> ScanCopy<'a> {
     /// Replaces the target's data with the source's. The checks must have shown that it may be replaced.
-    pub fn start(options: &Options, pair: &mut Pair<'_>, plan: &'a Plan) -> Result<ScanCopy<'a>, Failure> {
+    pub fn start(
+        options: &Options,
+        pair: &mut Pair<'_>,
+        plan: &'a Plan,
+        writers: &'a mut WriterWatch,
+    ) -> Result<ScanCopy<'a>, Failure> {
         let feeds = Feed::open_all(&pair.source)?;
         let sources = pair.source.infos("all")?;
         let mut copy = ScanCopy {
@@ -94,7 +100,7 @@ impl<'a> ScanCopy<'a> {
             feeds,
             databases: BTreeSet::new(),
             streams: BTreeMap::new(),
-            target: ClearedTarget::clear(pair, &sources)?,
+            target: ClearedTarget::clear(pair, &sources, writers)?,
             large_keys: HashMap::new(),
             free_memory: sources.iter().map(Info::free_memory).collect(),
             sources,
@@ -118,6 +124,7 @@ impl<'a> ScanCopy<'a> {
 
     /// Copies the keys that the feeds have named. If `may_defer` is set, a large key waits for its backoff.
     fn copy_changes(&mut self, pair: &mut Pair<'_>, may_defer: bool) -> Result<(), Failure> {
+        self.target.supervise(pair)?;
         let (begun, mut names) = (Instant::now(), Vec::new());
         for feed in &self.feeds {
             names.extend(feed.take_names()?);
@@ -211,10 +218,12 @@ impl<'a> ScanCopy<'a> {
             let (shifted, time) = (shift_field_expiry(payload, shift), expire_time.to_string());
             let payload = shifted.as_deref().unwrap_or(payload);
             self.target.size_limit.check(key, payload)?;
+            self.target.throttle.count(to, &[key, payload]);
             pair.target.queue(key, &[b"RESTORE-ASKING", key, time.as_bytes(), payload, b"REPLACE", b"ABSTTL"]);
         }
         let mut replies = items.iter().zip(pair.target.exchange()?);
-        replies.try_for_each(|(item, reply)| check_key_reply("restore", item.key, &reply))
+        replies.try_for_each(|(item, reply)| check_key_reply("restore", item.key, &reply))?;
+        self.target.supervise(pair)
     }
 
     /// Copies each stream whose payload has changed. This takes most of the cutover's pause.
@@ -260,7 +269,7 @@ impl Copier for ScanCopy<'_> {
         self.copy_changes(pair, false)
     }
 
-    fn finish(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
+    fn check_target(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
         self.target.check_untouched(&mut pair.target)
     }
 }
@@ -278,7 +287,8 @@ fn may_have_any(side: &mut Deployment<'_>, db: u64, keys: &[Vec<u8>]) -> Result<
 
 fn check_key_reply(action: &str, key: &[u8], reply: &Reply) -> Result<(), Failure> {
     let Some(text) = reply.error() else { return Ok(()) };
-    Err(Failure::Fatal(format!("Cannot {action} the key {}: {}", Charset::Ascii.quoted(key), printable(text))))
+    let text = format!("Cannot {action} the key {}: {}", Charset::Ascii.quoted(key), printable(text));
+    Err(if is_demoted(reply) { Failure::Transient(text) } else { Failure::Fatal(text) })
 }
 
 /// Returns the payload of a hash with `shift` added to the expire times of its fields, which are absolute. Returns

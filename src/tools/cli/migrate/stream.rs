@@ -11,17 +11,21 @@ use std::time::{Duration, Instant};
 
 use twox_hash::XxHash3_64;
 
-use super::Copier;
 use super::checks::Plan;
 use super::link::{Event, Link};
+use super::offsets::CommandTime;
 use super::target::{self, ClearedTarget};
+use super::writers::WriterWatch;
+use super::{Copier, slot_ranges};
 use crate::base::num;
 use crate::call::Args;
 use crate::server::commands::specs;
 use crate::spec::{Spec, Table, extract_keys};
 use crate::tools::cli::cluster::output;
 use crate::tools::cli::compare::{Follower, ScriptKeys};
-use crate::tools::cli::deployment::{BATCH_KEYS, Failure, Kind, PIPELINE_BYTES, Pair, TIMEOUT, Version, broadcast};
+use crate::tools::cli::deployment::{
+    BATCH_KEYS, Failure, Kind, PIPELINE_BYTES, Pair, TIMEOUT, Version, broadcast, is_demoted,
+};
 use crate::tools::cli::escape::Charset;
 use crate::tools::cli::progress::Progress;
 use crate::tools::printable;
@@ -32,6 +36,8 @@ const SNAPSHOT_WAIT: Duration = Duration::from_secs(3600);
 const CHANGED_KEYS_MAX: usize = 1 << 20;
 /// Earlier releases replicate INCRBYFLOAT, which keeps the TTL, as a plain SET, which removes it.
 const KEEPTTL_VERSION: Version = (6, 0);
+/// The commands with which an old release can replicate a relative TTL, apart from SET with options.
+const RELATIVE_TTL_COMMANDS: [&str; 7] = ["setex", "psetex", "expire", "pexpire", "restore", "eval", "evalsha"];
 
 /// The position in the stream of one master of the source.
 struct Position {
@@ -48,7 +54,7 @@ struct Queued {
 
 pub struct StreamCopy<'a> {
     plan: &'a Plan,
-    target: ClearedTarget,
+    target: ClearedTarget<'a>,
     commands: Table,
     positions: Vec<Position>,
     /// Each command with its database.
@@ -59,19 +65,20 @@ pub struct StreamCopy<'a> {
     /// The hashes of the scripts that all masters of the target have cached.
     scripts: HashSet<u64>,
     script_keys: ScriptKeys,
-    /// For each database, the keys that have lost their TTL in the target, but perhaps not in the source.
-    removed_ttls: BTreeMap<u64, Vec<Vec<u8>>>,
+    /// For each database, the keys whose TTL may be missing or wrong in the target.
+    doubtful_ttls: BTreeMap<u64, Vec<Vec<u8>>>,
     has_new_definitions: bool,
     has_script_errors: bool,
+    has_corrected_ttls: bool,
 }
 
 impl<'a> StreamCopy<'a> {
     /// Replaces the target's data with the source's. The checks must have shown that it may be replaced.
-    pub fn start(pair: &mut Pair<'_>, plan: &'a Plan) -> Result<StreamCopy<'a>, Failure> {
+    pub fn start(pair: &mut Pair<'_>, plan: &'a Plan, writers: &'a mut WriterWatch) -> Result<StreamCopy<'a>, Failure> {
         let sources = pair.source.infos("default")?;
         let mut copy = StreamCopy {
             plan,
-            target: ClearedTarget::clear(pair, &sources)?,
+            target: ClearedTarget::clear(pair, &sources, writers)?,
             commands: specs::table(),
             positions: Vec::new(),
             queued: Vec::new(),
@@ -79,10 +86,11 @@ impl<'a> StreamCopy<'a> {
             changed_keys: HashSet::new(),
             scripts: HashSet::new(),
             script_keys: ScriptKeys::default(),
-            removed_ttls: BTreeMap::new(),
+            doubtful_ttls: BTreeMap::new(),
             // A change just before the snapshot is not in the stream.
             has_new_definitions: true,
             has_script_errors: false,
+            has_corrected_ttls: false,
         };
         // From now on, only the source decides when a key expires.
         broadcast(&mut pair.target.masters, &[b"REPLAY", b"0"])?;
@@ -115,6 +123,7 @@ impl<'a> StreamCopy<'a> {
                     has_advanced = true;
                 }
                 self.flush(pair)?;
+                self.target.supervise(pair)?;
             }
             pair.keep_alive()?;
             if has_advanced {
@@ -131,7 +140,12 @@ impl<'a> StreamCopy<'a> {
             if let Some(error) = reply.error() {
                 let (name, key) = (name.to_ascii_uppercase(), Charset::Ascii.quoted(&key));
                 let text = format!("The target cannot apply {name} to the key {key}: {}", printable(error));
-                return Err(if error.starts_with(b"OOM ") { Failure::Fatal(text) } else { Failure::Unsuitable(text) });
+                return Err(match error {
+                    _ if is_demoted(&reply) => Failure::Transient(text),
+                    _ if error.starts_with(b"OOM ") => Failure::Fatal(text),
+                    _ if name.starts_with("EVAL") => script_failure(pair, text),
+                    _ => Failure::Unsuitable(text),
+                });
             }
             if name.starts_with("eval") && reply.int() == Some(0) {
                 self.script_keys.add(db, &key, true);
@@ -142,16 +156,16 @@ impl<'a> StreamCopy<'a> {
                     ));
                 }
             } else if name == "persist" && reply.int() == Some(1) && self.plan.version < KEEPTTL_VERSION {
-                self.removed_ttls.entry(db).or_default().push(key);
+                self.doubtful_ttls.entry(db).or_default().push(key);
             }
         }
         Ok(())
     }
 
-    /// Gives the keys of `removed_ttls` the TTLs that they have in the source. If a write that is still in the stream has
+    /// Gives the keys of `doubtful_ttls` the TTLs that they have in the source. If a write that is still in the stream has
     /// set such a TTL, it sets it again later.
     fn restore_ttls(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
-        for (db, keys) in std::mem::take(&mut self.removed_ttls) {
+        for (db, keys) in std::mem::take(&mut self.doubtful_ttls) {
             pair.source.select(db)?;
             pair.target.select(db)?;
             for keys in keys.chunks(BATCH_KEYS) {
@@ -182,6 +196,7 @@ impl<'a> StreamCopy<'a> {
             pair.target.select(self.positions[from].db)?;
         }
         args.iter().try_for_each(|arg| self.target.size_limit.check(&queued.key, arg))?;
+        self.target.throttle.count(to, args);
         pair.target.queue_for(to, args);
         self.queued.push((self.positions[from].db, queued));
         Ok(())
@@ -216,7 +231,7 @@ impl<'a> StreamCopy<'a> {
         pair: &mut Pair<'_>,
         from: usize,
         args: Args<'_>,
-        time: Instant,
+        time: CommandTime,
     ) -> Result<(), Failure> {
         let spec = self.commands.lookup(args.get(0), args.opt(1)).ok().map(|entry| entry.spec);
         let spec = spec.filter(|spec| spec.arity_fits(args.len())).ok_or_else(|| unsupported(args.get(0)))?;
@@ -267,7 +282,7 @@ impl<'a> StreamCopy<'a> {
         from: usize,
         spec: &Spec,
         args: Args<'_>,
-        time: Instant,
+        time: CommandTime,
     ) -> Result<(), Failure> {
         let keys: Vec<&[u8]> = extract_keys(spec, args).into_iter().filter_map(|(at, _)| args.opt(at)).collect();
         if keys.iter().any(|key| pair.source.master_of(key) != from) {
@@ -278,6 +293,9 @@ impl<'a> StreamCopy<'a> {
         }
         if spec.name.starts_with("eval") {
             keys.iter().for_each(|key| self.script_keys.add(self.positions[from].db, key, false));
+        }
+        if time.is_uncertain && (RELATIVE_TTL_COMMANDS.contains(&spec.name) || (spec.name == "set" && args.len() > 3)) {
+            keys.iter().for_each(|key| self.correct_ttl(self.positions[from].db, key));
         }
         let words: Vec<&[u8]> = args.from(1).collect();
         // These commands treat each key on its own, so a cluster can get one command for each. MSETNX has succeeded.
@@ -296,10 +314,17 @@ impl<'a> StreamCopy<'a> {
         for (at, part) in parts.into_iter().enumerate() {
             let to = match keys.get(at) {
                 Some(key) => pair.target.master_of(key),
-                None => pair.target_of_master(from).ok_or_else(|| unsupported(name))?,
+                None => match pair.target_of_master(from) {
+                    Some(to) => to,
+                    None if spec.name.starts_with("eval") => {
+                        self.flush(pair)?;
+                        return Err(script_failure(pair, "The source has run a script without keys.".to_owned()));
+                    }
+                    None => return Err(unsupported(name)),
+                },
             };
             // An old source sends relative TTLs, which must count from the time at which it ran the command.
-            let time_ms = self.plan.target_clocks[to] + (time - self.plan.epoch).as_millis() as i64;
+            let time_ms = self.plan.target_clocks[to] + (time.latest - self.plan.epoch).as_millis() as i64;
             let time_ms = if self.plan.is_old() { time_ms } else { 0 }.to_string();
             let command = [&[b"REPLAY", time_ms.as_bytes(), name], part].concat();
             let key = keys.get(at).copied().unwrap_or_default().to_vec();
@@ -314,6 +339,19 @@ fn unsupported(command: &[u8]) -> Failure {
         "The source has run {}, which the target lacks or which does not name its keys.",
         printable(command)
     ))
+}
+
+/// Returns the failure for a script that cannot run in the target, with advice if its slots may be the cause.
+/// No command may be queued.
+fn script_failure(pair: &mut Pair<'_>, text: String) -> Failure {
+    // A script gets no redirection after a failover or a resharding.
+    if let Err(changed) = pair.target.check_layout() {
+        return changed;
+    }
+    match slot_ranges::advice(pair) {
+        Some(advice) => Failure::Unsuitable(format!("{text}\n{advice}")),
+        None => Failure::Unsuitable(text),
+    }
 }
 
 fn is_decimal(value: &[u8]) -> bool {
@@ -336,12 +374,20 @@ fn may_delete_documents(name: &str, args: Args<'_>) -> bool {
 impl Follower for StreamCopy<'_> {
     fn catch_up(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
         self.changed_keys.clear();
+        self.target.supervise(pair)?;
         let sources = pair.source.infos("replication")?;
         for (position, info) in self.positions.iter().zip(&sources) {
             // A master without replicas can stop counting its writes.
             let has_link = info.number("connected_slaves") > 0;
             // Some old releases announce too high an offset for a full sync. The last writes would then be missed.
             let is_ahead = position.offset > Some(info.number("master_repl_offset"));
+            // The link knows more about the cause, but a cutover has no time to wait for it.
+            if !has_link
+                && pair.source.masters[0].deadline().is_none()
+                && let Some(failure) = position.link.wait_for_failure()
+            {
+                return Err(failure);
+            }
             if info.is_replica() || !has_link || is_ahead {
                 return Err(Failure::Transient(
                     "The source has failed over or ended its replication stream.".to_owned(),
@@ -364,6 +410,21 @@ impl Follower for StreamCopy<'_> {
         self.restore_ttls(pair)
     }
 
+    fn correct_ttl(&mut self, db: u64, key: &[u8]) {
+        // Later releases replicate absolute times, so another TTL is a real difference.
+        if !self.plan.is_old() {
+            return;
+        }
+        self.doubtful_ttls.entry(db).or_default().push(key.to_vec());
+        if !std::mem::replace(&mut self.has_corrected_ttls, true) {
+            output::line(format!(
+                "Some writes have arrived late, as after a stall of the source. Their TTLs are copied again, starting \
+                 with the key {}.",
+                Charset::Ascii.quoted(key)
+            ));
+        }
+    }
+
     fn take_script_keys(&mut self) -> ScriptKeys {
         std::mem::take(&mut self.script_keys)
     }
@@ -374,7 +435,7 @@ impl Follower for StreamCopy<'_> {
 }
 
 impl Copier for StreamCopy<'_> {
-    fn finish(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
+    fn check_target(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
         self.target.check_untouched(&mut pair.target)
     }
 }

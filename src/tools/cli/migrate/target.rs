@@ -1,31 +1,41 @@
-//! Prepares a target to which this program writes the data itself, and checks afterwards that no other client has.
+//! Prepares a target to which this program writes the data itself, and keeps checking that no other client does.
 //!
 //! Invariants: a master of the target that holds a copy has the marker, whenever this program ends.
 //!
 //! Counterpart in C Redis: none.
 
+use std::time::{Duration, Instant};
+
 use super::ownership;
+use super::replicas::Throttle;
+use super::writers::{WriterWatch, other_writer};
 use crate::tools::cli::definitions::{Class, Definitions};
 use crate::tools::cli::deployment::{BATCH_KEYS, Deployment, Failure, Info, Node, Pair, SizeLimit, bytes_of};
 use crate::tools::cli::escape::Charset;
 use crate::tools::cli::reply::Reply;
 use crate::tools::printable;
 
-pub struct ClearedTarget {
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+pub struct ClearedTarget<'a> {
     /// The INFO of each master while it was empty.
     infos: Vec<Info>,
+    writers: &'a mut WriterWatch,
+    next_check: Instant,
     pub size_limit: SizeLimit,
+    pub throttle: Throttle,
 }
 
-impl ClearedTarget {
+impl<'a> ClearedTarget<'a> {
     /// Makes each master of the target an empty master with a marker.
-    pub fn clear(pair: &mut Pair<'_>, sources: &[Info]) -> Result<ClearedTarget, Failure> {
+    pub fn clear(pair: &mut Pair<'_>, sources: &[Info], writers: &'a mut WriterWatch) -> Result<Self, Failure> {
         if pair.target.masters[0].info("replication")?.is_replica() {
             promote(&mut pair.target.masters[0], sources)?;
         }
         // The checks may have been a while ago.
-        ownership::check_keys(&mut pair.target, sources)?;
-        let mut cleared = ClearedTarget { infos: Vec::new(), size_limit: SizeLimit::read(&mut pair.target)? };
+        writers.check_keys(&mut pair.target, sources)?;
+        writers.record_replicas(&mut pair.target)?;
+        let mut infos = Vec::new();
         for at in 0..pair.target.masters.len() {
             let node = &mut pair.target.masters[at];
             let has_keys = node.info("keyspace")?.databases().next().is_some();
@@ -35,25 +45,46 @@ impl ClearedTarget {
             let node = &mut pair.target.masters[at];
             let info = node.info("all")?;
             if info.databases().next().is_some() {
-                return Err(Failure::Fatal(format!("Another client has written to {}.", node.name)));
+                return Err(other_writer(&node.name));
             }
+            writers.record(&info);
             node.call(&[b"FUNCTION", b"LOAD", b"REPLACE", ownership::marker(sources, &info).as_bytes()])?;
-            cleared.infos.push(info);
+            infos.push(info);
         }
-        Ok(cleared)
+        writers.record_check(&infos);
+        let size_limit = SizeLimit::read(&mut pair.target)?;
+        let throttle = Throttle::new(&mut pair.target)?;
+        Ok(ClearedTarget { infos, writers, next_check: Instant::now(), size_limit, throttle })
     }
 
-    /// Fails if the target has evicted a key or run another client's write since it was cleared.
-    pub fn check_untouched(&self, target: &mut Deployment<'_>) -> Result<(), Failure> {
+    /// Lets the target's replicas keep up, and calls `check_untouched` at intervals. Must be called between pipelines.
+    pub fn supervise(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
+        // A deadline means that the source's clients are waiting.
+        if pair.target.masters[0].deadline().is_some() {
+            return Ok(());
+        }
+        if Instant::now() >= self.next_check {
+            self.check_untouched(&mut pair.target)?;
+        }
+        self.throttle.wait(pair)
+    }
+
+    /// Fails if the target has failed over, evicted a key or run another client's write since it was cleared.
+    pub fn check_untouched(&mut self, target: &mut Deployment<'_>) -> Result<(), Failure> {
         for (at, now) in target.infos("all")?.iter().enumerate() {
             let (name, before) = (&target.masters[at].name, &self.infos[at]);
             if now.number("evicted_keys") != before.number("evicted_keys") {
                 return Err(Failure::Fatal(format!("Raise the maxmemory of {name}, which has evicted keys.")));
             }
-            if ownership::write_digest(now) != ownership::write_digest(before) {
-                return Err(Failure::Fatal(format!("Another client has written to {name}.")));
+            if now.is_replica() {
+                return Err(Failure::Transient(format!("A failover has made {name} a replica.")));
+            }
+            if ownership::has_other_writes(before, now) {
+                return Err(other_writer(name));
             }
         }
+        self.writers.record_check(&self.infos);
+        self.next_check = Instant::now() + CHECK_INTERVAL;
         Ok(())
     }
 }
