@@ -69,6 +69,16 @@ pub struct KnownNodes {
     target: Vec<Endpoint>,
 }
 
+impl KnownNodes {
+    pub fn open_source<'a>(&mut self, options: &'a Options) -> Result<Deployment<'a>, Failure> {
+        Deployment::open("source", &options.source.server, options.source.master_name.as_deref(), &mut self.source)
+    }
+
+    pub fn open_target<'a>(&mut self, options: &'a Options) -> Result<Deployment<'a>, Failure> {
+        Deployment::open("target", &options.server, None, &mut self.target)
+    }
+}
+
 /// The two sides of a comparison or migration.
 pub struct Pair<'a> {
     pub source: Deployment<'a>,
@@ -77,9 +87,7 @@ pub struct Pair<'a> {
 
 impl<'a> Pair<'a> {
     pub fn open(options: &'a Options, known: &mut KnownNodes) -> Result<Pair<'a>, Failure> {
-        let master_name = options.source.master_name.as_deref();
-        let source = Deployment::open("source", &options.source.server, master_name, &mut known.source)?;
-        Ok(Pair { source, target: Deployment::open("target", &options.server, None, &mut known.target)? })
+        Ok(Pair { source: known.open_source(options)?, target: known.open_target(options)? })
     }
 
     /// If the URIs name two nodes of one shard of a cluster, reduces each side to its node.

@@ -113,7 +113,7 @@ pub fn run(options: &Options) -> Result<i32, CliError> {
     let mut known_nodes = KnownNodes::default();
     let mut writers = WriterWatch::default();
     loop {
-        let outcome = Pair::open(options, &mut known_nodes).and_then(|mut pair| {
+        let outcome = connect(options, &mut known_nodes, &writers).and_then(|mut pair| {
             retry_until.get_or_insert_with(|| Instant::now() + RETRY_WINDOW);
             if copies > 0 {
                 checks::check_target_stable(&mut pair)?;
@@ -152,6 +152,16 @@ pub fn run(options: &Options) -> Result<i32, CliError> {
             }
         }
     }
+}
+
+/// Connects to both sides. While the source is unreachable, it still looks for other writers: users may move their
+/// clients then, and a restart of the target would reset the counters that show it.
+fn connect<'a>(options: &'a Options, known: &mut KnownNodes, writers: &WriterWatch) -> Result<Pair<'a>, Failure> {
+    let source = known.open_source(options);
+    if matches!(source, Err(Failure::Transient(_))) && writers.has_begun() {
+        writers.is_untouched(&mut known.open_target(options)?)?;
+    }
+    Ok(Pair { source: source?, target: known.open_target(options)? })
 }
 
 /// Runs one attempt after its checks. Sets `following_since` when it begins to wait for the user.

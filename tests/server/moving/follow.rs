@@ -148,6 +148,16 @@ fn other_writer_ends_the_move_before_any_cutover() {
 }
 
 #[test]
+fn other_writer_is_noticed_while_the_source_is_unreachable() {
+    let (source, target) = (start(), start_stream_target());
+    let following = follow(target.port, source.port, &[]);
+    source.signal(Signal::SIGKILL);
+    following.wait_for("Cannot connect to the source", 1);
+    run(&mut target.client(), "SET mine 1", "");
+    assert_says(&following.wait_for_exit(), 1, "Another client has written");
+}
+
+#[test]
 #[ignore = "slow"]
 fn cutover_is_refused_until_the_replica_of_the_target_has_the_copy() {
     let (source, target) = (start(), start_stream_target());
@@ -155,9 +165,6 @@ fn cutover_is_refused_until_the_replica_of_the_target_has_the_copy() {
     let mut following = follow(target.port, source.port, &[]);
     replica.signal(Signal::SIGSTOP);
     run(&mut source.client(), "SET key 1", "");
-    wait_until("the write", || target.client().call(&["GET", "key"]) == bulk("1"));
-    // A replica may lack the writes of the last few seconds.
-    target.client().wait_server_ms(7000);
     following.send("cutover\n");
     following.wait_for(&format!("lack part of the copy: 127.0.0.1:{}", replica.port), 1);
     assert_eq!(source.client().call(&["INCR", "key"]), Reply::Int(2));

@@ -206,7 +206,7 @@ impl Waiting {
     }
 
     pub fn wait_for(&self, text: &str, count: usize) {
-        wait_until(text, || self.1.read("out").matches(text).count() == count);
+        wait_until(text, || self.1.read("out").matches(text).count() >= count);
     }
 
     pub fn send(&mut self, input: &str) {

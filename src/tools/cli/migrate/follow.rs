@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use nix::sys::termios::{FlushArg, tcflush};
 
 use super::cutover::{self, Outcome, is_readable};
-use super::{VerifiedCopy, checks};
+use super::{VerifiedCopy, checks, replicas};
 use crate::tools::cli::cluster::output;
 use crate::tools::cli::deployment::{Failure, Kind};
 
@@ -37,10 +37,18 @@ pub fn run(copy: &mut VerifiedCopy<'_, '_>) -> Result<(), Failure> {
     following.measure()?;
     loop {
         following.wait_for_word().inspect_err(|_| output::line(""))?;
-        match cutover::run(following.copy)? {
+        match cut_over(following.copy)? {
             Outcome::Complete => return Ok(()),
             Outcome::Refused(reason) => output::warn(format!("{reason}\nNo cutover took place.")),
         }
+    }
+}
+
+fn cut_over(copy: &mut VerifiedCopy<'_, '_>) -> Result<Outcome, Failure> {
+    copy.copier.keep_up(copy.pair)?;
+    match replicas::wait_for_recent_writes(copy.pair)? {
+        Some(obstacle) => Ok(Outcome::Refused(obstacle)),
+        None => cutover::run(copy),
     }
 }
 

@@ -21,6 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const ACK_DELAY: Duration = Duration::from_millis(1500);
 /// How long a replica may take to connect again, before the cutover goes on without it.
 const RECONNECT_WAIT: Duration = Duration::from_secs(10);
+/// How long the replicas may take for the writes so far, when the user asks for the cutover.
+const RECENT_WRITES_WAIT: Duration = Duration::from_secs(5);
 /// How long the replicas may take for the last writes, after the cutover.
 const LAST_WRITES_WAIT: Duration = Duration::from_millis(500);
 
@@ -31,6 +33,10 @@ fn lagging(master: &Info, offset: u64) -> Vec<Endpoint> {
 
 fn join(replicas: &[Endpoint]) -> String {
     replicas.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn describe_lag(replicas: &[Endpoint]) -> String {
+    format!("These replicas of the target lack part of the copy: {}. Let them catch up, or stop them.", join(replicas))
 }
 
 /// Returns true if `count` replicas acknowledge the writes of this connection within `POLL_INTERVAL`.
@@ -65,6 +71,17 @@ fn wait_for_writes(
         target.keep_alive()?;
         info = target.masters[at].info("replication")?;
     }
+}
+
+/// Waits until the connected replicas have all writes so far, or returns why the cutover must not begin. `ReplicaWatch`
+/// ignores those of the last few seconds, which can be any amount of data.
+pub fn wait_for_recent_writes(pair: &mut Pair<'_>) -> Result<Option<String>, Failure> {
+    let deadline = Instant::now() + RECENT_WRITES_WAIT;
+    let mut behind = Vec::new();
+    for at in 0..pair.target.masters.len() {
+        behind.extend(wait_for_writes(&mut pair.target, at, deadline, || pair.source.keep_alive())?);
+    }
+    Ok((!behind.is_empty()).then(|| describe_lag(&behind)))
 }
 
 /// Waits briefly for the writes of the cutover, and names the replicas that do not confirm them.
@@ -212,10 +229,7 @@ impl ReplicaWatch {
                 return Ok(None);
             }
             if begun.elapsed() > limit {
-                return Ok(Some(format!(
-                    "These replicas of the target lack part of the copy: {}. Let them catch up, or stop them.",
-                    join(&behind)
-                )));
+                return Ok(Some(describe_lag(&behind)));
             }
             if begun.elapsed() > ACK_DELAY && !is_announced {
                 output::line(format!("Waiting for these replicas of the target: {}.", join(&behind)));

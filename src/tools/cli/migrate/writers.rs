@@ -43,6 +43,10 @@ impl WriterWatch {
         self.last_check = Some(Instant::now());
     }
 
+    pub fn has_begun(&self) -> bool {
+        self.last_check.is_some()
+    }
+
     /// Fails unless the target is empty or holds only a copy of `sources`, from this run or an earlier one.
     pub fn check_keys(&self, target: &mut Deployment<'_>, sources: &[Info]) -> Result<(), Failure> {
         if self.is_untouched(target)? && ownership::is_marked_for(target, sources)? {
@@ -52,7 +56,7 @@ impl WriterWatch {
     }
 
     /// Returns false if the counters cannot show whether another client has written, and fails if one has.
-    fn is_untouched(&self, target: &mut Deployment<'_>) -> Result<bool, Failure> {
+    pub fn is_untouched(&self, target: &mut Deployment<'_>) -> Result<bool, Failure> {
         let Some(last_check) = self.last_check else { return Ok(false) };
         let servers = read_all(target)?;
         for (name, info) in &servers {
@@ -78,6 +82,7 @@ fn read_all(target: &mut Deployment<'_>) -> Result<Vec<(String, Info)>, Failure>
 
 pub fn other_writer(server: &str) -> Failure {
     Failure::Fatal(format!(
-        "Another client has written to {server}. Stop that client, empty the target, and run this command again."
+        "Another client has written to {server}. If you do not need its writes and the source still has the data, stop \
+         that client, empty the target, and run this command again."
     ))
 }
