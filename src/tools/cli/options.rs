@@ -220,12 +220,21 @@ impl Options {
         if self.last_from_stdin && self.tag_from_stdin.is_some() {
             return usage_error("Options -x and -X are mutually exclusive.");
         }
+        if self.source.follow && self.mode != Mode::Migrate {
+            return usage_error("Option --follow requires --migrate-from.");
+        }
+        if self.source.follow && self.source.cutover {
+            return usage_error("Options --follow and --cutover are mutually exclusive.");
+        }
         if self.source.cutover && self.mode != Mode::Migrate {
             return usage_error("Option --cutover requires --migrate-from.");
         }
         let has_restore_option = self.source.replace || self.source.dry_run || self.source.database.is_some();
         if has_restore_option && !matches!(self.mode, Mode::Restore(_)) {
             return usage_error("Options --replace, --dry-run and --source-db require --restore-from.");
+        }
+        if self.source.strict && !matches!(self.mode, Mode::Restore(_)) {
+            return usage_error("Option --strict requires --restore-from.");
         }
         if self.debugging.is_some() {
             if !matches!(self.mode, Mode::Eval(_)) {

@@ -20,11 +20,15 @@ pub struct SourceOptions {
     pub max_differences: usize,
     pub ttl_tolerance_ms: u64,
     pub cutover: bool,
+    /// Whether the cutover waits for the word `cutover` on standard input.
+    pub follow: bool,
     pub max_pause: Option<Duration>,
     pub no_psync: bool,
     pub allow_eviction: bool,
     pub replace: bool,
     pub dry_run: bool,
+    /// Whether a restore fails if it leaves keys that differ from the snapshots.
+    pub strict: bool,
     /// The only database to restore.
     pub database: Option<u64>,
 }
@@ -38,11 +42,13 @@ impl Default for SourceOptions {
             max_differences: 1000,
             ttl_tolerance_ms: 1000,
             cutover: false,
+            follow: false,
             max_pause: None,
             no_psync: false,
             allow_eviction: false,
             replace: false,
             dry_run: false,
+            strict: false,
             database: None,
         }
     }
@@ -54,13 +60,20 @@ fn without_prefix(name: &str) -> Option<String> {
 }
 
 impl SourceOptions {
+    /// Returns false for a rehearsal.
+    pub fn may_cut_over(&self) -> bool {
+        self.cutover || self.follow
+    }
+
     /// Applies an option without a value. Returns false if `name` is not such an option.
     pub fn parse_flag(&mut self, name: &str) -> bool {
         match name {
             "--source-askpass" => self.ask_password = true,
+            "--follow" => self.follow = true,
             "--cutover" => self.cutover = true,
             "--replace" => self.replace = true,
             "--dry-run" => self.dry_run = true,
+            "--strict" => self.strict = true,
             "--no-psync" => self.no_psync = true,
             "--allow-eviction" => self.allow_eviction = true,
             _ => return without_prefix(name).is_some_and(|name| self.server.tls.flag(&name)),
