@@ -118,6 +118,16 @@ impl State {
         self.search.to_commands()
     }
 
+    /// Keeps only the definitions of search indexes from now on, for a process that answers no queries.
+    pub(crate) fn skip_indexing(&mut self) {
+        self.search.skips_indexing = true;
+    }
+
+    /// Returns the empty state for a load.
+    pub(crate) fn begin_load(&self) -> LoadedState {
+        LoadedState { search: self.search.begin_load() }
+    }
+
     /// Adds what a completed load has built.
     pub(crate) fn install(&mut self, loaded: LoadedState) {
         self.search.install(loaded.search);

@@ -78,6 +78,8 @@ pub struct Search {
     /// True if the scans wait until the server is below `maxmemory`.
     is_paused: bool,
     has_been_paused: bool,
+    /// True if only the definitions are needed. The indexes stay empty, and their scans stay pending.
+    pub(super) skips_indexing: bool,
 }
 
 impl Search {
@@ -94,7 +96,8 @@ impl Search {
 
     /// Returns a slow function that loads what an index will need. The caller should run it on another thread.
     pub fn preload(&self) -> Option<fn()> {
-        self.indexes.values().any(|index| index.definition.can_hold_chinese()).then_some(chinese::load_dictionary)
+        let has_chinese = self.indexes.values().any(|index| index.definition.can_hold_chinese());
+        (has_chinese && !self.skips_indexing).then_some(chinese::load_dictionary)
     }
 
     /// Updates the indexes for one change of the dataset.
@@ -116,6 +119,9 @@ impl Search {
 
     /// Calls `update` with each index that covers `key`.
     fn update(&mut self, key: &[u8], mut update: impl FnMut(&mut Index)) {
+        if self.skips_indexing {
+            return;
+        }
         for name in self.prefixes.indexes_of(key) {
             self.indexes.get_mut(name).into_iter().for_each(&mut update);
         }

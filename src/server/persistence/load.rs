@@ -361,7 +361,7 @@ impl Server {
             mode,
             temp_dbs: None,
             temp_functions: None,
-            modules: LoadedState::default(),
+            modules: self.subscribers.modules.begin_load(),
             repl_aux: ReplAuxFields::default(),
             now: self.clock.now(),
             db: 0,

@@ -165,6 +165,9 @@ fn scan(context: &mut Context<'_>, name: &[u8], call: &Call<'_>) {
     // An index must be complete when the AOF has been loaded.
     let is_unlimited = db.len() <= MAX_KEYS_INDEXED_AT_ONCE || call.caller.origin == Origin::Aof;
     index.start_scan();
+    if context.search.skips_indexing {
+        return;
+    }
     index.continue_scan(db, &mut if is_unlimited { Deadline::NEVER } else { Deadline::slice(context.env.clock) });
     context.search.has_work |= index.is_scanning();
 }

@@ -88,6 +88,12 @@ impl Search {
         definitions.chain(self.dictionaries.to_commands()).chain(versions)
     }
 
+    /// Returns the empty state for a load.
+    pub(crate) fn begin_load(&self) -> LoadedSearch {
+        let search = Search { skips_indexing: self.skips_indexing, ..Search::default() };
+        LoadedSearch { search, ..LoadedSearch::default() }
+    }
+
     /// Adds what a load has built. Loaded indexes replace those of the same name.
     pub(crate) fn install(&mut self, loaded: LoadedSearch) {
         self.dictionaries.merge(loaded.search.dictionaries);
@@ -135,7 +141,7 @@ impl LoadedSearch {
 
     /// Accepts an aux field. Returns false if it does not belong to search.
     pub(crate) fn add_aux_field(&mut self, name: &[u8], value: &[u8]) -> bool {
-        let graph = self.graphs.last_mut().filter(|_| self.is_in_graph);
+        let graph = self.graphs.last_mut().filter(|_| self.is_in_graph && !self.search.skips_indexing);
         match name {
             graphs::START => {
                 let graph = graphs::parse_start(value).and_then(|(name, field, epsilon)| {
@@ -154,6 +160,11 @@ impl LoadedSearch {
 
     /// Indexes the keys of `db`, which is completely loaded, until about the deadline. Returns true when all is done.
     pub(crate) fn build(&mut self, db: &Db, deadline: &mut Deadline) -> bool {
+        if self.search.skips_indexing {
+            // The indexes must not wait for their saved graphs.
+            self.search.rebuild();
+            return true;
+        }
         if self.search.has_work() {
             self.search.work(db, deadline);
             return false;
