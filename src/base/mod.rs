@@ -10,6 +10,7 @@ pub(crate) mod copy;
 pub mod crc64;
 pub(crate) mod date;
 pub(crate) mod errors;
+pub(crate) mod escape;
 pub(crate) mod float;
 mod float_text;
 pub(crate) mod glob;

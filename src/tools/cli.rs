@@ -13,7 +13,6 @@ mod completion;
 mod debugger;
 mod definitions;
 mod deployment;
-mod escape;
 mod format;
 pub mod help;
 mod history;
@@ -53,12 +52,12 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
 use client::{Client, ConnectionError};
-use escape::Charset;
 use options::{EarlyExit, Mode, Options, unquoted};
 use repl::Repl;
 use stdio::eprint_line;
 
 use crate::base::errors::reason;
+use crate::base::escape::{self, Charset};
 use crate::base::text_file;
 
 /// A fatal error. The program prints `text` to standard error, unless it is empty, and exits with code 1 (with
