@@ -82,7 +82,7 @@ pub use payload::{
     DowngradedPayload, FunctionsError, PayloadError, downgrade_functions, downgrade_payload, dump_for_valkey,
     dump_functions, dump_payload, dump_without_field_expiry, lacks_checksum, parse_functions, parse_payload,
 };
-pub use reader::{Checksum, Entry, Item, KeyCounts, ORIGIN_FIELD, Reader, SLOT_IMPORT_FIELD};
+pub use reader::{Checksum, Entry, FLUSHED_DB_FIELD, Item, KeyCounts, ORIGIN_FIELD, Reader, SLOT_IMPORT_FIELD};
 pub use writer::{Access, AuxFields, ReplicationAux, Writer};
 
 pub use crate::value::View;

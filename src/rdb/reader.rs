@@ -36,6 +36,9 @@ pub const SLOT_IMPORT_FIELD: &[u8] = b"slot-import";
 /// The aux field of a snapshot that holds `<shard id> <ranges>`: the shard that saved it, and that shard's slots.
 pub const ORIGIN_FIELD: &[u8] = b"shard-slots";
 
+/// The aux field of a snapshot that was recovered to undo a FLUSHDB. It occurs once for each flushed database.
+pub const FLUSHED_DB_FIELD: &[u8] = b"flushed-db";
+
 /// The maximum number of slot ranges in a slot import record, which is the number of cluster slots.
 const MAX_SLOT_RANGES: u64 = 16_384;
 

@@ -21,6 +21,7 @@ pub(crate) mod set;
 pub mod stream;
 pub(crate) mod zset;
 
+pub(crate) use crate::ds::element::{DigitBuf, Elem};
 pub use array::{Array, ArrayRef};
 pub use dup_filter::DupFilter;
 pub use hash::{Hash, HashRef};

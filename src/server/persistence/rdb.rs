@@ -62,6 +62,8 @@ pub(super) struct Snapshot<'a> {
     pub slot_records: Vec<String>,
     /// In cluster mode, the id and the slots of this node's shard.
     origin: Option<String>,
+    /// The databases whose FLUSHDB this snapshot undoes, if `--recover` writes it.
+    pub flushed_dbs: Vec<u64>,
     pub dir: PathBuf,
     name: String,
     options: WriteOptions,
@@ -122,6 +124,7 @@ impl<'a> Snapshot<'a> {
             modules: &srv.subscribers.modules,
             slot_records: if config.cluster_enabled { srv.replication.slot_records.aux_values() } else { Vec::new() },
             origin: origin_value(srv),
+            flushed_dbs: Vec::new(),
             dir: srv.config.data_dir(),
             name: config.dbfilename.clone(),
             options: WriteOptions {
@@ -265,6 +268,9 @@ impl<'a> Snapshot<'a> {
         })?;
         self.slot_records.iter().try_for_each(|record| writer.aux(crate::rdb::SLOT_IMPORT_FIELD, record.as_bytes()))?;
         self.origin.iter().try_for_each(|origin| writer.aux(crate::rdb::ORIGIN_FIELD, origin.as_bytes()))?;
+        for db in &self.flushed_dbs {
+            writer.aux(crate::rdb::FLUSHED_DB_FIELD, db.to_string().as_bytes())?;
+        }
         if !filter.exclude_functions {
             self.libraries.iter().try_for_each(|library| writer.function(&library.code))?;
         }

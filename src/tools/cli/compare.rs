@@ -24,7 +24,7 @@ use super::deployment::{BATCH_KEYS, Batch, Failure, KnownNodes, Pair};
 use super::format::Output;
 use super::options::Options;
 use super::progress::Progress;
-use fingerprint::{Fingerprint, Mismatch, Reader};
+pub use fingerprint::{Fingerprint, Mismatch, Reader};
 pub use follower::Follower;
 use follower::Observer;
 pub use report::Report;

@@ -223,7 +223,8 @@ impl Options {
         if self.source.cutover && self.mode != Mode::Migrate {
             return usage_error("Option --cutover requires --migrate-from.");
         }
-        let has_restore_option = self.source.replace || self.source.dry_run || self.source.database.is_some();
+        let has_database = self.source.database.is_some() || self.source.all_databases;
+        let has_restore_option = self.source.replace || self.source.dry_run || has_database;
         if has_restore_option && !matches!(self.mode, Mode::Restore(_)) {
             return usage_error("Options --replace, --dry-run and --source-db require --restore-from.");
         }

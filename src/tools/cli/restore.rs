@@ -1,12 +1,14 @@
 //! `--restore-from`, which writes the keys of snapshot files to a running server or cluster.
 //!
-//! Reads each file twice. The first pass verifies it, because the checksum is at its end. The second pass sends the keys.
+//! Reads each file twice. The first pass verifies it, because the checksum is at its end. The second pass compares the
+//! keys with the target's, and sends them.
 //!
 //! Invariants: nothing changes before all files have been verified. Without `--replace`, no existing key changes, so a
 //! run that has failed can be repeated. Only one batch of keys is in memory.
 //!
 //! Counterpart in C Redis: none.
 
+mod counts;
 mod definitions;
 mod files;
 mod keys;
@@ -16,8 +18,14 @@ use super::cluster::output;
 use super::deployment::{Deployment, Failure};
 use super::options::Options;
 use super::progress::Progress;
+use counts::Counts;
 use files::{Contents, Snapshot};
-use keys::{Counts, KeyWriter};
+use keys::KeyWriter;
+
+const KEPT_KEYS_WARNING: &str = "\
+Warning: the keys that are listed as kept differ from the snapshot, and their earlier contents are NOT restored.
+To combine those contents with the later writes, stop the writers and follow \"Replay the later writes\" in docs/backup.md.
+To discard the later writes instead, add --replace, and limit it with --pattern.";
 
 pub fn run(options: &Options, names: &[Vec<u8>]) -> Result<i32, CliError> {
     let unchanged = |failure: Failure| CliError::new(format!("Error: {}\nNothing was changed.", failure.text()));
@@ -30,10 +38,18 @@ pub fn run(options: &Options, names: &[Vec<u8>]) -> Result<i32, CliError> {
 
     let mut counts = Counts::default();
     let outcome = restore(options, &mut target, &snapshots, &contents, &mut counts);
-    output::line(counts.summary(options));
+    counts.print(options);
+    if counts.kept > 0 {
+        output::warn(KEPT_KEYS_WARNING);
+    }
     match outcome {
-        Ok(()) if counts.failed == 0 => Ok(0),
-        Ok(()) => Err(CliError::new("Error: The keys and definitions that are listed as failed were not restored.")),
+        Ok(()) if counts.failed > 0 => {
+            Err(CliError::new("Error: The keys and definitions that are listed as failed were not restored."))
+        }
+        Ok(()) if options.source.strict && counts.unrepaired(options) > 0 => {
+            Err(CliError::new("Error: The target still differs from the snapshots."))
+        }
+        Ok(()) => Ok(0),
         Err(failure) if options.source.dry_run => Err(unchanged(failure)),
         Err(failure) => Err(CliError::new(format!(
             "Error: {}\nThe restore is incomplete. The same command can be run again.",
@@ -71,8 +87,10 @@ fn restore(
     counts: &mut Counts,
 ) -> Result<(), Failure> {
     // The definitions come first, so that the target indexes each key as it arrives.
-    if options.pattern.is_none() && options.source.database.unwrap_or(0) == 0 {
+    if options.pattern.is_none() && snapshots.iter().any(|snapshot| snapshot.restores_database(0)) {
         counts.failed += contents.definitions.restore_missing(options, target)?;
+    } else {
+        contents.definitions.warn_of_missing(options, target)?;
     }
     let mut writer = KeyWriter::new(options, target, counts)?;
     let mut progress = Progress::new(contents.keys);
@@ -85,8 +103,9 @@ fn restore(
             }
             writer.add(db, key)
         })?;
+        // The next file may have the same keys, which must be compared with the result of this one.
+        writer.send_batch()?;
     }
-    writer.send_batch()?;
     // A failover may have lost keys that the former master had acknowledged.
     target.check_layout()
 }

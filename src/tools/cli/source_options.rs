@@ -29,6 +29,8 @@ pub struct SourceOptions {
     pub strict: bool,
     /// The only database to restore.
     pub database: Option<u64>,
+    /// Restore every database, even from a snapshot that was recovered to undo a FLUSHDB.
+    pub all_databases: bool,
 }
 
 impl Default for SourceOptions {
@@ -47,6 +49,7 @@ impl Default for SourceOptions {
             dry_run: false,
             strict: false,
             database: None,
+            all_databases: false,
         }
     }
 }
@@ -85,6 +88,7 @@ impl SourceOptions {
                 let seconds = seconds.ok_or("Invalid value for --max-pause. Give 0.001 to 3600 seconds.")?;
                 self.max_pause = Some(Duration::from_secs_f64(seconds));
             }
+            "--source-db" if value.eq_ignore_ascii_case(b"all") => self.all_databases = true,
             "--source-db" => self.database = Some(at_least(0)?),
             "--ttl-tolerance" => self.ttl_tolerance_ms = at_least(0)?,
             _ => {

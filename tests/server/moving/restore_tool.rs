@@ -77,13 +77,72 @@ fn existing_keys_are_listed_and_replaced_only_on_request() {
     let client = &mut target.client();
     run(client, "MSET a new c new", "");
     let dry_run = restore(target.port, &dir, &["--dry-run", "--replace"]);
-    assert_says(&dry_run, 0, "Keys: 2 restored, 1 replaced, 1 expired.");
+    assert_says(&dry_run, 0, "Keys: 2 restored, 1 replaced, 0 expired, 1 removed.");
     assert_says(&restore(target.port, &dir, &["--source-db", "3"]), 0, "Keys: 1 restored, 0 kept");
     assert_eq!(size(&target), Reply::Int(2));
-    assert_says(&restore(target.port, &dir, &[]), 0, "kept: db 0 \"a\"\nkept: db 3 \"d\"\n");
-    assert_eq!(client.call(&["MGET", "a", "b"]).list(), [bulk("new"), bulk("old")]);
+    assert_says(
+        &restore(target.port, &dir, &[]),
+        0,
+        "kept: db 0 \"a\"\nIn the target: 1 missing, 1 equal, 1 different.",
+    );
+    assert_says(&restore(target.port, &dir, &["--strict"]), 1, "differ from the snapshot");
+    assert_eq!(client.call(&["MGET", "a", "b", "c"]).list(), [bulk("new"), bulk("old"), bulk("new")]);
     assert_says(&restore(target.port, &dir, &["--replace"]), 0, "replaced: db 0 \"a\"");
-    assert_eq!(client.call(&["MGET", "a", "c"]).list(), [bulk("old"), bulk("new")]);
+    assert_eq!(client.call(&["MGET", "a", "c"]).list(), [bulk("old"), Reply::Nil]);
+    assert_says(&restore(target.port, &dir, &["--strict", "--dry-run"]), 0, "0 missing, 3 equal, 0 different.");
+}
+
+#[test]
+fn restore_lists_and_replaces_exactly_the_keys_that_differ() {
+    let source = start();
+    let cases = CASES.iter().filter(|case| !matches!(case.2, "missing" | "extra")).enumerate();
+    let numbers: String = (0..600).map(|number| format!(" {number}")).collect();
+    for command in ["RPUSH", "SADD", "HSET", "ZADD", "PFADD"] {
+        run(&mut source.client(), &format!("@ @ {numbers}"), command);
+    }
+    run(&mut source.client(), "SET number 7", "");
+    cases.clone().for_each(|(number, case)| run(&mut source.client(), case.0, &format!("key:{number}")));
+    let dir = snapshot_of(source.port);
+    assert_says(&restore(source.port, &dir, &["--strict"]), 0, " 0 different");
+
+    // The limits give equal values different encodings.
+    let target =
+        Server::with_config("hash-max-listpack-entries 0\nzset-max-listpack-entries 0\nset-max-intset-entries 0\n");
+    assert_says(&restore(target.port, &dir, &["--strict", "--dry-run"]), 1, "still differs");
+    assert_says(&restore(target.port, &dir, &["--strict"]), 0, " 0 equal");
+    cases.clone().for_each(|(number, case)| run(&mut target.client(), case.1, &format!("key:{number}")));
+    let output = restore(target.port, &dir, &["--replace"]);
+    assert_says(&output, 0, "0 missing, 6 equal");
+    cases.for_each(|(number, _)| assert_says(&output, 0, &format!("replaced: db 0 \"key:{number}\"")));
+    assert_says(&restore(target.port, &dir, &["--strict"]), 0, " 0 different");
+}
+
+#[test]
+fn key_that_cannot_be_read_counts_as_different() {
+    let dir = snapshot_after("SET a 1");
+    let target = Server::with_config("user default on nopass ~* +@all -getrange -memory\n");
+    run(&mut target.client(), "SET a 1", "");
+    assert_says(&restore(target.port, &dir, &["--strict"]), 1, "could not be compared: NOPERM");
+}
+
+#[test]
+fn last_copy_of_a_key_wins_even_if_the_target_had_its_value() {
+    let (dir, target) = (snapshot_after("SET key first"), start());
+    run(&mut target.client(), "SET key last", "");
+    fs::copy(snapshot_of(target.port).join("a.rdb"), dir.join("b.rdb")).unwrap();
+    assert_says(&restore(target.port, &dir, &["--replace"]), 0, "2 replaced");
+    assert_eq!(target.client().call(&["GET", "key"]), bulk("last"));
+}
+
+#[test]
+fn piped_backup_with_an_eof_mark_is_restored() {
+    let (dir, target) = (snapshot_after("SET a 1; FT.CREATE i SCHEMA t TEXT"), start());
+    let snapshot = fs::read(dir.join("a.rdb")).unwrap();
+    for (tail, code, text) in [(b'*', 1, "40 bytes follow"), (b'e', 0, "the target lacks the index \"i\"")] {
+        fs::write(dir.join("a.rdb"), [&snapshot[..], &[tail; 40]].concat()).unwrap();
+        assert_says(&restore(target.port, &dir, &["--pattern", "a"]), code, text);
+    }
+    assert_eq!(size(&target), Reply::Int(1));
 }
 
 #[test]
@@ -117,7 +176,7 @@ fn restore_stops_before_the_target_evicts_and_can_be_run_again() {
     assert!(matches!(size(&target), Reply::Int(100..1000)));
     assert_eq!(client.info("evicted_keys"), "0");
     run(client, "CONFIG SET maxmemory 0", "");
-    assert_says(&restore(target.port, &dir, &[]), 0, "kept");
+    assert_says(&restore(target.port, &dir, &[]), 0, "equal, 0 different");
     assert_eq!(size(&target), Reply::Int(2000));
 }
 

@@ -8,6 +8,8 @@
 //!
 //! Counterpart in C Redis: `xorObjectDigest`, which runs in the server and omits consumer groups.
 
+mod decoded;
+
 use std::time::Instant;
 
 use twox_hash::XxHash3_64;
@@ -35,7 +37,8 @@ const ARRAY_END: &[u8] = b"18446744073709551614";
 const DUMP_FOOTER_BYTES: usize = 10;
 
 /// The earliest and latest possible expire time, in milliseconds on this program's clock. The server computed the TTL
-/// at some time between the request and the reply. Its own clock plays no part.
+/// at some time between the request and the reply. Its own clock plays no part. In a comparison with a snapshot, both
+/// are the Unix time in milliseconds.
 #[derive(Clone, Copy, Debug)]
 struct Expiry(i64, i64);
 
@@ -82,6 +85,10 @@ impl Fingerprint {
         Fingerprint { kind: "none".to_owned(), ..Fingerprint::default() }
     }
 
+    pub fn is_absent(&self) -> bool {
+        self.kind == "none"
+    }
+
     /// Returns the first way in which `target` differs from this key of the source.
     pub fn mismatch(&self, target: &Fingerprint, tolerance_ms: u64) -> Option<Mismatch> {
         let is_near = |a: Option<Expiry>, b: Option<Expiry>| match (a, b) {
@@ -99,7 +106,7 @@ impl Fingerprint {
                 _ => Mismatch::Type,
             },
             Some(error) => Mismatch::NotComparable(error.clone()),
-            None if self.kind == "none" => return None,
+            None if self.is_absent() => return None,
             None if self.value != target.value && !self.is_opaque => Mismatch::Value,
             None if self.groups != target.groups => Mismatch::Groups,
             None if !is_near(self.expiry, target.expiry) => Mismatch::Ttl,
@@ -161,11 +168,18 @@ pub struct Reader {
     started: Instant,
     /// Whether the digest of a consumer group includes how often each pending entry was delivered.
     has_delivery_counts: bool,
+    is_for_snapshots: bool,
 }
 
 impl Reader {
     pub fn new(has_delivery_counts: bool) -> Reader {
-        Reader { started: Instant::now(), has_delivery_counts }
+        Reader { started: Instant::now(), has_delivery_counts, is_for_snapshots: false }
+    }
+
+    /// Returns a reader whose results can be compared with [`Fingerprint::of_saved`]. It reads absolute expire times,
+    /// which needs Redis 7.0, and decodes the DUMP payloads of arrays and module types.
+    pub fn for_snapshots() -> Reader {
+        Reader { is_for_snapshots: true, ..Reader::new(true) }
     }
 
     /// Returns true if the key or one of its fields expires within `margin_ms` from now, or has expired.
@@ -185,13 +199,29 @@ impl Reader {
         keys: &[&[u8]],
         copies: &[Fingerprint],
     ) -> Result<Vec<Fingerprint>, Failure> {
+        self.read_with_keepalive(side, &mut || other.keep_alive(), db, keys, copies)
+    }
+
+    /// Like `read`, for a mode that has only one side.
+    pub fn read_alone(&self, side: &mut Deployment<'_>, db: u64, keys: &[&[u8]]) -> Result<Vec<Fingerprint>, Failure> {
+        self.read_with_keepalive(side, &mut || Ok(()), db, keys, &[])
+    }
+
+    fn read_with_keepalive(
+        &self,
+        side: &mut Deployment<'_>,
+        keep_alive: &mut dyn FnMut() -> Result<(), Failure>,
+        db: u64,
+        keys: &[&[u8]],
+        copies: &[Fingerprint],
+    ) -> Result<Vec<Fingerprint>, Failure> {
         if !side.try_select(db)? {
             return Ok(vec![Fingerprint::absent(); keys.len()]);
         }
         keys.iter().for_each(|key| side.queue(key, &[b"MEMORY", b"USAGE", key]));
         let mut sized: Vec<(&[u8], Option<u64>)> = Vec::new();
         for (at, usage) in side.exchange()?.iter().enumerate() {
-            let copy = copies.get(at).filter(|copy| copy.kind != "none");
+            let copy = copies.get(at).filter(|copy| !copy.is_absent());
             let bytes =
                 if usage.error().is_none() { Some(estimated_bytes(usage)) } else { copy.map(|copy| copy.bytes) };
             sized.push((keys[at], bytes));
@@ -200,7 +230,8 @@ impl Reader {
         for group in pipelines(&sized, |(_, bytes)| bytes.unwrap_or(ASSUMED_BYTES)) {
             let is_small = group.iter().all(|(_, bytes)| bytes.is_some_and(|bytes| bytes <= PIPELINE_BYTES));
             let keys: Vec<&[u8]> = group.iter().map(|(key, _)| *key).collect();
-            fingerprints.extend(self.read_group(side, other, &keys, if is_small { SMALL_KEY_ELEMENTS } else { 1 })?);
+            let piece = if is_small { SMALL_KEY_ELEMENTS } else { 1 };
+            fingerprints.extend(self.read_group(side, keep_alive, &keys, piece)?);
         }
         Ok(fingerprints)
     }
@@ -210,7 +241,7 @@ impl Reader {
     fn read_group(
         &self,
         side: &mut Deployment<'_>,
-        other: &mut Deployment<'_>,
+        keep_alive: &mut dyn FnMut() -> Result<(), Failure>,
         keys: &[&[u8]],
         mut piece: usize,
     ) -> Result<Vec<Fingerprint>, Failure> {
@@ -222,8 +253,8 @@ impl Reader {
             let elements = (PIPELINE_ELEMENTS / steps.len()).max(PIECE_ELEMENTS_MIN).min(piece);
             let mut round =
                 Round { elements, bytes: budget.div_ceil(steps.len()).max(PIECE_BYTES_MIN), window: Expiry(now(), 0) };
-            steps.iter().for_each(|(at, step)| queue(side, keys[*at], step, &round));
-            other.keep_alive()?;
+            steps.iter().for_each(|(at, step)| queue(side, keys[*at], step, &round, self.is_for_snapshots));
+            keep_alive()?;
             let replies = side.exchange()?;
             round.window.1 = now() + 1;
             if !matches!(steps[0].1, Step::Type) {
@@ -252,6 +283,9 @@ impl Reader {
     ) {
         let expiry = |ttl: &Reply| {
             let ttl = ttl.int().filter(|ttl| *ttl >= 0)?;
+            if self.is_for_snapshots {
+                return Some(Expiry(ttl, ttl));
+            }
             Some(Expiry(round.window.0.saturating_add(ttl), round.window.1.saturating_add(ttl)))
         };
         match (step, reply.error()) {
@@ -260,7 +294,7 @@ impl Reader {
             (_, Some(text)) => fingerprint.error = Some(printable(text)),
             (Step::Type, _) => {
                 fingerprint.kind = text_of(reply);
-                first_steps(&fingerprint.kind).into_iter().for_each(next);
+                first_steps(&fingerprint.kind, self.is_for_snapshots).into_iter().for_each(next);
             }
             (Step::Ttl, _) => fingerprint.expiry = expiry(reply),
             (Step::FieldTtls(fields), _) => {
@@ -288,6 +322,11 @@ impl Reader {
                     next(Step::Pending { group, start });
                 }
             }
+            (Step::Dump, _) if self.is_for_snapshots => match decoded::payload_digest(reply.text().unwrap_or_default())
+            {
+                Ok(digest) => fingerprint.value = digest,
+                Err(error) => fingerprint.error = Some(printable(error.to_string().as_bytes())),
+            },
             (step, _) => {
                 fingerprint.is_opaque |= matches!(step, Step::Dump);
                 apply_value(&mut fingerprint.value, step, reply, round, next);
@@ -301,7 +340,7 @@ fn reply_bytes(reply: &Reply) -> usize {
     8 + reply.text().map_or(0, <[u8]>::len) + reply.elements().iter().map(reply_bytes).sum::<usize>()
 }
 
-fn first_steps(kind: &str) -> Vec<Step> {
+fn first_steps(kind: &str, is_for_snapshots: bool) -> Vec<Step> {
     let (zero, lowest) = (b"0".to_vec(), b"-".to_vec());
     let mut steps = match kind {
         "none" => return Vec::new(),
@@ -311,6 +350,7 @@ fn first_steps(kind: &str) -> Vec<Step> {
         "set" => vec![Step::Set(zero)],
         "hash" => vec![Step::Hash(zero)],
         "stream" => vec![Step::Entries(lowest), Step::StreamInfo, Step::Groups],
+        _ if is_for_snapshots => vec![Step::Dump],
         "array" => vec![Step::Array(zero), Step::ArrayCursor],
         "ReJSON-RL" => vec![Step::Json],
         "TSDB-TYPE" => vec![Step::Samples(lowest), Step::SeriesInfo],
@@ -321,12 +361,13 @@ fn first_steps(kind: &str) -> Vec<Step> {
     steps
 }
 
-fn queue(side: &mut Deployment<'_>, key: &[u8], step: &Step, round: &Round) {
+fn queue(side: &mut Deployment<'_>, key: &[u8], step: &Step, round: &Round, is_for_snapshots: bool) {
     let text = |number: usize| number.to_string().into_bytes();
     let count = || text(round.elements);
     let mut send = |args: &[&[u8]]| side.queue(key, args);
     match step {
         Step::Type => send(&[b"TYPE", key]),
+        Step::Ttl if is_for_snapshots => send(&[b"PEXPIRETIME", key]),
         Step::Ttl => send(&[b"PTTL", key]),
         Step::Bytes { offset, .. } => send(&[b"GETRANGE", key, &text(*offset), &text(offset + round.bytes - 1)]),
         Step::HyperLogLog => send(&[b"GETRANGE", key, b"0", &text(HLL_BYTES_MAX - 1)]),
@@ -336,7 +377,7 @@ fn queue(side: &mut Deployment<'_>, key: &[u8], step: &Step, round: &Round) {
         Step::Hash(cursor) => send(&[b"HSCAN", key, cursor, b"COUNT", &count()]),
         Step::FieldTtls(fields) => {
             let count = text(fields.len());
-            let head: [&[u8]; 4] = [b"HPTTL", key, b"FIELDS", &count];
+            let head: [&[u8]; 4] = [if is_for_snapshots { b"HPEXPIRETIME" } else { b"HPTTL" }, key, b"FIELDS", &count];
             send(&head.into_iter().chain(fields.iter().map(Vec::as_slice)).collect::<Vec<_>>());
         }
         Step::Entries(start) => send(&[b"XRANGE", key, start, b"+", b"COUNT", &count()]),
@@ -364,7 +405,7 @@ fn apply_value(digest: &mut u64, step: Step, reply: &Reply, round: &Round, next:
         Step::HyperLogLog => next(Step::Bytes { offset: text.len(), checksum: crc64::update(0, text) }),
         Step::Bytes { offset, checksum } => match (offset + text.len(), crc64::update(checksum, text)) {
             (offset, checksum) if text.len() == round.bytes => next(Step::Bytes { offset, checksum }),
-            (len, checksum) => add(digest, hash(len as u64, &checksum.to_le_bytes())),
+            (len, checksum) => add(digest, hash_string(len, checksum)),
         },
         Step::List(start) => {
             items.iter().zip(start..).for_each(|(item, at)| add(digest, hash_reply(at as u64, item)));
@@ -437,6 +478,10 @@ fn next_stream_id(reply: &Reply, round: &Round) -> Option<Vec<u8>> {
     Some(StreamId::parse(&last_position(reply, round)?, 0)?.next()?.to_formatted().to_vec())
 }
 
+fn hash_string(len: usize, checksum: u64) -> u64 {
+    hash(len as u64, &checksum.to_le_bytes())
+}
+
 /// Hashes the registers of a valid HyperLogLog, because equal ones can differ in their encoding and cached count.
 fn hash_hyperloglog(string: &[u8]) -> u64 {
     let mut registers = [0; size_of::<hll::Registers>()];
@@ -472,11 +517,12 @@ fn hash_reply(seed: u64, reply: &Reply) -> u64 {
 
 /// Hashes the value of a floating-point number, because releases print different numbers of digits.
 fn hash_number(seed: u64, reply: &Reply) -> u64 {
-    match text_of(reply).parse::<f64>() {
-        // Adding zero turns -0 into 0. The compact encodings of Redis do not keep the sign of zero.
-        Ok(number) if !number.is_nan() => hash(seed, &(number + 0.0).to_le_bytes()),
-        _ => hash(seed, b"nan"),
-    }
+    hash_float(seed, text_of(reply).parse().unwrap_or(f64::NAN))
+}
+
+fn hash_float(seed: u64, number: f64) -> u64 {
+    // Adding zero turns -0 into 0. The compact encodings of Redis do not keep the sign of zero.
+    if number.is_nan() { hash(seed, b"nan") } else { hash(seed, &(number + 0.0).to_le_bytes()) }
 }
 
 fn hash_sample(sample: &Reply) -> u64 {

@@ -47,6 +47,24 @@ impl SavedDefinitions {
         }
     }
 
+    /// Names the definitions that the target lacks, for a restore that does not create them.
+    pub fn warn_of_missing(&self, options: &Options, target: &mut Deployment<'_>) -> Result<(), Failure> {
+        for (class, name) in self.0.keys() {
+            let state = match class.masters_without(name, target) {
+                Ok(masters) if masters.is_empty() => continue,
+                Ok(_) => "lacks",
+                Err(Failure::Fatal(_)) => "may lack",
+                Err(failure) => return Err(failure),
+            };
+            output::warn(format!(
+                "Warning: the target {state} the {} {}. Only a restore of database 0 without --pattern creates it.",
+                class.name(),
+                options.style.charset.quoted(name)
+            ));
+        }
+        Ok(())
+    }
+
     /// Creates the definitions that the target lacks. Returns the number of those that it refuses.
     pub fn restore_missing(&self, options: &Options, target: &mut Deployment<'_>) -> Result<u64, Failure> {
         let mut refused = 0;

@@ -8,16 +8,21 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Seek};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
 
 use super::definitions::SavedDefinitions;
 use crate::base::errors::reason;
 use crate::base::glob::{self, Case};
+use crate::base::num;
 use crate::cluster::slots::{Slot, SlotSet};
-use crate::rdb::{Entry, Item, ORIGIN_FIELD, ReadOptions, Reader, SLOT_IMPORT_FIELD, Trailing, Unsupported};
+use crate::rdb::{Entry, FLUSHED_DB_FIELD, Item, ORIGIN_FIELD, ReadOptions, Reader, SLOT_IMPORT_FIELD, Unsupported};
 use crate::tools::cli::cluster::output;
 use crate::tools::cli::deployment::Failure;
 use crate::tools::cli::options::Options;
 use crate::tools::printable;
+
+/// The length of the hexadecimal mark that ends a diskless transfer.
+const EOF_MARK_LEN: usize = 40;
 
 /// What the first pass has found in all files.
 #[derive(Default)]
@@ -34,7 +39,7 @@ pub struct Contents {
 /// A key of a snapshot.
 pub enum SavedKey<'a> {
     Selected(Entry<'a>),
-    /// The key does not match `--pattern` or `--source-db`.
+    /// The key does not match `--pattern`, or its database is not selected.
     Excluded,
     /// The key is a copy that an unfinished slot migration has left. Another shard owned the key.
     OfOtherShard,
@@ -50,6 +55,8 @@ pub struct Snapshot {
     file: File,
     /// The slots of unfinished migrations that the snapshot's shard did not own.
     foreign_slots: SlotSet,
+    /// The databases to restore, or none if all are selected.
+    databases: Vec<u64>,
 }
 
 impl Snapshot {
@@ -58,11 +65,13 @@ impl Snapshot {
         let mut snapshot = Snapshot::open(name)?;
         output::step(format!("Verifying {}.", snapshot.name));
         let (mut migrating, mut owned) = (SlotSet::default(), SlotSet::default());
+        let mut databases = Vec::from_iter(options.source.database);
+        let has_chosen_databases = options.source.all_databases || !databases.is_empty();
         snapshot.read(|db, item| {
             match item {
                 Item::Entry(Entry { key, .. }) | Item::Unsupported { key, .. } => {
                     contents.keys += 1;
-                    if is_selected(options, db, key) {
+                    if is_selected(options, &databases, db, key) {
                         contents.highest_db = contents.highest_db.max(db);
                     }
                 }
@@ -70,6 +79,9 @@ impl Snapshot {
                     slots_of(value).iter().for_each(|slot| migrating.insert(slot))
                 }
                 Item::Aux { name: ORIGIN_FIELD, value } => owned = slots_of(value),
+                Item::Aux { name: FLUSHED_DB_FIELD, value } if !has_chosen_databases => {
+                    databases.extend(num::parse_u64(value));
+                }
                 Item::Function(code) => contents.definitions.add_library(code),
                 Item::ModuleRecord { module, record } => contents.definitions.add_record(&module, &record),
                 Item::ModuleAux { module, is_empty: false } => {
@@ -89,7 +101,19 @@ impl Snapshot {
         migrating.subtract(&owned);
         contents.shards.push((snapshot.name.clone(), owned));
         snapshot.foreign_slots = migrating;
+        if !has_chosen_databases && !databases.is_empty() {
+            let numbers: Vec<String> = databases.iter().map(u64::to_string).collect();
+            output::line(format!(
+                "The file undoes a FLUSHDB, so it restores only database {}. --source-db all restores the others too.",
+                numbers.join(" and ")
+            ));
+        }
+        snapshot.databases = databases;
         Ok(snapshot)
+    }
+
+    pub fn restores_database(&self, db: u64) -> bool {
+        self.databases.is_empty() || self.databases.contains(&db)
     }
 
     fn open(name: &[u8]) -> Result<Snapshot, Failure> {
@@ -99,7 +123,7 @@ impl Snapshot {
             return Err(Failure::Fatal(format!("Cannot restore from {name}, which is not a regular file.")));
         }
         let file = File::open(path).map_err(unreadable)?;
-        Ok(Snapshot { name, file, foreign_slots: SlotSet::default() })
+        Ok(Snapshot { name, file, foreign_slots: SlotSet::default(), databases: Vec::new() })
     }
 
     /// Passes each key and its database to `visit`.
@@ -109,7 +133,9 @@ impl Snapshot {
         mut visit: impl FnMut(u64, SavedKey<'_>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         self.read(|db, item| match item {
-            Item::Entry(Entry { key, .. }) | Item::Unsupported { key, .. } if !is_selected(options, db, key) => {
+            Item::Entry(Entry { key, .. }) | Item::Unsupported { key, .. }
+                if !is_selected(options, &self.databases, db, key) =>
+            {
                 visit(db, SavedKey::Excluded)
             }
             Item::Entry(entry) if self.foreign_slots.has(Slot::of(entry.key)) => visit(db, SavedKey::OfOtherShard),
@@ -124,26 +150,34 @@ impl Snapshot {
         let unreadable = |reason: String| Failure::Fatal(format!("Cannot read {}: {reason}", self.name));
         let mut file = &self.file;
         let size = file.rewind().and_then(|()| file.metadata()).map_err(|error| unreadable(reason(&error)))?.len();
-        // The commands that follow the snapshot in an AOF of one file must not be ignored silently.
-        let options = ReadOptions {
-            limit: Some(size),
-            trailing: Trailing::Refuse,
-            unsupported: Unsupported::Skip,
-            ..ReadOptions::default()
-        };
+        let options = ReadOptions { limit: Some(size), unsupported: Unsupported::Skip, ..ReadOptions::default() };
         let (mut reader, mut db) = (Reader::new(file, options), 0);
         loop {
             match reader.next_item().map_err(|error| unreadable(error.to_string()))? {
-                Item::Eof(_) => return Ok(()),
+                Item::Eof(_) => break,
                 Item::SelectDb(selected) => db = selected,
                 item => visit(db, item)?,
             }
         }
+        let end = reader.file_offset();
+        match size.saturating_sub(end) {
+            0 => Ok(()),
+            extra if extra == EOF_MARK_LEN as u64 && self.has_eof_mark_at(end) => Ok(()),
+            extra => Err(unreadable(format!(
+                "{extra} bytes follow the end of the snapshot. If it is an AOF, convert it with redis-server --recover."
+            ))),
+        }
+    }
+
+    /// Returns true for the mark that Redis' `redis-cli --rdb -` leaves, because it cannot truncate a pipe.
+    fn has_eof_mark_at(&self, offset: u64) -> bool {
+        let mut mark = [0; EOF_MARK_LEN];
+        self.file.read_exact_at(&mut mark, offset).is_ok() && mark.iter().all(u8::is_ascii_hexdigit)
     }
 }
 
-fn is_selected(options: &Options, db: u64, key: &[u8]) -> bool {
-    options.source.database.is_none_or(|only| only == db)
+fn is_selected(options: &Options, databases: &[u64], db: u64, key: &[u8]) -> bool {
+    (databases.is_empty() || databases.contains(&db))
         && options
             .pattern
             .as_ref()

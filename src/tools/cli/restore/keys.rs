@@ -1,4 +1,4 @@
-//! `KeyWriter`, which sends keys to the target in batches, and reports what happens to them.
+//! `KeyWriter`, which compares keys with the target's in batches, sends those that are needed, and reports the outcome.
 //!
 //! Invariants: without `--replace`, RESTORE itself refuses an existing key, so a concurrent write is never overwritten.
 //! A batch is sent only if each master has the memory for its part.
@@ -8,10 +8,13 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::counts::Counts;
 use super::files::SavedKey;
+use crate::base::millis::Millis;
 use crate::base::num;
 use crate::rdb::{self, Entry, View};
 use crate::tools::cli::cluster::output;
+use crate::tools::cli::compare::{Fingerprint, Mismatch, Reader};
 use crate::tools::cli::deployment::{Deployment, Failure, SizeLimit, bytes_of};
 use crate::tools::cli::options::Options;
 use crate::tools::cli::reply::Reply;
@@ -28,39 +31,8 @@ const MEMORY_FACTOR: u64 = 3;
 /// This share of `maxmemory` stays free for the writes of other clients.
 const RESERVE_PERCENT: u64 = 5;
 
-#[derive(Default)]
-pub struct Counts {
-    restored: u64,
-    /// The keys that the target already had.
-    conflicts: u64,
-    expired: u64,
-    excluded: u64,
-    of_other_shards: u64,
-    pub failed: u64,
-}
-
-impl Counts {
-    pub fn summary(&self, options: &Options) -> String {
-        let prefix = if options.source.dry_run { "Dry run, nothing was changed. " } else { "" };
-        let Counts { restored, conflicts, expired, .. } = self;
-        let fate = conflict_label(options);
-        let mut text = format!("{prefix}Keys: {restored} restored, {conflicts} {fate}, {expired} expired");
-        for (count, label) in [
-            (self.excluded, "not selected"),
-            (self.of_other_shards, "skipped as copies from a slot migration"),
-            (self.failed, "failed"),
-        ] {
-            if count > 0 {
-                text += &format!(", {count} {label}");
-            }
-        }
-        text + "."
-    }
-}
-
-fn conflict_label(options: &Options) -> &'static str {
-    if options.source.replace { "replaced" } else { "kept" }
-}
+/// An expire time in the past. With REPLACE, it makes RESTORE delete the key.
+const EXPIRED: i64 = 1;
 
 /// A key of the current batch.
 struct Key {
@@ -69,7 +41,9 @@ struct Key {
     expire_time: i64,
     payload: Vec<u8>,
     memory: u64,
-    is_in_target: bool,
+    saved: Fingerprint,
+    /// How the target differs. It is `Missing` until the key has been compared.
+    mismatch: Mismatch,
 }
 
 pub struct KeyWriter<'a, 'b> {
@@ -128,11 +102,18 @@ impl<'a, 'b> KeyWriter<'a, 'b> {
     }
 
     fn add_entry(&mut self, entry: &Entry<'_>) {
-        if entry.expire.is_some_and(|time| time.0 <= self.start_time_ms + self.started.elapsed().as_millis() as i64) {
-            self.counts.expired += 1;
-            return;
+        let now = Millis(self.start_time_ms + self.started.elapsed().as_millis() as i64);
+        let mut value = entry.value.as_ref();
+        let mut expire_time = entry.expire.map_or(0, |time| time.0);
+        let saved = Fingerprint::of_saved(value, entry.expire, now);
+        if saved.is_absent() {
+            if !self.options.source.replace {
+                self.counts.expired += 1;
+                return;
+            }
+            value = View::Str(b"");
+            expire_time = EXPIRED;
         }
-        let value = entry.value.as_ref();
         let for_valkey = if self.is_valkey { rdb::dump_for_valkey(value, true) } else { None };
         let payload = for_valkey.unwrap_or_else(|| rdb::dump_payload(value, true));
         let value_memory = match value {
@@ -141,9 +122,15 @@ impl<'a, 'b> KeyWriter<'a, 'b> {
             View::Object(object) => object.memory(),
         };
         let memory = KEY_OVERHEAD + (entry.key.len() + value_memory.max(payload.len())) as u64;
-        let expire_time = entry.expire.map_or(0, |time| time.0);
         self.batch_memory += memory;
-        self.batch.push(Key { name: entry.key.to_vec(), expire_time, payload, memory, is_in_target: false });
+        self.batch.push(Key {
+            name: entry.key.to_vec(),
+            expire_time,
+            payload,
+            memory,
+            saved,
+            mismatch: Mismatch::Missing,
+        });
     }
 
     pub fn send_batch(&mut self) -> Result<(), Failure> {
@@ -177,12 +164,10 @@ impl<'a, 'b> KeyWriter<'a, 'b> {
     fn take_keys_to_write(&mut self) -> Result<Vec<Key>, Failure> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_memory = 0;
-        batch.iter().for_each(|key| self.target.queue(&key.name, &[b"EXISTS", &key.name]));
         let mut keys = Vec::new();
-        for (mut key, reply) in batch.into_iter().zip(self.target.exchange()?) {
-            key.is_in_target = self.accept(&key, b"EXISTS", reply)?.int() == Some(1);
-            if key.is_in_target && !self.options.source.replace {
-                self.report_conflict(&key.name);
+        for key in self.drop_equal_keys(batch)? {
+            if key.mismatch != Mismatch::Missing && !self.options.source.replace {
+                self.report_kept(&key);
             } else if let Err(failure) = self.size_limit.check(&key.name, &key.payload) {
                 self.report_failure(&key.name, failure.text());
             } else {
@@ -190,6 +175,31 @@ impl<'a, 'b> KeyWriter<'a, 'b> {
             }
         }
         Ok(keys)
+    }
+
+    /// Returns the keys that the target lacks or has with another value. A key that cannot be read counts as different.
+    fn drop_equal_keys(&mut self, batch: Vec<Key>) -> Result<Vec<Key>, Failure> {
+        batch.iter().for_each(|key| self.target.queue(&key.name, &[b"EXISTS", &key.name]));
+        let mut existing = Vec::new();
+        let mut unequal = Vec::new();
+        for (key, reply) in batch.into_iter().zip(self.target.exchange()?) {
+            if self.accept(&key, b"EXISTS", reply)?.int() == Some(1) {
+                existing.push(key);
+            } else if key.saved.is_absent() {
+                self.counts.expired += 1;
+            } else {
+                unequal.push(key);
+            }
+        }
+        let names: Vec<&[u8]> = existing.iter().map(|key| key.name.as_slice()).collect();
+        let fingerprints = Reader::for_snapshots().read_alone(self.target, self.db, &names)?;
+        for (key, current) in existing.into_iter().zip(fingerprints) {
+            match key.saved.mismatch(&current, self.options.source.ttl_tolerance_ms) {
+                Some(mismatch) => unequal.push(Key { mismatch, ..key }),
+                None => self.counts.equal += 1,
+            }
+        }
+        Ok(unequal)
     }
 
     /// Fails if `keys` could make a master evict keys or reject writes.
@@ -206,7 +216,7 @@ impl<'a, 'b> KeyWriter<'a, 'b> {
                 )));
             }
         }
-        for key in keys.iter().filter(|key| self.options.source.dry_run && !key.is_in_target) {
+        for key in keys.iter().filter(|key| self.options.source.dry_run && key.mismatch == Mismatch::Missing) {
             self.simulated_memory[self.target.master_of(&key.name)] += key.memory;
         }
         Ok(())
@@ -219,7 +229,7 @@ impl<'a, 'b> KeyWriter<'a, 'b> {
     /// Fails for an error that further keys would get too.
     fn report_reply(&mut self, key: &Key, reply: Reply) -> Result<(), Failure> {
         match reply.error() {
-            Some(text) if text.starts_with(b"BUSYKEY ") => self.report_conflict(&key.name),
+            Some(text) if text.starts_with(b"BUSYKEY ") => self.report_kept(key),
             Some(text) if text.starts_with(b"ERR Bad data format") || text.starts_with(b"ERR DUMP payload") => {
                 self.report_failure(&key.name, &printable(text));
             }
@@ -232,17 +242,27 @@ impl<'a, 'b> KeyWriter<'a, 'b> {
     }
 
     fn report_success(&mut self, key: &Key) {
-        if key.is_in_target {
-            self.report_conflict(&key.name);
-        } else {
+        if key.mismatch == Mismatch::Missing {
             self.counts.restored += 1;
+        } else if key.saved.is_absent() {
+            self.counts.removed += 1;
+            self.list("removed", key);
+        } else {
+            self.counts.replaced += 1;
+            self.list("replaced", key);
         }
     }
 
-    fn report_conflict(&mut self, name: &[u8]) {
-        self.counts.conflicts += 1;
-        let name = self.options.style.charset.quoted(name);
-        output::line(format!("{}: db {} {name}", conflict_label(self.options), self.db));
+    fn report_kept(&mut self, key: &Key) {
+        self.counts.kept += 1;
+        self.list("kept", key);
+    }
+
+    fn list(&self, outcome: &str, key: &Key) {
+        output::line(format!("{outcome}: db {} {}", self.db, self.options.style.charset.quoted(&key.name)));
+        if let Mismatch::NotComparable(reason) = &key.mismatch {
+            output::warn(format!("  It could not be compared: {reason}"));
+        }
     }
 
     fn report_failure(&mut self, name: &[u8], reason: &str) {
