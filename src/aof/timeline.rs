@@ -1,4 +1,4 @@
-//! Maps times and flushes to the positions in AOF files at which a recovery must stop.
+//! Maps times, flushes and full syncs to the positions in AOF files at which a recovery must stop.
 //!
 //! The data *at* second T is the result of all commands with a timestamp before T. It is known if two consecutive
 //! timestamp annotations enclose T, with no [`GAP`] between them.
@@ -7,13 +7,18 @@
 //!
 //! Counterpart in C Redis: none.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 
-use super::{Chunk, ReadError, Reader};
+use super::{Annotation, Chunk, ReadError, Reader};
 use crate::base::num;
 
 /// The annotation that says that the data between the previous timestamp and the next one is unknown. Redis skips it.
 pub const GAP: &[u8] = b"#GAP";
+/// Begins the annotation that follows the last write before a full sync. Its value is the Unix time.
+pub const SYNC_PREFIX: &str = "#SYNC:";
+/// Begins the annotation that says that the node has been out of contact with its shard since this Unix time.
+pub const ABSENT_PREFIX: &str = "#ABSENT:";
 
 /// A byte of one file of a generation. A generation is a base file with its INCR files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,17 +28,51 @@ pub struct Position {
     pub offset: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Timestamp(i64),
     Gap,
-    Flush(FlushScope),
+    /// `end` is the offset after the command, or after the transaction that contains it.
+    Flush {
+        scope: FlushScope,
+        end: u64,
+    },
+    FullSync(i64),
+    AbsentSince(i64),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+impl Event {
+    fn of(annotation: Annotation<'_>) -> Option<Event> {
+        if annotation.line == GAP {
+            return Some(Event::Gap);
+        }
+        let time_after = |prefix: &str| num::parse_i64(annotation.line.strip_prefix(prefix.as_bytes())?);
+        annotation
+            .timestamp()
+            .map(Event::Timestamp)
+            .or_else(|| time_after(SYNC_PREFIX).map(Event::FullSync))
+            .or_else(|| time_after(ABSENT_PREFIX).map(Event::AbsentSince))
+    }
+
+    /// Returns the time of a timestamp annotation.
+    pub fn timestamp(&self) -> Option<i64> {
+        if let Event::Timestamp(time) = self { Some(*time) } else { None }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FlushScope {
     All,
-    Database(u64),
+    /// A transaction can flush several databases.
+    Databases(BTreeSet<u64>),
+}
+
+impl FlushScope {
+    fn add(&mut self, db: u64) {
+        if let FlushScope::Databases(databases) = self {
+            databases.insert(db);
+        }
+    }
 }
 
 /// Collects the events in the files of one generation.
@@ -46,6 +85,8 @@ pub struct Scanner {
     has_timestamp: bool,
     /// True if a command precedes the first timestamp annotation.
     pub has_undated_commands: bool,
+    /// True if neither a command nor a timestamp follows the last gap.
+    pub ends_in_gap: bool,
 }
 
 impl Scanner {
@@ -56,6 +97,7 @@ impl Scanner {
             end: Position::default(),
             has_timestamp: false,
             has_undated_commands: false,
+            ends_in_gap: false,
         }
     }
 
@@ -69,6 +111,7 @@ impl Scanner {
             match reader.next() {
                 Ok(Chunk::Commands(commands)) => {
                     self.has_undated_commands |= !self.has_timestamp;
+                    self.ends_in_gap = false;
                     for i in 0..commands.len() {
                         let name = self.original_name(commands.arg(i, 0).unwrap_or_default());
                         let is = |command: &str| name.eq_ignore_ascii_case(command.as_bytes());
@@ -79,25 +122,30 @@ impl Scanner {
                         } else if is("flushall") {
                             flush = Some(FlushScope::All);
                         } else if is("flushdb") {
-                            flush.get_or_insert(FlushScope::Database(db));
+                            flush.get_or_insert(FlushScope::Databases(BTreeSet::new())).add(db);
                         }
                         if !is_in_transaction {
-                            self.complete(flush.take().map(Event::Flush), commands.end(i));
+                            let end = commands.end(i);
+                            self.complete(flush.take().map(|scope| Event::Flush { scope, end }), end);
                         }
                     }
                 }
                 // Redis may write a timestamp inside a transaction. It then applies from the start of the transaction.
                 Ok(Chunk::Annotation(annotation)) => {
-                    let timestamp = annotation.timestamp().map(Event::Timestamp);
-                    self.has_timestamp |= timestamp.is_some();
-                    let event = timestamp.or((annotation.line == GAP).then_some(Event::Gap));
+                    self.has_timestamp |= annotation.timestamp().is_some();
+                    let event = Event::of(annotation);
+                    if matches!(event, Some(Event::Gap | Event::Timestamp(_))) {
+                        self.ends_in_gap = event == Some(Event::Gap);
+                    }
                     self.complete(event, if is_in_transaction { self.end.offset } else { reader.offset() });
                 }
                 Ok(Chunk::End) => return Ok(()),
                 Err(error) => {
                     // The reader may have returned commands before it reached their checksum.
                     if let ReadError::Damaged(damage) = &error {
-                        self.events.retain(|(position, _)| *position < Position { offset: damage.from, ..start });
+                        let damaged = Position { offset: damage.from, ..start };
+                        self.events.retain(|(position, _)| *position < damaged);
+                        self.end = self.end.min(damaged);
                     }
                     return Err(error);
                 }
@@ -119,10 +167,12 @@ impl Scanner {
 }
 
 /// A range of Unix seconds, each of which can be recovered.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Period {
     pub first: i64,
     pub last: i64,
+    /// True if the node was out of contact, so that its shard may have had other data.
+    pub is_absence: bool,
     /// The timestamp annotations, in ascending order.
     timestamps: Vec<(i64, Position)>,
 }
@@ -131,37 +181,55 @@ impl Period {
     /// Returns where the data at `time` ends, if this period covers that time.
     pub fn position_at(&self, time: i64) -> Option<Position> {
         let index = self.timestamps.partition_point(|(timestamp, _)| *timestamp < time);
-        self.timestamps.get(index).filter(|_| time >= self.first).map(|(_, position)| *position)
+        self.timestamps.get(index).filter(|_| (self.first..=self.last).contains(&time)).map(|(_, position)| *position)
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct Flush {
     pub scope: FlushScope,
     pub time: Option<i64>,
     /// The start of the command, or of the transaction that contains it.
     pub position: Position,
+    /// The end of that command or transaction.
+    pub end: Position,
 }
 
-/// The periods and the flushes in the order of the log. Periods overlap if the clock was set back.
+#[derive(Debug)]
+pub struct FullSync {
+    pub time: i64,
+    /// The end of the data that the sync has replaced.
+    pub position: Position,
+}
+
+/// The periods and the events in the order of the log. Periods overlap if the clock was set back.
 #[derive(Debug, Default)]
 pub struct Timeline {
     pub periods: Vec<Period>,
     pub flushes: Vec<Flush>,
+    pub full_syncs: Vec<FullSync>,
+    /// All timestamp annotations, including those that belong to no period.
+    pub timestamps: Vec<(i64, Position)>,
 }
 
 impl Timeline {
     /// Adds the events of the next generation.
     pub fn extend(&mut self, events: &[(Position, Event)]) {
         let mut time = None;
-        for &(position, event) in events {
-            match event {
+        for &(position, ref event) in events {
+            match *event {
                 Event::Gap => time = None,
-                Event::Flush(scope) => self.flushes.push(Flush { scope, time, position }),
+                Event::Flush { ref scope, end } => {
+                    let end = Position { offset: end, ..position };
+                    self.flushes.push(Flush { scope: scope.clone(), time, position, end });
+                }
+                Event::FullSync(time) => self.full_syncs.push(FullSync { time, position }),
+                Event::AbsentSince(last_contact) => self.mark_absence(last_contact),
                 Event::Timestamp(next) => {
                     if let Some(previous) = time.filter(|previous| *previous < next) {
                         self.cover(previous, next, position);
                     }
+                    self.timestamps.push((next, position));
                     time = Some(next);
                 }
             }
@@ -170,18 +238,49 @@ impl Timeline {
 
     fn cover(&mut self, previous: i64, next: i64, position: Position) {
         match self.periods.last_mut() {
-            Some(period) if period.last == previous => {
+            Some(period) if period.last == previous && !period.is_absence => {
                 period.last = next;
                 period.timestamps.push((next, position));
             }
-            _ => self.periods.push(Period { first: previous + 1, last: next, timestamps: vec![(next, position)] }),
+            _ => self.periods.push(Period {
+                first: previous + 1,
+                last: next,
+                is_absence: false,
+                timestamps: vec![(next, position)],
+            }),
         }
+    }
+
+    /// Turns the times after `last_contact` at the end of the log into periods of absence.
+    fn mark_absence(&mut self, last_contact: i64) {
+        for index in (0..self.periods.len()).rev() {
+            let period = &mut self.periods[index];
+            if period.first > last_contact {
+                period.is_absence = true;
+                continue;
+            }
+            if period.last > last_contact {
+                let absence = Period { first: last_contact + 1, is_absence: true, ..period.clone() };
+                period.last = last_contact;
+                self.periods.insert(index + 1, absence);
+            }
+            return;
+        }
+    }
+
+    /// Returns the periods in which the node had the data of its shard.
+    pub fn covered(&self) -> impl Iterator<Item = &Period> {
+        self.periods.iter().filter(|period| !period.is_absence)
+    }
+
+    pub fn covers(&self, time: i64) -> bool {
+        self.covered().any(|period| period.position_at(time).is_some())
     }
 
     /// Returns the last covered time before `time` and the first one after it, where they exist.
     pub fn nearest(&self, time: i64) -> impl Iterator<Item = i64> {
-        let before = self.periods.iter().map(|period| period.last).filter(|last| *last < time).max();
-        let after = self.periods.iter().map(|period| period.first).filter(|first| *first > time).min();
+        let before = self.covered().map(|period| period.last).filter(|last| *last < time).max();
+        let after = self.covered().map(|period| period.first).filter(|first| *first > time).min();
         before.into_iter().chain(after)
     }
 }
@@ -228,13 +327,21 @@ mod tests {
     }
 
     #[test]
+    fn absence_withdraws_the_times_after_the_last_contact() {
+        let timeline = timeline_of("#TS:10;#TS:20;#GAP;#TS:22;#TS:25;#GAP;#ABSENT:14;#TS:25;#TS:27");
+        let covered: Vec<i64> = (0..30).filter(|time| timeline.covers(*time)).collect();
+        assert_eq!(covered, [11, 12, 13, 14, 26, 27]);
+        assert_eq!(timeline.periods[1].position_at(15), timeline.periods[0].position_at(14));
+    }
+
+    #[test]
     fn positions_are_never_inside_a_transaction() {
         let before = "#TS:10;SELECT 3;DEL a";
         let timeline = timeline_of(&format!("{before};MULTI;DEL b;#TS:12;FLUSHDB;EXEC;WIPE;MULTI;FLUSHALL"));
         let start = Some(Position { offset: encode(before).len() as u64, ..Position::default() });
         assert_eq!([10, 11, 12, 13].map(|time| timeline.periods[0].position_at(time)), [None, start, start, None]);
         assert_eq!(Some(timeline.flushes[0].position), start);
-        let scopes: Vec<_> = timeline.flushes.iter().map(|flush| flush.scope).collect();
-        assert_eq!(scopes, [FlushScope::Database(3), FlushScope::All]);
+        let scopes: Vec<_> = timeline.flushes.iter().map(|flush| flush.scope.clone()).collect();
+        assert_eq!(scopes, [FlushScope::Databases([3].into()), FlushScope::All]);
     }
 }

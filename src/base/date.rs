@@ -1,19 +1,40 @@
-//! Parses and formats dates as operators type them.
+//! Parses and formats times as operators type them, or copy them from logs.
+//!
+//! Invariants: a notation that could mean two times is rejected.
 //!
 //! Counterpart in C Redis: none.
 
 use std::fmt;
 
-const DAY: i64 = 86_400;
-const MONTHS: [&str; 12] = ["JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"];
-/// The Unix time of the end of the year 9999. A larger number is probably in milliseconds.
-const LATEST: i64 = 253_402_300_799;
+use jiff::civil::{Date, DateTime, Time};
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
+use jiff::{Span, Timestamp};
 
-/// A Unix time, with the offset of a time zone in seconds east of UTC.
+/// The notations of a date, after its punctuation has become spaces.
+const DATE_FORMATS: [&str; 7] =
+    ["%Y %m %d", "%d %b %Y", "%b %d %Y", "%d %B %Y", "%B %d %Y", "%a %d %b %Y", "%a %b %d %Y"];
+const TIME_FORMATS: [&str; 4] = ["%H:%M", "%H:%M:%S%.f", "%I:%M %p", "%I:%M:%S%.f %p"];
+
+/// The Chinese words of a relative time, and what replaces them.
+const RELATIVE_WORDS: [(&str, &str); 5] = [("天", "d"), ("小时", "h"), ("分钟", "m"), ("秒", "s"), ("前", " ago")];
+/// The Chinese words of a date and time, and what replaces them.
+const ABSOLUTE_WORDS: [(&str, &str); 9] = [
+    ("年", " "),
+    ("月", " "),
+    ("日", " "),
+    ("时", ":"),
+    ("点", ":"),
+    ("分", ":"),
+    ("秒", " "),
+    ("上午", " am "),
+    ("下午", " pm "),
+];
+
+/// A Unix time, with the UTC offset in which it is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ZonedTime {
     pub unix: i64,
-    pub offset: i64,
+    offset: Offset,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,95 +42,155 @@ pub enum DateError {
     Invalid,
     /// A change of daylight saving time skips or repeats this local time.
     NeedsOffset,
+    /// The zone is an abbreviation other than the local one. `CST`, for example, names three zones.
+    UnknownZone,
 }
 
-/// Returns the days from 1970 to the first day of a month. Month 13 is January of the next year.
-fn days_until(year: i64, month: i64) -> i64 {
-    // Count years from March, so that the leap day comes last.
-    let year = year - i64::from(month < 3);
-    year * 365 + year / 4 - year / 100 + year / 400 + (153 * ((month + 9) % 12) + 2) / 5 - 719_468
+/// Returns the nearest time within the years -9999 to 9999.
+fn timestamp(unix: i64) -> Timestamp {
+    Timestamp::from_second(unix.clamp(Timestamp::MIN.as_second(), Timestamp::MAX.as_second())).unwrap_or_default()
+}
+
+/// Returns the date and time in UTC. It neither locks nor allocates, so a forked child or a signal handler may call it.
+pub fn utc_datetime(unix: i64) -> DateTime {
+    Offset::UTC.to_datetime(timestamp(unix))
+}
+
+impl ZonedTime {
+    pub fn new(unix: i64, zone: &TimeZone) -> ZonedTime {
+        ZonedTime { unix, offset: zone.to_offset(timestamp(unix)) }
+    }
 }
 
 impl fmt::Display for ZonedTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let local = self.unix.saturating_add(self.offset).clamp(0, LATEST);
-        let days = local / DAY;
-        let year = (1970..=1970 + days / 365).rfind(|year| days_until(*year, 1) <= days).unwrap_or(1970);
-        let month = (1..=12).rfind(|month| days_until(year, *month) <= days).unwrap_or(1);
-        write!(f, "{year}-{month:02}-{:02} ", days - days_until(year, month) + 1)?;
-        write!(f, "{:02}:{:02}:{:02} ", local % DAY / 3600, local / 60 % 60, local % 60)?;
-        let sign = if self.offset < 0 { '-' } else { '+' };
-        write!(f, "{sign}{:02}:{:02}", self.offset.abs() / 3600, self.offset.abs() / 60 % 60)
+        timestamp(self.unix).to_zoned_datetime(self.offset.to_time_zone()).strftime("%F %T %:z").fmt(f)
     }
 }
 
-/// Parses a Unix time or `[DATE] HH:MM[:SS] [ZONE]`. The date defaults to that of `now`, and the zone to the local one.
-/// `local_offset` returns the local zone's offset at a Unix time.
-pub fn parse(text: &str, now: i64, local_offset: impl Fn(i64) -> i64) -> Result<ZonedTime, DateError> {
-    let text = text.trim().to_ascii_uppercase();
-    if let Some(unix) = number(&text, LATEST) {
-        return Ok(ZonedTime { unix, offset: local_offset(unix) });
+/// Parses a Unix time, `DURATION ago`, or `[DATE] TIME [ZONE]`. The date defaults to that of `now`, and the zone to
+/// `local`. A fraction of a second is dropped.
+pub fn parse(text: &str, now: i64, local: &TimeZone) -> Result<ZonedTime, DateError> {
+    let text = text.trim().chars().map(to_half_width).collect::<String>().to_ascii_lowercase();
+    if is_number(&text) {
+        // A time in milliseconds is out of range.
+        let unix = text.parse().ok().filter(|unix| *unix <= Timestamp::MAX.as_second());
+        return Ok(ZonedTime::new(unix.ok_or(DateError::Invalid)?, local));
     }
-    let (before_colon, _) = text.split_once(':').ok_or(DateError::Invalid)?;
-    let (date, rest) = text.split_at(before_colon.trim_end_matches(|c: char| c.is_ascii_digit()).len());
-    let zone = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ':' || c == '.');
-    let seconds = parse_time_of_day(&rest[..rest.len() - zone.len()]).ok_or(DateError::Invalid)?;
-    let offset = if zone.is_empty() { None } else { Some(parse_zone(zone.trim()).ok_or(DateError::Invalid)?) };
-    let days = match date {
-        "" => (now + offset.unwrap_or_else(|| local_offset(now))) / DAY,
-        date => parse_date(date.trim_end_matches([' ', 'T'])).ok_or(DateError::Invalid)?,
+    if text.ends_with(" ago") || text.ends_with('前') {
+        let span: Span = translate(&text, &RELATIVE_WORDS).parse().map_err(|_| DateError::Invalid)?;
+        let time = timestamp(now).to_zoned_datetime(local.clone()).checked_add(span).map_err(|_| DateError::Invalid)?;
+        return Ok(ZonedTime::new(time.timestamp().as_second(), local));
+    }
+    let parts = Parts::split(&text).ok_or(DateError::Invalid)?;
+    let (zone, abbreviation) = match parse_offset(&parts.zone) {
+        Some(offset) => (offset.to_time_zone(), ""),
+        None if parts.zone.bytes().all(|byte| byte.is_ascii_alphabetic()) => (local.clone(), parts.zone.as_str()),
+        None => return Err(DateError::Invalid),
     };
-    let local = days * DAY + seconds;
-    if let Some(offset) = offset {
-        return Ok(ZonedTime { unix: local - offset, offset });
+    let date = match parts.date.as_str() {
+        "" => Some(zone.to_datetime(timestamp(now)).date()),
+        date => DATE_FORMATS.iter().find_map(|format| Date::strptime(format, date).ok()),
+    };
+    // This also rejects a year of two digits, which could be the day.
+    let date = date.filter(|date| date.year() >= 1970).ok_or(DateError::Invalid)?;
+    let time = TIME_FORMATS.iter().find_map(|format| Time::strptime(format, &parts.time).ok());
+    resolve(date.to_datetime(time.ok_or(DateError::Invalid)?), &zone, abbreviation)
+}
+
+/// Returns the only time at which the clocks of `zone` showed `datetime`, and `abbreviation` unless that is empty.
+fn resolve(datetime: DateTime, zone: &TimeZone, abbreviation: &str) -> Result<ZonedTime, DateError> {
+    let offsets = match zone.to_ambiguous_timestamp(datetime).offset() {
+        AmbiguousOffset::Unambiguous { offset } => vec![offset],
+        AmbiguousOffset::Fold { before, after } => vec![before, after],
+        AmbiguousOffset::Gap { .. } => return Err(DateError::NeedsOffset),
+    };
+    let mut times = Vec::new();
+    for offset in offsets {
+        let time = offset.to_timestamp(datetime).map_err(|_| DateError::Invalid)?;
+        if abbreviation.is_empty() || zone.to_offset_info(time).abbreviation().eq_ignore_ascii_case(abbreviation) {
+            times.push(ZonedTime { unix: time.as_second(), offset });
+        }
     }
-    let mut offsets = vec![local_offset(local - DAY), local_offset(local + DAY)];
-    offsets.dedup();
-    offsets.retain(|offset| local_offset(local - offset) == *offset);
-    match offsets[..] {
-        [offset] => Ok(ZonedTime { unix: local - offset, offset }),
+    match times[..] {
+        [] => Err(DateError::UnknownZone),
+        [time] => Ok(time),
         _ => Err(DateError::NeedsOffset),
     }
 }
 
-fn number(text: &str, max: i64) -> Option<i64> {
-    text.parse().ok().filter(|number| *number <= max && text.bytes().all(|byte| byte.is_ascii_digit()))
+/// The words of a date and time, sorted by what they describe. The date and the zone may be empty.
+struct Parts {
+    date: String,
+    time: String,
+    zone: String,
 }
 
-/// Returns the days since 1970 for `2026-12-30`, `2026/12/30`, or `30 DEC 2026` as in the server's log.
-fn parse_date(text: &str) -> Option<i64> {
-    let [first, month, last] = text.split(['-', '/', ' ']).collect::<Vec<_>>()[..] else { return None };
-    let (year, month, day) = match MONTHS.iter().position(|name| *name == month) {
-        Some(index) => (number(last, 9999)?, index as i64 + 1, number(first, 31)?),
-        None => (number(first, 9999)?, number(month, 12)?, number(last, 31)?),
-    };
-    let days = days_until(year, month) + day - 1;
-    (year >= 1970 && month >= 1 && day >= 1 && days < days_until(year, month + 1)).then_some(days)
-}
+impl Parts {
+    fn split(text: &str) -> Option<Parts> {
+        let is_weekday = |word: &str| word.starts_with("星期") && word.chars().count() == 3;
+        let words: Vec<&str> = text.split_whitespace().filter(|word| !is_weekday(word)).collect();
+        let text = translate(&words.join(" "), &ABSOLUTE_WORDS);
 
-/// Returns the seconds since midnight. A fraction of a second is dropped.
-fn parse_time_of_day(text: &str) -> Option<i64> {
-    let (hours, rest) = text.split_once(':')?;
-    let (minutes, seconds) = rest.split_once(':').unwrap_or((rest, "0"));
-    let (seconds, fraction) = seconds.split_once('.').unwrap_or((seconds, "0"));
-    number(fraction, i64::MAX)?;
-    Some(number(hours, 23)? * 3600 + number(minutes, 59)? * 60 + number(seconds, 59)?)
-}
-
-/// Parses `Z`, `UTC`, `+08:00`, `-0330` or `UTC+8`. Abbreviations such as `CST` are ambiguous, and are rejected.
-fn parse_zone(text: &str) -> Option<i64> {
-    if matches!(text, "Z" | "UTC" | "GMT") {
-        return Some(0);
+        let (before_colon, _) = text.split_once(':')?;
+        let (before, rest) = text.split_at(before_colon.trim_end_matches(|c: char| c.is_ascii_digit()).len());
+        let after = rest.trim_start_matches(|c: char| c.is_ascii_digit() || ":.,".contains(c));
+        let mut time = rest.strip_suffix(after)?.trim_end_matches(':').replace(',', ".");
+        let mut date = Vec::new();
+        let mut zone = Vec::new();
+        // ISO 8601 has a T between the date and the time.
+        for word in before.strip_suffix('t').unwrap_or(before).split([' ', '-', '/', '.', ',']) {
+            match word {
+                "" | "t" => {}
+                "am" | "pm" => time = format!("{time} {word}"),
+                _ => date.push(word),
+            }
+        }
+        for word in after.split_whitespace() {
+            match word {
+                "am" | "pm" => time = format!("{time} {word}"),
+                // The program `date` prints the year last.
+                _ if is_number(word) => date.push(word),
+                _ => zone.push(word),
+            }
+        }
+        // A missing day must not be taken from the digits of the year.
+        matches!(date.len(), 0 | 3 | 4).then(|| Parts { date: date.join(" "), time, zone: zone.join(" ") })
     }
-    let signed = text.strip_prefix("UTC").or(text.strip_prefix("GMT")).unwrap_or(text);
+}
+
+/// Maps the full-width characters of Chinese input methods to ASCII.
+fn to_half_width(c: char) -> char {
+    match c {
+        '！'..='～' => char::from(b'!' + (u32::from(c) - u32::from('！')) as u8),
+        _ if c.is_whitespace() => ' ',
+        _ => c,
+    }
+}
+
+fn translate(text: &str, words: &[(&str, &str)]) -> String {
+    words.iter().fold(text.to_owned(), |text, (word, replacement)| text.replace(word, replacement))
+}
+
+fn is_number(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Parses `z`, `utc`, `+08:00`, `-0330` or `utc+8`.
+fn parse_offset(text: &str) -> Option<Offset> {
+    if matches!(text, "z" | "utc" | "gmt") {
+        return Some(Offset::UTC);
+    }
+    let signed = text.strip_prefix("utc").or(text.strip_prefix("gmt")).unwrap_or(text);
     let digits = signed.strip_prefix(['+', '-'])?;
     let (hours, minutes) = match digits.split_once(':') {
         Some(parts) => parts,
         None if digits.len() == 4 => digits.split_at_checked(2)?,
         None => (digits, "0"),
     };
-    let offset = number(hours, 14)? * 3600 + number(minutes, 59)? * 60;
-    Some(if signed.starts_with('-') { -offset } else { offset })
+    let number = |text: &str, max: i32| text.parse::<i32>().ok().filter(|number| *number <= max && is_number(text));
+    let seconds = number(hours, 14)? * 3600 + number(minutes, 59)? * 60;
+    Offset::from_seconds(if signed.starts_with('-') { -seconds } else { seconds }).ok()
 }
 
 #[cfg(test)]
@@ -119,34 +200,52 @@ mod tests {
     /// 2026-01-01 00:00:00 UTC.
     const NEW_YEAR: i64 = 1_767_225_600;
 
+    /// Parses `text` five minutes after `NEW_YEAR`.
+    fn parse_in(zone: &str, text: &str) -> Result<i64, DateError> {
+        parse(text, NEW_YEAR + 300, &TimeZone::posix(zone).unwrap()).map(|time| time.unix)
+    }
+
     #[test]
     fn every_notation_gives_the_same_time() {
         let notations = "1767225600|2026-01-01 08:00|2026/1/1 8:00:00|08:00|01 Jan 2026 08:00:00.731|00:00 utc|\
-                         2026-01-01T00:00:00Z|2025-12-31T20:30-0330|2026-01-01 01:00 +01:00|9:00 UTC+9";
+                         2026-01-01T00:00:00Z|2025-12-31T20:30-0330|2026-01-01 01:00 +01:00|9:00 UTC+9|\
+                         2026年1月1日 08:00:00|2026年01月01日8时00分00秒|2026-01-01\u{3000}０８：00：00|上午8点00分|\
+                         2026-01-01 08:00:00,123|Thu Jan  1 08:00:00 CST 2026|Wed Dec 31 07:00:00 PM -05 2025|\
+                         Thu 01 Jan 2026 12:00:00 AM UTC|Thu  1 Jan 08:00:00 CST 2026|January 1, 2026 8:00am|\
+                         2026年 01月 01日 星期四 08:00:00 CST|Thu, 01 Jan 2026 08:00:00 +0800|\
+                         5 minutes ago|4 min 60 sec ago|5分钟前";
         for text in notations.split('|') {
-            assert_eq!(parse(text, NEW_YEAR + 60, |_| 8 * 3600).map(|time| time.unix), Ok(NEW_YEAR), "{text}");
+            assert_eq!(parse_in("CST-8", text), Ok(NEW_YEAR), "{text}");
         }
+        assert_eq!(parse_in("UTC0", "Thu  1 Oct 00:00:00 UTC 2026"), Ok(NEW_YEAR + 273 * 86_400));
     }
 
     #[test]
     fn invalid_and_ambiguous_notations_are_rejected() {
-        let texts =
-            "|-5|1767225600000|2026-01-01|2026-02-29 1:00|01/02/03 1:00|24:00|8:00 CST|8:00 pm|8:00+八1|8:00.30";
+        let texts = "|-5|1767225600000|2026-01-01|2026-02-29 1:00|01/02/03 1:00|01/02/2026 1:00|24:00|13:00 pm|\
+                     8:00+八1|8:00.30|5 minutes|-5 minutes ago|19000 years ago|2026-112 1:00|Mon Jan 1 1:00 2026";
         for text in texts.split('|') {
-            assert_eq!(parse(text, NEW_YEAR, |_| 0), Err(DateError::Invalid), "{text}");
+            assert_eq!(parse_in("UTC0", text), Err(DateError::Invalid), "{text}");
         }
-        for (before, after) in [(0, 3600), (3600, 0)] {
-            let zone = |unix| if unix < NEW_YEAR { before } else { after };
-            assert_eq!(parse("2026-01-01 00:30", 0, zone), Err(DateError::NeedsOffset));
-            assert_eq!(parse("2026-01-01 01:30", 0, zone).map(|time| time.offset), Ok(after));
-        }
+        assert_eq!(parse_in("UTC0", "8:00 CST"), Err(DateError::UnknownZone));
+    }
+
+    #[test]
+    fn time_that_daylight_saving_skips_or_repeats_needs_a_zone() {
+        let parse = |text| parse_in("CET-1CEST,M3.5.0,M10.5.0/3", text);
+        assert_eq!(parse("2026-03-29 02:30"), Err(DateError::NeedsOffset));
+        assert_eq!(parse("2026-10-25 02:30"), Err(DateError::NeedsOffset));
+        assert_eq!(parse("2026-03-29 03:30").unwrap(), parse("2026-03-29 01:30Z").unwrap());
+        assert_eq!(parse("2026-10-25 02:30 CEST").unwrap(), parse("2026-10-25 00:30Z").unwrap());
+        assert_eq!(parse("2026-10-25 02:30 CET").unwrap(), parse("2026-10-25 01:30Z").unwrap());
     }
 
     #[test]
     fn formatted_times_can_be_parsed() {
         for step in 0..3000 {
-            let time = ZonedTime { unix: NEW_YEAR + step * 80_021, offset: (step % 40 - 20) * 1800 };
-            assert_eq!(parse(&time.to_string(), 0, |_| 0), Ok(time));
+            let offset = Offset::from_seconds((step % 40 - 20) * 1800).unwrap();
+            let time = ZonedTime { unix: NEW_YEAR + i64::from(step) * 80_021, offset };
+            assert_eq!(parse(&time.to_string(), 0, &TimeZone::UTC), Ok(time));
         }
     }
 }

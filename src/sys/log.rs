@@ -382,41 +382,5 @@ pub(crate) fn local_offset(secs: i64) -> i64 {
     UTC_OFFSET.load(Relaxed)
 }
 
-/// A Gregorian calendar date and time of day.
-struct Date {
-    year: i64,
-    month: usize,
-    day: i64,
-    second: i64,
-}
-
-impl Date {
-    /// Converts Unix seconds to a date. Days are counted from 1 March of year 0, so that the leap day is the last day
-    /// of a year. 400 years always have 146,097 days, and the month lengths 31, 30, 31, 30, 31 repeat every 153 days.
-    fn of(secs: i64) -> Date {
-        const DAYS_TO_1970: i64 = 719_468;
-        let days = secs.div_euclid(86_400) + DAYS_TO_1970;
-        let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-        let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let month_from_march = (5 * day_of_year + 2) / 153;
-        let month = (month_from_march + 2) % 12;
-        Date {
-            year: era * 400 + year_of_era + i64::from(month < 2),
-            month: month as usize,
-            day: day_of_year - (153 * month_from_march + 2) / 5 + 1,
-            second: secs.rem_euclid(86_400),
-        }
-    }
-}
-
-impl fmt::Display for Date {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-        let (h, m, s) = (self.second / 3600, self.second / 60 % 60, self.second % 60);
-        write!(f, "{:02} {} {} {h:02}:{m:02}:{s:02}", self.day, MONTHS[self.month], self.year)
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -28,7 +28,7 @@ const USAGE: &str = "\
 Usage: redis-server [/path/to/redis.conf] [options] [-]
        redis-server - (read the configuration from standard input)
        redis-server --check-config /path/to/redis.conf [--fix]
-       redis-server --recover /path/to/appendonlydir [--until last-flush|TIME --output FILE]
+       redis-server --recover /path/to/appendonlydir [--until last-flush|TIME --output FILE | --changes]
        redis-server --test-memory <megabytes>
        redis-server --check-system
        redis-server /path/to/sentinel.conf --sentinel (or redis-sentinel /path/to/sentinel.conf)

@@ -48,10 +48,7 @@ pub(crate) fn build(
     if let Some(fd) = signals::wake_fd() {
         net.add_fd(fd.as_raw_fd(), Route::Wake).map_err(|e| format!("Can't watch for signals: {}", reason(&e)))?;
     }
-    let mut registry = Registry::new(mode);
-    for line in &config.rename_command {
-        rename(line, &mut registry)?;
-    }
+    let registry = build_registry(&config, mode)?;
     let identity = crate::server::runtime::identity::Identity::new(argv, file, &clock, &mut rng);
     let replication = Replication::new(RunId::random(&mut rng), config.repl_backlog_size, clock.steady());
     let persistence = crate::server::persistence::Persistence::new(clock.now());
@@ -138,6 +135,15 @@ pub fn validate_renames(loaded: &mut LoadedConfig, mode: Mode) {
             loaded.findings.push(Finding::new(Severity::Error, &line.origin, reason));
         }
     }
+}
+
+/// Returns the command table with the names that `config` gives the commands.
+pub fn build_registry(config: &Config, mode: Mode) -> Result<Registry, StartupError> {
+    let mut registry = Registry::new(mode);
+    for line in &config.rename_command {
+        rename(line, &mut registry)?;
+    }
+    Ok(registry)
 }
 
 /// Applies one `rename-command` line to `registry`.

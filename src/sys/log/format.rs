@@ -6,7 +6,8 @@
 
 use std::fmt::{self, Write};
 
-use super::{Date, Level, Role};
+use super::{Level, Role};
+use crate::base::date::utc_datetime;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
@@ -33,15 +34,14 @@ pub(super) struct Timestamp {
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (date, ms) = (Date::of(self.unix_ms.div_euclid(1000) + self.utc_offset), self.unix_ms.rem_euclid(1000));
+        let date = utc_datetime(self.unix_ms.div_euclid(1000) + self.utc_offset);
+        let ms = self.unix_ms.rem_euclid(1000);
         match self.format {
-            TimestampFormat::Legacy => write!(f, "{date}.{ms:03}"),
+            TimestampFormat::Legacy => write!(f, "{}.{ms:03}", date.strftime("%d %b %Y %T")),
             TimestampFormat::Milliseconds => write!(f, "{}", self.unix_ms),
             TimestampFormat::Iso8601 => {
-                let Date { year, month, day, second } = date;
                 let (sign, minutes) = (if self.utc_offset < 0 { '-' } else { '+' }, self.utc_offset.abs() / 60);
-                write!(f, "{year}-{:02}-{day:02}T{:02}:{:02}:", month + 1, second / 3600, second / 60 % 60)?;
-                write!(f, "{:02}.{ms:03}{sign}{:02}:{:02}", second % 60, minutes / 60, minutes % 60)
+                write!(f, "{date}.{ms:03}{sign}{:02}:{:02}", minutes / 60, minutes % 60)
             }
         }
     }

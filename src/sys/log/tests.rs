@@ -195,7 +195,8 @@ fn dates_match_strftime() {
             libc::gmtime_r(&secs, tm.as_mut_ptr());
             libc::strftime(text.as_mut_ptr().cast(), text.len(), c"%d %b %Y %H:%M:%S".as_ptr(), tm.as_ptr())
         };
-        assert_eq!(Date::of(secs).to_string().as_bytes(), &text[..len], "{secs}");
+        let time = Timestamp { format: TimestampFormat::Legacy, unix_ms: secs * 1000, utc_offset: 0 };
+        assert_eq!(time.to_string().as_bytes(), [&text[..len], b".000"].concat(), "{secs}");
     }
 }
 

@@ -5,12 +5,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nix::sys::signal::Signal;
+
 use crate::harness::{
     Client, ExitInfo, Reply, Server, TempDir, binary, build_preload_library, bulk, run, status, wait_until,
 };
 use crate::persistence::disk_errors::SmallDisk;
 
-const HISTORY: &str = "save \"\"\nappendonly yes\naof-history-seconds 86400\nenable-debug-command yes\n";
+pub const HISTORY: &str = "save \"\"\nappendonly yes\naof-history-seconds 86400\nenable-debug-command yes\n";
 const HISTORY_DIR: &str = "appendonlydir.appendonly.aof.history";
 
 /// Stops the wall clock at the modification time of a file.
@@ -127,7 +129,7 @@ impl Viewer {
     }
 }
 
-fn aof_of(server: &Server) -> PathBuf {
+pub fn aof_of(server: &Server) -> PathBuf {
     server.dir().join("appendonlydir")
 }
 
@@ -183,6 +185,9 @@ fn recover_refuses_bad_arguments_too_little_memory_and_damage() {
     let viewer = Viewer::new();
     let aof = aof_of(&server);
     viewer.assert_refuses(&aof, "last-flush --max-memory 50mb", "Not enough memory");
+    viewer.assert_refuses(&aof, "last-flush --max-memory 50mb", "appendonlydir/appendonly.aof.1.incr.aof\n");
+    viewer.assert_refuses(&aof.join("appendonly.aof.1.incr.aof"), "end", "only a part of an AOF");
+    viewer.assert_refuses(&aof, "sync-1", "There is no sync-1");
     viewer.assert_refuses(&aof, "flush-2", "There is no flush-2");
     viewer.assert_refuses(&aof, "flush-0", "Invalid value for --until");
     viewer.assert_refuses(&aof, "end --port 1", "Unknown option");
@@ -209,7 +214,7 @@ fn last_flush_does_not_hide_an_earlier_flush() {
 }
 
 /// Returns the directory of an AOF with these annotations and commands.
-fn aof_with(items: &[&str]) -> TempDir {
+pub fn aof_with(items: &[&str]) -> TempDir {
     let mut log = String::new();
     for item in items {
         if item.starts_with('#') {
@@ -375,6 +380,7 @@ fn history_survives_a_full_sync_which_is_a_gap() {
         assert_eq!(listing(&aof_of(&replica)), FULL_SYNC_LISTING);
         let viewer = Viewer::new();
         assert_eq!(viewer.get(&aof_of(&replica), "2020-09-13T12:26:45Z"), bulk("old"));
+        assert_eq!(viewer.get(&aof_of(&replica), "sync-1"), bulk("old"));
         viewer.assert_refuses(&aof_of(&replica), START + 8, "not covered. Nearest covered: 2020");
         assert_eq!(viewer.get(&aof_of(&replica), START + 11), bulk("new"));
     }
@@ -385,7 +391,116 @@ const FULL_SYNC_LISTING: &str = "Covered periods:
   2: 2020-09-13 20:26:51 +08:00 to 2020-09-13 20:26:55 +08:00
 Flushes:
   flush-1: FLUSHALL at 2020-09-13 20:26:40 +08:00
+Full syncs:
+  sync-1: at 2020-09-13 20:26:50 +08:00
 ";
+
+#[test]
+#[ignore = "slow"]
+fn replaced_master_does_not_cover_its_absence() {
+    let config = format!("{HISTORY}repl-diskless-sync-delay 0\nappendfsync always\n");
+    let old = Server::with_config(&config);
+    let new = Server::with_config(&format!("{config}replicaof 127.0.0.1 {}\n", old.port));
+    send(old.client(), "SET key old");
+    wait_until("the sync", || new.client().call(&["GET", "key"]) == bulk("old"));
+    let before = next_second(old.client());
+    old.client().wait_server_ms(3000);
+    old.signal(Signal::SIGSTOP);
+    // This leaves an acknowledgement in the socket of the stopped master.
+    next_second(new.client());
+    send(new.client(), "REPLICAOF NO ONE;SET key new");
+    let during = next_second(new.client());
+    old.signal(Signal::SIGCONT);
+    next_second(old.client());
+    send(old.client(), &format!("REPLICAOF 127.0.0.1 {}", new.port));
+    wait_until("the absence to be listed", || listing(&aof_of(&old)).contains("without contact"));
+    let viewer = Viewer::new();
+    viewer.assert_refuses(&aof_of(&old), &during, "out of contact");
+    assert_eq!(viewer.get(&aof_of(&old), before), bulk("old"));
+    assert_eq!(viewer.get(&aof_of(&old), format!("{during} --period 2")), bulk("old"));
+    assert_eq!(viewer.get(&aof_of(&new), during), bulk("new"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn replica_does_not_cover_the_time_of_a_silent_link() {
+    let master = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\nrepl-ping-replica-period 1\n");
+    let replica =
+        Server::with_config(&format!("{HISTORY}repl-ping-replica-period 1\nreplicaof 127.0.0.1 {}\n", master.port));
+    send(master.client(), "SET key 1");
+    wait_until("a covered period", || {
+        listing(&aof_of(&replica)).contains("Covered") && replica.client().info("master_link_status") == "up"
+    });
+    next_second(replica.client());
+    master.signal(Signal::SIGSTOP);
+    wait_until("a missed ping", || replica.client().info("master_last_io_seconds_ago").parse::<i64>().unwrap() > 2);
+    let during = next_second(replica.client());
+    send(replica.client(), "CLIENT KILL TYPE master");
+    wait_until("the absence to be listed", || listing(&aof_of(&replica)).contains("without contact"));
+    Viewer::new().assert_refuses(&aof_of(&replica), during, "out of contact");
+}
+
+/// Returns the bytes that a recovery reads. The counters of a shell include its children that have ended.
+fn bytes_read_by_recovery(aof: &Path, time: u64) -> u64 {
+    let dir = TempDir::new();
+    let script =
+        format!(r#""$0" --recover "$1" --until {time} --output out.rdb >&2 && read -r _ n </proc/$$/io && echo $n"#);
+    let output =
+        Command::new("sh").args(["-c", &script]).arg(binary()).arg(aof).current_dir(dir.path()).output().unwrap();
+    String::from_utf8_lossy(&output.stdout).trim().parse().unwrap_or_else(|_| panic!("{output:?}"))
+}
+
+#[test]
+#[ignore = "slow"]
+fn recover_reads_as_much_with_ten_times_the_history() {
+    let Some(clock) = TestClock::new() else { return };
+    let server = clock.start(TempDir::new(), &format!("{HISTORY}appendfsync always\n"));
+    let mut now = START;
+    let write = || send(server.client(), &format!("SET key {}", "x".repeat(500_000)));
+    let [short, long] = [2, 20].map(|wanted| {
+        while generations(&server) < wanted {
+            rewrite(server.client());
+            write();
+            now += 10;
+            clock.set(now, [server.client()]);
+            write();
+        }
+        // These times are in the current generation and in the one before it.
+        [now - 5, now - 15].map(|time| bytes_read_by_recovery(&aof_of(&server), time))
+    });
+    println!("bytes read: {short:?} with 2 generations, {long:?} with 20");
+    assert!(short[0] > 1_000_000 && (0..2).all(|at| 2 * long[at] <= 3 * short[at]));
+}
+
+#[test]
+#[ignore = "slow"]
+fn recover_needs_no_memory_for_search_indexes_and_keeps_their_definitions() {
+    let server = Server::with_config(&format!("{HISTORY}appendfsync always\n"));
+    let create = |name: &str| {
+        for n in 0..20 {
+            let algorithm = if n == 0 { "HNSW" } else { "FLAT" };
+            let schema = format!("v VECTOR {algorithm} 6 TYPE FLOAT32 DIM 16384 DISTANCE_METRIC L2");
+            send(server.client(), &format!("FT.CREATE {name}{n} SCHEMA {schema}"));
+        }
+    };
+    let add = |name: &str| {
+        (0..12).for_each(|n| send(server.client(), &format!("HSET {name}{n} v {}", format!("{n:A<4}").repeat(16384))))
+    };
+    create("base");
+    add("old");
+    rewrite(server.client());
+    create("incr");
+    add("new");
+    assert!(server.client().info("used_memory").parse::<u64>().unwrap() > 60_000_000);
+    let viewer = Viewer::new();
+    let mut client = viewer.load(&aof_of(&server), "end --max-memory 15mb");
+    for index in ["base0", "incr0"] {
+        let vector = "A".repeat(65536);
+        let query = ["FT.SEARCH", index, "*=>[KNN 3 @v $v]", "NOCONTENT", "PARAMS", "2", "v", &vector, "DIALECT", "2"];
+        assert_eq!(client.call(&query).list()[0], Reply::Int(3));
+        assert_eq!(client.call(&["FT.SEARCH", index, "*", "LIMIT", "0", "0"]).list(), [Reply::Int(24)]);
+    }
+}
 
 #[test]
 fn history_is_limited_by_age_and_size_and_deleted_only_on_request() {

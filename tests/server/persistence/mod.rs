@@ -1,6 +1,7 @@
 //! Snapshots and the AOF: restarts, damage, disk errors and backups.
 
 pub mod aof;
+mod aof_changes;
 mod aof_damage;
 mod aof_durability;
 pub mod aof_history;

@@ -36,9 +36,9 @@ pub(super) struct KeptGeneration {
     pub path: PathBuf,
     number: u64,
     /// The first timestamp in the files, or 0 if that is unknown.
-    first: i64,
+    pub first: i64,
     /// The Unix time at which the files were replaced.
-    last: i64,
+    pub last: i64,
     pub bytes: u64,
 }
 

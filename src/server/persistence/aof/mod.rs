@@ -15,6 +15,7 @@
 
 mod base;
 mod commit_delay;
+mod contact;
 mod dir;
 mod group_commit;
 mod history;
@@ -92,6 +93,7 @@ pub struct Aof {
     timestamps: Timestamps,
     pub rewrites: Rewrites,
     pub history: history::History,
+    contact: contact::Contact,
     pub presync: presync::Presync,
     /// Microseconds to sleep before each write: DEBUG AOF-FLUSH-SLEEP.
     pub flush_sleep_us: u64,

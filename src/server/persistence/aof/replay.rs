@@ -37,6 +37,8 @@ pub(super) struct Replay {
     serve_at: u64,
     /// Number of commands that returned an error.
     errors: u64,
+    /// The beginnings of the error replies that do not count as errors.
+    pub ignored_errors: &'static [&'static [u8]],
 }
 
 struct Transaction {
@@ -63,6 +65,7 @@ impl Replay {
             serve_every,
             serve_at: begin + serve_every,
             errors: 0,
+            ignored_errors: &[],
         }
     }
 
@@ -138,7 +141,9 @@ impl Replay {
         }
         let caller = Caller { db: self.db, origin: Origin::Aof, ..Caller::default() };
         srv.replay(command_id, args, &caller, &mut self.reply, &mut self.fx);
-        if self.reply.bytes().first() == Some(&b'-') {
+        if self.reply.bytes().first() == Some(&b'-')
+            && !self.ignored_errors.iter().any(|code| self.reply.bytes().starts_with(code))
+        {
             self.errors += 1;
             srv.persistence.source = DataSource::AlteredAof;
             if self.errors <= MAX_LOGGED_ERRORS {

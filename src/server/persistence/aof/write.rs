@@ -250,6 +250,8 @@ impl Server {
 
     /// Runs the periodic AOF work from cron: postponed writes, error recovery and rewrites.
     pub(in crate::server) fn aof_cron(&mut self) {
+        let has_lease = self.cluster.as_ref().is_none_or(|node| node.core.may_write(self.clock.mono_ms()));
+        self.persistence.aof.check_contact(&self.replication, &self.config, &self.clock, has_lease);
         let has_current_data = match &self.replication.replica_state {
             Some(link) => link.is_up(),
             None => self.cluster.as_ref().is_none_or(|node| node.core.has_accepted_files()),

@@ -288,6 +288,7 @@ impl Server {
             self.persistence.aof.keep_presync_copy(&self.bio, &self.config, &self.identity.config_file, data);
         }
         if self.persistence.aof.is_on() {
+            self.persistence.aof.annotate_full_sync(&self.replication, &self.config, &self.clock);
             self.stop_aof();
         }
         self.drop_replicas();

@@ -1,11 +1,21 @@
 //! Calendar dates in UTC, and their formatting and parsing with the patterns of `strftime` in the C locale.
 //!
+//! jiff does the calendar arithmetic. The patterns are interpreted here, because jiff's differ from those of the C library,
+//! which RediSearch uses.
+//!
 //! Invariants: a [`DateTime`] is less than a billion years from 1970, so no calculation overflows.
+
+use jiff::civil::date;
+
+use crate::base::date::utc_datetime;
 
 pub(super) const DAY: i64 = 86_400;
 /// An upper bound of the bytes that [`DateTime::format`] writes for each byte of a pattern.
 pub(super) const MAX_EXPANSION: usize = 16;
 const MAX_SECONDS: f64 = 3e16;
+/// The calendar repeats every 400 years. Dates are shifted by whole cycles, because jiff's years end at 9999.
+const CYCLE_YEARS: i64 = 400;
+const CYCLE_DAYS: i64 = 146_097;
 
 const WEEKDAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 #[rustfmt::skip]
@@ -16,10 +26,8 @@ const MONTHS: [&str; 12] = [
 
 /// Returns the days from 1970-01-01 to the first day of a month, which counts from 1.
 fn days_before(year: i64, month: i64) -> i64 {
-    const BEFORE_MONTH: [i64; 12] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334];
-    let leap_days_through = |year: i64| year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
-    let leap_days = leap_days_through(if month > 2 { year } else { year - 1 }) - leap_days_through(1969);
-    (year - 1970) * 365 + leap_days + BEFORE_MONTH[month as usize - 1]
+    let shifted = date(year.rem_euclid(CYCLE_YEARS) as i16, month as i8, 1);
+    shifted.duration_since(date(1970, 1, 1)).as_secs() / DAY + year.div_euclid(CYCLE_YEARS) * CYCLE_DAYS
 }
 
 /// Returns the pattern that a conversion such as `%F` abbreviates.
@@ -67,14 +75,16 @@ impl DateTime {
     }
 
     fn at(unix: i64) -> DateTime {
-        let (days, time) = (unix.div_euclid(DAY), unix.rem_euclid(DAY));
-        // 400 years have 146,097 days. The estimate is at most one year off.
-        let estimate = 1970 + (days * 400).div_euclid(146_097);
-        let year =
-            [estimate + 1, estimate].into_iter().find(|year| days_before(*year, 1) <= days).unwrap_or(estimate - 1);
-        let month = (1..=12).rfind(|month| days_before(year, *month) <= days).unwrap_or(1);
-        let day = days - days_before(year, month) + 1;
-        DateTime { unix, year, month, day, hour: time / 3600, minute: time / 60 % 60, second: time % 60 }
+        let shifted = utc_datetime(unix.rem_euclid(CYCLE_DAYS * DAY));
+        DateTime {
+            unix,
+            year: i64::from(shifted.year()) + unix.div_euclid(CYCLE_DAYS * DAY) * CYCLE_YEARS,
+            month: shifted.month().into(),
+            day: shifted.day().into(),
+            hour: shifted.hour().into(),
+            minute: shifted.minute().into(),
+            second: shifted.second().into(),
+        }
     }
 
     pub(super) fn start_of_day(&self) -> i64 {

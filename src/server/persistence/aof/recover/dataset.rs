@@ -25,19 +25,36 @@ use crate::sys::{alloc, clock, files};
 const LOAD_MODE: LoadMode =
     LoadMode { merge: false, serve: false, keep_expired: true, propagate_expired: false, from_master: false };
 
+/// After a flush, a restore or the application creates keys and consumer groups again. If those writes are appended to
+/// the data from before the flush, they fail with these errors, and that leaves the right result.
+const ALREADY_EXISTS: &[&[u8]] = &[b"-BUSYKEY ", b"-BUSYGROUP "];
+
 /// A snapshot is measured first, which takes time, unless the disk has this multiple of the used memory free.
 const AMPLE_SPACE_FACTOR: u64 = 16;
 
-fn check_memory(needed: u64, limit: u64) -> Result<(), String> {
-    if needed <= limit {
-        return Ok(());
+/// The memory that the process may use to load a generation.
+///
+/// The `used-mem` field of a base file cannot predict the need, because it includes the backlog and the search indexes.
+#[derive(Clone, Copy)]
+struct MemoryLimit<'a> {
+    bytes: u64,
+    generation: &'a Generation,
+}
+
+impl MemoryLimit<'_> {
+    fn check(self) -> Result<(), String> {
+        if alloc::used_memory() as u64 <= self.bytes {
+            return Ok(());
+        }
+        let paths: Vec<String> = self.generation.paths().iter().map(|path| format!("  {}\n", path.display())).collect();
+        Err(format!(
+            "Not enough memory: the recovery needs more than {}. Raise --max-memory, or copy these files into one \
+             directory on another machine:\n{}Run --recover there without --until first, because \
+             the listed numbers change.",
+            human(self.bytes),
+            paths.concat()
+        ))
     }
-    Err(format!(
-        "Not enough memory: the recovery needs at least {}, and may use {}. Copy the AOF directory to another machine, \
-         or raise --max-memory.",
-        human(needed),
-        human(limit)
-    ))
 }
 
 /// Fails if writing the snapshot would leave less than `reserved_bytes` free, or fill the disk of a running server.
@@ -62,24 +79,25 @@ fn check_disk_space(snapshot: &Snapshot<'_>, output: &Path, reserved_bytes: u64)
     ))
 }
 
-fn has_keys(ks: &Keyspace, scope: FlushScope) -> bool {
+fn has_keys(ks: &Keyspace, scope: &FlushScope) -> bool {
     match scope {
         FlushScope::All => ks.total_keys() > 0,
-        FlushScope::Database(number) => {
-            ks.dbs().get(number as usize).is_some_and(|db| db.entries.iter().next().is_some())
-        }
+        FlushScope::Databases(numbers) => numbers
+            .iter()
+            .filter_map(|number| ks.dbs().get(*number as usize))
+            .any(|db| db.entries.iter().next().is_some()),
     }
 }
 
-/// A reader that fails once the process uses more than `limit` bytes.
-struct MemoryGuard<R> {
+/// A reader that fails once the process uses more memory than `limit`.
+struct MemoryGuard<'a, R> {
     input: R,
-    limit: u64,
+    limit: MemoryLimit<'a>,
 }
 
-impl<R: Read> Read for MemoryGuard<R> {
+impl<R: Read> Read for MemoryGuard<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        check_memory(alloc::used_memory() as u64, self.limit).map_err(io::Error::other)?;
+        self.limit.check().map_err(io::Error::other)?;
         self.input.read(buffer)
     }
 }
@@ -93,7 +111,8 @@ pub(super) fn rebuild(
     output: &Path,
     reserved_bytes: u64,
 ) -> Result<(), String> {
-    check_memory(generation.files[0].aux_field("used-mem").unwrap_or(0).max(0) as u64, memory_limit)?;
+    let memory_limit = MemoryLimit { bytes: memory_limit, generation };
+    srv.subscribers.modules.skip_indexing();
     let mut lengths: Vec<u64> =
         generation.files.iter().take(point.position.file).map(|file| file.metadata.len()).collect();
     lengths.push(point.position.offset);
@@ -101,12 +120,13 @@ pub(super) fn rebuild(
     let mut loaded = 0;
     for (file, length) in generation.files.iter().zip(lengths) {
         load_file(srv, file, length, loaded, memory_limit).map_err(|abort| {
-            format!("Can't load {}: {}", file.path.display(), abort.into_message().unwrap_or_default())
+            let cause = abort.into_message().unwrap_or_default();
+            memory_limit.check().err().unwrap_or(format!("Can't load {}: {cause}", file.path.display()))
         })?;
         loaded += length;
     }
     srv.clear_loading_state();
-    if point.expects_keys_in.is_some_and(|scope| !has_keys(&srv.ks, scope)) {
+    if point.expects_keys_in.is_some_and(|scope| !has_keys(&srv.ks, &scope)) {
         return Err("The last flush removed no keys. Run without --until, and choose a listed flush.".to_owned());
     }
     let copied_slots = srv.replication.slot_records.aux_values_of_copies();
@@ -124,20 +144,27 @@ pub(super) fn rebuild(
     let mut snapshot = Snapshot::of(srv);
     snapshot.created = time.unwrap_or(snapshot.created);
     snapshot.slot_records = copied_slots;
+    snapshot.flushed_dbs = point.flushed_dbs;
     check_disk_space(&snapshot, output, reserved_bytes)?;
     write_new_file(&snapshot, output)
         .map_err(|error| format!("Can't write {}: {}", output.display(), reason(&error)))?;
     print_line(format_args!("Wrote {} keys to {}.", srv.ks.total_keys(), output.display()));
     if srv.persistence.source == DataSource::AlteredAof {
         return Err(
-            "Some commands failed, so keys may differ. Pass the server's configuration with --config.".to_owned()
+            "Some commands failed, so keys may differ. They may need the server's configuration (--config).".to_owned()
         );
     }
     Ok(())
 }
 
 /// Loads the first `length` bytes of a file. `loaded` is the size of the files before it.
-fn load_file(srv: &mut Server, file: &AofFile, length: u64, loaded: u64, limit: u64) -> Result<(), LoadAbort> {
+fn load_file(
+    srv: &mut Server,
+    file: &AofFile,
+    length: u64,
+    loaded: u64,
+    limit: MemoryLimit<'_>,
+) -> Result<(), LoadAbort> {
     let mut start = 0;
     if file.is_snapshot() || file.is_rdb_base() {
         let input = MemoryGuard { input: file.read_from(0).map_err(LoadAbort::Unloadable)?, limit };
@@ -148,9 +175,12 @@ fn load_file(srv: &mut Server, file: &AofFile, length: u64, loaded: u64, limit: 
     let input = file.read_from(start).map_err(LoadAbort::Unloadable)?;
     let mut reader = Reader::new(input.take(length.saturating_sub(start)), start);
     let mut replay = Replay::new(srv, loaded, start, false);
+    if limit.generation.manifest.is_none() {
+        replay.ignored_errors = ALREADY_EXISTS;
+    }
     let name = file.path.file_name().unwrap_or_default().as_encoded_bytes();
     loop {
-        check_memory(alloc::used_memory() as u64, limit).map_err(LoadAbort::Unloadable)?;
+        limit.check().map_err(LoadAbort::Unloadable)?;
         match reader.next().map_err(|error| LoadAbort::Unloadable(error.to_string()))? {
             Chunk::Commands(commands) => replay.run(srv, name, commands)?,
             Chunk::Annotation(_) => {}

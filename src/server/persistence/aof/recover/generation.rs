@@ -43,7 +43,16 @@ impl AofFile {
 
     /// Returns true if the file's name says that it holds only RDB data.
     pub fn is_rdb_base(&self) -> bool {
-        self.path.as_os_str().as_encoded_bytes().ends_with(b".base.rdb")
+        self.has_suffix(".base.rdb")
+    }
+
+    /// Returns true if the file's name says that a rewrite or a full sync has written it.
+    pub fn is_base(&self) -> bool {
+        self.is_rdb_base() || self.has_suffix(".base.aof")
+    }
+
+    fn has_suffix(&self, suffix: &str) -> bool {
+        self.path.as_os_str().as_encoded_bytes().ends_with(suffix.as_bytes())
     }
 
     pub fn is_snapshot(&self) -> bool {
@@ -56,19 +65,19 @@ impl AofFile {
         Ok((&self.file).take(self.metadata.len().saturating_sub(offset)))
     }
 
-    /// Returns a numeric aux field, if the file is in RDB format.
-    pub fn aux_field(&self, wanted: &str) -> Option<i64> {
-        let mut reader = rdb::Reader::new(self.read_from(0).ok()?, ReadOptions::default());
+    /// Returns the values of a numeric aux field, if the file is in RDB format.
+    pub fn aux_values(&self, wanted: &[u8]) -> Vec<i64> {
+        let Ok(input) = self.read_from(0) else { return Vec::new() };
+        let mut reader = rdb::Reader::new(input, ReadOptions::default());
+        let mut values = Vec::new();
         while let Ok(Item::Aux { name, value }) = reader.next_item() {
-            if name == wanted.as_bytes() {
-                return num::parse_i64(value);
-            }
+            values.extend(num::parse_i64(value).filter(|_| name == wanted));
         }
-        None
+        values
     }
 
     /// Returns the offset of the first command.
-    fn commands_start(&self) -> Result<u64, String> {
+    pub fn commands_start(&self) -> Result<u64, String> {
         if self.is_rdb_base() {
             return Ok(self.metadata.len());
         }
@@ -81,14 +90,31 @@ impl AofFile {
     }
 }
 
+/// A generation in the history, with the range of Unix times that its name gives.
+pub(super) struct Predecessor {
+    pub manifest: PathBuf,
+    pub first: i64,
+    pub last: i64,
+}
+
 /// A base file and its INCR files. There is at least one file.
 pub(super) struct Generation {
     pub files: Vec<AofFile>,
+    /// `None` for a single-file AOF.
+    pub manifest: Option<PathBuf>,
     /// The Unix time at which the files were opened, if a server was using them.
-    in_use_at: Option<i64>,
+    pub in_use_at: Option<i64>,
 }
 
 impl Generation {
+    /// Opens an AOF directory, a manifest or a single-file AOF.
+    pub fn open_input(input: &Path) -> Result<Generation, String> {
+        if input.is_file() && !is_manifest(input) {
+            return Generation::open_single_file(input);
+        }
+        Generation::open(&find_manifest(input)?)
+    }
+
     pub fn open(manifest_path: &Path) -> Result<Generation, String> {
         let read_manifest = || fs::read(manifest_path).map_err(|error| unreadable(manifest_path, &error));
         let now = clock::wall_us() / 1_000_000;
@@ -110,21 +136,48 @@ impl Generation {
             }
         }
         let lock = FileLock::probe(&manifest_path.with_extension(""), LockMode::Shared);
-        Ok(Generation { files, in_use_at: matches!(lock, Err(LockError::Held { .. })).then_some(now) })
+        Ok(Generation {
+            files,
+            manifest: Some(manifest_path.to_owned()),
+            in_use_at: matches!(lock, Err(LockError::Held { .. })).then_some(now),
+        })
     }
 
-    /// Returns the manifests of the generations that precede this one, oldest first.
-    pub fn predecessors(&self, manifest_path: &Path) -> Vec<PathBuf> {
+    /// Opens an AOF that has no manifest, as Redis wrote it before 7.0.
+    fn open_single_file(path: &Path) -> Result<Generation, String> {
+        let file = AofFile::open(path).map_err(|error| unreadable(path, &error))?;
+        if file.is_base() || file.has_suffix(".incr.aof") {
+            return Err(format!("{} is only a part of an AOF. Name its directory.", path.display()));
+        }
+        Ok(Generation { files: vec![file], manifest: None, in_use_at: None })
+    }
+
+    /// Returns the paths of all files that a copy of this generation needs.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        let mut paths = Vec::from_iter(self.manifest.clone());
+        for file in &self.files {
+            paths.push(file.path.clone());
+            paths.extend(file.checksums.is_some().then(|| checksum_path(&file.path)));
+        }
+        paths
+    }
+
+    /// Returns the generations that precede this one, oldest first.
+    pub fn predecessors(&self) -> Vec<Predecessor> {
+        let Some(manifest_path) = &self.manifest else { return Vec::new() };
         let filename = manifest_path.file_stem().unwrap_or_default().to_string_lossy();
         let kept = history::list(files::parent_dir(manifest_path), &filename);
         let older = kept.iter().take_while(|kept| !kept.has_file(&self.files[0].metadata));
-        let manifests = older.map(|kept| kept.path.join(manifest_path.file_name().unwrap_or_default()));
+        let name = manifest_path.file_name().unwrap_or_default();
+        let older =
+            older.map(|kept| Predecessor { manifest: kept.path.join(name), first: kept.first, last: kept.last });
         // A generation has no manifest while the server creates or removes it.
-        manifests.filter(|manifest| manifest.try_exists().unwrap_or(true)).collect()
+        older.filter(|older| older.manifest.try_exists().unwrap_or(true)).collect()
     }
 
     /// Returns the disk space that must stay free beside `output`, or the running server would remove its history.
-    pub fn reserved_bytes(&self, manifest_path: &Path, output: &Path) -> u64 {
+    pub fn reserved_bytes(&self, output: &Path) -> u64 {
+        let Some(manifest_path) = &self.manifest else { return 0 };
         let filename = manifest_path.file_stem().unwrap_or_default().to_string_lossy();
         let kept = history::list(files::parent_dir(manifest_path), &filename);
         let is_same_disk =
@@ -165,10 +218,7 @@ impl Generation {
     /// Adds the times before the first write and after the last one, for which a server writes no timestamps.
     fn add_idle_times(&self, scanner: &mut Scanner) {
         let modified = self.files[1..].iter().map(|file| file.metadata.mtime()).max().unwrap_or(i64::MAX);
-        let last_timestamp = scanner.events.iter().rev().find_map(|(_, event)| match event {
-            Event::Timestamp(time) => Some(*time),
-            _ => None,
-        });
+        let last_timestamp = scanner.events.iter().rev().find_map(|(_, event)| event.timestamp());
         // A server keeps its lock after it has closed the AOF. Only one with history then ends the period with a gap.
         let marks_gaps = scanner.events.iter().any(|(_, event)| *event == Event::Gap);
         // Files that have changed long after their last timestamp end with writes of an unknown time.
@@ -178,18 +228,20 @@ impl Generation {
         {
             scanner.events.push((scanner.end, Event::Timestamp(now)));
         }
-        if let Some(created) = self.files[0].aux_field("ctime").filter(|_| !scanner.has_undated_commands) {
-            scanner.events.insert(0, (Position::default(), Event::Timestamp(created)));
+        if let Some(created) = self.files[0].aux_values(b"ctime").pop().filter(|_| !scanner.has_undated_commands) {
+            let start = Position { file: 0, offset: 0, ..scanner.end };
+            scanner.events.insert(0, (start, Event::Timestamp(created)));
         }
     }
 }
 
+fn is_manifest(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+    name.ends_with(b".manifest") && !name.starts_with(b"temp-")
+}
+
 /// Returns the manifest that `input` names, or the only one in that directory.
-pub(super) fn find_manifest(input: &Path) -> Result<PathBuf, String> {
-    let is_manifest = |path: &Path| {
-        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-        name.ends_with(b".manifest") && !name.starts_with(b"temp-")
-    };
+fn find_manifest(input: &Path) -> Result<PathBuf, String> {
     if is_manifest(input) {
         return Ok(input.to_owned());
     }
@@ -198,7 +250,10 @@ pub(super) fn find_manifest(input: &Path) -> Result<PathBuf, String> {
         entries.flatten().map(|entry| entry.path()).filter(|path| is_manifest(path)).collect();
     match &manifests[..] {
         [manifest] => Ok(manifest.clone()),
-        [] => Err(format!("{} has no AOF manifest. Name the AOF directory, usually appendonlydir.", input.display())),
+        [] => Err(format!(
+            "{} has no AOF manifest. Name the AOF directory, usually appendonlydir, or a single-file AOF.",
+            input.display()
+        )),
         _ => Err(format!("{} holds several AOFs. Name the manifest of one of them.", input.display())),
     }
 }

@@ -1,47 +1,69 @@
 //! `redis-server --recover`: writes the data of an earlier time, from an AOF and its history, to a snapshot.
 //!
-//! A first pass scans the files for timestamps and flushes, and this module chooses where to stop. `dataset` then loads
-//! one generation up to that position.
+//! `scan` reads the timestamps and flushes in the files, and this module chooses where to stop. `dataset` then loads one
+//! generation up to that position. With `--changes`, `changes` prints the writes between two positions instead.
 //!
 //! Invariants: the input is only read. A time that the files do not determine is an error.
 //!
 //! Counterpart in C Redis: none.
 
+mod changes;
 mod dataset;
 mod generation;
+mod printer;
+mod scan;
+
+pub use changes::ChangesOptions;
+pub use printer::ChangesFormat;
+pub use scan::AofFiles;
 
 use std::fmt::Display;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use crate::aof::timeline::{Event, Flush, FlushScope, Position, Scanner, Timeline};
+use jiff::tz::{Offset, TimeZone};
+
+use crate::aof::timeline::{Flush, FlushScope, FullSync, Position, Timeline};
 use crate::base::date::ZonedTime;
 use crate::config::Config;
+use crate::rdb::FLUSHED_DB_FIELD;
 use crate::server::Server;
 use crate::sys::clock;
 use crate::sys::log::local_offset;
-use generation::{Generation, find_manifest};
+use scan::Selection;
 
-/// The time between two progress lines of the scan.
-const PROGRESS_NS: u64 = 3_000_000_000;
 const SECONDS_PER_HOUR: i64 = 3600;
 
-/// The value of `--until`. Flushes and periods are numbered from 1, as in the listing.
+/// The value of `--from` or `--until`. Flushes, full syncs and periods are numbered from 1, as in the listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Until {
+pub enum Point {
     LastFlush,
     Flush(usize),
+    Sync(usize),
     Time { time: ZonedTime, period: Option<usize> },
     End,
 }
 
-#[derive(Clone, Copy)]
+impl Point {
+    fn unix_time(self) -> Option<i64> {
+        if let Point::Time { time, .. } = self { Some(time.unix) } else { None }
+    }
+}
+
 struct RecoveryPoint {
     position: Position,
     /// The Unix time, if it is known.
     time: Option<i64>,
     /// The databases that must have keys. If they are empty, the flush at this point has probably repeated another one.
     expects_keys_in: Option<FlushScope>,
+    /// The databases whose FLUSHDB the recovery undoes.
+    flushed_dbs: Vec<u64>,
+}
+
+impl RecoveryPoint {
+    fn new(position: Position, time: Option<i64>) -> RecoveryPoint {
+        RecoveryPoint { position, time, expects_keys_in: None, flushed_dbs: Vec::new() }
+    }
 }
 
 /// Prints a line. A closed pipe does not end the recovery.
@@ -49,128 +71,144 @@ fn print_line(line: impl Display) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
+/// Returns the local time zone. For a value of `TZ` that only the C library understands, that is its current offset.
+pub fn local_zone() -> TimeZone {
+    TimeZone::try_system().unwrap_or_else(|_| {
+        let seconds = local_offset(clock::wall_us() / 1_000_000) as i32;
+        Offset::from_seconds(seconds).unwrap_or(Offset::UTC).to_time_zone()
+    })
+}
+
 fn local_time(unix: i64) -> ZonedTime {
-    ZonedTime { unix, offset: local_offset(unix) }
+    ZonedTime::new(unix, &local_zone())
 }
 
 fn describe_flush(flush: &Flush) -> String {
     let time = flush.time.map_or("an unknown time".to_owned(), |time| local_time(time).to_string());
-    match flush.scope {
+    match &flush.scope {
         FlushScope::All => format!("FLUSHALL at {time}"),
-        FlushScope::Database(db) => format!("FLUSHDB of database {db} at {time}"),
+        FlushScope::Databases(databases) => {
+            let numbers: Vec<String> = databases.iter().map(u64::to_string).collect();
+            format!("FLUSHDB of database {} at {time}", numbers.join(" and "))
+        }
     }
 }
 
-/// An AOF and its history, after the first pass.
-pub struct ScannedAof {
-    manifest: PathBuf,
-    /// The manifests of the replaced generations, oldest first.
-    history: Vec<PathBuf>,
-    /// This generation stays open, because a rewrite may replace it at any time.
-    current: Generation,
-    timeline: Timeline,
-    end: Position,
-    is_damaged: bool,
-    has_unscanned_generations: bool,
-}
-
-impl ScannedAof {
-    /// Scans as many generations as `until` requires, newest first.
-    pub fn scan(input: &Path, config: &Config, until: Option<Until>) -> Result<ScannedAof, String> {
-        let manifest = find_manifest(input)?;
-        let current = Generation::open(&manifest)?;
-        let history = current.predecessors(&manifest);
-        let renames = config.rename_command.iter().filter_map(|line| line.words.first_chunk());
-        let renames: Vec<_> = renames.map(|[original, new]| (new.to_vec(), original.to_vec())).collect();
-        let mut scanners = Vec::new();
-        let mut is_damaged = false;
-        let mut reported_at = clock::monotonic_ns();
-        for number in (0..=history.len()).rev() {
-            let mut scanner = Scanner::new(renames.clone());
-            let scanned = match history.get(number) {
-                Some(path) => Generation::open(path).and_then(|older| older.scan(number, &mut scanner, config)),
-                None => current.scan(number, &mut scanner, config),
-            };
-            if let Err(error) = scanned {
-                print_line(format_args!("Warning: {error}. The writes from there to the next rewrite are unknown."));
-                is_damaged = true;
+impl AofFiles {
+    pub fn print_listing(mut self, config: &Config) {
+        self.scan(config, Selection::All);
+        let Timeline { periods, flushes, full_syncs, .. } = &self.timeline;
+        let print_periods = |is_absence| {
+            for (number, period) in (1..).zip(periods).filter(|(_, period)| period.is_absence == is_absence) {
+                print_line(format_args!("  {number}: {} to {}", local_time(period.first), local_time(period.last)));
             }
-            let has_flush = scanner.events.iter().any(|(_, event)| matches!(event, Event::Flush(_)));
-            scanners.push(scanner);
-            if until == Some(Until::End) || until == Some(Until::LastFlush) && has_flush {
-                break;
-            }
-            if clock::monotonic_ns() - reported_at > PROGRESS_NS {
-                log::info!("Scanned {} of {} generations of the AOF", scanners.len(), history.len() + 1);
-                reported_at = clock::monotonic_ns();
-            }
-        }
-        let mut timeline = Timeline::default();
-        for scanner in scanners.iter().rev() {
-            timeline.extend(&scanner.events);
-        }
-        let has_unscanned_generations = scanners.len() <= history.len();
-        Ok(ScannedAof {
-            manifest,
-            history,
-            current,
-            timeline,
-            end: scanners[0].end,
-            is_damaged,
-            has_unscanned_generations,
-        })
-    }
-
-    pub fn print_listing(&self) {
-        let Timeline { periods, flushes } = &self.timeline;
+        };
         print_line(if periods.is_empty() { NO_PERIODS } else { "Covered periods:" });
-        for (number, period) in (1..).zip(periods) {
-            print_line(format_args!("  {number}: {} to {}", local_time(period.first), local_time(period.last)));
-        }
+        print_periods(false);
         print_line(if flushes.is_empty() { "No flushes." } else { "Flushes:" });
         for (number, flush) in (1..).zip(flushes) {
             print_line(format_args!("  flush-{number}: {}", describe_flush(flush)));
         }
+        if !full_syncs.is_empty() {
+            print_line("Full syncs:");
+        }
+        for (number, sync) in (1..).zip(full_syncs) {
+            print_line(format_args!("  sync-{number}: at {}", local_time(sync.time)));
+        }
+        if periods.iter().any(|period| period.is_absence) {
+            print_line("Periods without contact, in which another node may have been the master:");
+            print_periods(true);
+        }
     }
 
     /// Writes the data at `until` to `output`. `srv` must be empty and have no persistence of its own.
-    pub fn recover(self, srv: &mut Server, until: Until, memory_limit: u64, output: &Path) -> Result<(), String> {
+    pub fn recover(mut self, srv: &mut Server, until: Point, memory_limit: u64, output: &Path) -> Result<(), String> {
+        self.scan(&srv.config, self.selection_for(until));
+        // The names do not show every covered time, and the error needs the nearest times.
+        if until.unix_time().is_some_and(|time| !self.timeline.covers(time)) {
+            self.scan(&srv.config, Selection::All);
+        }
         let point = self.choose_point(until)?;
-        let reserved_bytes = self.current.reserved_bytes(&self.manifest, output);
-        let generation = match self.history.get(point.position.generation) {
-            Some(manifest) => Generation::open(manifest)?,
-            None => self.current,
-        };
-        dataset::rebuild(srv, &generation, point, memory_limit, output, reserved_bytes)
+        let reserved_bytes = self.current.reserved_bytes(output);
+        self.with_generation(point.position.generation, |generation| {
+            dataset::rebuild(srv, generation, point, memory_limit, output, reserved_bytes)
+        })
     }
 
-    fn choose_point(&self, until: Until) -> Result<RecoveryPoint, String> {
-        let flushes = &self.timeline.flushes;
+    /// Returns the generations that are needed to find `point`. The numbers of the listing depend on all of them.
+    fn selection_for(&self, point: Point) -> Selection {
+        match point {
+            Point::End => Selection::None,
+            Point::LastFlush => Selection::BackToLastFlush,
+            Point::Time { time, period: None } if !self.has_unordered_names() => {
+                Selection::Times { first: time.unix, last: time.unix }
+            }
+            Point::Time { .. } | Point::Flush(_) | Point::Sync(_) => Selection::All,
+        }
+    }
+
+    fn choose_point(&self, until: Point) -> Result<RecoveryPoint, String> {
         let flush = match until {
-            Until::Time { time, period } => {
+            Point::Time { time, period } => {
                 print_line(format_args!("Recovering the data as of {time} (Unix time {}).", time.unix));
-                let position = self.position_at(time.unix, period)?;
-                return Ok(RecoveryPoint { position, time: Some(time.unix), expects_keys_in: None });
+                return Ok(RecoveryPoint::new(self.position_at(time.unix, period)?, Some(time.unix)));
             }
-            Until::LastFlush | Until::End if self.is_damaged => {
-                return Err("The AOF is damaged. Run without --until, and choose a listed time or flush.".to_owned());
+            Point::Sync(number) => {
+                let sync = self.full_sync(number)?;
+                print_line(format_args!("Recovering the data just before the full sync at {}.", local_time(sync.time)));
+                return Ok(RecoveryPoint::new(sync.position, Some(sync.time)));
             }
-            Until::End => return Ok(RecoveryPoint { position: self.end, time: None, expects_keys_in: None }),
-            Until::LastFlush => flushes.last().ok_or(
-                "The AOF contains no flush. Without aof-history-seconds, a rewrite removes it; another node may still \
-                 have it. If the command is renamed, pass --config.",
-            )?,
-            Until::Flush(number) => {
-                flushes.get(number - 1).ok_or(format!("There is no flush-{number}. Run without --until for a list."))?
-            }
+            Point::End => return self.end_point(),
+            Point::LastFlush => self.last_flush()?,
+            Point::Flush(number) => self.flush(number)?,
         };
         print_line(format_args!("Recovering the data just before the {}.", describe_flush(flush)));
-        let mut expects_keys_in = None;
-        if until == Until::LastFlush {
-            self.warn_of_other_flushes(flush);
-            expects_keys_in = (flushes.len() > 1 || self.has_unscanned_generations).then_some(flush.scope);
+        let mut point = RecoveryPoint::new(flush.position, flush.time);
+        if let FlushScope::Databases(databases) = &flush.scope {
+            point.flushed_dbs.extend(databases);
         }
-        Ok(RecoveryPoint { position: flush.position, time: flush.time, expects_keys_in })
+        if until == Point::LastFlush {
+            self.warn_of_other_flushes(flush);
+            let may_repeat_a_flush = self.timeline.flushes.len() > 1 || self.has_unscanned_generations();
+            point.expects_keys_in = may_repeat_a_flush.then(|| flush.scope.clone());
+        }
+        Ok(point)
+    }
+
+    fn end_point(&self) -> Result<RecoveryPoint, String> {
+        self.require_intact()?;
+        let mut point = RecoveryPoint::new(self.end(), None);
+        // A recovered snapshot with the later writes appended still undoes the same FLUSHDB.
+        if self.current.manifest.is_none() {
+            point.flushed_dbs =
+                self.current.files[0].aux_values(FLUSHED_DB_FIELD).into_iter().map(|db| db as u64).collect();
+        }
+        Ok(point)
+    }
+
+    fn require_intact(&self) -> Result<(), String> {
+        if self.is_damaged() {
+            return Err("The AOF is damaged. Run without --until, and choose a listed time or flush.".to_owned());
+        }
+        Ok(())
+    }
+
+    fn last_flush(&self) -> Result<&Flush, String> {
+        self.require_intact()?;
+        Ok(self.timeline.flushes.last().ok_or(
+            "The AOF contains no flush. Without aof-history-seconds, a rewrite removes it; another node may still have \
+             it. If the command is renamed, pass --config.",
+        )?)
+    }
+
+    fn flush(&self, number: usize) -> Result<&Flush, String> {
+        let flush = self.timeline.flushes.get(number - 1);
+        flush.ok_or(format!("There is no flush-{number}. Run without --until for a list."))
+    }
+
+    fn full_sync(&self, number: usize) -> Result<&FullSync, String> {
+        let sync = self.timeline.full_syncs.get(number - 1);
+        sync.ok_or(format!("There is no sync-{number}. Run without --until for a list."))
     }
 
     /// Prints the reasons why `last` may not be the flush that the user means.
@@ -180,7 +218,7 @@ impl ScannedAof {
                 "Warning: the snapshot lacks the keys that the earlier {} removed. Run without --until for a list.",
                 describe_flush(previous)
             ));
-        } else if self.has_unscanned_generations {
+        } else if self.has_unscanned_generations() {
             print_line("Older files may contain earlier flushes. Run without --until for a list.");
         }
         let Some(time) = last.time else { return };
@@ -188,7 +226,7 @@ impl ScannedAof {
         if hours > 0 {
             print_line(format_args!("Warning: the last flush in these files is over {hours} h old."));
         }
-        if self.timeline.periods.iter().any(|period| period.first > time.saturating_add(1)) {
+        if self.timeline.covered().any(|period| period.first > time.saturating_add(1)) {
             print_line("Warning: the files have a gap after their last flush. Another node may have a later flush.");
         }
     }
@@ -200,22 +238,23 @@ impl ScannedAof {
             return position
                 .ok_or(format!("Period {number} does not cover that time. Run without --until for a list."));
         }
-        let positions: Vec<Position> = periods.iter().filter_map(|period| period.position_at(time)).collect();
+        let positions: Vec<Position> = self.timeline.covered().filter_map(|period| period.position_at(time)).collect();
         match positions[..] {
             [position] => Ok(position),
             [] if periods.is_empty() => Err(NO_PERIODS.to_owned()),
+            [] if periods.iter().any(|period| period.position_at(time).is_some()) => Err(ABSENT.to_owned()),
             [] => {
                 let nearest: Vec<String> =
                     self.timeline.nearest(time).map(|time| local_time(time).to_string()).collect();
                 Err(format!("That time is not covered. Nearest covered: {}.", nearest.join(" and ")))
             }
-            _ => {
-                self.print_listing();
-                Err("The server's clock was set back, so that time occurred more than once. Add --period NUMBER."
-                    .to_owned())
-            }
+            _ => Err(REPEATED_TIME.to_owned()),
         }
     }
 }
 
 const NO_PERIODS: &str = "No time is covered. Recovery by time needs aof-history-seconds or aof-timestamp-enabled.";
+const ABSENT: &str = "That time is not covered: this node was out of contact, and another one may have been the master. \
+    Use that node's files. For this node's own data, add --period NUMBER. Run without --until for a list.";
+const REPEATED_TIME: &str = "The server's clock was set back, so that time occurred more than once. Add --period NUMBER. \
+    Run without --until for a list.";

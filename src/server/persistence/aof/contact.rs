@@ -1,0 +1,93 @@
+//! Annotates the AOF when this node finds that its data was not that of its shard: after an absence, and at a full sync.
+//!
+//! A master that hangs or is cut off learns only later that it was replaced. Its AOF has timestamps for that time
+//! already, so an annotation withdraws them (`aof::timeline`).
+//!
+//! Counterpart in C Redis: none.
+
+use super::Aof;
+use crate::aof::timeline::{ABSENT_PREFIX, SYNC_PREFIX};
+use crate::base::millis::Millis;
+use crate::config::Config;
+use crate::repl::master::PeerState;
+use crate::server::replication::Replication;
+use crate::sys::clock::Clock;
+
+/// Replicas acknowledge, and cron runs, at least once a second. A longer silence than this is an interruption.
+const MAX_SILENCE_MS: i64 = 1500;
+/// For this long after a stall, an acknowledgement may be one that has waited in its socket.
+const STALE_INPUT_MS: i64 = 1000;
+
+/// When this node was last known to have the data of its shard. Times are on the steady clock.
+#[derive(Debug, Default)]
+pub(super) struct Contact {
+    /// When a replica last followed this master, also as Unix seconds.
+    with_replica: Option<(Millis, i64)>,
+    checked_at: Option<Millis>,
+    stall_ended_at: Option<Millis>,
+    was_link_up: bool,
+}
+
+impl Contact {
+    fn update_as_master(&mut self, replication: &Replication, clock: &Clock, has_lease: bool) {
+        let now = clock.steady();
+        if self.checked_at.is_some_and(|at| now.since(at) > MAX_SILENCE_MS) {
+            self.stall_ended_at = Some(now);
+        }
+        self.checked_at = Some(now);
+        self.was_link_up = false;
+        let online = replication.replicas.iter().filter(|replica| replica.state == PeerState::Online);
+        let Some(acked_at) = online.map(|replica| replica.ack_time).max() else { return };
+        let may_be_stale = self.stall_ended_at.is_some_and(|end| acked_at.since(end) < STALE_INPUT_MS);
+        if has_lease && !may_be_stale && now.since(acked_at) <= MAX_SILENCE_MS {
+            self.with_replica = Some((now, clock.now().secs()));
+        }
+    }
+
+    /// Returns the Unix time of the last contact, if this replica has just found that it was absent since then.
+    fn take_absence(&mut self, replication: &Replication, config: &Config, clock: &Clock) -> Option<i64> {
+        let replica = replication.replica_state.as_ref()?;
+        let now = clock.steady();
+        let was_link_up = std::mem::replace(&mut self.was_link_up, replica.is_up());
+        self.checked_at = Some(now);
+        if let Some((at, unix_time)) = self.with_replica.take() {
+            // In a planned failover, the contact lasts until the demotion.
+            return (now.since(at) > MAX_SILENCE_MS).then_some(unix_time);
+        }
+        // A link that the network has cut counts as up until `repl-timeout`.
+        let silence_ms = replica.link.data_age(now).filter(|_| was_link_up && !replica.is_up())?;
+        let has_missed_ping = silence_ms > i64::from(config.repl_ping_replica_period) * 1000 + MAX_SILENCE_MS;
+        has_missed_ping.then(|| clock.now().plus(-silence_ms).secs())
+    }
+}
+
+impl Aof {
+    /// Runs from cron. `has_lease` is false for a cluster master that the other nodes are free to replace.
+    pub(super) fn check_contact(&mut self, replication: &Replication, config: &Config, clock: &Clock, has_lease: bool) {
+        if replication.is_replica() {
+            self.annotate_absence(replication, config, clock);
+        } else {
+            self.contact.update_as_master(replication, clock, has_lease);
+        }
+    }
+
+    /// Marks the end of the data that a full sync is about to replace.
+    pub(in crate::server) fn annotate_full_sync(&mut self, replication: &Replication, config: &Config, clock: &Clock) {
+        // The sync may follow a demotion before cron has run.
+        self.annotate_absence(replication, config, clock);
+        self.end_period_with(&format!("{SYNC_PREFIX}{}\r\n", clock.now().secs()), config, clock);
+    }
+
+    fn annotate_absence(&mut self, replication: &Replication, config: &Config, clock: &Clock) {
+        if let Some(last_contact) = self.contact.take_absence(replication, config, clock) {
+            self.end_period_with(&format!("{ABSENT_PREFIX}{last_contact}\r\n"), config, clock);
+        }
+    }
+
+    fn end_period_with(&mut self, annotation: &str, config: &Config, clock: &Clock) {
+        if config.aof_history_seconds > 0 && self.is_open() {
+            self.end_period(clock.now().secs());
+            self.journal.append(|buffer| buffer.extend_from_slice(annotation.as_bytes()));
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! `--changes`: reads the writes between two points, and passes them to a `Printer`.
+//!
+//! Invariants: only one transaction is in memory. Output for a replay begins only if the files have every write of the
+//! range.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::ops::Range;
+
+use super::generation::{AofFile, Generation};
+use super::printer::{ChangesFormat, Printer};
+use super::scan::{AofFiles, Selection};
+use super::{NO_PERIODS, Point, describe_flush, local_time};
+use crate::aof::timeline::{GAP, Position};
+use crate::aof::{Chunk, ReadError, Reader};
+use crate::base::errors::reason;
+use crate::base::num;
+use crate::call::Args;
+use crate::config::Config;
+use crate::server::exec::registry::Registry;
+
+pub struct ChangesOptions {
+    pub from: Option<Point>,
+    pub until: Point,
+    pub pattern: Option<Vec<u8>>,
+    pub format: ChangesFormat,
+}
+
+enum ChangesError {
+    Input(String),
+    Output(io::Error),
+}
+
+impl From<String> for ChangesError {
+    fn from(message: String) -> ChangesError {
+        ChangesError::Input(message)
+    }
+}
+
+impl AofFiles {
+    pub fn print_changes(
+        mut self,
+        config: &Config,
+        registry: &Registry,
+        options: &ChangesOptions,
+    ) -> Result<(), String> {
+        // Standard output has only the writes.
+        self.report = |line| _ = writeln!(io::stderr(), "{line}");
+        let range = self.choose_range(config, options)?;
+        self.check_range(&range, options)?;
+        let printer = Printer::new(registry, options.format, options.pattern.as_deref());
+        match self.print_range(ChangeReader { registry, printer, range, time: None }) {
+            Ok(()) if self.is_damaged() && options.format != ChangesFormat::Resp => {
+                Err("The AOF is damaged, so only its intact parts were printed.".to_owned())
+            }
+            Ok(()) => Ok(()),
+            Err(ChangesError::Input(message)) => Err(message),
+            // A pager or `head` has seen enough.
+            Err(ChangesError::Output(error))
+                if error.kind() == ErrorKind::BrokenPipe && options.format != ChangesFormat::Resp =>
+            {
+                Ok(())
+            }
+            Err(ChangesError::Output(error)) => Err(format!("Can't write the changes: {}", reason(&error))),
+        }
+    }
+
+    fn choose_range(&mut self, config: &Config, options: &ChangesOptions) -> Result<Range<Position>, String> {
+        self.scan(config, options.from.map_or(Selection::None, |from| self.selection_for(from)));
+        self.scan(config, self.selection_for(options.until));
+        // Any other start has already selected all generations that follow it.
+        if options.from.is_none_or(|from| from.unix_time().is_some()) {
+            let first = options.from.and_then(Point::unix_time).unwrap_or(i64::MIN);
+            self.scan(config, Selection::Times { first, last: options.until.unix_time().unwrap_or(i64::MAX) });
+        }
+        let start = match options.from {
+            Some(from) => self.locate(from, options.format)?.end,
+            None => Position::default(),
+        };
+        let end = self.locate(options.until, options.format)?.start;
+        if start > end {
+            return Err("--from is later than --until.".to_owned());
+        }
+        Ok(start..end)
+    }
+
+    /// Returns the positions just before and just after a point. They differ for a flush.
+    fn locate(&self, point: Point, format: ChangesFormat) -> Result<Range<Position>, String> {
+        let position = match point {
+            Point::LastFlush => return self.last_flush().map(|flush| flush.position..flush.end),
+            Point::Flush(number) => return self.flush(number).map(|flush| flush.position..flush.end),
+            Point::Sync(number) => self.full_sync(number)?.position,
+            Point::End => self.end(),
+            Point::Time { .. } if self.timeline.timestamps.is_empty() => return Err(NO_PERIODS.to_owned()),
+            // A search for a mistake may begin before the history does.
+            Point::Time { time, period: None } if format != ChangesFormat::Resp && !self.timeline.covers(time.unix) => {
+                (self.report)(&format!("Note: these files do not cover {time}."));
+                let next = self.timeline.timestamps.iter().find(|(timestamp, _)| *timestamp >= time.unix);
+                next.map_or(self.end(), |(_, position)| *position)
+            }
+            Point::Time { time, period } => self.position_at(time.unix, period)?,
+        };
+        Ok(position..position)
+    }
+
+    /// Warns of what makes the range incomplete. For a replay, that is an error.
+    fn check_range(&self, range: &Range<Position>, options: &ChangesOptions) -> Result<(), String> {
+        let is_for_replay = options.format == ChangesFormat::Resp;
+        if let Some(cause) = self.cause_of_missing_writes(range, options) {
+            if is_for_replay {
+                return Err(format!("Writes of this range may be missing, because {cause}. Use another node's files."));
+            }
+            (self.report)(&format!("Warning: writes of this range may be missing, because {cause}."));
+        }
+        if let Some(flush) = self.timeline.flushes.iter().find(|flush| is_for_replay && range.contains(&flush.position))
+        {
+            let flush = describe_flush(flush);
+            if options.pattern.is_some() {
+                return Err(format!("The range contains the {flush}, which --pattern cannot limit. Begin after it."));
+            }
+            (self.report)(&format!("Warning: the output contains the {flush}."));
+        }
+        Ok(())
+    }
+
+    fn cause_of_missing_writes(&self, range: &Range<Position>, options: &ChangesOptions) -> Option<String> {
+        let mut syncs = self.timeline.full_syncs.iter();
+        if let Some(sync) = syncs.find(|sync| range.start < sync.position && sync.position < range.end) {
+            return Some(format!("a full sync replaced the data at {}", local_time(sync.time)));
+        }
+        for (&number, generation) in self.scanned.range(range.start.generation..=range.end.generation) {
+            if generation.is_damaged && generation.scanner.end <= range.end {
+                return Some("a file is damaged".to_owned());
+            }
+            let begins_with_sync = number == range.start.generation && matches!(options.from, Some(Point::Sync(_)));
+            let is_continued = self.scanned.get(&(number + 1)).is_some_and(|next| next.continues(generation));
+            if number < range.end.generation && !is_continued && !begins_with_sync {
+                return Some(format!("the history has a gap before {}", local_time(self.history[number].last)));
+            }
+        }
+        let is_behind = self.current.in_use_at.is_some() && self.scanned[&self.history.len()].scanner.ends_in_gap;
+        (is_behind && options.until == Point::End)
+            .then(|| "the server has lost its master or has stopped its AOF".to_owned())
+    }
+
+    fn print_range(&self, mut reader: ChangeReader<'_>) -> Result<(), ChangesError> {
+        for (&number, scanned) in self.scanned.range(reader.range.start.generation..=reader.range.end.generation) {
+            let end = scanned.scanner.end.min(reader.range.end);
+            // A generation that could not be opened ends at its start.
+            if end.file > 0 || end.offset > 0 {
+                self.with_generation(number, |generation| reader.read_generation(generation, end))?;
+            }
+        }
+        reader.printer.finish().map_err(ChangesError::Output)
+    }
+}
+
+struct ChangeReader<'a> {
+    registry: &'a Registry,
+    printer: Printer<'a>,
+    range: Range<Position>,
+    /// The Unix time of the next command, if it is known.
+    time: Option<i64>,
+}
+
+impl ChangeReader<'_> {
+    /// Reads from the start, because the time and the database of a command depend on what precedes it.
+    fn read_generation(&mut self, generation: &Generation, end: Position) -> Result<(), ChangesError> {
+        self.time = None;
+        // The commands of a base file describe the dataset, and are not writes of clients.
+        for (index, file) in generation.files[..=end.file].iter().enumerate().filter(|(_, file)| !file.is_base()) {
+            self.read_file(file, end.min(Position { file: index, offset: file.metadata.len(), ..end }))?;
+        }
+        Ok(())
+    }
+
+    fn read_file(&mut self, file: &AofFile, end: Position) -> Result<(), ChangesError> {
+        let start = file.commands_start()?;
+        let mut reader = Reader::new(file.read_from(start)?.take(end.offset.saturating_sub(start)), start);
+        let mut db = 0;
+        let mut is_in_transaction = false;
+        let mut unit = Vec::new();
+        loop {
+            let commands = match reader.next() {
+                Ok(Chunk::Commands(commands)) => commands,
+                Ok(Chunk::Annotation(annotation)) => {
+                    self.time = annotation.timestamp().or(self.time).filter(|_| annotation.line != GAP);
+                    continue;
+                }
+                // The intact part of a damaged file can end within a command.
+                Ok(Chunk::End) | Err(ReadError::Truncated(_)) => return Ok(()),
+                Err(error) => return Err(format!("Can't read {}: {error}", file.path.display()).into()),
+            };
+            for i in 0..commands.len() {
+                let args = Args::new(commands.buf(), commands.spans(i));
+                match self.registry.lookup(args).map_or("", |id| self.registry.entry(id).spec.name) {
+                    "select" => {
+                        db = args.opt(1).and_then(num::parse_u64).unwrap_or(db);
+                        continue;
+                    }
+                    "multi" => is_in_transaction = true,
+                    "exec" | "discard" => is_in_transaction = false,
+                    _ => {}
+                }
+                if (Position { offset: commands.start(i), ..end }) < self.range.start {
+                    continue;
+                }
+                unit.push((db, args.to_argv()));
+                if !is_in_transaction {
+                    self.printer.print(self.time, &unit).map_err(ChangesError::Output)?;
+                    unit.clear();
+                }
+            }
+        }
+    }
+}
