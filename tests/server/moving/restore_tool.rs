@@ -118,6 +118,14 @@ fn restore_lists_and_replaces_exactly_the_keys_that_differ() {
 }
 
 #[test]
+fn tdigest_with_the_same_size_and_range_is_replaced() {
+    let (dir, target) = (snapshot_after("TDIGEST.CREATE t; TDIGEST.ADD t 0 10 100"), start());
+    run(&mut target.client(), "TDIGEST.CREATE t; TDIGEST.ADD t 0 90 100", "");
+    assert_says(&restore(target.port, &dir, &["--replace"]), 0, "1 replaced");
+    assert_says(&restore(target.port, &dir, &["--strict"]), 0, "1 equal");
+}
+
+#[test]
 fn key_that_cannot_be_read_counts_as_different() {
     let dir = snapshot_after("SET a 1");
     let target = Server::with_config("user default on nopass ~* +@all -getrange -memory\n");

@@ -56,6 +56,10 @@ impl Fingerprint {
                 array.iter().for_each(|(index, element)| add(digest, hash_element(index, element)));
                 add(digest, hash(array.cursor().unwrap_or(u64::MAX), b"cursor"));
             }
+            // The digest of a t-digest has only its size and range, so different distributions would count as equal.
+            ValueRef::Module(value) if self.kind == "TDIS-TYPE" => {
+                value.with(|value| value.save(&mut ItemHasher(digest)))
+            }
             ValueRef::Module(value) => value.with(|value| value.digest(&mut ItemHasher(digest))),
         }
     }
