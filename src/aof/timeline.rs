@@ -15,6 +15,8 @@ use crate::base::num;
 
 /// The annotation that says that the data between the previous timestamp and the next one is unknown. Redis skips it.
 pub const GAP: &[u8] = b"#GAP";
+/// The annotation that ends an AOF whose server keeps running, so that later writes may be in no file.
+pub const STOP: &str = "#STOP";
 /// Begins the annotation that follows the last write before a full sync. Its value is the Unix time.
 pub const SYNC_PREFIX: &str = "#SYNC:";
 /// Begins the annotation that says that the node has been out of contact with its shard since this Unix time.
@@ -32,6 +34,7 @@ pub struct Position {
 pub enum Event {
     Timestamp(i64),
     Gap,
+    Stop,
     /// `end` is the offset after the command, or after the transaction that contains it.
     Flush {
         scope: FlushScope,
@@ -45,6 +48,9 @@ impl Event {
     fn of(annotation: Annotation<'_>) -> Option<Event> {
         if annotation.line == GAP {
             return Some(Event::Gap);
+        }
+        if annotation.line == STOP.as_bytes() {
+            return Some(Event::Stop);
         }
         let time_after = |prefix: &str| num::parse_i64(annotation.line.strip_prefix(prefix.as_bytes())?);
         annotation
@@ -218,7 +224,7 @@ impl Timeline {
         let mut time = None;
         for &(position, ref event) in events {
             match *event {
-                Event::Gap => time = None,
+                Event::Gap | Event::Stop => time = None,
                 Event::Flush { ref scope, end } => {
                     let end = Position { offset: end, ..position };
                     self.flushes.push(Flush { scope: scope.clone(), time, position, end });

@@ -113,6 +113,28 @@ fn changes_span_rewrites_but_not_a_missing_generation() {
 }
 
 #[test]
+fn replay_is_refused_if_the_aof_was_off_for_less_than_a_second() {
+    let Some(clock) = TestClock::new() else { return };
+    let server = clock.start(TempDir::new(), HISTORY);
+    send(server.client(), "INCR key;CONFIG SET appendonly no;INCR key;CONFIG SET appendonly yes;INCR key");
+    wait_until("the new AOF", || server.client().info("aof_history_size") != "0");
+    assert_says(&changes(&aof_of(&server), "--pipe"), 1, "the history has a gap");
+}
+
+#[test]
+fn key_that_the_replay_removes_can_be_restored() {
+    let Some(clock) = TestClock::new() else { return };
+    let server = clock.start(TempDir::new(), &format!("{HISTORY}appendfsync always\n"));
+    send(server.client(), "SET key old EX 50;FLUSHALL");
+    clock.set(START + 100, [server.client()]);
+    send(server.client(), "SET key new NX");
+    let dir = TempDir::new();
+    assert_says(&shell(&dir, &server, &recipe("Replay the later writes")), 0, "1 removed");
+    assert_says(&shell(&dir, &server, "redis-cli --restore-from unrepaired.rdb"), 0, "1 restored");
+    assert_eq!(server.client().call(&["GET", "key"]), bulk("new"));
+}
+
+#[test]
 fn replay_after_a_flush_gives_the_digest_of_a_server_without_it() {
     let [server, control] = [(); 2].map(|()| Server::with_config(&format!("{HISTORY}appendfsync always\n")));
     let send_to_both = |commands| [&server, &control].map(|server| send(server.client(), commands));

@@ -1,4 +1,4 @@
-//! Annotates the AOF when this node finds that its data was not that of its shard: after an absence, and at a full sync.
+//! Annotates the AOF where it may lack writes of the shard: after an absence, at a full sync, and when it is stopped.
 //!
 //! A master that hangs or is cut off learns only later that it was replaced. Its AOF has timestamps for that time
 //! already, so an annotation withdraws them (`aof::timeline`).
@@ -6,7 +6,7 @@
 //! Counterpart in C Redis: none.
 
 use super::Aof;
-use crate::aof::timeline::{ABSENT_PREFIX, SYNC_PREFIX};
+use crate::aof::timeline::{ABSENT_PREFIX, STOP, SYNC_PREFIX};
 use crate::base::millis::Millis;
 use crate::config::Config;
 use crate::repl::master::PeerState;
@@ -76,6 +76,11 @@ impl Aof {
         // The sync may follow a demotion before cron has run.
         self.annotate_absence(replication, config, clock);
         self.end_period_with(&format!("{SYNC_PREFIX}{}\r\n", clock.now().secs()), config, clock);
+    }
+
+    /// Without this mark, an AOF that is started again within the same second would look like a rewrite.
+    pub(super) fn annotate_stop(&mut self, config: &Config, clock: &Clock) {
+        self.end_period_with(&format!("{STOP}\r\n"), config, clock);
     }
 
     fn annotate_absence(&mut self, replication: &Replication, config: &Config, clock: &Clock) {

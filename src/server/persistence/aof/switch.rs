@@ -209,6 +209,7 @@ impl Server {
 
     /// Flushes and disables the AOF. Also used before a full sync replaces the dataset.
     pub(in crate::server) fn stop_aof(&mut self) {
+        self.persistence.aof.annotate_stop(&self.config, &self.clock);
         // A write error has already been logged. Unwritten changes are dropped.
         let _ = self.finish_aof();
         self.drop_aof();

@@ -33,6 +33,9 @@ impl ScannedGeneration {
     /// Returns true if a rewrite has led from `previous` to this generation, so that no write lies between them. A rewrite
     /// ends one INCR file and begins the next with the same timestamp.
     pub fn continues(&self, previous: &ScannedGeneration) -> bool {
+        if matches!(previous.scanner.events.last(), Some((_, Event::Stop))) {
+            return false;
+        }
         let time_in_incr_file = |(position, event): &(Position, Event)| event.timestamp().filter(|_| position.file > 0);
         let first = self.scanner.events.iter().find_map(time_in_incr_file);
         first.is_some() && first == previous.scanner.events.iter().rev().find_map(time_in_incr_file)
