@@ -46,7 +46,8 @@ impl Cluster {
 
     /// Returns true if this replica has kept running, and has newer data than the files that this master has loaded.
     pub(super) fn is_ahead_of_files(&self, replica: &Node) -> bool {
-        can_take_over(replica, false) && self.data.files.are_older_than(replica, self.data.files.offset)
+        replica.lease_header.is_some_and(|header| header.has_synced)
+            && self.data.files.are_older_than(replica, self.data.files.offset)
     }
 
     pub(super) fn begin_restart_check(&mut self, now: Millis, offset: u64) {

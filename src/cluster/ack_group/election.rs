@@ -33,6 +33,8 @@ struct GroupPeer<'a> {
 pub(super) struct Election {
     /// Since when this master has needed a term, or this replica's master has been unresponsive.
     since: Option<Millis>,
+    /// This master has ended its wait for the first reports.
+    has_discovered: bool,
     /// The term for which this master fences its replicas.
     term: Option<Term>,
     /// The replica that this master asks to take over.
@@ -143,6 +145,7 @@ impl Cluster {
         if waited < DISCOVERY_MS && self.shard_peers().any(is_awaited) {
             return;
         }
+        self.group.election.has_discovered = true;
         if self.is_restored_beside_replicas(facts, &own) {
             return self.begin_forced_term(facts, cx);
         }
@@ -186,14 +189,24 @@ impl Cluster {
         choose(&voters).is_err()
     }
 
-    /// On a restarted master that cannot be elected, returns the address of a running replica with newer data.
-    pub fn newer_running_member(&self) -> Option<String> {
+    /// Returns an error if this restarted master would erase the newer data of a running replica by continuing without
+    /// `min-replicas-to-ack`.
+    pub fn check_group_may_end(&self) -> Result<(), String> {
         if !self.awaits_term() || self.group.has_position {
-            return None;
+            return Ok(());
         }
-        let members = self.group_reports().filter(|it| it.is_eligible && it.report.offset.is_some());
-        let newer = members.map(|it| &self.nodes[it.peer]).filter(|node| self.is_ahead_of_files(node));
-        newer.max_by_key(|node| node.offset).map(|node| format!("{}:{}", node.address.host, node.address.port))
+        if self.group.has_members && !self.group.election.has_discovered {
+            return Err("this master is still comparing its data with its replicas. Try again in a second".to_owned());
+        }
+        let replicas = self.group_reports().filter(|it| it.report.offset.is_some()).map(|it| &self.nodes[it.peer]);
+        match replicas.filter(|node| self.is_ahead_of_files(node)).max_by_key(|node| node.offset) {
+            Some(Node { address, .. }) => Err(format!(
+                "replica {}:{} has kept running and has newer data. Run CLUSTER FAILOVER TAKEOVER on it, or stop it \
+                 first to discard its data",
+                address.host, address.port
+            )),
+            None => Ok(()),
+        }
     }
 
     fn group_reports(&self) -> impl Iterator<Item = GroupPeer<'_>> {

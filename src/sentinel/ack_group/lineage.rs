@@ -5,9 +5,9 @@
 
 use std::cmp::Ordering;
 
-use crate::repl::group::{GroupId, Lineage, Record, Report, Term};
+use crate::repl::group::{GroupId, Lineage, NodeId, Record, Report, Term};
 use crate::sentinel::core::{Action, Sentinel};
-use crate::sentinel::instance::{Key, Master, Server};
+use crate::sentinel::instance::{Key, Master, Role, Server};
 
 /// How the data of a server relates to that of the monitored master.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,10 +61,21 @@ impl Master {
         let is_running = self.server.down_since.is_none();
         let Some(own) = self.server.record() else { return !is_running };
         let has_removed_them = !own.membership.is_empty() && !own.membership.overlaps(&theirs.membership);
-        let info = &self.server.info;
-        let is_forced = own.is_lone_master() && !info.ack_rejects_writes;
-        let has_continued = is_running && (is_forced || lineage.is_detached_from(own.term, info.ack_progress));
-        !has_removed_them && !has_continued
+        let has_continued =
+            self.acknowledges_writes(own) || lineage.is_detached_from(own.term, self.server.info.ack_progress);
+        !(has_removed_them || is_running && has_continued)
+    }
+
+    /// Returns true if the master, whose record is `own`, is forced or still has a write quorum.
+    fn acknowledges_writes(&self, own: &Record) -> bool {
+        // The master notices only after a timeout that replicas are cut off, so their own reports must confirm it.
+        let follows = |server: &Server, id: NodeId| {
+            let is_connected = server.down_since.is_none() && server.info.is_link_up;
+            is_connected && server.record().is_some_and(|record| record.id == id && record.term == own.term)
+        };
+        let is_present = |id: NodeId| id == own.id || self.replicas.values().any(|it| follows(&it.server, id));
+        let accepts_writes = self.server.role == Role::Master && !self.server.info.ack_rejects_writes;
+        accepts_writes && (own.is_lone_master() || own.membership.has_write_quorum(is_present))
     }
 
     /// Returns true if the server takes no part in an election.

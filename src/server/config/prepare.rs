@@ -50,13 +50,10 @@ fn nothing_to_do() -> PreparedChange {
 
 /// Refuses to switch `min-replicas-to-ack` off on a restarted master whose data would then replace newer data.
 pub fn ack_group(cluster: Option<&Cluster>, new_config: &Config) -> Result<PreparedChange, String> {
-    match cluster.and_then(Cluster::newer_running_member).filter(|_| new_config.min_replicas_to_ack == 0) {
-        Some(replica) => Err(format!(
-            "replica {replica} has kept running and has newer data. Run CLUSTER FAILOVER TAKEOVER on it, or stop it \
-             first to discard its data"
-        )),
-        None => Ok(nothing_to_do()),
+    if let Some(cluster) = cluster.filter(|_| new_config.min_replicas_to_ack == 0) {
+        cluster.check_group_may_end()?;
     }
+    Ok(nothing_to_do())
 }
 
 /// A guard that undoes a change to a process setting when it is dropped, unless `keep` was called.

@@ -441,7 +441,11 @@ fn switching_the_directive_off_does_not_erase_a_replica_that_kept_running() {
     cluster[0].start();
     wait_until("the replica's report", || cluster[0].client().info("ack_guarantee_reason").contains("restarted, are"));
     let switch_off = ["CONFIG", "SET", "min-replicas-to-ack", "0"];
-    assert_error(cluster[0].call(&switch_off), &format!("127.0.0.1:{} has kept running", cluster[4].port));
+    let refusal = format!("127.0.0.1:{} has kept running", cluster[4].port);
+    assert_error(cluster[0].call(&switch_off), &refusal);
+    cluster[4].call_ok(&["CONFIG", "SET", "cluster-replica-no-failover", "yes"]);
+    wait_until("the flag", || cluster[0].call(&["CLUSTER", "NODES"]).text().contains("nofailover"));
+    assert_error(cluster[0].call(&switch_off), &refusal);
     cluster[4].stop();
     wait_until("the master to accept it", || cluster[0].call(&switch_off) == status("OK"));
 }
@@ -468,4 +472,16 @@ fn former_members_do_not_replace_a_lone_master_while_it_loads() {
     [2, 4].into_iter().for_each(|node| cluster[node].start());
     wait_for_group(&cluster, &SHARDS[0]);
     assert_eq!(wait_for_key(&cluster), 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn doctor_advises_no_takeover_while_the_master_loads() {
+    let mut cluster = cluster();
+    let value = "x".repeat(1024);
+    (0..3_000).for_each(|number| cluster[0].call_ok(&["SET", &format!("{{b}}{number}"), &value]));
+    [2, 0].into_iter().for_each(|node| cluster[node].kill());
+    cluster[0].add_options("--key-load-delay 10000 --loading-process-events-interval-bytes 1024");
+    cluster[0].start_loading();
+    wait_until("the advice", || doctor(&cluster).contains("Wait until all nodes have loaded their data"));
 }

@@ -339,6 +339,17 @@ struct Member<'a> {
 }
 
 impl Member<'_> {
+    fn name(&self) -> String {
+        format!("{} ({} keys)", self.node.addr, self.facts.keys())
+    }
+
+    fn promotion_command(&self) -> &'static str {
+        match self.node.is_master() {
+            true => "CONFIG SET min-replicas-to-ack 0 on it, and then set the directive back",
+            false => "CLUSTER FAILOVER TAKEOVER on it",
+        }
+    }
+
     fn rank(&self) -> DataRank {
         // A replica that has not synced since its start may have been stopped long before its master crashed.
         let has_restarted = self.facts.info_field("master_link_down_since_seconds") == Some("-1");
@@ -347,25 +358,28 @@ impl Member<'_> {
     }
 }
 
-/// Names the node that probably has the newest data, and the command that promotes it.
+/// Names each node that may have the newest data, and the command that promotes it.
 fn recovery_advice(members: &[Member<'_>]) -> Option<String> {
+    if members.iter().any(|member| member.facts.info_field("loading") == Some("1")) {
+        return Some("Wait until all nodes have loaded their data.".to_owned());
+    }
     let best = members.iter().max_by_key(|member| (member.rank(), member.node.is_master()))?;
-    let (node, keys) = (best.node, best.facts.keys());
     if !best.rank().has_data && members.iter().all(|member| member.report.record.promised.is_none()) {
         return None;
     }
-    let command = match node.is_master() {
-        true => "CONFIG SET min-replicas-to-ack 0 on it, and then set the directive back",
-        false => "CLUSTER FAILOVER TAKEOVER on it",
-    };
     let mut text = format!(
-        "Start the missing nodes, if there are any. Of those that answer, {} ({keys} keys) probably has the newest \
-         data. To continue with that data only, run {command}.",
-        node.addr
+        "Start the missing nodes, if there are any. Of those that answer, {} probably has the newest data.",
+        best.name()
     );
-    for other in members.iter().filter(|it| it.node.addr != node.addr && it.rank().may_be_ahead_of(best.rank())) {
-        text +=
-            &format!(" {} ({} keys) has restarted, and may have later writes.", other.node.addr, other.facts.keys());
+    let may_be_newer =
+        |other: &&Member<'_>| other.node.addr != best.node.addr && other.rank().may_be_ahead_of(best.rank());
+    let others: Vec<&Member<'_>> = members.iter().filter(may_be_newer).collect();
+    if !others.is_empty() {
+        text += " That is not certain, so first compare its files and log with those of the nodes named below.";
+    }
+    text += &format!(" To continue with that data only, run {}.", best.promotion_command());
+    for other in others {
+        text += &format!(" If {} has later writes, instead run {}.", other.name(), other.promotion_command());
     }
     Some(text)
 }

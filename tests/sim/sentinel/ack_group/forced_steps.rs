@@ -323,3 +323,16 @@ fn manual_failover_prefers_a_member_to_a_restarted_copy() {
         world.until("the member leads", 5_000, |w| w.nodes().leader() == Some(1));
     }
 }
+
+#[test]
+fn copy_behind_a_firewall_does_not_replace_a_master_that_keeps_its_quorum() {
+    for seed in seeds(2) {
+        let mut world = World::with_ack_group(&[100; 3], 1, seed);
+        world.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+        promote_directly(&mut world);
+        world.run(6_000);
+        let writes = world.nodes().all[0].data.writes.clone();
+        repair(&mut world);
+        assert!(world.nodes().all[1].data.writes.starts_with(&writes));
+    }
+}
