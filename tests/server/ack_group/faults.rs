@@ -65,10 +65,16 @@ fn master_partitioned_with_one_replica_is_not_replaced() {
     with_run(SCRIPTED, 1, |run| {
         let (master, majority) = (run.master, &SENTINELS[1..]);
         run.nodes.isolate(&[master, run.replicas()[0], SENTINELS[0]]);
-        let reason = "No failover of 'main', because it could lose acknowledged writes (min-replicas-to-ack): 2 of the \
-                      group's 3 members must take part to find all acknowledged writes, but only 1 can";
+        let reason = "it could lose acknowledged writes (min-replicas-to-ack): 2 of the group's 3 members must take part \
+                      to find all acknowledged writes, but only 1 can";
+        // After a split vote, the sentinels start no second failover, because they know that it would fail.
+        let has_refused = |log: &str| {
+            let is_split = log.contains("-failover-abort-not-elected");
+            log.contains(&format!("No failover of 'main', because {reason}"))
+                || is_split && log.contains(&format!("A failover of 'main' would not succeed: {reason}"))
+        };
         wait_until("a sentinel to refuse the failover", || {
-            majority.iter().any(|sentinel| run.nodes.log(*sentinel).contains(reason))
+            majority.iter().any(|sentinel| has_refused(&run.nodes.log(*sentinel)))
         });
         // The master and its replica are still a write quorum.
         run.wait_for_writes(20);
