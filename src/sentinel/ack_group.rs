@@ -64,7 +64,12 @@ impl Master {
     /// master is known to run without it.
     pub(super) fn is_ack_group(&self) -> bool {
         let is_off = self.server.info_at.is_some() && self.server.info.ack_report.is_none();
-        self.has_members() || (self.has_ack_reports() || self.group_id.is_some()) && !is_off
+        // Even then, a replica that is loading may turn out to be a former member.
+        let is_loading =
+            |server: &Server| server.info.is_loading && server.info.ack_report.is_some() && server.down_since.is_none();
+        let may_have_former_member =
+            self.generation.is_some() && self.replicas.values().any(|it| is_loading(&it.server));
+        self.has_members() || may_have_former_member || (self.has_ack_reports() || self.group_id.is_some()) && !is_off
     }
 
     /// Returns true if the master or a running replica reports that the group has members.

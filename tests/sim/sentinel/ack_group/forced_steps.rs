@@ -336,3 +336,17 @@ fn copy_behind_a_firewall_does_not_replace_a_master_that_keeps_its_quorum() {
         assert!(world.nodes().all[1].data.writes.starts_with(&writes));
     }
 }
+
+#[test]
+fn former_member_is_not_promoted_while_it_loads() {
+    for mut world in groups(2) {
+        resume_writes(&mut world, 1);
+        let writes = world.nodes().all[0].data.writes.clone();
+        world.stop_server(0, Restart::Aof);
+        world.start_server(2);
+        world.nodes_mut().all[2].loads_until = Some(world.now + 6_000);
+        world.run(10_000);
+        repair(&mut world);
+        assert!(world.nodes().all[2].data.writes.starts_with(&writes));
+    }
+}
