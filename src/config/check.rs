@@ -8,7 +8,7 @@
 //!
 //! Counterpart in C Redis: none, apart from scattered warnings at startup.
 
-use super::fields::Config;
+use super::Config;
 use super::finding::{Finding, Severity};
 use super::parse::LoadedConfig;
 use super::values::{AppendFsync, LogLevel, Origin};

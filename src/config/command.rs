@@ -6,8 +6,8 @@
 //!
 //! Counterpart in C Redis: `configGetCommand`, `configSetCommand`.
 
+use super::Config;
 use super::directive::{Change, Directive, Flags};
-use super::fields::Config;
 use super::newer::{self, UnsupportedDirective};
 use super::table::{lookup, table};
 use crate::base::glob::{self, Case};
@@ -236,11 +236,6 @@ mod tests {
     fn get_returns_hidden_parameters_only_by_exact_name() {
         assert_eq!(names(&["key-load-delay"]), ["key-load-delay"]);
         assert!(names(&["key-load-dela?"]).is_empty());
-    }
-
-    #[test]
-    fn get_star_returns_all_redis_7_0_15_and_redstart_names() {
-        assert_eq!(names(&["*"]).len(), 192 + 40 + crate::config::module::directives().count());
     }
 
     #[test]

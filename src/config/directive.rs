@@ -8,7 +8,7 @@
 //!
 //! Counterpart in C Redis: `standardConfig`, `typeInterface` and the per-type functions in `config.c`.
 
-use super::fields::Config;
+use super::Config;
 use super::module::{ModuleNumber, ModuleText};
 use super::number::NumberFormat;
 use std::borrow::Cow;
@@ -125,6 +125,18 @@ pub enum Kind {
     ModuleText(ModuleText),
 }
 
+/// The other servers that have a directive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DirectiveOrigin {
+    Redis70,
+    /// Redis 8.8 or one of its modules.
+    Redis8,
+    Valkey,
+    Redis8AndValkey,
+    /// No other server.
+    Redstart,
+}
+
 /// One parameter of the server.
 pub struct Directive {
     pub name: &'static str,
@@ -132,13 +144,32 @@ pub struct Directive {
     pub alias: Option<&'static str>,
     pub flags: Flags,
     pub kind: Kind,
+    pub origin: DirectiveOrigin,
+    /// One sentence of Markdown for `docs/directives.md`. It starts with "No effect:" if the server ignores the value.
+    pub help: &'static str,
     /// Extra validation beyond the syntax of `kind`, run before the value is stored.
     check: Option<fn(&[u8]) -> ConfigResult>,
 }
 
 impl Directive {
     pub(super) const fn new(name: &'static str, kind: Kind) -> Directive {
-        Directive { name, alias: None, flags: Flags::NONE, kind, check: None }
+        Directive {
+            name,
+            alias: None,
+            flags: Flags::NONE,
+            kind,
+            origin: DirectiveOrigin::Redis70,
+            help: "",
+            check: None,
+        }
+    }
+
+    pub(crate) const fn origin(self, origin: DirectiveOrigin) -> Directive {
+        Directive { origin, ..self }
+    }
+
+    pub(crate) const fn help(self, help: &'static str) -> Directive {
+        Directive { help, ..self }
     }
 
     pub(super) const fn alias(self, alias: &'static str) -> Directive {

@@ -7,8 +7,8 @@
 //! Invariants: a failed CONFIG SET leaves the configuration unchanged. Every value in `Config` is within its
 //! directive's bounds. Ambiguous input is rejected with a suggestion, never silently guessed.
 //!
-//! Suggested reading order: `fields` (the parameters), `values` (their types), `directive` and `table/` (names, bounds,
-//! errors), `command` (CONFIG GET and SET), `parse` (files), `arguments` (the command line), `check` and `fix`.
+//! Suggested reading order: `table/rows.rs` (the directives), `values` (their types), `directive` (syntax and errors),
+//! `command` (CONFIG GET and SET), `parse` (files), `arguments` (the command line), `check` and `fix`.
 //!
 //! Counterpart in C Redis: `config.c`.
 
@@ -16,7 +16,6 @@ pub(crate) mod arguments;
 pub mod check;
 pub mod command;
 pub(crate) mod directive;
-pub(crate) mod fields;
 pub mod finding;
 pub mod fix;
 pub(crate) mod loadmodule;
@@ -35,9 +34,10 @@ mod typing_errors;
 pub(crate) mod values;
 
 pub use command::{ErrorReplyText, SetContext, get_many, set_many, set_one};
-pub use directive::{Change, ConfigError, Directive, Flags};
-pub use fields::Config;
+pub use directive::{Change, ConfigError, Directive, DirectiveOrigin, Flags, Kind};
 pub use finding::{Finding, Severity};
+pub use module::ModuleNumber;
+pub use number::NumberFormat;
 pub use parse::{LoadedConfig, Loader, Mode, parse_lines};
-pub use table::{is_secret, lookup, table};
+pub use table::{Config, is_secret, lookup, table};
 pub use values::*;

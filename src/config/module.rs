@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use super::directive::{ConfigResult, Directive, Kind, yes_or_no};
-use super::fields::Config;
+use super::Config;
+use super::directive::{ConfigResult, Directive, DirectiveOrigin, Kind, yes_or_no};
 use super::loadmodule::parse_load_request;
 use super::number::NumberFormat;
 
@@ -45,11 +45,6 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Module> {
     let is_first =
         move |(i, module): &(usize, &Module)| modules[..*i].iter().all(|earlier| earlier.name != module.name);
     modules.iter().copied().enumerate().filter(is_first).map(|(_, module)| module)
-}
-
-/// Iterates over the directives of all modules.
-pub(super) fn directives() -> impl Iterator<Item = &'static Directive> {
-    all().flat_map(|module| module.directives)
 }
 
 /// The values of module directives that differ from their defaults, by directive name.
@@ -157,24 +152,28 @@ pub(super) fn defaults_after_loadmodule(config: &Config) -> Config {
 }
 
 impl Directive {
+    const fn of_module(name: &'static str, kind: Kind) -> Directive {
+        Directive::new(name, kind).origin(DirectiveOrigin::Redis8)
+    }
+
     pub(crate) const fn module_integer(name: &'static str, default: u32, min: u32, max: u32) -> Directive {
-        Directive::new(name, Kind::Module(ModuleNumber::Integer { default, min, max }))
+        Directive::of_module(name, Kind::Module(ModuleNumber::Integer { default, min, max }))
     }
 
     pub(crate) const fn module_limit(name: &'static str, default: u32) -> Directive {
-        Directive::new(name, Kind::Module(ModuleNumber::Limit { default }))
+        Directive::of_module(name, Kind::Module(ModuleNumber::Limit { default }))
     }
 
     pub(crate) const fn module_fraction(name: &'static str, default: f64) -> Directive {
-        Directive::new(name, Kind::Module(ModuleNumber::Fraction { default }))
+        Directive::of_module(name, Kind::Module(ModuleNumber::Fraction { default }))
     }
 
     pub(crate) const fn module_yes_no(name: &'static str, default: bool) -> Directive {
-        Directive::new(name, Kind::Module(ModuleNumber::YesNo { default }))
+        Directive::of_module(name, Kind::Module(ModuleNumber::YesNo { default }))
     }
 
     pub(crate) const fn module_text(name: &'static str, default: &'static str, normalize: Normalize) -> Directive {
-        Directive::new(name, Kind::ModuleText(ModuleText { default, normalize }))
+        Directive::of_module(name, Kind::ModuleText(ModuleText { default, normalize }))
     }
 
     /// Returns the value of a directive that was declared with `module_text`. Panics for any other directive.

@@ -7,7 +7,7 @@
 //!
 //! Counterpart in C Redis: none.
 
-use super::fields::Config;
+use super::Config;
 
 /// A directive from a Redis or Valkey release newer than Redis 7.0 that has no effect in Redstart.
 #[derive(Debug)]

@@ -10,8 +10,8 @@
 //!
 //! Counterpart in C Redis: `loadServerConfigFromString`, which stops at the first error.
 
+use super::Config;
 use super::directive::{ConfigError, Directive, Flags};
-use super::fields::Config;
 use super::finding::{Finding, Severity};
 use super::newer;
 use super::obsolete::{self, Obsolete};

@@ -12,8 +12,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use super::Config;
 use super::directive::{Directive, Kind};
-use super::fields::Config;
 use super::newer;
 use super::number::NumberFormat;
 use super::parse::DATASET_DIRECTIVES;

@@ -1,7 +1,7 @@
 //! Tests that the shipped `conf/redis.conf` matches the directive table.
 //!
-//! The active lines must give `Config::default()`, the commented-out examples must be valid, and every parameter that
-//! is neither hidden nor obsolete must appear. The explanatory text is not checked.
+//! The active lines must give `Config::default()`, the commented-out lines must be valid and show the true defaults,
+//! and every parameter that is neither hidden nor obsolete must appear. The explanatory text is not checked.
 //!
 //! Counterpart in C Redis: none; its shipped file and table are kept in sync by hand.
 
@@ -52,6 +52,23 @@ fn shipped_file_examples_are_valid() {
         assert_eq!(load(line).findings, [], "{line}");
     }
     assert!(examples().count() > 30);
+}
+
+/// A commented-out line may show another value only if the default is empty or an active line states it.
+#[test]
+fn commented_out_lines_state_the_defaults() {
+    let defaults = Config::default();
+    let active: BTreeSet<&str> = load(SHIPPED).origins.iter().map(|(directive, _)| directive.name).collect();
+    let mut checked = 0;
+    for line in examples() {
+        let Some(directive) = line.split(' ').next().and_then(|name| lookup(name.as_bytes())) else { continue };
+        let default = directive.get(&defaults);
+        if !default.is_empty() && !active.contains(directive.name) {
+            assert!(directive.get(&load(line).config) == default, "{line}: the default is {}", default.escape_ascii());
+            checked += 1;
+        }
+    }
+    assert!(checked > 30);
 }
 
 #[test]

@@ -73,11 +73,16 @@ fn page() -> String {
     page + &format!("\n<!-- Generated from the command specifications. To update it, run: {REGENERATE} -->\n")
 }
 
+/// Asserts that the file `name` contains `page`. With `UPDATE_DOCS` set, writes the file first.
+pub fn assert_page_is_current(name: &str, page: &str, regenerate: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
+    if env::var_os("UPDATE_DOCS").is_some() {
+        fs::write(&path, page).unwrap();
+    }
+    assert!(fs::read_to_string(&path).is_ok_and(|text| text == page), "{name} is stale. Run: {regenerate}");
+}
+
 #[test]
 fn command_reference_is_current() {
-    let (path, page) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/commands.md"), page());
-    if env::var_os("UPDATE_DOCS").is_some() {
-        fs::write(&path, &page).unwrap();
-    }
-    assert!(fs::read_to_string(&path).is_ok_and(|text| text == page), "docs/commands.md is stale. Run: {REGENERATE}");
+    assert_page_is_current("docs/commands.md", &page(), REGENERATE);
 }

@@ -23,5 +23,6 @@ mod cli_encoding;
 mod cli_modes;
 mod cli_prompt;
 mod cli_reference;
+mod directive_reference;
 mod harness;
 mod server;

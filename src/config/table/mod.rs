@@ -1,6 +1,6 @@
 //! The directive table, grouped by topic, and lookup by name.
 //!
-//! Each entry has a parameter's name, alias, flags, bounds and field accessors. Parsing is in `directive`.
+//! The directives are declared in `rows`, with the macros of this file. Parsing is in `directive`.
 //!
 //! Invariants: names and aliases are unique and lowercase. Each default survives formatting and parsing unchanged.
 //!
@@ -9,19 +9,56 @@
 use super::directive::{Directive, Flags};
 use super::newer::canonical_name;
 
+/// Generates `Config`, its `Default` impl and `GROUPS`. The module `rows` describes the format of a row.
+macro_rules! directives {
+    (
+        $($title:literal {$(
+            $(#[doc = $help:literal])+
+            $field:ident: $type:ty = $default:expr
+                => $syntax:ident($($argument:expr),+) $(.$modifier:ident($($value:expr)?))*;
+        )+})+
+        other_fields {$(
+            $(#[$other_doc:meta])*
+            $other:ident: $other_type:ty = $other_default:expr;
+        )+}
+    ) => {
+        /// The server configuration, with one field per directive.
+        #[derive(Clone, Debug, PartialEq)]
+        pub struct Config {
+            $($($(#[doc = $help])+ pub $field: $type,)+)+
+            $($(#[$other_doc])* pub $other: $other_type,)+
+        }
+
+        impl Default for Config {
+            fn default() -> Config {
+                Config {
+                    $($($field: $default,)+)+
+                    $($other: $other_default,)+
+                }
+            }
+        }
+
+        pub(super) static GROUPS: &[(&str, &[Directive])] = &[$(
+            ($title, &[$(
+                $syntax!($field, $($argument),+) $(.$modifier($($value)?))* .help(concat!($($help),+).trim_ascii()),
+            )+]),
+        )+];
+    };
+}
+
 /// Defines a boolean directive (`yes` or `no`).
 macro_rules! yes_no {
-    ($name:literal, $field:ident) => {
+    ($field:ident, $name:expr) => {
         Directive::new($name, Kind::YesNo { get: |c| c.$field, put: |c, value| c.$field = value })
     };
 }
 
 /// Defines a numeric directive. The bounds must fit the field's type. The optional last argument is a `NumberFormat`.
 macro_rules! number {
-    ($name:literal, $field:ident, $min:expr, $max:expr) => {
-        number!($name, $field, $min, $max, NumberFormat::Integer)
+    ($field:ident, $name:expr, $min:expr, $max:expr) => {
+        number!($field, $name, $min, $max, NumberFormat::Integer)
     };
-    ($name:literal, $field:ident, $min:expr, $max:expr, $format:expr) => {
+    ($field:ident, $name:expr, $min:expr, $max:expr, $format:expr) => {
         Directive::new(
             $name,
             Kind::Number {
@@ -37,7 +74,7 @@ macro_rules! number {
 
 /// Defines a directive whose value is one of a fixed list of names.
 macro_rules! choice {
-    ($name:literal, $field:ident) => {
+    ($field:ident, $name:expr) => {
         Directive::new(
             $name,
             Kind::Choice {
@@ -51,45 +88,41 @@ macro_rules! choice {
 
 /// Defines a UTF-8 string directive. An empty string means unset.
 macro_rules! text {
-    ($name:literal, $field:ident) => {
+    ($field:ident, $name:expr) => {
         Directive::new($name, Kind::Text { get: |c| &c.$field, put: |c, value| c.$field = value })
     };
 }
 
 /// Defines a binary-safe password directive.
 macro_rules! secret {
-    ($name:literal, $field:ident) => {
+    ($field:ident, $name:expr) => {
         Directive::new($name, Kind::Bytes { get: |c| &c.$field, put: |c, value| c.$field = value })
             .flags(Flags::SENSITIVE)
     };
 }
 
-mod access;
+/// Defines a directive whose parser and formatter are in `special`. They access the field themselves.
+macro_rules! custom {
+    ($field:ident, $name:expr, $kind:expr) => {
+        Directive::new($name, $kind)
+    };
+}
+
 mod checks;
-mod cluster;
-mod diagnostics;
-mod memory;
-mod network;
-mod persistence;
-mod process;
-mod replication;
+mod rows;
 pub(super) mod special;
 
-const GROUPS: [&[Directive]; 8] = [
-    network::DIRECTIVES,
-    process::DIRECTIVES,
-    access::DIRECTIVES,
-    memory::DIRECTIVES,
-    diagnostics::DIRECTIVES,
-    persistence::DIRECTIVES,
-    replication::DIRECTIVES,
-    cluster::DIRECTIVES,
-];
+pub use rows::Config;
+
+/// Iterates over the topics and then the built-in modules, each with its name and its directives.
+pub fn groups() -> impl Iterator<Item = (&'static str, &'static [Directive])> {
+    let modules = super::module::all().map(|module| (module.name, module.directives));
+    rows::GROUPS.iter().copied().chain(modules)
+}
 
 /// Returns an iterator over all directives, including those of the built-in modules.
 pub fn table() -> impl Iterator<Item = &'static Directive> {
-    static TABLE: [&[Directive]; 8] = GROUPS;
-    TABLE.iter().copied().flatten().chain(crate::config::module::directives())
+    groups().flat_map(|(_, directives)| directives)
 }
 
 /// Looks up a directive by its name, its alias or its name in a newer Redis or Valkey release, ignoring case.

@@ -1,4 +1,4 @@
-//! Directives with a custom syntax: lists, flag sets and addresses.
+//! The parsers and formatters of directives with a custom syntax: lists, flag sets and addresses.
 //!
 //! Each directive parses all of its arguments at once, uses the error messages of Redis 7.0.15 and formats its value
 //! canonically. The file parser accumulates multiple `save` lines itself, using `parse_save`.
@@ -9,8 +9,8 @@
 
 use crate::base::ids::RunId;
 use crate::base::num;
-use crate::config::directive::{ConfigError, ConfigResult, Directive, Flags, Kind, one_of_error};
-use crate::config::fields::Config;
+use crate::config::Config;
+use crate::config::directive::{ConfigError, ConfigResult, Kind, one_of_error};
 use crate::config::number::{NumberFormat, parse_lenient, parse_memory};
 use crate::config::values::{
     ClientClass, ClusterVoters, MasterAddr, NotifyFlags, OutputLimit, SavePoint, ShutdownFlags,
@@ -20,24 +20,19 @@ const BIND_MAX: usize = 16;
 const WRONG_COUNT: &str = "wrong number of arguments";
 const INVALID_SAVE: &str = "Invalid save parameters";
 
-/// Creates a directive with a custom parser and formatter.
-const fn custom(
-    name: &'static str,
-    get: fn(&Config) -> String,
-    put: fn(&mut Config, &[Vec<u8>]) -> ConfigResult,
-) -> Directive {
-    Directive::new(name, Kind::Special { get, put })
+/// Combines a formatter and a parser.
+const fn syntax(get: fn(&Config) -> String, put: fn(&mut Config, &[Vec<u8>]) -> ConfigResult) -> Kind {
+    Kind::Special { get, put }
 }
 
-pub(super) const BIND: Directive = custom("bind", |config| config.bind.join(" "), set_bind).flags(Flags::MULTI_ARG);
+pub(super) const BIND: Kind = syntax(|config| config.bind.join(" "), set_bind);
 
 fn set_bind(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     config.bind = bind_addresses(words)?;
     Ok(())
 }
 
-pub(super) const METRICS_BIND: Directive =
-    custom("metrics-bind", |config| config.metrics_bind.join(" "), set_metrics_bind).flags(Flags::MULTI_ARG);
+pub(super) const METRICS_BIND: Kind = syntax(|config| config.metrics_bind.join(" "), set_metrics_bind);
 
 fn set_metrics_bind(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     let addresses = bind_addresses(words)?;
@@ -60,9 +55,7 @@ fn utf8(word: &[u8]) -> Result<String, ConfigError> {
     String::from_utf8(word.to_vec()).map_err(|_| "argument must be UTF-8 text".into())
 }
 
-/// CONFIG SET never skips this directive, because a size can replace a percentage that gives the same number of bytes.
-pub(super) const MAXMEMORY: Directive =
-    custom("maxmemory", |config| config.maxmemory.to_string(), set_maxmemory).flags(Flags::REPEATABLE);
+pub(super) const MAXMEMORY: Kind = syntax(|config| config.maxmemory.to_string(), set_maxmemory);
 
 fn set_maxmemory(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     let [word] = words else { return Err(WRONG_COUNT.into()) };
@@ -79,17 +72,15 @@ fn set_maxmemory(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     Ok(())
 }
 
-pub(super) const SAVE: Directive = custom("save", save_text, |config, words| {
+pub(super) const SAVE: Kind = syntax(save_text, |config, words| {
     config.save = parse_save(words)?;
     Ok(())
-})
-.flags(Flags::MULTI_ARG);
+});
 
-pub(super) const CLUSTER_VOTERS: Directive = custom("cluster-voters", voters_text, |config, words| {
+pub(super) const CLUSTER_VOTERS: Kind = syntax(voters_text, |config, words| {
     config.cluster_voters = parse_voters(words)?;
     Ok(())
-})
-.flags(Flags::MULTI_ARG);
+});
 
 fn voters_text(config: &Config) -> String {
     match &config.cluster_voters {
@@ -137,8 +128,7 @@ fn save_text(config: &Config) -> String {
     points.collect::<Vec<_>>().join(" ")
 }
 
-pub(super) const CLIENT_OUTPUT_BUFFER_LIMIT: Directive =
-    custom("client-output-buffer-limit", output_limit_text, set_output_limits).flags(Flags::MULTI_ARG);
+pub(super) const CLIENT_OUTPUT_BUFFER_LIMIT: Kind = syntax(output_limit_text, set_output_limits);
 
 fn set_output_limits(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     if !words.len().is_multiple_of(4) {
@@ -171,8 +161,7 @@ fn output_limit_text(config: &Config) -> String {
 }
 
 /// `hz` is only a hint: values outside 1 to 500 are clamped, not rejected.
-pub(super) const HZ: Directive = custom(
-    "hz",
+pub(super) const HZ: Kind = syntax(
     |config| config.hz.to_string(),
     |config, words| {
         let [word] = words else {
@@ -185,25 +174,21 @@ pub(super) const HZ: Directive = custom(
     },
 );
 
-pub(super) const SHUTDOWN_ON_SIGINT: Directive = custom(
-    "shutdown-on-sigint",
+pub(super) const SHUTDOWN_ON_SIGINT: Kind = syntax(
     |config| config.shutdown_on_sigint.text(),
     |config, words| {
         config.shutdown_on_sigint = parse_shutdown(words)?;
         Ok(())
     },
-)
-.flags(Flags::MULTI_ARG);
+);
 
-pub(super) const SHUTDOWN_ON_SIGTERM: Directive = custom(
-    "shutdown-on-sigterm",
+pub(super) const SHUTDOWN_ON_SIGTERM: Kind = syntax(
     |config| config.shutdown_on_sigterm.text(),
     |config, words| {
         config.shutdown_on_sigterm = parse_shutdown(words)?;
         Ok(())
     },
-)
-.flags(Flags::MULTI_ARG);
+);
 
 fn parse_shutdown(words: &[Vec<u8>]) -> Result<ShutdownFlags, ConfigError> {
     let flags = ShutdownFlags::parse(words).ok_or_else(|| one_of_error(&ShutdownFlags::NAMES))?;
@@ -213,8 +198,7 @@ fn parse_shutdown(words: &[Vec<u8>]) -> Result<ShutdownFlags, ConfigError> {
     Ok(flags)
 }
 
-pub(super) const OOM_SCORE_ADJ_VALUES: Directive =
-    custom("oom-score-adj-values", oom_values_text, set_oom_values).flags(Flags::MULTI_ARG);
+pub(super) const OOM_SCORE_ADJ_VALUES: Kind = syntax(oom_values_text, set_oom_values);
 
 fn set_oom_values(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     let words: &[Vec<u8>; 3] = words.try_into().map_err(|_| ConfigError::from(WRONG_COUNT))?;
@@ -233,8 +217,7 @@ fn oom_values_text(config: &Config) -> String {
     config.oom_score_adj_values.map(|value| value.to_string()).join(" ")
 }
 
-pub(super) const NOTIFY_KEYSPACE_EVENTS: Directive = custom(
-    "notify-keyspace-events",
+pub(super) const NOTIFY_KEYSPACE_EVENTS: Kind = syntax(
     |config| config.notify_keyspace_events.letters(),
     |config, words| {
         let [letters] = words else {
@@ -246,8 +229,7 @@ pub(super) const NOTIFY_KEYSPACE_EVENTS: Directive = custom(
     },
 );
 
-pub(super) const REPLICAOF: Directive =
-    custom("replicaof", replicaof_text, set_replicaof).alias("slaveof").immutable().flags(Flags::MULTI_ARG);
+pub(super) const REPLICAOF: Kind = syntax(replicaof_text, set_replicaof);
 
 fn set_replicaof(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     let [host, port] = words else {
@@ -267,8 +249,7 @@ fn replicaof_text(config: &Config) -> String {
     config.replicaof.as_ref().map_or_else(String::new, |master| format!("{} {}", master.host, master.port))
 }
 
-pub(super) const LATENCY_TRACKING_INFO_PERCENTILES: Directive =
-    custom("latency-tracking-info-percentiles", percentiles_text, set_percentiles).flags(Flags::MULTI_ARG);
+pub(super) const LATENCY_TRACKING_INFO_PERCENTILES: Kind = syntax(percentiles_text, set_percentiles);
 
 fn set_percentiles(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
     let mut percentiles = Vec::with_capacity(words.len());
@@ -300,13 +281,15 @@ fn percentiles_text(config: &Config) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::lookup;
 
     fn words(line: &str) -> Vec<Vec<u8>> {
         line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
     }
 
-    /// Sets `directive` to `line` and returns the formatted value or the error message.
-    fn set(directive: &Directive, line: &str) -> String {
+    /// Sets the directive `name` to `line` and returns the formatted value or the error message.
+    fn set(name: &str, line: &str) -> String {
+        let directive = lookup(name.as_bytes()).unwrap();
         let mut config = Config::default();
         match directive.set(&mut config, &words(line)) {
             Ok(_) => String::from_utf8(directive.get(&config)).unwrap(),
@@ -316,16 +299,16 @@ mod tests {
 
     #[test]
     fn save_takes_pairs_of_seconds_and_changes() {
-        assert_eq!(set(&SAVE, "900 1 +60 0"), "900 1 60 0");
-        assert_eq!(set(&SAVE, ""), "");
+        assert_eq!(set("save", "900 1 +60 0"), "900 1 60 0");
+        assert_eq!(set("save", ""), "");
         for bad in ["9001", "900 1 300", "0 1", "900 -1", "900 x", "900 1 # text"] {
-            assert_eq!(set(&SAVE, bad), INVALID_SAVE, "{bad}");
+            assert_eq!(set("save", bad), INVALID_SAVE, "{bad}");
         }
     }
 
     #[test]
     fn output_limits_change_only_the_classes_named() {
-        let directive = &CLIENT_OUTPUT_BUFFER_LIMIT;
+        let directive = "client-output-buffer-limit";
         let normal = "normal 0 0 0 slave 1073741824 2000 3 pubsub 33554432 8388608 60";
         assert_eq!(set(directive, "Replica 1gb 2k 3"), normal);
         assert_eq!(set(directive, "normal 1 2"), "Wrong number of arguments in buffer limit configuration.");
@@ -339,51 +322,55 @@ mod tests {
     #[test]
     fn invalid_list_keeps_the_old_value() {
         let mut config = Config::default();
-        assert!(OOM_SCORE_ADJ_VALUES.set(&mut config, &words("1 2 x")).is_err());
-        assert!(LATENCY_TRACKING_INFO_PERCENTILES.set(&mut config, &words("1 101")).is_err());
-        assert!(CLIENT_OUTPUT_BUFFER_LIMIT.set(&mut config, &words("normal 1 1 1 pubsub 1 1 x")).is_err());
+        for (name, line) in [
+            ("oom-score-adj-values", "1 2 x"),
+            ("latency-tracking-info-percentiles", "1 101"),
+            ("client-output-buffer-limit", "normal 1 1 1 pubsub 1 1 x"),
+        ] {
+            assert!(lookup(name.as_bytes()).unwrap().set(&mut config, &words(line)).is_err(), "{name}");
+        }
         assert_eq!(config, Config::default());
     }
 
     #[test]
     fn notify_flag_n_is_not_printed_with_flag_a() {
-        assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "KEA"), "AKE");
-        assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "g$lshzxetdaK"), "AK");
-        assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "AnmK"), "AKm");
-        assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "nxE"), "xnE");
-        assert_eq!(set(&NOTIFY_KEYSPACE_EVENTS, "Q"), "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
+        assert_eq!(set("notify-keyspace-events", "KEA"), "AKE");
+        assert_eq!(set("notify-keyspace-events", "g$lshzxetdaK"), "AK");
+        assert_eq!(set("notify-keyspace-events", "AnmK"), "AKm");
+        assert_eq!(set("notify-keyspace-events", "nxE"), "xnE");
+        assert_eq!(set("notify-keyspace-events", "Q"), "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
     }
 
     #[test]
     fn hz_is_clamped() {
-        assert_eq!(set(&HZ, "1000"), "500");
-        assert_eq!(set(&HZ, "0"), "1");
-        assert_eq!(set(&HZ, "-1"), "argument must be between 0 and 2147483647 inclusive");
-        assert_eq!(set(&HZ, "abc"), "argument couldn't be parsed into an integer");
+        assert_eq!(set("hz", "1000"), "500");
+        assert_eq!(set("hz", "0"), "1");
+        assert_eq!(set("hz", "-1"), "argument must be between 0 and 2147483647 inclusive");
+        assert_eq!(set("hz", "abc"), "argument couldn't be parsed into an integer");
     }
 
     #[test]
     fn shutdown_flags_combine_except_save_with_nosave() {
-        assert_eq!(set(&SHUTDOWN_ON_SIGINT, "force NOSAVE"), "nosave force");
-        assert_eq!(set(&SHUTDOWN_ON_SIGINT, "default"), "default");
+        assert_eq!(set("shutdown-on-sigint", "force NOSAVE"), "nosave force");
+        assert_eq!(set("shutdown-on-sigint", "default"), "default");
         let expected_error = "shutdown options SAVE and NOSAVE can't be used simultaneously";
-        assert_eq!(set(&SHUTDOWN_ON_SIGTERM, "save nosave"), expected_error);
+        assert_eq!(set("shutdown-on-sigterm", "save nosave"), expected_error);
         let expected_error =
             "argument(s) must be one of the following: default, save, nosave, now, force, safe, failover";
-        assert_eq!(set(&SHUTDOWN_ON_SIGTERM, "later"), expected_error);
+        assert_eq!(set("shutdown-on-sigterm", "later"), expected_error);
     }
 
     #[test]
     fn replicaof_names_a_host_and_a_port_or_no_one() {
-        assert_eq!(set(&REPLICAOF, "10.5.6.195 6379"), "10.5.6.195 6379");
-        assert_eq!(set(&REPLICAOF, "NO one"), "");
-        assert_eq!(set(&REPLICAOF, "host 65536"), "Invalid master port");
-        assert_eq!(set(&REPLICAOF, "host"), WRONG_COUNT);
+        assert_eq!(set("replicaof", "10.5.6.195 6379"), "10.5.6.195 6379");
+        assert_eq!(set("replicaof", "NO one"), "");
+        assert_eq!(set("replicaof", "host 65536"), "Invalid master port");
+        assert_eq!(set("replicaof", "host"), WRONG_COUNT);
     }
 
     #[test]
     fn percentiles_print_without_trailing_zeros() {
-        let directive = &LATENCY_TRACKING_INFO_PERCENTILES;
+        let directive = "latency-tracking-info-percentiles";
         assert_eq!(set(directive, "50.5 0.001 100 1e1"), "50.5 0.001 100 10");
         assert_eq!(set(directive, ""), "");
         assert_eq!(set(directive, "x"), "Invalid latency-tracking-info-percentiles parameters");
@@ -391,9 +378,9 @@ mod tests {
 
     #[test]
     fn bind_has_a_limit_and_may_be_empty() {
-        assert_eq!(set(&BIND, "127.0.0.1 -::1"), "127.0.0.1 -::1");
-        assert_eq!(set(&BIND, ""), "");
+        assert_eq!(set("bind", "127.0.0.1 -::1"), "127.0.0.1 -::1");
+        assert_eq!(set("bind", ""), "");
         let many = vec!["::1"; 17].join(" ");
-        assert_eq!(set(&BIND, &many), "Too many bind addresses specified.");
+        assert_eq!(set("bind", &many), "Too many bind addresses specified.");
     }
 }

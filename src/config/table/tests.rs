@@ -1,58 +1,10 @@
 //! Tests the table for consistency and against the Redis data in `tests/data/config-defaults-7.0.15.txt`.
 
-use crate::config::directive::{Change, Directive, Flags, Kind};
-use crate::config::fields::Config;
+use crate::config::Config;
+use crate::config::directive::{Change, Directive, DirectiveOrigin, Flags, Kind};
 use crate::config::module::ModuleNumber;
 use crate::config::table::{lookup, table};
 use std::collections::BTreeSet;
-
-/// Parameters that Redis 7.0.15 does not have. The parameters for COMMANDLOG, CLUSTER SLOT-STATS and the availability
-/// zone come from Valkey, and `locale-collate` comes from Redis 7.2.
-const EXTENSIONS: [&str; 40] = [
-    "aof-checksum",
-    "aof-history-max-size",
-    "aof-history-seconds",
-    "array-slice-size",
-    "array-sparse-kmax",
-    "availability-zone",
-    "cluster-announce-client-ipv4",
-    "cluster-announce-client-ipv6",
-    "cluster-announce-client-port",
-    "cluster-announce-client-tls-port",
-    "cluster-slot-migration-log-max-len",
-    "cluster-slot-stats-enabled",
-    "cluster-voters",
-    "commandlog-execution-slower-than",
-    "commandlog-large-reply-max-len",
-    "commandlog-large-request-max-len",
-    "commandlog-reply-larger-than",
-    "commandlog-request-larger-than",
-    "commandlog-slow-execution-max-len",
-    "compat-version",
-    "config-obsolete",
-    "file-lock",
-    "hide-user-data-from-log",
-    "huge-pages",
-    "import-mode",
-    "locale-collate",
-    "log-format",
-    "log-timestamp-format",
-    "logfile-max-size",
-    "maxmemory-close-unread-clients",
-    "metrics-bind",
-    "metrics-port",
-    "min-replicas-to-ack",
-    "presync-copy-seconds",
-    "slot-migration-max-failover-repl-bytes",
-    "stream-idmp-duration",
-    "stream-idmp-maxsize",
-    "tls-auth-clients-user",
-    "tls-auto-reload-interval",
-    "value-compression",
-];
-
-/// Hidden parameters that come from Valkey or exist for tests.
-const HIDDEN_EXTENSIONS: [&str; 3] = ["cluster-databases", "cluster-ping-interval", "value-compression-always"];
 
 struct RedisDirective {
     name: &'static str,
@@ -86,27 +38,44 @@ fn set_text(directive: &Directive, config: &mut Config, text: &str) -> Result<Ch
 }
 
 #[test]
-fn names_match_redis_7_0_15_plus_extensions() {
-    let of_modules = || crate::config::module::directives().map(|directive| directive.name);
-    let known: BTreeSet<&str> = table().flat_map(Directive::names).collect();
-    let expected: BTreeSet<&str> = redis_directives()
-        .iter()
-        .map(|redis| redis.name)
-        .chain(EXTENSIONS)
-        .chain(HIDDEN_EXTENSIONS)
-        .chain(of_modules())
-        .collect();
-    assert_eq!(known, expected);
-    assert_eq!(table().flat_map(Directive::names).count(), known.len(), "names must be unique");
-    let shown = table().filter(|directive| !directive.has(Flags::HIDDEN)).flat_map(Directive::names).count();
-    assert_eq!(shown, 192 + EXTENSIONS.len() + of_modules().count());
+fn names_are_unique() {
+    let mut seen = BTreeSet::new();
+    for name in table().flat_map(Directive::names) {
+        assert!(seen.insert(name), "{name}");
+    }
+}
+
+#[test]
+fn origins_match_redis_7_0_15() {
+    let in_redis: BTreeSet<&str> = redis_directives().iter().map(|redis| redis.name).collect();
+    for directive in table() {
+        assert_eq!(directive.origin == DirectiveOrigin::Redis70, in_redis.contains(directive.name), "{directive:?}");
+    }
+}
+
+#[test]
+fn help_is_one_sentence() {
+    for directive in table() {
+        assert!(directive.help.ends_with('.') && !directive.help.contains(". "), "{directive:?}");
+    }
+}
+
+#[test]
+fn config_get_star_returns_the_names_of_redis_7_0_15_and_all_extensions() {
+    let reply = crate::config::get_many(&Config::default(), &["*"]);
+    let is_returned = |name: &str| reply.iter().any(|(returned, _)| returned == name.as_bytes());
+    for redis in redis_directives() {
+        assert_eq!(is_returned(redis.name), !redis.flags.contains("hidden"), "{}", redis.name);
+    }
+    let visible = table().filter(|directive| !directive.has(Flags::HIDDEN));
+    assert_eq!(reply.len(), visible.flat_map(Directive::names).count());
 }
 
 /// A program for Redis 7.0 may copy the reply of `CONFIG GET *` into CONFIG SET, and skip only what is immutable there.
 #[test]
 fn listed_extensions_are_mutable() {
-    for name in EXTENSIONS {
-        assert!(!lookup(name.as_bytes()).unwrap().has(Flags::IMMUTABLE), "{name}");
+    for directive in table().filter(|directive| directive.origin != DirectiveOrigin::Redis70) {
+        assert!(directive.has(Flags::HIDDEN) || !directive.has(Flags::IMMUTABLE), "{directive:?}");
     }
 }
 

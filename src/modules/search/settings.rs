@@ -37,18 +37,26 @@ pub(crate) const MODULE: Module = Module {
     ],
 };
 
-pub(crate) const CURSOR_MAX_IDLE: Directive = Directive::module_integer("search-cursor-max-idle", 300_000, 1, u32::MAX);
-pub(crate) const DEFAULT_DIALECT: Directive = Directive::module_integer("search-default-dialect", 1, 1, 4);
+pub(crate) const CURSOR_MAX_IDLE: Directive = Directive::module_integer("search-cursor-max-idle", 300_000, 1, u32::MAX)
+    .help("Milliseconds after which an unused cursor of `FT.AGGREGATE` is deleted.");
+pub(crate) const DEFAULT_DIALECT: Directive =
+    Directive::module_integer("search-default-dialect", 1, 1, 4).help("The dialect of a query without `DIALECT`.");
 pub(crate) const INDEX_CURSOR_LIMIT: Directive =
-    Directive::module_integer("search-index-cursor-limit", 128, 0, u32::MAX);
-pub(crate) const MAX_AGGREGATE_RESULTS: Directive = Directive::module_limit("search-max-aggregate-results", 1 << 31);
+    Directive::module_integer("search-index-cursor-limit", 128, 0, u32::MAX).help("The most cursors of one index.");
+pub(crate) const MAX_AGGREGATE_RESULTS: Directive = Directive::module_limit("search-max-aggregate-results", 1 << 31)
+    .help("The most results of `FT.AGGREGATE` (-1: no limit).");
 pub(crate) const MAX_EXPANSIONS: Directive =
-    Directive::module_integer("search-max-prefix-expansions", 200, 1, u32::MAX);
-pub(crate) const MAX_SEARCH_RESULTS: Directive = Directive::module_limit("search-max-search-results", 1_000_000);
-pub(crate) const MIN_PREFIX: Directive = Directive::module_integer("search-min-prefix", 2, 1, u32::MAX);
+    Directive::module_integer("search-max-prefix-expansions", 200, 1, u32::MAX)
+        .help("The most terms that a prefix or another pattern expands to.");
+pub(crate) const MAX_SEARCH_RESULTS: Directive = Directive::module_limit("search-max-search-results", 1_000_000)
+    .help("The most results of `FT.SEARCH` (-1: no limit).");
+pub(crate) const MIN_PREFIX: Directive = Directive::module_integer("search-min-prefix", 2, 1, u32::MAX)
+    .help("The fewest bytes of a prefix, suffix or infix in a query.");
 /// `return-strict` differs from `return` only in RediSearch, whose queries can run on threads.
 pub(crate) const ON_TIMEOUT: Directive = Directive::module_text("search-on-timeout", "return", |text| {
     let policy = ["return", "fail", "return-strict"].into_iter().find(|policy| policy.eq_ignore_ascii_case(text));
     Ok(policy.ok_or("argument(s) must be one of the following: return, fail, return-strict")?.to_owned())
-});
-pub(crate) const TIMEOUT: Directive = Directive::module_integer("search-timeout", 500, 0, u32::MAX);
+})
+.help("What a query does when it [runs out of time](search.md#directives): `return` partial results, or `fail`.");
+pub(crate) const TIMEOUT: Directive = Directive::module_integer("search-timeout", 500, 0, u32::MAX)
+    .help("The time limit in milliseconds of a query without `TIMEOUT` (0: none).");

@@ -9,7 +9,7 @@ use super::chunk::{Encoding, Layout, MAX_CHUNK_SIZE, MIN_CHUNK_SIZE};
 use super::series::{DuplicatePolicy, Ignore, Series};
 use super::{MAX_TIME, find_by_name};
 use crate::base::{float, num};
-use crate::config::Directive;
+use crate::config::{Directive, DirectiveOrigin};
 use crate::keyspace::Keyspace;
 use crate::modules::{self, Module};
 
@@ -42,29 +42,37 @@ pub(super) const MODULE: Module = Module {
 const CHUNK_SIZE: Directive = Directive::module_text("ts-chunk-size-bytes", "4096", |text| {
     let size = parse_chunk_size(text.as_bytes()).ok_or("argument must be a multiple of 8 between 48 and 1048576")?;
     Ok(size.to_string())
-});
-/// Whether TS.MGET, TS.MRANGE, TS.MREVRANGE and TS.QUERYINDEX cover the whole cluster or only the receiving node.
+})
+.help("The default `CHUNK_SIZE` of a [time series](time-series.md#add-samples): a multiple of 8 from 48 to 1048576.");
 pub(super) const QUERY_SCOPE: Directive = Directive::module_text("ts-query-scope", "cluster", |text| {
     let scope = ["cluster", "node"].into_iter().find(|scope| scope.eq_ignore_ascii_case(text));
     Ok(scope.ok_or("argument must be 'cluster' or 'node'")?.to_owned())
-});
+})
+.origin(DirectiveOrigin::Redstart)
+.help("Whether a [query by label](time-series.md#in-a-cluster) covers the `cluster` or only the receiving `node`.");
 const COMPACTION_POLICY: Directive = Directive::module_text("ts-compaction-policy", "", |text| {
     parse_compaction_policy(text).ok_or("argument must be rules such as 'avg:1M:7d;max:1h:90d'")?;
     Ok(text.to_owned())
-});
+})
+.help("The [rules](time-series.md#compaction-rules) of a series that `TS.ADD`, `TS.INCRBY` or `TS.DECRBY` creates.");
 const DUPLICATE_POLICY: Directive = Directive::module_text("ts-duplicate-policy", "block", |text| {
     let policy = find_by_name(&DuplicatePolicy::ALL, text.as_bytes());
     Ok(policy.ok_or("argument(s) must be one of the following: block, last, first, min, max, sum")?.name().to_owned())
-});
+})
+.help("The default `DUPLICATE_POLICY`: `block`, `first`, `last`, `min`, `max` or `sum`.");
 const ENCODING: Directive = Directive::module_text("ts-encoding", "compressed", |text| {
     let encoding = find_by_name(&Encoding::ALL, text.as_bytes());
     Ok(encoding.ok_or("argument(s) must be one of the following: compressed, uncompressed")?.name().to_owned())
-});
-const IGNORE_TIME: Directive = Directive::module_text("ts-ignore-max-time-diff", "0", normalize_time);
+})
+.help("The default `ENCODING`: `compressed` or `uncompressed`.");
+const IGNORE_TIME: Directive = Directive::module_text("ts-ignore-max-time-diff", "0", normalize_time)
+    .help("The default time difference of `IGNORE`, in milliseconds.");
 const IGNORE_VALUE: Directive = Directive::module_text("ts-ignore-max-val-diff", "0", |text| {
     Ok(parse_distance(text.as_bytes()).ok_or("argument must be a number that is not negative")?.to_string())
-});
-const RETENTION: Directive = Directive::module_text("ts-retention-policy", "0", normalize_time);
+})
+.help("The default value difference of `IGNORE`.");
+const RETENTION: Directive = Directive::module_text("ts-retention-policy", "0", normalize_time)
+    .help("The default `RETENTION`, in milliseconds (0: no limit).");
 
 fn normalize_time(text: &str) -> Result<String, &'static str> {
     Ok(parse_time(text.as_bytes()).ok_or("argument must be between 0 and 9223372036854775807 inclusive")?.to_string())

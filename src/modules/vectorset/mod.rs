@@ -28,7 +28,7 @@ const MODULE: Module = Module {
     name: "vectorset",
     version: 1,
     files: &[],
-    // This directive has no effect, because every command runs on the main thread.
-    directives: &[Directive::module_yes_no("vset-force-single-threaded-execution", false)],
+    directives: &[Directive::module_yes_no("vset-force-single-threaded-execution", false)
+        .help("No effect: one thread runs all commands.")],
     arguments: &[],
 };

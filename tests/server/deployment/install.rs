@@ -263,23 +263,6 @@ fn install_creates_a_service_user_that_can_run_config_rewrite() {
 }
 
 #[test]
-fn rollback_guide_lists_every_directive_unknown_to_redis_7_0() {
-    let server = Server::start();
-    let rollback_guide = include_str!("../../../docs/rollback.md");
-    let known = include_str!("../../data/config-defaults-7.0.15.txt");
-    let is_known = |name: &str| known.lines().any(|line| line.split('\t').next() == Some(name));
-    let reply = server.client().call(&["CONFIG", "GET", "*"]);
-    let names: Vec<String> = reply.list().iter().step_by(2).map(|name| name.text()).collect();
-    assert!(names.iter().any(|name| is_known(name)));
-    // The rollback guide's `sed` command comments out every directive that starts with one of these prefixes.
-    let lists = rollback_guide.lines().filter_map(|line| line.trim().strip_prefix("names="));
-    let prefixes: Vec<&str> = lists.flat_map(|list| list.trim_matches(['\'', '"']).split('|')).collect();
-    for name in names.iter().filter(|name| !is_known(name)) {
-        assert!(prefixes.iter().any(|prefix| name.starts_with(prefix)), "{name}");
-    }
-}
-
-#[test]
 fn units_for_an_old_systemd_have_no_system_call_filter_and_no_timeouts() {
     for (version, is_old) in [("219", true), ("239 (239-82.el8)", false)] {
         let dir = TempDir::new();
