@@ -15,7 +15,8 @@ const SECTION_BYTES: usize = 64;
 const SYMBOL_BYTES: usize = 24;
 const SYMBOL_TABLE: u64 = 2;
 const FUNCTION: u8 = 2;
-const NAME_MAX: usize = 512;
+/// A longer symbol is truncated, and then stays mangled. Symbols in the v0 format include their generic arguments.
+const NAME_MAX: usize = 4096;
 
 /// A function symbol: its address range and the offset of its name in the string table.
 struct Function {
@@ -84,24 +85,9 @@ fn read(file: &File, offset: u64, size: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Demangles a legacy Rust symbol, such as `_ZN4base3numE` to `base::num`. Returns other names unchanged.
+/// Demangles a Rust symbol and omits its hash. Returns other names unchanged.
 fn demangle(name: &str) -> String {
-    let parts = || {
-        let mut rest = name.strip_prefix("_ZN")?;
-        let mut parts = Vec::new();
-        while !rest.starts_with('E') {
-            let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-            let (len, after) = (rest[..digits].parse::<usize>().ok()?, &rest[digits..]);
-            parts.push(after.get(..len)?);
-            rest = &after[len..];
-        }
-        // Drop the trailing hash segment.
-        if parts.last().is_some_and(|part| part.len() == 17 && part.starts_with('h')) {
-            parts.pop();
-        }
-        Some(parts.join("::"))
-    };
-    parts().unwrap_or_else(|| name.to_owned())
+    format!("{:#}", rustc_demangle::demangle(name))
 }
 
 #[cfg(test)]
@@ -123,10 +109,11 @@ mod tests {
     }
 
     #[test]
-    fn legacy_symbols_are_demangled() {
+    fn legacy_and_v0_symbols_are_demangled() {
         let name = "_ZN8redstart6server12debugCommand17h0123456789abcdefE";
         assert_eq!(demangle(name), "redstart::server::debugCommand");
-        for strange in ["main", "_ZN", "_ZN9shortE", "_ZNxE", "_RNvC8redstart4main"] {
+        assert_eq!(demangle("_RINvNtCs1234_8redstart4base5parsemE"), "redstart::base::parse::<u32>");
+        for strange in ["main", "_ZN", "_ZN9shortE", "_ZNxE", "_RNvC8redst"] {
             assert_eq!(demangle(strange), strange);
         }
     }

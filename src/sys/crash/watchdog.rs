@@ -10,7 +10,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use super::symbols::SymbolTable;
-use super::{Level, dump, install_handler, line, raw, text};
+use super::{Level, dump, install_handler, line, raw};
 
 static ON: AtomicBool = AtomicBool::new(false);
 
@@ -51,7 +51,7 @@ fn log_function_names() {
             for at in stack {
                 let offset = dump::offset(at);
                 let name = names.at(offset as u64);
-                text(format_args!("{offset:#x} {}\n", name.as_deref().unwrap_or("<outside the executable>")));
+                raw(&format!("{offset:#x} {}\n", name.as_deref().unwrap_or("<outside the executable>")));
             }
         }
         Err(error) => {
