@@ -20,6 +20,7 @@ use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize, Ordering::Relaxed};
 
+use tikv_jemalloc_sys::{mallctl, malloc_stats_print};
 use tikv_jemallocator::Jemalloc;
 
 #[cfg(test)]
@@ -231,21 +232,6 @@ fn aligned_class(size: usize, align: usize) -> usize {
     size_class(size).max(4 * page)
 }
 
-unsafe extern "C" {
-    fn _rjem_mallctl(
-        name: *const c_char,
-        old: *mut c_void,
-        old_len: *mut usize,
-        new: *mut c_void,
-        new_len: usize,
-    ) -> c_int;
-    fn _rjem_malloc_stats_print(
-        write: Option<unsafe extern "C" fn(*mut c_void, *const c_char)>,
-        target: *mut c_void,
-        options: *const c_char,
-    );
-}
-
 /// jemalloc's own statistics, for INFO and MEMORY STATS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AllocatorStats {
@@ -264,7 +250,7 @@ fn refresh_stats() {
     let mut epoch: u64 = 1;
     // SAFETY: the name is a C string, the `epoch` control takes a u64, and no old value is requested.
     unsafe {
-        _rjem_mallctl(
+        mallctl(
             c"epoch".as_ptr(),
             std::ptr::null_mut(),
             std::ptr::null_mut(),
@@ -298,8 +284,8 @@ pub(crate) fn purge() -> bool {
     let nothing = std::ptr::null_mut::<c_void>();
     // SAFETY: both names are C strings, and these `mallctl` operations neither read nor write a value.
     unsafe {
-        _rjem_mallctl(c"thread.tcache.flush".as_ptr(), nothing, std::ptr::null_mut(), nothing, 0);
-        _rjem_mallctl(c"arena.4096.purge".as_ptr(), nothing, std::ptr::null_mut(), nothing, 0) == 0
+        mallctl(c"thread.tcache.flush".as_ptr(), nothing, std::ptr::null_mut(), nothing, 0);
+        mallctl(c"arena.4096.purge".as_ptr(), nothing, std::ptr::null_mut(), nothing, 0) == 0
     }
 }
 
@@ -318,7 +304,7 @@ pub(crate) fn statistics_text() -> Vec<u8> {
     }
     let mut text = Vec::new();
     // SAFETY: `append` is called during the call only, with the pointer given here.
-    unsafe { _rjem_malloc_stats_print(Some(append), (&raw mut text).cast(), std::ptr::null()) };
+    unsafe { malloc_stats_print(Some(append), (&raw mut text).cast(), std::ptr::null()) };
     text
 }
 
@@ -344,7 +330,7 @@ pub fn control_number(name: &CStr, new: Option<i64>) -> Result<i64, c_int> {
         };
         // SAFETY: both values have room for 8 bytes, of which jemalloc uses the first `size` (assuming little endian).
         // jemalloc fails the call if the control has a different size.
-        errno = unsafe { _rjem_mallctl(name.as_ptr(), (&raw mut old).cast(), &mut old_len, new, new_len) };
+        errno = unsafe { mallctl(name.as_ptr(), (&raw mut old).cast(), &mut old_len, new, new_len) };
         match errno {
             0 => return Ok(old as i64),
             libc::EINVAL => {}
@@ -371,7 +357,7 @@ pub(crate) fn control_string(name: &CStr) -> Result<Option<String>, c_int> {
 pub fn control_action(name: &CStr) -> Result<(), c_int> {
     let nothing = std::ptr::null_mut::<c_void>();
     // SAFETY: no value is read or written.
-    match unsafe { _rjem_mallctl(name.as_ptr(), nothing, std::ptr::null_mut(), nothing, 0) } {
+    match unsafe { mallctl(name.as_ptr(), nothing, std::ptr::null_mut(), nothing, 0) } {
         0 => Ok(()),
         errno => Err(errno),
     }
@@ -385,7 +371,7 @@ fn control<T: Copy>(name: &CStr) -> Option<T> {
     // SAFETY: `old` has room for `len` bytes. jemalloc fails the call if the control's size differs from `len`, so the
     // value is initialized when it returns 0.
     unsafe {
-        let failed = _rjem_mallctl(name.as_ptr(), old, &mut len, none, 0);
+        let failed = mallctl(name.as_ptr(), old, &mut len, none, 0);
         (failed == 0).then(|| value.assume_init())
     }
 }
@@ -394,15 +380,11 @@ fn control<T: Copy>(name: &CStr) -> Option<T> {
 mod tests {
     use super::*;
 
-    unsafe extern "C" {
-        fn _rjem_nallocx(size: usize, flags: c_int) -> usize;
-    }
-
     /// Returns jemalloc's size class, using the flags that tikv-jemallocator passes.
     fn ask_jemalloc(size: usize, align: usize) -> usize {
         let flags = if align <= 16 && align <= size { 0 } else { align.trailing_zeros() as c_int };
         // SAFETY: `nallocx` only computes a size and does not access memory.
-        unsafe { _rjem_nallocx(size, flags) }
+        unsafe { tikv_jemalloc_sys::nallocx(size, flags) }
     }
 
     #[test]
