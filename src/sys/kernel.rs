@@ -12,6 +12,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
+
 /// Kernel settings that the server checks at startup. A field is `None` if the setting is unavailable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KernelChecks {
@@ -88,39 +90,62 @@ pub(crate) fn available_memory() -> u64 {
 /// Like `cgroup_memory_limit`, for the process with the given pid.
 pub(crate) fn memory_limit_of(process: &str) -> Option<u64> {
     let groups = read_to_string(format!("/proc/{process}/cgroup")).ok()?;
-    cgroup_limit(&groups, Path::new("/sys/fs/cgroup")).filter(|&limit| limit < total_ram())
+    cgroup_limit(&groups, Path::new(CGROUP_MOUNT)).filter(|&limit| limit < total_ram())
 }
 
-/// Returns the lowest memory limit for the cgroups in `groups`. Lines have the format `number:controllers:path`, with
-/// empty controllers for cgroup v2.
 fn cgroup_limit(groups: &str, mount: &Path) -> Option<u64> {
-    let limits = groups.lines().filter_map(|line| {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (fields.next()?, fields.next()?.trim_start_matches('/'));
-        if controllers.is_empty() {
-            smallest(mount, path, "memory.max")
-        } else if controllers.split(',').any(|name| name == "memory") {
-            smallest(&mount.join("memory"), path, "memory.limit_in_bytes")
-        } else {
-            None
-        }
-    });
-    limits.min()
+    limited_cgroups(groups, mount).iter().map(|cgroup| cgroup.limit).min()
 }
 
-/// Returns the lowest memory limit of the cgroup `group` and its ancestors. Inside a container, `group` may be a host
-/// path that does not exist; the root is then the container's own cgroup.
-fn smallest(root: &Path, group: &str, file: &str) -> Option<u64> {
-    let mut dir = PathBuf::from(group);
-    let mut found: Option<u64> = None;
-    loop {
-        // The value `max` means no limit, and fails to parse as a number.
-        let limit = read_to_string(root.join(&dir).join(file)).ok().and_then(|text| text.trim().parse().ok());
-        found = [found, limit].into_iter().flatten().min();
-        if !dir.pop() {
-            return found;
+/// Returns the free bytes of the machine, or of one of this process's cgroups if it has fewer. The page cache counts as
+/// free.
+pub(crate) fn free_memory() -> Option<u64> {
+    let on_machine = number_after(&read_to_string("/proc/meminfo").ok()?, "MemAvailable:")? * 1024;
+    let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
+    limited_cgroups(&groups, Path::new(CGROUP_MOUNT)).iter().filter_map(Cgroup::free_bytes).chain([on_machine]).min()
+}
+
+struct Cgroup {
+    dir: PathBuf,
+    limit: u64,
+    /// The field of `memory.stat` that counts anonymous memory.
+    usage_field: &'static str,
+}
+
+impl Cgroup {
+    fn free_bytes(&self) -> Option<u64> {
+        let stats = read_to_string(self.dir.join("memory.stat")).ok()?;
+        let used = number_after(&stats, self.usage_field)? + number_after(&stats, "shmem").unwrap_or(0);
+        Some(self.limit.saturating_sub(used))
+    }
+}
+
+/// Returns the cgroups with a memory limit among `groups` and their ancestors. Lines have the format
+/// `number:controllers:path`, with empty controllers for cgroup v2.
+fn limited_cgroups(groups: &str, mount: &Path) -> Vec<Cgroup> {
+    let mut found = Vec::new();
+    for line in groups.lines() {
+        let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { continue };
+        let (root, limit_file, usage_field) = if controllers.is_empty() {
+            (mount.to_owned(), "memory.max", "anon")
+        } else if controllers.split(',').any(|name| name == "memory") {
+            (mount.join("memory"), "memory.limit_in_bytes", "total_rss")
+        } else {
+            continue;
+        };
+        // In a container, `path` may be a host path that does not exist. The root is then the container's own cgroup.
+        for dir in Path::new(path.trim_start_matches('/')).ancestors().map(|group| root.join(group)) {
+            // The value `max` means no limit, and fails to parse as a number.
+            if let Ok(limit) = read_to_string(dir.join(limit_file)).unwrap_or_default().trim().parse() {
+                found.push(Cgroup { dir, limit, usage_field });
+            }
         }
     }
+    found
+}
+
+fn number_after(text: &str, name: &str) -> Option<u64> {
+    text.split_whitespace().skip_while(|word| *word != name).nth(1)?.parse().ok()
 }
 
 /// Returns the system name, release and machine type for INFO's `os` field.
@@ -176,13 +201,15 @@ mod tests {
     }
 
     #[test]
-    fn cgroup_limit_is_lowest_among_ancestors() {
+    fn cgroup_limit_and_free_memory_include_ancestors() {
         let tree = Tree::new(
             "cgroup",
             &[
                 ("system.slice/memory.max", "2000000\n"),
                 ("system.slice/redis.service/memory.max", "max\n"),
                 ("memory/docker/abc/memory.limit_in_bytes", "1000000\n"),
+                ("system.slice/memory.stat", "anon 500000\nfile 900000\nshmem 100000\n"),
+                ("memory/docker/abc/memory.stat", "rss 1\ntotal_rss 300000\n"),
                 ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
             ],
         );
@@ -191,6 +218,8 @@ mod tests {
         assert_eq!(cgroup_limit("5:cpu:/x\n4:memory,hugetlb:/docker/abc\n", &tree.0), Some(1_000_000));
         assert_eq!(cgroup_limit("4:memory:/unknown/here\n", &tree.0), Some(9_223_372_036_854_771_712));
         assert_eq!(cgroup_limit("nonsense", &tree.0), None);
+        let cgroups = limited_cgroups("0::/system.slice/redis.service\n4:memory,hugetlb:/docker/abc\n", &tree.0);
+        assert_eq!(cgroups.iter().filter_map(Cgroup::free_bytes).collect::<Vec<_>>(), [1_400_000, 700_000]);
     }
 
     #[test]

@@ -22,7 +22,6 @@ pub(crate) mod daemon;
 pub(crate) mod file_lock;
 pub(crate) mod files;
 pub(crate) mod fork;
-pub(crate) mod free_memory;
 pub(crate) mod huge_pages;
 pub(crate) mod kernel;
 pub(crate) mod log;

@@ -18,7 +18,6 @@ use crate::server::persistence::aof::recover::{AofFiles, ChangesFormat, ChangesO
 use crate::server::runtime::version::REDIS_VERSION;
 use crate::sys::clock::{self, Clock};
 use crate::sys::files::may_create;
-use crate::sys::free_memory::free_memory;
 use crate::sys::log::{self as server_log, LogOptions};
 use crate::sys::{fork, kernel};
 
@@ -208,7 +207,7 @@ pub fn recover(argv: &[OsString]) -> Result<(), StartupError> {
     // If memory runs out despite the limit, the kernel should kill this process and not the server. This is optional.
     let _ = fork::set_oom_score_adj(1000);
     let aof = AofFiles::open(&args.input)?;
-    let memory_limit = args.max_memory.or(free_memory().map(|free| free / 4 * 3));
+    let memory_limit = args.max_memory.or(kernel::free_memory().map(|free| free / 4 * 3));
     let memory_limit = memory_limit.ok_or("Can't determine the free memory. Pass --max-memory.")?;
     let recovered = aof.recover(&mut srv, until, memory_limit, &output);
     srv.release_for_exit();
