@@ -1,6 +1,7 @@
-//! The data outside the keys: function libraries and search indexes.
+//! The data outside the keys: function libraries, search indexes and their dictionaries.
 //!
-//! Reads each definition as the commands that create it, so that one form serves for comparing and for copying.
+//! Reads each definition from a server or a snapshot as the commands that create it, so that one form serves for
+//! comparing, migrating and restoring.
 //!
 //! Counterpart in C Redis: none.
 
@@ -8,7 +9,8 @@ use std::collections::BTreeMap;
 
 use super::deployment::{Deployment, Failure, Info, Node, bytes_of, is_unknown, text_of};
 use super::reply::Reply;
-use crate::tools::printable;
+use crate::tools::{library_name, printable};
+use crate::value::module::{AuxRecord, AuxType};
 
 /// The library that marks a target as an unfinished copy. It is not part of the data.
 pub const MARKER_LIBRARY: &str = "redstart_migration";
@@ -17,6 +19,8 @@ pub const MARKER_LIBRARY: &str = "redstart_migration";
 pub enum Class {
     Library,
     Index,
+    /// Found only in snapshots, because no command lists the dictionaries of a server.
+    Dictionary,
 }
 
 impl Class {
@@ -24,6 +28,7 @@ impl Class {
         match self {
             Class::Library => "library",
             Class::Index => "index",
+            Class::Dictionary => "dictionary",
         }
     }
 }
@@ -32,7 +37,7 @@ pub type Command = Vec<Vec<u8>>;
 
 #[derive(Default)]
 pub struct Definitions {
-    /// The commands that create each library and index, by class and name.
+    /// The commands that create each definition, by class and name.
     pub commands: BTreeMap<(Class, Vec<u8>), Vec<Command>>,
     /// The classes that the server refuses to list, each with its error.
     pub unreadable: BTreeMap<Class, String>,
@@ -57,20 +62,39 @@ impl Definitions {
         let mut found = Definitions::default();
         for library in found.list(node, Class::Library, &[b"FUNCTION", b"LIST", b"WITHCODE"])?.elements() {
             let (name, code) = (field(library, "library_name"), field(library, "library_code"));
-            if name != MARKER_LIBRARY.as_bytes() {
-                let command = words(&[b"FUNCTION", b"LOAD", b"REPLACE", &code]);
-                found.commands.insert((Class::Library, name), vec![command]);
-            }
+            found.add(Class::Library, &name, vec![words(&[b"FUNCTION", b"LOAD", b"REPLACE", &code])]);
         }
         for name in found.list(node, Class::Index, &[b"FT._LIST"])?.elements().iter().map(bytes_of) {
             let info = found.list(node, Class::Index, &[b"FT.INFO", &name])?;
             if info.error().is_none() {
                 let mut commands = vec![create_command(&name, &info)];
                 commands.extend(synonym_commands(&name, &found.list(node, Class::Index, &[b"FT.SYNDUMP", &name])?));
-                found.commands.insert((Class::Index, name), commands);
+                found.add(Class::Index, &name, commands);
             }
         }
         Ok(found)
+    }
+
+    /// Adds a library of a snapshot. Its command lacks REPLACE, because a restore changes no existing library.
+    pub fn add_library(&mut self, code: &[u8]) {
+        self.add(Class::Library, library_name(code), vec![words(&[b"FUNCTION", b"LOAD", code])]);
+    }
+
+    /// Adds the indexes or dictionaries in a module's record of a snapshot.
+    pub fn add_record(&mut self, module: &[u8], record: &AuxRecord) {
+        let Some(aux_type) = AuxType::find(module) else { return };
+        for name in (aux_type.names)(record) {
+            let commands = (aux_type.commands)(record, name);
+            let Some(first) = commands.first() else { continue };
+            let class = if first[0] == b"FT.DICTADD" { Class::Dictionary } else { Class::Index };
+            self.add(class, name, commands);
+        }
+    }
+
+    fn add(&mut self, class: Class, name: &[u8], commands: Vec<Command>) {
+        if class != Class::Library || name != MARKER_LIBRARY.as_bytes() {
+            self.commands.entry((class, name.to_vec())).or_insert(commands);
+        }
     }
 
     /// Runs a command that describes definitions, and records an error unless the server lacks the feature.
@@ -85,6 +109,18 @@ impl Definitions {
     }
 }
 
+/// Sends the commands of one definition until one fails, and returns its error reply.
+pub fn create(node: &mut Node, commands: &[Command]) -> Result<Option<Reply>, Failure> {
+    for command in commands {
+        let reply = node.try_call(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        // The index may have spread from another master.
+        if reply.error().is_some_and(|text| !text.ends_with(b"Index already exists")) {
+            return Ok(Some(reply));
+        }
+    }
+    Ok(None)
+}
+
 /// Returns false if the server shows that it has no such definitions. An unknown command does not show that, because it
 /// may have been renamed.
 fn may_have(node: &mut Node, class: Class) -> Result<bool, Failure> {
@@ -92,7 +128,9 @@ fn may_have(node: &mut Node, class: Class) -> Result<bool, Failure> {
     let info = Info::parse(&reply);
     Ok(match class {
         Class::Library => info.version() >= (7, 0) && info.text("number_of_libraries") != "0",
-        Class::Index => ["search,", "ft,"].iter().any(|name| text_of(&reply).contains(&format!("module:name={name}"))),
+        Class::Index | Class::Dictionary => {
+            ["search,", "ft,"].iter().any(|name| text_of(&reply).contains(&format!("module:name={name}")))
+        }
     })
 }
 

@@ -9,9 +9,9 @@
 //! Counterpart in C Redis: none.
 
 mod counts;
-mod definitions;
 mod files;
 mod keys;
+mod missing_definitions;
 
 use super::CliError;
 use super::cluster::output;

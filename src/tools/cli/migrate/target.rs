@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::ownership;
 use super::replicas::Throttle;
 use super::writers::{WriterWatch, other_writer};
-use crate::tools::cli::definitions::{Class, Definitions};
+use crate::tools::cli::definitions::{self, Class, Definitions};
 use crate::tools::cli::deployment::{BATCH_KEYS, Deployment, Failure, Info, Node, Pair, SizeLimit, bytes_of};
 use crate::tools::cli::escape::Charset;
 use crate::tools::cli::reply::Reply;
@@ -147,16 +147,14 @@ pub fn copy_definitions(pair: &mut Pair<'_>) -> Result<(), Failure> {
                 match class {
                     Class::Library => node.try_call(&[b"FUNCTION", b"DELETE", name])?,
                     Class::Index => node.try_call(&[b"FT.DROPINDEX", name])?,
+                    Class::Dictionary => continue,
                 };
             }
         }
         for (id, commands) in source.commands.iter().filter(|(id, new)| target.commands.get(*id) != Some(*new)) {
-            for command in commands {
-                let reply = node.try_call(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
-                if let Some(text) = reply.error().filter(|text| !text.ends_with(b"Index already exists")) {
-                    let (class, name) = (id.0.name(), Charset::Ascii.quoted(&id.1));
-                    return Err(Failure::Fatal(format!("Cannot create the {class} {name}: {}", printable(text))));
-                }
+            if let Some(Reply::Error(text)) = definitions::create(node, commands)? {
+                let (class, name) = (id.0.name(), Charset::Ascii.quoted(&id.1));
+                return Err(Failure::Fatal(format!("Cannot create the {class} {name}: {}", printable(&text))));
             }
         }
     }

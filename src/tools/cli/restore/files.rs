@@ -10,13 +10,13 @@ use std::io::{self, Seek};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 
-use super::definitions::SavedDefinitions;
 use crate::base::errors::reason;
 use crate::base::glob::{self, Case};
 use crate::base::num;
 use crate::cluster::slots::{Slot, SlotSet};
 use crate::rdb::{Entry, FLUSHED_DB_FIELD, Item, ORIGIN_FIELD, ReadOptions, Reader, SLOT_IMPORT_FIELD, Unsupported};
 use crate::tools::cli::cluster::output;
+use crate::tools::cli::definitions::Definitions;
 use crate::tools::cli::deployment::Failure;
 use crate::tools::cli::options::Options;
 use crate::tools::printable;
@@ -31,7 +31,7 @@ pub struct Contents {
     pub keys: u64,
     /// The highest database with a key to restore.
     pub highest_db: u64,
-    pub definitions: SavedDefinitions,
+    pub definitions: Definitions,
     /// The name of each file, and the slots that its shard owned.
     shards: Vec<(String, SlotSet)>,
 }

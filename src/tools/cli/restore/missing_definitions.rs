@@ -1,55 +1,23 @@
-//! The function libraries, search indexes and dictionaries of the snapshots.
+//! Decides which of the snapshots' definitions the target lacks, and restores or reports them.
 //!
 //! Invariants: a definition that the target has is never changed. A master creates each one in a transaction, so that
 //! an interrupted run leaves no index with only some of its fields.
 //!
 //! Counterpart in C Redis: none.
 
-use std::collections::BTreeMap;
-
 use crate::tools::cli::cluster::output;
-use crate::tools::cli::definitions::{Command, MARKER_LIBRARY, words};
+use crate::tools::cli::definitions::{self, Class, Command, Definitions};
 use crate::tools::cli::deployment::{Deployment, Failure, Node};
 use crate::tools::cli::options::Options;
 use crate::tools::cli::reply::Reply;
-use crate::tools::library_name;
-use crate::value::module::{AuxRecord, AuxType};
 
 /// A text index can take this many times the memory of its documents.
 const INDEX_MEMORY_FACTOR: u64 = 8;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Class {
-    Library,
-    Index,
-    Dictionary,
-}
-
-/// The commands that create each definition, by class and name.
-#[derive(Default)]
-pub struct SavedDefinitions(BTreeMap<(Class, Vec<u8>), Vec<Command>>);
-
-impl SavedDefinitions {
-    pub fn add_library(&mut self, code: &[u8]) {
-        let name = library_name(code);
-        if name != MARKER_LIBRARY.as_bytes() {
-            self.0.entry((Class::Library, name.to_vec())).or_insert_with(|| vec![words(&[b"FUNCTION", b"LOAD", code])]);
-        }
-    }
-
-    pub fn add_record(&mut self, module: &[u8], record: &AuxRecord) {
-        let Some(aux_type) = AuxType::find(module) else { return };
-        for name in (aux_type.names)(record) {
-            let commands = (aux_type.commands)(record, name);
-            let Some(first) = commands.first() else { continue };
-            let class = if first[0] == b"FT.DICTADD" { Class::Dictionary } else { Class::Index };
-            self.0.entry((class, name.to_vec())).or_insert(commands);
-        }
-    }
-
+impl Definitions {
     /// Names the definitions that the target lacks, for a restore that does not create them.
     pub fn warn_of_missing(&self, options: &Options, target: &mut Deployment<'_>) -> Result<(), Failure> {
-        for (class, name) in self.0.keys() {
+        for (class, name) in self.commands.keys() {
             let state = match class.masters_without(name, target) {
                 Ok(masters) if masters.is_empty() => continue,
                 Ok(_) => "lacks",
@@ -68,7 +36,7 @@ impl SavedDefinitions {
     /// Creates the definitions that the target lacks. Returns the number of those that it refuses.
     pub fn restore_missing(&self, options: &Options, target: &mut Deployment<'_>) -> Result<u64, Failure> {
         let mut refused = 0;
-        for ((class, name), commands) in &self.0 {
+        for ((class, name), commands) in &self.commands {
             let subject = format!("the {} {}", class.name(), options.style.charset.quoted(name));
             let outcome = class.masters_without(name, target).and_then(|mut masters| {
                 if *class == Class::Index && !options.source.allow_eviction {
@@ -77,7 +45,7 @@ impl SavedDefinitions {
                 if options.source.dry_run && !masters.is_empty() {
                     output::line(format!("Would restore {subject}."));
                 } else if !masters.is_empty() {
-                    masters.into_iter().try_for_each(|node| create(node, commands))?;
+                    masters.into_iter().try_for_each(|node| create_in_transaction(node, commands))?;
                     output::line(format!("Restored {subject}."));
                 }
                 Ok(())
@@ -96,14 +64,6 @@ impl SavedDefinitions {
 }
 
 impl Class {
-    fn name(self) -> &'static str {
-        match self {
-            Class::Library => "library",
-            Class::Index => "index",
-            Class::Dictionary => "dictionary",
-        }
-    }
-
     /// Returns the masters on which the definition must be created.
     fn masters_without<'a>(self, name: &[u8], target: &'a mut Deployment<'_>) -> Result<Vec<&'a mut Node>, Failure> {
         let mut lacking = Vec::new();
@@ -148,14 +108,10 @@ fn check_index_memory(node: &mut Node) -> Result<(), Failure> {
     Ok(())
 }
 
-fn create(node: &mut Node, commands: &[Command]) -> Result<(), Failure> {
+fn create_in_transaction(node: &mut Node, commands: &[Command]) -> Result<(), Failure> {
     node.call(&[b"MULTI"])?;
-    let mut replies = Vec::new();
-    for command in commands {
-        replies.push(node.try_call(&command.iter().map(Vec::as_slice).collect::<Vec<_>>())?);
-    }
+    let refusal = definitions::create(node, commands)?;
     let results = node.try_call(&[b"EXEC"])?;
-    replies.extend_from_slice(results.elements());
-    replies.push(results);
-    replies.into_iter().try_for_each(|reply| node.accept(&commands[0][0], reply).map(drop))
+    let mut replies = refusal.iter().chain(results.elements()).chain([&results]);
+    replies.try_for_each(|reply| node.accept(&commands[0][0], reply.clone()).map(drop))
 }
