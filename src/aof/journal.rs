@@ -357,7 +357,7 @@ impl<F> Journal<F> {
         self.manifest = manifest;
     }
 
-    /// Marks all AOF files as history (to be deleted), because the dataset is loaded from a newer RDB snapshot that
+    /// Marks all AOF files as obsolete (to be deleted), because the dataset is loaded from a newer RDB snapshot that
     /// supersedes them.
     pub(crate) fn mark_superseded(&mut self) {
         self.manifest.retire_all();
@@ -478,7 +478,7 @@ impl<F> Journal<F> {
         if moves {
             // Do not delete the files in the old directory. They form a complete AOF that a server may still start
             // from.
-            manifest.take_history();
+            manifest.take_obsolete();
         }
         if let Err(failure) = self.commit_manifest(manifest, from, dir) {
             moved_file.into_iter().for_each(|file| dir.discard(file));
@@ -513,18 +513,18 @@ impl<F> Journal<F> {
         }
     }
 
-    /// Removes the history (obsolete) files from the manifest. Returns the files that the caller may now delete, which
+    /// Removes the obsolete files from the manifest. Returns the files that the caller may now delete, which
     /// are none unless the new manifest is durable.
-    pub(crate) fn take_history(&mut self, dir: &mut impl AofDir<File = F>) -> Result<Vec<super::File>, JournalError> {
+    pub(crate) fn take_obsolete(&mut self, dir: &mut impl AofDir<File = F>) -> Result<Vec<super::File>, JournalError> {
         let mut manifest = self.manifest.clone();
-        let history = manifest.take_history();
-        if history.is_empty() || self.needs_dir_sync() {
+        let obsolete = manifest.take_obsolete();
+        if obsolete.is_empty() || self.needs_dir_sync() {
             return Ok(Vec::new());
         }
         self.write_manifest(manifest, dir)?;
-        // If the directory fsync failed, the old manifest may still be the one on disk, so the history files are not
+        // If the directory fsync failed, the old manifest may still be the one on disk, so the obsolete files are not
         // deleted. This only wastes disk space.
-        Ok(if self.needs_dir_sync() { Vec::new() } else { history })
+        Ok(if self.needs_dir_sync() { Vec::new() } else { obsolete })
     }
 }
 

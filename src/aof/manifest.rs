@@ -1,7 +1,7 @@
 //! The AOF manifest: the files that make up the AOF, and their order.
 //!
 //! Parses and serializes the manifest, and implements its transitions: adding a base file, adding an INCR file, and
-//! marking files as history. Nothing here touches the disk. The caller modifies a copy, performs the file operations,
+//! marking files as obsolete. Nothing here touches the disk. The caller modifies a copy, performs the file operations,
 //! writes the copy and then adopts it.
 //!
 //! Invariants: there is at most one base file, INCR sequence numbers ascend, and a new file name never equals one
@@ -11,7 +11,7 @@
 //!
 //! ```text
 //! file appendonly.aof.2.base.rdb seq 2 type b       base file: at most one, listed first
-//! file appendonly.aof.1.incr.aof seq 1 type h       history file: to be deleted
+//! file appendonly.aof.1.incr.aof seq 1 type h       obsolete file: to be deleted
 //! file appendonly.aof.2.incr.aof seq 2 type i       INCR files, replayed in this order
 //! #newer-snapshot 0123456789abcdef                  this snapshot supersedes the files
 //! #equal-snapshot 0123456789abcdef                  or, from Redstart 0.2.0: it holds the same data as the files
@@ -45,7 +45,8 @@ pub(crate) fn is_placeholder(text: &[u8]) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {
     Base,
-    History,
+    /// Redis calls these "history" files. In Redstart, the history is what `aof-history-seconds` keeps.
+    Obsolete,
     Incr,
 }
 
@@ -53,7 +54,7 @@ impl FileKind {
     fn letter(self) -> u8 {
         match self {
             FileKind::Base => b'b',
-            FileKind::History => b'h',
+            FileKind::Obsolete => b'h',
             FileKind::Incr => b'i',
         }
     }
@@ -71,8 +72,8 @@ pub struct File {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     pub base: Option<File>,
-    /// Obsolete files that are no longer loaded and are waiting to be deleted.
-    pub history: Vec<File>,
+    /// Files that are no longer loaded and are waiting to be deleted.
+    pub obsolete: Vec<File>,
     pub incr: Vec<File>,
     /// Fingerprint of an RDB snapshot that supersedes the AOF files: it holds all their data plus later changes.
     pub newer_snapshot: Option<u64>,
@@ -140,7 +141,7 @@ impl Manifest {
                 self.base_seq = file.seq;
                 self.base = Some(file);
             }
-            FileKind::History => self.history.push(file),
+            FileKind::Obsolete => self.obsolete.push(file),
             // `incr_seq` starts at zero, so this also rejects sequence numbers below one.
             FileKind::Incr if file.seq <= self.incr_seq => return Err("Found a non-monotonic sequence number"),
             FileKind::Incr => {
@@ -154,7 +155,7 @@ impl Manifest {
     /// Serializes the manifest.
     pub fn to_text(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        for file in self.base.iter().chain(&self.history).chain(&self.incr) {
+        for file in self.base.iter().chain(&self.obsolete).chain(&self.incr) {
             out.extend_from_slice(b"file ");
             if needs_quotes(&file.name) {
                 quote::repr(&mut out, &file.name);
@@ -187,12 +188,12 @@ impl Manifest {
         self.incr.last()
     }
 
-    /// Adds a new base file in RDB or AOF format, and marks the previous one as history. `filename` is
+    /// Adds a new base file in RDB or AOF format, and marks the previous one as obsolete. `filename` is
     /// `appendfilename`.
     pub(crate) fn new_base(&mut self, filename: &str, rdb: bool) -> &File {
         self.forget_snapshot();
         if let Some(before) = self.base.take() {
-            self.history.insert(0, File { kind: FileKind::History, ..before });
+            self.obsolete.insert(0, File { kind: FileKind::Obsolete, ..before });
         }
         let format = if rdb { "rdb" } else { "aof" };
         let (name, seq) = self.free_name(self.base_seq, |seq| format!("{filename}.{seq}.base.{format}"));
@@ -209,31 +210,31 @@ impl Manifest {
     }
 
     /// Returns the first file name after sequence number `last` that is not in the manifest, and its number. Names of
-    /// history files are skipped too, because files with those names will be deleted.
+    /// obsolete files are skipped too, because files with those names will be deleted.
     fn free_name(&self, last: i64, name: impl Fn(i64) -> String) -> (Vec<u8>, i64) {
         let mut seq = last;
         loop {
             seq = seq.saturating_add(1).max(1);
             let name = name(seq).into_bytes();
-            let taken = self.to_load().chain(&self.history).any(|file| file.name == name);
+            let taken = self.to_load().chain(&self.obsolete).any(|file| file.name == name);
             if !taken || seq == i64::MAX {
                 return (name, seq);
             }
         }
     }
 
-    /// Marks the INCR files as history after a new base has replaced them. `keep_last` exempts the last one, which is
+    /// Marks the INCR files as obsolete after a new base has replaced them. `keep_last` exempts the last one, which is
     /// still being written.
     pub(crate) fn retire_incrs(&mut self, keep_last: bool) {
         let retired = self.incr.len() - usize::from(keep_last && !self.incr.is_empty());
-        let retired = self.incr.drain(..retired).map(|file| File { kind: FileKind::History, ..file });
-        self.history.splice(0..0, retired);
+        let retired = self.incr.drain(..retired).map(|file| File { kind: FileKind::Obsolete, ..file });
+        self.obsolete.splice(0..0, retired);
     }
 
-    /// Marks all AOF files as history (to be deleted), because an RDB snapshot supersedes them.
+    /// Marks all AOF files as obsolete (to be deleted), because an RDB snapshot supersedes them.
     pub(crate) fn retire_all(&mut self) {
         self.retire_incrs(false);
-        self.history.extend(self.base.take().map(|base| File { kind: FileKind::History, ..base }));
+        self.obsolete.extend(self.base.take().map(|base| File { kind: FileKind::Obsolete, ..base }));
         self.forget_snapshot();
     }
 
@@ -241,9 +242,9 @@ impl Manifest {
         (self.newer_snapshot, self.is_snapshot_equal) = (None, false);
     }
 
-    /// Removes and returns the history files.
-    pub(crate) fn take_history(&mut self) -> Vec<File> {
-        std::mem::take(&mut self.history)
+    /// Removes and returns the obsolete files.
+    pub(crate) fn take_obsolete(&mut self) -> Vec<File> {
+        std::mem::take(&mut self.obsolete)
     }
 
     /// Makes a single-file AOF from before Redis 7.0 the base file. Its name has no sequence number.
@@ -338,7 +339,7 @@ fn parse_line(line: &[u8]) -> Result<File, &'static str> {
     };
     let kind = match letter {
         b'b' => FileKind::Base,
-        b'h' => FileKind::History,
+        b'h' => FileKind::Obsolete,
         b'i' => FileKind::Incr,
         _ => return Err("Unknown AOF file type"),
     };

@@ -363,8 +363,8 @@ impl Simulation {
             92..94 => self.switch(),
             94 => self.configured_dir = 1 - self.configured_dir,
             95 => {
-                if let Ok(history) = self.journal.take_history(&mut self.disk) {
-                    history.iter().for_each(|file| {
+                if let Ok(obsolete) = self.journal.take_obsolete(&mut self.disk) {
+                    obsolete.iter().for_each(|file| {
                         self.disk.names().remove(&file.name);
                     });
                 }

@@ -23,7 +23,7 @@ fn manifest_round_trips() {
     let manifest = Manifest::parse(FULL).unwrap();
     assert_eq!(manifest.to_text(), FULL);
     assert_eq!(manifest.base.as_ref().map(|f| f.seq), Some(2));
-    assert_eq!((manifest.history.len(), manifest.incr.len()), (2, 2));
+    assert_eq!((manifest.obsolete.len(), manifest.incr.len()), (2, 2));
     let order: Vec<_> = manifest.to_load().map(|f| (f.seq, f.kind)).collect();
     assert_eq!(order, [(2, FileKind::Base), (2, FileKind::Incr), (4, FileKind::Incr)]);
     assert_eq!(Manifest::parse(&manifest.to_text()), Ok(manifest));
@@ -113,7 +113,7 @@ fn names_with_special_characters_are_quoted() {
 
 /// Simulates the manifest of a server that starts empty, rewrites its AOF twice, and disables the AOF in between.
 #[test]
-fn rewrite_marks_old_files_as_history() {
+fn rewrite_marks_old_files_as_obsolete() {
     let mut manifest = Manifest::default();
     assert!(manifest.is_empty());
     assert_eq!(manifest.new_base("a.aof", true).name, b"a.aof.1.base.rdb");
@@ -129,7 +129,7 @@ file a.aof.1.base.rdb seq 1 type h
 file a.aof.3.incr.aof seq 3 type i
 ";
     assert_eq!(text(&manifest), after);
-    let gone: Vec<i64> = manifest.take_history().iter().map(|f| f.seq).collect();
+    let gone: Vec<i64> = manifest.take_obsolete().iter().map(|f| f.seq).collect();
     assert_eq!(gone, [1, 2, 1]);
     manifest.retire_incrs(false);
     assert_eq!((manifest.incr.len(), manifest.last_incr()), (0, None));
@@ -148,9 +148,9 @@ fn single_file_aof_becomes_the_base() {
 }
 
 #[test]
-fn new_names_do_not_collide_with_history_files() {
-    let history = b"file a.1.incr.aof seq 1 type h\nfile a.1.base.rdb seq 1 type h\n";
-    let mut manifest = Manifest::parse(history).unwrap();
+fn new_names_do_not_collide_with_obsolete_files() {
+    let obsolete = b"file a.1.incr.aof seq 1 type h\nfile a.1.base.rdb seq 1 type h\n";
+    let mut manifest = Manifest::parse(obsolete).unwrap();
     assert_eq!(manifest.new_incr("a").name, b"a.2.incr.aof");
     assert_eq!(manifest.new_base("a", true).name, b"a.2.base.rdb");
 }

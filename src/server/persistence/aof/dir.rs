@@ -244,20 +244,20 @@ impl Aof {
         }
     }
 
-    /// Deletes the history files that a rewrite has made obsolete, unless `aof-disable-auto-gc` is set.
-    pub(in crate::server) fn remove_history(&mut self, bio: &Bio, config: &Config) {
+    /// Deletes the files that a rewrite has made obsolete, unless `aof-disable-auto-gc` is set.
+    pub(in crate::server) fn remove_obsolete_files(&mut self, bio: &Bio, config: &Config) {
         if config.aof_disable_auto_gc {
             return;
         }
         let (journal, mut files) = self.journal_and_dir(bio, config);
-        let history = journal.take_history(&mut files).unwrap_or_else(|failure| {
+        let obsolete = journal.take_obsolete(&mut files).unwrap_or_else(|failure| {
             // Only log the error: deleting the obsolete files is retried after the next rewrite.
             log::warn!("{}", files.error_message(&failure));
             Vec::new()
         });
-        let obsolete: Vec<PathBuf> = history.iter().map(|file| self.file_path(&file.name)).collect();
-        self.presync.rename_obsolete(bio, config, |path| obsolete.iter().any(|file| file == path));
-        for file in history {
+        let paths: Vec<PathBuf> = obsolete.iter().map(|file| self.file_path(&file.name)).collect();
+        self.presync.rename_obsolete(bio, config, |path| paths.iter().any(|file| file == path));
+        for file in obsolete {
             // Redis's message would suggest that the AOF history loses the file.
             if config.aof_history_seconds == 0 {
                 log::info!("Removing the history file {} in the background", file.name.escape_ascii());
@@ -312,7 +312,7 @@ impl Server {
     }
 }
 
-/// Returns the checksum files whose AOF file no longer exists. Redis and Valkey delete their history files without
+/// Returns the checksum files whose AOF file no longer exists. Redis and Valkey delete their obsolete files without
 /// knowing about checksum files.
 fn orphaned_checksum_files(dir: &Path, filename: &str) -> Vec<PathBuf> {
     let first = format!("{filename}.");

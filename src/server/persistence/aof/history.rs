@@ -1,8 +1,7 @@
 //! `aof-history-seconds`: keeps the AOF files that rewrites and full syncs replace, for `--recover`.
 //!
 //! Each replaced base file and its INCR files form a *generation*. It is kept as a complete AOF with its own manifest,
-//! in `APPENDDIRNAME.APPENDFILENAME.history/NUMBER-FIRST-LAST/` (see `side_files`). This is unrelated to the manifest's
-//! "history" files, which are waiting to be deleted.
+//! in `APPENDDIRNAME.APPENDFILENAME.history/NUMBER-FIRST-LAST/` (see `side_files`).
 //!
 //! Invariants: a generation is hard-linked before the manifest drops its files, so neither a crash nor a reader misses
 //! it. No failure here fails a write or a rewrite. A server that has history disabled never deletes any.
@@ -259,7 +258,7 @@ impl Aof {
     /// Returns the manifest for a copy of the files that a restart loads.
     pub(super) fn standalone_manifest(&self) -> Manifest {
         let mut manifest = self.journal.manifest().clone();
-        manifest.take_history();
+        manifest.take_obsolete();
         manifest.forget_snapshot();
         manifest
     }

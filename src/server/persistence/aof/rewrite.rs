@@ -301,15 +301,15 @@ impl Server {
         aof.rewrites.last_failed = false;
         aof.rewrites.consecutive_failures = 0;
         let buffer_is_empty = aof.journal.buffer().is_empty();
-        self.persistence.aof.remove_history(&self.bio, &self.config);
+        self.persistence.aof.remove_obsolete_files(&self.bio, &self.config);
         log::info!("Background AOF rewrite finished successfully");
         if buffer_is_empty {
             self.on_aof_io_success();
         }
     }
 
-    /// Installs the file written by the rewrite child as the AOF base, and marks the files that it replaces as history
-    /// (obsolete). Returns false if the rewrite was abandoned.
+    /// Installs the file written by the rewrite child as the AOF base, and marks the files that it replaces as
+    /// obsolete. Returns false if the rewrite was abandoned.
     fn install_base(&mut self, rewrite: &RewriteChild) -> Result<bool, RewriteError> {
         self.wait_for_batch();
         let destination = self.persistence.aof.destination.clone();

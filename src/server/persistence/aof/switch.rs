@@ -86,7 +86,7 @@ impl Server {
             opened => opened?,
         }
         self.persistence.aof.timestamps.last_fsync = self.clock.mono_secs();
-        self.persistence.aof.remove_history(&self.bio, &self.config);
+        self.persistence.aof.remove_obsolete_files(&self.bio, &self.config);
         self.refresh_effect_mask();
         if self.persistence.aof.base_is_linked_to_snapshot(&self.config) {
             log::info!("The AOF base is a hard link to {}. An AOF rewrite ends the link.", self.config.dbfilename);
@@ -147,7 +147,7 @@ impl Server {
         match begun {
             Ok(()) => {
                 log::info!("Using the RDB file from the master as the base of the append only file");
-                self.persistence.aof.remove_history(&self.bio, &self.config);
+                self.persistence.aof.remove_obsolete_files(&self.bio, &self.config);
                 let rewrites = &mut self.persistence.aof.rewrites;
                 rewrites.consecutive_failures = 0;
                 rewrites.scheduled |= !is_redis7_compatible || !self.config.aof_use_rdb_preamble;
