@@ -4,8 +4,10 @@
 //! Suggested reading order: `event_loop` (one iteration), `client` (parsing input into commands), `dispatch` and
 //! `checks`, then `exec`.
 //!
-//! Invariants: only `exec` runs command handlers. Only `event_loop::before_sleep` writes replies and frees clients.
-//! Every field of `Server` is a subsystem.
+//! Replies are normally written, and clients freed, in `event_loop::before_sleep`. Loading, a busy script and shutdown
+//! keep the loop from getting there, so they write replies themselves. Loading also frees clients.
+//!
+//! Invariants: only `exec` runs command handlers. Every field of `Server` is a subsystem.
 //!
 //! Counterpart in C Redis: `server.c`, `networking.c`.
 
