@@ -7,8 +7,10 @@
 use std::fmt;
 
 use jiff::civil::{Date, DateTime, Time};
-use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
+use jiff::tz::{Offset, TimeZone};
 use jiff::{Span, Timestamp};
+
+const SECONDS_PER_DAY: i64 = 86_400;
 
 /// The notations of a date, after its punctuation has become spaces.
 const DATE_FORMATS: [&str; 7] =
@@ -68,50 +70,52 @@ impl fmt::Display for ZonedTime {
     }
 }
 
-/// Parses a Unix time, `DURATION ago`, or `[DATE] TIME [ZONE]`. The date defaults to that of `now`, and the zone to
-/// `local`. A fraction of a second is dropped.
-pub fn parse(text: &str, now: i64, local: &TimeZone) -> Result<ZonedTime, DateError> {
+/// Parses a Unix time, `DURATION ago`, or `[DATE] TIME [ZONE]`. The date defaults to that of `now`, and the zone to the
+/// local one. `local` returns a zone that is correct at the given Unix time. A fraction of a second is dropped.
+pub fn parse(text: &str, now: i64, local: impl Fn(i64) -> TimeZone) -> Result<ZonedTime, DateError> {
+    let local_time = |unix| ZonedTime::new(unix, &local(unix));
     let text = text.trim().chars().map(to_half_width).collect::<String>().to_ascii_lowercase();
     if is_number(&text) {
         // A time in milliseconds is out of range.
         let unix = text.parse().ok().filter(|unix| *unix <= Timestamp::MAX.as_second());
-        return Ok(ZonedTime::new(unix.ok_or(DateError::Invalid)?, local));
+        return unix.map(local_time).ok_or(DateError::Invalid);
     }
     if text.ends_with(" ago") || text.ends_with('前') {
         let span: Span = translate(&text, &RELATIVE_WORDS).parse().map_err(|_| DateError::Invalid)?;
-        let time = timestamp(now).to_zoned_datetime(local.clone()).checked_add(span).map_err(|_| DateError::Invalid)?;
-        return Ok(ZonedTime::new(time.timestamp().as_second(), local));
+        let time = timestamp(now).to_zoned_datetime(local(now)).checked_add(span).map_err(|_| DateError::Invalid)?;
+        return Ok(local_time(time.timestamp().as_second()));
     }
     let parts = Parts::split(&text).ok_or(DateError::Invalid)?;
-    let (zone, abbreviation) = match parse_offset(&parts.zone) {
-        Some(offset) => (offset.to_time_zone(), ""),
-        None if parts.zone.bytes().all(|byte| byte.is_ascii_alphabetic()) => (local.clone(), parts.zone.as_str()),
-        None => return Err(DateError::Invalid),
-    };
+    let offset = parse_offset(&parts.zone);
+    let abbreviation = if offset.is_some() { "" } else { parts.zone.as_str() };
+    if !abbreviation.bytes().all(|byte| byte.is_ascii_alphabetic()) {
+        return Err(DateError::Invalid);
+    }
+    let zone = |unix| offset.map_or_else(|| local(unix), |offset| offset.to_time_zone());
     let date = match parts.date.as_str() {
-        "" => Some(zone.to_datetime(timestamp(now)).date()),
+        "" => Some(zone(now).to_datetime(timestamp(now)).date()),
         date => DATE_FORMATS.iter().find_map(|format| Date::strptime(format, date).ok()),
     };
     // This also rejects a year of two digits, which could be the day.
     let date = date.filter(|date| date.year() >= 1970).ok_or(DateError::Invalid)?;
     let time = TIME_FORMATS.iter().find_map(|format| Time::strptime(format, &parts.time).ok());
-    resolve(date.to_datetime(time.ok_or(DateError::Invalid)?), &zone, abbreviation)
+    resolve(date.to_datetime(time.ok_or(DateError::Invalid)?), zone, abbreviation)
 }
 
 /// Returns the only time at which the clocks of `zone` showed `datetime`, and `abbreviation` unless that is empty.
-fn resolve(datetime: DateTime, zone: &TimeZone, abbreviation: &str) -> Result<ZonedTime, DateError> {
-    let offsets = match zone.to_ambiguous_timestamp(datetime).offset() {
-        AmbiguousOffset::Unambiguous { offset } => vec![offset],
-        AmbiguousOffset::Fold { before, after } => vec![before, after],
-        AmbiguousOffset::Gap { .. } => return Err(DateError::NeedsOffset),
-    };
-    let mut times = Vec::new();
-    for offset in offsets {
-        let time = offset.to_timestamp(datetime).map_err(|_| DateError::Invalid)?;
-        if abbreviation.is_empty() || zone.to_offset_info(time).abbreviation().eq_ignore_ascii_case(abbreviation) {
-            times.push(ZonedTime { unix: time.as_second(), offset });
-        }
+fn resolve(datetime: DateTime, zone: impl Fn(i64) -> TimeZone, abbreviation: &str) -> Result<ZonedTime, DateError> {
+    let as_utc = Offset::UTC.to_timestamp(datetime).map_err(|_| DateError::Invalid)?.as_second();
+    let offset_at = |unix| zone(unix).to_offset(timestamp(unix));
+    // The offset may change around that time, so try those of the day before and the day after.
+    let offsets = [offset_at(as_utc - SECONDS_PER_DAY), offset_at(as_utc + SECONDS_PER_DAY)];
+    let mut times = offsets.map(|offset| ZonedTime { unix: as_utc - i64::from(offset.seconds()), offset }).to_vec();
+    times.dedup();
+    times.retain(|time| offset_at(time.unix) == time.offset);
+    if times.is_empty() {
+        return Err(DateError::NeedsOffset);
     }
+    let is_named = |unix| zone(unix).to_offset_info(timestamp(unix)).abbreviation().eq_ignore_ascii_case(abbreviation);
+    times.retain(|time| abbreviation.is_empty() || is_named(time.unix));
     match times[..] {
         [] => Err(DateError::UnknownZone),
         [time] => Ok(time),
@@ -136,6 +140,10 @@ impl Parts {
         let (before, rest) = text.split_at(before_colon.trim_end_matches(|c: char| c.is_ascii_digit()).len());
         let after = rest.trim_start_matches(|c: char| c.is_ascii_digit() || ":.,".contains(c));
         let mut time = rest.strip_suffix(after)?.trim_end_matches(':').replace(',', ".");
+        // jiff rejects a fraction of more than nine digits. Its value is not used, so keep one digit.
+        if let Some(point) = time.find('.').filter(|point| is_number(&time[point + 1..])) {
+            time.truncate(point + 2);
+        }
         let mut date = Vec::new();
         let mut zone = Vec::new();
         // ISO 8601 has a T between the date and the time.
@@ -202,7 +210,7 @@ mod tests {
 
     /// Parses `text` five minutes after `NEW_YEAR`.
     fn parse_in(zone: &str, text: &str) -> Result<i64, DateError> {
-        parse(text, NEW_YEAR + 300, &TimeZone::posix(zone).unwrap()).map(|time| time.unix)
+        parse(text, NEW_YEAR + 300, |_| TimeZone::posix(zone).unwrap()).map(|time| time.unix)
     }
 
     #[test]
@@ -213,7 +221,7 @@ mod tests {
                          2026-01-01 08:00:00,123|Thu Jan  1 08:00:00 CST 2026|Wed Dec 31 07:00:00 PM -05 2025|\
                          Thu 01 Jan 2026 12:00:00 AM UTC|Thu  1 Jan 08:00:00 CST 2026|January 1, 2026 8:00am|\
                          2026年 01月 01日 星期四 08:00:00 CST|Thu, 01 Jan 2026 08:00:00 +0800|\
-                         5 minutes ago|4 min 60 sec ago|5分钟前";
+                         5 minutes ago|4 min 60 sec ago|5分钟前|08:00:00.999999999999";
         for text in notations.split('|') {
             assert_eq!(parse_in("CST-8", text), Ok(NEW_YEAR), "{text}");
         }
@@ -223,6 +231,7 @@ mod tests {
     #[test]
     fn invalid_and_ambiguous_notations_are_rejected() {
         let texts = "|-5|1767225600000|2026-01-01|2026-02-29 1:00|01/02/03 1:00|01/02/2026 1:00|24:00|13:00 pm|\
+                     8:00:00.|8:00:00.12.3|\
                      8:00+八1|8:00.30|5 minutes|-5 minutes ago|19000 years ago|2026-112 1:00|Mon Jan 1 1:00 2026";
         for text in texts.split('|') {
             assert_eq!(parse_in("UTC0", text), Err(DateError::Invalid), "{text}");
@@ -245,7 +254,7 @@ mod tests {
         for step in 0..3000 {
             let offset = Offset::from_seconds((step % 40 - 20) * 1800).unwrap();
             let time = ZonedTime { unix: NEW_YEAR + i64::from(step) * 80_021, offset };
-            assert_eq!(parse(&time.to_string(), 0, &TimeZone::UTC), Ok(time));
+            assert_eq!(parse(&time.to_string(), 0, |_| TimeZone::UTC), Ok(time));
         }
     }
 }

@@ -137,7 +137,7 @@ fn parse_point(name: &str, text: &str) -> Result<Point, StartupError> {
     match text {
         "last-flush" => Ok(Point::LastFlush),
         "end" => Ok(Point::End),
-        _ => match date::parse(text, clock::wall_us() / 1_000_000, &local_zone()) {
+        _ => match date::parse(text, clock::wall_us() / 1_000_000, local_zone) {
             Ok(time) => Ok(Point::Time { time, period: None }),
             Err(DateError::Invalid) => Err(format!("Invalid value for {name}: '{text}'\n\n{USAGE}")),
             Err(DateError::NeedsOffset) => {

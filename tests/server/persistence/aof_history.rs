@@ -159,6 +159,24 @@ fn recover_stops_before_the_transaction_or_script_of_a_flush_in_a_plain_aof() {
 }
 
 #[test]
+fn recover_follows_daylight_saving_time_in_a_zone_that_only_libc_knows() {
+    let dir = TempDir::new();
+    // Noon in Central Europe, on 15 January and 15 July 2020.
+    let aof = dir.write("old.aof", "#TS:1579086000\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n#TS:1594807200\r\n");
+    let recover = |args: &[&str]| {
+        let mut command = Command::new(binary());
+        command.current_dir(dir.path()).env("TZ", "CET-1CEST").args(["--recover", &aof]).args(args);
+        String::from_utf8(command.output().unwrap().stdout).unwrap()
+    };
+    let periods = recover(&[]);
+    assert!(periods.contains("2020-01-15 12:00:00 +01:00 to 2020-07-15 12:00:00 +02:00"), "{periods}");
+    for (time, unix) in [("2020-01-15 12:00", "1579086000"), ("2020-07-15 12:00", "1594807200")] {
+        let output = recover(&["--until", time, "--output", unix]);
+        assert!(output.contains(&format!("(Unix time {unix})")), "{output}");
+    }
+}
+
+#[test]
 fn recover_with_the_servers_configuration_changes_none_of_its_files() {
     let mut server = Server::with_config(&format!("{HISTORY}rename-command FLUSHALL WIPE\n"));
     send(server.client(), "WIPE;SET key 1;WIPE");

@@ -71,16 +71,14 @@ fn print_line(line: impl Display) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-/// Returns the local time zone. For a value of `TZ` that only the C library understands, that is its current offset.
-pub fn local_zone() -> TimeZone {
-    TimeZone::try_system().unwrap_or_else(|_| {
-        let seconds = local_offset(clock::wall_us() / 1_000_000) as i32;
-        Offset::from_seconds(seconds).unwrap_or(Offset::UTC).to_time_zone()
-    })
+/// Returns the local time zone. For a value of `TZ` that only the C library understands, that is its offset at `unix`.
+pub fn local_zone(unix: i64) -> TimeZone {
+    TimeZone::try_system()
+        .unwrap_or_else(|_| Offset::from_seconds(local_offset(unix) as i32).unwrap_or(Offset::UTC).to_time_zone())
 }
 
 fn local_time(unix: i64) -> ZonedTime {
-    ZonedTime::new(unix, &local_zone())
+    ZonedTime::new(unix, &local_zone(unix))
 }
 
 fn describe_flush(flush: &Flush) -> String {
