@@ -18,6 +18,7 @@
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
+use std::time::Duration;
 
 use crate::sys::{affinity, alloc, crash, signals};
 
@@ -167,11 +168,13 @@ impl Bio {
 
     /// Blocks until all submitted jobs of this kind have completed.
     pub fn drain(&self, kind: JobKind) {
+        self.drain_within(kind, Duration::MAX);
+    }
+
+    /// Like `drain`, but returns false if the jobs have not completed after `timeout`.
+    pub(crate) fn drain_within(&self, kind: JobKind, timeout: Duration) -> bool {
         let (reached, wait) = sync_channel(1);
-        if self.queues[kind as usize].send(Message::Barrier(reached)).is_ok() {
-            // An error means that the thread has exited, so there is nothing to wait for.
-            let _ = wait.recv();
-        }
+        self.queues[kind as usize].send(Message::Barrier(reached)).is_ok() && wait.recv_timeout(timeout).is_ok()
     }
 }
 

@@ -33,6 +33,20 @@ fn flush_large_value(port: u16) -> String {
     value
 }
 
+/// Returns a server with a large key that has just removed its history. `library` is preloaded.
+fn start_removal(disk: &SmallDisk, dir: &TempDir, library: &str) -> Server {
+    let mut command = disk.command(&binary());
+    command.env("LD_PRELOAD", library).arg("--dir").arg(dir.join("disk"));
+    command.args("--appendonly yes --aof-history-seconds 1000 --rdbcompression no".split(' '));
+    let server =
+        Server::from_command(TempDir::new(), &mut command).unwrap_or_else(|(_, exit)| panic!("{}", exit.output));
+    let mut client = server.client();
+    flush_large_value(server.port);
+    send(server.client(), "SETRANGE key 700000 x;CONFIG SET aof-history-max-size 1");
+    wait_until("the removal", || client.info("aof_history_size") == "0");
+    server
+}
+
 #[test]
 fn history_is_limited_to_a_share_of_the_disk() {
     let dir = TempDir::new();
@@ -100,21 +114,32 @@ fn history_that_was_just_removed_makes_no_save_or_rewrite_fail() {
         let dir = TempDir::new();
         let Some(library) = build_preload_library(&dir, SLOW_CLOSE) else { return };
         let Some(disk) = SmallDisk::new(dir.join("disk")) else { return };
-        let mut command = disk.command(&binary());
-        command.env("LD_PRELOAD", library).arg("--dir").arg(dir.join("disk"));
-        command.args("--appendonly yes --aof-history-seconds 1000 --rdbcompression no".split(' '));
-        let server =
-            Server::from_command(TempDir::new(), &mut command).unwrap_or_else(|(_, exit)| panic!("{}", exit.output));
+        let server = start_removal(&disk, &dir, &library);
         let mut client = server.client();
-        flush_large_value(server.port);
-        send(server.client(), "SETRANGE key 700000 x;CONFIG SET aof-history-max-size 1");
-        wait_until("the removal", || client.info("aof_history_size") == "0");
         send(server.client(), save);
         wait_until(save, || {
             client.info("aof_rewrite_in_progress") == "0" && client.info("rdb_bgsave_in_progress") == "0"
         });
         assert!(!server.log().contains("No space left"), "{}", server.log());
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn history_removal_that_hangs_does_not_stop_the_server() {
+    let dir = TempDir::new();
+    let hang = format!("while (access({:?}, F_OK) != 0) sleep(1)", dir.join("resume"));
+    let Some(library) = build_preload_library(&dir, &SLOW_CLOSE.replace("sleep(1)", &hang)) else { return };
+    let Some(disk) = SmallDisk::new(dir.join("disk")) else { return };
+    let server = start_removal(&disk, &dir, &library);
+    let mut client = server.client();
+    send(server.client(), "DEL key;SAVE");
+
+    let mut writer = server.client();
+    writer.send(&["SET", "key", &"x".repeat(480_000)]);
+    wait_until("the failed append", || client.info("aof_last_write_status") == "err");
+    dir.write("resume", "");
+    wait_until("the repeated append", || client.info("aof_last_write_status") == "ok");
 }
 
 #[test]

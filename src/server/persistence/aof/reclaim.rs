@@ -22,8 +22,10 @@ use crate::sys::log::{Level, log_raw};
 pub(super) const MARGIN_DIVISOR: u64 = 8;
 /// Enough disk space for a manifest and a new INCR file.
 pub(super) const SMALL_FILES_BYTES: u64 = 64 << 10;
-/// The longest time that a write on a full disk waits for the server to free the blocks of the history or the copy.
+/// The longest time that a snapshot or a base file waits for the server to free the blocks of the history or the copy.
 const FREE_WAIT: Duration = Duration::from_secs(2);
+/// The same for an INCR file or a manifest. It is longer, because a failed append makes the server reject writes.
+const APPEND_FREE_WAIT: Duration = Duration::from_secs(10);
 
 /// Returns true if deleting `path` frees space on the file system `device`. It frees none while its files
 /// have other hard links, as when the history and the pre-sync copy share them.
@@ -73,7 +75,7 @@ impl Aof {
         let removed = self.history.bytes_being_freed;
         let reserved = reserved_bytes(self.aof_current_size, removed);
         if removed > 0 && files::available_bytes(&self.dir).is_some_and(|free| free < reserved) {
-            bio.drain(JobKind::Close);
+            bio.drain_within(JobKind::Close, FREE_WAIT);
         }
     }
 
@@ -83,16 +85,13 @@ impl Aof {
     }
 
     /// Completes the removals that are under way, or else removes one generation or the pre-sync copy from the full disk
-    /// of `dir`. Returns false if nothing is left to remove.
+    /// of `dir`. Returns false if nothing is left to remove, or if the removal takes too long.
     fn free_space(&mut self, bio: &Bio, dir: &Path) -> bool {
         let is_freeing = (self.history.is_recording || self.presync.is_freeing) && bio.pending(JobKind::Close) > 0;
         let has_removed = is_freeing
             || !self.is_outside(dir) && self.history.remove_oldest(bio, log::Level::Warn, "the disk is full")
             || self.presync.remove_for_full_disk(bio, dir);
-        if has_removed {
-            bio.drain(JobKind::Close);
-        }
-        has_removed
+        has_removed && bio.drain_within(JobKind::Close, APPEND_FREE_WAIT)
     }
 
     /// If appending `bytes` has failed for lack of space, removes history, and then the pre-sync copy, until the
@@ -104,6 +103,10 @@ impl Aof {
         bytes: &[u8],
         mut appended: Result<(), AppendError>,
     ) -> Result<(), AppendError> {
+        // The server already rejects writes. Waiting again at each retry would block the reads too.
+        if self.disk.errno != 0 && bio.pending(JobKind::Close) > 0 {
+            return appended;
+        }
         while let Err(AppendError { error, kept: 0 }) = &appended
             && is_disk_full(error)
             && self.free_space(bio, &self.dir.clone())
