@@ -161,8 +161,8 @@ fn recover_stops_before_the_transaction_or_script_of_a_flush_in_a_plain_aof() {
 #[test]
 fn recover_follows_daylight_saving_time_in_a_zone_that_only_libc_knows() {
     let dir = TempDir::new();
-    // Noon in Central Europe, on 15 January and 15 July 2020.
-    let aof = dir.write("old.aof", "#TS:1579086000\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n#TS:1594807200\r\n");
+    // Noon in Central Europe, on 15 January and 15 July 2020. A period begins a second after its first timestamp.
+    let aof = dir.write("old.aof", "#TS:1579085999\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n#TS:1594807200\r\n");
     let recover = |args: &[&str]| {
         let mut command = Command::new(binary());
         command.current_dir(dir.path()).env("TZ", "CET-1CEST").args(["--recover", &aof]).args(args);
