@@ -11,6 +11,7 @@ pub mod crc64;
 pub(crate) mod date;
 pub(crate) mod errors;
 pub(crate) mod escape;
+pub(crate) mod fail_points;
 pub(crate) mod float;
 mod float_text;
 pub(crate) mod glob;

@@ -7,6 +7,7 @@
 use ::core::net::{IpAddr, Ipv4Addr};
 use std::collections::{BTreeMap, VecDeque};
 
+use super::fail_point::FailPoint;
 use super::instance::{InstanceId, Key, Master};
 use super::instance_link::{InstanceLink, InstanceLinkKey};
 use super::settings::{Settings, Times};
@@ -155,6 +156,7 @@ pub struct Sentinel {
     /// When the last stall ended, whether or not it started TILT mode.
     pub(super) stall_ended_at: Option<Millis>,
     pub(super) simulated: SimulatedFailure,
+    pub(super) fail_point: Option<FailPoint>,
     /// True if sentinel.conf is out of date because the last write failed.
     pub(super) is_unsaved: bool,
     /// Another sentinel that uses this sentinel's id: its address, and when its last hello was received.
@@ -191,6 +193,7 @@ impl Sentinel {
             saving_ms: 0,
             stall_ended_at: None,
             simulated: SimulatedFailure::default(),
+            fail_point: None,
             is_unsaved: false,
             duplicate_id: None,
             id_counter: 0,

@@ -8,6 +8,7 @@
 use ::core::net::IpAddr;
 
 use super::core::{Facts, Level, Purpose, Sentinel};
+use super::fail_point::FailPoint;
 use super::instance::{InstanceId, Key, Role};
 use super::instance_link::{PendingRequest, Rejection};
 use crate::base::millis::Millis;
@@ -66,7 +67,7 @@ impl Sentinel {
             let server = &master.server;
             let wait = down_after + self.times.info_period * 2;
             is_down |= server.role == Role::Replica && facts.now.since(server.role_since) > wait;
-            is_down |= self.is_behind_replica(facts, master);
+            is_down |= self.is_behind_replica(facts, master) && !self.fails_at(FailPoint::RestoresStaleMaster);
             is_down |= master.awaits_election();
             is_down |= self.has_unannounced_successor(facts, master);
             let is_over = |at: Millis| facts.now.since(at) > master.config.reboot_down_after;

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use super::core::{Action, Facts, Level, Purpose, Sentinel};
+use super::fail_point::FailPoint;
 use super::failover::State;
 use super::instance::{FailoverBackoff, Key, Master, Vote};
 use crate::base::millis::Millis;
@@ -107,10 +108,11 @@ impl Sentinel {
     pub(super) fn vote(&mut self, facts: &Facts, key: Key, epoch: u64, candidate: &str) {
         self.learn_epoch(key, epoch);
         let wait = self.masters[&key].config.failover_timeout * 2 + self.rng.below(DESYNC_MS) as i64;
-        let master = self.masters.get_mut(&key).expect("master exists");
-        if master.vote.epoch >= epoch || self.current_epoch > epoch {
+        let has_voted = self.masters[&key].vote.epoch >= epoch && !self.fails_at(FailPoint::VotesTwice);
+        if has_voted || self.current_epoch > epoch {
             return;
         }
+        let master = self.masters.get_mut(&key).expect("master exists");
         (master.vote.leader, master.vote.epoch) = (Some(candidate.to_string()), epoch);
         if candidate != self.id {
             let leader = Some(candidate.to_string());
@@ -126,6 +128,7 @@ impl Sentinel {
     /// Returns the state of the election in `epoch`, as seen by this sentinel.
     pub(super) fn outcome(&self, master: &Master, epoch: u64) -> Outcome {
         let needed = master.majority().max(master.config.quorum as usize);
+        let needed = if self.fails_at(FailPoint::MinorityElects) { 1 } else { needed };
         let others = master.peers.values().map(|peer| &peer.vote);
         let votes: Vec<&str> = others
             .chain([&master.vote])

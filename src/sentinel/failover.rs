@@ -13,6 +13,7 @@
 use super::ack_group::{Ballot, Step};
 use super::core::{Action, Facts, Level, Refusal, Sentinel};
 use super::election::Outcome;
+use super::fail_point::FailPoint;
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Reconf, Replica, Role, Server};
 use super::instance_link::{InstanceLink, PendingRequest};
 use super::selection::is_ahead;
@@ -426,7 +427,9 @@ impl Sentinel {
         let waited = facts.now.since(failover.since);
         match failover.is_forced {
             true => master.server.down_since.is_some() || waited >= CATCH_UP_MS,
-            false => self.is_lease_over(master, failover.epoch, waited),
+            false => {
+                self.is_lease_over(master, failover.epoch, waited) || self.fails_at(FailPoint::PromotesDuringLease)
+            }
         }
     }
 
@@ -624,7 +627,8 @@ impl Sentinel {
         let is_down = master.replicas[&promoted].server.down_since.is_some();
         // Wait until the new master has acknowledged REPLICAOF NO ONE and rewritten its configuration, because ending
         // the failover closes the connection to it.
-        let is_unacked = master.failover.as_ref().is_some_and(|failover| !failover.is_promotion_acked);
+        let is_unacked = master.failover.as_ref().is_some_and(|failover| !failover.is_promotion_acked)
+            && !self.fails_at(FailPoint::EndsBeforePromotionAck);
         if !is_late && !is_down && (is_unacked || master.replicas.iter().any(is_pending)) {
             return;
         }

@@ -9,6 +9,7 @@
 use ::core::net::IpAddr;
 
 use super::core::{Action, Address, Facts, Level, Purpose, Script, Sentinel};
+use super::fail_point::FailPoint;
 use super::failover::Failover;
 use super::instance::{InstanceId, Key, Master, Peer, Vote};
 use super::instance_link::{HELLO_CHANNEL, InstanceLink, PendingRequest};
@@ -231,8 +232,8 @@ impl Sentinel {
     }
 
     fn learn_config(&mut self, facts: &Facts, key: Key, peer: Key, hello: &Hello<'_>) {
-        let master = &self.masters[&key];
-        if hello.config_epoch <= master.config_epoch {
+        let known_epoch = if self.fails_at(FailPoint::AdoptsOlderConfig) { 0 } else { self.masters[&key].config_epoch };
+        if hello.config_epoch <= known_epoch {
             return self.record_epoch_conflict(facts, key, hello);
         }
         // If the master's hostname is not resolved yet, do not adopt the configuration epoch either. The next hello

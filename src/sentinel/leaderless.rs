@@ -8,6 +8,7 @@
 //! Counterpart in C Redis: none; Redis always fails over, 20 seconds after `down-after-milliseconds`.
 
 use super::core::{Facts, Level, Sentinel};
+use super::fail_point::FailPoint;
 use super::instance::{InstanceId, Key, Master, Replica, Role, Server};
 use super::selection::is_ahead;
 
@@ -70,7 +71,8 @@ impl Sentinel {
         // With `min-replicas-to-ack`, such a master counts as down and only an election promotes it.
         if self.has_no_leader(facts, master)
             && !master.is_ack_group()
-            && has_newest_data
+            && (has_newest_data || self.fails_at(FailPoint::RestoresStaleMaster))
+            && !self.fails_at(FailPoint::NeverRestoresMaster)
             && !is_undecided
             && self.has_recent_majority(facts, master)
         {

@@ -15,6 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::fail_point::FailPoint;
 use super::lease_command::{LeaseCommand, OffReason, Renewal, Status};
 use crate::base::millis::Millis;
 
@@ -97,12 +98,19 @@ pub struct Lease {
     /// number of sentinels that it reported.
     promotion: Option<(Millis, usize)>,
     term: Term,
+    pub(super) fail_point: Option<FailPoint>,
 }
 
 impl Default for Lease {
     fn default() -> Lease {
-        let off = Some(OffReason::NotOffered);
-        Lease { off, grantors: BTreeMap::new(), hellos: BTreeMap::new(), promotion: None, term: Term::default() }
+        Lease {
+            off: Some(OffReason::NotOffered),
+            grantors: BTreeMap::new(),
+            hellos: BTreeMap::new(),
+            promotion: None,
+            term: Term::default(),
+            fail_point: None,
+        }
     }
 }
 
@@ -126,6 +134,9 @@ impl Lease {
     /// Returns the text of the lease file, from which a restarted master learns that it needs a write lease. Returns
     /// `None` if it needs none.
     pub fn to_file(&self) -> Option<String> {
+        if self.fails_at(FailPoint::NoLeaseFile) {
+            return None;
+        }
         self.is_on().then(|| {
             let list = self.term.candidates.iter().map(|all| {
                 let all: Vec<&str> = all.iter().map(String::as_str).collect();
@@ -151,7 +162,8 @@ impl Lease {
 
     /// Returns true if the master holds the write lease and the sentinels' renewals arrive on time.
     pub fn is_on_time(&self, now: Millis) -> bool {
-        self.is_held(now) && self.term.on_time_until.is_some_and(|until| now < until)
+        let is_renewed = self.term.on_time_until.is_some_and(|until| now < until);
+        self.is_held(now) && (is_renewed || self.fails_at(FailPoint::IgnoresLateRenewals))
     }
 
     /// Returns true while a restarted master briefly waits for a sentinel to confirm that it needs a write lease. Until
@@ -208,6 +220,9 @@ impl Lease {
     fn start_term(&mut self, now: Millis, reason: OffReason) {
         self.off = Some(reason);
         self.term = Term { since: Some(now), ..Term::default() };
+        if self.fails_at(FailPoint::AssumesNoCandidates) {
+            self.term.candidates = Some(BTreeSet::new());
+        }
         self.grantors.values_mut().for_each(|grantor| (grantor.granted_until, grantor.on_time_until) = (None, None));
     }
 
@@ -247,7 +262,7 @@ impl Lease {
                     self.term.wait_until = Some(now.plus(FIRST_LEASE_MS));
                 }
                 self.record(now, renewal);
-                let granted = Millis(renewal.stamp);
+                let granted = if self.fails_at(FailPoint::LeaseFromArrival) { now } else { Millis(renewal.stamp) };
                 let counts = renewal.stamp > 0 && renewal.ms > 0 && granted <= now && Some(granted) >= self.term.since;
                 if let Some(grantor) = self.grantors.get_mut(&renewal.sentinel).filter(|_| counts) {
                     let late_at = granted.plus(LATE_PERIODS * period(renewal.ms));
@@ -310,12 +325,15 @@ impl Lease {
         let sizes = || self.present(now).map(|grantor| grantor.last.sentinels);
         let (smallest, largest, present) = (sizes().min().unwrap_or(0), sizes().max().unwrap_or(0), sizes().count());
         let granting = self.grantors.values().filter(|grantor| grantor.on_time_until > Some(now)).count();
+        let shrinks_at_once = self.fails_at(FailPoint::TrustsSmallestGroupSize);
         let term = &mut self.term;
         if !term.has_held && !term.is_elected {
             term.group_size = smallest;
         } else if smallest >= term.group_size {
             (term.group_size, term.smaller_since) = (term.group_size.max(smallest.min(present)), None);
-        } else if now.since(*term.smaller_since.get_or_insert(now)) >= PRESENT_MS && granting >= smallest {
+        } else if now.since(*term.smaller_since.get_or_insert(now)) >= PRESENT_MS && granting >= smallest
+            || shrinks_at_once
+        {
             (term.group_size, term.smaller_since) = (smallest, None);
         }
         if granting > term.group_size / 2 {
@@ -327,8 +345,12 @@ impl Lease {
     }
 
     fn grants_needed(&self) -> usize {
+        if self.fails_at(FailPoint::OneGrantSuffices) {
+            return 1;
+        }
         let term = &self.term;
-        if term.has_held && term.keeps_with_half { term.group_size.div_ceil(2) } else { term.group_size / 2 + 1 }
+        let keeps_with_half = term.keeps_with_half || self.fails_at(FailPoint::TrustsSmallestGroupSize);
+        if term.has_held && keeps_with_half { term.group_size.div_ceil(2) } else { term.group_size / 2 + 1 }
     }
 
     fn update(&mut self, now: Millis) {

@@ -14,6 +14,7 @@ pub mod core;
 pub(crate) mod doctor;
 mod down;
 pub(crate) mod election;
+mod fail_point;
 pub(crate) mod failover;
 mod hello;
 pub(crate) mod info;
@@ -39,6 +40,7 @@ pub use core::{
 };
 pub use doctor::Diagnosis;
 pub use election::IsMasterDownReply;
+pub use fail_point::FailPoint;
 pub use hello::hello_sender;
 pub use instance::{Master, Peer, Replica};
 pub use instance_link::{Certainty, HELLO_CHANNEL};

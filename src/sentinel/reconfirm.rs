@@ -15,6 +15,7 @@
 
 use super::core::{Action, Facts, Level, Sentinel};
 use super::election::Outcome;
+use super::fail_point::FailPoint;
 use super::failover::RANK_MS;
 use super::instance::{Key, Master};
 use crate::base::millis::Millis;
@@ -76,12 +77,13 @@ impl Sentinel {
         };
         let is_late = facts.now.since(attempt.since) > VOTE_TIMEOUT_MS;
         let is_wanted = master.failover.is_none() && self.looks_sane(facts, master) && !is_late;
+        let is_contested = master.has_other_votes(attempt.epoch) || self.fails_at(FailPoint::ReconfirmsWithoutQuorum);
         match self.outcome(master, attempt.epoch) {
             Outcome::Won if is_wanted => self.commit_reconfirmation(facts, key, attempt.epoch),
             Outcome::Undecided if is_wanted => {}
             // Several sentinels started an election at once. Retry with a different delay on each sentinel and
             // exponential backoff: each vote is fsynced, so frequent retries would make a slow disk slower.
-            Outcome::Split if is_wanted && master.has_other_votes(attempt.epoch) => {
+            Outcome::Split if is_wanted && is_contested => {
                 let delay = self.rank(master) * RANK_MS;
                 self.abort_reconfirmation(key, facts.now.plus((RANK_MS / 2 + delay) << attempt.failures.min(8)));
             }
@@ -96,7 +98,8 @@ impl Sentinel {
         let is_backoff_over = master.reconfirmation.is_none_or(|last| last.next_at <= Some(facts.now));
         let is_healthy = self.looks_sane(facts, master) && !master.server.info.is_handing_over;
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
-        let can_win = usable >= master.majority().max(master.config.quorum as usize);
+        let can_win = usable >= master.majority().max(master.config.quorum as usize)
+            || self.fails_at(FailPoint::ReconfirmsWithoutQuorum);
         // Do not ask Redis sentinels to vote: they would then start no failover for a long time, even if the master
         // fails.
         let is_mixed = master.peers.values().any(|peer| peer.supports_leases == Some(false));
@@ -112,8 +115,10 @@ impl Sentinel {
         // demoted.
         let is_missed =
             |since: Millis| master.server.info_at >= Some(since) && self.rank_wait_ms(facts, since) >= delay;
-        master.epoch_conflict_since().is_some_and(is_conflict_due)
-            || self.election_deadline(master).is_some_and(is_missed)
+        (master.epoch_conflict_since().is_some_and(is_conflict_due)
+            && !self.fails_at(FailPoint::NoReconfirmationAfterConflict))
+            || (self.election_deadline(master).is_some_and(is_missed)
+                && !self.fails_at(FailPoint::NoReconfirmationAfterElection))
     }
 
     /// Returns true if sentinels have announced two different masters in the same epoch for so long that only an

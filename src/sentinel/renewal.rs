@@ -14,6 +14,7 @@
 use ::core::net::IpAddr;
 
 use super::core::{Address, Facts, Level, Sentinel};
+use super::fail_point::FailPoint;
 use super::instance::{InstanceId, Key, Master, Peer, Replica, Role};
 use super::instance_link::PendingRequest;
 use super::lease;
@@ -230,7 +231,8 @@ impl Sentinel {
     fn may_grant(&self, facts: &Facts, master: &Master, to: Endpoint) -> bool {
         let grants = &master.grants;
         let is_free = match grants.granted {
-            Some((holder, until)) => holder == to || facts.now >= until,
+            Some((holder, until)) => holder == to || facts.now >= until || self.fails_at(FailPoint::GrantsToTwoServers),
+            None if self.fails_at(FailPoint::GrantsRightAfterStart) => true,
             // Another server may still hold a lease that this sentinel granted before restarting. Rule that out first.
             None => {
                 let is_old = facts.now.since(grants.created_at) >= lease_with_drift_ms(master);
@@ -239,7 +241,7 @@ impl Sentinel {
         };
         let is_replaced = master.failover.as_ref().is_some_and(|it| !it.is_forced && !it.is_promoted());
         let is_down = master.server.down_since.is_some() && endpoint(&master.server.address) == to;
-        let has_open_vote = master.vote.epoch > master.config_epoch;
+        let has_open_vote = master.vote.epoch > master.config_epoch && !self.fails_at(FailPoint::GrantsAfterVote);
         let is_withheld = has_open_vote && grants.withheld.is_some_and(|(from, until)| from == to && facts.now < until);
         // After a restart, this sentinel would not know a new holder that is missing from sentinel.conf.
         let is_recorded = !self.is_unsaved || grants.granted.is_some_and(|(holder, _)| holder == to);
@@ -284,7 +286,9 @@ impl Sentinel {
     /// sentinel is known to have stopped renewing only if it sees the master down and has voted: without the vote it
     /// could resume at any moment.
     pub(super) fn is_lease_over(&self, master: &Master, epoch: u64, waited: i64) -> bool {
-        let is_bound = |peer: &&Peer| peer.sees_master_down && peer.vote.epoch >= epoch;
+        let is_bound = |peer: &&Peer| {
+            peer.sees_master_down && (peer.vote.epoch >= epoch || self.fails_at(FailPoint::TrustsNonVoters))
+        };
         let missing = 1 + master.peers.values().filter(is_bound).count();
         let is_leased = master.config.lease && master.grants.was_on;
         !is_leased || missing > master.peers.len().div_ceil(2) || waited > lease_with_drift_ms(master)
@@ -295,14 +299,17 @@ impl Sentinel {
         // Replicas that are down are failover candidates too, because they can return and be promoted. A replica with
         // port 0 is no candidate: it is a backup client that used SYNC.
         let is_candidate = |replica: &&Replica| replica.server.info.priority != 0 && replica.server.address.port != 0;
-        let candidates = master.replicas.values().filter(is_candidate);
+        let is_omitted =
+            |replica: &Replica| self.fails_at(FailPoint::OmitsDownCandidates) && replica.server.down_since.is_some();
+        let candidates = master.replicas.values().filter(is_candidate).filter(|replica| !is_omitted(replica));
+        let quorum = if self.fails_at(FailPoint::GroupSizeIgnoresQuorum) { 0 } else { master.config.quorum as usize };
         Renewal {
             sentinel: self.id.clone(),
             ms: if master.config.lease { lease_ms(master) } else { 0 },
             stamp,
             // Report at least `quorum` sentinels, because after losing its configuration file this sentinel may not
             // have discovered the others yet.
-            sentinels: (master.peers.len() + 1).max(master.config.quorum as usize),
+            sentinels: (master.peers.len() + 1).max(quorum),
             non_granting: master.peers.values().filter(is_non_granting).map(|peer| peer.id.clone()).collect(),
             replicas: candidates.map(|replica| self.candidate_name(master, replica)).collect(),
         }
@@ -349,6 +356,7 @@ impl Sentinel {
         }
         let command = match master.failover.as_ref().is_some_and(|failover| failover.is_forced) {
             true if self.server(instance).is_some_and(|server| server.role == Role::Master) => LeaseCommand::Off,
+            false if self.fails_at(FailPoint::UnannouncedPromotion) => return,
             false if matches!(master.grants.reported, Reported::On | Reported::Nothing) => {
                 LeaseCommand::Promote(self.lease_offer(master, 0))
             }

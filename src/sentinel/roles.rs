@@ -7,6 +7,7 @@
 //! Counterpart in C Redis: the second half of `sentinelRefreshInstanceInfo`.
 
 use super::core::{Action, Address, Facts, Level, Sentinel};
+use super::fail_point::FailPoint;
 use super::info::{Info, is_replid_set};
 use super::instance::{InstanceId, Key, Master, Reconf, Replica, Role, Server};
 use super::instance_link::{Certainty, PendingRequest};
@@ -118,7 +119,8 @@ impl Sentinel {
         let it = &master.replicas[&replica];
         // Had another sentinel promoted this server, a hello announcing that would have arrived within this time.
         let has_waited = facts.now.since(it.server.role_since) > self.times.publish_period * 4;
-        let is_sure = has_waited || self.is_former_master(facts, key, it);
+        let is_sure =
+            has_waited || self.is_former_master(facts, key, it) || self.fails_at(FailPoint::DemotesWithoutWaiting);
         if self.looks_sane(facts, master) && is_sure && may_retry(facts, it) {
             self.fix_replica_config(facts, key, replica, "+convert-to-slave");
         }
@@ -228,9 +230,12 @@ impl Sentinel {
         let is_master = master
             .replicas
             .get(&replica)
-            .is_some_and(|it| run_id(&it.server).is_some() && run_id(&it.server) == run_id(&master.server));
+            .is_some_and(|it| run_id(&it.server).is_some() && run_id(&it.server) == run_id(&master.server))
+            && !self.fails_at(FailPoint::DemotesMasterAlias);
         let is_successor = master.replicas.get(&replica).is_some_and(|it| master.is_successor(&it.server));
-        let is_certain = master.epoch_conflict_since().is_none() && !is_master && !is_successor;
+        let has_conflict =
+            master.epoch_conflict_since().is_some() && !self.fails_at(FailPoint::ReconfiguresDuringConflict);
+        let is_certain = !has_conflict && !is_master && !is_successor;
         if is_certain && self.send_replicaof(instance, Some(&to)) {
             let master = self.masters.get_mut(&key).expect("master exists");
             master.replicas.get_mut(&replica).expect("replica exists").corrected_at = Some(facts.now);

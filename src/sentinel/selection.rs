@@ -9,6 +9,7 @@
 use std::cmp::Reverse;
 
 use super::core::{Facts, Sentinel};
+use super::fail_point::FailPoint;
 use super::info::{Info, is_replid_set};
 use super::instance::{Key, Master, Replica, Role, Server};
 use super::instance_link::InstanceLink;
@@ -98,7 +99,9 @@ impl Sentinel {
             () if server.down_since.is_some() => Some("is down"),
             () if !self.is_up(server) => Some("is not connected"),
             () if silence > times.ping_period * 5 => Some("has not replied to PING recently"),
-            () if is_old_master && is_new => Some("is a former master that has only just reconnected"),
+            () if is_old_master && is_new && !self.fails_at(FailPoint::OldMasterEligibleAtOnce) => {
+                Some("is a former master that has only just reconnected")
+            }
             () if info.priority == 0 => Some("has priority 0"),
             () if info_age > info_max => Some("has not replied to INFO recently"),
             () if info.link_down_ms > link_down_max && !self.has_no_leader(facts, master) => Some("has stale data"),
@@ -124,7 +127,8 @@ impl Sentinel {
         let eligible: Vec<&Replica> = master.replicas.values().filter(is_eligible).collect();
         let rank = |replica: &&Replica| {
             let (server, info) = (&replica.server, &replica.server.info);
-            let is_empty = eligible.iter().any(|other| lacks_data_of(info, &other.server.info));
+            let is_empty = eligible.iter().any(|other| lacks_data_of(info, &other.server.info))
+                && !self.fails_at(FailPoint::EmptyReplicaRanksEqually);
             let role = (is_empty, !self.is_successor(master, server), info.role == Some(Role::Master));
             let data = (role, data_origin(&master.server, server), info.has_skipped);
             // Replicas that restarted from an AOF all report the offset 1, so rank them by their number of keys.

@@ -5,6 +5,7 @@
 //! Counterpart in C Redis: `addReplySentinelRedisInstance`, `sentinelInfoCommand`.
 
 use super::core::{Facts, Sentinel};
+use super::fail_point::FailPoint;
 use super::instance::{Master, Peer, Reconf, Replica, Role, Server};
 use super::instance_link::InstanceLink;
 use crate::base::millis::Millis;
@@ -58,7 +59,13 @@ impl Sentinel {
 
     /// Returns the host and port for SENTINEL GET-MASTER-ADDR-BY-NAME.
     pub fn master_address(&self, name: &str) -> Option<(String, u16)> {
-        let address = self.master(name)?.current_address();
+        let master = self.master(name)?;
+        let address = match master.failover().and_then(|failover| failover.promoted) {
+            Some(selected) if self.fails_at(FailPoint::AdvertisesBeforePromotion) => {
+                &master.replicas.get(&selected)?.server.address
+            }
+            _ => master.current_address(),
+        };
         Some((self.display_host(address).into_owned(), address.port))
     }
 

@@ -3,6 +3,7 @@
 //! Each scenario runs twice. With one rule disabled, the checks must report the expected violation. With all rules
 //! enabled, they must report none. `scenarios` covers random faults.
 
+use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use redstart::base::ids::RunId;
@@ -662,10 +663,14 @@ fn run_scenario(mutation: &Mutation, seed: u64, disabled_rule: Option<Rule>) -> 
             world.show();
         }
     }));
-    result.err().map(|panic| match panic.downcast::<String>() {
+    result.err().map(panic_message)
+}
+
+pub fn panic_message(panic: Box<dyn Any + Send>) -> String {
+    match panic.downcast::<String>() {
         Ok(text) => *text,
         Err(panic) => panic.downcast::<&str>().map_or_else(|_| "?".to_owned(), |text| text.to_string()),
-    })
+    }
 }
 
 /// A scenario depends on timing to within a few ms, so several seeds are tried.

@@ -4,6 +4,7 @@
 pub mod ack_group;
 mod administration;
 mod checks;
+mod rule_mutations;
 mod server;
 mod slow_nodes;
 mod world;
@@ -18,8 +19,9 @@ use world::{DOWN_AFTER, World};
 /// The maximum outage during a failover: `down-after-milliseconds` plus one second.
 const FAILOVER: i64 = DOWN_AFTER + 1_000;
 
+/// Returns the seeds for a scenario. A mutation test runs the scenario with one seed at a time.
 fn seeds(usual: u64) -> std::ops::Range<u64> {
-    seed_range(0, usual)
+    rule_mutations::seed().map_or_else(|| seed_range(0, usual), |seed| seed..seed + 1)
 }
 
 #[test]
@@ -96,10 +98,31 @@ fn sentinel_that_missed_a_failover_does_not_demote_new_master() {
             let end = world.now + 15_000;
             while world.now < end {
                 world.run(10);
-                assert_eq!(world.servers[new].master, None, "seed {seed}, round {round}");
+                assert_eq!(world.servers[new].master, None, "seed {seed}, round {round}: the new master was demoted");
             }
             assert!(world.is_converged());
         }
+    }
+}
+
+#[test]
+fn delayed_hello_does_not_undo_a_failover() {
+    for seed in seeds(3) {
+        let mut world = World::formed(3, 3, seed);
+        let replace = |world: &mut World, old: usize| {
+            world.kill(old);
+            world.until("all agree on another master", 30_000, World::is_converged);
+            world.run(5_000);
+            world.advertised_master(0).unwrap()
+        };
+        let first = replace(&mut world, 0);
+        let sender = &world.sentinels[1].core;
+        let epoch = sender.master(world::NAME).unwrap().config_epoch();
+        let from = format!("{},{},{}", world::ip(4), sender.settings.port, sender.id());
+        let hello = format!("{from},{epoch},{},{},{},{epoch}", world::NAME, world::ip(first), server::PORT);
+        let second = replace(&mut world, first);
+        world.apply(0, |core, facts| core.on_hello(facts, hello.as_bytes()));
+        assert_eq!(world.advertised_master(0), Some(second), "seed {seed}: the failover was undone");
     }
 }
 
@@ -122,7 +145,8 @@ fn old_master_that_returns_first_does_not_take_over() {
         world.cuts.clear();
         world.until("all agree", 20_000, World::is_converged);
         world.run(1_000);
-        assert_eq!((world.advertised_master(0), lost_writes(&world, since)), (Some(1), 0), "seed {seed}");
+        assert_no_lost_writes(&world, since);
+        assert_eq!(world.advertised_master(0), Some(1), "seed {seed}");
     }
 }
 
@@ -335,6 +359,11 @@ fn lost_writes(world: &World, since: i64) -> usize {
     world.acknowledged.iter().filter(|(write, at)| *at >= since && !master.writes.contains(write)).count()
 }
 
+#[track_caller]
+fn assert_no_lost_writes(world: &World, since: i64) {
+    assert_eq!(lost_writes(world, since), 0, "acknowledged writes were lost");
+}
+
 /// The sentinel learns of its full disk when it saves its vote, which in some runs is a vote for itself.
 #[test]
 #[ignore = "slow"]
@@ -393,7 +422,7 @@ fn stalled_master_accepts_no_write_after_it_was_replaced() {
         longest = longest.max(world.until("another takes writes", 10_000, writes));
         world.run(10_000);
         assert!(world.is_converged(), "seed {seed}");
-        assert_eq!(lost_writes(&world, slept), 0, "seed {seed}");
+        assert_no_lost_writes(&world, slept);
     }
     println!("another takes writes after {longest} ms at most");
     assert!(longest <= FAILOVER, "{longest}");
@@ -414,7 +443,24 @@ fn partitioned_master_stops_before_successor_accepts_writes() {
         world.run(1_000);
         // Writes that the master acknowledged before its write lease renewals became late may not have been replicated.
         println!("{} writes lost", lost_writes(&world, 0));
-        assert_eq!(lost_writes(&world, cut + DOWN_AFTER * 6 / 10), 0, "seed {seed}");
+        assert_no_lost_writes(&world, cut + DOWN_AFTER * 6 / 10);
+    }
+}
+
+/// Renewals wait in the sockets of a stalled master, which is partitioned before it reads them.
+#[test]
+#[ignore = "slow"]
+fn delayed_renewals_do_not_extend_the_lease() {
+    for seed in seeds(10) {
+        println!("REDSTART_SEED={seed}");
+        let mut world = leased(3, 3, seed);
+        let stalled_at = world.now;
+        world.pause(0, DOWN_AFTER * 8 / 10);
+        world.run(300);
+        world.split(&[0]);
+        world.run(5_000);
+        assert_ne!(world.advertised_master(0), Some(0));
+        assert_no_lost_writes(&world, stalled_at);
     }
 }
 
@@ -443,7 +489,7 @@ fn sentinel_that_lost_its_config_cannot_sustain_a_lease_alone() {
         world.run(25_000);
         world.cuts.clear();
         world.until("all agree", 20_000, World::is_converged);
-        assert_eq!(lost_writes(&world, cut + DOWN_AFTER), 0, "seed {seed}");
+        assert_no_lost_writes(&world, cut + DOWN_AFTER);
     }
 }
 
@@ -484,7 +530,7 @@ fn master_reachable_by_majority_has_no_lease_when_replaced() {
         }
         world.until("it is replaced", 10_000, |w| w.advertised_master(4).is_some_and(|it| it != 0));
         world.run(5_000);
-        assert_eq!(lost_writes(&world, cut), 0, "seed {seed}");
+        assert_no_lost_writes(&world, cut);
     }
 }
 
@@ -502,7 +548,7 @@ fn master_replaced_while_down_accepts_no_write_after_restart() {
         world.start(0);
         world.run(10_000);
         assert!(world.is_converged(), "seed {seed}");
-        assert_eq!(lost_writes(&world, ended), 0, "seed {seed}");
+        assert_no_lost_writes(&world, ended);
     }
 }
 
@@ -604,7 +650,7 @@ fn long_absent_replica_can_take_over_safely() {
         world.run(5_000);
         world.cuts.clear();
         world.until("all agree", 20_000, World::is_converged);
-        assert_eq!(lost_writes(&world, cut + DOWN_AFTER), 0, "seed {seed}");
+        assert_no_lost_writes(&world, cut + DOWN_AFTER);
     }
 }
 
@@ -629,7 +675,8 @@ fn leader_partitioned_with_promoted_replica_loses_no_writes() {
         assert!(recent_writes(&world) > 3, "seed {seed}: the old master has not resumed");
         world.cuts.clear();
         world.until("all agree", 20_000, World::is_converged);
-        assert_eq!((world.advertised_master(0), lost_writes(&world, cut)), (Some(0), 0), "seed {seed}");
+        assert_no_lost_writes(&world, cut);
+        assert_eq!(world.advertised_master(0), Some(0), "seed {seed}");
     }
 }
 
@@ -659,7 +706,7 @@ fn epoch_conflict_keeps_the_master_of_the_majority() {
         world.run(5_000);
         world.cuts.clear();
         world.until("all agree", 20_000, World::is_converged);
-        assert_eq!(world.advertised_master(0), master, "seed {seed}");
+        assert_eq!(world.advertised_master(0), master, "seed {seed}: the master of the minority was kept");
     }
 }
 
@@ -709,7 +756,7 @@ fn master_with_two_addresses_does_not_replicate_itself() {
             w.sentinels.iter().any(|it| it.has_logged("was confirmed in epoch"))
         });
         world.run(15_000);
-        assert_eq!(world.servers[0].master, None, "seed {seed}");
+        assert_eq!(world.servers[0].master, None, "seed {seed}: the master replicates itself");
     }
 }
 
@@ -739,6 +786,22 @@ fn epoch_conflict_without_majority_is_resolved_by_manual_failover() {
         });
         fail_over(&mut world, 1).unwrap();
         world.until("all agree", 20_000, World::is_converged);
+    }
+}
+
+#[test]
+fn epoch_conflict_without_majority_demotes_neither_master() {
+    for seed in seeds(3) {
+        let mut world = World::formed(4, 2, seed);
+        world.split(&[0, 1, 4]);
+        world.run(2 * DOWN_AFTER);
+        (0..2).for_each(|number| world.apply(number, |core, facts| core.failover(facts, world::NAME)).unwrap());
+        world.run(20_000);
+        let masters = [0, 1].map(|number| world.advertised_master(number).unwrap());
+        assert_ne!(masters[0], masters[1], "seed {seed}");
+        world.cuts.clear();
+        world.run(25_000);
+        assert!(masters.iter().all(|it| world.servers[*it].master.is_none()), "seed {seed}: a master was demoted");
     }
 }
 

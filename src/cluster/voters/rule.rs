@@ -7,6 +7,7 @@
 //!
 //! Counterpart in C Redis: none.
 
+use crate::base::fail_points::{HAS_FAIL_POINTS, expect_supported};
 use crate::cluster::core::Cluster;
 
 /// A safety rule of the voter protocol that a test can disable. `tests/sim/rule_mutations.rs` shows what goes wrong
@@ -41,13 +42,10 @@ pub enum Rule {
     NodesConfHasVotersEpoch,
 }
 
-const HAS_FAIL_POINTS: bool = cfg!(any(debug_assertions, feature = "fail-points"));
-
 impl Cluster {
     /// Disables one safety rule, or none. For tests only.
     pub fn disable_rule(&mut self, rule: Option<Rule>) {
-        assert!(rule.is_none() || HAS_FAIL_POINTS, "this test needs `--features fail-points` in a release build");
-        self.voters.disabled_rule = rule;
+        self.voters.disabled_rule = expect_supported(rule);
     }
 
     pub(in crate::cluster) fn rule_disabled(&self, rule: Rule) -> bool {

@@ -3,8 +3,7 @@
 //! Invariant: a fail point has an effect only in a build with debug assertions or with the Cargo feature `fail-points`.
 
 use super::Group;
-
-const HAS_FAIL_POINTS: bool = cfg!(any(debug_assertions, feature = "fail-points"));
+use crate::base::fail_points::{HAS_FAIL_POINTS, expect_supported};
 
 /// The rule numbers are those of `docs/internals/ack-group.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,8 +27,7 @@ pub enum FailPoint {
 impl Group {
     /// Breaks one rule, or none. For tests only.
     pub fn set_fail_point(&mut self, fail_point: Option<FailPoint>) {
-        assert!(fail_point.is_none() || HAS_FAIL_POINTS, "this test needs `--features fail-points` in a release build");
-        self.fail_point = fail_point;
+        self.fail_point = expect_supported(fail_point);
     }
 
     pub(crate) fn fails_at(&self, fail_point: FailPoint) -> bool {

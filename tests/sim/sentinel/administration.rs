@@ -3,7 +3,7 @@
 use redstart::base::millis::Millis;
 
 use super::world::{DOWN_AFTER, NAME, World};
-use super::{FAILOVER, leased, lost_writes, recent_writes, seeds};
+use super::{FAILOVER, assert_no_lost_writes, leased, lost_writes, recent_writes, seeds};
 
 /// The default of `down-after-milliseconds`. With this value, any wait for a master's write lease to expire shows up as
 /// a long outage.
@@ -76,7 +76,7 @@ fn lease_file_does_not_block_writes_under_default_sentinels() {
 
 #[test]
 #[ignore = "slow"]
-fn promoted_master_that_restarts_as_replica_keeps_role_only_with_newest_data() {
+pub(super) fn promoted_master_that_restarts_as_replica_keeps_role_only_with_newest_data() {
     for seed in seeds(30) {
         let mut world = group(seed, "1000");
         failover(&mut world, 0);
@@ -90,13 +90,14 @@ fn promoted_master_that_restarts_as_replica_keeps_role_only_with_newest_data() {
         server.disk = Some(0);
         world.start(promoted);
         world.until("a master", 25_000, World::is_converged);
-        assert_eq!((lost_writes(&world, 0), world.advertised_master(0) == Some(promoted)), (0, seed % 3 == 2));
+        assert_no_lost_writes(&world, 0);
+        assert_eq!(world.advertised_master(0) == Some(promoted), seed % 3 == 2);
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn replicas_that_restart_from_an_aof_replace_a_dead_master() {
+pub(super) fn replicas_that_restart_from_an_aof_replace_a_dead_master() {
     for seed in seeds(20) {
         let mut world = group(seed, "1000");
         world.servers.iter_mut().for_each(|server| server.restores_offset = false);
@@ -106,7 +107,8 @@ fn replicas_that_restart_from_an_aof_replace_a_dead_master() {
         (0..3).chain(sentinels).for_each(|machine| world.kill(machine));
         (1..5).for_each(|machine| world.start(machine));
         world.until("a new master", FAILOVER + 1_500, |world| world.advertised_master(1) != Some(0));
-        assert_eq!((world.advertised_master(1), lost_writes(&world, 0)), (Some(2), 0));
+        assert_eq!(world.advertised_master(1), Some(2), "the empty replica was promoted");
+        assert_no_lost_writes(&world, 0);
     }
 }
 

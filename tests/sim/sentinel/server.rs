@@ -10,6 +10,8 @@ use redstart::base::millis::Millis;
 use redstart::base::rng::Rng;
 use redstart::sentinel::Lease;
 
+use super::rule_mutations;
+
 /// The port of all servers, which differ by host.
 pub const PORT: u16 = 6379;
 
@@ -63,6 +65,8 @@ pub struct View<'a> {
 
 impl Server {
     pub fn new(master: Option<usize>, rng: &mut Rng) -> Server {
+        let mut lease = Lease::default();
+        lease.set_fail_point(rule_mutations::fail_point());
         Server {
             is_up: true,
             master,
@@ -82,7 +86,7 @@ impl Server {
             loads_until: 0,
             paused_until: 0,
             supports_leases: true,
-            lease: Lease::default(),
+            lease,
             lease_file: None,
             term: 0,
             pending_write: None,
@@ -102,6 +106,7 @@ impl Server {
         let lease_file = self.lease_file.as_ref().filter(|_| self.master.is_none());
         self.lease =
             lease_file.map_or_else(Lease::default, |lease_file| Lease::resume(Millis(clock), lease_file, true));
+        self.lease.set_fail_point(rule_mutations::fail_point());
         (self.pending_write, self.term) = (None, self.term + 1);
         if !self.is_persistent {
             self.writes.clear();

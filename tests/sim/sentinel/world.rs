@@ -21,6 +21,7 @@ use redstart::sentinel::{
 
 use super::ack_group::{Network, Nodes, STEP_MS};
 use super::checks::Ledger;
+use super::rule_mutations;
 use super::server::{PORT, Server, View};
 
 pub const DOWN_AFTER: i64 = 1_000;
@@ -242,6 +243,7 @@ impl World {
     /// Returns a sentinel with the initial configuration that an administrator would write.
     fn new_sentinel(&mut self, machine: usize) -> Sentinel {
         let mut core = Sentinel::new(RunId::random(&mut self.rng), self.rng.next_u64());
+        core.set_fail_point(rule_mutations::fail_point());
         let address = Address { host: ip(0).to_string(), ip: ip(0), port: PORT };
         let facts = self.facts_of(machine);
         core.monitor(&facts, NAME, address, self.quorum).unwrap();
@@ -750,6 +752,7 @@ impl World {
             return self.servers[machine].restart(self.now, clock, &mut self.rng);
         };
         let mut core = Sentinel::new(RunId::random(&mut self.rng), self.rng.next_u64());
+        core.set_fail_point(rule_mutations::fail_point());
         let mut lines: Vec<Vec<Vec<u8>>> =
             self.sentinels[number].disk.iter().map(|line| quote::split_args(line).unwrap().split_off(1)).collect();
         lines.sort_by_key(|words| config_file::load_phase(words));
