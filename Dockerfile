@@ -1,4 +1,4 @@
-# In the source tree:                 docker build -t redstart .
+# In the source tree:                 docker build -t redstart --build-arg REDSTART_GIT_SHA1=$(scripts/source-commit) .
 # In the unpacked portable tarball:   docker build -t redstart --build-arg BUILDER=debian:bookworm-slim .
 # docs/containers.md explains how to run the image.
 ARG BUILDER=rust:1-bookworm
@@ -7,6 +7,8 @@ ARG BASE=debian:bookworm-slim
 FROM $BUILDER AS build
 WORKDIR /source
 COPY . .
+# The commit that the server reports. The build context has no Git repository.
+ARG REDSTART_GIT_SHA1=00000000
 # The portable tarball has its programs in bin/ already.
 RUN if [ -e Cargo.toml ]; then cargo install --locked --path . --root /source && strip --strip-debug bin/*; fi
 RUN BIN_DIR=bin scripts/install.sh --programs-only /built && \

@@ -8,7 +8,7 @@ BIN_DIR ?= $(CARGO_TARGET_DIR)/$(patsubst dev,debug,$(BUILD_PROFILE))
 
 # jemalloc is built by a separate make, which must not inherit this one's variables.
 RUN_CARGO = env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL -u PREFIX -u DESTDIR $(CARGO)
-BUILD = $(RUN_CARGO) build --profile $(BUILD_PROFILE)
+BUILD = REDSTART_GIT_SHA1=$$(scripts/source-commit) $(RUN_CARGO) build --profile $(BUILD_PROFILE)
 # Prints each installed name and the program that it runs.
 NAMES = root=. && . packaging/programs.sh && { programs | awk '{ print $$1, $$1 }'; other_names; }
 

@@ -8,6 +8,7 @@ use redstart::server::scripting::functions;
 use redstart::server::startup;
 
 fn main() {
+    version::init_commit(option_env!("REDSTART_GIT_SHA1").unwrap_or_default());
     redstart::modules::register();
     std::process::exit(match redstart::tools::invoked_tool() {
         Some((tool, argv)) => tool.run(&argv, version::REDIS_VERSION, functions::check_libraries),

@@ -12,7 +12,7 @@ use crate::config::loadmodule::parse_load_request;
 use crate::config::parse::LoadedConfig;
 use crate::config::{AppendFsync, Config, Finding, Mode, Severity};
 use crate::server::Server;
-use crate::server::runtime::version::{REDIS_VERSION, REDSTART_VERSION};
+use crate::server::runtime::version::{self, REDIS_VERSION, REDSTART_VERSION};
 use crate::sys::clock::Clock;
 use crate::sys::{kernel, log as server_log, memory_test};
 
@@ -47,11 +47,14 @@ const SMALL_MAXMEMORY: u64 = 1 << 20;
 
 pub fn log_starting(config: &Config, source: &StartupConfig, clock: &Clock) {
     let pid = std::process::id();
+    let commit = version::commit();
     log::info!("oO0OoO0OoO0Oo Redis is starting oO0OoO0OoO0Oo");
     log::info!(
-        "Redis version={REDIS_VERSION}, bits={}, commit=00000000, modified=0, pid={pid}, just started (Redstart \
+        "Redis version={REDIS_VERSION}, bits={}, commit={}, modified={}, pid={pid}, just started (Redstart \
          {REDSTART_VERSION})",
-        usize::BITS
+        usize::BITS,
+        commit.sha1,
+        u8::from(commit.is_dirty)
     );
     // Directives from the command line or standard input count as a configuration, even without a file.
     match source.file.is_some() || !source.loaded.origins.is_empty() {

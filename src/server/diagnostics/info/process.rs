@@ -8,30 +8,25 @@ use crate::base::crc64;
 use crate::config::Supervised;
 use crate::server::Server;
 use crate::server::exec::pause::PauseScope;
-use crate::server::runtime::version::REDSTART_VERSION;
+use crate::server::runtime::version::{self, REDSTART_VERSION};
 use crate::sys::process::{CpuScope, CpuTime, cpu_time};
 use crate::sys::{kernel, notify};
-
-/// The Git commit of the release, taken from `REDSTART_GIT_SHA1` at build time and not from the working copy.
-const GIT_SHA1: &str = match option_env!("REDSTART_GIT_SHA1") {
-    Some(sha1) => sha1,
-    None => "00000000",
-};
 
 /// The LRU clock has 24 bits.
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;
 
 pub fn server(srv: &Server, out: &mut InfoWriter) {
     let id = &srv.identity;
-    let build = [REDSTART_VERSION, GIT_SHA1, std::env::consts::ARCH].concat();
+    let commit = version::commit();
+    let build = [REDSTART_VERSION, commit.sha1, std::env::consts::ARCH].concat();
     let build = format!("{:x}", crc64::update(0, build.as_bytes()));
     let uptime = srv.clock.mono_us().saturating_sub(id.started_mono_us) / 1_000_000;
     let mode = srv.mode();
     let lines: &[(&str, &dyn InfoValue)] = &[
         ("redis_version", &srv.config.compat_version.reported()),
         ("redstart_version", &REDSTART_VERSION),
-        ("redis_git_sha1", &GIT_SHA1),
-        ("redis_git_dirty", &0),
+        ("redis_git_sha1", &commit.sha1),
+        ("redis_git_dirty", &u8::from(commit.is_dirty)),
         ("redis_build_id", &build),
         ("redis_mode", &mode),
         ("os", &kernel::uname()),
