@@ -1,6 +1,9 @@
 # shellcheck shell=bash
 # Source this file from the top directory. It sets up the toolchain that builds for glibc 2.17, and lays out the tarball.
 
+# shellcheck source=/dev/null
+. packaging/manual.sh
+
 OLDEST_GLIBC=2.17
 # Rust needs a standard library for arm64 of exactly the compiler's version.
 RUST_VERSION=1.94
@@ -53,8 +56,8 @@ old_glibc_runner() {
 # lay_out_tarball PROGRAMS DIRECTORY: fills DIRECTORY with the files of a tarball for the built programs in PROGRAMS.
 lay_out_tarball() {
     BIN_DIR=$1 scripts/install.sh --programs-only "$2" >/dev/null
-    # The manual with the pages that it links to, and the installer with the files that it reads.
-    cp -r --parents {README,BUILD,CHANGELOG,SECURITY}.md LICENSE docs scripts/README.md tests/commands/FORMAT.md \
-        scripts/{install.sh,start-cluster.sh,redstart-backup} conf packaging/{programs,programs.sh,redis.service} "$2"
-    cp --parents Dockerfile packaging/{docker-entrypoint.sh,kubernetes.yaml} "$2"
+    copy_manual "$2"
+    # The installer and the Dockerfile, with the files that they read.
+    cp --parents scripts/{install.sh,start-cluster.sh,redstart-backup} Dockerfile \
+        packaging/{programs,programs.sh,redis.service,docker-entrypoint.sh} "$2"
 }
