@@ -12,6 +12,7 @@ copy_manual() {
 add_book() {
     local status=0
     scripts/build-book "$1/html" || status=$?
-    [[ $status = 77 && -z ${REDSTART_ALL_TESTS:-} ]] || return $status
+    [ $status = 77 ] || return $status
+    [ -z "${REDSTART_ALL_TESTS:-}" ] || return 1
     echo "package: warning: the package will contain the manual only as Markdown" >&2
 }

@@ -7,7 +7,11 @@
     const TITLE_WEIGHT = 10;
     const EXCERPT_MARGIN = 80;
 
-    const count = (text, term) => text.toLowerCase().split(term).length - 1;
+    // An English term must begin a word, so that "get" does not match "budget".
+    const count = (text, term) => {
+        const textsBeforeMatches = text.toLowerCase().split(term).slice(0, -1);
+        return textsBeforeMatches.filter(before => !/[a-z]{2}/.test(before.slice(-1) + term[0])).length;
+    };
 
     // mdBook shortens and emphasizes an excerpt by words, so a Chinese term needs spaces around it.
     const excerpt = (body, term) => {
