@@ -47,7 +47,8 @@ const RELEASES: &[(Product, Version, u32, u32)] = &[
     (Product::Valkey, (9, 2), 11, 81),
     (Product::Redstart, (0, 1), 14, 80),
     (Product::Redstart, (0, 2), 15, 81),
-    (Product::Redstart, (0, 3), MAX_VERSION, 81),
+    (Product::Redstart, (0, 3), 15, 81),
+    (Product::Redstart, (0, 4), MAX_VERSION, 81),
 ];
 
 /// A module that Redis or Valkey loads from a file.
