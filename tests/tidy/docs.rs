@@ -9,7 +9,8 @@ use std::path::Path;
 
 use crate::source::{Finding, Source, read_matching};
 
-const PAGES: &[&str] = &["README.md", "BUILD.md", "CHANGELOG.md", "SECURITY.md", "tests/commands/FORMAT.md"];
+const PAGES: &[&str] =
+    &["README.md", "BUILD.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "tests/commands/FORMAT.md"];
 const DIRS: &[&str] = &["src/", "tests/", "docs/", "scripts/", "conf/", "packaging/", "benches/", ".ci/"];
 
 /// Reads all pages of the manual.
