@@ -44,7 +44,7 @@ directives! {
         tcp_backlog: u32 = 511 => number("tcp-backlog", 0, i32::MAX).immutable();
         /// Sends keepalive probes on a connection that has been idle for this many seconds (0: never).
         tcp_keepalive: u32 = 300 => number("tcp-keepalive", 0, i32::MAX);
-        /// Closes a client, unless it is a replica or a subscriber, after this many idle seconds (0: never).
+        /// Closes a client after this many idle seconds, unless it is blocked or awaits pushed data (0: never).
         timeout: u32 = 0 => number("timeout", 0, i32::MAX);
         /// Accepts only local clients while the default user has no password.
         protected_mode: bool = true => yes_no("protected-mode");
@@ -383,7 +383,7 @@ directives! {
         /// Pairs of seconds and changes: a snapshot is written once both numbers of a pair are reached (`""`: never).
         save: Vec<SavePoint> = vec![save_point(3600, 1), save_point(300, 100), save_point(60, 10_000)]
             => custom("save", special::SAVE).flags(Flags::MULTI_ARG);
-        /// Rejects writes after a background save has failed.
+        /// Rejects writes after a background save has failed, unless `save` is empty.
         stop_writes_on_bgsave_error: bool = true => yes_no("stop-writes-on-bgsave-error");
         /// Compresses the strings in a snapshot.
         rdbcompression: bool = true => yes_no("rdbcompression");
@@ -551,7 +551,7 @@ directives! {
             => yes_no("cluster-replica-no-failover").alias("cluster-slave-no-failover");
         /// The number of replicas that a master must keep when one moves to another master.
         cluster_migration_barrier: u32 = 1 => number("cluster-migration-barrier", 0, i32::MAX);
-        /// Lets a replica move to a master that has no replicas left.
+        /// Lets a replica move to a master without replicas, and a master that loses its last slot become a replica.
         cluster_allow_replica_migration: bool = true => yes_no("cluster-allow-replica-migration");
         /// The nodes that [vote on a failover](voters.md): `auto`, `masters`, or an odd number of node IDs.
         cluster_voters: ClusterVoters = ClusterVoters::Auto
