@@ -128,7 +128,7 @@ fn page() -> String {
     let mut links = Vec::new();
     let mut tables = String::new();
     for (title, directives) in groups().filter(|(_, directives)| !directives.is_empty()) {
-        links.push(format!("[{title}](#{})", title.to_lowercase().replace(' ', "-")));
+        links.push(format!("[{title}](#{})", title.to_ascii_lowercase().replace(' ', "-")));
         tables += &format!("\n## {title}\n\n| Directive | Default | Origin | Effect |\n|---|---|---|---|\n");
         tables.extend(directives.iter().map(row));
     }
