@@ -239,7 +239,12 @@ class Cluster:
 
     def _await_new_master(self, node: Node, old: str) -> None:
         def obstacle() -> str | None:
-            follows = any("myself" in entry.flags and entry.master == old for entry in read_view(node).values())
+            try:
+                view = read_view(node)
+            except Stuck as error:
+                # The node may be loading the data of its new master.
+                return str(error)
+            follows = any("myself" in entry.flags and entry.master == old for entry in view.values())
             return f"{node} still follows its former master" if follows else None
 
         require(self.limit, obstacle)

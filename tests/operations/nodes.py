@@ -188,11 +188,19 @@ class Node:
     def command(self, *arguments: str | int, tolerate: str | None = None) -> None:
         """Sends and logs an administrator's command. An error that contains `tolerate` counts as success."""
         self._fleet.log(f"{self}: {' '.join(map(str, arguments[:5]))}")
-        try:
-            self.query(*arguments)
-        except Stuck as error:
-            if tolerate is None or tolerate not in str(error):
-                raise
+
+        def obstacle() -> str | None:
+            try:
+                self.query(*arguments)
+            except Stuck as error:
+                # A replica refuses most commands while it loads a full sync, in Redis too.
+                if str(error.__cause__).startswith("LOADING"):
+                    return str(error)
+                if tolerate is None or tolerate not in str(error):
+                    raise
+            return None
+
+        require(COMMAND_SECONDS, obstacle)
 
     def fields(self, *arguments: str) -> dict[str, str]:
         """Returns the `name:value` lines of a reply such as that of INFO."""
