@@ -137,6 +137,8 @@ struct Link {
     state: State,
     /// The unfinished lookup of the host name. With a `Fallback`, the link may connect before it finishes.
     lookup: Option<Lookup>,
+    /// The lookup has shown that the fallback address no longer belongs to the host name.
+    has_wrong_peer: bool,
     stream: Stream,
     token: Option<mio::Token>,
     input: Input,
@@ -426,6 +428,7 @@ impl Links {
             owner,
             state,
             lookup: None,
+            has_wrong_peer: false,
             stream,
             token: None,
             input: Input::default(),
@@ -545,6 +548,7 @@ impl Links {
                     link.state = state;
                     let peer = link.stream.peer().map(|peer| peer.ip().to_canonical());
                     if answer.is_ok_and(|all| all.iter().all(|address| Some(address.ip().to_canonical()) != peer)) {
+                        link.has_wrong_peer = true;
                         self.cut(id);
                     }
                 }
@@ -613,6 +617,11 @@ impl Links {
 
     fn read(&mut self, net: &mut Reactor, id: LinkId) -> Option<Event> {
         let link = self.links.get_mut(id.slot as usize)?;
+        // A socket that is shut down still returns the input that had arrived, which the owner would now trust.
+        if link.has_wrong_peer {
+            self.close(net, id);
+            return Some(Event::Closed(None));
+        }
         self.last_reader = Some(id);
         let ended = match link.stream.read(link.input.read_space(&mut self.buffer)) {
             Ok(IoStatus::Bytes(count)) => {

@@ -363,3 +363,25 @@ fn blocking_connection_times_out_on_connect_read_and_write() {
     assert_eq!(open(unresponsive.port()).err().unwrap().kind(), io::ErrorKind::TimedOut);
     assert!(began.elapsed() >= limit && idle_calls > 1);
 }
+
+#[test]
+fn late_lookup_with_another_address_discards_unread_input() {
+    for (resolved, is_delivered) in [("127.0.0.1", true), ("127.0.0.2", false)] {
+        let mut harness = Harness::new();
+        let (id, mut peer) = harness.pair();
+        peer.write_all(b"reply").unwrap();
+        harness.links.find(id).unwrap().lookup = Some(Lookup::begin(resolved, 1).unwrap());
+        harness.links.lookups.push(id);
+        let end = Instant::now() + Duration::from_secs(30);
+        while harness.links.is_looking_up(id) {
+            assert!(Instant::now() < end, "timed out waiting for the lookup");
+            std::thread::yield_now();
+            harness.links.tick(&mut harness.net, harness.now_us);
+        }
+        match harness.event().1 {
+            Event::Input(_) if is_delivered => assert_eq!(harness.links.input(id), b"reply"),
+            Event::Closed(None) if !is_delivered => assert_eq!(harness.links.input(id), b""),
+            event => panic!("unexpected {event:?} after the answer {resolved}"),
+        }
+    }
+}
