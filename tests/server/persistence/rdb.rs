@@ -130,6 +130,8 @@ fn killed_bgsave_child_keeps_old_rdb_and_causes_misconf() {
     let child = begin_bgsave(&server, &mut client);
     kill(child, Signal::SIGKILL).unwrap();
     wait_for_log(&server, "Background saving terminated by signal 9");
+    // The server logs before it removes the file, and answers afterwards.
+    assert_eq!(client.info("rdb_last_bgsave_status"), "err");
     assert_eq!(temp_files(&server.dir), [""; 0]);
     assert_eq!(dump(&server.dir), old);
     let refused = client.call(&["SET", "a", "b"]).text();

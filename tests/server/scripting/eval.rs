@@ -2,6 +2,8 @@
 //!
 //! The unit tests in `script` cover the internals of the engine.
 
+use std::time::{Duration, Instant};
+
 use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, error, status, wait_until};
 
 #[track_caller]
@@ -174,17 +176,24 @@ fn scripts_are_not_evicted_during_aof_load() {
 fn clock_is_frozen_during_transaction_and_script() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let mut client = server.client();
-    let same = "local a = redis.call('TIME') for i = 1, 1000000 do end local b = redis.call('TIME') \
+    let same = "local a = redis.call('TIME') for i = 1, 10000 do end local b = redis.call('TIME') \
                 return a[1] == b[1] and a[2] == b[2]";
-    assert_eq!(client.call(&["EVAL", same, "0"]), Reply::Int(1));
+    // TIME advances once a script has run for 100 ms, so a run that the machine delayed for that long shows nothing.
+    let mut reply = Reply::Nil;
+    wait_until("a run of less than 90 ms", || {
+        let began = Instant::now();
+        reply = client.call(&["EVAL", same, "0"]);
+        began.elapsed() < Duration::from_millis(90)
+    });
+    assert_eq!(reply, Reply::Int(1));
     let before = client.call(&["TIME"]);
-    // Send everything in one write, so that the sleep is the only significant delay.
+    // Send everything in one write, so that the last EXISTS runs in the same event loop iteration.
     client.send_raw(
-        b"SET k v PX 40\r\nMULTI\r\nEXISTS k\r\nTIME\r\nDEBUG SLEEP 0.08\r\nEXISTS k\r\nTIME\r\nEXEC\r\nEXISTS k\r\n",
+        b"MULTI\r\nSET k v PX 40\r\nEXISTS k\r\nTIME\r\nDEBUG SLEEP 0.08\r\nEXISTS k\r\nTIME\r\nEXEC\r\nEXISTS k\r\n",
     );
     (0..7).for_each(|_| _ = client.reply());
     let exec_reply = client.reply();
-    let [first, time, _, second, later] = exec_reply.list() else { panic!("{exec_reply:?}") };
+    let [_, first, time, _, second, later] = exec_reply.list() else { panic!("{exec_reply:?}") };
     assert_eq!((first, second), (&Reply::Int(1), &Reply::Int(1)));
     assert_eq!(time, later);
     // The clock advances after EXEC, even for a command in the same event loop iteration.
