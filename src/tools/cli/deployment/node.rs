@@ -24,6 +24,15 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The error codes that end after a failover, a resharding or a load.
 const TRANSIENT_ERRORS: [&[u8]; 7] =
     [b"MOVED ", b"ASK ", b"TRYAGAIN ", b"CLUSTERDOWN ", b"LOADING ", b"MASTERDOWN ", b"BUSY "];
+/// A command in a script gets one of these errors instead of `CLUSTERDOWN`.
+const SCRIPT_CLUSTER_DOWN_ERRORS: [&[u8]; 2] = [
+    b"ERR Script attempted to execute a command while the cluster is down",
+    b"ERR Script attempted to execute a write command while the cluster is down",
+];
+
+fn is_transient(error: &[u8]) -> bool {
+    TRANSIENT_ERRORS.iter().chain(&SCRIPT_CLUSTER_DOWN_ERRORS).any(|prefix| error.starts_with(prefix))
+}
 
 #[derive(Debug)]
 pub enum Failure {
@@ -188,7 +197,7 @@ impl Node {
         }
         let bytes = self.read_bytes()?;
         match Reply::parse(&bytes).ok_or_else(|| self.lost(&ErrorKind::InvalidData.into()))? {
-            Reply::Error(text) if TRANSIENT_ERRORS.iter().any(|code| text.starts_with(code)) => {
+            Reply::Error(text) if is_transient(&text) => {
                 Err(Failure::Transient(format!("Reply of {}: {}", self.name, printable(&text))))
             }
             reply => Ok(reply),
@@ -373,5 +382,20 @@ impl Info {
     /// Returns each database that has keys, with the number of keys.
     pub fn databases(&self) -> impl Iterator<Item = (u64, u64)> {
         self.counts("db").filter_map(|(db, keys)| Some((db.parse().ok()?, keys))).filter(|(_, keys)| *keys > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_transient;
+
+    #[test]
+    fn outage_of_the_cluster_is_transient_in_a_script_too() {
+        assert!(is_transient(b"CLUSTERDOWN The cluster is down"));
+        assert!(is_transient(b"ERR Script attempted to execute a command while the cluster is down"));
+        assert!(is_transient(
+            b"ERR Script attempted to execute a write command while the cluster is down and readonly"
+        ));
+        assert!(!is_transient(b"ERR Script attempted to access a non local key in a cluster node"));
     }
 }
