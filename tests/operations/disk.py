@@ -20,23 +20,26 @@ class Disk:
         if mounted:
             namespaces.run("mount", "--no-mtab", "-t", "tmpfs", "-o", f"size={MEGABYTES}m", "tmpfs", path)
 
-    @contextmanager
-    def full(self) -> Iterator[None]:
+    def fill(self) -> None:
         """Takes up all free space with a file outside the data directory."""
         if not self._mounted:
             raise RuntimeError(f"{self._path} is on a file system of the host")
-        filler = self._path / "filler"
         try:
-            with filler.open("wb", buffering=0) as file:
+            with (self._path / "filler").open("ab", buffering=0) as file:
                 while True:
                     file.write(bytes(1 << 20))
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise
+
+    @contextmanager
+    def full(self) -> Iterator[None]:
+        """Fills the disk, and frees the space afterwards."""
+        self.fill()
         try:
             yield
         finally:
-            filler.unlink()
+            (self._path / "filler").unlink()
 
     def close(self) -> None:
         """Unmounts the file system, and leaves a copy of its files for the analysis of a failure."""

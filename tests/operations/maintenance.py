@@ -30,7 +30,8 @@ def full_disk(node: Node, load: Load, seconds: float) -> Iterator[None]:
             # A sentinel closes the clients of a server whose role it changes.
             return str(error)
         if wanted == "err":
-            # The last block of the AOF still has room.
+            # The server frees space by removing its history, and the last block of the AOF still has room.
+            node.disk.fill()
             load.burst()
         return f"{status} of {node} is not {wanted}"
 
