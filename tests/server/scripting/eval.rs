@@ -176,7 +176,7 @@ fn scripts_are_not_evicted_during_aof_load() {
 fn clock_is_frozen_during_transaction_and_script() {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let mut client = server.client();
-    let same = "local a = redis.call('TIME') for i = 1, 10000 do end local b = redis.call('TIME') \
+    let same = "local a = redis.call('TIME') for i = 1, 1000000 do end local b = redis.call('TIME') \
                 return a[1] == b[1] and a[2] == b[2]";
     // TIME advances once a script has run for 100 ms, so a run that the machine delayed for that long shows nothing.
     let mut reply = Reply::Nil;
