@@ -114,8 +114,8 @@ def voter_ids(node: Node) -> set[str]:
 
 
 def _close_reopened_slots(node: Node) -> None:
-    """Redis imports the slots of other nodes for which its snapshot has keys. Deletes those keys, as an administrator
-    would have to, so that the scenario can go on."""
+    """Deletes the keys that the node's snapshot had in slots of other nodes, and ends the import of those slots. An
+    administrator would have to do this too, and the scenario can then go on."""
     own = next(line for line in str(node.query("CLUSTER", "NODES")).splitlines() if "myself" in line)
     for slot in (word[1:].split("-")[0] for word in own.split() if "-<-" in word):
         for key in strings(node.query("CLUSTER", "GETKEYSINSLOT", slot, 100000)):
@@ -381,7 +381,7 @@ class Cluster:
                 return f"the shard of {shard.master} has {len(masters)} masters"
             shard.members.sort(key=lambda node: node not in masters)
         for node, view in views.items():
-            if view[self.ids[node]].migrating and not node.is_redstart:
+            if view[self.ids[node]].migrating and self._may_reopen_slots(node):
                 # DEL fails while the cluster is down.
                 with suppress(Stuck):
                     _close_reopened_slots(node)
@@ -398,6 +398,13 @@ class Cluster:
                 if (fields.get("master_host"), fields.get("master_link_status")) != (shard.master.address.host, "up"):
                     return f"{replica} is not in sync with {shard.master}"
         return None
+
+    def _may_reopen_slots(self, node: Node) -> bool:
+        """Redis marks every slot of another node as importing if its snapshot has keys of it. Redstart may do so only
+        if that node has restarted without the slot's data, which an AOF prevents, and it must log the reason."""
+        if not node.is_redstart:
+            return True
+        return self._settings.persistence != "AOF" and node.has_logged_since_start("the new owner may have lost them")
 
     def _difference(self, view: dict[str, Entry]) -> str | None:
         if view.keys() != {self.ids[node] for node in self.nodes}:

@@ -59,6 +59,7 @@ class Node:
         self._boot_id = fleet.directory / f"{name}.boot-id"
         self._pid_file = fleet.directory / f"{name}.pid" if fleet.features.daemonize else None
         self._log = fleet.directory / f"{name}.log"
+        self._log_size_at_start = 0
         self._process: Process | None = None
         self._frozen = False
         self._bad_exit: int | None = None
@@ -110,6 +111,7 @@ class Node:
         self._connection.close()
         self._connection = Connection(self.address, COMMAND_SECONDS, self.password)
         with self._log.open("ab") as log:
+            self._log_size_at_start = log.tell()
             self._process = self._fleet.spawn(command, self.disk.data, log.fileno(), self._pid_file)
 
     def await_ready(self) -> None:
@@ -217,6 +219,9 @@ class Node:
     def crash_report(self) -> str | None:
         found = self._log.exists() and CRASH_REPORT.search(self._log.read_text(errors="replace"))
         return f"{self} logged: {found.group().strip()}" if found else None
+
+    def has_logged_since_start(self, text: str) -> bool:
+        return text.encode() in self._log.read_bytes()[self._log_size_at_start :]
 
     def disconnect(self) -> None:
         self._connection.close()
