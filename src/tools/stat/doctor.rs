@@ -73,7 +73,8 @@ fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
     let clusters = fleet.members.iter().filter_map(|member| member.current()?.cluster.as_ref());
     if let Some(cluster) = clusters.max_by_key(|cluster| cluster.info.is("cluster_state", "ok")) {
         let found = failovers(cluster);
-        if found.is_empty() {
+        // The nodes notice a hung replica or voter only after the node timeout.
+        if found.is_empty() && fleet.members.iter().all(|member| member.current().is_some()) {
             good.push("each master of the cluster can be replaced by a replica");
         }
         found.into_iter().for_each(|verdict| findings.add("the cluster", verdict));

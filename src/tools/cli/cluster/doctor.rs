@@ -395,7 +395,7 @@ fn check_cluster(
     for master in cluster.nodes.iter().filter(|node| !node.myself.slots.is_empty()) {
         check_group(cluster, facts, master, &mut problems, notes);
     }
-    let mut failover = match quorum(cluster, facts, known) {
+    let mut failover = match quorum(cluster, facts, known).and_then(|text| require_replicas(cluster).map(|()| text)) {
         Ok(text) if problems.is_empty() => text,
         result => {
             problems.extend(result.err());
@@ -422,6 +422,18 @@ fn check_cluster(
         problems.push(format!("Versions differ: {}", versions.join("; ")));
     }
     (failover, problems)
+}
+
+/// Checks that a replica of each master has answered. The nodes notice a hung replica only after the node timeout, and
+/// Redis does not report a missing one.
+fn require_replicas(cluster: &Cluster<'_>) -> Result<(), String> {
+    let masters = cluster.nodes.iter().filter(|node| !node.myself.slots.is_empty());
+    let alone: Vec<&str> =
+        masters.filter(|node| cluster.replicas(&node.myself.id) == 0).map(|node| node.addr.as_str()).collect();
+    match alone.is_empty() {
+        true => Ok(()),
+        false => Err(format!("These masters have no reachable replica: {}", alone.join(", "))),
+    }
 }
 
 /// Checks whether a failover quorum exists. Uses `cluster_failover_possible` if the servers report it. Otherwise a

@@ -3,6 +3,7 @@
 use super::fixture::{LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, form, form_with, is_error, node, slot_of, tool};
 use crate::fixtures::nodes::Cluster;
 use crate::harness::{Reply, status};
+use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
 
 /// Longer than a replica needs for an election once its master is flagged as failed.
@@ -197,18 +198,22 @@ fn failover_takeover_serves_without_a_majority() {
     cluster.assert_key_kept("{b}");
 }
 
-/// Returns whether a failover is possible according to each running node, `redis-cli --cluster doctor` and
-/// `redis-stat doctor`.
-fn failover_claims(cluster: &Cluster) -> Vec<bool> {
+/// Returns whether a failover is possible according to `redis-cli --cluster doctor` and `redis-stat doctor`.
+fn doctors_claims(cluster: &Cluster) -> [bool; 2] {
     let entry = cluster[0].address();
     let reports = |name: &str, args: &str, claim: &str| {
         let output = tool(name, &format!("{args} {entry}")).1;
         output.split_whitespace().collect::<Vec<_>>().join(" ").contains(claim)
     };
-    let doctors = [
+    [
         reports("redis-cli", "--cluster doctor", "a failover is possible"),
         reports("redis-stat", "doctor --cluster", "each master of the cluster can be replaced"),
-    ];
+    ]
+}
+
+/// Returns whether a failover is possible according to each running node and both doctors.
+fn failover_claims(cluster: &Cluster) -> Vec<bool> {
+    let doctors = doctors_claims(cluster);
     cluster.running().map(|node| node.cluster_info("cluster_failover_possible") == "1").chain(doctors).collect()
 }
 
@@ -227,6 +232,17 @@ fn failover_possible_and_both_doctors_require_a_synced_replica_for_each_master()
 
     cluster[1].ok("ACL SETUSER unknown on >wrong +@all");
     cluster.wait("all nodes and doctors report a failover as possible", || !failover_claims(&cluster).contains(&false));
+}
+
+#[test]
+#[ignore = "slow"]
+fn both_doctors_notice_a_hung_replica_before_the_nodes_do() {
+    let cluster = form(2, 2, LONG_TIMEOUT);
+    cluster.wait("all nodes and doctors report a failover as possible", || !failover_claims(&cluster).contains(&false));
+    cluster[3].signal(Signal::SIGSTOP);
+    assert_eq!(doctors_claims(&cluster), [false, false]);
+    cluster[3].signal(Signal::SIGCONT);
+    cluster.wait("both doctors report a failover as possible", || doctors_claims(&cluster) == [true, true]);
 }
 
 #[test]
