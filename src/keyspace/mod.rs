@@ -144,6 +144,8 @@ pub struct Keyspace {
     pub rng: Rng,
     pub(crate) eviction_history: evict::History,
     pub compaction: compact::Compaction,
+    /// The number of keys that RESTORE has stored without the protection from eviction that their payloads asked for.
+    pub(crate) restored_protected_keys: u64,
     /// A reusable buffer into which `ValueGuard` copies a small collection from its entry in order to modify it.
     scratch: Vec<u8>,
 }
@@ -190,6 +192,7 @@ impl Keyspace {
             rng: Rng::new(seed ^ 0x9e37_79b9_7f4a_7c15),
             eviction_history: evict::History::default(),
             compaction: compact::Compaction::default(),
+            restored_protected_keys: 0,
             scratch: Vec::new(),
         }
     }

@@ -8,7 +8,7 @@
 
 use std::io::Read;
 
-use super::error::RdbError;
+use super::error::{RdbError, RdbWarning};
 use super::format::ReadPhase;
 use super::reader::{Checksum, Item, Reader};
 use super::{Loaded, ReadOptions, Unsupported};
@@ -21,10 +21,11 @@ use crate::value::{ValueRef, View};
 pub enum CheckNote {
     Aux { name: Vec<u8>, value: Vec<u8> },
     SelectDb(u64),
-    ModuleAux { module: [u8; 9], is_empty: bool },
+    ModuleAux { module: [u8; 9], is_optional: bool },
     ModuleRecord { module: [u8; 9] },
     Function(Vec<u8>),
     EmptyKey { key: Vec<u8> },
+    Warning(RdbWarning),
     Checksum(Checksum),
 }
 
@@ -157,9 +158,14 @@ fn step<R: Read>(
             *db = id;
             CheckNote::SelectDb(id)
         }
-        Item::ModuleAux { module, is_empty } => CheckNote::ModuleAux { module, is_empty },
+        Item::ModuleAux { module, is_optional } => CheckNote::ModuleAux { module, is_optional },
         Item::ModuleRecord { module, .. } => CheckNote::ModuleRecord { module },
-        Item::Eof(checksum) => CheckNote::Checksum(checksum),
+        Item::Eof(checksum) => {
+            for warning in reader.warnings() {
+                on_event(reader.offset(), CheckEvent::Note(CheckNote::Warning(warning)));
+            }
+            CheckNote::Checksum(checksum)
+        }
     };
     let more = !matches!(note, CheckNote::Checksum(_));
     stats.end = reader.file_offset();

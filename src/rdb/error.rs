@@ -1,4 +1,4 @@
-//! Errors from decoding RDB files and DUMP payloads.
+//! Errors and warnings from decoding RDB files and DUMP payloads.
 //!
 //! There is one error kind for each way that the input can be invalid, with the details needed to locate the problem.
 //!
@@ -50,13 +50,14 @@ pub enum RdbErrorKind {
     UnsupportedCompression,
     UnsupportedVersion(u32),
     UnknownOpcode(u8),
-    /// An unknown type or opcode in a file of the newest supported version. The file may be intact, because this server
-    /// may not know all record types of that version.
+    /// An unknown type or opcode in a file of the newest known version, or of a later one. The file may be intact.
     NewerRecord(u8),
     /// A key of a module type that is not built in.
     ModuleType([u8; 9]),
     /// A known RDB type that this server cannot decode.
     UnsupportedType(u8),
+    /// A value of a data type that only other servers have, with its description.
+    MissingDataType(&'static str),
     /// The first byte of a length has an unknown encoding.
     BadLengthEncoding(u8),
     /// A length exceeds the remaining input.
@@ -125,7 +126,7 @@ impl fmt::Display for RdbErrorKind {
             UnknownOpcode(code) => write!(f, "unknown object type or opcode {code}"),
             NewerRecord(code) => write!(
                 f,
-                "record type {code} is unknown: the file is damaged, or uses a feature of a new release that this \
+                "record type {code} is unknown: the data is damaged, or uses a feature of a new release that this \
                  server cannot load"
             ),
             ModuleType(name) => {
@@ -135,6 +136,7 @@ impl fmt::Display for RdbErrorKind {
                 let name = type_name(*code).unwrap_or("unknown");
                 write!(f, "the value is of type {code} ({name}), which this server cannot load")
             }
+            MissingDataType(what) => write!(f, "the value is {what}, which this server cannot load"),
             BadLengthEncoding(byte) => write!(f, "unknown length encoding 0x{byte:02x}"),
             LengthTooLarge { len, left } => {
                 write!(f, "the length {len} exceeds the {left} remaining bytes of the RDB data")
@@ -176,6 +178,38 @@ impl std::error::Error for RdbError {
             RdbErrorKind::Io(error) => Some(error),
             RdbErrorKind::BadCompression(error) => Some(error),
             _ => None,
+        }
+    }
+}
+
+/// A fact about a loadable file that its user must know. No warning concerns the loss of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RdbWarning {
+    /// The file has this version, which is later than any whose types this server knows.
+    NewerVersion(u32),
+    /// This many keys were protected from eviction, which this server cannot do.
+    EvictionProtectionLost(u64),
+    /// The definitions of search indexes were skipped, because their format is unknown.
+    SearchIndexesSkipped,
+}
+
+impl fmt::Display for RdbWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RdbWarning::NewerVersion(version) => write!(
+                f,
+                "RDB version {version} is newer than the versions that Redstart knows. All keys could be read, \
+                 because they have known types."
+            ),
+            RdbWarning::EvictionProtectionLost(count) => write!(
+                f,
+                "Redstart has no BLESS, so it can evict keys that were protected from eviction ({count} found). To \
+                 keep them, set maxmemory-policy to noeviction, or to a volatile policy if they have no TTL."
+            ),
+            RdbWarning::SearchIndexesSkipped => f.write_str(
+                "Redstart skips the file's search indexes, because it does not know their format. Their keys are \
+                 kept; run FT.CREATE to index them.",
+            ),
         }
     }
 }

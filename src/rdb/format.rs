@@ -12,12 +12,13 @@ pub const EXPIRING_VERSION: u32 = 12;
 pub const PRODUCERS_VERSION: u32 = 13;
 /// The version used for files and payloads with arrays, which Redis 8.8 introduced.
 pub const ARRAY_VERSION: u32 = 14;
-/// The newest supported Redis RDB version, written by Redis 8.10.
-pub const MAX_VERSION: u32 = 15;
+/// The version of Redis 8.10, which introduced template hashes. The batches of a slot migration carry it, and
+/// Redstart 0.4 and older read no later one.
+pub const TEMPLATE_VERSION: u32 = 15;
 /// The version in the `VALKEY080` header, which Valkey 9.0 introduced.
 pub const VALKEY_VERSION: u32 = 80;
-/// The newest supported Valkey RDB version, written by Valkey 9.2.
-pub(super) const MAX_VALKEY_VERSION: u32 = 81;
+/// The version of Valkey 9.2.
+const VALKEY_9_2_VERSION: u32 = 81;
 
 /// Returns true if `head` starts with the RDB magic of Redis or Valkey, or with that of a compressed file.
 pub fn is_snapshot(head: &[u8]) -> bool {
@@ -42,17 +43,32 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// Returns the dialect of an RDB version, or `None` if the version is not supported.
-    pub(super) fn of(version: u32) -> Option<Dialect> {
-        match version {
-            ..=MAX_VERSION => Some(Dialect::Redis),
-            VALKEY_VERSION..=MAX_VALKEY_VERSION => Some(Dialect::Valkey),
-            _ => None,
+    /// Returns the dialect of a DUMP payload, which has a version but no magic string.
+    pub(super) fn of_payload(version: u32) -> Dialect {
+        if version < VALKEY_VERSION { Dialect::Redis } else { Dialect::Valkey }
+    }
+
+    /// Returns the newest version whose types this server knows. Later versions are read too, because Redis and Valkey
+    /// give each new layout a new type number or opcode.
+    pub(super) fn newest_known_version(self) -> u32 {
+        match self {
+            Dialect::Redis => TEMPLATE_VERSION,
+            Dialect::Valkey => VALKEY_9_2_VERSION,
         }
+    }
+
+    /// Returns true if `code` is an object type that has a name in this dialect.
+    pub(super) fn has_type(self, code: u8) -> bool {
+        type_name(code).is_some() && (self == Dialect::Redis || code <= kind::VALKEY_PATH_HASH)
     }
 }
 
 pub(super) mod op {
+    /// Opcodes are numbered downwards from 255, and object types upwards from 0. An unknown number below this one is
+    /// taken for a type.
+    pub(crate) const LOWEST: u8 = 128;
+    /// In Redis 8.12 and later, marks the next key as protected from eviction by BLESS. It has no payload.
+    pub(crate) const NO_EVICT: u8 = 241;
     /// In Redis 8.10 and later, the field names that several hashes share.
     pub(crate) const HASH_TEMPLATE: u8 = 242;
     /// An opcode with two meanings. In Redis 8.6 and later, it holds module metadata for the next key. In Valkey, it
@@ -105,6 +121,9 @@ pub(super) mod kind {
     pub(crate) const HASH_TEMPLATE_LISTPACK: u8 = 29;
     pub(crate) const HASH_TEMPLATE_LISTPACK_REF: u8 = 30;
     pub(crate) const HASH_TEMPLATE_ARRAY_REF: u8 = 32;
+    pub(crate) const COMPRESSED_BITMAP: u8 = 33;
+    pub(crate) const SET_EXPIRING_LISTPACK: u8 = 34;
+    pub(crate) const SET_EXPIRING: u8 = 35;
     pub(crate) const VALKEY_PATH_HASH: u8 = 23;
 }
 
@@ -152,7 +171,7 @@ pub(super) mod module {
 
 /// Returns the name of an object type as redis-check-rdb prints it, or `None` if the type is unknown.
 pub fn type_name(code: u8) -> Option<&'static str> {
-    const NAMES: [&str; 33] = [
+    const NAMES: [&str; 36] = [
         "string",
         "list-linked",
         "set-hashtable",
@@ -186,6 +205,9 @@ pub fn type_name(code: u8) -> Option<&'static str> {
         "hash-template-listpack-ref",
         "hash-template-array",
         "hash-template-array-ref",
+        "compressed-bitmap",
+        "set-listpack-with-member-expiry",
+        "set-with-member-expiry",
     ];
     NAMES.get(usize::from(code)).copied().filter(|name| !name.is_empty())
 }

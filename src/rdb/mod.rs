@@ -5,6 +5,7 @@
 //!
 //! Invariants: any input yields either a value or an `RdbError` with an offset and a cause. Memory is reserved for a
 //! declared length only if that many bytes can still follow. Redis 7.0 can read the output of `Writer`.
+//! Versions have no upper limit: the first unknown record is an error, whatever the version.
 //!
 //! Counterpart in C Redis: `rdb.c`, `redis-check-rdb.c`, the payload half of `cluster.c`.
 //!
@@ -19,7 +20,8 @@
 //!           F7 length...                          module data
 //!           [FC i64 | FD i32]                     expire time of the next entry: Unix milliseconds or seconds
 //!           [F8 length | F9 byte]                 idle seconds or LFU frequency of the next entry
-//!           type string value                     entry: type (a byte up to 0x20), key, value
+//!           [F1]                                  the next entry is protected from eviction; skipped with a warning
+//!           type string value                     entry: type (a byte below 0x80), key, value
 //!
 //! value     0  string                             string
 //!           1  length string...                   list, element by element
@@ -73,14 +75,15 @@ mod values;
 mod writer;
 
 pub use check::{CheckEvent, CheckFailure, CheckNote, CheckStats, KeyInfo, check};
-pub use error::{RdbError, RdbErrorKind};
+pub use error::{RdbError, RdbErrorKind, RdbWarning};
 pub use format::{
-    ARRAY_VERSION, EXPIRING_VERSION, MAX_VERSION, PRODUCERS_VERSION, ReadPhase, VALKEY_VERSION, VERSION,
+    ARRAY_VERSION, EXPIRING_VERSION, PRODUCERS_VERSION, ReadPhase, TEMPLATE_VERSION, VALKEY_VERSION, VERSION,
     is_redis7_compatible, is_snapshot, type_name,
 };
 pub use payload::{
     DowngradedPayload, FunctionsError, PayloadError, downgrade_functions, downgrade_payload, dump_for_valkey,
-    dump_functions, dump_payload, dump_without_field_expiry, lacks_checksum, parse_functions, parse_payload,
+    dump_functions, dump_payload, dump_without_field_expiry, is_protected_from_eviction, lacks_checksum,
+    parse_functions, parse_payload,
 };
 pub use reader::{Checksum, Entry, FLUSHED_DB_FIELD, Item, KeyCounts, ORIGIN_FIELD, Reader, SLOT_IMPORT_FIELD};
 pub use writer::{Access, AuxFields, ReplicationAux, Writer};
@@ -149,7 +152,7 @@ pub struct WriteOptions {
     pub compress: bool,
     /// `rdbchecksum`
     pub checksum: bool,
-    /// The format version for the header. The body is identical for versions 9 to `MAX_VERSION`. `VALKEY_VERSION`
+    /// The format version for the header. The body is identical for versions 9 to `TEMPLATE_VERSION`. `VALKEY_VERSION`
     /// selects Valkey 9's encoding for hashes with field TTLs.
     pub version: u32,
 }
@@ -168,9 +171,6 @@ pub enum Trailing {
     /// Treat the bytes as corruption. Requires `ReadOptions::limit`.
     Refuse,
 }
-
-/// The module type of the record that holds Valkey's search indexes. It can be skipped, because it holds no keys.
-pub const VALKEY_SEARCH: [u8; 9] = *b"Vk-Search";
 
 /// How to handle an entry whose type has no decoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

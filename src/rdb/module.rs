@@ -43,9 +43,11 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>) -> source::Result<Decoded>
     Ok(Decoded::Value(Value::Module(value)))
 }
 
-/// Reads the items of a record that belongs to no key. Reads nothing and returns `None` if its type is not built in.
+/// Reads the items of a record that belongs to no key. Reads nothing and returns `None` if its type is not built in,
+/// or skips the record's encoding version.
 pub(super) fn decode_aux<R: Read>(source: &mut Source<R>, id: u64, when: u64) -> source::Result<Option<AuxRecord>> {
-    let Some(aux_type) = AuxType::find(&type_name(id)) else { return Ok(None) };
+    let aux_type = AuxType::find(&type_name(id)).filter(|aux_type| !(aux_type.skips_version)(version_of(id)));
+    let Some(aux_type) = aux_type else { return Ok(None) };
     let position = if when == AuxPosition::AfterKeys as u64 { AuxPosition::AfterKeys } else { AuxPosition::BeforeKeys };
     read_items(source, aux_type.name, |items| (aux_type.load)(items, version_of(id), position)).map(Some)
 }

@@ -10,7 +10,9 @@
 use std::fmt;
 use std::io::{self, Write};
 
-use super::format::{ARRAY_VERSION, Dialect, EXPIRING_VERSION, PRODUCERS_VERSION, VALKEY_VERSION, VERSION, kind, op};
+use super::format::{
+    ARRAY_VERSION, Dialect, EXPIRING_VERSION, PRODUCERS_VERSION, TEMPLATE_VERSION, VALKEY_VERSION, VERSION, kind, op,
+};
 use super::object::{self, Decoded, Templates};
 use super::output::Output;
 use super::source::Source;
@@ -28,7 +30,7 @@ const BUFFER_BYTES: usize = 4096;
 /// The reasons for rejecting a DUMP payload. RESTORE replies with a different error for each.
 #[derive(Debug)]
 pub enum PayloadError {
-    /// The payload is too short, has an unsupported version, or fails its checksum.
+    /// The payload is too short, or fails its checksum.
     VersionOrChecksum,
     /// The footer is valid, but the body is not a valid value.
     BadData(RdbError),
@@ -114,8 +116,16 @@ fn dump_in(dialect: Dialect, value: View<'_>, compress: bool) -> Vec<u8> {
 
 /// Parses a payload for RESTORE. The checksum is verified only if `checksum` is set.
 pub fn parse_payload(payload: &[u8], limits: &Limits, checksum: bool) -> Result<ValueOwned, PayloadError> {
-    let (body, dialect) = checked_body(payload, checksum).ok_or(PayloadError::VersionOrChecksum)?;
-    parse_body(body, dialect, limits).map_err(PayloadError::BadData)
+    let (body, version) = checked_body(payload, checksum).ok_or(PayloadError::VersionOrChecksum)?;
+    let marker_len = usize::from(is_protected_from_eviction(payload));
+    parse_body(&body[marker_len..], version, limits).map_err(PayloadError::BadData)
+}
+
+/// Returns true if the payload begins with the marker that BLESS sets in Redis 8.12. `parse_payload` skips it.
+pub fn is_protected_from_eviction(payload: &[u8]) -> bool {
+    let has_marker = payload.len() > FOOTER_BYTES && payload[0] == op::NO_EVICT;
+    has_marker
+        && payload_version(payload).is_some_and(|version| (TEMPLATE_VERSION + 1..VALKEY_VERSION).contains(&version))
 }
 
 /// Returns the RDB version in the payload's footer.
@@ -168,20 +178,22 @@ fn with_footer(payload: &[u8], version: u32) -> Vec<u8> {
     bytes
 }
 
-/// Validates the payload's footer (version and checksum). Returns the body, and whether the version implies the Redis
-/// or the Valkey format.
-fn checked_body(payload: &[u8], checksum: bool) -> Option<(&[u8], Dialect)> {
+/// Verifies the payload's checksum. Returns the body and the version.
+fn checked_body(payload: &[u8], checksum: bool) -> Option<(&[u8], u32)> {
     let version = payload_version(payload)?;
     let (body, footer) = payload.split_at(payload.len() - FOOTER_BYTES);
     let stored = &footer[FOOTER_BYTES - CHECKSUM_BYTES..];
     let computed = crc64::update(0, &payload[..payload.len() - CHECKSUM_BYTES]);
-    let dialect = Dialect::of(version)?;
-    (!checksum || computed.to_le_bytes() == stored).then_some((body, dialect))
+    (!checksum || computed.to_le_bytes() == stored).then_some((body, version))
 }
 
-fn parse_body(body: &[u8], dialect: Dialect, limits: &Limits) -> Result<ValueOwned, RdbError> {
+fn parse_body(body: &[u8], version: u32, limits: &Limits) -> Result<ValueOwned, RdbError> {
+    let dialect = Dialect::of_payload(version);
     let mut source = Source::new(body, body.len().min(super::source::BUFFER_BYTES), false, Some(body.len() as u64));
     let code = source.byte()?;
+    if !dialect.has_type(code) && version > dialect.newest_known_version() {
+        return source.fail(RdbErrorKind::NewerRecord(code));
+    }
     let value = if code == kind::STRING {
         let mut bytes = Vec::new();
         source.string()?.store(&mut bytes);
@@ -207,7 +219,7 @@ fn parse_body(body: &[u8], dialect: Dialect, limits: &Limits) -> Result<ValueOwn
 /// The reasons for rejecting a FUNCTION RESTORE payload.
 #[derive(Debug)]
 pub enum FunctionsError {
-    /// The payload is too short, has an unsupported version, or fails its checksum.
+    /// The payload is too short, or fails its checksum.
     VersionOrChecksum,
     /// The payload contains an item that is not a function library.
     NoFunction,

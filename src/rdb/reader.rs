@@ -10,10 +10,8 @@
 
 use std::io::Read;
 
-use super::error::{RdbError, RdbErrorKind as Kind};
-use super::format::{
-    Dialect, FIRST_WITH_CHECKSUM, MAX_VALKEY_VERSION, MAX_VERSION, ReadPhase, kind, module, op, type_name,
-};
+use super::error::{RdbError, RdbErrorKind as Kind, RdbWarning};
+use super::format::{Dialect, FIRST_WITH_CHECKSUM, ReadPhase, TEMPLATE_VERSION, VALKEY_VERSION, kind, module, op};
 use super::input::{COMPRESSED_MAGIC, Input, LZ4_CHECKSUM_FLAGS, LZ4_FRAME_MAGIC, LZ4_HEADER, OnRead};
 use super::object::{self, Decoded, Templates};
 use super::skip;
@@ -42,6 +40,10 @@ pub const FLUSHED_DB_FIELD: &[u8] = b"flushed-db";
 /// The maximum number of slot ranges in a slot import record, which is the number of cluster slots.
 const MAX_SLOT_RANGES: u64 = 16_384;
 
+/// The module types of the records that hold only search indexes, in Valkey and in Redis. If the format of such a record
+/// is unknown, the file loads without it, because FT.CREATE can rebuild an index from the keys.
+const SEARCH_INDEX_RECORDS: [[u8; 9]; 2] = [*b"Vk-Search", *b"ft_index0"];
+
 pub struct Reader<R: Read> {
     source: Source<Input<R>>,
     options: ReadOptions,
@@ -60,6 +62,9 @@ pub struct Reader<R: Read> {
     attributes: Attributes,
     ended: Option<Checksum>,
     keys: KeyCounts,
+    /// The number of keys that were marked as protected from eviction.
+    protected_keys: u64,
+    has_skipped_indexes: bool,
 }
 
 /// How many keys a reader has reached. These counts measure progress if the size of the input is unknown.
@@ -110,12 +115,12 @@ pub enum Item<'a> {
         module: [u8; 9],
         record: AuxRecord,
     },
-    /// Skipped aux data of a module that is not built in. C Redis refuses to load such a file without the module.
+    /// Skipped aux data in an unknown format. C Redis refuses to load such a file without the module.
     ModuleAux {
         module: [u8; 9],
-        /// True if the module's aux data holds only counts of zero. Redis Stack writes such data for modules that were
-        /// never used.
-        is_empty: bool,
+        /// True if the file may be loaded without this data: it holds only search indexes, or only counts of zero, which
+        /// Redis Stack writes for modules that were never used.
+        is_optional: bool,
     },
     Eof(Checksum),
 }
@@ -162,6 +167,8 @@ impl<R: Read> Reader<R> {
             attributes: Attributes::default(),
             ended: None,
             keys: KeyCounts::default(),
+            protected_keys: 0,
+            has_skipped_indexes: false,
         }
     }
 
@@ -177,6 +184,17 @@ impl<R: Read> Reader<R> {
 
     pub(crate) fn key_counts(&self) -> KeyCounts {
         self.keys
+    }
+
+    /// Returns the warnings about the file. Valid once `Item::Eof` has been returned.
+    pub fn warnings(&self) -> impl Iterator<Item = RdbWarning> + use<R> {
+        let newer = self.version.filter(|version| *version > self.dialect.newest_known_version());
+        let warnings = [
+            newer.map(RdbWarning::NewerVersion),
+            (self.protected_keys > 0).then_some(RdbWarning::EvictionProtectionLost(self.protected_keys)),
+            self.has_skipped_indexes.then_some(RdbWarning::SearchIndexesSkipped),
+        ];
+        warnings.into_iter().flatten()
     }
 
     /// Returns the phase that the reader was in when it last returned, for error reports.
@@ -217,7 +235,8 @@ impl<R: Read> Reader<R> {
             _ => return self.source.fail(Kind::BadSignature(magic)),
         };
         self.dialect = if magic[0] == b'V' { Dialect::Valkey } else { Dialect::Redis };
-        if version == 0 || Dialect::of(version) != Some(self.dialect) {
+        let oldest = if self.dialect == Dialect::Valkey { VALKEY_VERSION } else { 1 };
+        if version < oldest {
             return self.source.fail(Kind::UnsupportedVersion(version));
         }
         self.version = Some(version);
@@ -252,6 +271,7 @@ impl<R: Read> Reader<R> {
             return Ok(Item::Eof(checksum));
         }
         let version = self.header()?;
+        let is_redis = self.dialect == Dialect::Redis;
         self.code = None;
         loop {
             self.phase = ReadPhase::ReadType;
@@ -267,9 +287,12 @@ impl<R: Read> Reader<R> {
                 }
                 op::IDLE => self.attributes.idle = Some(self.source.length()?),
                 op::FREQ => self.attributes.frequency = Some(self.source.byte()?),
-                op::HASH_TEMPLATE if version == MAX_VERSION => self.templates.read(&mut self.source)?,
-                op::KEY_META_OR_SLOT_IMPORT if self.dialect == Dialect::Valkey => return self.slot_import(),
-                op::KEY_META_OR_SLOT_IMPORT => return Err(self.key_metadata_error()),
+                op::NO_EVICT if is_redis && version > TEMPLATE_VERSION => self.protected_keys += 1,
+                op::HASH_TEMPLATE if is_redis && version >= TEMPLATE_VERSION => {
+                    self.templates.read(&mut self.source)?;
+                }
+                op::KEY_META_OR_SLOT_IMPORT if is_redis => return Err(self.key_metadata_error()),
+                op::KEY_META_OR_SLOT_IMPORT => return self.slot_import(),
                 op::SLOT_INFO => {
                     for _ in 0..3 {
                         self.source.length()?;
@@ -334,9 +357,8 @@ impl<R: Read> Reader<R> {
     }
 
     fn object(&mut self, code: u8, on_read: OnRead<'_>) -> Result<Item<'_>> {
-        if type_name(code).is_none() {
-            let is_newest = matches!(self.version, Some(MAX_VERSION | MAX_VALKEY_VERSION));
-            return self.source.fail(if is_newest { Kind::NewerRecord(code) } else { Kind::UnknownOpcode(code) });
+        if !self.dialect.has_type(code) {
+            return Err(self.unknown_record_error(code));
         }
         self.read_key(code)?;
         let decoded = self.source.observed(on_read, |source| {
@@ -359,6 +381,16 @@ impl<R: Read> Reader<R> {
             Decoded::UnknownModule(name) => Err(self.source.error(Kind::ModuleType(name)).with_key(key)),
             Decoded::Unsupported => Err(self.source.error(Kind::UnsupportedType(code)).with_key(key)),
         }
+    }
+
+    /// Returns the error for an unknown type or opcode. A type of a new release is followed by its key, like every
+    /// type, so this reads on to name the key. The layout that follows an unknown opcode is unknown too.
+    fn unknown_record_error(&mut self, code: u8) -> RdbError {
+        if self.version < Some(self.dialect.newest_known_version()) {
+            return self.source.error(Kind::UnknownOpcode(code));
+        }
+        let error = self.source.error(Kind::NewerRecord(code));
+        if code < op::LOWEST && self.read_key(code).is_ok() { error.with_key(&self.key) } else { error }
     }
 
     /// Returns the error for a key with module metadata. The key follows the metadata, so this reads on to name it.
@@ -413,7 +445,9 @@ impl<R: Read> Reader<R> {
             return Ok(Item::ModuleRecord { module, record });
         }
         let is_empty = skip::skip_module_data(&mut self.source)?;
-        Ok(Item::ModuleAux { module, is_empty })
+        let holds_indexes = !is_empty && SEARCH_INDEX_RECORDS.contains(&module);
+        self.has_skipped_indexes |= holds_indexes;
+        Ok(Item::ModuleAux { module, is_optional: is_empty || holds_indexes })
     }
 
     fn end(&mut self, version: u32) -> Result<Checksum> {

@@ -368,7 +368,7 @@ fn error_messages_describe_each_kind_of_corruption() {
     let cases: [(&[u8], &str); 13] = [
         (b"", "unexpected end of data (at byte 0)"),
         (b"REDAS0010", "not an RDB file: it begins with 'REDAS0010' (at byte 9)"),
-        (b"REDIS0016", "RDB format version 16 cannot be read by this server (at byte 9)"),
+        (b"VALKEY079", "RDB format version 79 cannot be read by this server (at byte 9)"),
         (b"REDIS0000", "RDB format version 0 cannot be read by this server (at byte 9)"),
         (b"REDIS0010\xf1", "unknown object type or opcode 241 (at byte 10)"),
         (b"REDIS0010\x08\x01k", "unknown object type or opcode 8 (at byte 10)"),
@@ -525,8 +525,11 @@ fn dump_payloads_round_trip_and_errors_are_classified() {
         let cut = &bytes[..rng.index(bytes.len())];
         assert!(matches!(parse(cut), Err(PayloadError::VersionOrChecksum)));
     }
-    assert!(matches!(parse(&payload(b"\x00\x01v", 16)), Err(PayloadError::VersionOrChecksum)));
-    parse(&payload(b"\x00\x01v", 6)).unwrap();
+    for version in [6, 16, 17, 82] {
+        parse(&payload(b"\x00\x01v", version)).unwrap();
+        // Only Redis 8.12 and later begin a payload with the marker of BLESS.
+        assert_eq!(parse(&payload(b"\xf1\x00\x01v", version)).is_ok(), matches!(version, 16 | 17));
+    }
     for (body, text) in [
         (&b""[..], "Bad data format: unexpected end of data (at byte 0)"),
         (b"\x00\x02v", "Bad data format: unexpected end of data (at byte 2)"),
@@ -663,10 +666,10 @@ fn absolute_field_ttls_are_decoded_by_dialect() {
     }
     // A DUMP payload's version selects the Redis or Valkey format. Its body is the RDB entry without the key.
     let body = |entry: &[u8]| [&entry[..1], &entry[3..]].concat();
-    for (entry, version) in [(&redis, 12), (&redis_packed, 12), (&valkey, 80), (&valkey, 81)] {
+    for (entry, version) in [(&redis, 12), (&redis_packed, 12), (&valkey, 80), (&valkey, 81), (&valkey, 82)] {
         assert_eq!(expiring_fields(&parse(&payload(&body(entry), version)).unwrap()), expected);
     }
-    for (entry, version) in [(&redis, 80), (&valkey, 12), (&valkey, 79), (&valkey, 82)] {
+    for (entry, version) in [(&redis, 80), (&valkey, 12), (&valkey, 79), (&redis, 82)] {
         assert!(parse(&payload(&body(entry), version)).is_err(), "{version}");
     }
     assert_eq!(read(b"VALKEY081\xff\0\0\0\0\0\0\0\0").unwrap().0, []);
@@ -676,8 +679,6 @@ fn absolute_field_ttls_are_decoded_by_dialect() {
         read(b"VCS\x01\x02\x00\x01\x28\xb5\x2f\xfd\x04").unwrap_err().kind,
         RdbErrorKind::UnsupportedCompression
     ));
-    let newer = read(b"VALKEY082\xff\0\0\0\0\0\0\0\0").unwrap_err();
-    assert!(matches!(newer.kind, RdbErrorKind::UnsupportedVersion(82)));
 }
 
 /// As in Redis 7.0, only the element count of a loaded listpack is checked against the limits.
@@ -700,4 +701,34 @@ fn loaded_listpack_keeps_encoding_despite_long_elements() {
 fn redis_7_compatibility_is_detected_from_header() {
     let heads = [b"REDIS0001", b"REDIS0010", b"REDIS0011", b"REDIS0000", b"VALKEY080", b"REDIS 010"];
     assert_eq!(heads.map(is_redis7_compatible), [true, true, false, false, false, false]);
+}
+
+#[test]
+fn later_versions_are_read_with_a_warning() {
+    let warnings = |header: &[u8]| {
+        let bytes = [header, b"\x00\x01k\x01v\xff", &[0; 8]].concat();
+        let mut reader = Reader::new(&bytes[..], ReadOptions::default());
+        assert!(matches!(reader.next_item(), Ok(Item::Entry(Entry { key: b"k", .. }))));
+        assert!(matches!(reader.next_item(), Ok(Item::Eof(_))));
+        reader.warnings().collect::<Vec<_>>()
+    };
+    assert_eq!([warnings(b"REDIS0015"), warnings(b"VALKEY081")], [[], []]);
+    for (header, version) in [(b"REDIS0016", 16), (b"REDIS0099", 99), (b"VALKEY082", 82)] {
+        assert_eq!(warnings(header), [RdbWarning::NewerVersion(version)]);
+    }
+}
+
+#[test]
+fn every_unknown_type_of_a_later_version_is_refused_with_its_key() {
+    for (header, first_unknown) in [(b"REDIS0017", 33), (b"VALKEY082", 23)] {
+        for code in first_unknown..128 {
+            let error = read(&[header, &[code][..], b"\x03job\x01x\xff", &[0; 8]].concat()).unwrap_err();
+            assert!(error.to_string().starts_with("key 'job': "), "type {code}: {error}");
+        }
+    }
+    // Valkey has no templates and no BLESS, and uses one of their opcodes for something else.
+    for bytes in [b"REDIS0017\xf0\x03job", b"VALKEY082\xf1\x03job", b"VALKEY082\xf2\x03job"] {
+        let error = read(bytes).unwrap_err();
+        assert!(matches!(error.kind, RdbErrorKind::NewerRecord(_)) && error.key.is_none(), "{error}");
+    }
 }

@@ -10,7 +10,7 @@
 
 use std::io::{self, Write};
 
-use super::format::{Dialect, MAX_VERSION, VALKEY_VERSION, op};
+use super::format::{Dialect, TEMPLATE_VERSION, VALKEY_VERSION, op};
 use super::output::Output;
 use super::{View, WriteOptions};
 use crate::base::buffered::{BUFFER_BYTES, Progress};
@@ -57,10 +57,10 @@ impl<W: Write> Writer<W> {
     /// Creates a writer and buffers the file header.
     ///
     /// # Panics
-    /// Panics unless `options.version` is `VALKEY_VERSION` or between 9 and `MAX_VERSION`.
+    /// Panics unless `options.version` is `VALKEY_VERSION` or between 9 and `TEMPLATE_VERSION`.
     pub fn new(sink: W, options: WriteOptions) -> Writer<W> {
         let valkey = options.version == VALKEY_VERSION;
-        assert!(valkey || (9..=MAX_VERSION).contains(&options.version), "RDB version {}", options.version);
+        assert!(valkey || (9..=TEMPLATE_VERSION).contains(&options.version), "RDB version {}", options.version);
         let mut out = Output::new(sink, BUFFER_BYTES, options.checksum, options.compress);
         out.dialect = if valkey { Dialect::Valkey } else { Dialect::Redis };
         let magic = if valkey { format!("VALKEY{VALKEY_VERSION:03}") } else { format!("REDIS{:04}", options.version) };

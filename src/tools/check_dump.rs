@@ -307,6 +307,7 @@ fn note_line(note: &CheckNote) -> Option<String> {
             format!("MODULE AUX for: {}", printable(module))
         }
         CheckNote::EmptyKey { key } => format!("Key '{}' has no elements and will not be loaded", printable(key)),
+        CheckNote::Warning(warning) => warning.to_string(),
         CheckNote::Checksum(Checksum::Verified) => "Checksum OK".to_owned(),
         CheckNote::Checksum(Checksum::NotWritten) => {
             "RDB file was saved with checksum disabled: no check performed.".to_owned()
@@ -499,13 +500,21 @@ mod tests {
         assert!(text.contains(block), "{text}");
         for (bytes, words) in [
             (&b"RODIS0009"[..], "Wrong signature trying to load DB from file"),
-            (b"REDIS0099", "Can't handle RDB format version 99"),
+            (b"REDIS0000", "Can't handle RDB format version 0"),
             (b"REDIS0009\x28\x01k", "Invalid object type: 40"),
             (b"REDIS0009\xff\x01\x02\x03\x04\x05\x06\x07\x08", "RDB CRC error"),
         ] {
             let (end, text) = check(bytes, Extra::default());
             assert!(end.is_none() && text.contains(&format!("] {words}\n")), "{text}");
         }
+    }
+
+    #[test]
+    fn a_file_of_a_later_version_passes_with_warnings() {
+        let bytes = with_checksum(b"REDIS0017\xf1\x00\x01k\x01v\xff".to_vec());
+        let (end, text) = check(&bytes, Extra::default());
+        assert_eq!(end, Some(bytes.len() as u64));
+        assert!(text.contains("RDB version 17 is newer") && text.contains("BLESS"), "{text}");
     }
 
     #[test]

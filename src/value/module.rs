@@ -204,6 +204,8 @@ pub type AuxRecord = Box<dyn Any + Send>;
 #[derive(Clone, Copy, Debug)]
 pub struct AuxType {
     pub name: &'static str,
+    /// Returns true if a record of this encoding version is skipped instead of being passed to `load`.
+    pub skips_version: fn(u16) -> bool,
     /// Reads a record of the given encoding version, under the same rules as [`ModuleValue::load`].
     pub load: fn(&mut dyn ItemReader, u16, AuxPosition) -> Result<AuxRecord, LoadError>,
     /// Returns the names of the things in a loaded record, such as search indexes.

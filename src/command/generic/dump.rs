@@ -14,8 +14,8 @@ use crate::base::millis::Millis;
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::keyspace::{Expire, Keyspace, NewValue, Removal, ValueBuf, View, discard, event};
-use crate::rdb::RdbErrorKind::{BadModuleValue, ModuleType};
-use crate::rdb::{self, DowngradedPayload, PayloadError, RdbError, ValueOwned};
+use crate::rdb::RdbErrorKind::{BadModuleValue, MissingDataType, ModuleType, NewerRecord};
+use crate::rdb::{self, DowngradedPayload, PayloadError, RdbError, RdbWarning, ValueOwned};
 use crate::resp::Argv;
 use crate::value::{HashRef, Value, ValueRef};
 
@@ -175,9 +175,10 @@ pub fn store(
     }
     let value = value.map_err(|error| match error {
         PayloadError::VersionOrChecksum => CmdError::Fixed("ERR DUMP payload version or checksum are wrong"),
-        PayloadError::BadData(RdbError { kind: kind @ (ModuleType(_) | BadModuleValue { .. }), .. }) => {
-            CmdError::text(format!("ERR Bad data format: {kind}"))
-        }
+        PayloadError::BadData(RdbError {
+            kind: kind @ (ModuleType(_) | BadModuleValue { .. } | MissingDataType(_) | NewerRecord(_)),
+            ..
+        }) => CmdError::text(format!("ERR Bad data format: {kind}")),
         PayloadError::BadData(damage) => {
             log::debug!("RESTORE rejected an invalid payload: {damage}");
             CmdError::Fixed("ERR Bad data format")
@@ -201,6 +202,13 @@ pub fn store(
         }
         call.reply.ok();
         return Ok(());
+    }
+    if rdb::is_protected_from_eviction(call.arg(3)) {
+        ks.restored_protected_keys += 1;
+        // A migration can restore many such keys, so the warnings become rarer.
+        if ks.restored_protected_keys.is_power_of_two() {
+            log::warn!("RESTORE: {}", RdbWarning::EvictionProtectionLost(ks.restored_protected_keys));
+        }
     }
     let access = options.access(ks);
     let is_repaired = was_repaired(&value);

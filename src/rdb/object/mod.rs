@@ -59,10 +59,7 @@ pub(super) fn decode(
     if dialect == Dialect::Valkey && code > kind::STREAM_3 {
         return Ok(match code {
             kind::HASH_EXPIRING_ABSOLUTE => Decoded::of(hash::decode_valkey(source, limits)?),
-            kind::VALKEY_PATH_HASH => {
-                return source
-                    .fail(Kind::BadValue("the value is a path hash of Valkey, which this server cannot load"));
-            }
+            kind::VALKEY_PATH_HASH => return source.fail(Kind::MissingDataType("a path hash of Valkey")),
             _ => Decoded::Unsupported,
         });
     }
@@ -90,6 +87,10 @@ pub(super) fn decode(
         }
         kind::ARRAY => Decoded::of(array::decode(source)?),
         kind::MODULE_2 => super::module::decode(source)?,
+        kind::COMPRESSED_BITMAP => return source.fail(Kind::MissingDataType("a compressed bitmap of Redis 8.12")),
+        kind::SET_EXPIRING_LISTPACK | kind::SET_EXPIRING => {
+            return source.fail(Kind::MissingDataType("a set with member TTLs of Redis 8.12"));
+        }
         _ => return Ok(Decoded::Unsupported),
     })
 }

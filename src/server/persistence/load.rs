@@ -26,9 +26,7 @@ use crate::call::effects::{PropagationBuffer, Targets};
 use crate::config::Config;
 use crate::keyspace::{Db, Keyspace};
 use crate::modules::state::LoadedState;
-use crate::rdb::{
-    Checksum, Entry, Item, KeyCounts, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, VALKEY_SEARCH, type_name,
-};
+use crate::rdb::{Checksum, Entry, Item, KeyCounts, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
 use crate::repl::RdbReplInfo;
 use crate::server::Server;
 use crate::server::cluster::slot_records::{self, SlotRecords};
@@ -450,7 +448,7 @@ pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<Str
             let (key, module) = (user_data(key.escape_ascii()), module.escape_ascii());
             Some(format!("Key '{key}' is of the module type '{module}', which this server cannot load"))
         }
-        Item::ModuleAux { module, is_empty: false } if *module != VALKEY_SEARCH => {
+        Item::ModuleAux { module, is_optional: false } => {
             let name = module.escape_ascii();
             Some(format!("The RDB file contains AUX module data I can't load: no matching module '{name}'"))
         }
@@ -582,14 +580,12 @@ impl Loader {
                     if checksum == Checksum::NotWritten {
                         log::warn!("RDB file was saved with checksum disabled: no check performed.");
                     }
+                    reader.warnings().for_each(|warning| log::warn!("{warning}"));
                     slot_records::install(srv, migrations);
                     return Ok(());
                 }
-                Item::ModuleAux { module, is_empty: true } => {
-                    log::info!("Skipping the empty RDB record of the module type '{}'", module.escape_ascii());
-                }
-                Item::ModuleAux { module: VALKEY_SEARCH, .. } => {
-                    log::warn!("Skipping Valkey's search indexes. Their keys are loaded; run FT.CREATE to index them.");
+                Item::ModuleAux { module, is_optional: true } => {
+                    log::info!("Skipping the RDB record of the module type '{}'", module.escape_ascii());
                 }
                 item @ (Item::SelectDb(_) | Item::Unsupported { .. } | Item::ModuleAux { .. }) => {
                     let reason = unloadable_reason(&item, self.mode.databases(srv));

@@ -119,7 +119,7 @@ impl<W: Write> Output<W> {
         if !self.uses_batches || size >= BATCH_BYTES {
             return self.commands.moved_entry(entry.key(), value, entry.expires_at());
         }
-        let options = WriteOptions { compress: false, checksum: false, version: rdb::MAX_VERSION };
+        let options = WriteOptions { compress: false, checksum: false, version: rdb::TEMPLATE_VERSION };
         let batch = self.batch.get_or_insert_with(|| rdb::Writer::new(Vec::new(), options));
         batch.entry(entry.key(), value, entry.expires_at(), snapshot.access_of(entry))?;
         if batch.progress().bytes >= BATCH_BYTES as u64 { self.end_batch() } else { Ok(()) }

@@ -9,7 +9,6 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
 use crate::base::millis::Millis;
-use crate::rdb::VALKEY_SEARCH;
 use crate::rdb::{CheckEvent, CheckNote, KeyInfo};
 use crate::tools::{LibraryCheck, printable};
 
@@ -48,7 +47,7 @@ impl LoadCheck {
                     self.add_error(format!("Key '{}' occurs twice in DB {}", printable(key.name), key.db));
                 }
             }
-            CheckEvent::Note(CheckNote::ModuleAux { module, is_empty: false }) if *module != VALKEY_SEARCH => {
+            CheckEvent::Note(CheckNote::ModuleAux { module, is_optional: false }) => {
                 self.add_error(format!("The file contains data of the module type '{}'", printable(module)));
             }
             CheckEvent::Note(CheckNote::Function(code)) => self.libraries.push(code.clone()),

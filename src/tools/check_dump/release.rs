@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use crate::rdb::{MAX_VERSION, VALKEY_VERSION};
+use crate::rdb::VALKEY_VERSION;
 use crate::tools::printable;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +39,7 @@ const RELEASES: &[(Product, Version, u32, u32)] = &[
     (Product::Redis, (8, 6), 13, 0),
     (Product::Redis, (8, 8), 14, 0),
     (Product::Redis, (8, 10), 15, 0),
+    (Product::Redis, (8, 12), 17, 0),
     (Product::Valkey, (7, 2), 11, 0),
     (Product::Valkey, (8, 0), 11, 0),
     (Product::Valkey, (8, 1), 11, 0),
@@ -48,7 +49,7 @@ const RELEASES: &[(Product, Version, u32, u32)] = &[
     (Product::Redstart, (0, 1), 14, 80),
     (Product::Redstart, (0, 2), 15, 81),
     (Product::Redstart, (0, 3), 15, 81),
-    (Product::Redstart, (0, 4), MAX_VERSION, 81),
+    (Product::Redstart, (0, 4), 15, 81),
 ];
 
 /// A module that Redis or Valkey loads from a file.

@@ -76,7 +76,7 @@ pub fn check(
                 }
                 names.iter().try_for_each(|name| findings.add(module_feature(&module, 0), None, name))?;
             }
-            Item::ModuleAux { module, .. } => findings.add(Feature::OtherModule, None, &module)?,
+            Item::ModuleAux { module, .. } => findings.add(module_feature(&module, 0), None, &module)?,
             Item::Eof(_) => return findings.finish(format, is_compressed),
             _ => {}
         }

@@ -5,6 +5,8 @@ use std::io::Write;
 use std::process::Command;
 
 use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
+use redstart::base::crc64;
+use redstart::resp::encode;
 
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Reply, Server, TempDir, bulk, encode_request, status, wait_until};
@@ -136,9 +138,11 @@ fn template_hashes_load_as_ordinary_hashes() {
         &fields,
         b"\xc0\x05\x03ann",
     ];
-    let server = start(with_snapshot(15, &records), CONFIG);
-    for key in ["a", "b", "c", "d", "e"] {
-        assert_eq!(server.client().call(&["HGETALL", key]).list(), ["id", "5", "name", "ann"].map(bulk), "{key}");
+    for version in [15, 17] {
+        let server = start(with_snapshot(version, &records), CONFIG);
+        for key in ["a", "b", "c", "d", "e"] {
+            assert_eq!(server.client().call(&["HGETALL", key]).list(), ["id", "5", "name", "ann"].map(bulk), "{key}");
+        }
     }
 }
 
@@ -175,11 +179,86 @@ fn module_records_are_skipped_only_if_they_are_empty() {
 }
 
 #[test]
-fn search_indexes_of_valkey_are_skipped_with_a_warning() {
-    let record = [&[247], &module_id("Vk-Search")[..], b"\x02\x02\x05\x01x\x00"].concat();
-    let server = start(with_snapshot(10, &[KEY, &record]), CONFIG);
-    assert_eq!(server.client().call(&["GET", "job"]), bulk("todo"));
-    assert!(server.log().contains("FT.CREATE"), "{}", server.log());
+fn search_indexes_in_an_unknown_format_are_skipped_with_a_warning() {
+    let record = |name, version, when| {
+        let mut id = module_id(name);
+        id[8] = version;
+        [&[247], &id[..], &[2, when], b"\x02\x01\x05\x01x\x00"].concat()
+    };
+    for record in [record("Vk-Search", 1, 2), record("ft_index0", 16, 1), record("ft_index0", 28, 1)] {
+        let server = start(with_snapshot(10, &[&record, KEY]), CONFIG);
+        assert_eq!(server.client().call(&["GET", "job"]), bulk("todo"));
+        assert!(server.log().contains("FT.CREATE"), "{}", server.log());
+    }
+    // Word lists cannot be rebuilt from the keys.
+    assert!(startup_error(with_snapshot(10, &[KEY, &record("scdtype00", 200, 2)])).contains("'scdtype00'"));
+}
+
+/// A key that BLESS has protected from eviction, with the expire time that Redis 8.12 writes before the marker.
+const BLESSED_KEY: &[u8] = b"\xfc\0\0\0\0\0\x10\0\0\xf1\x00\x07licence\x04keep";
+
+#[test]
+fn files_of_redis_8_12_load_with_warnings() {
+    let snapshot = with_snapshot(17, &[BLESSED_KEY, KEY]);
+    let aof = [fs::read(snapshot.join("dump.rdb")).unwrap(), encode_request(&["APPEND", "licence", ""])].concat();
+    for (directory, config) in [(snapshot, CONFIG), (with_file("appendonly.aof", &aof), "appendonly yes\n")] {
+        let server = start(directory, config);
+        let mut client = server.client();
+        assert_eq!(client.call(&["MGET", "licence", "job"]).list(), ["keep", "todo"].map(bulk));
+        assert_eq!(client.call(&["PEXPIRETIME", "licence"]), Reply::Int(1 << 44));
+        assert_eq!(client.call(&["PEXPIRETIME", "job"]), Reply::Int(-1));
+        for warning in ["RDB version 17 is newer", "protected from eviction (1 found)"] {
+            assert_eq!(server.log().matches(warning).count(), 1, "{}", server.log());
+        }
+    }
+}
+
+/// Returns a DUMP payload of Redis 8.12 with this body.
+fn payload_of_redis_8_12(body: &[u8]) -> Vec<u8> {
+    let bytes = [body, &17_u16.to_le_bytes()].concat();
+    [&bytes[..], &crc64::update(0, &bytes).to_le_bytes()].concat()
+}
+
+fn restore(server: &Server, key: &str, body: &[u8]) -> Reply {
+    let (mut client, mut request) = (server.client(), Vec::new());
+    encode::request(&mut request, [b"RESTORE", key.as_bytes(), b"0", &payload_of_redis_8_12(body)].into_iter());
+    client.send_raw(&request);
+    client.reply()
+}
+
+#[test]
+fn payloads_of_redis_8_12_are_restored_and_reach_the_aof_in_an_older_version() {
+    let config = "save \"\"\nappendonly yes\nappendfsync always\n";
+    let server = start(TempDir::new(), config);
+    assert_eq!(restore(&server, "plain", b"\x00\x04todo"), status("OK"));
+    assert!(!server.log().contains("BLESS"));
+    assert_eq!(restore(&server, "blessed", b"\xf1\x00\x04keep"), status("OK"));
+    assert!(server.log().contains("BLESS"), "{}", server.log());
+    for number in 2..=100 {
+        assert_eq!(restore(&server, &format!("key:{number}"), b"\xf1\x00\x01v"), status("OK"));
+    }
+    assert_eq!(server.log().matches("BLESS").count(), 7, "one warning for each power of two");
+    assert_eq!(server.client().call(&["MGET", "plain", "blessed"]).list(), ["todo", "keep"].map(bulk));
+
+    let aof = fs::read(server.dir().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
+    for key in ["plain", "blessed"] {
+        let Reply::Bulk(payload) = server.client().call(&["DUMP", key]) else { panic!("{key} exists") };
+        assert!(aof.windows(payload.len()).any(|window| window == payload), "{key}");
+    }
+}
+
+#[test]
+fn new_data_types_of_redis_8_12_are_refused_by_name() {
+    let server = Server::start();
+    for (code, name) in [(33, "a compressed bitmap"), (34, "a set with member TTLs"), (35, "a set with member TTLs")] {
+        let output = startup_error(with_snapshot(17, &[KEY, &[code], b"\x05flags\x01x"]));
+        assert!(output.contains(&format!("key 'flags': the value is {name}")), "{output}");
+        let reply = restore(&server, "flags", &[code, 1, b'x']);
+        assert!(matches!(&reply, Reply::Error(text) if text.contains(name)), "{reply:?}");
+    }
+    let output = startup_error(with_snapshot(18, &[KEY, b"\x63\x06future\x01x"]));
+    assert!(output.contains("key 'future': record type 99 is unknown"), "{output}");
+    assert!(restore(&server, "future", b"\x63\x01x").text().contains("a feature of a new release"));
 }
 
 #[test]

@@ -16,6 +16,7 @@ use crate::value::module::{ItemReader, ItemWriter, LoadError};
 
 pub(super) const NAME: &str = "ft_index0";
 pub(crate) const VERSION: u16 = 23;
+pub(super) const READABLE_VERSIONS: std::ops::RangeInclusive<u16> = 17..=27;
 
 /// The bits of an index's flags that follow from other parts of its definition.
 const HAS_STOP_WORDS: u64 = 8;
@@ -167,10 +168,7 @@ struct Loader<'a> {
 }
 
 pub(crate) fn load(input: &mut dyn ItemReader, version: u16) -> Result<Vec<Definition>, LoadError> {
-    Loader { input, version }.list(|loader| match version {
-        17..=27 => loader.definition(),
-        _ => Err(LoadError::unknown_version(version)),
-    })
+    Loader { input, version }.list(Loader::definition)
 }
 
 impl Loader<'_> {

@@ -31,6 +31,7 @@ use crate::value::module::{AuxPosition, AuxType, LoadError};
 pub(crate) const AUX_TYPES: &[AuxType] = &[
     AuxType {
         name: definitions::NAME,
+        skips_version: |version| !definitions::READABLE_VERSIONS.contains(&version),
         load: |input, version, position| match position {
             AuxPosition::BeforeKeys => Ok(Box::new(definitions::load(input, version)?)),
             AuxPosition::AfterKeys => Ok(Box::new(())),
@@ -46,6 +47,8 @@ pub(crate) const AUX_TYPES: &[AuxType] = &[
     },
     AuxType {
         name: dictionaries::NAME,
+        // Unlike an index, a word list cannot be rebuilt from the keys, so an unknown version is an error.
+        skips_version: |_| false,
         load: |input, version, position| match position {
             _ if version > dictionaries::VERSION => Err(LoadError::unknown_version(version)),
             AuxPosition::BeforeKeys => Ok(Box::new(())),

@@ -15,7 +15,7 @@ use super::intake::{self, Intake, SyncHeader};
 use super::offsets::{self, CommandTime, Timeline};
 use super::spawn;
 use super::spool::Spool;
-use crate::rdb::{self, Item, ReadOptions};
+use crate::rdb::{self, Item, RdbWarning, ReadOptions};
 use crate::resp::Argv;
 use crate::tools::cli::deployment::{Deployment, Failure};
 use crate::tools::cli::reply::Reply;
@@ -41,6 +41,7 @@ pub enum Event {
         argv: Argv,
         time: CommandTime,
     },
+    Warning(RdbWarning),
 }
 
 #[derive(Default)]
@@ -191,6 +192,9 @@ fn decode_snapshot(input: &mut BufReader<&mut Decoder>, limit: Option<u64>) -> i
             snapshot.input().get_mut().deliver(&mut chunk)?;
         }
     }
+    // The indexes are read with commands, so their format in the snapshot does not matter.
+    let warnings = snapshot.warnings().filter(|warning| *warning != RdbWarning::SearchIndexesSkipped);
+    chunk.events.extend(warnings.map(Event::Warning));
     chunk.events.push(Event::Select(0));
     snapshot.input().get_mut().deliver(&mut chunk)?;
     Ok(snapshot.into_parts().1)

@@ -296,7 +296,8 @@ fn check_key_reply(action: &str, key: &[u8], reply: &Reply) -> Result<(), Failur
 fn shift_field_expiry(payload: &[u8], shift: i64) -> Option<Vec<u8>> {
     /// The RDB types of hashes with field TTLs, in Redis and Valkey.
     const EXPIRING_HASH_TYPES: std::ops::RangeInclusive<u8> = 22..=25;
-    if shift == 0 || !EXPIRING_HASH_TYPES.contains(payload.first()?) {
+    let code = payload.get(usize::from(rdb::is_protected_from_eviction(payload)))?;
+    if shift == 0 || !EXPIRING_HASH_TYPES.contains(code) {
         return None;
     }
     let limits = Limits::new(HashSeed::new(0));

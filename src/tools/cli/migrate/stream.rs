@@ -214,6 +214,10 @@ impl<'a> StreamCopy<'a> {
                 self.queue(pair, from, to, &args, Queued { name: "restore", key: name.clone() })
             }
             Event::Command { argv, time } => self.apply_command(pair, from, Args::of(&argv), time),
+            Event::Warning(warning) => {
+                output::warn(warning);
+                Ok(())
+            }
         }
     }
 

@@ -14,7 +14,9 @@ use crate::base::errors::reason;
 use crate::base::glob::{self, Case};
 use crate::base::num;
 use crate::cluster::slots::{Slot, SlotSet};
-use crate::rdb::{Entry, FLUSHED_DB_FIELD, Item, ORIGIN_FIELD, ReadOptions, Reader, SLOT_IMPORT_FIELD, Unsupported};
+use crate::rdb::{
+    Entry, FLUSHED_DB_FIELD, Item, ORIGIN_FIELD, RdbWarning, ReadOptions, Reader, SLOT_IMPORT_FIELD, Unsupported,
+};
 use crate::tools::cli::cluster::output;
 use crate::tools::cli::definitions::Definitions;
 use crate::tools::cli::deployment::Failure;
@@ -67,7 +69,7 @@ impl Snapshot {
         let (mut migrating, mut owned) = (SlotSet::default(), SlotSet::default());
         let mut databases = Vec::from_iter(options.source.database);
         let has_chosen_databases = options.source.all_databases || !databases.is_empty();
-        snapshot.read(|db, item| {
+        let warnings = snapshot.read(|db, item| {
             match item {
                 Item::Entry(Entry { key, .. }) | Item::Unsupported { key, .. } => {
                     contents.keys += 1;
@@ -84,13 +86,14 @@ impl Snapshot {
                 }
                 Item::Function(code) => contents.definitions.add_library(code),
                 Item::ModuleRecord { module, record } => contents.definitions.add_record(&module, &record),
-                Item::ModuleAux { module, is_empty: false } => {
+                Item::ModuleAux { module, is_optional: false } => {
                     output::warn(format!("Skipping a record of the module type '{}'.", module.escape_ascii()));
                 }
                 _ => {}
             }
             Ok(())
         })?;
+        warnings.into_iter().for_each(output::warn);
         // A backup directory that is reused after a failover still has the former master's file.
         if let Some((other, _)) = contents.shards.iter().find(|(_, slots)| slots.intersects(&owned)) {
             return Err(Failure::Fatal(format!(
@@ -142,11 +145,12 @@ impl Snapshot {
             Item::Entry(entry) => visit(db, SavedKey::Selected(entry)),
             Item::Unsupported { key, module, .. } => visit(db, SavedKey::Unreadable { key, module }),
             _ => Ok(()),
-        })
+        })?;
+        Ok(())
     }
 
-    /// Passes each item and the selected database to `visit`.
-    fn read(&self, mut visit: impl FnMut(u64, Item<'_>) -> Result<(), Failure>) -> Result<(), Failure> {
+    /// Passes each item and the selected database to `visit`. Returns the warnings about the file.
+    fn read(&self, mut visit: impl FnMut(u64, Item<'_>) -> Result<(), Failure>) -> Result<Vec<RdbWarning>, Failure> {
         let unreadable = |reason: String| Failure::Fatal(format!("Cannot read {}: {reason}", self.name));
         let mut file = &self.file;
         let size = file.rewind().and_then(|()| file.metadata()).map_err(|error| unreadable(reason(&error)))?.len();
@@ -160,13 +164,13 @@ impl Snapshot {
             }
         }
         let end = reader.file_offset();
-        match size.saturating_sub(end) {
-            0 => Ok(()),
-            extra if extra == EOF_MARK_LEN as u64 && self.has_eof_mark_at(end) => Ok(()),
-            extra => Err(unreadable(format!(
-                "{extra} bytes follow the end of the snapshot. If it is an AOF, convert it with redis-server --recover."
-            ))),
+        let extra = size.saturating_sub(end);
+        if extra == 0 || extra == EOF_MARK_LEN as u64 && self.has_eof_mark_at(end) {
+            return Ok(reader.warnings().collect());
         }
+        Err(unreadable(format!(
+            "{extra} bytes follow the end of the snapshot. If it is an AOF, convert it with redis-server --recover."
+        )))
     }
 
     /// Returns true for the mark that Redis' `redis-cli --rdb -` leaves, because it cannot truncate a pipe.
