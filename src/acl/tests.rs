@@ -247,6 +247,9 @@ fn acl_file_loads_atomically_and_reports_all_errors() {
     let grammar = RuleContext { commands: &commands, all_channels: false };
     let users = read_file(b"\r\nuser a on >x \n # user c on\n\tuser b on (+get ~x)\n", "f", grammar).unwrap();
     assert_eq!(users.iter().map(|user| &*user.name).collect::<Vec<_>>(), [b"a", b"b"]);
+    assert!(
+        read_file(b"role reader +get\n", "f", grammar).unwrap_err().starts_with(b"f:1: roles were added in Valkey 9.2")
+    );
     let text = b"user a on\nfoo\nuser b ~* ~b zz\nuser c +no +no2 (\nuser d +no x\nuser a off\nuser\n";
     let errors = String::from_utf8(read_file(text, "f", grammar).unwrap_err()).unwrap();
     let all_keys = RuleError::AllKeys.message();

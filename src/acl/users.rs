@@ -172,7 +172,10 @@ fn read_line(
     errors: &mut Vec<u8>,
 ) {
     let [b"user", name, rules @ ..] = words else {
-        let text = format!("{location} should start with user keyword followed by the username. ");
+        let text = match words {
+            [b"role", ..] => format!("{location}: roles were added in Valkey 9.2 and are not supported. "),
+            _ => format!("{location} should start with user keyword followed by the username. "),
+        };
         return errors.extend_from_slice(text.as_bytes());
     };
     if has_spaces(name) {

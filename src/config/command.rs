@@ -34,21 +34,22 @@ pub struct SetContext {
 }
 
 /// A parameter that CONFIG GET or CONFIG SET can name.
-#[derive(Clone, Copy)]
 enum Parameter {
     Supported(&'static Directive),
-    /// A directive from a Redis or Valkey release newer than Redis 7.0. It accepts any value and has no effect.
-    Unsupported(&'static UnsupportedDirective),
+    /// A directive from a Redis or Valkey release newer than Redis 7.0. It has no effect.
+    Unsupported(UnsupportedDirective),
 }
 
 impl Parameter {
-    fn find(name: &[u8]) -> Option<Parameter> {
-        lookup(name).map(Parameter::Supported).or_else(|| newer::find(name).map(Parameter::Unsupported))
+    /// An unlisted `search-` name exists only if the configuration file has it, so that CONFIG SET rejects typing errors.
+    fn find(config: &Config, name: &[u8]) -> Option<Parameter> {
+        let unsupported = || newer::find(name).filter(|later| later.get(config).is_some());
+        lookup(name).map(Parameter::Supported).or_else(|| unsupported().map(Parameter::Unsupported))
     }
 
-    fn get(self, config: &Config) -> Vec<u8> {
+    fn get(&self, config: &Config) -> Option<Vec<u8>> {
         match self {
-            Parameter::Supported(directive) => directive.get(config),
+            Parameter::Supported(directive) => Some(directive.get(config)),
             Parameter::Unsupported(later) => later.get(config),
         }
     }
@@ -63,13 +64,13 @@ pub fn get_many<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(Vec<u8>
     let mut found: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
     let mut add = |name: &[u8], parameter: Parameter| {
         if !found.iter().any(|(known, _)| known.eq_ignore_ascii_case(name)) {
-            found.push((name.to_vec(), parameter.get(config)));
+            found.extend(parameter.get(config).map(|value| (name.to_vec(), value)));
         }
     };
     for pattern in patterns {
         let pattern = pattern.as_ref();
         if !pattern.iter().any(|byte| b"[*?".contains(byte)) {
-            if let Some(parameter) = Parameter::find(pattern) {
+            if let Some(parameter) = Parameter::find(config, pattern) {
                 add(pattern, parameter);
             }
             continue;
@@ -79,9 +80,9 @@ pub fn get_many<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(Vec<u8>
             let names = directive.names().filter(|name| matches(name));
             names.for_each(|name| add(name.as_bytes(), Parameter::Supported(directive)));
         }
-        let given =
-            config.unsupported.keys().filter(|name| matches(name)).filter_map(|name| newer::find(name.as_bytes()));
-        given.for_each(|later| add(later.name.as_bytes(), Parameter::Unsupported(later)));
+        for name in config.unsupported.keys().filter(|name| matches(name)).map(|name| name.as_bytes()) {
+            Parameter::find(config, name).into_iter().for_each(|parameter| add(name, parameter));
+        }
     }
     found
 }
@@ -104,7 +105,7 @@ pub fn set_many<B: AsRef<[u8]>>(
     pairs: &[(B, B)],
     context: SetContext,
 ) -> Result<(Option<Config>, Vec<&'static Directive>), ErrorReplyText> {
-    let parameters = resolve_settable(pairs, context)?;
+    let parameters = resolve_settable(config, pairs, context)?;
     let mut next: Option<Config> = None;
     let mut changed = Vec::new();
     for (parameter, (name, value)) in parameters.into_iter().zip(pairs) {
@@ -117,7 +118,7 @@ pub fn set_many<B: AsRef<[u8]>>(
         let directive = match parameter {
             Parameter::Supported(directive) => directive,
             Parameter::Unsupported(later) => {
-                next.unsupported.insert(later.name, value.to_vec());
+                later.set(next, value).map_err(|reason| set_failed(later.name.as_bytes(), reason.as_bytes()))?;
                 continue;
             }
         };
@@ -137,7 +138,7 @@ pub fn set_one(
     (name, value): (&[u8], &[u8]),
     context: SetContext,
 ) -> Result<Change, ErrorReplyText> {
-    resolve_settable(&[(name, value)], context)?;
+    resolve_settable(config, &[(name, value)], context)?;
     if directive.is_already_set_to(config, value) {
         Ok(Change::Same)
     } else {
@@ -151,11 +152,15 @@ fn set_value(config: &mut Config, directive: &Directive, name: &[u8], value: &[u
 }
 
 /// Looks up the parameters in `pairs` and checks that each may be set now. Returns the first error.
-fn resolve_settable<B: AsRef<[u8]>>(pairs: &[(B, B)], context: SetContext) -> Result<Vec<Parameter>, ErrorReplyText> {
+fn resolve_settable<B: AsRef<[u8]>>(
+    config: &Config,
+    pairs: &[(B, B)],
+    context: SetContext,
+) -> Result<Vec<Parameter>, ErrorReplyText> {
     let mut parameters: Vec<Parameter> = Vec::with_capacity(pairs.len());
     for (name, _) in pairs {
         let name = name.as_ref();
-        let Some(parameter) = Parameter::find(name) else {
+        let Some(parameter) = Parameter::find(config, name) else {
             return Err(ErrorReplyText::new(&[
                 b"ERR Unknown option or number of arguments for CONFIG SET - '",
                 name,

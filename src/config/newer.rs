@@ -2,25 +2,35 @@
 //!
 //! Some are new names for directives that Redstart supports. The others configure features that are missing or not
 //! configurable in Redstart. They have no effect, but are stored in `Config::unsupported`, returned by CONFIG GET and
-//! written by CONFIG REWRITE. A non-default value causes a warning. Newer values of supported directives are mapped to
-//! the closest supported value.
+//! written by CONFIG REWRITE. A non-default value causes a warning, or an error if the directive protects or selects
+//! data. Newer values of supported directives are mapped to the closest supported value.
 //!
 //! Counterpart in C Redis: none.
 
+use std::borrow::Cow;
+
 use super::Config;
+use super::table::lookup;
 
 /// A directive from a Redis or Valkey release newer than Redis 7.0 that has no effect in Redstart.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct UnsupportedDirective {
-    pub name: &'static str,
+    pub name: Cow<'static, str>,
     /// The release that introduced the directive.
     since: &'static str,
-    /// The default value in the release that introduced the directive. Setting this value causes no warning.
-    default: &'static str,
+    /// The default value in the release that introduced the directive, if known. Setting this value causes no warning.
+    default: Option<&'static str>,
+    /// What ignoring another value would cause, if the directive protects or selects data.
+    harm: Option<&'static str>,
 }
 
 const fn entry(since: &'static str, name: &'static str, default: &'static str) -> UnsupportedDirective {
-    UnsupportedDirective { name, since, default }
+    UnsupportedDirective { name: Cow::Borrowed(name), since, default: Some(default), harm: None }
+}
+
+/// Returns a directive that is accepted only with its default value, which is the empty string.
+const fn refused(since: &'static str, name: &'static str, harm: &'static str) -> UnsupportedDirective {
+    UnsupportedDirective { name: Cow::Borrowed(name), since, default: Some(""), harm: Some(harm) }
 }
 
 /// Directive names from newer Redis or Valkey releases, each paired with Redstart's name for the same directive.
@@ -77,14 +87,29 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     entry("Redis 8.0", "search-workers-priority-bias-threshold", "1"),
     entry("Redis 8.0", "ts-num-threads", "3"),
     entry("Redis 8.8", "ts-libmr-protocol", "INTERNAL"),
+    entry("Redis 8.2", "lazyexpire-nested-arbitrary-keys", "yes"),
     entry("Redis 8.4", "aof-load-corrupt-tail-max-size", "0"),
     entry("Redis 8.4", "cluster-slot-migration-handoff-max-lag-bytes", "1048576"),
     entry("Redis 8.4", "cluster-slot-migration-write-pause-timeout", "10000"),
+    entry("Redis 8.4", "cluster-slot-migration-max-archived-tasks", "32"),
+    entry("Redis 8.4", "cluster-slot-migration-sync-buffer-drain-timeout", "60000"),
     entry("Redis 8.4", "lookahead", "16"),
     entry("Redis 8.6", "key-memory-histograms", "no"),
     entry("Redis 8.8", "array-sparse-kmin", "5"),
     entry("Redis 8.8", "slowlog-entry-max-argc", "32"),
     entry("Redis 8.8", "slowlog-entry-max-string-len", "128"),
+    entry("Redis 8.10", "backup-sealed-ttl", "0"),
+    entry("Redis 8.10", "backupdirname", "backupdir"),
+    entry("Redis 8.10", "hash-max-template-entries", "0"),
+    entry("Redis 8.10", "hash-min-template-entries", "0"),
+    entry("Redis 8.10", "hash-rdb-load-max-template-entries", "0"),
+    entry("Redis 8.10", "hash-rdb-load-min-template-entries", "0"),
+    entry("Redis 8.10", "hash-rdb-load-template-disassembly-threshold", "0"),
+    refused("Redis 8.10", "preload-file", "the server would not load this file"),
+    refused("Redis 8.10", "tls-expected-peer-name", "the server would trust every certificate of the CA"),
+    entry("Redis 8.12", "bitmap-default-roaring", "no"),
+    entry("Redis 8.12", "stream-stats", "no"),
+    refused("Redis 8.12", "tls-groups", "the server would accept other key exchange groups"),
     entry("Valkey", "cluster-blacklist-ttl", "60"),
     entry("Valkey", "cluster-manual-failover-timeout", "5000"),
     entry("Valkey", "dual-channel-replication-enabled", "no"),
@@ -108,6 +133,23 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     entry("Valkey", "min-io-threads-avoid-copy-reply", "7"),
     entry("Valkey", "min-string-size-avoid-copy-reply", "16384"),
     entry("Valkey", "min-string-size-avoid-copy-reply-threaded", "65536"),
+    entry("Valkey 9.2", "bgsave-default-method", "fork"),
+    entry("Valkey 9.2", "cluster-replica-priority", "0"),
+    entry("Valkey 9.2", "forkless-infrastructure-enabled", "no"),
+    entry("Valkey 9.2", "forkless-policy", "require-fork"),
+    entry("Valkey 9.2", "hotkeys-sampling-percentage", "1"),
+    entry("Valkey 9.2", "hotkeys-top-k", "0"),
+    entry("Valkey 9.2", "hotkeys-window-seconds", "1"),
+    entry("Valkey 9.2", "maxclients-reserved", "0"),
+    entry("Valkey 9.2", "maxmemory-scripts", "0"),
+    entry("Valkey 9.2", "priority-preemptive-poll-interval-us", "2000"),
+    entry("Valkey 9.2", "priority-subnets", ""),
+    entry("Valkey 9.2", "repl-compression", "no"),
+    entry("Valkey 9.2", "repl-throttling-enabled", "no"),
+    refused("Valkey 9.2", "role", "users would lack the permissions of this role"),
+    refused("Valkey 9.2", "tls-alt-cert-file", "the server would not offer this certificate"),
+    refused("Valkey 9.2", "tls-alt-key-file", "the server would not offer this certificate"),
+    refused("Valkey 9.2", "tls-alt-key-file-pass", "the server would not offer this certificate"),
 ];
 
 /// A value that only newer Redis or Valkey releases accept, for a directive that Redstart supports.
@@ -164,6 +206,15 @@ pub(crate) fn fallback_value(directive: &str, words: &[Vec<u8>]) -> Option<(Vec<
     (!warnings.is_empty()).then(|| (mapped, warnings.join("; ")))
 }
 
+/// Returns the error for a newer value that protects data, and therefore has no fallback.
+pub(crate) fn value_refusal(directive: &str, words: &[Vec<u8>]) -> Option<&'static str> {
+    let is_refused = directive == "cluster-replica-no-failover" && words.join(&b' ').eq_ignore_ascii_case(b"if-empty");
+    is_refused.then_some(
+        "'if-empty' was added in Valkey 9.2 and is not supported. With 'no', a replica that has never synced is not \
+         promoted either, unless cluster-replica-validity-factor is 0",
+    )
+}
+
 /// Maps a directive name from a newer Redis or Valkey release to the name that Redstart uses. Other names are returned
 /// unchanged.
 pub(crate) fn canonical_name(name: &[u8]) -> &[u8] {
@@ -172,29 +223,57 @@ pub(crate) fn canonical_name(name: &[u8]) -> &[u8] {
 }
 
 /// Looks up an unsupported directive by name, ignoring case.
-pub fn find(name: &[u8]) -> Option<&'static UnsupportedDirective> {
-    UNSUPPORTED_DIRECTIVES.iter().find(|later| later.name.as_bytes().eq_ignore_ascii_case(name))
+pub fn find(name: &[u8]) -> Option<UnsupportedDirective> {
+    let listed = UNSUPPORTED_DIRECTIVES.iter().find(|later| later.name.as_bytes().eq_ignore_ascii_case(name));
+    listed.cloned().or_else(|| unlisted_search_directive(name))
+}
+
+/// Accepts every other name of a configuration file that begins with `search-`, because each release of Redis adds tuning directives for search.
+fn unlisted_search_directive(name: &[u8]) -> Option<UnsupportedDirective> {
+    let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
+    // CONFIG REWRITE writes the name without quotes.
+    let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let is_unlisted = name.starts_with("search-") && is_word && lookup(name.as_bytes()).is_none();
+    is_unlisted.then_some(UnsupportedDirective { name: name.into(), since: "Redis 8", default: None, harm: None })
 }
 
 impl UnsupportedDirective {
-    /// Returns the configured value, or the default if none was set.
-    pub fn get(&self, config: &Config) -> Vec<u8> {
-        config.unsupported.get(self.name).cloned().unwrap_or_else(|| self.default.into())
+    /// Returns the configured value, or the default if none was set. Returns `None` for an unlisted name that the
+    /// configuration file does not contain.
+    pub fn get(&self, config: &Config) -> Option<Vec<u8>> {
+        config.unsupported.get(&self.name).cloned().or_else(|| self.default.map(Vec::from))
+    }
+
+    /// Stores `value`, or returns the reason why the server must not run with it.
+    pub fn set(&self, config: &mut Config, value: &[u8]) -> Result<(), String> {
+        if let Some(harm) = self.harm.filter(|_| !self.is_default(value)) {
+            let UnsupportedDirective { name, since, .. } = self;
+            return Err(format!("'{name}' was added in {since}, and is neither supported nor safe to ignore: {harm}"));
+        }
+        config.unsupported.insert(self.name.clone(), value.to_vec());
+        Ok(())
+    }
+
+    fn is_default(&self, value: &[u8]) -> bool {
+        self.default.is_some_and(|default| default.as_bytes() == value)
     }
 
     /// Returns a warning that the directive has no effect, or `None` if `value` is the default.
     pub fn warning(&self, value: &[u8]) -> Option<String> {
-        let text = || {
-            format!("'{}' has no effect: it was added in {} and is not supported by this server", self.name, self.since)
-        };
-        (value != self.default.as_bytes()).then(text)
+        let UnsupportedDirective { name, since, .. } = self;
+        (!self.is_default(value)).then(|| match self.default {
+            Some(_) => format!("'{name}' has no effect: it was added in {since} and is not supported by this server"),
+            None => {
+                format!("'{name}' has no effect: it is a directive of {since} that this server lacks, or is misspelled")
+            }
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::table::{lookup, table};
+    use crate::config::table::table;
 
     #[test]
     fn unsupported_values_map_to_supported_ones() {
@@ -212,7 +291,8 @@ mod tests {
 
     #[test]
     fn newer_names_are_not_in_the_table_and_renamed_ones_resolve() {
-        for name in UNSUPPORTED_DIRECTIVES.iter().map(|later| later.name).chain(RENAMED.iter().map(|(later, _)| *later))
+        for name in
+            UNSUPPORTED_DIRECTIVES.iter().map(|later| &*later.name).chain(RENAMED.iter().map(|(later, _)| *later))
         {
             assert!(!table().any(|ours| ours.matches_name(name.as_bytes())), "{name}");
         }

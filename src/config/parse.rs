@@ -189,10 +189,11 @@ impl Loader {
         }
         if let Some(later) = newer::find(name) {
             let value = values.join(&b' ');
+            if let Err(reason) = later.set(&mut self.config, &value) {
+                return self.add_error(&origin, &reason, None);
+            }
             let warning = later.warning(&value).map(|text| Finding::new(Severity::Warning, &origin, text));
-            self.findings.extend(warning);
-            self.config.unsupported.insert(later.name, value);
-            return;
+            return self.findings.extend(warning);
         }
         if let Some(directive) = lookup(name) {
             return match self.set_with_fallback(directive, values, &origin) {
@@ -237,7 +238,9 @@ impl Loader {
         origin: &Origin,
     ) -> Result<(), ConfigError> {
         let Err(error) = self.set(directive, values) else { return Ok(()) };
-        let Some((fallback, warning)) = newer::fallback_value(directive.name, values) else { return Err(error) };
+        let Some((fallback, warning)) = newer::fallback_value(directive.name, values) else {
+            return Err(newer::value_refusal(directive.name, values).map_or(error, ConfigError::from));
+        };
         self.set(directive, &fallback).map_err(|_| error)?;
         self.findings.push(Finding::new(Severity::Warning, origin, warning));
         Ok(())

@@ -95,7 +95,7 @@ fn sentinel_line_key(words: &[Vec<u8>]) -> Vec<u8> {
 struct RewriteState {
     lines: Vec<Vec<u8>>,
     /// For each directive, the indexes of its lines that have not been rewritten yet, in reverse order.
-    pending: BTreeMap<&'static str, Vec<usize>>,
+    pending: BTreeMap<Cow<'static, str>, Vec<usize>>,
     /// Like `pending`: the indexes of the `sentinel` lines that have not been rewritten yet, keyed by
     /// `sentinel_line_key`.
     pending_sentinel: BTreeMap<Vec<u8>, Vec<usize>>,
@@ -122,7 +122,7 @@ impl RewriteState {
             }
             let words = quote::split_args(line);
             let name = words.as_ref().and_then(|words| words.first());
-            let directive = name.and_then(|name| lookup(name).map(|directive| directive.name));
+            let directive = name.and_then(|name| lookup(name).map(|directive| directive.name.into()));
             match directive.or_else(|| name.and_then(|name| newer::find(name)).map(|later| later.name)) {
                 Some(directive) => {
                     text.lines.push(line.to_vec());
@@ -130,7 +130,7 @@ impl RewriteState {
                 }
                 None if name.is_some_and(|name| name.eq_ignore_ascii_case(USER.as_bytes())) => {
                     text.lines.push(line.to_vec());
-                    text.pending.entry(USER).or_default().insert(0, number);
+                    text.pending.entry(USER.into()).or_default().insert(0, number);
                 }
                 None if name.is_some_and(|name| name.eq_ignore_ascii_case(SENTINEL)) => {
                     text.lines.push(line.to_vec());
@@ -167,7 +167,7 @@ impl RewriteState {
 
     /// Writes `line` over the first old line for `name` that has not been rewritten yet. If there is none, appends
     /// `line`, but only if `line.force` or `all` is true.
-    fn put(&mut self, name: &'static str, line: Line, all: bool) {
+    fn put(&mut self, name: &str, line: Line, all: bool) {
         if let Some(number) = self.pending.get_mut(name).and_then(Vec::pop) {
             self.lines[number] = line.text;
         } else if line.force || all {
@@ -214,7 +214,7 @@ impl RewriteState {
 
     /// Writes a directive from a newer Redis or Valkey release that has no effect in Redstart. Its existing lines are
     /// left unchanged if the last one already has `value`.
-    fn put_unsupported(&mut self, name: &'static str, value: &[u8]) {
+    fn put_unsupported(&mut self, name: &str, value: &[u8]) {
         let last = self.pending.get(name).and_then(|numbers| numbers.first()).map(|number| &self.lines[*number]);
         let existing = last.and_then(|line| quote::split_args(line)).map(|words| words[1..].join(&b' '));
         if existing.as_deref() != Some(value) {

@@ -127,10 +127,30 @@ fn obsolete_directives_are_accepted_with_one_warning_each() {
 }
 
 #[test]
+fn default_lines_of_the_newest_releases_load_without_a_warning() {
+    config("hash-min-template-entries 0\nhash-rdb-load-template-disassembly-threshold 0\npreload-file \"\"\n");
+    config("backupdirname backupdir\nbitmap-default-roaring no\nstream-stats no\nrepl-compression no\n");
+}
+
+#[test]
+fn newer_directives_that_protect_or_select_data_are_refused_with_their_release() {
+    for (line, release) in [
+        ("preload-file rdb:/backup/dump.rdb", "Redis 8.10"),
+        ("tls-expected-peer-name node.example", "Redis 8.10"),
+        ("tls-groups X25519", "Redis 8.12"),
+        ("role reader +@read ~*", "Valkey 9.2"),
+        ("cluster-replica-no-failover if-empty", "Valkey 9.2"),
+    ] {
+        assert!(is_fatal(&load(line).findings), "{line}");
+        assert!(finding(line).1.contains(release), "{line}");
+    }
+}
+
+#[test]
 fn newer_directives_load_and_warn_if_not_default() {
     let loaded = load("set-max-listpack-entries 128\nhash-seed \"\"\nprimaryauth x\n");
     assert!(loaded.findings.is_empty(), "{:?}", loaded.findings);
-    let unsupported = [("hash-seed", b"".to_vec()), ("set-max-listpack-entries", b"128".to_vec())].into();
+    let unsupported = [("hash-seed".into(), b"".to_vec()), ("set-max-listpack-entries".into(), b"128".to_vec())].into();
     assert_eq!(loaded.config, Config { masterauth: b"x".to_vec(), unsupported, ..Config::default() });
     let loaded = load("unixsocketgroup www\nbio-cpulist 0-1\nmptcp no\n");
     let lines: Vec<String> = loaded.findings.iter().map(ToString::to_string).collect();

@@ -589,7 +589,7 @@ directives! {
         module_values: ModuleValues = ModuleValues::new();
         module_texts: ModuleTexts = ModuleTexts::new();
         /// The values of directives from newer Redis or Valkey releases that have no effect in Redstart, keyed by name.
-        unsupported: BTreeMap<&'static str, Vec<u8>> = BTreeMap::new();
+        unsupported: BTreeMap<std::borrow::Cow<'static, str>, Vec<u8>> = BTreeMap::new();
         /// Values set by included files, keyed by directive name. CONFIG REWRITE needs them because it does not modify
         /// included files.
         included: BTreeMap<&'static str, Vec<u8>> = BTreeMap::new();

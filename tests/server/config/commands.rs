@@ -278,6 +278,30 @@ fn directives_of_later_releases_are_accepted_and_survive_config_rewrite() {
 }
 
 #[test]
+fn unknown_search_directives_are_accepted_with_a_warning() {
+    let server = Server::with_config("Search-On-OOM return\nsearch-threads 2\nsearch-timeout 77\n");
+    let mut client = server.client();
+    assert!(server.log().contains("'search-on-oom' has no effect"), "{}", server.log());
+    assert!(!server.log().contains("'search-timeout' has no effect"), "{}", server.log());
+    assert_eq!(client.call(&["CONFIG", "GET", "search-timout"]).list(), []);
+    assert_eq!(set(&mut client, &["search-threads", "8"]), "OK");
+    assert_eq!(["search-on-oom", "search-threads"].map(|name| client.config(name)), ["return", "8"]);
+    assert!(set(&mut client, &["search-timout", "1"]).contains("Unknown option"));
+    assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
+    let written = server.dir.read("redis.conf");
+    assert!(written.contains("\nSearch-On-OOM return\n") && written.contains("\nsearch-threads \"8\"\n"), "{written}");
+}
+
+#[test]
+fn config_set_refuses_a_protection_that_the_server_lacks() {
+    let server = Server::start();
+    let mut client = server.client();
+    let reply = set(&mut client, &["timeout", "9", "tls-expected-peer-name", "node.example"]);
+    assert!(reply.contains("CONFIG SET failed") && reply.contains("Redis 8.10"), "{reply}");
+    assert_eq!(["timeout", "tls-expected-peer-name"].map(|name| client.config(name)), ["0", ""]);
+}
+
+#[test]
 fn failed_config_rewrite_leaves_the_file_unchanged() {
     let server = Server::with_config("timeout 5\n");
     let mut client = server.client();
