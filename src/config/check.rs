@@ -4,7 +4,7 @@
 //! `--check-config` prints the findings, each with the line to change. The caller supplies the machine's limits as
 //! `Facts` and checks for fatal startup errors itself.
 //!
-//! Invariants: only warnings and notes are produced, never errors. Parameters left at their defaults are not reported.
+//! Invariants: `check` produces only warnings and notes, never errors. Parameters left at their defaults are not reported.
 //!
 //! Counterpart in C Redis: none, apart from scattered warnings at startup.
 
@@ -49,6 +49,17 @@ pub(crate) fn ignored_password(config: &Config, user: DefaultUser) -> Option<(St
         None => format!("the ACL file {}", config.aclfile),
     };
     Some((format!("requirepass has no effect, because {cause} overrides it: {result}"), advice))
+}
+
+/// Returns an error if `cluster-bus-port-protected-mode` demands an authenticated cluster bus, and the bus is not.
+pub(crate) fn require_protected_bus(config: &Config) -> Result<(), &'static str> {
+    if config.cluster_enabled && config.cluster_bus_port_protected_mode && !config.tls_cluster {
+        return Err(
+            "cluster-bus-port-protected-mode is enabled but tls-cluster is disabled, so every host that reaches \
+                    the cluster bus port could join the cluster",
+        );
+    }
+    Ok(())
 }
 
 /// Information from outside the configuration, for checking against it. A field that is `None` is unknown, and the

@@ -129,7 +129,7 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DirectiveOrigin {
     Redis70,
-    /// Redis 8.8 or one of its modules.
+    /// Redis 8.8.3 or one of its modules.
     Redis8,
     Valkey,
     Redis8AndValkey,

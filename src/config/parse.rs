@@ -349,6 +349,12 @@ impl Loader {
                           replica without its data files, or it competes with its master for the slots of their keys";
             self.add_error(&origin, "replicaof directive not allowed in cluster mode", Some(advice.to_owned()));
         }
+        if let Err(reason) = super::check::require_protected_bus(&self.config) {
+            let origin = self.origin_of("cluster-bus-port-protected-mode");
+            let advice =
+                "set tls-cluster yes; if a firewall protects that port, set cluster-bus-port-protected-mode no";
+            self.add_error(&origin, reason, Some(advice.to_owned()));
+        }
         LoadedConfig { config: self.config, findings: self.findings, origins: self.origins }
     }
 

@@ -518,6 +518,8 @@ directives! {
             => number("cluster-ping-interval", 0, i64::MAX).flags(Flags::HIDDEN).origin(Redis8AndValkey);
         /// The port of the cluster bus (0: the client port plus 10000).
         cluster_port: u16 = 0 => number("cluster-port", 0, 65535).immutable();
+        /// Refuses to run a cluster node without `tls-cluster`, which authenticates the cluster bus.
+        cluster_bus_port_protected_mode: bool = false => yes_no("cluster-bus-port-protected-mode").origin(Redis8);
         /// The address that the node announces to nodes and clients, for example behind NAT.
         cluster_announce_ip: String = String::new() => text("cluster-announce-ip");
         /// The host name that the node announces.

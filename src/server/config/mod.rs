@@ -52,6 +52,7 @@ impl<Run> Rule<Run> {
 }
 
 const PREPARE_RULES: &[Rule<PrepareFn>] = &[
+    on_change(&["cluster-bus-port-protected-mode", "tls-cluster"], |_, new_config| prepare::protected_bus(new_config)),
     on_change(
         &[
             "tls-cert-file",

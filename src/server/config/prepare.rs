@@ -17,6 +17,7 @@ use std::path::Path;
 
 use crate::base::errors::reason;
 use crate::cluster::Cluster;
+use crate::config::check::require_protected_bus;
 use crate::config::{Config, OomScoreAdj};
 use crate::net::{Listener, SuspendedListeners};
 use crate::server::diagnostics::metrics;
@@ -53,6 +54,12 @@ pub fn ack_group(cluster: Option<&Cluster>, new_config: &Config) -> Result<Prepa
     if let Some(cluster) = cluster.filter(|_| new_config.min_replicas_to_ack == 0) {
         cluster.check_group_may_end()?;
     }
+    Ok(nothing_to_do())
+}
+
+/// Refuses a change after which the cluster bus would lack the protection that the configuration demands.
+pub fn protected_bus(new_config: &Config) -> Result<PreparedChange, String> {
+    require_protected_bus(new_config)?;
     Ok(nothing_to_do())
 }
 

@@ -230,6 +230,29 @@ fn scripts_are_debugged_over_tls() {
 }
 
 #[test]
+fn bus_protected_mode_keeps_a_cluster_node_on_tls() {
+    const MODE: &str = "cluster-bus-port-protected-mode";
+    let port = cluster_ports(1);
+    let Err((_, exited)) = Server::try_start(TempDir::new(), &format!("cluster-enabled yes\n{MODE} yes\n"), &[]) else {
+        panic!("the node started with an open cluster bus")
+    };
+    assert!(exited.code == Some(1) && exited.output.contains("tls-cluster is disabled"), "{}", exited.output);
+    assert_eq!(
+        Server::with_config(&format!("{MODE} yes\n")).client().config(MODE),
+        "yes",
+        "a single server has no bus"
+    );
+
+    let node = Server::with_config(&format!("{}cluster-enabled yes\n{MODE} yes\ntls-cluster yes\n", tls_config(port)));
+    let mut client = node.client();
+    let mut set = |pairs: &[&str]| client.call(&[&["CONFIG", "SET"], pairs].concat()).text();
+    assert!(set(&["tls-cluster", "no"]).contains(MODE));
+    assert_eq!(set(&["tls-cluster", "no", MODE, "no"]), "OK");
+    assert!(set(&[MODE, "yes"]).contains("tls-cluster is disabled"));
+    assert_eq!(set(&[MODE, "yes", "tls-cluster", "yes"]), "OK");
+}
+
+#[test]
 fn cluster_works_over_tls() {
     let mut ports = cluster_ports(2)..;
     let mut node = || {
