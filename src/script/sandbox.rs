@@ -65,6 +65,7 @@ pub fn new(version: &str, seed: u32, deprecated: bool) -> mlua::Result<Sandbox> 
     let setup = lua.load(include_str!("sandbox.lua")).set_name(SOURCE);
     let (globals_proxy, run, handler, redis, protect): (Table, Function, Function, Table, Function) =
         setup.call((shared, libs(&lua)?, deprecated))?;
+    libs::cjson::create_array_metatable(&lua, &protect)?;
     lua.set_globals(globals_proxy.clone())?;
     Ok(Sandbox { _allocator: allocator, lua, globals, globals_proxy, run, handler, redis, protect })
 }

@@ -12,11 +12,18 @@
 mod decode;
 mod encode;
 
-use mlua::{Lua, MultiValue, Table, Value};
+use std::ffi::CStr;
+
+use mlua::{Function, Lua, MultiValue, Table, Value};
 
 use super::super::raise::{CallError, CallResult, LuaArgs, bad_argument, fail};
 use super::super::raw::{closure, new_userdata, with_userdata};
 use super::{reply, single, table};
+
+/// The field of a metatable that makes `encode` write a table as an array, even if the table is empty.
+const ARRAY_MARKER: &CStr = c"__is_cjson_array";
+/// The registry key of the metatable that `decode` gives to arrays if `decode_array_with_array_mt` is on.
+const ARRAY_METATABLE: &CStr = c"cjson.array_metatable";
 
 /// How NaN and infinity are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +45,7 @@ struct Settings {
     keep_buffer: bool,
     encode_invalid: NonFiniteMode,
     decode_invalid: bool,
+    marks_arrays: bool,
 }
 
 impl Default for Settings {
@@ -52,12 +60,13 @@ impl Default for Settings {
             keep_buffer: true,
             encode_invalid: NonFiniteMode::Reject,
             decode_invalid: true,
+            marks_arrays: false,
         }
     }
 }
 
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
-    let entries: [super::FunctionEntry; 8] = [
+    let entries: [super::FunctionEntry; 9] = [
         ("encode_sparse_array", sparse_array),
         ("encode_max_depth", |args| integer(args, 1, i64::from(i32::MAX), |s| &mut s.encode_depth)),
         ("decode_max_depth", |args| integer(args, 1, i64::from(i32::MAX), |s| &mut s.decode_depth)),
@@ -65,6 +74,7 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
         ("encode_keep_buffer", |args| switch(args, |s| &mut s.keep_buffer)),
         ("encode_invalid_numbers", encode_invalid),
         ("decode_invalid_numbers", |args| switch(args, |s| &mut s.decode_invalid)),
+        ("decode_array_with_array_mt", |args| switch(args, |s| &mut s.marks_arrays)),
         ("new", |args| single(Value::Table(open(args.lua)?))),
     ];
     let settings = Value::UserData(new_userdata(lua, Settings::default())?);
@@ -78,6 +88,12 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
     table.raw_set("_NAME", "cjson")?;
     table.raw_set("_VERSION", "2.1.0")?;
     Ok(table)
+}
+
+/// Creates the metatable of decoded arrays. All scripts share it, so `protect` must return a read-only proxy of a table.
+pub fn create_array_metatable(lua: &Lua, protect: &Function) -> mlua::Result<()> {
+    let metatable: Table = protect.call(lua.create_table_from([(ARRAY_MARKER, true)])?)?;
+    lua.set_named_registry_value(&ARRAY_METATABLE.to_string_lossy(), metatable)
 }
 
 fn with_settings<T>(

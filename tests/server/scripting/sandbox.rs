@@ -236,3 +236,37 @@ fn getfenv_returns_the_protected_environment() {
     let own = "setfenv(loadstring('return a'), {a = 1})(), (function() setfenv(1, {a = 2}) return a end)()";
     assert_eq!(results(&mut client, own), bulk("1 2"));
 }
+
+/// The expected values are the replies of Redis 8.8.
+#[test]
+fn cjson_keeps_empty_arrays_with_a_metatable_that_no_script_can_change() {
+    let server = Server::start();
+    let mut client = server.client();
+    let round_trip = "cjson.encode(cjson.decode('[[],{},[1]]'))";
+    assert_eq!(
+        results(&mut client, &format!("cjson.decode_array_with_array_mt(), {round_trip}")),
+        bulk("false [{},{},[1]]")
+    );
+    assert_eq!(results(&mut client, "cjson.decode_array_with_array_mt(true)"), bulk("true"));
+    assert_eq!(results(&mut client, round_trip), bulk("[[],{},[1]]"));
+    for (statement, json) in [
+        ("table.remove(t) table.remove(t)", "[]"),
+        ("t.name = 1", "[1,2]"),
+        ("t[50] = 1", "[1,2]"),
+        ("t = setmetatable(cjson.decode('[]'), nil)", "{}"),
+        ("t = setmetatable({}, getmetatable(t))", "[]"),
+        ("t = setmetatable({}, {__is_cjson_array = true})", "[]"),
+        ("t = setmetatable({}, {__is_cjson_array = false})", "{}"),
+        ("t = getmetatable(t).__is_cjson_array", "true"),
+        ("t = cjson.new().decode('[]')", "{}"),
+    ] {
+        let script = format!("local t = cjson.decode('[1,2]') {statement} return cjson.encode(t)");
+        assert_eq!(eval(&mut client, &script), bulk(json), "{statement}");
+    }
+    for change in
+        ["m.__is_cjson_array = false", "rawset(m, '__index', {})", "setmetatable(m, {})", "table.insert(m, 1)"]
+    {
+        let reply = eval(&mut client, &format!("local m = getmetatable(cjson.decode('[]')) {change}"));
+        assert!(reply.text().contains(READ_ONLY), "{change}: {reply:?}");
+    }
+}

@@ -12,7 +12,7 @@ use std::os::raw::c_int;
 use mlua::ffi;
 
 use super::super::number::leading_number;
-use super::Settings;
+use super::{ARRAY_METATABLE, Settings};
 use crate::script::raw::{LuaBuffer, raise_error, string};
 
 /// Hard nesting limit, regardless of the settings. Each level uses two Lua stack slots and some native stack.
@@ -165,8 +165,12 @@ impl<'a> Reader<'a> {
 
     /// Parses an array's elements into the table on top of the stack.
     unsafe fn array(&mut self, depth: i64) {
-        // SAFETY: the table is directly below the value, which `lua_rawseti` pops.
+        // SAFETY: the table is directly below its metatable or a value, which `lua_setmetatable` and `lua_rawseti` pop.
         unsafe {
+            if self.settings.marks_arrays {
+                ffi::lua_getfield(self.state, ffi::LUA_REGISTRYINDEX, ARRAY_METATABLE.as_ptr());
+                ffi::lua_setmetatable(self.state, -2);
+            }
             let mut token = self.next();
             if token == Token::ArrayEnd {
                 return;

@@ -13,7 +13,7 @@ use mlua::ffi;
 
 use super::super::MAX_OUTPUT_LEN;
 use super::super::number::format_g;
-use super::{NonFiniteMode, Settings};
+use super::{ARRAY_MARKER, ARRAY_METATABLE, NonFiniteMode, Settings};
 use crate::script::raw::{COPY_CHUNK_LEN, LuaBuffer, bytes_at, raise_error};
 
 /// Hard nesting limit, regardless of the settings. Each level uses some native stack.
@@ -65,7 +65,7 @@ impl Encoder {
                     if depth > self.settings.encode_depth.min(MAX_DEPTH) || ffi::lua_checkstack(state, 4) == 0 {
                         raise_error(state, format_depth(depth, &mut [0; 64]));
                     }
-                    match self.array_length() {
+                    match self.marked_array_length().or_else(|| self.array_length()) {
                         Some(len) => self.array(len, depth),
                         None => self.object(depth),
                     }
@@ -123,6 +123,24 @@ impl Encoder {
                 rest = &rest[plain + 1..];
             }
             self.out.push(rest);
+        }
+    }
+
+    /// Returns the length of the table on top of the stack if its metatable marks it as an array.
+    unsafe fn marked_array_length(&self) -> Option<i64> {
+        let state = self.state;
+        // SAFETY: three values are above the table at most, and the caller has reserved space for four.
+        unsafe {
+            if ffi::lua_getmetatable(state, -1) == 0 {
+                return None;
+            }
+            ffi::lua_pushstring(state, ARRAY_MARKER.as_ptr());
+            ffi::lua_rawget(state, -2);
+            // The metatable of decoded arrays is an empty proxy, in which a raw lookup finds no marker.
+            ffi::lua_getfield(state, ffi::LUA_REGISTRYINDEX, ARRAY_METATABLE.as_ptr());
+            let is_marked = ffi::lua_toboolean(state, -2) != 0 || ffi::lua_rawequal(state, -1, -3) != 0;
+            ffi::lua_settop(state, -4);
+            is_marked.then(|| ffi::lua_rawlen(state, -1) as i64)
         }
     }
 
