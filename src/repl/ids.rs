@@ -15,18 +15,30 @@
 //!        promoted    aaaa ────────────┴ bbbb ────────>      id bbbb, id2 aaaa up to here
 //! ```
 //!
+//! A replica that has changed its own data has *diverged*: it keeps its master's id to follow the stream, but gives each
+//! full sync of its own replicas a *private id*. Only that replica continues from a private id, and only until its
+//! dataset is replaced.
+//!
 //! Counterpart in C Redis: `masterTryPartialResynchronization`, `shiftReplicationId`, `changeReplicationId`,
 //! `rdbPopulateSaveInfo`, the end of `loadDataFromDisk`.
 
 use super::{Backlog, LogLine};
 use crate::base::ids::RunId;
 use crate::base::num;
+use crate::base::rng::Rng;
+
+/// The private ids of one dataset share this many leading digits, so that only the latest id needs to be stored.
+const PRIVATE_PREFIX_LEN: usize = 24;
 
 /// The replication ids: `master_replid`, and `master_replid2` with `second_repl_offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ids {
     pub id: RunId,
     second: Option<SecondId>,
+    /// True if this replica's dataset differs from the history of `id`.
+    has_diverged: bool,
+    /// The private id of the latest full sync that this replica has served since it diverged.
+    private: Option<RunId>,
 }
 
 /// The previous replication id, and the offset up to which it is valid.
@@ -40,7 +52,7 @@ struct SecondId {
 
 impl Ids {
     pub fn new(id: RunId) -> Ids {
-        Ids { id, second: None }
+        Ids { id, second: None, has_diverged: false, private: None }
     }
 
     /// Returns `master_replid2`, which is forty zeros if there is no second id.
@@ -54,10 +66,38 @@ impl Ids {
         self.second.map_or(-1, |second| byte_number(second.offset))
     }
 
-    /// Refuses a partial resync under the second id, because this server changed its data while it was a replica. The
-    /// other servers of that id lack those changes, which the stream does not contain.
-    pub fn invalidate_second_id(&mut self) {
-        self.second.iter_mut().for_each(|second| second.has_diverged = true);
+    /// Records that the dataset differs from the history of `id` by changes that the stream does not contain.
+    pub fn mark_diverged(&mut self, id: RunId) {
+        self.has_diverged |= id == self.id;
+        self.second.iter_mut().for_each(|second| second.has_diverged |= id == second.id);
+    }
+
+    /// Returns true if `id` is one of the two ids, and the dataset differs from its history.
+    pub fn has_diverged_from(&self, id: RunId) -> bool {
+        id == self.id && self.has_diverged || self.second.is_some_and(|second| second.id == id && second.has_diverged)
+    }
+
+    /// Chooses the id of a full sync that begins now. Two syncs of a diverged replica may hold different data at the
+    /// same offset, so each gets its own id.
+    pub fn begin_full_sync(&mut self, rng: &mut Rng) {
+        if self.has_diverged {
+            let mut digits = *RunId::random(rng).as_bytes();
+            if let Some(previous) = self.private {
+                digits[..PRIVATE_PREFIX_LEN].copy_from_slice(&previous.as_bytes()[..PRIVATE_PREFIX_LEN]);
+            }
+            self.private = RunId::parse(&digits);
+        }
+    }
+
+    /// Returns the id under which replicas receive the latest full sync.
+    pub fn full_sync_id(&self) -> RunId {
+        self.private.unwrap_or(self.id)
+    }
+
+    /// Returns `requested` if it is a private id of the present dataset.
+    fn find_private(&self, requested: &[u8]) -> Option<RunId> {
+        let latest = self.private?;
+        RunId::parse(requested).filter(|id| id.as_bytes().starts_with(&latest.as_bytes()[..PRIVATE_PREFIX_LEN]))
     }
 
     /// Sets a new replication id and clears `master_replid2`, so that no replica can resync partially under an old id.
@@ -67,9 +107,10 @@ impl Ids {
     }
 
     /// Switches to a new replication id when this replica is promoted. The old id becomes `master_replid2`, valid up to
-    /// `offset`. Returns the log line.
+    /// `offset` unless this replica has diverged. Returns the log line.
     pub fn shift(&mut self, new: RunId, offset: u64) -> LogLine {
-        self.rotate(new, offset);
+        let second = Some(SecondId { id: self.id, offset, has_diverged: self.has_diverged });
+        *self = Ids { second, ..Ids::new(new) };
         LogLine::warning(format!(
             "Setting secondary replication ID to {}, valid up to offset: {}. New replication ID is {}",
             self.second_id(),
@@ -123,12 +164,22 @@ pub enum Decision {
     FullResync(FullResyncReason),
 }
 
-/// Whether a PSYNC request matched `master_replid` or `master_replid2`. In the second case, the replica learns the new
-/// id from `+CONTINUE id`.
+/// The id that a PSYNC request has matched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Match {
     Current,
     Second,
+    Private(RunId),
+}
+
+impl Match {
+    /// Returns the id for `+CONTINUE`, which the replica adopts.
+    pub fn continued_id(self, ids: &Ids) -> RunId {
+        match self {
+            Match::Current | Match::Second => ids.id,
+            Match::Private(id) => id,
+        }
+    }
 }
 
 /// Why a replica needs a full resync.
@@ -137,7 +188,7 @@ pub enum FullResyncReason {
     /// The replica requested it with `PSYNC ? -1`.
     Requested,
     /// The requested id matches neither replication id.
-    UnknownId { requested: Vec<u8>, ids: Ids },
+    UnknownId { requested: Vec<u8>, id: RunId, second_id: RunId },
     /// The request matches `master_replid2`, but the replica has writes under that id that this server never received.
     BeyondSecond { byte: i64, limit: i64 },
     /// The request matches `master_replid2`, but this server made changes of its own under that id.
@@ -167,6 +218,9 @@ fn match_id(request: &Request<'_>, ids: &Ids) -> Result<Match, FullResyncReason>
     if request.id.eq_ignore_ascii_case(ids.id.as_bytes()) {
         return Ok(Match::Current);
     }
+    if let Some(id) = ids.find_private(request.id) {
+        return Ok(Match::Private(id));
+    }
     let second = request.id.eq_ignore_ascii_case(ids.second_id().as_bytes());
     if second && ids.second.is_some_and(|second| second.has_diverged) {
         return Err(FullResyncReason::Diverged);
@@ -179,7 +233,7 @@ fn match_id(request: &Request<'_>, ids: &Ids) -> Result<Match, FullResyncReason>
     } else if second {
         FullResyncReason::BeyondSecond { byte: request.byte, limit: ids.second_offset() }
     } else {
-        FullResyncReason::UnknownId { requested: request.id.to_vec(), ids: *ids }
+        FullResyncReason::UnknownId { requested: request.id.to_vec(), id: ids.id, second_id: ids.second_id() }
     })
 }
 
@@ -207,11 +261,11 @@ impl FullResyncReason {
         const NOT_ACCEPTED: &str = "Partial resynchronization not accepted:";
         match self {
             FullResyncReason::Requested => vec![LogLine::notice(format!("Full resync requested by replica {replica}"))],
-            FullResyncReason::UnknownId { requested, ids } => vec![LogLine::notice(format!(
+            FullResyncReason::UnknownId { requested, id, second_id } => vec![LogLine::notice(format!(
                 "{NOT_ACCEPTED} Replication ID mismatch (Replica asked for '{}', my replication IDs are '{}' and '{}')",
                 requested.escape_ascii(),
-                ids.id,
-                ids.second_id()
+                id,
+                second_id
             ))],
             FullResyncReason::BeyondSecond { byte, limit } => vec![LogLine::notice(format!(
                 "{NOT_ACCEPTED} Requested offset for second ID was {byte}, but I can reply up to {limit}"

@@ -608,7 +608,7 @@ impl Peer {
         if !self.options.rdb_only {
             self.cursor = Some(backlog.attach(offset));
         }
-        (!self.old_protocol).then(|| full_resync_line(ids.id, offset))
+        (!self.old_protocol).then(|| full_resync_line(ids.full_sync_id(), offset))
     }
 
     fn child_done(&mut self, saved: bool, target: Target, now: Millis) -> (PeerId, AfterChild, LogLine) {

@@ -155,3 +155,20 @@ fn the_lag_of_replicas_is_shown() {
     assert!(out.contains("master+1") && out.contains("replica") && out.contains("   lag"), "{out}");
     assert_eq!(run(&format!("--check lag<60s --check rep>=1 127.0.0.1:{} 0.1", master.port)).code, Some(0));
 }
+
+#[test]
+fn total_counts_the_keys_of_a_chain_once_if_a_replica_has_writes_of_its_own() {
+    let start_replica = |master: &Server| {
+        let config = "save \"\"\nrepl-diskless-sync-delay 0\nreplica-read-only no";
+        let replica = Server::with_config(&format!("{config}\nreplicaof 127.0.0.1 {}\n", master.port));
+        wait_until("the sync", || replica.client().info("master_link_status") == "up");
+        replica
+    };
+    let master = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n");
+    master.client().call(&["SET", "shared", "1"]);
+    let middle = start_replica(&master);
+    middle.client().call(&["SET", "own", "1"]);
+    let last = start_replica(&middle);
+    let out = run_ok(&format!("127.0.0.1:{} 127.0.0.1:{} 127.0.0.1:{} 0.2 1", master.port, middle.port, last.port));
+    assert_eq!(column_value(&out, "keys"), "1", "{out}");
+}

@@ -282,6 +282,9 @@ impl Server {
         }
         self.persistence.evidence.snapshot_position = found.flatten();
         self.restore_repl_info(found.flatten());
+        if let Some(saved) = found.flatten().filter(|_| self.persistence.aof.differs_from_stream) {
+            self.replication.ids.mark_diverged(saved.id);
+        }
         if found.is_some() {
             self.persistence.source = DataSource::Snapshot;
             let seconds = (clock::monotonic_ns() - began) as f64 / 1e9;
@@ -721,6 +724,7 @@ impl Loader {
             b"aof-base" if number() != 0 => log::info!("RDB is base AOF"),
             b"repl-stream-db" => self.repl_aux.db = Some(value.to_vec()),
             b"repl-id" => self.repl_aux.id = Some(value.to_vec()),
+            b"repl-diverged" => srv.persistence.aof.differs_from_stream = true,
             b"repl-offset" => self.repl_aux.offset = Some(value.to_vec()),
             b"redis-bits" | b"aof-base" => {}
             _ => log::trace!("Unrecognized RDB AUX field: '{}'", name.escape_ascii()),

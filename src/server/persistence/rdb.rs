@@ -80,6 +80,8 @@ pub(super) struct Snapshot<'a> {
     base_format: BaseFormat,
     /// The replication id and offset that the snapshot corresponds to.
     saved: Option<RdbReplInfo>,
+    /// True if the dataset differs from the history of that replication id.
+    has_diverged: bool,
     /// Present in a child process, which releases each value after writing it.
     pub(super) pages: Option<PageReleaser>,
     /// The files to delete if the disk is full.
@@ -118,6 +120,7 @@ impl<'a> Snapshot<'a> {
             policy if policy.is_lru() => SavedAccess::Idle,
             _ => SavedAccess::Nothing,
         };
+        let saved = srv.rdb_repl_info();
         Snapshot {
             ks: &srv.ks,
             libraries: srv.functions.libraries(),
@@ -144,7 +147,8 @@ impl<'a> Snapshot<'a> {
             sync_every: if config.rdb_save_incremental_fsync { SYNC_EVERY } else { 0 },
             created: Millis(clock::wall_us() / 1000),
             used_memory: srv.used_memory() as u64,
-            saved: srv.rdb_repl_info(),
+            saved,
+            has_diverged: saved.is_some_and(|saved| srv.replication.ids.has_diverged_from(saved.id)),
             pages: None,
             reclaimable: srv.persistence.aof.reclaimable(),
             sync_base: config.aof_rewrite_incremental_fsync,
@@ -265,6 +269,9 @@ impl<'a> Snapshot<'a> {
             replication,
             aof_base,
         })?;
+        if saved.is_some() && self.has_diverged {
+            writer.aux(b"repl-diverged", b"1")?;
+        }
         self.slot_records.iter().try_for_each(|record| writer.aux(crate::rdb::SLOT_IMPORT_FIELD, record.as_bytes()))?;
         self.origin.iter().try_for_each(|origin| writer.aux(crate::rdb::ORIGIN_FIELD, origin.as_bytes()))?;
         for db in &self.flushed_dbs {

@@ -51,6 +51,8 @@ pub struct Replication {
     pub slot_records: SlotRecords,
     /// True if this server is a replica, or will be one once loading has finished.
     replica: bool,
+    /// True while the child process of a full sync is being forked, and in that child.
+    is_starting_sync: bool,
     feed: Feed,
     /// The latest range of replication offsets that contains no writes, only this server's PING and REPLCONF GETACK
     /// commands.
@@ -72,6 +74,7 @@ impl Replication {
             local_expires: LocalExpires::default(),
             slot_records: SlotRecords::default(),
             replica: false,
+            is_starting_sync: false,
             feed: Feed::default(),
             control_range: (0, 0),
         }
@@ -99,8 +102,8 @@ impl Replication {
 
     /// Records that this server, if it is a replica, has made a change that its master has not sent.
     pub(in crate::server) fn record_replica_write(&mut self, aof: &mut Aof) {
-        if let Some(replica) = &mut self.replica_state {
-            replica.has_own_writes = true;
+        if self.replica_state.is_some() {
+            self.ids.mark_diverged(self.ids.id);
             aof.differs_from_stream = true;
         }
     }

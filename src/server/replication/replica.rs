@@ -51,8 +51,6 @@ pub struct ReplicaState {
     receiving: Option<IncomingRdb>,
     /// True once an RDB transfer has begun, which may have replaced the dataset.
     pub(super) has_begun_full_sync: bool,
-    /// True if a client or an eviction has changed the dataset since the last full sync.
-    pub(super) has_own_writes: bool,
     /// True if the stream has selected a database that does not exist on this server.
     lacks_database: bool,
     /// Why the connection to the master is being closed, if known.
@@ -118,7 +116,11 @@ impl Replication {
         let is_unchanged = self.is_at_loaded_position();
         match self.resume_at_start.take().filter(|_| is_unchanged) {
             Some(saved) => {
+                let has_diverged = self.ids.has_diverged_from(saved.id);
                 self.ids.adopt(saved.id);
+                if has_diverged {
+                    self.ids.mark_diverged(saved.id);
+                }
                 saved
             }
             None => Resume { id: self.ids.id, offset: self.backlog.offset(), db: None },
@@ -189,7 +191,6 @@ impl Server {
             head: Vec::new(),
             receiving: None,
             has_begun_full_sync: false,
-            has_own_writes: false,
             lacks_database: false,
             close_reason: None,
             unapplied: Vec::new(),
@@ -209,7 +210,6 @@ impl Server {
             self.update_lease_on_promotion(true);
             return false;
         };
-        let has_own_writes = replica.has_own_writes;
         replica.link.stop(now);
         self.run_master_link_actions();
         self.replication.replica_state = None;
@@ -217,9 +217,6 @@ impl Server {
         self.ks.rng.fill(&mut bytes);
         let replication = &mut self.replication;
         let line = replication.ids.shift(RunId::from_bytes(&bytes), replication.backlog.offset());
-        if has_own_writes {
-            replication.ids.invalidate_second_id();
-        }
         replication.feed.restart();
         write_log(&line);
         // Disconnect this server's replicas, so that they learn the new replication id when they reconnect. They can
@@ -308,13 +305,16 @@ impl Server {
             None => ReplRole::Master { selected: replication.feed.selected().map(|db| db.0) },
         };
         let saved = RdbReplInfo::current(&replication.ids, &replication.backlog, role)?;
+        if replication.is_starting_sync {
+            // The receiver keeps this file as its snapshot, and may restart from it.
+            return Some(RdbReplInfo { id: replication.ids.full_sync_id(), ..saved });
+        }
         if self.cluster_refuses_sync() && replication.is_at_loaded_position() {
             // This restarted master still has the data that it loaded, and no replica knows its new id.
             return Some(RdbReplInfo { id: replication.ids.second_id(), ..saved });
         }
         // If this replica has skipped a command from its master, its data is incomplete. Save the run id in place of
-        // the replication id: no master knows it, so a restart gets a full sync. The replication fields are still
-        // written, because sub-replicas need to know the selected database.
+        // the replication id: no master knows it, so a restart gets a full sync.
         let has_skipped = replication.replica_state.as_ref().is_some_and(|replica| replica.link.skipped_at.is_some());
         Some(if has_skipped { RdbReplInfo { id: self.identity.run_id, ..saved } } else { saved })
     }
@@ -401,7 +401,6 @@ impl Server {
                 self.drop_replicas();
                 let replication = &mut self.replication;
                 replication.on_group_dataset_replaced();
-                replication.replica_state.iter_mut().for_each(|replica| replica.has_own_writes = false);
                 replication.ids.adopt(id.unwrap_or_else(|| RunId::from_bytes(&bytes)));
                 replication.backlog.restart_at(offset);
                 replication.backlog.activate();

@@ -12,6 +12,7 @@ use super::info::Info;
 use super::metrics::{METRICS, Metric, SamplePair, Value, format_short, format_span};
 use super::verdicts::{Level, Verdict, current_problems};
 use crate::sys::clock::wall_us;
+use crate::tools::connection::Endpoint;
 use crate::tools::printable;
 
 /// The size and capabilities of the terminal.
@@ -238,7 +239,7 @@ impl Table {
     fn sum(&self, fleet: &Fleet, out: &mut dyn Write) -> io::Result<()> {
         let mut line = format!("{:<1$} ", "all", name_width(fleet, 21));
         let all: Vec<SamplePair<'_>> = fleet.members.iter().filter_map(pair).collect();
-        let datasets = one_per_dataset(&all);
+        let datasets = one_per_dataset(&all, &fleet.members);
         for metric in &self.columns {
             let counted = if metric.column == "keys" { &datasets } else { &all };
             let known = counted.iter().filter_map(|pair| metric.of(pair).known());
@@ -263,10 +264,15 @@ pub fn pair(member: &Member) -> Option<SamplePair<'_>> {
 }
 
 /// Returns one server per distinct dataset: all masters, plus one replica for each master that is not monitored.
-fn one_per_dataset<'a>(all: &[SamplePair<'a>]) -> Vec<SamplePair<'a>> {
+fn one_per_dataset<'a>(all: &[SamplePair<'a>], members: &[Member]) -> Vec<SamplePair<'a>> {
     let (replicas, mut chosen): (Vec<SamplePair<'a>>, Vec<SamplePair<'a>>) =
         all.iter().partition(|pair| pair.now.info.is("role", "slave"));
-    for replica in replicas {
+    // A sub-replica has a replication id of its own if the replica above it has accepted writes.
+    let follows_member = |info: &Info| {
+        let master = master_address(info).filter(|_| info.is("master_link_status", "up"));
+        members.iter().any(|member| member.current().is_some() && Some(&member.name) == master.as_ref())
+    };
+    for replica in replicas.into_iter().filter(|replica| !follows_member(&replica.now.info)) {
         // Redis before 4.0 has no replication id. Such a replica is assumed to hold the same data as a server that is
         // already in `chosen`.
         let id = replica.now.info.text("master_replid");
@@ -279,6 +285,11 @@ fn one_per_dataset<'a>(all: &[SamplePair<'a>]) -> Vec<SamplePair<'a>> {
         }
     }
     chosen
+}
+
+fn master_address(info: &Info) -> Option<String> {
+    let (host, port) = (info.text("master_host")?.to_owned(), info.text("master_port")?.parse().ok()?);
+    Some(Endpoint::Tcp { host, port }.to_string())
 }
 
 fn width(metric: &Metric) -> usize {

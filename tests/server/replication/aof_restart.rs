@@ -149,6 +149,72 @@ fn own_writes_of_a_promoted_replica_reach_the_other_servers() {
     assert_eq!((full_syncs(&new, &old), old.run("GET key")), (2, bulk("value-1x")));
 }
 
+/// Starts a master, a writable replica with a write of its own, and a replica of that replica, which receives the write.
+fn chain_with_own_write(options: &str) -> (Node, Node, Node) {
+    let (master, middle) = pair(&format!("--replica-read-only no --repl-ping-replica-period 3600 {options}"));
+    middle.ok("SET own 1");
+    let last = replica_of(&middle, options);
+    wait_for_copy(&middle, &last);
+    (master, middle, last)
+}
+
+/// Like `assert_converges`, for a replica that may have another replication ID than its master.
+#[track_caller]
+fn wait_for_copy(master: &Node, replica: &Node) {
+    wait_until("the replica to have the master's data", || {
+        replica.client().info("master_link_status") == "up" && master.run("DEBUG DIGEST") == replica.run("DEBUG DIGEST")
+    });
+}
+
+#[test]
+fn sub_replica_drops_the_own_write_that_its_master_has_dropped() {
+    // Without an AOF, the sub-replica restarts from the file of its full sync.
+    for options in ["", "--appendonly no", "--appendonly no --repl-diskless-sync no"] {
+        let (master, mut middle, mut last) = chain_with_own_write(options);
+        last.stop();
+        middle.restart();
+        assert_converges(&master, &middle);
+        last.start();
+        assert_converges(&master, &last);
+    }
+}
+
+#[test]
+fn sub_replicas_of_a_replica_with_own_writes_resync_partially() {
+    let (master, middle, mut first) = chain_with_own_write("");
+    middle.ok("SET own 2");
+    let second = replica_of(&middle, "");
+    wait_for_copy(&middle, &second);
+    let id = first.client().info("master_replid");
+    assert_ne!(id, second.client().info("master_replid"), "their data differs");
+    first.stop();
+    middle.run("CLIENT KILL TYPE replica");
+    master.ok("SET own 3");
+    first.start();
+    wait_until("the write to arrive", || [&first, &second].iter().all(|node| node.run("GET own") == bulk("3")));
+    assert_eq!((middle.client().info("sync_full"), first.client().info("master_replid")), ("2".to_owned(), id));
+}
+
+#[test]
+fn sub_replica_with_an_own_write_of_its_master_needs_a_full_sync_from_another_server() {
+    let (master, _middle, last) = chain_with_own_write("");
+    last.ok(&format!("REPLICAOF 127.0.0.1 {}", master.port));
+    assert_eq!(full_syncs(&master, &last), 1);
+}
+
+#[test]
+fn own_writes_of_a_replica_are_remembered_after_a_restart_from_a_snapshot() {
+    let (master, mut replica) = pair("--replica-read-only no --appendonly no --repl-ping-replica-period 3600");
+    replica.ok("SET own 1");
+    replica.ok("SAVE");
+    replica.restart();
+    wait_until("the link is up", || replica.client().info("master_link_status") == "up");
+    assert_eq!((master.client().info("sync_full"), replica.run("GET own")), ("0".to_owned(), bulk("1")));
+    replica.ok("REPLICAOF NO ONE");
+    master.ok(&format!("REPLICAOF 127.0.0.1 {}", replica.port));
+    assert_eq!(full_syncs(&replica, &master), 1);
+}
+
 #[test]
 fn promoted_replica_whose_own_writes_were_replaced_accepts_a_partial_resync() {
     let (old, new) = pair("--replica-read-only no");

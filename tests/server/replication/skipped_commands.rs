@@ -65,6 +65,7 @@ fn sub_replica_of_a_replica_that_skipped_a_command_uses_the_right_database() {
     wait_until("the first write", || in_db3(&diverged, &["EXISTS", "first"]) == Some(Reply::Int(1)));
     let sub_replica = Server::with_config(&replica_config(&diverged, ""));
     wait_until("the full sync", || sub_replica.client().info("master_link_status") == "up");
+    assert_ne!(sub_replica.client().info("master_replid"), master.client().info("master_replid"), "their data differs");
     in_db3(&master, &["SET", "second", "v"]);
     wait_until("the second write", || in_db3(&sub_replica, &["EXISTS", "second"]) == Some(Reply::Int(1)));
 }

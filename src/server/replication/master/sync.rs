@@ -5,7 +5,7 @@
 use crate::base::ids::RunId;
 use crate::base::num;
 use crate::call::{Call, ClientIndex, CmdError, CmdResult};
-use crate::repl::ids::{self, Decision, Match, Request};
+use crate::repl::ids::{self, Decision, Request};
 use crate::repl::master::{AfterChild, Child, Config, FullSyncPlan, Job, PeerId, SyncFacts, Target, create_backlog};
 use crate::repl::{Level, LogLine};
 use crate::resp::ReplyBuf;
@@ -131,11 +131,10 @@ impl Server {
         decision.log(&request, name).into_iter().for_each(log_line);
         self.stats.sync_partial_err += u64::from(decision.is_failed_partial());
         let Decision::Continue { from, by, .. } = decision else { return Ok(false) };
-        debug_assert!(matches!(by, Match::Current | Match::Second));
         self.stats.sync_partial_ok += 1;
         let client_index = call.caller.client.index;
         let options = self.clients[client_index].link.get_or_insert_default().options.clone();
-        call.reply.raw(ids::continue_line(replication.ids.id, options.psync2).as_bytes());
+        call.reply.raw(ids::continue_line(by.continued_id(&replication.ids), options.psync2).as_bytes());
         let (id, now) = (call.caller.client.id.0, self.clock.steady());
         replication.replicas.add_continued(id, name.to_owned(), options, from, &mut replication.backlog, now);
         self.register_replica_client(client_index);
@@ -196,6 +195,8 @@ impl Server {
     fn start_sync(&mut self, job: &Job) {
         // Do not fork during a transaction or script. The replicas keep waiting, and cron retries.
         let Some(between) = self.between_units() else { return };
+        self.replication.ids.begin_full_sync(&mut self.ks.rng);
+        self.replication.is_starting_sync = true;
         // The snapshot covers everything already in the replication stream. A replica that loads it has no database
         // selected, so the code below forces a SELECT before the next write.
         let started = match job.target {
@@ -203,6 +204,7 @@ impl Server {
             Target::Sockets => self.start_transfer(&between, job),
         };
         let replication = &mut self.replication;
+        replication.is_starting_sync = false;
         if started.is_err() {
             let (ids, text) = replication.replicas.failed_to_start();
             log::warn!("BGSAVE for replication failed");

@@ -56,6 +56,7 @@ impl Replication {
         let Some(link) = self.replica_state.as_mut().map(|replica| &mut replica.link) else { return };
         if link.skipped_at.is_none() {
             link.skipped_at = link.offset();
+            self.ids.mark_diverged(self.ids.id);
             log::warn!(
                 "This replica skipped a command from its master ('{name}'), so its data is incomplete. WAIT \
                  no longer counts it, and it is the last choice in a failover. To force a full sync, stop it, \
