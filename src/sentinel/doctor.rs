@@ -97,11 +97,16 @@ impl Sentinel {
         if !self.may_vote() {
             text += " This sentinel does not vote, because it cannot write its configuration file.";
         }
-        let replicas = master.replicas.keys().map(|replica| InstanceId::Replica(key, *replica));
-        let peers = master.peers.keys().map(|peer| InstanceId::Peer(key, *peer));
-        let instances = [InstanceId::Master(key)].into_iter().chain(replicas).chain(peers);
-        text.extend(instances.filter_map(|instance| self.instance_problem(instance)).map(|it| format!(" {it}.")));
+        text.extend(self.instances_of(key).filter_map(|it| self.instance_problem(it)).map(|it| format!(" {it}.")));
         Diagnosis { would_succeed, text }
+    }
+
+    /// Returns a master, its replicas and its other sentinels.
+    fn instances_of(&self, key: Key) -> impl Iterator<Item = InstanceId> {
+        let master = &self.masters[&key];
+        let replicas = master.replicas.keys().map(move |replica| InstanceId::Replica(key, *replica));
+        let peers = master.peers.keys().map(move |peer| InstanceId::Peer(key, *peer));
+        [InstanceId::Master(key)].into_iter().chain(replicas).chain(peers)
     }
 
     /// Returns what an administrator can do if the servers could not elect a master.
@@ -194,6 +199,8 @@ impl Sentinel {
             ),
             None => "\nThe old master would stop accepting writes, because it has a lease.".to_string(),
         };
+        let instances = self.find_master(name).into_iter().flat_map(|key| self.instances_of(key));
+        text.extend(instances.filter_map(|instance| self.denial_report(instance)).map(|it| format!("\n{it}")));
         let best = self.select_replica(facts, master).map(|replica| &master.replicas[&replica]);
         if let Some(message) = self.master_is_replica_message(master).filter(|_| best.is_some()) {
             text += &format!("\n{message}: monitor that server instead.");

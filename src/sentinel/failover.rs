@@ -221,6 +221,7 @@ impl Sentinel {
             State::HandOver
                 if facts.now.since(failover.since) > REPLY_MS || !self.is_up(&self.masters[&key].server) =>
             {
+                self.log(Level::Warning, "The master has not replied to FAILOVER TO. Continuing without it.");
                 self.skip_handover(facts, key);
             }
             State::HandOver => {}
@@ -393,7 +394,7 @@ impl Sentinel {
                 "The master rejected FAILOVER TO, so writes may be lost during this failover: {}",
                 String::from_utf8_lossy(text)
             );
-            self.log(Level::Notice, text);
+            self.log(Level::Warning, text);
             return self.skip_handover(facts, key);
         }
         failover.is_handed_over = true;

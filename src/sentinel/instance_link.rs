@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 
 use super::core::{Action, Address, Facts, Level, LinkEvent, LinkId, Purpose, Sentinel, UNSAVED};
 use super::instance::{InstanceId, Key};
+use super::permissions::{Denials, acl_name};
 use crate::base::millis::Millis;
 use crate::resp::reader::{self, Element};
 
@@ -81,7 +82,8 @@ pub(super) struct InstanceLink {
     pub users: Vec<InstanceId>,
     pub commands: Option<Conn>,
     pub pubsub: Option<Conn>,
-    pub pending_requests: VecDeque<(InstanceId, PendingRequest)>,
+    /// Each request with its instance and the ACL name of its command.
+    pub pending_requests: VecDeque<(InstanceId, PendingRequest, String)>,
     /// The time of the last connection attempt.
     pub tried_at: Option<Millis>,
     /// When the oldest PING without a valid reply was sent. Before the first connection, the time at which the link was
@@ -95,6 +97,7 @@ pub(super) struct InstanceLink {
     pub pubsub_active_at: Millis,
     /// Why the last PING or command connection failed, if the instance rejected it.
     pub rejection: Option<Rejection>,
+    pub denials: Denials,
     /// True if the instance is a sentinel that does not vote, according to its last reply to a hello.
     pub withholds_votes: bool,
 }
@@ -147,6 +150,7 @@ impl Sentinel {
             answered_at: now,
             pubsub_active_at: now,
             rejection: None,
+            denials: Denials::default(),
             withholds_votes: false,
         };
         self.instance_links.insert(key, instance_link);
@@ -260,6 +264,9 @@ impl Sentinel {
                 if let Some(conn) = conn {
                     (conn.local, conn.since) = (Some(local), facts.now);
                 }
+                if is_for_commands {
+                    instance_link.denials = Denials::default();
+                }
                 instance_link.pubsub_active_at = facts.now;
                 self.init_connection(facts, key, instance, link, is_for_commands);
             }
@@ -309,7 +316,7 @@ impl Sentinel {
                 self.schedule_info(user);
             }
             self.begin_lease(facts, instance);
-            self.probe_lease_support(instance);
+            self.test_permissions(facts, instance);
         } else {
             requests.push(vec![b"SUBSCRIBE".to_vec(), HELLO_CHANNEL.to_vec()]);
             for request in requests {
@@ -356,6 +363,7 @@ impl Sentinel {
         pending: PendingRequest,
         request: Vec<Vec<u8>>,
     ) -> bool {
+        let command = acl_name(&request);
         let request = self.apply_renames(instance.master(), request);
         let Some(instance_link) = self.instance_link_of(instance).and_then(|key| self.instance_links.get_mut(&key))
         else {
@@ -365,7 +373,7 @@ impl Sentinel {
         else {
             return false;
         };
-        instance_link.pending_requests.push_back((instance, pending));
+        instance_link.pending_requests.push_back((instance, pending, command));
         self.push_action(Action::Send(link, request));
         true
     }
@@ -394,22 +402,17 @@ impl Sentinel {
         let instance_link = self.instance_links.get_mut(&key).expect("every connection belongs to an instance link");
         if instance_link.pubsub.as_ref().is_some_and(|conn| conn.link == link) {
             instance_link.pubsub_active_at = facts.now;
-            match elements(reply)[..] {
-                [Element::Array(3), Element::Bulk(b"message"), _, Element::Bulk(text)] => self.on_hello(facts, text),
-                // SUBSCRIBE failed for lack of a password or permission, so the connection must not count as up.
-                [Element::Error(text)] if text.starts_with(b"NOAUTH") || text.starts_with(b"NOPERM") => {
-                    self.close(key, Purpose::PubSub);
-                }
-                _ => {}
-            }
-            return;
+            return self.on_pubsub_reply(facts, key, reply);
         }
-        let Some((instance, pending)) = instance_link.pending_requests.pop_front() else { return };
+        let Some((instance, pending, command)) = instance_link.pending_requests.pop_front() else { return };
         let elements = elements(reply);
         let Some(first) = elements.first() else { return };
+        if pending == PendingRequest::Hello {
+            instance_link.withholds_votes = *first == Element::Error(UNSAVED.as_bytes());
+        }
+        self.record_permission(instance, &command, *first);
         match pending {
-            PendingRequest::Ignored => {}
-            PendingRequest::Hello => instance_link.withholds_votes = *first == Element::Error(UNSAVED.as_bytes()),
+            PendingRequest::Ignored | PendingRequest::Hello => {}
             PendingRequest::Ping => self.on_pong(facts, instance, *first),
             PendingRequest::Info => {
                 if let Some(server) = self.server_mut(instance) {
@@ -425,6 +428,22 @@ impl Sentinel {
             PendingRequest::LeaseProbe => self.on_lease_probe_reply(instance, *first),
             PendingRequest::Promote { epoch } => self.on_promotion_reply(instance, epoch, &elements),
             PendingRequest::HandOver { epoch } => self.on_handover_reply(facts, instance, epoch, *first),
+        }
+    }
+
+    fn on_pubsub_reply(&mut self, facts: &Facts, key: InstanceLinkKey, reply: &[u8]) {
+        let Some(instance) = self.instance_links[&key].users.first().copied() else { return };
+        match elements(reply)[..] {
+            [Element::Array(3), Element::Bulk(b"message"), _, Element::Bulk(text)] => self.on_hello(facts, text),
+            [first @ Element::Array(3), ..] => self.record_permission(instance, "subscribe", first),
+            // The command connection reports a denied CLIENT SETNAME, which does not prevent the subscription.
+            [Element::Error(text)] if memchr::memmem::find(text, b"'client").is_some() => {}
+            // SUBSCRIBE failed for lack of a password or permission, so the connection must not count as up.
+            [error @ Element::Error(text)] if text.starts_with(b"NOAUTH") || text.starts_with(b"NOPERM") => {
+                self.record_permission(instance, "subscribe", error);
+                self.close(key, Purpose::PubSub);
+            }
+            _ => {}
         }
     }
 }

@@ -24,6 +24,7 @@ mod leaderless;
 pub(crate) mod lease;
 pub mod lease_command;
 mod members;
+mod permissions;
 mod polls;
 mod reconfirm;
 mod renewal;

@@ -17,6 +17,7 @@ impl Sentinel {
         if self.is_overloaded(instance) {
             return;
         }
+        self.test_permissions(facts, instance);
         let is_due = |at: Option<Millis>, period: i64| at.is_none_or(|at| facts.now.since(at) >= period);
         let info_period = self.info_period(facts, instance);
         if let Some(server) = self.server(instance)

@@ -17,6 +17,7 @@ pub mod cli;
 mod collector;
 pub(crate) mod connection;
 mod default_user;
+mod replication_user;
 mod short_history;
 pub mod stat;
 pub mod tls;

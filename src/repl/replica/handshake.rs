@@ -179,7 +179,15 @@ impl MasterLink {
             }
             // CLUSTER MYID is renamed or not permitted, so only the cluster bus can identify the node.
             _ if self.is_address_lost() => self.reject_node(now, "a different node, according to the cluster bus"),
-            _ => self.next_step(Step::NodeId),
+            _ => {
+                self.warning(format!(
+                    "Syncing without a check of the master's node ID, so an empty node at its address could erase this \
+                     replica's data. CLUSTER MYID must not be renamed, and the replication user needs the ACL \
+                     permission +cluster|myid: {}",
+                    quote(line)
+                ));
+                self.next_step(Step::NodeId);
+            }
         }
     }
 

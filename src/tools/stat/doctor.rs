@@ -17,7 +17,8 @@ use super::fleet::Member;
 use super::info::Info;
 use super::metrics::{SamplePair, Unit, format_short, format_span};
 use super::options::Options;
-use super::sample::Cluster;
+use super::sample::{Cluster, Connection, string_reply};
+use super::sentinel::SentinelConnection;
 use super::table::{server_summary, wrapped};
 use super::verdicts::{Level, Verdict, by_subject, current_problems};
 use super::{ExitError, POLL_TIMEOUT, Screen, backlog, fleet, screen, write_report};
@@ -25,9 +26,9 @@ use crate::sys::clock::wall_us;
 use crate::sys::kernel::{self, KernelChecks};
 use crate::tools::cli::reply::Reply;
 use crate::tools::collector::{self, Settings};
-use crate::tools::connection::Endpoint;
+use crate::tools::connection::{Endpoint, Server};
 use crate::tools::default_user::{self, DefaultUser};
-use crate::tools::{printable, short_history};
+use crate::tools::{printable, replication_user, short_history};
 
 /// The areas that `redis-stat doctor` checks on each server. The report's last line lists those without problems.
 const SUBJECTS: &[&str] =
@@ -48,8 +49,16 @@ fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
     fleet.poll(POLL_TIMEOUT);
     fleet.probe_write_pauses();
     let (mut status, mut findings, mut good) = (Status::Ok, Findings::default(), SUBJECTS.to_vec());
-    let diagnoses = collector::query_all(&fleet.members, |member| {
-        Some(diagnose_server(member, &SamplePair { now: member.current()?, before: member.before.as_ref() }))
+    let settings = collector::query_all(&fleet.members, |member| {
+        let mut conn = member.current().map(|_| member.new_connection())?;
+        Some((Settings::query(|words| call(&mut conn, &words)), conn.is_local()))
+    });
+    let users = settings.iter().flatten().filter_map(|(it, _)| replication_user::of(it.as_ref().ok()?)).collect();
+    let servers: Vec<_> = fleet.members.iter().zip(&settings).collect();
+    let diagnoses = collector::query_all(&servers, |(member, settings)| {
+        let pair = SamplePair { now: member.current()?, before: member.before.as_ref() };
+        let (settings, is_local) = settings.as_ref()?;
+        Some(diagnose_server(member, &pair, settings, *is_local, &users))
     });
     for (member, diagnosis) in fleet.members.iter().zip(diagnoses) {
         let name = printable(member.name.as_bytes());
@@ -78,6 +87,13 @@ fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
             good.push("each master of the cluster can be replaced by a replica");
         }
         found.into_iter().for_each(|verdict| findings.add("the cluster", verdict));
+    }
+    if let Some(sentinels) = &options.sentinels {
+        let denials = collector::query_all(&sentinels.servers, |sentinel| sentinel_denials(sentinel, &sentinels.name));
+        for (sentinel, found) in sentinels.servers.iter().zip(denials) {
+            good.retain(|subject| found.is_empty() || *subject != "access");
+            found.into_iter().for_each(|verdict| findings.add(&sentinel.endpoint().to_string(), verdict));
+        }
     }
     findings.print(fleet.members.len(), &good, screen, out)?;
     Ok(status)
@@ -129,16 +145,47 @@ fn paragraph(word: &str, colour: &str, text: &str, screen: Screen, out: &mut dyn
     Ok(())
 }
 
-/// Checks one server. Returns the problems found, and the names of the checked areas that have no problem.
-fn diagnose_server(member: &Member, pair: &SamplePair<'_>) -> (Vec<Verdict>, Vec<&'static str>) {
+fn call(conn: &mut Connection, words: &[&str]) -> Result<Reply, String> {
+    let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+    Reply::parse(&conn.call(&words)?).ok_or_else(|| "the reply is malformed".to_owned())
+}
+
+/// Returns the permissions that SENTINEL DOCTOR reports as missing for the master `name`.
+fn sentinel_denials(sentinel: &Server, name: &[u8]) -> Vec<Verdict> {
+    let report = SentinelConnection::new(sentinel).call(&[b"DOCTOR", name]).and_then(|reply| string_reply(&reply));
+    let report = String::from_utf8_lossy(&report.unwrap_or_default()).into_owned();
+    let denials = report.lines().filter(|line| line.contains("lacks the ACL permission"));
+    let parts = denials.filter_map(|line| line.rsplit_once(". "));
+    parts.map(|(what, remedy)| Verdict::new(Level::Warning, what, remedy)).collect()
+}
+
+/// Returns the permissions that a sentinel lacks, or that `replication_users` lack on a cluster node.
+fn missing_permissions(member: &Member, info: &Info, replication_users: &BTreeSet<&str>) -> Vec<Verdict> {
+    if !info.is("cluster_enabled", "1") {
+        let masters = info.monitored_masters();
+        return masters.flat_map(|(name, _)| sentinel_denials(&member.server, name.as_bytes())).collect();
+    }
     let mut conn = member.new_connection();
-    let settings = Settings::query(|words| {
-        Reply::parse(&conn.call(&words.map(str::as_bytes))?).ok_or_else(|| "the reply is malformed".to_owned())
+    let found = replication_user::check(replication_users, |words| {
+        let reply = call(&mut conn, words)?;
+        reply.error().map(printable).map_or(Ok(reply), Err)
     });
+    let level = |is_certain| if is_certain { Level::Warning } else { Level::Note };
+    found.into_iter().map(|finding| Verdict::new(level(finding.is_certain), finding.what, finding.advice)).collect()
+}
+
+/// Checks one server. Returns the problems found, and the names of the checked areas that have no problem.
+fn diagnose_server(
+    member: &Member,
+    pair: &SamplePair<'_>,
+    settings: &Result<Settings, String>,
+    is_local: bool,
+    replication_users: &BTreeSet<&str>,
+) -> (Vec<Verdict>, Vec<&'static str>) {
     let is_sentinel = pair.now.info.text("sentinel_masters").is_some();
     let mut found = Vec::new();
     // A sentinel has no CONFIG command, data or snapshots.
-    if let (Err(why), false) = (&settings, is_sentinel) {
+    if let (Err(why), false) = (settings, is_sentinel) {
         let what = format!("the configuration cannot be read: {why}");
         found.push(Verdict::new(
             Level::Note,
@@ -146,23 +193,24 @@ fn diagnose_server(member: &Member, pair: &SamplePair<'_>) -> (Vec<Verdict>, Vec
             "allow this user to run CONFIG GET so that the configuration can be checked",
         ));
     }
-    let (info, is_local, is_known) = (&pair.now.info, conn.is_local(), settings.is_ok());
-    let settings = settings.unwrap_or_default();
+    let (info, is_known, unknown) = (&pair.now.info, settings.is_ok(), Settings::default());
+    let settings = settings.as_ref().unwrap_or(&unknown);
+    let denials = missing_permissions(member, info, replication_users);
     let process = info.number("process_id").filter(|_| is_local).map(|number| (number as u64).to_string());
     let limit = process.and_then(|process| kernel::memory_limit_of(&process));
     let is_examined = is_local && !is_sentinel;
-    let kernel = if is_examined { kernel_settings(&kernel::kernel_checks(), &settings) } else { Vec::new() };
+    let kernel = if is_examined { kernel_settings(&kernel::kernel_checks(), settings) } else { Vec::new() };
     let mut urgent = by_subject(pair);
     let mut good = vec!["answers"];
     for (subject, is_known, additional) in [
-        ("disk", is_known, disk(info, &settings)),
-        ("replication", is_known, replication(pair, &settings)),
+        ("disk", is_known, disk(info, settings)),
+        ("replication", is_known, replication(pair, settings)),
         ("memory", !is_sentinel, memory(info, limit)),
         ("clients", true, Vec::new()),
-        ("speed", is_known, speed(pair, &settings)),
+        ("speed", is_known, speed(pair, settings)),
         ("cluster", pair.now.cluster.is_some(), Vec::new()),
         ("masters", is_sentinel, Vec::new()),
-        ("access", is_known, access(&settings, settings.default_user)),
+        ("access", is_known, [access(settings, settings.default_user), denials].concat()),
         ("kernel", is_examined, kernel),
     ] {
         let immediate = urgent.iter_mut().find(|(own, _)| *own == subject).map(|(_, found)| std::mem::take(found));

@@ -18,7 +18,7 @@ use crate::tools::cli::keys::field;
 use crate::tools::cli::options::Options;
 use crate::tools::collector::{self, Settings};
 use crate::tools::default_user::{self, DefaultUser};
-use crate::tools::short_history;
+use crate::tools::{replication_user, short_history};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -92,7 +92,7 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
             Err(reason) => unreachable.push((line, reason)),
         }
     }
-    let mut notes = Vec::new();
+    let mut notes = missing_permissions(&mut nodes, &facts);
     for (node, node_facts) in nodes.iter().zip(&facts) {
         if let Some(what) = node_facts.settings.default_user.and_then(DefaultUser::ignored_password) {
             notes.push(format!("{}: {what}. Run {}", node.addr, default_user::ADVICE));
@@ -132,6 +132,17 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     notes.extend(uneven_slots(&cluster));
     notes.iter().for_each(|note| output::warn(format!("[NOTE] {note}")));
     Ok(i32::from(problems > 0))
+}
+
+/// Checks the replication users of all nodes on each node, since any node may become the replica of any other.
+fn missing_permissions(nodes: &mut [Node], facts: &[Facts]) -> Vec<String> {
+    let users = facts.iter().filter_map(|facts| replication_user::of(&facts.settings)).collect();
+    let mut notes = Vec::new();
+    for node in nodes {
+        let found = replication_user::check(&users, |words| node.call(words));
+        notes.extend(found.into_iter().map(|finding| format!("{}: {}; {}", node.addr, finding.what, finding.advice)));
+    }
+    notes
 }
 
 fn query_peer(options: &Options, addr: &str) -> Result<(Node, Facts), String> {

@@ -211,6 +211,22 @@ fn doctors_claims(cluster: &Cluster) -> [bool; 2] {
     ]
 }
 
+#[test]
+fn replica_and_both_doctors_name_a_missing_cluster_myid_permission() {
+    let cluster = form(2, 1, LONG_TIMEOUT);
+    cluster.running().for_each(|node| node.ok("ACL SETUSER copier on >secret +psync +replconf +ping"));
+    cluster[2].ok("CONFIG SET masteruser copier masterauth secret");
+    cluster[0].run("CLIENT KILL TYPE replica");
+    cluster.wait("the replica's warning", || cluster[2].log().contains("needs the ACL permission +cluster|myid"));
+    let name_it = || {
+        [("redis-cli", "--cluster doctor"), ("redis-stat", "doctor --cluster")]
+            .map(|(name, args)| tool(name, &format!("{args} {}", cluster[0].address())).1.contains("+cluster|myid"))
+    };
+    assert_eq!(name_it(), [true; 2]);
+    cluster.running().for_each(|node| node.ok("ACL SETUSER copier +cluster|myid"));
+    assert_eq!(name_it(), [false; 2]);
+}
+
 /// Returns whether a failover is possible according to each running node and both doctors.
 fn failover_claims(cluster: &Cluster) -> Vec<bool> {
     let doctors = doctors_claims(cluster);

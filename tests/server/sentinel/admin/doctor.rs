@@ -1,7 +1,9 @@
 //! SENTINEL DOCTOR names the cause when a failover would fail or lose data.
 
+use std::process::Command;
+
 use super::fixture::*;
-use crate::harness::{Server, TempDir, binary, free_port, status};
+use crate::harness::{Server, TempDir, binary, free_port, program, status, wait_until};
 use crate::security::tls::{file, tls_config};
 use crate::sentinel::basics::redstart_sentinel;
 
@@ -52,6 +54,64 @@ fn doctor_names_a_rejected_certificate() {
     let sentinel =
         redstart_sentinel(&format!("{}{own}tls-replication yes\n{}", tls_config(free_port()), monitor(port)));
     wait_for_diagnosis(&sentinel, "it rejected this server's certificate (CertificateExpired)");
+}
+
+/// The permissions that the manual of Redis gives a sentinel.
+const RULES_OF_REDIS: &str = "allchannels +multi +slaveof +ping +exec +subscribe +config|rewrite +role +publish +info \
+                              +client|setname +client|kill +script|kill";
+
+fn set_rules(group: &Group, rules: &str) {
+    let request: Vec<&str> = "ACL SETUSER watcher on >secret".split(' ').chain(rules.split(' ')).collect();
+    group.servers.iter().for_each(|server| assert_eq!(server.client().call(&request), status("OK")));
+}
+
+fn monitored_by_user(rules: &str) -> (Group, Server) {
+    let group = Group::servers(1, "");
+    set_rules(&group, rules);
+    let lines = format!("{}sentinel auth-user main watcher\nsentinel auth-pass main secret\n", monitor(group.first));
+    let sentinel = start_sentinel(&binary(), TempDir::new(), &lines, free_port());
+    (group, sentinel)
+}
+
+#[test]
+fn doctors_name_the_permissions_that_sentinel_failover_lacks() {
+    let (group, sentinel) = monitored_by_user(RULES_OF_REDIS);
+    for server in &group.servers {
+        let denial = format!("+client|pause +failover on 127.0.0.1:{}, so SENTINEL FAILOVER can lose", server.port);
+        wait_for_diagnosis(&sentinel, &denial);
+    }
+    wait_until("the log line", || {
+        sentinel.dir.read("sentinel.log").contains("'watcher' lacks the ACL permission +failover on")
+    });
+    for options in [&[][..], &["--sentinel", "main"]] {
+        let address = format!("127.0.0.1:{}", sentinel.port);
+        let output = Command::new(program("redis-stat")).arg("doctor").args(options).arg(address).output().unwrap();
+        let report = String::from_utf8(output.stdout).unwrap();
+        assert!(report.contains("+failover"), "{report}");
+    }
+    set_rules(&group, "+failover +client|pause");
+    wait_until("no missing permission", || !wait_for_diagnosis(&sentinel, "would succeed").contains("permission"));
+    assert!(accepts_write(group.first));
+}
+
+#[test]
+fn sentinel_failover_proceeds_with_the_permissions_of_redis() {
+    let (group, sentinel) = monitored_by_user(RULES_OF_REDIS);
+    manual_failover(&sentinel);
+    assert_eq!(wait_for_new_master(&sentinel, group.first), group.servers[1].port);
+    wait_until("the warning", || sentinel.dir.read("sentinel.log").contains("# The master rejected FAILOVER TO"));
+}
+
+#[test]
+fn doctor_names_any_permission_that_was_denied() {
+    let (group, sentinel) = monitored_by_user("+@all resetchannels");
+    wait_for_diagnosis(&sentinel, "lacks the ACL permission &__sentinel__:hello on");
+    set_rules(&group, "allchannels -config|rewrite");
+    wait_until("no missing permission", || !wait_for_diagnosis(&sentinel, "would succeed").contains("permission"));
+    manual_failover(&sentinel);
+    wait_until("the log line", || {
+        sentinel.dir.read("sentinel.log").contains("lacks the ACL permission +config|rewrite on")
+    });
 }
 
 fn monitor(port: u16) -> String {

@@ -1,0 +1,114 @@
+//! [`Denials`]: the ACL permissions that an instance denies this sentinel.
+//!
+//! Every denied request is logged, and SENTINEL DOCTOR names its permission. Two commands that Redis sentinels do not
+//! send are needed only during a failover, so the sentinel tests them in advance.
+//!
+//! Invariant: a test changes nothing, because a server checks permissions before it rejects the invalid argument.
+//!
+//! Counterpart in C Redis: none.
+
+use std::collections::BTreeMap;
+
+use super::core::{Facts, Level, Sentinel};
+use super::instance::InstanceId;
+use super::instance_link::{HELLO_CHANNEL, PendingRequest};
+use crate::base::millis::Millis;
+use crate::resp::reader::Element;
+
+/// The commands that keep SENTINEL FAILOVER from losing writes, each with the request that tests it.
+const HANDOVER_COMMANDS: [(&str, &[&str]); 2] =
+    [("failover", &["FAILOVER", "PERMISSION-TEST"]), ("client|pause", &["CLIENT", "PAUSE", "PERMISSION-TEST"])];
+
+/// A denied test is repeated after this many INFO periods. By default, the server then adds it to the same entry of its
+/// ACL LOG.
+const RETEST_PERIODS: i64 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct Denials {
+    /// The commands whose last request on this connection was denied, each with the ACL rule that would permit it.
+    rules: BTreeMap<String, String>,
+    tested_at: Option<Millis>,
+}
+
+/// Returns the name of a request's command in ACL rules.
+pub(super) fn acl_name(request: &[Vec<u8>]) -> String {
+    let has_subcommand = [&b"CLIENT"[..], b"CONFIG", b"SCRIPT", b"SENTINEL"].contains(&&request[0][..]);
+    let words = &request[..1 + usize::from(has_subcommand)];
+    String::from_utf8_lossy(&words.join(&b'|')).to_ascii_lowercase()
+}
+
+impl Sentinel {
+    /// Tests the permissions that are needed only later: all on a new connection, and then those that were denied.
+    pub(super) fn test_permissions(&mut self, facts: &Facts, instance: InstanceId) {
+        let period = RETEST_PERIODS * self.times.info_period;
+        let Some(link) = self.instance_link_of(instance).and_then(|key| self.instance_links.get_mut(&key)) else {
+            return;
+        };
+        if link.connected_at().is_none() || link.denials.tested_at.is_some_and(|at| facts.now.since(at) < period) {
+            return;
+        }
+        let is_first = link.denials.tested_at.replace(facts.now).is_none();
+        let denied: Vec<String> = link.denials.rules.keys().cloned().collect();
+        let is_due = |command: &str| is_first || denied.iter().any(|other| other == command);
+        if let InstanceId::Peer(..) = instance {
+            if is_due("sentinel|doctor") {
+                self.probe_lease_support(instance);
+            }
+        } else if self.credentials(instance).0.is_some() {
+            // A test counts as an error in the server's statistics, so it is not sent for the default user.
+            for (_, words) in HANDOVER_COMMANDS.iter().filter(|(command, _)| is_due(command)) {
+                let request = words.iter().map(|word| word.as_bytes().to_vec()).collect();
+                self.send_request(instance, PendingRequest::Ignored, request);
+            }
+        }
+    }
+
+    /// Records whether `reply` denies `command`, and logs a new denial.
+    pub(super) fn record_permission(&mut self, instance: InstanceId, command: &str, reply: Element<'_>) {
+        let Some(link) = self.instance_link_of(instance).and_then(|key| self.instance_links.get_mut(&key)) else {
+            return;
+        };
+        let rule = match reply {
+            Element::Error(text) if text.starts_with(b"NOPERM") => match command {
+                "publish" | "subscribe" if memchr::memmem::find(text, b" channel").is_some() => {
+                    format!("&{}", HELLO_CHANNEL.escape_ascii())
+                }
+                _ => format!("+{command}"),
+            },
+            _ => {
+                link.denials.rules.remove(command);
+                return;
+            }
+        };
+        if link.denials.rules.insert(command.to_owned(), rule.clone()).as_ref() != Some(&rule)
+            && let Some(text) = self.denial_message(instance, &[&rule])
+        {
+            self.log(Level::Warning, text);
+        }
+    }
+
+    /// Returns a message that names all permissions that an instance has denied, if there are any.
+    pub(super) fn denial_report(&self, instance: InstanceId) -> Option<String> {
+        let denials = &self.instance_links.get(&self.instance_link_of(instance)?)?.denials;
+        let mut rules: Vec<&str> = denials.rules.values().map(String::as_str).collect();
+        rules.sort_unstable();
+        rules.dedup();
+        self.denial_message(instance, &rules).filter(|_| !rules.is_empty())
+    }
+
+    /// `redis-stat doctor` recognizes this message by "lacks the ACL permission".
+    fn denial_message(&self, instance: InstanceId, rules: &[&str]) -> Option<String> {
+        let address = self.display_address(self.address_of(instance)?);
+        let user = self.credentials(instance).0.unwrap_or_else(|| b"default".to_vec());
+        let result = match () {
+            () if rules.contains(&"+failover") => ", so SENTINEL FAILOVER can lose acknowledged writes",
+            () if rules.contains(&"+client|pause") => ", so a failed handover can lose acknowledged writes",
+            () => "",
+        };
+        let (user, plural, rules) = (user.escape_ascii(), if rules.len() == 1 { "" } else { "s" }, rules.join(" "));
+        Some(format!(
+            "The sentinel's user '{user}' lacks the ACL permission{plural} {rules} on {address}{result}. Add what is \
+             missing with ACL SETUSER, and save the change."
+        ))
+    }
+}
