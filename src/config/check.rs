@@ -12,6 +12,7 @@ use super::Config;
 use super::finding::{Finding, Severity};
 use super::parse::LoadedConfig;
 use super::values::{AppendFsync, LogLevel, Origin};
+use crate::base::progress::human;
 
 /// Passwords shorter than this many bytes can be brute-forced over a fast network.
 const SHORT_PASSWORD: usize = 12;
@@ -56,10 +57,22 @@ pub(crate) fn require_protected_bus(config: &Config) -> Result<(), &'static str>
     if config.cluster_enabled && config.cluster_bus_port_protected_mode && !config.tls_cluster {
         return Err(
             "cluster-bus-port-protected-mode is enabled but tls-cluster is disabled, so every host that reaches \
-                    the cluster bus port could join the cluster",
+             the cluster bus port could join the cluster",
         );
     }
     Ok(())
+}
+
+/// Returns the reason and the advice if the replication backlog may take more than a third of `maxmemory`.
+pub(crate) fn oversized_backlog(backlog_size: u64, maxmemory: u64) -> Option<(String, &'static str)> {
+    (maxmemory > 0 && backlog_size > maxmemory / 3).then(|| {
+        let (backlog_size, maxmemory) = (human(backlog_size), human(maxmemory));
+        let reason = format!(
+            "repl-backlog-size ({backlog_size}) is more than a third of maxmemory ({maxmemory}), and counts toward it: \
+             as the backlog fills, keys are evicted or writes are refused"
+        );
+        (reason, "lower repl-backlog-size, or raise maxmemory")
+    })
 }
 
 /// Information from outside the configuration, for checking against it. A field that is `None` is unknown, and the
@@ -182,6 +195,9 @@ impl Checker<'_> {
                           if the master has the same password, this server cannot replicate from it";
             self.warn("replicaof", reason, "set masterauth to the master's password");
         }
+        if let Some((reason, advice)) = oversized_backlog(self.config().repl_backlog_size, self.config().maxmemory) {
+            self.warn("repl-backlog-size", reason, advice);
+        }
     }
 
     fn check_process(&mut self) {
@@ -300,6 +316,13 @@ mod tests {
         );
         assert_eq!(summarize(&format!("{password}cluster-enabled yes\n")), []);
         assert_eq!(summarize(&format!("{password}slaveof 10.5.6.195 6379\nmasterauth x\n")), []);
+    }
+
+    #[test]
+    fn backlog_above_a_third_of_maxmemory_causes_a_warning() {
+        let with = |maxmemory: &str| summarize(&format!("repl-backlog-size 100mb\nmaxmemory {maxmemory}\n"));
+        assert_eq!(with("299mb"), [(Severity::Warning, 1, "repl-backlog-size".to_owned())]);
+        assert_eq!((with("300mb"), with("0")), (vec![], vec![]));
     }
 
     #[test]

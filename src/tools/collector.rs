@@ -6,6 +6,7 @@ use std::thread;
 
 use super::cli::reply::Reply;
 use super::default_user::DefaultUser;
+use crate::config::check::oversized_backlog;
 use crate::metrics::info::Info;
 
 /// Calls `query` for all servers concurrently, and returns the results in the order of `servers`.
@@ -52,6 +53,12 @@ impl Settings {
 
     pub fn is(&self, name: &str, value: &str) -> bool {
         self.values.is(name, value)
+    }
+
+    /// Returns the problem and the advice if the replication backlog is too large for `maxmemory`.
+    pub fn oversized_backlog(&self) -> Option<(String, &'static str)> {
+        let bytes = |name| self.text(name)?.parse().ok();
+        oversized_backlog(bytes("repl-backlog-size")?, bytes("maxmemory")?)
     }
 
     /// Returns true if the directive exists and is not empty.

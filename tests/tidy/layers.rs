@@ -63,6 +63,7 @@ pub const LAYERS: &[(&str, &[&str])] = &[
         "tools",
         &[
             "base",
+            "config::check",
             "resp",
             "call",
             "spec",

@@ -8,6 +8,7 @@
 use std::slice;
 
 use super::{StartupConfig, files};
+use crate::config::check::oversized_backlog;
 use crate::config::loadmodule::parse_load_request;
 use crate::config::parse::LoadedConfig;
 use crate::config::{AppendFsync, Config, Finding, Mode, Severity};
@@ -73,6 +74,9 @@ pub fn log_starting(config: &Config, source: &StartupConfig, clock: &Clock) {
              this is what you really want?",
             config.maxmemory
         );
+    }
+    if let Some((reason, advice)) = oversized_backlog(config.repl_backlog_size, config.maxmemory) {
+        log::warn!("WARNING: {reason}; {advice}.");
     }
     if source.mode == Mode::Server {
         let is_replica = config.replicaof.is_some();

@@ -30,7 +30,7 @@ pub(super) fn too_small_for_restart(info: &Info, write_rate: Option<f64>) -> Opt
     );
     let megabytes = (2.0 * missed_bytes / MEGABYTE).ceil();
     let remedy = format!(
-        "if that much memory is free below maxmemory, run CONFIG SET repl-backlog-size {megabytes}mb and CONFIG REWRITE on \
+        "if that much memory is free, and at most a third of maxmemory, run CONFIG SET repl-backlog-size {megabytes}mb and CONFIG REWRITE on \
          the master and its replicas"
     );
     Some(Verdict::new(Level::Note, what, remedy))

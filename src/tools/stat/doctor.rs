@@ -302,6 +302,7 @@ fn memory(info: &Info, limit: Option<u64>) -> Vec<Verdict> {
 fn replication(pair: &SamplePair<'_>, settings: &Settings) -> Vec<Verdict> {
     let info = &pair.now.info;
     let mut found = Vec::from_iter(backlog::too_small_for_restart(info, pair.rate("master_repl_offset")));
+    found.extend(settings.oversized_backlog().map(|(what, remedy)| Verdict::new(Level::Warning, what, remedy)));
     let is_replica = info.is("role", "slave");
     let may_become_one = is_replica || info.is("cluster_enabled", "1") || info.replicas().next().is_some();
     // Without `masterauth`, a Redstart cluster node authenticates to its master with its own password.

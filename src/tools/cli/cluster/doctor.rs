@@ -100,6 +100,9 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
         if let Some(what) = short_history::describe(&Info::parse(node_facts.info.as_bytes())) {
             notes.push(format!("{}: {what}; {}", node.addr, short_history::ADVICE));
         }
+        if let Some((what, advice)) = node_facts.settings.oversized_backlog() {
+            notes.push(format!("{}: {what}; {advice}", node.addr));
+        }
         if let Some(path) = node_facts.info_field("presync_copy_path") {
             notes.push(format!(
                 "{} keeps the data that a full sync replaced in {path}. If keys are missing, run the commands in \

@@ -227,6 +227,16 @@ fn replica_and_both_doctors_name_a_missing_cluster_myid_permission() {
     assert_eq!(name_it(), [false; 2]);
 }
 
+#[test]
+fn start_and_both_doctors_warn_of_a_backlog_above_a_third_of_maxmemory() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, "--repl-backlog-size 256mb --maxmemory 250mb");
+    let doctor = |name: &str, args: &str| tool(name, &format!("{args} {}", cluster[0].address())).1;
+    for output in [cluster[0].log(), doctor("redis-cli", "--cluster doctor"), doctor("redis-stat", "doctor")] {
+        let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(output.contains("repl-backlog-size (256.00M) is more than a third of maxmemory (250.00M)"), "{output}");
+    }
+}
+
 /// Returns whether a failover is possible according to each running node and both doctors.
 fn failover_claims(cluster: &Cluster) -> Vec<bool> {
     let doctors = doctors_claims(cluster);
