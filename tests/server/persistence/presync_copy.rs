@@ -157,6 +157,20 @@ fn presync_copy_restores_the_keys_under_sentinel_and_the_doctors_show_it() {
 }
 
 #[test]
+fn presync_copy_undoes_a_mistaken_replicaof() {
+    for files in [AOF, SNAPSHOTS] {
+        let (server, other) = (Server::with_config(files), new_master());
+        fill(server.client(), KEYS);
+        send(other.client(), "SET foreign 1");
+        replace_data(server.port, &other);
+        wait_until("the copy", || server.client().info("presync_copy_size") != "0");
+        send(server.client(), "FLUSHALL");
+        run_logged_commands(&server.log().replace(&format!("-p {}", other.port), &format!("-p {}", server.port)));
+        assert_has_all_keys(&server);
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn presync_copy_is_kept_for_writes_to_a_replica_but_not_for_lag() {
     let (master, replica) = (new_master(), Server::with_config(&format!("{AOF}replica-read-only no\n")));
