@@ -9,18 +9,16 @@
 use super::{Spec, getkeys};
 use crate::call::Args;
 
-/// Returns the position and flags of each key in a request. The result is empty if the arguments are malformed.
+/// Returns the position and flags of each key in a request. A key specification that matches nothing, because its keys
+/// are optional or the request is malformed, does not affect the keys of the others.
 pub fn extract_keys(spec: &Spec, args: Args<'_>) -> Vec<(usize, KeyFlags)> {
     if let Some(found) = getkeys::keys(spec, args) {
         return found;
     }
     let mut found = Vec::new();
     for keys in spec.keys.iter().filter(|keys| !keys.flags.has(KeyFlags::NOT_KEY)) {
-        match keys.positions(args) {
-            Some(positions) if positions.len() > 0 => found.extend(positions.map(|at| (at, keys.flags))),
-            // Not an error: a keyword may be absent, and keys at unknown positions are skipped.
-            _ if !matches!(keys.begin, Begin::Index(_)) => {}
-            _ => return Vec::new(),
+        if let Some(positions) = keys.positions(args) {
+            found.extend(positions.map(|at| (at, keys.flags)));
         }
     }
     found
@@ -132,8 +130,13 @@ impl KeySpec {
         KeySpec { begin: Begin::Unknown, find: Find::Unknown, flags }
     }
 
-    /// Returns the argument indices of this specification's keys, or `None` if the positions are unknown or the
-    /// arguments are malformed.
+    /// Returns true if this specification has a key count, and the request's count is zero or invalid.
+    pub(crate) fn lacks_counted_keys(&self, args: Args<'_>) -> bool {
+        matches!(self.find, Find::KeyNum { .. }) && self.positions(args).is_none_or(|positions| positions.len() == 0)
+    }
+
+    /// Returns the argument indices of this specification's keys, or `None` if the positions are unknown, the request
+    /// ends before them or the arguments are malformed.
     pub(crate) fn positions(&self, args: Args<'_>) -> Option<impl ExactSizeIterator<Item = usize> + use<>> {
         let argc = args.len() as i64;
         let begin = match self.begin {

@@ -26,6 +26,7 @@ const REQUESTS: &[&str] = &[
     "lmpop 2 K K LEFT [COUNT 1]",
     "mset K 1 K 1",
     "msetex 2 K 1 K 1 [NX|XX|EX 9]",
+    "pfmerge K [K]",
     "rename K K",
     "sdiffcard 2 K K [LIMIT 1]",
     "sintercard 2 K K [LIMIT 1]",

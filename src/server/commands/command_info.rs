@@ -265,7 +265,8 @@ fn keys(registry: &Registry, call: &mut Call<'_>, show: ShowKey) -> CmdResult {
         return Err(CmdError::Fixed("ERR Invalid number of arguments specified for command"));
     }
     let found = extract_keys(spec, args);
-    if found.is_empty() && !spec.flags.has(NO_MANDATORY_KEYS) {
+    let lacks_keys = found.is_empty() || spec.keys.iter().any(|keys| keys.lacks_counted_keys(args));
+    if lacks_keys && !spec.flags.has(NO_MANDATORY_KEYS) {
         return Err(CmdError::Fixed("ERR Invalid arguments specified for command"));
     }
     call.reply.array(found.len());

@@ -50,11 +50,16 @@ pub fn is_sent_by_migration(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
     use super::*;
+    use crate::base::rng::Rng;
+    use crate::call::Args;
     use crate::command::spec::syntax::{self, Argument, ArgumentType};
     use crate::command::spec::table::LookupError;
-    use crate::command::spec::{Begin, Group, KeyFlags};
+    use crate::command::spec::{Begin, Group, KeyFlags, MOVABLEKEYS, extract_keys};
     use crate::config::Mode;
+    use crate::resp::Argv;
     use crate::server::exec::registry::{Handler, Registry};
 
     #[test]
@@ -159,5 +164,87 @@ mod tests {
                 assert!(found, "{}: no argument for key specification {index}", spec.name);
             }
         }
+    }
+
+    /// A request that follows the documented syntax of a command.
+    struct Documented<'a> {
+        rng: &'a mut Rng,
+        words: Vec<String>,
+        /// The positions of the arguments that the syntax describes as keys.
+        keys: BTreeSet<usize>,
+        /// The position of a `numkeys` argument whose list has not been written yet.
+        count_at: Option<usize>,
+        /// The length of every list in the request, so that XREAD has one ID per key.
+        repeats: u64,
+    }
+
+    impl Documented<'_> {
+        fn add(&mut self, argument: &Argument) {
+            let count_at = self.count_at.take();
+            if argument.optional && self.rng.below(2) == 0 {
+                return;
+            }
+            if let Some(at) = count_at {
+                self.words[at] = self.repeats.to_string();
+            }
+            for round in 0..if argument.multiple { self.repeats } else { 1 } {
+                self.words.extend(argument.token.filter(|_| round == 0 || argument.multiple_token).map(str::to_owned));
+                match argument.kind {
+                    ArgumentType::PureToken => {}
+                    ArgumentType::Block => argument.arguments.iter().for_each(|part| self.add(part)),
+                    ArgumentType::OneOf => {
+                        let choice = self.rng.index(argument.arguments.len());
+                        self.add(&argument.arguments[choice]);
+                    }
+                    _ => self.add_value(argument),
+                }
+            }
+        }
+
+        fn add_value(&mut self, argument: &Argument) {
+            // The type comes from the key specifications, so only the name reveals a key that they omit.
+            let name = argument.name.trim_end_matches(|c: char| c.is_ascii_digit());
+            if argument.kind == ArgumentType::Key || name.ends_with("key") || ["source", "destination"].contains(&name)
+            {
+                self.keys.insert(self.words.len());
+            } else if name == "numkeys" {
+                self.count_at = Some(self.words.len());
+            }
+            self.words.push("0".to_owned());
+        }
+    }
+
+    /// Commands that take the name of a key without accessing the key through it.
+    const ONLY_NAME_KEYS: [&str; 2] = ["cluster|keyslot", "ft.search"];
+    /// Commands whose syntax allows key arguments that exclude each other. `getkeys.rs` tests them.
+    const EXCLUSIVE_KEYS: [&str; 3] = ["georadius", "georadiusbymember", "migrate"];
+
+    #[test]
+    fn key_extraction_finds_the_documented_keys_of_every_command() {
+        let (mut rng, mut faults) = (Rng::new(1), BTreeMap::new());
+        for spec in all().filter(|spec| !ONLY_NAME_KEYS.contains(&spec.name) && !EXCLUSIVE_KEYS.contains(&spec.name)) {
+            let arguments = syntax::parse(spec);
+            for round in 0..60 {
+                let words = spec.name.split('|').map(str::to_owned).collect();
+                let mut request =
+                    Documented { rng: &mut rng, words, keys: BTreeSet::new(), count_at: None, repeats: 1 + round % 3 };
+                arguments.iter().for_each(|argument| request.add(argument));
+                let Documented { words, keys, .. } = request;
+                let argv = Argv::from_args(&words.iter().map(String::as_bytes).collect::<Vec<_>>());
+                let found: BTreeSet<usize> =
+                    extract_keys(spec, Args::of(&argv)).into_iter().map(|(at, _)| at).collect();
+                // Without `MOVABLEKEYS`, routing and cluster clients rely on the range that COMMAND reports.
+                let (first, last, step) = spec.key_range(false);
+                let last = if last < 0 { words.len() as i64 + last } else { last };
+                let in_range = (first.max(1) as usize..=last as usize).step_by(step.max(1) as usize);
+                if !spec.flags.has(MOVABLEKEYS) && !in_range.filter(|at| *at < words.len()).eq(found.iter().copied()) {
+                    faults.insert(spec.name, format!("{}: the key range differs from {found:?}", words.join(" ")));
+                }
+                if found != keys {
+                    faults.insert(spec.name, format!("{}: found {found:?}, expected {keys:?}", words.join(" ")));
+                }
+            }
+        }
+        assert!(faults.is_empty(), "{faults:#?}");
     }
 }

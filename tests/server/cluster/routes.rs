@@ -103,6 +103,7 @@ fn routing_considers_every_key_of_a_request() {
         "xread count 1 streams {a} 0",
         "eval return{1} 1 {a}",
         "object encoding {a}",
+        "pfmerge {a}",
         "migrate 127.0.0.1 1 {a} 0 10",
         "spublish {a} x",
         "ssubscribe {a}",

@@ -193,6 +193,11 @@ fn command_getkeys_extracts_keys_and_flags() {
     };
     assert_eq!(keys(&["MSET", "a", "1", "b", "2"]), "a b");
     assert_eq!(keys(&["object", "encoding", "k"]), "k");
+    assert_eq!(keys(&["pfmerge", "k"]), "k");
+    assert_eq!(keys(&["eval", "return 1", "0"]), "");
+    for count in ["0", "2", "x"] {
+        assert_eq!(keys(&["zunionstore", "k", count, "a"]), "ERR Invalid arguments specified for command");
+    }
     assert_eq!(keys(&["nosuch", "a"]), "ERR Invalid command specified");
     assert_eq!(keys(&["ping", "a"]), "ERR The command has no key arguments");
     assert_eq!(keys(&["get", "a", "b"]), "ERR Invalid number of arguments specified for command");

@@ -63,6 +63,17 @@ fn key_permissions_cover_every_key_and_option_of_a_request() {
 }
 
 #[test]
+fn pfmerge_without_a_source_obeys_key_permissions() {
+    let server = Server::start();
+    ok(&mut server.client(), "ACL SETUSER bob on >pw +@all ~own*");
+    let mut bob = login(&server, "bob", "pw");
+    ok(&mut bob, "PFMERGE own");
+    assert_eq!(call(&mut bob, "PFMERGE other"), error(NO_KEY));
+    assert!(matches!(call(&mut bob, "EVAL redis.call('pfmerge','other') 0"), Reply::Error(_)));
+    assert_eq!(call(&mut server.client(), "EXISTS other"), Reply::Int(0));
+}
+
+#[test]
 fn rules_restrict_commands_keys_and_channels() {
     let server = Server::start();
     let mut admin = server.client();
