@@ -7,6 +7,17 @@
 
 use crate::base::quote::repr;
 
+/// Rewrites a sentence for an INFO field. Clients split such lines at every `:`, and take a value with `=` for a list of
+/// pairs. `host:port` becomes `host port`, and the colons of an IPv6 address become `_`.
+pub(crate) fn without_info_separators(text: &str) -> String {
+    let text = text.replace(['\r', '\n', '='], " ").replace(": ", " - ");
+    let rewrite = |word: &str| match word.rsplit_once(':') {
+        Some((host, port)) => format!("{} {port}", host.replace(':', "_")),
+        None => word.to_owned(),
+    };
+    text.split(' ').map(rewrite).collect::<Vec<_>>().join(" ")
+}
+
 /// The characters that the output may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Charset {

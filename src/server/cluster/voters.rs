@@ -54,18 +54,17 @@ pub(super) fn count_voters(core: &Cluster, facts: &Facts) -> (usize, usize, usiz
     }
 }
 
-impl Server {
-    /// Returns the texts of `cluster_fault` and `cluster_failover` in INFO. No text may contain both a comma and `=`,
-    /// because some clients would parse such a value as a list.
-    pub(crate) fn cluster_status_texts(&self) -> Option<(String, String)> {
-        let (core, facts) = (&self.cluster.as_ref()?.core, self.cluster_facts());
+impl super::ClusterNode {
+    /// Returns the texts of `cluster_fault` and `cluster_failover` in INFO.
+    pub(crate) fn status_texts(&self, facts: &Facts) -> (String, String) {
+        let core = &self.core;
         let masters = core.nodes().slot_owners().count();
-        let failover = match core.failover_blocker(&facts) {
+        let failover = match core.failover_blocker(facts) {
             None => "possible for masters that have a replica".to_owned(),
             Some(FailoverBlocker::NoMasters) => "no master has slots: no failover is possible; add slots".to_owned(),
             Some(FailoverBlocker::NoQuorum) if masters < 3 && !core.has_voter_config() => {
                 let topology = if masters == 1 { "1 master" } else { "2 masters, and both must agree" };
-                let advice = match core.no_config_reason(&facts) {
+                let advice = match core.no_config_reason(facts) {
                     NoConfigReason::Policy => "set 'cluster-voters auto', or add masters until there are three",
                     NoConfigReason::Foreign => "add masters until there are three, or run Redstart on all nodes",
                     NoConfigReason::TooFew => "add replicas until there are three nodes",
@@ -79,7 +78,7 @@ impl Server {
                 format!("{topology}: no failover is possible; {advice}")
             }
             Some(FailoverBlocker::NoQuorum) => {
-                let (all, quorum, live) = count_voters(core, &facts);
+                let (all, quorum, live) = count_voters(core, facts);
                 format!("{live} of {all} voters answer and {quorum} must agree: no further failover is possible")
             }
             Some(FailoverBlocker::NoReplicas) => {
@@ -102,6 +101,6 @@ impl Server {
             true => "this master waits for an election that its group cannot hold (min-replicas-to-ack)".to_owned(),
             false => core.state().reason.to_string(),
         };
-        Some((fault, failover))
+        (fault, failover)
     }
 }

@@ -178,7 +178,7 @@ fn master_without_replicas_rejects_writes_until_the_directive_is_switched_off() 
     assert_eq!(call(&master, "CONFIG SET maxmemory-policy allkeys-lru maxmemory 1"), status("OK"));
     assert_eq!(call(&master, "GET a"), bulk("1"));
     assert_eq!(call(&master, "CONFIG SET maxmemory 0"), status("OK"));
-    assert_eq!(master.client().info("ack_guarantee_reason"), "eligible replicas are missing: 0 of 1 are connected");
+    assert_eq!(master.client().info("ack_guarantee_reason"), "eligible replicas are missing - 0 of 1 are connected");
     assert_eq!(call(&master, "CONFIG SET min-replicas-to-ack 0"), status("OK"));
     assert_eq!(call(&master, "SET a 2"), status("OK"));
     assert!(master.log().contains("The guarantee of min-replicas-to-ack has ended"));

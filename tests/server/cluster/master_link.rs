@@ -86,7 +86,7 @@ fn a_node_without_masterauth_tries_its_own_requirepass() {
     let (mut admin, mut client) = (master.client(), replica.client());
     ok(&mut admin, &["AUTH", PASSWORD]);
     replicate(&mut client, &mut admin);
-    wait_for_error(&mut client, "asks for a password: set masterauth");
+    wait_for_error(&mut client, "asks for a password - set masterauth");
     ok(&mut client, &["CONFIG", "SET", "requirepass", "another-secret"]);
     wait_for_error(&mut client, "rejects this node's requirepass");
     ok(&mut client, &["CONFIG", "SET", "requirepass", PASSWORD]);
@@ -104,6 +104,6 @@ fn a_standalone_replica_never_sends_its_requirepass() {
     let replica = Server::with_config(&format!("{config}replicaof 127.0.0.1 {}\n", master.port));
     let mut client = replica.client();
     ok(&mut client, &["AUTH", PASSWORD]);
-    wait_for_error(&mut client, "asks for a password: set masterauth");
+    wait_for_error(&mut client, "asks for a password - set masterauth");
     assert!(!replica.log().contains(FALLBACK));
 }

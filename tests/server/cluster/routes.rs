@@ -388,10 +388,19 @@ fn replication_uses_the_plain_port_when_only_the_bus_uses_tls() {
 }
 
 #[test]
+fn info_cluster_has_one_colon_per_line() {
+    for server in [start("").0, single_node()] {
+        for line in server.client().call(&["INFO", "cluster"]).text().lines().skip(1) {
+            assert_eq!(line.matches(':').count(), 1, "{line}");
+        }
+    }
+}
+
+#[test]
 fn info_reports_cluster_faults_and_whether_failover_is_possible() {
     let nodes = Nodes::start(false);
     let mut client = nodes.client(0);
-    let advice = "2 masters, and both must agree: no failover is possible; add replicas until there are three nodes";
+    let advice = "2 masters, and both must agree - no failover is possible; add replicas until there are three nodes";
     assert_eq!(
         (client.info("cluster_fault"), client.info("cluster_failover")),
         ("nothing is missing".into(), advice.into())

@@ -408,7 +408,7 @@ fn one_unassigned_slot_takes_cluster_down(nodes: &mut Nodes) {
 fn all_nodes_report_that_two_voting_masters_cannot_fail_over(nodes: &mut Nodes) {
     configure(nodes, "cluster-node-timeout", "2000");
     configure(nodes, "cluster-voters", "masters");
-    let message = "2 masters, and both must agree: no failover is possible";
+    let message = "2 masters, and both must agree - no failover is possible";
     wait_until("all nodes to report it in INFO", || {
         nodes.iter().all(|node| node.client().info("cluster_failover").starts_with(message))
     });

@@ -127,7 +127,7 @@ fn replica_enforces_read_only_and_stale_data_settings_and_can_be_promoted() {
     assert_eq!(replica.info("role"), "master");
     assert_eq!(replica.info("master_replid2"), id);
     replicaof(&mut replica, 1);
-    wait_until("the link error", || replica.info("master_link_error").starts_with("127.0.0.1:1 refuses connections"));
+    wait_until("the link error", || replica.info("master_link_error").starts_with("127.0.0.1 1 refuses connections"));
     replica.call(&["CONFIG", "SET", "replica-serve-stale-data", "no"]);
     assert!(replica.call(&["GET", "k"]).text().contains("MASTERDOWN"));
 }
@@ -217,7 +217,7 @@ fn protocol_error_in_replication_stream_triggers_full_sync() {
     let server = Server::with_config(REPLICA);
     let mut client = server.client();
     replicaof(&mut client, start_fake_master(&[EMPTY]));
-    wait_until("the link error", || client.info("master_link_error").contains("is invalid: "));
+    wait_until("the link error", || client.info("master_link_error").contains("is invalid - "));
     assert_eq!(client.call(&["GET", "a"]), bulk("1"));
     wait_until("another attempt", || server.log().matches("Full resync from master").count() > 1);
 }

@@ -37,7 +37,8 @@ fn slaveof_directive_works_and_a_mistyped_port_is_diagnosed() {
     assert_eq!(client.info("role"), "slave");
     let expected =
         format!("{host}:6739 refuses connections: nothing listens on port 6739 at that host; did you mean 6379?");
-    wait_until("INFO to report the reason", || client.info("master_link_error").starts_with(&expected));
+    let in_info = expected.replace(": ", " - ").replace(':', " ");
+    wait_until("INFO to report the reason", || client.info("master_link_error").starts_with(&in_info));
     let attempts = |text: String| text.rsplit(' ').nth(1).and_then(|count| count.parse::<u32>().ok());
     wait_until("the third refusal", || attempts(client.info("master_link_error")) > Some(3));
     let link_error = client.info("master_link_error");
@@ -62,7 +63,8 @@ fn missing_masterauth_is_diagnosed() {
     assert_eq!(client.call(&["SLAVEOF", "127.0.0.1", &master.port.to_string()]), status("OK"));
     let expected =
         format!("127.0.0.1:{} asks for a password: set masterauth (and masteruser) on this replica", master.port);
-    wait_until("INFO to report the reason", || client.info("master_link_error").starts_with(&expected));
+    let in_info = expected.replace(": ", " - ").replace(':', " ");
+    wait_until("INFO to report the reason", || client.info("master_link_error").starts_with(&in_info));
     wait_until("the log to report the reason", || replica.log().contains(&expected));
     assert_eq!(client.info("master_link_status"), "down");
     assert_eq!(client.call(&["CONFIG", "SET", "masterauth", "johnny"]), status("OK"));

@@ -29,7 +29,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
     if let Some((state, why)) = replication.lease.info_fields().filter(|_| !replication.is_replica()) {
         out.line("sentinel_lease", state);
         if !why.is_empty() {
-            out.line("sentinel_lease_reason", why);
+            out.sentence("sentinel_lease_reason", &why);
         }
     }
     replication.write_group_info(&srv.config, out);
@@ -48,8 +48,9 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
 
 pub fn cluster(srv: &Server, out: &mut InfoWriter) {
     out.flag("cluster_enabled", srv.config.cluster_enabled);
-    if let Some((fault, failover)) = srv.cluster_status_texts() {
-        out.line("cluster_fault", fault);
-        out.line("cluster_failover", failover);
+    if let Some(node) = &srv.cluster {
+        let (fault, failover) = node.status_texts(&srv.cluster_facts());
+        out.sentence("cluster_fault", &fault);
+        out.sentence("cluster_failover", &failover);
     }
 }

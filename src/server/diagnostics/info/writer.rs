@@ -7,6 +7,7 @@
 use std::fmt::Arguments;
 use std::io::Write;
 
+use crate::base::escape::without_info_separators;
 use crate::base::{num, units};
 
 /// A value that can appear in an INFO line. Integers and strings bypass `std::fmt`, which would dominate the cost of
@@ -89,6 +90,11 @@ impl InfoWriter {
         self.line("", value);
     }
 
+    /// Writes a field whose value is text for people to read. Addresses and paths that programs read use `line`.
+    pub fn sentence(&mut self, name: &str, text: &str) {
+        self.line(name, without_info_separators(text));
+    }
+
     /// Writes several lines.
     pub fn lines(&mut self, lines: &[(&str, &dyn InfoValue)]) {
         lines.iter().for_each(|(name, value)| self.line(name, value));
@@ -141,6 +147,16 @@ mod tests {
         text.section("Second");
         text.hundredths("ratio", 1.0 / 3.0);
         let expected = "# First\r\non:1\r\nused:1536\r\nused_human:1.50K\r\n\r\n# Second\r\nratio:0.33\r\n";
+        assert_eq!(String::from_utf8(text.finish()).unwrap(), expected);
+    }
+
+    #[test]
+    fn info_sentences_have_no_separators() {
+        let mut text = InfoWriter::default();
+        text.sentence("first", "10.0.0.1:7000 is down: a=1, b=2\r\nrole:master");
+        text.sentence("second", "no link to fe80::1:7000: refused");
+        let expected = "first:10.0.0.1 7000 is down - a 1, b 2  role master\r\n\
+                        second:no link to fe80__1 7000 - refused\r\n";
         assert_eq!(String::from_utf8(text.finish()).unwrap(), expected);
     }
 

@@ -12,7 +12,7 @@ impl Replication {
         out.line("min_replicas_to_ack", config.min_replicas_to_ack);
         out.flag("ack_guarantee", problem.is_none());
         if let Some(problem) = problem {
-            out.line("ack_guarantee_reason", problem.replace(['\r', '\n', '='], " "));
+            out.sentence("ack_guarantee_reason", &problem);
         }
         out.flag("ack_rejects_writes", self.group.rejects_writes());
         out.line("ack_held_replies", self.group.held.count());

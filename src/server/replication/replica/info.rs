@@ -33,7 +33,7 @@ fn write_link_info(clock: &Clock, replica: &ReplicaState, out: &mut InfoWriter) 
         let since = link.down_since().map_or(just_now, |since| now.since(since).max(0) / 1000);
         out.line("master_link_down_since_seconds", since);
         if let Some(error) = link.error(now) {
-            out.line("master_link_error", error);
+            out.sentence("master_link_error", &error);
         }
     }
 }

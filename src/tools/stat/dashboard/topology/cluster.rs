@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Failover, Group, Instance, Kind, Quorum, Shard, sync_obstacle};
+use crate::base::escape::without_info_separators;
 use crate::tools::stat::fleet::Member;
 use crate::tools::stat::sample::{Cluster, Node, Sample};
 
@@ -123,11 +124,39 @@ impl<'a> View<'a> {
         // A failed master does not vote for its successor.
         let votes = quorum.reachable.saturating_sub(usize::from(master.is_voter && master.obstacle.is_none()));
         // A Redstart node also knows whether the replicas that redis-stat does not monitor have synced.
-        let prefix = format!("no failover is possible for {}: ", node.address);
-        let reported = self.sample.info.text("cluster_failover").and_then(|text| text.strip_prefix(&prefix));
+        let reported =
+            self.sample.info.text("cluster_failover").and_then(|text| reason_for(&node.address.to_string(), text));
         match (Failover::automatic(master, replicas, votes, quorum.needed, "voters"), reported) {
-            (Failover::Ready(_), Some(reason)) => Failover::Blocked(reason.to_owned()),
+            (Failover::Ready(_), Some(reason)) => Failover::Blocked(reason),
             (failover, _) => failover,
+        }
+    }
+}
+
+/// Returns the reason in the value of `cluster_failover`, if the value is about the master at `address`.
+fn reason_for(address: &str, cluster_failover: &str) -> Option<String> {
+    // The server writes an IPv6 address without brackets.
+    let address = address.replace(['[', ']'], "");
+    let prefix = without_info_separators(&format!("no failover is possible for {address}: "));
+    // Older releases leave the separators in the value.
+    without_info_separators(cluster_failover).strip_prefix(&prefix).map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::reason_for;
+
+    #[test]
+    fn cluster_failover_is_read_with_and_without_separators() {
+        for (address, reported) in [
+            ("10.0.0.1:7000", "10.0.0.1:7000:"),
+            ("10.0.0.1:7000", "10.0.0.1 7000 -"),
+            ("[::1]:7000", "::1:7000:"),
+            ("[::1]:7000", "__1 7000 -"),
+        ] {
+            let text = format!("no failover is possible for {reported} its replica is down");
+            assert_eq!(reason_for(address, &text).as_deref(), Some("its replica is down"), "{text}");
+            assert_eq!(reason_for("10.0.0.1:700", &text), None, "{text}");
         }
     }
 }
