@@ -206,6 +206,22 @@ impl Server {
         )
     }
 
+    /// Returns the redirection for a blocked command that is about to run again, if a slot migration has taken its keys
+    /// away. `owners_changed` handles the loss of a slot and the state of the cluster when they occur.
+    pub fn woken_client_redirect(&self, client_index: ClientIndex) -> Option<CmdError> {
+        // A replica only reads the key that woke the client, which it has.
+        let node = self.cluster.as_ref().filter(|node| !node.is_stable() && node.core.nodes().me().is_master())?;
+        let client = &self.clients[client_index];
+        let blocked = client.blocked.as_ref()?;
+        let names = self.registry.keys_of(blocked.command_id(), blocked.args());
+        let slot = Slot::of(names.first()?);
+        let keys: Vec<KeyInDb<'_>> = names.into_iter().map(|key| (client.db, key)).collect();
+        // Only ASKING lets a command block in a slot that is being imported.
+        let route = RouteFlags { is_asking: true, ..RouteFlags::default() };
+        let why = self.check_slot_owner(node, (slot, node.core.owners().of(slot)?), &keys, route).err()?;
+        Some(self.redirection(why, self.transport_of(client)))
+    }
+
     /// Returns false if this is a cluster master whose write lease has expired. Reads the real clock, because the
     /// cached clock is frozen during a script.
     pub fn holds_cluster_lease_now(&self) -> bool {

@@ -64,6 +64,10 @@ impl Blocked {
         self.command_id
     }
 
+    pub fn args(&self) -> Args<'_> {
+        Args::of(&self.argv)
+    }
+
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().map(|key| &**key)
     }
@@ -321,7 +325,10 @@ impl Server {
         };
         // Rerun XREADGROUP whatever the key's type, so that it fails with an error if its stream is gone.
         if key_type == Some(wait_for.type_name()) || wait_for == WaitFor::Group {
-            self.rerun_blocked(client_ref, &key.1);
+            match self.woken_client_redirect(client_ref.index) {
+                Some(redirect) => _ = self.reject_blocked(client_ref, &redirect),
+                None => self.rerun_blocked(client_ref, &key.1),
+            }
         }
     }
 
@@ -339,7 +346,7 @@ impl Server {
         let mut fx = Effects::default();
         self.exec.start_timing();
         let start = reply.len();
-        self.call_or_rerun(blocked.command_id, Args::of(&blocked.argv), &caller, Some(key), &mut reply, &mut fx);
+        self.call_or_rerun(blocked.command_id, blocked.args(), &caller, Some(key), &mut reply, &mut fx);
         self.registry.count_changes(blocked.command_id, &caller, fx.dirty);
         let wait = fx.block.take();
         let still_waits = wait.is_some();
@@ -371,8 +378,7 @@ impl Server {
         };
         let Some(blocked) = &client.blocked else { return false };
         let dbs = self.ks.db_context(blocked.db);
-        let Err(denied) = self.acl.check(&self.registry, client.user, dbs, blocked.command_id, Args::of(&blocked.argv))
-        else {
+        let Err(denied) = self.acl.check(&self.registry, client.user, dbs, blocked.command_id, blocked.args()) else {
             return false;
         };
         let error = self.acl.no_permission(
@@ -382,7 +388,7 @@ impl Server {
             self.registry.entry(blocked.command_id).spec.name,
         );
         let Some(blocked) = self.reject_blocked(client_ref, &error) else { return false };
-        self.log_denied(client_index, blocked.db, blocked.command_id, Args::of(&blocked.argv), Context::TopLevel);
+        self.log_denied(client_index, blocked.db, blocked.command_id, blocked.args(), Context::TopLevel);
         true
     }
 

@@ -396,6 +396,83 @@ fn info_cluster_has_one_colon_per_line() {
     }
 }
 
+/// Starts to move slot 3300, which holds `{b}`, from the first node to the second.
+fn open_migration(nodes: &Nodes) {
+    assert_eq!(nodes.client(1).call(&["CLUSTER", "SETSLOT", "3300", "IMPORTING", &nodes.id(0)]), status("OK"));
+    assert_eq!(nodes.client(0).call(&["CLUSTER", "SETSLOT", "3300", "MIGRATING", &nodes.id(1)]), status("OK"));
+}
+
+/// Sends command lines on a new connection, and returns it once the last command has blocked.
+fn block(nodes: &Nodes, at: usize, lines: &[&str]) -> Client {
+    let (mut client, mut admin) = (nodes.client(at), nodes.client(at));
+    let (blocking, setup) = lines.split_last().unwrap();
+    setup.iter().for_each(|line| assert_eq!(client.call(&words(line)), status("OK")));
+    let before = admin.info("blocked_clients");
+    client.send(&words(blocking));
+    wait_until("the command to block", || admin.info("blocked_clients") != before);
+    client
+}
+
+#[test]
+fn woken_command_is_redirected_if_its_keys_have_migrated() {
+    let nodes = Nodes::start(false);
+    let mut admin = nodes.client(0);
+    for key in ["{b}moves", "{b}stays"] {
+        admin.call(&["XGROUP", "CREATE", key, "g", "$", "MKSTREAM"]);
+    }
+    let mut one = block(&nodes, 0, &["xreadgroup group g c block 0 streams {b}moves >"]);
+    let mut several = [
+        "xreadgroup group g c block 0 streams {b}stays {b}moves > >",
+        "xread block 0 streams {b}stays {b}moves $ $",
+        "blmove {b}source {b}destination left left 0",
+    ]
+    .map(|line| block(&nodes, 0, &[line]));
+    // A string does not wake BLMOVE, and lets this node accept the transaction below.
+    admin.call(&["SET", "{b}source", "x"]);
+    admin.call(&["RPUSH", "{b}destination", "x"]);
+    open_migration(&nodes);
+    for key in ["{b}moves", "{b}destination"] {
+        let port = nodes.servers[1].port.to_string();
+        assert_eq!(admin.call(&["MIGRATE", "127.0.0.1", &port, key, "0", "60000"]), status("OK"));
+    }
+    for line in ["xadd {b}stays * a 1", "multi", "del {b}source", "rpush {b}source y", "exec"] {
+        admin.call(&words(line));
+    }
+    assert_eq!(one.reply(), nodes.redirect("ASK", 3300, 1));
+    for client in &mut several {
+        assert_eq!(client.reply(), error("TRYAGAIN Multiple keys request during rehashing of slot"));
+    }
+    assert_eq!(admin.call(&["LLEN", "{b}source"]), Reply::Int(1));
+}
+
+#[test]
+fn woken_command_is_served_during_a_migration_if_its_keys_are_here() {
+    let nodes = Nodes::start(true);
+    nodes.client(0).call(&words("xgroup create {b}stream g $ mkstream"));
+    let mut readers = [
+        block(&nodes, 0, &["xreadgroup group g c block 0 streams {b}stream >"]),
+        block(&nodes, 0, &["xread block 0 streams {b}stream $"]),
+        block(&nodes, 2, &["readonly", "xread block 0 streams {b}stream {b}missing $ $"]),
+    ];
+    open_migration(&nodes);
+    nodes.client(0).call(&words("xadd {b}stream * a 1"));
+    for reader in &mut readers {
+        assert_eq!(reader.reply().list()[0].list()[0], bulk("{b}stream"));
+    }
+    let mut target = nodes.client(1);
+    for (pop, push) in [
+        ("blpop {b}k 0", "rpush {b}k a"),
+        ("blmpop 0 1 {b}k left", "rpush {b}k a"),
+        ("bzpopmin {b}k 0", "zadd {b}k 1 a"),
+        ("bzmpop 0 1 {b}k min", "zadd {b}k 1 a"),
+    ] {
+        let mut client = block(&nodes, 1, &["asking", pop]);
+        target.call(&["ASKING"]);
+        assert_eq!(target.call(&words(push)), Reply::Int(1));
+        assert_eq!(client.reply().list()[0], bulk("{b}k"), "{pop}");
+    }
+}
+
 #[test]
 fn info_reports_cluster_faults_and_whether_failover_is_possible() {
     let nodes = Nodes::start(false);
