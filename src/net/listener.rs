@@ -24,7 +24,7 @@ use nix::sys::socket::{
 };
 
 use crate::net::Stream;
-use crate::sys::files::may_create;
+use crate::sys::files::{may_create, may_remove};
 use crate::sys::socket::listen;
 
 pub enum Listener {
@@ -49,10 +49,10 @@ impl Listener {
         }
     }
 
-    /// Listens on a Unix socket, replacing a stale socket file. Fails with `AddrInUse` if a process listens on `path`
-    /// or the file is not a socket. If `permissions` is 0, the umask applies.
+    /// Listens on a Unix socket, replacing a stale socket, an empty file or a dangling link. Fails with `AddrInUse` if a
+    /// process listens on `path` or anything else is there. If `permissions` is 0, the umask applies.
     pub fn unix(path: &Path, permissions: u32, backlog: u32) -> io::Result<Listener> {
-        if is_socket(path) && !has_listener(path) {
+        if is_placeholder(path) || is_socket(path) && !has_listener(path) {
             fs::remove_file(path)?;
         }
         let fd = open(AddressFamily::Unix)?;
@@ -166,11 +166,13 @@ pub(crate) fn socket_owner(path: &Path) -> Option<u32> {
     u32::try_from(credentials.pid()).ok().filter(|pid| *pid > 0)
 }
 
-/// Checks, without side effects, that a Unix socket can be created at `path`: the name fits and the directory is
-/// writable.
+/// Checks, without side effects, that a Unix socket can be created at `path`: the name fits, the directory is
+/// writable, and a file at `path` can be replaced.
 pub(crate) fn try_socket(path: &Path) -> io::Result<()> {
     UnixAddr::new(path)?;
-    if fs::symlink_metadata(path).is_ok_and(|meta| !meta.file_type().is_socket()) {
+    if is_placeholder(path) || is_socket(path) {
+        may_remove(path)?;
+    } else if fs::symlink_metadata(path).is_ok() {
         return Err(io::ErrorKind::AddrInUse.into());
     }
     may_create(path)
@@ -182,6 +184,12 @@ pub(crate) fn remove_socket(path: &Path) {
         // If removal fails, the next start replaces the file.
         let _ = fs::remove_file(path);
     }
+}
+
+/// Returns true for an empty file or a dangling link. Scripts create them to reserve the path, and they hold no data.
+fn is_placeholder(path: &Path) -> bool {
+    let is_dangling = || path.try_exists().is_ok_and(|exists| !exists);
+    fs::symlink_metadata(path).is_ok_and(|meta| meta.is_file() && meta.len() == 0 || meta.is_symlink() && is_dangling())
 }
 
 fn is_socket(path: &Path) -> bool {

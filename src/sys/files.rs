@@ -52,6 +52,16 @@ pub(crate) fn may_create(path: &Path) -> io::Result<()> {
     Ok(access(parent_dir(path), AccessFlags::W_OK | AccessFlags::X_OK)?)
 }
 
+/// Checks that this process may remove `file`, which must not be a directory. In a sticky directory such as /tmp, that
+/// depends on the file's owner.
+pub(crate) fn may_remove(file: &Path) -> io::Result<()> {
+    // `rmdir` checks the same permissions as `unlink` before it fails with ENOTDIR.
+    match std::fs::remove_dir(file) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Fsyncs a directory, so that new names and renames in it survive a power failure.
 pub(crate) fn fsync_dir(dir: &Path) -> io::Result<()> {
     let dir = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;

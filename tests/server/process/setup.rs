@@ -1,6 +1,7 @@
 //! Process setup: ownership of the Unix socket and pid file, service manager notifications, and `--check-config`.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::time::Duration;
 
@@ -44,6 +45,23 @@ fn stale_unix_socket_and_pid_file_are_taken_over() {
     wait_for_start(&server);
     assert_eq!(server.dir.read("redis.pid").trim(), server.pid().to_string());
     assert!(UnixStream::connect(server.dir.join("redis.sock")).is_ok());
+}
+
+#[test]
+fn unix_socket_replaces_an_empty_file_or_a_dangling_link() {
+    for is_link in [false, true] {
+        let dir = TempDir::new();
+        let path = dir.join("redis.sock");
+        if is_link { symlink("missing", &path) } else { fs::write(&path, "") }.unwrap();
+        let conf = dir.write("check.conf", "port 0\nsave \"\"\nunixsocket redis.sock\n");
+        let checked = run(&dir, &["--check-config", &conf]);
+        assert_eq!(checked.code, Some(0), "{}", checked.output);
+        assert!(path.symlink_metadata().is_ok(), "the check must not remove the file");
+        let server = Server::in_dir(dir, "save \"\"\nunixsocket redis.sock\n");
+        wait_for_start(&server);
+        assert!(UnixStream::connect(&path).is_ok());
+        assert!(!server.dir.join("missing").exists(), "the link must not be followed");
+    }
 }
 
 fn next_notification(socket: &UnixDatagram) -> String {
@@ -93,6 +111,7 @@ fn check_config_and_startup_report_the_same_errors() {
     let dir = TempDir::new();
     fs::create_dir(dir.join("directory")).unwrap();
     dir.write("bad.acl", "user default on nopass ~* +nosuchcommand\n");
+    symlink("bad.acl", dir.join("link")).unwrap();
     let long = format!("unixsocket {}", "x".repeat(120));
     let lines = [
         "cluster-enabled yes\ncluster-config-file bad.acl",
@@ -107,6 +126,8 @@ fn check_config_and_startup_report_the_same_errors() {
         "logfile directory",
         "unixsocket missing/redis.sock",
         "unixsocket bad.acl",
+        "unixsocket directory",
+        "unixsocket link",
         &long,
         "dir missing",
         "bind 192.0.2.1",

@@ -42,6 +42,24 @@ fn lock_warning_count(server: &Server) -> usize {
 }
 
 #[test]
+fn check_config_reports_a_socket_path_that_only_another_user_may_remove() {
+    if !geteuid().is_root() {
+        skip_missing("root, to switch to another user");
+        return;
+    }
+    let dir = TempDir::new();
+    fs::create_dir(dir.join("sticky")).unwrap();
+    fs::set_permissions(dir.join("sticky"), fs::Permissions::from_mode(0o1777)).unwrap();
+    dir.write("sticky/redis.sock", "");
+    let conf = dir.write("redis.conf", "port 0\nsave \"\"\nunixsocket sticky/redis.sock\n");
+    let mut command = Command::new(dir.copy_program(&binary()));
+    let checked = command.current_dir(dir.path()).args(["--check-config", &conf]).uid(NOBODY).gid(NOBODY).output();
+    let checked = checked.unwrap();
+    let output = String::from_utf8([checked.stdout, checked.stderr].concat()).unwrap();
+    assert!(!checked.status.success() && output.contains("Unix socket: bind: Operation not permitted"), "{output}");
+}
+
+#[test]
 fn unwritable_dir_allows_startup_unless_aof_is_enabled() {
     if !geteuid().is_root() {
         skip_missing("root, to switch to another user");
