@@ -30,7 +30,7 @@ use crate::base::rng::Rng;
 pub struct Facts {
     /// Monotonic time.
     pub now: Millis,
-    /// Wall-clock time.
+    /// Wall-clock time. Its distance from `now` changes only when the clock is set.
     pub wall: Millis,
     /// This node's replication offset.
     pub offset: u64,

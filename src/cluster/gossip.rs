@@ -246,7 +246,7 @@ impl Cluster {
     pub fn on_link(&mut self, facts: &Facts, peer: Peer, is_up: bool) {
         let Some(node) = self.nodes.get_mut(peer) else { return };
         if is_up {
-            node.link = Link::Up { since: facts.now };
+            node.link = Link::Up { since: facts.now, created: facts.wall };
             // A new connection does not prove that the node is alive, so this keeps the time of an earlier unanswered
             // ping.
             self.ping(facts, peer);
@@ -279,7 +279,7 @@ impl Cluster {
             };
             match node.link {
                 Link::Down => down.push((peer, false)),
-                Link::Up { since } if is_stuck(since) => down.push((peer, true)),
+                Link::Up { since, .. } if is_stuck(since) => down.push((peer, true)),
                 _ => {}
             }
         }

@@ -21,7 +21,7 @@ const FIRST_REPLY_MS: i64 = 1_000;
 impl Node {
     /// Returns true if the link is up but its first ping is still unanswered, as with a proxy that has no backend.
     pub(super) fn is_link_unanswered(&self, now: Millis) -> bool {
-        let Link::Up { since } = self.link else { return false };
+        let Link::Up { since, .. } = self.link else { return false };
         now.since(since) > FIRST_REPLY_MS && self.ping_sent.is_some_and(|at| at <= since)
     }
 

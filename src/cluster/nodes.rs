@@ -141,6 +141,8 @@ pub enum Link {
     Connecting,
     Up {
         since: Millis,
+        /// The same moment on the wall clock, for CLUSTER LINKS.
+        created: Millis,
     },
 }
 

@@ -45,6 +45,8 @@ pub struct Clock {
     mono_ns: u64,
     /// Wall clock minus monotonic clock at startup, in milliseconds.
     ahead_ms: i64,
+    /// The same difference now. It changes only when the wall clock is set.
+    wall_offset_ms: i64,
     /// The last reading of the kernel's clocks, and the ticks at that moment.
     read: Frozen,
     read_ticks: u64,
@@ -61,16 +63,38 @@ pub struct Frozen {
     mono_ns: u64,
 }
 
+impl Frozen {
+    fn read() -> Frozen {
+        Frozen { wall_us: wall_us(), mono_ns: monotonic_ns() }
+    }
+
+    /// Returns the wall clock minus the monotonic clock.
+    fn offset_ms(self) -> i64 {
+        (self.wall_us - (self.mono_ns / 1000) as i64).div_euclid(1000)
+    }
+}
+
 impl Clock {
     /// Reads the wall and monotonic clocks, and calibrates the tick counter, which takes a millisecond.
     pub fn new() -> Clock {
         let calibration = Calibration::start();
-        let read = Frozen { wall_us: wall_us(), mono_ns: monotonic_ns() };
+        let read = Frozen::read();
         let (read_ticks, stale_after) = (ticks(), ns_to_ticks(STALE_NS));
         let ahead_ms = read.wall_us / 1000 - (read.mono_ns / 1_000_000) as i64;
         let (wall, wall_us, mono_ns, stale_at) = (Millis(0), 0, 0, 0);
-        let mut clock =
-            Clock { wall, wall_us, mono_ns, ahead_ms, read, read_ticks, stale_at, stale_after, calibration };
+        let wall_offset_ms = read.offset_ms();
+        let mut clock = Clock {
+            wall,
+            wall_us,
+            mono_ns,
+            ahead_ms,
+            wall_offset_ms,
+            read,
+            read_ticks,
+            stale_at,
+            stale_after,
+            calibration,
+        };
         clock.refresh();
         clock
     }
@@ -90,10 +114,15 @@ impl Clock {
     }
 
     fn read_clocks(&mut self, ticks: u64) {
-        self.read = Frozen { wall_us: wall_us(), mono_ns: monotonic_ns() };
+        self.read = Frozen::read();
         self.read_ticks = ticks;
         self.wall_us = self.read.wall_us;
         self.mono_ns = self.mono_ns.max(self.read.mono_ns);
+        // Preemption between the two clock calls also changes the offset, so a second reading must confirm a change.
+        let differs = |read: &Frozen| read.offset_ms().abs_diff(self.wall_offset_ms) > 1;
+        if let Some(read) = differs(&self.read).then(Frozen::read).filter(differs) {
+            self.wall_offset_ms = read.offset_ms();
+        }
         if self.mono_ns >= self.calibration.next_ns {
             self.calibration.refine();
         }
@@ -126,6 +155,12 @@ impl Clock {
     #[inline]
     pub fn now(&self) -> Millis {
         self.wall
+    }
+
+    /// Returns the wall clock time at a constant distance from `mono_ms`, so that a past monotonic time always converts
+    /// to the same wall clock time. `now` and `mono_ms` are rounded separately, and their distance varies by 1 ms.
+    pub(crate) fn aligned_wall(&self) -> Millis {
+        self.mono_ms().plus(self.wall_offset_ms)
     }
 
     /// Returns the wall clock time without any adjustments made since startup. Use it to measure durations.

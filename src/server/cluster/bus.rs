@@ -95,7 +95,7 @@ pub(super) fn master_address(config: &Config, core: &Cluster, address: &Address)
 impl Server {
     /// Accepts all pending bus connections on a listener.
     pub(in crate::server) fn accept_nodes(&mut self, index: usize) {
-        let since = self.clock.mono_ms();
+        let created = self.clock.now();
         let Some(node) = &mut self.cluster else { return };
         let Some((listener, _)) = node.listeners.get(index) else { return };
         loop {
@@ -119,7 +119,7 @@ impl Server {
                     let owner = Owner::Bus(BusLink::Incoming(node.accepted));
                     match self.links.adopt(&mut self.net, owner, stream) {
                         Ok(link) => {
-                            _ = node.incoming.insert(node.accepted, Incoming { link, since, node: None, remote, local })
+                            node.incoming.insert(node.accepted, Incoming { link, created, node: None, remote, local });
                         }
                         Err(error) => log::warn!("Error accepting cluster node: {}", reason(&error)),
                     }

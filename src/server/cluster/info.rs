@@ -262,21 +262,18 @@ fn describe_member(reply: &mut ReplyBuf, node: &Node, (host, endpoint, port): (&
 }
 
 pub(super) fn links(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let facts = srv.cluster_facts();
     let node = srv.cluster.as_ref().expect("the dispatcher checked for cluster mode");
     let links = node.described_links(&srv.links);
     call.reply.array(links.len());
     for link in links {
         call.reply.map(6);
-        let age = facts.now.since(link.since).max(0);
-        let created = facts.wall.plus(-age).0;
         let texts = [("direction", link.direction.as_bytes()), ("node", link.node.as_bytes().as_slice())];
         for (name, value) in texts {
             call.reply.bulk(name.as_bytes());
             call.reply.bulk(value);
         }
         call.reply.bulk(b"create-time");
-        call.reply.int(created);
+        call.reply.int(link.created.0);
         call.reply.bulk(b"events");
         call.reply.bulk(if link.unsent > 0 { b"rw" } else { b"r" });
         for name in ["send-buffer-allocated", "send-buffer-used"] {

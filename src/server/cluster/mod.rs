@@ -97,7 +97,8 @@ pub struct ClusterNode {
 /// A cluster bus connection that another node has opened.
 struct Incoming {
     link: LinkId,
-    since: Millis,
+    /// Wall-clock time.
+    created: Millis,
     /// The id of the remote node, known from its first message.
     node: Option<NodeId>,
     remote: Host,
@@ -108,7 +109,7 @@ struct Incoming {
 struct DescribedLink {
     direction: &'static str,
     node: NodeId,
-    since: Millis,
+    created: Millis,
     unsent: usize,
 }
 
@@ -310,7 +311,7 @@ impl Server {
         let is_flushed = follow.is_some() && !self.replication.backlog.is_active();
         Facts {
             now: self.clock.mono_ms(),
-            wall: self.clock.now(),
+            wall: self.clock.aligned_wall(),
             offset: if is_flushed { 0 } else { self.replication.complete_offset() },
             data_age: follow.and_then(|follow| follow.data_age(self.clock.steady())),
             is_loading: self.persistence.loading.is_some(),
@@ -476,12 +477,12 @@ impl ClusterNode {
     /// Returns the outgoing and incoming links of nodes whose ids are known.
     fn described_links(&self, links: &super::runtime::links::Links) -> Vec<DescribedLink> {
         let to = self.core.nodes().iter().filter_map(|(peer, node)| {
-            let (link, Link::Up { since }) = (self.outgoing.get(&peer)?, node.link) else { return None };
-            Some(DescribedLink { direction: "to", node: node.id, since, unsent: links.unsent(*link) })
+            let (link, Link::Up { created, .. }) = (self.outgoing.get(&peer)?, node.link) else { return None };
+            Some(DescribedLink { direction: "to", node: node.id, created, unsent: links.unsent(*link) })
         });
         let from = self.incoming.values().filter_map(|from| {
             let unsent = links.unsent(from.link);
-            Some(DescribedLink { direction: "from", node: from.node?, since: from.since, unsent })
+            Some(DescribedLink { direction: "from", node: from.node?, created: from.created, unsent })
         });
         // Clients expect the two links of a node next to each other, the outgoing one first.
         let mut described: Vec<DescribedLink> = to.chain(from).collect();

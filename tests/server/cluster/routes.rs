@@ -396,6 +396,27 @@ fn info_cluster_has_one_colon_per_line() {
     }
 }
 
+#[test]
+fn cluster_links_and_nodes_repeat_past_times_exactly() {
+    let nodes = Nodes::start(false);
+    let mut client = nodes.client(0);
+    wait_until("both links", || client.call(&["CLUSTER", "LINKS"]).list().len() == 2);
+    let mut times = || {
+        let links = client.call(&["CLUSTER", "LINKS"]);
+        let created: Vec<Reply> = links.list().iter().map(|link| link.list()[5].clone()).collect();
+        let text = client.call(&["CLUSTER", "NODES"]).text();
+        let other = text.lines().find(|line| !line.contains("myself")).unwrap();
+        (created, words(other)[5].parse::<i64>().unwrap())
+    };
+    let (created, mut last_pong) = times();
+    for _ in 0..500 {
+        let (again, pong) = times();
+        assert_eq!(again, created);
+        assert!(pong >= last_pong, "pong-recv went back from {last_pong} to {pong}");
+        last_pong = pong;
+    }
+}
+
 /// Starts to move slot 3300, which holds `{b}`, from the first node to the second.
 fn open_migration(nodes: &Nodes) {
     assert_eq!(nodes.client(1).call(&["CLUSTER", "SETSLOT", "3300", "IMPORTING", &nodes.id(0)]), status("OK"));
