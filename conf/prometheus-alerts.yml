@@ -10,6 +10,46 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
 
+      - alert: RedisClusterDown
+        expr: redis_cluster_state == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports that the cluster is down; cluster_fault in INFO says why"
+
+      # The range is shorter than "for", so that the errors of a failover or a quick restart raise no alert.
+      - alert: RedisRejectingCommands
+        expr: >-
+          increase(redis_errors_total{err=~"CLUSTERDOWN|LOADING|NOREPLICAS|OOM|READONLY"}[3m]) > 0
+          and on (instance, server) redis_instance_info{role="master"}
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The master {{ $labels.instance }} keeps rejecting commands with {{ $labels.err }}"
+
+      - alert: RedisRejectingConnections
+        expr: increase(redis_rejected_connections_total[3m]) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} keeps rejecting connections; check maxclients"
+
+      - alert: RedisClientsBlocked
+        expr: redis_script_busy == 1 or redis_clients_paused == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A busy script or a pause keeps {{ $labels.instance }} from serving its clients"
+
+      - alert: RedisCertificateExpired
+        expr: >-
+          redis_tls_server_cert_expires_in_seconds < 0 or redis_tls_client_cert_expires_in_seconds < 0
+          or redis_tls_ca_cert_expires_in_seconds < 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A TLS certificate of {{ $labels.instance }} has expired, so new connections can fail"
+
       - alert: RedisPersistenceFailing
         expr: >-
           redis_rdb_last_bgsave_status == 0 or redis_aof_last_write_status == 0

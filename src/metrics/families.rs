@@ -73,6 +73,9 @@ fn instance(text: &mut Text<'_>) {
     });
     let help = "1 while a script or function has exceeded busy-reply-threshold";
     text.single("redis_script_busy", Gauge, help, |source| source.details.script_busy.map(flag));
+    text.single("redis_clients_paused", Gauge, "1 while writes or all commands are paused", |source| {
+        Some(flag(source.info.text("paused_actions")? != "none"))
+    });
     text.family("redis_tls_certificate_info", Gauge, "serial number of a TLS certificate", |source, samples| {
         for (field, serial) in source.info.with_prefix("tls_") {
             if let Some(kind) = field.strip_suffix("_cert_serial") {

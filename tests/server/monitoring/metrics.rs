@@ -364,6 +364,24 @@ fn metrics_port_of_a_sentinel_shows_whether_a_failover_is_possible() {
 }
 
 #[test]
+fn alert_rules_cover_outages_of_a_server_that_still_answers() {
+    let rules = include_str!("../../../conf/prometheus-alerts.yml");
+    let http = Http::new();
+    let mut node = Node::new(binary()).with(&format!("--metrics-port {}", http.0));
+    node.start();
+    assert!(http.metric("redis_cluster_state ") == Some(0.0) && rules.contains("redis_cluster_state == 0"));
+
+    let (server, http) = start("min-replicas-to-write 1\n");
+    server.client().call(&["SET", "key", "1"]);
+    assert_eq!(http.metric("redis_errors_total{err=\"NOREPLICAS\"}"), Some(1.0));
+    assert!(rules.lines().any(|line| line.contains("redis_errors_total") && line.contains("NOREPLICAS")));
+
+    assert_eq!(http.metric("redis_clients_paused "), Some(0.0));
+    call_ok(&mut server.client(), "CLIENT PAUSE 600000 ALL");
+    assert!(http.metric("redis_clients_paused ") == Some(1.0) && rules.contains("redis_clients_paused == 1"));
+}
+
+#[test]
 fn metrics_port_can_be_changed_and_rewritten() {
     let (server, http) = (Server::start(), Http::new());
     let mut client = server.client();
