@@ -29,7 +29,7 @@ stop_service() {
 
 systemctl() {
     case $* in
-        'enable --now /'*/redstart.service) ln -s "$3" "$MACHINE/unit" && start_service ;;
+        'enable --now redstart') ln -s /etc/systemd/system/redstart.service "$MACHINE/unit" && start_service ;;
         'restart redstart') stop_service TERM && start_service ;;
         'reload prometheus') kill -HUP "$(cat "$MACHINE/service.pid")" ;;
         *)

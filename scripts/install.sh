@@ -160,6 +160,7 @@ esac
 unit() {
     sed -e 1d -e "s|@BIN@|$prefix/bin|g" -e "s|@CONF@|$2|" -e "s|@USER@|$user|" -e "s|@RUN@|$1|" \
         -e "s|@INSTANCE@|$3|" -e "s|@HOME@|$protect_home|" -e "s|@WRITABLE@|$prefix/etc $prefix/var|" \
+        -e "/^Wants=/a RequiresMountsFor=$prefix/bin $prefix/etc $prefix/var" \
         "$root/packaging/redis.service" >"$work/$1.service"
 }
 unit redstart "$conf" ""
@@ -178,7 +179,17 @@ done
 
 echo
 echo "start by hand:    $prefix/bin/redis-server $conf"
-echo "start by systemd: systemctl enable --now $prefix/lib/systemd/system/redstart.service"
+# The unit is copied, because systemd reads its units before it mounts a volume such as /opt.
+units=$prefix/lib/systemd/system system_units=/etc/systemd/system
+echo "start by systemd: install -m 644 $units/redstart.service $system_units && systemctl enable --now redstart"
+for name in redstart.service redstart-sentinel.service; do
+    enabled=$system_units/$name
+    grep -qsF "ExecStart=$prefix/bin/" "$enabled" || continue
+    if [ -L "$enabled" ] || ! cmp -s "$units/$name" "$enabled"; then
+        echo "$enabled is a link or differs from the new unit. To replace it, run:"
+        echo "    rm $enabled && install -m 644 $units/$name $system_units && systemctl reenable $name"
+    fi
+done
 if ! id -u "$user" >/dev/null 2>&1; then
     echo "The unit runs as user $user, which does not exist. Run this script as root to make it."
 fi

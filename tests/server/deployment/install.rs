@@ -263,6 +263,39 @@ fn install_creates_a_service_user_that_can_run_config_rewrite() {
 }
 
 #[test]
+fn unit_is_copied_and_an_upgrade_names_a_linked_or_outdated_one() {
+    let copy = "install -m 644 /opt/redstart/lib/systemd/system/redstart.service /etc/systemd/system";
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    for page in ["docs/install.md", "docs/production.md", "docs/zh/production.md"] {
+        let text = std::fs::read_to_string(root.join(page)).unwrap();
+        assert!(text.contains(copy) && !text.contains("enable --now /"), "{page}");
+    }
+    if !Command::new("unshare").args(["-m", "test", "-d", "/etc/systemd/system"]).status().is_ok_and(|it| it.success())
+    {
+        return skip_missing("root, `unshare` or systemd");
+    }
+    let dir = TempDir::new();
+    std::os::unix::fs::symlink("/bin/sh", dir.join("redis-server")).unwrap();
+    let script = r#"
+        mount -t tmpfs none /etc/systemd/system
+        systemctl() { :; }
+        upgrade() { advice=$("$0" "$1" | grep '^    rm ') && eval "$advice" && echo replaced || echo kept; }
+        upgrade "$1"
+        ln -s "$1/lib/systemd/system/redstart.service" /etc/systemd/system
+        upgrade "$1"
+        upgrade "$1"
+        echo Alias=old.service >>/etc/systemd/system/redstart.service
+        upgrade "$1"
+        upgrade "$1""#;
+    let mut command = Command::new("unshare");
+    command.args(["-m", "bash", "-ec", script]).arg(root.join("scripts/install.sh")).arg(dir.join("prefix"));
+    let output = command.env("SERVICE_USER", "nobody").env("BIN_DIR", dir.path()).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "kept\nreplaced\nkept\nreplaced\nkept\n", "{output:?}");
+    let unit = dir.read("prefix/lib/systemd/system/redstart.service");
+    assert!(unit.lines().any(|line| line.starts_with("RequiresMountsFor=") && line.ends_with("prefix/var")), "{unit}");
+}
+
+#[test]
 fn units_for_an_old_systemd_have_no_system_call_filter_and_no_timeouts() {
     for (version, is_old) in [("219", true), ("239 (239-82.el8)", false)] {
         let dir = TempDir::new();
