@@ -15,12 +15,13 @@
 
 #![allow(unsafe_code)]
 
+use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
-use crate::sys::{affinity, alloc, crash, signals};
+use crate::sys::{affinity, alloc, crash, files, signals};
 
 /// A job for a background thread.
 pub enum Job {
@@ -29,6 +30,8 @@ pub enum Job {
     Fsync { fd: OwnedFd, upto: u64 },
     /// Closes a file, optionally after an fsync whose result is not reported.
     Close { fd: OwnedFd, fsync: bool },
+    /// Makes the free space of the file system of `dir` reflect the earlier `Close` jobs. Runs on their thread.
+    CommitFreedSpace { dir: File },
     /// Frees a value. `objects` and `bytes` (as far as known) feed the lazyfree counters.
     Drop { value: Box<dyn Send>, objects: usize, bytes: usize },
     /// Returns the allocator's unused pages to the kernel. Runs on the thread that frees values.
@@ -182,7 +185,7 @@ impl Job {
     fn kind(&self) -> JobKind {
         match self {
             Job::Fsync { .. } => JobKind::Fsync,
-            Job::Close { .. } => JobKind::Close,
+            Job::Close { .. } | Job::CommitFreedSpace { .. } => JobKind::Close,
             Job::Drop { .. } | Job::Purge => JobKind::Drop,
         }
     }
@@ -202,6 +205,7 @@ impl Job {
             }
             Job::Close { fd, fsync: true } => _ = fsync(&fd),
             Job::Close { fsync: false, .. } => {}
+            Job::CommitFreedSpace { dir } => files::commit_freed_space(&dir),
             Job::Purge => _ = alloc::purge(),
             Job::Drop { value, objects, bytes } => {
                 drop(value);

@@ -12,7 +12,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fc
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::unistd::{AccessFlags, access};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs};
+use nix::unistd::{AccessFlags, access, syncfs};
 
 use super::kernel;
 
@@ -30,6 +31,15 @@ pub(crate) fn create_new_private(path: &Path) -> io::Result<File> {
 pub(crate) fn available_bytes(path: &Path) -> Option<u64> {
     let stats = nix::sys::statvfs::statvfs(path).ok()?;
     Some(stats.blocks_available().saturating_mul(stats.fragment_size()))
+}
+
+/// Makes `available_bytes` include the blocks of the files that were deleted from the file system of `dir`. Btrfs counts
+/// them only after its next commit, by default up to 30 seconds later. Other file systems are spared the slow `syncfs`.
+pub(crate) fn commit_freed_space(dir: &File) {
+    if fstatfs(dir).is_ok_and(|stats| stats.filesystem_type() == BTRFS_SUPER_MAGIC) {
+        // A disk error also fails the next write, which reports it.
+        let _ = syncfs(dir);
+    }
 }
 
 /// Returns the size of the file system that holds `path`, or `None` if it reports none.

@@ -17,6 +17,30 @@ int close(int fd) {
 }
 ";
 
+/// Imitates Btrfs, whose reported free space grows only at a commit.
+const LATE_FREE_SPACE: &str = r#"
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <linux/magic.h>
+#include <sys/statfs.h>
+#include <sys/statvfs.h>
+static _Atomic fsblkcnt_t reported = -1;
+int statvfs(const char *path, struct statvfs *stats) {
+    int result = ((int (*)(const char *, struct statvfs *))dlsym(RTLD_NEXT, "statvfs"))(path, stats);
+    if (result == 0 && stats->f_bavail < reported) reported = stats->f_bavail;
+    stats->f_bavail = reported;
+    return result;
+}
+int fstatfs64(int fd, struct statfs64 *stats) {
+    *stats = (struct statfs64){.f_type = BTRFS_SUPER_MAGIC};
+    return 0;
+}
+int syncfs(int fd) {
+    reported = -1;
+    return 0;
+}
+"#;
+
 /// Starts a server whose history may take a quarter of the disk's 1 MiB.
 fn start_on(disk: &SmallDisk, dir: &TempDir) -> SmallDiskServer {
     let options = "--appendonly yes --aof-history-seconds 1000 --aof-history-max-size 25% --rdbcompression no";
@@ -33,13 +57,17 @@ fn flush_large_value(port: u16) -> String {
     value
 }
 
-/// Returns a server with a large key that has just removed its history. `library` is preloaded.
-fn start_removal(disk: &SmallDisk, dir: &TempDir, library: &str) -> Server {
+/// Starts a server with a history and the preloaded `library`.
+fn start_preloaded(disk: &SmallDisk, dir: &TempDir, library: &str) -> Server {
     let mut command = disk.command(&binary());
     command.env("LD_PRELOAD", library).arg("--dir").arg(dir.join("disk"));
     command.args("--appendonly yes --aof-history-seconds 1000 --rdbcompression no".split(' '));
-    let server =
-        Server::from_command(TempDir::new(), &mut command).unwrap_or_else(|(_, exit)| panic!("{}", exit.output));
+    Server::from_command(TempDir::new(), &mut command).unwrap_or_else(|(_, exit)| panic!("{}", exit.output))
+}
+
+/// Returns a server with a large key that has just removed its history. `library` is preloaded.
+fn start_removal(disk: &SmallDisk, dir: &TempDir, library: &str) -> Server {
+    let server = start_preloaded(disk, dir, library);
     let mut client = server.client();
     flush_large_value(server.port);
     send(server.client(), "SETRANGE key 700000 x;CONFIG SET aof-history-max-size 1");
@@ -60,6 +88,32 @@ fn history_is_limited_to_a_share_of_the_disk() {
     }
     wait_until("two generations", || client.info("aof_history_size").parse::<u64>().unwrap() / 100_000 == 2);
     assert!(dir.read("log").contains("exceeds aof-history-max-size"));
+}
+
+#[test]
+fn history_loses_only_what_is_needed_if_freed_space_is_reported_late() {
+    let dir = TempDir::new();
+    let Some(library) = build_preload_library(&dir, LATE_FREE_SPACE) else { return };
+    let Some(disk) = SmallDisk::new(dir.join("disk")) else { return };
+    let server = start_preloaded(&disk, &dir, &library);
+    let mut client = server.client();
+    for _ in 0..4 {
+        send(server.client(), &format!("SET key {};DEL key", "x".repeat(100_000)));
+        rewrite(server.client());
+    }
+    let generations = || server.client().info("aof_history_size").parse::<u64>().unwrap() / 100_000;
+    assert_eq!(generations(), 4);
+    let leave = |bytes: u32| disk.run(&format!("head -c $(($(stat -f -c '%a * %S' .) - {bytes})) /dev/zero > {bytes}"));
+    // The margin is the history's size. Leave too little for four generations, and after one removal enough for three.
+    leave(250_000);
+    wait_until("the removal", || generations() < 4);
+    client.wait_server_ms(500);
+    assert_eq!(generations(), 3);
+
+    leave(0);
+    wait_until("the removals from a full disk", || generations() < 3);
+    send(server.client(), &format!("SET key {}", "x".repeat(250_000)));
+    assert_eq!((generations(), client.info("aof_last_write_status").as_str()), (0, "ok"));
 }
 
 #[test]

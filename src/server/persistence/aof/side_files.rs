@@ -12,7 +12,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use crate::base::errors::reason;
-use crate::sys::bio::Bio;
+use crate::sys::bio::{Bio, Job};
 use crate::sys::files;
 
 /// Returns the device and the mount ID of a directory. A bind mount differs from its parent only in the mount ID.
@@ -59,16 +59,21 @@ pub(super) fn create_dir(path: &Path, aof_dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(aof_dir.metadata()?.mode() & 0o777).create(path)
 }
 
-/// Removes a file, or a directory of files. A background thread frees their disk blocks.
+/// Removes a file, or a directory of files. A background thread frees their disk blocks. Once it has no `Close` job
+/// left, the reported free space includes them, and can decide about the next removal.
 pub(super) fn remove(bio: &Bio, path: &Path) {
-    if !path.symlink_metadata().is_ok_and(|entry| entry.is_dir()) {
-        return bio.remove_in_background(path);
+    if path.symlink_metadata().is_ok_and(|entry| entry.is_dir()) {
+        paths_in(path).for_each(|file| bio.remove_in_background(&file));
+        if let Err(error) = fs::remove_dir(path)
+            && error.kind() != ErrorKind::NotFound
+        {
+            log::warn!("Can't remove {}: {}", path.display(), reason(&error));
+        }
+    } else {
+        bio.remove_in_background(path);
     }
-    paths_in(path).for_each(|file| bio.remove_in_background(&file));
-    if let Err(error) = fs::remove_dir(path)
-        && error.kind() != ErrorKind::NotFound
-    {
-        log::warn!("Can't remove {}: {}", path.display(), reason(&error));
+    if let Ok(dir) = File::open(files::parent_dir(path)) {
+        bio.submit(Job::CommitFreedSpace { dir });
     }
 }
 
