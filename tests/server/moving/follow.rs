@@ -95,6 +95,89 @@ fn follow_goes_on_after_a_refused_cutover() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn follow_shows_no_lag_while_either_side_is_silent() {
+    let (source, target) = (start(), start_stream_target());
+    let following = follow(target.port, source.port, &[]);
+    for (silences, server) in [(1, &target), (2, &source)] {
+        following.wait_for("Expected pause: ", silences);
+        server.signal(Signal::SIGSTOP);
+        following.wait_for("Lag: unknown", silences);
+        server.signal(Signal::SIGCONT);
+    }
+    following.wait_for("Expected pause: ", 3);
+    cut_over(following);
+}
+
+#[test]
+fn cutover_waits_for_the_replica_that_the_target_requires() {
+    for (options, method) in [(&[][..], "by replication"), (&["--no-psync"], "by scan")] {
+        let (source, target) = (start(), start());
+        let replica = start_replica(&target);
+        run(&mut source.client(), "SET key 1", "");
+        run(&mut target.client(), "CONFIG SET min-replicas-to-write 1", "");
+        // After this rehearsal, each method must promote the target.
+        assert_says(&migrate(target.port, source.port, &[]), 0, "keeps following");
+        wait_until("the replica", || replica.client().call(&["GET", "key"]) == bulk("1"));
+        wait_until("its link", || target.client().info("min_slaves_good_slaves") == "1");
+        assert_says(&cut_over(follow(target.port, source.port, options)), 0, method);
+        let mut client = target.client();
+        assert_eq!(client.call(&["INCR", "key"]), Reply::Int(2));
+        assert_eq!(client.call(&["FUNCTION", "LIST"]).list(), []);
+        assert_eq!(client.config("min-replicas-to-write"), "1");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn cutover_names_the_required_replica_that_does_not_reconnect() {
+    let (source, target) = (start(), start());
+    let replica = start_replica(&target);
+    run(&mut source.client(), "SET key 1", "");
+    run(&mut target.client(), "CONFIG SET min-replicas-to-write 1", "");
+    let mut following = follow(target.port, source.port, &[]);
+    wait_until("the replica", || replica.client().call(&["GET", "key"]) == bulk("1"));
+    wait_until("its link", || target.client().info("min_slaves_good_slaves") == "1");
+    // The replica uses this password only when it connects again.
+    run(&mut replica.client(), "CONFIG SET masterauth wrong", "");
+    following.send("cutover\n");
+    following.wait_for("have not reconnected", 1);
+    assert_eq!(source.client().call(&["INCR", "key"]), Reply::Int(2));
+}
+
+#[test]
+fn target_with_min_replicas_to_ack_is_copied_together_with_its_replica() {
+    let (source, target) = (start(), start());
+    let replica = start_replica(&target);
+    for server in [&replica, &target] {
+        run(&mut server.client(), "CONFIG SET min-replicas-to-ack 1", "");
+    }
+    wait_until("the group", || target.client().info("ack_guarantee") == "1");
+    run(&mut source.client(), "SET key 1", "");
+    let following = follow(target.port, source.port, &[]);
+    wait_until("the replica", || replica.client().call(&["GET", "key"]) == bulk("1"));
+    cut_over(following);
+    assert_eq!(target.client().call(&["INCR", "key"]), Reply::Int(2));
+}
+
+#[test]
+fn cutover_is_refused_while_the_target_lacks_a_required_replica() {
+    for target in [start(), start_stream_target()] {
+        let source = start();
+        run(&mut source.client(), "SET key 1", "");
+        let mut following = follow(target.port, source.port, &[]);
+        run(&mut target.client(), "CONFIG SET min-replicas-to-write 1", "");
+        following.send("cutover\n");
+        following.wait_for("is 1, but it has 0 good replicas", 1);
+        following.wait_for(PROMPT, 2);
+        run(&mut target.client(), "CONFIG SET min-replicas-to-write 0", "");
+        assert_eq!(source.client().call(&["INCR", "key"]), Reply::Int(2));
+        cut_over(following);
+        assert_eq!(target.client().call(&["GET", "key"]), bulk("2"));
+    }
+}
+
+#[test]
 fn stream_acknowledges_no_more_than_the_slowest_replica() {
     let (source, target) = (start(), start_stream_target());
     let _following = follow(target.port, source.port, &[]);

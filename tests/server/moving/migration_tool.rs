@@ -137,6 +137,26 @@ fn migration_leaves_a_source_paused_that_allows_nothing_else() {
 }
 
 #[test]
+fn migration_names_settings_that_differ_or_are_unknown() {
+    let (source, target) = (start(), start());
+    let settings = "CONFIG SET notify-keyspace-events xE maxmemory-policy allkeys-lru";
+    let policy = "maxmemory-policy is 'allkeys-lru' in the source and 'noeviction' in the target";
+    run(&mut source.client(), settings, "");
+    let output = migrate(target.port, source.port, &[]);
+    assert_says(&output, 0, "notify-keyspace-events is 'Ex' in the source and '' in the target");
+    assert_says(&output, 0, policy);
+
+    run(&mut target.client(), settings, "");
+    let output = migrate(target.port, source.port, &[]);
+    assert!(output.code == Some(0) && !output.out.contains(" in the source and "), "{output:?}");
+
+    run(&mut source.client(), "ACL SETUSER default -config", "");
+    let output = migrate(start().port, source.port, &[]);
+    assert_says(&output, 0, "notify-keyspace-events is unknown in the source");
+    assert_says(&output, 0, policy);
+}
+
+#[test]
 fn cutover_starts_again_if_another_client_lifts_the_pause() {
     let (source, target) = (start(), start());
     run(&mut source.client(), "CONFIG SET repl-ping-replica-period 3600; SET early 1", "");

@@ -4,7 +4,7 @@
 //!
 //! Counterpart in C Redis: none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -32,6 +32,12 @@ const CLOCK_TOLERANCE_MS: i64 = 500;
 /// How long the slots of the target must stay in place before another attempt.
 const STABLE_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The directives on which an application relies without setting them, and what each decides.
+const APPLICATION_SETTINGS: [(&str, &str); 2] = [
+    ("notify-keyspace-events", "which keyspace events subscribers receive"),
+    ("maxmemory-policy", "whether a full server evicts keys or rejects writes"),
+];
 
 pub const REPLICAOF_WARNING: &str = "The target was a replica before this run. If its configuration file or command line has \
     'replicaof', remove it at the cutover (CONFIG REWRITE does so for the file). Otherwise its next restart discards its \
@@ -133,6 +139,7 @@ pub fn run(
         pause::check_not_paused(&mut pair.source)?;
     }
     name_omissions(pair, &plan, &sources)?;
+    name_differing_settings(pair, &sources, &targets)?;
     name_risks(pair, &plan, &sources, &targets)?;
     if let Some(obstacle) = plan.pause_obstacle.filter(|_| options.source.may_cut_over()) {
         output::warn(format!("The cutover will ask you to stop the writers, because {obstacle}."));
@@ -256,6 +263,37 @@ pub fn check_memory(pair: &mut Pair<'_>, plan: &Plan) -> Result<Option<String>, 
         )));
     }
     Ok((evicted > 0).then_some(text))
+}
+
+/// Returns the distinct values of a directive on the masters, in quotes, or `None` if a master does not show it.
+fn read_setting(side: &mut Deployment<'_>, infos: &[Info], name: &str) -> Result<Option<String>, Failure> {
+    let mut values = BTreeSet::new();
+    for (node, info) in side.masters.iter_mut().zip(infos) {
+        // From Redis 3.2 on, INFO has the eviction policy, also for a user that may not run CONFIG.
+        let in_info = Some(info.text(&name.replace('-', "_")).to_owned()).filter(|value| !value.is_empty());
+        let Some(mut value) = node.config(name)?.or(in_info).map(String::into_bytes) else { return Ok(None) };
+        if name == "notify-keyspace-events" {
+            // Releases list the same flags in different orders.
+            value.sort_unstable();
+        }
+        values.insert(format!("'{}'", printable(&value)));
+    }
+    Ok(Some(Vec::from_iter(values).join(" or ")))
+}
+
+fn name_differing_settings(pair: &mut Pair<'_>, sources: &[Info], targets: &[Info]) -> Result<(), Failure> {
+    for (name, effect) in APPLICATION_SETTINGS {
+        let source = read_setting(&mut pair.source, sources, name)?;
+        let target = read_setting(&mut pair.target, targets, name)?;
+        if source.is_none() || source != target {
+            let [source, target] = [source, target].map(|value| value.unwrap_or_else(|| "unknown".to_owned()));
+            output::warn(format!(
+                "{name} is {source} in the source and {target} in the target. It decides {effect}. If the application \
+                 relies on that, give every server of the target the source's value."
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether the first master saves its data, or `None` if it does not show that.

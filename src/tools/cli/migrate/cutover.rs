@@ -61,6 +61,12 @@ pub fn run(copy: &mut VerifiedCopy<'_, '_>) -> Result<Outcome, Failure> {
     if let Some(obstacle) = copy.replicas.wait(copy.pair, copy.copier, REPLICA_WAIT)? {
         return Ok(Outcome::Refused(obstacle));
     }
+    let infos = copy.pair.target.infos("replication")?;
+    for (node, info) in copy.pair.target.masters.iter_mut().zip(&infos) {
+        if let Some(shortage) = replicas::find_shortage(node, info)? {
+            return Ok(Outcome::Refused(shortage));
+        }
+    }
     output::step("Cutting over.");
     let plan = copy.plan;
     let mut cutover = Cutover {

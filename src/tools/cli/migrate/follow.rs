@@ -7,6 +7,8 @@
 
 use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
@@ -27,16 +29,23 @@ const INPUT_AGE_MAX: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval of the status lines if the output is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// A lag that was measured longer ago is shown as unknown.
+const STATUS_AGE_MAX: Duration = Duration::from_secs(3);
 /// Measuring the pause loads the source, so the next measurement waits this many times as long, or for the interval.
 const MEASUREMENT_SPACING: u32 = 100;
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub fn run(copy: &mut VerifiedCopy<'_, '_>) -> Result<(), Failure> {
-    let now = Instant::now();
-    let mut following = Following { copy, line: Vec::new(), next_measurement: now, next_log: now };
+    let mut following = Following { copy, line: Vec::new(), next_measurement: Instant::now() };
     following.measure()?;
     loop {
-        following.wait_for_word().inspect_err(|_| output::line(""))?;
+        // The thread ends before the cutover, which defers signals only in the main thread.
+        let typed = thread::scope(|scope| {
+            let (sender, statuses) = mpsc::channel();
+            scope.spawn(move || show_statuses(&statuses));
+            following.wait_for_word(&sender)
+        });
+        typed.inspect_err(|_| output::line(""))?;
         match cut_over(following.copy)? {
             Outcome::Complete => return Ok(()),
             Outcome::Refused(reason) => output::warn(format!("{reason}\nNo cutover took place.")),
@@ -57,11 +66,43 @@ struct Following<'a, 'b, 'c> {
     /// The incomplete line of input.
     line: Vec<u8>,
     next_measurement: Instant,
-    next_log: Instant,
+}
+
+struct Status {
+    text: String,
+    /// When the target had last caught up.
+    time: Instant,
+}
+
+/// Shows each status until it is too old. It has its own thread, because the main thread waits for a silent server for
+/// up to a minute.
+fn show_statuses(statuses: &Receiver<Status>) {
+    let Ok(mut status) = statuses.recv() else { return };
+    let (mut next_log, mut was_current) = (Instant::now(), true);
+    loop {
+        let age = status.time.elapsed();
+        let is_current = age <= STATUS_AGE_MAX;
+        if !is_current {
+            status.text = format!("Lag: unknown for {} s. A server is slow or does not answer.", age.as_secs());
+        }
+        if has_cursor_control() {
+            // Save the cursor, rewrite the rest of the line and go back, which keeps what the user is typing.
+            output::partial_line(format!("\x1b7\r\x1b[{INPUT_WIDTH}C{}\x1b[K\x1b8", status.text));
+        } else if Instant::now() >= next_log || is_current != was_current {
+            output::line(&status.text);
+            next_log = Instant::now() + LOG_INTERVAL;
+        }
+        was_current = is_current;
+        match statuses.recv_timeout(CHECK_INTERVAL) {
+            Ok(next) => status = next,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
 }
 
 impl Following<'_, '_, '_> {
-    fn wait_for_word(&mut self) -> Result<(), Failure> {
+    fn wait_for_word(&mut self, statuses: &Sender<Status>) -> Result<(), Failure> {
         discard_typed_input();
         prompt();
         let mut next_check = Instant::now();
@@ -72,8 +113,10 @@ impl Following<'_, '_, '_> {
             lag = lag.max(begun.elapsed());
             self.copy.pair.keep_alive()?;
             if begun >= next_check {
+                let time = Instant::now();
                 self.check()?;
-                self.show_status(std::mem::take(&mut lag))?;
+                // The receiver outlasts this function.
+                let _ = statuses.send(Status { text: self.describe(std::mem::take(&mut lag))?, time });
                 next_check = Instant::now() + CHECK_INTERVAL;
             }
             if !is_readable(io::stdin().as_fd(), INPUT_WAIT_MS) {
@@ -112,7 +155,7 @@ impl Following<'_, '_, '_> {
         Ok(())
     }
 
-    fn show_status(&mut self, lag: Duration) -> Result<(), Failure> {
+    fn describe(&mut self, lag: Duration) -> Result<String, Failure> {
         let copy = &mut *self.copy;
         let mut text = format!("Lag: {} ms. Expected pause: {} ms.", lag.as_millis(), copy.budget.expected.as_millis());
         if !copy.replicas.poll(&mut copy.pair.target)?.is_empty() {
@@ -120,14 +163,7 @@ impl Following<'_, '_, '_> {
         } else if copy.budget.obstacle().is_some() {
             text += " That is too long.";
         }
-        if has_cursor_control() {
-            // Save the cursor, rewrite the rest of the line and go back, which keeps what the user is typing.
-            output::partial_line(format!("\x1b7\r\x1b[{INPUT_WIDTH}C{text}\x1b[K\x1b8"));
-        } else if Instant::now() >= self.next_log {
-            output::line(text);
-            self.next_log = Instant::now() + LOG_INTERVAL;
-        }
-        Ok(())
+        Ok(text)
     }
 
     /// Returns the next line if it is complete. It reads single bytes, to leave the answers to later questions unread.

@@ -129,6 +129,8 @@ fn find_replication_obstacle(pair: &mut Pair<'_>) -> Result<Option<&'static str>
             "it has a masterauth of its own"
         } else if target.config("tls-replication")?.as_deref() != Some(tls) {
             "its tls-replication must be yes if the source's URI has TLS, and no otherwise"
+        } else if target.info("replication")?.number("min_replicas_to_ack") > 0 {
+            "with min-replicas-to-ack, its replicas would get the data only after the cutover"
         } else if address_for_peer(source, target)?.is_none() {
             "the source's address is local"
         } else {

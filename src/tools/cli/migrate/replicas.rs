@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A replica acknowledges once a second, so it is compared with an offset of its master that is at least this old.
 const ACK_DELAY: Duration = Duration::from_millis(1500);
 /// How long a replica may take to connect again, before the cutover goes on without it.
-const RECONNECT_WAIT: Duration = Duration::from_secs(10);
+pub const RECONNECT_WAIT: Duration = Duration::from_secs(10);
 /// How long the replicas may take for the writes so far, when the user asks for the cutover.
 const RECENT_WRITES_WAIT: Duration = Duration::from_secs(5);
 /// How long the replicas may take for the last writes, after the cutover.
@@ -37,6 +37,20 @@ fn join(replicas: &[Endpoint]) -> String {
 
 fn describe_lag(replicas: &[Endpoint]) -> String {
     format!("These replicas of the target lack part of the copy: {}. Let them catch up, or stop them.", join(replicas))
+}
+
+/// Returns a description if `min-replicas-to-write` makes `node` reject writes, or would once it is a master.
+pub fn find_shortage(node: &mut Node, info: &Info) -> Result<Option<String>, Failure> {
+    // INFO has this field only while the directive is at least 1.
+    let Ok(good) = info.text("min_slaves_good_slaves").parse::<u64>() else { return Ok(None) };
+    let required = node.config_number("min-replicas-to-write")?.unwrap_or(1);
+    Ok((good < required).then(|| {
+        format!(
+            "The min-replicas-to-write of {} is {required}, but it has {good} good replicas and would reject writes. \
+             Start its replicas, or lower that directive.",
+            node.name
+        )
+    }))
 }
 
 /// Returns true if `count` replicas acknowledge the writes of this connection within `POLL_INTERVAL`.

@@ -1,13 +1,15 @@
 //! Prepares a target to which this program writes the data itself, and keeps checking that no other client does.
 //!
-//! Invariants: a master of the target that holds a copy has the marker, whenever this program ends.
+//! Invariants: a master of the target that holds a copy has the marker, whenever this program ends. The only exception
+//! is a promoted master that requires replicas, until they have reconnected.
 //!
 //! Counterpart in C Redis: none.
 
+use std::thread;
 use std::time::{Duration, Instant};
 
 use super::ownership;
-use super::replicas::Throttle;
+use super::replicas::{self, RECONNECT_WAIT, Throttle};
 use super::writers::{WriterWatch, other_writer};
 use crate::tools::cli::definitions::{self, Class, Definitions};
 use crate::tools::cli::deployment::{BATCH_KEYS, Deployment, Failure, Info, Node, Pair, SizeLimit, bytes_of};
@@ -16,6 +18,7 @@ use crate::tools::cli::reply::Reply;
 use crate::tools::printable;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 pub struct ClearedTarget<'a> {
     /// The INFO of each master while it was empty.
@@ -89,14 +92,35 @@ impl<'a> ClearedTarget<'a> {
     }
 }
 
-/// Makes a replica of the source a master with a marker.
+/// Makes a replica of the source a master that accepts writes and has a marker.
 pub fn promote(node: &mut Node, sources: &[Info]) -> Result<(), Failure> {
-    let marker = ownership::marker(sources, &node.info("all")?);
+    let info = node.info("all")?;
+    if let Some(shortage) = replicas::find_shortage(node, &info)? {
+        return Err(Failure::Transient(shortage));
+    }
+    let marker = ownership::marker(sources, &info);
+    let load_marker: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", marker.as_bytes()];
     // Send both commands at once, because this program may be killed between two writes.
     node.queue(&[b"REPLICAOF", b"NO", b"ONE"]);
-    let promoted = node.try_call(&[b"FUNCTION", b"LOAD", b"REPLACE", marker.as_bytes()])?;
-    let marked = node.read()?;
+    let promoted = node.try_call(&load_marker)?;
+    let mut marked = node.read()?;
     node.accept(b"REPLICAOF", promoted)?;
+    // A promotion disconnects the replicas. A master that requires replicas rejects writes until they are back.
+    let deadline = Instant::now() + RECONNECT_WAIT;
+    while marked.error().is_some_and(|text| text.starts_with(b"NOREPLICAS ")) {
+        thread::sleep(RETRY_INTERVAL);
+        // The time limit of the pause can end the wait too.
+        marked = match node.try_call(&load_marker) {
+            Ok(reply) if reply.error().is_none() || Instant::now() < deadline => reply,
+            _ => {
+                return Err(Failure::Fatal(format!(
+                    "The replicas that min-replicas-to-write requires have not reconnected to {} after its promotion. \
+                     Reconnect them, and run FLUSHALL there before the next run.",
+                    node.name
+                )));
+            }
+        };
+    }
     node.accept(b"FUNCTION", marked).map(drop)
 }
 
