@@ -13,6 +13,7 @@ STATUS_MARK = "\nexit status of the block: "
 MOUNTS = """
 mkdir etc work opt root backups
 mount -t overlay -o lowerdir=/etc,upperdir=etc,workdir=work none /etc
+mkdir -p /etc/systemd/system
 mount --bind opt /opt
 mount --bind root /root
 mount --bind backups /var/backups
