@@ -32,6 +32,7 @@ pub mod rng;
 pub(crate) mod samples;
 pub(crate) mod segmented_map;
 pub mod shared_bytes;
+pub mod slots;
 pub(crate) mod text_file;
 pub mod units;
 #[cfg(test)]

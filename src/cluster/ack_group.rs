@@ -18,10 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::core::{Cluster, Facts, Level, To};
 use super::nodes::{MYSELF, Node, Peer};
-use super::slots::SlotSet;
 use super::wire::{Body, GroupMessage, GroupRequest, Message};
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
+use crate::base::slots::SlotSet;
 use crate::repl::group::{Group, Record, Store, Term};
 use record::ShardRecord;
 

@@ -11,10 +11,10 @@
 use super::NodeId;
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{Address, Flags, MYSELF, Node, Peer};
-use super::slots::{Slot, SlotSet};
 use super::voters::Voters;
 use super::wire::Body;
 use crate::base::ids::RunId;
+use crate::base::slots::{Slot, SlotSet};
 
 /// How long a forgotten node cannot be added again through gossip.
 const FORGOTTEN_MS: i64 = 60_000;

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::NodeId;
 use super::core::{Action, Cluster, Facts, Level, To, Via};
 use super::nodes::{Flags, MYSELF, Nodes, Peer};
-use super::slots::{SLOTS, Slot, SlotSet};
 use super::wire::{Body, Message};
+use crate::base::slots::{SLOTS, Slot, SlotSet};
 
 const UNASSIGNED: u32 = u32::MAX;
 /// For this long after a node is promoted, messages that it sent as a replica may still arrive, because they can travel

@@ -19,10 +19,10 @@ use super::NodeId;
 use super::addresses::ClientTransport;
 use super::core::{Cluster, Facts, Level, Settings};
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Peer};
-use super::slots::{Slot, SlotSet};
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
 use crate::base::num;
+use crate::base::slots::{Slot, SlotSet};
 
 const FLAG_NAMES: &[(Flags, &str)] = &[
     (Flags::MYSELF, "myself"),

@@ -19,11 +19,11 @@ use super::manual_failover::ManualFailover;
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Nodes, Peer};
 use super::restart_check::RestartCheck;
 use super::slot_migration::Migrations;
-use super::slots::SlotSet;
 use super::voters::{Policy, Voters};
 use super::wire::{Body, Message};
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
+use crate::base::slots::SlotSet;
 
 /// The current time and server state, which the server passes to the cluster state machine with every input.
 #[derive(Clone, Copy, Debug)]

@@ -8,10 +8,10 @@ use std::ops::Range;
 use super::NodeId;
 use super::core::{Cluster, Facts, Level};
 use super::nodes::{MYSELF, Peer};
-use super::slots::SlotSet;
 use super::wire::{HistoryTag, Message};
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
+use crate::base::slots::SlotSet;
 use crate::repl::freshness::{ClusterEvidence, Freshness};
 
 /// The minimum time for which a node does not vote after starting from a damaged nodes.conf.

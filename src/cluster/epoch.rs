@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 use super::core::{Action, Cluster, Facts};
 use super::manual_failover::TIMEOUT_MS;
 use super::nodes::{MYSELF, Node, Peer};
-use super::slots::SlotSet;
 use super::voters::ConfigVersion;
 use crate::base::millis::Millis;
+use crate::base::slots::SlotSet;
 
 /// An epoch that this node wants to use, and the nodes that have consented so far.
 #[derive(Debug)]

@@ -12,9 +12,9 @@
 use super::addresses::ClientAddress;
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{Flags, Link, MYSELF, Node, Peer};
-use super::slots::Slot;
 use super::wire::{Body, Gossip, LeaseHeader, Message, PingPayload, SlotMigration};
 use crate::base::millis::Millis;
+use crate::base::slots::Slot;
 
 /// The interval between pings to a randomly sampled node.
 const RANDOM_PING_MS: i64 = 1_000;

@@ -30,7 +30,6 @@ pub(crate) mod quorum;
 pub(crate) mod replica_migration;
 pub(crate) mod restart_check;
 pub mod slot_migration;
-pub mod slots;
 pub mod voters;
 pub mod wire;
 
@@ -40,8 +39,8 @@ pub(crate) const BUS_PORT_OFFSET: u16 = 10_000;
 /// The unique id of a node.
 pub type NodeId = crate::base::ids::RunId;
 
+pub use crate::base::slots::{SLOTS, Slot, SlotSet};
 pub use addresses::{ClientAddress, ClientTransport};
 pub use core::{Action, Cluster, Facts, Settings, To, Via};
 pub use nodes::{Address, Flags, Host, MYSELF, Node, Peer};
-pub use slots::{SLOTS, Slot, SlotSet};
 pub use wire::Message;

@@ -6,7 +6,7 @@
 
 use super::core::{Action, Cluster, Facts, Level};
 use super::nodes::MYSELF;
-use super::slots::SlotSet;
+use crate::base::slots::SlotSet;
 
 /// The time within which a responsive master has decided about its moved slots. It includes the wait for its replicas.
 const DECISION_MS: i64 = 10_000;

@@ -20,10 +20,10 @@ use super::NodeId;
 use super::admin::SetSlotAction;
 use super::core::{Cluster, Facts, Level, Via};
 use super::nodes::{MYSELF, Peer};
-use super::slots::{Slot, SlotSet};
 use super::wire::Message;
 use crate::base::ids::RunId;
 use crate::base::millis::Millis;
+use crate::base::slots::{Slot, SlotSet};
 
 /// The name of a job, which is the same on both nodes.
 pub type JobName = RunId;

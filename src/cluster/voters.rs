@@ -24,10 +24,10 @@ use std::collections::BTreeSet;
 use super::NodeId;
 use super::core::{Cluster, Facts, To};
 use super::nodes::{MYSELF, Peer};
-use super::slots::SlotSet;
 use super::wire::{Body, LeaseHeader, Message, ReconfigMsg};
 use crate::base::millis::Millis;
 use crate::base::rng::Rng;
+use crate::base::slots::SlotSet;
 
 pub use config::{ConfigVersion, Policy, VoterConfig, VoterId};
 pub use file::VoterFileError;

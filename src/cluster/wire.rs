@@ -26,8 +26,8 @@ use crate::base::ids::RunId;
 use super::NodeId;
 use super::addresses::ClientAddress;
 use super::nodes::{Address, Flags, Host};
-use super::slots::{Slot, SlotSet};
 use super::voters::ConfigVersion;
+use crate::base::slots::{Slot, SlotSet};
 
 mod ack_group;
 pub mod voters;

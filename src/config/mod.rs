@@ -15,6 +15,7 @@
 pub(crate) mod arguments;
 pub mod check;
 pub mod command;
+mod derived;
 pub(crate) mod directive;
 pub mod finding;
 pub mod fix;

@@ -25,6 +25,7 @@ pub(crate) mod entry;
 pub(crate) mod evict;
 mod links;
 mod overwrite;
+mod queries;
 pub(crate) mod value_guard;
 
 pub use access::AccessClock;

@@ -14,8 +14,8 @@
 use super::context::Context;
 use crate::base::codec::Codec;
 use crate::base::ids::RunId;
+use crate::base::slots::{Slot, SlotSet};
 use crate::call::{Args, CmdError, CmdResult};
-use crate::cluster::slots::{Slot, SlotSet};
 use crate::resp::ReplyBuf;
 
 pub(crate) const MALFORMED: CmdError = CmdError::Fixed("ERR another node has sent a malformed message");

@@ -8,10 +8,10 @@
 
 use super::{GroupContext, GroupRequest, REPORT_VALIDITY_MS};
 use crate::base::millis::Millis;
+use crate::base::slots::Slot;
 use crate::cluster::core::{Cluster, Facts, Level};
 use crate::cluster::manual_failover::TIMEOUT_MS;
 use crate::cluster::nodes::{MYSELF, Node, Peer};
-use crate::cluster::slots::Slot;
 use crate::repl::group::{Report, Store, Term, Voter, choose};
 
 /// How long a master waits for the reports of all nodes that may be running.

@@ -10,9 +10,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::base::slots::SlotSet;
 use crate::cluster::NodeId;
 use crate::cluster::slot_migration::JobName;
-use crate::cluster::slots::SlotSet;
 use crate::repl::group::GroupId;
 
 /// The number of groups whose last verdict is kept.

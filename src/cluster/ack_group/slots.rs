@@ -11,12 +11,12 @@ use std::collections::BTreeSet;
 
 use super::record::{Handover, ShardRecord, Verdict};
 use super::{GroupContext, PeerReport};
+use crate::base::slots::{Slot, SlotSet};
 use crate::cluster::NodeId;
 use crate::cluster::admin::SetSlotAction;
 use crate::cluster::core::{Action, Cluster, Facts, Level};
 use crate::cluster::nodes::{MYSELF, Peer};
 use crate::cluster::slot_migration::{Job, JobName, Outcome, State};
-use crate::cluster::slots::{Slot, SlotSet};
 use crate::repl::group::{FailPoint, GroupId, Record, Store};
 
 const AWAITS_TERM: &str = "This master waits for an election (min-replicas-to-ack). See ack_guarantee_reason in INFO";

@@ -17,8 +17,8 @@ use std::fmt::Write;
 use super::{ConfigVersion, SlotVote, VoterConfig, VoterId, Voters};
 use crate::base::ids::RunId;
 use crate::base::num;
+use crate::base::slots::SlotSet;
 use crate::cluster::core::{Cluster, Level};
-use crate::cluster::slots::SlotSet;
 
 /// A parse error in the voter state file. Holds the line number, or 0 if the file is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

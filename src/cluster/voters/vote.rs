@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 
 use super::{Grant, Rule};
 use crate::base::millis::Millis;
+use crate::base::slots::SlotSet;
 use crate::cluster::NodeId;
 use crate::cluster::core::{Action, Cluster, Facts, Level, To};
 use crate::cluster::election::FORCED_VOTE_GAP_MS;
 use crate::cluster::epoch::Ballot;
 use crate::cluster::nodes::{MYSELF, Peer};
-use crate::cluster::slots::SlotSet;
 use crate::cluster::wire::{Body, LeaseHeader, Message};
 
 /// How long a candidate without a quorum repeats its request in one epoch, plus random jitter.

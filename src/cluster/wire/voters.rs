@@ -9,8 +9,8 @@
 
 use super::{Fields, WireError};
 use crate::base::ids::RunId;
+use crate::base::slots::SlotSet;
 use crate::cluster::NodeId;
-use crate::cluster::slots::SlotSet;
 use crate::cluster::voters::{ConfigVersion, VoterConfig, VoterId};
 
 const MODULE: &[u8; 8] = b"RSvoters";

@@ -603,26 +603,3 @@ directives! {
         available_memory: u64 = 0;
     }
 }
-
-impl Config {
-    /// Returns the port to show where there is room for only one: `port`, or `tls-port` if `port` is 0.
-    pub(crate) fn main_port(&self) -> u16 {
-        if self.port == 0 { self.tls_port } else { self.port }
-    }
-
-    /// Returns `maxmemory-clients` in bytes, resolving a percentage against `maxmemory`. 0 means no limit.
-    pub(crate) fn maxmemory_clients_bytes(&self) -> u64 {
-        match u64::try_from(self.maxmemory_clients) {
-            Ok(bytes) => bytes,
-            Err(_) => {
-                let percent = u128::from(self.maxmemory_clients.unsigned_abs());
-                u64::try_from(u128::from(self.maxmemory) * percent / 100).unwrap_or(u64::MAX)
-            }
-        }
-    }
-
-    /// Returns the output buffer limit for a class of clients.
-    pub(crate) fn output_limit(&self, class: ClientClass) -> OutputLimit {
-        self.client_output_buffer_limit[class.index()]
-    }
-}

@@ -106,11 +106,9 @@ impl AclState {
     }
 }
 
-impl Keyspace {
-    /// Returns the context for checking a request that runs in the database `selected`.
-    pub fn db_context(&self, selected: DbId) -> DbContext {
-        DbContext { selected, count: self.selectable_databases }
-    }
+/// Returns the context for checking a request that runs in the database `selected`.
+pub fn db_context(ks: &Keyspace, selected: DbId) -> DbContext {
+    DbContext { selected, count: ks.selectable_databases }
 }
 
 impl Client {
@@ -210,7 +208,8 @@ impl Server {
             return Ok(());
         }
         let db = client.db;
-        let Err(denied) = self.acl.check(&self.registry, client.user, self.ks.db_context(db), command_id, args) else {
+        let Err(denied) = self.acl.check(&self.registry, client.user, db_context(&self.ks, db), command_id, args)
+        else {
             return self.sort_acl_error(client_index, db, command_id, args).map_or(Ok(()), Err);
         };
         self.log_denied(client_index, db, command_id, args, Context::Multi);
@@ -241,7 +240,7 @@ impl Server {
             return None;
         }
         let user = self.acl.users.get(client.user?)?;
-        let request = self.registry.acl_request(user, self.ks.db_context(db), command_id, args);
+        let request = self.registry.acl_request(user, db_context(&self.ks, db), command_id, args);
         if user.reads_all_keys(&self.acl.commands, &request) {
             return None;
         }
@@ -281,7 +280,7 @@ impl Server {
         context: Context,
     ) {
         let user = self.clients[client_index].user;
-        let Err(denied) = self.acl.check(&self.registry, user, self.ks.db_context(db), command_id, args) else {
+        let Err(denied) = self.acl.check(&self.registry, user, db_context(&self.ks, db), command_id, args) else {
             return;
         };
         let name = self.registry.entry(command_id).spec.name.as_bytes();

@@ -17,6 +17,7 @@ use crate::config::ClusterEndpointType;
 use crate::resp::ReplyBuf;
 use crate::server::Server;
 use crate::server::client::Client;
+use crate::server::cluster::route::preferred_endpoint;
 
 pub(super) fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     call.reply.verbatim("txt", srv.cluster_info().as_bytes());
@@ -157,7 +158,9 @@ pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
             let (host, port) = address_for(core, node, client, transport);
             match srv.config.cluster_preferred_endpoint_type {
                 ClusterEndpointType::Ip => call.reply.bulk(host.as_bytes()),
-                ClusterEndpointType::Hostname => call.reply.bulk(srv.config.preferred_endpoint(node, &host).as_bytes()),
+                ClusterEndpointType::Hostname => {
+                    call.reply.bulk(preferred_endpoint(&srv.config, node, &host).as_bytes())
+                }
                 ClusterEndpointType::UnknownEndpoint => call.reply.null(),
             }
             call.reply.int(port.into());
@@ -225,7 +228,7 @@ pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         for (peer, node) in members {
             let offset = if peer == MYSELF { core.advertised_offset(&facts) } else { node.offset };
             let (host, port) = address_for(core, node, client, transport);
-            describe_member(call.reply, node, (&host, &srv.config.preferred_endpoint(node, &host), port), offset);
+            describe_member(call.reply, node, (&host, &preferred_endpoint(&srv.config, node, &host), port), offset);
         }
     }
     Ok(())

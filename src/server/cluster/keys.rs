@@ -57,18 +57,6 @@ pub(super) struct Dropping {
     pub(super) can_continue: bool,
 }
 
-impl Keyspace {
-    /// Returns the number of stored keys of a slot in all databases.
-    fn count_in_slot(&self, slot: Slot) -> usize {
-        self.dbs().iter().map(|db| db.entries.count_in_slot(slot.index())).sum()
-    }
-
-    fn stored_keys_in_slot(&self, db: DbId, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
-        let entries = self.db(db).entries.entries_in_slot(slot.index(), count);
-        entries.into_iter().map(|entry| entry.key().into()).collect()
-    }
-}
-
 /// Returns the number of keys of a slot in one database.
 pub(super) fn count_in_database(srv: &Server, db: DbId, slot: Slot) -> usize {
     if srv.is_dropped(slot) { 0 } else { srv.ks.db(db).entries.count_in_slot(slot.index()) }

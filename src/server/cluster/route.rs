@@ -102,15 +102,13 @@ impl ClusterNode {
     }
 }
 
-impl Config {
-    /// Returns a node's endpoint for clients, according to `cluster-preferred-endpoint-type`.
-    pub fn preferred_endpoint(&self, node: &Node, host: &str) -> String {
-        match self.cluster_preferred_endpoint_type {
-            ClusterEndpointType::Ip => host.to_owned(),
-            ClusterEndpointType::Hostname if node.hostname.is_empty() => "?".to_owned(),
-            ClusterEndpointType::Hostname => String::from_utf8_lossy(&node.hostname).into_owned(),
-            ClusterEndpointType::UnknownEndpoint => String::new(),
-        }
+/// Returns a node's endpoint for clients, according to `cluster-preferred-endpoint-type`.
+pub fn preferred_endpoint(config: &Config, node: &Node, host: &str) -> String {
+    match config.cluster_preferred_endpoint_type {
+        ClusterEndpointType::Ip => host.to_owned(),
+        ClusterEndpointType::Hostname if node.hostname.is_empty() => "?".to_owned(),
+        ClusterEndpointType::Hostname => String::from_utf8_lossy(&node.hostname).into_owned(),
+        ClusterEndpointType::UnknownEndpoint => String::new(),
     }
 }
 
@@ -345,7 +343,10 @@ impl Server {
             Some(node) if !node.is_displaced() => {
                 let (host, port) =
                     self.cluster.as_ref().map(|n| n.core.client_address(node, client)).unwrap_or_default();
-                CmdError::text(format!("{word} {slot} {}:{port}", self.config.preferred_endpoint(node, host.as_str())))
+                CmdError::text(format!(
+                    "{word} {slot} {}:{port}",
+                    preferred_endpoint(&self.config, node, host.as_str())
+                ))
             }
             _ => CmdError::Fixed("CLUSTERDOWN Hash slot not served"),
         };

@@ -17,6 +17,7 @@ use crate::command::help::{self, unknown_or_misused};
 use crate::command::spec::*;
 use crate::resp::{Argv, ReplyBuf};
 use crate::server::Server;
+use crate::server::client::acl::db_context;
 use crate::sys::random;
 
 pub const COMMANDS: &[ServerCommand] =
@@ -127,7 +128,7 @@ fn dryrun(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !spec.arity_fits(args.len()) {
         return Err(CmdError::Arity(spec.name.into()));
     }
-    let checked = srv.acl.check(&srv.registry, Some(user), srv.ks.db_context(call.db()), command_id, args);
+    let checked = srv.acl.check(&srv.registry, Some(user), db_context(&srv.ks, call.db()), command_id, args);
     let (verb, what, kind): (&str, &[u8], &str) = match checked {
         Ok(()) => {
             call.reply.ok();

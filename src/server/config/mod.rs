@@ -18,7 +18,7 @@ use super::exec::checks::SlowPathFlags;
 use super::runtime::event_loop::EventLoop;
 use super::startup;
 use crate::config::{CompatVersion, Config, Directive, MaxmemoryPolicy};
-use crate::keyspace::{Db, Keyspace, SHARED_INTEGERS};
+use crate::keyspace::SHARED_INTEGERS;
 use crate::server::diagnostics::metrics;
 use crate::server::keys::evict;
 use crate::server::runtime::cron;
@@ -237,14 +237,6 @@ pub struct ApplyError {
     /// The directive whose change failed.
     pub directive: &'static Directive,
     pub reason: String,
-}
-
-impl Keyspace {
-    /// Returns the bytes used by the databases' hash tables and their expiry and slot indexes.
-    pub(crate) fn table_memory(&self) -> usize {
-        let of = |db: &Db| db.entries.table().memory_usage() + db.wheel_bytes() + db.entries.by_slot_bytes();
-        self.dbs().iter().map(of).sum()
-    }
 }
 
 impl Server {

@@ -26,6 +26,7 @@ use crate::call::{Args, BlockOn, Caller, ClientIndex, ClientRef, CmdError, DbId,
 use crate::keyspace::Keyspace;
 use crate::resp::{Argv, ReplyBuf};
 use crate::server::Server;
+use crate::server::client::acl::db_context;
 use crate::server::client::{Client, Flags};
 use crate::server::persistence::aof::PendingAck;
 use crate::sys::clock::Clock;
@@ -216,13 +217,11 @@ pub const UNBLOCKED: &[u8] = b"UNBLOCKED client unblocked via CLIENT UNBLOCK";
 pub const ROLE_CHANGED: &[u8] =
     b"UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
-impl Keyspace {
-    /// Returns the key's type as TYPE reports it, or `None` if the key is missing or expired.
-    fn type_at(&self, clock: &Clock, (db, key): &Key) -> Option<&'static str> {
-        let entries = &self.db(*db).entries;
-        let entry = entries.get(entries.hash(key), key)?;
-        (!entry.is_expired(clock.now())).then(|| entry.type_name())
-    }
+/// Returns the key's type as TYPE reports it, or `None` if the key is missing or expired.
+fn type_at(ks: &Keyspace, clock: &Clock, (db, key): &Key) -> Option<&'static str> {
+    let entries = &ks.db(*db).entries;
+    let entry = entries.get(entries.hash(key), key)?;
+    (!entry.is_expired(clock.now())).then(|| entry.type_name())
 }
 
 impl Server {
@@ -291,7 +290,7 @@ impl Server {
             // Stop once the key is gone, to avoid visiting thousands of blocked clients after the last element is
             // popped.
             while let Some(queue) = self.blocking.waiting.get(&key)
-                && (queue.unblocks_on_nokey() || self.ks.type_at(&self.clock, &key).is_some())
+                && (queue.unblocks_on_nokey() || type_at(&self.ks, &self.clock, &key).is_some())
                 && let Some((ticket, client_ref)) = queue.first_from(from)
             {
                 from = ticket + 1;
@@ -317,7 +316,7 @@ impl Server {
 
     /// Serves a client blocked on `key` if the key has the expected type or the client is blocked on a consumer group.
     fn serve_blocked_client(&mut self, client_ref: ClientRef, key: &Key) {
-        let key_type = self.ks.type_at(&self.clock, key);
+        let key_type = type_at(&self.ks, &self.clock, key);
         let Some(wait_for) =
             self.clients.find(client_ref).and_then(|client| client.blocked.as_ref()).map(|b| b.wait_for)
         else {
@@ -377,7 +376,7 @@ impl Server {
             return false;
         };
         let Some(blocked) = &client.blocked else { return false };
-        let dbs = self.ks.db_context(blocked.db);
+        let dbs = db_context(&self.ks, blocked.db);
         let Err(denied) = self.acl.check(&self.registry, client.user, dbs, blocked.command_id, blocked.args()) else {
             return false;
         };

@@ -19,6 +19,7 @@ use crate::resp::Proto;
 use crate::sentinel::HELLO_CHANNEL;
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::acl::db_context;
 use crate::server::commands::{debug, module};
 use crate::server::exec::registry::{CommandId, Handler};
 use crate::server::sentinel::lease::NO_LEASE;
@@ -301,7 +302,7 @@ fn permitted(v: &CheckContext<'_>) -> Result<(), CmdError> {
     if !client.flags.contains(Flags::RESTRICTED) {
         return Ok(());
     }
-    let dbs = v.srv.ks.db_context(client.db_for(v.spec));
+    let dbs = db_context(&v.srv.ks, client.db_for(v.spec));
     let checked = v.srv.acl.check(&v.srv.registry, client.user, dbs, v.command_id, v.args);
     checked.map_err(|denied| v.srv.acl.no_permission(&v.srv.config, client.user, denied, v.spec.name))
 }

@@ -12,6 +12,7 @@ use crate::resp::{Proto, ReplyBuf};
 use crate::sentinel::HELLO_CHANNEL;
 use crate::server::Server;
 use crate::server::client::acl::context_of;
+use crate::server::client::acl::db_context;
 use crate::server::client::{Flags, Transaction};
 use crate::server::cluster::is_redirect_error;
 use crate::server::cluster::slot_migration::import;
@@ -293,7 +294,7 @@ pub fn runs_inside_multi(name: &str) -> bool {
 pub fn queue(srv: &mut Server, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) {
     let client = &mut srv.clients[client_index];
     if srv.registry.entry(command_id).spec.name == "select"
-        && let Some(db) = args.opt(1).and_then(|word| srv.ks.db_context(client.db).named(word))
+        && let Some(db) = args.opt(1).and_then(|word| db_context(&srv.ks, client.db).named(word))
     {
         client.transaction.get_or_insert_default().selected = Some(db);
     }

@@ -71,12 +71,10 @@ const IDLE_POLL_INTERVAL_MS: u64 = 50;
 /// How long a restarted master waits to learn whether sentinels have replaced it. They reconnect once a second.
 const RESTART_GRACE_MS: i64 = 2_000;
 
-impl Keyspace {
-    /// Removes the timing wheel records of deleted or modified keys, without a time limit. Used during loading, when
-    /// the periodic sweep does not run.
-    pub fn sweep_all_stale_expires(&mut self) {
-        while self.sweep_stale_records(SWEEP_STEPS) {}
-    }
+/// Removes the timing wheel records of deleted or modified keys, without a time limit. Used during loading, when
+/// the periodic sweep does not run.
+pub fn sweep_all_stale_expires(ks: &mut Keyspace) {
+    while ks.sweep_stale_records(SWEEP_STEPS) {}
 }
 
 impl Expiry {

@@ -8,10 +8,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::base::millis::Millis;
 use crate::base::segmented_map::SegmentedMap;
 use crate::call::{ClientIndex, ClientRef, DbId};
-use crate::keyspace::Keyspace;
 use crate::server::Server;
 use crate::server::client::Flags;
 
@@ -81,18 +79,6 @@ impl Watch {
                 }
             }
         }
-    }
-}
-
-impl Keyspace {
-    fn is_key_expired(&self, db: DbId, key: &[u8], now: Millis) -> bool {
-        let entries = &self.db(db).entries;
-        entries.get(entries.hash(key), key).is_some_and(|e| e.is_expired(now))
-    }
-
-    pub fn key_exists(&self, db: DbId, key: &[u8]) -> bool {
-        let entries = &self.db(db).entries;
-        entries.get(entries.hash(key), key).is_some()
     }
 }
 

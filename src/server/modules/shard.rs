@@ -12,6 +12,7 @@ use crate::modules::context::ContextHandler;
 use crate::modules::shards::{MALFORMED, Scope, ShardCall};
 use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::server::Server;
+use crate::server::client::acl::db_context;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::registry::{CommandId, Handler, Registry};
 use crate::server::runtime::links::LinkId;
@@ -53,7 +54,7 @@ pub(super) fn serve(
     let args = Args::of(&argv);
     let (command_id, handler) = find_handler(&srv.registry, args)?;
     let spec = srv.registry.entry(command_id).spec;
-    let checked = srv.acl.check(&srv.registry, Some(user), srv.ks.db_context(db), command_id, args);
+    let checked = srv.acl.check(&srv.registry, Some(user), db_context(&srv.ks, db), command_id, args);
     checked.map_err(|denied| srv.acl.no_permission(&srv.config, Some(user), denied, spec.name))?;
 
     let is_write = spec.flags.has(WRITE);

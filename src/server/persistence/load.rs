@@ -32,6 +32,7 @@ use crate::server::Server;
 use crate::server::cluster::slot_records::{self, SlotRecords};
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::propagate::Wrap;
+use crate::server::keys::expire::sweep_all_stale_expires;
 use crate::server::modules;
 use crate::server::persistence::{DataSource, Persistence};
 use crate::server::scripting::functions::Functions;
@@ -190,14 +191,12 @@ impl Persistence {
     }
 }
 
-impl Keyspace {
-    pub(in crate::server) fn read_options(&self, config: &Config, size: Option<u64>) -> ReadOptions {
-        ReadOptions {
-            checksum: config.rdbchecksum && self.settings.checksums,
-            limit: size,
-            limits: self.settings.limits,
-            ..ReadOptions::default()
-        }
+pub(in crate::server) fn read_options(ks: &Keyspace, config: &Config, size: Option<u64>) -> ReadOptions {
+    ReadOptions {
+        checksum: config.rdbchecksum && ks.settings.checksums,
+        limit: size,
+        limits: ks.settings.limits,
+        ..ReadOptions::default()
     }
 }
 
@@ -315,7 +314,7 @@ impl Server {
         let size = file.metadata().map_err(fatal)?.len();
         self.begin_loading(size);
         let mut loader = self.new_loader(mode);
-        let mut reader = Reader::new(file, self.ks.read_options(&self.config, Some(size)));
+        let mut reader = Reader::new(file, read_options(&self.ks, &self.config, Some(size)));
         match loader.run(self, &mut reader) {
             Ok(()) => {
                 self.end_loading(&loader);
@@ -342,7 +341,7 @@ impl Server {
             propagate_expired: false,
             from_master: false,
         });
-        let mut reader = Reader::new(file, self.ks.read_options(&self.config, Some(size)));
+        let mut reader = Reader::new(file, read_options(&self.ks, &self.config, Some(size)));
         match loader.run(self, &mut reader) {
             Ok(()) => {
                 self.persistence.report_load_stats(&loader);
@@ -398,7 +397,7 @@ impl Server {
         notify::extend_timeout();
         // A file may create and delete far more keys than remain at the end, so regularly purge deleted keys from the
         // expiry index.
-        self.ks.sweep_all_stale_expires();
+        sweep_all_stale_expires(&mut self.ks);
         crate::server::diagnostics::metrics::poll(self);
         if serve {
             self.serve_while_loading();

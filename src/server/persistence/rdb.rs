@@ -438,24 +438,6 @@ fn name(path: &Path) -> std::borrow::Cow<'_, str> {
     path.file_name().unwrap_or_default().to_string_lossy()
 }
 
-impl Config {
-    /// Returns the data directory (`dir`).
-    pub(in crate::server) fn data_dir(&self) -> PathBuf {
-        match self.dir.as_str() {
-            "" => PathBuf::from("."),
-            dir => PathBuf::from(dir),
-        }
-    }
-
-    /// Returns the path of the RDB file. The path is empty if `dbfilename` is empty, as is common for pure caches.
-    pub(in crate::server) fn snapshot_path(&self) -> PathBuf {
-        match self.dbfilename.as_str() {
-            "" => PathBuf::new(),
-            name => self.data_dir().join(name),
-        }
-    }
-}
-
 impl Identity {
     /// Returns the path of a temporary file in the data directory, named with `before`, the process id and `after`.
     pub(in crate::server) fn temp_path(&self, config: &Config, before: &str, pid: u32, after: &str) -> PathBuf {

@@ -21,6 +21,7 @@ use crate::rdb::{Item, KeyCounts, RdbErrorKind, ReadOptions, Reader};
 use crate::repl::replica::LoadFailure;
 use crate::server::Server;
 use crate::server::exec::checks::SlowPathFlags;
+use crate::server::persistence::load::read_options;
 use crate::server::scripting::functions::Functions;
 
 /// The databases into which the dataset of a full sync is loaded.
@@ -130,7 +131,7 @@ impl Server {
                 self.exec.set_flag(SlowPathFlags::ASYNC_LOADING, true);
             }
         }
-        let mut reader = Reader::new(input, self.ks.read_options(&self.config, size));
+        let mut reader = Reader::new(input, read_options(&self.ks, &self.config, size));
         let mut outcome = loader.run_with_keepalive(self, &mut reader, keepalive);
         while outcome.is_ok() && !is_ready(reader.input()) {
             std::thread::sleep(READY_POLL_INTERVAL);

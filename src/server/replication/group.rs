@@ -97,27 +97,14 @@ impl AofProgress {
     }
 }
 
-impl Config {
-    /// Returns false for a replica that is never promoted automatically, and therefore is no member of its group.
-    fn is_eligible_replica(&self) -> bool {
-        if self.cluster_enabled { !self.cluster_replica_no_failover } else { self.replica_priority != 0 }
-    }
+/// Returns how long a reply waits for replicas before its client is closed.
+fn ack_wait_ms(config: &Config) -> i64 {
+    if config.min_replicas_max_lag == 0 { DEFAULT_WAIT_MS } else { i64::from(config.min_replicas_max_lag) * 1_000 }
+}
 
-    /// Returns true if this server rejects the writes of clients while it is a replica. A member of a group always does,
-    /// because it would acknowledge them without any copy.
-    pub(in crate::server) fn is_read_only_as_replica(&self) -> bool {
-        self.replica_read_only || self.min_replicas_to_ack > 0 && self.is_eligible_replica()
-    }
-
-    /// Returns how long a reply waits for replicas before its client is closed.
-    fn ack_wait_ms(&self) -> i64 {
-        if self.min_replicas_max_lag == 0 { DEFAULT_WAIT_MS } else { i64::from(self.min_replicas_max_lag) * 1_000 }
-    }
-
-    /// Returns how long a replica counts without sending an ACK. An idle replica sends one only about once a second.
-    fn max_silence_ms(&self) -> i64 {
-        self.ack_wait_ms() + 999
-    }
+/// Returns how long a replica counts without sending an ACK. An idle replica sends one only about once a second.
+fn max_silence_ms(config: &Config) -> i64 {
+    ack_wait_ms(config) + 999
 }
 
 impl AckGroup {
@@ -198,7 +185,7 @@ impl Replication {
         let last_write = self.last_write_offset();
         let AckGroup { core: Some(core), file, followers, .. } = &mut self.group else { return Access::All };
         let acks = config.min_replicas_to_ack as usize;
-        let facts = LeaderFacts { now, acks, max_silence_ms: config.max_silence_ms(), last_write, followers };
+        let facts = LeaderFacts { now, acks, max_silence_ms: max_silence_ms(config), last_write, followers };
         core.advance(&facts, file, |marker| {
             // Redis and Valkey replicas answer this with an ACK and ignore its text.
             self.backlog.append(&command(&[b"REPLCONF", b"GETACK", marker.to_string().as_bytes()]));
@@ -301,7 +288,7 @@ pub(in crate::server) fn update(srv: &mut Server) {
         (access, committed) = (Access::All, Some(u64::MAX));
     }
     group.held.release(&mut srv.clients, committed.map(|offset| offset.min(written).min(last_write)));
-    let closed = group.held.close_late(&mut srv.clients, now.plus(-srv.config.ack_wait_ms()));
+    let closed = group.held.close_late(&mut srv.clients, now.plus(-ack_wait_ms(&srv.config)));
     if closed > 0 {
         log::warn!(
             "Closed {closed} client connections, because too few replicas have acknowledged their writes in time \

@@ -90,21 +90,19 @@ impl ReplicaState {
     }
 }
 
-impl Config {
-    fn link_settings(&self) -> Settings {
-        let given = |text: &[u8]| (!text.is_empty()).then(|| text.to_vec());
-        Settings {
-            user: given(self.masteruser.as_bytes()),
-            password: given(&self.masterauth),
-            fallback_password: given(&self.requirepass).filter(|_| self.cluster_enabled),
-            listening_port: match self.replica_announce_port {
-                0 if self.tls_replication && self.tls_port != 0 => self.tls_port,
-                0 => self.port,
-                port => port,
-            },
-            announce_ip: given(self.replica_announce_ip.as_bytes()),
-            timeout_secs: self.repl_timeout,
-        }
+fn link_settings(config: &Config) -> Settings {
+    let given = |text: &[u8]| (!text.is_empty()).then(|| text.to_vec());
+    Settings {
+        user: given(config.masteruser.as_bytes()),
+        password: given(&config.masterauth),
+        fallback_password: given(&config.requirepass).filter(|_| config.cluster_enabled),
+        listening_port: match config.replica_announce_port {
+            0 if config.tls_replication && config.tls_port != 0 => config.tls_port,
+            0 => config.port,
+            port => port,
+        },
+        announce_ip: given(config.replica_announce_ip.as_bytes()),
+        timeout_secs: config.repl_timeout,
     }
 }
 
@@ -183,7 +181,7 @@ impl Server {
     }
 
     fn begin_following(&mut self, address: Address, resume: Option<Resume>) {
-        let link = MasterLink::new(address, self.config.link_settings(), resume, self.clock.steady());
+        let link = MasterLink::new(address, link_settings(&self.config), resume, self.clock.steady());
         self.replication.replica_state = Some(Box::new(ReplicaState {
             link,
             link_state: LinkState::None,

@@ -22,6 +22,7 @@ use crate::command::spec::{DENYOOM, Flags, MAY_REPLICATE, NOSCRIPT, STALE, WRITE
 use crate::resp::{Argv, ReplyBuf};
 use crate::script::{Host, ScriptPermissions, Verdict, refusal};
 use crate::server::Server;
+use crate::server::client::acl::db_context;
 use crate::server::client::{Client, Flags as ClientFlags};
 use crate::server::cluster::Redirect;
 use crate::server::exec::checks::SlowPathFlags;
@@ -286,7 +287,7 @@ impl Host for ScriptHost<'_> {
     fn acl_allows(&mut self, args: Args<'_>) -> Option<bool> {
         let command_id = self.srv.registry.lookup(args).ok()?;
         let user = self.restricted().and_then(|client| client.user);
-        let dbs = self.srv.ks.db_context(self.caller.db);
+        let dbs = db_context(&self.srv.ks, self.caller.db);
         Some(self.srv.acl.check(&self.srv.registry, user, dbs, command_id, args).is_ok())
     }
 
@@ -371,7 +372,7 @@ impl ScriptHost<'_> {
     fn permitted(&mut self, command_id: CommandId, args: Args<'_>) -> Result<(), CmdError> {
         let Some(client) = self.restricted() else { return Ok(()) };
         let (user, client_index) = (client.user, self.caller.client.index);
-        let dbs = self.srv.ks.db_context(self.caller.db);
+        let dbs = db_context(&self.srv.ks, self.caller.db);
         let Err(denied) = self.srv.acl.check(&self.srv.registry, user, dbs, command_id, args) else {
             return self.srv.sort_acl_error(client_index, dbs.selected, command_id, args).map_or(Ok(()), Err);
         };

@@ -48,11 +48,9 @@ fn read(path: &Path) -> io::Result<(String, bool)> {
     Ok((rest.unwrap_or(&text).to_owned(), rest.is_some()))
 }
 
-impl Config {
-    /// Returns the path of the lease file. The name includes the port because servers may share a directory.
-    fn lease_file_path(&self) -> PathBuf {
-        self.data_dir().join(format!("sentinel-lease-{}", self.main_port()))
-    }
+/// Returns the path of the lease file. The name includes the port because servers may share a directory.
+fn lease_file_path(config: &Config) -> PathBuf {
+    config.data_dir().join(format!("sentinel-lease-{}", config.main_port()))
 }
 
 /// Replaces the lease file atomically. The fsync runs on a background thread. If a power failure leaves the file empty,
@@ -77,7 +75,7 @@ impl Replication {
         if self.is_replica() {
             return;
         }
-        let new = self.lease.to_file().map(|text| (config.lease_file_path(), text));
+        let new = self.lease.to_file().map(|text| (lease_file_path(config), text));
         if new == self.lease.file.written {
             return;
         }
@@ -115,7 +113,7 @@ impl Replication {
 impl Server {
     /// Restores the state of the Sentinel write lease from the lease file. Called after the dataset has been loaded.
     pub(in crate::server) fn resume_lease(&mut self) {
-        let path = self.config.lease_file_path();
+        let path = lease_file_path(&self.config);
         let (text, is_confirmed) = match read(&path) {
             Ok(found) => found,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,

@@ -9,7 +9,7 @@
 use std::io;
 
 use super::load::{Load, Node};
-use crate::cluster::slots::{SLOTS, Slot};
+use crate::base::slots::{SLOTS, Slot};
 use crate::resp::reader::Element;
 use crate::tools::connection::{Endpoint, ResolvedAddr, Session, elements, reason};
 

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use super::cluster::nodes::NodeInfo;
 use super::options::Options;
 use super::reply::Reply;
-use crate::cluster::slots::{Slot, SlotSet};
+use crate::base::slots::{Slot, SlotSet};
 use crate::tools::connection::{Endpoint, Server};
 pub use node::{Failure, Info, Node, TIMEOUT, Version, broadcast, bytes_of, is_demoted, is_unknown, text_of};
 pub use size_limit::SizeLimit;

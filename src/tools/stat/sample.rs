@@ -13,7 +13,7 @@ use super::info::Info;
 use super::lag::{self, PendingOffsets};
 use super::printable::printable;
 use super::prometheus::details;
-use crate::cluster::slots::SLOTS;
+use crate::base::slots::SLOTS;
 use crate::metrics::Details;
 use crate::resp::reader::Element;
 use crate::tools::connection::{Endpoint, Server, Session, elements, reason};

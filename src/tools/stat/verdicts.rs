@@ -12,7 +12,7 @@ use super::fleet::Member;
 use super::info::{Info, part, part_number};
 use super::metrics::{SamplePair, Unit, format_short, format_span};
 use super::sample::Cluster;
-use crate::cluster::slots::SLOTS;
+use crate::base::slots::SLOTS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {

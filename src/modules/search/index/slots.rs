@@ -5,7 +5,7 @@
 use roaring::RoaringBitmap;
 
 use super::{DocId, Index};
-use crate::cluster::slots::{Slot, SlotSet};
+use crate::base::slots::{Slot, SlotSet};
 use crate::modules::shards::Scope;
 
 /// The most sets of slots whose documents are cached. A master needs a few for each migration in progress.

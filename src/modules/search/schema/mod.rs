@@ -16,7 +16,7 @@ use super::args::shown;
 use super::document::FieldPath;
 use super::filter;
 use super::text::{self, Language};
-use crate::cluster::slots::Slot;
+use crate::base::slots::Slot;
 pub(super) use parse::{parse_definition, parse_fields};
 
 pub(super) const MAX_FIELDS: usize = 1024;

@@ -22,11 +22,13 @@ use crate::rdb::{Item, Reader};
 use crate::resp::{Argv, ReplyBuf, encode};
 use crate::server::Server;
 use crate::server::client::Flags;
+use crate::server::client::acl::db_context;
 use crate::server::cluster::keys::filled_slots;
 use crate::server::exec::checks::SlowPathFlags;
 use crate::server::exec::registry::{CommandId, Registry};
 use crate::server::persistence::aof::AofOffset;
 use crate::server::persistence::load::batch::{self, Batch};
+use crate::server::persistence::load::read_options;
 
 /// The reply to ESTABLISH with which a target offers to accept `CLUSTER SYNCSLOTS KEYS`.
 pub(super) const BATCHES_ACCEPTED: &str = "+OK KEYS";
@@ -300,7 +302,7 @@ fn may_overwrite_any_key(srv: &Server, client_index: ClientIndex) -> bool {
     let Some(id) = client.user.filter(|_| client.flags.contains(Flags::RESTRICTED)) else { return true };
     let may_run = |name| {
         sample_write(&srv.registry, name).is_some_and(|(command_id, argv)| {
-            srv.acl.check(&srv.registry, Some(id), srv.ks.db_context(client.db), command_id, Args::of(&argv)).is_ok()
+            srv.acl.check(&srv.registry, Some(id), db_context(&srv.ks, client.db), command_id, Args::of(&argv)).is_ok()
         })
     };
     srv.acl.users.get(id).is_some_and(|user| user.allows_prefix(client.db, b"", Access { read: false, write: true }))
@@ -362,7 +364,7 @@ fn run_write(
     // The source also sends commands that a replication user usually lacks, such as RESTORE, SORT and PFCOUNT.
     let client = &srv.clients[client_index];
     let is_denied = client.flags.contains(Flags::RESTRICTED)
-        && srv.acl.check(&srv.registry, client.user, srv.ks.db_context(client.db), command_id, args).is_err();
+        && srv.acl.check(&srv.registry, client.user, db_context(&srv.ks, client.db), command_id, args).is_err();
     if !(is_denied && writes_keys && may_overwrite_any_key(srv, client_index)) {
         srv.recheck_permissions(client_index, command_id, args).map_err(|_| NO_PERMISSION)?;
     }
@@ -383,7 +385,7 @@ fn run_write(
 fn load_batch(srv: &mut Server, client_index: ClientIndex, payload: &[u8], fx: &mut Effects) -> Result<(), CmdError> {
     let slots = of_client(srv, client_index).map(|incoming| incoming.slots.clone()).unwrap_or_default();
     let (db, now, ks) = (srv.clients[client_index].db, srv.clock.now(), &mut srv.ks);
-    let mut reader = Reader::new(payload, ks.read_options(&srv.config, Some(payload.len() as u64)));
+    let mut reader = Reader::new(payload, read_options(ks, &srv.config, Some(payload.len() as u64)));
     let mut commands = fx.mask.ops.then(|| rewrite::Writer::new(Vec::new()));
     let mut batch = Batch::default();
     let result = loop {

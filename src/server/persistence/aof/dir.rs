@@ -33,13 +33,6 @@ pub(super) fn file_name(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
-impl Config {
-    /// Returns the AOF directory according to `dir` and `appenddirname`.
-    pub(super) fn aof_dir(&self) -> PathBuf {
-        self.data_dir().join(&self.appenddirname)
-    }
-}
-
 impl Aof {
     pub(super) fn file_path(&self, name: &[u8]) -> PathBuf {
         self.dir.join(file_name(name))

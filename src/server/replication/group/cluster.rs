@@ -7,6 +7,7 @@ use crate::repl::group::Group;
 use crate::server::Server;
 use crate::server::exec::pause::PausePurpose;
 use crate::server::replication::Replication;
+use crate::server::replication::group::ack_wait_ms;
 use crate::server::runtime::links::{LinkId, Links};
 
 /// How long a promoted cluster node postpones commands while it waits for its term and its first replicas. After a
@@ -77,7 +78,7 @@ pub(in crate::server) fn advance(srv: &mut Server) {
     if has_changed || has_acted {
         update(srv);
     }
-    srv.replication.group.send_answers(&mut srv.links, srv.clock.steady().plus(-srv.config.ack_wait_ms()));
+    srv.replication.group.send_answers(&mut srv.links, srv.clock.steady().plus(-ack_wait_ms(&srv.config)));
     if srv.pause.is_on_for(PausePurpose::Election) && !srv.replication.group.rejects_writes() {
         srv.unpause_clients(PausePurpose::Election);
     }

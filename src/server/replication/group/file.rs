@@ -72,13 +72,6 @@ fn identity(file: &Metadata) -> String {
     format!("{} {}", file.ino(), created.map_or(0, |time| time.as_nanos()))
 }
 
-impl Config {
-    /// Returns the path of the group file. The name includes the port, because servers may share a directory.
-    pub(in crate::server) fn ack_group_path(&self) -> PathBuf {
-        self.data_dir().join(format!("ack-group-{}", self.main_port()))
-    }
-}
-
 impl GroupFile {
     pub fn new(config: &Config) -> GroupFile {
         let path = config.ack_group_path();

@@ -4,6 +4,7 @@ use crate::config::Config;
 use crate::repl::group::{Access, Group};
 use crate::server::diagnostics::info::InfoWriter;
 use crate::server::replication::Replication;
+use crate::server::replication::group::max_silence_ms;
 
 impl Replication {
     pub(in crate::server) fn write_group_info(&self, config: &Config, out: &mut InfoWriter) {
@@ -56,7 +57,7 @@ impl Replication {
 
     fn master_problem(&self, core: &Group, config: &Config) -> Option<String> {
         let (acks, followers) = (config.min_replicas_to_ack as usize, &self.group.followers);
-        let usable = followers.iter().filter(|it| it.is_eligible && it.silent_ms <= config.max_silence_ms()).count();
+        let usable = followers.iter().filter(|it| it.is_eligible && it.silent_ms <= max_silence_ms(config)).count();
         let is_foreign = |peer: &&crate::repl::master::Peer| {
             peer.options.group.is_none() && !peer.old_protocol && !peer.options.rdb_only
         };

@@ -19,6 +19,7 @@ use crate::repl::replica::{Address, CloseReason, ConnectError, LoadError, LoadFa
 use crate::server::Server;
 use crate::server::persistence::sync::SyncLoadError;
 use crate::server::replication::Replication;
+use crate::server::replication::replica::link_settings;
 use crate::server::runtime::links::{Event, Fallback, LinkId, Owner, Target};
 use crate::sys::clock::Clock;
 
@@ -44,7 +45,7 @@ impl Replication {
 
 impl Server {
     pub(super) fn connect_to_master(&mut self, address: &Address) {
-        let settings = self.config.link_settings();
+        let settings = link_settings(&self.config);
         let hello = self.replication.group_hello(&self.config, &mut self.ks.rng);
         let Some(replica) = &mut self.replication.replica_state else { return };
         (replica.link.settings, replica.link.group_hello) = (settings, hello);

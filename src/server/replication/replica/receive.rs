@@ -29,6 +29,7 @@ use crate::server::Server;
 use crate::server::persistence::Persistence;
 use crate::server::persistence::aof::{ReclaimingFile, ReplacedData};
 use crate::server::persistence::load::progress_amount;
+use crate::server::persistence::load::read_options;
 use crate::server::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
 use crate::server::replication::Replication;
 use crate::server::runtime::links::Released;
@@ -159,7 +160,7 @@ impl Server {
     fn open_transfer_file(&mut self, size: Option<u64>) {
         // Verify the checksum regardless of the configuration: this file comes from the network and replaces the
         // current dataset.
-        let options = ReadOptions { checksum: true, ..self.ks.read_options(&self.config, size) };
+        let options = ReadOptions { checksum: true, ..read_options(&self.ks, &self.config, size) };
         let opened = self.create_incoming_rdb(|path| RdbValidator::start(path, options, self.ks.selectable_databases));
         let Some(replica) = &mut self.replication.replica_state else { return };
         match opened {

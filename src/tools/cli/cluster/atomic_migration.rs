@@ -20,7 +20,7 @@ use super::nodes::Node;
 use super::options::MigrationMethod;
 use super::output::{self, ProgressBar};
 use super::topology::Cluster;
-use crate::cluster::slots::{Slot, SlotSet};
+use crate::base::slots::{Slot, SlotSet};
 use crate::tools::cli::CliError;
 
 /// The longest pause between two queries. The first pauses are shorter, because a small job takes milliseconds.

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use super::nodes::{Node, OpenSlot, ranges};
 use super::output;
 use super::topology::Cluster;
-use crate::cluster::slots::{SLOTS, Slot, SlotSet};
+use crate::base::slots::{SLOTS, Slot, SlotSet};
 use crate::repl::group::Report;
 use crate::tools::cli::CliError;
 

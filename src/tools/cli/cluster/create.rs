@@ -16,7 +16,7 @@ use super::nodes::Node;
 use super::output;
 use super::placement::host;
 use super::topology::Cluster;
-use crate::cluster::slots::{SLOTS, Slot, SlotSet};
+use crate::base::slots::{SLOTS, Slot, SlotSet};
 use crate::tools::cli::CliError;
 use crate::tools::cli::keys::field;
 use crate::tools::cli::options::Options;

@@ -6,7 +6,7 @@
 //! Counterpart in Valkey: the loops over `getDatabases` in `valkey-cli.c`.
 
 use super::nodes::Node;
-use crate::cluster::slots::Slot;
+use crate::base::slots::Slot;
 use crate::tools::cli::CliError;
 
 impl Node {

@@ -16,7 +16,7 @@ use super::migration::{MAX_BATCH_SLOTS, Progress, batch_len, no_errors};
 use super::nodes::{Node, OpenSlot, ranges};
 use super::output;
 use super::topology::Cluster;
-use crate::cluster::slots::{Slot, SlotSet};
+use crate::base::slots::{Slot, SlotSet};
 use crate::tools::cli::CliError;
 
 /// The masters that claim one slot or have keys in it. Nodes are identified by their index in `Cluster::nodes`.

@@ -12,7 +12,7 @@ use super::nodes::{self, Node, OpenSlot, ranges};
 use super::topology::Cluster;
 use super::{consistent_backup, output};
 use crate::base::errors::reason;
-use crate::cluster::slots::Slot;
+use crate::base::slots::Slot;
 use crate::sys::files;
 use crate::tools::cli::client::Client;
 use crate::tools::cli::keys::field;

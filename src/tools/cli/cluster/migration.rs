@@ -17,7 +17,7 @@ use super::nodes::{Node, NodeInfo, no_error, split_addr};
 use super::output;
 use super::topology::Cluster;
 use crate::base::quote;
-use crate::cluster::slots::Slot;
+use crate::base::slots::Slot;
 use crate::resp::encode;
 use crate::tools::cli::CliError;
 use crate::tools::cli::reply::Reply;

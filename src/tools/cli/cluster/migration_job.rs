@@ -1,6 +1,6 @@
 //! One job of atomic slot migration, as CLUSTER GETSLOTMIGRATIONS reports it.
 
-use crate::cluster::slots::SlotSet;
+use crate::base::slots::SlotSet;
 use crate::tools::cli::reply::Reply;
 
 pub const LIST_JOBS: [&[u8]; 2] = [b"CLUSTER", b"GETSLOTMIGRATIONS"];

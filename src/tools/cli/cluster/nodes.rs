@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::output;
-use crate::cluster::slots::{Slot, SlotSet};
+use crate::base::slots::{Slot, SlotSet};
 use crate::resp::encode;
 use crate::tools::cli::CliError;
 use crate::tools::cli::client::Client;

@@ -13,7 +13,7 @@ use super::nodes::Node;
 use super::options::MigrationMethod;
 use super::output;
 use super::topology::Cluster;
-use crate::cluster::slots::{SLOTS, Slot, SlotSet};
+use crate::base::slots::{SLOTS, Slot, SlotSet};
 use crate::tools::cli::CliError;
 use crate::tools::cli::options::{parse_float, parse_int};
 

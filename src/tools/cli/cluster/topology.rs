@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::nodes::Node;
 use super::output;
-use crate::cluster::slots::Slot;
+use crate::base::slots::Slot;
 use crate::tools::cli::CliError;
 use crate::tools::cli::options::Options;
 use crate::tools::cli::stdio::eprint_line;

@@ -5,7 +5,7 @@
 //!
 //! Counterpart in C Redis: none.
 
-use crate::cluster::slots::SlotSet;
+use crate::base::slots::SlotSet;
 use crate::tools::cli::deployment::{Kind, Master, Pair};
 use crate::tools::connection::Endpoint;
 use crate::tools::printable;

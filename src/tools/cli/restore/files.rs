@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use crate::base::errors::reason;
 use crate::base::glob::{self, Case};
 use crate::base::num;
-use crate::cluster::slots::{Slot, SlotSet};
+use crate::base::slots::{Slot, SlotSet};
 use crate::rdb::{
     Entry, FLUSHED_DB_FIELD, Item, ORIGIN_FIELD, RdbWarning, ReadOptions, Reader, SLOT_IMPORT_FIELD, Unsupported,
 };

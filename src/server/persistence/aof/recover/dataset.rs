@@ -17,6 +17,7 @@ use crate::keyspace::{Keyspace, Removal};
 use crate::rdb;
 use crate::server::Server;
 use crate::server::persistence::DataSource;
+use crate::server::persistence::load::read_options;
 use crate::server::persistence::load::{LoadAbort, LoadMode};
 use crate::server::persistence::rdb::Snapshot;
 use crate::sys::{alloc, clock, files};
@@ -168,7 +169,7 @@ fn load_file(
     let mut start = 0;
     if file.is_snapshot() || file.is_rdb_base() {
         let input = MemoryGuard { input: file.read_from(0).map_err(LoadAbort::Unloadable)?, limit };
-        let mut reader = rdb::Reader::new(input, srv.ks.read_options(&srv.config, Some(file.metadata.len())));
+        let mut reader = rdb::Reader::new(input, read_options(&srv.ks, &srv.config, Some(file.metadata.len())));
         srv.new_loader(LOAD_MODE).run(srv, &mut reader)?;
         start = reader.file_offset();
     }
