@@ -27,7 +27,7 @@ test:
 	$(RUN_CARGO) test
 
 # Builds only when the server is missing or older than its sources, because Cargo is usually not on sudo's PATH.
-$(BIN_DIR)/redis-server: Cargo.toml Cargo.lock $(shell find src -name '*.rs')
+$(BIN_DIR)/redis-server: Cargo.toml Cargo.lock $(shell find src -name '*.rs' -o -name Cargo.toml)
 	$(BUILD)
 
 install: $(BIN_DIR)/redis-server

@@ -12,17 +12,19 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use nix::time::{ClockId, clock_gettime};
-use redstart::base::hash::HashSeed;
-use redstart::base::millis::Millis;
-use redstart::base::rng::Rng;
-use redstart::ds::dict::Dict;
-use redstart::ds::element::Elem;
-use redstart::ds::intset::Intset;
-use redstart::ds::listpack::Listpack;
-use redstart::ds::pack::ForwardListpack;
-use redstart::ds::quicklist::{End, NodeLimits, Quicklist};
-use redstart::ds::wheel::Wheel;
-use redstart::ds::zset_tree::ZsetTree;
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+// Linking this crate selects the allocator of the server.
+use redstart_os as _;
+use redstart_store::ds::dict::Dict;
+use redstart_store::ds::element::Elem;
+use redstart_store::ds::intset::Intset;
+use redstart_store::ds::listpack::Listpack;
+use redstart_store::ds::pack::ForwardListpack;
+use redstart_store::ds::quicklist::{End, NodeLimits, Quicklist};
+use redstart_store::ds::wheel::Wheel;
+use redstart_store::ds::zset_tree::ZsetTree;
 
 /// Returns the CPU time of the current thread.
 fn thread_cpu_time() -> Duration {

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use redstart::aof::{Chunk, Reader, rewrite};
-use redstart::rdb::{self, Item, ReadOptions};
+use redstart_store::aof::{Chunk, Reader, rewrite};
+use redstart_store::rdb::{self, Item, ReadOptions};
 
 type Command = Vec<Vec<u8>>;
 

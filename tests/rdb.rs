@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use redstart::base::millis::Millis;
-use redstart::rdb::{
+use redstart_base::millis::Millis;
+use redstart_store::rdb::{
     CheckEvent, CheckNote, Checksum, Item, ReadOptions, Reader, Trailing, VERSION, ValueOwned, check, type_name,
 };
-use redstart::value::stream::StreamId;
-use redstart::value::{Stream, Value, ValueRef};
+use redstart_store::value::stream::StreamId;
+use redstart_store::value::{Stream, Value, ValueRef};
 
 #[derive(Debug, PartialEq)]
 enum Content {
@@ -41,7 +41,7 @@ struct File {
 }
 
 fn data(name: &str) -> Vec<u8> {
-    redstart::modules::register();
+    redstart_modules::register();
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/data/rdb").join(name);
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }

@@ -21,17 +21,17 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
 
 use crate::seeds::{env_number, first_seed};
-use redstart::base::hash::HashSeed;
-use redstart::base::millis::Millis;
-use redstart::base::rng::Rng;
-use redstart::ds::dict::Dict;
-use redstart::ds::element::Elem;
-use redstart::ds::intset::Intset;
-use redstart::ds::listpack::{Listpack, ListpackRef};
-use redstart::ds::pack::{ForwardListpack, ForwardListpackRef};
-use redstart::ds::quicklist::{End, NodeLimits, Quicklist};
-use redstart::ds::wheel::Wheel;
-use redstart::ds::zset_tree::ZsetTree;
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_store::ds::dict::Dict;
+use redstart_store::ds::element::Elem;
+use redstart_store::ds::intset::Intset;
+use redstart_store::ds::listpack::{Listpack, ListpackRef};
+use redstart_store::ds::pack::{ForwardListpack, ForwardListpackRef};
+use redstart_store::ds::quicklist::{End, NodeLimits, Quicklist};
+use redstart_store::ds::wheel::Wheel;
+use redstart_store::ds::zset_tree::ZsetTree;
 
 /// Calls `target` with a newly seeded RNG repeatedly until the time is up. `target` returns the number of operations
 /// that it ran.

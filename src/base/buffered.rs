@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use super::copy;
 
 /// The buffer size: small enough that the data is still in the CPU cache when it is checksummed and written.
-pub(crate) const BUFFER_BYTES: usize = 128 * 1024;
+pub const BUFFER_BYTES: usize = 128 * 1024;
 
 pub struct Buffered<W> {
     pub sink: W,
@@ -56,7 +56,7 @@ impl<W: Write> Buffered<W> {
     /// Returns the buffer with room for at least `len` more bytes, flushing it if needed. `len` must be less than the
     /// buffer's capacity.
     #[inline]
-    pub(crate) fn room(&mut self, len: usize) -> io::Result<&mut Vec<u8>> {
+    pub fn room(&mut self, len: usize) -> io::Result<&mut Vec<u8>> {
         if self.buf.capacity() - self.buf.len() < len {
             self.flush()?;
         }

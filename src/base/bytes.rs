@@ -4,7 +4,7 @@
 
 /// Returns `a == b`. Strings of up to 32 bytes are compared inline, as an overlapping prefix and suffix.
 #[inline(always)]
-pub(crate) fn is_same(a: &[u8], b: &[u8]) -> bool {
+pub fn is_same(a: &[u8], b: &[u8]) -> bool {
     match a.len() {
         len if len != b.len() => false,
         16..=32 => ends_agree::<16>(a, b),

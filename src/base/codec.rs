@@ -7,7 +7,7 @@
 
 use super::ids::RunId;
 
-pub(crate) trait Codec: Sized {
+pub trait Codec: Sized {
     fn put(&self, out: &mut Vec<u8>);
 
     /// Decodes a value from the front of `input`, and advances past it.
@@ -35,26 +35,27 @@ pub(crate) trait Codec: Sized {
 }
 
 /// Implements [`Codec`] for a struct with the listed fields, or for an enum with the listed variants and their numbers.
-macro_rules! codec {
+#[macro_export]
+macro_rules! impl_codec {
     (struct $name:ident { $($field:ident),* $(,)? }) => {
-        impl $crate::base::codec::Codec for $name {
+        impl $crate::codec::Codec for $name {
             fn put(&self, out: &mut Vec<u8>) {
-                $($crate::base::codec::Codec::put(&self.$field, out);)*
+                $($crate::codec::Codec::put(&self.$field, out);)*
             }
 
             fn take(input: &mut &[u8]) -> Option<Self> {
-                Some($name { $($field: $crate::base::codec::Codec::take(input)?),* })
+                Some($name { $($field: $crate::codec::Codec::take(input)?),* })
             }
         }
     };
     (enum $name:ident { $($number:literal => $variant:ident $(($($item:ident),*))? $({ $($field:ident),* })?),* $(,)? }) => {
-        impl $crate::base::codec::Codec for $name {
+        impl $crate::codec::Codec for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 match self {
                     $($name::$variant $(($($item),*))? $({ $($field),* })? => {
                         out.push($number);
-                        $($($crate::base::codec::Codec::put($item, out);)*)?
-                        $($($crate::base::codec::Codec::put($field, out);)*)?
+                        $($($crate::codec::Codec::put($item, out);)*)?
+                        $($($crate::codec::Codec::put($field, out);)*)?
                     })*
                 }
             }
@@ -62,8 +63,8 @@ macro_rules! codec {
             fn take(input: &mut &[u8]) -> Option<Self> {
                 match input.split_off_first()? {
                     $($number => {
-                        $($(let $item = $crate::base::codec::Codec::take(input)?;)*)?
-                        $($(let $field = $crate::base::codec::Codec::take(input)?;)*)?
+                        $($(let $item = $crate::codec::Codec::take(input)?;)*)?
+                        $($(let $field = $crate::codec::Codec::take(input)?;)*)?
                         Some($name::$variant $(($($item),*))? $({ $($field),* })?)
                     })*
                     _ => None,
@@ -72,7 +73,7 @@ macro_rules! codec {
         }
     };
 }
-pub(crate) use codec;
+pub use impl_codec as codec;
 
 impl Codec for u8 {
     fn put(&self, out: &mut Vec<u8>) {

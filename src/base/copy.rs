@@ -39,7 +39,7 @@ pub fn append(out: &mut Vec<u8>, bytes: &[u8]) {
 /// # Safety
 /// `to` must be valid for writing `bytes.len()` bytes and must not overlap `bytes`.
 #[inline(always)]
-pub(crate) unsafe fn short(bytes: &[u8], to: *mut u8) {
+pub unsafe fn short(bytes: &[u8], to: *mut u8) {
     let (from, len) = (bytes.as_ptr(), bytes.len());
     // SAFETY: every read is within `bytes`, and every write goes to the same offset of `to`, which the caller
     // guarantees to be valid.
@@ -72,7 +72,7 @@ unsafe fn ends<const N: usize>(from: *const u8, to: *mut u8, len: usize) {
 
 /// Appends the byte `head` followed by `bytes`, using the inline copy of [`short`].
 #[inline(always)]
-pub(crate) fn append_short(out: &mut Vec<u8>, head: u8, bytes: &[u8]) {
+pub fn append_short(out: &mut Vec<u8>, head: u8, bytes: &[u8]) {
     out.reserve(1 + bytes.len());
     // SAFETY: capacity for `head` and `bytes` was reserved, and every byte up to the new length is written. `bytes`
     // cannot overlap `out`, which is borrowed exclusively.
@@ -93,7 +93,7 @@ fn append_large(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// Splits `bytes` into the pieces that are fastest to copy to `target`. Usually this is a single piece.
 #[inline]
-pub(crate) fn pieces(bytes: &[u8], target: *const u8) -> std::slice::Chunks<'_, u8> {
+pub fn pieces(bytes: &[u8], target: *const u8) -> std::slice::Chunks<'_, u8> {
     let in_pieces = is_slow(bytes.as_ptr().addr(), target.addr()) && bytes.len() < L2_CACHE_BYTES;
     bytes.chunks(if in_pieces { PIECE } else { usize::MAX })
 }
@@ -107,7 +107,7 @@ fn is_slow(source: usize, target: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::rng::Rng;
+    use crate::rng::Rng;
 
     #[test]
     fn append_copies_correctly_at_every_offset_and_length() {

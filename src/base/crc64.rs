@@ -84,7 +84,7 @@ static ORIGINS: [u8; 256] = {
 };
 
 /// Undoes the update with one zero byte: returns the `c` for which `update(c, &[0]) == crc`.
-pub(crate) fn undo_zero_byte(crc: u64) -> u64 {
+pub fn undo_zero_byte(crc: u64) -> u64 {
     let origin = ORIGINS[(crc >> 56) as usize];
     (crc ^ TABLES[0][usize::from(origin)]) << 8 | u64::from(origin)
 }

@@ -5,11 +5,11 @@
 //!
 //! Counterpart in C Redis: `sdscatrepr`, which escapes every byte that is not printable ASCII.
 
-use crate::base::quote::repr;
+use crate::quote::repr;
 
 /// Rewrites a sentence for an INFO field. Clients split such lines at every `:`, and take a value with `=` for a list of
 /// pairs. `host:port` becomes `host port`, and the colons of an IPv6 address become `_`.
-pub(crate) fn without_info_separators(text: &str) -> String {
+pub fn without_info_separators(text: &str) -> String {
     let text = text.replace(['\r', '\n', '='], " ").replace(": ", " - ");
     let rewrite = |word: &str| match word.rsplit_once(':') {
         Some((host, port)) => format!("{} {port}", host.replace(':', "_")),
@@ -78,7 +78,7 @@ pub fn is_printable(c: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::quote::split_args;
+    use crate::quote::split_args;
 
     #[test]
     fn utf8_quoting_keeps_printable_text() {

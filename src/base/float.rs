@@ -50,7 +50,7 @@ pub enum DoubleFormat {
 impl DoubleFormat {
     /// Appends `value` in this format.
     #[inline]
-    pub(crate) fn write(self, out: &mut Vec<u8>, value: f64) {
+    pub fn write(self, out: &mut Vec<u8>, value: f64) {
         match self {
             DoubleFormat::SeventeenDigits => write_f64(out, value),
             DoubleFormat::Short => write_f64_short(out, value),
@@ -60,7 +60,7 @@ impl DoubleFormat {
 
 /// Parses a decimal, hexadecimal (`0x1.8p3`) or infinite (`inf`) number to the nearest double. Rejects NaN, whitespace,
 /// and finite numbers that overflow to infinity or underflow to zero.
-pub(crate) fn parse_f64(text: &[u8]) -> Option<f64> {
+pub fn parse_f64(text: &[u8]) -> Option<f64> {
     match text {
         [b'-', unsigned @ ..] => parse_plain(unsigned).map(|size| -size),
         _ => parse_plain(text),
@@ -90,7 +90,7 @@ fn parse_plain(text: &[u8]) -> Option<f64> {
 /// Parses up to 19 digits with an optional decimal point. Returns the digits as an integer and the number of decimal
 /// places.
 #[inline]
-pub(crate) fn plain_digits(text: &[u8]) -> Option<(u64, usize)> {
+pub fn plain_digits(text: &[u8]) -> Option<(u64, usize)> {
     let (mut digits, mut decimals) = (0u64, None);
     if text.len() > PLAIN_DIGITS + 1 {
         return None;
@@ -157,14 +157,14 @@ fn from_binary(mantissa: u128, exponent: i64) -> f64 {
 
 /// Returns `value` as an integer if [`write_f64`] would print it as that integer.
 #[inline]
-pub(crate) fn as_whole(value: f64) -> Option<i64> {
+pub fn as_whole(value: f64) -> Option<i64> {
     let whole = value as i64;
     ((whole as f64).to_bits() == value.to_bits() && value.abs() < TEN_TO_17 as f64).then_some(whole)
 }
 
 /// Appends `value` in the `%.17g` format of Redis 7.0 replies. For example, `3.1` becomes `3.1000000000000001` and
 /// 10^17 becomes `1e+17`.
-pub(crate) fn write_f64(out: &mut Vec<u8>, value: f64) {
+pub fn write_f64(out: &mut Vec<u8>, value: f64) {
     if value == 0.0 || as_whole(value).is_some() {
         return write_whole(out, value);
     }
@@ -197,7 +197,7 @@ pub(super) fn write_general(out: &mut Vec<u8>, mut digits: u64, exponent: i32) {
 
 /// Appends `value` in the format that Redis 7.0 uses in listpacks, in the AOF and in ZSCAN of a small set: integers up
 /// to 2^62 have no exponent, and other values are formatted by [`write_f64`].
-pub(crate) fn write_f64_stored(out: &mut Vec<u8>, value: f64) {
+pub fn write_f64_stored(out: &mut Vec<u8>, value: f64) {
     if is_stored_as_integer(value) {
         write_whole(out, value);
     } else {
@@ -231,7 +231,7 @@ fn write_f64_short(out: &mut Vec<u8>, value: f64) {
 
 /// Appends `value` with exactly `decimals` decimal places. As in GEODIST, `value * 10^decimals` is rounded to the
 /// nearest integer.
-pub(crate) fn write_f64_fixed(out: &mut Vec<u8>, value: f64, decimals: u32) {
+pub fn write_f64_fixed(out: &mut Vec<u8>, value: f64, decimals: u32) {
     let scale = 10u64.pow(decimals);
     let scaled = (value * scale as f64).round_ties_even() as i64;
     if scaled < 0 {
@@ -399,7 +399,7 @@ mod tests {
 
     #[test]
     fn short_doubles_parse_back_to_the_same_value() {
-        let mut rng = crate::base::rng::Rng::new(8);
+        let mut rng = crate::rng::Rng::new(8);
         let powers_of_two = (0..2047).flat_map(|field| [field << 52, (field << 52) + 1, ((field + 1) << 52) - 1]);
         for bits in powers_of_two.chain((0..50_000).map(|_| rng.next_u64())) {
             let value = f64::from_bits(bits);
@@ -496,7 +496,7 @@ mod tests {
 
     #[test]
     fn seventeen_digits_fast_path_matches_std() {
-        let mut rng = crate::base::rng::Rng::new(2);
+        let mut rng = crate::rng::Rng::new(2);
         let mut quick_cases = vec![1e-5, 1e-4, 0.1, 0.3, 9.5, 1.0 - f64::EPSILON / 2.0, 99_999_999_999_999.98, 1.5];
         for _ in 0..20_000 {
             let random = rng.next_u64();
@@ -553,7 +553,7 @@ mod tests {
 
     #[test]
     fn parse_f64_fast_path_matches_std() {
-        let mut rng = crate::base::rng::Rng::new(9);
+        let mut rng = crate::rng::Rng::new(9);
         // Values at and near the midpoint between two doubles.
         let close = ["9007199254740993", "9007199254740993.001", "4503599627370496.5", "4503599627370497.499"];
         let odd = ["", ".", "-", "-.", "5.", ".5", "-0", "-0.0", "1..2", "--1", "99999999999999999999"];

@@ -29,7 +29,7 @@ impl HashSeed {
     /// Returns a faster, less well mixed hash that is fully inlined for up to 16 bytes. Used to deduplicate members
     /// within one command.
     #[inline(always)]
-    pub(crate) fn quick_hash(&self, bytes: &[u8]) -> u64 {
+    pub fn quick_hash(&self, bytes: &[u8]) -> u64 {
         let mut hasher = RapidHasher::new(self.0.seed);
         hasher.write(bytes);
         hasher.finish()

@@ -61,7 +61,7 @@ impl Histogram {
 
     /// Returns the given percentiles in nanoseconds. Converting only the results is enough, because the conversion is
     /// monotonic.
-    pub(crate) fn percentiles_in_ns(&self, percents: &[f64], to_ns: impl Fn(u64) -> u64) -> Vec<u64> {
+    pub fn percentiles_in_ns(&self, percents: &[f64], to_ns: impl Fn(u64) -> u64) -> Vec<u64> {
         let pages = self.page_counts();
         let converted = |from: usize| values_at(bucket_of(middle_in_ns(from, &to_ns)));
         percents.iter().map(|&percent| self.value_at_percentile(&pages, percent, converted)).collect()
@@ -109,7 +109,7 @@ impl Histogram {
     /// Returns the cumulative distribution, with one entry for each power of two from 1,024 nanoseconds upwards. An
     /// entry holds the upper bound of the bucket that contains the power, and the number of values up to that bound. An
     /// entry with the same count as the previous one is omitted.
-    pub(crate) fn cumulative_counts(&self, doublings: &Doublings) -> Vec<(u64, u64)> {
+    pub fn cumulative_counts(&self, doublings: &Doublings) -> Vec<(u64, u64)> {
         let bounds = (0..DOUBLINGS).map(|doubling| values_at(last_bucket_of_doubling(doubling)).1);
         let mut previous = 0;
         let grows = |(_, upto): &(u64, u64)| std::mem::replace(&mut previous, *upto) < *upto;
@@ -117,7 +117,7 @@ impl Histogram {
     }
 
     /// Returns the counts of [`Histogram::cumulative_counts`] for every power of two.
-    pub(crate) fn counts_up_to(&self, doublings: &Doublings) -> [u64; DOUBLINGS] {
+    pub fn counts_up_to(&self, doublings: &Doublings) -> [u64; DOUBLINGS] {
         let (mut from, mut upto) = (0, 0);
         doublings.0.map(|end| {
             while from < end {
@@ -140,10 +140,10 @@ fn last_bucket_of_doubling(doubling: usize) -> usize {
 }
 
 /// For each reported power of two, the first bucket of a histogram in ticks that lies above it.
-pub(crate) struct Doublings([usize; DOUBLINGS]);
+pub struct Doublings([usize; DOUBLINGS]);
 
 impl Doublings {
-    pub(crate) fn new(to_ns: impl Fn(u64) -> u64) -> Doublings {
+    pub fn new(to_ns: impl Fn(u64) -> u64) -> Doublings {
         Doublings(std::array::from_fn(|doubling| {
             let (mut low, mut high) = (0, PAGES * PAGE);
             while low < high {
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn percentiles_in_ns_match_converted_histogram() {
-        let mut rng = crate::base::rng::Rng::new(9);
+        let mut rng = crate::rng::Rng::new(9);
         for values in [0, 1, 2, 50, 5000] {
             let mut ticks = Histogram::default();
             (0..values).for_each(|_| ticks.record(rng.next_u64() >> (28 + rng.below(36))));
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn counts_up_to_match_converted_histogram() {
-        let (mut rng, mut ticks) = (crate::base::rng::Rng::new(9), Histogram::default());
+        let (mut rng, mut ticks) = (crate::rng::Rng::new(9), Histogram::default());
         (0..50_000).for_each(|_| ticks.record(rng.next_u64() >> (28 + rng.below(36))));
         let to_ns = |ticks| ticks * 3 / 7;
         let converted = ticks.in_ns(to_ns);

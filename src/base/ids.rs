@@ -15,7 +15,7 @@ use std::fmt;
 pub struct RunId([u8; RunId::LEN]);
 
 impl RunId {
-    pub(crate) const LEN: usize = 40;
+    pub const LEN: usize = 40;
 
     /// The all-zero ID, which represents "none" where an ID is required.
     pub const ZERO: RunId = RunId([b'0'; RunId::LEN]);

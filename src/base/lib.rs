@@ -1,39 +1,45 @@
-//! Basic types and algorithms without Redis state: time, numbers, patterns, quoting, checksums and randomness.
+//! Basic types and algorithms: time, numbers, patterns, checksums, randomness, hash slots and the RESP protocol.
 //!
-//! This module depends on nothing else in the crate. It does not read the clock, perform its own I/O or use global
-//! state.
+//! This crate has no Redis state and no global state. It uses no clock, socket, file or thread. Every other crate
+//! depends on it, so an edit here rebuilds all of them.
+//!
+//! The modules are mostly independent. Start with `millis`, the time that all cores take, and `resp::request`.
 
-pub(crate) mod buffered;
-pub(crate) mod bytes;
-pub(crate) mod codec;
-pub(crate) mod copy;
+pub mod buffered;
+pub mod bytes;
+pub mod codec;
+pub mod copy;
 pub mod crc64;
-pub(crate) mod date;
-pub(crate) mod errors;
-pub(crate) mod escape;
-pub(crate) mod fail_points;
-pub(crate) mod float;
+pub mod date;
+pub mod errors;
+pub mod escape;
+pub mod float;
 mod float_text;
-pub(crate) mod glob;
+pub mod glob;
 mod grisu;
 pub mod hash;
-pub(crate) mod histogram;
+pub mod histogram;
 pub mod ids;
-pub(crate) mod longdouble;
-pub(crate) mod lz4;
+pub mod longdouble;
+pub mod lz4;
 pub mod lzf;
 pub mod millis;
-pub(crate) mod murmur;
+pub mod murmur;
 pub mod num;
-pub(crate) mod prefetch;
-pub(crate) mod progress;
+pub mod prefetch;
+pub mod progress;
 pub mod quote;
+pub mod resp;
 pub mod rng;
-pub(crate) mod samples;
-pub(crate) mod segmented_map;
+#[cfg(test)]
+#[path = "../../tests/common/samples.rs"]
+mod samples;
+pub mod segmented_map;
 pub mod shared_bytes;
 pub mod slots;
-pub(crate) mod text_file;
+pub mod text_file;
 pub mod units;
+
+// `samples` refers to this crate by name, because other crates include it too.
 #[cfg(test)]
-pub(crate) mod valgrind;
+extern crate self as redstart_base;

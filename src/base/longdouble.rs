@@ -74,7 +74,7 @@ impl LongDouble {
     }
 
     /// Converts an `f64` exactly.
-    pub(crate) fn from_f64(value: f64) -> LongDouble {
+    pub fn from_f64(value: f64) -> LongDouble {
         const FRACTION_BITS: u32 = f64::MANTISSA_DIGITS - 1;
         let fraction = value.to_bits() & ((1 << FRACTION_BITS) - 1);
         let field = (value.to_bits() >> FRACTION_BITS) as i64 & 0x7ff;
@@ -88,16 +88,16 @@ impl LongDouble {
     }
 
     /// Converts an `i64` exactly.
-    pub(crate) fn from_i64(value: i64) -> LongDouble {
+    pub fn from_i64(value: i64) -> LongDouble {
         LongDouble { negative: value < 0, magnitude: rounded(value.unsigned_abs().into(), 0) }
     }
 
-    pub(crate) fn is_finite(self) -> bool {
+    pub fn is_finite(self) -> bool {
         matches!(self.magnitude, Magnitude::Finite { .. })
     }
 
     /// Returns the sum, rounded once. Overflow gives infinity, and opposite infinities give NaN.
-    pub(crate) fn add(self, other: LongDouble) -> LongDouble {
+    pub fn add(self, other: LongDouble) -> LongDouble {
         use Magnitude::{Finite, Infinity, Nan};
         let same_sign = self.negative == other.negative;
         match (self.magnitude, other.magnitude) {
@@ -124,18 +124,18 @@ impl LongDouble {
     }
 
     /// Returns the difference, rounded once. Equal infinities give NaN.
-    pub(crate) fn minus(self, other: LongDouble) -> LongDouble {
+    pub fn minus(self, other: LongDouble) -> LongDouble {
         self.add(LongDouble { negative: !other.negative, ..other })
     }
 
     /// Returns true if this number is less than `other`. Returns false if either is NaN.
-    pub(crate) fn is_below(self, other: LongDouble) -> bool {
+    pub fn is_below(self, other: LongDouble) -> bool {
         let difference = self.minus(other);
         difference.negative && !matches!(difference.magnitude, Magnitude::Nan | Magnitude::Finite { mantissa: 0, .. })
     }
 
     /// Returns the integer part, or `None` if the number is outside the range of an `i64`.
-    pub(crate) fn truncated(self) -> Option<i64> {
+    pub fn truncated(self) -> Option<i64> {
         let Magnitude::Finite { mantissa, exponent: exponent @ ..=0 } = self.magnitude else { return None };
         let whole = i128::from(mantissa.checked_shr(exponent.unsigned_abs()).unwrap_or(0));
         let whole = i64::try_from(if self.negative { -whole } else { whole }).ok()?;
@@ -143,7 +143,7 @@ impl LongDouble {
     }
 
     /// Appends the number in the format `%.17Lg`.
-    pub(crate) fn write_general(self, out: &mut Vec<u8>) {
+    pub fn write_general(self, out: &mut Vec<u8>) {
         const DIGITS: usize = 17;
         let Magnitude::Finite { mantissa, exponent } = self.magnitude else { return self.write_human(out) };
         if self.negative {
@@ -166,7 +166,7 @@ impl LongDouble {
 
     /// Appends the number as INCRBYFLOAT formats it: positional notation with at most 17 decimal places and no trailing
     /// zeros, such as `3.1`, `5000` or `-0.00000000000000001`. A value that rounds to zero is `0`.
-    pub(crate) fn write_human(self, out: &mut Vec<u8>) {
+    pub fn write_human(self, out: &mut Vec<u8>) {
         let (mantissa, exponent) = match self.magnitude {
             Magnitude::Finite { mantissa, exponent } => (mantissa, exponent),
             Magnitude::Infinity => return out.extend_from_slice(if self.negative { b"-inf" } else { b"inf" }),

@@ -15,7 +15,7 @@ use std::ffi::c_int;
 use lz4_sys as _;
 
 /// The longest useful dictionary, because a match can refer only this far back.
-pub(crate) const DICTIONARY_MAX: usize = 64 * 1024;
+pub const DICTIONARY_MAX: usize = 64 * 1024;
 /// `LZ4_STREAM_MINSIZE`, in words.
 const STREAM_WORDS: usize = (16 * 1024 + 32) / 8;
 
@@ -55,40 +55,40 @@ fn new_stream() -> Box<[u64]> {
     stream
 }
 
-pub(crate) struct IndexedDictionary {
+pub struct IndexedDictionary {
     /// Never modified, because `index` holds its address.
     bytes: Vec<u8>,
     index: Box<[u64]>,
 }
 
 impl IndexedDictionary {
-    pub(crate) fn new(bytes: Vec<u8>) -> IndexedDictionary {
+    pub fn new(bytes: Vec<u8>) -> IndexedDictionary {
         let mut index = new_stream();
         // SAFETY: the stream is initialised, and the dictionary is readable for its length.
         unsafe { LZ4_loadDictSlow(index.as_mut_ptr(), bytes.as_ptr(), c_len(bytes.len())) };
         IndexedDictionary { bytes, index }
     }
 
-    pub(crate) fn bytes(&self) -> &[u8] {
+    pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         self.bytes.capacity() + size_of_val(&*self.index)
     }
 }
 
 /// The working memory for compressing, which is allocated on first use.
 #[derive(Default)]
-pub(crate) struct Encoder(Option<Box<[u64]>>);
+pub struct Encoder(Option<Box<[u64]>>);
 
 impl Encoder {
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         self.0.as_deref().map_or(0, size_of_val)
     }
 
     /// Appends the compressed block to `out`.
-    pub(crate) fn compress(&mut self, dictionary: Option<&IndexedDictionary>, input: &[u8], out: &mut Vec<u8>) {
+    pub fn compress(&mut self, dictionary: Option<&IndexedDictionary>, input: &[u8], out: &mut Vec<u8>) {
         let bound = input.len() + input.len() / 255 + 16;
         out.reserve(bound);
         let stream = self.0.get_or_insert_with(new_stream).as_mut_ptr();
@@ -108,7 +108,7 @@ impl Encoder {
 }
 
 /// Returns the `len` bytes that `block` was compressed from, or `None` if the block is invalid.
-pub(crate) fn decompress(dictionary: &[u8], block: &[u8], len: usize) -> Option<Vec<u8>> {
+pub fn decompress(dictionary: &[u8], block: &[u8], len: usize) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(len);
     // SAFETY: the function stays within the three buffers, whatever the block contains.
     let written = unsafe {
@@ -132,7 +132,7 @@ pub(crate) fn decompress(dictionary: &[u8], block: &[u8], len: usize) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::rng::Rng;
+    use crate::rng::Rng;
 
     #[test]
     fn lz4_round_trips_with_any_dictionary_size() {

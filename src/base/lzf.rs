@@ -62,7 +62,7 @@ pub fn compress(input: &[u8], out: &mut Vec<u8>) -> bool {
 
 /// Compresses `input` and appends the result to `out` if it has at most `max_len` bytes. Returns true on success. Empty
 /// input always fails.
-pub(crate) fn compress_within(input: &[u8], max_len: usize, out: &mut Vec<u8>) -> bool {
+pub fn compress_within(input: &[u8], max_len: usize, out: &mut Vec<u8>) -> bool {
     let start = out.len();
     let longest = input.len() + input.len().div_ceil(MAX_LITERAL);
     let limit = start.saturating_add(max_len.min(longest));
@@ -297,7 +297,7 @@ fn copy_code(distance: usize, len: usize) -> ([u8; 3], usize) {
 }
 
 /// Decompresses `input`, which must expand to exactly `expected_len` bytes.
-pub(crate) fn decompress(input: &[u8], expected_len: usize) -> Result<Vec<u8>, LzfError> {
+pub fn decompress(input: &[u8], expected_len: usize) -> Result<Vec<u8>, LzfError> {
     if expected_len > input.len().saturating_mul(MAX_EXPANSION) {
         return Err(LzfError::WrongLength);
     }
@@ -354,7 +354,7 @@ fn copy_back(out: &mut [u8], mut at: usize, distance: usize, len: usize) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::rng::Rng;
+    use crate::rng::Rng;
 
     fn round_trip(input: &[u8]) -> Option<usize> {
         let mut out = b"kept".to_vec();

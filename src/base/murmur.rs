@@ -4,7 +4,7 @@
 
 /// Computes Austin Appleby's MurmurHash64A, the 64-bit variant of MurmurHash2.
 #[inline]
-pub(crate) fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
+pub fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     const R: u32 = 47;
     let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(M);
@@ -24,7 +24,7 @@ pub(crate) fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
 }
 
 /// Computes the 32-bit MurmurHash2.
-pub(crate) fn murmur2(bytes: &[u8], seed: u32) -> u32 {
+pub fn murmur2(bytes: &[u8], seed: u32) -> u32 {
     const M: u32 = 0x5bd1_e995;
     let mut hash = seed ^ bytes.len() as u32;
     let (words, rest) = bytes.as_chunks::<4>();

@@ -10,7 +10,7 @@
 //! Counterpart in C Redis: `string2ll`, `string2ull`, `ll2string`, `sdigits10`.
 
 /// The length of the longest 64-bit integer in decimal: `i64::MIN` with its sign, or `u64::MAX`.
-pub(crate) const MAX_DECIMAL_LEN: usize = 20;
+pub const MAX_DECIMAL_LEN: usize = 20;
 
 /// The output buffer of [`format_i64`] and [`format_u64`].
 pub type IntBuf = [u8; MAX_DECIMAL_LEN];
@@ -46,7 +46,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 
 /// Parses an unsigned integer in canonical form.
 #[inline]
-pub(crate) fn parse_u64(text: &[u8]) -> Option<u64> {
+pub fn parse_u64(text: &[u8]) -> Option<u64> {
     let (&first, rest) = text.split_first()?;
     let first = first.wrapping_sub(b'0');
     if first > 9 || (first == 0 && !rest.is_empty()) {
@@ -56,7 +56,7 @@ pub(crate) fn parse_u64(text: &[u8]) -> Option<u64> {
 }
 
 /// Parses an unsigned integer as in a stream ID: leading whitespace, a plus sign and leading zeros are allowed.
-pub(crate) fn parse_u64_lax(text: &[u8]) -> Option<u64> {
+pub fn parse_u64_lax(text: &[u8]) -> Option<u64> {
     let blanks = text.iter().take_while(|&&b| b == b' ' || (9..=13).contains(&b)).count();
     let digits = &text[blanks..];
     let digits = digits.strip_prefix(b"+").unwrap_or(digits);
@@ -90,7 +90,7 @@ fn accumulate(mut value: u64, digits: &[u8]) -> Option<u64> {
 
 /// Appends `value` in decimal.
 #[inline]
-pub(crate) fn write_i64(out: &mut Vec<u8>, value: i64) {
+pub fn write_i64(out: &mut Vec<u8>, value: i64) {
     if value < 0 {
         out.push(b'-');
     }
@@ -99,7 +99,7 @@ pub(crate) fn write_i64(out: &mut Vec<u8>, value: i64) {
 
 /// Appends `value` in decimal.
 #[inline]
-pub(crate) fn write_u64(out: &mut Vec<u8>, value: u64) {
+pub fn write_u64(out: &mut Vec<u8>, value: u64) {
     if value < 10 {
         out.push(b'0' + value as u8);
     } else {
@@ -127,7 +127,7 @@ pub fn format_i64(value: i64, buf: &mut IntBuf) -> &[u8] {
 
 /// Formats `value` in decimal at the end of `buf` and returns that part of the buffer.
 #[inline]
-pub(crate) fn format_u64(value: u64, buf: &mut IntBuf) -> &[u8] {
+pub fn format_u64(value: u64, buf: &mut IntBuf) -> &[u8] {
     let start = fill_from_end(value, buf);
     &buf[start..]
 }
@@ -170,7 +170,7 @@ fn fill_from_end(mut value: u64, buf: &mut IntBuf) -> usize {
 
 /// Returns the number of bytes that [`write_i64`] appends, including the sign.
 #[inline]
-pub(crate) fn digits10_i64(value: i64) -> usize {
+pub fn digits10_i64(value: i64) -> usize {
     digits10_u64(value.unsigned_abs()) + usize::from(value < 0)
 }
 

@@ -5,7 +5,7 @@
 
 /// Asks the CPU to load the cache line at `address`, which does not need to be valid.
 #[inline(always)]
-pub(crate) fn prefetch(address: u64) {
+pub fn prefetch(address: u64) {
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};

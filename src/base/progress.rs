@@ -25,12 +25,12 @@ pub struct ProgressLog {
 
 impl ProgressLog {
     /// Starts timing a task. All times are from a monotonic clock.
-    pub(crate) fn new(now_ms: u64) -> ProgressLog {
+    pub fn new(now_ms: u64) -> ProgressLog {
         ProgressLog { started_ms: now_ms, next_line_ms: now_ms + FIRST_LINE_MS }
     }
 
     /// Returns a description of the progress if a log line is due.
-    pub(crate) fn line(&mut self, now_ms: u64, amount: Amount) -> Option<String> {
+    pub fn line(&mut self, now_ms: u64, amount: Amount) -> Option<String> {
         if now_ms < self.next_line_ms {
             return None;
         }
@@ -54,7 +54,7 @@ impl ProgressLog {
     }
 }
 
-pub(crate) fn human(bytes: u64) -> String {
+pub fn human(bytes: u64) -> String {
     let mut text = Vec::new();
     write_human(&mut text, bytes);
     String::from_utf8_lossy(&text).into_owned()

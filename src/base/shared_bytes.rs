@@ -22,7 +22,7 @@ pub struct SharedBuffer {
 }
 
 #[derive(Clone, Debug)]
-pub struct SharedBytes(pub(crate) Arc<SharedBuffer>);
+pub struct SharedBytes(pub Arc<SharedBuffer>);
 
 impl SharedBytes {
     pub fn new(bytes: Vec<u8>) -> SharedBytes {
@@ -48,7 +48,7 @@ impl SharedBytes {
 
     /// Returns this reference's share of the memory that is allocated only because of such references. That is 0 while
     /// a key holds the buffer.
-    pub fn retained_bytes(&self) -> usize {
+    pub(crate) fn retained_bytes(&self) -> usize {
         if self.is_stored() { 0 } else { self.capacity() / Arc::strong_count(&self.0) }
     }
 
@@ -62,7 +62,7 @@ impl SharedBytes {
     }
 
     /// Returns the buffer if this is the only reference.
-    pub fn into_unique(self) -> Option<Vec<u8>> {
+    pub(crate) fn into_unique(self) -> Option<Vec<u8>> {
         Arc::into_inner(self.0).map(|buffer| buffer.bytes)
     }
 }

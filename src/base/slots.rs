@@ -8,8 +8,8 @@
 
 use std::fmt;
 
-use crate::base::codec::Codec;
-use crate::base::num;
+use crate::codec::Codec;
+use crate::num;
 
 pub const SLOTS: usize = 16_384;
 
@@ -29,7 +29,7 @@ impl Slot {
     }
 
     /// Returns the slot of all keys that begin with `prefix`, if it contains a hash tag.
-    pub(crate) fn of_prefix(prefix: &[u8]) -> Option<Slot> {
+    pub fn of_prefix(prefix: &[u8]) -> Option<Slot> {
         hash_tag(prefix).map(|_| Slot::of(prefix))
     }
 
@@ -140,15 +140,15 @@ impl SlotSet {
     }
 
     /// Returns true if the two sets have a slot in common.
-    pub(crate) fn intersects(&self, other: &SlotSet) -> bool {
+    pub fn intersects(&self, other: &SlotSet) -> bool {
         self.0.iter().zip(other.0.iter()).any(|(a, b)| a & b != 0)
     }
 
-    pub(crate) fn add_all(&mut self, other: &SlotSet) {
+    pub fn add_all(&mut self, other: &SlotSet) {
         self.0.iter_mut().zip(other.0.iter()).for_each(|(a, b)| *a |= b);
     }
 
-    pub(crate) fn subtract(&mut self, other: &SlotSet) {
+    pub fn subtract(&mut self, other: &SlotSet) {
         self.0.iter_mut().zip(other.0.iter()).for_each(|(a, b)| *a &= !b);
     }
 
@@ -166,7 +166,7 @@ impl SlotSet {
     }
 
     /// Inserts the slots from `first` to `last` inclusive.
-    pub(crate) fn insert_range(&mut self, first: Slot, last: Slot) {
+    pub fn insert_range(&mut self, first: Slot, last: Slot) {
         let (from, to) = (first.index().div_ceil(8), (last.index() + 1) / 8);
         if from >= to {
             return Slot::range(first, last).for_each(|slot| self.insert(slot));
@@ -184,7 +184,7 @@ impl SlotSet {
     }
 
     /// Returns the slots as inclusive ranges.
-    pub(crate) fn ranges(&self) -> Vec<(Slot, Slot)> {
+    pub fn ranges(&self) -> Vec<(Slot, Slot)> {
         // Set a bit at the start of each range and just past its end.
         let changes = self
             .words()
@@ -195,13 +195,13 @@ impl SlotSet {
     }
 
     /// Splits the whole slot space into inclusive ranges, starting a new range at each slot in this set.
-    pub(crate) fn split_ranges(&self) -> impl Iterator<Item = (Slot, Slot)> {
+    pub fn split_ranges(&self) -> impl Iterator<Item = (Slot, Slot)> {
         let ends = set_bit_positions(self.words()).filter(|position| *position > 0).chain([SLOTS as u16]);
         ends.scan(0, |first, end| Some((Slot(std::mem::replace(first, end)), Slot(end - 1))))
     }
 
     /// Returns a 64-bit hash of the set. Collisions are very unlikely.
-    pub(crate) fn fingerprint(&self) -> u64 {
+    pub fn fingerprint(&self) -> u64 {
         self.words().fold(0, |hash: u64, word| (hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 }
@@ -304,5 +304,5 @@ mod tests {
         }
     }
 
-    crate::base::samples::codec_samples!(cluster: SlotSet);
+    crate::samples::codec_samples!(cluster: SlotSet);
 }

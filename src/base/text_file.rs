@@ -5,26 +5,26 @@ use std::borrow::Cow;
 pub(crate) const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// The error for a file for which [`is_utf16`] returns true.
-pub(crate) const UTF16_ERROR: &str = "The file is encoded in UTF-16. Save it as UTF-8";
+pub const UTF16_ERROR: &str = "The file is encoded in UTF-16. Save it as UTF-8";
 
 /// Returns true if the text begins with the byte order mark of UTF-16, or with two ASCII characters in UTF-16.
-pub(crate) fn is_utf16(text: &[u8]) -> bool {
+pub fn is_utf16(text: &[u8]) -> bool {
     matches!(text, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..0x80, 0, 1..0x80, 0, ..] | [0, 1..0x80, 0, 1..0x80, ..])
 }
 
 /// Returns the text without a leading UTF-8 byte order mark.
-pub(crate) fn strip_bom(text: &[u8]) -> &[u8] {
+pub fn strip_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix(UTF8_BOM).unwrap_or(text)
 }
 
 /// Returns the text without a UTF-8 byte order mark, and with LF in place of CR line ends.
-pub(crate) fn normalize(text: &[u8]) -> Cow<'_, [u8]> {
+pub fn normalize(text: &[u8]) -> Cow<'_, [u8]> {
     convert_cr_line_ends(strip_bom(text))
 }
 
 /// Replaces each lone CR (one not followed by LF) with LF, if at least half of the lines end with a lone CR. Otherwise
 /// a lone CR stays part of its line, as in Redis.
-pub(crate) fn convert_cr_line_ends(text: &[u8]) -> Cow<'_, [u8]> {
+pub fn convert_cr_line_ends(text: &[u8]) -> Cow<'_, [u8]> {
     let cr_ends = text.windows(2).filter(|pair| pair[0] == b'\r' && !matches!(pair[1], b'\r' | b'\n')).count();
     if cr_ends == 0 || cr_ends < text.iter().filter(|byte| **byte == b'\n').count() {
         return Cow::Borrowed(text);

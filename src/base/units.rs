@@ -57,7 +57,7 @@ fn digits_value(digits: &[u8]) -> Option<u128> {
 
 /// Appends a size with two decimal places and a unit, such as `1.05M`. Sizes below 1024 or of at least 1024P are
 /// written as a byte count, such as `512B`.
-pub(crate) fn write_human(out: &mut Vec<u8>, bytes: u64) {
+pub fn write_human(out: &mut Vec<u8>, bytes: u64) {
     let step = bytes.checked_ilog2().map_or(0, |bit| bit / 10);
     if step == 0 || step > 5 {
         write_u64(out, bytes);

@@ -5,8 +5,9 @@
 //!
 //! Counterpart in C Redis: the `RedisModule_Init` calls of RedisJSON and RedisBloom.
 
+use redstart_store::config::Directive;
+
 use super::Module;
-use crate::config::Directive;
 
 pub(crate) const JSON: Module = Module {
     name: "ReJSON",

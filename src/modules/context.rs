@@ -8,14 +8,15 @@
 //!
 //! Counterpart in C Redis: `RedisModuleCtx`.
 
+use redstart_store::call::{Call, CmdResult, DbId};
+use redstart_store::command::spec::Command;
+use redstart_store::config::Config;
+use redstart_store::keyspace::Keyspace;
+
 use super::search::Search;
 use super::shards::Role;
 use super::state::State;
 use super::timeseries::LabelIndex;
-use crate::call::{Call, CmdResult, DbId};
-use crate::command::spec::Command;
-use crate::config::Config;
-use crate::keyspace::Keyspace;
 
 /// The handler of a command that needs the state of the modules.
 pub type ContextHandler = fn(&mut Context<'_>, &mut Call<'_>) -> CmdResult;

@@ -1,29 +1,34 @@
 //! The built-in equivalents of Redis modules: value types with their commands, one directory per family.
 //!
 //! [`FAMILIES`] is the only list of them. The tables below are extracted from it at compile time, so a program that
-//! reads the types or the command specifications does not link the handlers. See docs/internals/modules.md.
+//! reads the types or the command specifications does not link the handlers. Start with
+//! docs/internals/modules.md and `probabilistic::bloom`.
 //!
-//! Invariants: as in `command`, code in this module has no access to the server, connections or other clients.
+//! This crate uses no clock, socket, file or thread, and has no access to the server or its clients.
 //!
 //! Counterpart in C Redis: `module.c`, and the `RedisModule_OnLoad` function of each module.
 
 pub(crate) mod builtin;
+mod configured;
 pub mod context;
 pub mod json;
 mod probabilistic;
+#[cfg(test)]
+#[path = "../../tests/common/samples.rs"]
+mod samples;
 pub mod search;
 pub mod shards;
 pub mod state;
-pub mod timeseries;
+pub(crate) mod timeseries;
 pub mod vectorset;
 
+use redstart_store::command::spec::DataCommand;
+use redstart_store::config;
+use redstart_store::config::module::Module;
+use redstart_store::value;
+use redstart_store::value::module::{AuxType, ModuleType};
+
 use self::context::ContextCommand;
-use crate::command::spec::DataCommand;
-use crate::config::module::Module;
-use crate::config::{self, Directive};
-use crate::keyspace::Keyspace;
-use crate::value;
-use crate::value::module::{AuxType, ModuleType};
 
 /// All families, in the order in which their modules and commands are listed.
 #[rustfmt::skip]
@@ -79,25 +84,10 @@ pub fn register() {
 }
 
 /// Returns the module that provides the command with this full name, or `None` for a core command.
-pub(crate) fn of_command(name: &str) -> Option<&'static Module> {
+pub fn of_command(name: &str) -> Option<&'static Module> {
     if let Some(list) = CONTEXT_COMMANDS.iter().position(|list| list.iter().any(|command| command.spec.name == name)) {
         return Some(CONTEXT_MODULES[list]);
     }
     let family = COMMANDS.iter().position(|commands| commands.iter().any(|command| command.spec.name == name))?;
     Some(MODULES[family])
-}
-
-/// Returns the current value of a directive that was declared with `Directive::module_integer`.
-pub(crate) fn integer(ks: &Keyspace, directive: &Directive) -> u32 {
-    directive.module_value(&ks.settings.module_values) as u32
-}
-
-/// Returns the current value of a directive that was declared with `Directive::module_fraction`.
-pub(crate) fn fraction(ks: &Keyspace, directive: &Directive) -> f64 {
-    directive.module_value(&ks.settings.module_values)
-}
-
-/// Returns the current value of a directive that was declared with `Directive::module_text`.
-pub(crate) fn text<'a>(ks: &'a Keyspace, directive: &Directive) -> &'a str {
-    directive.module_text_value(&ks.settings.module_texts)
 }

@@ -11,14 +11,15 @@
 //! Invariants: on the coordinator, a handler changes nothing before its last `ask`, and makes the same calls of `ask` and
 //! `remember` in the same order in every run.
 
-use super::context::Context;
-use crate::base::codec::Codec;
-use crate::base::ids::RunId;
-use crate::base::slots::{Slot, SlotSet};
-use crate::call::{Args, CmdError, CmdResult};
-use crate::resp::ReplyBuf;
+use redstart_base::codec::Codec;
+use redstart_base::ids::RunId;
+use redstart_base::resp::ReplyBuf;
+use redstart_base::slots::{Slot, SlotSet};
+use redstart_store::call::{Args, CmdError, CmdResult};
 
-pub(crate) const MALFORMED: CmdError = CmdError::Fixed("ERR another node has sent a malformed message");
+use super::context::Context;
+
+pub const MALFORMED: CmdError = CmdError::Fixed("ERR another node has sent a malformed message");
 pub(super) const TOO_LARGE: CmdError = CmdError::Fixed("ERR the reply is too large for a query over a cluster");
 /// Makes the handler return while the server collects answers. No client sees this error.
 const WAITING: CmdError = CmdError::Fixed("ERR the command is waiting for other nodes");
@@ -52,7 +53,7 @@ pub trait Topology {
 
 /// The nodes that receive a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Audience {
+pub enum Audience {
     /// The masters that have the keys of this slot, or of all slots. The command fails unless all of them answer.
     Keys(Option<Slot>),
     /// One master, which is the same for all coordinators while the cluster is stable.
@@ -65,7 +66,7 @@ pub(crate) enum Audience {
 
 /// A step that the server must send.
 #[derive(Debug)]
-pub(crate) struct Question {
+pub struct Question {
     pub audience: Audience,
     /// The command whose handler answers, and against which the caller's ACL rules are checked.
     pub args: Vec<Vec<u8>>,
@@ -82,17 +83,17 @@ pub struct Exchange {
     rounds: Vec<Vec<Vec<u8>>>,
     /// The number of rounds that the current run has used.
     position: usize,
-    pub(crate) question: Option<Question>,
+    pub question: Option<Question>,
 }
 
 impl Exchange {
     /// Prepares for another run of the handler.
-    pub(crate) fn rewind(&mut self) {
+    pub fn rewind(&mut self) {
         self.position = 0;
     }
 
     /// Stores the answers to the last question.
-    pub(crate) fn record(&mut self, answers: Vec<Vec<u8>>) {
+    pub fn record(&mut self, answers: Vec<Vec<u8>>) {
         self.rounds.push(answers);
     }
 
@@ -110,22 +111,22 @@ pub(super) struct RoundId(usize);
 /// A step that this master must answer.
 #[derive(Debug, Default)]
 pub struct ShardCall {
-    pub(crate) step: Vec<u8>,
-    pub(crate) scope: Scope,
+    pub step: Vec<u8>,
+    pub scope: Scope,
     /// The coordinator, unless it is this node.
-    pub(crate) sender: Option<RunId>,
+    pub sender: Option<RunId>,
     /// True if no other shard has keys.
-    pub(crate) has_all_keys: bool,
-    pub(crate) answer: Vec<u8>,
+    pub has_all_keys: bool,
+    pub answer: Vec<u8>,
     /// The keys in [`Scope::migrating`] that the answer covers. The target of the migration skips them.
-    pub(crate) covered_keys: Vec<Vec<u8>>,
+    pub covered_keys: Vec<Vec<u8>>,
     /// If set, the coordinator asks again shortly, and reports this reason when its time is up.
-    pub(crate) obstacle: Option<&'static str>,
+    pub obstacle: Option<&'static str>,
 }
 
 /// The keys for which a master answers.
 #[derive(Debug, Default)]
-pub(crate) struct Scope {
+pub struct Scope {
     pub slots: SlotSet,
     /// Those of `slots` whose keys are moving to another master, which is asked afterwards.
     pub migrating: SlotSet,

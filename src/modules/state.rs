@@ -9,17 +9,18 @@
 
 use std::io::{self, Write};
 
+use redstart_base::millis::Millis;
+use redstart_base::progress::Amount;
+use redstart_store::call::{Effects, Garbage};
+use redstart_store::keyspace::{Change, Db, Keyspace};
+use redstart_store::rdb::Writer;
+use redstart_store::value::module::{AuxPosition, AuxRecord};
+
 use super::context::{Clock, ContextHandler};
 use super::search::deadline::Deadline;
 use super::search::persistence::LoadedSearch;
 use super::search::{INDEXED_DB, Search};
 use super::timeseries::LabelIndex;
-use crate::base::millis::Millis;
-use crate::base::progress::Amount;
-use crate::call::{Effects, Garbage};
-use crate::keyspace::{Change, Db, Keyspace};
-use crate::rdb::Writer;
-use crate::value::module::{AuxPosition, AuxRecord};
 
 #[derive(Default)]
 pub struct State {
@@ -28,33 +29,33 @@ pub struct State {
 }
 
 /// A section of INFO.
-pub(crate) struct InfoSection {
+pub struct InfoSection {
     /// The title. A request names the section by it, in any case.
     pub title: &'static str,
     pub fields: fn(&State) -> Vec<(&'static str, usize)>,
 }
 
 impl State {
-    pub(crate) const INFO: &[InfoSection] =
+    pub const INFO: &[InfoSection] =
         &[InfoSection { title: "Search", fields: |state| state.search.statistics().to_vec() }];
 
     /// Handles the [`State::notice`] of another master, or an answer to one. The notice is the handler's step.
-    pub(crate) const ON_NOTICE: ContextHandler = super::search::catalog::on_notice;
+    pub const ON_NOTICE: ContextHandler = super::search::catalog::on_notice;
     /// The commands that a notice can stand for. Its sender needs the permission to run them on all keys.
-    pub(crate) const NOTICE_COMMANDS: &[&str] = &["ft.create", "ft.dropindex"];
+    pub const NOTICE_COMMANDS: &[&str] = &["ft.create", "ft.dropindex"];
 
     /// Returns the message that a master regularly sends to the other masters, if there is one.
-    pub(crate) fn notice(&mut self, has_slots: bool) -> Option<Vec<u8>> {
+    pub fn notice(&mut self, has_slots: bool) -> Option<Vec<u8>> {
         self.search.notice(has_slots)
     }
 
     /// Called before a client empties database 0 of a master with slots.
-    pub(crate) fn before_cluster_flush(&mut self, now: Millis, fx: &mut Effects) {
+    pub fn before_cluster_flush(&mut self, now: Millis, fx: &mut Effects) {
         self.search.mark_flushed(now, fx);
     }
 
     /// Discards what applies only to the cluster to which this node has belonged.
-    pub(crate) fn leave_cluster(&mut self, fx: &mut Effects) {
+    pub fn leave_cluster(&mut self, fx: &mut Effects) {
         self.search.leave_cluster(fx);
     }
 
@@ -109,32 +110,32 @@ impl State {
     }
 
     /// Writes the records that belong at `position` of an RDB file. Labels are saved with their keys.
-    pub(crate) fn save<W: Write>(&self, position: AuxPosition, writer: &mut Writer<W>) -> io::Result<()> {
+    pub fn save<W: Write>(&self, position: AuxPosition, writer: &mut Writer<W>) -> io::Result<()> {
         self.search.save(position, writer)
     }
 
     /// Returns the commands that recreate the state. They must run in database 0, before the keys are created.
-    pub(crate) fn to_commands(&self) -> impl Iterator<Item = Vec<Vec<u8>>> {
+    pub fn to_commands(&self) -> impl Iterator<Item = Vec<Vec<u8>>> {
         self.search.to_commands()
     }
 
     /// Keeps only the definitions of search indexes from now on, for a process that answers no queries.
-    pub(crate) fn skip_indexing(&mut self) {
+    pub fn skip_indexing(&mut self) {
         self.search.skips_indexing = true;
     }
 
     /// Returns the empty state for a load.
-    pub(crate) fn begin_load(&self) -> LoadedState {
+    pub fn begin_load(&self) -> LoadedState {
         LoadedState { search: self.search.begin_load() }
     }
 
     /// Adds what a completed load has built.
-    pub(crate) fn install(&mut self, loaded: LoadedState) {
+    pub fn install(&mut self, loaded: LoadedState) {
         self.search.install(loaded.search);
     }
 
     /// Leaves the state to the kernel at exit, which reclaims its memory much faster.
-    pub(crate) fn leak(&mut self) {
+    pub fn leak(&mut self) {
         self.search.leak();
         std::mem::forget(std::mem::take(&mut self.labels));
     }
@@ -142,38 +143,38 @@ impl State {
 
 /// The state in an RDB file that is being loaded. It has no effect until it is passed to [`State::install`].
 #[derive(Debug, Default)]
-pub(crate) struct LoadedState {
+pub struct LoadedState {
     search: LoadedSearch,
 }
 
 impl LoadedState {
     /// Accepts a module's record that belongs to no key.
-    pub(crate) fn add_record(&mut self, record: AuxRecord) {
+    pub fn add_record(&mut self, record: AuxRecord) {
         self.search.add_record(record);
     }
 
     /// See [`State::preload`].
-    pub(crate) fn preload(&self) -> Option<fn()> {
+    pub fn preload(&self) -> Option<fn()> {
         self.search.preload()
     }
 
     /// Accepts an aux field. Returns false if it belongs to no module.
-    pub(crate) fn add_aux_field(&mut self, name: &[u8], value: &[u8]) -> bool {
+    pub fn add_aux_field(&mut self, name: &[u8], value: &[u8]) -> bool {
         self.search.add_aux_field(name, value)
     }
 
     /// Runs one slice of deriving the state from `dbs`, which are completely loaded. Returns true when all is done.
-    pub(crate) fn build(&mut self, dbs: &[Db], clock: Clock) -> bool {
+    pub fn build(&mut self, dbs: &[Db], clock: Clock) -> bool {
         self.search.build(&dbs[INDEXED_DB.0 as usize], &mut Deadline::slice(clock))
     }
 
     /// Returns what [`LoadedState::build`] is doing, as text for the log, and how far it has come.
-    pub(crate) fn progress(&self, dbs: &[Db]) -> (&'static str, Amount) {
+    pub fn progress(&self, dbs: &[Db]) -> (&'static str, Amount) {
         self.search.progress(&dbs[INDEXED_DB.0 as usize])
     }
 
     /// Returns the messages for the log that have accumulated.
-    pub(crate) fn take_warnings(&mut self) -> Vec<String> {
+    pub fn take_warnings(&mut self) -> Vec<String> {
         self.search.take_warnings()
     }
 }

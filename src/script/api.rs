@@ -12,6 +12,9 @@
 use std::os::raw::c_int;
 
 use mlua::{IntoLuaMulti, LightUserData, Lua, Table, Value, ffi};
+use redstart_base::float::DoubleFormat;
+use redstart_base::resp::{Argv, Proto, ReplyBuf};
+use redstart_store::call::Args;
 use sha1::{Digest, Sha1};
 
 use super::cache::hex_digits;
@@ -21,9 +24,6 @@ use super::raise::{ArgCount, CallResult, LuaArgs, function, native, unpack};
 use super::raw::{CFunctionEntry, LuaBuffer, StepBudget, bytes_at, push_string, register_functions};
 use super::sandbox::SOURCE;
 use super::scoped_host::ScopedHost;
-use crate::base::float::DoubleFormat;
-use crate::call::Args;
-use crate::resp::{Argv, Proto, ReplyBuf};
 
 /// State of the running script, shared by all Rust functions of one Lua state.
 #[derive(Default)]

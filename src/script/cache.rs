@@ -48,7 +48,7 @@ impl ScriptFlags {
     }
 
     /// Sets the named flag. Returns false if the name is unknown.
-    pub fn set(&mut self, name: &[u8]) -> bool {
+    pub(crate) fn set(&mut self, name: &[u8]) -> bool {
         let flag = match name {
             b"no-writes" => &mut self.no_writes,
             b"allow-oom" => &mut self.allow_oom,
@@ -243,7 +243,7 @@ pub fn format_digest(digest: &Digest) -> String {
 }
 
 /// Like `format_digest`, but returns a byte array.
-pub fn hex_digits(digest: &Digest) -> [u8; 40] {
+pub(crate) fn hex_digits(digest: &Digest) -> [u8; 40] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     std::array::from_fn(|at| DIGITS[usize::from(if at % 2 == 0 { digest[at / 2] >> 4 } else { digest[at / 2] & 15 })])
 }

@@ -13,16 +13,16 @@
 use std::os::raw::c_int;
 
 use mlua::{Lua, ffi};
+use redstart_base::float::DoubleFormat;
+use redstart_base::resp::reader::{self, Element};
+use redstart_base::resp::{Argv, ReplyBuf};
+use redstart_base::{float, num};
+use redstart_store::call::Args;
 
 use super::api::{ARGV_MAX, MAX_RETAINED_BYTES, NO_ARGUMENT, NO_HOST, RunContext, lua_of};
 use super::convert::COUNTED;
 use super::raw::{StepBudget, bytes_at, push_string, raise_error};
 use super::{Verdict, debugger};
-use crate::base::float::DoubleFormat;
-use crate::base::{float, num};
-use crate::call::Args;
-use crate::resp::reader::{self, Element};
-use crate::resp::{Argv, ReplyBuf};
 
 /// # Safety
 /// Must only be called by Lua, as a function of the `redis` table.

@@ -14,10 +14,10 @@ use std::ffi::CStr;
 use std::os::raw::c_int;
 
 use mlua::ffi;
+use redstart_base::resp::reply::Deferred;
+use redstart_base::resp::{Proto, ReplyBuf};
 
 use super::raw::bytes_at;
-use crate::resp::reply::Deferred;
-use crate::resp::{Proto, ReplyBuf};
 
 /// The Lua stack limit of Redis 7.0.15, which is emulated when a script's return value is converted to a reply. A value
 /// nested so deeply that it would exceed the limit becomes an error.

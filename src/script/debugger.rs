@@ -13,11 +13,11 @@ mod show;
 use std::any::Any;
 
 use mlua::{Debug, Function, Lua, Value, VmState};
+use redstart_base::num;
+use redstart_store::call::Args;
 
 use super::engine::handler_message;
 use super::{frames, refusal};
-use crate::base::num;
-use crate::call::Args;
 
 /// Connection to the debugging client.
 pub trait Console: Any {
@@ -32,7 +32,7 @@ pub trait Console: Any {
 }
 
 /// Lua functions that the debugger uses to evaluate code and run commands.
-pub struct EvalFunctions {
+pub(crate) struct EvalFunctions {
     /// Calls a Lua function and returns `true` and its result, or `false` and an error table. See `Sandbox::run`.
     pub run: Function,
     pub pcall: Function,
@@ -257,12 +257,12 @@ fn with_debugger<R>(lua: &Lua, f: impl FnOnce(&mut Debugger) -> R) -> Option<R> 
 }
 
 /// Implements `redis.breakpoint()`. Returns true if a debugging session is active.
-pub fn breakpoint(lua: &Lua) -> bool {
+pub(crate) fn breakpoint(lua: &Lua) -> bool {
     with_debugger(lua, |debugger| debugger.break_requested = true).is_some()
 }
 
 /// Implements `redis.debug()`.
-pub fn log_values(lua: &Lua, values: impl Iterator<Item = Value>) {
+pub(crate) fn log_values(lua: &Lua, values: impl Iterator<Item = Value>) {
     let Some(line) = with_debugger(lua, |debugger| debugger.line) else { return };
     let mut text = format!("<debug> line {line}: ").into_bytes();
     for (i, value) in values.enumerate() {
@@ -275,7 +275,7 @@ pub fn log_values(lua: &Lua, values: impl Iterator<Item = Value>) {
 }
 
 /// Logs a command called by the script, and its reply, if the debugger is single-stepping.
-pub fn log_command(lua: &Lua, args: Args<'_>, reply: &[u8]) {
+pub(crate) fn log_command(lua: &Lua, args: Args<'_>, reply: &[u8]) {
     with_debugger(lua, |debugger| {
         if !debugger.stepping {
             return;
@@ -299,7 +299,7 @@ pub fn log_command(lua: &Lua, args: Args<'_>, reply: &[u8]) {
 }
 
 /// Line hook, called before Lua executes a line of any chunk. Runs the debugger prompt if the script must stop there.
-pub fn on_line(lua: &Lua, frame: &Debug) -> mlua::Result<VmState> {
+pub(crate) fn on_line(lua: &Lua, frame: &Debug) -> mlua::Result<VmState> {
     let in_script = frame.source().source.is_some_and(|source| source.as_bytes() == SCRIPT.to_bytes());
     let Some(line) = frame.current_line().filter(|_| in_script) else { return Ok(VmState::Continue) };
     if with_debugger(lua, |debugger| debugger.is_abandoned()).unwrap_or(false) {

@@ -9,6 +9,8 @@
 //! Counterpart in C Redis: `luaCallFunction`, `luaMaskCountHook`.
 
 use mlua::{DebugEvent, Function, HookTriggers, Lua, Table, Value, VmState};
+use redstart_base::float::DoubleFormat;
+use redstart_base::resp::{Proto, ReplyBuf};
 
 use super::api::{self, RunContext};
 use super::convert::Writer;
@@ -18,8 +20,6 @@ use super::raw::{hook_gc_cycles, schedule_hook};
 use super::sandbox::{self, Sandbox};
 use super::scoped_host::ScopedHost;
 use super::{Host, Verdict, source};
-use crate::base::float::DoubleFormat;
-use crate::resp::{Proto, ReplyBuf};
 
 /// Lua instructions between two timeout checks.
 const TICK_INSTRUCTIONS: u32 = 100_000;
@@ -87,12 +87,12 @@ impl ScriptEngine {
     }
 
     /// Returns the sandbox, for callers that extend the script environment.
-    pub fn sandbox(&self) -> &Sandbox {
+    pub(crate) fn sandbox(&self) -> &Sandbox {
         &self.sandbox
     }
 
     /// Returns the table of compiled functions, keyed by index.
-    pub fn functions(&self) -> &Table {
+    pub(crate) fn functions(&self) -> &Table {
         &self.functions
     }
 
@@ -102,12 +102,12 @@ impl ScriptEngine {
     }
 
     /// Calls `source::compile` with this engine's Lua state.
-    pub fn compile(&self, source: &[u8], name: &str) -> Result<Function, String> {
+    pub(crate) fn compile(&self, source: &[u8], name: &str) -> Result<Function, String> {
         source::compile(&self.sandbox.lua, source, name)
     }
 
     /// Stores a compiled script and returns its index. Reuses the index `replace` if given.
-    pub fn store(&self, script: Function, replace: Option<usize>) -> Result<usize, String> {
+    pub(crate) fn store(&self, script: Function, replace: Option<usize>) -> Result<usize, String> {
         let number = replace.unwrap_or_else(|| self.functions.raw_len() + 1);
         self.functions.raw_set(number, script).map(|()| number).map_err(|error| api::error_message(&error))
     }
@@ -168,7 +168,7 @@ impl ScriptEngine {
     }
 
     /// Like `eval`, but for a library function, which receives its keys and arguments as parameters.
-    pub fn call(
+    pub(crate) fn call(
         &mut self,
         function: i64,
         args: KeysAndArgs<'_>,
@@ -235,7 +235,7 @@ impl ScriptEngine {
 
 impl ScriptEngine {
     /// Runs the top-level code of a function library. Returns the error message on failure.
-    pub fn load(&self, code: &Function, host: &mut dyn Host) -> Result<(), Vec<u8>> {
+    pub(crate) fn load(&self, code: &Function, host: &mut dyn Host) -> Result<(), Vec<u8>> {
         let (result, _, stopped) =
             self.run_with_host(host, DoubleFormat::default(), || self.sandbox.run.call::<(bool, Value)>(code));
         let to_reply = |error| format!("ERR {}", api::error_message(&error)).into_bytes();

@@ -14,11 +14,11 @@ use std::cell::Cell;
 use std::os::raw::c_int;
 
 use mlua::{Function, Lua, Table, ffi};
+use redstart_store::call::Args;
 
 use super::convert::{Name, Names, Writer};
 use super::libs::format_g;
 use super::raw::{bytes_at, push_list};
-use crate::call::Args;
 
 /// Arguments of an EVAL or FCALL style command: command name, script, key count, then `keys` keys and the remaining
 /// arguments.
@@ -68,7 +68,7 @@ pub struct ScriptError {
     /// True if the error came from a Redis command, which has already counted it in INFO errorstats.
     pub counted: bool,
     /// The script ran out of memory.
-    pub out_of_memory: bool,
+    pub(crate) out_of_memory: bool,
 }
 
 impl ScriptError {
@@ -300,10 +300,11 @@ unsafe fn read_error(state: *mut ffi::lua_State, names: &Names) -> ScriptError {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::resp::{Argv, ReplyBuf};
+
     use super::super::cache::{Cache, Retention, digest};
     use super::super::{Host, ScriptEngine, Verdict};
     use super::*;
-    use crate::resp::{Argv, ReplyBuf};
 
     /// A stub host for scripts that do not need one.
     struct NullHost;

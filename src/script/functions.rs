@@ -9,6 +9,7 @@
 //! Counterpart in C Redis: `function_lua.c`.
 
 use mlua::{Function, Lua, Table, Value};
+use redstart_base::resp::ReplyBuf;
 
 use super::api::error_message;
 use super::cache::ScriptFlags;
@@ -16,7 +17,6 @@ use super::library::{BAD_NAME, RegisteredFunction, is_valid_name};
 use super::raise::{self, ArgCount, CallError, function};
 use super::sandbox::SOURCE;
 use super::{Host, KeysAndArgs, ScriptEngine, ScriptError};
-use crate::resp::ReplyBuf;
 
 /// Chunk name of library code, shown in errors.
 const CHUNK_NAME: &str = "@user_function";

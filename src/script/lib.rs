@@ -2,7 +2,9 @@
 //!
 //! `Host` is the interface through which a script reaches the server, and `ScriptPermissions` limits what the script
 //! may do. `ScriptEngine` owns the Lua state. `sandbox`, `guards` and `api` build the script's environment, `entry` and
-//! `convert` pass arguments and results, and `cache` stores compiled scripts.
+//! `convert` pass arguments and results, and `cache` stores compiled scripts. Start with `engine`.
+//!
+//! This crate uses no clock, socket, file or thread, and reaches keys only through `Host`.
 //!
 //! Invariants: an engine holds no reference to its host after a run. Everything a script does through its host belongs
 //! to the execution unit of the command that started the script, so it is replayed atomically and becomes visible to
@@ -21,9 +23,9 @@ mod frames;
 pub mod functions;
 mod guards;
 pub mod library;
-pub mod libs;
+pub(crate) mod libs;
 mod memory;
-pub mod raise;
+pub(crate) mod raise;
 mod raw;
 mod sandbox;
 mod scoped_host;
@@ -33,9 +35,9 @@ mod standard;
 pub use engine::ScriptEngine;
 pub use entry::{KeysAndArgs, ScriptError};
 
-use crate::base::float::DoubleFormat;
-use crate::call::Args;
-use crate::resp::ReplyBuf;
+use redstart_base::float::DoubleFormat;
+use redstart_base::resp::ReplyBuf;
+use redstart_store::call::Args;
 
 /// Error messages for commands that a script calls and that are rejected before they run.
 pub mod refusal {

@@ -9,8 +9,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use redstart_base::quote;
+
 use super::cache::ScriptFlags;
-use crate::base::quote;
 
 /// The parsed shebang line of a library.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,11 +21,11 @@ pub struct Header<'a> {
     pub body: &'a [u8],
 }
 
-pub const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least \
+pub(crate) const BAD_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least \
                             one character long";
 
 /// Returns true if `name` is a valid library or function name.
-pub fn is_valid_name(name: &[u8]) -> bool {
+pub(crate) fn is_valid_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
@@ -73,7 +74,7 @@ pub struct RegisteredFunction {
     pub description: Option<Vec<u8>>,
     pub flags: ScriptFlags,
     /// Index of the callback in the engine's function table.
-    pub callback: i64,
+    pub(crate) callback: i64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

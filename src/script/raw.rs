@@ -15,8 +15,7 @@ use std::mem::MaybeUninit;
 use std::os::raw::{c_char, c_int};
 
 use mlua::{AnyUserData, Function, Lua, Table, Value, ffi};
-
-use crate::base::copy;
+use redstart_base::copy;
 
 /// Work steps that Lua C functions may perform between two script timeout checks, about 5 ms of work.
 const STEPS_PER_CHECK: usize = 2_000_000;

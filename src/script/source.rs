@@ -27,7 +27,7 @@ pub fn compile(lua: &Lua, source: &[u8], name: &str) -> Result<Function, String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::script::ScriptEngine;
+    use crate::ScriptEngine;
 
     #[test]
     fn compile_refuses_source_above_the_size_limit() {

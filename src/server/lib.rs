@@ -1,20 +1,18 @@
-//! The server shell, which connects the I/O-free cores to the operating system.
+//! The server, which connects the I/O-free cores to the operating system.
 //!
-//! `Server` owns all state in one tree. This module runs the event loop, executes commands and applies their effects.
-//! Suggested reading order: `event_loop` (one iteration), `client` (parsing input into commands), `dispatch` and
-//! `checks`, then `exec`.
+//! `Server` owns all state, and each of its fields is a subsystem. This crate runs the event loop, executes commands
+//! and applies their effects. The decisions of replication, the cluster and Sentinel belong in `redstart_coordination`,
+//! where the simulator tests them. Only `exec` runs command handlers.
 //!
-//! Replies are normally written, and clients freed, in `event_loop::before_sleep`. Loading, a busy script and shutdown
-//! keep the loop from getting there, so they write replies themselves. Loading also frees clients.
-//!
-//! Invariants: only `exec` runs command handlers. Every field of `Server` is a subsystem.
+//! Start with `runtime::event_loop` (one iteration), then read `client` (parsing input into commands),
+//! `exec::dispatch`, `exec::checks` and `exec`.
 //!
 //! Counterpart in C Redis: `server.c`, `networking.c`.
 
 pub(crate) mod client;
-pub mod cluster;
-pub(crate) mod commands;
-pub mod config;
+pub(crate) mod cluster;
+pub mod commands;
+pub(crate) mod config;
 pub(crate) mod diagnostics;
 pub(crate) mod exec;
 pub(crate) mod keys;
@@ -22,16 +20,20 @@ mod modules;
 pub(crate) mod persistence;
 pub(crate) mod replication;
 pub mod runtime;
+#[cfg(test)]
+#[path = "../../tests/common/samples.rs"]
+mod samples;
 pub mod scripting;
-pub mod sentinel;
+pub(crate) mod sentinel;
 pub mod startup;
 
-use crate::config::Config;
-use crate::keyspace::Keyspace;
-use crate::pubsub::PubSub;
-use crate::sys::bio::Bio;
-use crate::sys::clock::Clock;
-use crate::tracking::Tracking;
+use redstart_os::sys::bio::Bio;
+use redstart_os::sys::clock::Clock;
+use redstart_store::config::Config;
+use redstart_store::keyspace::Keyspace;
+use redstart_store::pubsub::PubSub;
+use redstart_store::tracking::Tracking;
+
 use client::acl::AclState;
 use client::clients::Clients;
 use commands::migrate::Migrations;

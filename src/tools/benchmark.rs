@@ -24,11 +24,12 @@ use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStringExt;
 
+use redstart_base::resp::reader::Element;
+use redstart_base::rng::Rng;
+use redstart_os::sys::clock::{self, Clock};
+use redstart_os::sys::process;
+
 use super::connection::{Endpoint, Server, Session, elements, reason};
-use crate::base::rng::Rng;
-use crate::resp::reader::Element;
-use crate::sys::clock::{self, Clock};
-use crate::sys::process;
 use load::{Load, Node};
 use options::{Options, Output};
 use pool::{Job, with_pool};

@@ -23,10 +23,11 @@ use std::io::{self, BufRead, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use redstart_os::sys::files::parent_dir;
+use redstart_store::aof::{self, Manifest};
+use redstart_store::rdb;
+
 use super::{LibraryCheck, printable, reason, version_line};
-use crate::aof::{self, Manifest};
-use crate::rdb;
-use crate::sys::files::parent_dir;
 use validate::CommandValidator;
 
 const MAX_ANSWER_LEN: u64 = 1000;

@@ -23,10 +23,13 @@ use std::io::{self, BufWriter, Read, Seek, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use redstart_base::millis::Millis;
+use redstart_os::sys::clock;
+use redstart_store::rdb::{
+    self, CheckEvent, CheckFailure, CheckNote, CheckStats, Checksum, KeyInfo, RdbErrorKind, ReadOptions,
+};
+
 use super::{LibraryCheck, printable, version_line};
-use crate::base::millis::Millis;
-use crate::rdb::{self, CheckEvent, CheckFailure, CheckNote, CheckStats, Checksum, KeyInfo, RdbErrorKind, ReadOptions};
-use crate::sys::clock;
 use compression::Estimate;
 use loadable::LoadCheck;
 use release::Release;
@@ -445,8 +448,9 @@ fn centered(title: &str, out: &mut dyn Write) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::crc64;
+
     use super::*;
-    use crate::base::crc64;
 
     fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
         let sum = crc64::update(0, &bytes);

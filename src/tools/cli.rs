@@ -56,13 +56,13 @@ use options::{EarlyExit, Mode, Options, unquoted};
 use repl::Repl;
 use stdio::eprint_line;
 
-use crate::base::errors::reason;
-use crate::base::escape::{self, Charset};
-use crate::base::text_file;
+use redstart_base::errors::reason;
+use redstart_base::escape::{self, Charset};
+use redstart_base::text_file;
 
 /// A fatal error. The program prints `text` to standard error, unless it is empty, and exits with code 1 (with
 /// `--compare`, 2).
-pub struct CliError {
+pub(crate) struct CliError {
     text: String,
 }
 
@@ -95,7 +95,7 @@ pub fn main(argv: &[OsString], version: &str) -> i32 {
     let terminal = io::stdout().is_terminal() || env::var_os("FAKETTY").is_some();
     let password = env_var("AUTH").map(OsStringExt::into_vec);
     let mut options = Options::new(terminal, password);
-    if io::stdout().is_terminal() && crate::sys::terminal::is_utf8() {
+    if io::stdout().is_terminal() && redstart_os::sys::terminal::is_utf8() {
         options.style.charset = Charset::Utf8;
     }
     version.clone_into(&mut options.version);

@@ -4,10 +4,11 @@
 
 use std::thread;
 
+use redstart_store::config::check::oversized_backlog;
+use redstart_store::metrics::info::Info;
+
 use super::cli::reply::Reply;
 use super::default_user::DefaultUser;
-use crate::config::check::oversized_backlog;
-use crate::metrics::info::Info;
 
 /// Calls `query` for all servers concurrently, and returns the results in the order of `servers`.
 pub fn query_all<S: Sync, T: Send>(servers: &[S], query: impl Fn(&S) -> T + Sync) -> Vec<T> {

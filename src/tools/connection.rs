@@ -20,14 +20,14 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{SockaddrStorage, connect as connect_fd, setsockopt, sockopt};
+use redstart_base::resp::encode;
+use redstart_base::resp::reader::{self, Element};
+use redstart_base::{errors, num};
+use redstart_os::net::tls::Connector;
+use redstart_os::net::{Stream, connect};
+use redstart_os::sys::socket;
 
-use crate::base::{errors, num};
-use crate::net::tls::Connector;
-use crate::net::{Stream, connect};
-use crate::resp::encode;
-use crate::resp::reader::{self, Element};
-use crate::sys::socket;
-use crate::tools::tls::{self, TlsStream};
+use crate::tls::{self, TlsStream};
 
 /// A server's host and port, or its Unix socket path.
 #[derive(Clone, Debug, PartialEq, Eq)]

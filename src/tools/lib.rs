@@ -1,8 +1,8 @@
 //! The tools: redis-cli, redis-benchmark, redis-stat, redis-check-dump (also named redis-check-rdb) and
 //! redis-check-aof.
 //!
-//! Selects a checker tool by program name, and provides shared output and exit code handling. The tools use nothing
-//! from the server except its command table.
+//! The tools use nothing from the server except its command specifications, so that they do not link it. Start with
+//! `connection` and `cli::main`. This file selects a checker by program name, and has the shared output helpers.
 //!
 //! Invariants: exit code 0 means that all input was read and is valid; otherwise the code is 1. A closed output pipe
 //! ends the program without a message.
@@ -27,7 +27,7 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use crate::base::errors::reason;
+use redstart_base::errors::reason;
 
 /// A function that checks Redis Functions libraries and returns the error with which the server would reject them. The
 /// checker's binary passes it in, so that the other tools need not be linked with Lua.

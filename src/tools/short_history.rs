@@ -1,6 +1,6 @@
 //! The doctors' finding about an AOF history that covers less than `aof-history-seconds`.
 
-use crate::metrics::info::Info;
+use redstart_store::metrics::info::Info;
 
 pub const ADVICE: &str =
     "the server's log says why: add disk space, raise aof-history-max-size, or lower aof-history-seconds";

@@ -46,6 +46,11 @@ use dashboard::Dashboard;
 use fleet::{Fleet, Member};
 use metrics::{METRICS, SamplePair, Value, format_short};
 use options::{EarlyExit, Mode, Options, Output, USAGE};
+use redstart_base::errors::reason;
+use redstart_os::sys::clock::wall_us;
+use redstart_os::sys::log::local_offset;
+use redstart_os::sys::terminal;
+use redstart_store::metrics::info;
 use sample::SampleOptions;
 use sentinel::Sentinels;
 use table::{Screen, Table, pair};
@@ -53,11 +58,6 @@ use verdicts::{Level, current_problems};
 
 use super::connection::Server;
 use super::printable;
-use crate::base::errors::reason;
-use crate::metrics::info;
-use crate::sys::clock::wall_us;
-use crate::sys::log::local_offset;
-use crate::sys::terminal;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time limit for one round of sampling.
@@ -66,7 +66,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const EXIT_USAGE: i32 = 3;
 
 /// An early exit, with a message for standard error and the exit code.
-pub struct ExitError {
+pub(crate) struct ExitError {
     text: String,
     code: i32,
 }

@@ -14,18 +14,17 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
-use crate::net::tls::{ClientConnection, Connector, Identity, Settings};
+use redstart_os::net::tls::{ClientConnection, Connector, Identity, Settings};
 
 static CONNECTOR: OnceLock<Connector> = OnceLock::new();
 
 /// Returns the process-wide TLS connector, or `None` if TLS is disabled.
-pub fn connector() -> Option<&'static Connector> {
+pub(crate) fn connector() -> Option<&'static Connector> {
     CONNECTOR.get()
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Options {
+pub(crate) struct Options {
     pub enabled: bool,
     /// Whether to skip verification of the server's certificate.
     insecure: bool,

@@ -13,7 +13,7 @@ macro_rules! seeded_test {
     (init: seeds::write($seeds:path), |$data:ident: &[u8]| $body:block) => {
         #[test]
         fn fuzz_target_accepts_its_seeds() {
-            redstart::modules::register();
+            redstart_modules::register();
             let inputs = $seeds();
             assert!(!inputs.is_empty());
             inputs.iter().map(Vec::as_slice).for_each(|$data: &[u8]| $body);

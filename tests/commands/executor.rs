@@ -9,20 +9,20 @@
 
 use std::collections::BTreeMap;
 
-use redstart::base::millis::Millis;
-use redstart::base::{quote, units};
-use redstart::call::effects::{Replicate, Targets};
-use redstart::call::{Args, Call, Caller, Class, CmdError, DbId, EffectMask, Effects};
-use redstart::command::FAMILIES;
-use redstart::command::spec::{DataHandler, MAY_REPLICATE, READONLY, Spec};
-use redstart::config::Config;
-use redstart::keyspace::Keyspace;
-use redstart::modules::context::{Clock, Context, ContextHandler, Environment, Unrestricted};
-use redstart::modules::shards::Role;
-use redstart::modules::state::State;
-use redstart::modules::{COMMANDS, CONTEXT_COMMANDS};
-use redstart::resp::{Argv, Proto, ReplyBuf};
-use redstart::value::compression::CompressionMode;
+use redstart_base::millis::Millis;
+use redstart_base::resp::{Argv, Proto, ReplyBuf};
+use redstart_base::{quote, units};
+use redstart_modules::context::{Clock, Context, ContextHandler, Environment, Unrestricted};
+use redstart_modules::shards::Role;
+use redstart_modules::state::State;
+use redstart_modules::{COMMANDS, CONTEXT_COMMANDS};
+use redstart_store::call::effects::{Replicate, Targets};
+use redstart_store::call::{Args, Call, Caller, Class, CmdError, DbId, EffectMask, Effects};
+use redstart_store::command::FAMILIES;
+use redstart_store::command::spec::{DataHandler, MAY_REPLICATE, READONLY, Spec};
+use redstart_store::config::Config;
+use redstart_store::keyspace::Keyspace;
+use redstart_store::value::compression::CompressionMode;
 
 use crate::reply;
 
@@ -57,7 +57,7 @@ pub struct Outcome {
 
 impl Executor {
     pub fn new(resp3: bool) -> Executor {
-        redstart::modules::register();
+        redstart_modules::register();
         let data = FAMILIES.iter().chain(&COMMANDS).copied().flatten();
         let data = data.map(|command| (&command.spec, Handler::Data(command.run)));
         let others = CONTEXT_COMMANDS.into_iter().flatten();

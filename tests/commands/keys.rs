@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use redstart::base::millis::Millis;
-use redstart::base::rng::Rng;
-use redstart::call::{Args, Call, Caller, Class, EffectMask, Effects};
-use redstart::command::FAMILIES;
-use redstart::command::spec::{KeyFlags, extract_keys};
-use redstart::keyspace::Keyspace;
-use redstart::resp::{Argv, Proto, ReplyBuf};
+use redstart_base::millis::Millis;
+use redstart_base::resp::{Argv, Proto, ReplyBuf};
+use redstart_base::rng::Rng;
+use redstart_store::call::{Args, Call, Caller, Class, EffectMask, Effects};
+use redstart_store::command::FAMILIES;
+use redstart_store::command::spec::{KeyFlags, extract_keys};
+use redstart_store::keyspace::Keyspace;
 
 /// Request templates. `K` stands for a key. Options in brackets may appear any number of times in any order.
 const REQUESTS: &[&str] = &[

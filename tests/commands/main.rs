@@ -22,7 +22,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use executor::{Executor, Outcome};
-use redstart::value::compression::CompressionMode;
+use redstart_store::value::compression::CompressionMode;
 use transcript::{Action, Block, Step};
 
 fn files() -> Vec<PathBuf> {

@@ -8,14 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redstart::base::millis::Millis;
-use redstart::base::rng::Rng;
-use redstart::call::effects::{Replicate, Targets};
-use redstart::call::{Args, Call, Caller, DbId, EffectMask, Effects, Origin};
-use redstart::command::FAMILIES;
-use redstart::command::spec::{DataCommand, WRITE};
-use redstart::keyspace::Keyspace;
-use redstart::resp::{Argv, Proto, ReplyBuf};
+use redstart_base::millis::Millis;
+use redstart_base::resp::{Argv, Proto, ReplyBuf};
+use redstart_base::rng::Rng;
+use redstart_store::call::effects::{Replicate, Targets};
+use redstart_store::call::{Args, Call, Caller, DbId, EffectMask, Effects, Origin};
+use redstart_store::command::FAMILIES;
+use redstart_store::command::spec::{DataCommand, WRITE};
+use redstart_store::keyspace::Keyspace;
 
 use crate::reply;
 use crate::seeds::{env_number, first_seed};

@@ -5,8 +5,8 @@
 //! Invariants: `lines` consumes exactly one reply. Extra or missing bytes indicate a bug in the command and fail the
 //! test.
 
-use redstart::base::quote;
-use redstart::resp::reader::{self, Element};
+use redstart_base::quote;
+use redstart_base::resp::reader::{self, Element};
 
 /// Renders the single reply in `bytes` as transcript lines.
 pub fn lines(bytes: &[u8]) -> Vec<String> {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use redstart::base::quote;
-use redstart::command::FAMILIES;
-use redstart::command::spec::{Begin, DataCommand, Find, READONLY, Spec, WRITE};
-use redstart::modules::{COMMANDS, CONTEXT_COMMANDS};
+use redstart_base::quote;
+use redstart_modules::{COMMANDS, CONTEXT_COMMANDS};
+use redstart_store::command::FAMILIES;
+use redstart_store::command::spec::{Begin, DataCommand, Find, READONLY, Spec, WRITE};
 
 fn specs() -> impl Iterator<Item = &'static Spec> {
     FAMILIES.iter().copied().flatten().map(|command: &DataCommand| &command.spec)

@@ -25,7 +25,7 @@ use socket_state::has_read_all;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket;
 use nix::unistd::Pid;
-use redstart::resp::reader::{self, Element};
+use redstart_base::resp::reader::{self, Element};
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};

@@ -1,14 +1,16 @@
 //! Checks decoders and encoders against the values that earlier releases wrote. See tests/data/formats/README.md.
+//!
+//! The crates in `src/` include this file for their unit tests.
 
-#![cfg(test)]
+#![allow(dead_code, unused_imports, unused_macros, reason = "each crate uses only some of the helpers")]
 
 use std::fmt::{Debug, Display};
 use std::fs;
 use std::str::FromStr;
 
-use super::codec::Codec;
+use redstart_base::codec::Codec;
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/formats");
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/formats");
 
 /// The debug output of a decoded sample, and the bytes that encoding it again gives. `None` if the sample is rejected.
 pub(crate) type RoundTrip = Option<(String, Vec<u8>)>;
@@ -63,7 +65,7 @@ macro_rules! codec_samples {
     ($group:ident: $($type:ident),+) => {
         #[test]
         fn codec_matches_format_samples() {
-            use $crate::base::samples::{binary, check};
+            use $crate::samples::{binary, check};
             $(check(concat!(stringify!($group), ".", stringify!($type)), binary::<$type>);)+
         }
     };

@@ -8,14 +8,14 @@
 use std::fs;
 use std::path::PathBuf;
 
-use redstart::base::hash::HashSeed;
-use redstart::base::millis::Millis;
-use redstart::base::{lzf, num};
-use redstart::ds::listpack::Listpack;
-use redstart::rdb::{View, dump_payload};
-use redstart::value::list::End;
-use redstart::value::stream::{Group, Pending, StreamId};
-use redstart::value::{Hash, Limits, List, Set, Stream, Typed, Value, Zset};
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+use redstart_base::{lzf, num};
+use redstart_store::ds::listpack::Listpack;
+use redstart_store::rdb::{View, dump_payload};
+use redstart_store::value::list::End;
+use redstart_store::value::stream::{Group, Pending, StreamId};
+use redstart_store::value::{Hash, Limits, List, Set, Stream, Typed, Value, Zset};
 
 /// Length of the version and checksum that follow a payload's body.
 pub const FOOTER: usize = 10;

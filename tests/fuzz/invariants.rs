@@ -5,12 +5,12 @@
 
 use std::ops::ControlFlow;
 
-use redstart::base::rng::Rng;
-use redstart::ds::element::Elem;
-use redstart::rdb::{ValueOwned, dump_payload, parse_payload};
-use redstart::value::list::End;
-use redstart::value::stream::{StreamId, TrimThreshold};
-use redstart::value::{ArrayRef, Limits, Stream, Value, ValueRef};
+use redstart_base::rng::Rng;
+use redstart_store::ds::element::Elem;
+use redstart_store::rdb::{ValueOwned, dump_payload, parse_payload};
+use redstart_store::value::list::End;
+use redstart_store::value::stream::{StreamId, TrimThreshold};
+use redstart_store::value::{ArrayRef, Limits, Stream, Value, ValueRef};
 
 /// Panics if the value violates an invariant.
 pub fn check(mut value: ValueOwned, limits: &Limits, rng: &mut Rng) {

@@ -22,9 +22,9 @@ use std::time::{Duration, Instant};
 
 use crate::seeds::{env_number, first_seed};
 use nix::time::{ClockId, clock_gettime};
-use redstart::base::rng::Rng;
-use redstart::rdb::{Item, ReadOptions, Reader, Trailing, Unsupported, parse_payload};
-use redstart::sys::alloc::{control_action, control_number};
+use redstart_base::rng::Rng;
+use redstart_os::sys::alloc::{control_action, control_number};
+use redstart_store::rdb::{Item, ReadOptions, Reader, Trailing, Unsupported, parse_payload};
 
 /// Memory allowed per input byte. One byte of LZF can expand to 88, and two bytes of a listpack can become a sorted set
 /// member or a hash field TTL.
@@ -42,7 +42,7 @@ fn cpu_time() -> Duration {
 
 /// Feeds mutated copies of `seeds` to `target` until the time is up. `target` returns true if it accepted the input.
 fn fuzz(name: &str, seeds: &[Vec<u8>], mut target: impl FnMut(&[u8], &mut Rng) -> bool) {
-    redstart::modules::register();
+    redstart_modules::register();
     let (seed, first) = (first_seed(1), env_number("FUZZ_FROM", 0));
     let end = Instant::now() + Duration::from_secs(env_number("FUZZ_SECONDS", 2));
     let (mut number, mut accepted, mut max_peak) = (first, 0, (0, 0));
@@ -125,7 +125,7 @@ fn payload(body: &[u8]) -> Vec<u8> {
 
 #[test]
 fn corrupted_dump_payload_is_parsed_or_rejected() {
-    redstart::modules::register();
+    redstart_modules::register();
     let bodies = corpus::bodies();
     let limits = corpus::limits();
     for body in &bodies {
@@ -181,7 +181,7 @@ fn corrupted_rdb_file_is_parsed_or_rejected() {
 /// Payloads of at most 21 bytes that declare lengths in the billions would stall or bloat a reader that trusts them.
 #[test]
 fn small_payloads_with_huge_lengths_are_rejected_quickly() {
-    redstart::modules::register();
+    redstart_modules::register();
     let limits = &corpus::limits()[0];
     let huge: [&[u8]; 6] = [
         b"\x81\x7f\xff\xff\xff\xff\xff\xff\xff",

@@ -11,7 +11,7 @@ use crate::source::{Finding, Source, Token, follows, paths_at, test_lines};
 
 /// The files that may open outgoing connections: the network layer, the server's links, and one file for the tools.
 const MAY_CONNECT: &[&str] =
-    &["src/net/", "src/server/runtime/links.rs", "src/server/runtime/links/", "src/tools/connection.rs"];
+    &["src/os/net/", "src/server/runtime/links.rs", "src/server/runtime/links/", "src/tools/connection.rs"];
 
 /// Finds uses of `net::connect` and `TcpStream::connect` outside the allowed files.
 pub fn connections(source: &Source) -> Vec<Finding> {
@@ -142,16 +142,16 @@ mod tests {
     fn a_core_has_one_driver() {
         let core = || {
             Source::new(
-                "src/cluster/core.rs",
+                "src/coordination/cluster/core.rs",
                 "impl Cluster {\n pub fn take_action(&mut self) -> Option<Action> { self.actions.pop_front() }\n}",
             )
         };
         let named = |path: &str| Source::new(path, "use crate::cluster::{Action, Facts};");
         let found = |sources: &[Source]| -> Vec<String> { drivers(sources).into_iter().map(|f| f.path).collect() };
         assert_eq!(found(&[core(), named("src/server/cluster_bus.rs")]), [""; 0]);
-        assert_eq!(found(&[core()]), ["src/cluster/core.rs"]);
+        assert_eq!(found(&[core()]), ["src/coordination/cluster/core.rs"]);
         let other = Source::new("src/server/replication/replica.rs", "use crate::repl::Action;");
-        assert_eq!(found(&[core(), other]), ["src/cluster/core.rs"], "the action belongs to another core");
+        assert_eq!(found(&[core(), other]), ["src/coordination/cluster/core.rs"], "the action belongs to another core");
         assert_eq!(
             found(&[core(), named("src/server/cluster_bus.rs"), named("src/server/runtime/cron.rs")]),
             ["src/server/runtime/cron.rs"]

@@ -158,10 +158,10 @@ mod tests {
     fn dead_links_headings_and_paths_are_found() {
         let read = |path: &str| match path {
             "docs/a.md" | "README.md" => Ok("# Page\n## What `it` is, for you\n".to_owned()),
-            "src/ds/" => Err(io::ErrorKind::IsADirectory.into()),
+            "src/store/ds/" => Err(io::ErrorKind::IsADirectory.into()),
             _ => Err(io::ErrorKind::NotFound.into()),
         };
-        let good = "[a](../README.md) [b](a.md#what-it-is-for-you) [c](#page) [d](https://x.y/z) `src/ds/` `ds/x` `src/ds/*.rs`";
+        let good = "[a](../README.md) [b](a.md#what-it-is-for-you) [c](#page) [d](https://x.y/z) `src/store/ds/` `ds/x` `src/store/ds/*.rs`";
         assert_eq!(dead_links(&Source::new("docs/a.md", good), read), Vec::<Finding>::new());
         let bad = "[a](README.md) [b](a.md#who)\n`scripts/gone --x` [c](#pages)";
         let lines: Vec<usize> = dead_links(&Source::new("docs/a.md", bad), read).iter().map(|f| f.line).collect();

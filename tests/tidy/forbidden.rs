@@ -11,20 +11,20 @@ use crate::source::{Finding, Source, follows, paths_at, test_lines};
 
 /// The files (or directories, with a trailing `/`) that may contain unsafe code. A listed file's `tests.rs` may too.
 pub const UNSAFE: &[&str] = &[
-    "src/ds/table.rs",
-    "src/ds/arena.rs",
-    "src/ds/blocks.rs",
-    "src/ds/blocks/compact.rs",
-    "src/ds/blocks/walk.rs",
-    "src/ds/dict.rs",
-    "src/ds/zset_tree/records.rs",
-    "src/keyspace/entries.rs",
-    "src/keyspace/entries/relocate.rs",
-    "src/keyspace/entry.rs",
-    "src/keyspace/entry/buffer.rs",
+    "src/store/ds/table.rs",
+    "src/store/ds/arena.rs",
+    "src/store/ds/blocks.rs",
+    "src/store/ds/blocks/compact.rs",
+    "src/store/ds/blocks/walk.rs",
+    "src/store/ds/dict.rs",
+    "src/store/ds/zset_tree/records.rs",
+    "src/store/keyspace/entries.rs",
+    "src/store/keyspace/entries/relocate.rs",
+    "src/store/keyspace/entry.rs",
+    "src/store/keyspace/entry/buffer.rs",
     // These files use `unsafe` for fast copies of short strings.
     "src/base/copy.rs",
-    "src/resp/reply.rs",
+    "src/base/resp/reply.rs",
     // A child process unmaps each value that it has written.
     "src/server/persistence/release.rs",
     "src/server/persistence/rdb.rs",
@@ -33,14 +33,14 @@ pub const UNSAFE: &[&str] = &[
     // Calls the C library LZ4.
     "src/base/lz4.rs",
     // Requests to Valgrind are inline assembly.
-    "src/base/valgrind.rs",
+    "src/store/ds/valgrind.rs",
     // The prefetch instruction.
     "src/base/prefetch.rs",
     // These files use `unsafe` for SIMD instructions.
     "src/base/crc64/folded.rs",
-    "src/command/bitmap/words.rs",
-    "src/value/hll/dense.rs",
-    "src/vector/simd.rs",
+    "src/store/command/bitmap/words.rs",
+    "src/store/value/hll/dense.rs",
+    "src/store/vector/simd.rs",
     // Holds a raw pointer to the script's host, for Rust functions that are registered in Lua and outlive one script
     // run.
     "src/script/scoped_host.rs",
@@ -65,12 +65,12 @@ pub const UNSAFE: &[&str] = &[
     "src/script/libs/bit.rs",
     "src/script/libs/random.rs",
     "src/script/libs/structs.rs",
-    "src/sys/",
+    "src/os/sys/",
 ];
 
 /// The files that may share state between threads. The AOF appender is not listed because it uses channels.
 pub const SHARING: &[&str] =
-    &["src/sys/bio.rs", "src/net/tls/", "src/base/shared_bytes.rs", "src/keyspace/entry/buffer.rs"];
+    &["src/os/sys/bio.rs", "src/os/net/tls/", "src/base/shared_bytes.rs", "src/store/keyspace/entry/buffer.rs"];
 
 /// Token sequences that are forbidden in pure (I/O-free) modules, each with the reason.
 const IMPURE: &[(&[&str], &str)] = &[
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn io_is_found_in_pure_modules() {
-        let path = "src/keyspace/mod.rs";
+        let path = "src/store/keyspace/mod.rs";
         for code in [
             "let t = SystemTime::now();",
             "use std::time::Instant as I;",
@@ -268,17 +268,17 @@ mod tests {
             "static mut X: u8 = 0;",
         ] {
             assert!(!lines(io_in_pure_modules, path, code).is_empty(), "{code}");
-            assert_eq!(lines(io_in_pure_modules, "src/sys/a.rs", code), NONE, "{code}");
+            assert_eq!(lines(io_in_pure_modules, "src/os/sys/a.rs", code), NONE, "{code}");
         }
     }
 
     #[test]
     fn comments_strings_and_tests_are_exempt() {
         let code = "// println!\nfn f() { g(\"std::fs\") }\n#[cfg(test)]\nmod tests { use std::fs; }";
-        assert_eq!(lines(io_in_pure_modules, "src/keyspace/mod.rs", code), NONE);
-        assert_eq!(lines(io_in_pure_modules, "src/rdb/read.rs", "use std::io::Read;"), NONE);
+        assert_eq!(lines(io_in_pure_modules, "src/store/keyspace/mod.rs", code), NONE);
+        assert_eq!(lines(io_in_pure_modules, "src/store/rdb/read.rs", "use std::io::Read;"), NONE);
         assert_eq!(
-            lines(io_in_pure_modules, "src/resp/reply.rs", "use std::io::Write; use std::time::Duration;"),
+            lines(io_in_pure_modules, "src/base/resp/reply.rs", "use std::io::Write; use std::time::Duration;"),
             NONE
         );
     }
@@ -286,30 +286,30 @@ mod tests {
     #[test]
     fn shared_ownership_is_found_outside_the_background_thread() {
         assert_eq!(
-            lines(shared_ownership, "src/server/mod.rs", "use std::{rc::Rc,\n cell::RefCell};\nfn f(a: Arc<u8>) {}"),
+            lines(shared_ownership, "src/server/lib.rs", "use std::{rc::Rc,\n cell::RefCell};\nfn f(a: Arc<u8>) {}"),
             [1, 2, 3]
         );
-        assert_eq!(lines(shared_ownership, "src/sys/bio.rs", "use std::sync::Mutex;"), NONE);
-        assert_eq!(lines(shared_ownership, "src/server/mod.rs", "struct RcFile; // Rc"), NONE);
+        assert_eq!(lines(shared_ownership, "src/os/sys/bio.rs", "use std::sync::Mutex;"), NONE);
+        assert_eq!(lines(shared_ownership, "src/server/lib.rs", "struct RcFile; // Rc"), NONE);
     }
 
     #[test]
     fn file_create_is_found() {
         let code = "fn f() {\n std::fs::File::create(p);\n options.create(true).open(p);\n}";
-        assert_eq!(lines(file_create, "src/sys/files.rs", code), [2]);
+        assert_eq!(lines(file_create, "src/os/sys/files.rs", code), [2]);
     }
 
     #[test]
     fn unsafe_is_found_outside_its_files() {
         let code = "#![allow(dead_code, unsafe_code)]\nfn f() { unsafe { g() } } // unsafe";
-        assert_eq!(lines(unsafe_code, "src/value/list.rs", code), [1, 2]);
+        assert_eq!(lines(unsafe_code, "src/store/value/list.rs", code), [1, 2]);
         for path in [
-            "src/ds/table.rs",
-            "src/ds/blocks.rs",
-            "src/ds/blocks/tests.rs",
-            "src/keyspace/entries.rs",
-            "src/keyspace/entry.rs",
-            "src/sys/deep/fork.rs",
+            "src/store/ds/table.rs",
+            "src/store/ds/blocks.rs",
+            "src/store/ds/blocks/tests.rs",
+            "src/store/keyspace/entries.rs",
+            "src/store/keyspace/entry.rs",
+            "src/os/sys/deep/fork.rs",
         ] {
             assert_eq!(lines(unsafe_code, path, code), NONE);
         }
@@ -319,7 +319,7 @@ mod tests {
     fn unwrap_is_found_outside_tests() {
         let code = "fn f() { x.unwrap(); y.unwrap_or(0); }\n#[cfg(test)]\nmod tests { fn g() { x.unwrap(); } }";
         assert_eq!(lines(unwraps, "src/base/num.rs", code), [1]);
-        assert_eq!(lines(unwraps, "src/ds/table/tests.rs", code), NONE);
+        assert_eq!(lines(unwraps, "src/store/ds/table/tests.rs", code), NONE);
     }
 
     #[test]

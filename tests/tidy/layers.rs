@@ -168,29 +168,35 @@ mod tests {
 
     #[test]
     fn forbidden_import_is_found_in_every_syntax() {
-        assert_eq!(lines("src/ds/table.rs", "use crate::base::rng;\nuse crate::server::Server;\n"), [2]);
-        assert_eq!(lines("src/ds/table.rs", "use crate::{\n base::rng,\n keyspace::{Db,\n Keyspace},\n};"), [3, 4]);
-        assert_eq!(lines("src/ds/table.rs", "fn f(k: &crate::value::Value) {}"), [1]);
-        assert_eq!(lines("src/ds/table.rs", "use super::super::net::Reactor;"), [1]);
-        assert_eq!(lines("src/ds/table.rs", "mod tests { use super::super::super::{net, ds}; }"), [1]);
-        assert_eq!(lines("src/command/string.rs", "use crate as c;"), [1]);
-        assert_eq!(lines("src/ds/table.rs", "use crate::*;"), [1]);
+        assert_eq!(lines("src/store/ds/table.rs", "use crate::base::rng;\nuse crate::server::Server;\n"), [2]);
+        assert_eq!(
+            lines("src/store/ds/table.rs", "use crate::{\n base::rng,\n keyspace::{Db,\n Keyspace},\n};"),
+            [3, 4]
+        );
+        assert_eq!(lines("src/store/ds/table.rs", "fn f(k: &crate::value::Value) {}"), [1]);
+        assert_eq!(lines("src/store/ds/table.rs", "use super::super::net::Reactor;"), [1]);
+        assert_eq!(lines("src/store/ds/table.rs", "mod tests { use super::super::super::{net, ds}; }"), [1]);
+        assert_eq!(lines("src/store/command/string.rs", "use crate as c;"), [1]);
+        assert_eq!(lines("src/store/ds/table.rs", "use crate::*;"), [1]);
         assert_eq!(lines("src/bin/redis-server.rs", "fn main() { redstart::sys::go() }"), [1]);
     }
 
     #[test]
     fn allowed_paths_comments_and_strings_pass() {
-        assert_eq!(lines("src/ds/table.rs", "// crate::server\nfn f() { g(\"crate::server\") }"), [0; 0]);
-        assert_eq!(lines("src/ds/table.rs", "use super::intset; use crate::ds::rax; pub(crate) fn f() {}"), [0; 0]);
-        assert_eq!(lines("src/ds/table.rs", "mod tests { use super::super::rax; use super::*; }"), [0; 0]);
+        assert_eq!(lines("src/store/ds/table.rs", "// crate::server\nfn f() { g(\"crate::server\") }"), [0; 0]);
+        assert_eq!(
+            lines("src/store/ds/table.rs", "use super::intset; use crate::ds::rax; pub(crate) fn f() {}"),
+            [0; 0]
+        );
+        assert_eq!(lines("src/store/ds/table.rs", "mod tests { use super::super::rax; use super::*; }"), [0; 0]);
         assert_eq!(lines("src/server/exec/mod.rs", "use crate::{base::x, net::{y, z}, cluster::core};"), [0; 0]);
         assert_eq!(lines("src/bin/redis-server.rs", "fn main() { redstart::server::main() }"), [0; 0]);
     }
 
     #[test]
     fn layer_entry_may_allow_a_single_submodule() {
-        assert_eq!(lines("src/tools/mod.rs", "use crate::server::commands::specs::table;"), [0; 0]);
-        assert_eq!(lines("src/tools/mod.rs", "use crate::server::commands::registry;"), [1]);
+        assert_eq!(lines("src/tools/lib.rs", "use crate::server::commands::specs::table;"), [0; 0]);
+        assert_eq!(lines("src/tools/lib.rs", "use crate::server::commands::registry;"), [1]);
     }
 
     #[test]
@@ -206,7 +212,7 @@ mod tests {
     #[test]
     fn only_test_code_of_a_lower_layer_may_register_the_modules() {
         let code = "fn f() {\n#[cfg(test)]\ncrate::modules::register();\ncrate::modules::register();\n}";
-        assert_eq!(lines("src/value/module.rs", code), [4]);
+        assert_eq!(lines("src/store/value/module.rs", code), [4]);
     }
 
     #[test]
@@ -218,11 +224,11 @@ mod tests {
     fn undeclared_file_is_found() {
         let sources = [
             Source::new("src/lib.rs", "pub mod ds;"),
-            Source::new("src/ds/mod.rs", "mod table; // mod lost;"),
-            Source::new("src/ds/table.rs", ""),
-            Source::new("src/ds/lost.rs", ""),
+            Source::new("src/store/ds/mod.rs", "mod table; // mod lost;"),
+            Source::new("src/store/ds/table.rs", ""),
+            Source::new("src/store/ds/lost.rs", ""),
         ];
         let paths: Vec<String> = orphans(&sources).into_iter().map(|f| f.path).collect();
-        assert_eq!(paths, ["src/ds/lost.rs"]);
+        assert_eq!(paths, ["src/store/ds/lost.rs"]);
     }
 }

@@ -105,32 +105,36 @@ mod tests {
 
     #[test]
     fn a_long_function_is_found_and_one_line_less_passes() {
-        let bad = Source::new("src/ds/a.rs", &function_of(FUNCTION_LINES + 1));
+        let bad = Source::new("src/store/ds/a.rs", &function_of(FUNCTION_LINES + 1));
         assert_eq!(check(&bad, &[]).len(), 1);
-        assert!(check(&Source::new("src/ds/a.rs", &function_of(FUNCTION_LINES)), &[]).is_empty());
+        assert!(check(&Source::new("src/store/ds/a.rs", &function_of(FUNCTION_LINES)), &[]).is_empty());
     }
 
     #[test]
     fn tests_may_be_long() {
         let text = format!("#[cfg(test)]\nmod tests {{\n{}}}\n", function_of(200));
-        assert!(check(&Source::new("src/ds/a.rs", &text), &[]).is_empty());
-        assert!(check(&Source::new("src/ds/a/tests.rs", &function_of(200)), &[]).is_empty());
+        assert!(check(&Source::new("src/store/ds/a.rs", &text), &[]).is_empty());
+        assert!(check(&Source::new("src/store/ds/a/tests.rs", &function_of(200)), &[]).is_empty());
     }
 
     #[test]
     fn a_long_file_is_found_even_if_it_is_a_test() {
         let text = "// line\n".repeat(FILE_LINES + 1);
-        assert_eq!(check(&Source::new("src/ds/tests.rs", &text), &[])[0].line, FILE_LINES + 1);
+        assert_eq!(check(&Source::new("src/store/ds/tests.rs", &text), &[])[0].line, FILE_LINES + 1);
     }
 
     #[test]
     fn exception_raises_limit_and_is_reported_when_stale() {
-        let exceptions =
-            [Exception { path: "src/ds/a.rs", function: Some("long"), lines: 80, reason: "one match, one arm a row" }];
-        let long = Source::new("src/ds/a.rs", &function_of(80));
+        let exceptions = [Exception {
+            path: "src/store/ds/a.rs",
+            function: Some("long"),
+            lines: 80,
+            reason: "one match, one arm a row",
+        }];
+        let long = Source::new("src/store/ds/a.rs", &function_of(80));
         assert!(check(&long, &exceptions).is_empty());
         assert!(stale(&[long], &exceptions).is_empty());
-        assert_eq!(check(&Source::new("src/ds/a.rs", &function_of(81)), &exceptions).len(), 1);
-        assert_eq!(stale(&[Source::new("src/ds/a.rs", &function_of(30))], &exceptions).len(), 1);
+        assert_eq!(check(&Source::new("src/store/ds/a.rs", &function_of(81)), &exceptions).len(), 1);
+        assert_eq!(stale(&[Source::new("src/store/ds/a.rs", &function_of(30))], &exceptions).len(), 1);
     }
 }

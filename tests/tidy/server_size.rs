@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn exceeded_limits_are_reported() {
-        let paths = ["src/server/mod.rs", "src/server/a/b.rs", "src/server/a/c.rs", "src/tools/d.rs"];
+        let paths = ["src/server/lib.rs", "src/server/a/b.rs", "src/server/a/c.rs", "src/tools/d.rs"];
         let sources = paths.map(|path| Source::new(path, "impl Server { fn a() {} }"));
         assert_eq!(check(&sources, 3, 2), []);
         assert!(check(&sources, 2, 2)[0].message.contains("3 functions"));

@@ -48,7 +48,7 @@ impl Source {
         Some(first.strip_suffix(".rs").unwrap_or(first))
     }
 
-    /// Returns the file's module path, such as `["ds", "table"]` for `src/ds/table.rs`. It is empty for `lib.rs` and
+    /// Returns the file's module path, such as `["ds", "table"]` for `src/store/ds/table.rs`. It is empty for `lib.rs` and
     /// outside `src/`.
     pub fn module(&self) -> Vec<&str> {
         let inside = self.path.strip_prefix("src/").unwrap_or("lib.rs").trim_end_matches(".rs");

@@ -31,7 +31,7 @@ const RETIRED: &[(&str, &str)] = &[
 /// Strings that must keep a retired word, each with the file that contains it.
 const EXCEPTIONS: &[(&str, &str)] = &[
     // This text is written to disk, and compared byte for byte when it is read back.
-    ("src/aof/manifest.rs", "They are whole in the folder where they were before."),
+    ("src/store/aof/manifest.rs", "They are whole in the folder where they were before."),
     // The same log message as in Redis.
     ("src/server/exec/dispatch.rs", "It looks like somebody is sending POST or Host:"),
 ];

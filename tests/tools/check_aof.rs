@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use crate::harness::{CHECK_AOF, ProcessOutput, TempDir, command, commands, redis7_binary, snapshot};
 

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::symlink;
 
-use redstart::server::runtime::version::{REDIS_VERSION, REDSTART_VERSION};
+use redstart_server::runtime::version::{REDIS_VERSION, REDSTART_VERSION};
 
 use crate::harness::{CHECK_AOF, CHECK_DUMP, SERVER, TempDir, redis7_binary, snapshot};
 
@@ -183,7 +183,7 @@ fn version_names_redstart_after_the_redis_version() {
 
 #[test]
 fn compression_option_includes_small_hashes() {
-    let (mut file, mut rng, mut value) = (b"REDIS0009\xfe\0".to_vec(), redstart::base::rng::Rng::new(1), [0; 400]);
+    let (mut file, mut rng, mut value) = (b"REDIS0009\xfe\0".to_vec(), redstart_base::rng::Rng::new(1), [0; 400]);
     rng.fill(&mut value);
     for key in 0..5_000u16 {
         rng.fill(&mut value[360..]);
@@ -198,7 +198,7 @@ fn compression_option_includes_small_hashes() {
 
 #[test]
 fn compression_option_estimates_the_saving() {
-    let (mut file, mut rng, mut value) = (b"REDIS0009\xfe\0".to_vec(), redstart::base::rng::Rng::new(1), [0; 400]);
+    let (mut file, mut rng, mut value) = (b"REDIS0009\xfe\0".to_vec(), redstart_base::rng::Rng::new(1), [0; 400]);
     rng.fill(&mut value);
     for key in 0..5_000u16 {
         rng.fill(&mut value[360..]);

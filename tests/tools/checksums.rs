@@ -1,6 +1,6 @@
 //! redis-check-aof and the AOF checksum file.
 
-use redstart::aof::checksum::{HEADER, RunningChecksum};
+use redstart_store::aof::checksum::{HEADER, RunningChecksum};
 
 use crate::harness::{CHECK_AOF, TempDir, command};
 

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 
-use redstart::base::quote::split_args;
+use redstart_base::quote::split_args;
 
 use crate::harness::redis7_binary;
 

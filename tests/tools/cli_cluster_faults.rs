@@ -10,7 +10,7 @@ use std::thread;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use redstart::base::slots::Slot;
+use redstart_base::slots::Slot;
 
 use crate::cli_cluster::{Nodes, wait_until};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::{env, fs};
 
-use redstart::spec::Spec;
-use redstart::tools::cli::help;
+use redstart_store::spec::Spec;
+use redstart_tools::cli::help;
 
 const REGENERATE: &str = "UPDATE_DOCS=1 cargo test --test tools command_reference";
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use redstart::config::table::groups;
-use redstart::config::{Config, Directive, DirectiveOrigin, Flags, Kind, ModuleNumber, NumberFormat, table};
+use redstart_store::config::table::groups;
+use redstart_store::config::{Config, Directive, DirectiveOrigin, Flags, Kind, ModuleNumber, NumberFormat, table};
 
 use crate::cli_reference::assert_page_is_current;
 use crate::harness::TempDir;
@@ -138,13 +138,13 @@ fn page() -> String {
 
 #[test]
 fn directive_reference_is_current() {
-    redstart::modules::register();
+    redstart_modules::register();
     assert_page_is_current("docs/directives.md", &page(), REGENERATE);
 }
 
 #[test]
 fn rollback_command_leaves_exactly_the_directives_of_redis_7_0() {
-    redstart::modules::register();
+    redstart_modules::register();
     let dir = TempDir::new();
     let names = table().flat_map(Directive::names).chain(["search-workers", "array-sparse-kmin"]);
     dir.write("redis.conf", Vec::from_iter(names).join("\n").as_bytes());

@@ -4,8 +4,8 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use redstart::aof::checksum::{HEADER, RunningChecksum};
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
+use redstart_store::aof::checksum::{HEADER, RunningChecksum};
 
 use crate::harness::{CHECK_AOF, CHECK_DUMP, ProcessOutput, TempDir, command, commands, snapshot};
 

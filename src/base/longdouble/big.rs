@@ -5,7 +5,7 @@
 //!
 //! Invariants: the most significant limb is not zero.
 
-use crate::base::num::{write_u64, write_u64_padded};
+use crate::num::{write_u64, write_u64_padded};
 
 /// An unsigned integer as 64-bit limbs, least significant first.
 #[derive(Clone, Debug, PartialEq, Eq)]

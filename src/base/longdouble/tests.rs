@@ -4,7 +4,7 @@
 //! x87 format. Larger random comparisons with libc are not part of this suite.
 
 use super::*;
-use crate::base::rng::Rng;
+use crate::rng::Rng;
 
 fn sum(value: &str, increment: &str) -> Option<String> {
     let sum = LongDouble::parse(value.as_bytes())?.add(LongDouble::parse(increment.as_bytes())?);

@@ -2,7 +2,7 @@
 //!
 //! Counterpart in C Redis: `catAppendOnlyGenericCommand`, and the encoding in `replicationFeedSlaves`.
 
-use crate::base::{copy, num};
+use crate::{copy, num};
 
 /// Appends one command: `*<n>`, then `$<length>` and the bytes of each argument, each followed by CRLF.
 #[inline]
@@ -12,14 +12,14 @@ pub fn request<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'a [u
 }
 
 /// Returns the number of bytes that `request` would append.
-pub(crate) fn request_len<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
+pub fn request_len<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
     let head = |n: usize| n.max(1).ilog10() as usize + 1 + b"$\r\n".len();
     head(args.len()) + args.map(|arg| head(arg.len()) + arg.len() + b"\r\n".len()).sum::<usize>()
 }
 
 /// Appends the array header of a command with `args` arguments.
 #[inline]
-pub fn begin(out: &mut Vec<u8>, args: usize) {
+pub(crate) fn begin(out: &mut Vec<u8>, args: usize) {
     header(out, b'*', args);
 }
 

@@ -7,7 +7,7 @@
 
 pub mod encode;
 pub mod reader;
-pub(crate) mod reply;
+pub mod reply;
 pub mod request;
 
 pub use reply::{Proto, ReplyBuf};

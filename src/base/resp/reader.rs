@@ -10,7 +10,7 @@
 
 use std::io::{self, BufRead, ErrorKind};
 
-use crate::base::num;
+use crate::num;
 
 /// One RESP element. An aggregate only carries its length, and its children follow as separate elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,9 +10,9 @@
 
 mod blocks;
 
-use crate::base::float::DoubleFormat;
-use crate::base::shared_bytes::SharedBytes;
-use crate::base::{copy, float, num};
+use crate::float::DoubleFormat;
+use crate::shared_bytes::SharedBytes;
+use crate::{copy, float, num};
 use blocks::FullBlocks;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl ReplyBuf {
     }
 
     /// Creates a block-based buffer for a connection. Its memory use is proportional to the unsent bytes.
-    pub(crate) fn in_blocks(proto: Proto) -> ReplyBuf {
+    pub fn in_blocks(proto: Proto) -> ReplyBuf {
         ReplyBuf { uses_blocks: true, ..ReplyBuf::new(proto) }
     }
 
@@ -109,7 +109,7 @@ impl ReplyBuf {
 
     /// Returns true if the output has reached `limit`. The connection will be closed, so further output is wasted.
     #[inline]
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.len() >= self.limit
     }
 
@@ -137,7 +137,7 @@ impl ReplyBuf {
     }
 
     /// Appends a status reply from arbitrary bytes. Line breaks are replaced with spaces.
-    pub(crate) fn status_bytes(&mut self, text: &[u8]) {
+    pub fn status_bytes(&mut self, text: &[u8]) {
         self.single_line(b'+', text);
     }
 
@@ -163,14 +163,14 @@ impl ReplyBuf {
 
     /// Appends an integer, or a big number if the value exceeds `i64::MAX`.
     #[inline]
-    pub(crate) fn unsigned(&mut self, value: u64) {
+    pub fn unsigned(&mut self, value: u64) {
         match i64::try_from(value) {
             Ok(value) => self.int(value),
             Err(_) => self.big_number(num::format_u64(value, &mut Default::default())),
         }
     }
 
-    pub(crate) fn len_of(&mut self, count: usize) {
+    pub fn len_of(&mut self, count: usize) {
         self.int(count as i64);
     }
 
@@ -190,7 +190,7 @@ impl ReplyBuf {
     }
 
     /// Appends a bulk string. The buffer of a connection keeps a reference to the string instead of a copy.
-    pub(crate) fn bulk_shared(&mut self, string: SharedBytes) {
+    pub fn bulk_shared(&mut self, string: SharedBytes) {
         if !self.uses_blocks || self.writes_blocks_singly && string.len() < SINGLE_WRITE_SHARED_MIN {
             return self.long_bulk(&string);
         }
@@ -221,7 +221,7 @@ impl ReplyBuf {
 
     /// Appends an integer as a bulk string, as in GET of an integer-encoded value.
     #[inline]
-    pub(crate) fn bulk_int(&mut self, value: i64) {
+    pub fn bulk_int(&mut self, value: i64) {
         let mut digits = [0; 20];
         self.short_bulk(num::format_i64(value, &mut digits));
     }
@@ -236,7 +236,7 @@ impl ReplyBuf {
     }
 
     /// Appends a null array: `*-1` in RESP2, `_` in RESP3.
-    pub(crate) fn null_array(&mut self) {
+    pub fn null_array(&mut self) {
         match self.proto {
             Proto::Resp2 => self.raw(b"*-1\r\n"),
             Proto::Resp3 => self.raw(b"_\r\n"),
@@ -266,12 +266,12 @@ impl ReplyBuf {
     }
 
     /// Appends the header of the attributes for the next reply. The caller must check that the protocol is RESP3.
-    pub(crate) fn attribute(&mut self, pairs: usize) {
+    pub fn attribute(&mut self, pairs: usize) {
         debug_assert_eq!(self.proto, Proto::Resp3);
         self.header(b'|', pairs as i64);
     }
 
-    pub(crate) fn double(&mut self, value: f64) {
+    pub fn double(&mut self, value: f64) {
         if let Some(whole) = float::as_whole(value) {
             return self.double_text(num::format_i64(whole, &mut Default::default()));
         }
@@ -292,14 +292,14 @@ impl ReplyBuf {
     }
 
     /// Appends a double that is already formatted.
-    pub(crate) fn double_text(&mut self, digits: &[u8]) {
+    pub fn double_text(&mut self, digits: &[u8]) {
         match self.proto {
             Proto::Resp2 => self.bulk(digits),
             Proto::Resp3 => self.line(b',', digits),
         }
     }
 
-    pub(crate) fn boolean(&mut self, value: bool) {
+    pub fn boolean(&mut self, value: bool) {
         match (self.proto, value) {
             (Proto::Resp2, _) => self.int(value as i64),
             (Proto::Resp3, true) => self.raw(b"#t\r\n"),
@@ -308,7 +308,7 @@ impl ReplyBuf {
     }
 
     /// Appends an integer too large for 64 bits, given as decimal digits.
-    pub(crate) fn big_number(&mut self, digits: &[u8]) {
+    pub fn big_number(&mut self, digits: &[u8]) {
         match self.proto {
             Proto::Resp2 => self.bulk(digits),
             Proto::Resp3 => self.line(b'(', digits),
@@ -316,7 +316,7 @@ impl ReplyBuf {
     }
 
     /// Appends a verbatim string of human-readable text. `format` is `txt` or `mkd`.
-    pub(crate) fn verbatim(&mut self, format: &str, text: &[u8]) {
+    pub fn verbatim(&mut self, format: &str, text: &[u8]) {
         if self.proto == Proto::Resp2 {
             return self.bulk(text);
         }
@@ -329,22 +329,22 @@ impl ReplyBuf {
 
     /// Starts an aggregate whose length is only known after its elements are written. Finish it with a `close_*`
     /// method.
-    pub(crate) fn defer(&mut self) -> Deferred {
+    pub fn defer(&mut self) -> Deferred {
         Deferred(self.len())
     }
 
-    pub(crate) fn close_array(&mut self, mark: Deferred, len: usize) {
+    pub fn close_array(&mut self, mark: Deferred, len: usize) {
         self.close(mark, b'*', len);
     }
 
-    pub(crate) fn close_map(&mut self, mark: Deferred, pairs: usize) {
+    pub fn close_map(&mut self, mark: Deferred, pairs: usize) {
         match self.proto {
             Proto::Resp2 => self.close(mark, b'*', 2 * pairs),
             Proto::Resp3 => self.close(mark, b'%', pairs),
         }
     }
 
-    pub(crate) fn close_set(&mut self, mark: Deferred, len: usize) {
+    pub fn close_set(&mut self, mark: Deferred, len: usize) {
         let kind = if self.proto == Proto::Resp3 { b'~' } else { b'*' };
         self.close(mark, kind, len);
     }

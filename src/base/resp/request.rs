@@ -22,7 +22,7 @@ pub use big_args::{BigArgs, REUSED_BUFFER_MAX};
 pub use partial::{Partial, TRAILING_CAPACITY};
 pub use strict::{STRICT_MAX, StrictEnd, parse_strict};
 
-use crate::base::{num, quote};
+use crate::{num, quote};
 
 /// Maximum length in bytes of an inline command or of a `*N` or `$N` header.
 pub(crate) const INLINE_MAX: usize = 64 * 1024;
@@ -86,7 +86,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.spans.clear();
         self.commands.clear();
         if self.spans.capacity() > 64 * 1024 {
@@ -113,7 +113,7 @@ impl Batch {
     }
 
     /// Returns the total number of arguments of all commands.
-    pub(crate) fn arg_count(&self) -> usize {
+    pub fn arg_count(&self) -> usize {
         self.spans.len()
     }
 }

@@ -16,12 +16,13 @@ mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::slots::SlotSet;
+
 use super::core::{Cluster, Facts, Level, To};
 use super::nodes::{MYSELF, Node, Peer};
 use super::wire::{Body, GroupMessage, GroupRequest, Message};
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::base::slots::SlotSet;
 use crate::repl::group::{Group, Record, Store, Term};
 use record::ShardRecord;
 

@@ -40,7 +40,7 @@ impl Cluster {
     }
 
     /// Returns the TLS port or the plain port. If the node has announced only one port, that one is returned.
-    pub(crate) fn port_of(&self, address: &Address, is_tls: bool) -> u16 {
+    pub fn port_of(&self, address: &Address, is_tls: bool) -> u16 {
         let is_primary = is_tls == self.settings.is_tls && address.port != 0 || address.secondary_port == 0;
         if is_primary { address.port } else { address.secondary_port }
     }
@@ -70,7 +70,7 @@ impl Cluster {
 
     /// Handles CLUSTER MEET with a host name. The server resolves the name and reports the result to
     /// `Cluster::on_resolved`.
-    pub(crate) fn meet_by_name(&mut self, facts: &Facts, name: &[u8], address: Address) {
+    pub fn meet_by_name(&mut self, facts: &Facts, name: &[u8], address: Address) {
         self.add_handshake_node(facts, address, name.to_vec(), None);
         self.save_later();
     }
@@ -92,7 +92,7 @@ impl Cluster {
 
     /// Records that the connection to `peer` was established at `host`. If the node was met by host name and is still
     /// in handshake, `host` becomes its recorded address.
-    pub(crate) fn on_resolved(&mut self, peer: Peer, host: Host) {
+    pub fn on_resolved(&mut self, peer: Peer, host: Host) {
         if let Some(node) = self.nodes.get_mut(peer).filter(|node| node.is_in_handshake() && node.is_by_name) {
             (node.address.host, node.is_by_name) = (host, false);
         }

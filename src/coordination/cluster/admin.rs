@@ -8,13 +8,14 @@
 //! Counterpart in C Redis: the second half of `clusterCommand`, `clusterReset`,
 //! `clusterBumpConfigEpochWithoutConsensus`.
 
+use redstart_base::ids::RunId;
+use redstart_base::slots::{Slot, SlotSet};
+
 use super::NodeId;
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{Address, Flags, MYSELF, Node, Peer};
 use super::voters::Voters;
 use super::wire::Body;
-use crate::base::ids::RunId;
-use crate::base::slots::{Slot, SlotSet};
 
 /// How long a forgotten node cannot be added again through gossip.
 const FORGOTTEN_MS: i64 = 60_000;
@@ -95,7 +96,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub(crate) fn flush_slots(&mut self, facts: &Facts) {
+    pub fn flush_slots(&mut self, facts: &Facts) {
         for slot in self.owners.slots_of(MYSELF).iter() {
             self.owners.assign(&mut self.nodes, slot, None);
         }

@@ -11,11 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::slots::{SLOTS, Slot, SlotSet};
+
 use super::NodeId;
 use super::core::{Action, Cluster, Facts, Level, To, Via};
 use super::nodes::{Flags, MYSELF, Nodes, Peer};
 use super::wire::{Body, Message};
-use crate::base::slots::{SLOTS, Slot, SlotSet};
 
 const UNASSIGNED: u32 = u32::MAX;
 /// For this long after a node is promoted, messages that it sent as a replica may still arrive, because they can travel
@@ -66,7 +67,7 @@ impl Owners {
     }
 
     #[inline]
-    pub(crate) fn is_own(&self, slot: Slot) -> bool {
+    pub fn is_own(&self, slot: Slot) -> bool {
         self.own.has(slot)
     }
 
@@ -75,7 +76,7 @@ impl Owners {
         self.released.has(slot)
     }
 
-    pub(crate) fn unowned(&self) -> usize {
+    pub fn unowned(&self) -> usize {
         self.unowned
     }
 
@@ -93,7 +94,7 @@ impl Owners {
     }
 
     /// Returns the assigned slots as ascending ranges: first slot, last slot and owner.
-    pub(crate) fn ranges(&self) -> impl Iterator<Item = (Slot, Slot, Peer)> {
+    pub fn ranges(&self) -> impl Iterator<Item = (Slot, Slot, Peer)> {
         self.borders.split_ranges().filter_map(|(first, last)| Some((first, last, self.of(first)?)))
     }
 
@@ -122,7 +123,7 @@ impl Owners {
     }
 
     /// Assigns a slot to a node, or unassigns it. Returns the previous owner.
-    pub fn assign(&mut self, nodes: &mut Nodes, slot: Slot, to: Option<Peer>) -> Option<Peer> {
+    pub(crate) fn assign(&mut self, nodes: &mut Nodes, slot: Slot, to: Option<Peer>) -> Option<Peer> {
         let before = self.of(slot);
         if before == to {
             return before;
@@ -447,8 +448,9 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     #[test]
     fn slot_ranges_match_table_after_each_change() {

@@ -15,14 +15,15 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::num;
+use redstart_base::slots::{Slot, SlotSet};
+
 use super::NodeId;
 use super::addresses::ClientTransport;
 use super::core::{Cluster, Facts, Level, Settings};
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Peer};
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::base::num;
-use crate::base::slots::{Slot, SlotSet};
 
 const FLAG_NAMES: &[(Flags, &str)] = &[
     (Flags::MYSELF, "myself"),
@@ -40,7 +41,7 @@ const FLAG_NAMES: &[(Flags, &str)] = &[
 pub struct ParseError {
     /// The 1-based line number, or 0 if the error concerns the whole file.
     pub line: usize,
-    pub message: String,
+    pub(crate) message: String,
 }
 
 impl std::fmt::Display for ParseError {
@@ -93,7 +94,7 @@ impl Cluster {
     }
 
     /// Returns all assigned slots, grouped by owner.
-    pub(crate) fn slots_by_owner(&self) -> BTreeMap<Peer, SlotSet> {
+    pub fn slots_by_owner(&self) -> BTreeMap<Peer, SlotSet> {
         let mut by_owner: BTreeMap<Peer, SlotSet> = Default::default();
         for (first, last, owner) in self.owners().ranges() {
             by_owner.entry(owner).or_default().insert_range(first, last);
@@ -102,7 +103,7 @@ impl Cluster {
     }
 
     /// Returns one line per node. For nodes.conf (`client` is `None`), nodes in handshake are omitted.
-    pub(crate) fn nodes_text(&self, facts: &Facts, client: Option<ClientTransport>) -> String {
+    pub fn nodes_text(&self, facts: &Facts, client: Option<ClientTransport>) -> String {
         self.node_lines(facts, &self.slots_by_owner(), client)
     }
 
@@ -119,7 +120,7 @@ impl Cluster {
     }
 
     /// Returns the contents of nodes.conf, with the `added` slots on this node's line.
-    pub(crate) fn config_text_with_slots(&self, facts: &Facts, added: &SlotSet) -> String {
+    pub fn config_text_with_slots(&self, facts: &Facts, added: &SlotSet) -> String {
         let mut slots = self.slots_by_owner();
         slots.entry(MYSELF).or_default().add_all(added);
         let (current, voted) = (self.current_epoch(), self.last_vote_epoch());
@@ -139,7 +140,7 @@ impl Cluster {
     }
 
     /// Returns the slots on this node's line of a nodes.conf, or `None` if that line is missing or invalid.
-    pub(crate) fn own_slots_in(&self, text: &[u8]) -> Option<SlotSet> {
+    pub fn own_slots_in(&self, text: &[u8]) -> Option<SlotSet> {
         let mut lines = text.split(|b| *b == b'\n').filter_map(|line| Line::parse(&split_words(line)).ok());
         let own = lines.find(|line| line.flags.has(Flags::MYSELF) && line.id == self.nodes().me().id)?;
         let mut slots = SlotSet::default();

@@ -7,6 +7,10 @@
 
 use std::collections::VecDeque;
 
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_base::slots::SlotSet;
+
 use super::NodeId;
 use super::ack_group::GroupState;
 use super::addresses::{ClientAddress, announced_address};
@@ -21,9 +25,6 @@ use super::restart_check::RestartCheck;
 use super::slot_migration::Migrations;
 use super::voters::{Policy, Voters};
 use super::wire::{Body, Message};
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
-use crate::base::slots::SlotSet;
 
 /// The current time and server state, which the server passes to the cluster state machine with every input.
 #[derive(Clone, Copy, Debug)]
@@ -237,7 +238,7 @@ impl Cluster {
     }
 
     /// Returns this node's master, or this node if it is a master.
-    pub(crate) fn shard_master(&self) -> Peer {
+    pub fn shard_master(&self) -> Peer {
         self.nodes.me().master.unwrap_or(MYSELF)
     }
 

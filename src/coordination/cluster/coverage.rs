@@ -10,15 +10,16 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::codec::codec;
+
 use super::{Cluster, MYSELF, Node, NodeId, Peer, SLOTS, Slot, SlotSet};
-use crate::base::codec::codec;
 
 /// The keys for which a master is asked to answer.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Assignment {
-    pub slots: SlotSet,
+pub struct Assignment {
+    pub(crate) slots: SlotSet,
     /// The master that is migrating these slots to the asked one, and has already answered for its own keys in them.
-    pub source: Option<NodeId>,
+    pub(crate) source: Option<NodeId>,
     /// The keys of these slots that an earlier answer has covered.
     pub covered_keys: Vec<Vec<u8>>,
     /// False if the assignment comes from the slot table of the node that has received the query.
@@ -28,7 +29,7 @@ codec!(struct Assignment { slots, source, covered_keys, is_referral });
 
 /// How a master divides an assignment between itself and other nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Coverage {
+pub struct Coverage {
     /// The slots for which this node answers with the keys that it has.
     pub own: SlotSet,
     /// Those of these slots whose keys are moving to another node.
@@ -38,7 +39,7 @@ pub(crate) struct Coverage {
 
 impl Coverage {
     /// Returns the nodes that must be asked next. `covered_keys` are the keys in `migrating` that this node has covered.
-    pub(crate) fn into_referrals(mut self, covered_keys: &[Vec<u8>]) -> Vec<(NodeId, Assignment)> {
+    pub fn into_referrals(mut self, covered_keys: &[Vec<u8>]) -> Vec<(NodeId, Assignment)> {
         for (_, rest) in &mut self.referrals {
             rest.covered_keys.extend(covered_keys.iter().filter(|key| rest.slots.has(Slot::of(key))).cloned());
         }
@@ -48,19 +49,19 @@ impl Coverage {
 
 impl Node {
     /// Returns true if the node is known to run a server that does not take part in queries over the cluster.
-    pub(crate) fn lacks_shard_queries(&self) -> bool {
+    pub fn lacks_shard_queries(&self) -> bool {
         self.data_received.is_some() && !self.lease_header.is_some_and(|header| header.has_shard_queries)
     }
 
     /// Returns true if the node takes part in queries, but only with the messages of their first revision.
-    pub(crate) fn has_query_revision_1(&self) -> bool {
+    pub fn has_query_revision_1(&self) -> bool {
         self.lease_header.is_some_and(|header| header.has_shard_queries && !header.has_query_revision_2)
     }
 }
 
 impl Cluster {
     /// Returns true if this node has every key of `slot`, or of the whole cluster if no slot is given.
-    pub(crate) fn has_all_keys(&self, slot: Option<Slot>) -> bool {
+    pub fn has_all_keys(&self, slot: Option<Slot>) -> bool {
         let shard = self.shard_master();
         let Some(slot) = slot else {
             let is_alone = self.nodes[shard].owns_slots() || self.nodes.len() == 1;
@@ -72,7 +73,7 @@ impl Cluster {
     }
 
     /// Assigns `slot`, or all slots, to the masters that own them. Returns `None` if a slot has no owner.
-    pub(crate) fn assignments(&self, slot: Option<Slot>) -> Option<Vec<(NodeId, Assignment)>> {
+    pub fn assignments(&self, slot: Option<Slot>) -> Option<Vec<(NodeId, Assignment)>> {
         let mut by_owner: BTreeMap<Peer, Assignment> = BTreeMap::new();
         match slot {
             Some(slot) => by_owner.entry(self.owners.of(slot)?).or_default().slots.insert(slot),
@@ -87,7 +88,7 @@ impl Cluster {
     }
 
     /// Divides an assignment that this node has received. Returns `None` if a slot has no owner.
-    pub(crate) fn cover(&self, assignment: &Assignment) -> Option<Coverage> {
+    pub fn cover(&self, assignment: &Assignment) -> Option<Coverage> {
         let (mut own, mut foreign) = (assignment.slots.clone(), assignment.slots.clone());
         foreign.subtract(&self.owners.slots_of(MYSELF));
         own.subtract(&foreign);
@@ -122,28 +123,28 @@ impl Cluster {
     }
 
     /// Returns true if this node is a master, and is not about to be replaced because it has restarted with older data.
-    pub(crate) fn is_settled_master(&self) -> bool {
+    pub fn is_settled_master(&self) -> bool {
         self.nodes.me().is_master() && !self.may_have_old_data() && !self.awaits_term()
     }
 
     /// Returns the other nodes that take part in queries over the cluster and can be reached.
-    pub(crate) fn query_nodes(&self) -> impl Iterator<Item = &Node> {
+    pub fn query_nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|(peer, node)| *peer != MYSELF && is_available(node)).map(|(_, node)| node)
     }
 
     /// Returns the masters among the [`Cluster::query_nodes`].
-    pub(crate) fn query_peers(&self) -> impl Iterator<Item = &Node> {
+    pub fn query_peers(&self) -> impl Iterator<Item = &Node> {
         self.query_nodes().filter(|node| node.is_master())
     }
 
     /// Returns true if the node `id` has the first revision of queries, and so has a master with slots.
-    pub(crate) fn awaits_query_upgrade(&self, id: NodeId) -> bool {
+    pub fn awaits_query_upgrade(&self, id: NodeId) -> bool {
         self.nodes.find(id).is_some_and(|peer| self.nodes[peer].has_query_revision_1())
             && self.nodes.slot_owners().any(|(_, node)| node.has_query_revision_1())
     }
 
     /// Returns the master that puts the changes of search definitions in order: the available one with the lowest slot.
-    pub(crate) fn query_leader(&self) -> NodeId {
+    pub fn query_leader(&self) -> NodeId {
         let mut owners = self.owners.ranges().map(|(.., owner)| owner);
         self.nodes[owners.find(|owner| *owner == MYSELF || is_available(&self.nodes[*owner])).unwrap_or(MYSELF)].id
     }
@@ -155,4 +156,4 @@ fn is_available(node: &Node) -> bool {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(cluster: Assignment);
+crate::samples::codec_samples!(cluster: Assignment);

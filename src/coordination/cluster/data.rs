@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::slots::SlotSet;
+
 use super::NodeId;
 use super::core::{Cluster, Facts, Level};
 use super::nodes::{MYSELF, Peer};
 use super::wire::{HistoryTag, Message};
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::base::slots::SlotSet;
 use crate::repl::freshness::{ClusterEvidence, Freshness};
 
 /// The minimum time for which a node does not vote after starting from a damaged nodes.conf.
@@ -26,14 +27,14 @@ pub struct LoadedFiles {
     /// The replication offset of the files, or 0 if it is unknown.
     pub offset: u64,
     /// The replication id to which that offset refers.
-    pub history: Option<HistoryTag>,
+    pub(crate) history: Option<HistoryTag>,
     /// The replication id that this node had when it stopped.
-    pub last_history: Option<HistoryTag>,
+    pub(crate) last_history: Option<HistoryTag>,
     /// The files are an AOF that is not known to lack anything.
-    pub is_intact_aof: bool,
-    pub is_aof_with_keys: bool,
+    pub(crate) is_intact_aof: bool,
+    pub(crate) is_aof_with_keys: bool,
     /// The files were written after this node's shard had received all of its slots.
-    pub has_slot_data: bool,
+    pub(crate) has_slot_data: bool,
 }
 
 impl LoadedFiles {
@@ -56,40 +57,40 @@ pub struct DataState {
     /// This replica's data belongs to another shard.
     pub is_foreign: bool,
     /// This node had keys when nodes.conf was last written.
-    pub had_keys: bool,
+    pub(crate) had_keys: bool,
     empty_since: Option<Millis>,
     /// nodes.conf says that the AOF lacks writes. Only Redstart 0.2.0 sets this flag.
-    pub is_aof_stale: bool,
+    pub(crate) is_aof_stale: bool,
     /// nodes.conf says that the position file is current. Servers that do not maintain that file drop this flag.
-    pub has_position_file: bool,
-    pub files: LoadedFiles,
+    pub(crate) has_position_file: bool,
+    pub(crate) files: LoadedFiles,
     /// Since when every other master has been responsive.
-    pub masters_respond_since: Option<Millis>,
+    pub(crate) masters_respond_since: Option<Millis>,
     /// This node's replication id, and the one before it.
-    pub history: Option<HistoryTag>,
-    pub previous_history: Option<HistoryTag>,
+    pub(crate) history: Option<HistoryTag>,
+    pub(crate) previous_history: Option<HistoryTag>,
     /// The replication offsets at the end of the stream that hold no write, only commands such as PING.
     control_range: Range<u64>,
     /// The slots that have moved to other shards since the loaded snapshot was saved, and whose keys are still here.
-    pub moved_slots: SlotSet,
+    pub(crate) moved_slots: SlotSet,
     /// Whether this replica could stand for a failover election, as last announced to its peers.
     announced_eligible: bool,
     /// The initial load of the dataset has finished.
     has_loaded: bool,
     /// At the last check, this node was deliberately sending nothing on the cluster bus. `unanswered` holds the
     /// incoming links, and their senders, that await a PONG.
-    pub was_bus_suspended: bool,
+    pub(crate) was_bus_suspended: bool,
     unanswered: BTreeMap<u64, Option<NodeId>>,
 }
 
 impl Cluster {
     /// Returns true if nodes.conf records that this node has keys.
-    pub(crate) fn had_keys(&self) -> bool {
+    pub fn had_keys(&self) -> bool {
         self.data.had_keys
     }
 
     /// Returns true if the node table lists a replica of this node, whether or not it is connected.
-    pub(crate) fn has_replicas(&self) -> bool {
+    pub fn has_replicas(&self) -> bool {
         self.nodes.replicas_of(MYSELF).next().is_some()
     }
 
@@ -97,7 +98,7 @@ impl Cluster {
     ///
     /// A replica that has loaded its own files, or is loading them at startup, may not know its offset. It advertises
     /// the estimate for its files, and at least 1, to rank above an empty replica.
-    pub(crate) fn advertised_offset(&self, facts: &Facts) -> u64 {
+    pub fn advertised_offset(&self, facts: &Facts) -> u64 {
         let is_replica = self.nodes.me().master.is_some();
         let is_initial_load = facts.is_loading && !self.data.has_loaded;
         let has_nothing = self.data.is_foreign || is_replica && facts.is_loading && !is_initial_load;
@@ -124,7 +125,7 @@ impl Cluster {
 
     /// Updates this node's record of whether it has keys. Notifies the peers if this replica has become able or unable
     /// to stand for a failover election.
-    pub(crate) fn update_data_state(&mut self, facts: &Facts) {
+    pub fn update_data_state(&mut self, facts: &Facts) {
         if facts.is_in_sync && std::mem::take(&mut self.data.is_foreign) {
             self.save_later();
         }
@@ -144,7 +145,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn data_state(&self) -> &DataState {
+    pub fn data_state(&self) -> &DataState {
         &self.data
     }
 
@@ -231,7 +232,7 @@ impl Cluster {
     /// Makes this master the owner of the unassigned slots in which it has keys. If such a slot belongs to another
     /// node, it is marked as importing, so that `redis-cli --cluster check` reports it and an administrator can move or
     /// delete the keys.
-    pub(crate) fn claim_slots_with_keys(&mut self, filled: &SlotSet) {
+    pub fn claim_slots_with_keys(&mut self, filled: &SlotSet) {
         // The record of an acknowledgement group names the shard's slots.
         if !self.nodes.me().is_master() || self.recorded_slots().is_some() {
             return;
@@ -269,7 +270,7 @@ impl Cluster {
 
     /// Suspends voting until any election from before the restart has ended. Called when the last vote could not be
     /// read from nodes.conf.
-    pub(crate) fn suspend_voting(&mut self, now: Millis) {
+    pub fn suspend_voting(&mut self, now: Millis) {
         self.no_vote_until = Some(now.plus(NO_VOTE_MIN_MS.max(4 * self.settings.node_timeout)));
     }
 }

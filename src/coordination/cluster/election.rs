@@ -10,11 +10,12 @@
 //! Counterpart in C Redis: `clusterHandleSlaveFailover`, `clusterSendFailoverAuthIfNeeded`,
 //! `clusterFailoverReplaceYourMaster`.
 
+use redstart_base::millis::Millis;
+
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::epoch::Ballot;
 use super::nodes::{MYSELF, Node, Peer};
 use super::wire::{Body, Message};
-use crate::base::millis::Millis;
 
 /// The delay between learning that the master has failed and the first vote request. It lets the FAIL message reach the
 /// other masters, and lets replicas with more data start first.

@@ -12,12 +12,13 @@
 
 use std::collections::BTreeSet;
 
+use redstart_base::millis::Millis;
+use redstart_base::slots::SlotSet;
+
 use super::core::{Action, Cluster, Facts};
 use super::manual_failover::TIMEOUT_MS;
 use super::nodes::{MYSELF, Node, Peer};
 use super::voters::ConfigVersion;
-use crate::base::millis::Millis;
-use crate::base::slots::SlotSet;
 
 /// An epoch that this node wants to use, and the nodes that have consented so far.
 #[derive(Debug)]

@@ -9,11 +9,12 @@
 //!
 //! Counterpart in C Redis: `markNodeAsFailingIfNeeded`, `clearNodeFailureIfNeeded`, `clusterUpdateState`.
 
+use redstart_base::millis::Millis;
+
 use super::NodeId;
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{Flags, Link, MYSELF, Node, Peer};
 use super::wire::Body;
-use crate::base::millis::Millis;
 
 /// How long a master whose write lease has expired waits for a majority of the voting nodes to reply, before it reports
 /// the cluster as down. Writes are paused meanwhile.
@@ -221,7 +222,7 @@ impl Cluster {
     }
 
     /// Returns the number of unexpired failure reports for a node.
-    pub(crate) fn count_failure_reports(&self, node: &Node, now: Millis) -> usize {
+    pub fn count_failure_reports(&self, node: &Node, now: Millis) -> usize {
         let limit = FAIL_VALIDITY_MULT * self.settings.node_timeout;
         node.reports.iter().filter(|(_, at)| now.since(*at) <= limit).count()
     }

@@ -9,12 +9,13 @@
 //! Counterpart in C Redis: `clusterSendPing`, `clusterProcessGossipSection`, `clusterProcessPingExtensions`, the first
 //! half of `clusterCron`.
 
+use redstart_base::millis::Millis;
+use redstart_base::slots::Slot;
+
 use super::addresses::ClientAddress;
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{Flags, Link, MYSELF, Node, Peer};
 use super::wire::{Body, Gossip, LeaseHeader, Message, PingPayload, SlotMigration};
-use crate::base::millis::Millis;
-use crate::base::slots::Slot;
 
 /// The interval between pings to a randomly sampled node.
 const RANDOM_PING_MS: i64 = 1_000;
@@ -35,13 +36,13 @@ const LATE_REPLY_MS: i64 = 150;
 /// voter is noticed and replaced quickly.
 const VOTER_PING_MS: i64 = 500;
 
-pub(crate) fn is_hostname(name: &[u8]) -> bool {
+pub fn is_hostname(name: &[u8]) -> bool {
     name.len() < 256 && name.iter().all(|b| b.is_ascii_alphanumeric() || b"-.".contains(b))
 }
 
 /// The state of periodic pinging.
 #[derive(Default)]
-pub struct PingState {
+pub(crate) struct PingState {
     last_random_ping: Option<Millis>,
     /// The send time of the last ping that this replica's master was late to answer and that this replica reported to
     /// the voting nodes.

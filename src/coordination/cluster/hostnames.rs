@@ -9,9 +9,10 @@
 //!
 //! Counterpart in C Redis: none. Redis gives host names only to clients.
 
+use redstart_base::millis::Millis;
+
 use super::core::{Action, Cluster, Facts};
 use super::nodes::{Host, Link, MYSELF, Node, Peer};
-use crate::base::millis::Millis;
 
 /// How long a node is unreachable before the first probe, and the time between probes.
 const PROBE_INTERVAL_MS: i64 = 1_000;

@@ -11,11 +11,12 @@
 //! master            pauses writes ─> Ping (paused, offset N)                      ─> becomes a replica
 //! ```
 
+use redstart_base::millis::Millis;
+
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{MYSELF, Peer};
 use super::restart_check::REQUEST_MS;
 use super::wire::{Body, Message};
-use crate::base::millis::Millis;
 
 /// How long a manual failover may take.
 pub const TIMEOUT_MS: i64 = 5_000;
@@ -38,7 +39,7 @@ pub enum FailoverMode {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub enum ManualFailover {
+pub(crate) enum ManualFailover {
     #[default]
     None,
     /// This replica waits to learn the replication offset at which its master paused writes, and then to reach that

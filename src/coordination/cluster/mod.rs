@@ -13,20 +13,20 @@ pub mod ack_group;
 pub(crate) mod addresses;
 pub mod admin;
 pub(crate) mod claims;
-pub mod config_file;
+pub(crate) mod config_file;
 pub mod core;
-pub(crate) mod coverage;
+pub mod coverage;
 pub mod data;
 pub(crate) mod election;
 mod epoch;
 pub(crate) mod failure;
-pub(crate) mod gossip;
+pub mod gossip;
 mod hostnames;
 pub mod manual_failover;
 mod moved_slots;
-pub(crate) mod nodes;
+pub mod nodes;
 pub(crate) mod publish;
-pub(crate) mod quorum;
+pub mod quorum;
 pub(crate) mod replica_migration;
 pub(crate) mod restart_check;
 pub mod slot_migration;
@@ -34,13 +34,13 @@ pub mod voters;
 pub mod wire;
 
 /// The default offset from the client port to the bus port.
-pub(crate) const BUS_PORT_OFFSET: u16 = 10_000;
+pub const BUS_PORT_OFFSET: u16 = 10_000;
 
 /// The unique id of a node.
-pub type NodeId = crate::base::ids::RunId;
+pub type NodeId = redstart_base::ids::RunId;
 
-pub use crate::base::slots::{SLOTS, Slot, SlotSet};
 pub use addresses::{ClientAddress, ClientTransport};
 pub use core::{Action, Cluster, Facts, Settings, To, Via};
 pub use nodes::{Address, Flags, Host, MYSELF, Node, Peer};
+pub use redstart_base::slots::{SLOTS, Slot, SlotSet};
 pub use wire::Message;

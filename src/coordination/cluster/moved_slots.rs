@@ -4,9 +4,10 @@
 //! crashed before it saved them, they are the only copy. A restarted master therefore deletes them only after the owner
 //! has confirmed that it has the data of its slots. Otherwise it marks the slots as importing, as Redis does.
 
+use redstart_base::slots::SlotSet;
+
 use super::core::{Action, Cluster, Facts, Level};
 use super::nodes::MYSELF;
-use crate::base::slots::SlotSet;
 
 /// The time within which a responsive master has decided about its moved slots. It includes the wait for its replicas.
 const DECISION_MS: i64 = 10_000;
@@ -68,7 +69,7 @@ impl Cluster {
 
     /// Returns true if this node may have lost the keys of imported slots, and a master that may have a copy of them has
     /// not responded since. New snapshots must then not state that they have the data of this shard's slots.
-    pub(crate) fn awaits_former_owner(&self) -> bool {
+    pub fn awaits_former_owner(&self) -> bool {
         let mut other_masters = self.nodes.slot_owners().filter(|(peer, _)| *peer != MYSELF);
         !self.data.files.has_slot_data && other_masters.any(|(_, node)| node.acked_ping_sent.is_none())
     }

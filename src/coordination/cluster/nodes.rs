@@ -10,11 +10,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use redstart_base::millis::Millis;
+
 use super::NodeId;
 use super::addresses::ClientAddress;
 use super::voters::Grant;
 use super::wire::LeaseHeader;
-use crate::base::millis::Millis;
 
 /// The blacklist entries of CLUSTER FORGET are gossiped with a delay and in whole seconds. Two entries whose expiry
 /// times differ by less than this are taken to come from the same command.
@@ -49,9 +50,9 @@ bitflags::bitflags! {
 }
 
 impl Flags {
-    pub const NONE: Flags = Flags::empty();
+    pub(crate) const NONE: Flags = Flags::empty();
 
-    pub const fn or(self, other: Flags) -> Flags {
+    pub(crate) const fn or(self, other: Flags) -> Flags {
         self.union(other)
     }
 
@@ -60,7 +61,7 @@ impl Flags {
     }
 
     /// Returns only the `MASTER` and `REPLICA` bits.
-    pub fn role(self) -> Flags {
+    pub(crate) fn role(self) -> Flags {
         self & (Flags::MASTER | Flags::REPLICA)
     }
 }
@@ -79,7 +80,7 @@ impl Default for Host {
 }
 
 impl Host {
-    pub const MAX: usize = 45;
+    pub(crate) const MAX: usize = 45;
 
     /// Returns `None` if the host is too long or has a character that is not allowed in a field of nodes.conf.
     pub fn parse(text: &[u8]) -> Option<Host> {
@@ -91,7 +92,7 @@ impl Host {
         })
     }
 
-    pub fn as_bytes(&self) -> &[u8] {
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.length)]
     }
 
@@ -154,7 +155,7 @@ pub struct Node {
     pub address: Address,
     pub client_address: ClientAddress,
     pub hostname: Vec<u8>,
-    pub human_name: Vec<u8>,
+    pub(crate) human_name: Vec<u8>,
     pub shard: Option<NodeId>,
     pub config_epoch: u64,
     /// The number of slots that the node owns.
@@ -162,72 +163,72 @@ pub struct Node {
     pub master: Option<Peer>,
     pub link: Link,
     /// The link was opened to the node's host name instead of its recorded address.
-    pub is_by_name: bool,
+    pub(crate) is_by_name: bool,
     /// When to connect to the node's host name, if the node is still unreachable then.
-    pub next_hostname_probe: Option<Millis>,
-    pub created: Millis,
+    pub(crate) next_hostname_probe: Option<Millis>,
+    pub(crate) created: Millis,
     /// The send time of the oldest unanswered ping.
-    pub ping_sent: Option<Millis>,
-    pub pong_received: Option<Millis>,
+    pub(crate) ping_sent: Option<Millis>,
+    pub(crate) pong_received: Option<Millis>,
     /// The send time of the latest ping.
-    pub pinged: Option<Millis>,
+    pub(crate) pinged: Option<Millis>,
     /// The send time of the latest ping that the node has answered.
-    pub acked_ping_sent: Option<Millis>,
+    pub(crate) acked_ping_sent: Option<Millis>,
     /// When any message was last received from the node.
     pub data_received: Option<Millis>,
-    pub failed_at: Option<Millis>,
+    pub(crate) failed_at: Option<Millis>,
     /// When the local node last voted for a replica to replace this master.
-    pub voted_at: Option<Millis>,
+    pub(crate) voted_at: Option<Millis>,
     /// When the local node last sent this peer a PONG. The peer may accept writes for one node timeout after that.
-    pub answered_at: Option<Millis>,
+    pub(crate) answered_at: Option<Millis>,
     /// When, and for which replica, the local node voted in an automatic failover of this master.
-    pub failover_vote: Option<(Millis, Peer)>,
+    pub(crate) failover_vote: Option<(Millis, Peer)>,
     /// When this node last asked the local node for a vote, or to pause its writes for a manual failover.
-    pub failover_requested_at: Option<Millis>,
+    pub(crate) failover_requested_at: Option<Millis>,
     pub offset: u64,
     /// Since when the node has been a master with slots but no working replica.
-    pub orphaned_at: Option<Millis>,
+    pub(crate) orphaned_at: Option<Millis>,
     /// Failure reports about the node: the reporter and the time of its latest report.
-    pub reports: Vec<(Peer, Millis)>,
+    pub(crate) reports: Vec<(Peer, Millis)>,
     /// The hash of the slot claim last processed from this peer, and the version of the slot table at that time. An
     /// identical claim is skipped until the table changes.
-    pub processed_claim: Option<(u64, u64)>,
+    pub(crate) processed_claim: Option<(u64, u64)>,
     /// During a handshake: the node's id came from gossip, and the reply must match it.
-    pub has_expected_id: bool,
+    pub(crate) has_expected_id: bool,
     /// Redstart's header extension (write lease and voter fields) from the node's last message. `None` if the node does
     /// not run Redstart.
-    pub lease_header: Option<LeaseHeader>,
+    pub(crate) lease_header: Option<LeaseHeader>,
     /// The last write lease that the local node, as a voter, granted to this peer.
-    pub grant_given: Option<Grant>,
+    pub(crate) grant_given: Option<Grant>,
     /// When the local node sent the latest lease request that this peer granted.
-    pub grant_received: Option<Millis>,
+    pub(crate) grant_received: Option<Millis>,
     /// The send time of the last ping that the node has answered, as its PONG repeats it. `acked_ping_sent` can be later
     /// than that if several pings were unanswered.
     pub(super) echoed_ping_sent: Option<Millis>,
     /// In its last reply, this peer refused the local node a write lease, because the peer has voted in a newer epoch.
-    pub needs_new_epoch: bool,
+    pub(crate) needs_new_epoch: bool,
     /// The incarnation number in this peer's last ping, which changes when the peer loses its voter state file. `Some`
     /// also proves that the peer knows the local node.
-    pub ping_incarnation: Option<u32>,
+    pub(crate) ping_incarnation: Option<u32>,
     /// The node has answered a MEET, but has not shown yet that it knows the local node. Pings to it are sent as MEET.
-    pub repeats_meet: bool,
+    pub(crate) repeats_meet: bool,
     /// When the local node saw this peer change from replica to master.
-    pub promoted_at: Option<Millis>,
+    pub(crate) promoted_at: Option<Millis>,
     /// The replica that has replaced this master in a failover. Shard ids cannot show this, because neither nodes.conf
     /// nor an UPDATE message has those of other nodes.
-    pub successor: Option<NodeId>,
-    pub is_valkey: bool,
+    pub(crate) successor: Option<NodeId>,
+    pub(crate) is_valkey: bool,
     /// The node was flagged `noaddr` in nodes.conf.
-    pub had_no_address: bool,
+    pub(crate) had_no_address: bool,
     /// The round-trip time of the last ping, in ms.
-    pub round_trip: i64,
+    pub(crate) round_trip: i64,
     /// A different address from which the node has connected, and when. It is adopted unless the recorded address still
     /// responds.
-    pub pending_address: Option<(Address, Millis)>,
+    pub(crate) pending_address: Option<(Address, Millis)>,
 }
 
 impl Node {
-    pub fn new(id: NodeId, flags: Flags, address: Address, now: Millis) -> Node {
+    pub(crate) fn new(id: NodeId, flags: Flags, address: Address, now: Millis) -> Node {
         Node {
             id,
             flags,
@@ -284,11 +285,11 @@ impl Node {
         self.is_master() && self.slots > 0
     }
 
-    pub(crate) fn has_failed(&self) -> bool {
+    pub fn has_failed(&self) -> bool {
         self.flags.has(Flags::FAIL)
     }
 
-    pub(crate) fn is_failing(&self) -> bool {
+    pub fn is_failing(&self) -> bool {
         self.flags.has(Flags::FAIL.or(Flags::PFAIL))
     }
 
@@ -297,7 +298,7 @@ impl Node {
     ///
     /// Returns false for a node that has not answered since startup, because all nodes may have restarted with new
     /// addresses. The exception is a node that nodes.conf already flagged `noaddr`.
-    pub(crate) fn is_displaced(&self) -> bool {
+    pub fn is_displaced(&self) -> bool {
         self.flags.has(Flags::NO_ADDRESS) && (self.acked_ping_sent.is_some() || self.had_no_address)
     }
 
@@ -321,7 +322,7 @@ impl Node {
     }
 
     /// Returns true for a Redstart node newer than 0.1.0, which sets `LeaseHeader::is_revision_2`.
-    pub(crate) fn is_revision_2(&self) -> bool {
+    pub fn is_revision_2(&self) -> bool {
         self.lease_header.is_some_and(|header| header.is_revision_2)
     }
 
@@ -346,14 +347,14 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    pub fn new(myself: Node) -> Nodes {
+    pub(crate) fn new(myself: Node) -> Nodes {
         let (by_id, forgotten) = (BTreeMap::new(), BTreeMap::new());
         let mut nodes = Nodes { peers: Vec::new(), nodes: Vec::new(), by_id, next: 0, forgotten };
         nodes.insert(myself);
         nodes
     }
 
-    pub fn insert(&mut self, node: Node) -> Peer {
+    pub(crate) fn insert(&mut self, node: Node) -> Peer {
         let peer = Peer(self.next);
         self.next += 1;
         self.by_id.insert(node.id, peer);
@@ -372,7 +373,7 @@ impl Nodes {
         }
     }
 
-    pub fn remove(&mut self, peer: Peer) -> Option<Node> {
+    pub(crate) fn remove(&mut self, peer: Peer) -> Option<Node> {
         debug_assert_ne!(peer, MYSELF);
         let index = self.index_of(peer)?;
         self.peers.remove(index);
@@ -410,7 +411,7 @@ impl Nodes {
     }
 
     /// Changes a node's id, for example when its handshake completes.
-    pub fn rename(&mut self, peer: Peer, id: NodeId) {
+    pub(crate) fn rename(&mut self, peer: Peer, id: NodeId) {
         let Some(node) = self.get_mut(peer) else { return };
         let before = std::mem::replace(&mut node.id, id);
         self.unindex(before, peer);
@@ -432,7 +433,7 @@ impl Nodes {
         self.index_of(peer).map(|index| &self.nodes[index])
     }
 
-    pub fn get_mut(&mut self, peer: Peer) -> Option<&mut Node> {
+    pub(crate) fn get_mut(&mut self, peer: Peer) -> Option<&mut Node> {
         self.index_of(peer).map(|index| &mut self.nodes[index])
     }
 
@@ -456,12 +457,12 @@ impl Nodes {
         self.peers.iter().copied().zip(&self.nodes)
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = (Peer, &mut Node)> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (Peer, &mut Node)> {
         self.peers.iter().copied().zip(&mut self.nodes)
     }
 
     /// Returns the replicas of `master`.
-    pub(crate) fn replicas_of(&self, master: Peer) -> impl Iterator<Item = (Peer, &Node)> {
+    pub fn replicas_of(&self, master: Peer) -> impl Iterator<Item = (Peer, &Node)> {
         self.iter().filter(move |(_, node)| node.master == Some(master))
     }
 
@@ -475,12 +476,12 @@ impl Nodes {
         self.slot_owners().count() / 2 + 1
     }
 
-    pub fn forget(&mut self, id: NodeId, until: Millis) {
+    pub(crate) fn forget(&mut self, id: NodeId, until: Millis) {
         self.forgotten.insert(id, until);
     }
 
     /// Returns true if this id is still blacklisted.
-    pub fn is_forgotten(&mut self, id: NodeId, now: Millis) -> bool {
+    pub(crate) fn is_forgotten(&mut self, id: NodeId, now: Millis) -> bool {
         self.forgotten.retain(|_, until| now.since(*until) < SAME_FORGET_MS);
         self.forgotten.get(&id).is_some_and(|until| *until > now)
     }
@@ -497,7 +498,7 @@ impl Nodes {
     }
 
     /// Returns the blacklisted ids, each with its remaining time in seconds.
-    pub fn forgotten(&self, now: Millis) -> Vec<(NodeId, u64)> {
+    pub(crate) fn forgotten(&self, now: Millis) -> Vec<(NodeId, u64)> {
         let left = |until: &Millis| u64::try_from(until.since(now) / 1000).ok().filter(|seconds| *seconds > 0);
         let gone = self.forgotten.iter().filter(|(id, _)| self.find(**id).is_none());
         gone.filter_map(|(id, until)| Some((*id, left(until)?))).collect()

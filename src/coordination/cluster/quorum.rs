@@ -3,10 +3,11 @@
 //! The failure detector in `failure` waits a full node timeout, because its verdict starts an election. The checks here
 //! react sooner. They are used for decisions that are safe even if a slow node is mistaken for a dead one.
 
+use redstart_base::millis::Millis;
+
 use super::core::{Cluster, Facts};
 use super::nodes::{Flags, MYSELF, Node, Peer};
 use super::voters::Policy;
-use crate::base::millis::Millis;
 
 /// A node is unresponsive if a ping has been unanswered for this long, or for the node timeout if that is shorter.
 const PING_LIMIT_MS: i64 = 2_000;
@@ -30,7 +31,7 @@ pub enum FailoverBlocker {
 
 impl Cluster {
     /// Returns true if the node has replied since this node started and no ping to it is late.
-    pub(crate) fn is_responsive(&self, facts: &Facts, peer: Peer) -> bool {
+    pub fn is_responsive(&self, facts: &Facts, peer: Peer) -> bool {
         let node = &self.nodes[peer];
         let limit = if Cluster::is_linked(node) { self.ping_limit() } else { RECONNECT_LIMIT_MS };
         // Do not count the time for which this node was stalled, because the peer's PONG may be waiting unread. That

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::millis::Millis;
+
 use super::core::{Cluster, Facts, Level};
 use super::nodes::{Flags, Node, Peer};
-use crate::base::millis::Millis;
 
 /// How long a master must be orphaned before a replica migrates to it. Its replica may recover, or a failover may be in
 /// progress.

@@ -9,11 +9,12 @@
 //! the master's files therefore prevail. An AOF with keys also prevails over an empty replica, because removing a
 //! FLUSHALL from the AOF is the usual way to undo that command.
 
+use redstart_base::millis::Millis;
+
 use super::core::{Cluster, Facts, Level, To};
 use super::data::LoadedFiles;
 use super::nodes::{Flags, MYSELF, Node, Peer};
 use super::wire::{Body, LeaseHeader};
-use crate::base::millis::Millis;
 
 /// How long a restarted master waits for its replicas to respond. This equals the time for which a Redis master refuses
 /// writes after it starts.

@@ -16,14 +16,15 @@ mod import;
 
 use std::collections::VecDeque;
 
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::slots::{Slot, SlotSet};
+
 use super::NodeId;
 use super::admin::SetSlotAction;
 use super::core::{Cluster, Facts, Level, Via};
 use super::nodes::{MYSELF, Peer};
 use super::wire::Message;
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::base::slots::{Slot, SlotSet};
 
 /// The name of a job, which is the same on both nodes.
 pub type JobName = RunId;
@@ -334,7 +335,7 @@ impl Migrations {
     }
 
     /// Returns true if another node may have claimed slots of this node without its knowledge.
-    pub(crate) fn has_granted(&self) -> bool {
+    pub fn has_granted(&self) -> bool {
         self.active.iter().any(|job| job.state == State::Granted)
     }
 
@@ -362,7 +363,7 @@ impl Cluster {
     }
 
     /// Returns the node that owns all of `slots`.
-    pub fn sole_owner(&self, slots: &SlotSet) -> Result<Peer, String> {
+    pub(crate) fn sole_owner(&self, slots: &SlotSet) -> Result<Peer, String> {
         let mut found = None;
         for slot in slots.iter() {
             let owner = self.owners.of(slot).ok_or_else(|| format!("Slot {slot} has no node served."))?;

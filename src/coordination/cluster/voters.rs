@@ -21,13 +21,14 @@ mod vote;
 
 use std::collections::BTreeSet;
 
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_base::slots::SlotSet;
+
 use super::NodeId;
 use super::core::{Cluster, Facts, To};
 use super::nodes::{MYSELF, Peer};
 use super::wire::{Body, LeaseHeader, Message, ReconfigMsg};
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
-use crate::base::slots::SlotSet;
 
 pub use config::{ConfigVersion, Policy, VoterConfig, VoterId};
 pub use file::VoterFileError;
@@ -35,7 +36,7 @@ pub use rule::Rule;
 pub use selection::NoConfigReason;
 
 #[derive(Debug, Default)]
-pub struct Voters {
+pub(crate) struct Voters {
     /// A random number that is generated when the voter state file is created. A new value shows other nodes that this
     /// node has lost its record of votes.
     pub incarnation: u32,
@@ -71,7 +72,7 @@ struct SlotVote {
 
 /// A write lease that this node, as a voter, has granted to a master.
 #[derive(Clone, Debug)]
-pub struct Grant {
+pub(crate) struct Grant {
     at: Millis,
     /// When the master sent its request for the write lease, on the master's clock.
     request_time: u64,
@@ -104,7 +105,7 @@ impl Cluster {
 
     /// Like `is_voting_member`, but also requires that the node has not lost its voter state file: its incarnation
     /// number must match the one in the voter configuration.
-    pub(crate) fn is_valid_voter(&self, peer: Peer) -> bool {
+    pub fn is_valid_voter(&self, peer: Peer) -> bool {
         self.is_voting_member(peer)
             && (!self.has_voter_config() || self.voters.config.all().any(|voter| self.peer_of(voter) == Some(peer)))
     }

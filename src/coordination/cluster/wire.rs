@@ -21,22 +21,22 @@ use core::net::{Ipv4Addr, Ipv6Addr};
 use std::fmt;
 use std::num::NonZeroU16;
 
-use crate::base::ids::RunId;
+use redstart_base::ids::RunId;
+use redstart_base::slots::{Slot, SlotSet};
 
 use super::NodeId;
 use super::addresses::ClientAddress;
 use super::nodes::{Address, Flags, Host};
 use super::voters::ConfigVersion;
-use crate::base::slots::{Slot, SlotSet};
 
 mod ack_group;
-pub mod voters;
+pub(crate) mod voters;
 
-pub use ack_group::{GroupMessage, GroupRequest};
+pub(crate) use ack_group::{GroupMessage, GroupRequest};
 pub use voters::ReconfigMsg;
 
 /// The length of the header, which is also the minimum length of a message.
-pub const HEADER: usize = 2256;
+pub(crate) const HEADER: usize = 2256;
 /// The number of leading bytes from which the function `length` can read a message's total length.
 pub(crate) const PREFIX: usize = 8;
 const VERSION: u16 = 1;
@@ -85,19 +85,19 @@ pub struct Message {
     pub sender: NodeId,
     pub current_epoch: u64,
     /// The sender's config epoch, or its master's if the sender is a replica.
-    pub config_epoch: u64,
-    pub offset: u64,
+    pub(crate) config_epoch: u64,
+    pub(crate) offset: u64,
     /// The sender's slots, or its master's if the sender is a replica.
-    pub slots: SlotSet,
+    pub(crate) slots: SlotSet,
     /// The sender's master, if the sender is a replica.
-    pub master: Option<NodeId>,
+    pub(crate) master: Option<NodeId>,
     /// The sender's address. If the host is empty, the receiver uses the connection's remote address.
-    pub address: Address,
-    pub flags: Flags,
+    pub(crate) address: Address,
+    pub(crate) flags: Flags,
     /// The cluster state is `ok` in the sender's view.
-    pub is_ok: bool,
+    pub(crate) is_ok: bool,
     /// The sender has paused writes for a manual failover.
-    pub is_paused: bool,
+    pub(crate) is_paused: bool,
     /// In a vote request: vote even though the master has not failed.
     pub is_forced: bool,
     /// Present if the sender is a Redstart node.
@@ -110,48 +110,48 @@ pub struct Message {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseHeader {
     /// The version of the sender's voter configuration.
-    pub config_version: ConfigVersion,
+    pub(crate) config_version: ConfigVersion,
     /// When the write lease or vote was requested, on the requester's clock. A reply echoes this time.
-    pub request_time: u64,
+    pub(crate) request_time: u64,
     /// The sender's incarnation, which changes when the sender loses its voter state file.
-    pub incarnation: u32,
+    pub(crate) incarnation: u32,
     /// In a reply: the sender grants the receiver a write lease.
     pub is_granted: bool,
     /// The sender has stopped accepting writes and gives up its write lease.
     pub is_released: bool,
     /// The sender is a master that holds a write lease from the voters.
-    pub is_leased: bool,
+    pub(crate) is_leased: bool,
     /// The sender runs revision 2 of Redstart's bus extensions. Such a node sets the fields below, falls back to a
     /// majority of the masters if the voters have no quorum, takes over from a master that restarted empty, and accepts
     /// a slot that its owner hands over. Redstart 0.1.0 (revision 1) leaves these bits zero and ignores them.
-    pub is_revision_2: bool,
+    pub(crate) is_revision_2: bool,
     /// The sender is a replica that would stand for election if its master failed.
-    pub is_eligible: bool,
+    pub(crate) is_eligible: bool,
     /// The sender is a replica that has synchronized with its shard since it started. Older releases set this only if
     /// the replica also has keys.
-    pub has_synced: bool,
+    pub(crate) has_synced: bool,
     /// In a reply: the sender has voted on the receiver's slots in a newer epoch. Under a voter configuration, it
     /// therefore refuses the receiver a write lease.
     pub needs_new_epoch: bool,
     /// The sender takes part in search and time series queries over the cluster.
-    pub has_shard_queries: bool,
+    pub(crate) has_shard_queries: bool,
     /// The sender also logs in on its query links, and understands the messages that revision 2 of them has added.
-    pub has_query_revision_2: bool,
+    pub(crate) has_query_revision_2: bool,
     /// The sender has `min-replicas-to-ack` set.
-    pub has_ack_group: bool,
+    pub(crate) has_ack_group: bool,
     /// The sender has not lost the keys of an imported slot in a recent restart. See `moved_slots`.
-    pub has_slot_data: bool,
+    pub(crate) has_slot_data: bool,
     /// The sender has no keys. Releases before 0.3.0 never set this.
-    pub is_empty: bool,
+    pub(crate) is_empty: bool,
     /// The replication id to which the sender's offset refers. Releases before 0.3.0 send none.
-    pub history: Option<HistoryTag>,
+    pub(crate) history: Option<HistoryTag>,
     /// The replication id that the sender had before that one.
-    pub previous_history: Option<HistoryTag>,
+    pub(crate) previous_history: Option<HistoryTag>,
 }
 
 /// A 16-bit hash of a replication id. The message header has no room for whole ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HistoryTag(NonZeroU16);
+pub(crate) struct HistoryTag(NonZeroU16);
 
 impl HistoryTag {
     pub fn of(id: RunId) -> HistoryTag {
@@ -266,20 +266,20 @@ pub enum Body {
 /// The body of PING, PONG and MEET: the gossip section and the extensions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PingPayload {
-    pub gossip: Vec<Gossip>,
-    pub hostname: Option<Vec<u8>>,
-    pub human_name: Option<Vec<u8>>,
-    pub shard: Option<NodeId>,
-    pub client_address: ClientAddress,
+    pub(crate) gossip: Vec<Gossip>,
+    pub(crate) hostname: Option<Vec<u8>>,
+    pub(crate) human_name: Option<Vec<u8>>,
+    pub(crate) shard: Option<NodeId>,
+    pub(crate) client_address: ClientAddress,
     /// Blacklisted nodes, each with its remaining time in seconds.
-    pub forgotten: Vec<(NodeId, u64)>,
+    pub(crate) forgotten: Vec<(NodeId, u64)>,
     /// The open slot migrations, sent by a Redstart master to its Redstart replicas. `None` if the extension is absent.
-    pub migrations: Option<Vec<SlotMigration>>,
+    pub(crate) migrations: Option<Vec<SlotMigration>>,
 }
 
 /// A slot that is being migrated to, or imported from, the node `other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SlotMigration {
+pub(crate) struct SlotMigration {
     pub slot: Slot,
     pub is_migrating: bool,
     pub other: NodeId,
@@ -287,7 +287,7 @@ pub struct SlotMigration {
 
 /// A gossip entry: the sender's view of another node. Times are Unix seconds.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Gossip {
+pub(crate) struct Gossip {
     pub node: NodeId,
     pub ping_sent: u32,
     pub pong_received: u32,

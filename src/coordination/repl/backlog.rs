@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::copy;
+use redstart_base::copy;
 
 /// The minimum and maximum size of a backlog block. The minimum lets small commands share a block. The maximum keeps
 /// the backlog close to `repl-backlog-size`, because only whole blocks are freed.
@@ -167,12 +167,12 @@ impl Backlog {
 
     /// Returns true if the backlog holds all bytes after `offset`, so that a partial resync is possible from there.
     /// This is also true if `offset` is the end of the stream.
-    pub fn can_continue_from(&self, offset: u64) -> bool {
+    pub(crate) fn can_continue_from(&self, offset: u64) -> bool {
         self.active && (self.first..=self.end).contains(&offset)
     }
 
     #[cfg(test)]
-    pub fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.size
     }
 
@@ -243,7 +243,7 @@ impl Backlog {
 
     /// Adds a read position for a replica that has received the stream up to `offset`. Panics unless
     /// [`Backlog::can_continue_from`] is true for `offset`.
-    pub fn attach(&mut self, offset: u64) -> Cursor {
+    pub(crate) fn attach(&mut self, offset: u64) -> Cursor {
         assert!(
             self.can_continue_from(offset),
             "cursor offset {offset} is outside the backlog range {}..={}",
@@ -259,7 +259,7 @@ impl Backlog {
     }
 
     /// Removes a replica's cursor and frees the blocks that only this replica needed.
-    pub fn detach(&mut self, cursor: Cursor) {
+    pub(crate) fn detach(&mut self, cursor: Cursor) {
         self.position(cursor);
         self.cursors[cursor.0] = None;
         self.trim(TRIM_BLOCKS);
@@ -271,7 +271,7 @@ impl Backlog {
     }
 
     /// Advances a replica's cursor after `bytes` more bytes were written to that replica.
-    pub fn advance(&mut self, cursor: Cursor, bytes: u64) {
+    pub(crate) fn advance(&mut self, cursor: Cursor, bytes: u64) {
         let to = self.position(cursor) + bytes;
         assert!(to <= self.end, "cursor advanced past the end of the backlog");
         self.cursors[cursor.0] = Some(to);
@@ -280,7 +280,7 @@ impl Backlog {
 
     /// Returns the number of bytes not yet sent to the cursor's replica.
     #[cfg(test)]
-    pub fn pending(&self, cursor: Cursor) -> u64 {
+    pub(crate) fn pending(&self, cursor: Cursor) -> u64 {
         self.end - self.position(cursor)
     }
 

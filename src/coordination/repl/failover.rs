@@ -10,10 +10,11 @@
 
 use std::collections::VecDeque;
 
+use redstart_base::millis::Millis;
+use redstart_base::num;
+
 use super::LogLine;
 use super::replica::Address;
-use crate::base::millis::Millis;
-use crate::base::num;
 
 /// An operation that the FAILOVER state machine asks the server to perform. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,9 +36,9 @@ pub enum FailoverAction {
 pub struct FailoverArgs {
     /// The host and port of the TO option. The port is not range-checked, because it is only compared with the ports of
     /// the connected replicas.
-    pub target: Option<(String, i64)>,
-    pub timeout_ms: i64,
-    pub force: bool,
+    pub(crate) target: Option<(String, i64)>,
+    pub(crate) timeout_ms: i64,
+    pub(crate) force: bool,
 }
 
 impl FailoverArgs {

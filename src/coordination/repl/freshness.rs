@@ -17,11 +17,12 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_base::ids::RunId;
+
 use super::RdbReplInfo;
 use super::group::Files;
 use super::position::{AofAlignment, IncrSize, Position};
 use super::shutdown_record::{Fingerprint, ShutdownRecord};
-use crate::base::ids::RunId;
 
 /// The files from which the dataset was loaded at startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,13 +108,13 @@ pub struct Freshness {
     pub snapshot_replaces_aof: bool,
 
     /// The replication id and offset that a cluster node compares with those of other nodes. It may be an estimate.
-    pub end: Option<(RunId, u64)>,
+    pub(crate) end: Option<(RunId, u64)>,
     /// The replication id that a cluster node had when it stopped.
     pub last_id: Option<RunId>,
     /// The files are an AOF that is not known to lack anything.
-    pub is_intact_aof: bool,
+    pub(crate) is_intact_aof: bool,
     /// The files are an AOF from which keys were loaded.
-    pub is_aof_with_keys: bool,
+    pub(crate) is_aof_with_keys: bool,
     pub position_file: PositionUpdate,
 
     pub group_files: Files,

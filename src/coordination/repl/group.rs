@@ -26,15 +26,18 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::base::millis::Millis;
+use redstart_base::millis::Millis;
+
 pub use election::{DataRank, Outage, Voter, choose, outage_without};
 pub use fail_point::FailPoint;
 use leader::Leader;
 pub use leader::{Follower, LeaderFacts};
-pub use lineage::{GroupId, Lineage};
+pub(crate) use lineage::{GroupId, Lineage};
 pub use master::Access;
-pub use membership::{MemberSet, Membership, NodeId};
-pub use messages::{Hello, InvalidText, Marker, Record, Report, Role, parse};
+pub use membership::NodeId;
+pub(crate) use membership::{MemberSet, Membership};
+pub use messages::{Hello, Marker, Record, Report, parse};
+pub(crate) use messages::{InvalidText, Role};
 pub use term::Term;
 
 /// How long a master without a record waits before it starts a new group. If it has only lost its files, the replicas
@@ -405,7 +408,7 @@ impl Group {
     }
 
     /// Makes this node one that has never been in a group.
-    pub fn reset(&mut self, now: Millis, store: &mut impl Store) {
+    pub(crate) fn reset(&mut self, now: Millis, store: &mut impl Store) {
         self.record = Record::new(self.next_id());
         self.restore(None, Files::Unverified, now, store);
         self.actions.push_back(GroupAction::CloseLinks);
@@ -433,7 +436,7 @@ impl Group {
     }
 
     /// Records that this replica's master has begun a term, and therefore accepts a sync.
-    pub fn on_master_elected(&mut self) {
+    pub(crate) fn on_master_elected(&mut self) {
         self.actions.push_back(GroupAction::Connect);
     }
 

@@ -22,10 +22,11 @@
 //! Counterpart in C Redis: `masterTryPartialResynchronization`, `shiftReplicationId`, `changeReplicationId`,
 //! `rdbPopulateSaveInfo`, the end of `loadDataFromDisk`.
 
+use redstart_base::ids::RunId;
+use redstart_base::num;
+use redstart_base::rng::Rng;
+
 use super::{Backlog, LogLine};
-use crate::base::ids::RunId;
-use crate::base::num;
-use crate::base::rng::Rng;
 
 /// The private ids of one dataset share this many leading digits, so that only the latest id needs to be stored.
 const PRIVATE_PREFIX_LEN: usize = 24;
@@ -140,7 +141,7 @@ impl Ids {
 }
 
 /// Returns the 1-based number, as used by PSYNC, of the byte that follows `offset`.
-pub fn byte_number(offset: u64) -> i64 {
+pub(crate) fn byte_number(offset: u64) -> i64 {
     i64::try_from(offset).map_or(i64::MAX, |offset| offset.saturating_add(1))
 }
 
@@ -257,7 +258,7 @@ impl Decision {
 }
 
 impl FullResyncReason {
-    pub fn log(&self, replica: &str) -> Vec<LogLine> {
+    pub(crate) fn log(&self, replica: &str) -> Vec<LogLine> {
         const NOT_ACCEPTED: &str = "Partial resynchronization not accepted:";
         match self {
             FullResyncReason::Requested => vec![LogLine::notice(format!("Full resync requested by replica {replica}"))],
@@ -295,7 +296,7 @@ pub fn continue_line(id: RunId, psync2: bool) -> String {
 }
 
 /// Returns the `+FULLRESYNC` reply, which announces a transfer of the dataset as of `offset`.
-pub fn full_resync_line(id: RunId, offset: u64) -> String {
+pub(crate) fn full_resync_line(id: RunId, offset: u64) -> String {
     format!("+FULLRESYNC {id} {offset}\r\n")
 }
 

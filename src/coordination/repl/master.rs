@@ -13,10 +13,11 @@
 
 mod options;
 
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+
 use super::ids::{Ids, full_resync_line};
 use super::{Backlog, Cursor, LogLine};
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
 pub use options::{Acked, Filter, Options, Replconf};
 
 /// An opaque id that the server assigns to a replica's connection.
@@ -144,7 +145,7 @@ pub struct Peer {
     pub ack_offset: u64,
     has_acked: bool,
     /// The highest offset that the replica has reported as fsynced, if any.
-    pub disk_offset: Option<u64>,
+    pub(crate) disk_offset: Option<u64>,
     pub ack_time: Millis,
     requested_at: Millis,
     /// The replication offset at which the replica's snapshot was taken. The replica receives the stream from there.
@@ -254,7 +255,7 @@ impl Replicas {
     }
 
     /// Returns a replica mutably, to change its options or name while it is connected.
-    pub fn get_mut(&mut self, id: PeerId) -> Option<&mut Peer> {
+    pub(crate) fn get_mut(&mut self, id: PeerId) -> Option<&mut Peer> {
         self.peers.iter_mut().find(|peer| peer.id == id)
     }
 

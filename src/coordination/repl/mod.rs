@@ -21,9 +21,10 @@ pub mod position;
 pub mod replica;
 pub mod shutdown_record;
 
-use crate::resp::encode;
+use redstart_base::resp::encode;
 
-pub use backlog::{Backlog, Cursor};
+pub use backlog::Backlog;
+pub(crate) use backlog::Cursor;
 pub use failover::Failover;
 pub use ids::{Ids, RdbReplInfo};
 #[cfg(test)]
@@ -47,15 +48,15 @@ pub struct LogLine {
 }
 
 impl LogLine {
-    pub fn debug(text: impl Into<String>) -> LogLine {
+    pub(crate) fn debug(text: impl Into<String>) -> LogLine {
         LogLine { level: Level::Debug, text: text.into() }
     }
 
-    pub fn notice(text: impl Into<String>) -> LogLine {
+    pub(crate) fn notice(text: impl Into<String>) -> LogLine {
         LogLine { level: Level::Notice, text: text.into() }
     }
 
-    pub fn warning(text: impl Into<String>) -> LogLine {
+    pub(crate) fn warning(text: impl Into<String>) -> LogLine {
         LogLine { level: Level::Warning, text: text.into() }
     }
 }

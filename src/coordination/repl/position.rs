@@ -12,7 +12,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::base::ids::RunId;
+use redstart_base::ids::RunId;
 
 /// The line is padded to this length, so that one write within a disk sector replaces it, even on a full disk.
 const LINE_BYTES: usize = 95;
@@ -91,7 +91,7 @@ impl FromStr for Position {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::samples;
+    use crate::samples;
 
     #[test]
     fn position_matches_format_samples() {

@@ -24,10 +24,11 @@ pub mod transfer;
 use std::collections::VecDeque;
 use std::fmt;
 
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+
 use super::group::Hello;
 use super::{LogLine, command};
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
 pub(super) use handshake::ANNOUNCED_VALKEY_VERSION;
 use handshake::Step;
 use link_failure::{Cause, LinkFailure, Phase};
@@ -394,7 +395,7 @@ impl MasterLink {
 
     /// Forgets the replication id and offset saved for a partial resync, because the dataset was flushed, replaced or
     /// otherwise modified.
-    pub fn discard_resume(&mut self) {
+    pub(crate) fn discard_resume(&mut self) {
         if self.resume.take().is_some() {
             self.notice("Discarding previously cached master state.");
         }
@@ -671,7 +672,7 @@ impl MasterLink {
 
     /// Returns the time of the next reconnection attempt, which may be less than a second away.
     #[cfg(test)]
-    pub fn next_deadline(&self) -> Option<Millis> {
+    pub(crate) fn next_deadline(&self) -> Option<Millis> {
         match &self.state {
             State::Waiting { retry_at } => Some(*retry_at),
             _ => None,
@@ -828,7 +829,7 @@ impl MasterLink {
     }
 
     #[cfg(test)]
-    pub fn resume(&self) -> Option<Resume> {
+    pub(crate) fn resume(&self) -> Option<Resume> {
         self.resume
     }
 

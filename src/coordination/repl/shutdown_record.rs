@@ -13,7 +13,8 @@
 use std::fmt::{self, Write};
 use std::str::FromStr;
 
-use crate::base::crc64;
+use redstart_base::crc64;
+
 use crate::repl::RdbReplInfo;
 
 /// The total length and a combined checksum of one or more files.
@@ -90,9 +91,10 @@ impl FromStr for ShutdownRecord {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::ids::RunId;
+
     use super::*;
-    use crate::base::ids::RunId;
-    use crate::base::samples;
+    use crate::samples;
 
     #[test]
     fn record_matches_format_samples() {

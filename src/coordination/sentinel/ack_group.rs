@@ -12,12 +12,13 @@
 mod advice;
 mod lineage;
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::reader::Element;
+
 use super::core::{Facts, Level, Sentinel};
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Server};
 use super::instance_link::PendingRequest;
-use crate::base::millis::Millis;
 use crate::repl::group::{Report, Term, Voter, choose, outage_without};
-use crate::resp::reader::Element;
 
 /// A server counts as reachable for this long after its last INFO, which is requested every second.
 const REACHABLE_MS: i64 = 2_000;

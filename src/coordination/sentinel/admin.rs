@@ -5,11 +5,12 @@
 //!
 //! Counterpart in C Redis: the branches of `sentinelCommand`, `sentinelSetCommand`, `sentinelConfigSetCommand`.
 
+use redstart_base::glob::{self, Case};
+use redstart_base::num;
+
 use super::core::{Action, Address, Facts, Level, Purpose, Refusal, Sentinel, SimulatedFailure};
 use super::instance::{InstanceId, Key, Master};
 use super::settings::bad_value;
-use crate::base::glob::{self, Case};
-use crate::base::num;
 
 const NO_MASTER: &str = "ERR No such master with that name";
 const DENIED: &str = "ERR Reconfiguration of scripts path is denied for security reasons. Check the \
@@ -179,7 +180,7 @@ impl Sentinel {
     }
 
     /// Handles SENTINEL CKQUORUM: checks that enough sentinels are reachable to reach the quorum and to elect a leader.
-    pub(crate) fn check_quorum(&self, name: &str) -> Result<String, Refusal> {
+    pub fn check_quorum(&self, name: &str) -> Result<String, Refusal> {
         let master = &self.masters[&self.master_key(name)?];
         let usable = 1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count();
         let mut problems = Vec::new();
@@ -208,7 +209,7 @@ impl Sentinel {
     }
 
     /// Handles SENTINEL CONFIG SET.
-    pub(crate) fn config_set(&mut self, name: &[u8], value: &[u8]) -> Result<(), Refusal> {
+    pub fn config_set(&mut self, name: &[u8], value: &[u8]) -> Result<(), Refusal> {
         let shown = |bytes| String::from_utf8_lossy(bytes).into_owned();
         let bad = || Refusal(format!("ERR Invalid value '{}' to SENTINEL CONFIG SET '{}'", shown(value), shown(name)));
         let is_yes = || match value.to_ascii_lowercase().as_slice() {
@@ -242,7 +243,7 @@ impl Sentinel {
     }
 
     /// Handles SENTINEL CONFIG GET.
-    pub(crate) fn config_get(&self, pattern: &[u8]) -> Vec<(&'static str, String)> {
+    pub fn config_get(&self, pattern: &[u8]) -> Vec<(&'static str, String)> {
         let settings = &self.settings;
         let yes = |is: bool| if is { "yes" } else { "no" }.to_string();
         let text = |bytes: &Option<Vec<u8>>| String::from_utf8_lossy(bytes.as_deref().unwrap_or(b"")).into_owned();

@@ -9,10 +9,11 @@
 
 use std::collections::BTreeSet;
 
+use redstart_base::num;
+use redstart_base::quote;
+
 use super::core::{Address, Facts, Sentinel};
 use super::instance::{Key, Master};
-use crate::base::num;
-use crate::base::quote;
 use crate::repl::group;
 
 /// The id of an acknowledgement group is stored as the new name of this command, which does not exist. Redis and earlier

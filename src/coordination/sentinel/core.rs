@@ -7,13 +7,14 @@
 use ::core::net::{IpAddr, Ipv4Addr};
 use std::collections::{BTreeMap, VecDeque};
 
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+
 use super::fail_point::FailPoint;
 use super::instance::{InstanceId, Key, Master};
 use super::instance_link::{InstanceLink, InstanceLinkKey};
 use super::settings::{Settings, Times};
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
 
 /// The current time and other inputs from the environment. The I/O layer passes them with each call into the sentinel
 /// state machine.
@@ -47,7 +48,7 @@ impl Address {
     }
 
     /// Returns false for a host name from sentinel.conf that has not been resolved yet.
-    pub(crate) fn is_resolved(&self) -> bool {
+    pub fn is_resolved(&self) -> bool {
         !self.ip.is_unspecified()
     }
 }
@@ -210,20 +211,20 @@ impl Sentinel {
     }
 
     /// Returns when TILT mode was entered, if it is active. No decisions are made in TILT mode.
-    pub(crate) fn tilt_since(&self) -> Option<Millis> {
+    pub fn tilt_since(&self) -> Option<Millis> {
         self.tilt_since
     }
 
     /// Returns true if this sentinel is configured to grant a write lease to any of its masters.
-    pub(crate) fn grants_leases(&self) -> bool {
+    pub fn grants_leases(&self) -> bool {
         self.masters.values().any(|master| master.config.lease)
     }
 
-    pub(crate) fn is_unsaved(&self) -> bool {
+    pub fn is_unsaved(&self) -> bool {
         self.is_unsaved
     }
 
-    pub(crate) fn simulated(&self) -> SimulatedFailure {
+    pub fn simulated(&self) -> SimulatedFailure {
         self.simulated
     }
 
@@ -285,7 +286,7 @@ impl Sentinel {
     }
 
     /// Returns true if a write of sentinel.conf is queued.
-    pub(crate) fn has_queued_save(&self) -> bool {
+    pub fn has_queued_save(&self) -> bool {
         self.actions.iter().any(|action| matches!(action, Action::Save { .. }))
     }
 
@@ -383,7 +384,7 @@ impl Sentinel {
     }
 
     /// Records the IP address that a hostname currently resolves to.
-    pub(crate) fn set_address(&mut self, host: &str, ip: IpAddr) {
+    pub fn set_address(&mut self, host: &str, ip: IpAddr) {
         let is_new = self.resolved_hosts.insert(host.to_string(), ip).is_none();
         for master in self.masters.values_mut() {
             if is_new && master.server.info.replicas.iter().any(|(listed, _)| listed == host) {

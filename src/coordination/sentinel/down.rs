@@ -7,12 +7,13 @@
 
 use ::core::net::IpAddr;
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::reader::Element;
+
 use super::core::{Facts, Level, Purpose, Sentinel};
 use super::fail_point::FailPoint;
 use super::instance::{InstanceId, Key, Role};
 use super::instance_link::{PendingRequest, Rejection};
-use crate::base::millis::Millis;
-use crate::resp::reader::Element;
 
 /// How many times per `ask_period` this sentinel sends IS-MASTER-DOWN-BY-ADDR to a peer. The rate applies while the
 /// peer has not yet reported the master as down, or has not voted.

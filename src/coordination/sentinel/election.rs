@@ -9,11 +9,12 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::millis::Millis;
+
 use super::core::{Action, Facts, Level, Purpose, Sentinel};
 use super::fail_point::FailPoint;
 use super::failover::State;
 use super::instance::{FailoverBackoff, Key, Master, Vote};
-use crate::base::millis::Millis;
 
 /// The maximum random delay added to the failover backoff after this sentinel votes, so that the sentinels do not all
 /// start a failover at once.

@@ -3,7 +3,7 @@
 //! Invariant: a fail point has an effect only in a build with debug assertions or with the Cargo feature `fail-points`.
 
 use super::{Lease, Sentinel};
-use crate::base::fail_points::{HAS_FAIL_POINTS, expect_supported};
+use crate::fail_points::{HAS_FAIL_POINTS, expect_supported};
 
 /// `tests/sim/sentinel/rule_mutations.rs` shows what goes wrong with each fail point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

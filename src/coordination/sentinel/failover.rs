@@ -10,6 +10,9 @@
 //!
 //! Counterpart in C Redis: `sentinelFailoverStateMachine`.
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::reader::Element;
+
 use super::ack_group::{Ballot, Step};
 use super::core::{Action, Facts, Level, Refusal, Sentinel};
 use super::election::Outcome;
@@ -17,8 +20,6 @@ use super::fail_point::FailPoint;
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Reconf, Replica, Role, Server};
 use super::instance_link::{InstanceLink, PendingRequest};
 use super::selection::is_ahead;
-use crate::base::millis::Millis;
-use crate::resp::reader::Element;
 
 /// Before starting a leader election, a sentinel waits this long multiplied by its rank (its position in id order). The
 /// delay is longer than the spread of the times at which the sentinels reach ODOWN.
@@ -54,7 +55,7 @@ pub enum State {
 
 impl State {
     /// Returns the name of the state as shown by SENTINEL MASTER.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             State::WaitStart => "wait_start",
             State::SelectReplica => "select_slave",
@@ -67,11 +68,11 @@ impl State {
 
 #[derive(Clone, Debug)]
 pub struct Failover {
-    pub state: State,
-    pub epoch: u64,
+    pub(crate) state: State,
+    pub(crate) epoch: u64,
     /// True if started by SENTINEL FAILOVER, which proceeds whether or not the master is down.
-    pub is_forced: bool,
-    pub promoted: Option<Key>,
+    pub(crate) is_forced: bool,
+    pub(crate) promoted: Option<Key>,
     pub(super) started: Millis,
     pub(super) since: Millis,
     /// True if the master promotes the replica itself, through FAILOVER TO.

@@ -8,14 +8,15 @@
 
 use ::core::net::IpAddr;
 
+use redstart_base::millis::Millis;
+use redstart_base::num;
+
 use super::core::{Action, Address, Facts, Level, Purpose, Script, Sentinel};
 use super::fail_point::FailPoint;
 use super::failover::Failover;
 use super::instance::{InstanceId, Key, Master, Peer, Vote};
 use super::instance_link::{HELLO_CHANNEL, InstanceLink, PendingRequest};
 use super::reconfirm::EpochConflict;
-use crate::base::millis::Millis;
-use crate::base::num;
 
 /// Returns the sender's id if this PUBLISH is the hello of a sentinel.
 pub fn hello_sender<'a>(channel: &[u8], message: &'a [u8]) -> Option<&'a str> {

@@ -4,9 +4,10 @@
 //!
 //! Counterpart in C Redis: the first half of `sentinelRefreshInstanceInfo`.
 
+use redstart_base::num;
+
 use super::instance::Role;
 use super::lease_command::NOT_OFFERED;
-use crate::base::num;
 use crate::repl::group::{self, Report};
 
 /// A parsed INFO reply of Redis 2.8 or later. Older versions are supported as far as they have the fields.

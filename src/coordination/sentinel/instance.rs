@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::millis::Millis;
+
 use super::core::Address;
 use super::doctor::Health;
 use super::failover::Failover;
@@ -13,7 +15,6 @@ use super::info::Info;
 use super::instance_link::InstanceLinkKey;
 use super::reconfirm::{EpochConflict, Reconfirmation};
 use super::renewal::Grants;
-use crate::base::millis::Millis;
 use crate::repl::group::GroupId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -173,7 +174,8 @@ impl Master {
         &self.name
     }
 
-    pub fn config(&self) -> &MasterConfig {
+    #[cfg(test)]
+    pub(crate) fn config(&self) -> &MasterConfig {
         &self.config
     }
 
@@ -294,7 +296,8 @@ impl Peer {
         }
     }
 
-    pub fn id(&self) -> &str {
+    #[cfg(test)]
+    pub(crate) fn id(&self) -> &str {
         &self.id
     }
 }

@@ -11,11 +11,12 @@
 use ::core::net::IpAddr;
 use std::collections::VecDeque;
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::reader::{self, Element};
+
 use super::core::{Action, Address, Facts, Level, LinkEvent, LinkId, Purpose, Sentinel, UNSAVED};
 use super::instance::{InstanceId, Key};
 use super::permissions::{Denials, acl_name};
-use crate::base::millis::Millis;
-use crate::resp::reader::{self, Element};
 
 /// The Pub/Sub channel for hello messages.
 pub const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";

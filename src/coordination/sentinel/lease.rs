@@ -15,9 +15,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::millis::Millis;
+
 use super::fail_point::FailPoint;
 use super::lease_command::{LeaseCommand, OffReason, Renewal, Status};
-use crate::base::millis::Millis;
 
 /// A master assumes that a sentinel still monitors it for this long after that sentinel's last message.
 const PRESENT_MS: i64 = 10_000;
@@ -168,7 +169,7 @@ impl Lease {
 
     /// Returns true while a restarted master briefly waits for a sentinel to confirm that it needs a write lease. Until
     /// then, the only evidence is a lease file that may belong to another server.
-    pub(crate) fn is_unconfirmed(&self) -> bool {
+    pub fn is_unconfirmed(&self) -> bool {
         self.term.is_unconfirmed
     }
 

@@ -6,7 +6,7 @@
 //!
 //! Counterpart in C Redis: none.
 
-use crate::base::num;
+use redstart_base::num;
 
 /// The word that is sent in place of the timestamp argument to mark a [`LeaseCommand::Promote`].
 const NEXT: &str = "next";
@@ -30,18 +30,18 @@ pub enum LeaseCommand {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Renewal {
-    pub sentinel: String,
+    pub(crate) sentinel: String,
     /// The duration of the granted write lease in milliseconds; 0 if leases are disabled on the sending sentinel.
-    pub ms: i64,
+    pub(crate) ms: i64,
     /// The server's own timestamp, echoed from its last reply. The granted write lease starts at this time. With 0, the
     /// command grants no lease.
-    pub stamp: i64,
+    pub(crate) stamp: i64,
     /// The number of sentinels that the sender knows, alive or not.
-    pub sentinels: usize,
+    pub(crate) sentinels: usize,
     /// The ids of running sentinels that do not support write leases.
-    pub non_granting: Vec<String>,
+    pub(crate) non_granting: Vec<String>,
     /// The replicas that could be promoted in a failover, as `host:port`.
-    pub replicas: Vec<String>,
+    pub(crate) replicas: Vec<String>,
 }
 
 impl LeaseCommand {
@@ -124,14 +124,14 @@ impl std::fmt::Display for OffReason {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The text of the [`OffReason`], if the master accepts writes without a lease.
-    pub off: Option<String>,
+    pub(crate) off: Option<String>,
     /// True if the server restarted as a master and has not held a write lease since. This shows that no sentinel has
     /// promoted it.
-    pub is_restarted: bool,
-    pub is_held: bool,
+    pub(crate) is_restarted: bool,
+    pub(crate) is_held: bool,
     /// The ids of the sentinels that have sent FAILOVER LEASE, each with whether the write lease that it granted is
     /// still valid.
-    pub grantors: Vec<(String, bool)>,
+    pub(crate) grantors: Vec<(String, bool)>,
 }
 
 impl Status {
@@ -157,7 +157,7 @@ impl Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::samples;
+    use crate::samples;
 
     fn parse(line: &str) -> Option<LeaseCommand> {
         LeaseCommand::parse(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())

@@ -8,7 +8,7 @@
 //! Counterpart in C Redis: `sentinel.c`.
 
 mod ack_group;
-pub mod admin;
+pub(crate) mod admin;
 pub mod config_file;
 pub mod core;
 pub(crate) mod doctor;
@@ -39,12 +39,9 @@ pub use core::{
     Action, Address, Event, Facts, Level, LinkEvent, LinkId, Purpose, Refusal, Script, Sentinel, SimulatedFailure,
     UNSAVED,
 };
-pub use doctor::Diagnosis;
-pub use election::IsMasterDownReply;
 pub use fail_point::FailPoint;
 pub use hello::hello_sender;
-pub use instance::{Master, Peer, Replica};
+pub use instance::Replica;
 pub use instance_link::{Certainty, HELLO_CHANNEL};
 pub use lease::Lease;
-pub use settings::{Settings, Times};
-pub use views::{Fields, Instance, Summary};
+pub use views::Instance;

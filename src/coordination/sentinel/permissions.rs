@@ -9,11 +9,12 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::reader::Element;
+
 use super::core::{Facts, Level, Sentinel};
 use super::instance::InstanceId;
 use super::instance_link::{HELLO_CHANNEL, PendingRequest};
-use crate::base::millis::Millis;
-use crate::resp::reader::Element;
 
 /// The commands that keep SENTINEL FAILOVER from losing writes, each with the request that tests it.
 const HANDOVER_COMMANDS: [(&str, &[&str]); 2] =

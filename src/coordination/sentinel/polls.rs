@@ -2,11 +2,12 @@
 //!
 //! Counterpart in C Redis: `sentinelSendPeriodicCommands`.
 
+use redstart_base::millis::Millis;
+
 use super::core::{Facts, Sentinel};
 use super::failover::State;
 use super::instance::{InstanceId, Role};
 use super::instance_link::PendingRequest;
-use crate::base::millis::Millis;
 
 /// The INFO polling period while waiting for a server to change its role. It is short because it adds directly to the
 /// time in which no master accepts writes.

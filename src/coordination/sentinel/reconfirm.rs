@@ -13,12 +13,13 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_base::millis::Millis;
+
 use super::core::{Action, Facts, Level, Sentinel};
 use super::election::Outcome;
 use super::fail_point::FailPoint;
 use super::failover::RANK_MS;
 use super::instance::{Key, Master};
-use crate::base::millis::Millis;
 
 /// The timeout for collecting votes in an election that confirms the current master in a new epoch.
 const VOTE_TIMEOUT_MS: i64 = 1_000;

@@ -13,14 +13,15 @@
 
 use ::core::net::IpAddr;
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::reader::Element;
+
 use super::core::{Address, Facts, Level, Sentinel};
 use super::fail_point::FailPoint;
 use super::instance::{InstanceId, Key, Master, Peer, Replica, Role};
 use super::instance_link::PendingRequest;
 use super::lease;
 use super::lease_command::{LeaseCommand, Renewal, Status};
-use crate::base::millis::Millis;
-use crate::resp::reader::Element;
 
 /// The interval between FAILOVER LEASE commands while the master has no valid write lease grant from this sentinel.
 const URGENT_MS: i64 = 100;
@@ -435,7 +436,7 @@ impl Sentinel {
     }
 
     /// Returns the value of the `lease` field of SENTINEL MASTER.
-    pub fn lease_status(&self, master: &Master) -> String {
+    pub(crate) fn lease_status(&self, master: &Master) -> String {
         match &master.grants.reported {
             _ if !master.config.lease => "off: leases are disabled on this sentinel".to_string(),
             Reported::Nothing => "off: the master has not replied yet".to_string(),

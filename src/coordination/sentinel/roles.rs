@@ -6,12 +6,13 @@
 //!
 //! Counterpart in C Redis: the second half of `sentinelRefreshInstanceInfo`.
 
+use redstart_base::millis::Millis;
+
 use super::core::{Action, Address, Facts, Level, Sentinel};
 use super::fail_point::FailPoint;
 use super::info::{Info, is_replid_set};
 use super::instance::{InstanceId, Key, Master, Reconf, Replica, Role, Server};
 use super::instance_link::{Certainty, PendingRequest};
-use crate::base::millis::Millis;
 
 /// The minimum interval between two attempts to reconfigure the same server.
 const RETRY_MS: i64 = 900;

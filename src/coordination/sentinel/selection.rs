@@ -8,12 +8,13 @@
 
 use std::cmp::Reverse;
 
+use redstart_base::millis::Millis;
+
 use super::core::{Facts, Sentinel};
 use super::fail_point::FailPoint;
 use super::info::{Info, is_replid_set};
 use super::instance::{Key, Master, Replica, Role, Server};
 use super::instance_link::InstanceLink;
-use crate::base::millis::Millis;
 
 /// How a replica's data relates to its master's, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

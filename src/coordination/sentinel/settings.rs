@@ -4,8 +4,9 @@
 //!
 //! Counterpart in C Redis: the `sentinel_*_period` globals and the first fields of `sentinelState`.
 
+use redstart_base::num;
+
 use super::core::Refusal;
-use crate::base::num;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -14,15 +15,15 @@ pub struct Settings {
     /// `requirepass`. It is also used to authenticate to other sentinels, unless `peer_password` is set.
     pub password: Option<Vec<u8>>,
     /// `announce-ip`. If empty, the local address of each connection is announced.
-    pub announce_ip: String,
+    pub(crate) announce_ip: String,
     /// `announce-port`. If 0, `port` is announced.
-    pub announce_port: u16,
+    pub(crate) announce_port: u16,
     /// `sentinel-user` and `sentinel-pass`: the credentials for other sentinels.
-    pub peer_user: Option<Vec<u8>>,
-    pub peer_password: Option<Vec<u8>>,
+    pub(crate) peer_user: Option<Vec<u8>>,
+    pub(crate) peer_password: Option<Vec<u8>>,
     pub resolve_hostnames: bool,
-    pub announce_hostnames: bool,
-    pub deny_scripts_reconfig: bool,
+    pub(crate) announce_hostnames: bool,
+    pub(crate) deny_scripts_reconfig: bool,
 }
 
 impl Default for Settings {
@@ -44,17 +45,17 @@ impl Default for Settings {
 /// The periods and timeouts of a sentinel, in milliseconds.
 #[derive(Clone, Debug)]
 pub struct Times {
-    pub info_period: i64,
-    pub ping_period: i64,
-    pub ask_period: i64,
-    pub publish_period: i64,
-    pub default_down_after: i64,
-    pub default_failover_timeout: i64,
-    pub tilt_trigger: i64,
-    pub tilt_period: i64,
-    pub replica_reconf_timeout: i64,
-    pub min_link_reconnect_period: i64,
-    pub election_timeout: i64,
+    pub(crate) info_period: i64,
+    pub(crate) ping_period: i64,
+    pub(crate) ask_period: i64,
+    pub(crate) publish_period: i64,
+    pub(crate) default_down_after: i64,
+    pub(crate) default_failover_timeout: i64,
+    pub(crate) tilt_trigger: i64,
+    pub(crate) tilt_period: i64,
+    pub(crate) replica_reconf_timeout: i64,
+    pub(crate) min_link_reconnect_period: i64,
+    pub(crate) election_timeout: i64,
     /// This field and the next are limits for notification and reconfiguration scripts. The I/O layer, which runs the
     /// scripts, applies them.
     pub script_max_runtime: i64,

@@ -1,10 +1,12 @@
 //! Unit tests that feed single inputs to one sentinel. `tests/sim/` simulates several sentinels and servers together.
 
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::quote;
+
 use super::core::*;
+use super::election::IsMasterDownReply;
 use super::*;
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::base::quote;
 
 const ID: &str = "c3d1b71256d9099dd06fe40b625f0b3bc908df37";
 const PEER: &str = "7071e5011b6a7a01902e14b73c40df0cda1a4353";

@@ -4,11 +4,12 @@
 //!
 //! Counterpart in C Redis: `addReplySentinelRedisInstance`, `sentinelInfoCommand`.
 
+use redstart_base::millis::Millis;
+
 use super::core::{Facts, Sentinel};
 use super::fail_point::FailPoint;
 use super::instance::{Master, Peer, Reconf, Replica, Role, Server};
 use super::instance_link::InstanceLink;
-use crate::base::millis::Millis;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Instance<'a> {
@@ -69,7 +70,7 @@ impl Sentinel {
         Some((self.display_host(address).into_owned(), address.port))
     }
 
-    pub(crate) fn summaries(&self) -> Vec<Summary> {
+    pub fn summaries(&self) -> Vec<Summary> {
         let summary = |master: &Master| Summary {
             name: master.name.clone(),
             status: match (master.odown_since, master.server.down_since) {
@@ -88,7 +89,7 @@ impl Sentinel {
 
     /// Returns the data for SENTINEL INFO-CACHE: the last INFO reply of the master and then of each replica, with its
     /// age.
-    pub(crate) fn infos(&self, facts: &Facts, name: &str) -> Option<Vec<CachedInfo<'_>>> {
+    pub fn infos(&self, facts: &Facts, name: &str) -> Option<Vec<CachedInfo<'_>>> {
         let master = self.master(name)?;
         let replicas = master.replicas.values().map(|replica| &replica.server);
         let info = |server: &Server| server.info_at.map(|at| facts.now.since(at));

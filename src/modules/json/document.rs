@@ -14,14 +14,15 @@ mod tests;
 
 use std::borrow::Cow;
 
+use redstart_store::keyspace::NewValue;
+use redstart_store::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
+
 use super::builder::Builder;
 use super::node::Node;
 use super::number::Number;
 use super::packed::{ContainerKind, MAX_SIZE};
 use super::view::JsonRef;
 use super::{cbor, text};
-use crate::keyspace::NewValue;
-use crate::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
 
 const TAG: u8 = b'J';
 

@@ -6,8 +6,9 @@
 //! Invariants: the limits on nesting depend only on the contents of a document, so all servers agree on them. A budget
 //! also depends on the memory layout, so commands from a master or the AOF run with an unlimited one.
 
+use redstart_store::call::CmdError;
+
 use super::path::Patterns;
-use crate::call::CmdError;
 
 /// The most arrays and objects that may enclose each other. This is what serde_json parses, here and in RedisJSON.
 pub(super) const MAX_DEPTH: usize = 127;
@@ -42,7 +43,7 @@ fn subtract(remaining: &mut usize, amount: usize, message: &'static str) -> Resu
 }
 
 impl Budget {
-    pub const UNLIMITED: Budget = Budget {
+    pub(crate) const UNLIMITED: Budget = Budget {
         steps: usize::MAX,
         matches: usize::MAX,
         output: usize::MAX,

@@ -34,13 +34,14 @@ mod view;
 
 pub use document::Document;
 pub use limits::Budget;
-pub use number::Number;
+pub(crate) use number::Number;
 pub use path::Path;
 pub use text::to_text;
-pub use view::{ArrayRef, Json, JsonRef, ObjectRef};
+pub(crate) use view::{ArrayRef, Json, JsonRef, ObjectRef};
+
+use redstart_store::value::module::ModuleType;
 
 use super::{Family, builtin};
-use crate::value::module::ModuleType;
 
 pub(super) const FAMILY: Family =
     Family { module: &builtin::JSON, types: &[ModuleType::of::<Document>()], commands: commands::COMMANDS };

@@ -4,8 +4,8 @@
 
 use std::cmp::Ordering;
 
-use crate::base::num;
-use crate::call::CmdError;
+use redstart_base::num;
+use redstart_store::call::CmdError;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Number {

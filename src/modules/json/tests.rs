@@ -2,11 +2,12 @@
 
 mod model;
 
+use redstart_base::rng::Rng;
+
 use super::items::{Items, NewItem};
 use super::node::Node;
 use super::number::{Number, Operation, Precision, f16_to_f64};
 use super::{Json, cbor, packed, text};
-use crate::base::rng::Rng;
 
 pub(super) fn parse(json: &str) -> Node {
     let node = text::parse(json.as_bytes(), None).unwrap().node;

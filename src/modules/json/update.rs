@@ -5,12 +5,13 @@
 
 use std::mem;
 
+use redstart_store::call::CmdError;
+
 use super::builder::Parsed;
 use super::limits::{Budget, check_depth};
 use super::node::Node;
 use super::path::{Path, Step};
 use super::view::{Json, JsonRef};
-use crate::call::CmdError;
 
 /// The matches of a path that a command is going to update.
 #[derive(Debug)]

@@ -51,7 +51,7 @@ impl<'a> JsonRef<'a> {
     }
 
     #[inline]
-    pub fn get(self) -> Json<'a> {
+    pub(crate) fn get(self) -> Json<'a> {
         let container = |kind| match kind {
             ContainerKind::Array => Json::Array(ArrayRef(self)),
             ContainerKind::Object => Json::Object(ObjectRef(self)),

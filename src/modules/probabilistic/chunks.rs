@@ -5,8 +5,8 @@
 //!
 //! Counterpart in C Redis: `SBChain_GetEncodedChunk` and `CF_GetEncodedChunk` in RedisBloom.
 
-use crate::resp::ReplyBuf;
-use crate::value::module::{CommandWriter, LoadError};
+use redstart_base::resp::ReplyBuf;
+use redstart_store::value::module::{CommandWriter, LoadError};
 
 pub(super) const HEADER_CURSOR: i64 = 1;
 const MAX_CHUNK_LEN: usize = 16 << 20;

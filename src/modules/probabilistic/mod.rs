@@ -20,12 +20,12 @@ pub(super) mod top_k;
 
 use std::ops::RangeInclusive;
 
-use crate::base::{float, num};
-use crate::call::{Args, Call, CmdError, Event};
-use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, NewValue};
-use crate::resp::ReplyBuf;
-use crate::value::module::{LoadError, ModuleValue};
+use redstart_base::resp::ReplyBuf;
+use redstart_base::{float, num};
+use redstart_store::call::{Args, Call, CmdError, Event};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Expire, Keyspace, NewValue};
+use redstart_store::value::module::{LoadError, ModuleValue};
 
 /// The most rows of a Count-min sketch or a Top-K. Each item is hashed once per row.
 const MAX_DEPTH: u64 = 65_535;

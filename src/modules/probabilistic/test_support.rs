@@ -1,9 +1,10 @@
 //! Helpers for the unit tests of the probabilistic types.
 
+use redstart_base::rng::Rng;
+use redstart_store::keyspace::{Keyspace, MemoryBudget};
+use redstart_store::value::module::{Item, ItemBuffer, ModuleValue};
+
 use super::chunks::{Chunked, HEADER_CURSOR};
-use crate::base::rng::Rng;
-use crate::keyspace::{Keyspace, MemoryBudget};
-use crate::value::module::{Item, ItemBuffer, ModuleValue};
 
 pub(super) fn unlimited() -> MemoryBudget {
     MemoryBudget::UNLIMITED
@@ -11,13 +12,13 @@ pub(super) fn unlimited() -> MemoryBudget {
 
 /// Returns the budget of a client on a server with 1 MiB of free memory.
 pub(super) fn small_budget() -> MemoryBudget {
-    use crate::call::{Args, Call, Caller, Effects};
-    use crate::resp::{Argv, Proto, ReplyBuf};
+    use redstart_base::resp::{Argv, Proto, ReplyBuf};
+    use redstart_store::call::{Args, Call, Caller, Effects};
     let mut ks = Keyspace::new(1, 1);
     ks.settings.memory_limit.bytes = 1 << 20;
     let (argv, caller) = (Argv::from_args(&[b"x".as_slice()]), Caller::default());
     let (reply, fx) = (&mut ReplyBuf::new(Proto::Resp2), &mut Effects::default());
-    let now = crate::base::millis::Millis(0);
+    let now = redstart_base::millis::Millis(0);
     ks.memory_budget(&Call { args: Args::of(&argv), caller: &caller, now, woken_by: None, reply, fx })
 }
 

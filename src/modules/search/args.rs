@@ -6,8 +6,8 @@
 
 use std::fmt::Display;
 
-use crate::base::{float, num};
-use crate::call::{Args, CmdError};
+use redstart_base::{float, num};
+use redstart_store::call::{Args, CmdError};
 
 /// The most bytes of an argument that an error message repeats.
 const MAX_SHOWN_BYTES: usize = 128;

@@ -3,6 +3,11 @@
 //! Invariants: a master answers only with the coordinator's definition of the index. A master that runs out of time
 //! fails the query.
 
+use redstart_base::codec::{Codec, codec};
+use redstart_base::millis::Millis;
+use redstart_base::slots::Slot;
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::keyspace::Keyspace;
 use roaring::RoaringBitmap;
 
 use super::INDEXED_DB;
@@ -10,13 +15,8 @@ use super::catalog::IndexRef;
 use super::deadline::{Deadline, TIMEOUT};
 use super::index::Index;
 use super::query::{QueryOptions, Survey, Totals};
-use crate::base::codec::{Codec, codec};
-use crate::base::millis::Millis;
-use crate::base::slots::Slot;
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::keyspace::Keyspace;
-use crate::modules::context::Context;
-use crate::modules::shards::{Audience, MALFORMED, Role, RoundId};
+use crate::context::Context;
+use crate::shards::{Audience, MALFORMED, Role, RoundId};
 
 /// An index whose documents are on other masters too.
 pub(super) struct SpreadIndex {
@@ -174,4 +174,4 @@ impl Context<'_> {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(search: Step, QueryTask);
+crate::samples::codec_samples!(search: Step, QueryTask);

@@ -4,8 +4,9 @@
 //!
 //! Counterpart in C Redis: `TimedOut_WithCounter` of RediSearch.
 
-use crate::call::CmdError;
-use crate::modules::context::Clock;
+use redstart_store::call::CmdError;
+
+use crate::context::Clock;
 
 pub(super) const TIMEOUT_MESSAGE: &str = "Timeout limit was reached";
 pub(super) const TIMEOUT: CmdError = CmdError::Fixed(TIMEOUT_MESSAGE);

@@ -8,12 +8,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_store::call::{Call, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::value::module::{ItemReader, ItemWriter, LoadError};
+
 use super::catalog::{Subject, change};
 use super::commands::SPEC;
-use crate::call::{Call, CmdResult};
-use crate::command::spec::*;
-use crate::modules::context::{Context, ContextCommand};
-use crate::value::module::{ItemReader, ItemWriter, LoadError};
+use crate::context::{Context, ContextCommand};
 
 /// The name and the version of the auxiliary record, which follows the keys.
 pub(super) const NAME: &str = "scdtype00";
@@ -165,8 +166,9 @@ fn dictdump(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
 
 #[cfg(test)]
 mod tests {
+    use redstart_store::value::module::ItemBuffer;
+
     use super::*;
-    use crate::value::module::ItemBuffer;
 
     #[test]
     fn dictionaries_load_what_they_save_and_disappear_when_empty() {

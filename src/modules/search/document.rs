@@ -8,14 +8,15 @@
 
 use std::borrow::Cow;
 
+use redstart_base::float;
+use redstart_base::millis::Millis;
+use redstart_store::ds::element::Elem;
+use redstart_store::keyspace::{Db, EntryRef, ValueBuf};
+use redstart_store::value::hash::{Hash, HashRef};
+use redstart_store::value::{Typed, ValueRef};
+
 use super::schema::{Definition, KeyType};
-use crate::base::float;
-use crate::base::millis::Millis;
-use crate::ds::element::Elem;
-use crate::keyspace::{Db, EntryRef, ValueBuf};
-use crate::modules::json::{self, Budget, Json, JsonRef, Number, Path};
-use crate::value::hash::{Hash, HashRef};
-use crate::value::{Typed, ValueRef};
+use crate::json::{self, Budget, Json, JsonRef, Number, Path};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Document<'a> {

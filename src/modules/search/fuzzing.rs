@@ -2,6 +2,12 @@
 //!
 //! Each function panics if it finds a violation.
 
+use redstart_base::millis::Millis;
+use redstart_store::ds::element::Elem;
+use redstart_store::keyspace::{Expire, Keyspace, NewValue};
+use redstart_store::value::hash::HashBuilder;
+use redstart_store::value::module::{ItemBuffer, ItemReader};
+
 use super::INDEXED_DB;
 use super::args::ArgCursor;
 use super::deadline::Deadline;
@@ -9,11 +15,6 @@ use super::index::Index;
 use super::persistence::definitions;
 use super::query::{self, QueryOptions};
 use super::schema::{Definition, parse_definition};
-use crate::base::millis::Millis;
-use crate::ds::element::Elem;
-use crate::keyspace::{Expire, Keyspace, NewValue};
-use crate::value::hash::HashBuilder;
-use crate::value::module::{ItemBuffer, ItemReader};
 
 const SCHEMA: &str = "SCHEMA t TEXT u TEXT NOSTEM INDEXEMPTY g TAG INDEXEMPTY n NUMERIC INDEXMISSING p GEO \
                       v VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC COSINE";

@@ -6,9 +6,10 @@
 
 use std::ops::RangeInclusive;
 
+use redstart_base::float;
+use redstart_store::call::CmdError;
+
 use super::args::find_keyword;
-use crate::base::float;
-use crate::call::CmdError;
 
 /// The values that the GEO commands use.
 const EARTH_RADIUS_METERS: f64 = 6_372_797.560_856;

@@ -39,6 +39,11 @@ mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::millis::Millis;
+use redstart_store::call::{DbId, Garbage};
+use redstart_store::keyspace::{Change, Db, DbChange};
+use redstart_store::value::module::ModuleType;
+
 use self::aggregate::OpenCursors;
 use self::catalog::{LastFlush, RecentChanges, Versions};
 use self::deadline::Deadline;
@@ -46,10 +51,6 @@ use self::dictionaries::Dictionaries;
 use self::index::Index;
 use self::index::prefixes::Prefixes;
 use super::Family;
-use crate::base::millis::Millis;
-use crate::call::{DbId, Garbage};
-use crate::keyspace::{Change, Db, DbChange};
-use crate::value::module::ModuleType;
 
 pub(super) const FAMILY: Family = Family {
     module: &settings::MODULE,
@@ -62,7 +63,7 @@ pub(crate) const INDEXED_DB: DbId = DbId(0);
 
 /// The server-wide state of search.
 #[derive(Debug, Default)]
-pub struct Search {
+pub(crate) struct Search {
     /// Add an index with [`Search::insert`], and pass a removed one to [`Search::discard`]. Both update `prefixes`.
     indexes: BTreeMap<Vec<u8>, Index>,
     prefixes: Prefixes,

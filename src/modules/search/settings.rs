@@ -5,8 +5,9 @@
 //!
 //! Counterpart in C Redis: `config.c` of RediSearch.
 
-use crate::config::Directive;
-use crate::modules::Module;
+use redstart_store::config::Directive;
+
+use crate::Module;
 
 pub(crate) const MODULE: Module = Module {
     name: "search",

@@ -9,13 +9,14 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use redstart_base::float::{DoubleFormat, parse_f64};
+use redstart_base::num::parse_u64;
+use redstart_store::call::{Call, CmdError, CmdResult, Event};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Expire, Keyspace, NewValue};
+use redstart_store::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
+
 use super::commands::SPEC;
-use crate::base::float::{DoubleFormat, parse_f64};
-use crate::base::num::parse_u64;
-use crate::call::{Call, CmdError, CmdResult, Event};
-use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, NewValue};
-use crate::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
 
 const DEFAULT_RESULTS: usize = 5;
 /// The longest prefix of FT.SUGGET in characters.
@@ -345,9 +346,10 @@ fn sugget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+    use redstart_store::value::module::{Item, ItemBuffer};
+
     use super::*;
-    use crate::base::rng::Rng;
-    use crate::value::module::{Item, ItemBuffer};
 
     fn strings(suggestions: &Suggestions, prefix: &str, is_fuzzy: bool, max: usize) -> Vec<String> {
         let found = suggestions.complete(prefix, is_fuzzy, max);

@@ -19,13 +19,13 @@ pub(super) type Field = (u64, u32);
 /// What the encoder and the decoder know after a sample.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct State {
-    pub last: Sample,
-    pub step: u64,
+    pub(crate) last: Sample,
+    pub(crate) step: u64,
     /// The zero bits on each side of the *window*, the part of an XOR that is stored.
-    pub leading: u8,
-    pub trailing: u8,
+    pub(crate) leading: u8,
+    pub(crate) trailing: u8,
     /// True if the encoder has seen NaN, which needs a newer RDB encoding.
-    pub has_nan: bool,
+    pub(crate) has_nan: bool,
 }
 
 impl State {

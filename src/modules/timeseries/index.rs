@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::hash::HashSeed;
+use redstart_store::call::{DbId, Garbage};
+use redstart_store::ds::dict::Dict;
+use redstart_store::keyspace::{Change, DbChange, EntryRef, Keyspace};
+
 use super::labels::{Filter, Label, Labels, Matcher};
 use super::series::Series;
-use crate::base::hash::HashSeed;
-use crate::call::{DbId, Garbage};
-use crate::ds::dict::Dict;
-use crate::keyspace::{Change, DbChange, EntryRef, Keyspace};
 
 #[derive(Default)]
 pub struct LabelIndex {

@@ -2,7 +2,7 @@
 //!
 //! Counterpart in C Redis: `Label` and `parsePredicate` in `indexer.c`.
 
-use crate::call::CmdError;
+use redstart_store::call::CmdError;
 
 /// A label's name and value.
 pub(super) type Label<'a> = (&'a [u8], &'a [u8]);
@@ -87,7 +87,7 @@ impl<'a> Matcher<'a> {
 
 /// Matchers that a series must all satisfy. At least one of them is selective.
 #[derive(Debug)]
-pub(super) struct Filter<'a>(pub Vec<Matcher<'a>>);
+pub(super) struct Filter<'a>(pub(crate) Vec<Matcher<'a>>);
 
 impl<'a> Filter<'a> {
     pub(super) fn parse(expressions: impl Iterator<Item = &'a [u8]>) -> Result<Filter<'a>, CmdError> {

@@ -31,8 +31,9 @@ mod tests;
 pub(crate) use commands::multi;
 pub use index::LabelIndex;
 
+use redstart_store::value::module::ModuleType;
+
 use super::Family;
-use crate::value::module::ModuleType;
 
 pub(super) const FAMILY: Family =
     Family { module: &settings::MODULE, types: &[ModuleType::of::<series::Series>()], commands: commands::ALL };

@@ -5,6 +5,8 @@
 //!
 //! Counterpart in C Redis: `rdb.c` of RedisTimeSeries.
 
+use redstart_store::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
+
 use super::aggregator::{Accumulator, Aggregator, Buckets};
 use super::chunk::{
     Chunk, Decoder, Encoding, Layout, MAX_CHUNK_SIZE, MIN_CHUNK_SIZE, UNCOMPRESSED_SAMPLE_SIZE, nearest_chunk_size,
@@ -15,7 +17,6 @@ use super::rule::Rule;
 use super::samples::Samples;
 use super::series::{DuplicatePolicy, Ignore, Series};
 use super::{Direction, MAX_TIME, Sample};
-use crate::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
 
 /// The first encoding version with each feature.
 mod since {

@@ -9,12 +9,13 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::iter::Peekable;
 
+use redstart_store::call::{CmdError, CmdResult};
+use redstart_store::keyspace::MemoryBudget;
+
 use super::aggregator::{Accumulator, Aggregator, Bucket, Buckets, interpolate};
 use super::samples::Scan;
 use super::series::Series;
 use super::{Direction, MAX_TIME, Sample};
-use crate::call::{CmdError, CmdResult};
-use crate::keyspace::MemoryBudget;
 
 /// The bytes of a row in a reply, without the digits of its timestamp and without its values.
 const ROW_BYTES: u64 = 7;

@@ -5,15 +5,16 @@
 //!
 //! Counterpart in C Redis: `Series` in `tsdb.h`, and `internalAdd`.
 
+use redstart_base::millis::Millis;
+use redstart_store::call::CmdError;
+use redstart_store::keyspace::{Db, EntryRef};
+use redstart_store::value::Typed;
+
 use super::Sample;
 use super::chunk::Layout;
 use super::labels::Labels;
 use super::rule::{Edit, Rule};
 use super::samples::Samples;
-use crate::base::millis::Millis;
-use crate::call::CmdError;
-use crate::keyspace::{Db, EntryRef};
-use crate::value::Typed;
 
 /// What happens to a sample whose timestamp is in use. The discriminants are those of RDB files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,14 +4,15 @@
 //!
 //! Counterpart in C Redis: `config.c` and `parse_policies.c` of RedisTimeSeries.
 
+use redstart_base::{float, num};
+use redstart_store::config::{Directive, DirectiveOrigin};
+use redstart_store::keyspace::Keyspace;
+
 use super::aggregator::{Aggregator, Buckets};
 use super::chunk::{Encoding, Layout, MAX_CHUNK_SIZE, MIN_CHUNK_SIZE};
 use super::series::{DuplicatePolicy, Ignore, Series};
 use super::{MAX_TIME, find_by_name};
-use crate::base::{float, num};
-use crate::config::{Directive, DirectiveOrigin};
-use crate::keyspace::Keyspace;
-use crate::modules::{self, Module};
+use crate::{Module, configured};
 
 pub(super) const MODULE: Module = Module {
     name: "timeseries",
@@ -124,7 +125,7 @@ fn parse_duration(text: &str) -> Option<u64> {
 }
 
 fn value<T>(ks: &Keyspace, directive: &Directive, parse: impl FnOnce(&[u8]) -> Option<T>) -> T {
-    parse(modules::text(ks, directive).as_bytes()).expect("a directive is validated when it is set")
+    parse(configured::text(ks, directive).as_bytes()).expect("a directive is validated when it is set")
 }
 
 pub(super) fn default_rules(ks: &Keyspace) -> Vec<DefaultRule> {

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::rng::Rng;
+use redstart_store::value::module::{Item, ItemBuffer, ModuleValue};
+
 use super::aggregator::{Aggregator, Buckets};
 use super::chunk::{Encoding, Layout};
 use super::query::{Aggregation, Query, Rows, SeriesRows};
 use super::rule::Rule;
 use super::series::{DuplicatePolicy, Series};
 use super::{Direction, MAX_TIME, Sample};
-use crate::base::rng::Rng;
-use crate::value::module::{Item, ItemBuffer, ModuleValue};
 
 fn new_series(encoding: Encoding) -> Series {
     Series::new(Layout { encoding, chunk_size: 64 })

@@ -5,15 +5,16 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 
+use redstart_base::resp::ReplyBuf;
+use redstart_base::rng::Rng;
+use redstart_store::call::{Call, CmdError, CmdResult, Event};
+use redstart_store::command::repeats::reply_with_repeats;
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::quantization::{Quantization, split_range};
 use super::set::VectorSet;
 use super::similarity::{VADD, VSIM};
-use crate::base::rng::Rng;
-use crate::call::{Call, CmdError, CmdResult, Event};
-use crate::command::repeats::reply_with_repeats;
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::resp::ReplyBuf;
 
 pub(super) const ALL: &[DataCommand] =
     &[VADD, VCARD, VDIM, VEMB, VGETATTR, VINFO, VISMEMBER, VLINKS, VRANDMEMBER, VRANGE, VREM, VSETATTR, VSIM];

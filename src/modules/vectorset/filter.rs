@@ -8,9 +8,10 @@
 
 use std::borrow::Cow;
 
+use redstart_base::float::parse_f64;
+use redstart_store::call::CmdError;
+
 use super::attributes::{self, split_quoted};
-use crate::base::float::parse_f64;
-use crate::call::CmdError;
 
 /// The most operands, operators and parentheses in an expression, which also limits its depth. An array counts once.
 const MAX_TOKENS: usize = 10_000;

@@ -15,11 +15,11 @@ mod similarity;
 mod tests;
 
 pub use filter::Filter;
+use redstart_store::config::Directive;
+use redstart_store::value::module::ModuleType;
 use set::VectorSet;
 
 use super::{Family, Module};
-use crate::config::Directive;
-use crate::value::module::ModuleType;
 
 pub(super) const FAMILY: Family =
     Family { module: &MODULE, types: &[ModuleType::of::<VectorSet>()], commands: commands::ALL };

@@ -4,9 +4,9 @@
 //!
 //! Counterpart in C Redis: `hnsw_node_new`, `hnsw_get_node_vector`, `applyProjection`.
 
-use crate::call::CmdError;
-use crate::keyspace::MemoryBudget;
-use crate::vector::{Element, MAX_DIMENSION, Metric, Space, Vector};
+use redstart_store::call::CmdError;
+use redstart_store::keyspace::MemoryBudget;
+use redstart_store::vector::{Element, MAX_DIMENSION, Metric, Space, Vector};
 
 /// The discriminants are those in RDB files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

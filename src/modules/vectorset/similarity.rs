@@ -4,16 +4,17 @@
 
 use std::ops::RangeInclusive;
 
+use redstart_base::float::parse_f64;
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_store::call::{Args, Call, CmdError, CmdResult, Event};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Expire, Keyspace, NewValue};
+use redstart_store::vector::{Hit, HnswParams, Limits, MAX_DIMENSION};
+
 use super::commands::{READ_SPEC, WRITE_SPEC, reply_optional, reply_score, wrong_arity};
 use super::filter::Filter;
 use super::quantization::{Projection, Quantization, floats};
 use super::set::{DEFAULT_M, MIN_M, VectorSet};
-use crate::base::float::parse_f64;
-use crate::call::{Args, Call, CmdError, CmdResult, Event};
-use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, NewValue};
-use crate::resp::{Proto, ReplyBuf};
-use crate::vector::{Hit, HnswParams, Limits, MAX_DIMENSION};
 
 const INVALID_VECTOR: CmdError = CmdError::Fixed("ERR invalid vector specification");
 const EF_RANGE: RangeInclusive<usize> = 1..=1_000_000;
@@ -24,7 +25,7 @@ const DEFAULT_SEARCH_EF: usize = 100;
 const FILTER_EF_PER_RESULT: usize = 100;
 
 fn integer_in(args: Args<'_>, index: usize, range: RangeInclusive<usize>) -> Option<usize> {
-    let value = crate::base::num::parse_i64(args.opt(index)?)?;
+    let value = redstart_base::num::parse_i64(args.opt(index)?)?;
     usize::try_from(value).ok().filter(|value| range.contains(value))
 }
 

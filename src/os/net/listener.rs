@@ -35,14 +35,14 @@ pub enum Listener {
 }
 
 impl Listener {
-    pub(crate) fn tcp(address: SocketAddr, backlog: u32) -> io::Result<Listener> {
+    pub fn tcp(address: SocketAddr, backlog: u32) -> io::Result<Listener> {
         let fd = bind_socket(address)?;
         listen(fd.as_fd(), backlog)?;
         Ok(Listener::Tcp(TcpListener::from_std(std::net::TcpListener::from(fd))))
     }
 
     /// Converts a TCP listener to a TLS listener. Other listeners are returned unchanged.
-    pub(crate) fn for_tls(self) -> Listener {
+    pub fn for_tls(self) -> Listener {
         match self {
             Listener::Tcp(l) => Listener::Tls(l),
             other => other,
@@ -88,7 +88,7 @@ impl Listener {
         Ok(())
     }
 
-    pub(crate) fn is_unix(&self) -> bool {
+    pub fn is_unix(&self) -> bool {
         matches!(self, Listener::Unix(_))
     }
 
@@ -103,7 +103,7 @@ impl Listener {
         }
     }
 
-    pub(crate) fn local_port(&self) -> Option<u16> {
+    pub fn local_port(&self) -> Option<u16> {
         match self {
             Listener::Tcp(l) | Listener::Tls(l) => l.local_addr().ok().map(|a| a.port()),
             Listener::Unix(_) => None,
@@ -137,38 +137,38 @@ fn open(family: AddressFamily) -> io::Result<OwnedFd> {
 
 /// Checks that this machine has the IP address. Binds an ephemeral port and never listens, so other processes are not
 /// affected.
-pub(crate) fn try_address(address: SocketAddr) -> io::Result<()> {
+pub fn try_address(address: SocketAddr) -> io::Result<()> {
     bind_socket(SocketAddr::new(address.ip(), 0)).map(drop)
 }
 
 /// Returns true if a listener prevents binding to the address. The probe never listens, so it does not disturb a server
 /// that is starting.
-pub(crate) fn is_address_in_use(address: SocketAddr) -> bool {
+pub fn is_address_in_use(address: SocketAddr) -> bool {
     bind_socket(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
 /// Opens a blocking connection to a plain TCP listener on this machine. Linux connects to the loopback address in place of
 /// a wildcard address.
-pub(crate) fn connect_to_local(address: SocketAddr, timeout: Duration) -> io::Result<std::net::TcpStream> {
+pub fn connect_to_local(address: SocketAddr, timeout: Duration) -> io::Result<std::net::TcpStream> {
     let stream = std::net::TcpStream::connect_timeout(&address, timeout)?;
     stream.set_read_timeout(Some(timeout))?;
     Ok(stream)
 }
 
 /// Returns true if a process listens on the Unix socket.
-pub(crate) fn is_socket_in_use(path: &Path) -> bool {
+pub fn is_socket_in_use(path: &Path) -> bool {
     is_socket(path) && has_listener(path)
 }
 
 /// Returns the pid of the process that listens on the Unix socket, if it is in this PID namespace.
-pub(crate) fn socket_owner(path: &Path) -> Option<u32> {
+pub fn socket_owner(path: &Path) -> Option<u32> {
     let credentials = nix::sys::socket::getsockopt(&UnixStream::connect(path).ok()?, sockopt::PeerCredentials).ok()?;
     u32::try_from(credentials.pid()).ok().filter(|pid| *pid > 0)
 }
 
 /// Checks, without side effects, that a Unix socket can be created at `path`: the name fits, the directory is
 /// writable, and a file at `path` can be replaced.
-pub(crate) fn try_socket(path: &Path) -> io::Result<()> {
+pub fn try_socket(path: &Path) -> io::Result<()> {
     UnixAddr::new(path)?;
     if is_placeholder(path) || is_socket(path) {
         may_remove(path)?;
@@ -179,7 +179,7 @@ pub(crate) fn try_socket(path: &Path) -> io::Result<()> {
 }
 
 /// Removes the file of a closed Unix socket, unless another process has started to listen on that path.
-pub(crate) fn remove_socket(path: &Path) {
+pub fn remove_socket(path: &Path) {
     if is_socket(path) && !has_listener(path) {
         // If removal fails, the next start replaces the file.
         let _ = fs::remove_file(path);

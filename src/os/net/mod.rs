@@ -5,9 +5,9 @@
 //!
 //! Counterpart in C Redis: `ae.c`, `anet.c`, `connection.c`.
 
-pub(crate) mod connect;
-pub(crate) mod http;
-pub(crate) mod listener;
+pub mod connect;
+pub mod http;
+pub mod listener;
 pub(crate) mod reactor;
 pub mod stream;
 pub(crate) mod suspended;

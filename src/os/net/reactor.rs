@@ -53,7 +53,7 @@ impl<R: Copy> Reactor<R> {
     }
 
     /// Adds a timerfd that makes `sleep` cheaper. The reactor also works without one.
-    pub(crate) fn add_timer(&mut self) -> io::Result<()> {
+    pub fn add_timer(&mut self) -> io::Result<()> {
         let timer = Timer::new()?;
         self.poll.registry().register(&mut SourceFd(&timer.fd()), TIMER, Interest::READABLE)?;
         self.timer = Some(timer);
@@ -72,7 +72,7 @@ impl<R: Copy> Reactor<R> {
     }
 
     /// Registers a raw descriptor for reading only.
-    pub(crate) fn add_fd(&mut self, fd: RawFd, route: R) -> io::Result<Token> {
+    pub fn add_fd(&mut self, fd: RawFd, route: R) -> io::Result<Token> {
         let token = Token(self.routes.insert(route));
         if let Err(error) = self.poll.registry().register(&mut SourceFd(&fd), token, Interest::READABLE) {
             self.routes.remove(token.0);
@@ -87,7 +87,7 @@ impl<R: Copy> Reactor<R> {
         self.routes.remove(token.0);
     }
 
-    pub(crate) fn remove_fd(&mut self, fd: RawFd, token: Token) {
+    pub fn remove_fd(&mut self, fd: RawFd, token: Token) {
         let _ = self.poll.registry().deregister(&mut SourceFd(&fd));
         self.routes.remove(token.0);
     }
@@ -107,7 +107,7 @@ impl<R: Copy> Reactor<R> {
 
     /// Returns true if the last poll fetched all pending events, and false if it filled the event buffer, so that more
     /// may be pending.
-    pub(crate) fn fetched_all_events(&self) -> bool {
+    pub fn fetched_all_events(&self) -> bool {
         self.events.iter().count() < MAX_EVENTS
     }
 

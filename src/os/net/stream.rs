@@ -115,7 +115,7 @@ impl Stream {
     /// Returns true if the last read may have left data in the socket. Edge-triggered polling does not report such data
     /// again.
     #[inline]
-    pub(crate) fn may_have_more(&self) -> bool {
+    pub fn may_have_more(&self) -> bool {
         self.more
     }
 
@@ -129,7 +129,7 @@ impl Stream {
     /// Declares that `missing` more bytes are needed before the input can be used (0 if unknown). A large value raises
     /// the socket's `SO_RCVLOWAT`, so smaller amounts of data cause no readable event. The caller must call this again
     /// after each read, and must read periodically in case the peer is slow.
-    pub(crate) fn expect_bytes(&mut self, missing: usize) {
+    pub fn expect_bytes(&mut self, missing: usize) {
         let Socket::Tcp(tcp) = &self.socket else { return };
         // Raise the low-water mark only if the socket's receive buffer is well above it. Some kernels do not enlarge
         // the buffer automatically.
@@ -147,7 +147,7 @@ impl Stream {
     }
 
     /// Returns true if the socket's `SO_RCVLOWAT` is raised, so that data may have arrived without a readable event.
-    pub(crate) fn is_low_water_raised(&self) -> bool {
+    pub fn is_low_water_raised(&self) -> bool {
         self.low_water_raised
     }
 
@@ -168,12 +168,12 @@ impl Stream {
     }
 
     /// Wraps an accepted connection in the server side of TLS.
-    pub(crate) fn accept_tls(self, acceptor: &Acceptor) -> io::Result<Stream> {
+    pub fn accept_tls(self, acceptor: &Acceptor) -> io::Result<Stream> {
         self.over_tls(|socket| Tls::accept(socket, acceptor))
     }
 
     /// Wraps an outgoing connection in the client side of TLS. The handshake starts once TCP is connected.
-    pub(crate) fn connect_tls(self, connector: &Connector) -> io::Result<Stream> {
+    pub fn connect_tls(self, connector: &Connector) -> io::Result<Stream> {
         self.over_tls(|socket| Tls::connect(socket, connector))
     }
 
@@ -186,7 +186,7 @@ impl Stream {
 
     /// Returns true once an outgoing connection is established, including its TLS handshake. Returns an error if it has
     /// failed.
-    pub(crate) fn is_connected(&mut self) -> io::Result<bool> {
+    pub fn is_connected(&mut self) -> io::Result<bool> {
         let Some(stream) = self.socket.tcp() else { return Ok(true) };
         if let Some(error) = stream.take_error()? {
             return Err(error);
@@ -205,7 +205,7 @@ impl Stream {
 
     /// Appends to `buf` until `max` bytes are read or the socket is empty. The caller must have reserved the capacity.
     /// The data read stays in `buf` whatever the result. `Bytes` means that more data may be available.
-    pub(crate) fn read_more(&mut self, buf: &mut Vec<u8>, max: usize) -> io::Result<IoStatus> {
+    pub fn read_more(&mut self, buf: &mut Vec<u8>, max: usize) -> io::Result<IoStatus> {
         if let Socket::Tls(_) = self.socket {
             return self.read_more_tls(buf, max);
         }
@@ -254,7 +254,7 @@ impl Stream {
     }
 
     /// Writes `pieces` in order, as far as the kernel accepts them.
-    pub(crate) fn write_vectored(&mut self, pieces: &[io::IoSlice<'_>]) -> io::Result<IoStatus> {
+    pub fn write_vectored(&mut self, pieces: &[io::IoSlice<'_>]) -> io::Result<IoStatus> {
         to_io_status(match &mut self.socket {
             Socket::Tcp(s) => s.write_vectored(pieces),
             Socket::Unix(s) => s.write_vectored(pieces),
@@ -267,16 +267,15 @@ impl Stream {
     }
 
     /// Enables or disables Nagle's algorithm, which sends fewer packets at the cost of latency.
-    pub(crate) fn allow_delay(&self, is_allowed: bool) {
+    pub fn allow_delay(&self, is_allowed: bool) {
         if let Some(s) = self.socket.tcp() {
             // This is only an optimization, so errors are ignored.
             let _ = s.set_nodelay(!is_allowed);
         }
     }
 
-    /// Duplicates the connection's descriptor.
-    #[cfg(test)]
-    pub(crate) fn duplicate(&self) -> io::Result<std::os::fd::OwnedFd> {
+    /// Duplicates the connection's descriptor, so that a test can read its socket options.
+    pub fn duplicate(&self) -> io::Result<std::os::fd::OwnedFd> {
         self.socket.tcp().ok_or(io::ErrorKind::Unsupported)?.as_fd().try_clone_to_owned()
     }
 
@@ -291,7 +290,7 @@ impl Stream {
         }
     }
 
-    pub(crate) fn is_null(&self) -> bool {
+    pub fn is_null(&self) -> bool {
         matches!(self.socket, Socket::Null)
     }
 
@@ -300,19 +299,19 @@ impl Stream {
     }
 
     /// Returns true while the TLS handshake is in progress.
-    pub(crate) fn is_handshaking(&self) -> bool {
+    pub fn is_handshaking(&self) -> bool {
         matches!(&self.socket, Socket::Tls(tls) if tls.is_handshaking())
     }
 
     /// Returns the peer's TLS certificate, if it presented one.
-    pub(crate) fn peer_certificate(&self) -> Option<Certificate> {
+    pub fn peer_certificate(&self) -> Option<Certificate> {
         match &self.socket {
             Socket::Tls(tls) => tls.peer_certificate(),
             _ => None,
         }
     }
 
-    pub(crate) fn is_unix(&self) -> bool {
+    pub fn is_unix(&self) -> bool {
         matches!(self.socket, Socket::Unix(_))
     }
 
@@ -327,7 +326,7 @@ impl Stream {
 
     /// Sets `TCP_NODELAY` and, unless `keepalive` is 0, keepalive probes after `keepalive` seconds. Tries every option
     /// and returns the first error. The connection is usable even if this fails.
-    pub(crate) fn set_client_options(&self, keepalive: u32) -> io::Result<()> {
+    pub fn set_client_options(&self, keepalive: u32) -> io::Result<()> {
         let Some(s) = self.socket.tcp() else { return Ok(()) };
         let mut outcome = s.set_nodelay(true);
         if keepalive > 0 {
@@ -358,14 +357,14 @@ impl Stream {
     }
 
     /// Marks the connection as taken over by another process, so that closing it here sends no TLS `close_notify`.
-    pub(crate) fn hand_off(&mut self) {
+    pub fn hand_off(&mut self) {
         if let Socket::Tls(tls) = &mut self.socket {
             tls.hand_off();
         }
     }
 
     /// Writes `text` without retrying. Bytes that do not fit in the send buffer are lost.
-    pub(crate) fn write_best_effort(&mut self, text: &[u8]) {
+    pub fn write_best_effort(&mut self, text: &[u8]) {
         // Errors are ignored, because a broken connection is detected when it closes.
         let _ = self.write(text);
         if let Socket::Tls(tls) = &mut self.socket {
@@ -375,7 +374,7 @@ impl Stream {
 }
 
 /// Returns true if a peer with this address is on this machine. `None` means a Unix socket, which is always local.
-pub(crate) fn is_loopback(address: Option<SocketAddr>) -> bool {
+pub fn is_loopback(address: Option<SocketAddr>) -> bool {
     match address {
         Some(SocketAddr::V4(a)) => a.ip().is_loopback(),
         Some(SocketAddr::V6(a)) => a.ip().is_loopback() || a.ip().to_ipv4_mapped().is_some_and(|ip| ip.is_loopback()),

@@ -12,8 +12,8 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
 use nix::sys::socket::{Shutdown, shutdown};
+use redstart_base::errors::reason;
 
-use crate::base::errors::reason;
 use crate::net::Listener;
 use crate::sys::socket::listen;
 
@@ -26,10 +26,7 @@ pub struct SuspendedListeners {
 impl SuspendedListeners {
     /// Stops the TCP and TLS sockets in `listeners` from listening. The kernel resets connections that have not been
     /// accepted yet, as it does on close.
-    pub(crate) fn suspend<'a>(
-        listeners: impl Iterator<Item = &'a Listener>,
-        backlog: u32,
-    ) -> io::Result<SuspendedListeners> {
+    pub fn suspend<'a>(listeners: impl Iterator<Item = &'a Listener>, backlog: u32) -> io::Result<SuspendedListeners> {
         let mut suspended = SuspendedListeners { sockets: Vec::new(), backlog };
         for listener in listeners {
             if let Listener::Tcp(socket) | Listener::Tls(socket) = listener {
@@ -43,12 +40,12 @@ impl SuspendedListeners {
 
     /// Returns the duplicated descriptors, which a forked child must close so that it does not keep the addresses
     /// bound.
-    pub(crate) fn descriptors(&self) -> impl Iterator<Item = RawFd> {
+    pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
         self.sockets.iter().map(AsRawFd::as_raw_fd)
     }
 
     /// Consumes the guard without making the suspended sockets listen again.
-    pub(crate) fn retire(mut self) {
+    pub fn retire(mut self) {
         self.sockets.clear();
     }
 }

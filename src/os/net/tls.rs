@@ -32,7 +32,7 @@ pub use chain::Chain;
 pub use files::{Certificate, Identity};
 /// The client side of a TLS session, for blocking connections.
 pub use rustls::ClientConnection;
-pub use settings::{Acceptor, ClientAuth, Connector, Settings, TlsContext};
+pub use settings::{Acceptor, ClientAuth, Connector, Settings};
 
 use crate::net::stream::IoStatus;
 use crate::sys::clock::monotonic_ns;
@@ -73,7 +73,7 @@ fn with_records<T>(act: impl FnOnce(&mut Vec<u8>) -> T) -> T {
     done
 }
 
-pub struct Tls {
+pub(crate) struct Tls {
     socket: TcpStream,
     session: Session,
     phase: Phase,
@@ -493,7 +493,7 @@ fn handshake_error(error: rustls::Error) -> io::Error {
 }
 
 /// Returns the cause of a failed outgoing connection, with advice, if that cause lies in TLS.
-pub(crate) fn explain_failure(error: &io::Error) -> Option<String> {
+pub fn explain_failure(error: &io::Error) -> Option<String> {
     use AlertDescription::*;
     Some(match error.get_ref()?.downcast_ref()? {
         rustls::Error::AlertReceived(

@@ -11,20 +11,21 @@
 use std::io;
 use std::sync::OnceLock;
 
-use crate::base::errors::reason;
+use redstart_base::errors::reason;
+
 use crate::sys::{fork, kernel};
 
 /// Capacity of the kernel's CPU set.
 const MAX_CPUS: usize = libc::CPU_SETSIZE as usize;
 
 /// Returns the log message for a CPU list that could not be applied.
-pub(crate) fn failure_message(directive: &str, list: &str, error: &io::Error) -> String {
+pub fn failure_message(directive: &str, list: &str, error: &io::Error) -> String {
     format!("Unable to set the CPU affinity from {directive} '{list}': {}", reason(error))
 }
 
 /// Binds the calling thread, and the threads and processes that it starts later, to the CPUs in `list`. An empty list
 /// changes nothing.
-pub(crate) fn bind_thread(list: &str) -> io::Result<()> {
+pub fn bind_thread(list: &str) -> io::Result<()> {
     if list.is_empty() {
         return Ok(());
     }

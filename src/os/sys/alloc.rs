@@ -1,6 +1,6 @@
 //! The global allocator: jemalloc, tuned for one thread and low RSS, with exact memory accounting.
 //!
-//! `Counting` is the global allocator of every binary in this package. Each operation adds or subtracts the block's
+//! `Counting` is the global allocator of every program that links this crate. Each operation adds or subtracts the block's
 //! size class, which is the memory that it really occupies. `used_memory`, on which `maxmemory` is based, is therefore
 //! always exact without querying jemalloc.
 //!
@@ -23,12 +23,9 @@ use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize, Ordering::Relaxed}
 use tikv_jemalloc_sys::{mallctl, malloc_stats_print};
 use tikv_jemallocator::Jemalloc;
 
-#[cfg(test)]
-mod checked;
-pub(crate) mod paged;
-pub(crate) mod slabs;
+pub mod paged;
+pub mod slabs;
 
-#[cfg(not(test))]
 #[global_allocator]
 static GLOBAL: Counting = Counting;
 
@@ -48,7 +45,7 @@ const OPTIONS: &CStr = c"narenas:1,background_thread:false,dirty_decay_ms:5000,m
 
 /// A C string pointer that can be stored in a static.
 #[repr(transparent)]
-pub struct ConfPointer(*const c_char);
+pub(crate) struct ConfPointer(*const c_char);
 
 // SAFETY: the pointer is to a constant and never written.
 unsafe impl Sync for ConfPointer {}
@@ -62,7 +59,6 @@ pub(crate) static MALLOC_CONF: ConfPointer = ConfPointer(OPTIONS.as_ptr());
 static MAIN: AtomicIsize = AtomicIsize::new(0);
 /// Net bytes allocated by all other threads, and by any thread before `claim_main_thread`.
 static OTHERS: AtomicIsize = AtomicIsize::new(0);
-static PEAK: AtomicUsize = AtomicUsize::new(0);
 static CLAIMED: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
@@ -70,7 +66,7 @@ thread_local! {
 }
 
 /// jemalloc with memory accounting.
-pub struct Counting;
+pub(crate) struct Counting;
 
 // SAFETY: all calls are forwarded to jemalloc, whose `dealloc` accepts any size within the block's size class.
 // `realloc` can therefore return the same block when the class does not change.
@@ -134,36 +130,22 @@ fn count(delta: isize) {
 /// Registers the calling thread as the main thread, whose allocations are counted without atomic read-modify-write
 /// instructions. Only the first call has an effect. Memory accounting is exact even if this is never called. Returns
 /// true if the calling thread is the main thread.
-pub(crate) fn claim_main_thread() -> bool {
+pub fn claim_main_thread() -> bool {
     if !CLAIMED.swap(true, Relaxed) {
         IS_MAIN.set(true);
     }
     IS_MAIN.get()
 }
 
-/// Returns the bytes occupied by live blocks, rounded up to size classes. Also updates the peak.
+/// Returns the bytes occupied by live blocks, rounded up to size classes.
 #[inline]
 pub fn used_memory() -> usize {
-    let used = MAIN.load(Relaxed).wrapping_add(OTHERS.load(Relaxed)).max(0) as usize;
-    if used > PEAK.load(Relaxed) {
-        PEAK.store(used, Relaxed);
-    }
-    used
-}
-
-/// Returns the largest value of `used_memory` since startup or `reset_peak`.
-pub fn peak() -> usize {
-    used_memory().max(PEAK.load(Relaxed))
-}
-
-#[cfg(test)]
-pub(crate) fn reset_peak() {
-    PEAK.store(used_memory(), Relaxed);
+    MAIN.load(Relaxed).wrapping_add(OTHERS.load(Relaxed)).max(0) as usize
 }
 
 /// Returns the memory that a block of `size` bytes really occupies, for alignments up to 16.
 #[inline]
-pub(crate) fn size_class(size: usize) -> usize {
+pub fn size_class(size: usize) -> usize {
     if size > SMALL_EVERYWHERE {
         return large_class(size);
     }
@@ -261,7 +243,7 @@ fn refresh_stats() {
 }
 
 /// Reads jemalloc's statistics; costs some microseconds.
-pub(crate) fn allocator_stats() -> AllocatorStats {
+pub fn allocator_stats() -> AllocatorStats {
     refresh_stats();
     AllocatorStats {
         allocated: control(c"stats.allocated").unwrap_or(0),
@@ -272,14 +254,14 @@ pub(crate) fn allocator_stats() -> AllocatorStats {
 }
 
 /// Returns the total bytes that jemalloc has returned to the kernel since startup; costs some microseconds.
-pub(crate) fn purged_bytes() -> usize {
+pub fn purged_bytes() -> usize {
     refresh_stats();
     // In the `mallctl` name, arena 4096 stands for all arenas.
     control::<u64>(c"stats.arenas.4096.dirty_purged").unwrap_or(0) as usize * page()
 }
 
 /// Returns all unused pages to the kernel (MEMORY PURGE). Returns false if jemalloc reports an error.
-pub(crate) fn purge() -> bool {
+pub fn purge() -> bool {
     // In the `mallctl` name below, arena 4096 stands for all arenas.
     let nothing = std::ptr::null_mut::<c_void>();
     // SAFETY: both names are C strings, and these `mallctl` operations neither read nor write a value.
@@ -291,12 +273,12 @@ pub(crate) fn purge() -> bool {
 
 /// Enables or disables jemalloc's background purging (`jemalloc-bg-thread`). When it is off, the allocating threads
 /// purge unused pages. Returns false if jemalloc reports an error.
-pub(crate) fn set_background_purge(enabled: bool) -> bool {
+pub fn set_background_purge(enabled: bool) -> bool {
     control_number(c"background_thread", Some(enabled.into())).is_ok()
 }
 
 /// Returns jemalloc's human-readable statistics report, which is tens of kilobytes long.
-pub(crate) fn statistics_text() -> Vec<u8> {
+pub fn statistics_text() -> Vec<u8> {
     unsafe extern "C" fn append(target: *mut c_void, text: *const c_char) {
         // SAFETY: `target` is the vector passed below, which is not otherwise accessed during the call. jemalloc passes
         // a valid C string.
@@ -309,7 +291,7 @@ pub(crate) fn statistics_text() -> Vec<u8> {
 }
 
 /// Returns the allocator's name and version for INFO's `mem_allocator`, such as `jemalloc-5.3.1`.
-pub(crate) fn allocator_name() -> String {
+pub fn allocator_name() -> String {
     let version = control::<*const c_char>(c"version").filter(|p| !p.is_null()).map(|p| {
         // SAFETY: the `version` control returns a static C string.
         unsafe { CStr::from_ptr(p) }.to_string_lossy().into_owned()
@@ -341,7 +323,7 @@ pub fn control_number(name: &CStr, new: Option<i64>) -> Result<i64, c_int> {
 }
 
 /// Reads a string-valued `mallctl` control.
-pub(crate) fn control_string(name: &CStr) -> Result<Option<String>, c_int> {
+pub fn control_string(name: &CStr) -> Result<Option<String>, c_int> {
     // Only allow `mallctl` names known to hold strings. A 64-bit number would pass jemalloc's size check too, and then
     // be dereferenced as a pointer.
     let known = name == c"version" || name == c"thread.prof.name" || name.to_bytes().starts_with(b"config.malloc_conf");
@@ -431,14 +413,11 @@ mod tests {
         let before = used_memory();
         let mut block: Vec<u8> = Vec::with_capacity(SIZE);
         assert!(used_memory().abs_diff(before + SIZE) < SIZE / 2);
-        assert!(peak() >= SIZE);
         block.reserve_exact(2 * SIZE);
         assert!(used_memory().abs_diff(before + 2 * SIZE) < SIZE / 2);
         assert!(allocator_stats().allocated >= 2 * SIZE);
         std::thread::spawn(move || drop(block)).join().unwrap();
         assert!(used_memory().abs_diff(before) < SIZE / 2);
-        reset_peak();
-        assert!(peak() < before + SIZE);
     }
 
     #[test]

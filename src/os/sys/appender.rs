@@ -72,12 +72,12 @@ impl Appender {
 
     /// Returns a descriptor for edge-triggered polling that signals each completed request. It does not need to be
     /// read.
-    pub(crate) fn wake_fd(&self) -> BorrowedFd<'_> {
+    pub fn wake_fd(&self) -> BorrowedFd<'_> {
         self.wake.as_fd()
     }
 
     /// Submits a request. Returns it as the error if the thread has exited.
-    pub(crate) fn submit(&self, request: AppendRequest) -> Result<(), Box<AppendRequest>> {
+    pub fn submit(&self, request: AppendRequest) -> Result<(), Box<AppendRequest>> {
         self.requests.send(request).map_err(|error| Box::new(error.0))
     }
 
@@ -87,7 +87,7 @@ impl Appender {
     }
 
     /// Waits up to `timeout` for the next result.
-    pub(crate) fn wait_timeout(&self, timeout: Duration) -> Option<AppendResult> {
+    pub fn wait_timeout(&self, timeout: Duration) -> Option<AppendResult> {
         self.results.recv_timeout(timeout).ok()
     }
 
@@ -112,7 +112,7 @@ fn work(queue: &Receiver<AppendRequest>, done: &Sender<AppendResult>, mut notifi
 }
 
 /// Writes all of `bytes`. Returns the number of bytes written and the error, if any.
-pub(crate) fn write_all_counted(file: &mut impl Write, bytes: &[u8]) -> (usize, Option<io::Error>) {
+pub fn write_all_counted(file: &mut impl Write, bytes: &[u8]) -> (usize, Option<io::Error>) {
     let mut written = 0;
     while written < bytes.len() {
         match file.write(&bytes[written..]) {

@@ -15,8 +15,10 @@
 
 #![allow(unsafe_code)]
 
-use std::fs::File;
+use std::fs::{File, OpenOptions};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
@@ -111,7 +113,7 @@ impl Bio {
     }
 
     /// Queues a job, which runs after all earlier ones of its kind.
-    pub(crate) fn submit(&self, job: Job) {
+    pub fn submit(&self, job: Job) {
         let kind = job.kind() as usize;
         SUBMITTED[kind].fetch_add(1, Ordering::Relaxed);
         if let Job::Drop { objects, bytes, .. } = &job {
@@ -124,6 +126,18 @@ impl Bio {
         }
     }
 
+    /// Unlinks a possibly large file without blocking. The last close frees the blocks, and runs on a background
+    /// thread.
+    pub fn remove_in_background(&self, path: &Path) {
+        // Use O_NONBLOCK, because the open would block if the path were a FIFO.
+        let open = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
+        // The file may already be gone.
+        let _ = std::fs::remove_file(path);
+        if let Ok(file) = open {
+            self.submit(Job::Close { fd: file.into(), fsync: false });
+        }
+    }
+
     /// Returns the number of queued or running jobs of this kind.
     pub fn pending(&self, kind: JobKind) -> usize {
         let completed = COMPLETED[kind as usize].load(Ordering::Acquire);
@@ -131,32 +145,32 @@ impl Bio {
     }
 
     /// Returns the position after the last value that has been submitted for freeing.
-    pub(crate) fn free_position(&self) -> FreePosition {
+    pub fn free_position(&self) -> FreePosition {
         FreePosition(SUBMITTED[JobKind::Drop as usize].load(Ordering::Relaxed))
     }
 
     /// Returns true if all values before `position` have been freed.
-    pub(crate) fn has_freed(&self, position: FreePosition) -> bool {
+    pub fn has_freed(&self, position: FreePosition) -> bool {
         COMPLETED[JobKind::Drop as usize].load(Ordering::Acquire) >= position.0
     }
 
     /// Returns the number of objects that are waiting to be freed.
-    pub(crate) fn pending_objects(&self) -> usize {
+    pub fn pending_objects(&self) -> usize {
         PENDING_OBJECTS.load(Ordering::Acquire)
     }
 
     /// Returns the number of bytes that the pending jobs will free.
-    pub(crate) fn pending_bytes(&self) -> usize {
+    pub fn pending_bytes(&self) -> usize {
         PENDING_BYTES.load(Ordering::Acquire)
     }
 
     /// Returns the number of objects freed since startup.
-    pub(crate) fn dropped_objects(&self) -> u64 {
+    pub fn dropped_objects(&self) -> u64 {
         DROPPED_OBJECTS.load(Ordering::Acquire)
     }
 
     /// Returns the fsynced offset and any fsync error that has not been cleared.
-    pub(crate) fn fsync_state(&self) -> FsyncState {
+    pub fn fsync_state(&self) -> FsyncState {
         // Load the offset before the errno. Otherwise the caller could see a newer synced offset but miss the error of
         // an earlier fsync.
         let synced_upto = SYNCED_UPTO.load(Ordering::Acquire);
@@ -165,7 +179,7 @@ impl Bio {
     }
 
     /// Clears the fsync error after the caller has handled it.
-    pub(crate) fn clear_fsync_error(&self) {
+    pub fn clear_fsync_error(&self) {
         FSYNC_ERRNO.store(0, Ordering::Release);
     }
 
@@ -175,7 +189,7 @@ impl Bio {
     }
 
     /// Like `drain`, but returns false if the jobs have not completed after `timeout`.
-    pub(crate) fn drain_within(&self, kind: JobKind, timeout: Duration) -> bool {
+    pub fn drain_within(&self, kind: JobKind, timeout: Duration) -> bool {
         let (reached, wait) = sync_channel(1);
         self.queues[kind as usize].send(Message::Barrier(reached)).is_ok() && wait.recv_timeout(timeout).is_ok()
     }

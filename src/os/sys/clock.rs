@@ -14,7 +14,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use crate::base::millis::Millis;
+use redstart_base::millis::Millis;
 
 /// Nanoseconds per tick, times 2^32. One tick is one nanosecond until calibration.
 static NS_PER_TICK: AtomicU64 = AtomicU64::new(1 << 32);
@@ -100,7 +100,7 @@ impl Clock {
     }
 
     /// Updates the cached time, which then stays constant until the next call.
-    pub(crate) fn refresh(&mut self) {
+    pub fn refresh(&mut self) {
         let ticks = ticks();
         self.stale_at = ticks.saturating_add(self.stale_after);
         let passed = ticks_to_ns(ticks.wrapping_sub(self.read_ticks));
@@ -131,22 +131,22 @@ impl Clock {
     /// Returns true if the cached time is stale at tick count `ticks`. This happens when the commands of one event loop
     /// iteration take long in total.
     #[inline]
-    pub(crate) fn is_stale(&self, ticks: u64) -> bool {
+    pub fn is_stale(&self, ticks: u64) -> bool {
         ticks >= self.stale_at
     }
 
     /// Saves the cached time, so that `thaw` can restore it after a nested event loop iteration.
-    pub(crate) fn freeze(&self) -> Frozen {
+    pub fn freeze(&self) -> Frozen {
         Frozen { wall_us: self.wall_us, mono_ns: self.mono_ns }
     }
 
-    pub(crate) fn thaw(&mut self, frozen: Frozen) {
+    pub fn thaw(&mut self, frozen: Frozen) {
         (self.wall_us, self.mono_ns) = (frozen.wall_us, frozen.mono_ns);
         self.wall = Millis(self.wall_us.div_euclid(1000));
     }
 
     /// Sets the cached wall clock back to `time`, until the next refresh.
-    pub(crate) fn set_back(&mut self, time: Millis) {
+    pub fn set_back(&mut self, time: Millis) {
         self.wall = self.wall.min(time);
         self.wall_us = self.wall.0 * 1000;
     }
@@ -159,36 +159,36 @@ impl Clock {
 
     /// Returns the wall clock time at a constant distance from `mono_ms`, so that a past monotonic time always converts
     /// to the same wall clock time. `now` and `mono_ms` are rounded separately, and their distance varies by 1 ms.
-    pub(crate) fn aligned_wall(&self) -> Millis {
+    pub fn aligned_wall(&self) -> Millis {
         self.mono_ms().plus(self.wall_offset_ms)
     }
 
     /// Returns the wall clock time without any adjustments made since startup. Use it to measure durations.
     #[inline]
-    pub(crate) fn steady(&self) -> Millis {
+    pub fn steady(&self) -> Millis {
         Millis(self.ahead_ms + (self.mono_ns / 1_000_000) as i64)
     }
 
     /// Converts a wall clock time to the `steady` clock, so that later clock adjustments do not change the length of a
     /// wait.
-    pub(crate) fn to_steady(&self, at: Millis) -> Millis {
+    pub fn to_steady(&self, at: Millis) -> Millis {
         self.steady().plus(at.since(self.wall))
     }
 
     /// Returns the cached wall clock time in Unix microseconds (TIME, SLOWLOG).
     #[inline]
-    pub(crate) fn now_us(&self) -> i64 {
+    pub fn now_us(&self) -> i64 {
         self.wall_us
     }
 
     /// Returns the cached monotonic time in microseconds.
     #[inline]
-    pub(crate) fn mono_us(&self) -> u64 {
+    pub fn mono_us(&self) -> u64 {
         self.mono_ns / 1000
     }
 
     /// Describes the clock source for the `monotonic clock: ...` log line at startup.
-    pub(crate) fn description(&self) -> String {
+    pub fn description(&self) -> String {
         if TSC.load(Relaxed) {
             let ticks_per_us = (1000u64 << 32) as f64 / NS_PER_TICK.load(Relaxed) as f64;
             format!("X86 TSC @ {ticks_per_us:.0} ticks/us")
@@ -198,12 +198,12 @@ impl Clock {
     }
 
     /// Returns the monotonic time in milliseconds.
-    pub(crate) fn mono_ms(&self) -> Millis {
+    pub fn mono_ms(&self) -> Millis {
         Millis((self.mono_us() / 1000) as i64)
     }
 
     /// Returns the monotonic time in seconds, used for the intervals between fsyncs, rewrites and log messages.
-    pub(crate) fn mono_secs(&self) -> u64 {
+    pub fn mono_secs(&self) -> u64 {
         self.mono_us() / 1_000_000
     }
 }
@@ -215,7 +215,7 @@ impl Default for Clock {
 }
 
 /// Reads the monotonic clock, bypassing the cache.
-pub(crate) fn monotonic_ns() -> u64 {
+pub fn monotonic_ns() -> u64 {
     nanoseconds(libc::CLOCK_BOOTTIME)
 }
 
@@ -225,14 +225,14 @@ fn nanoseconds(clock: libc::clockid_t) -> u64 {
 }
 
 /// Reads the wall clock in Unix microseconds, bypassing the cache.
-pub(crate) fn wall_us() -> i64 {
+pub fn wall_us() -> i64 {
     let t = read(libc::CLOCK_REALTIME);
     t.tv_sec * 1_000_000 + t.tv_nsec / 1000
 }
 
 /// Returns a counter for timing short intervals. Only differences are meaningful; convert them with `ticks_to_ns`.
 #[inline]
-pub(crate) fn ticks() -> u64 {
+pub fn ticks() -> u64 {
     #[cfg(target_arch = "x86_64")]
     if TSC.load(Relaxed) {
         return tsc();
@@ -248,19 +248,19 @@ fn awake_ns() -> u64 {
 
 /// Converts a difference of two [`ticks`].
 #[inline]
-pub(crate) fn ticks_to_ns(delta: u64) -> u64 {
+pub fn ticks_to_ns(delta: u64) -> u64 {
     ((u128::from(delta) * u128::from(NS_PER_TICK.load(Relaxed))) >> 32) as u64
 }
 
 /// Returns the nanoseconds since the tick count `start`. Returns 0 if the counter went backwards, which can happen
 /// between CPUs or after a VM migration.
 #[inline]
-pub(crate) fn ns_since(start: u64) -> u64 {
+pub fn ns_since(start: u64) -> u64 {
     ticks_to_ns(ticks().saturating_sub(start))
 }
 
 /// Converts nanoseconds to ticks, saturating at `u64::MAX`.
-pub(crate) fn ns_to_ticks(ns: u64) -> u64 {
+pub fn ns_to_ticks(ns: u64) -> u64 {
     let ticks = (u128::from(ns) << 32) / u128::from(NS_PER_TICK.load(Relaxed).max(1));
     u64::try_from(ticks).unwrap_or(u64::MAX)
 }

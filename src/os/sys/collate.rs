@@ -26,7 +26,7 @@ pub fn is_known(locale: &str) -> bool {
 
 /// Selects the collation locale, falling back to byte order if it is unknown. Returns true if the resulting order
 /// differs from byte order.
-pub(crate) fn set_locale(locale: &str) -> bool {
+pub fn set_locale(locale: &str) -> bool {
     let chosen = CString::new(locale).ok().and_then(|name| set(&name)).or_else(|| set(c"C"));
     chosen.is_some_and(|name| name != "C" && name != "POSIX" && !name.starts_with("C."))
 }

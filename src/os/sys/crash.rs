@@ -25,7 +25,7 @@ use crate::sys::stack_text::StackText;
 
 mod dump;
 mod symbols;
-pub(crate) mod watchdog;
+pub mod watchdog;
 
 const SIGNALS: [libc::c_int; 5] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGABRT];
 const STACK_SIZE: usize = 1 << 20;
@@ -57,7 +57,7 @@ pub fn install(version: &'static str, crash_log_enabled: bool) {
 
 /// Applies `crash-log-enabled`. When it is off, fatal signals have their default action, and a panic logs only its
 /// message and location.
-pub(crate) fn set_enabled(enabled: bool) {
+pub fn set_enabled(enabled: bool) {
     ENABLED.store(enabled, SeqCst);
     for signal in SIGNALS {
         if enabled {
@@ -69,14 +69,14 @@ pub(crate) fn set_enabled(enabled: bool) {
 }
 
 /// Applies `use-exit-on-panic`, which makes a panic exit with status 1 instead of raising SIGABRT.
-pub(crate) fn set_exit_on_panic(exit: bool) {
+pub fn set_exit_on_panic(exit: bool) {
     EXITS.store(exit, SeqCst);
 }
 
 /// Adds a report section, printed under `------ title ------` in registration order. `text` runs in the signal handler
 /// after the stack trace; if it faults, the report ends there. `state` must not move or be dropped until the process
 /// exits.
-pub(crate) fn register_section<T: 'static>(title: &'static str, state: &T, text: fn(&T) -> String) {
+pub fn register_section<T: 'static>(title: &'static str, state: &T, text: fn(&T) -> String) {
     let at = std::ptr::from_ref(state) as usize;
     // SAFETY: the caller keeps `state` at this address. The crashed thread or a running one may have left `state`
     // inconsistent. If reading it causes a second fault, the crash report ends there.
@@ -86,7 +86,7 @@ pub(crate) fn register_section<T: 'static>(title: &'static str, state: &T, text:
 }
 
 /// Sets the pid file to remove on a crash. `None` leaves the file in place.
-pub(crate) fn set_pidfile(path: Option<&Path>) {
+pub fn set_pidfile(path: Option<&Path>) {
     match path {
         Some(path) => PIDFILE.set(path),
         None => PIDFILE.clear(),

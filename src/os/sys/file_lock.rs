@@ -23,7 +23,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI32, Ordering::SeqCst};
 
-use crate::base::errors::reason;
+use redstart_base::errors::reason;
+
 use crate::sys::files::parent_dir;
 
 /// Identifies the holder of a lock.
@@ -88,7 +89,7 @@ const ATTEMPTS_MAX: u32 = 1000;
 
 impl FlockGuard {
     /// Locks the file at `path`, creating it if necessary. Fails with `WouldBlock` if another process holds the lock.
-    pub(crate) fn acquire(path: &Path, mode: LockMode) -> io::Result<FlockGuard> {
+    pub fn acquire(path: &Path, mode: LockMode) -> io::Result<FlockGuard> {
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -129,7 +130,7 @@ impl Drop for FlockGuard {
 
 impl FileLock {
     /// Acquires the lock for a data file. The file need not exist, but its directory must.
-    pub(crate) fn acquire(data_file: &Path, mode: LockMode, info: &LockInfo) -> Result<FileLock, LockError> {
+    pub fn acquire(data_file: &Path, mode: LockMode, info: &LockInfo) -> Result<FileLock, LockError> {
         let io_error = |error, lock_file: &Path| LockError::Io { error, lock_file: lock_file.to_path_buf() };
         let path = lock_file_path(data_file).map_err(|error| io_error(error, data_file))?;
         match FlockGuard::acquire(&path, mode) {
@@ -158,13 +159,13 @@ impl FileLock {
     }
 
     /// Returns the holder details that process `pid` has written to the lock files that it has open.
-    pub(crate) fn info_of_process(pid: u32) -> Option<LockInfo> {
+    pub fn info_of_process(pid: u32) -> Option<LockInfo> {
         let lock_files = super::procfs::open_files(pid).filter(|path| path.extension().is_some_and(|e| e == "lock"));
         lock_files.filter(|path| path.is_file()).filter_map(|path| read_info(&path)).find(|info| info.pid == pid as i32)
     }
 
     /// Converts the lock from shared to exclusive, or the reverse.
-    pub(crate) fn set_mode(&mut self, mode: LockMode) -> Result<(), LockError> {
+    pub fn set_mode(&mut self, mode: LockMode) -> Result<(), LockError> {
         if mode == self.mode {
             return Ok(());
         }
@@ -179,7 +180,7 @@ impl FileLock {
     }
 
     /// Returns the path of the lock file for a data file.
-    pub(crate) fn path_for(data_file: &Path) -> io::Result<PathBuf> {
+    pub fn path_for(data_file: &Path) -> io::Result<PathBuf> {
         lock_file_path(data_file)
     }
 

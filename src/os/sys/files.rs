@@ -23,12 +23,12 @@ pub fn create_new(path: &Path, mode: u32) -> io::Result<File> {
 }
 
 /// Like `create_new`, but the file is readable and writable only by its owner.
-pub(crate) fn create_new_private(path: &Path) -> io::Result<File> {
+pub fn create_new_private(path: &Path) -> io::Result<File> {
     create_new(path, 0o600)
 }
 
 /// Returns the space that unprivileged users may still use on the file system that holds `path`.
-pub(crate) fn available_bytes(path: &Path) -> Option<u64> {
+pub fn available_bytes(path: &Path) -> Option<u64> {
     let stats = nix::sys::statvfs::statvfs(path).ok()?;
     Some(stats.blocks_available().saturating_mul(stats.fragment_size()))
 }
@@ -43,7 +43,7 @@ pub(crate) fn commit_freed_space(dir: &File) {
 }
 
 /// Returns the size of the file system that holds `path`, or `None` if it reports none.
-pub(crate) fn total_bytes(path: &Path) -> Option<u64> {
+pub fn total_bytes(path: &Path) -> Option<u64> {
     let stats = nix::sys::statvfs::statvfs(path).ok()?;
     Some(stats.blocks().saturating_mul(stats.fragment_size())).filter(|bytes| *bytes > 0)
 }
@@ -58,7 +58,7 @@ pub fn may_write(path: &Path) -> io::Result<()> {
 }
 
 /// Checks that a new file, directory or socket can be created at `path`.
-pub(crate) fn may_create(path: &Path) -> io::Result<()> {
+pub fn may_create(path: &Path) -> io::Result<()> {
     Ok(access(parent_dir(path), AccessFlags::W_OK | AccessFlags::X_OK)?)
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn may_remove(file: &Path) -> io::Result<()> {
 }
 
 /// Fsyncs a directory, so that new names and renames in it survive a power failure.
-pub(crate) fn fsync_dir(dir: &Path) -> io::Result<()> {
+pub fn fsync_dir(dir: &Path) -> io::Result<()> {
     let dir = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
     match dir.sync_all() {
         // Some file systems do not support fsync on a directory, and keep directory entries durable by themselves.
@@ -83,7 +83,7 @@ pub(crate) fn fsync_dir(dir: &Path) -> io::Result<()> {
 }
 
 /// Renames a file and fsyncs the target directory. The file's contents must already be fsynced.
-pub(crate) fn rename_durable(from: &Path, to: &Path) -> io::Result<()> {
+pub fn rename_durable(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)?;
     fsync_dir(parent_dir(to))
 }
@@ -92,18 +92,18 @@ pub(crate) fn rename_durable(from: &Path, to: &Path) -> io::Result<()> {
 /// and permissions, and follows a symlink at `path`. `mode` applies only if the file does not exist yet.
 ///
 /// Some volumes, such as SMB shares, refuse `chmod`. The file then stays private, or has the mode that the volume sets.
-pub(crate) fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
+pub fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     Replacement::write(path, text, mode)?.commit()
 }
 
 /// The new contents of a file, written and fsynced under a temporary name. This is the first half of `replace_file`.
-pub(crate) struct Replacement {
+pub struct Replacement {
     path: PathBuf,
     temp: PathBuf,
 }
 
 impl Replacement {
-    pub(crate) fn write(path: &Path, text: &[u8], mode: u32) -> io::Result<Replacement> {
+    pub fn write(path: &Path, text: &[u8], mode: u32) -> io::Result<Replacement> {
         Replacement::write_checked(path, text, mode, false)
     }
 
@@ -135,7 +135,7 @@ impl Replacement {
     }
 
     /// Gives the new contents the file's name, and fsyncs the directory.
-    pub(crate) fn commit(&self) -> io::Result<()> {
+    pub fn commit(&self) -> io::Result<()> {
         rename_durable(&self.temp, &self.path)
     }
 }
@@ -149,7 +149,7 @@ impl Drop for Replacement {
 
 /// Runs two disk operations at the same time, so that a slow disk delays the caller only once. Runs them in turn if no
 /// thread can be started.
-pub(crate) fn overlap<A, B: Send>(first: impl FnOnce() -> A, second: impl Fn() -> B + Sync) -> (A, B) {
+pub fn overlap<A, B: Send>(first: impl FnOnce() -> A, second: impl Fn() -> B + Sync) -> (A, B) {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("fsync".to_owned()).spawn_scoped(scope, &second);
         let result = first();
@@ -162,7 +162,7 @@ pub(crate) fn overlap<A, B: Send>(first: impl FnOnce() -> A, second: impl Fn() -
 
 /// Like `replace_file`, but for user-supplied files. Overwrites the file in place if it cannot be replaced, as with a
 /// single file that is bind-mounted into a container, or if a replacement would lose its permissions.
-pub(crate) fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
+pub fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     let exists = path.is_file();
     let replaced = Replacement::write_checked(path, text, mode, exists).and_then(|replacement| replacement.commit());
     replaced.or_else(|error| match requires_in_place_write(&error) && exists {
@@ -173,7 +173,7 @@ pub(crate) fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()
 
 /// Returns true if `error` means that the file cannot be replaced but may still be writable in place: the directory is
 /// not writable, or the file is a bind mount. A full disk does not qualify.
-pub(crate) fn requires_in_place_write(error: &io::Error) -> bool {
+pub fn requires_in_place_write(error: &io::Error) -> bool {
     let reasons = [Errno::EBUSY, Errno::EXDEV, Errno::EACCES, Errno::EPERM, Errno::EROFS];
     error.raw_os_error().is_some_and(|errno| reasons.contains(&Errno::from_raw(errno)))
 }
@@ -207,7 +207,7 @@ fn copy_ownership(before: &Metadata, file: &File) -> io::Result<()> {
 }
 
 /// Returns the directory that contains `path`, or `.` for a bare file name.
-pub(crate) fn parent_dir(path: &Path) -> &Path {
+pub fn parent_dir(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

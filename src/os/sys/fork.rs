@@ -26,7 +26,7 @@ use nix::unistd::{getppid, pipe2};
 use crate::sys::{crash, file_lock, log, preload, signals};
 
 /// Forks a child that runs `work` and exits with the returned code. Returns the child's pid in the parent.
-pub(crate) fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
+pub fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
     preload::wait();
     // SAFETY: the caller is the main thread, and the background threads hold no lock that the child uses. The child
     // does not touch their job queues, and the allocator handles its own locks at the fork.
@@ -48,13 +48,13 @@ pub(crate) fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
 
 /// Permission to discard memory. Only the child that writes a snapshot has it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PageReleaser {
+pub struct PageReleaser {
     page_size: usize,
 }
 
 impl PageReleaser {
     /// Creates the permission. The caller must be a forked child that reads each value only once.
-    pub(crate) fn in_child() -> PageReleaser {
+    pub fn in_child() -> PageReleaser {
         PageReleaser { page_size: crate::sys::kernel::page_size() }
     }
 
@@ -62,7 +62,7 @@ impl PageReleaser {
     ///
     /// # Safety
     /// `bytes` must be a live allocation or part of one, and this process must never read those bytes again.
-    pub(crate) unsafe fn release(self, bytes: *const [u8]) {
+    pub unsafe fn release(self, bytes: *const [u8]) {
         let start = bytes.addr().next_multiple_of(self.page_size);
         let end = (bytes.addr() + bytes.len()) / self.page_size * self.page_size;
         if start < end {
@@ -74,13 +74,13 @@ impl PageReleaser {
 }
 
 /// Exits immediately, without running destructors or atexit handlers.
-pub(crate) fn exit_now(status: i32) -> ! {
+pub fn exit_now(status: i32) -> ! {
     // SAFETY: _exit has no preconditions.
     unsafe { libc::_exit(status) }
 }
 
 /// Asks the kernel to kill the calling child when `server` exits. Returns false if the server has already exited.
-pub(crate) fn exit_with_parent(server: Pid) -> bool {
+pub fn exit_with_parent(server: Pid) -> bool {
     // If this fails, a persistence child still exits when its next report cannot be sent.
     let _ = prctl::set_pdeathsig(Signal::SIGKILL);
     getppid() == server
@@ -120,7 +120,7 @@ pub enum ExitStatus {
 }
 
 /// Returns the child's exit status if it has terminated, without blocking. After that, its pid may be reused.
-pub(crate) fn wait_nohang(pid: Pid) -> Option<ExitStatus> {
+pub fn wait_nohang(pid: Pid) -> Option<ExitStatus> {
     wait_with(pid, Some(WaitPidFlag::WNOHANG))
 }
 
@@ -131,7 +131,7 @@ pub fn wait(pid: Pid) -> ExitStatus {
 
 /// Reaps terminated children that the server did not start: orphans adopted as PID 1 of a container, and children of a
 /// wrapper script that exec'd the server.
-pub(crate) fn reap_unknown_children(is_ours: impl Fn(Pid) -> bool) {
+pub fn reap_unknown_children(is_ours: impl Fn(Pid) -> bool) {
     let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     let ended = || waitid(Id::All, flags).ok().and_then(|status| status.pid());
     // Stop at the first child that the server started itself, because its exit status is collected elsewhere. That
@@ -154,7 +154,7 @@ fn wait_with(pid: Pid, flags: Option<WaitPidFlag>) -> Option<ExitStatus> {
 }
 
 /// Asks a child to stop immediately. Uses SIGUSR1, so that the exit status shows a deliberate kill and not a crash.
-pub(crate) fn kill_child(pid: Pid) {
+pub fn kill_child(pid: Pid) {
     // This fails only if the child is already gone.
     let _ = kill(pid, Signal::SIGUSR1);
 }
@@ -233,14 +233,14 @@ impl ReportReader {
 }
 
 /// Creates a report pipe. Drop the reader in the child and the writer in the parent.
-pub(crate) fn report_pipe() -> io::Result<(ReportReader, ReportWriter)> {
+pub fn report_pipe() -> io::Result<(ReportReader, ReportWriter)> {
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
     Ok((ReportReader(reader.into()), ReportWriter(writer.into())))
 }
 
 /// Returns the private dirty bytes of this process. In a child, these are the pages copied by copy-on-write plus its
 /// own allocations. Takes about 10 ms per GB of mapped memory.
-pub(crate) fn private_dirty_bytes() -> u64 {
+pub fn private_dirty_bytes() -> u64 {
     std::fs::read_to_string("/proc/self/smaps_rollup")
         .or_else(|_| std::fs::read_to_string("/proc/self/smaps"))
         .map_or(0, |text| sum_private_dirty(&text))
@@ -254,18 +254,18 @@ fn sum_private_dirty(smaps: &str) -> u64 {
 }
 
 /// Returns this process's `oom_score_adj`, or 0 if it cannot be read.
-pub(crate) fn oom_score_adj() -> i32 {
+pub fn oom_score_adj() -> i32 {
     let text = std::fs::read_to_string("/proc/self/oom_score_adj");
     text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
 /// Sets this process's `oom_score_adj` (-1000 to 1000). Lowering it requires privileges.
-pub(crate) fn set_oom_score_adj(value: i32) -> io::Result<()> {
+pub fn set_oom_score_adj(value: i32) -> io::Result<()> {
     std::fs::write("/proc/self/oom_score_adj", value.to_string())
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// Set in a test binary that was executed again for one test.

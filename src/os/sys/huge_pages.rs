@@ -52,19 +52,19 @@ static STOP: AtomicBool = AtomicBool::new(false);
 
 /// The ranges that passes have collapsed into huge pages and not split since.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HugeRanges {
+pub struct HugeRanges {
     starts: BTreeSet<usize>,
     huge_page_size: usize,
 }
 
 impl HugeRanges {
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.starts.len() * self.huge_page_size
     }
 }
 
 /// How a pass ended.
-pub(crate) struct PassResult {
+pub struct PassResult {
     pub ranges: HugeRanges,
     /// An error usually means that the kernel cannot collapse memory into huge pages.
     pub status: io::Result<()>,
@@ -76,7 +76,7 @@ pub fn stop() {
 }
 
 /// Starts a thread that makes one pass. Without `collapses`, the pass splits all of `ranges`.
-pub(crate) fn start_pass(mut ranges: HugeRanges, collapses: bool) -> io::Result<JoinHandle<PassResult>> {
+pub fn start_pass(mut ranges: HugeRanges, collapses: bool) -> io::Result<JoinHandle<PassResult>> {
     STOP.store(false, Relaxed);
     let _blocked = SignalsBlocked::now();
     std::thread::Builder::new().name("huge-pages".to_owned()).stack_size(256 << 10).spawn(move || {

@@ -27,7 +27,7 @@ pub struct KernelChecks {
     pub clocksource: Option<String>,
 }
 
-pub(crate) fn kernel_checks() -> KernelChecks {
+pub fn kernel_checks() -> KernelChecks {
     kernel_checks_under(Path::new("/"))
 }
 
@@ -43,7 +43,7 @@ fn kernel_checks_under(root: &Path) -> KernelChecks {
 }
 
 /// Disables transparent huge pages for this process. After a fork, modifying a key then copies 4 KB instead of 2 MB.
-pub(crate) fn disable_transparent_hugepages() -> io::Result<()> {
+pub fn disable_transparent_hugepages() -> io::Result<()> {
     // SAFETY: this `prctl` call takes only integers.
     if unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) } < 0 {
         Err(io::Error::last_os_error())
@@ -69,7 +69,7 @@ pub(crate) fn page_size() -> usize {
 }
 
 /// Returns the machine's physical memory in bytes.
-pub(crate) fn total_ram() -> u64 {
+pub fn total_ram() -> u64 {
     static PAGES: OnceLock<u64> = OnceLock::new();
     // SAFETY: sysconf has no preconditions.
     let pages = PAGES.get_or_init(|| u64::try_from(unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) }).unwrap_or(0));
@@ -78,17 +78,17 @@ pub(crate) fn total_ram() -> u64 {
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors, or `None` if there is no limit below the
 /// machine's RAM.
-pub(crate) fn cgroup_memory_limit() -> Option<u64> {
+pub fn cgroup_memory_limit() -> Option<u64> {
     memory_limit_of("self")
 }
 
 /// Returns the memory that this process may use: its cgroup's limit, or else the machine's memory.
-pub(crate) fn available_memory() -> u64 {
+pub fn available_memory() -> u64 {
     cgroup_memory_limit().unwrap_or_else(total_ram)
 }
 
 /// Like `cgroup_memory_limit`, for the process with the given pid.
-pub(crate) fn memory_limit_of(process: &str) -> Option<u64> {
+pub fn memory_limit_of(process: &str) -> Option<u64> {
     let groups = read_to_string(format!("/proc/{process}/cgroup")).ok()?;
     cgroup_limit(&groups, Path::new(CGROUP_MOUNT)).filter(|&limit| limit < total_ram())
 }
@@ -99,7 +99,7 @@ fn cgroup_limit(groups: &str, mount: &Path) -> Option<u64> {
 
 /// Returns the free bytes of the machine, or of one of this process's cgroups if it has fewer. The page cache counts as
 /// free.
-pub(crate) fn free_memory() -> Option<u64> {
+pub fn free_memory() -> Option<u64> {
     let on_machine = number_after(&read_to_string("/proc/meminfo").ok()?, "MemAvailable:")? * 1024;
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     limited_cgroups(&groups, Path::new(CGROUP_MOUNT)).iter().filter_map(Cgroup::free_bytes).chain([on_machine]).min()
@@ -149,7 +149,7 @@ fn number_after(text: &str, name: &str) -> Option<u64> {
 }
 
 /// Returns the system name, release and machine type for INFO's `os` field.
-pub(crate) fn uname() -> &'static str {
+pub fn uname() -> &'static str {
     static NAME: OnceLock<String> = OnceLock::new();
     NAME.get_or_init(|| match nix::sys::utsname::uname() {
         Ok(name) => [name.sysname(), name.release(), name.machine()].map(|part| part.to_string_lossy()).join(" "),

@@ -130,10 +130,10 @@ pub fn init(options: LogOptions) -> io::Result<()> {
     SETTINGS.store(Box::into_raw(Box::new(settings)), Relaxed);
     local_offset(clock::wall_us() / 1_000_000);
 
-    let own_crate = env!("CARGO_CRATE_NAME");
     let installed = env_logger::Builder::new()
         .filter_level(log::LevelFilter::Warn)
-        .filter_module(own_crate, log::LevelFilter::Trace)
+        // The filter matches by prefix, so it covers every crate of the workspace.
+        .filter_module("redstart_", log::LevelFilter::Trace)
         .format(|out, record| {
             let level = Level::from(record.level());
             to_syslog(level, record.args());
@@ -165,12 +165,12 @@ const MAX_CAPTURED: usize = 12;
 
 /// Starts capturing this thread's warnings, so that a startup failure can be explained to a user who does not see the
 /// log. The cause is often in the lines before the final error.
-pub(crate) fn capture_warnings() {
+pub fn capture_warnings() {
     CAPTURED.set(Some(Vec::new()));
 }
 
 /// Returns the captured warnings and stops capturing.
-pub(crate) fn take_captured_warnings() -> Vec<String> {
+pub fn take_captured_warnings() -> Vec<String> {
     CAPTURED.take().unwrap_or_default()
 }
 
@@ -185,7 +185,7 @@ fn capture(text: &fmt::Arguments<'_>) {
 }
 
 /// Changes the level at run time.
-pub(crate) fn set_level(level: Level) {
+pub fn set_level(level: Level) {
     LEVEL.store(level as u8, Relaxed);
     log::set_max_level(match level {
         Level::Debug => log::LevelFilter::Trace,
@@ -197,21 +197,21 @@ pub(crate) fn set_level(level: Level) {
 }
 
 /// The placeholder for hidden user data.
-pub(crate) const REDACTED: &str = "*redacted*";
+pub const REDACTED: &str = "*redacted*";
 
 /// Returns true if `hide-user-data-from-log` is set.
-pub(crate) fn hides_user_data() -> bool {
+pub fn hides_user_data() -> bool {
     settings().is_some_and(|settings| settings.hide_user_data)
 }
 
 /// Returns `text` for a log message, or a placeholder if user data is hidden. Use it for keys, values, the names of
 /// clients and users, and error replies, which may quote any of those.
-pub(crate) fn user_data(text: impl fmt::Display) -> String {
+pub fn user_data(text: impl fmt::Display) -> String {
     if hides_user_data() { REDACTED.to_owned() } else { text.to_string() }
 }
 
 /// Sets the role letter of subsequent log lines.
-pub(crate) fn set_role(role: Role) {
+pub fn set_role(role: Role) {
     ROLE.store(role as u8, Relaxed);
 }
 
@@ -221,7 +221,7 @@ const MAX_FIELDS_LEN: usize = 128;
 const MAX_RAW_MESSAGE_LEN: usize = 1024;
 
 /// Writes one line without locking or allocating. This is async-signal-safe unless syslog is enabled.
-pub(crate) fn log_raw(level: Level, text: &str) {
+pub fn log_raw(level: Level, text: &str) {
     if (level as u8) < LEVEL.load(Relaxed) || level == Level::Nothing {
         return;
     }
@@ -242,7 +242,7 @@ pub(crate) fn log_raw(level: Level, text: &str) {
 }
 
 /// Writes `text` at warning level without a prefix or newline. Used for the body of the crash report.
-pub(crate) fn log_text(text: &str) {
+pub fn log_text(text: &str) {
     if LEVEL.load(Relaxed) > Level::Warning as u8 {
         return;
     }
@@ -368,7 +368,7 @@ fn line<T>(level: Level, offset: Offset, message: T) -> Line<T> {
 
 /// Returns the offset of local time from UTC, in seconds, at Unix time `secs`. Queries the C library at most once per
 /// minute, because offsets change only at minute boundaries.
-pub(crate) fn local_offset(secs: i64) -> i64 {
+pub fn local_offset(secs: i64) -> i64 {
     let minute = secs.div_euclid(60);
     if OFFSET_MINUTE.swap(minute, Relaxed) != minute {
         let mut tm = std::mem::MaybeUninit::<libc::tm>::zeroed();

@@ -41,7 +41,7 @@ impl<T: Send + 'static> BackgroundTask<T> {
     }
 
     /// Returns the result without blocking: `None` if it is not ready yet, and `Some(None)` if there will never be one.
-    pub(crate) fn try_result(&self) -> Option<Option<T>> {
+    pub fn try_result(&self) -> Option<Option<T>> {
         match self.result.try_recv() {
             Ok(answer) => Some(Some(answer)),
             Err(TryRecvError::Empty) => None,
@@ -60,7 +60,7 @@ impl Lookup {
 
 /// Returns true if a lookup failed because no name server gave an answer (`EAI_AGAIN`), so that the name may still
 /// exist. The standard library keeps only the message of that error, which differs between glibc and musl.
-pub(crate) fn is_temporary(error: &io::Error) -> bool {
+pub fn is_temporary(error: &io::Error) -> bool {
     let text = error.to_string();
     text.ends_with("Temporary failure in name resolution") || text.ends_with("Try again")
 }

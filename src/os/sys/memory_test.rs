@@ -5,7 +5,7 @@
 /// Tests `bytes` of newly allocated memory for `rounds` rounds, by writing and verifying position-dependent values and
 /// their complements. Calls `on_round` at the start of each round. Returns whether the test passed, or `None` if the
 /// allocation failed.
-pub(crate) fn test_free_memory(bytes: usize, rounds: u32, mut on_round: impl FnMut(u32)) -> Option<bool> {
+pub fn test_free_memory(bytes: usize, rounds: u32, mut on_round: impl FnMut(u32)) -> Option<bool> {
     let mut words: Vec<u64> = Vec::new();
     words.try_reserve_exact(bytes / size_of::<u64>()).ok()?;
     words.resize(bytes / size_of::<u64>(), 0);

@@ -32,23 +32,23 @@ const READY: &str = "READY=1";
 const STOPPING: &str = "STOPPING=1";
 
 /// Returns true if systemd has started this process and expects notifications.
-pub(crate) fn is_supervised_systemd() -> bool {
+pub fn is_supervised_systemd() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some_and(|name| !name.is_empty())
 }
 
 /// Returns true if upstart has started this process.
-pub(crate) fn is_supervised_upstart() -> bool {
+pub fn is_supervised_upstart() -> bool {
     std::env::var_os("UPSTART_JOB").is_some()
 }
 
 /// Enables systemd notifications. NOTIFY_SOCKET must be set.
-pub(crate) fn supervise() {
+pub fn supervise() {
     SUPERVISED.store(true, Relaxed);
 }
 
 /// Sends a state such as `READY=1` or `STATUS=...` to systemd, one per line. Does nothing unless notifications are
 /// enabled.
-pub(crate) fn send_state(state: &str) -> io::Result<()> {
+pub fn send_state(state: &str) -> io::Result<()> {
     if !SUPERVISED.load(Relaxed) {
         return Ok(());
     }
@@ -64,7 +64,7 @@ pub(crate) fn send_state(state: &str) -> io::Result<()> {
 }
 
 /// Resends `READY=1` if it could not be delivered. Call this periodically.
-pub(crate) fn retry_ready() {
+pub fn retry_ready() {
     if READY_DUE.load(Relaxed) {
         // Ignore the error: the first failure has already been reported, and the next call retries.
         let _ = send_state(READY);
@@ -73,7 +73,7 @@ pub(crate) fn retry_ready() {
 
 /// Asks systemd to extend its timeout while a load or save makes progress. This is rate-limited, so it can be called at
 /// any frequency.
-pub(crate) fn extend_timeout() {
+pub fn extend_timeout() {
     if !SUPERVISED.load(Relaxed) {
         return;
     }
@@ -98,7 +98,7 @@ fn send(state: &str) -> io::Result<()> {
 }
 
 /// Signals readiness to upstart by stopping this process. Upstart then resumes it.
-pub(crate) fn upstart_ready() -> io::Result<()> {
+pub fn upstart_ready() -> io::Result<()> {
     raise(Signal::SIGSTOP).map_err(io::Error::from)
 }
 

@@ -13,24 +13,24 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
+use redstart_base::num;
 
 use super::file_lock::{FlockGuard, LockMode};
 use super::kernel;
-use crate::base::num;
 
 /// The result of raising the open file limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NofileLimit {
     /// The previous limit.
-    pub was: u64,
+    pub(crate) was: u64,
     /// The new limit: at least the requested value, or else the highest possible one.
     pub got: u64,
     /// The error, if the requested limit was not reached.
-    pub refused: Option<Errno>,
+    pub(crate) refused: Option<Errno>,
 }
 
 /// Raises the open file limit to `want`, or as far as the kernel allows. Never lowers it.
-pub(crate) fn adjust_nofile_limit(want: u64) -> io::Result<NofileLimit> {
+pub fn adjust_nofile_limit(want: u64) -> io::Result<NofileLimit> {
     let (was, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     if was >= want {
         return Ok(NofileLimit { was, got: was, refused: None });
@@ -50,7 +50,7 @@ pub(crate) fn adjust_nofile_limit(want: u64) -> io::Result<NofileLimit> {
 }
 
 /// Returns true if this process may execute `program`.
-pub(crate) fn may_execute(program: &Path) -> bool {
+pub fn may_execute(program: &Path) -> bool {
     nix::unistd::access(program, nix::unistd::AccessFlags::X_OK).is_ok()
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn may_execute(program: &Path) -> bool {
 static START_DIR: std::sync::OnceLock<std::path::PathBuf> = std::sync::OnceLock::new();
 
 /// Records the working directory for `exec_program`. Must be called before the process changes it.
-pub(crate) fn remember_start_dir() {
+pub fn remember_start_dir() {
     if let Ok(dir) = std::env::current_dir() {
         let _ = START_DIR.set(dir);
     }
@@ -66,7 +66,7 @@ pub(crate) fn remember_start_dir() {
 
 /// Replaces this process with `program`, called with `argv`. Returns only on failure. All descriptors except the three
 /// standard ones are closed on exec.
-pub(crate) fn exec_program(program: &Path, argv: &[OsString]) -> io::Error {
+pub fn exec_program(program: &Path, argv: &[OsString]) -> io::Error {
     // Relative paths in the arguments and the configuration refer to the original working directory. Absolute paths
     // work even if it no longer exists.
     if let Some(dir) = START_DIR.get() {
@@ -80,7 +80,7 @@ pub(crate) fn exec_program(program: &Path, argv: &[OsString]) -> io::Error {
 }
 
 /// Returns the bytes in transparent huge pages. The cost is proportional to the mapped memory.
-pub(crate) fn huge_page_bytes() -> u64 {
+pub fn huge_page_bytes() -> u64 {
     let smaps = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap_or_default();
     let line = smaps.lines().find_map(|line| line.strip_prefix("AnonHugePages:"));
     let kilobytes = line.and_then(|rest| rest.trim().trim_end_matches(" kB").parse::<u64>().ok());
@@ -88,7 +88,7 @@ pub(crate) fn huge_page_bytes() -> u64 {
 }
 
 /// Returns the resident set size in bytes.
-pub(crate) fn rss_bytes() -> u64 {
+pub fn rss_bytes() -> u64 {
     // The file is one line of seven numbers. Use a single read, because the kernel regenerates it for each read.
     let mut line = [0; 256];
     let read = File::open("/proc/self/statm").and_then(|mut file| file.read(&mut line)).unwrap_or(0);
@@ -113,7 +113,7 @@ pub enum CpuScope {
     Children,
 }
 
-pub(crate) fn cpu_time(scope: CpuScope) -> CpuTime {
+pub fn cpu_time(scope: CpuScope) -> CpuTime {
     let target = match scope {
         CpuScope::Process => UsageWho::RUSAGE_SELF,
         CpuScope::Thread => UsageWho::RUSAGE_THREAD,
@@ -127,7 +127,7 @@ pub(crate) fn cpu_time(scope: CpuScope) -> CpuTime {
 }
 
 /// Returns the effective user's name, or the numeric uid if it has no name.
-pub(crate) fn user_name() -> String {
+pub fn user_name() -> String {
     let uid = nix::unistd::geteuid();
     match nix::unistd::User::from_uid(uid) {
         Ok(Some(user)) => user.name,
@@ -172,7 +172,7 @@ impl PidFile {
 }
 
 /// Reads the process id from a pid file.
-pub(crate) fn read_pid_file(path: &Path) -> Option<u32> {
+pub fn read_pid_file(path: &Path) -> Option<u32> {
     std::fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 

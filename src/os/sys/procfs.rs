@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const TCP_LISTEN: &str = "0A";
 
 /// Returns the pid and the address of a listener that prevents binding to `address`.
-pub(crate) fn tcp_listener(address: SocketAddr) -> Option<(u32, SocketAddr)> {
+pub fn tcp_listener(address: SocketAddr) -> Option<(u32, SocketAddr)> {
     let table = fs::read_to_string(if address.is_ipv4() { "/proc/net/tcp" } else { "/proc/net/tcp6" }).ok()?;
     let (local, inode) = table.lines().filter_map(parse_listener).find(|(local, _)| {
         let is_wildcard = local.ip().is_unspecified() || address.ip().is_unspecified();
@@ -38,7 +38,7 @@ fn parse_listener(line: &str) -> Option<(SocketAddr, &str)> {
 }
 
 /// Returns a process that has the file with this canonical path open.
-pub(crate) fn process_with_open(path: &Path) -> Option<u32> {
+pub fn process_with_open(path: &Path) -> Option<u32> {
     let mut pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.find(|pid| open_files(*pid).any(|file| file == path))
 }
@@ -50,11 +50,11 @@ pub(crate) fn open_files(pid: u32) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Returns the program name of a process, which the kernel truncates to 15 bytes.
-pub(crate) fn program_name(pid: u32) -> Option<String> {
+pub fn program_name(pid: u32) -> Option<String> {
     fs::read_to_string(format!("/proc/{pid}/comm")).ok().map(|name| name.trim_end().to_owned())
 }
 
 /// Returns the working directory of a process.
-pub(crate) fn working_directory(pid: u32) -> Option<PathBuf> {
+pub fn working_directory(pid: u32) -> Option<PathBuf> {
     fs::read_link(format!("/proc/{pid}/cwd")).ok()
 }

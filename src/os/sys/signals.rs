@@ -62,7 +62,7 @@ fn set(signals: &[Signal], handler: SigHandler, flags: SaFlags) -> io::Result<()
 }
 
 /// Returns the descriptor that becomes readable when a signal arrives, or `None` before `install`.
-pub(crate) fn wake_fd() -> Option<BorrowedFd<'static>> {
+pub fn wake_fd() -> Option<BorrowedFd<'static>> {
     let fd = WAKE_FD.load(SeqCst);
     // SAFETY: once stored, the descriptor is never closed.
     (fd >= 0).then(|| unsafe { BorrowedFd::borrow_raw(fd) })
@@ -77,13 +77,13 @@ pub(crate) fn wake() {
 }
 
 /// Returns true if a SIGTERM or SIGINT is pending.
-pub(crate) fn shutdown_requested() -> bool {
+pub fn shutdown_requested() -> bool {
     TERMINATE.load(SeqCst) != 0
 }
 
 /// Returns and clears the pending signals. Also drains the descriptor, so that the next signal wakes the event loop
 /// again.
-pub(crate) fn take_pending() -> Pending {
+pub fn take_pending() -> Pending {
     let mut count = [0u8; 8];
     // Drain the eventfd before reading the signal flags, so that a signal in between causes a spurious wake-up rather
     // than being missed.
@@ -98,12 +98,12 @@ pub(crate) fn take_pending() -> Pending {
 
 /// Sets whether a shutdown is in progress. The first SIGTERM or SIGINT sets this automatically. SHUTDOWN should set it,
 /// and an aborted shutdown should clear it.
-pub(crate) fn set_stopping(stopping: bool) {
+pub fn set_stopping(stopping: bool) {
     STOPPING.store(stopping, SeqCst);
 }
 
 /// Sets the temporary file to remove if a SIGINT ends the process during a foreground save.
-pub(crate) fn set_temp_file(path: Option<&Path>) {
+pub fn set_temp_file(path: Option<&Path>) {
     match path {
         Some(path) => TEMP_FILE.set(path),
         None => TEMP_FILE.clear(),

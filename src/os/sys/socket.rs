@@ -11,7 +11,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 /// Reads available data into `buf`. Returns 0 if the peer has closed the connection.
 #[inline]
-pub fn recv(fd: RawFd, buf: &mut [u8]) -> io::Result<usize> {
+pub(crate) fn recv(fd: RawFd, buf: &mut [u8]) -> io::Result<usize> {
     // SAFETY: the kernel writes only to `buf`, and not beyond its length. No source address is requested.
     let n = unsafe { libc::syscall(libc::SYS_recvfrom, fd, buf.as_mut_ptr(), buf.len(), 0, 0, 0) };
     syscall_result(n)
@@ -30,7 +30,7 @@ pub(crate) fn recv_append(fd: RawFd, buf: &mut Vec<u8>, max: usize) -> io::Resul
 
 /// Writes as much of `buf` as the socket accepts. A closed peer causes an error rather than SIGPIPE.
 #[inline]
-pub fn send(fd: RawFd, buf: &[u8]) -> io::Result<usize> {
+pub(crate) fn send(fd: RawFd, buf: &[u8]) -> io::Result<usize> {
     // SAFETY: the kernel reads only from `buf`, and not beyond its length. No destination address is passed.
     let n = unsafe { libc::syscall(libc::SYS_sendto, fd, buf.as_ptr(), buf.len(), libc::MSG_NOSIGNAL, 0, 0) };
     syscall_result(n)
@@ -38,7 +38,7 @@ pub fn send(fd: RawFd, buf: &[u8]) -> io::Result<usize> {
 
 /// Starts listening. The kernel caps `backlog` at `net.core.somaxconn`, whereas nix's wrapper rejects values above the
 /// compile-time `SOMAXCONN`.
-pub fn listen(fd: BorrowedFd<'_>, backlog: u32) -> io::Result<()> {
+pub(crate) fn listen(fd: BorrowedFd<'_>, backlog: u32) -> io::Result<()> {
     let backlog = i32::try_from(backlog).unwrap_or(i32::MAX);
     // SAFETY: the call takes only integers, and the descriptor is open.
     if unsafe { libc::listen(fd.as_raw_fd(), backlog) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -56,7 +56,7 @@ pub(crate) fn set_low_water(fd: RawFd, bytes: usize) -> io::Result<()> {
 
 /// Creates a non-blocking Multipath TCP socket, whose connections can use several network paths if the peer supports
 /// that. nix does not expose this protocol.
-pub(crate) fn multipath(ipv6: bool) -> io::Result<OwnedFd> {
+pub fn multipath(ipv6: bool) -> io::Result<OwnedFd> {
     let family = if ipv6 { libc::AF_INET6 } else { libc::AF_INET };
     let kind = libc::SOCK_STREAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
     // SAFETY: the call takes only integers.

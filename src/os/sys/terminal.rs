@@ -7,7 +7,7 @@
 use std::os::fd::{AsFd, AsRawFd};
 
 /// Returns the terminal's width in columns, or `None` if `output` is not a terminal or its size is unknown.
-pub(crate) fn columns(output: &impl AsFd) -> Option<usize> {
+pub fn columns(output: &impl AsFd) -> Option<usize> {
     size(output).map(|(_, columns)| columns)
 }
 

@@ -3,10 +3,9 @@
 //! Counterpart in C Redis: `ldbCatStackValueRec`, `ldbRedisProtocolToHuman`.
 
 use mlua::{Lua, Value};
-
-use crate::base::num;
-use crate::base::quote::repr;
-use crate::resp::reader::{self, Element};
+use redstart_base::num;
+use redstart_base::quote::repr;
+use redstart_base::resp::reader::{self, Element};
 
 /// Maximum table nesting depth that is printed.
 const MAX_DEPTH: usize = 10;

@@ -14,7 +14,7 @@ use std::os::raw::c_int;
 
 use mlua::{Lua, Table, Value, ffi};
 
-use crate::script::raw::{CFunctionEntry, number, push_string, register_functions};
+use crate::raw::{CFunctionEntry, number, push_string, register_functions};
 
 const MAGIC: f64 = 6_755_399_441_055_744.0;
 
@@ -102,7 +102,7 @@ mod tests {
 
     fn eval(code: &str) -> String {
         let lua = Lua::new();
-        crate::script::raw::init(&lua, lua.load("").into_function().unwrap()).unwrap();
+        crate::raw::init(&lua, lua.load("").into_function().unwrap()).unwrap();
         lua.globals().set("bit", open(&lua).unwrap()).unwrap();
         let all = "local function join(...) local r = {...} for i = 1, select('#', ...) do r[i] = tostring(r[i]) end \
                    return table.concat(r, ' ') end ";

@@ -15,7 +15,7 @@ use std::os::raw::c_int;
 use mlua::{Lua, Table, Value, ffi};
 
 use super::MAX_OUTPUT_LEN;
-use crate::script::raw::{CFunctionEntry, LuaBuffer, StepBudget, bytes_at, raise_error, register_functions, string};
+use crate::raw::{CFunctionEntry, LuaBuffer, StepBudget, bytes_at, raise_error, register_functions, string};
 
 const MAX_NESTING: usize = 16;
 
@@ -356,7 +356,7 @@ impl<'a> Unpacker<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::script::raw::init;
+    use crate::raw::init;
 
     fn eval(code: &str) -> String {
         let lua = Lua::new();

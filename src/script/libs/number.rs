@@ -6,8 +6,8 @@
 
 use std::fmt::{self, Write};
 
-use crate::base::float::parse_f64;
-use crate::base::num::{IntBuf, MAX_DECIMAL_LEN, format_i64};
+use redstart_base::float::parse_f64;
+use redstart_base::num::{IntBuf, MAX_DECIMAL_LEN, format_i64};
 
 /// Formats `value` like `%.{precision}g`, for a precision of at most 14.
 pub fn format_g(value: f64, precision: usize, buf: &mut [u8; 32]) -> &[u8] {
@@ -172,8 +172,9 @@ fn hexadecimal(input: &[u8]) -> Option<(f64, usize)> {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     fn g(value: f64, precision: usize) -> String {
         String::from_utf8(format_g(value, precision, &mut [0; 32]).to_vec()).unwrap()

@@ -13,7 +13,7 @@ use std::os::raw::c_int;
 
 use mlua::{Lua, Table, Value, ffi};
 
-use crate::script::raw::{new_userdata, number, raise_error, register_functions};
+use crate::raw::{new_userdata, number, raise_error, register_functions};
 
 const MAX: u32 = i32::MAX as u32;
 

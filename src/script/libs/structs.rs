@@ -14,10 +14,8 @@ use std::os::raw::c_int;
 use mlua::{Lua, Table, Value, ffi};
 
 use super::MAX_OUTPUT_LEN;
-use crate::script::raise::truncate;
-use crate::script::raw::{
-    CFunctionEntry, LuaBuffer, StepBudget, number, push_string, raise_error, register_functions, string,
-};
+use crate::raise::truncate;
+use crate::raw::{CFunctionEntry, LuaBuffer, StepBudget, number, push_string, raise_error, register_functions, string};
 
 const MAX_ALIGN: u64 = 8;
 const MAX_INT_SIZE: u64 = 32;
@@ -311,7 +309,7 @@ mod tests {
 
     fn eval(code: &str) -> String {
         let lua = Lua::new();
-        crate::script::raw::init(&lua, lua.load("").into_function().unwrap()).unwrap();
+        crate::raw::init(&lua, lua.load("").into_function().unwrap()).unwrap();
         lua.globals().set("struct", open(&lua).unwrap()).unwrap();
         let help = "local function join(...) local r = {...} for i = 1, select('#', ...) do r[i] = tostring(r[i]) end \
                     return table.concat(r, ' ') end \

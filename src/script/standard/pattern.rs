@@ -8,7 +8,7 @@
 //!
 //! Counterpart in C Redis: `match` and its helpers in `deps/lua/src/lstrlib.c`.
 
-use crate::script::raw::BYTES_PER_STEP;
+use crate::raw::BYTES_PER_STEP;
 
 /// Maximum number of captures in a pattern.
 pub const MAX_CAPTURES: usize = 32;

@@ -13,7 +13,7 @@ use mlua::ffi;
 
 use super::CFunctionEntry;
 use super::pattern::{Budget, Capture, Match, MatchError, Search};
-use crate::script::raw::{BYTES_PER_STEP, COPY_CHUNK_LEN, LuaBuffer, StepBudget, bytes_at, raise_error, string};
+use crate::raw::{BYTES_PER_STEP, COPY_CHUNK_LEN, LuaBuffer, StepBudget, bytes_at, raise_error, string};
 
 pub const FUNCTIONS: &[CFunctionEntry] = &[
     ("find", find),

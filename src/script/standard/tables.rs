@@ -12,8 +12,8 @@ use std::os::raw::c_int;
 use mlua::ffi;
 
 use super::CFunctionEntry;
-use crate::script::guards::check_writable;
-use crate::script::raw::{BYTES_PER_STEP, LuaBuffer, StepBudget, bytes_at, string};
+use crate::guards::check_writable;
+use crate::raw::{BYTES_PER_STEP, LuaBuffer, StepBudget, bytes_at, string};
 
 pub const FUNCTIONS: &[CFunctionEntry] =
     &[("concat", concat), ("insert", insert), ("remove", remove), ("maxn", maxn), ("sort", sort)];

@@ -1,7 +1,7 @@
 //! ACL enforcement: tracks each client's user, checks permissions and handles changes to users.
 //!
 //! `AclState::check` extracts the keys and channels of a request and checks them against the user's permissions.
-//! Denials go to the ACL log. The rule language is in `crate::acl` and the ACL command is in `commands/acl.rs`.
+//! Denials go to the ACL log. The rule language is in `redstart_store::acl` and the ACL command is in `commands/acl.rs`.
 //!
 //! Invariants: a client whose user is unrestricted does not have the `RESTRICTED` flag, so its commands
 //! skip ACL checks. Any command that changes whether a user is unrestricted calls `Clients::refresh_restricted_flags`.
@@ -11,21 +11,22 @@
 
 mod files;
 
-use crate::acl::log::{Context, Denial, Reason};
-use crate::acl::user::allows_subscriptions;
-use crate::acl::{
+use redstart_store::acl::log::{Context, Denial, Reason};
+use redstart_store::acl::user::allows_subscriptions;
+use redstart_store::acl::{
     AccessLog, ChannelArg, CmdId, Commands, Databases, DbContext, Denied, KeyArg, Request, RuleContext, User, UserId,
     Users,
 };
-use crate::call::{Args, ClientIndex, CmdError, DbId};
-use crate::command::spec::{Spec, extract_keys};
-use crate::config::{AclPubsubDefault, Config};
-use crate::keyspace::Keyspace;
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::client::{Client, Flags};
-use crate::server::commands::client::denied_client_info;
-use crate::server::exec::registry::{CommandId, Registry};
+use redstart_store::call::{Args, ClientIndex, CmdError, DbId};
+use redstart_store::command::spec::{Spec, extract_keys};
+use redstart_store::config::{AclPubsubDefault, Config};
+use redstart_store::keyspace::Keyspace;
+
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::client::{Client, Flags};
+use crate::commands::client::denied_client_info;
+use crate::exec::registry::{CommandId, Registry};
 
 pub struct AclState {
     pub commands: Commands,

@@ -4,9 +4,10 @@
 //!
 //! Invariants: a function that takes a buffer out puts it back.
 
-use crate::call::Effects;
-use crate::resp::{Batch, ReplyBuf};
-use crate::server::exec::prefetch::Prefetcher;
+use redstart_base::resp::{Batch, ReplyBuf};
+use redstart_store::call::Effects;
+
+use crate::exec::prefetch::Prefetcher;
 
 /// Maximum bytes read from one connection before other clients are served.
 pub(super) const READ_SIZE: usize = 64 * 1024;
@@ -19,7 +20,7 @@ pub struct Buffers {
     pub(super) read: Vec<u8>,
     /// Scratch space for a batch of requests; `None` while in use. Boxed so that taking and returning it moves only a
     /// pointer.
-    pub(in crate::server) scratch: Option<Box<BatchScratch>>,
+    pub(crate) scratch: Option<Box<BatchScratch>>,
     pub(super) replies: Vec<Vec<u8>>,
     /// Set by `DEBUG REPLYBUFFER RESIZING 0`: clients keep their reply buffers instead of returning them to the pool.
     pub pooling_disabled: bool,
@@ -39,7 +40,7 @@ impl Buffers {
     }
 
     /// Frees the pooled reply buffers.
-    pub(in crate::server) fn free_pool(&mut self) {
+    pub(crate) fn free_pool(&mut self) {
         self.replies.clear();
     }
 

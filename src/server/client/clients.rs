@@ -11,11 +11,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Index, IndexMut};
 
+use redstart_os::net::Stream;
+use redstart_store::call::{ClientId, ClientIndex, ClientRef};
 use slab::Slab;
 
 use super::{Client, ClientsCron, Flags};
-use crate::call::{ClientId, ClientIndex, ClientRef};
-use crate::net::Stream;
 
 #[derive(Default)]
 pub struct Clients {
@@ -275,8 +275,9 @@ impl IndexMut<ClientIndex> for Clients {
 
 #[cfg(test)]
 mod tests {
+    use redstart_os::net::Stream;
+
     use super::*;
-    use crate::net::Stream;
 
     #[test]
     fn write_queue_is_deduplicated_and_puts_replicas_first() {

@@ -7,12 +7,13 @@
 //!
 //! Counterpart in C Redis: `freeClient`, `freeClientAsync`, `freeClientsInAsyncFreeQueue`.
 
+use redstart_os::net::Stream;
+use redstart_store::call::ClientIndex;
+
 use super::Flags;
-use crate::call::ClientIndex;
-use crate::net::Stream;
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::runtime::event_loop::Reactor;
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::runtime::event_loop::Reactor;
 
 impl Clients {
     /// Closes a client's socket but keeps the client allocated.
@@ -26,7 +27,7 @@ impl Clients {
 
     /// Closes the sockets of closing clients but does not free the clients, because that is not allowed while a command
     /// or script runs. This releases file descriptors that a new connection may need in order to kill a slow script.
-    pub(in crate::server) fn disconnect_closing(&mut self, net: &mut Reactor) {
+    pub(crate) fn disconnect_closing(&mut self, net: &mut Reactor) {
         for at in 0..self.closing().len() {
             let client_index = self.closing()[at];
             self.disconnect(net, client_index);
@@ -59,7 +60,7 @@ impl Server {
             self.refresh_hide_expired();
         }
         if self.clients[client_index].flags.contains(Flags::IMPORT) {
-            crate::server::cluster::slot_migration::import::on_disconnect(self, client_index);
+            crate::cluster::slot_migration::import::on_disconnect(self, client_index);
         }
     }
 

@@ -8,11 +8,12 @@
 //!
 //! Counterpart in C Redis: `clientsCron`.
 
+use redstart_store::call::ClientIndex;
+
 use super::input::KEPT_INPUT_MIN;
 use super::{Client, Flags};
-use crate::call::ClientIndex;
-use crate::server::Server;
-use crate::server::client::clients::Clients;
+use crate::Server;
+use crate::client::clients::Clients;
 
 /// Length of the window for INFO's `client_recent_max_*` fields, in seconds.
 const RECENT_SECONDS: usize = 8;
@@ -58,7 +59,7 @@ impl Clients {
 }
 
 impl Server {
-    pub(in crate::server) fn clients_cron(&mut self) {
+    pub(crate) fn clients_cron(&mut self) {
         let now_ms = self.clock.mono_us() / 1000;
         let second = (now_ms / 1000) as usize % RECENT_SECONDS;
         self.clients.cron.peaks[(second + 1) % RECENT_SECONDS] = (0, 0);

@@ -16,11 +16,12 @@
 
 use std::collections::VecDeque;
 
-use crate::base::millis::Millis;
-use crate::call::{ClientId, ClientIndex, ClientRef};
-use crate::resp::ReplyBuf;
-use crate::server::client::clients::Clients;
-use crate::server::client::{Client, Flags};
+use redstart_base::millis::Millis;
+use redstart_base::resp::ReplyBuf;
+use redstart_store::call::{ClientId, ClientIndex, ClientRef};
+
+use crate::client::clients::Clients;
+use crate::client::{Client, Flags};
 
 /// The value of `Progress::tagged` for a client whose entire output is held.
 const ALL_OUTPUT: u64 = u64::MAX;

@@ -6,21 +6,22 @@
 //!
 //! Counterpart in C Redis: `readQueryFromClient`, `processInputBuffer`.
 
+use redstart_base::copy;
+use redstart_base::errors::reason;
+use redstart_base::resp::request::{self, End, TRAILING_CAPACITY};
+use redstart_base::resp::{Argv, Batch, BigArgs, ProtocolError, ReplyBuf};
+use redstart_coordination::repl::replica::CloseReason;
+use redstart_os::net::stream::IoStatus;
+use redstart_store::call::{Args, ClientIndex, Effects};
+
 use super::buffers::READ_SIZE;
 use super::{BatchScratch, Client, Flags, suspend};
-use crate::base::copy;
-use crate::base::errors::reason;
-use crate::call::{Args, ClientIndex, Effects};
-use crate::net::stream::IoStatus;
-use crate::repl::replica::CloseReason;
-use crate::resp::request::{self, End, TRAILING_CAPACITY};
-use crate::resp::{Argv, Batch, BigArgs, ProtocolError, ReplyBuf};
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::cluster::slot_migration::import;
-use crate::server::exec::dispatch;
-use crate::server::exec::prefetch::{Prefetched, Prefetcher};
-use crate::server::runtime::event_loop::Ready;
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::cluster::slot_migration::import;
+use crate::exec::dispatch;
+use crate::exec::prefetch::{Prefetched, Prefetcher};
+use crate::runtime::event_loop::Ready;
 
 /// Size of the first read for a client that still has its own input buffer from an earlier command with a big argument.
 /// The read is small because its bytes must be copied from the shared read buffer into the client's buffer.
@@ -398,7 +399,7 @@ impl Server {
     }
 
     /// Dispatches a command that was postponed by a client pause, then any input that the client sent after it.
-    pub(in crate::server) fn run_parked(&mut self, client_index: ClientIndex, argv: &Argv) {
+    pub(crate) fn run_parked(&mut self, client_index: ClientIndex, argv: &Argv) {
         let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
         let mut reply = self.take_reply(client_index);
         self.exec.start_timing();

@@ -9,13 +9,14 @@
 //!
 //! Counterpart in C Redis: `checkClientOutputBufferLimits`, `closeClientOnOutputBufferLimitReached`.
 
+use redstart_base::resp::Limits;
+use redstart_store::call::ClientIndex;
+use redstart_store::config::{ClientClass, Config};
+
 use super::{Client, Flags};
-use crate::call::ClientIndex;
-use crate::config::{ClientClass, Config};
-use crate::resp::Limits;
-use crate::server::Server;
-use crate::server::client::acl::AclState;
-use crate::server::client::clients::Clients;
+use crate::Server;
+use crate::client::acl::AclState;
+use crate::client::clients::Clients;
 
 /// Bytes of pending output that do not count toward `client-output-buffer-limit`.
 pub const FIXED_OUTPUT: usize = 16 * 1024;
@@ -51,7 +52,7 @@ impl Clients {
     /// Returns the amount of unsent output at which the client exceeds its hard output limit or `maxmemory-clients`. At
     /// that point its pipeline stops and the running command abandons its reply. The truncated output is never sent,
     /// because `Server::close_for_output_limit` closes the client.
-    pub(in crate::server) fn reply_limit(&self, config: &Config, client_index: ClientIndex) -> usize {
+    pub(crate) fn reply_limit(&self, config: &Config, client_index: ClientIndex) -> usize {
         let client = &self[client_index];
         let hard = config.client_output_buffer_limit[client.class().index()].hard;
         let total = self.memory_limit;
@@ -68,7 +69,7 @@ impl Clients {
 
     /// Returns true if the client is authenticated or no authentication is required.
     #[inline]
-    pub(in crate::server) fn is_authenticated(&self, acl: &AclState, client_index: ClientIndex) -> bool {
+    pub(crate) fn is_authenticated(&self, acl: &AclState, client_index: ClientIndex) -> bool {
         self[client_index].flags.contains(Flags::AUTHENTICATED) || acl.allows_anonymous()
     }
 
@@ -113,7 +114,7 @@ impl Server {
     /// Closes a client whose pending output exceeds its limits. The check is skipped while the output fits in
     /// `FIXED_OUTPUT`.
     #[inline(always)]
-    pub(in crate::server) fn check_output_limit(&mut self, client_index: ClientIndex) {
+    pub(crate) fn check_output_limit(&mut self, client_index: ClientIndex) {
         let client = &self.clients[client_index];
         let counts = client.output_len() > FIXED_OUTPUT || client.soft_limit_since_ms != 0;
         if counts || client.flags.contains(Flags::REPLICA) {

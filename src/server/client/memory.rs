@@ -12,12 +12,13 @@
 use std::collections::BinaryHeap;
 use std::mem::{size_of, size_of_val};
 
+use redstart_os::sys::clock::Clock;
+use redstart_store::call::ClientIndex;
+
 use super::{Client, Flags};
-use crate::call::ClientIndex;
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::sys::clock::Clock;
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::exec::checks::SlowPathFlags;
 
 /// Breakdown of a client's memory usage, in bytes.
 #[derive(Clone, Copy, Debug, Default)]

@@ -29,22 +29,23 @@ pub use flags::Flags;
 pub use limits::FIXED_OUTPUT;
 pub use memory::Memory;
 
-use crate::acl::UserId;
-use crate::base::errors::reason;
-use crate::base::shared_bytes::SHARED_MIN;
-use crate::call::{Caller, ClientId, ClientIndex, ClientRef, CmdError, CmdResult, DbId, Origin};
-use crate::command::hash::Fieldsets;
-use crate::net::Stream;
-use crate::net::stream::IoStatus;
-use crate::pubsub::Subscriptions;
-use crate::resp::{Argv, Partial, Proto, ReplyBuf};
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::client::suspend::DeferredInput;
-use crate::server::client::tracking::ClientTracking;
-use crate::server::exec::blocking::Blocked;
-use crate::server::exec::registry::CommandId;
-use crate::server::replication::master::Link;
+use redstart_base::errors::reason;
+use redstart_base::resp::{Argv, Partial, Proto, ReplyBuf};
+use redstart_base::shared_bytes::SHARED_MIN;
+use redstart_os::net::Stream;
+use redstart_os::net::stream::IoStatus;
+use redstart_store::acl::UserId;
+use redstart_store::call::{Caller, ClientId, ClientIndex, ClientRef, CmdError, CmdResult, DbId, Origin};
+use redstart_store::command::hash::Fieldsets;
+use redstart_store::pubsub::Subscriptions;
+
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::client::suspend::DeferredInput;
+use crate::client::tracking::ClientTracking;
+use crate::exec::blocking::Blocked;
+use crate::exec::registry::CommandId;
+use crate::replication::master::Link;
 
 /// The commands that MULTI has queued.
 #[derive(Debug, Default)]

@@ -11,14 +11,15 @@
 
 use std::collections::VecDeque;
 
+use redstart_base::resp::ReplyBuf;
+use redstart_os::net::stream::IoStatus;
+use redstart_store::call::ClientIndex;
+use redstart_store::config::AppendFsync;
+
 use super::buffers::READ_SIZE;
 use super::clients::Clients;
 use super::{Client, Flags, unread};
-use crate::call::ClientIndex;
-use crate::config::AppendFsync;
-use crate::net::stream::IoStatus;
-use crate::resp::ReplyBuf;
-use crate::server::Server;
+use crate::Server;
 
 /// A pipeline is suspended only if its output retains `1 / SUSPEND_SHARE` of `maxmemory`.
 const SUSPEND_SHARE: usize = 200;
@@ -77,7 +78,7 @@ impl Client {
         SUSPEND_GROWTH + if self.deferred.is_some() { reply.len() } else { reply.sent }
     }
 
-    pub(in crate::server) fn discards_replies(&self) -> bool {
+    pub(crate) fn discards_replies(&self) -> bool {
         self.deferred.as_ref().is_some_and(|deferred| deferred.discards_replies)
     }
 }

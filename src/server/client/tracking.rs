@@ -1,7 +1,7 @@
 //! Client-side caching: per-client tracking options and invalidation messages.
 //!
 //! Records the keys that tracking clients read and notifies them of changes, with a push in RESP3 or a
-//! `__redis__:invalidate` message to the redirect target in RESP2. The tables are in `crate::tracking`.
+//! `__redis__:invalidate` message to the redirect target in RESP2. The tables are in `redstart_store::tracking`.
 //!
 //! Invariants: a tracking client has `Flags::TRACKING`, which is part of `Flags::SLOW_PATH`, so reads are recorded only
 //! on the slow path of `dispatch` and other clients pay nothing. Invalidations that a command causes for its own client
@@ -14,17 +14,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_coordination::cluster::Slot;
+use redstart_os::sys::bio::Job;
+use redstart_store::acl::{User, UserId};
+use redstart_store::call::{Args, ClientId, ClientIndex, ClientRef, Effects, Touched};
+use redstart_store::command::spec::{READONLY, extract_keys};
+use redstart_store::tracking::{Broadcast, Change, TrackerId};
+
 use super::Flags;
-use crate::acl::{User, UserId};
-use crate::call::{Args, ClientId, ClientIndex, ClientRef, Effects, Touched};
-use crate::cluster::Slot;
-use crate::command::spec::{READONLY, extract_keys};
-use crate::resp::{Proto, ReplyBuf};
-use crate::server::Server;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::exec::registry::CommandId;
-use crate::sys::bio::Job;
-use crate::tracking::{Broadcast, Change, TrackerId};
+use crate::Server;
+use crate::exec::checks::SlowPathFlags;
+use crate::exec::registry::CommandId;
 
 /// The CLIENT TRACKING state that does not fit in the client's flags. It remains after tracking is turned off.
 #[derive(Debug, Default)]

@@ -13,15 +13,16 @@
 
 use std::collections::BinaryHeap;
 
+use redstart_base::resp::ReplyBuf;
+use redstart_os::sys::alloc;
+use redstart_os::sys::bio::{Job, JobKind};
+use redstart_store::call::ClientIndex;
+use redstart_store::config::Config;
+
 use super::clients::Clients;
 use super::{Client, Flags};
-use crate::call::ClientIndex;
-use crate::config::Config;
-use crate::resp::ReplyBuf;
-use crate::server::Server;
-use crate::server::keys::evict;
-use crate::sys::alloc;
-use crate::sys::bio::{Job, JobKind};
+use crate::Server;
+use crate::keys::evict;
 
 /// The allowance is `1 / ALLOWANCE_SHARE` of `maxmemory`, but at least `ALLOWANCE_MIN` bytes.
 const ALLOWANCE_SHARE: usize = 20;

@@ -9,21 +9,22 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::base::errors::reason;
-use crate::call::ClientRef;
-use crate::cluster::core::Level;
-use crate::cluster::wire::Body;
-use crate::cluster::{Action, Address, Cluster, Host, Message, Peer, To, Via, wire};
-use crate::config::{Config, MasterAddr};
-use crate::net::Listener;
-use crate::server::cluster::keys::slots_to_keep;
-use crate::server::cluster::{ClusterNode, Incoming, slot_migration};
-use crate::server::exec::execution_unit::Deferred;
-use crate::server::exec::pause::{PausePurpose, PauseScope};
-use crate::server::replication::group::cluster::ELECTION_PAUSE_MS;
-use crate::server::runtime::event_loop::{Reactor, Route};
-use crate::server::runtime::links::{BATCH_BYTES, Event, LinkId, Links, Owner, Target};
-use crate::server::{Server, modules};
+use redstart_base::errors::reason;
+use redstart_coordination::cluster::core::Level;
+use redstart_coordination::cluster::wire::Body;
+use redstart_coordination::cluster::{Action, Address, Cluster, Host, Message, Peer, To, Via, wire};
+use redstart_os::net::Listener;
+use redstart_store::call::ClientRef;
+use redstart_store::config::{Config, MasterAddr};
+
+use crate::cluster::keys::slots_to_keep;
+use crate::cluster::{ClusterNode, Incoming, slot_migration};
+use crate::exec::execution_unit::Deferred;
+use crate::exec::pause::{PausePurpose, PauseScope};
+use crate::replication::group::cluster::ELECTION_PAUSE_MS;
+use crate::runtime::event_loop::{Reactor, Route};
+use crate::runtime::links::{BATCH_BYTES, Event, LinkId, Links, Owner, Target};
+use crate::{Server, modules};
 
 /// Identifies a cluster bus connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +73,7 @@ fn host_of(address: Option<SocketAddr>) -> Host {
 }
 
 impl ClusterNode {
-    pub(in crate::server) fn listener_count(&self) -> usize {
+    pub(crate) fn listener_count(&self) -> usize {
         self.listeners.len()
     }
 
@@ -94,7 +95,7 @@ pub(super) fn master_address(config: &Config, core: &Cluster, address: &Address)
 
 impl Server {
     /// Accepts all pending bus connections on a listener.
-    pub(in crate::server) fn accept_nodes(&mut self, index: usize) {
+    pub(crate) fn accept_nodes(&mut self, index: usize) {
         let created = self.clock.now();
         let Some(node) = &mut self.cluster else { return };
         let Some((listener, _)) = node.listeners.get(index) else { return };
@@ -134,7 +135,7 @@ impl Server {
         }
     }
 
-    pub(in crate::server) fn on_bus_link(&mut self, link: LinkId, end: BusLink, event: Event) {
+    pub(crate) fn on_bus_link(&mut self, link: LinkId, end: BusLink, event: Event) {
         match event {
             Event::Input(_) => self.read_bus(link, end),
             Event::Up => self.on_bus_link_change(link, end, true),
@@ -388,7 +389,7 @@ impl Server {
     /// Writes pending changes to nodes.conf before replies and bus messages announce them. All changes of one event
     /// loop iteration share one write, because resharding tools pipeline many commands.
     #[inline]
-    pub(in crate::server) fn flush_cluster_config(&mut self) {
+    pub(crate) fn flush_cluster_config(&mut self) {
         if self.cluster.as_ref().is_some_and(|node| node.is_config_dirty || !node.admin_clients.is_empty()) {
             self.write_pending_cluster_config();
         }

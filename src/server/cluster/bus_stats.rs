@@ -2,8 +2,8 @@
 //!
 //! Counterpart in C Redis: `getClusterConnectionsCount`, `stat_cluster_links_memory`.
 
-use crate::server::Server;
-use crate::server::runtime::links::LinkId;
+use crate::Server;
+use crate::runtime::links::LinkId;
 
 impl Server {
     fn bus_links(&self) -> impl Iterator<Item = LinkId> {

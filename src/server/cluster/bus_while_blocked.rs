@@ -10,12 +10,13 @@
 
 use std::time::Duration;
 
-use crate::call::{Call, CmdResult, Origin};
-use crate::command::generic::dump;
-use crate::rdb::{self, PayloadError, ValueOwned};
-use crate::server::Server;
-use crate::server::exec::registry::{Handler, Registry};
-use crate::sys::lookup::BackgroundTask;
+use redstart_os::sys::lookup::BackgroundTask;
+use redstart_store::call::{Call, CmdResult, Origin};
+use redstart_store::command::generic::dump;
+use redstart_store::rdb::{self, PayloadError, ValueOwned};
+
+use crate::Server;
+use crate::exec::registry::{Handler, Registry};
 
 /// How long each poll of the cluster bus may wait during a long-running command.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -7,18 +7,19 @@
 
 use std::net::IpAddr;
 
+use redstart_base::ids::RunId;
+use redstart_base::num;
+use redstart_coordination::cluster::admin::SetSlotAction;
+use redstart_coordination::cluster::gossip::is_hostname;
+use redstart_coordination::cluster::manual_failover::FailoverMode;
+use redstart_coordination::cluster::{Address, BUS_PORT_OFFSET, Cluster, Facts, Host, NodeId, Slot, SlotSet};
+use redstart_store::call::{Args, Call, CmdError, CmdResult, Origin, options};
+use redstart_store::command::help;
+
 use super::bus::SaveMode;
 use super::{info, keys, slot_stats, voters};
-use crate::base::ids::RunId;
-use crate::base::num;
-use crate::call::{Args, Call, CmdError, CmdResult, Origin, options};
-use crate::cluster::admin::SetSlotAction;
-use crate::cluster::gossip::is_hostname;
-use crate::cluster::manual_failover::FailoverMode;
-use crate::cluster::{Address, BUS_PORT_OFFSET, Cluster, Facts, Host, NodeId, Slot, SlotSet};
-use crate::command::help;
-use crate::server::Server;
-use crate::server::client::Flags;
+use crate::Server;
+use crate::client::Flags;
 
 const DISABLED: CmdError = CmdError::Fixed("ERR This instance has cluster support disabled");
 

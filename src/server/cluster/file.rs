@@ -15,16 +15,17 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use redstart_base::errors::reason;
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_coordination::cluster::voters::VoterFileError;
+use redstart_coordination::cluster::{Cluster, Facts, SlotSet};
+use redstart_os::sys::file_lock::{FlockGuard, LockMode};
+use redstart_os::sys::files;
+use redstart_store::config::Config;
+
 use super::settings;
-use crate::base::errors::reason;
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
-use crate::cluster::voters::VoterFileError;
-use crate::cluster::{Cluster, Facts, SlotSet};
-use crate::config::Config;
-use crate::sys::file_lock::{FlockGuard, LockMode};
-use crate::sys::files;
 
 pub struct ConfigFile {
     path: PathBuf,

@@ -7,9 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::Peer;
-use crate::server::runtime::event_loop::Reactor;
-use crate::server::runtime::links::{LinkId, Links};
+use redstart_coordination::cluster::Peer;
+
+use crate::runtime::event_loop::Reactor;
+use crate::runtime::links::{LinkId, Links};
 
 const MAX_PROBES_PER_NODE: usize = 2;
 

@@ -7,17 +7,18 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
+use redstart_base::resp::ReplyBuf;
+use redstart_coordination::cluster::nodes::Nodes;
+use redstart_coordination::cluster::wire::Kind;
+use redstart_coordination::cluster::{ClientTransport, Cluster, Flags, MYSELF, Node, Peer, SLOTS, SlotSet};
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::config::ClusterEndpointType;
+
 use super::commands::{core, node_of};
 use super::voters::count_voters;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::cluster::nodes::Nodes;
-use crate::cluster::wire::Kind;
-use crate::cluster::{ClientTransport, Cluster, Flags, MYSELF, Node, Peer, SLOTS, SlotSet};
-use crate::config::ClusterEndpointType;
-use crate::resp::ReplyBuf;
-use crate::server::Server;
-use crate::server::client::Client;
-use crate::server::cluster::route::preferred_endpoint;
+use crate::Server;
+use crate::client::Client;
+use crate::cluster::route::preferred_endpoint;
 
 pub(super) fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     call.reply.verbatim("txt", srv.cluster_info().as_bytes());
@@ -258,7 +259,7 @@ fn describe_member(reply: &mut ReplyBuf, node: &Node, (host, endpoint, port): (&
     for (name, value) in lines {
         reply.bulk(name.as_bytes());
         match name {
-            "port" | "replication-offset" => reply.int(crate::base::num::parse_i64(value).unwrap_or(0)),
+            "port" | "replication-offset" => reply.int(redstart_base::num::parse_i64(value).unwrap_or(0)),
             _ => reply.bulk(value),
         }
     }

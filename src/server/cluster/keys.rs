@@ -5,16 +5,17 @@
 //!
 //! Counterpart in C Redis: `countKeysInSlot`, `getKeysInSlot`, `delKeysInSlot`, `clusterRedirectBlockedClientIfNeeded`.
 
+use redstart_coordination::cluster::{MYSELF, Slot, SlotSet};
+use redstart_os::sys::clock::{ns_since, ticks};
+use redstart_store::call::{ClientRef, CmdError, DbId, Effects};
+use redstart_store::command::spec::WRITE;
+use redstart_store::keyspace::{Db, Keyspace, Removal, discard};
+
 use super::route::Redirect;
 use super::slot_records;
-use crate::call::{ClientRef, CmdError, DbId, Effects};
-use crate::cluster::{MYSELF, Slot, SlotSet};
-use crate::command::spec::WRITE;
-use crate::keyspace::{Db, Keyspace, Removal, discard};
-use crate::server::Server;
-use crate::server::client::Flags;
-use crate::server::exec::pause::PausePurpose;
-use crate::sys::clock::{ns_since, ticks};
+use crate::Server;
+use crate::client::Flags;
+use crate::exec::pause::PausePurpose;
 
 /// The time per event loop iteration for deleting the keys of slots that this node has lost. `KEYS_PER_BATCH` keys are
 /// deleted between two clock reads.
@@ -158,7 +159,7 @@ impl Server {
     }
 
     /// Handles a change of slot ownership or of the cluster state.
-    pub(in crate::server) fn owners_changed(&mut self) {
+    pub(crate) fn owners_changed(&mut self) {
         self.leave_lost_channels();
         self.purge_reacquired_slots();
         slot_records::hide_foreign_keys(self);

@@ -32,23 +32,26 @@ pub use bus::BusLink;
 use bus::SaveMode;
 pub use route::{Redirect, is_redirect_error};
 
+use redstart_base::errors::reason;
+use redstart_base::millis::Millis;
+use redstart_coordination::cluster::data::LoadedFiles;
+use redstart_coordination::cluster::nodes::Link;
+use redstart_coordination::cluster::voters::Policy;
+use redstart_coordination::cluster::wire::Kind;
+use redstart_coordination::cluster::{
+    Address, ClientAddress, Cluster, Facts, Host, Message, NodeId, Peer, Settings, To,
+};
+use redstart_os::net::Listener;
+use redstart_os::sys::clock::monotonic_ns;
+use redstart_store::call::ClientRef;
+use redstart_store::config::{ClusterVoters, Config};
+
 use super::Server;
 use super::exec::checks::SlowPathFlags;
 use super::exec::pause::{PausePurpose, PauseScope};
 use super::runtime::event_loop::Reactor;
 use super::runtime::links::LinkId;
 use super::startup;
-use crate::base::errors::reason;
-use crate::base::millis::Millis;
-use crate::call::ClientRef;
-use crate::cluster::data::LoadedFiles;
-use crate::cluster::nodes::Link;
-use crate::cluster::voters::Policy;
-use crate::cluster::wire::Kind;
-use crate::cluster::{Address, ClientAddress, Cluster, Facts, Host, Message, NodeId, Peer, Settings, To};
-use crate::config::{ClusterVoters, Config};
-use crate::net::Listener;
-use crate::sys::clock::monotonic_ns;
 
 pub struct ClusterNode {
     pub core: Cluster,
@@ -122,7 +125,7 @@ const REVALIDATION_TICK_US: u64 = 10_000;
 pub fn settings(config: &Config) -> Settings {
     let announced = |own: u16, usual: u16| if own == 0 { usual } else { own };
     let base = base_port(config);
-    let bus_port = announced(config.cluster_port, base.saturating_add(crate::cluster::BUS_PORT_OFFSET));
+    let bus_port = announced(config.cluster_port, base.saturating_add(redstart_coordination::cluster::BUS_PORT_OFFSET));
     let plain_port = announced(config.cluster_announce_port, config.port);
     let tls_port = announced(config.cluster_announce_tls_port, config.tls_port);
     let (port, secondary_port) = if config.tls_cluster { (tls_port, plain_port) } else { (plain_port, tls_port) };
@@ -169,7 +172,7 @@ fn base_port(config: &Config) -> u16 {
 /// Returns the port on which this node listens for other nodes.
 pub(super) fn bus_port(config: &Config) -> Result<u16, String> {
     let port = match config.cluster_port {
-        0 => base_port(config).checked_add(crate::cluster::BUS_PORT_OFFSET),
+        0 => base_port(config).checked_add(redstart_coordination::cluster::BUS_PORT_OFFSET),
         port => Some(port),
     };
     port.ok_or_else(|| {

@@ -8,14 +8,15 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use redstart_base::errors::reason;
+use redstart_coordination::repl::freshness::{ClusterEvidence, Evidence, Freshness, PositionUpdate, assess};
+use redstart_coordination::repl::position::Position;
+use redstart_os::sys::bio::{Bio, Job};
+
 use super::ClusterNode;
-use crate::base::errors::reason;
-use crate::repl::freshness::{ClusterEvidence, Evidence, Freshness, PositionUpdate, assess};
-use crate::repl::position::Position;
-use crate::server::persistence::Persistence;
-use crate::server::persistence::aof::Aof;
-use crate::server::replication::Replication;
-use crate::sys::bio::{Bio, Job};
+use crate::persistence::Persistence;
+use crate::persistence::aof::Aof;
+use crate::replication::Replication;
 
 /// The minimum time between fsyncs while only the difference changes, which can happen with each write after a WAIT.
 const FSYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -80,7 +81,7 @@ impl PositionFile {
 impl ClusterNode {
     /// Updates the position file. Called before new writes are sent to replicas or acknowledged.
     #[inline]
-    pub(in crate::server) fn record_position(&mut self, bio: &Bio, replication: &Replication, aof: &Aof) {
+    pub(crate) fn record_position(&mut self, bio: &Bio, replication: &Replication, aof: &Aof) {
         let backlog = &replication.backlog;
         self.core.set_control_range(backlog.data_offset()..backlog.offset());
         let offset = backlog.is_active().then(|| backlog.data_offset());

@@ -6,10 +6,11 @@
 //!
 //! Counterpart in C Redis: `clusterPropagatePublish`, `removeChannelsInSlot`.
 
-use crate::cluster::Slot;
-use crate::pubsub::Kind;
-use crate::server::Server;
-use crate::server::client::Flags;
+use redstart_coordination::cluster::Slot;
+use redstart_store::pubsub::Kind;
+
+use crate::Server;
+use crate::client::Flags;
 
 impl Server {
     pub fn publish_to_cluster(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) {

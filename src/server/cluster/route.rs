@@ -8,22 +8,23 @@
 //!
 //! Counterpart in C Redis: `getNodeByQuery`, `clusterRedirectClient`.
 
-use crate::base::millis::Millis;
-use crate::base::num;
-use crate::call::{Args, ClientIndex, CmdError, DbId};
-use crate::cluster::{ClientTransport, MYSELF, Node, Peer, Slot};
-use crate::command::spec::{MOVABLEKEYS, WRITE};
-use crate::config::{ClusterEndpointType, Config};
-use crate::keyspace::Keyspace;
-use crate::resp::Argv;
-use crate::server::Server;
-use crate::server::client::Flags;
-use crate::server::cluster::{ClusterNode, scan};
-use crate::server::exec::checks::MAY_CHANGE;
-use crate::server::exec::pause::PausePurpose;
-use crate::server::exec::registry::{CommandId, Registry};
-use crate::spec::extract_keys;
-use crate::sys::clock::monotonic_ns;
+use redstart_base::millis::Millis;
+use redstart_base::num;
+use redstart_base::resp::Argv;
+use redstart_coordination::cluster::{ClientTransport, MYSELF, Node, Peer, Slot};
+use redstart_os::sys::clock::monotonic_ns;
+use redstart_store::call::{Args, ClientIndex, CmdError, DbId};
+use redstart_store::command::spec::{MOVABLEKEYS, WRITE};
+use redstart_store::config::{ClusterEndpointType, Config};
+use redstart_store::keyspace::Keyspace;
+use redstart_store::spec::extract_keys;
+
+use crate::Server;
+use crate::client::Flags;
+use crate::cluster::{ClusterNode, scan};
+use crate::exec::checks::MAY_CHANGE;
+use crate::exec::pause::PausePurpose;
+use crate::exec::registry::{CommandId, Registry};
 
 /// Why this cluster node redirects or rejects a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

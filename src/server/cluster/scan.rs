@@ -8,14 +8,15 @@
 //!
 //! Counterpart in Valkey: `clusterscanCommand`.
 
+use redstart_base::num;
+use redstart_coordination::cluster::{Cluster, SLOTS, Slot};
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::command::scanning::Filter;
+use redstart_store::keyspace::EntryRef;
+use redstart_store::value::type_names;
+
 use super::commands::{core, slot_of};
-use crate::base::num;
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::cluster::{Cluster, SLOTS, Slot};
-use crate::command::scanning::Filter;
-use crate::keyspace::EntryRef;
-use crate::server::Server;
-use crate::value::type_names;
+use crate::Server;
 
 /// The cursor that starts and ends an iteration.
 const START: &[u8] = b"0";

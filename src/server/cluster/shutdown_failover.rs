@@ -10,13 +10,14 @@
 //!
 //! Counterpart in Valkey: `clusterAutoFailoverOnShutdown`, which has only the forced failover.
 
-use crate::base::millis::Millis;
-use crate::cluster::manual_failover::{MAX_SILENCE_MS, TIMEOUT_MS};
-use crate::cluster::nodes::Flags as NodeFlags;
-use crate::cluster::{Cluster, MYSELF, NodeId, Peer};
-use crate::repl::master::PeerState;
-use crate::server::Server;
-use crate::server::exec::pause::PausePurpose;
+use redstart_base::millis::Millis;
+use redstart_coordination::cluster::manual_failover::{MAX_SILENCE_MS, TIMEOUT_MS};
+use redstart_coordination::cluster::nodes::Flags as NodeFlags;
+use redstart_coordination::cluster::{Cluster, MYSELF, NodeId, Peer};
+use redstart_coordination::repl::master::PeerState;
+
+use crate::Server;
+use crate::exec::pause::PausePurpose;
 
 /// How long the master waits for other replicas to catch up before it accepts one with `cluster-replica-no-failover`.
 const PREFERENCE_MS: i64 = 1_000;

@@ -8,19 +8,20 @@
 //! Counterpart in Valkey: the I/O of `cluster_migrateslots.c`.
 
 pub(crate) mod commands;
-pub(in crate::server) mod export;
-pub(in crate::server) mod import;
+pub(crate) mod export;
+pub(crate) mod import;
+
+use redstart_base::millis::Millis;
+use redstart_base::resp::encode;
+use redstart_coordination::cluster::slot_migration::{JobName, Progress, State, Step};
+use redstart_coordination::cluster::{Cluster, Facts, Slot, SlotSet};
+use redstart_store::call::Args;
+use redstart_store::command::spec::{NO_MANDATORY_KEYS, WRITE};
 
 use super::slot_records;
-use crate::base::millis::Millis;
-use crate::call::Args;
-use crate::cluster::slot_migration::{JobName, Progress, State, Step};
-use crate::cluster::{Cluster, Facts, Slot, SlotSet};
-use crate::command::spec::{NO_MANDATORY_KEYS, WRITE};
-use crate::resp::encode;
-use crate::server::Server;
-use crate::server::exec::pause::{PausePurpose, PauseScope};
-use crate::server::exec::registry::CommandId;
+use crate::Server;
+use crate::exec::pause::{PausePurpose, PauseScope};
+use crate::exec::registry::CommandId;
 
 /// The connections and buffers of this node's migration jobs.
 #[derive(Default)]
@@ -47,7 +48,7 @@ impl Transfers {
 
 /// Moves data and advances all jobs. Called before the event loop sleeps.
 #[inline]
-pub(in crate::server) fn drive(srv: &mut Server) {
+pub(crate) fn drive(srv: &mut Server) {
     let Some(node) = &srv.cluster else { return };
     if !node.core.migrations.active().is_empty() || node.dropping.is_some() || !srv.replication.slot_records.is_empty()
     {
@@ -145,7 +146,7 @@ fn fail(srv: &mut Server, name: JobName, message: &str) {
 }
 
 /// Fails the running jobs, because a database has been emptied.
-pub(in crate::server) fn on_flush(srv: &mut Server) {
+pub(crate) fn on_flush(srv: &mut Server) {
     if srv.cluster.as_ref().is_some_and(|node| !node.core.migrations.active().is_empty()) {
         update(srv, Cluster::on_flush);
     }
@@ -169,7 +170,7 @@ fn update_pause(srv: &mut Server) {
 }
 
 /// Returns true if a command that changes data, or is propagated, could change a slot that is being handed over.
-pub(in crate::server) fn may_change_paused_slot(srv: &Server, command_id: CommandId, args: Args<'_>) -> bool {
+pub(crate) fn may_change_paused_slot(srv: &Server, command_id: CommandId, args: Args<'_>) -> bool {
     let Some(node) = &srv.cluster else { return false };
     let spec = srv.registry.entry(command_id).spec;
     // A script may use keys that it has not declared.

@@ -17,17 +17,18 @@
 
 use std::collections::BTreeMap;
 
+use redstart_coordination::cluster::slot_migration::{JobName, Outcome, State};
+use redstart_coordination::cluster::{Cluster, MYSELF, NodeId, Slot, SlotSet};
+use redstart_store::call::effects::{PropagationBuffer, Replicate, Targets};
+use redstart_store::call::{Args, Call, CmdError, CmdResult, DbId};
+use redstart_store::keyspace::{Removal, discard, event};
+use redstart_store::rdb::{ORIGIN_FIELD, SLOT_IMPORT_FIELD};
+
 use super::commands::{core, slot_of};
 use super::keys::filled_slots;
 use super::slot_migration::{import, on_flush, update};
-use crate::call::effects::{PropagationBuffer, Replicate, Targets};
-use crate::call::{Args, Call, CmdError, CmdResult, DbId};
-use crate::cluster::slot_migration::{JobName, Outcome, State};
-use crate::cluster::{Cluster, MYSELF, NodeId, Slot, SlotSet};
-use crate::keyspace::{Removal, discard, event};
-use crate::rdb::{ORIGIN_FIELD, SLOT_IMPORT_FIELD};
-use crate::server::Server;
-use crate::server::exec::propagate::Wrap;
+use crate::Server;
+use crate::exec::propagate::Wrap;
 
 /// A marker is the command `EXISTS "<MARKER>start <name> <ranges>"` or `EXISTS "<MARKER>finish <name> <outcome>
 /// <message>"`. Older servers reject CLUSTER SYNCSLOTS from a master or an AOF, but run EXISTS without any effect. No
@@ -164,7 +165,7 @@ impl SlotRecords {
 }
 
 /// Returns the value of [`ORIGIN_FIELD`] for a new snapshot, if this node's shard has slots.
-pub(in crate::server) fn origin_value(srv: &Server) -> Option<String> {
+pub(crate) fn origin_value(srv: &Server) -> Option<String> {
     let core = &srv.cluster.as_ref()?.core;
     let (shard, slots) = (core.nodes().me().shard?, core.owners().slots_of(core.shard_master()));
     (!slots.is_empty() && !core.awaits_former_owner()).then(|| format!("{shard} {slots}"))
@@ -208,17 +209,17 @@ pub(super) fn sync_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// Returns the argument of the marker that starts the record with this aux value.
-pub(in crate::server) fn start_marker(aux_value: &str) -> String {
+pub(crate) fn start_marker(aux_value: &str) -> String {
     format!("{MARKER}start {aux_value}")
 }
 
 /// Returns true if the arguments of EXISTS from a master or an AOF make it a marker.
-pub(in crate::server) fn is_marker(args: Args<'_>) -> bool {
+pub(crate) fn is_marker(args: Args<'_>) -> bool {
     args.len() == 2 && args.get(1).starts_with(MARKER.as_bytes())
 }
 
 /// Changes the records as the argument of a marker says.
-pub(in crate::server) fn apply_marker(srv: &mut Server, marker: &[u8]) {
+pub(crate) fn apply_marker(srv: &mut Server, marker: &[u8]) {
     let change = &marker[MARKER.len()..];
     if let Some(record) = change.strip_prefix(b"start ") {
         let started = srv.replication.slot_records.start_from_text(record);
@@ -237,7 +238,7 @@ pub(in crate::server) fn apply_marker(srv: &mut Server, marker: &[u8]) {
 }
 
 /// Applies a marker, and passes it to the AOF and, on a master, to the replicas.
-pub(in crate::server) fn propagate_marker(srv: &mut Server, marker: &[u8]) {
+pub(crate) fn propagate_marker(srv: &mut Server, marker: &[u8]) {
     apply_marker(srv, marker);
     let mut ops = PropagationBuffer::default();
     ops.push(DbId(0), Targets::ALL, [b"EXISTS".as_slice(), marker].into_iter());
@@ -245,7 +246,7 @@ pub(in crate::server) fn propagate_marker(srv: &mut Server, marker: &[u8]) {
 }
 
 /// Replaces the records with those of a loaded file.
-pub(in crate::server) fn install(srv: &mut Server, records: SlotRecords) {
+pub(crate) fn install(srv: &mut Server, records: SlotRecords) {
     // A job cannot continue on other data. A deletion does continue, so it needs its record again.
     on_flush(srv);
     srv.cluster.iter_mut().flat_map(|node| &mut node.dropping).for_each(|dropping| dropping.is_published = false);

@@ -10,16 +10,17 @@
 //!
 //! Counterpart in Valkey: `cluster_slot_stats.c`.
 
+use redstart_base::resp::encode;
+use redstart_coordination::cluster::{SLOTS, Slot};
+use redstart_os::sys::clock::ticks_to_ns;
+use redstart_store::call::{Args, Call, CmdError, CmdResult, Origin};
+use redstart_store::command::help;
+use redstart_store::command::spec::MOVABLEKEYS;
+
 use super::commands::{core, slot_of};
-use crate::call::{Args, Call, CmdError, CmdResult, Origin};
-use crate::cluster::{SLOTS, Slot};
-use crate::command::help;
-use crate::command::spec::MOVABLEKEYS;
-use crate::resp::encode;
-use crate::server::Server;
-use crate::server::diagnostics::CompletedCall;
-use crate::server::exec::registry::{CommandId, Registry};
-use crate::sys::clock::ticks_to_ns;
+use crate::Server;
+use crate::diagnostics::CompletedCall;
+use crate::exec::registry::{CommandId, Registry};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Metric {

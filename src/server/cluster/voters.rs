@@ -2,12 +2,13 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_coordination::cluster::quorum::FailoverBlocker;
+use redstart_coordination::cluster::voters::{NoConfigReason, VoterId};
+use redstart_coordination::cluster::{Cluster, Facts, NodeId};
+use redstart_store::call::{Call, CmdError, CmdResult};
+
 use super::commands::{core, node_of, run_admin_command};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::cluster::quorum::FailoverBlocker;
-use crate::cluster::voters::{NoConfigReason, VoterId};
-use crate::cluster::{Cluster, Facts, NodeId};
-use crate::server::Server;
+use crate::Server;
 
 /// Handles `CLUSTER VOTERS [id ... [FORCE]]`.
 pub(super) fn voters(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {

@@ -1,24 +1,25 @@
 //! The ACL command: inspecting, changing, loading and saving users.
 //!
-//! ACL LOG is in the `log` submodule. Rules are parsed in `crate::acl` and enforced in `server::client::acl`.
+//! ACL LOG is in the `log` submodule. Rules are parsed in `redstart_store::acl` and enforced in `server::client::acl`.
 //!
 //! Counterpart in C Redis: `aclCommand`.
 
 mod log;
 
+use redstart_base::errors::reason;
+use redstart_base::resp::{Argv, ReplyBuf};
+use redstart_os::sys::random;
+use redstart_store::acl::selector::Selector;
+use redstart_store::acl::user::merge_selectors;
+use redstart_store::acl::users::DEFAULT;
+use redstart_store::acl::{Commands, Databases, Denied, has_spaces};
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::command::help::{self, unknown_or_misused};
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::acl::selector::Selector;
-use crate::acl::user::merge_selectors;
-use crate::acl::users::DEFAULT;
-use crate::acl::{Commands, Databases, Denied, has_spaces};
-use crate::base::errors::reason;
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::command::help::{self, unknown_or_misused};
-use crate::command::spec::*;
-use crate::resp::{Argv, ReplyBuf};
-use crate::server::Server;
-use crate::server::client::acl::db_context;
-use crate::sys::random;
+use crate::Server;
+use crate::client::acl::db_context;
 
 pub const COMMANDS: &[ServerCommand] =
     &[ACL, CAT, DELUSER, DRYRUN, GENPASS, GETUSER, HELP, LIST, LOAD, log::LOG, SAVE, SETUSER, USERS, WHOAMI];

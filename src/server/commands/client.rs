@@ -13,14 +13,15 @@ mod tracking;
 
 pub use list::{denied_client_info, peer};
 
+use redstart_base::num;
+use redstart_store::call::{Args, Call, ClientId, CmdError, CmdResult};
+use redstart_store::command::help::unknown_or_misused;
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::base::num;
-use crate::call::{Args, Call, ClientId, CmdError, CmdResult};
-use crate::command::help::unknown_or_misused;
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::client::{Client, Flags as ClientFlags, Names};
-use crate::server::exec::blocking::UnblockReason;
+use crate::Server;
+use crate::client::{Client, Flags as ClientFlags, Names};
+use crate::exec::blocking::UnblockReason;
 
 pub const COMMANDS: &[ServerCommand] = &[
     CLIENT,
@@ -322,7 +323,7 @@ fn parse_int(arg: &[u8], error: &'static str) -> Result<i64, CmdError> {
 pub const HELP: ServerCommand = command(help, Spec { name: "client|help", since: "5.0.0", ..Spec::HELP });
 
 fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    crate::command::help::reply(
+    redstart_store::command::help::reply(
         call,
         &[
             "CACHING (YES|NO)",

@@ -7,14 +7,15 @@
 //!
 //! Counterpart in C Redis: `clusterCommand`, `readonlyCommand`, `readwriteCommand`, `askingCommand`.
 
+use redstart_store::call::{Call, CmdResult};
+use redstart_store::command::help;
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdResult};
-use crate::command::help;
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::client::Flags as ClientFlags;
-use crate::server::cluster::slot_migration::commands as migration;
-use crate::server::cluster::{commands as node, scan, slot_records};
+use crate::Server;
+use crate::client::Flags as ClientFlags;
+use crate::cluster::slot_migration::commands as migration;
+use crate::cluster::{commands as node, scan, slot_records};
 
 pub const COMMANDS: &[ServerCommand] = &[
     ASKING,

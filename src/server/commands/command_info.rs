@@ -6,12 +6,13 @@
 
 mod describe;
 
+use redstart_base::glob::{self, Case};
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::base::glob::{self, Case};
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::exec::registry::{CommandEntry, Registry};
+use crate::Server;
+use crate::exec::registry::{CommandEntry, Registry};
 
 pub const COMMANDS: &[ServerCommand] = &[
     COMMAND,
@@ -167,7 +168,7 @@ impl Filter<'_> {
         match self {
             Filter::None => true,
             Filter::Module(name) => {
-                crate::modules::of_command(spec.name).is_some_and(|module| module.name.as_bytes() == *name)
+                redstart_modules::of_command(spec.name).is_some_and(|module| module.name.as_bytes() == *name)
             }
             Filter::Category(category) => category.is_some_and(|c| spec.categories().has(c)),
             Filter::Pattern(pattern) => glob::matches(pattern, spec.name.as_bytes(), Case::Insensitive),
@@ -245,11 +246,11 @@ pub const COMMAND_GETKEYSANDFLAGS: ServerCommand = command(
     },
 );
 
-type ShowKey = fn(&mut crate::resp::ReplyBuf, &[u8], KeyFlags);
+type ShowKey = fn(&mut redstart_base::resp::ReplyBuf, &[u8], KeyFlags);
 
 fn keys(registry: &Registry, call: &mut Call<'_>, show: ShowKey) -> CmdResult {
     // The command to inspect starts at the third argument. Copying it is acceptable because this request is rare.
-    let argv = call.args.from(2).fold(crate::resp::Argv::new(), |mut argv, word| {
+    let argv = call.args.from(2).fold(redstart_base::resp::Argv::new(), |mut argv, word| {
         argv.push(word);
         argv
     });
@@ -289,7 +290,7 @@ pub const COMMAND_HELP: ServerCommand = command(
 );
 
 fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    crate::command::help::reply(
+    redstart_store::command::help::reply(
         call,
         &[
             "(no subcommand)",

@@ -4,13 +4,14 @@
 //!
 //! Counterpart in C Redis: none; `commandlogCommand` in Valkey.
 
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::help;
+use redstart_store::command::spec::*;
+
 use super::slowlog::{parse_count, write_entries};
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::help;
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::diagnostics::LogKind;
+use crate::Server;
+use crate::diagnostics::LogKind;
 
 pub const COMMANDS: &[ServerCommand] = &[COMMANDLOG, GET, HELP, LEN, RESET];
 

@@ -1,6 +1,6 @@
 //! CONFIG GET, SET, REWRITE, RESETSTAT and HELP.
 //!
-//! Directives are parsed by `crate::config`, and changes are applied by `apply_config`.
+//! Directives are parsed by `redstart_store::config`, and changes are applied by `apply_config`.
 //!
 //! Counterpart in C Redis: the commands of `config.c`.
 
@@ -8,18 +8,21 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use redstart_base::errors::reason;
+use redstart_os::net::stream::is_loopback;
+use redstart_os::sys::files::rewrite_file;
+use redstart_store::call::{Call, ClientIndex, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::config::{
+    Change, ErrorReplyText, SetContext, command, get_many, lookup, newer, rewrite, set_many, set_one,
+};
+
 use super::{ServerCommand, ServerHandler};
-use crate::base::errors::reason;
-use crate::call::{Call, ClientIndex, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::config::{Change, ErrorReplyText, SetContext, command, get_many, lookup, newer, rewrite, set_many, set_one};
-use crate::net::stream::is_loopback;
-use crate::server::Server;
-use crate::server::client::Flags as ClientFlags;
-use crate::server::client::clients::Clients;
-use crate::server::config::can_fail_to_apply;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::sys::files::rewrite_file;
+use crate::Server;
+use crate::client::Flags as ClientFlags;
+use crate::client::clients::Clients;
+use crate::config::can_fail_to_apply;
+use crate::exec::checks::SlowPathFlags;
 
 pub const COMMANDS: &[ServerCommand] = &[CONFIG, CONFIG_GET, CONFIG_HELP, CONFIG_RESETSTAT, CONFIG_REWRITE, CONFIG_SET];
 
@@ -96,7 +99,7 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     srv.publish_events(call.fx);
     if pairs.iter().any(|(_, value)| value.ends_with(b"%")) {
         // Read the limit again, because a container can be resized while it runs.
-        srv.config.available_memory = crate::sys::kernel::available_memory();
+        srv.config.available_memory = redstart_os::sys::kernel::available_memory();
     }
     let to_error = |text: ErrorReplyText| CmdError::text(text.0);
     if let [pair] = pairs[..]
@@ -172,7 +175,7 @@ fn resetstat(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 pub const CONFIG_HELP: ServerCommand = server_command(help, Spec { name: "config|help", since: "5.0.0", ..Spec::HELP });
 
 fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    crate::command::help::reply(
+    redstart_store::command::help::reply(
         call,
         &[
             "GET <pattern> [<pattern> ...]",

@@ -8,15 +8,16 @@
 //!
 //! Counterpart in C Redis: `helloCommand`, `resetCommand`, `authCommand`, `selectCommand`.
 
+use redstart_base::num;
+use redstart_base::resp::Proto;
+use redstart_store::acl::users::DEFAULT;
+use redstart_store::call::{Call, CmdError, CmdResult, DbId};
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::acl::users::DEFAULT;
-use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult, DbId};
-use crate::command::spec::*;
-use crate::resp::Proto;
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::client::{Flags as ClientFlags, Names};
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::client::{Flags as ClientFlags, Names};
 
 pub const COMMANDS: &[ServerCommand] = &[AUTH, ECHO, HELLO, PING, QUIT, RESET, SELECT];
 
@@ -221,7 +222,7 @@ fn write_hello_reply(srv: &Server, call: &mut Call<'_>) {
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"modules");
-    super::module::write_list(crate::config::module::all().filter(|_| !is_sentinel), reply);
+    super::module::write_list(redstart_store::config::module::all().filter(|_| !is_sentinel), reply);
 }
 
 pub const SELECT: ServerCommand = command(

@@ -18,19 +18,20 @@ pub mod mirror;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use redstart_base::glob::{self, Case};
+use redstart_base::resp::Proto;
+use redstart_base::{float, num, units};
+use redstart_os::sys::crash;
+use redstart_store::call::{Call, ClientIndex, CmdError, CmdResult};
+use redstart_store::command::help::unknown_or_misused;
+use redstart_store::command::spec::*;
+use redstart_store::ds::quicklist::NodeLimits;
+use redstart_store::keyspace::{Expire, NewValue, event};
+
 use super::{ServerCommand, ServerHandler};
-use crate::base::glob::{self, Case};
-use crate::base::{float, num, units};
-use crate::call::{Call, ClientIndex, CmdError, CmdResult};
-use crate::command::help::unknown_or_misused;
-use crate::command::spec::*;
-use crate::ds::quicklist::NodeLimits;
-use crate::keyspace::{Expire, NewValue, event};
-use crate::resp::Proto;
-use crate::server::Server;
-use crate::server::cluster::commands::{drop_messages, kill_link};
-use crate::server::cluster::slot_migration::commands::debug_switch;
-use crate::sys::crash;
+use crate::Server;
+use crate::cluster::commands::{drop_messages, kill_link};
+use crate::cluster::slot_migration::commands::debug_switch;
 
 pub const COMMANDS: &[ServerCommand] = &[DEBUG];
 
@@ -265,7 +266,7 @@ fn debugCommand(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     allowed(srv, call.caller.client.index)?;
     if call.args.len() == 2 && call.args.is(1, "HELP") {
         let lines: Vec<&str> = SUBCOMMANDS.iter().flat_map(|s| s.help).copied().collect();
-        crate::command::help::reply(call, &lines);
+        redstart_store::command::help::reply(call, &lines);
         return Ok(());
     }
     let is_match = |s: &&Subcommand| call.args.is(1, s.name) && s.arguments.contains(&call.args.len());

@@ -4,12 +4,13 @@
 //!
 //! Counterpart in C Redis: `evalGenericCommand` in `eval.c`.
 
+use redstart_script::cache::{Retention, parse_digest};
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::script::cache::{Retention, parse_digest};
-use crate::server::Server;
-use crate::server::scripting::ScriptMode;
+use crate::Server;
+use crate::scripting::ScriptMode;
 
 pub const COMMANDS: &[ServerCommand] = &[EVAL, EVALSHA, EVAL_RO, EVALSHA_RO];
 

@@ -7,16 +7,17 @@
 //!
 //! Counterpart in C Redis: `functionLoadCommand` and related functions in `functions.c`.
 
+use redstart_base::resp::ReplyBuf;
+use redstart_script::library::{Library, Policy, RegisteredFunction};
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::rdb::{FunctionsError, downgrade_functions, dump_functions, parse_functions};
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::rdb::{FunctionsError, downgrade_functions, dump_functions, parse_functions};
-use crate::resp::ReplyBuf;
-use crate::script::library::{Library, Policy, RegisteredFunction};
-use crate::server::Server;
-use crate::server::scripting::ScriptMode;
-use crate::server::scripting::functions::Source;
-use crate::server::scripting::host::ScriptKind;
+use crate::Server;
+use crate::scripting::ScriptMode;
+use crate::scripting::functions::Source;
+use crate::scripting::host::ScriptKind;
 
 pub const COMMANDS: &[ServerCommand] =
     &[FCALL, FCALL_RO, FUNCTION, DELETE, DUMP, FLUSH, HELP, KILL, LIST, LOAD, RESTORE, STATS];
@@ -64,7 +65,7 @@ fn fcall(srv: &mut Server, call: &mut Call<'_>, mode: ScriptMode) -> CmdResult {
 }
 
 pub const FUNCTION: ServerCommand = Command::new(
-    |_, call| Err(crate::command::help::unknown_subcommand(call)),
+    |_, call| Err(redstart_store::command::help::unknown_subcommand(call)),
     Spec {
         name: "function",
         arity: -2,
@@ -157,7 +158,7 @@ pub const FLUSH: ServerCommand = command(
 /// Implements FUNCTION FLUSH. ASYNC behaves like SYNC, because a Lua state cannot be moved to another thread.
 fn flush(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.len() > 3 {
-        return Err(crate::command::help::unknown_or_misused(call));
+        return Err(redstart_store::command::help::unknown_or_misused(call));
     }
     if call.args.len() == 3 && !call.args.is(2, "sync") && !call.args.is(2, "async") {
         return Err(CmdError::Fixed("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
@@ -330,7 +331,7 @@ pub const RESTORE: ServerCommand = command(
 
 fn restore(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if call.args.len() > 4 {
-        return Err(crate::command::help::unknown_or_misused(call));
+        return Err(redstart_store::command::help::unknown_or_misused(call));
     }
     let policy = match call.args.opt(3) {
         None => Policy::Append,
@@ -362,7 +363,7 @@ fn restore(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 pub const HELP: ServerCommand = command(help, Spec { name: "function|help", ..Spec::HELP });
 
 fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    crate::command::help::reply(
+    redstart_store::command::help::reply(
         call,
         &[
             "LOAD [REPLACE] <FUNCTION CODE>",

@@ -6,13 +6,14 @@
 //!
 //! Counterpart in C Redis: the HIMPORT commands of `t_hash.c`.
 
+use redstart_store::call::{Call, Origin};
+use redstart_store::command::hash::Fieldsets;
+use redstart_store::command::help;
+use redstart_store::command::spec::*;
+
 use super::ServerCommand;
-use crate::call::{Call, Origin};
-use crate::command::hash::Fieldsets;
-use crate::command::help;
-use crate::command::spec::*;
-use crate::server::client::clients::Clients;
-use crate::server::scripting::host::ScriptRunState;
+use crate::client::clients::Clients;
+use crate::scripting::host::ScriptRunState;
 
 pub const COMMANDS: &[ServerCommand] = &[HIMPORT, DISCARD, DISCARDALL, HELP, PREPARE, SET];
 

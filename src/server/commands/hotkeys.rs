@@ -4,14 +4,15 @@
 //!
 //! Counterpart in C Redis: `hotkeysCommand`.
 
+use redstart_coordination::cluster::{SLOTS, Slot, SlotSet};
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::command::help;
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::cluster::{SLOTS, Slot, SlotSet};
-use crate::command::help;
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::cluster::commands::slot_of;
-use crate::server::diagnostics::hotkeys::{self, Settings};
+use crate::Server;
+use crate::cluster::commands::slot_of;
+use crate::diagnostics::hotkeys::{self, Settings};
 
 pub const COMMANDS: &[ServerCommand] = &[HOTKEYS, GET, HELP, RESET, START, STOP];
 

@@ -4,11 +4,12 @@
 //!
 //! Counterpart in C Redis: `infoCommand`.
 
+use redstart_store::call::{Call, CmdResult};
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdResult};
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::diagnostics::info;
+use crate::Server;
+use crate::diagnostics::info;
 
 pub const COMMANDS: &[ServerCommand] = &[INFO];
 

@@ -4,16 +4,17 @@
 //!
 //! Counterpart in C Redis: `latencyCommand`.
 
+use redstart_base::histogram::Doublings;
+use redstart_os::sys::clock::{ticks_to_ns, wall_us};
+use redstart_os::sys::{kernel, process};
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::help;
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::base::histogram::Doublings;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::help;
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::diagnostics::{doctor, graph};
-use crate::server::exec::registry::{CommandEntry, Registry};
-use crate::sys::clock::{ticks_to_ns, wall_us};
-use crate::sys::{kernel, process};
+use crate::Server;
+use crate::diagnostics::{doctor, graph};
+use crate::exec::registry::{CommandEntry, Registry};
 
 pub const COMMANDS: &[ServerCommand] = &[
     LATENCY,

@@ -5,12 +5,13 @@
 //!
 //! Counterpart in C Redis: `lolwut.c`.
 
+use redstart_base::num;
+use redstart_base::rng::Rng;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::base::num;
-use crate::base::rng::Rng;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::server::Server;
+use crate::Server;
 
 pub const COMMANDS: &[ServerCommand] = &[LOLWUT];
 

@@ -4,14 +4,15 @@
 //!
 //! Counterpart in C Redis: `memoryCommand`.
 
+use redstart_base::resp::ReplyBuf;
+use redstart_os::sys::alloc;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::help;
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::help;
-use crate::command::spec::*;
-use crate::resp::ReplyBuf;
-use crate::server::Server;
-use crate::server::keys::memory::{MemoryReport, doctor, entry_bytes};
-use crate::sys::alloc;
+use crate::Server;
+use crate::keys::memory::{MemoryReport, doctor, entry_bytes};
 
 pub const COMMANDS: &[ServerCommand] =
     &[MEMORY, MEMORY_DOCTOR, MEMORY_HELP, MEMORY_MALLOC_STATS, MEMORY_PURGE, MEMORY_STATS, MEMORY_USAGE];

@@ -13,16 +13,17 @@ use std::collections::HashMap;
 use std::io::{self, BufReader, ErrorKind, Write};
 use std::time::Duration;
 
+use redstart_base::resp::reader::{self, Element};
+use redstart_base::resp::{Argv, encode};
+use redstart_os::net::tls::Connector;
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Keyspace, ValueBuf, event};
+use redstart_store::rdb::{View, dump_for_valkey, dump_payload};
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::{Keyspace, ValueBuf, event};
-use crate::net::tls::Connector;
-use crate::rdb::{View, dump_for_valkey, dump_payload};
-use crate::resp::reader::{self, Element};
-use crate::resp::{Argv, encode};
-use crate::server::Server;
-use crate::server::runtime::links::blocking::{BlockingConnection, BlockingIo, IdleCallback};
+use crate::Server;
+use crate::runtime::links::blocking::{BlockingConnection, BlockingIo, IdleCallback};
 
 pub const COMMANDS: &[ServerCommand] = &[MIGRATE];
 

@@ -4,47 +4,48 @@
 //!
 //! Counterpart in C Redis: the command procedures of `networking.c`, `config.c`, `multi.c`, `pubsub.c`, `server.c`.
 
-pub mod acl;
-pub mod client;
-pub mod cluster;
-pub mod command_info;
-pub mod commandlog;
-pub mod config;
-pub mod connection;
-pub mod debug;
-pub mod eval;
-pub mod function;
-pub mod himport;
-pub mod hotkeys;
-pub mod info;
-pub mod latency;
-pub mod lolwut;
-pub mod memory;
-pub mod migrate;
-pub mod module;
-pub mod monitor;
-pub mod persistence;
-pub mod pubsub;
-pub mod replay;
-pub mod replicaof;
-pub mod replication;
-pub mod script;
-pub mod sentinel;
-pub mod server;
-pub mod shutdown;
-pub mod slowlog;
+pub(crate) mod acl;
+pub(crate) mod client;
+pub(crate) mod cluster;
+pub(crate) mod command_info;
+pub(crate) mod commandlog;
+pub(crate) mod config;
+pub(crate) mod connection;
+pub(crate) mod debug;
+pub(crate) mod eval;
+pub(crate) mod function;
+pub(crate) mod himport;
+pub(crate) mod hotkeys;
+pub(crate) mod info;
+pub(crate) mod latency;
+pub(crate) mod lolwut;
+pub(crate) mod memory;
+pub(crate) mod migrate;
+pub(crate) mod module;
+pub(crate) mod monitor;
+pub(crate) mod persistence;
+pub(crate) mod pubsub;
+pub(crate) mod replay;
+pub(crate) mod replicaof;
+pub(crate) mod replication;
+pub(crate) mod script;
+pub(crate) mod sentinel;
+pub(crate) mod server;
+pub(crate) mod shutdown;
+pub(crate) mod slowlog;
 pub mod specs;
-pub mod transaction;
+pub(crate) mod transaction;
 
-use crate::call::{Call, CmdResult};
-use crate::command::spec::Command;
-use crate::server::Server;
+use redstart_store::call::{Call, CmdResult};
+use redstart_store::command::spec::Command;
 
-pub type ServerHandler = fn(&mut Server, &mut Call<'_>) -> CmdResult;
-pub type ServerCommand = Command<ServerHandler>;
+use crate::Server;
+
+pub(crate) type ServerHandler = fn(&mut Server, &mut Call<'_>) -> CmdResult;
+pub(crate) type ServerCommand = Command<ServerHandler>;
 
 /// All server commands, grouped by family.
-pub const SERVER_FAMILIES: &[&[ServerCommand]] = &[
+pub(crate) const SERVER_FAMILIES: &[&[ServerCommand]] = &[
     acl::COMMANDS,
     client::COMMANDS,
     cluster::COMMANDS,

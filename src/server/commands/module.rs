@@ -6,14 +6,15 @@
 //!
 //! Counterpart in C Redis: `moduleCommand`.
 
+use redstart_base::resp::ReplyBuf;
+use redstart_store::call::{Call, ClientIndex, CmdError, CmdResult};
+use redstart_store::command::help;
+use redstart_store::command::spec::*;
+use redstart_store::config::loadmodule;
+use redstart_store::config::module::{self, Module};
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, ClientIndex, CmdError, CmdResult};
-use crate::command::help;
-use crate::command::spec::*;
-use crate::config::loadmodule;
-use crate::config::module::{self, Module};
-use crate::resp::ReplyBuf;
-use crate::server::Server;
+use crate::Server;
 
 pub const COMMANDS: &[ServerCommand] = &[MODULE, HELP, LIST, LOAD, LOADEX, UNLOAD];
 

@@ -4,11 +4,12 @@
 //!
 //! Counterpart in C Redis: `monitorCommand`.
 
+use redstart_store::call::{Call, CmdError, CmdResult, Origin};
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult, Origin};
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::client::Flags as ClientFlags;
+use crate::Server;
+use crate::client::Flags as ClientFlags;
 
 pub const COMMANDS: &[ServerCommand] = &[MONITOR];
 

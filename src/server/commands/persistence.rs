@@ -4,10 +4,11 @@
 //!
 //! Counterpart in C Redis: `saveCommand`, `bgsaveCommand`, `lastsaveCommand`, `bgrewriteaofCommand`.
 
+use redstart_store::call::{Call, CmdError, CmdResult, Origin};
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult, Origin};
-use crate::command::spec::*;
-use crate::server::Server;
+use crate::Server;
 
 pub const COMMANDS: &[ServerCommand] = &[BGREWRITEAOF, BGSAVE, LASTSAVE, SAVE];
 

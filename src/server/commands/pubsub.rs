@@ -7,15 +7,16 @@
 
 mod introspection;
 
+use redstart_base::resp::ReplyBuf;
+use redstart_coordination::sentinel::HELLO_CHANNEL;
+use redstart_store::call::{Call, ClientIndex, CmdError, CmdResult, Origin};
+use redstart_store::command::spec::*;
+use redstart_store::pubsub::Kind;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, ClientIndex, CmdError, CmdResult, Origin};
-use crate::command::spec::*;
-use crate::pubsub::Kind;
-use crate::resp::ReplyBuf;
-use crate::sentinel::HELLO_CHANNEL;
-use crate::server::Server;
-use crate::server::client::Flags as ClientFlags;
-use crate::server::sentinel::commands as sentinel;
+use crate::Server;
+use crate::client::Flags as ClientFlags;
+use crate::sentinel::commands as sentinel;
 
 pub const COMMANDS: &[ServerCommand] = &[
     PSUBSCRIBE,
@@ -39,7 +40,7 @@ const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::PubSub, ..spec })
 }
 
-const PUBSUB_FLAG: Flags = crate::command::spec::PUBSUB;
+const PUBSUB_FLAG: Flags = redstart_store::command::spec::PUBSUB;
 
 const SUBSCRIBE_SPEC: Spec =
     Spec { flags: PUBSUB_FLAG.or(NOSCRIPT).or(LOADING).or(STALE), since: "2.0.0", ..Spec::BASE };

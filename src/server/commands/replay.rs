@@ -8,14 +8,15 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::Argv;
+use redstart_store::call::effects::Replicate;
+use redstart_store::call::{Args, Call, Caller, CmdError, CmdResult, Origin};
+use redstart_store::command::spec::*;
+
 use super::ServerCommand;
-use crate::base::millis::Millis;
-use crate::call::effects::Replicate;
-use crate::call::{Args, Call, Caller, CmdError, CmdResult, Origin};
-use crate::command::spec::*;
-use crate::resp::Argv;
-use crate::server::Server;
-use crate::server::scripting::legacy;
+use crate::Server;
+use crate::scripting::legacy;
 
 pub const COMMANDS: &[ServerCommand] = &[REPLAY];
 

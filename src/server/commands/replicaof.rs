@@ -2,15 +2,16 @@
 //!
 //! Counterpart in C Redis: `replicaofCommand`.
 
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::config::MasterAddr;
+use redstart_store::config::number::parse_lenient;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::config::MasterAddr;
-use crate::config::number::parse_lenient;
-use crate::server::Server;
-use crate::server::client::Flags as ClientFlags;
-use crate::server::exec::execution_unit::Deferred;
-use crate::server::replication::group::roles;
+use crate::Server;
+use crate::client::Flags as ClientFlags;
+use crate::exec::execution_unit::Deferred;
+use crate::replication::group::roles;
 
 pub const COMMANDS: &[ServerCommand] = &[REPLICAOF, SLAVEOF];
 

@@ -4,13 +4,14 @@
 //!
 //! Counterpart in C Redis: `roleCommand`, `syncCommand`, `replconfCommand`, `waitCommand`, `failoverCommand`.
 
+use redstart_coordination::repl::master::{PeerState, Replconf};
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::repl::master::{PeerState, Replconf};
-use crate::server::Server;
-use crate::server::client::Flags as ClientFlags;
-use crate::server::sentinel::commands as sentinel;
+use crate::Server;
+use crate::client::Flags as ClientFlags;
+use crate::sentinel::commands as sentinel;
 
 pub const COMMANDS: &[ServerCommand] = &[FAILOVER, PSYNC, REPLCONF, ROLE, SYNC, WAIT, WAITAOF];
 

@@ -4,13 +4,14 @@
 //!
 //! Counterpart in C Redis: `scriptCommand` in `eval.c`.
 
+use redstart_script::cache::{Retention, digest, format_digest, parse_digest};
+use redstart_store::call::{Call, CmdError, CmdResult, Origin};
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult, Origin};
-use crate::command::spec::*;
-use crate::script::cache::{Retention, digest, format_digest, parse_digest};
-use crate::server::Server;
-use crate::server::scripting::host::ScriptKind;
-use crate::server::scripting::ldb::DebugMode;
+use crate::Server;
+use crate::scripting::host::ScriptKind;
+use crate::scripting::ldb::DebugMode;
 
 pub const COMMANDS: &[ServerCommand] = &[SCRIPT, DEBUG, EXISTS, FLUSH, HELP, KILL, LOAD, SHOW];
 
@@ -19,7 +20,7 @@ const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
 }
 
 pub const SCRIPT: ServerCommand = Command::new(
-    |_, call| Err(crate::command::help::unknown_subcommand(call)),
+    |_, call| Err(redstart_store::command::help::unknown_subcommand(call)),
     Spec {
         name: "script",
         arity: -2,
@@ -176,7 +177,7 @@ pub const HELP: ServerCommand =
     command(|_, call| help(call), Spec { name: "script|help", since: "5.0.0", ..Spec::HELP });
 
 fn help(call: &mut Call<'_>) -> CmdResult {
-    crate::command::help::reply(
+    redstart_store::command::help::reply(
         call,
         &[
             "DEBUG (YES|SYNC|NO)",

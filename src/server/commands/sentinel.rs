@@ -5,10 +5,11 @@
 //!
 //! Counterpart in C Redis: `sentinelCommand`.
 
+use redstart_store::command::help;
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::command::help;
-use crate::command::spec::*;
-use crate::server::sentinel::commands as node;
+use crate::sentinel::commands as node;
 
 pub const COMMANDS: &[ServerCommand] = &[
     SENTINEL,

@@ -9,13 +9,14 @@
 
 use std::ops::Range;
 
+use redstart_os::sys::clock::wall_us;
+use redstart_os::sys::log::user_data;
+use redstart_store::call::{Call, CmdError, CmdResult, DbId, Effects};
+use redstart_store::command::spec::*;
+use redstart_store::config::Config;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult, DbId, Effects};
-use crate::command::spec::*;
-use crate::config::Config;
-use crate::server::Server;
-use crate::sys::clock::wall_us;
-use crate::sys::log::user_data;
+use crate::Server;
 
 pub const COMMANDS: &[ServerCommand] = &[FLUSHALL, FLUSHDB, TIME];
 
@@ -136,7 +137,7 @@ impl Server {
             self.touch_watchers(db, &key);
         }
         self.invalidate_everything();
-        crate::server::cluster::slot_migration::on_flush(self);
+        crate::cluster::slot_migration::on_flush(self);
         removed
     }
 }

@@ -5,11 +5,12 @@
 //!
 //! Counterpart in C Redis: `shutdownCommand`.
 
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::runtime::shutdown::{ShutdownOptions, ShutdownSave};
+use crate::Server;
+use crate::runtime::shutdown::{ShutdownOptions, ShutdownSave};
 
 pub const COMMANDS: &[ServerCommand] = &[SHUTDOWN];
 

@@ -4,14 +4,15 @@
 //!
 //! Counterpart in C Redis: `slowlogCommand`.
 
+use redstart_base::num;
+use redstart_base::resp::ReplyBuf;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::help;
+use redstart_store::command::spec::*;
+
 use super::{ServerCommand, ServerHandler};
-use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::help;
-use crate::command::spec::*;
-use crate::resp::ReplyBuf;
-use crate::server::Server;
-use crate::server::diagnostics::slowlog::{Entry, SlowLog};
+use crate::Server;
+use crate::diagnostics::slowlog::{Entry, SlowLog};
 
 pub const COMMANDS: &[ServerCommand] = &[SLOWLOG, SLOWLOG_GET, SLOWLOG_HELP, SLOWLOG_LEN, SLOWLOG_RESET];
 

@@ -6,30 +6,30 @@
 //!
 //! Counterpart in C Redis: `commands.c`, which is generated from `commands/*.json`.
 
-use crate::command::FAMILIES;
-use crate::command::spec::{DataCommand, Spec, Table};
-use crate::modules;
-use crate::modules::context::ContextCommand;
-use crate::server::commands::{SERVER_FAMILIES, ServerCommand};
+use redstart_modules::context::ContextCommand;
+use redstart_store::command::FAMILIES;
+use redstart_store::command::spec::{DataCommand, Spec, Table};
+
+use crate::commands::{SERVER_FAMILIES, ServerCommand};
 
 /// The families of data commands: those of the core types, then those of the built-in modules.
-pub const DATA_FAMILIES: &[&[DataCommand]] = &{
-    let (mut all, mut i) = ([FAMILIES[0]; FAMILIES.len() + modules::COMMANDS.len()], 0);
+pub(crate) const DATA_FAMILIES: &[&[DataCommand]] = &{
+    let (mut all, mut i) = ([FAMILIES[0]; FAMILIES.len() + redstart_modules::COMMANDS.len()], 0);
     while i < all.len() {
-        all[i] = if i < FAMILIES.len() { FAMILIES[i] } else { modules::COMMANDS[i - FAMILIES.len()] };
+        all[i] = if i < FAMILIES.len() { FAMILIES[i] } else { redstart_modules::COMMANDS[i - FAMILIES.len()] };
         i += 1;
     }
     all
 };
 
 /// The numbers of data commands, of server commands, and of the module commands that take a context.
-pub const DATA_COUNT: usize = DataCommand::count(DATA_FAMILIES);
-pub const SERVER_COUNT: usize = ServerCommand::count(SERVER_FAMILIES);
-pub const CONTEXT_COUNT: usize = ContextCommand::count(&modules::CONTEXT_COMMANDS);
+pub(crate) const DATA_COUNT: usize = DataCommand::count(DATA_FAMILIES);
+pub(crate) const SERVER_COUNT: usize = ServerCommand::count(SERVER_FAMILIES);
+pub(crate) const CONTEXT_COUNT: usize = ContextCommand::count(&redstart_modules::CONTEXT_COMMANDS);
 
-pub static DATA: [Spec; DATA_COUNT] = DataCommand::specs(DATA_FAMILIES);
-pub static SERVER: [Spec; SERVER_COUNT] = ServerCommand::specs(SERVER_FAMILIES);
-pub static CONTEXT: [Spec; CONTEXT_COUNT] = ContextCommand::specs(&modules::CONTEXT_COMMANDS);
+pub(crate) static DATA: [Spec; DATA_COUNT] = DataCommand::specs(DATA_FAMILIES);
+pub(crate) static SERVER: [Spec; SERVER_COUNT] = ServerCommand::specs(SERVER_FAMILIES);
+pub(crate) static CONTEXT: [Spec; CONTEXT_COUNT] = ContextCommand::specs(&redstart_modules::CONTEXT_COMMANDS);
 
 /// Iterates over all specifications.
 pub fn all() -> impl Iterator<Item = &'static Spec> {
@@ -52,15 +52,16 @@ pub fn is_sent_by_migration(name: &str) -> bool {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use redstart_base::resp::Argv;
+    use redstart_base::rng::Rng;
+    use redstart_store::call::Args;
+    use redstart_store::command::spec::syntax::{self, Argument, ArgumentType};
+    use redstart_store::command::spec::table::LookupError;
+    use redstart_store::command::spec::{Begin, Group, KeyFlags, MOVABLEKEYS, extract_keys};
+    use redstart_store::config::Mode;
+
     use super::*;
-    use crate::base::rng::Rng;
-    use crate::call::Args;
-    use crate::command::spec::syntax::{self, Argument, ArgumentType};
-    use crate::command::spec::table::LookupError;
-    use crate::command::spec::{Begin, Group, KeyFlags, MOVABLEKEYS, extract_keys};
-    use crate::config::Mode;
-    use crate::resp::Argv;
-    use crate::server::exec::registry::{Handler, Registry};
+    use crate::exec::registry::{Handler, Registry};
 
     #[test]
     fn tools_and_server_know_the_same_commands() {

@@ -5,14 +5,15 @@
 //!
 //! Counterpart in C Redis: `multi.c`.
 
+use redstart_store::call::effects::Replicate;
+use redstart_store::call::{Args, Call, Caller, ClientIndex, CmdError, CmdResult, Origin};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Keyspace, ValueBuf};
+use redstart_store::spec::conditions::{self, Condition};
+
 use super::{ServerCommand, ServerHandler};
-use crate::call::effects::Replicate;
-use crate::call::{Args, Call, Caller, ClientIndex, CmdError, CmdResult, Origin};
-use crate::command::spec::*;
-use crate::keyspace::{Keyspace, ValueBuf};
-use crate::server::Server;
-use crate::server::client::Flags as ClientFlags;
-use crate::spec::conditions::{self, Condition};
+use crate::Server;
+use crate::client::Flags as ClientFlags;
 
 pub const COMMANDS: &[ServerCommand] = &[DISCARD, EXEC, MULTI, UNWATCH, WATCH];
 

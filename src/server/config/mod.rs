@@ -11,19 +11,20 @@ mod prepare;
 
 use std::path::{Path, PathBuf};
 
+use redstart_os::sys::{crash, log as server_log, title};
+use redstart_store::config::{CompatVersion, Config, Directive, MaxmemoryPolicy};
+use redstart_store::keyspace::SHARED_INTEGERS;
+use redstart_store::value::compression::CompressionMode;
+
 pub use self::prepare::OOM_CHILD;
 use self::prepare::{PrepareFn, PreparedChange};
 use super::Server;
 use super::exec::checks::SlowPathFlags;
 use super::runtime::event_loop::EventLoop;
 use super::startup;
-use crate::config::{CompatVersion, Config, Directive, MaxmemoryPolicy};
-use crate::keyspace::SHARED_INTEGERS;
-use crate::server::diagnostics::metrics;
-use crate::server::keys::evict;
-use crate::server::runtime::cron;
-use crate::sys::{crash, log as server_log, title};
-use crate::value::compression::CompressionMode;
+use crate::diagnostics::metrics;
+use crate::keys::evict;
+use crate::runtime::cron;
 
 /// A function that updates part of the server to match the current configuration. It cannot fail.
 type ApplyFn = fn(&mut Server);
@@ -147,7 +148,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     rule(&["import-mode"], |srv| {
         srv.refresh_hide_expired();
         if !srv.config.import_mode {
-            srv.clients.iter_mut().for_each(|client| client.flags.remove(crate::server::client::Flags::IMPORT_SOURCE));
+            srv.clients.iter_mut().for_each(|client| client.flags.remove(crate::client::Flags::IMPORT_SOURCE));
         }
     }),
     rule(&["notify-keyspace-events", "maxmemory-policy"], Server::refresh_effect_mask),
@@ -205,7 +206,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     rule(&["min-replicas-to-write", "min-replicas-max-lag"], |srv| srv.exec.refresh_min_replicas(&srv.config)),
     on_change(
         &["min-replicas-to-ack", "replica-priority", "cluster-replica-no-failover"],
-        crate::server::replication::group::roles::apply_config,
+        crate::replication::group::roles::apply_config,
     ),
     on_change(&["repl-backlog-size"], |srv| {
         srv.config.repl_backlog_size = srv.config.repl_backlog_size.max(BACKLOG_MIN);
@@ -386,7 +387,7 @@ fn set_keyspace_settings(srv: &mut Server) {
     settings.shared_integers = if own_bits { 0 } else { SHARED_INTEGERS };
     settings.memory_limit.bytes = config.maxmemory;
     settings.memory_limit.evictable = evict::active_policy(config).map(|policy| policy.scope);
-    settings.memory_limit.allocated = crate::sys::alloc::used_memory;
+    settings.memory_limit.allocated = redstart_os::sys::alloc::used_memory;
     settings.module_values.clone_from(&config.module_values);
     settings.module_texts.clone_from(&config.module_texts);
 }
@@ -459,9 +460,10 @@ mod tests {
         let named =
             PREPARE_RULES.iter().map(|rule| rule.directives).chain(APPLY_RULES.iter().map(|rule| rule.directives));
         for name in named.chain([FILE_LOCKS.directives]).flatten() {
-            let directive = crate::config::lookup(name.as_bytes()).unwrap_or_else(|| panic!("no directive {name}"));
+            let directive =
+                redstart_store::config::lookup(name.as_bytes()).unwrap_or_else(|| panic!("no directive {name}"));
             assert_eq!(directive.name, *name, "an alias is never among the changed directives");
-            assert!(!directive.has(crate::config::Flags::IMMUTABLE), "{name} cannot be set");
+            assert!(!directive.has(redstart_store::config::Flags::IMMUTABLE), "{name} cannot be set");
         }
     }
 }

@@ -15,16 +15,17 @@ use std::os::fd::RawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use crate::base::errors::reason;
-use crate::cluster::Cluster;
-use crate::config::check::require_protected_bus;
-use crate::config::{Config, OomScoreAdj};
-use crate::net::{Listener, SuspendedListeners};
-use crate::server::diagnostics::metrics;
-use crate::server::runtime::identity::Identity;
-use crate::server::runtime::tls::Tls;
-use crate::server::{Server, startup};
-use crate::sys::{alloc, collate, fork, process};
+use redstart_base::errors::reason;
+use redstart_coordination::cluster::Cluster;
+use redstart_os::net::{Listener, SuspendedListeners};
+use redstart_os::sys::{alloc, collate, fork, process};
+use redstart_store::config::check::require_protected_bus;
+use redstart_store::config::{Config, OomScoreAdj};
+
+use crate::diagnostics::metrics;
+use crate::runtime::identity::Identity;
+use crate::runtime::tls::Tls;
+use crate::{Server, startup};
 
 /// A configuration change whose fallible steps have succeeded, and which is ready to commit.
 pub struct PreparedChange {

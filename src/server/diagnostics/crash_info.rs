@@ -5,10 +5,11 @@
 //!
 //! Counterpart in C Redis: `logServerInfo`, `logCurrentClient`.
 
-use crate::call::ClientIndex;
-use crate::server::Server;
-use crate::server::diagnostics::info;
-use crate::sys::crash;
+use redstart_os::sys::crash;
+use redstart_store::call::ClientIndex;
+
+use crate::Server;
+use crate::diagnostics::info;
 
 /// Registers the crash report sections for `srv`, which must not move afterwards.
 pub fn register_crash_sections(srv: &Server) {

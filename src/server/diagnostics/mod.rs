@@ -25,14 +25,15 @@ pub mod stats;
 pub use crash_info::register_crash_sections;
 pub use report::{doctor, graph};
 
+use redstart_base::resp::encode;
+use redstart_os::sys::clock::{ns_to_ticks, ticks_to_ns, wall_us};
+use redstart_store::call::{Args, Caller, ClientIndex, ClientRef};
+use redstart_store::command::spec::{FAST, SKIP_SLOWLOG};
+use redstart_store::config::Config;
+
 use super::Server;
 use super::commands::client;
 use super::exec::registry::CommandId;
-use crate::call::{Args, Caller, ClientIndex, ClientRef};
-use crate::command::spec::{FAST, SKIP_SLOWLOG};
-use crate::config::Config;
-use crate::resp::encode;
-use crate::sys::clock::{ns_to_ticks, ticks_to_ns, wall_us};
 use latency::Latency;
 use slowlog::SlowLog;
 

@@ -7,14 +7,15 @@
 
 use std::io::Write;
 
+use redstart_base::quote::repr;
+use redstart_os::sys::clock::wall_us;
+use redstart_store::call::{Args, Call, Caller, ClientIndex, ClientRef, Origin};
+use redstart_store::command::spec::{ADMIN, SKIP_MONITOR};
+
 use super::{CompletedCall, redact};
-use crate::base::quote::repr;
-use crate::call::{Args, Call, Caller, ClientIndex, ClientRef, Origin};
-use crate::command::spec::{ADMIN, SKIP_MONITOR};
-use crate::server::Server;
-use crate::server::client::Flags;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::sys::clock::wall_us;
+use crate::Server;
+use crate::client::Flags;
+use crate::exec::checks::SlowPathFlags;
 
 impl Server {
     /// Puts a client into MONITOR mode.

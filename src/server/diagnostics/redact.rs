@@ -6,8 +6,8 @@
 //!
 //! Counterpart in C Redis: the callers of `redactClientCommandArgument`.
 
-use crate::call::Args;
-use crate::config;
+use redstart_store::call::Args;
+use redstart_store::config;
 
 const REDACTED: &[u8] = b"(redacted)";
 /// Index of the first option of MIGRATE.
@@ -73,8 +73,9 @@ fn migrate(args: Args<'_>) -> Vec<usize> {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::resp::Argv;
+
     use super::*;
-    use crate::resp::Argv;
 
     fn redact_line(command: &str, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();

@@ -7,8 +7,9 @@
 
 use std::fmt::Write;
 
+use redstart_store::config::Config;
+
 use super::latency::{self, Latency, Series};
-use crate::config::Config;
 
 /// Samples per line before the graph wraps.
 const COLUMNS: usize = 80;

@@ -7,9 +7,9 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use crate::call::CmdError;
-use crate::sys::alloc::{AllocatorStats, allocator_stats};
-use crate::sys::process::rss_bytes;
+use redstart_os::sys::alloc::{AllocatorStats, allocator_stats};
+use redstart_os::sys::process::rss_bytes;
+use redstart_store::call::CmdError;
 
 /// The process's memory usage as reported by the allocator and the kernel.
 #[derive(Clone, Copy, Debug)]

@@ -14,22 +14,22 @@ mod queue;
 use std::collections::{BTreeSet, VecDeque};
 
 use queue::Queue;
+use redstart_base::millis::Millis;
+use redstart_base::resp::{Argv, ReplyBuf};
+use redstart_base::segmented_map::SegmentedMap;
+use redstart_os::sys::clock::Clock;
+use redstart_store::acl::log::Context;
+use redstart_store::call::client_queue::Ticket;
+use redstart_store::call::{Args, BlockOn, Caller, ClientIndex, ClientRef, CmdError, DbId, Effects, WaitFor};
+use redstart_store::keyspace::Keyspace;
 
 use super::dispatch::apply_reply_mode;
 use super::propagate::Wrap;
 use super::registry::CommandId;
-use crate::acl::log::Context;
-use crate::base::millis::Millis;
-use crate::base::segmented_map::SegmentedMap;
-use crate::call::client_queue::Ticket;
-use crate::call::{Args, BlockOn, Caller, ClientIndex, ClientRef, CmdError, DbId, Effects, WaitFor};
-use crate::keyspace::Keyspace;
-use crate::resp::{Argv, ReplyBuf};
-use crate::server::Server;
-use crate::server::client::acl::db_context;
-use crate::server::client::{Client, Flags};
-use crate::server::persistence::aof::PendingAck;
-use crate::sys::clock::Clock;
+use crate::Server;
+use crate::client::acl::db_context;
+use crate::client::{Client, Flags};
+use crate::persistence::aof::PendingAck;
 
 /// The state of a client that is blocked on keys.
 #[derive(Debug)]

@@ -8,21 +8,22 @@
 //!
 //! Counterpart in C Redis: the body of `processCommand`.
 
-use crate::base::errors;
-use crate::call::{Args, ClientIndex, CmdError, CmdResult};
-use crate::command::spec::{
+use redstart_base::errors;
+use redstart_base::resp::Proto;
+use redstart_coordination::sentinel::HELLO_CHANNEL;
+use redstart_store::call::{Args, ClientIndex, CmdError, CmdResult};
+use redstart_store::command::spec::{
     ALLOW_BUSY, DENYOOM, Flags as CommandFlags, LOADING, MAY_REPLICATE, NO_ASYNC_LOADING, NO_AUTH, NO_MANDATORY_KEYS,
     NO_MULTI, READONLY, STALE, Spec, WRITE,
 };
-use crate::config::CompatVersion;
-use crate::resp::Proto;
-use crate::sentinel::HELLO_CHANNEL;
-use crate::server::Server;
-use crate::server::client::Flags;
-use crate::server::client::acl::db_context;
-use crate::server::commands::{debug, module};
-use crate::server::exec::registry::{CommandId, Handler};
-use crate::server::sentinel::lease::NO_LEASE;
+use redstart_store::config::CompatVersion;
+
+use crate::Server;
+use crate::client::Flags;
+use crate::client::acl::db_context;
+use crate::commands::{debug, module};
+use crate::exec::registry::{CommandId, Handler};
+use crate::sentinel::lease::NO_LEASE;
 
 /// The input of the checks that decide whether a command may run.
 pub(super) struct CheckContext<'a> {

@@ -5,22 +5,23 @@
 //!
 //! Counterpart in C Redis: `processCommand`.
 
-use crate::call::{Args, ClientIndex, CmdError, Effects};
-use crate::command::spec::WRITE;
-use crate::config::{AppendFsync, Config};
-use crate::resp::{Proto, ReplyBuf};
-use crate::sentinel::HELLO_CHANNEL;
-use crate::server::Server;
-use crate::server::client::acl::context_of;
-use crate::server::client::acl::db_context;
-use crate::server::client::{Flags, Transaction};
-use crate::server::cluster::is_redirect_error;
-use crate::server::cluster::slot_migration::import;
-use crate::server::exec::checks::{self, CheckContext, SlowPathFlags};
-use crate::server::exec::prefetch::Prefetched;
-use crate::server::exec::registry::Registry;
-use crate::server::exec::registry::{CommandId, Unknown};
-use crate::server::persistence::aof::{Aof, PendingAck};
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_coordination::sentinel::HELLO_CHANNEL;
+use redstart_store::call::{Args, ClientIndex, CmdError, Effects};
+use redstart_store::command::spec::WRITE;
+use redstart_store::config::{AppendFsync, Config};
+
+use crate::Server;
+use crate::client::acl::context_of;
+use crate::client::acl::db_context;
+use crate::client::{Flags, Transaction};
+use crate::cluster::is_redirect_error;
+use crate::cluster::slot_migration::import;
+use crate::exec::checks::{self, CheckContext, SlowPathFlags};
+use crate::exec::prefetch::Prefetched;
+use crate::exec::registry::Registry;
+use crate::exec::registry::{CommandId, Unknown};
+use crate::persistence::aof::{Aof, PendingAck};
 
 /// Runs, queues or rejects one request of the client at `client_index`.
 // The whole path from the batch to the handler is inlined, so that arguments stay in registers.
@@ -401,7 +402,7 @@ impl Server {
         &mut self,
         command_id: CommandId,
         args: Args<'_>,
-        caller: &crate::call::Caller,
+        caller: &redstart_store::call::Caller,
         reply: &mut ReplyBuf,
         fx: &mut Effects,
     ) {

@@ -11,13 +11,14 @@
 //!
 //! Counterpart in C Redis: `isInsideYieldingLongCommand`, `server.in_exec`, `processEventsWhileBlocked`.
 
+use redstart_os::sys::clock::Clock;
+use redstart_store::config::MasterAddr;
+
 use super::checks::SlowPathFlags;
-use crate::config::MasterAddr;
-use crate::server::Server;
-use crate::server::exec::Exec;
-use crate::server::runtime::event_loop::{Ready, Route};
-use crate::server::runtime::links::Owner;
-use crate::sys::clock::Clock;
+use crate::Server;
+use crate::exec::Exec;
+use crate::runtime::event_loop::{Ready, Route};
+use crate::runtime::links::Owner;
 
 /// Proof that no execution unit (command, transaction or script) is running and nothing is loading, so the dataset
 /// matches the AOF and the replication stream.

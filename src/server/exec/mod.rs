@@ -16,23 +16,24 @@ pub mod prefetch;
 pub mod propagate;
 pub mod registry;
 
-use crate::call::effects::{Counts, Replicate, Targets, Touched};
-use crate::call::{Args, Call, Caller, ClientRef, CmdError, CmdResult, EffectMask, Effects, Garbage, Origin};
-use crate::command::spec::{READONLY, TOUCHES_ARBITRARY_KEYS};
-use crate::config::Config;
-use crate::resp::ReplyBuf;
-use crate::server::Server;
-use crate::server::client::Buffers;
-use crate::server::client::clients::Clients;
-use crate::server::diagnostics::stats::Stats;
-use crate::server::diagnostics::{CompletedCall, latency};
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::exec::execution_unit::ExecutionUnits;
-use crate::server::exec::propagate::Wrap;
-use crate::server::exec::registry::{CommandId, Handler};
-use crate::server::keys::flush_wait::FlushWaits;
-use crate::sys::bio::Job;
-use crate::sys::clock::{Clock, ns_since, ticks};
+use redstart_base::resp::ReplyBuf;
+use redstart_os::sys::bio::Job;
+use redstart_os::sys::clock::{Clock, ns_since, ticks};
+use redstart_store::call::effects::{Counts, Replicate, Targets, Touched};
+use redstart_store::call::{Args, Call, Caller, ClientRef, CmdError, CmdResult, EffectMask, Effects, Garbage, Origin};
+use redstart_store::command::spec::{READONLY, TOUCHES_ARBITRARY_KEYS};
+use redstart_store::config::Config;
+
+use crate::Server;
+use crate::client::Buffers;
+use crate::client::clients::Clients;
+use crate::diagnostics::stats::Stats;
+use crate::diagnostics::{CompletedCall, latency};
+use crate::exec::checks::SlowPathFlags;
+use crate::exec::execution_unit::ExecutionUnits;
+use crate::exec::propagate::Wrap;
+use crate::exec::registry::{CommandId, Handler};
+use crate::keys::flush_wait::FlushWaits;
 
 /// The state of command execution that persists from one command to the next.
 #[derive(Default)]

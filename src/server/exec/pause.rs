@@ -10,15 +10,16 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use redstart_base::millis::Millis;
+use redstart_store::call::{Args, ClientIndex, ClientRef};
+use redstart_store::command::spec::{MAY_REPLICATE, WRITE};
+
 use super::checks::{SlowPathFlags, uses_data};
 use super::registry::CommandId;
-use crate::base::millis::Millis;
-use crate::call::{Args, ClientIndex, ClientRef};
-use crate::command::spec::{MAY_REPLICATE, WRITE};
-use crate::server::Server;
-use crate::server::client::Flags;
-use crate::server::client::clients::Clients;
-use crate::server::cluster::slot_migration::may_change_paused_slot;
+use crate::Server;
+use crate::client::Flags;
+use crate::client::clients::Clients;
+use crate::cluster::slot_migration::may_change_paused_slot;
 
 /// Which commands a client pause postpones. Each variant covers all commands of the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -162,7 +163,7 @@ impl Clients {
         self.unpark(client_index);
     }
 
-    fn take_postponed(&mut self, client_index: ClientIndex) -> Option<Box<crate::resp::Argv>> {
+    fn take_postponed(&mut self, client_index: ClientIndex) -> Option<Box<redstart_base::resp::Argv>> {
         let argv = self[client_index].postponed.take()?;
         self.end_postponement(client_index);
         Some(argv)

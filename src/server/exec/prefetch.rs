@@ -10,10 +10,11 @@
 
 use std::num::NonZeroU64;
 
-use crate::call::Args;
-use crate::keyspace::Entries;
-use crate::resp::Batch;
-use crate::server::exec::registry::{CommandId, Handler, Registry, Unknown};
+use redstart_base::resp::Batch;
+use redstart_store::call::Args;
+use redstart_store::keyspace::Entries;
+
+use crate::exec::registry::{CommandId, Handler, Registry, Unknown};
 
 /// The command lookups and key hashes that are computed in advance for one batch of pipelined requests.
 #[derive(Default)]
@@ -158,11 +159,12 @@ impl Prefetched {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::hash::HashSeed;
+    use redstart_base::resp::request::{self, Limits};
+    use redstart_store::config::Mode;
+    use redstart_store::keyspace::NewValue;
+
     use super::*;
-    use crate::base::hash::HashSeed;
-    use crate::config::Mode;
-    use crate::keyspace::NewValue;
-    use crate::resp::request::{self, Limits};
 
     fn parsed(text: &mut [u8]) -> Batch {
         let mut batch = Batch::default();
@@ -208,7 +210,7 @@ mod tests {
             SISMEMBER SMISMEMBER OBJECT";
         let names = names.split(|byte| *byte == b' ');
         let mut text = Vec::new();
-        names.for_each(|name| crate::resp::encode::request(&mut text, [name].into_iter()));
+        names.for_each(|name| redstart_base::resp::encode::request(&mut text, [name].into_iter()));
         let batch = parsed(&mut text);
         prefetcher.prepare(&registry, &entries, &text, &batch);
         for i in 0..batch.len() {

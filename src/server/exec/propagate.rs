@@ -9,11 +9,12 @@
 //! Counterpart in C Redis: `propagatePendingCommands`, `propagateNow`, the start of `feedAppendOnlyFile` and of
 //! `replicationFeedSlaves`.
 
-use crate::call::DbId;
-use crate::call::effects::{PropagationBuffer, Targets};
-use crate::resp::encode;
-use crate::server::Server;
-use crate::server::cluster::slot_migration::export;
+use redstart_base::resp::encode;
+use redstart_store::call::DbId;
+use redstart_store::call::effects::{PropagationBuffer, Targets};
+
+use crate::Server;
+use crate::cluster::slot_migration::export;
 
 /// Whether to wrap multiple propagated commands in MULTI/EXEC so that they are replayed atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

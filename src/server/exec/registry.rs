@@ -7,19 +7,20 @@
 
 use std::cell::OnceCell;
 
-use crate::base::histogram::Histogram;
-use crate::call::args::word_of;
-use crate::call::{Args, Call, Caller, CmdResult};
-use crate::command::spec::names::{NameIndex, lower_case, lowercase_word, tails_match};
-use crate::command::spec::{DataCommand, DataHandler, Spec};
-use crate::config::Mode;
-use crate::modules::CONTEXT_COMMANDS;
-use crate::modules::context::{ContextCommand, ContextHandler};
-use crate::resp::{Proto, ReplyBuf};
-use crate::server::commands::specs;
-use crate::server::commands::{SERVER_FAMILIES, ServerCommand, ServerHandler};
-use crate::server::{Server, modules};
-use crate::sys::clock::ticks_to_ns;
+use redstart_base::histogram::Histogram;
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_modules::CONTEXT_COMMANDS;
+use redstart_modules::context::{ContextCommand, ContextHandler};
+use redstart_os::sys::clock::ticks_to_ns;
+use redstart_store::call::args::word_of;
+use redstart_store::call::{Args, Call, Caller, CmdResult};
+use redstart_store::command::spec::names::{NameIndex, lower_case, lowercase_word, tails_match};
+use redstart_store::command::spec::{DataCommand, DataHandler, Spec};
+use redstart_store::config::Mode;
+
+use crate::commands::specs;
+use crate::commands::{SERVER_FAMILIES, ServerCommand, ServerHandler};
+use crate::{Server, modules};
 
 /// Index of an entry in the command table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -8,9 +8,10 @@
 //!
 //! Counterpart in C Redis: `moduleNotifyKeyspaceEvent`, `moduleFireServerEvent`.
 
-use crate::keyspace::Keyspace;
-use crate::modules::state::State;
-use crate::server::commands::debug::mirror::Mirror;
+use redstart_modules::state::State;
+use redstart_store::keyspace::Keyspace;
+
+use crate::commands::debug::mirror::Mirror;
 
 #[derive(Default)]
 pub struct ChangeSubscribers {

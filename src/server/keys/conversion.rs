@@ -1,15 +1,16 @@
 //! Schedules the conversion passes of value compression in short time slices.
 //!
-//! A pass compresses or decompresses the existing values of a database (`crate::keyspace::compression`).
+//! A pass compresses or decompresses the existing values of a database (`redstart_store::keyspace::compression`).
 //!
 //! Invariants: nothing is converted while a child process exists, because that would trigger copy-on-write.
 //!
 //! Counterpart in C Redis: none.
 
-use crate::keyspace::Keyspace;
-use crate::keyspace::compression::PassReason;
-use crate::server::persistence::Persistence;
-use crate::sys::clock::{ns_since, ticks};
+use redstart_os::sys::clock::{ns_since, ticks};
+use redstart_store::keyspace::Keyspace;
+use redstart_store::keyspace::compression::PassReason;
+
+use crate::persistence::Persistence;
 
 const SLICE_US: u64 = 500;
 /// The longest time between two slices. A stall within a slice must not count as its work.

@@ -2,8 +2,9 @@
 //!
 //! Counterpart in C Redis: `scanDatabaseForReadyKeys`, `touchAllWatchedKeysInDb`.
 
-use crate::call::DbId;
-use crate::server::Server;
+use redstart_store::call::DbId;
+
+use crate::Server;
 
 impl Server {
     /// Signals watching and blocked clients that the whole dataset was replaced. Watched keys that exist count as

@@ -1,20 +1,21 @@
 //! Active defragmentation: schedules the moving of entries out of sparse pages.
 //!
-//! Starts passes of `crate::keyspace::compact` and splits them into time slices, between which clients are served.
+//! Starts passes of `redstart_store::keyspace::compact` and splits them into time slices, between which clients are served.
 //! Without `activedefrag`, a pass starts only when fragmentation is high.
 //!
 //! Invariants: nothing is moved while a child process exists, because that would trigger copy-on-write.
 //!
 //! Counterpart in C Redis: `activeDefragCycle`.
 
-use crate::config::Config;
-use crate::keyspace::Keyspace;
-use crate::keyspace::compact::CompactionThreshold;
-use crate::keyspace::compression::PassReason;
-use crate::server::Server;
-use crate::server::diagnostics::latency;
-use crate::sys::alloc::slabs;
-use crate::sys::clock::{ns_since, ticks};
+use redstart_os::sys::alloc::slabs;
+use redstart_os::sys::clock::{ns_since, ticks};
+use redstart_store::config::Config;
+use redstart_store::keyspace::Keyspace;
+use redstart_store::keyspace::compact::CompactionThreshold;
+use redstart_store::keyspace::compression::PassReason;
+
+use crate::Server;
+use crate::diagnostics::latency;
 
 /// Duration of one time slice of active defragmentation, in microseconds.
 const SLICE_US: u64 = 500;

@@ -1,7 +1,7 @@
 //! Key eviction: keeps used memory below `maxmemory`.
 //!
 //! Keys are evicted before a command runs, and in later event loop iterations if that ran out of time. If nothing can
-//! be evicted, a pre-execution check rejects commands that need memory. Victims are chosen by `crate::keyspace::evict`.
+//! be evicted, a pre-execution check rejects commands that need memory. Victims are chosen by `redstart_store::keyspace::evict`.
 //!
 //! Invariants: one call takes at most the time allowed by `maxmemory-eviction-tenacity`, plus 16 keys. The effects of
 //! an eviction (DEL or UNLINK, the `evicted` event, watchers) are applied here.
@@ -38,19 +38,20 @@
 
 use std::time::Duration;
 
-use crate::call::{Class, Effects, Event};
-use crate::config::{Config, MaxmemoryPolicy};
-use crate::keyspace::db::KeyScope;
-use crate::keyspace::evict::{Eviction, Policy, Rank};
-use crate::keyspace::{Keyspace, Removal, RemovedValue, discard};
-use crate::resp::ReplyBuf;
-use crate::server::Server;
-use crate::server::client::unread::{self, UnreadOutput};
-use crate::server::diagnostics::latency;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::replication::Replication;
-use crate::sys::alloc;
-use crate::sys::clock::{ns_since, ticks};
+use redstart_base::resp::ReplyBuf;
+use redstart_os::sys::alloc;
+use redstart_os::sys::clock::{ns_since, ticks};
+use redstart_store::call::{Class, Effects, Event};
+use redstart_store::config::{Config, MaxmemoryPolicy};
+use redstart_store::keyspace::db::KeyScope;
+use redstart_store::keyspace::evict::{Eviction, Policy, Rank};
+use redstart_store::keyspace::{Keyspace, Removal, RemovedValue, discard};
+
+use crate::Server;
+use crate::client::unread::{self, UnreadOutput};
+use crate::diagnostics::latency;
+use crate::exec::checks::SlowPathFlags;
+use crate::replication::Replication;
 
 const EVICTED: Event = Event::new(Class::EVICTED, "evicted");
 /// Keys evicted between two checks of the time budget.
@@ -117,7 +118,7 @@ fn time_limit_ns(tenacity: u32) -> u64 {
     }
 }
 
-pub(in crate::server) fn policy(configured: MaxmemoryPolicy) -> Option<Policy> {
+pub(crate) fn policy(configured: MaxmemoryPolicy) -> Option<Policy> {
     let (scope, rank) = match configured {
         MaxmemoryPolicy::AllkeysLru | MaxmemoryPolicy::AllkeysLrm => (KeyScope::All, Rank::Lru),
         MaxmemoryPolicy::AllkeysLfu => (KeyScope::All, Rank::Lfu),
@@ -132,12 +133,12 @@ pub(in crate::server) fn policy(configured: MaxmemoryPolicy) -> Option<Policy> {
 }
 
 /// Returns the policy in effect. In import mode a master evicts nothing, because later imported writes may need any key.
-pub(in crate::server) fn active_policy(config: &Config) -> Option<Policy> {
+pub(crate) fn active_policy(config: &Config) -> Option<Policy> {
     policy(config.maxmemory_policy).filter(|_| !config.import_mode || config.replicaof.is_some())
 }
 
 /// Returns true if the policy evicts keys and the dataset has some that it may evict.
-pub(in crate::server) fn has_evictable_keys(ks: &Keyspace, config: &Config) -> bool {
+pub(crate) fn has_evictable_keys(ks: &Keyspace, config: &Config) -> bool {
     active_policy(config).is_some_and(|policy| {
         ks.dbs().iter().any(|db| if policy.scope == KeyScope::All { !db.is_empty() } else { db.volatile() > 0 })
     })
@@ -145,7 +146,7 @@ pub(in crate::server) fn has_evictable_keys(ks: &Keyspace, config: &Config) -> b
 
 /// Returns false while the server must not evict. During a load, the best keys to evict may not be loaded yet. During a
 /// client pause, the dataset must not change.
-pub(in crate::server) fn is_active(srv: &Server) -> bool {
+pub(crate) fn is_active(srv: &Server) -> bool {
     let writes_paused =
         srv.pause.is_on() || srv.exec.has_flag(SlowPathFlags::LEASE) || srv.replication.group.rejects_writes();
     !(srv.exec.has_flag(SlowPathFlags::LOADING) || writes_paused || is_left_to_master(&srv.replication, &srv.config))
@@ -180,7 +181,7 @@ impl Budget {
 
 impl Server {
     /// Returns the number of bytes by which used memory exceeds `maxmemory`, or `None` if it is within the limit.
-    pub(in crate::server) fn excess_memory(&self) -> Option<usize> {
+    pub(crate) fn excess_memory(&self) -> Option<usize> {
         let limit = usize::try_from(self.config.maxmemory).unwrap_or(usize::MAX);
         // Common case: the allocator's total, an upper bound on used memory, is within the limit. Reading that total
         // takes only two loads.
@@ -361,7 +362,7 @@ mod tests {
 
     #[test]
     fn every_policy_except_noeviction_evicts() {
-        use crate::config::Choice;
+        use redstart_store::config::Choice;
         for configured in MaxmemoryPolicy::NAMES.iter().map(|(_, value)| *value) {
             let name = configured.name();
             let Some(policy) = policy(configured) else {

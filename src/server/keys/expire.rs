@@ -9,13 +9,14 @@
 //!
 //! Counterpart in C Redis: `activeExpireCycle`.
 
-use crate::base::millis::Millis;
-use crate::call::Effects;
-use crate::config::Config;
-use crate::keyspace::Keyspace;
-use crate::server::Server;
-use crate::server::diagnostics::latency;
-use crate::sys::clock::{Clock, ns_since, ticks, ticks_to_ns};
+use redstart_base::millis::Millis;
+use redstart_os::sys::clock::{Clock, ns_since, ticks, ticks_to_ns};
+use redstart_store::call::Effects;
+use redstart_store::config::Config;
+use redstart_store::keyspace::Keyspace;
+
+use crate::Server;
+use crate::diagnostics::latency;
 
 /// The scheduling state of active expiry.
 #[derive(Default)]

@@ -8,11 +8,12 @@
 //!
 //! Counterpart in C Redis: `flushCommandCommon` and `flushallSyncBgDone` of Redis 8.
 
-use crate::call::{Caller, ClientId, ClientRef};
-use crate::server::client::Flags;
-use crate::server::client::clients::Clients;
-use crate::server::exec::blocking::Blocking;
-use crate::sys::bio::{Bio, FreePosition};
+use redstart_os::sys::bio::{Bio, FreePosition};
+use redstart_store::call::{Caller, ClientId, ClientRef};
+
+use crate::client::Flags;
+use crate::client::clients::Clients;
+use crate::exec::blocking::Blocking;
 
 /// How often the event loop checks the background thread while a client waits, in microseconds.
 pub const POLL_US: u64 = 250;

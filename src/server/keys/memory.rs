@@ -8,12 +8,13 @@
 //!
 //! Counterpart in C Redis: `getMemoryOverheadData`, `objectComputeSize`, `getMemoryDoctorReport`.
 
-use crate::call::DbId;
-use crate::ds::blocks::SMALL_MAX;
-use crate::keyspace::{Db, EntryRef};
-use crate::server::Server;
-use crate::server::diagnostics::stats::Footprint;
-use crate::sys::alloc::{self, AllocatorStats, size_class};
+use redstart_os::sys::alloc::{self, AllocatorStats, size_class};
+use redstart_store::call::DbId;
+use redstart_store::ds::blocks::SMALL_MAX;
+use redstart_store::keyspace::{Db, EntryRef};
+
+use crate::Server;
+use crate::diagnostics::stats::Footprint;
 
 #[derive(Clone, Debug)]
 pub struct MemoryReport {
@@ -24,7 +25,7 @@ pub struct MemoryReport {
     pub clients: u64,
     pub cluster_links: u64,
     /// Memory of the replication stream: the backlog and the extra data retained for slow replicas.
-    pub stream: crate::repl::backlog::Memory,
+    pub stream: redstart_coordination::repl::backlog::Memory,
     pub aof_buffer: u64,
     /// Bytes used by the source code of cached scripts and of function libraries.
     pub scripts: u64,
@@ -106,7 +107,7 @@ impl Server {
     pub fn mem_not_counted_for_evict(&self) -> usize {
         self.persistence.aof.buffer_memory()
             + self.replication.backlog.memory().not_counted as usize
-            + crate::server::cluster::slot_migration::export::buffer_memory(self)
+            + crate::cluster::slot_migration::export::buffer_memory(self)
     }
 
     pub fn memory_report(&self) -> MemoryReport {
@@ -228,10 +229,11 @@ pub fn doctor(report: &MemoryReport, clients: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::hash::HashSeed;
+    use redstart_base::millis::Millis;
+    use redstart_store::keyspace::{Expire, NewValue};
+
     use super::*;
-    use crate::base::hash::HashSeed;
-    use crate::base::millis::Millis;
-    use crate::keyspace::{Expire, NewValue};
 
     fn report() -> MemoryReport {
         MemoryReport {

@@ -5,12 +5,13 @@
 //!
 //! Counterpart in C Redis: `pubsubPublishMessage`, `notifyKeyspaceEvent`.
 
-use crate::base::shared_bytes::{SHARED_MIN, SharedBytes};
-use crate::call::{Class, Effects, KeyspaceEvent};
-use crate::config::NotifyFlags;
-use crate::resp::ReplyBuf;
-use crate::server::Server;
-use crate::server::client::Client;
+use redstart_base::resp::ReplyBuf;
+use redstart_base::shared_bytes::{SHARED_MIN, SharedBytes};
+use redstart_store::call::{Class, Effects, KeyspaceEvent};
+use redstart_store::config::NotifyFlags;
+
+use crate::Server;
+use crate::client::Client;
 
 /// Maps the `notify-keyspace-events` flags to event classes.
 const CLASSES: [(NotifyFlags, Class); 16] = [

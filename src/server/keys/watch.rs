@@ -8,10 +8,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::base::segmented_map::SegmentedMap;
-use crate::call::{ClientIndex, ClientRef, DbId};
-use crate::server::Server;
-use crate::server::client::Flags;
+use redstart_base::segmented_map::SegmentedMap;
+use redstart_store::call::{ClientIndex, ClientRef, DbId};
+
+use crate::Server;
+use crate::client::Flags;
 
 type Key = (DbId, Box<[u8]>);
 /// The clients that watch a key, each with a flag that is true if the key was already expired at WATCH time.

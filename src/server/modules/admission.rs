@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::call::ClientRef;
+use redstart_store::call::ClientRef;
 
 const MIN_LIMIT: usize = 2;
 const INITIAL_LIMIT: usize = 8;
@@ -76,8 +76,9 @@ impl Admission {
 
 #[cfg(test)]
 mod tests {
+    use redstart_store::call::ClientIndex;
+
     use super::*;
-    use crate::call::ClientIndex;
 
     fn client(number: usize) -> ClientRef {
         ClientRef { index: ClientIndex(number as u32), ..ClientRef::default() }

@@ -8,15 +8,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use redstart_coordination::cluster::NodeId;
+use redstart_coordination::cluster::coverage::Assignment;
+use redstart_modules::shards::{Audience, Exchange};
+use redstart_store::call::{ClientRef, CmdError};
+
 use super::admission::Admission;
 use super::logins::Logins;
 use super::messages::{Command, Message, Reply};
 use super::peers::{self, Network, Peers};
 use super::shard::QueuedRequest;
-use crate::call::{ClientRef, CmdError};
-use crate::cluster::NodeId;
-use crate::cluster::coverage::Assignment;
-use crate::modules::shards::{Audience, Exchange};
 
 /// The pause before a step is sent again to nodes that were not ready.
 const RETRY_US: u64 = 5_000;

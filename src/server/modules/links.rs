@@ -3,18 +3,19 @@
 //! Invariants: everything here runs between execution units, so no answer shows part of a transaction or script.
 //! Requests are answered in time slices, between which the node serves the cluster bus and its clients.
 
+use redstart_base::resp::{Argv, ReplyBuf};
+use redstart_coordination::cluster::NodeId;
+use redstart_modules::shards::ShardCall;
+use redstart_modules::state::State;
+use redstart_os::sys::clock::monotonic_ns;
+use redstart_store::call::{Args, DbId, Effects};
+
 use super::coordinator::OVERLOADED;
 use super::messages::{Message, PING_ID, Reply};
 use super::shard::{self, QueuedRequest};
 use super::{coordination, run_internally};
-use crate::call::{Args, DbId, Effects};
-use crate::cluster::NodeId;
-use crate::modules::shards::ShardCall;
-use crate::modules::state::State;
-use crate::resp::{Argv, ReplyBuf};
-use crate::server::Server;
-use crate::server::runtime::links::{Event, LinkId};
-use crate::sys::clock::monotonic_ns;
+use crate::Server;
+use crate::runtime::links::{Event, LinkId};
 
 /// The time between two periodic notices. Each goes to the next master in turn.
 const NOTICE_INTERVAL_US: u64 = 250_000;
@@ -23,7 +24,7 @@ const SLICE_NS: u64 = 1_000_000;
 /// The most requests in the queue. Coordinators of the first revision do not limit their requests.
 const MAX_QUEUED: usize = 16_384;
 
-pub(in crate::server) fn on_link_event(srv: &mut Server, link: LinkId, event: Event) {
+pub(crate) fn on_link_event(srv: &mut Server, link: LinkId, event: Event) {
     let peer = srv.coordinator.peers.on_event(link);
     if matches!(event, Event::Up | Event::Input(_)) && read_messages(srv, link, peer) {
         return;
@@ -118,7 +119,7 @@ fn on_notice(srv: &mut Server, sender: NodeId, bytes: Vec<u8>) {
 
 /// Answers queued requests for one time slice, and continues the commands whose round has ended for another.
 #[cold]
-pub(in crate::server) fn continue_commands(srv: &mut Server) {
+pub(crate) fn continue_commands(srv: &mut Server) {
     let end_ns = monotonic_ns() + SLICE_NS;
     while let Some(queued) = srv.coordinator.queue.pop_front() {
         let QueuedRequest { link, id, .. } = queued;

@@ -8,16 +8,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_coordination::cluster::{Node, NodeId};
+use redstart_modules::context::{KeyAccess, Permissions};
+use redstart_modules::state::State;
+use redstart_store::acl::{User, UserId};
+use redstart_store::call::{CmdError, DbId};
+use redstart_store::config::TlsAuthClientsUser;
+
 use super::CallerPermissions;
 use super::messages::Request;
 use super::peers::Network;
-use crate::acl::{User, UserId};
-use crate::call::{CmdError, DbId};
-use crate::cluster::{Node, NodeId};
-use crate::config::TlsAuthClientsUser;
-use crate::modules::context::{KeyAccess, Permissions};
-use crate::modules::state::State;
-use crate::server::runtime::links::LinkId;
+use crate::runtime::links::LinkId;
 
 /// The first notices of a link can precede its logins, so only this refusal is logged.
 const LOGGED_REFUSAL: u64 = 10;

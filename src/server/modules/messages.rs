@@ -4,14 +4,14 @@
 //! Each message follows its length as a `u32`. The node that has connected sends requests and notices, and the other
 //! sends replies.
 
-use crate::base::codec::{Codec, codec};
-use crate::call::CmdError;
-use crate::cluster::NodeId;
-use crate::cluster::coverage::Assignment;
-use crate::modules::shards::MALFORMED;
+use redstart_base::codec::{Codec, codec};
+use redstart_coordination::cluster::NodeId;
+use redstart_coordination::cluster::coverage::Assignment;
+use redstart_modules::shards::MALFORMED;
+use redstart_store::call::CmdError;
 
 /// The last byte is the version of the messages.
-pub(in crate::server) const SIGNATURE: &[u8; 4] = b"RSq1";
+pub(crate) const SIGNATURE: &[u8; 4] = b"RSq1";
 /// The largest message, as on the cluster bus.
 pub(super) const MAX_LEN: usize = 1 << 30;
 /// The id of a request without a command, which only logs its user in. Every release replies to it, so it is also the ping.
@@ -107,4 +107,4 @@ impl Message {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(modules: Message, Request, Command, Reply);
+crate::samples::codec_samples!(modules: Message, Request, Command, Reply);

@@ -7,16 +7,17 @@
 
 use std::collections::BTreeMap;
 
+use redstart_coordination::cluster::coverage::Assignment;
+use redstart_coordination::cluster::{Cluster, Host, Node, NodeId};
+use redstart_store::call::CmdError;
+use redstart_store::config::Config;
+
 use super::logins::Logins;
 use super::messages::{Command, Message, PING_ID, Request, SIGNATURE};
-use crate::call::CmdError;
-use crate::cluster::coverage::Assignment;
-use crate::cluster::{Cluster, Host, Node, NodeId};
-use crate::config::Config;
-use crate::server::client::acl::AclState;
-use crate::server::runtime::event_loop::Reactor;
-use crate::server::runtime::links::{LinkId, Links, Owner, Target};
-use crate::server::runtime::tls::Tls;
+use crate::client::acl::AclState;
+use crate::runtime::event_loop::Reactor;
+use crate::runtime::links::{LinkId, Links, Owner, Target};
+use crate::runtime::tls::Tls;
 
 /// A node that leaves this many bytes unread, as during a long script, gets no further messages.
 const MAX_UNSENT: usize = 16 << 20;

@@ -2,20 +2,21 @@
 //!
 //! Invariants: a step runs only if the client could have connected to this node as that user, and run the command here.
 
+use redstart_base::resp::{Argv, Proto, ReplyBuf};
+use redstart_coordination::cluster::coverage::Coverage;
+use redstart_modules::context::ContextHandler;
+use redstart_modules::shards::{MALFORMED, Scope, ShardCall};
+use redstart_store::call::{Args, CmdError};
+use redstart_store::command::spec::WRITE;
+
 use super::coordinator::OVERLOADED;
 use super::messages::{Command, MAX_LEN, Reply, Request};
 use super::{CLUSTER_IS_DOWN, coordination, run_internally};
-use crate::call::{Args, CmdError};
-use crate::cluster::coverage::Coverage;
-use crate::command::spec::WRITE;
-use crate::modules::context::ContextHandler;
-use crate::modules::shards::{MALFORMED, Scope, ShardCall};
-use crate::resp::{Argv, Proto, ReplyBuf};
-use crate::server::Server;
-use crate::server::client::acl::db_context;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::exec::registry::{CommandId, Handler, Registry};
-use crate::server::runtime::links::LinkId;
+use crate::Server;
+use crate::client::acl::db_context;
+use crate::exec::checks::SlowPathFlags;
+use crate::exec::registry::{CommandId, Handler, Registry};
+use crate::runtime::links::LinkId;
 
 /// A request that this node has not answered yet.
 pub(super) struct QueuedRequest {

@@ -14,21 +14,21 @@ use std::path::Path;
 
 use nix::sys::signal::Signal;
 use nix::unistd;
+use redstart_base::errors::reason;
+use redstart_base::ids::RunId;
+use redstart_coordination::repl::master::{Filter, Target};
+use redstart_os::sys::bio::Bio;
+use redstart_os::sys::clock;
+use redstart_os::sys::fork::ExitStatus;
+use redstart_os::sys::log::{Level, log_raw};
 
 use super::aof::PreviousRdb;
 use super::child::{ChildLabels, ChildPurpose, Reporter, describe_signal};
 use super::rdb::Snapshot;
-use crate::base::errors::reason;
-use crate::base::ids::RunId;
-use crate::repl::master::{Filter, Target};
-use crate::server::Server;
-use crate::server::diagnostics::latency;
-use crate::server::exec::execution_unit::NoOpenUnit;
-use crate::server::persistence::Persistence;
-use crate::sys::bio::Bio;
-use crate::sys::clock;
-use crate::sys::fork::ExitStatus;
-use crate::sys::log::{Level, log_raw};
+use crate::Server;
+use crate::diagnostics::latency;
+use crate::exec::execution_unit::NoOpenUnit;
+use crate::persistence::Persistence;
 
 const CHILD_LABELS: ChildLabels = ChildLabels { title: "redis-rdb-bgsave", noun: "RDB" };
 
@@ -120,7 +120,7 @@ impl Server {
 
     /// Starts a child for a diskless sync, which writes the dataset to `out`, framed by the EOF marker `mark`. The
     /// child closes `parent_fds` before it writes, and afterwards waits until the pipe `until` is closed.
-    pub(in crate::server) fn bgsave_to_pipe(
+    pub(crate) fn bgsave_to_pipe(
         &mut self,
         no_open_unit: &NoOpenUnit,
         (mut out, mut until): (File, File),

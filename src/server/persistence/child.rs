@@ -8,34 +8,32 @@
 //!
 //! Counterpart in C Redis: `redisFork`, `sendChildInfoGeneric`, `checkChildrenDone`.
 
-use std::fs::OpenOptions;
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use nix::sys::signal::Signal;
 use nix::unistd::{self, Pid};
+use redstart_base::errors::reason;
+use redstart_base::progress::{Amount, ProgressLog};
+use redstart_coordination::cluster::slot_migration::JobName;
+use redstart_os::sys::affinity;
+use redstart_os::sys::bio::Bio;
+use redstart_os::sys::clock;
+use redstart_os::sys::clock::Clock;
+use redstart_os::sys::fork::{self, ChildReport, ExitStatus, ReportReader, ReportWriter};
+use redstart_os::sys::huge_pages;
+use redstart_os::sys::log::{Level, log_raw};
+use redstart_store::config::Config;
+use redstart_store::config::values::OomScoreAdj;
 
 use super::aof::{PreviousRdb, RewriteChild};
-use crate::base::errors::reason;
-use crate::base::progress::{Amount, ProgressLog};
-use crate::cluster::slot_migration::JobName;
-use crate::config::Config;
-use crate::config::values::OomScoreAdj;
-use crate::server::Server;
-use crate::server::cluster::slot_migration::export;
-use crate::server::config::OOM_CHILD;
-use crate::server::diagnostics::latency;
-use crate::server::exec::execution_unit::NoOpenUnit;
-use crate::server::persistence::Persistence;
-use crate::server::runtime::event_loop::Route;
-use crate::sys::affinity;
-use crate::sys::bio::{Bio, Job};
-use crate::sys::clock;
-use crate::sys::clock::Clock;
-use crate::sys::fork::{self, ChildReport, ExitStatus, ReportReader, ReportWriter};
-use crate::sys::huge_pages;
-use crate::sys::log::{Level, log_raw};
+use crate::Server;
+use crate::cluster::slot_migration::export;
+use crate::config::OOM_CHILD;
+use crate::diagnostics::latency;
+use crate::exec::execution_unit::NoOpenUnit;
+use crate::persistence::Persistence;
+use crate::runtime::event_loop::Route;
 
 /// Minimum interval between the child's progress reports.
 const REPORT_NS: u64 = 1_000_000_000;
@@ -114,23 +112,9 @@ impl std::fmt::Debug for SavingChild {
     }
 }
 
-impl Bio {
-    /// Unlinks a possibly large file without blocking. The last close frees the blocks, and runs on a background
-    /// thread.
-    pub(in crate::server) fn remove_in_background(&self, path: &Path) {
-        // Use O_NONBLOCK, because the open would block if the path were a FIFO.
-        let open = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
-        // The file may already be gone.
-        let _ = std::fs::remove_file(path);
-        if let Ok(file) = open {
-            self.submit(Job::Close { fd: file.into(), fsync: false });
-        }
-    }
-}
-
 impl Persistence {
     /// Logs the progress of a child that takes long. Called while replicas wait for the child's RDB.
-    pub(in crate::server) fn log_sync_progress(&mut self, clock: &Clock) {
+    pub(crate) fn log_sync_progress(&mut self, clock: &Clock) {
         let amount = Amount::Keys { done: self.current_save_keys_processed, total: self.current_save_keys_total };
         if let Some(progress) = self.child.as_mut().and_then(|child| child.log.line(clock.mono_us() / 1000, amount)) {
             log::info!("Writing the RDB for a full sync: {progress}");
@@ -138,7 +122,7 @@ impl Persistence {
     }
 
     /// Reads the child's latest progress report.
-    pub(in crate::server) fn on_child_report(&mut self, clock: &Clock) {
+    pub(crate) fn on_child_report(&mut self, clock: &Clock) {
         let now_us = clock.mono_us();
         let Some(report) = self.child.as_mut().and_then(|child| child.reports.latest()) else {
             return;
@@ -217,7 +201,7 @@ impl Server {
     /// Closes the inherited sockets in a child. Otherwise a port would stay bound after the server exits, and a
     /// connection that the server closes would stay open for the peer. Only descriptors are closed, because freeing
     /// memory would trigger copy-on-write.
-    pub(in crate::server) fn close_sockets_in_child(&self) {
+    pub(crate) fn close_sockets_in_child(&self) {
         let listeners = self.event_loop.listeners.iter().map(|(listener, _)| listener.fd());
         let clients = self.clients.iter().map(|(_, client)| client.stream.fd());
         let bus = self.cluster.iter().flat_map(|node| node.descriptors());
@@ -236,7 +220,7 @@ impl Server {
         let _ = unistd::close(reader);
         if self.config.set_proc_title {
             self.identity.program = labels.title.to_owned();
-            crate::sys::title::set(&self.process_title());
+            redstart_os::sys::title::set(&self.process_title());
         }
         let (directive, list) = labels.cpu_list(&self.config);
         if let Err(error) = affinity::bind_thread(list) {

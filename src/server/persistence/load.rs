@@ -8,37 +8,40 @@
 //!
 //! Counterpart in C Redis: `loadDataFromDisk`, `rdbLoadRioWithLoadingCtx`, `rdbLoadProgressCallback`.
 
-pub(in crate::server) mod batch;
+pub(crate) mod batch;
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use redstart_base::errors::reason;
+use redstart_base::millis::Millis;
+use redstart_base::num;
+use redstart_base::progress::{Amount, ProgressLog};
+use redstart_coordination::repl::RdbReplInfo;
+use redstart_modules::state::LoadedState;
+use redstart_os::sys::log::{REDACTED, hides_user_data, user_data};
+use redstart_os::sys::{clock, notify, preload, temp_files};
+use redstart_store::call::DbId;
+use redstart_store::call::effects::{PropagationBuffer, Targets};
+use redstart_store::config::Config;
+use redstart_store::keyspace::{Db, Keyspace};
+use redstart_store::rdb::{
+    Checksum, Entry, Item, KeyCounts, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name,
+};
+use redstart_store::value::Value;
+
 use self::batch::Batch;
 use super::aof::AofLoadOutcome;
 use super::rdb::KeyDelay;
-use crate::base::errors::reason;
-use crate::base::millis::Millis;
-use crate::base::num;
-use crate::base::progress::{Amount, ProgressLog};
-use crate::call::DbId;
-use crate::call::effects::{PropagationBuffer, Targets};
-use crate::config::Config;
-use crate::keyspace::{Db, Keyspace};
-use crate::modules::state::LoadedState;
-use crate::rdb::{Checksum, Entry, Item, KeyCounts, Loaded, RdbError, RdbErrorKind, ReadOptions, Reader, type_name};
-use crate::repl::RdbReplInfo;
-use crate::server::Server;
-use crate::server::cluster::slot_records::{self, SlotRecords};
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::exec::propagate::Wrap;
-use crate::server::keys::expire::sweep_all_stale_expires;
-use crate::server::modules;
-use crate::server::persistence::{DataSource, Persistence};
-use crate::server::scripting::functions::Functions;
-use crate::sys::log::{REDACTED, hides_user_data, user_data};
-use crate::sys::{clock, notify, preload, temp_files};
-use crate::value::Value;
+use crate::Server;
+use crate::cluster::slot_records::{self, SlotRecords};
+use crate::exec::checks::SlowPathFlags;
+use crate::exec::propagate::Wrap;
+use crate::keys::expire::sweep_all_stale_expires;
+use crate::modules;
+use crate::persistence::{DataSource, Persistence};
+use crate::scripting::functions::Functions;
 
 /// Progress of a load. The public fields hold the values of the INFO fields of the same name.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +66,7 @@ impl Loading {
 }
 
 /// Returns the progress through RDB data: in bytes, or in keys if the size is unknown (0), as in a diskless full sync.
-pub(in crate::server) fn progress_amount(bytes: u64, size: u64, keys: KeyCounts) -> Amount {
+pub(crate) fn progress_amount(bytes: u64, size: u64, keys: KeyCounts) -> Amount {
     match size {
         0 => Amount::Keys { done: keys.read, total: keys.announced },
         total => Amount::Bytes { done: bytes, total },
@@ -191,7 +194,7 @@ impl Persistence {
     }
 }
 
-pub(in crate::server) fn read_options(ks: &Keyspace, config: &Config, size: Option<u64>) -> ReadOptions {
+pub(crate) fn read_options(ks: &Keyspace, config: &Config, size: Option<u64>) -> ReadOptions {
     ReadOptions {
         checksum: config.rdbchecksum && ks.settings.checksums,
         limit: size,
@@ -398,7 +401,7 @@ impl Server {
         // A file may create and delete far more keys than remain at the end, so regularly purge deleted keys from the
         // expiry index.
         sweep_all_stale_expires(&mut self.ks);
-        crate::server::diagnostics::metrics::poll(self);
+        crate::diagnostics::metrics::poll(self);
         if serve {
             self.serve_while_loading();
             if self.event_loop.exit.is_some() {

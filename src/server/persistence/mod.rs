@@ -16,22 +16,23 @@ pub(super) mod load;
 mod rdb;
 mod release;
 mod shutdown_record;
-pub(in crate::server) mod slot_snapshot;
-pub(in crate::server) mod sync;
+pub(crate) mod slot_snapshot;
+pub(crate) mod sync;
 
 pub use child::{ChildPurpose, SavingChild};
 pub use load::Loading;
 
+use redstart_base::millis::Millis;
+use redstart_coordination::repl::freshness::Evidence;
+use redstart_os::sys::clock;
+use redstart_os::sys::fork::Pid;
+use redstart_store::call::{CmdError, Effects};
+use redstart_store::config::Config;
+
 use super::Server;
 use super::exec::checks::SlowPathFlags;
-use crate::base::millis::Millis;
-use crate::call::{CmdError, Effects};
-use crate::config::Config;
-pub use crate::repl::freshness::DataSource;
-use crate::repl::freshness::Evidence;
-use crate::server::exec::execution_unit::Deferred;
-use crate::sys::clock;
-use crate::sys::fork::Pid;
+use crate::exec::execution_unit::Deferred;
+pub use redstart_coordination::repl::freshness::DataSource;
 
 /// Seconds to wait after a failed snapshot before a due save point triggers another attempt.
 const RETRY_DELAY: u64 = 5;
@@ -134,7 +135,7 @@ impl Persistence {
     }
 
     /// Returns the name of the slot migration for which the child works, if it does.
-    pub fn slot_snapshot_job(&self) -> Option<crate::cluster::slot_migration::JobName> {
+    pub fn slot_snapshot_job(&self) -> Option<redstart_coordination::cluster::slot_migration::JobName> {
         if let ChildPurpose::Slots { name, .. } = self.child.as_ref()?.purpose { Some(name) } else { None }
     }
 

@@ -15,28 +15,29 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::aof::{Reclaimable, ReclaimingFile};
-use super::child::ChildPurpose;
-use crate::base::errors::reason;
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
-use crate::config::Config;
-use crate::keyspace::{EntryRef, Keyspace, ValueBuf};
-use crate::modules::state::State;
-use crate::rdb::{
+use redstart_base::errors::reason;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_coordination::repl::RdbReplInfo;
+use redstart_coordination::repl::master::Filter;
+use redstart_modules::state::State;
+use redstart_os::sys::fork::PageReleaser;
+use redstart_os::sys::{clock, files, notify, signals, temp_files};
+use redstart_script::library::Libraries;
+use redstart_store::config::Config;
+use redstart_store::keyspace::{EntryRef, Keyspace, ValueBuf};
+use redstart_store::rdb::{
     ARRAY_VERSION, Access, AuxFields, EXPIRING_VERSION, PRODUCERS_VERSION, ReplicationAux, VALKEY_VERSION, VERSION,
     WriteOptions, Writer,
 };
-use crate::repl::RdbReplInfo;
-use crate::repl::master::Filter;
-use crate::script::library::Libraries;
-use crate::server::Server;
-use crate::server::cluster::slot_records::origin_value;
-use crate::server::runtime::identity::Identity;
-use crate::server::runtime::version::REDIS_VERSION;
-use crate::sys::fork::PageReleaser;
-use crate::sys::{clock, files, notify, signals, temp_files};
-use crate::value::module::AuxPosition;
+use redstart_store::value::module::AuxPosition;
+
+use super::aof::{Reclaimable, ReclaimingFile};
+use super::child::ChildPurpose;
+use crate::Server;
+use crate::cluster::slot_records::origin_value;
+use crate::runtime::identity::Identity;
+use crate::runtime::version::REDIS_VERSION;
 
 /// Number of bytes between fsyncs with `rdb-save-incremental-fsync`, which keeps the final fsync short.
 const SYNC_EVERY: u64 = 4 << 20;
@@ -272,10 +273,12 @@ impl<'a> Snapshot<'a> {
         if saved.is_some() && self.has_diverged {
             writer.aux(b"repl-diverged", b"1")?;
         }
-        self.slot_records.iter().try_for_each(|record| writer.aux(crate::rdb::SLOT_IMPORT_FIELD, record.as_bytes()))?;
-        self.origin.iter().try_for_each(|origin| writer.aux(crate::rdb::ORIGIN_FIELD, origin.as_bytes()))?;
+        self.slot_records
+            .iter()
+            .try_for_each(|record| writer.aux(redstart_store::rdb::SLOT_IMPORT_FIELD, record.as_bytes()))?;
+        self.origin.iter().try_for_each(|origin| writer.aux(redstart_store::rdb::ORIGIN_FIELD, origin.as_bytes()))?;
         for db in &self.flushed_dbs {
-            writer.aux(crate::rdb::FLUSHED_DB_FIELD, db.to_string().as_bytes())?;
+            writer.aux(redstart_store::rdb::FLUSHED_DB_FIELD, db.to_string().as_bytes())?;
         }
         if !filter.exclude_functions {
             self.libraries.iter().try_for_each(|library| writer.function(&library.code))?;
@@ -440,7 +443,7 @@ fn name(path: &Path) -> std::borrow::Cow<'_, str> {
 
 impl Identity {
     /// Returns the path of a temporary file in the data directory, named with `before`, the process id and `after`.
-    pub(in crate::server) fn temp_path(&self, config: &Config, before: &str, pid: u32, after: &str) -> PathBuf {
+    pub(crate) fn temp_path(&self, config: &Config, before: &str, pid: u32, after: &str) -> PathBuf {
         self.temp_names.path(&config.data_dir(), (before, after), pid)
     }
 
@@ -454,7 +457,7 @@ impl Server {
     /// Marks a running BGSAVE as outdated, so that its success does not reduce the dirty counter. Call this when a
     /// later save has covered its changes, or when a restart would no longer load its file. If replicas are waiting for
     /// that file, the child is stopped, because they would otherwise be sent the wrong file.
-    pub(in crate::server) fn invalidate_running_bgsave(&mut self) {
+    pub(crate) fn invalidate_running_bgsave(&mut self) {
         if let Some(ChildPurpose::Snapshot { dirty_at_start, .. }) =
             self.persistence.child.as_mut().map(|child| &mut child.purpose)
         {

@@ -9,11 +9,12 @@
 //! Counterpart in C Redis: `dismissObject`.
 #![allow(unsafe_code)]
 
+use redstart_store::ds::element::Elem;
+use redstart_store::keyspace::EntryRef;
+use redstart_store::value::ValueRef;
+use redstart_store::value::stream::StreamId;
+
 use super::rdb::Snapshot;
-use crate::ds::element::Elem;
-use crate::keyspace::EntryRef;
-use crate::value::ValueRef;
-use crate::value::stream::StreamId;
 
 /// A value or an element below this size is unlikely to cover a whole page.
 const RELEASE_MIN: usize = 4096;

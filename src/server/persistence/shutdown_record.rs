@@ -14,17 +14,18 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use redstart_base::crc64;
+use redstart_base::errors::reason;
+use redstart_coordination::repl::RdbReplInfo;
+use redstart_coordination::repl::freshness::{Evidence, Freshness, assess};
+use redstart_coordination::repl::shutdown_record::{Fingerprint, ShutdownRecord};
+use redstart_os::sys::bio::Bio;
+use redstart_os::sys::files;
+use redstart_store::aof::checksum::whole_file_crc;
+use redstart_store::config::Config;
+
 use super::aof::checksum_path;
 use super::{DataSource, Persistence};
-use crate::aof::checksum::whole_file_crc;
-use crate::base::crc64;
-use crate::base::errors::reason;
-use crate::config::Config;
-use crate::repl::RdbReplInfo;
-use crate::repl::freshness::{Evidence, Freshness, assess};
-use crate::repl::shutdown_record::{Fingerprint, ShutdownRecord};
-use crate::sys::bio::Bio;
-use crate::sys::files;
 
 /// The time that a shutdown or a start may spend on reading files that have no stored checksum.
 const READ_LIMIT: Duration = Duration::from_secs(2);
@@ -96,7 +97,7 @@ fn take_record(path: &Path) -> io::Result<ShutdownRecord> {
 impl Persistence {
     /// Writes the record, if the next start can use it. The AOF must have been fsynced. `has_saved` is true if the
     /// shutdown has saved a snapshot.
-    pub(in crate::server) fn write_shutdown_record(
+    pub(crate) fn write_shutdown_record(
         &self,
         config: &Config,
         keys: usize,

@@ -10,18 +10,19 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 
+use redstart_base::errors::reason;
+use redstart_coordination::cluster::slot_migration::JobName;
+use redstart_coordination::cluster::{Slot, SlotSet};
+use redstart_os::sys::log::{Level, log_raw};
+use redstart_os::sys::pipe;
+use redstart_store::aof::rewrite;
+use redstart_store::keyspace::{EntryRef, ValueBuf, View};
+use redstart_store::rdb::{self, WriteOptions};
+
 use super::child::{ChildLabels, ChildPurpose, Reporter};
 use super::rdb::{KeyDelay, REPORT_KEYS, Snapshot};
-use crate::aof::rewrite;
-use crate::base::errors::reason;
-use crate::cluster::slot_migration::JobName;
-use crate::cluster::{Slot, SlotSet};
-use crate::keyspace::{EntryRef, ValueBuf, View};
-use crate::rdb::{self, WriteOptions};
-use crate::server::Server;
-use crate::server::exec::execution_unit::NoOpenUnit;
-use crate::sys::log::{Level, log_raw};
-use crate::sys::pipe;
+use crate::Server;
+use crate::exec::execution_unit::NoOpenUnit;
 
 /// A batch is sent once it has this size. Only smaller values are put into a batch.
 const BATCH_BYTES: usize = 96 << 10;
@@ -29,7 +30,7 @@ const BATCH_BYTES: usize = 96 << 10;
 const PIPE_BYTES: usize = 1 << 20;
 
 /// Forks the child for the job `name`, and returns the pipe that delivers its output.
-pub(in crate::server) fn start(
+pub(crate) fn start(
     srv: &mut Server,
     between: &NoOpenUnit,
     name: JobName,
@@ -61,7 +62,7 @@ pub(in crate::server) fn start(
 }
 
 /// Stops the child if it works for the job `name`.
-pub(in crate::server) fn stop(srv: &mut Server, name: JobName) {
+pub(crate) fn stop(srv: &mut Server, name: JobName) {
     if srv.persistence.slot_snapshot_job() == Some(name) {
         srv.persistence.stop_child(&srv.bio);
     }

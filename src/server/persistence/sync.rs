@@ -13,16 +13,17 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::time::Duration;
 
+use redstart_base::errors::reason;
+use redstart_coordination::repl::replica::LoadFailure;
+use redstart_modules::state::LoadedState;
+use redstart_store::keyspace::Db;
+use redstart_store::rdb::{Item, KeyCounts, RdbErrorKind, ReadOptions, Reader};
+
 use super::load::{LoadAbort, LoadMode, unloadable_reason};
-use crate::base::errors::reason;
-use crate::keyspace::Db;
-use crate::modules::state::LoadedState;
-use crate::rdb::{Item, KeyCounts, RdbErrorKind, ReadOptions, Reader};
-use crate::repl::replica::LoadFailure;
-use crate::server::Server;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::persistence::load::read_options;
-use crate::server::scripting::functions::Functions;
+use crate::Server;
+use crate::exec::checks::SlowPathFlags;
+use crate::persistence::load::read_options;
+use crate::scripting::functions::Functions;
 
 /// The databases into which the dataset of a full sync is loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +96,7 @@ const LOAD_MODE: LoadMode =
 impl Server {
     /// Loads the dataset of a full sync from a received file. Afterwards the server stays in the loading state until
     /// `is_ready` returns true.
-    pub(in crate::server) fn load_sync_file(
+    pub(crate) fn load_sync_file(
         &mut self,
         path: &Path,
         mut is_ready: impl FnMut() -> bool,
@@ -112,7 +113,7 @@ impl Server {
     /// Loads a dataset from `input`, whose length is `size` if known, and returns the input with the result. After the
     /// last byte, the server stays in the loading state and keeps serving clients until `is_ready` returns true.
     /// `keepalive` is called regularly while search indexes are built, which can take longer than `repl-timeout`.
-    pub(in crate::server) fn load_sync_stream<R: Read>(
+    pub(crate) fn load_sync_stream<R: Read>(
         &mut self,
         input: R,
         (size, path): (Option<u64>, Option<&Path>),

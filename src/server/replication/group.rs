@@ -9,26 +9,27 @@
 //!
 //! Counterpart in C Redis: none.
 
-pub(in crate::server) mod cluster;
+pub(crate) mod cluster;
 mod file;
-pub(in crate::server) mod roles;
+pub(crate) mod roles;
 mod status;
 
 use std::collections::VecDeque;
 
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::call::{CmdError, CmdResult};
-use crate::cluster::Cluster;
-use crate::config::{AppendFsync, Config};
-use crate::repl::group::{Access, Follower, Group, GroupAction, LeaderFacts, Promotion, Report};
-use crate::repl::master::PeerState;
-use crate::repl::{Replicas, command};
-use crate::server::Server;
-use crate::server::client::held_replies::HeldReplies;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::persistence::aof::{Aof, AofOffset};
-use crate::server::replication::Replication;
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_coordination::cluster::Cluster;
+use redstart_coordination::repl::group::{Access, Follower, Group, GroupAction, LeaderFacts, Promotion, Report};
+use redstart_coordination::repl::master::PeerState;
+use redstart_coordination::repl::{Replicas, command};
+use redstart_store::call::{CmdError, CmdResult};
+use redstart_store::config::{AppendFsync, Config};
+
+use crate::Server;
+use crate::client::held_replies::HeldReplies;
+use crate::exec::checks::SlowPathFlags;
+use crate::persistence::aof::{Aof, AofOffset};
+use crate::replication::Replication;
 use file::GroupFile;
 
 /// How long replies wait for replicas if `min-replicas-max-lag` is 0.
@@ -197,7 +198,7 @@ impl Replication {
     /// been replaced, a DEL of a missing key would otherwise succeed. `before` is the stream's offset before the command,
     /// or `None` if it was no write.
     #[inline]
-    pub(in crate::server) fn replicate_empty_write(&mut self, before: Option<u64>) {
+    pub(crate) fn replicate_empty_write(&mut self, before: Option<u64>) {
         let Some(before) = before else { return };
         let is_leading = self.group.core.as_ref().is_some_and(Group::is_leading);
         if self.backlog.offset() == before && is_leading && !self.group.rejects_writes() {
@@ -255,7 +256,7 @@ fn run_actions(srv: &mut Server) -> bool {
 }
 
 /// Sends a replica's ACK, or releases a master's committed replies. Called before the AOF and the replies are written.
-pub(in crate::server) fn update(srv: &mut Server) {
+pub(crate) fn update(srv: &mut Server) {
     run_actions(srv);
     let (now, applied) = (srv.clock.steady(), srv.replication.applied_offset());
     let replication = &mut srv.replication;

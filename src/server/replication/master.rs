@@ -20,21 +20,22 @@ mod transfer;
 use std::fs::File;
 use std::io::IoSlice;
 
-use crate::base::errors::reason;
-use crate::call::{ClientIndex, ClientRef};
-use crate::net::stream::{IoStatus, Stream};
-use crate::repl::Backlog;
-use crate::repl::master::{Options, Peer, PeerId, PeerState};
-use crate::repl::replica::link_failure::quote;
-use crate::resp::ReplyBuf;
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::client::{Client, Flags};
-use crate::server::exec::registry::CommandId;
-use crate::server::replication::Replication;
-use crate::sys::log::user_data;
+use redstart_base::errors::reason;
+use redstart_base::resp::ReplyBuf;
+use redstart_coordination::repl::Backlog;
+use redstart_coordination::repl::master::{Options, Peer, PeerId, PeerState};
+use redstart_coordination::repl::replica::link_failure::quote;
+use redstart_os::net::stream::{IoStatus, Stream};
+use redstart_os::sys::log::user_data;
+use redstart_store::call::{ClientIndex, ClientRef};
+
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::client::{Client, Flags};
+use crate::exec::registry::CommandId;
+use crate::replication::Replication;
 use acks::Waiter;
-pub(in crate::server) use sync::log_line;
+pub(crate) use sync::log_line;
 use transfer::SyncPipe;
 
 /// The maximum number of buffers in one vectored write to a replica, and the maximum number of such writes before other
@@ -66,7 +67,7 @@ pub struct Master {
 }
 
 impl Master {
-    pub(in crate::server) fn peer(&self, id: PeerId) -> Option<ClientRef> {
+    pub(crate) fn peer(&self, id: PeerId) -> Option<ClientRef> {
         self.peers.iter().copied().find(|peer| peer.id.0 == id)
     }
 }
@@ -138,7 +139,7 @@ impl Replication {
 
     /// Schedules writes of new stream data to the replicas. This is safe during a transaction or script, because their
     /// commands enter the stream only when they have finished.
-    pub(in crate::server) fn schedule_replica_writes(&mut self, clients: &mut Clients) {
+    pub(crate) fn schedule_replica_writes(&mut self, clients: &mut Clients) {
         let end = self.backlog.offset();
         if self.master.scheduled_offset == end {
             return;
@@ -162,7 +163,7 @@ impl Server {
     }
 
     /// Writes pending data to the replicas now, before the replies to ordinary clients are written.
-    pub(in crate::server) fn write_to_replicas(&mut self) {
+    pub(crate) fn write_to_replicas(&mut self) {
         for at in 0..self.replication.master.peers.len() {
             let client_index = self.replication.master.peers[at].index;
             if self.clients.get(client_index).is_some_and(Client::is_write_pending) {

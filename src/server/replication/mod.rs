@@ -8,15 +8,16 @@
 //!
 //! Counterpart in C Redis: `replication.c`.
 
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::call::effects::{PropagationBuffer, Targets};
-use crate::repl::{Backlog, Failover, Ids, Replicas, Resume, command};
-use crate::server::Server;
-use crate::server::cluster::slot_records::SlotRecords;
-use crate::server::exec::propagate::{Feed, Wrap};
-use crate::server::persistence::aof::Aof;
-use crate::server::sentinel::lease::LeaseState;
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_coordination::repl::{Backlog, Failover, Ids, Replicas, Resume, command};
+use redstart_store::call::effects::{PropagationBuffer, Targets};
+
+use crate::Server;
+use crate::cluster::slot_records::SlotRecords;
+use crate::exec::propagate::{Feed, Wrap};
+use crate::persistence::aof::Aof;
+use crate::sentinel::lease::LeaseState;
 
 /// The argument of REPLCONF GETACK that asks a replica to fsync its AOF. Other servers ignore the argument.
 const GETACK_FSYNC: &[u8] = b"FSYNC";
@@ -101,7 +102,7 @@ impl Replication {
     }
 
     /// Records that this server, if it is a replica, has made a change that its master has not sent.
-    pub(in crate::server) fn record_replica_write(&mut self, aof: &mut Aof) {
+    pub(crate) fn record_replica_write(&mut self, aof: &mut Aof) {
         if self.replica_state.is_some() {
             self.ids.mark_diverged(self.ids.id);
             aof.differs_from_stream = true;
@@ -116,7 +117,7 @@ impl Replication {
 
 impl Server {
     /// Appends the commands of an execution unit to the replication stream.
-    pub(in crate::server) fn feed_replicas(&mut self, ops: &PropagationBuffer, wrap: Wrap) {
+    pub(crate) fn feed_replicas(&mut self, ops: &PropagationBuffer, wrap: Wrap) {
         let replication = &mut self.replication;
         let (start, mut opened) = (replication.backlog.offset(), false);
         replication.feed.write(ops, wrap, Targets::REPLICAS, |bytes| opened |= replication.backlog.append(bytes));
@@ -130,7 +131,7 @@ impl Server {
     }
 
     /// Appends a control command that modifies no data, such as PING, to the replication stream.
-    pub(in crate::server) fn feed_control_command(&mut self, args: &[&[u8]]) {
+    pub(crate) fn feed_control_command(&mut self, args: &[&[u8]]) {
         let from = self.replication.last_write_offset();
         let opened = self.replication.backlog.append(&command(args));
         self.replication.control_range = (from, self.replication.backlog.offset());

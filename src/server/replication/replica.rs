@@ -18,24 +18,25 @@ mod socket_reader;
 mod stream;
 mod validate;
 
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::call::{ClientIndex, ClientRef};
-use crate::cluster::nodes::Flags as NodeFlags;
-use crate::config::{Config, MasterAddr};
-use crate::repl::ids::ReplRole;
-use crate::repl::replica::{Address, CloseReason, MasterNode, Settings};
-use crate::repl::{Action, Level, LogLine, MasterLink, RdbReplInfo, Resume, StreamStart};
-use crate::server::Server;
-use crate::server::client::Flags;
-use crate::server::config::set_oom_score;
-use crate::server::exec::blocking::UnblockReason;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::replication::Replication;
-use crate::server::replication::group::roles;
-use crate::server::runtime::links::{LinkId, Released};
-use crate::server::startup::notify_supervisor;
-use crate::sys::log::{Role, set_role};
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_coordination::cluster::nodes::Flags as NodeFlags;
+use redstart_coordination::repl::ids::ReplRole;
+use redstart_coordination::repl::replica::{Address, CloseReason, MasterNode, Settings};
+use redstart_coordination::repl::{Action, Level, LogLine, MasterLink, RdbReplInfo, Resume, StreamStart};
+use redstart_os::sys::log::{Role, set_role};
+use redstart_store::call::{ClientIndex, ClientRef};
+use redstart_store::config::{Config, MasterAddr};
+
+use crate::Server;
+use crate::client::Flags;
+use crate::config::set_oom_score;
+use crate::exec::blocking::UnblockReason;
+use crate::exec::checks::SlowPathFlags;
+use crate::replication::Replication;
+use crate::replication::group::roles;
+use crate::runtime::links::{LinkId, Released};
+use crate::startup::notify_supervisor;
 use disk::FsyncTracker;
 pub use local_expires::LocalExpires;
 use receive::IncomingRdb;
@@ -126,7 +127,7 @@ impl Replication {
     }
 
     /// Returns true if this master has written nothing since it loaded its files, and has no replica yet.
-    pub(in crate::server) fn is_at_loaded_position(&self) -> bool {
+    pub(crate) fn is_at_loaded_position(&self) -> bool {
         let is_current = |saved: Resume| saved.offset == self.backlog.offset() && saved.id == self.ids.second_id();
         self.resume_at_start.is_some_and(is_current) && self.backlog.is_active() && self.replicas.is_empty()
     }
@@ -137,7 +138,7 @@ impl Replication {
     }
 
     /// Returns the replication offset up to which this server has applied the stream without skipping a command.
-    pub(in crate::server) fn complete_offset(&self) -> u64 {
+    pub(crate) fn complete_offset(&self) -> u64 {
         let offset = self.backlog.offset();
         self.replica_state.as_ref().map_or(offset, |replica| replica.link.complete_up_to(offset))
     }
@@ -280,7 +281,7 @@ impl Server {
     }
 
     /// Handles the timeouts, reconnection attempts and periodic ACKs of the link to the master. Called from cron.
-    pub(in crate::server) fn replica_cron(&mut self) {
+    pub(crate) fn replica_cron(&mut self) {
         self.update_master_node();
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else { return };
@@ -296,7 +297,7 @@ impl Server {
     }
 
     /// Returns the replication fields for an RDB file or a shutdown record saved now.
-    pub(in crate::server) fn rdb_repl_info(&self) -> Option<RdbReplInfo> {
+    pub(crate) fn rdb_repl_info(&self) -> Option<RdbReplInfo> {
         let replication = &self.replication;
         let role = match &replication.replica_state {
             Some(replica) => ReplRole::Replica { stream_db: replica.link.stream_db() },
@@ -318,7 +319,7 @@ impl Server {
     }
 
     /// Restores the replication ids and offset of the data loaded at startup.
-    pub(in crate::server) fn restore_repl_info(&mut self, saved: Option<RdbReplInfo>) {
+    pub(crate) fn restore_repl_info(&mut self, saved: Option<RdbReplInfo>) {
         let replication = &mut self.replication;
         let Some(saved) = saved else {
             replication.backlog.deactivate();

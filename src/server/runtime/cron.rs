@@ -7,16 +7,17 @@
 //!
 //! Counterpart in C Redis: `serverCron`, `clientsCron`, `databasesCron`.
 
-use crate::call::ClientIndex;
-use crate::config::Config;
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::client::{Flags, unread};
-use crate::server::diagnostics::{hotkeys, latency, metrics};
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::keys::evict::trim_eviction_history;
-use crate::sys::clock::{ns_since, ticks};
-use crate::sys::{crash, notify};
+use redstart_os::sys::clock::{ns_since, ticks};
+use redstart_os::sys::{crash, notify};
+use redstart_store::call::ClientIndex;
+use redstart_store::config::Config;
+
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::client::{Flags, unread};
+use crate::diagnostics::{hotkeys, latency, metrics};
+use crate::exec::checks::SlowPathFlags;
+use crate::keys::evict::trim_eviction_history;
 
 /// With `dynamic-hz`, the cron frequency is raised when one cron run would have to visit more clients than this.
 const CLIENTS_PER_CALL: usize = 200;
@@ -83,7 +84,7 @@ impl Server {
             self.trim_tracking();
         }
         self.migrations.close_idle(now_us);
-        crate::server::modules::cron(self);
+        crate::modules::cron(self);
         hotkeys::stop_if_due(self);
         self.retry_accepts();
         metrics::poll(self);

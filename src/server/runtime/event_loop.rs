@@ -10,22 +10,23 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use redstart_base::errors::reason;
+use redstart_os::net::stream::is_loopback;
+use redstart_os::net::{self, Listener, Stream};
+use redstart_os::sys::clock::{monotonic_ns, ns_since, ticks};
+use redstart_store::acl::UserId;
+use redstart_store::call::ClientIndex;
+use redstart_store::config::Config;
+
 use super::links::Owner;
-use crate::acl::UserId;
-use crate::base::errors::reason;
-use crate::call::ClientIndex;
-use crate::config::Config;
-use crate::net::stream::is_loopback;
-use crate::net::{self, Listener, Stream};
-use crate::server::client::acl::AclState;
-use crate::server::client::{Client, Flags};
-use crate::server::cluster::slot_migration;
-use crate::server::diagnostics::metrics;
-use crate::server::exec::execution_unit::may_deliver;
-use crate::server::keys::flush_wait;
-use crate::server::replication::group;
-use crate::server::{Server, modules};
-use crate::sys::clock::{monotonic_ns, ns_since, ticks};
+use crate::client::acl::AclState;
+use crate::client::{Client, Flags};
+use crate::cluster::slot_migration;
+use crate::diagnostics::metrics;
+use crate::exec::execution_unit::may_deliver;
+use crate::keys::flush_wait;
+use crate::replication::group;
+use crate::{Server, modules};
 
 /// The source of an I/O event. A number in a variant is the index of the client, listener or link in its own table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +87,7 @@ pub struct EventLoop {
     /// must handle these too, because the kernel reports each event only once.
     ready: VecDeque<Ready>,
     /// Locks that keep other servers from using this server's files. They are held for the lifetime of the process.
-    pub locks: Vec<crate::sys::file_lock::FileLock>,
+    pub locks: Vec<redstart_os::sys::file_lock::FileLock>,
     /// True if some pending connections could not be accepted, for example for lack of file descriptors. Cron retries.
     pub accept_again: bool,
 }
@@ -269,7 +270,7 @@ impl Server {
             return 0;
         }
         let now = self.clock.steady();
-        let until = |at: crate::base::millis::Millis| (at.since(now).max(0) as u64).saturating_mul(1000);
+        let until = |at: redstart_base::millis::Millis| (at.since(now).max(0) as u64).saturating_mul(1000);
         let cron = self.event_loop.next_cron_us.saturating_sub(self.clock.mono_us());
         let links = self.links.due_us().saturating_sub(self.clock.mono_us());
         let node = self

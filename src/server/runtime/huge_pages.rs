@@ -1,6 +1,6 @@
 //! Decides when to collapse memory into huge pages, and when to split them again.
 //!
-//! In this module, used memory is that of the arenas and hash tables. A pass (`crate::sys::huge_pages`) starts when it
+//! In this module, used memory is that of the arenas and hash tables. A pass (`redstart_os::sys::huge_pages`) starts when it
 //! is large, stable, and has changed since the last pass. Once huge pages exist, a pass also starts when parts of them
 //! may have been unmapped: after a fork, and after the allocator has returned memory to the kernel. No pass starts while
 //! a child process exists.
@@ -15,10 +15,11 @@
 
 use std::thread::JoinHandle;
 
-use crate::base::errors::reason;
-use crate::server::Server;
-use crate::sys::alloc;
-use crate::sys::huge_pages::{self, HugeRanges, PassResult};
+use redstart_base::errors::reason;
+use redstart_os::sys::alloc;
+use redstart_os::sys::huge_pages::{self, HugeRanges, PassResult};
+
+use crate::Server;
 
 /// Minimum used memory for a huge-page collapse pass. Huge pages speed up forks, and below this size forks are fast
 /// anyway.

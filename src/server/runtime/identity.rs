@@ -7,11 +7,11 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use crate::base::ids::RunId;
-use crate::base::rng::Rng;
-use crate::sys::clock::Clock;
-use crate::sys::process::PidFile;
-use crate::sys::temp_files::TempNames;
+use redstart_base::ids::RunId;
+use redstart_base::rng::Rng;
+use redstart_os::sys::clock::Clock;
+use redstart_os::sys::process::PidFile;
+use redstart_os::sys::temp_files::TempNames;
 
 pub struct Identity {
     pub run_id: RunId,

@@ -18,13 +18,13 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::RawFd;
 
+use redstart_os::net::stream::IoStatus;
+use redstart_os::net::tls::Connector;
+use redstart_os::net::{Stream, connect};
+use redstart_os::sys::lookup::{self, Lookup};
 use slab::Slab;
 
 use super::event_loop::{Reactor, Ready, Route};
-use crate::net::stream::IoStatus;
-use crate::net::tls::Connector;
-use crate::net::{Stream, connect};
-use crate::sys::lookup::{self, Lookup};
 use input::{Input, READ_SIZE};
 
 /// The subsystem that owns a link to another server and receives its events.
@@ -33,13 +33,13 @@ pub enum Owner {
     /// `replication::replica`: the link to the master, until the replication stream starts.
     Master,
     /// `cluster::bus`: a cluster bus link.
-    Bus(crate::server::cluster::BusLink),
+    Bus(crate::cluster::BusLink),
     /// `cluster::slot_migration::export`: the link to the other node of the job with this name.
-    Migration(crate::cluster::slot_migration::JobName),
+    Migration(redstart_coordination::cluster::slot_migration::JobName),
     /// `modules::links`: a link to or from another cluster node, for queries over the cluster.
     Modules,
     /// `sentinel::driver`: a link to a monitored instance or to another sentinel.
-    Watched(crate::sentinel::LinkId),
+    Watched(redstart_coordination::sentinel::LinkId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

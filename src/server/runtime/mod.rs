@@ -6,5 +6,5 @@ pub(crate) mod huge_pages;
 pub(crate) mod identity;
 pub(crate) mod links;
 pub(crate) mod shutdown;
-pub mod tls;
+pub(crate) mod tls;
 pub mod version;

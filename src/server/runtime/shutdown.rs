@@ -15,21 +15,22 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::base::errors::reason;
-use crate::base::millis::Millis;
-use crate::call::{ClientIndex, ClientRef};
-use crate::config::ShutdownFlags;
-use crate::server::Server;
-use crate::server::cluster::shutdown_failover::{self, ShutdownFailover};
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::exec::pause::{PausePurpose, PauseScope};
-use crate::server::persistence::Persistence;
-use crate::server::persistence::aof::State;
-use crate::server::replication::Replication;
-use crate::server::replication::master::log_line;
-use crate::server::runtime::event_loop::EventLoop;
-use crate::sys::clock::Clock;
-use crate::sys::{crash, fork, notify, process, signals};
+use redstart_base::errors::reason;
+use redstart_base::millis::Millis;
+use redstart_os::sys::clock::Clock;
+use redstart_os::sys::{crash, fork, notify, process, signals};
+use redstart_store::call::{ClientIndex, ClientRef};
+use redstart_store::config::ShutdownFlags;
+
+use crate::Server;
+use crate::cluster::shutdown_failover::{self, ShutdownFailover};
+use crate::exec::checks::SlowPathFlags;
+use crate::exec::pause::{PausePurpose, PauseScope};
+use crate::persistence::Persistence;
+use crate::persistence::aof::State;
+use crate::replication::Replication;
+use crate::replication::master::log_line;
+use crate::runtime::event_loop::EventLoop;
 use nix::sys::signal::Signal;
 
 /// Whether the dataset is saved at shutdown.
@@ -78,7 +79,7 @@ fn fail_shutdown_unless_forced(error: String, options: ShutdownOptions) -> Resul
     }
     log::warn!("Errors trying to shut down the server. Check the logs for more information.");
     signals::set_stopping(false);
-    crate::server::startup::notify_supervisor("STATUS=Error trying to save the data, can't exit\n");
+    crate::startup::notify_supervisor("STATUS=Error trying to save the data, can't exit\n");
     Err(error)
 }
 
@@ -223,7 +224,7 @@ impl Server {
             return Ok(());
         }
         log::info!("Writing initial AOF before exiting.");
-        crate::server::startup::notify_supervisor("STATUS=Writing the initial AOF\n");
+        crate::startup::notify_supervisor("STATUS=Writing the initial AOF\n");
         self.write_first_base().inspect_err(|error| log::warn!("Error writing initial AOF, can't exit: {error}"))
     }
 
@@ -258,7 +259,7 @@ impl Server {
         let mut saved = save;
         if save {
             log::info!("Saving the final RDB snapshot before exiting.");
-            crate::server::startup::notify_supervisor("STATUS=Saving the final RDB snapshot\n");
+            crate::startup::notify_supervisor("STATUS=Saving the final RDB snapshot\n");
             if let Err(error) = self.save_now() {
                 log::warn!("Error trying to save the DB, can't exit: {error}");
                 fail_shutdown_unless_forced(error, options)?;
@@ -287,7 +288,7 @@ impl Server {
             self.persistence.write_shutdown_record(&self.config, self.ks.total_keys(), self.rdb_repl_info(), saved);
         }
         self.replication.record_group_shutdown(self.rdb_repl_info());
-        crate::server::startup::notify_supervisor("STOPPING=1\n");
+        crate::startup::notify_supervisor("STOPPING=1\n");
         log::warn!("{} is now ready to exit, bye bye...", if self.sentinel.is_some() { "Sentinel" } else { "Redis" });
         self.exec.set_flag(SlowPathFlags::EXITING, true);
         Ok(())
@@ -320,7 +321,7 @@ impl Server {
         let error = process::exec_program(&program, &self.identity.argv);
         // The exec failed. The server has already shut down, so it cannot resume.
         log::warn!("Failed to restart {}: {}", program.display(), reason(&error));
-        crate::sys::fork::exit_now(1)
+        redstart_os::sys::fork::exit_now(1)
     }
 
     /// Handles the signals received since the last event loop iteration.

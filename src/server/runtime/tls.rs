@@ -2,7 +2,7 @@
 //!
 //! Loads the certificates named by the directives and reloads them when their files change, keeping the old ones if the
 //! new ones are invalid. Also authenticates clients by the name in their certificate. Encryption itself is in
-//! `crate::net::tls`.
+//! `redstart_os::net::tls`.
 //!
 //! Invariants: the active certificates have been validated.
 //!
@@ -11,11 +11,12 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
+use redstart_os::net::tls::{Acceptor, Certificate, Chain, ClientAuth, Connector, Identity, Settings};
+use redstart_store::call::ClientIndex;
+use redstart_store::config::{Config, TlsAuthClients, TlsAuthClientsUser};
+
 use super::event_loop::PROTECTED;
-use crate::call::ClientIndex;
-use crate::config::{Config, TlsAuthClients, TlsAuthClientsUser};
-use crate::net::tls::{Acceptor, Certificate, Chain, ClientAuth, Connector, Identity, Settings};
-use crate::server::Server;
+use crate::Server;
 
 /// The server's TLS state. It is empty if no directive enables TLS.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use crate::config::CompatVersion;
+use redstart_store::config::CompatVersion;
 
 /// The Redis version in files, logs and the output of the tools, whatever `compat-version` reports to clients.
 pub const REDIS_VERSION: &str = CompatVersion::Redis70.reported();
@@ -11,7 +11,7 @@ pub const REDSTART_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The Git commit from which the program was built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Commit {
+pub(crate) struct Commit {
     pub sha1: &'static str,
     /// The source tree had uncommitted changes.
     pub is_dirty: bool,
@@ -38,17 +38,17 @@ pub fn init_commit(text: &'static str) {
     COMMIT.get_or_init(|| Commit::parse(text));
 }
 
-pub fn commit() -> Commit {
+pub(crate) fn commit() -> Commit {
     COMMIT.get().copied().unwrap_or(Commit::UNKNOWN)
 }
 
 /// Returns the line that `--version` prints.
-pub fn line() -> String {
+pub(crate) fn line() -> String {
     format!(
         "Redis server v={REDIS_VERSION} sha={}:{} malloc={} bits={} build=redstart-{REDSTART_VERSION}\n",
         commit().sha1,
         u8::from(commit().is_dirty),
-        crate::sys::alloc::allocator_name(),
+        redstart_os::sys::alloc::allocator_name(),
         usize::BITS
     )
 }

@@ -1,23 +1,24 @@
 //! Function libraries and the engine that runs them.
 //!
-//! Loads, replaces, deletes and restores libraries, and runs FCALL. The Lua details are in `crate::script`.
+//! Loads, replaces, deletes and restores libraries, and runs FCALL. The Lua details are in `redstart_script`.
 //!
 //! Invariants: a library is loaded with all its functions or not at all, and a failed load leaves the existing
 //! libraries unchanged. The engine is taken out of `Functions` only while it runs a function.
 //!
 //! Counterpart in C Redis: `functions.c`.
 
+use redstart_base::glob::{self, Case};
+use redstart_base::resp::ReplyBuf;
+use redstart_os::sys::clock::{ns_since, ticks};
+use redstart_script::functions::FunctionEngine;
+use redstart_script::library::{Header, Libraries, Library, Policy};
+use redstart_script::{Host, KeysAndArgs, ScriptEngine, Verdict};
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+
 use super::host::ScriptKind;
-use crate::base::glob::{self, Case};
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::resp::ReplyBuf;
-use crate::script::functions::FunctionEngine;
-use crate::script::library::{Header, Libraries, Library, Policy};
-use crate::script::{Host, KeysAndArgs, ScriptEngine, Verdict};
-use crate::server::Server;
-use crate::server::runtime::version::REDIS_VERSION;
-use crate::server::scripting::ScriptMode;
-use crate::sys::clock::{ns_since, ticks};
+use crate::Server;
+use crate::runtime::version::REDIS_VERSION;
+use crate::scripting::ScriptMode;
 
 /// Time limit for running the top-level code of a library that a client loads.
 const LOAD_TIMEOUT_MS: u64 = 500;
@@ -27,7 +28,7 @@ const CHECK_TIMEOUT_MS: u64 = 10_000;
 
 /// Where a function library comes from. This determines the time limit for loading it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub(crate) enum Source {
     Client,
     /// The master, the AOF or an RDB file. The library was accepted before, so no load timeout applies.
     Trusted,
@@ -37,7 +38,7 @@ pub enum Source {
 }
 
 #[derive(Default)]
-pub struct Functions {
+pub(crate) struct Functions {
     engine: Option<Box<FunctionEngine>>,
     libraries: Libraries,
 }

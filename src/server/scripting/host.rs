@@ -10,24 +10,25 @@
 //!
 //! Counterpart in C Redis: `scriptCall`, `scriptPrepareForRun`, `scriptInterrupt`, `processEventsWhileBlocked`.
 
+use redstart_base::float::DoubleFormat;
+use redstart_base::resp::{Argv, ReplyBuf};
+use redstart_coordination::cluster::Slot;
+use redstart_os::sys::clock::{ns_since, ticks};
+use redstart_script::{Host, ScriptPermissions, Verdict, refusal};
+use redstart_store::acl::Denied;
+use redstart_store::acl::log::Context;
+use redstart_store::call::effects::{Replicate, Targets};
+use redstart_store::call::{Args, Caller, CmdError, Effects, Origin};
+use redstart_store::command::hash::Fieldsets;
+use redstart_store::command::spec::{DENYOOM, Flags, MAY_REPLICATE, NOSCRIPT, STALE, WRITE};
+
 use super::legacy;
-use crate::acl::Denied;
-use crate::acl::log::Context;
-use crate::base::float::DoubleFormat;
-use crate::call::effects::{Replicate, Targets};
-use crate::call::{Args, Caller, CmdError, Effects, Origin};
-use crate::cluster::Slot;
-use crate::command::hash::Fieldsets;
-use crate::command::spec::{DENYOOM, Flags, MAY_REPLICATE, NOSCRIPT, STALE, WRITE};
-use crate::resp::{Argv, ReplyBuf};
-use crate::script::{Host, ScriptPermissions, Verdict, refusal};
-use crate::server::Server;
-use crate::server::client::acl::db_context;
-use crate::server::client::{Client, Flags as ClientFlags};
-use crate::server::cluster::Redirect;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::exec::registry::{CommandId, Unknown};
-use crate::sys::clock::{ns_since, ticks};
+use crate::Server;
+use crate::client::acl::db_context;
+use crate::client::{Client, Flags as ClientFlags};
+use crate::cluster::Redirect;
+use crate::exec::checks::SlowPathFlags;
+use crate::exec::registry::{CommandId, Unknown};
 
 /// The server's script execution state.
 #[derive(Default)]
@@ -302,7 +303,7 @@ impl ScriptHost<'_> {
         if self.srv.script_run.debugged {
             return Verdict::Continue;
         }
-        crate::server::diagnostics::metrics::poll(self.srv);
+        crate::diagnostics::metrics::poll(self.srv);
         let limit = self.srv.config.busy_reply_threshold;
         let Some(running) = &mut self.srv.script_run.running else { return Verdict::Continue };
         let ms = running.elapsed_ms();

@@ -13,23 +13,23 @@ use std::any::Any;
 use std::time::Duration;
 
 use nix::unistd;
+use redstart_base::errors::reason;
+use redstart_base::resp::{Batch, Limits, request};
+use redstart_os::net::Stream;
+use redstart_os::net::stream::IoStatus;
+use redstart_os::sys::clock::{self, ns_since, ticks};
+use redstart_os::sys::fork::{self, Pid};
+use redstart_os::sys::log::{Level, log_raw};
+use redstart_os::sys::signals;
+use redstart_script::cache::{Retention, digest};
+use redstart_script::debugger::{Console, Debugger};
+use redstart_store::call::{Call, ClientRef, CmdError, CmdResult};
 
 use super::ScriptMode;
-use crate::base::errors::reason;
-use crate::call::{Call, ClientRef, CmdError, CmdResult};
-use crate::net::Stream;
-use crate::net::stream::IoStatus;
-use crate::resp::{Batch, Limits, request};
-use crate::script::cache::{Retention, digest};
-use crate::script::debugger::{Console, Debugger};
-use crate::server::Server;
-use crate::server::client::Flags as ClientFlags;
-use crate::server::commands::eval::key_count;
-use crate::server::diagnostics::latency;
-use crate::sys::clock::{self, ns_since, ticks};
-use crate::sys::fork::{self, Pid};
-use crate::sys::log::{Level, log_raw};
-use crate::sys::signals;
+use crate::Server;
+use crate::client::Flags as ClientFlags;
+use crate::commands::eval::key_count;
+use crate::diagnostics::latency;
 
 /// Whether a debugging session runs in a forked child or in the server process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,9 +5,9 @@
 //!
 //! Counterpart in C Redis: `luaSortArray` and `evalGenericCommand` up to 6.2.
 
-use crate::keyspace::SortKey;
-use crate::resp::ReplyBuf;
-use crate::resp::reader::{self, Element};
+use redstart_base::resp::ReplyBuf;
+use redstart_base::resp::reader::{self, Element};
+use redstart_store::keyspace::SortKey;
 
 pub const RANDOM_SEED: u32 = 0;
 pub const SORTED_COMMANDS: [&str; 7] = ["hkeys", "hvals", "keys", "sdiff", "sinter", "smembers", "sunion"];

@@ -2,7 +2,7 @@
 //!
 //! The engine is created when the first script arrives. This module also computes the effective command flags of a
 //! script call for the pre-execution checks, since they depend on the script's shebang flags. The Lua details are in
-//! `crate::script`.
+//! `redstart_script`.
 //!
 //! Invariants: the engine is taken out of `Scripts` while it runs, so it cannot be reentered. An error that ends a
 //! script is counted exactly once.
@@ -14,21 +14,22 @@ pub(crate) mod host;
 pub(crate) mod ldb;
 pub(crate) mod legacy;
 
+use redstart_base::resp::ReplyBuf;
+use redstart_script::cache::{Cache, Digest, Retention, ScriptFlags, digest, format_digest, parse_digest};
+use redstart_script::debugger::Debugger;
+use redstart_script::{Host, KeysAndArgs, ScriptEngine, ScriptError, ScriptPermissions};
+use redstart_store::call::{Args, Call, Caller, CmdError, CmdResult};
+use redstart_store::command::spec::{DENYOOM, Flags, MAY_REPLICATE, STALE, WRITE};
+
 use super::Server;
 use super::exec::checks::SlowPathFlags;
 use super::exec::registry::CommandId;
 use super::runtime::version::REDIS_VERSION;
-use crate::call::{Args, Call, Caller, CmdError, CmdResult};
-use crate::command::spec::{DENYOOM, Flags, MAY_REPLICATE, STALE, WRITE};
-use crate::resp::ReplyBuf;
-use crate::script::cache::{Cache, Digest, Retention, ScriptFlags, digest, format_digest, parse_digest};
-use crate::script::debugger::Debugger;
-use crate::script::{Host, KeysAndArgs, ScriptEngine, ScriptError, ScriptPermissions};
-use crate::server::scripting::functions::Functions;
+use crate::scripting::functions::Functions;
 use host::ScriptKind;
 
 #[derive(Default)]
-pub struct Scripts {
+pub(crate) struct Scripts {
     engine: Option<Box<ScriptEngine>>,
     cache: Cache,
 }
@@ -66,7 +67,7 @@ impl Scripts {
 
 /// Whether a script is called in read-write or read-only mode.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ScriptMode {
+pub(crate) enum ScriptMode {
     /// EVAL, EVALSHA and FCALL.
     ReadWrite,
     /// EVAL_RO, EVALSHA_RO and FCALL_RO.

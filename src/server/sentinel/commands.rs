@@ -6,14 +6,15 @@
 //!
 //! Counterpart in C Redis: `sentinelCommand`, `sentinelRoleCommand`, `sentinelPublishCommand`.
 
+use redstart_base::num;
+use redstart_coordination::sentinel::core::SimulatedFailure;
+use redstart_coordination::sentinel::{Address, Facts, Instance, Refusal, Sentinel, UNSAVED};
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::help;
+
 use super::resolver::{NO_HOST, PendingMonitor};
 use super::sentinel_facts;
-use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::help;
-use crate::sentinel::core::SimulatedFailure;
-use crate::sentinel::{Address, Facts, Instance, Refusal, Sentinel, UNSAVED};
-use crate::server::Server;
+use crate::Server;
 
 /// The Pub/Sub channel for hello messages.
 const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";

@@ -7,15 +7,18 @@
 //!
 //! Counterpart in C Redis: `sentinelReconnectInstance`, `sentinelEvent`, and the hiredis callbacks.
 
+use redstart_base::errors::reason;
+use redstart_base::resp::encode;
+use redstart_base::resp::reader::ReplyScanner;
+use redstart_coordination::sentinel::{
+    Action, Address, Certainty, Event, Facts, Level, LinkEvent, LinkId, Refusal, Sentinel, UNSAVED,
+};
+use redstart_os::net::tls;
+use redstart_os::sys::fork::exit_now;
+
 use super::sentinel_facts;
-use crate::base::errors::reason;
-use crate::net::tls;
-use crate::resp::encode;
-use crate::resp::reader::ReplyScanner;
-use crate::sentinel::{Action, Address, Certainty, Event, Facts, Level, LinkEvent, LinkId, Refusal, Sentinel, UNSAVED};
-use crate::server::Server;
-use crate::server::runtime::links::{self, Fallback, Owner, Target};
-use crate::sys::fork::exit_now;
+use crate::Server;
+use crate::runtime::links::{self, Fallback, Owner, Target};
 
 /// An outgoing connection to a monitored server or another sentinel.
 pub struct Connection {
@@ -123,7 +126,7 @@ impl Server {
         }
     }
 
-    pub(in crate::server) fn on_sentinel_link(&mut self, link: links::LinkId, id: LinkId, event: links::Event) {
+    pub(crate) fn on_sentinel_link(&mut self, link: links::LinkId, id: LinkId, event: links::Event) {
         match event {
             links::Event::Input(_) => self.read_sentinel_link(id),
             links::Event::Up => match self.links.ends(link) {

@@ -10,17 +10,18 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::time::Instant;
 
+use redstart_base::errors::reason;
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_coordination::sentinel::{Facts, Sentinel, config_file};
+use redstart_os::sys::files;
+use redstart_store::config::parse::LoadedConfig;
+use redstart_store::config::values::RawDirective;
+use redstart_store::config::{Finding, Severity};
+
 use super::SentinelNode;
-use crate::base::errors::reason;
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
-use crate::config::parse::LoadedConfig;
-use crate::config::values::RawDirective;
-use crate::config::{Finding, Severity};
-use crate::sentinel::{Facts, Sentinel, config_file};
-use crate::server::Server;
-use crate::sys::files;
+use crate::Server;
 
 /// Builds a sentinel from the `sentinel` lines and returns it with the errors found. `resolve` resolves a hostname.
 pub(super) fn read(

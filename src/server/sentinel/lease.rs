@@ -1,7 +1,7 @@
 //! Enforcement of the Sentinel lease on a master: holds replies and rejects writes when the lease is late or has
 //! expired.
 //!
-//! Implements FAILOVER LEASE. The lease (`crate::sentinel::lease`) is checked at the start of each event loop
+//! Implements FAILOVER LEASE. The lease (`redstart_coordination::sentinel::lease`) is checked at the start of each event loop
 //! iteration, and again before replies are sent, because the process may have stalled in between.
 //!
 //! Without a lease, writes first wait briefly, because sentinels or replicas usually respond. After that they are
@@ -16,19 +16,20 @@
 
 use std::net::IpAddr;
 
-use crate::base::millis::Millis;
-use crate::call::{Call, ClientRef, CmdError, CmdResult};
-use crate::repl::master::{Peer, PeerState};
-use crate::sentinel::lease_command::LeaseCommand;
-use crate::sentinel::{Lease, hello_sender};
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::client::held_replies::HeldReplies;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::exec::pause::{PausePurpose, PauseScope};
-use crate::server::replication::Replication;
-use crate::server::sentinel::lease_file::LeaseFile;
-use crate::sys::clock::monotonic_ns;
+use redstart_base::millis::Millis;
+use redstart_coordination::repl::master::{Peer, PeerState};
+use redstart_coordination::sentinel::lease_command::LeaseCommand;
+use redstart_coordination::sentinel::{Lease, hello_sender};
+use redstart_os::sys::clock::monotonic_ns;
+use redstart_store::call::{Call, ClientRef, CmdError, CmdResult};
+
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::client::held_replies::HeldReplies;
+use crate::exec::checks::SlowPathFlags;
+use crate::exec::pause::{PausePurpose, PauseScope};
+use crate::replication::Replication;
+use crate::sentinel::lease_file::LeaseFile;
 
 /// How long writes wait before they are rejected, if this master has neither a write lease from the sentinels nor ACKs
 /// from its replicas.
@@ -141,7 +142,7 @@ impl LeaseState {
 
     /// Records that this client has a pending reply to a write, which may have to be held back if the write lease is
     /// late.
-    pub(in crate::server) fn record_writer(&mut self, client: ClientRef) {
+    pub(crate) fn record_writer(&mut self, client: ClientRef) {
         if self.writers.last() != Some(&client) && !self.suppresses_propagation() && !self.sentinels.contains(&client) {
             self.writers.push(client);
         }
@@ -204,7 +205,7 @@ impl Replication {
 
 impl Server {
     /// Handles FAILOVER LEASE, which sentinels send to a master to manage its write lease.
-    pub(in crate::server) fn failover_lease(&mut self, call: &mut Call<'_>) -> CmdResult {
+    pub(crate) fn failover_lease(&mut self, call: &mut Call<'_>) -> CmdResult {
         let args: Vec<&[u8]> = call.args.from(2).collect();
         let command = LeaseCommand::parse(&args).ok_or(CmdError::Syntax)?;
         let (now, is_master) = (self.clock.mono_ms(), !self.replication.is_replica());
@@ -226,7 +227,7 @@ impl Server {
     }
 
     /// Updates the write lease state from a hello message that a sentinel published on this master.
-    pub(in crate::server) fn observe_hello(&mut self, channel: &[u8], message: &[u8]) {
+    pub(crate) fn observe_hello(&mut self, channel: &[u8], message: &[u8]) {
         let Some(sentinel) = hello_sender(channel, message).filter(|_| !self.replication.is_replica()) else { return };
         let (now, was_on) = (self.clock.mono_ms(), self.replication.lease.is_on());
         self.replication.lease.core.on_hello(now, sentinel);
@@ -237,7 +238,7 @@ impl Server {
     }
 
     /// Updates the state of the Sentinel write lease after REPLICAOF NO ONE or an equivalent promotion.
-    pub(in crate::server) fn update_lease_on_promotion(&mut self, was_master: bool) {
+    pub(crate) fn update_lease_on_promotion(&mut self, was_master: bool) {
         let now = self.clock.mono_ms();
         self.replication.lease.core.on_promotion(now, was_master);
         self.lease_changed();
@@ -247,7 +248,7 @@ impl Server {
     /// Updates the state of the Sentinel write lease when this server becomes a replica. If the lease had expired or
     /// its renewal was late, a new master may have taken over before the latest writes ran. Those writes must not be
     /// acknowledged, so their clients are disconnected.
-    pub(in crate::server) fn update_lease_on_demotion(&mut self) {
+    pub(crate) fn update_lease_on_demotion(&mut self) {
         let lease = &mut self.replication.lease;
         if lease.core.is_on() && !lease.core.is_on_time(now()) {
             lease.hold_writers();
@@ -277,7 +278,7 @@ impl Server {
 
     /// Pauses, resumes or rejects writes according to the state of the write lease that sentinels grant to this master.
     /// Called at the start of each event loop iteration and after any change to the lease.
-    pub(in crate::server) fn check_sentinel_lease(&mut self) {
+    pub(crate) fn check_sentinel_lease(&mut self) {
         let now = self.clock.mono_ms();
         let core = &mut self.replication.lease.core;
         // The write lease can still be valid although the sentinels are late in renewing it. Writes then continue, but
@@ -368,7 +369,7 @@ impl Server {
 
     /// Holds back the replies to writes if the write lease has expired or the sentinels are late in renewing it. Called
     /// before replies are sent.
-    pub(in crate::server) fn hold_writers(&mut self) {
+    pub(crate) fn hold_writers(&mut self) {
         if self.replication.lease.writers.is_empty() && self.replication.lease.held.count() == 0 {
             return;
         }
@@ -399,7 +400,7 @@ impl Server {
 
     /// Like `hold_writers`, but during a long-running script. Sentinels cannot renew the write lease then, so replies
     /// to writes are soon held back. The ACKs that replicas send every second release them.
-    pub(in crate::server) fn hold_writers_during_script(&mut self) {
+    pub(crate) fn hold_writers_during_script(&mut self) {
         let lease = &mut self.replication.lease;
         if !lease.core.is_on() {
             return;

@@ -1,6 +1,6 @@
 //! The lease file, from which a master learns after a restart that it needs a lease.
 //!
-//! The file is written when its content changes and read at startup. `crate::sentinel::lease` defines its text. The
+//! The file is written when its content changes and read at startup. `redstart_coordination::sentinel::lease` defines its text. The
 //! state has a file of its own because Redis rejects unknown directives, many masters have no configuration file, and a
 //! snapshot may be old or loaded elsewhere.
 //!
@@ -18,12 +18,13 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::base::errors::reason;
-use crate::config::Config;
-use crate::server::Server;
-use crate::server::replication::Replication;
-use crate::sys::bio::{Bio, Job};
-use crate::sys::files;
+use redstart_base::errors::reason;
+use redstart_os::sys::bio::{Bio, Job};
+use redstart_os::sys::files;
+use redstart_store::config::Config;
+
+use crate::Server;
+use crate::replication::Replication;
 
 #[derive(Debug, Default)]
 pub struct LeaseFile {
@@ -112,7 +113,7 @@ impl Replication {
 
 impl Server {
     /// Restores the state of the Sentinel write lease from the lease file. Called after the dataset has been loaded.
-    pub(in crate::server) fn resume_lease(&mut self) {
+    pub(crate) fn resume_lease(&mut self) {
         let path = lease_file_path(&self.config);
         let (text, is_confirmed) = match read(&path) {
             Ok(found) => found,

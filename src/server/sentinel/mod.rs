@@ -1,6 +1,6 @@
 //! [`SentinelNode`]: the server's state in Sentinel mode, with its startup and periodic tick.
 //!
-//! All decisions are made by the core in `crate::sentinel`. Of the submodules, `driver` executes the core's actions,
+//! All decisions are made by the core in `redstart_coordination::sentinel`. Of the submodules, `driver` executes the core's actions,
 //! `file` reads and writes sentinel.conf, `resolver` resolves hostnames, `scripts` runs the configured scripts, and
 //! `commands` implements SENTINEL.
 //!
@@ -20,15 +20,16 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
 use std::path::Path;
 
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_coordination::sentinel::{Facts, LinkId, Sentinel};
+use redstart_os::sys::clock::Clock;
+use redstart_os::sys::fork::Pid;
+use redstart_os::sys::process::may_execute;
+use redstart_store::call::ClientRef;
+use redstart_store::config::{Config, finding};
+
 use super::Server;
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
-use crate::call::ClientRef;
-use crate::config::{Config, finding};
-use crate::sentinel::{Facts, LinkId, Sentinel};
-use crate::sys::clock::Clock;
-use crate::sys::fork::Pid;
-use crate::sys::process::may_execute;
 use driver::Connection;
 use resolver::Resolver;
 use scripts::Scripts;

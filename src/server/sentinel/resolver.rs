@@ -7,11 +7,12 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::base::errors::reason;
-use crate::call::{ClientIndex, ClientRef};
-use crate::sentinel::{Address, Refusal};
-use crate::server::Server;
-use crate::sys::lookup::Lookup;
+use redstart_base::errors::reason;
+use redstart_coordination::sentinel::{Address, Refusal};
+use redstart_os::sys::lookup::Lookup;
+use redstart_store::call::{ClientIndex, ClientRef};
+
+use crate::Server;
 
 #[derive(Default)]
 pub struct Resolver(Vec<Query>);

@@ -13,10 +13,11 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::absolute;
 use std::process::{Child, Command, ExitStatus};
 
-use crate::base::errors::reason;
-use crate::base::millis::Millis;
-use crate::sentinel::{Event, Level, Script};
-use crate::server::Server;
+use redstart_base::errors::reason;
+use redstart_base::millis::Millis;
+use redstart_coordination::sentinel::{Event, Level, Script};
+
+use crate::Server;
 
 const QUEUE_MAX: usize = 256;
 const RUNNING_MAX: usize = 16;

@@ -9,10 +9,11 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::base::num;
-use crate::config::Mode;
-use crate::config::arguments::{CommandLine, command_line};
-use crate::server::runtime::version;
+use redstart_base::num;
+use redstart_store::config::Mode;
+use redstart_store::config::arguments::{CommandLine, command_line};
+
+use crate::runtime::version;
 
 pub enum StartupMode {
     Serve(CommandLine, Mode),

@@ -7,15 +7,16 @@
 
 use std::slice;
 
+use redstart_os::sys::clock::Clock;
+use redstart_os::sys::{kernel, log as server_log, memory_test};
+use redstart_store::config::check::oversized_backlog;
+use redstart_store::config::loadmodule::parse_load_request;
+use redstart_store::config::parse::LoadedConfig;
+use redstart_store::config::{AppendFsync, Config, Finding, Mode, Severity};
+
 use super::{StartupConfig, files};
-use crate::config::check::oversized_backlog;
-use crate::config::loadmodule::parse_load_request;
-use crate::config::parse::LoadedConfig;
-use crate::config::{AppendFsync, Config, Finding, Mode, Severity};
-use crate::server::Server;
-use crate::server::runtime::version::{self, REDIS_VERSION, REDSTART_VERSION};
-use crate::sys::clock::Clock;
-use crate::sys::{kernel, log as server_log, memory_test};
+use crate::Server;
+use crate::runtime::version::{self, REDIS_VERSION, REDSTART_VERSION};
 
 /// Applies the `loadmodule` lines of built-in modules. A directive in the configuration takes precedence over an argument
 /// that sets it. Adds an error for any other module, because silently running without it would lose data.

@@ -10,17 +10,18 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::Path;
 
+use redstart_base::errors::reason;
+use redstart_os::net::listener;
+use redstart_os::sys::clock::Clock;
+use redstart_os::sys::files::rewrite_file;
+use redstart_os::sys::kernel;
+use redstart_os::sys::log::{self as server_log, LogOptions};
+use redstart_store::config::parse::{self, Mode};
+use redstart_store::config::values::Origin;
+use redstart_store::config::{Finding, Severity, check, finding, fix};
+
 use super::{StartupConfig, conflicts, files, open, prepare, users};
-use crate::base::errors::reason;
-use crate::config::parse::{self, Mode};
-use crate::config::values::Origin;
-use crate::config::{Finding, Severity, check, finding, fix};
-use crate::net::listener;
-use crate::server::cluster::check_cluster_config;
-use crate::sys::clock::Clock;
-use crate::sys::files::rewrite_file;
-use crate::sys::kernel;
-use crate::sys::log::{self as server_log, LogOptions};
+use crate::cluster::check_cluster_config;
 
 /// The permissions for the corrected configuration file, used only if the original has disappeared since it was read.
 const FIXED_MODE: u32 = 0o640;

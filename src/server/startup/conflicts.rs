@@ -15,14 +15,15 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use redstart_os::net::listener;
+use redstart_os::sys::file_lock::{FileLock, LockError, LockInfo};
+use redstart_os::sys::{process, procfs};
+use redstart_store::config::parse::LoadedConfig;
+use redstart_store::config::values::Origin;
+use redstart_store::config::{Config, Finding, Severity};
+
 use super::files;
-use crate::config::parse::LoadedConfig;
-use crate::config::values::Origin;
-use crate::config::{Config, Finding, Severity};
-use crate::net::listener;
-use crate::server::cluster;
-use crate::sys::file_lock::{FileLock, LockError, LockInfo};
-use crate::sys::{process, procfs};
+use crate::cluster;
 
 const INFO_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_INFO_BYTES: u64 = 16 << 10;

@@ -12,20 +12,21 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use redstart_base::errors::reason;
+use redstart_base::glob::{self, Case};
+use redstart_os::net::listener;
+use redstart_os::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
+use redstart_os::sys::files::{may_create, may_write};
+use redstart_os::sys::{kernel, process};
+use redstart_store::aof::manifest::manifest_name;
+use redstart_store::config::arguments::CommandLine;
+use redstart_store::config::parse::{self, Include, Loader, Mode};
+use redstart_store::config::{Config, Finding, Severity, finding, fix, repair};
+
 use super::open::{self, unix_socket_error};
 use super::{StartupConfig, StartupError, banner, users};
-use crate::aof::manifest::manifest_name;
-use crate::base::errors::reason;
-use crate::base::glob::{self, Case};
-use crate::config::arguments::CommandLine;
-use crate::config::parse::{self, Include, Loader, Mode};
-use crate::config::{Config, Finding, Severity, finding, fix, repair};
-use crate::net::listener;
-use crate::server::runtime::version::REDIS_VERSION;
-use crate::server::sentinel;
-use crate::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
-use crate::sys::files::{may_create, may_write};
-use crate::sys::{kernel, process};
+use crate::runtime::version::REDIS_VERSION;
+use crate::sentinel;
 
 /// The environment variable with which the container image changes the default of `protected-mode`.
 const PROTECTED_MODE_DEFAULT: &str = "REDSTART_PROTECTED_MODE_DEFAULT";

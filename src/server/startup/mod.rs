@@ -20,29 +20,30 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
 
-use crate::base::errors::reason;
-use crate::config::arguments::CommandLine;
-use crate::config::parse::LoadedConfig;
-use crate::config::{Config, Mode, fix};
-use crate::server::Server;
-use crate::server::diagnostics::register_crash_sections;
-use crate::sys::clock::Clock;
-use crate::sys::daemon::{self, Daemon};
-use crate::sys::log as server_log;
-use crate::sys::temp_files::TempNames;
-use crate::sys::{affinity, crash, fork, kernel, process, signals, title};
+use redstart_base::errors::reason;
+use redstart_os::sys::clock::Clock;
+use redstart_os::sys::daemon::{self, Daemon};
+use redstart_os::sys::log as server_log;
+use redstart_os::sys::temp_files::TempNames;
+use redstart_os::sys::{affinity, crash, fork, kernel, process, signals, title};
+use redstart_store::config::arguments::CommandLine;
+use redstart_store::config::parse::LoadedConfig;
+use redstart_store::config::{Config, Mode, fix};
 
-pub use arguments::StartupMode;
-pub use files::lock_data;
+use crate::Server;
+use crate::diagnostics::register_crash_sections;
+
+pub(crate) use arguments::StartupMode;
+pub(crate) use files::lock_data;
 #[cfg(test)]
 pub(crate) use open::build;
-pub use open::{mark_listener, open_on_each_address, open_tcp};
-pub use supervisor::notify_supervisor;
+pub(crate) use open::{mark_listener, open_on_each_address, open_tcp};
+pub(crate) use supervisor::notify_supervisor;
 
 /// Runs the server according to the command line and returns the exit code.
 pub fn main() -> i32 {
     let argv = title::init();
-    crate::sys::process::remember_start_dir();
+    redstart_os::sys::process::remember_start_dir();
     match arguments::parse(&argv) {
         StartupMode::Print { text, code } => {
             print!("{text}");
@@ -99,7 +100,7 @@ fn fail(text: &str) -> i32 {
 }
 
 /// A loaded configuration and the file that it came from.
-pub struct StartupConfig {
+pub(crate) struct StartupConfig {
     pub loaded: LoadedConfig,
     /// The absolute path of the main configuration file, if there is one.
     pub file: Option<PathBuf>,
@@ -167,7 +168,7 @@ fn daemonize(config: &Config) -> Result<Daemon, StartupError> {
 /// Sets up the process: signal handlers, the crash reporter and resource limits.
 fn init_process(config: &mut Config, source: &StartupConfig) -> Result<Clock, StartupError> {
     signals::install().map_err(|error| format!("Can't install signal handlers: {}", reason(&error)))?;
-    crash::install(crate::server::runtime::version::REDIS_VERSION, config.crash_log_enabled);
+    crash::install(crate::runtime::version::REDIS_VERSION, config.crash_log_enabled);
     crash::set_exit_on_panic(config.use_exit_on_panic);
     let clock = Clock::new();
     // Like Redis 7.0, mark log lines with `C` (child) until the server is known to be a master or replica.
@@ -218,7 +219,7 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
     srv.persistence.aof.find_presync_copy(&srv.bio, &srv.config);
     srv.follow_configured_master();
     if srv.replication.group.is_on() {
-        crate::server::replication::group::update(srv);
+        crate::replication::group::update(srv);
     }
     srv.resume_lease();
     banner::log_ready(&srv.config);
@@ -248,10 +249,10 @@ fn set_cpu_affinity(config: &Config) {
 }
 
 pub(crate) fn open_log(config: &Config) -> Result<(), StartupError> {
-    use crate::config::{LogFormat, LogTimestampFormat};
+    use redstart_store::config::{LogFormat, LogTimestampFormat};
     let syslog = config.syslog_enabled.then(|| server_log::SyslogOptions {
         ident: config.syslog_ident.clone(),
-        facility: crate::config::Choice::name(config.syslog_facility).to_owned(),
+        facility: redstart_store::config::Choice::name(config.syslog_facility).to_owned(),
     });
     let options = server_log::LogOptions {
         level: log_level(config.loglevel),
@@ -274,8 +275,8 @@ pub(crate) fn open_log(config: &Config) -> Result<(), StartupError> {
 }
 
 /// Converts a configured `loglevel` to the logger's level.
-pub(crate) fn log_level(level: crate::config::LogLevel) -> server_log::Level {
-    use crate::config::LogLevel;
+pub(crate) fn log_level(level: redstart_store::config::LogLevel) -> server_log::Level {
+    use redstart_store::config::LogLevel;
     match level {
         LogLevel::Debug => server_log::Level::Debug,
         LogLevel::Verbose => server_log::Level::Verbose,

@@ -8,28 +8,29 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use redstart_base::errors::reason;
+use redstart_base::ids::RunId;
+use redstart_base::rng::Rng;
+use redstart_coordination::cluster::Slot;
+use redstart_os::net::Listener;
+use redstart_os::net::listener::{addresses, remove_socket};
+use redstart_os::sys::bio::Bio;
+use redstart_os::sys::clock::Clock;
+use redstart_os::sys::process::PidFile;
+use redstart_os::sys::{affinity, alloc, crash, process, signals, title};
+use redstart_store::config::parse::LoadedConfig;
+use redstart_store::config::{Config, Finding, Mode, RawDirective, Severity};
+use redstart_store::keyspace::Keyspace;
+use redstart_store::tracking::{Keys, Tracking};
+
 use super::StartupError;
-use crate::base::errors::reason;
-use crate::base::ids::RunId;
-use crate::base::rng::Rng;
-use crate::cluster::Slot;
-use crate::config::parse::LoadedConfig;
-use crate::config::{Config, Finding, Mode, RawDirective, Severity};
-use crate::keyspace::Keyspace;
-use crate::net::Listener;
-use crate::net::listener::{addresses, remove_socket};
-use crate::server::Server;
-use crate::server::diagnostics::metrics;
-use crate::server::exec::registry::Registry;
-use crate::server::replication::Replication;
-use crate::server::runtime::event_loop::{Reactor, Route};
-use crate::server::runtime::tls::Tls;
-use crate::server::sentinel::SentinelNode;
-use crate::sys::bio::Bio;
-use crate::sys::clock::Clock;
-use crate::sys::process::PidFile;
-use crate::sys::{affinity, alloc, crash, process, signals, title};
-use crate::tracking::{Keys, Tracking};
+use crate::Server;
+use crate::diagnostics::metrics;
+use crate::exec::registry::Registry;
+use crate::replication::Replication;
+use crate::runtime::event_loop::{Reactor, Route};
+use crate::runtime::tls::Tls;
+use crate::sentinel::SentinelNode;
 
 /// The pid file of a daemon that has no `pidfile` configured.
 const DEFAULT_PIDFILE: &str = "/var/run/redis.pid";
@@ -49,9 +50,9 @@ pub(crate) fn build(
         net.add_fd(fd.as_raw_fd(), Route::Wake).map_err(|e| format!("Can't watch for signals: {}", reason(&e)))?;
     }
     let registry = build_registry(&config, mode)?;
-    let identity = crate::server::runtime::identity::Identity::new(argv, file, &clock, &mut rng);
+    let identity = crate::runtime::identity::Identity::new(argv, file, &clock, &mut rng);
     let replication = Replication::new(RunId::random(&mut rng), config.repl_backlog_size, clock.steady());
-    let persistence = crate::server::persistence::Persistence::new(clock.now());
+    let persistence = crate::persistence::Persistence::new(clock.now());
     let ks = keyspace(&config, &clock, rng.next_u64());
     let sentinel = match mode {
         Mode::Server => None,
@@ -63,7 +64,7 @@ pub(crate) fn build(
         ks,
         clients: Default::default(),
         net,
-        acl: crate::server::client::acl::AclState::new(&registry),
+        acl: crate::client::acl::AclState::new(&registry),
         registry,
         expiry: Default::default(),
         exec: Default::default(),

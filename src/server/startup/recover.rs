@@ -8,18 +8,19 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
+use redstart_base::date::{self, DateError};
+use redstart_base::errors::reason;
+use redstart_base::units::parse_memory;
+use redstart_os::sys::clock::{self, Clock};
+use redstart_os::sys::files::may_create;
+use redstart_os::sys::log::{self as server_log, LogOptions};
+use redstart_os::sys::{fork, kernel};
+use redstart_store::config::parse::{self, Loader};
+use redstart_store::config::{Config, Mode, finding};
+
 use super::{StartupError, banner, files, open};
-use crate::base::date::{self, DateError};
-use crate::base::errors::reason;
-use crate::base::units::parse_memory;
-use crate::config::parse::{self, Loader};
-use crate::config::{Config, Mode, finding};
-use crate::server::persistence::aof::recover::{AofFiles, ChangesFormat, ChangesOptions, Point, local_zone};
-use crate::server::runtime::version::REDIS_VERSION;
-use crate::sys::clock::{self, Clock};
-use crate::sys::files::may_create;
-use crate::sys::log::{self as server_log, LogOptions};
-use crate::sys::{fork, kernel};
+use crate::persistence::aof::recover::{AofFiles, ChangesFormat, ChangesOptions, Point, local_zone};
+use crate::runtime::version::REDIS_VERSION;
 
 const USAGE: &str = "\
 Usage: redis-server --recover AOF [--until POINT --output FILE] [options]

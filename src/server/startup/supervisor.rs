@@ -5,9 +5,9 @@
 //!
 //! Counterpart in C Redis: `redisIsSupervised`, `redisCommunicateSystemd`.
 
-use crate::base::errors::reason;
-use crate::config::{Config, Supervised};
-use crate::sys::notify;
+use redstart_base::errors::reason;
+use redstart_os::sys::notify;
+use redstart_store::config::{Config, Supervised};
 
 /// Sets up supervision. Returns true if systemd or upstart supervises this process; the process must then not
 /// daemonize. Returns false if the configured service manager did not start this process.

@@ -5,12 +5,13 @@
 //!
 //! Counterpart in C Redis: `ACLAppendUserForLoading`.
 
-use crate::acl::user::merge_selectors;
-use crate::acl::{Commands, RuleContext, RuleError, User};
-use crate::base::text_file;
-use crate::config::parse::LoadedConfig;
-use crate::config::{AclPubsubDefault, Config, Finding, Mode, Origin, RawDirective, Severity};
-use crate::server::exec::registry::Registry;
+use redstart_base::text_file;
+use redstart_store::acl::user::merge_selectors;
+use redstart_store::acl::{Commands, RuleContext, RuleError, User};
+use redstart_store::config::parse::LoadedConfig;
+use redstart_store::config::{AclPubsubDefault, Config, Finding, Mode, Origin, RawDirective, Severity};
+
+use crate::exec::registry::Registry;
 
 /// The advice that replaces the wrong word in the log.
 const WORD_IS_HIDDEN: &str =

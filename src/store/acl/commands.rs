@@ -62,11 +62,11 @@ impl Commands {
         self.entries[id.0 as usize].spec
     }
 
-    pub fn parent(&self, id: CmdId) -> Option<CmdId> {
+    pub(crate) fn parent(&self, id: CmdId) -> Option<CmdId> {
         self.entries[id.0 as usize].parent
     }
 
-    pub fn children(&self, id: CmdId) -> &[CmdId] {
+    pub(crate) fn children(&self, id: CmdId) -> &[CmdId] {
         &self.entries[id.0 as usize].children
     }
 

@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use redstart_base::num;
+
 use super::selector::{Denied, RuleError};
-use crate::base::num;
 use crate::call::{Args, DbId};
 use crate::spec::{Categories, KeyFlags, Spec};
 
@@ -27,8 +28,8 @@ pub struct DbContext {
 #[derive(Clone, Copy, Debug)]
 pub struct DbArg {
     /// Index of the argument that names the database, or 0 if the command uses it without naming it.
-    pub at: usize,
-    pub db: DbId,
+    pub(crate) at: usize,
+    pub(crate) db: DbId,
 }
 
 impl Databases {
@@ -45,7 +46,7 @@ impl Databases {
         list.split(|byte| *byte == b',').map(parse_one).collect::<Result<_, _>>().map(Databases::Only)
     }
 
-    pub fn allows(&self, db: DbId) -> bool {
+    pub(crate) fn allows(&self, db: DbId) -> bool {
         match self {
             Databases::All => true,
             Databases::Only(allowed) => allowed.contains(&db),

@@ -12,7 +12,7 @@ use super::selector::{Access, KeyPattern, Selector};
 /// Formatting as ACL rules. Each method appends its output to `out`.
 impl Selector {
     /// Appends the key, channel, database and command rules in the format of ACL LIST.
-    pub fn describe(&self, out: &mut Vec<u8>) {
+    pub(crate) fn describe(&self, out: &mut Vec<u8>) {
         if self.all_keys || !self.keys.is_empty() {
             self.describe_keys(out);
             out.push(b' ');

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::millis::Millis;
+use redstart_base::millis::Millis;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {

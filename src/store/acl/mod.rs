@@ -12,8 +12,8 @@
 //!
 //! Counterpart in C Redis: `acl.c`.
 
-pub mod commands;
-pub mod databases;
+pub(crate) mod commands;
+pub(crate) mod databases;
 mod describe;
 pub mod log;
 pub mod selector;

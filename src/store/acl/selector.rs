@@ -10,10 +10,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::glob::{self, Case};
+
 use super::commands::{CmdId, Commands, MAX_COMMANDS};
 use super::databases::{Databases, DbArg};
 use super::has_spaces;
-use crate::base::glob::{self, Case};
 use crate::call::Args;
 use crate::spec::{Begin, Categories, Find, KeyFlags, KeySpec, MOVABLEKEYS, NO_AUTH, PUBSUB, Spec};
 
@@ -24,7 +25,7 @@ const FUTURE: CmdId = CmdId(MAX_COMMANDS as u16 - 1);
 
 /// A bitmap with one bit per command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bits([u64; WORDS]);
+pub(crate) struct Bits([u64; WORDS]);
 
 impl Bits {
     pub const NONE: Bits = Bits([0; WORDS]);
@@ -52,7 +53,7 @@ pub struct Access {
 }
 
 impl Access {
-    pub const BOTH: Access = Access { read: true, write: true };
+    pub(crate) const BOTH: Access = Access { read: true, write: true };
 
     /// Returns the permissions that a key access with these flags requires. An existence check requires neither read
     /// nor write.
@@ -67,7 +68,7 @@ impl Access {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyPattern {
+pub(crate) struct KeyPattern {
     pub pattern: Box<[u8]>,
     pub access: Access,
 }
@@ -154,12 +155,12 @@ pub struct Selector {
     pub databases: Databases,
     pub all_keys: bool,
     pub all_channels: bool,
-    pub all_commands: bool,
-    pub allowed: Bits,
+    pub(crate) all_commands: bool,
+    pub(crate) allowed: Bits,
     /// For each denied command, the first arguments with which it is still allowed, as in `+select|0`.
-    pub first_args: BTreeMap<CmdId, Vec<Box<[u8]>>>,
-    pub keys: Vec<KeyPattern>,
-    pub channels: Vec<Box<[u8]>>,
+    pub(crate) first_args: BTreeMap<CmdId, Vec<Box<[u8]>>>,
+    pub(crate) keys: Vec<KeyPattern>,
+    pub(crate) channels: Vec<Box<[u8]>>,
     /// The command rules given since the last `+@all` or `-@all`, each with its `+` or `-`. Rules superseded by a later
     /// rule are removed.
     command_rules: Vec<Box<[u8]>>,
@@ -167,7 +168,7 @@ pub struct Selector {
 
 impl Selector {
     /// Creates a selector for all databases that allows nothing, except all channels if `all_channels` is true.
-    pub fn new(all_channels: bool) -> Selector {
+    pub(crate) fn new(all_channels: bool) -> Selector {
         Selector {
             databases: Databases::All,
             all_keys: false,
@@ -181,12 +182,12 @@ impl Selector {
         }
     }
 
-    pub fn is_unrestricted(&self) -> bool {
+    pub(crate) fn is_unrestricted(&self) -> bool {
         self.all_keys && self.all_channels && self.all_commands && self.databases == Databases::All
     }
 
     /// Applies one rule.
-    pub fn apply(&mut self, commands: &Commands, rule: &[u8]) -> Result<(), RuleError> {
+    pub(crate) fn apply(&mut self, commands: &Commands, rule: &[u8]) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         if rule.is_empty() {
         } else if is("alldbs") {
@@ -349,7 +350,7 @@ impl Selector {
     }
 
     /// Checks that this selector allows the command and all of its databases, keys and channels.
-    pub fn check(&self, commands: &Commands, request: &Request<'_>) -> Result<(), Denied> {
+    pub(crate) fn check(&self, commands: &Commands, request: &Request<'_>) -> Result<(), Denied> {
         self.databases.check(&request.databases)?;
         self.check_command(commands, request)?;
         if !self.all_keys {
@@ -402,7 +403,7 @@ impl Selector {
     }
 
     /// Returns true if one pattern grants `needed` for every key that starts with `prefix`.
-    pub fn allows_prefix(&self, prefix: &[u8], needed: Access) -> bool {
+    pub(crate) fn allows_prefix(&self, prefix: &[u8], needed: Access) -> bool {
         let covers_prefix = |pattern: &[u8]| {
             let Some(start) = pattern.strip_suffix(b"*") else { return false };
             // The final star is no wildcard if it is escaped, or inside a character class that is not closed.
@@ -414,12 +415,12 @@ impl Selector {
     }
 
     /// Returns true if the selector grants read access to the key `name`.
-    pub fn reads_key(&self, name: &[u8]) -> bool {
+    pub(crate) fn reads_key(&self, name: &[u8]) -> bool {
         self.all_keys || self.allows_key(&KeyArg { at: 0, name, flags: KeyFlags::ACCESS })
     }
 
     /// Returns true if the selector grants read access to every key.
-    pub fn reads_all_keys(&self) -> bool {
+    pub(crate) fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|known| known.access.read && &*known.pattern == b"*")
     }
 }
@@ -442,6 +443,6 @@ fn parse_access(letters: &[u8]) -> Option<Access> {
 
 /// Returns true if the allowed patterns in `channels` permit `name`. If `name` is itself a pattern (`is_pattern`), it
 /// must equal one of them exactly.
-pub fn allows_channel(channels: &[Box<[u8]>], name: &[u8], is_pattern: bool) -> bool {
+pub(crate) fn allows_channel(channels: &[Box<[u8]>], name: &[u8], is_pattern: bool) -> bool {
     channels.iter().any(|known| if is_pattern { &**known == name } else { glob::matches(known, name, Case::Sensitive) })
 }

@@ -1,10 +1,11 @@
 //! Tests of the ACL rule language, using a small command table.
 
+use redstart_base::millis::Millis;
+
 use super::log::{AccessLog, Context, Denial, Reason};
 use super::user::{allows_subscriptions, merge_selectors};
 use super::users::read_file;
 use super::*;
-use crate::base::millis::Millis;
 use crate::spec::{ADMIN, Categories, FAST, Flags, Group, KeyFlags, LOADING, NO_AUTH, READONLY, Spec, WRITE};
 
 const fn spec(name: &'static str, flags: Flags, acl: Categories) -> Spec {

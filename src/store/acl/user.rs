@@ -6,12 +6,12 @@
 //!
 //! Counterpart in C Redis: `user`, `ACLSetUser`, `ACLDescribeUser`, `ACLMergeSelectorArguments`.
 
+use redstart_base::quote;
 use sha2::{Digest as _, Sha256};
 
 use super::commands::Commands;
 use super::databases::Databases;
 use super::selector::{Access, Denied, Request, RuleError, Selector, allows_channel};
-use crate::base::quote;
 use crate::call::DbId;
 
 /// The server settings needed to interpret ACL rules.
@@ -25,7 +25,7 @@ pub struct RuleContext<'a> {
 /// The user's `sanitize-payload` flag for RESTORE. It is reported but has no effect, because every payload is
 /// validated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum SanitizePayload {
+pub(crate) enum SanitizePayload {
     #[default]
     Unset,
     Skip,
@@ -40,7 +40,7 @@ pub struct User {
     pub name: Box<[u8]>,
     pub enabled: bool,
     pub nopass: bool,
-    pub sanitize_payload: SanitizePayload,
+    pub(crate) sanitize_payload: SanitizePayload,
     pub passwords: Vec<Hash>,
     /// The first entry is the root selector, which holds the rules given outside parentheses.
     pub selectors: Vec<Selector>,

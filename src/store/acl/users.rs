@@ -8,10 +8,11 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::text_file;
+
 use super::has_spaces;
 use super::selector::RuleError;
 use super::user::{RuleContext, User, merge_selectors};
-use crate::base::text_file;
 
 /// Name of the user that new connections start as.
 pub const DEFAULT: &[u8] = b"default";

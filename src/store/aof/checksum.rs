@@ -29,9 +29,9 @@
 use std::fmt;
 use std::io::{self, Read, Write};
 
-use crate::base::crc64;
+use redstart_base::crc64;
 
-pub(crate) const RECORD_BYTES: usize = 16;
+pub const RECORD_BYTES: usize = 16;
 /// Header of a checksum file.
 pub const HEADER: [u8; RECORD_BYTES] = *b"RSAOFSUM\x01\0\0\0\0\0\0\0";
 
@@ -77,7 +77,7 @@ impl RunningChecksum {
     }
 
     /// Returns the same checksum, with the bytes up to `end` marked as already covered by a checksum record.
-    pub(crate) fn recorded_to(self, end: u64) -> RunningChecksum {
+    pub fn recorded_to(self, end: u64) -> RunningChecksum {
         debug_assert!(end <= self.end, "the record extends past the checksummed bytes");
         RunningChecksum { recorded: end, ..self }
     }
@@ -88,7 +88,7 @@ impl RunningChecksum {
     }
 
     /// Returns the number of AOF bytes that no checksum record covers yet.
-    pub(crate) fn unrecorded(&self) -> u64 {
+    pub fn unrecorded(&self) -> u64 {
         self.end - self.recorded
     }
 
@@ -168,7 +168,7 @@ impl Record {
 }
 
 /// Returns the CRC of a whole AOF file of `length` bytes, if `record` is a valid checksum record that ends there.
-pub(crate) fn whole_file_crc(record: &[u8; RECORD_BYTES], length: u64) -> Option<u64> {
+pub fn whole_file_crc(record: &[u8; RECORD_BYTES], length: u64) -> Option<u64> {
     Record::from_bytes(record).filter(|record| record.end == length).map(|record| record.crc)
 }
 
@@ -241,7 +241,7 @@ impl Checksums {
     ///
     /// Returns false if no later range of bytes matches the record that covers it. In that case another program has
     /// replaced the file, or has truncated it and appended other data.
-    pub(crate) fn matches_after(&self, damage: Damage, mut rest: impl Read) -> io::Result<bool> {
+    pub fn matches_after(&self, damage: Damage, mut rest: impl Read) -> io::Result<bool> {
         let mut before = Record { end: 0, crc: 0 };
         let mut piece = vec![0; 64 * 1024];
         for record in self.records.iter().flatten() {
@@ -267,7 +267,8 @@ impl Checksums {
         Ok(false)
     }
 
-    pub fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.records.len()
     }
 
@@ -286,14 +287,14 @@ impl Checksums {
     }
 
     /// Returns the end offset of the last valid checksum record that ends at or before the AOF offset `offset`.
-    pub(crate) fn end_up_to(&self, offset: u64) -> u64 {
+    pub fn end_up_to(&self, offset: u64) -> u64 {
         self.records.iter().rev().flatten().map(|record| record.end).find(|end| *end <= offset).unwrap_or(0)
     }
 
     /// Returns how many bytes of the checksum file to keep if the AOF is truncated at `offset` or appended to from
     /// there. The kept part ends with the last valid record that ends at or before `offset`. Zero means that the header
     /// must be written again.
-    pub(crate) fn bytes_up_to(&self, offset: u64) -> u64 {
+    pub fn bytes_up_to(&self, offset: u64) -> u64 {
         if !self.has_header {
             return 0;
         }
@@ -355,7 +356,7 @@ impl Verifier {
     }
 
     /// Verifies the next bytes. Further calls after a mismatch give no useful result.
-    pub(crate) fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Damage> {
+    pub fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Damage> {
         while let Some(record) = self.expected() {
             let left = record.end - self.checksum.end;
             let Some((group, rest)) = usize::try_from(left).ok().and_then(|left| bytes.split_at_checked(left)) else {
@@ -383,7 +384,7 @@ impl Verifier {
     }
 
     /// Returns the number of bytes consumed so far.
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.checksum.end
     }
 
@@ -398,7 +399,7 @@ impl Verifier {
     }
 
     /// Returns how much of the AOF the checksums cover, assuming that the file ends at the current offset.
-    pub(crate) fn coverage(&self) -> Coverage {
+    pub fn coverage(&self) -> Coverage {
         let (verified, written) = (self.verified_offset(), self.checksums.end());
         if written > self.checksum.end {
             Coverage::Truncated { verified, written }
@@ -410,7 +411,7 @@ impl Verifier {
     }
 
     /// Returns the running checksum of all consumed bytes, which the caller can continue when it appends to the file.
-    pub(crate) fn running_checksum(&self) -> RunningChecksum {
+    pub fn running_checksum(&self) -> RunningChecksum {
         self.checksum
     }
 }

@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use crate::resp::request::STRICT_MAX;
+use redstart_base::resp::request::STRICT_MAX;
 
 /// Maximum length of an annotation (a line that starts with `#`), including the line terminator.
 pub(crate) const MAX_ANNOTATION: usize = 1023;
@@ -20,11 +20,11 @@ pub struct Fault {
     /// Offset of the incomplete or invalid command or line. The file is valid up to this offset.
     pub offset: u64,
     /// Offset of the invalid part within that command or line.
-    pub at: u64,
-    pub kind: FaultKind,
+    pub(crate) at: u64,
+    pub(crate) kind: FaultKind,
     /// Number of line terminators since the start of the file. As in `redis-check-aof`, those inside arguments do not
     /// count.
-    pub lines: u64,
+    pub(crate) lines: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

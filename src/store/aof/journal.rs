@@ -154,16 +154,16 @@ impl<F> Journal<F> {
         &self.manifest
     }
 
-    pub(crate) fn current_incr(&self) -> Option<&F> {
+    pub fn current_incr(&self) -> Option<&F> {
         self.current.as_ref().map(|incr| &incr.file)
     }
 
-    pub(crate) fn current_incr_mut(&mut self) -> Option<&mut F> {
+    pub fn current_incr_mut(&mut self) -> Option<&mut F> {
         self.current.as_mut().map(|incr| &mut incr.file)
     }
 
     /// Returns the number of bytes, including buffered ones, that were added to the current INCR file since it was opened.
-    pub(crate) fn added_to_current_incr(&self) -> u64 {
+    pub fn added_to_current_incr(&self) -> u64 {
         self.current.as_ref().map_or(0, |incr| self.end_offset - incr.start)
     }
 
@@ -172,18 +172,18 @@ impl<F> Journal<F> {
     }
 
     /// Returns the end of the log. When this offset is durable, so are all changes made so far.
-    pub(crate) fn end_offset(&self) -> AofOffset {
+    pub fn end_offset(&self) -> AofOffset {
         AofOffset(self.end_offset)
     }
 
     /// Returns the log offset at which the buffer starts. Everything before it has been written, or has been taken for
     /// writing with `take_buffer`.
-    pub(crate) fn written_offset(&self) -> AofOffset {
+    pub fn written_offset(&self) -> AofOffset {
         AofOffset(self.end_offset - self.buffer.len() as u64)
     }
 
     /// Returns true if all changes up to `offset` would survive a restart, even after a power failure.
-    pub(crate) fn is_durable(&self, offset: AofOffset) -> bool {
+    pub fn is_durable(&self, offset: AofOffset) -> bool {
         self.state == State::On && offset <= self.durable_offset()
     }
 
@@ -193,12 +193,12 @@ impl<F> Journal<F> {
     }
 
     /// Returns true if a failed fsync may have lost written data, so that the AOF must be rewritten.
-    pub(crate) fn needs_rewrite(&self) -> bool {
+    pub fn needs_rewrite(&self) -> bool {
         self.state == State::On && self.sync_failed_upto > self.base_end
     }
 
     /// Returns true if all AOF files that a restart would load before the current INCR file are completely fsynced.
-    pub(crate) fn earlier_files_synced(&self) -> bool {
+    pub fn earlier_files_synced(&self) -> bool {
         self.state == State::WaitRewrite || self.is_synced_to_current_incr()
     }
 
@@ -207,7 +207,7 @@ impl<F> Journal<F> {
     }
 
     /// Returns true if the directory must be fsynced before further writes can count as durable.
-    pub(crate) fn needs_dir_sync(&self) -> bool {
+    pub fn needs_dir_sync(&self) -> bool {
         self.pending_dir_sync.is_some()
     }
 }
@@ -224,25 +224,25 @@ impl<F> Journal<F> {
 
     /// Returns true if the next append must start with SELECT, and clears the flag.
     #[inline]
-    pub(crate) fn take_needs_select(&mut self) -> bool {
+    pub fn take_needs_select(&mut self) -> bool {
         std::mem::take(&mut self.needs_select)
     }
 
     /// Returns the previous INCR file and the bytes that still have to be written to it. These must be written before
     /// anything is appended to the current file, or the log would have a gap.
-    pub(crate) fn previous_tail(&mut self) -> Option<(&mut F, &[u8])> {
+    pub fn previous_tail(&mut self) -> Option<(&mut F, &[u8])> {
         let start = self.current.as_ref()?.start;
         let tail_len = start.saturating_sub(self.written_offset().0) as usize;
         self.previous.as_mut().map(|incr| (&mut incr.file, &self.buffer[..tail_len]))
     }
 
-    pub(crate) fn has_previous_tail(&self) -> bool {
+    pub fn has_previous_tail(&self) -> bool {
         self.previous.is_some()
     }
 
     /// Records that `bytes` bytes of `previous_tail` were written (only a part of it after an error). Closes the
     /// previous file once it is complete.
-    pub(crate) fn on_previous_tail_written(&mut self, bytes: usize, dir: &mut impl AofDir<File = F>) {
+    pub fn on_previous_tail_written(&mut self, bytes: usize, dir: &mut impl AofDir<File = F>) {
         let Some(start) = self.current.as_ref().map(|incr| incr.start) else { return };
         self.buffer.drain(..bytes);
         if self.written_offset().0 >= start
@@ -253,13 +253,13 @@ impl<F> Journal<F> {
     }
 
     /// Takes the buffered changes for writing to the current INCR file. `spare` becomes the new buffer.
-    pub(crate) fn take_buffer(&mut self, spare: Vec<u8>) -> Vec<u8> {
+    pub fn take_buffer(&mut self, spare: Vec<u8>) -> Vec<u8> {
         debug_assert!(spare.is_empty() && !self.has_previous_tail());
         std::mem::replace(&mut self.buffer, spare)
     }
 
     /// Adopts the empty vector `spare` as the AOF buffer to reuse its allocation, unless the current buffer holds data.
-    pub(crate) fn reuse(&mut self, spare: Vec<u8>) {
+    pub fn reuse(&mut self, spare: Vec<u8>) {
         if self.buffer.is_empty() {
             self.buffer = spare;
         }
@@ -267,14 +267,14 @@ impl<F> Journal<F> {
 
     /// Records that the first `bytes` bytes of `taken`, the result of `take_buffer`, were written to the INCR file.
     /// Puts the remainder back at the front of the buffer.
-    pub(crate) fn on_appended(&mut self, taken: &[u8], bytes: usize) {
+    pub fn on_appended(&mut self, taken: &[u8], bytes: usize) {
         if bytes < taken.len() {
             self.buffer.splice(..0, taken[bytes..].iter().copied());
         }
     }
 
     /// Records that the current INCR file is fsynced up to `upto`.
-    pub(crate) fn on_synced(&mut self, upto: AofOffset) {
+    pub fn on_synced(&mut self, upto: AofOffset) {
         if let Some(incr) = &mut self.current {
             incr.synced = incr.synced.max(upto.0);
         }
@@ -282,7 +282,7 @@ impl<F> Journal<F> {
     }
 
     /// Records that the background thread has fsynced a closed INCR file or the current one up to `upto`.
-    pub(crate) fn on_background_synced(&mut self, upto: AofOffset) {
+    pub fn on_background_synced(&mut self, upto: AofOffset) {
         if self.current.as_ref().is_some_and(|incr| upto.0 > incr.start) {
             return self.on_synced(upto);
         }
@@ -300,7 +300,7 @@ impl<F> Journal<F> {
     }
 
     /// Records a failed fsync of the data up to `upto`. Returns false if the affected file is no longer needed.
-    pub(crate) fn on_sync_failed(&mut self, upto: AofOffset) -> bool {
+    pub fn on_sync_failed(&mut self, upto: AofOffset) -> bool {
         self.sync_failed_upto = self.sync_failed_upto.max(upto.0);
         match self.state {
             State::Off => false,
@@ -310,7 +310,7 @@ impl<F> Journal<F> {
     }
 
     /// Records that the directory has been fsynced.
-    pub(crate) fn on_dir_synced(&mut self, dir: &mut impl AofDir<File = F>) {
+    pub fn on_dir_synced(&mut self, dir: &mut impl AofDir<File = F>) {
         let Some(base_end) = self.pending_dir_sync.take() else { return };
         self.base_end = self.base_end.max(base_end);
         // The new base file holds the changes not yet written to the previous INCR file, so drop them from the buffer.
@@ -324,11 +324,7 @@ impl<F> Journal<F> {
     }
 
     /// Replaces the manifest with one that describes the same log contents.
-    pub(crate) fn write_manifest(
-        &mut self,
-        manifest: Manifest,
-        dir: &mut impl AofDir<File = F>,
-    ) -> Result<(), JournalError> {
+    pub fn write_manifest(&mut self, manifest: Manifest, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
         self.commit_manifest(manifest, self.base_end, dir)
     }
 
@@ -353,13 +349,13 @@ impl<F> Journal<F> {
 /// State transitions.
 impl<F> Journal<F> {
     /// Sets the in-memory manifest to the one found on disk. No file is written until `open` is called.
-    pub(crate) fn set_manifest(&mut self, manifest: Manifest) {
+    pub fn set_manifest(&mut self, manifest: Manifest) {
         self.manifest = manifest;
     }
 
     /// Marks all AOF files as obsolete (to be deleted), because the dataset is loaded from a newer RDB snapshot that
     /// supersedes them.
-    pub(crate) fn mark_superseded(&mut self) {
+    pub fn mark_superseded(&mut self) {
         self.manifest.retire_all();
     }
 
@@ -377,7 +373,7 @@ impl<F> Journal<F> {
     }
 
     /// Enables the AOF. It is not valid until a rewrite has produced the first base file.
-    pub(crate) fn switch_on(&mut self) {
+    pub fn switch_on(&mut self) {
         debug_assert!(self.state == State::Off && self.current.is_none());
         self.state = State::WaitRewrite;
         self.rewrite_offset = None;
@@ -385,7 +381,7 @@ impl<F> Journal<F> {
 
     /// Disables the AOF, dropping unwritten changes and any rewrite in progress. The files on disk remain a valid
     /// prefix of the log.
-    pub(crate) fn switch_off(&mut self, dir: &mut impl AofDir<File = F>) {
+    pub fn switch_off(&mut self, dir: &mut impl AofDir<File = F>) {
         if self.state == State::WaitRewrite {
             self.discard_temp_incr(dir);
         }
@@ -402,11 +398,7 @@ impl<F> Journal<F> {
 
     /// Directs further changes to a new INCR file, so that the caller can fork a child to write the base file.
     /// `filename` is `appendfilename`.
-    pub(crate) fn begin_rewrite(
-        &mut self,
-        filename: &str,
-        dir: &mut impl AofDir<File = F>,
-    ) -> Result<(), JournalError> {
+    pub fn begin_rewrite(&mut self, filename: &str, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
         match self.state {
             State::Off => {}
             State::WaitRewrite => {
@@ -454,7 +446,7 @@ impl<F> Journal<F> {
     /// is true if the base is in RDB format. `moves` is true if `dir` is not the directory of the current INCR file.
     ///
     /// Returns false if the rewrite was abandoned in the meantime.
-    pub(crate) fn finish_rewrite(
+    pub fn finish_rewrite(
         &mut self,
         (filename, rdb, moves): (&str, bool, bool),
         dir: &mut impl AofDir<File = F>,
@@ -498,7 +490,7 @@ impl<F> Journal<F> {
     }
 
     /// Abandons the rewrite. The existing files, if any, remain the valid AOF.
-    pub(crate) fn abort_rewrite(&mut self, dir: &mut impl AofDir<File = F>) {
+    pub fn abort_rewrite(&mut self, dir: &mut impl AofDir<File = F>) {
         self.rewrite_offset = None;
         if self.state == State::WaitRewrite {
             self.discard_temp_incr(dir);
@@ -515,7 +507,7 @@ impl<F> Journal<F> {
 
     /// Removes the obsolete files from the manifest. Returns the files that the caller may now delete, which
     /// are none unless the new manifest is durable.
-    pub(crate) fn take_obsolete(&mut self, dir: &mut impl AofDir<File = F>) -> Result<Vec<super::File>, JournalError> {
+    pub fn take_obsolete(&mut self, dir: &mut impl AofDir<File = F>) -> Result<Vec<super::File>, JournalError> {
         let mut manifest = self.manifest.clone();
         let obsolete = manifest.take_obsolete();
         if obsolete.is_empty() || self.needs_dir_sync() {

@@ -21,7 +21,7 @@ mod recover;
 
 use std::fmt;
 
-use crate::base::{num, quote};
+use redstart_base::{num, quote};
 
 /// Maximum line length, including the terminator.
 const MAX_LINE: usize = 1024;
@@ -33,17 +33,17 @@ const EQUAL: &[u8] = b"#equal-snapshot ";
 const NO_FILES: &[u8] = b"#no files yet\n";
 /// Placeholder manifest that is written while the AOF is being moved to another directory. It is deliberately invalid,
 /// so that any server that reads it prints the line and refuses to start.
-pub(crate) const MOVE_IN_PROGRESS: &[u8] =
+pub const MOVE_IN_PROGRESS: &[u8] =
     b"These files were being moved here. They are whole in the folder where they were before.\n";
 
 /// Returns true if `text` is a placeholder manifest. A new AOF can be created in such a directory without overwriting
 /// any data.
-pub(crate) fn is_placeholder(text: &[u8]) -> bool {
+pub fn is_placeholder(text: &[u8]) -> bool {
     text == NO_FILES || text == MOVE_IN_PROGRESS
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FileKind {
+pub(crate) enum FileKind {
     Base,
     /// Redis calls these "history" files. In Redstart, the history is what `aof-history-seconds` keeps.
     Obsolete,
@@ -66,14 +66,14 @@ pub struct File {
     /// File name without a directory.
     pub name: Vec<u8>,
     pub seq: i64,
-    pub kind: FileKind,
+    pub(crate) kind: FileKind,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     pub base: Option<File>,
     /// Files that are no longer loaded and are waiting to be deleted.
-    pub obsolete: Vec<File>,
+    pub(crate) obsolete: Vec<File>,
     pub incr: Vec<File>,
     /// Fingerprint of an RDB snapshot that supersedes the AOF files: it holds all their data plus later changes.
     pub newer_snapshot: Option<u64>,
@@ -184,13 +184,13 @@ impl Manifest {
         self.base.is_none() && self.incr.is_empty()
     }
 
-    pub(crate) fn last_incr(&self) -> Option<&File> {
+    pub fn last_incr(&self) -> Option<&File> {
         self.incr.last()
     }
 
     /// Adds a new base file in RDB or AOF format, and marks the previous one as obsolete. `filename` is
     /// `appendfilename`.
-    pub(crate) fn new_base(&mut self, filename: &str, rdb: bool) -> &File {
+    pub fn new_base(&mut self, filename: &str, rdb: bool) -> &File {
         self.forget_snapshot();
         if let Some(before) = self.base.take() {
             self.obsolete.insert(0, File { kind: FileKind::Obsolete, ..before });
@@ -202,7 +202,7 @@ impl Manifest {
     }
 
     /// Adds a new INCR file at the end.
-    pub(crate) fn new_incr(&mut self, filename: &str) -> &File {
+    pub fn new_incr(&mut self, filename: &str) -> &File {
         let (name, seq) = self.free_name(self.incr_seq, |seq| format!("{filename}.{seq}.incr.aof"));
         self.incr_seq = seq;
         self.incr.push(File { name, seq, kind: FileKind::Incr });
@@ -238,38 +238,38 @@ impl Manifest {
         self.forget_snapshot();
     }
 
-    pub(crate) fn forget_snapshot(&mut self) {
+    pub fn forget_snapshot(&mut self) {
         (self.newer_snapshot, self.is_snapshot_equal) = (None, false);
     }
 
     /// Removes and returns the obsolete files.
-    pub(crate) fn take_obsolete(&mut self) -> Vec<File> {
+    pub fn take_obsolete(&mut self) -> Vec<File> {
         std::mem::take(&mut self.obsolete)
     }
 
     /// Makes a single-file AOF from before Redis 7.0 the base file. Its name has no sequence number.
-    pub(crate) fn adopt_single_file(&mut self, filename: &str) -> &File {
+    pub fn adopt_single_file(&mut self, filename: &str) -> &File {
         self.base_seq = 1;
         self.base.insert(File { name: filename.as_bytes().to_vec(), seq: 1, kind: FileKind::Base })
     }
 }
 
-pub(crate) fn manifest_name(filename: &str) -> String {
+pub fn manifest_name(filename: &str) -> String {
     format!("{filename}.manifest")
 }
 
 /// Returns the temporary name under which the manifest is written.
-pub(crate) fn temp_manifest_name(filename: &str) -> String {
+pub fn temp_manifest_name(filename: &str) -> String {
     format!("temp-{filename}.manifest")
 }
 
 /// Returns the temporary name of a base file that is written at startup.
-pub(crate) fn temp_base_name(filename: &str) -> String {
+pub fn temp_base_name(filename: &str) -> String {
     format!("temp-{filename}.base")
 }
 
 /// Returns the temporary name of an INCR file that is not in the manifest yet.
-pub(crate) fn temp_incr_name(filename: &str) -> String {
+pub fn temp_incr_name(filename: &str) -> String {
     format!("temp-{filename}.incr")
 }
 

@@ -11,16 +11,16 @@
 
 pub mod checksum;
 mod fault;
-pub(crate) mod journal;
+pub mod journal;
 pub mod manifest;
 mod reader;
 pub mod rewrite;
-pub(crate) mod timeline;
+pub mod timeline;
 
-pub use checksum::{ChecksumFileError, ChecksumWriter, Checksums, Coverage, Damage, RunningChecksum, Verifier};
-pub use fault::{Fault, FaultKind};
-pub use manifest::{File, FileKind, Manifest, ManifestError};
+pub use checksum::{ChecksumWriter, Checksums, Coverage, Damage, RunningChecksum, Verifier};
+pub use fault::Fault;
+pub use manifest::{File, Manifest};
 pub use reader::{Annotation, Chunk, Commands, ReadError, Reader};
 
 /// Suffix that is appended to an AOF file's name to form the name of its checksum file.
-pub(crate) const CHECKSUM_SUFFIX: &str = ".sum";
+pub const CHECKSUM_SUFFIX: &str = ".sum";

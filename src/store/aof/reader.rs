@@ -17,12 +17,13 @@
 use std::fmt;
 use std::io::{self, Read};
 
+use redstart_base::errors::reason;
+use redstart_base::num;
+use redstart_base::resp::request::{StrictEnd, parse_strict};
+use redstart_base::resp::{Batch, Partial, Span};
+
 use super::checksum::{Damage, Verifier};
 use super::fault::{Fault, FaultKind, MAX_ANNOTATION, diagnose};
-use crate::base::errors::reason;
-use crate::base::num;
-use crate::resp::request::{StrictEnd, parse_strict};
-use crate::resp::{Batch, Partial, Span};
 
 /// Number of bytes requested per read.
 const CHUNK_BYTES: usize = 1024 * 1024;
@@ -68,7 +69,7 @@ pub struct Commands<'a> {
 /// A metadata line that starts with `#` and does not affect the dataset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Annotation<'a> {
-    pub offset: u64,
+    pub(crate) offset: u64,
     /// The line without its terminator.
     pub line: &'a [u8],
 }
@@ -122,7 +123,7 @@ impl<'a> Commands<'a> {
 
     /// Returns argument `arg` of command `i`, if it exists. Argument 0 is the command name.
     #[inline]
-    pub fn arg(&self, i: usize, arg: usize) -> Option<&'a [u8]> {
+    pub(crate) fn arg(&self, i: usize, arg: usize) -> Option<&'a [u8]> {
         self.spans(i).get(arg).map(|span| span.of(self.buf))
     }
 
@@ -230,16 +231,17 @@ impl<R: Read> Reader<R> {
     }
 
     /// Returns the number of line terminators in the commands returned so far, as `redis-check-aof` counts them.
-    pub fn lines(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn lines(&self) -> u64 {
         self.lines
     }
 
     /// Returns the verification state for the bytes read so far.
-    pub(crate) fn verifier(&self) -> Option<&Verifier> {
+    pub fn verifier(&self) -> Option<&Verifier> {
         self.verifier.as_ref()
     }
 
-    pub(crate) fn into_verifier(self) -> Option<Verifier> {
+    pub fn into_verifier(self) -> Option<Verifier> {
         self.verifier
     }
 

@@ -24,10 +24,11 @@
 
 use std::io::{self, Write};
 
-use crate::base::buffered::{BUFFER_BYTES, Buffered, Progress};
-use crate::base::float;
-use crate::base::millis::Millis;
-use crate::base::num;
+use redstart_base::buffered::{BUFFER_BYTES, Buffered, Progress};
+use redstart_base::float;
+use redstart_base::millis::Millis;
+use redstart_base::num;
+
 use crate::rdb;
 use crate::value::module::{CommandWriter, ModuleRef};
 use crate::value::stream::{Group, Producers, StreamId};
@@ -135,7 +136,7 @@ impl<W: Write> Writer<W> {
     /// Returns the number of keys and bytes written, if they have grown by `keys` keys or `bytes` bytes since the last
     /// report. Cheap enough to call after each key.
     #[inline]
-    pub(crate) fn progress_every(&mut self, keys: u64, bytes: u64) -> Option<Progress> {
+    pub fn progress_every(&mut self, keys: u64, bytes: u64) -> Option<Progress> {
         let now = self.progress();
         self.reported.step(now, keys, bytes)
     }

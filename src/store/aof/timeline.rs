@@ -10,8 +10,9 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 
+use redstart_base::num;
+
 use super::{Annotation, Chunk, ReadError, Reader};
-use crate::base::num;
 
 /// The annotation that says that the data between the previous timestamp and the next one is unknown. Redis skips it.
 pub const GAP: &[u8] = b"#GAP";
@@ -303,7 +304,7 @@ mod tests {
                 bytes.extend(format!("{item}\r\n").bytes());
             } else {
                 let words: Vec<&[u8]> = item.split(' ').map(str::as_bytes).collect();
-                crate::resp::encode::request(&mut bytes, words.into_iter());
+                redstart_base::resp::encode::request(&mut bytes, words.into_iter());
             }
         }
         bytes

@@ -7,11 +7,12 @@
 
 use std::num::NonZeroU64;
 
-use crate::base::num;
-use crate::base::shared_bytes::SharedBytes;
+use redstart_base::num;
+use redstart_base::resp::request::REUSED_BUFFER_MAX;
+use redstart_base::resp::{Argv, Batch, BigArgs, Span};
+use redstart_base::shared_bytes::SharedBytes;
+
 use crate::call::CmdError;
-use crate::resp::request::REUSED_BUFFER_MAX;
-use crate::resp::{Argv, Batch, BigArgs, Span};
 
 #[derive(Clone, Copy)]
 pub struct Args<'a> {
@@ -33,7 +34,7 @@ impl<'a> Args<'a> {
 
     /// Returns the arguments of command `i` of a batch that was parsed from `buf`.
     #[inline(always)]
-    pub(crate) fn in_batch(buf: &'a [u8], batch: &'a Batch, i: usize) -> Args<'a> {
+    pub fn in_batch(buf: &'a [u8], batch: &'a Batch, i: usize) -> Args<'a> {
         Args { big_args: Some(&batch.big_args), ..Args::new(buf, batch.spans(batch.command(i))) }
     }
 
@@ -45,7 +46,7 @@ impl<'a> Args<'a> {
 
     /// Returns the first eight bytes of the command name as a little-endian integer, padded with zeros.
     #[inline]
-    pub(crate) fn name_word(self) -> u64 {
+    pub fn name_word(self) -> u64 {
         let name = self.spans[0];
         // Read eight bytes at once and mask out those after the name.
         match self.buf[name.at as usize..].first_chunk() {
@@ -57,14 +58,14 @@ impl<'a> Args<'a> {
 
     /// Attaches the precomputed hash of the first argument after the command name, which must be a key.
     #[inline]
-    pub(crate) fn with_key_hash(self, key_hash: Option<NonZeroU64>) -> Args<'a> {
+    pub fn with_key_hash(self, key_hash: Option<NonZeroU64>) -> Args<'a> {
         Args { key_hash, ..self }
     }
 
     /// Returns the precomputed hash if `key` is the first argument after the command name. The slices are compared by
     /// address, not by content.
     #[inline]
-    pub(crate) fn hash_of(self, key: &[u8]) -> Option<u64> {
+    pub fn hash_of(self, key: &[u8]) -> Option<u64> {
         self.key_hash.filter(|_| std::ptr::eq(key, self.get(1))).map(NonZeroU64::get)
     }
 
@@ -115,11 +116,11 @@ impl<'a> Args<'a> {
     }
 
     /// Returns the total length of all arguments in bytes.
-    pub(crate) fn total_len(self) -> usize {
+    pub fn total_len(self) -> usize {
         self.iter().map(<[u8]>::len).sum()
     }
 
-    pub(crate) fn to_argv(self) -> Argv {
+    pub fn to_argv(self) -> Argv {
         let copied = (0..self.len()).filter(|i| self.shared(*i).is_none());
         let mut argv = Argv::with_capacity(self.len(), copied.map(|i| self.get(i).len()).sum());
         for i in 0..self.len() {
@@ -141,7 +142,7 @@ fn big_arg(big_args: Option<&BigArgs>, span: Span) -> &[u8] {
 }
 
 /// Returns up to the first eight bytes of a string as a little-endian integer.
-pub(crate) fn word_of(bytes: &[u8]) -> u64 {
+pub fn word_of(bytes: &[u8]) -> u64 {
     bytes.iter().take(8).rev().fold(0, |word, byte| word << 8 | u64::from(*byte))
 }
 

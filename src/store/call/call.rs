@@ -5,10 +5,11 @@
 //!
 //! Counterpart in C Redis: `client *c` as command procedures use it.
 
-use crate::base::millis::Millis;
+use redstart_base::millis::Millis;
+use redstart_base::resp::{Argv, ReplyBuf};
+
 use crate::call::effects::{Replicate, Targets};
 use crate::call::{Args, BlockOn, CmdError, Effects, Event};
-use crate::resp::{Argv, ReplyBuf};
 
 pub type CmdResult = Result<(), CmdError>;
 
@@ -66,20 +67,20 @@ impl Caller {
     /// Returns true if the command comes from the master or the AOF. Such a command skips the checks that could reject
     /// a client's command.
     #[inline]
-    pub(crate) fn must_obey(&self) -> bool {
+    pub fn must_obey(&self) -> bool {
         self.replayed || matches!(self.origin, Origin::Master | Origin::Aof)
     }
 
     /// Returns true if a client has sent the command, or the script that calls it, inside REPLAY.
     #[inline]
-    pub(crate) fn is_under_replay_command(&self) -> bool {
+    pub fn is_under_replay_command(&self) -> bool {
         self.replayed && self.is_import_source
     }
 
     /// Returns true if the command may exceed the limits on sizes. A client's REPLAY may not, because no other server is
     /// known to have run it.
     #[inline]
-    pub(crate) fn skips_size_limits(&self) -> bool {
+    pub fn skips_size_limits(&self) -> bool {
         self.must_obey() && !self.is_under_replay_command()
     }
 
@@ -115,12 +116,12 @@ impl<'a> Call<'a> {
 
     /// Records `changes` modifications of `key` in the selected database, with the keyspace event `event`.
     #[inline]
-    pub(crate) fn modified(&mut self, key: &[u8], event: Event, changes: u64) {
+    pub fn modified(&mut self, key: &[u8], event: Event, changes: u64) {
         self.modified_in(self.caller.db, key, event, changes);
     }
 
     #[inline]
-    pub(crate) fn modified_in(&mut self, db: DbId, key: &[u8], event: Event, changes: u64) {
+    pub fn modified_in(&mut self, db: DbId, key: &[u8], event: Event, changes: u64) {
         self.fx.dirty += changes;
         self.fx.touch(db, key);
         self.fx.notify(db, event, key);
@@ -145,13 +146,13 @@ impl<'a> Call<'a> {
     }
 
     /// Propagates `args` to the AOF and replicas instead of the original command.
-    pub(crate) fn replicate_as(&mut self, args: &[&[u8]]) {
+    pub fn replicate_as(&mut self, args: &[&[u8]]) {
         self.fx.replicate = Replicate::Rewritten;
         self.fx.also_propagate(self.caller.db, args);
     }
 
     /// Like `Call::replicate_as`, for arguments that are built one by one.
-    pub(crate) fn replicate_argv(&mut self, argv: Argv) {
+    pub fn replicate_argv(&mut self, argv: Argv) {
         self.fx.replicate = Replicate::Rewritten;
         if self.fx.mask.ops {
             self.fx.ops.push(self.caller.db, Targets::ALL, Args::of(&argv).iter());
@@ -159,7 +160,7 @@ impl<'a> Call<'a> {
     }
 
     /// Propagates the command verbatim to replicas only, although it changed nothing. Used by PUBLISH.
-    pub(crate) fn propagate_to_replicas(&mut self) {
+    pub fn propagate_to_replicas(&mut self) {
         self.fx.replicate = Replicate::Rewritten;
         if self.fx.mask.ops {
             self.fx.ops.push(self.caller.db, Targets::REPLICAS, self.args.iter());
@@ -169,12 +170,12 @@ impl<'a> Call<'a> {
     /// Returns true if commands are being propagated to the AOF or replicas. Check this before building a command for
     /// propagation that is expensive to build.
     #[inline]
-    pub(crate) fn needs_propagation(&self) -> bool {
+    pub fn needs_propagation(&self) -> bool {
         self.fx.mask.ops
     }
 
     /// Blocks the caller, without a reply, until the command can be served.
-    pub(crate) fn block_on(&mut self, wait: BlockOn) {
+    pub fn block_on(&mut self, wait: BlockOn) {
         self.fx.block = Some(Box::new(wait));
     }
 

@@ -33,7 +33,7 @@ pub struct ClientQueue {
 }
 
 impl ClientQueue {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
@@ -85,8 +85,9 @@ impl ClientQueue {
 mod tests {
     use std::collections::BTreeMap;
 
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     #[test]
     fn client_queue_matches_map_model() {

@@ -8,10 +8,11 @@
 //!
 //! Counterpart in C Redis: `alsoPropagate`, `signalModifiedKey`, `notifyKeyspaceEvent`, `server.dirty`.
 
-use crate::base::millis::Millis;
-use crate::base::num;
+use redstart_base::millis::Millis;
+use redstart_base::num;
+use redstart_base::resp::{Argv, encode};
+
 use crate::call::DbId;
-use crate::resp::{Argv, encode};
 
 /// The kinds of command effects that must be recorded, because the AOF, a replica or another client needs them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,7 +58,7 @@ impl Class {
     pub const REPLACEMENT: Class = Class::OVERWRITTEN.union(Class::TYPE_CHANGED);
 
     #[inline]
-    pub fn has(self, other: Class) -> bool {
+    pub(crate) fn has(self, other: Class) -> bool {
         self.intersects(other)
     }
 }
@@ -65,7 +66,7 @@ impl Class {
 /// A named keyspace event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event {
-    pub class: Class,
+    pub(crate) class: Class,
     pub name: &'static str,
 }
 
@@ -88,7 +89,7 @@ pub struct KeyspaceEvent {
 }
 
 /// Collects the hash fields that an event concerns, if a subkey channel is enabled.
-pub struct Subkeys(Option<Vec<Box<[u8]>>>);
+pub(crate) struct Subkeys(Option<Vec<Box<[u8]>>>);
 
 impl Subkeys {
     #[inline]
@@ -143,7 +144,7 @@ pub struct Touched {
     /// True if the key expired and was not changed by a client.
     pub expired: bool,
     /// True if the command has set the key's idle time itself, so that an LRM policy must not reset it.
-    pub keeps_idle_time: bool,
+    pub(crate) keeps_idle_time: bool,
 }
 
 /// A request to block the caller on one or more keys.
@@ -174,7 +175,7 @@ impl BlockOn {
         BlockOn { null_if_cannot_block: true, ..self }
     }
 
-    pub(crate) fn rerun_as(self, argv: Argv) -> BlockOn {
+    pub fn rerun_as(self, argv: Argv) -> BlockOn {
         BlockOn { rerun: Some(argv), ..self }
     }
 }
@@ -245,7 +246,7 @@ impl PropagationBuffer {
     }
 
     /// Appends commands that are already encoded and independent of each other. They count as one command.
-    pub(crate) fn push_encoded(&mut self, db: DbId, commands: &[u8]) {
+    pub fn push_encoded(&mut self, db: DbId, commands: &[u8]) {
         self.bytes.extend_from_slice(commands);
         self.marks.push(Mark { db, to: Targets::ALL, end: self.bytes.len() });
     }
@@ -261,7 +262,7 @@ impl PropagationBuffer {
 
     /// Restricts the commands from index `from` on to the targets `to`, or drops them if it is `None`. Commands with
     /// `Targets::FORCED` are exempt.
-    pub(crate) fn restrict(&mut self, from: usize, to: Option<Targets>) {
+    pub fn restrict(&mut self, from: usize, to: Option<Targets>) {
         let Some(to) = to else { return self.drop_unforced(from) };
         let restricted = self.marks[from..].iter_mut().filter(|mark| mark.to != Targets::FORCED);
         restricted.for_each(|mark| mark.to &= to);
@@ -284,7 +285,7 @@ impl PropagationBuffer {
     /// If the buffer holds only one command, which is large and is meant for `db` and `to`, removes and returns it. A
     /// buffer of that size would not be reused anyway.
     #[inline]
-    pub(crate) fn take_large_command(&mut self, db: DbId, to: Targets) -> Option<Vec<u8>> {
+    pub fn take_large_command(&mut self, db: DbId, to: Targets) -> Option<Vec<u8>> {
         let is_wanted = self.bytes.len() > RETAINED_CAPACITY_MAX
             && matches!(self.marks.as_slice(), [only] if only.db == db && only.to.has(to));
         is_wanted.then(|| {
@@ -382,7 +383,7 @@ impl Effects {
     /// Returns true if the command had no effects other than updating counters. The server checks for this common case
     /// before it applies any effect.
     #[inline]
-    pub(crate) fn is_quiet(&self) -> bool {
+    pub fn is_quiet(&self) -> bool {
         self.ops.is_empty()
             && self.touched.is_empty()
             && self.events.is_empty()
@@ -392,7 +393,7 @@ impl Effects {
     }
 
     /// Records an additional command to propagate along with the current one.
-    pub(crate) fn also_propagate(&mut self, db: DbId, args: &[&[u8]]) {
+    pub fn also_propagate(&mut self, db: DbId, args: &[&[u8]]) {
         if self.mask.ops {
             self.ops.push(db, Targets::ALL, args.iter().copied());
         }
@@ -436,7 +437,7 @@ impl Effects {
     }
 
     #[inline]
-    pub(crate) fn touch(&mut self, db: DbId, key: &[u8]) {
+    pub fn touch(&mut self, db: DbId, key: &[u8]) {
         if self.mask.touched {
             self.push_touched(db, key, false);
         }
@@ -461,7 +462,7 @@ impl Effects {
         }
     }
 
-    pub fn swap(&mut self, first: DbId, second: DbId) {
+    pub(crate) fn swap(&mut self, first: DbId, second: DbId) {
         if self.mask.touched {
             self.swapped.push((first, second));
         }

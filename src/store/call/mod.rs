@@ -1,16 +1,16 @@
 //! The types that describe one command invocation.
 //!
-//! The inputs are `Args` and `Caller`. The outputs are `crate::resp::ReplyBuf`, `Effects` and `CmdError`.
+//! The inputs are `Args` and `Caller`. The outputs are `redstart_base::resp::ReplyBuf`, `Effects` and `CmdError`.
 //!
 //! Invariants: nothing here depends on the keyspace, the server or a connection.
 
-pub(crate) mod args;
+pub mod args;
 #[expect(clippy::module_inception, reason = "the module is named after its main type")]
-pub mod call;
-pub(crate) mod client_queue;
+pub(crate) mod call;
+pub mod client_queue;
 pub mod effects;
 pub(crate) mod error;
-pub(crate) mod options;
+pub mod options;
 
 pub use args::Args;
 pub use call::{Call, Caller, ClientId, ClientIndex, ClientRef, CmdResult, DbId, Origin};

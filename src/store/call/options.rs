@@ -5,13 +5,14 @@
 //! Counterpart in C Redis: `parseExtendedStringArgumentsOrReply`, `getExpireMillisecondsOrReply`,
 //! `getTimeoutFromObjectOrReply`.
 
-use crate::base::millis::Millis;
-use crate::base::{float, num};
+use redstart_base::millis::Millis;
+use redstart_base::{float, num};
+
 use crate::call::CmdError;
 
 /// The unit of an expire argument, and whether it is relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExpireUnit {
+pub(crate) enum ExpireUnit {
     /// EX: seconds from now.
     Seconds,
     /// PX: milliseconds from now.
@@ -77,7 +78,7 @@ pub(crate) fn timeout_seconds(arg: &[u8], now: Millis) -> Result<Option<Millis>,
 }
 
 /// Like `timeout_seconds`, for a timeout in whole milliseconds.
-pub(crate) fn timeout_millis(arg: &[u8], now: Millis) -> Result<Option<Millis>, CmdError> {
+pub fn timeout_millis(arg: &[u8], now: Millis) -> Result<Option<Millis>, CmdError> {
     let bad = CmdError::Fixed("ERR timeout is not an integer or out of range");
     timeout(num::parse_i64(arg).ok_or(bad)?, now)
 }

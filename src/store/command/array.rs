@@ -15,12 +15,13 @@ mod write;
 
 use std::ops::ControlFlow;
 
+use redstart_base::num;
+use redstart_base::resp::ReplyBuf;
+
 use super::list::write_element;
 use super::spec::*;
-use crate::base::num;
 use crate::call::{Call, CmdError};
 use crate::ds::element::Elem;
-use crate::resp::ReplyBuf;
 use crate::value::array::{ArrayRef, MAX_INDEX};
 
 #[rustfmt::skip]

@@ -8,8 +8,9 @@
 //!
 //! Counterpart in C Redis: `bitops.c`.
 
+use redstart_base::num;
+
 use super::spec::*;
-use crate::base::num;
 use crate::call::{Call, Class, CmdError, Event};
 
 mod bit;

@@ -9,17 +9,18 @@ mod area;
 mod hash;
 mod search;
 
+use redstart_base::float::DoubleFormat;
+use redstart_base::longdouble::LongDouble;
+use redstart_base::resp::{Argv, Proto, ReplyBuf};
+use redstart_base::{float, num};
+
 use self::area::distance;
 use self::hash::{GeoPoint, LATITUDE, LONGITUDE};
 use super::spec::*;
 use super::zset::add::{self, add_pairs};
 use super::zset::score_arg;
-use crate::base::float::DoubleFormat;
-use crate::base::longdouble::LongDouble;
-use crate::base::{float, num};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::keyspace::Keyspace;
-use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::value::{Zset, ZsetRef};
 
 pub const COMMANDS: &[DataCommand] = &[

@@ -8,12 +8,13 @@
 //!
 //! Counterpart in C Redis: the second half of `t_hash.c`.
 
+use redstart_base::resp::ReplyBuf;
+
 use super::spec::*;
 use crate::call::effects::Subkeys;
 use crate::call::{Call, Class, CmdError, Event};
 use crate::ds::element::Elem;
 use crate::keyspace::{EntryRef, Keyspace, ValueGuard, event};
-use crate::resp::ReplyBuf;
 use crate::value::{Hash, HashRef, ValueRef};
 
 mod expire;
@@ -28,10 +29,10 @@ mod set;
 mod ttl;
 
 pub use import::Fieldsets;
-pub(crate) use set::HMSET;
+pub use set::HMSET;
 
 #[rustfmt::skip]
-pub const COMMANDS: &[DataCommand] = &[
+pub(crate) const COMMANDS: &[DataCommand] = &[
     set::HDEL, get::HEXISTS, expire::HEXPIRE, expire::HEXPIREAT, ttl::HEXPIRETIME, get::HGET, get::HGETALL,
     extended::HGETDEL, extended::HGETEX, incr::HINCRBY, incr::HINCRBYFLOAT, get::HKEYS, get::HLEN, get::HMGET,
     set::HMSET, ttl::HPERSIST, expire::HPEXPIRE, expire::HPEXPIREAT, ttl::HPEXPIRETIME, ttl::HPTTL,

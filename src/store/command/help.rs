@@ -19,7 +19,7 @@ pub fn reply(call: &mut Call<'_>, lines: &[&str]) {
 }
 
 /// Returns the error for an unknown subcommand in `argv[1]`.
-pub(crate) fn unknown_subcommand(call: &Call<'_>) -> CmdError {
+pub fn unknown_subcommand(call: &Call<'_>) -> CmdError {
     let given = call.args.opt(1).unwrap_or_default();
     let shown = &given[..given.len().min(MAX_QUOTED_LEN)];
     let container = container(call);
@@ -27,7 +27,7 @@ pub(crate) fn unknown_subcommand(call: &Call<'_>) -> CmdError {
 }
 
 /// Returns the error for a subcommand in `argv[1]` that is unknown or has the wrong number of arguments.
-pub(crate) fn unknown_or_misused(call: &Call<'_>) -> CmdError {
+pub fn unknown_or_misused(call: &Call<'_>) -> CmdError {
     let given = call.args.opt(1).unwrap_or_default();
     let shown = &given[..given.len().min(MAX_QUOTED_LEN)];
     let container = container(call);

@@ -12,11 +12,12 @@ mod read;
 mod transfer;
 mod transfer_many;
 
+use redstart_base::resp::ReplyBuf;
+
 use super::spec::*;
 use crate::call::{Call, Class, CmdError, Event, Garbage};
 use crate::ds::element::Elem;
 use crate::keyspace::event;
-use crate::resp::ReplyBuf;
 use crate::value::List;
 use crate::value::list::{End, Removed};
 

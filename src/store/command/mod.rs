@@ -9,17 +9,17 @@
 
 pub(crate) mod array;
 pub(crate) mod bitmap;
-pub(crate) mod generic;
+pub mod generic;
 pub(crate) mod geo;
 pub mod hash;
-pub(crate) mod help;
+pub mod help;
 pub(crate) mod hyperloglog;
-pub mod list;
-pub(crate) mod repeats;
-pub(crate) mod scanning;
+pub(crate) mod list;
+pub mod repeats;
+pub mod scanning;
 pub(crate) mod set;
 pub mod spec;
-pub mod stream;
+pub(crate) mod stream;
 pub(crate) mod string;
 pub(crate) mod zset;
 

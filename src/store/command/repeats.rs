@@ -6,9 +6,10 @@
 //!
 //! Counterpart in C Redis: none. Only `client-output-buffer-limit` stops these commands there.
 
-use crate::base::rng::Rng;
+use redstart_base::resp::ReplyBuf;
+use redstart_base::rng::Rng;
+
 use crate::call::{CmdError, CmdResult};
-use crate::resp::ReplyBuf;
 
 /// The maximum size of the elements of one reply. It equals the default maximum size of a string.
 const MAX_BYTES: usize = 512 << 20;
@@ -18,7 +19,7 @@ const TOO_LARGE: CmdError = CmdError::Fixed("ERR value is out of range, the repl
 
 /// Calls `draw` `count` times to append a random element to `reply`. Fails if the elements would exceed `MAX_BYTES`.
 /// The element must depend only on the generator that `draw` receives.
-pub(crate) fn reply_with_repeats(
+pub fn reply_with_repeats(
     reply: &mut ReplyBuf,
     count: usize,
     rng: &mut Rng,

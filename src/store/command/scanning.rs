@@ -4,12 +4,13 @@
 //!
 //! Counterpart in C Redis: `scanGenericCommand`, `parseScanCursorOrReply`.
 
-use crate::base::glob::{self, Case};
-use crate::base::num;
+use redstart_base::glob::{self, Case};
+use redstart_base::num;
+use redstart_base::resp::ReplyBuf;
+
 use crate::call::{Call, CmdError};
 use crate::ds::element::Elem;
 use crate::keyspace::EntryRef;
-use crate::resp::ReplyBuf;
 
 /// The options of the SCAN family.
 pub struct Filter<'a> {
@@ -20,7 +21,7 @@ pub struct Filter<'a> {
     pub slot: Option<&'a [u8]>,
     count: u64,
     /// Whether to return only names: NOVALUES of HSCAN, or NOSCORES of ZSCAN.
-    pub names_only: bool,
+    pub(crate) names_only: bool,
 }
 
 impl<'a> Filter<'a> {
@@ -30,7 +31,7 @@ impl<'a> Filter<'a> {
     }
 
     /// Parses the options of CLUSTERSCAN, which follow the cursor.
-    pub(crate) fn parse_for_cluster(call: &Call<'a>) -> Result<Filter<'a>, CmdError> {
+    pub fn parse_for_cluster(call: &Call<'a>) -> Result<Filter<'a>, CmdError> {
         Filter::parse(call, 2, &["TYPE", "SLOT"], None)
     }
 
@@ -86,16 +87,16 @@ impl<'a> Filter<'a> {
     }
 
     /// Returns true if the entry passes the TYPE filter. An unknown type name matches nothing.
-    pub(crate) fn matches_type(&self, entry: EntryRef<'_>) -> bool {
+    pub fn matches_type(&self, entry: EntryRef<'_>) -> bool {
         self.type_name.is_none_or(|name| name.eq_ignore_ascii_case(entry.type_name().as_bytes()))
     }
 
     /// Returns the start of the MATCH pattern if it puts all matching keys into one slot.
-    pub(crate) fn tagged_prefix(&self) -> Option<&'a [u8]> {
+    pub fn tagged_prefix(&self) -> Option<&'a [u8]> {
         self.pattern.and_then(tagged_prefix)
     }
 
-    pub(crate) fn count(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         self.count
     }
 
@@ -107,7 +108,7 @@ impl<'a> Filter<'a> {
     /// Returns the next cursor. Each call of `step` visits one hash table bucket, adds the bucket's elements to the
     /// counter in its second argument and returns the next cursor. `parts` is the number of reply items per element,
     /// such as 2 for a field and its value.
-    pub fn walk(&self, mut cursor: u64, parts: u64, mut step: impl FnMut(u64, &mut u64) -> u64) -> u64 {
+    pub(crate) fn walk(&self, mut cursor: u64, parts: u64, mut step: impl FnMut(u64, &mut u64) -> u64) -> u64 {
         let (mut visited, mut steps) = (0, self.count.saturating_mul(10 * parts));
         loop {
             cursor = step(cursor, &mut visited);

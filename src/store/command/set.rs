@@ -8,11 +8,12 @@
 //!
 //! Counterpart in C Redis: the commands in `t_set.c`.
 
+use redstart_base::resp::ReplyBuf;
+
 use super::spec::*;
 use crate::call::{Call, Class, CmdError, Event};
 use crate::ds::element::Elem;
 use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, RemovedValue, discard, event};
-use crate::resp::ReplyBuf;
 use crate::value::{Set, SetRef, Typed, ValueRef};
 
 mod algebra;

@@ -36,7 +36,7 @@ impl<H: Copy> Command<H> {
     }
 
     /// Returns the commands of all families, concatenated. `N` must be their [`count`](Command::count).
-    pub(crate) const fn concat<const N: usize>(families: &[&[Command<H>]]) -> [Command<H>; N] {
+    pub const fn concat<const N: usize>(families: &[&[Command<H>]]) -> [Command<H>; N] {
         let mut commands = [families[0][0]; N];
         let (mut at, mut family) = (0, 0);
         while family < families.len() {
@@ -62,7 +62,7 @@ impl<H: Copy> Command<H> {
     }
 
     /// Returns the handlers in the same order as `specs`.
-    pub(crate) const fn handlers<const N: usize>(families: &[&[Command<H>]]) -> [H; N] {
+    pub const fn handlers<const N: usize>(families: &[&[Command<H>]]) -> [H; N] {
         let commands = Self::concat::<N>(families);
         let (mut handlers, mut i) = ([commands[0].run; N], 0);
         while i < N {

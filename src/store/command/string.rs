@@ -9,11 +9,12 @@
 //!
 //! Counterpart in C Redis: `t_string.c`.
 
+use redstart_base::resp::ReplyBuf;
+use redstart_base::shared_bytes::SHARED_MIN;
+
 use super::spec::*;
-use crate::base::shared_bytes::SHARED_MIN;
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::keyspace::{EntryRef, ValueBuf, View};
-use crate::resp::ReplyBuf;
 
 mod compare;
 mod get;

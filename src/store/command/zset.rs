@@ -16,11 +16,12 @@ mod range;
 mod remove;
 pub(super) mod store;
 
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_base::{float, num};
+
 use super::spec::*;
-use crate::base::{float, num};
 use crate::call::{Call, Class, CmdError, Event};
 use crate::ds::element::Elem;
-use crate::resp::{Proto, ReplyBuf};
 
 pub const COMMANDS: &[DataCommand] = &[
     pop::BZMPOP,

@@ -9,7 +9,7 @@
 //!
 //! Counterpart in C Redis: the argument loop of `main`.
 
-use crate::base::quote;
+use redstart_base::quote;
 
 /// The parsed command line, excluding the program name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct CommandLine {
 }
 
 /// Splits `args` into the configuration file, the standard input flag and the option lines.
-pub(crate) fn command_line<A: AsRef<[u8]>>(args: &[A]) -> CommandLine {
+pub fn command_line<A: AsRef<[u8]>>(args: &[A]) -> CommandLine {
     let mut line = CommandLine::default();
     let mut value_expected = false;
     for (index, arg) in args.iter().map(AsRef::as_ref).enumerate() {

@@ -8,11 +8,12 @@
 //!
 //! Counterpart in C Redis: none, apart from scattered warnings at startup.
 
+use redstart_base::progress::human;
+
 use super::Config;
 use super::finding::{Finding, Severity};
 use super::parse::LoadedConfig;
 use super::values::{AppendFsync, LogLevel, Origin};
-use crate::base::progress::human;
 
 /// Passwords shorter than this many bytes can be brute-forced over a fast network.
 const SHORT_PASSWORD: usize = 12;
@@ -27,7 +28,7 @@ pub enum DefaultUser {
 }
 
 /// Returns the reason and the advice if `requirepass` is set but has no effect.
-pub(crate) fn ignored_password(config: &Config, user: DefaultUser) -> Option<(String, &'static str)> {
+pub fn ignored_password(config: &Config, user: DefaultUser) -> Option<(String, &'static str)> {
     if config.requirepass.is_empty() {
         return None;
     }
@@ -53,7 +54,7 @@ pub(crate) fn ignored_password(config: &Config, user: DefaultUser) -> Option<(St
 }
 
 /// Returns an error if `cluster-bus-port-protected-mode` demands an authenticated cluster bus, and the bus is not.
-pub(crate) fn require_protected_bus(config: &Config) -> Result<(), &'static str> {
+pub fn require_protected_bus(config: &Config) -> Result<(), &'static str> {
     if config.cluster_enabled && config.cluster_bus_port_protected_mode && !config.tls_cluster {
         return Err(
             "cluster-bus-port-protected-mode is enabled but tls-cluster is disabled, so every host that reaches \
@@ -64,7 +65,7 @@ pub(crate) fn require_protected_bus(config: &Config) -> Result<(), &'static str>
 }
 
 /// Returns the reason and the advice if the replication backlog may take more than a third of `maxmemory`.
-pub(crate) fn oversized_backlog(backlog_size: u64, maxmemory: u64) -> Option<(String, &'static str)> {
+pub fn oversized_backlog(backlog_size: u64, maxmemory: u64) -> Option<(String, &'static str)> {
     (maxmemory > 0 && backlog_size > maxmemory / 3).then(|| {
         let (backlog_size, maxmemory) = (human(backlog_size), human(maxmemory));
         let reason = format!(
@@ -100,7 +101,7 @@ pub fn check(loaded: &LoadedConfig, facts: &Facts) -> Vec<Finding> {
 }
 
 /// Like `check`, for a sentinel, which has no dataset.
-pub(crate) fn check_sentinel(loaded: &LoadedConfig, facts: &Facts) -> Vec<Finding> {
+pub fn check_sentinel(loaded: &LoadedConfig, facts: &Facts) -> Vec<Finding> {
     let mut checker = Checker { loaded, findings: Vec::new() };
     checker.check_ignored_password(facts);
     checker.findings

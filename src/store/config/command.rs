@@ -6,11 +6,12 @@
 //!
 //! Counterpart in C Redis: `configGetCommand`, `configSetCommand`.
 
+use redstart_base::glob::{self, Case};
+
 use super::Config;
 use super::directive::{Change, Directive, Flags};
 use super::newer::{self, UnsupportedDirective};
 use super::table::{lookup, table};
-use crate::base::glob::{self, Case};
 
 /// The text of an error reply, including the error code but not the leading `-` or the trailing CRLF.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,7 +190,7 @@ fn resolve_settable<B: AsRef<[u8]>>(
 }
 
 /// Returns the CONFIG SET error reply for a valid value that the server failed to apply.
-pub(crate) fn apply_failed(directive: &Directive, reason: &str) -> ErrorReplyText {
+pub fn apply_failed(directive: &Directive, reason: &str) -> ErrorReplyText {
     set_failed(directive.name.as_bytes(), reason.as_bytes())
 }
 

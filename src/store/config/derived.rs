@@ -6,12 +6,12 @@ use super::{ClientClass, Config, OutputLimit};
 
 impl Config {
     /// Returns the port to show where there is room for only one: `port`, or `tls-port` if `port` is 0.
-    pub(crate) fn main_port(&self) -> u16 {
+    pub fn main_port(&self) -> u16 {
         if self.port == 0 { self.tls_port } else { self.port }
     }
 
     /// Returns `maxmemory-clients` in bytes, resolving a percentage against `maxmemory`. 0 means no limit.
-    pub(crate) fn maxmemory_clients_bytes(&self) -> u64 {
+    pub fn maxmemory_clients_bytes(&self) -> u64 {
         match u64::try_from(self.maxmemory_clients) {
             Ok(bytes) => bytes,
             Err(_) => {
@@ -27,7 +27,7 @@ impl Config {
     }
 
     /// Returns the data directory (`dir`).
-    pub(crate) fn data_dir(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         match self.dir.as_str() {
             "" => PathBuf::from("."),
             dir => PathBuf::from(dir),
@@ -35,7 +35,7 @@ impl Config {
     }
 
     /// Returns the path of the RDB file. The path is empty if `dbfilename` is empty, as is common for pure caches.
-    pub(crate) fn snapshot_path(&self) -> PathBuf {
+    pub fn snapshot_path(&self) -> PathBuf {
         match self.dbfilename.as_str() {
             "" => PathBuf::new(),
             name => self.data_dir().join(name),
@@ -43,23 +43,23 @@ impl Config {
     }
 
     /// Returns the AOF directory according to `dir` and `appenddirname`.
-    pub(crate) fn aof_dir(&self) -> PathBuf {
+    pub fn aof_dir(&self) -> PathBuf {
         self.data_dir().join(&self.appenddirname)
     }
 
     /// Returns the path of the group file. The name includes the port, because servers may share a directory.
-    pub(crate) fn ack_group_path(&self) -> PathBuf {
+    pub fn ack_group_path(&self) -> PathBuf {
         self.data_dir().join(format!("ack-group-{}", self.main_port()))
     }
 
     /// Returns false for a replica that is never promoted automatically, and therefore is no member of its group.
-    pub(crate) fn is_eligible_replica(&self) -> bool {
+    pub fn is_eligible_replica(&self) -> bool {
         if self.cluster_enabled { !self.cluster_replica_no_failover } else { self.replica_priority != 0 }
     }
 
     /// Returns true if this server rejects the writes of clients while it is a replica. A member of a group always does,
     /// because it would acknowledge them without any copy.
-    pub(crate) fn is_read_only_as_replica(&self) -> bool {
+    pub fn is_read_only_as_replica(&self) -> bool {
         self.replica_read_only || self.min_replicas_to_ack > 0 && self.is_eligible_replica()
     }
 }

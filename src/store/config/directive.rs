@@ -43,13 +43,13 @@ bitflags::bitflags! {
 }
 
 impl Flags {
-    pub const NONE: Flags = Flags::empty();
+    pub(crate) const NONE: Flags = Flags::empty();
 
-    pub const fn with(self, other: Flags) -> Flags {
+    pub(crate) const fn with(self, other: Flags) -> Flags {
         self.union(other)
     }
 
-    pub const fn has(self, other: Flags) -> bool {
+    pub(crate) const fn has(self, other: Flags) -> bool {
         self.contains(other)
     }
 }
@@ -142,7 +142,7 @@ pub struct Directive {
     pub name: &'static str,
     /// An alternative name, usually the older one with "slave" or "ziplist" in it.
     pub alias: Option<&'static str>,
-    pub flags: Flags,
+    pub(crate) flags: Flags,
     pub kind: Kind,
     pub origin: DirectiveOrigin,
     /// One sentence of Markdown for `docs/directives.md`. It starts with "No effect:" if the server ignores the value.
@@ -164,11 +164,11 @@ impl Directive {
         }
     }
 
-    pub(crate) const fn origin(self, origin: DirectiveOrigin) -> Directive {
+    pub const fn origin(self, origin: DirectiveOrigin) -> Directive {
         Directive { origin, ..self }
     }
 
-    pub(crate) const fn help(self, help: &'static str) -> Directive {
+    pub const fn help(self, help: &'static str) -> Directive {
         Directive { help, ..self }
     }
 
@@ -193,7 +193,7 @@ impl Directive {
     }
 
     /// Returns true if `name` is this directive's name or alias, ignoring case.
-    pub(crate) fn matches_name(&self, name: &[u8]) -> bool {
+    pub fn matches_name(&self, name: &[u8]) -> bool {
         let is = |known: &str| known.len() == name.len() && known.as_bytes().eq_ignore_ascii_case(name);
         is(self.name) || self.alias.is_some_and(is)
     }

@@ -22,7 +22,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Severity::Error => "error",
             Severity::Warning => "warning",
@@ -39,7 +39,7 @@ pub struct Finding {
     /// The 1-based line number, or 0 if the finding is not about a single line.
     pub line: u32,
     /// The text of the line, trimmed.
-    pub text: String,
+    pub(crate) text: String,
     pub reason: String,
     pub suggestion: Option<String>,
 }
@@ -56,7 +56,7 @@ impl Finding {
         }
     }
 
-    pub(crate) fn with_suggestion(self, suggestion: Option<String>) -> Finding {
+    pub fn with_suggestion(self, suggestion: Option<String>) -> Finding {
         Finding { suggestion, ..self }
     }
 
@@ -124,7 +124,7 @@ impl fmt::Display for Finding {
 
 /// Formats each error in `findings` as a FATAL CONFIG FILE ERROR block and concatenates the blocks. Returns an empty
 /// string if there are no errors.
-pub(crate) fn fatal_text(findings: &[Finding], main: &str, version: &str) -> String {
+pub fn fatal_text(findings: &[Finding], main: &str, version: &str) -> String {
     let errors = findings.iter().filter(|finding| finding.severity == Severity::Error);
     errors.map(|finding| finding.fatal_block(main, version)).collect()
 }

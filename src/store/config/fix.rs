@@ -8,13 +8,14 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_base::{quote, text_file};
+
 use super::finding::{Finding, Severity, is_fatal, redact};
 use super::obsolete;
 use super::parse::{Mode, check_line};
 use super::repair::repair;
 use super::trailing_comment;
 use super::values::Origin;
-use crate::base::{quote, text_file};
 
 /// Corrects the configuration file `text` for `--fix`. Returns the corrected text and one note per corrected line.
 pub fn fix(text: &[u8], source: &str) -> (Vec<u8>, Vec<Finding>) {
@@ -47,7 +48,7 @@ pub fn fix(text: &[u8], source: &str) -> (Vec<u8>, Vec<Finding>) {
 }
 
 /// Returns advice to run `--check-config FILE --fix`, for each file in which that would correct one of the `findings`.
-pub(crate) fn hints(findings: &[Finding], mode: Mode) -> Vec<String> {
+pub fn hints(findings: &[Finding], mode: Mode) -> Vec<String> {
     let mut files: Vec<&str> = Vec::new();
     for finding in findings {
         if finding.is_in_file() && !files.contains(&&*finding.source) && correct(finding.text.as_bytes()).is_some() {
@@ -63,7 +64,7 @@ pub(crate) fn hints(findings: &[Finding], mode: Mode) -> Vec<String> {
 }
 
 /// Quotes `text` for a shell, if that is necessary.
-pub(crate) fn shell_word(text: &str) -> String {
+pub fn shell_word(text: &str) -> String {
     let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

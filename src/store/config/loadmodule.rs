@@ -7,16 +7,16 @@ use super::Directive;
 use super::module::{self, Module};
 
 /// A request to load a built-in module.
-pub(crate) struct LoadRequest<'a> {
+pub struct LoadRequest<'a> {
     pub module: &'static Module,
     /// The directives that the arguments set, with their values.
     pub settings: Vec<(&'static Directive, &'a Vec<u8>)>,
     /// The arguments that have no effect.
-    pub ignored: Vec<&'a [u8]>,
+    pub(crate) ignored: Vec<&'a [u8]>,
 }
 
 /// Parses a path followed by the module's arguments. Returns `None` if the path is not that of a built-in module.
-pub(crate) fn parse_load_request(words: &[Vec<u8>]) -> Option<LoadRequest<'_>> {
+pub fn parse_load_request(words: &[Vec<u8>]) -> Option<LoadRequest<'_>> {
     let (path, mut rest) = words.split_first()?;
     let file = path.rsplit(|byte| *byte == b'/').next()?;
     let module = module::all().find(|module| module.files.iter().any(|known| known.as_bytes() == file))?;
@@ -36,7 +36,7 @@ pub(crate) fn parse_load_request(words: &[Vec<u8>]) -> Option<LoadRequest<'_>> {
 
 impl LoadRequest<'_> {
     /// Returns the warning about the arguments that have no effect, if there are any.
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub fn warning(&self) -> Option<String> {
         let (name, ignored) = (self.module.name, self.ignored.join(&b' '));
         let text = || format!("The built-in module '{name}' ignores the arguments '{}'.", ignored.escape_ascii());
         (!self.ignored.is_empty()).then(text)

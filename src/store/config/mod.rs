@@ -12,33 +12,33 @@
 //!
 //! Counterpart in C Redis: `config.c`.
 
-pub(crate) mod arguments;
+pub mod arguments;
 pub mod check;
 pub mod command;
 mod derived;
 pub(crate) mod directive;
 pub mod finding;
 pub mod fix;
-pub(crate) mod loadmodule;
-pub(crate) mod module;
+pub mod loadmodule;
+pub mod module;
 pub mod newer;
-pub(crate) mod number;
+pub mod number;
 pub mod obsolete;
 pub mod parse;
-pub(crate) mod repair;
+pub mod repair;
 pub mod rewrite;
 #[cfg(test)]
 mod shipped;
 pub mod table;
 mod trailing_comment;
 mod typing_errors;
-pub(crate) mod values;
+pub mod values;
 
 pub use command::{ErrorReplyText, SetContext, get_many, set_many, set_one};
-pub use directive::{Change, ConfigError, Directive, DirectiveOrigin, Flags, Kind};
+pub use directive::{Change, Directive, DirectiveOrigin, Flags, Kind};
 pub use finding::{Finding, Severity};
 pub use module::ModuleNumber;
 pub use number::NumberFormat;
-pub use parse::{LoadedConfig, Loader, Mode, parse_lines};
+pub use parse::{Loader, Mode, parse_lines};
 pub use table::{Config, is_secret, lookup, table};
 pub use values::*;

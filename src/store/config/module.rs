@@ -17,7 +17,7 @@ use super::number::NumberFormat;
 
 /// A Redis module as clients and configuration files know it.
 #[derive(Debug)]
-pub(crate) struct Module {
+pub struct Module {
     /// The name in MODULE LIST, HELLO and INFO.
     pub name: &'static str,
     /// The reported version: major * 10000 + minor * 100 + patch.
@@ -32,15 +32,12 @@ pub(crate) struct Module {
 static MODULES: OnceLock<&[&Module]> = OnceLock::new();
 
 /// Sets the built-in modules. The list may repeat a module. Only the first call has an effect.
-pub(crate) fn register(modules: &'static [&'static Module]) {
+pub fn register(modules: &'static [&'static Module]) {
     MODULES.get_or_init(|| modules);
 }
 
 /// Iterates over the registered modules, each once.
-pub(crate) fn all() -> impl Iterator<Item = &'static Module> {
-    // Unit tests share a process, and have no `main` that could do this before the first of them starts.
-    #[cfg(test)]
-    crate::modules::register();
+pub fn all() -> impl Iterator<Item = &'static Module> {
     let modules = MODULES.get().copied().unwrap_or_default();
     let is_first =
         move |(i, module): &(usize, &Module)| modules[..*i].iter().all(|earlier| earlier.name != module.name);
@@ -156,34 +153,34 @@ impl Directive {
         Directive::new(name, kind).origin(DirectiveOrigin::Redis8)
     }
 
-    pub(crate) const fn module_integer(name: &'static str, default: u32, min: u32, max: u32) -> Directive {
+    pub const fn module_integer(name: &'static str, default: u32, min: u32, max: u32) -> Directive {
         Directive::of_module(name, Kind::Module(ModuleNumber::Integer { default, min, max }))
     }
 
-    pub(crate) const fn module_limit(name: &'static str, default: u32) -> Directive {
+    pub const fn module_limit(name: &'static str, default: u32) -> Directive {
         Directive::of_module(name, Kind::Module(ModuleNumber::Limit { default }))
     }
 
-    pub(crate) const fn module_fraction(name: &'static str, default: f64) -> Directive {
+    pub const fn module_fraction(name: &'static str, default: f64) -> Directive {
         Directive::of_module(name, Kind::Module(ModuleNumber::Fraction { default }))
     }
 
-    pub(crate) const fn module_yes_no(name: &'static str, default: bool) -> Directive {
+    pub const fn module_yes_no(name: &'static str, default: bool) -> Directive {
         Directive::of_module(name, Kind::Module(ModuleNumber::YesNo { default }))
     }
 
-    pub(crate) const fn module_text(name: &'static str, default: &'static str, normalize: Normalize) -> Directive {
+    pub const fn module_text(name: &'static str, default: &'static str, normalize: Normalize) -> Directive {
         Directive::of_module(name, Kind::ModuleText(ModuleText { default, normalize }))
     }
 
     /// Returns the value of a directive that was declared with `module_text`. Panics for any other directive.
-    pub(crate) fn module_text_value<'a>(&self, texts: &'a ModuleTexts) -> &'a str {
+    pub fn module_text_value<'a>(&self, texts: &'a ModuleTexts) -> &'a str {
         let Kind::ModuleText(text) = self.kind else { unreachable!("{} is not a module's text", self.name) };
         texts.get(self.name).map_or(text.default, String::as_str)
     }
 
     /// Returns the value of a module directive. Panics for any other directive.
-    pub(crate) fn module_value(&self, values: &ModuleValues) -> f64 {
+    pub fn module_value(&self, values: &ModuleValues) -> f64 {
         let Kind::Module(number) = self.kind else { unreachable!("{} is not a module directive", self.name) };
         values.get(self.name).copied().unwrap_or(number.default())
     }

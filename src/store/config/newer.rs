@@ -15,7 +15,7 @@ use super::table::lookup;
 /// A directive from a Redis or Valkey release newer than Redis 7.0 that has no effect in Redstart.
 #[derive(Clone, Debug)]
 pub struct UnsupportedDirective {
-    pub name: Cow<'static, str>,
+    pub(crate) name: Cow<'static, str>,
     /// The release that introduced the directive.
     since: &'static str,
     /// The default value in the release that introduced the directive, if known. Setting this value causes no warning.
@@ -240,12 +240,12 @@ fn unlisted_search_directive(name: &[u8]) -> Option<UnsupportedDirective> {
 impl UnsupportedDirective {
     /// Returns the configured value, or the default if none was set. Returns `None` for an unlisted name that the
     /// configuration file does not contain.
-    pub fn get(&self, config: &Config) -> Option<Vec<u8>> {
+    pub(crate) fn get(&self, config: &Config) -> Option<Vec<u8>> {
         config.unsupported.get(&self.name).cloned().or_else(|| self.default.map(Vec::from))
     }
 
     /// Stores `value`, or returns the reason why the server must not run with it.
-    pub fn set(&self, config: &mut Config, value: &[u8]) -> Result<(), String> {
+    pub(crate) fn set(&self, config: &mut Config, value: &[u8]) -> Result<(), String> {
         if let Some(harm) = self.harm.filter(|_| !self.is_default(value)) {
             let UnsupportedDirective { name, since, .. } = self;
             return Err(format!("'{name}' was added in {since}, and is neither supported nor safe to ignore: {harm}"));

@@ -8,8 +8,9 @@
 //!
 //! Counterpart in C Redis: `numericParseString`, `numericBoundaryCheck`, `memtoull`.
 
+use redstart_base::num;
+
 use super::directive::{ConfigError, ConfigResult};
-use crate::base::num;
 
 /// The syntax of a numeric directive's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +28,7 @@ pub enum NumberFormat {
 
 impl NumberFormat {
     /// Parses `word` in this format.
-    pub fn parse(self, word: &[u8]) -> Result<i128, ConfigError> {
+    pub(crate) fn parse(self, word: &[u8]) -> Result<i128, ConfigError> {
         let (value, message) = match self {
             NumberFormat::Integer => {
                 (num::parse_i64(word).map(i128::from), "argument couldn't be parsed into an integer")
@@ -72,7 +73,7 @@ impl NumberFormat {
 /// Parses a memory size in bytes: digits, an optional fraction and an optional unit (`k` is 1000, `kb` is 1024, and so
 /// on). As in Redis 7.0.15, a missing number means 0. Fractions are a Redstart extension and must give a whole number
 /// of bytes.
-pub fn parse_memory(text: &[u8]) -> Option<i128> {
+pub(crate) fn parse_memory(text: &[u8]) -> Option<i128> {
     let whole_len = digits(text);
     let (whole, rest) = text.split_at(whole_len);
     let (fraction, unit) = match rest.split_first() {
@@ -119,7 +120,7 @@ fn parse_octal(text: &[u8]) -> Option<i128> {
 /// Parses an integer like C's `strtoll` when it must consume the whole input. Leading whitespace, a sign and leading
 /// zeros are allowed, and an empty string is 0. List directives such as `save` and `oom-score-adj-values` use this
 /// syntax.
-pub(crate) fn parse_lenient(text: &[u8]) -> Option<i64> {
+pub fn parse_lenient(text: &[u8]) -> Option<i64> {
     let text = text.trim_ascii_start();
     if text.is_empty() {
         return Some(0);

@@ -8,11 +8,11 @@
 /// An obsolete directive.
 #[derive(Debug)]
 pub struct Obsolete {
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// The last release series that accepted it. `None` if Redis 8.8 still accepts and ignores it.
-    pub last_release: Option<&'static str>,
+    pub(crate) last_release: Option<&'static str>,
     /// What to use instead, or why the directive is no longer needed.
-    pub advice: &'static str,
+    pub(crate) advice: &'static str,
 }
 
 const fn removed(name: &'static str, last_release: &'static str, advice: &'static str) -> Obsolete {
@@ -52,7 +52,7 @@ pub fn find(name: &[u8]) -> Option<&'static Obsolete> {
 
 impl Obsolete {
     /// Returns the message that reports the directive as obsolete.
-    pub fn reason(&self) -> String {
+    pub(crate) fn reason(&self) -> String {
         let name = self.name;
         match self.last_release {
             Some(release) => format!("'{name}' has no effect: Redis {release} was the last release that accepted it"),

@@ -10,6 +10,8 @@
 //!
 //! Counterpart in C Redis: `loadServerConfigFromString`, which stops at the first error.
 
+use redstart_base::{quote, text_file};
+
 use super::Config;
 use super::directive::{ConfigError, Directive, Flags};
 use super::finding::{Finding, Severity};
@@ -19,15 +21,14 @@ use super::repair::{nearest_name, repair};
 use super::table::{lookup, special};
 use super::typing_errors;
 use super::values::{ConfigObsolete, Origin, RawDirective};
-use crate::base::{quote, text_file};
 
 /// The maximum nesting depth of `include` lines. Deeper nesting is assumed to be an include cycle.
 const MAX_INCLUDE_DEPTH: usize = 16;
 
 /// The name shown in place of a file name for configuration lines from the command line.
-pub(crate) const ARGUMENTS: &str = "the arguments";
+pub const ARGUMENTS: &str = "the arguments";
 /// The name shown in place of a file name for configuration lines from standard input.
-pub(crate) const STDIN: &str = "standard input";
+pub const STDIN: &str = "standard input";
 
 const BAD_DIRECTIVE: &str = "Bad directive or wrong number of arguments";
 const UNBALANCED: &str = "Unbalanced quotes in configuration line";
@@ -95,7 +96,7 @@ pub struct LoadedConfig {
 
 impl LoadedConfig {
     /// Returns the last line that set `name`, if any.
-    pub(crate) fn origin_of(&self, name: &str) -> Option<&Origin> {
+    pub fn origin_of(&self, name: &str) -> Option<&Origin> {
         let given = self.origins.iter().rev().find(|(directive, _)| directive.name == name);
         given.map(|(_, origin)| origin)
     }
@@ -163,13 +164,13 @@ impl Loader {
     }
 
     /// Sets the number of bytes that a percentage in `maxmemory` refers to.
-    pub(crate) fn with_available_memory(mut self, bytes: u64) -> Loader {
+    pub fn with_available_memory(mut self, bytes: u64) -> Loader {
         self.config.available_memory = bytes;
         self
     }
 
     /// Turns protected mode off unless a line sets it. A sentinel has that default anyway.
-    pub(crate) fn unprotected_by_default(mut self) -> Loader {
+    pub fn unprotected_by_default(mut self) -> Loader {
         self.config.protected_mode = false;
         self.config.protected_mode_default = false;
         self

@@ -5,12 +5,13 @@
 //!
 //! Invariants: a corrected line is returned only if the invalid line has exactly one interpretation.
 
+use redstart_base::quote;
+
 use super::finding::redact;
 use super::parse::check_line;
 use super::table::table;
 use super::trailing_comment;
 use super::typing_errors::{RULES, warning};
-use crate::base::quote;
 
 /// Valid directive names that are not in the directive table.
 pub(crate) const NON_TABLE_DIRECTIVES: [&str; 5] = ["include", "rename-command", "user", "loadmodule", "sentinel"];
@@ -21,7 +22,7 @@ const KNOWN_SAVE_POINTS: [(&str, &str); 5] =
 
 /// A corrected line and the reason for the correction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Repair {
+pub(crate) struct Repair {
     pub line: String,
     pub why: String,
 }
@@ -38,7 +39,7 @@ impl Repair {
 }
 
 /// Returns the correction of an invalid line, if it is unambiguous.
-pub fn repair(line: &[u8]) -> Option<Repair> {
+pub(crate) fn repair(line: &[u8]) -> Option<Repair> {
     without_typing_errors(line).or_else(|| without_comment(line)).or_else(|| {
         let words = quote::split_args(line)?;
         let (name, values) = words.split_first()?;
@@ -91,7 +92,7 @@ pub(crate) fn nearest_name(name: &[u8]) -> Option<&'static str> {
 
 /// Returns the entry of `known` most similar to `name`, ignoring case, if one is close enough. Used for directive names
 /// and missing files.
-pub(crate) fn nearest<'a>(name: &[u8], known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest<'a>(name: &[u8], known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_ascii_lowercase();
     let max_distance = (name.len() / 4).clamp(1, 4);
     // Skip names whose length differs too much. The edit distance is at least that difference, and is much slower to

@@ -10,7 +10,7 @@ use super::table::{lookup, table};
 use super::{Config, Flags};
 use std::collections::BTreeSet;
 
-const SHIPPED: &str = include_str!("../../conf/redis.conf");
+const SHIPPED: &str = include_str!("../../../conf/redis.conf");
 
 fn load(text: &str) -> LoadedConfig {
     let mut loader = Loader::new(Mode::Server);
@@ -38,7 +38,7 @@ fn the_shipped_file_states_the_defaults() {
 /// Redis refuses a file with an unknown directive, which would block a rollback.
 #[test]
 fn shipped_file_sets_only_directives_of_redis_7_0() {
-    let defaults = include_str!("../../tests/data/config-defaults-7.0.15.txt");
+    let defaults = include_str!("../../../tests/data/config-defaults-7.0.15.txt");
     let known: BTreeSet<&str> = defaults.lines().filter_map(|line| line.split('\t').next()).collect();
     let active = SHIPPED.lines().filter(|line| !line.starts_with('#'));
     for name in active.filter_map(|line| line.split_whitespace().next()) {

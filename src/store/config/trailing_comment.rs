@@ -2,8 +2,9 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_base::quote;
+
 use super::parse::check_line;
-use crate::base::quote;
 
 pub(super) const ADVICE: &str = "a comment needs a line of its own";
 

@@ -6,10 +6,11 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_base::quote;
+
 use super::repair::NON_TABLE_DIRECTIVES;
 use super::table::lookup;
 use super::trailing_comment;
-use crate::base::quote;
 
 /// One kind of mistake.
 pub(super) struct Rule {

@@ -7,8 +7,8 @@
 //!
 //! Counterpart in C Redis: `configEnum`, `struct saveparam`, `clientBufferLimitsConfig`, `NOTIFY_*`.
 
-use crate::base::float::DoubleFormat;
-use crate::base::ids::RunId;
+use redstart_base::float::DoubleFormat;
+use redstart_base::ids::RunId;
 
 /// An enumeration whose values are configured by name.
 pub trait Choice: Copy + PartialEq + Sized + 'static {
@@ -62,17 +62,17 @@ choice!(MaxmemoryPolicy: "volatile-lru" => VolatileLru, "volatile-lfu" => Volati
 
 impl MaxmemoryPolicy {
     /// Returns true for the LFU policies, which track access frequency instead of the last access time.
-    pub(crate) fn is_lfu(self) -> bool {
+    pub fn is_lfu(self) -> bool {
         matches!(self, MaxmemoryPolicy::VolatileLfu | MaxmemoryPolicy::AllkeysLfu)
     }
 
     /// Returns true for the LRU and LRM policies, which evict by idle time.
-    pub(crate) fn is_lru(self) -> bool {
+    pub fn is_lru(self) -> bool {
         matches!(self, MaxmemoryPolicy::VolatileLru | MaxmemoryPolicy::AllkeysLru) || self.is_lrm()
     }
 
     /// Returns true for the LRM policies, under which only a modification resets a key's idle time.
-    pub(crate) fn is_lrm(self) -> bool {
+    pub fn is_lrm(self) -> bool {
         matches!(self, MaxmemoryPolicy::VolatileLrm | MaxmemoryPolicy::AllkeysLrm)
     }
 }
@@ -208,7 +208,7 @@ choice!(ProtectedAction: "no" => No, "yes" => Yes, "local" => Local);
 impl ProtectedAction {
     /// Returns true if the client may perform the action. `is_local` returns whether the client connects from this
     /// machine.
-    pub(crate) fn allows(self, is_local: impl FnOnce() -> bool) -> bool {
+    pub fn allows(self, is_local: impl FnOnce() -> bool) -> bool {
         self == ProtectedAction::Yes || (self == ProtectedAction::Local && is_local())
     }
 }
@@ -264,7 +264,7 @@ pub enum CompatVersion {
 choice!(CompatVersion: "3.0" => Redis3, "7.0" => Redis70, "8.0" => Redis80, "8.8" => Redis88);
 
 impl CompatVersion {
-    pub(crate) fn is_redis_8(self) -> bool {
+    pub fn is_redis_8(self) -> bool {
         matches!(self, CompatVersion::Redis80 | CompatVersion::Redis88)
     }
 
@@ -277,7 +277,7 @@ impl CompatVersion {
         }
     }
 
-    pub(crate) fn doubles(self) -> DoubleFormat {
+    pub fn doubles(self) -> DoubleFormat {
         match self {
             CompatVersion::Redis3 | CompatVersion::Redis70 => DoubleFormat::SeventeenDigits,
             CompatVersion::Redis80 | CompatVersion::Redis88 => DoubleFormat::Short,
@@ -309,7 +309,7 @@ pub enum ClientClass {
 }
 
 impl ClientClass {
-    pub const ALL: [ClientClass; 3] = [ClientClass::Normal, ClientClass::Replica, ClientClass::Pubsub];
+    pub(crate) const ALL: [ClientClass; 3] = [ClientClass::Normal, ClientClass::Replica, ClientClass::Pubsub];
 
     /// Returns the index of this class in `Config::client_output_buffer_limit`.
     pub fn index(self) -> usize {
@@ -317,12 +317,12 @@ impl ClientClass {
     }
 
     /// Returns the name that CONFIG GET prints.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         ["normal", "slave", "pubsub"][self.index()]
     }
 
     /// Parses a class name. Returns `None` for `master`, which is a client class but has no limit.
-    pub fn parse(name: &[u8]) -> Option<ClientClass> {
+    pub(crate) fn parse(name: &[u8]) -> Option<ClientClass> {
         if name.eq_ignore_ascii_case(b"replica") {
             return Some(ClientClass::Replica);
         }
@@ -375,7 +375,7 @@ bitflags::bitflags! {
 }
 
 impl NotifyFlags {
-    pub const NONE: NotifyFlags = NotifyFlags::empty();
+    pub(crate) const NONE: NotifyFlags = NotifyFlags::empty();
 
     /// The letters of the event classes, in the order in which CONFIG GET prints them. They are omitted when it prints
     /// `A`.
@@ -405,12 +405,12 @@ impl NotifyFlags {
         (b'V', NotifyFlags::SUBKEYSPACE_EVENT),
     ];
 
-    pub fn with(self, other: NotifyFlags) -> NotifyFlags {
+    pub(crate) fn with(self, other: NotifyFlags) -> NotifyFlags {
         self.union(other)
     }
 
     /// Parses a string of flag letters. Returns `None` if a letter is unknown.
-    pub fn parse(letters: &[u8]) -> Option<NotifyFlags> {
+    pub(crate) fn parse(letters: &[u8]) -> Option<NotifyFlags> {
         letters.iter().try_fold(NotifyFlags::NONE, |flags, &letter| {
             if letter == b'A' {
                 return Some(flags.with(NotifyFlags::ALL));
@@ -448,10 +448,10 @@ pub struct ShutdownFlags {
 
 impl ShutdownFlags {
     /// The accepted flag names, in the order in which CONFIG GET prints them.
-    pub const NAMES: [&'static str; 7] = ["default", "save", "nosave", "now", "force", "safe", "failover"];
+    pub(crate) const NAMES: [&'static str; 7] = ["default", "save", "nosave", "now", "force", "safe", "failover"];
 
     /// Parses and combines the flags in `words`. Returns `None` if `words` is empty or contains an unknown flag.
-    pub fn parse<W: AsRef<[u8]>>(words: &[W]) -> Option<ShutdownFlags> {
+    pub(crate) fn parse<W: AsRef<[u8]>>(words: &[W]) -> Option<ShutdownFlags> {
         let mut flags = ShutdownFlags::default();
         for word in words {
             let known = |name: &&str| name.as_bytes().eq_ignore_ascii_case(word.as_ref());
@@ -469,7 +469,7 @@ impl ShutdownFlags {
     }
 
     /// Returns the flags as CONFIG GET prints them.
-    pub fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         let set = [self.save, self.nosave, self.now, self.force, self.safe, self.failover];
         let words: Vec<&str> =
             ShutdownFlags::NAMES[1..].iter().zip(set).filter(|(_, on)| *on).map(|(n, _)| *n).collect();

@@ -54,12 +54,12 @@ impl Pass {
 #[derive(Default)]
 pub struct DefragContext {
     /// The records of the hash table bucket that is being defragmented.
-    pub bucket: Vec<Handle>,
+    pub(crate) bucket: Vec<Handle>,
     /// `scanned` counts the blocks visited, and `moved` those that were relocated.
     pub scanned: u64,
     pub moved: u64,
     /// The size of the largest block that the global allocator places in a slab. Larger blocks cause no fragmentation.
-    pub largest_slab_block: usize,
+    pub(crate) largest_slab_block: usize,
 }
 
 impl DefragContext {

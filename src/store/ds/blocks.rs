@@ -37,12 +37,12 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
 #[cfg(test)]
-use crate::base::valgrind;
+use crate::ds::valgrind;
 
-pub use compact::EvacuationBoundary;
+pub(crate) use compact::EvacuationBoundary;
 
 /// The maximum size of a block that is allocated from an arena page. Larger blocks come from the global allocator.
-pub(crate) const SMALL_MAX: usize = 512;
+pub const SMALL_MAX: usize = 512;
 /// The size and alignment of a page, in bytes.
 const PAGE: usize = 16 * 1024;
 /// The maximum number of pages in a chunk, the unit that the arena obtains from the global allocator. That is 512 KiB,
@@ -60,7 +60,7 @@ const HEAD: usize = size_of::<PageHeader>();
 const _: () = assert!(HEAD == 32 && PAGE <= 1 << 16);
 
 /// A slab allocator for small blocks. See the module documentation.
-pub struct Blocks {
+pub(crate) struct Blocks {
     /// For each size class, the head of a circular list of the pages that have free blocks.
     pages: [Option<Page>; CLASSES],
     /// The chunks (groups of pages from the global allocator), indexed by chunk number. `None` marks a released chunk.
@@ -365,7 +365,7 @@ impl Drop for Blocks {
 /// Blocks of any size from the global allocator, linked in a circular list and freed on drop. With this list, a
 /// collection can free its few large blocks without visiting its many small ones.
 #[derive(Default)]
-pub struct LargeBlocks {
+pub(crate) struct LargeBlocks {
     first: Option<NonNull<Link>>,
     count: usize,
     bytes: usize,

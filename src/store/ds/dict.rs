@@ -30,13 +30,14 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
+use redstart_base::bytes::is_same;
+use redstart_base::copy;
+use redstart_base::hash::HashSeed;
+use redstart_base::rng::Rng;
+
 use super::arena::{Arena, DefragContext, Step};
 use super::blocks::{Blocks, LargeBlocks, SMALL_MAX};
 use super::table::{self, Handle, Slot, Table, TableStats};
-use crate::base::bytes::is_same;
-use crate::base::copy;
-use crate::base::hash::HashSeed;
-use crate::base::rng::Rng;
 
 /// The minimum number of records at which a dict may move its records from the global allocator to its own arena.
 const ARENA_LEN: usize = 1000;
@@ -118,7 +119,7 @@ impl Dict {
     }
 
     #[inline]
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.slot(self.hash(key), key).is_some()
     }
 
@@ -129,11 +130,7 @@ impl Dict {
 
     /// Returns the first record with this hash that `predicate` accepts. For callers that have stored only a key's
     /// hash, not the key.
-    pub(crate) fn find_by_hash(
-        &self,
-        hash: u64,
-        mut predicate: impl FnMut(&[u8], &[u8]) -> bool,
-    ) -> Option<(&[u8], &[u8])> {
+    pub fn find_by_hash(&self, hash: u64, mut predicate: impl FnMut(&[u8], &[u8]) -> bool) -> Option<(&[u8], &[u8])> {
         let mut is_match = |h| {
             let (key, payload) = self.record(h).parts(self.has_payloads);
             self.hash(key) == hash && predicate(key, payload)
@@ -143,7 +140,8 @@ impl Dict {
     }
 
     /// Returns the payload of a key for in-place modification.
-    pub fn get_mut(&mut self, key: &[u8]) -> Option<&mut [u8]> {
+    #[cfg(test)]
+    pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut [u8]> {
         let slot = self.slot(self.hash(key), key)?;
         let payload = self.record(slot.handle()).payload(self.has_payloads);
         // SAFETY: the bytes are in a record of this dict, which is mutably borrowed, so no other reference to them
@@ -205,7 +203,7 @@ impl Dict {
     }
 
     /// Returns a uniformly chosen record.
-    pub fn random(&self, rng: &mut Rng) -> Option<(&[u8], &[u8])> {
+    pub(crate) fn random(&self, rng: &mut Rng) -> Option<(&[u8], &[u8])> {
         let handle = self.table.random(|| rng.next_u64())?;
         Some(self.record(handle).parts(self.has_payloads))
     }
@@ -232,7 +230,7 @@ impl Dict {
     }
 
     /// Returns the heap usage in bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         let arena = self.arena.as_ref().map_or(0, |arena| size_of::<Arena>() + arena.held_bytes());
         self.table.memory_usage() + arena + self.small_bytes + self.large.bytes()
     }
@@ -292,7 +290,7 @@ impl Dict {
     }
 
     /// Returns the approximate number of `free` calls needed to drop the dict.
-    pub fn free_effort(&self) -> usize {
+    pub(crate) fn free_effort(&self) -> usize {
         let small = match &self.arena {
             None => self.len() - self.large.count(),
             Some(arena) => arena.held_bytes() / (32 * PAGE),
@@ -301,7 +299,7 @@ impl Dict {
     }
 
     /// Returns the statistics for DEBUG HTSTATS-KEY.
-    pub fn stats(&self) -> TableStats {
+    pub(crate) fn stats(&self) -> TableStats {
         self.table.stats()
     }
 

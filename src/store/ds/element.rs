@@ -24,9 +24,10 @@ use std::num::NonZeroUsize;
 
 pub(super) use walk::{after, find};
 
+use redstart_base::hash::HashSeed;
+use redstart_base::{copy, num};
+
 use super::buffer;
-use crate::base::hash::HashSeed;
-use crate::base::{copy, num};
 
 /// The byte offset of an element in a listpack. It stays valid until the bytes before that offset are modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,7 +78,7 @@ impl<'a> Elem<'a> {
     /// Hashes the element. An `Int` and the `Str` of the same number hash differently, so first normalize the element
     /// with `canonical`.
     #[inline(always)]
-    pub fn hash(self, seed: &HashSeed) -> u64 {
+    pub(crate) fn hash(self, seed: &HashSeed) -> u64 {
         match self {
             Elem::Int(value) => seed.quick_hash(&value.to_le_bytes()),
             Elem::Str(string) => seed.quick_hash(string),
@@ -110,7 +111,7 @@ impl<'a> Elem<'a> {
 
     /// Appends the element to `out` as a string.
     #[inline]
-    pub fn write_to(self, out: &mut Vec<u8>) {
+    pub(crate) fn write_to(self, out: &mut Vec<u8>) {
         match self {
             Elem::Str(own) => out.extend_from_slice(own),
             Elem::Int(value) => num::write_i64(out, value),
@@ -134,7 +135,7 @@ impl<'a> Elem<'a> {
 
     /// Returns the value if the element is an integer.
     #[inline]
-    pub(crate) fn as_int(self) -> Option<i64> {
+    pub fn as_int(self) -> Option<i64> {
         match self {
             Elem::Int(value) => Some(value),
             Elem::Str(_) => None,
@@ -144,7 +145,7 @@ impl<'a> Elem<'a> {
 
 /// A string to search for in a listpack. It is parsed as an integer once, instead of once per comparison.
 #[derive(Clone, Copy)]
-pub struct Needle<'a> {
+pub(crate) struct Needle<'a> {
     string: &'a [u8],
     int: Option<i64>,
 }
@@ -241,7 +242,7 @@ pub(crate) fn encoded_len(elem: Elem<'_>) -> usize {
 
 /// Appends the encoding of an element.
 #[inline(always)]
-pub fn encode(out: &mut Vec<u8>, elem: Elem<'_>) {
+pub(crate) fn encode(out: &mut Vec<u8>, elem: Elem<'_>) {
     if let Some((head, string)) = short(elem) {
         return copy::append_short(out, head, string);
     }
@@ -383,8 +384,9 @@ pub(super) fn make_room(bytes: &mut Vec<u8>, at: usize, old: usize, new: usize) 
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     /// The expected bytes come from Redis 7.0.15: DUMP of one-element lists, with the back-length removed.
     #[test]

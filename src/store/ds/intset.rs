@@ -13,9 +13,10 @@
 //! width u32   count u32   value …                                      serialized (RDB files, DUMP)
 //! ```
 
+use redstart_base::rng::Rng;
+
 use super::buffer;
 use super::element::make_room;
-use crate::base::rng::Rng;
 
 const HEADER: usize = 1;
 const WIRE_HEADER: usize = 8;
@@ -46,7 +47,7 @@ impl Intset {
     }
 
     /// Wraps bytes that came from [`Intset::into_bytes`] or passed [`Intset::validate`].
-    pub fn from_bytes(bytes: Vec<u8>) -> Intset {
+    pub(crate) fn from_bytes(bytes: Vec<u8>) -> Intset {
         debug_assert!(Intset::validate(&bytes));
         Intset { bytes }
     }
@@ -57,7 +58,7 @@ impl Intset {
         buffer::shrink(&mut self.bytes)
     }
 
-    pub fn into_bytes(self) -> Vec<u8> {
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
 
@@ -67,12 +68,12 @@ impl Intset {
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.as_ref().len()
     }
 
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.as_ref().is_empty()
     }
 
@@ -117,7 +118,7 @@ impl Intset {
     }
 
     /// Returns true if `bytes` is a valid intset in the in-memory format.
-    pub fn validate(bytes: &[u8]) -> bool {
+    pub(crate) fn validate(bytes: &[u8]) -> bool {
         let Some((&width, values)) = bytes.split_first() else { return false };
         matches!(width, 2 | 4 | 8)
             && values.len() % usize::from(width) == 0
@@ -149,12 +150,12 @@ pub struct IntsetRef<'a> {
 impl<'a> IntsetRef<'a> {
     /// Wraps bytes that came from [`Intset::into_bytes`] or passed [`Intset::validate`].
     #[inline]
-    pub fn new(bytes: &'a [u8]) -> IntsetRef<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> IntsetRef<'a> {
         IntsetRef { bytes }
     }
 
     #[inline]
-    pub fn bytes(self) -> &'a [u8] {
+    pub(crate) fn bytes(self) -> &'a [u8] {
         self.bytes
     }
 
@@ -165,23 +166,23 @@ impl<'a> IntsetRef<'a> {
 
     /// Returns the number of bytes per value: 2, 4 or 8.
     #[inline]
-    pub fn width(self) -> usize {
+    pub(crate) fn width(self) -> usize {
         usize::from(self.bytes[0])
     }
 
     #[inline]
-    pub fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         (self.bytes.len() - HEADER) >> self.width().trailing_zeros()
     }
 
     #[inline]
-    pub fn is_empty(self) -> bool {
+    pub(crate) fn is_empty(self) -> bool {
         self.bytes.len() <= HEADER
     }
 
     /// Returns the value at `index` in ascending order.
     #[inline]
-    pub fn get(self, index: usize) -> Option<i64> {
+    pub(crate) fn get(self, index: usize) -> Option<i64> {
         (index < self.len()).then(|| self.value(index))
     }
 
@@ -218,7 +219,7 @@ impl<'a> IntsetRef<'a> {
     }
 
     /// Returns a uniformly chosen value.
-    pub fn random(self, rng: &mut Rng) -> Option<i64> {
+    pub(crate) fn random(self, rng: &mut Rng) -> Option<i64> {
         self.get(rng.index(self.len()))
     }
 

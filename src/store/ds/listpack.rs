@@ -18,8 +18,8 @@
 mod reader;
 mod writer;
 
-pub use reader::Reader;
-pub use writer::Writer;
+pub(crate) use reader::Reader;
+pub(crate) use writer::Writer;
 
 use super::element::{self, Elem, Needle, Pos, make_room};
 use super::pack::fill;
@@ -124,7 +124,8 @@ impl Listpack {
     }
 
     /// Wraps bytes that came from [`Listpack::into_bytes`]. Bytes from other sources must be validated with [`Reader`].
-    pub fn from_bytes(bytes: Vec<u8>) -> Listpack {
+    #[cfg(test)]
+    pub(crate) fn from_bytes(bytes: Vec<u8>) -> Listpack {
         debug_assert!(Listpack::validate(&bytes));
         Listpack { bytes }
     }
@@ -159,7 +160,7 @@ impl Listpack {
         self.bytes.capacity()
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.extend_from_slice(&EMPTY);
     }
@@ -232,7 +233,8 @@ impl Listpack {
     }
 
     /// Removes all elements from `at` onwards. `kept` must be the number of elements before `at`.
-    pub fn truncate(&mut self, at: Pos, kept: usize) {
+    #[cfg(test)]
+    pub(crate) fn truncate(&mut self, at: Pos, kept: usize) {
         self.bytes.truncate(at.offset());
         self.bytes.push(END);
         self.set_count(kept);
@@ -262,7 +264,8 @@ impl Listpack {
     }
 
     /// Appends all elements of another listpack.
-    pub fn append(&mut self, other: ListpackRef<'_>) {
+    #[cfg(test)]
+    pub(crate) fn append(&mut self, other: ListpackRef<'_>) {
         let more = other.len();
         self.bytes.pop();
         self.bytes.extend_from_slice(&other.bytes[HEADER..]);
@@ -270,7 +273,7 @@ impl Listpack {
     }
 
     /// Appends a run of encoded elements from a `ForwardListpack` or a quicklist node.
-    pub(crate) fn append_run(&mut self, elements: PackRun<'_>) {
+    pub fn append_run(&mut self, elements: PackRun<'_>) {
         let run = elements.encoded();
         self.append_with(run.len() + elements.count * MAX_BACKLEN_WIDTH, |writer| _ = writer.run(run));
     }
@@ -312,7 +315,8 @@ impl Listpack {
     }
 
     /// Returns true if `bytes` is a well-formed listpack. Every field is checked, so the input may be untrusted.
-    pub fn validate(bytes: &[u8]) -> bool {
+    #[cfg(test)]
+    pub(crate) fn validate(bytes: &[u8]) -> bool {
         Listpack::check(bytes).is_ok()
     }
 
@@ -346,13 +350,13 @@ impl<'a> ListpackRef<'a> {
     }
 
     #[inline]
-    pub fn bytes(self) -> &'a [u8] {
+    pub(crate) fn bytes(self) -> &'a [u8] {
         self.bytes
     }
 
     /// Returns the total size in bytes.
     #[inline]
-    pub(crate) fn byte_len(self) -> usize {
+    pub fn byte_len(self) -> usize {
         self.bytes.len()
     }
 
@@ -396,13 +400,13 @@ impl<'a> ListpackRef<'a> {
 
     /// Returns the position of the first element.
     #[inline]
-    pub fn first(self) -> Option<Pos> {
+    pub(crate) fn first(self) -> Option<Pos> {
         self.checked(HEADER)
     }
 
     /// Returns the position of the last element.
     #[inline]
-    pub fn last(self) -> Option<Pos> {
+    pub(crate) fn last(self) -> Option<Pos> {
         self.prev(self.end())
     }
 
@@ -424,7 +428,8 @@ impl<'a> ListpackRef<'a> {
 
     /// Returns the position of the element after `at`.
     #[inline]
-    pub fn next(self, at: Pos) -> Option<Pos> {
+    #[cfg(test)]
+    pub(crate) fn next(self, at: Pos) -> Option<Pos> {
         let at = at.offset();
         self.checked(at + skip(&self.bytes[at..]))
     }

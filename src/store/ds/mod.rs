@@ -11,7 +11,7 @@
 //! is `Send`, so a large one can be freed on another thread.
 
 pub(crate) mod arena;
-pub(crate) mod blocks;
+pub mod blocks;
 mod buffer;
 pub mod dict;
 pub mod element;
@@ -19,7 +19,9 @@ pub mod intset;
 pub mod listpack;
 pub mod pack;
 pub mod quicklist;
-pub mod sparse_array;
+pub(crate) mod sparse_array;
 pub mod table;
+#[cfg(test)]
+mod valgrind;
 pub mod wheel;
 pub mod zset_tree;

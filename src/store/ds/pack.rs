@@ -19,11 +19,12 @@
 
 mod index;
 
-pub use index::Index;
+pub(crate) use index::Index;
+
+use redstart_base::copy;
 
 use super::buffer;
 use super::element::{self, Elem, Head, Pos, make_room};
-use crate::base::copy;
 
 const COUNT_UNKNOWN: usize = 0xfeff;
 /// The flag takes a range of header values, because a whole bit would halve the counts that `len` knows without a scan.
@@ -56,7 +57,7 @@ impl ForwardListpack {
     }
 
     /// Wraps bytes that came from `into_bytes` or passed `validate`.
-    pub fn from_bytes(bytes: Vec<u8>) -> ForwardListpack {
+    pub(crate) fn from_bytes(bytes: Vec<u8>) -> ForwardListpack {
         debug_assert!(ForwardListpack::validate(&bytes));
         ForwardListpack { bytes }
     }
@@ -115,7 +116,8 @@ impl ForwardListpack {
         self.as_ref().is_empty()
     }
 
-    pub fn clear(&mut self) {
+    #[cfg(test)]
+    pub(crate) fn clear(&mut self) {
         self.bytes.truncate(HEADER);
         self.bytes[..HEADER].copy_from_slice(&EMPTY);
     }
@@ -274,7 +276,7 @@ impl<'a> ForwardListpackRef<'a> {
     }
 
     #[inline]
-    pub fn bytes(self) -> &'a [u8] {
+    pub(crate) fn bytes(self) -> &'a [u8] {
         self.bytes
     }
 
@@ -286,7 +288,7 @@ impl<'a> ForwardListpackRef<'a> {
 
     /// Returns the encoded elements without the header.
     #[inline]
-    pub fn run(self) -> &'a [u8] {
+    pub(crate) fn run(self) -> &'a [u8] {
         &self.bytes[HEADER..]
     }
 
@@ -337,7 +339,7 @@ impl<'a> ForwardListpackRef<'a> {
 
     /// Returns the position of the first element.
     #[inline]
-    pub fn first(self) -> Option<Pos> {
+    pub(crate) fn first(self) -> Option<Pos> {
         self.checked(HEADER)
     }
 
@@ -359,7 +361,7 @@ impl<'a> ForwardListpackRef<'a> {
 
     /// Returns the position of the element after `at`.
     #[inline]
-    pub fn next(self, at: Pos) -> Option<Pos> {
+    pub(crate) fn next(self, at: Pos) -> Option<Pos> {
         let at = at.offset();
         self.checked(at + element::skip(&self.bytes[at..]))
     }
@@ -451,8 +453,9 @@ impl<'a> Iterator for Iter<'a> {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     fn random_string(rng: &mut Rng) -> Vec<u8> {
         match rng.below(4) {

@@ -79,7 +79,7 @@ impl Removed {
     }
 
     /// Estimates the heap usage of the removed nodes in bytes, by sampling the first node of each `VecDeque`.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         let of_chunk = |nodes: &VecDeque<Node>| nodes.front().map_or(0, Node::capacity) * nodes.len();
         self.0.iter().map(of_chunk).sum()
     }
@@ -148,7 +148,7 @@ impl Quicklist {
         self.nodes.len()
     }
 
-    pub fn limits(&self) -> NodeLimits {
+    pub(crate) fn limits(&self) -> NodeLimits {
         self.limits
     }
 
@@ -246,7 +246,7 @@ impl Quicklist {
 
     /// Appends the elements of `pack` from position `from` onwards. Equivalent to pushing each on the right, but copies
     /// them in bulk, one node at a time.
-    pub fn append(&mut self, pack: ForwardListpackRef<'_>, from: Pos) {
+    pub(crate) fn append(&mut self, pack: ForwardListpackRef<'_>, from: Pos) {
         let (limits, mut run) = (self.limits, &pack.bytes()[from.offset()..]);
         while let Some((elem, len)) = element::decode(run) {
             self.push(End::Right, elem);
@@ -554,7 +554,7 @@ impl Quicklist {
     }
 
     /// Removes up to `max` elements equal to `string`, searching from the given end. Returns the number removed.
-    pub fn remove_matching(&mut self, string: &[u8], max: usize, from: End) -> usize {
+    pub(crate) fn remove_matching(&mut self, string: &[u8], max: usize, from: End) -> usize {
         let mut scratch = Vec::new();
         let mut removed = 0;
         self.nodes.edit_each(from, |node| {
@@ -635,7 +635,7 @@ impl Quicklist {
         at
     }
 
-    pub fn free_effort(&self) -> usize {
+    pub(crate) fn free_effort(&self) -> usize {
         self.nodes.len()
     }
 

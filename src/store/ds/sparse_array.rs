@@ -52,17 +52,17 @@ impl Default for SparseArray {
 
 impl SparseArray {
     /// Creates an array from bytes that `as_bytes` returned.
-    pub fn from_bytes(bytes: Vec<u8>) -> SparseArray {
+    pub(crate) fn from_bytes(bytes: Vec<u8>) -> SparseArray {
         SparseArray::Small(Node(bytes))
     }
 
     /// Returns the whole array as one byte string, if it is small.
-    pub fn as_bytes(&self) -> Option<&[u8]> {
+    pub(crate) fn as_bytes(&self) -> Option<&[u8]> {
         if let SparseArray::Small(node) = self { Some(&node.0) } else { None }
     }
 
     /// Returns the buffer of a small array for reuse, or else an empty buffer.
-    pub fn into_buffer(self) -> Vec<u8> {
+    pub(crate) fn into_buffer(self) -> Vec<u8> {
         if let SparseArray::Small(node) = self { node.0 } else { Vec::new() }
     }
 
@@ -75,11 +75,11 @@ impl SparseArray {
     }
 
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.as_ref().count() == 0
     }
 
-    pub fn set_cursor(&mut self, cursor: Option<u64>) {
+    pub(crate) fn set_cursor(&mut self, cursor: Option<u64>) {
         match self {
             SparseArray::Small(node) => node.set_cursor(cursor),
             SparseArray::Large(tree) => tree.cursor = cursor,
@@ -132,7 +132,7 @@ impl SparseArray {
 impl<'a> SparseArrayRef<'a> {
     /// Creates a view of bytes that `SparseArray::as_bytes` returned.
     #[inline]
-    pub fn from_bytes(bytes: &'a [u8]) -> SparseArrayRef<'a> {
+    pub(crate) fn from_bytes(bytes: &'a [u8]) -> SparseArrayRef<'a> {
         SparseArrayRef::Small(NodeRef(bytes))
     }
 
@@ -146,7 +146,7 @@ impl<'a> SparseArrayRef<'a> {
     }
 
     /// Returns the index after the last element.
-    pub fn end(self) -> u64 {
+    pub(crate) fn end(self) -> u64 {
         let last = match self {
             SparseArrayRef::Small(node) => node.last_index(),
             SparseArrayRef::Large(tree) => tree.last_index(),
@@ -177,7 +177,7 @@ impl<'a> SparseArrayRef<'a> {
     }
 
     /// Iterates over the elements with an index in `low..=high`, each with its index. `low` must not exceed `high`.
-    pub fn range(self, low: u64, high: u64) -> impl DoubleEndedIterator<Item = (u64, Elem<'a>)> {
+    pub(crate) fn range(self, low: u64, high: u64) -> impl DoubleEndedIterator<Item = (u64, Elem<'a>)> {
         self.nodes(low, high).flat_map(move |node| node.entries(node.positions(low, high)))
     }
 
@@ -186,13 +186,13 @@ impl<'a> SparseArrayRef<'a> {
     }
 
     /// Returns the number of elements with an index in `low..=high`, without visiting them.
-    pub fn count_range(self, low: u64, high: u64) -> usize {
+    pub(crate) fn count_range(self, low: u64, high: u64) -> usize {
         self.nodes(low, high).map(|node| node.positions(low, high).len()).sum()
     }
 
     /// Divides the indexes into aligned blocks of `width`, which is a power of two. Visits the blocks that have elements,
     /// in ascending order.
-    pub fn for_each_block(self, width: u64, mut visit: impl FnMut(Block)) {
+    pub(crate) fn for_each_block(self, width: u64, mut visit: impl FnMut(Block)) {
         let mut open: Option<Block> = None;
         for node in self.nodes(0, MAX_INDEX) {
             let mut pos = 0;
@@ -214,7 +214,7 @@ impl<'a> SparseArrayRef<'a> {
     }
 
     /// Returns the heap usage in bytes.
-    pub fn memory(self) -> usize {
+    pub(crate) fn memory(self) -> usize {
         match self {
             SparseArrayRef::Small(node) => node.0.len(),
             SparseArrayRef::Large(tree) => tree.memory(),
@@ -222,7 +222,7 @@ impl<'a> SparseArrayRef<'a> {
     }
 
     /// Returns the approximate number of `free` calls needed to drop the array.
-    pub fn free_effort(self) -> usize {
+    pub(crate) fn free_effort(self) -> usize {
         let nodes = if let SparseArrayRef::Large(tree) = self { tree.node_count() } else { 1 };
         nodes.max(self.memory() / BYTES_PER_FREE)
     }

@@ -42,10 +42,11 @@ use std::num::NonZeroU64;
 use std::ptr::NonNull;
 
 use super::arena::DefragContext;
-pub(crate) use crate::base::prefetch::prefetch;
+pub use redstart_base::prefetch::prefetch;
 
 pub(crate) use walk::BucketDraws;
-pub use walk::{Iter, TableStats};
+pub(crate) use walk::Iter;
+pub use walk::TableStats;
 
 /// The load factor above which a bucket is split, in eighths of an entry per bucket (62 means 7.75 entries).
 ///
@@ -84,13 +85,13 @@ pub struct Handle(NonZeroU64);
 impl Handle {
     /// Panics if `bits` is zero or has more than 48 bits.
     #[inline]
-    pub fn new(bits: u64) -> Handle {
+    pub(crate) fn new(bits: u64) -> Handle {
         assert!(bits >> 48 == 0, "a handle has 48 bits");
         Handle(NonZeroU64::new(bits).expect("a handle is never zero"))
     }
 
     #[inline]
-    pub fn bits(self) -> u64 {
+    pub(crate) fn bits(self) -> u64 {
         self.0.get()
     }
 
@@ -104,7 +105,7 @@ impl Handle {
 /// The location of a handle in the table. Valid until the table is modified; a stale slot refers to another entry or
 /// causes a panic.
 #[derive(Clone, Copy, Debug)]
-pub struct Slot {
+pub(crate) struct Slot {
     handle: Handle,
     bucket: u32,
     /// The position within the bucket's chain, as `depth << 4 | lane`. `depth` selects the node (0 is the bucket
@@ -152,7 +153,7 @@ impl Default for Table {
 
 impl Table {
     /// Creates an empty table without allocating.
-    pub const fn new() -> Table {
+    pub(crate) const fn new() -> Table {
         Table {
             first: NonNull::dangling(),
             rest: Vec::new(),
@@ -166,12 +167,12 @@ impl Table {
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
@@ -180,14 +181,14 @@ impl Table {
     }
 
     /// Returns the heap usage in bytes.
-    pub(crate) fn memory_usage(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         let segments = (self.first_capacity as usize + self.rest.len() * SEGMENT) * BUCKET_BYTES;
         segments + self.overflow_bytes + self.rest.capacity() * size_of::<NonNull<u8>>()
     }
 
     /// Returns the approximate cost of dropping the table, in calls to `free`. It includes each overflow node, each
     /// segment of the bucket array, and the scan of all buckets to find the overflow nodes.
-    pub fn free_effort(&self) -> usize {
+    pub(crate) fn free_effort(&self) -> usize {
         const NODE_BYTES: usize = 40;
         const BUCKETS_PER_FREE: usize = 2;
         1 + self.rest.len() + self.overflow_bytes / NODE_BYTES + self.buckets as usize / BUCKETS_PER_FREE
@@ -196,7 +197,7 @@ impl Table {
     /// Finds the entry with this hash for which `eq` returns true. About one lookup in 30 calls `eq` on a non-matching
     /// entry.
     #[inline(always)]
-    pub fn find(&self, hash: u64, mut eq: impl FnMut(Handle) -> bool) -> Option<Slot> {
+    pub(crate) fn find(&self, hash: u64, mut eq: impl FnMut(Handle) -> bool) -> Option<Slot> {
         if self.len == 0 {
             return None;
         }
@@ -224,13 +225,14 @@ impl Table {
 
     /// Returns the handle currently in `slot`.
     #[inline]
-    pub fn get(&self, slot: Slot) -> Handle {
+    #[cfg(test)]
+    pub(crate) fn get(&self, slot: Slot) -> Handle {
         self.node_of(slot).handle(slot.lane())
     }
 
     /// Replaces the handle in `slot` and returns the old one. The new handle's key must have the same hash.
     #[inline]
-    pub fn replace(&mut self, slot: Slot, handle: Handle) -> Handle {
+    pub(crate) fn replace(&mut self, slot: Slot, handle: Handle) -> Handle {
         let node = self.node_of(slot);
         let old = node.handle(slot.lane());
         node.set_handle(slot.lane(), handle);
@@ -240,7 +242,7 @@ impl Table {
     /// Inserts an entry without checking for duplicates. `rehash` must return the hash of any entry in the table. If
     /// the insert splits a bucket, `rehash` is called for about two buckets' worth of entries.
     #[inline]
-    pub fn insert(&mut self, hash: u64, handle: Handle, rehash: impl Fn(Handle) -> u64) {
+    pub(crate) fn insert(&mut self, hash: u64, handle: Handle, rehash: impl Fn(Handle) -> u64) {
         if self.len >= split_point(self.buckets as usize) {
             self.grow(rehash);
         }
@@ -256,7 +258,7 @@ impl Table {
 
     /// Removes the entry in `slot` and returns its handle.
     #[inline]
-    pub fn remove(&mut self, slot: Slot) -> Handle {
+    pub(crate) fn remove(&mut self, slot: Slot) -> Handle {
         let node = self.node_of(slot);
         let handle = node.handle(slot.lane());
         let bucket = self.bucket(slot.bucket as usize);
@@ -276,13 +278,13 @@ impl Table {
 
     /// Pauses or resumes resizing, to limit copy-on-write while a forked child is running. A paused table is
     /// resized only when its load is outside the normal range by `FORCE_RESIZE_FACTOR`.
-    pub fn set_resize_paused(&mut self, paused: bool) {
+    pub(crate) fn set_resize_paused(&mut self, paused: bool) {
         self.resize_paused = paused;
     }
 
     /// Performs up to `steps` pending bucket splits or merges, for example after resizing was paused. Returns true if
     /// more remain.
-    pub fn rebalance(&mut self, steps: usize, rehash: impl Fn(Handle) -> u64) -> bool {
+    pub(crate) fn rebalance(&mut self, steps: usize, rehash: impl Fn(Handle) -> u64) -> bool {
         if self.resize_paused {
             return false;
         }
@@ -326,12 +328,14 @@ impl Table {
     }
 
     /// Removes all entries and frees the table's memory. The caller must free whatever the handles point to.
-    pub fn clear(&mut self) {
+    #[cfg(test)]
+    pub(crate) fn clear(&mut self) {
         drop(self.take());
     }
 
     /// Replaces the table with an empty one and returns the old table, for example to free it on another thread.
-    pub fn take(&mut self) -> Table {
+    #[cfg(test)]
+    pub(crate) fn take(&mut self) -> Table {
         let mut empty = Table::new();
         empty.resize_paused = self.resize_paused;
         std::mem::replace(self, empty)

@@ -21,8 +21,9 @@
 mod levels;
 mod pool;
 
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+
 use levels::{Levels, Record};
 
 /// The mask of the low 40 bits of a key's hash, which a timing wheel record stores to identify the key.
@@ -38,7 +39,7 @@ pub struct SlotId(pub u16);
 pub struct Fired {
     /// The low 40 bits of the key's hash.
     pub hash40: u64,
-    pub id: SlotId,
+    pub(crate) id: SlotId,
 }
 
 /// The result of an operation with a work budget. `more` is true if the budget ran out before the work was done.
@@ -115,7 +116,7 @@ impl Wheel {
     }
 
     /// Returns an upper bound on how late the oldest due record is, in ms.
-    pub fn lag(&self, now: Millis) -> i64 {
+    pub(crate) fn lag(&self, now: Millis) -> i64 {
         let is_due = self.earliest().filter(|&earliest| earliest <= unsigned(now));
         let since = |earliest: u64| unsigned(now).saturating_sub(earliest.max(self.levels.position()));
         is_due.map_or(0, |earliest| since(earliest) as i64)
@@ -135,7 +136,7 @@ impl Wheel {
     }
 
     /// Returns the number of records whose key has been overwritten or deleted, as counted by `mark_stale`.
-    pub fn stale(&self) -> usize {
+    pub(crate) fn stale(&self) -> usize {
         self.stale.min(self.len())
     }
 
@@ -165,7 +166,7 @@ impl Wheel {
 
     /// Returns the 40-bit key hash of an approximately uniformly chosen record. That key may have been overwritten or
     /// deleted since.
-    pub fn random(&self, rng: &mut Rng) -> Option<u64> {
+    pub(crate) fn random(&self, rng: &mut Rng) -> Option<u64> {
         let mut index = rng.index(self.len());
         for levels in std::iter::once(&self.levels).chain(&self.draining) {
             if index < levels.len() {

@@ -25,10 +25,11 @@ mod tree;
 
 use std::ops::Range;
 
+use redstart_base::hash::HashSeed;
+
 use self::leaf::Leaf;
 use self::records::Records;
 use self::tree::{Target, Tree};
-use crate::base::hash::HashSeed;
 use crate::ds::arena::{Arena, DefragContext, Step};
 use crate::ds::table::{Handle, Slot, Table};
 
@@ -59,7 +60,7 @@ impl ZsetTree {
         self.len() == 0
     }
 
-    pub fn score(&self, member: &[u8]) -> Option<f64> {
+    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         self.slot(self.seed.hash(member), member).map(|slot| self.records.score(slot.handle()))
     }
 
@@ -72,7 +73,8 @@ impl ZsetTree {
     }
 
     /// Returns the member and score at `rank`.
-    pub fn at(&self, rank: usize) -> Option<(&[u8], f64)> {
+    #[cfg(test)]
+    pub(crate) fn at(&self, rank: usize) -> Option<(&[u8], f64)> {
         let (leaf, i) = (rank < self.len()).then(|| self.tree.leaf_at(rank))?;
         Some(self.item(leaf.get(i)))
     }
@@ -80,7 +82,7 @@ impl ZsetTree {
     /// Inserts or updates a member in a single lookup. `decide` receives the current score (`None` if the member is
     /// absent) and returns the new score, or `None` to change nothing. Returns the old score and the result of
     /// `decide`.
-    pub fn update(
+    pub(crate) fn update(
         &mut self,
         member: &[u8],
         decide: impl FnOnce(Option<f64>) -> Option<f64>,
@@ -129,7 +131,7 @@ impl ZsetTree {
     /// Returns the number of members that satisfy `below`, like `partition_point`. The predicate must be true for a
     /// prefix of the members and false for the rest. Used to convert a score or lexicographic bound to a rank without a
     /// scan.
-    pub fn partition(&self, mut below: impl FnMut(f64, &[u8]) -> bool) -> usize {
+    pub(crate) fn partition(&self, mut below: impl FnMut(f64, &[u8]) -> bool) -> usize {
         self.tree.partition(&self.records, |score, record| below(score, self.records.member(record)))
     }
 
@@ -150,7 +152,7 @@ impl ZsetTree {
     }
 
     /// Runs one step of ZSCAN. See [`Table::scan`] for the guarantees.
-    pub fn scan<'a>(&'a self, cursor: u64, mut visit: impl FnMut(&'a [u8], f64)) -> u64 {
+    pub(crate) fn scan<'a>(&'a self, cursor: u64, mut visit: impl FnMut(&'a [u8], f64)) -> u64 {
         let rehash = |record| self.seed.hash(self.records.member(record));
         self.table.scan_once(cursor, rehash, |record| {
             let (member, score) = self.item(record);
@@ -164,7 +166,7 @@ impl ZsetTree {
     }
 
     /// Returns the heap usage in bytes, excluding the struct itself.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.table.memory_usage() + self.records.memory() + self.tree.memory()
     }
 
@@ -209,13 +211,8 @@ impl ZsetTree {
     }
 
     /// Returns the approximate number of `free` calls needed to drop the set.
-    pub fn free_effort(&self) -> usize {
+    pub(crate) fn free_effort(&self) -> usize {
         self.tree.blocks() + self.records.free_effort(self.len()) + self.table.free_effort()
-    }
-
-    /// Pauses or resumes table resizing. See `Table::set_resize_paused`.
-    pub fn set_resize_paused(&mut self, paused: bool) {
-        self.table.set_resize_paused(paused);
     }
 
     /// Presizes an empty set for `expected` members.

@@ -10,8 +10,8 @@
 //!
 //! Counterpart in C Redis: `LRU_CLOCK`, `estimateObjectIdleTime`, `LFULogIncr`, `LFUDecrAndReturn`.
 
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
 
 const CLOCK_MAX: u32 = (1 << 24) - 1;
 /// The initial LFU counter of a key. It is above zero so that new keys are not evicted first.
@@ -20,7 +20,7 @@ const PROTECTED: u32 = 1;
 
 /// Under an LFU policy, whether a key has shown that it is reused. See [`super::evict`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Segment {
+pub(crate) enum Segment {
     /// The key's value has not been read or modified since the key was created.
     Probation,
     /// The key's value has been read or modified, the key has been accessed many times in other ways, or it was created
@@ -56,7 +56,7 @@ pub struct AccessClock {
 }
 
 impl AccessClock {
-    pub fn new() -> AccessClock {
+    pub(crate) fn new() -> AccessClock {
         AccessClock { lfu: false, lrm: false, log_factor: 10, decay_minutes: 1, seconds: 0, minutes: 0 }
     }
 
@@ -70,7 +70,7 @@ impl AccessClock {
 
     /// Returns the LRU or LFU bits for a new key.
     #[inline]
-    pub(crate) fn initial_bits(&self) -> u32 {
+    pub fn initial_bits(&self) -> u32 {
         if self.lfu { self.lfu_bits(LFU_INIT, false) } else { self.seconds << 1 }
     }
 
@@ -113,25 +113,25 @@ impl AccessClock {
     }
 
     /// Returns the seconds since the last access (LRU).
-    pub(crate) fn idle_seconds(&self, bits: u32) -> u32 {
+    pub fn idle_seconds(&self, bits: u32) -> u32 {
         self.seconds.wrapping_sub(lru_field(bits)) & CLOCK_MAX
     }
 
     /// Returns the LRU bits that represent the given idle time. Used by RDB loading and RESTORE.
-    pub(crate) fn bits_for_idle(&self, seconds: u64) -> u32 {
+    pub fn bits_for_idle(&self, seconds: u64) -> u32 {
         (self.seconds.wrapping_sub(seconds.min(CLOCK_MAX as u64) as u32) & CLOCK_MAX) << 1
     }
 
     /// Returns the access bits for the given LFU counter. Used by RDB loading and RESTORE. These formats do not store
     /// the segment, so a key is protected if its counter shows an access.
-    pub(crate) fn bits_for_frequency(&self, frequency: u8) -> u32 {
+    pub fn bits_for_frequency(&self, frequency: u8) -> u32 {
         self.lfu_bits(frequency.into(), u32::from(frequency) > LFU_INIT)
     }
 }
 
 /// Returns the 24 access bits that Redis stores in an object's `lru` field.
 #[inline]
-pub(crate) fn lru_field(bits: u32) -> u32 {
+pub fn lru_field(bits: u32) -> u32 {
     bits >> 1
 }
 

@@ -63,7 +63,7 @@ impl Keyspace {
 
     /// Returns the budget for a reply that can be far larger than the data that it is computed from. It is at most
     /// `proto-max-bulk-len` and the unused part of `maxmemory`, because a reply is not worth evicting keys for.
-    pub(crate) fn reply_budget(&self) -> MemoryBudget {
+    pub fn reply_budget(&self) -> MemoryBudget {
         let room = self.room_after_evicting(None).max(MIN_REPLY_BYTES);
         MemoryBudget { claimed: 0, room, max: self.settings.max_string }
     }
@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn memory_budget_under_a_volatile_policy_counts_only_keys_with_a_ttl_as_evictable() {
-        use crate::base::millis::Millis;
+        use redstart_base::millis::Millis;
+
         use crate::call::DbId;
         use crate::keyspace::{Expire, NewValue};
 

@@ -258,8 +258,9 @@ fn capacity_for(fingerprints: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     fn fingerprints_of(keys: &KeysBySlot, slot: usize) -> Vec<u32> {
         let mut found = Vec::new();

@@ -174,7 +174,7 @@ impl Keyspace {
     }
 
     /// Suspends delivery while an RDB file is loaded into the databases, or resumes it.
-    pub(crate) fn set_loading(&mut self, loading: bool) {
+    pub fn set_loading(&mut self, loading: bool) {
         if self.changes.loading && !loading {
             self.enable_changes_for_loaded_values();
         }
@@ -212,8 +212,9 @@ impl Keyspace {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::millis::Millis;
+
     use super::*;
-    use crate::base::millis::Millis;
     use crate::call::Effects;
     use crate::keyspace::{Expire, NewValue};
 

@@ -55,16 +55,16 @@ struct SlabPass {
 
 impl Compaction {
     /// Starts a slab pass that moves blocks of up to `largest_block` bytes.
-    pub(crate) fn begin_slab_pass(&mut self, largest_block: usize) {
+    pub fn begin_slab_pass(&mut self, largest_block: usize) {
         self.moves.largest_slab_block = largest_block;
         self.slab_pass = Some(SlabPass { db: 0, cursor: Some(0), collections: Vec::new() });
     }
 
-    pub(crate) fn is_in_slab_pass(&self) -> bool {
+    pub fn is_in_slab_pass(&self) -> bool {
         self.slab_pass.is_some()
     }
 
-    pub(crate) fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.pass.is_some() || self.slab_pass.is_some()
     }
 }
@@ -72,7 +72,7 @@ impl Compaction {
 impl Keyspace {
     /// Starts a defragmentation pass on the first database that exceeds the thresholds, unless a pass is already
     /// running.
-    pub(crate) fn begin_compacting(&mut self, threshold: CompactionThreshold) {
+    pub fn begin_compacting(&mut self, threshold: CompactionThreshold) {
         let Compaction { pass, unreclaimed, .. } = &mut self.compaction;
         unreclaimed.resize(self.dbs.len(), 0);
         for (db, unreclaimed) in unreclaimed.iter_mut().enumerate() {
@@ -96,7 +96,7 @@ impl Keyspace {
 
     /// Runs one step of defragmentation. It processes one bucket, either of a large collection at the scan cursor or of
     /// the database's main table.
-    pub(crate) fn compact_step(&mut self) {
+    pub fn compact_step(&mut self) {
         if self.compaction.slab_pass.is_some() {
             return self.slab_pass_step();
         }
@@ -142,10 +142,11 @@ impl Keyspace {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::hash::HashSeed;
+    use redstart_base::millis::Millis;
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::hash::HashSeed;
-    use crate::base::millis::Millis;
-    use crate::base::rng::Rng;
     use crate::keyspace::{Expire, NewValue, ValueGuard};
     use crate::value::{Limits, Set, Typed};
 
@@ -279,7 +280,7 @@ mod tests {
             assert_eq!((entry.expires_at(), entry.access()), (expire_at, n & 0xffff));
             let mut actual = Vec::new();
             match entry.view(&mut crate::keyspace::ValueBuf::new()) {
-                crate::keyspace::View::Int(number) => crate::base::num::write_i64(&mut actual, number),
+                crate::keyspace::View::Int(number) => redstart_base::num::write_i64(&mut actual, number),
                 crate::keyspace::View::Str(bytes) => actual.extend_from_slice(bytes),
                 crate::keyspace::View::Object(_) => panic!("a string was put there"),
             }

@@ -51,7 +51,7 @@ impl Keyspace {
 
     /// Frees the dictionaries that no value uses, if they take over a twentieth of `maxmemory`. Otherwise only writes
     /// to their database free them, so they could leave no room for any key.
-    pub(crate) fn limit_unused_dictionaries(&mut self) {
+    pub fn limit_unused_dictionaries(&mut self) {
         let limit = self.settings.memory_limit.bytes;
         if limit > 0 && self.compression_stats().unused_memory > limit / 20 {
             self.dbs.iter_mut().for_each(|db| db.entries.free_unused_dictionaries());
@@ -77,7 +77,7 @@ impl Keyspace {
 
     /// Returns true if a conversion pass would decompress values although less than a tenth of `maxmemory` is free.
     /// Using that memory would evict keys or make writes fail.
-    pub(crate) fn lacks_room_to_decompress(&self) -> bool {
+    pub fn lacks_room_to_decompress(&self) -> bool {
         let limit = self.settings.memory_limit.bytes;
         limit > 0
             && self.dbs[0].entries.compression_mode() == CompressionMode::Off
@@ -89,9 +89,10 @@ impl Keyspace {
 mod tests {
     use std::collections::BTreeMap;
 
+    use redstart_base::millis::Millis;
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::millis::Millis;
-    use crate::base::rng::Rng;
     use crate::keyspace::compact::CompactionThreshold;
     use crate::keyspace::entry::ValueBuf;
     use crate::keyspace::{Expire, NewValue};

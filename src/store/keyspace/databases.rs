@@ -6,9 +6,10 @@
 //!
 //! Counterpart in C Redis: `dbAddRDBLoad`, `dbGenericDelete`, `dbSwapDatabases`, `swapMainDbWithTempDb`.
 
+use redstart_base::millis::Millis;
+
 use super::changes::{DbChange, KeyChange, Removal};
 use super::{Db, EntryRef, Expire, Keyspace, NewValue, RemovedValue};
-use crate::base::millis::Millis;
 use crate::call::DbId;
 
 impl Keyspace {
@@ -19,7 +20,7 @@ impl Keyspace {
     }
 
     /// Stores a key with the LRU/LFU bits `access`. Returns the old value if the key existed.
-    pub(crate) fn insert(
+    pub fn insert(
         &mut self,
         db: DbId,
         key: &[u8],
@@ -36,7 +37,7 @@ impl Keyspace {
     }
 
     /// Removes a key, whether or not it has expired. Returns its value if it existed.
-    pub(crate) fn remove(&mut self, db: DbId, key: &[u8], why: Removal) -> Option<RemovedValue> {
+    pub fn remove(&mut self, db: DbId, key: &[u8], why: Removal) -> Option<RemovedValue> {
         let removed = self.dbs[db.0 as usize].remove(key)?;
         self.changes.record(db, key, KeyChange::Remove(why));
         Some(removed)
@@ -50,13 +51,13 @@ impl Keyspace {
     /// Returns a database for the RDB loader to fill, and records it as loaded. Subscribers then scan all its keys, so
     /// this is no way to change a single key.
     #[inline]
-    pub(crate) fn db_for_loading(&mut self, db: DbId) -> &mut Db {
+    pub fn db_for_loading(&mut self, db: DbId) -> &mut Db {
         self.changes.record_database(DbChange::Loaded(db));
         &mut self.dbs[db.0 as usize]
     }
 
     /// Replaces the databases, which the caller has flushed, with those that an async load has filled.
-    pub(crate) fn install_loaded(&mut self, loaded: Vec<Db>) {
+    pub fn install_loaded(&mut self, loaded: Vec<Db>) {
         for (index, (db, mut new)) in self.dbs.iter_mut().zip(loaded).enumerate() {
             if !(db.is_empty() && new.is_empty()) {
                 self.changes.record_database(DbChange::Loaded(DbId(index as u32)));
@@ -71,17 +72,17 @@ impl Keyspace {
 
     /// Hides the keys of exactly these hash slots in all databases, because another node serves them. Hidden keys are
     /// not listed, counted, evicted or actively expired. Commands that name such a key still find it.
-    pub(crate) fn hide_slots(&mut self, slots: &[usize]) {
+    pub fn hide_slots(&mut self, slots: &[usize]) {
         self.dbs.iter_mut().for_each(|db| db.entries.hide_slots(slots));
     }
 
     /// Presizes the table of a database for `expected` keys.
-    pub(crate) fn reserve(&mut self, db: DbId, expected: usize) {
+    pub fn reserve(&mut self, db: DbId, expected: usize) {
         self.dbs[db.0 as usize].entries.reserve(expected);
     }
 
     /// Performs up to `steps` deferred resizing steps in each table.
-    pub(crate) fn rebalance_tables(&mut self, steps: usize) {
+    pub fn rebalance_tables(&mut self, steps: usize) {
         for db in self.dbs.iter_mut() {
             db.entries.rebalance(steps);
         }
@@ -93,7 +94,7 @@ impl Keyspace {
     }
 
     /// Removes all databases without freeing them. At exit, the kernel reclaims that memory much faster.
-    pub(crate) fn leak(&mut self) {
+    pub fn leak(&mut self) {
         std::mem::forget(std::mem::take(&mut self.dbs));
     }
 }

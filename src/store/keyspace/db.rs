@@ -11,15 +11,16 @@
 mod fields;
 mod producers;
 
-pub use fields::FieldExpireStep;
+pub(crate) use fields::FieldExpireStep;
+
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
 
 use self::fields::HashWheel;
 use self::producers::ProducerStreams;
 use super::entries::{Entries, EntryMut};
 use super::entry::{EntryRef, ExpireMeta, NewValue, RemovedValue};
-use crate::base::hash::HashSeed;
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
 use crate::ds::table::BucketDraws;
 use crate::ds::wheel::{Fired, SlotId, Wheel};
 use crate::value::Value;
@@ -43,7 +44,7 @@ pub struct Db {
     hashes: HashWheel,
     producer_streams: ProducerStreams,
     /// True if [`Db::set`] has stored a value that belongs in an index. If not, no scan is needed after a load.
-    pub(crate) has_indexed_values: bool,
+    pub has_indexed_values: bool,
 }
 
 /// The set of keys to sample from.
@@ -104,7 +105,7 @@ impl Db {
     }
 
     /// Returns the mean TTL of the keys that have one, in ms, or 0 if there are none.
-    pub(crate) fn average_ttl(&self, now: Millis) -> i64 {
+    pub fn average_ttl(&self, now: Millis) -> i64 {
         match self.volatile {
             0 => 0,
             n => ((self.expire_sum / n as i128) as i64).saturating_sub(now.0).max(0),
@@ -112,7 +113,7 @@ impl Db {
     }
 
     /// Returns how long the oldest expired key has been waiting for deletion, in ms.
-    pub(crate) fn expire_lag(&self, now: Millis) -> i64 {
+    pub fn expire_lag(&self, now: Millis) -> i64 {
         self.wheel.lag(now)
     }
 
@@ -122,22 +123,22 @@ impl Db {
     }
 
     /// Returns the number of hashes with field TTLs.
-    pub(crate) fn expiring_hashes(&self) -> usize {
+    pub fn expiring_hashes(&self) -> usize {
         self.hashes.hashes()
     }
 
-    pub(crate) fn wheel_bytes(&self) -> usize {
+    pub fn wheel_bytes(&self) -> usize {
         self.wheel.memory_usage() + self.hashes.memory_usage()
     }
 
     /// Returns an empty database with the same hash seed, cluster setting and compression mode.
-    pub(crate) fn empty_like(&self) -> Db {
+    pub fn empty_like(&self) -> Db {
         Db::with_entries(self.entries.empty_like())
     }
 
     /// Replaces this database with an empty one and returns the old contents, so that the caller can choose where to
     /// free them.
-    pub fn take(&mut self) -> Db {
+    pub(crate) fn take(&mut self) -> Db {
         let fresh = self.empty_like();
         std::mem::replace(self, fresh)
     }
@@ -202,20 +203,20 @@ impl Db {
     }
 
     /// Sets or clears the expire time of a key. Returns false if the key does not exist.
-    pub fn set_expire(&mut self, key: &[u8], expire_at: Option<Millis>, now: Millis) -> bool {
+    pub(crate) fn set_expire(&mut self, key: &[u8], expire_at: Option<Millis>, now: Millis) -> bool {
         let (mut key_entry, _) = self.key_entry(self.entries.hash(key), key, Millis(i64::MIN), now);
         key_entry.set_expire(expire_at)
     }
 
     /// Removes a key, whether or not it has expired.
-    pub fn remove(&mut self, key: &[u8]) -> Option<RemovedValue> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<RemovedValue> {
         let (mut key_entry, expired) = self.key_entry(self.entries.hash(key), key, Millis(i64::MIN), Millis(0));
         expired.or_else(|| key_entry.take())
     }
 
     /// Looks up `key`, whose hash is `hash`. If the key has expired at `now`, removes it and returns the removed value.
     #[inline(always)]
-    pub fn lookup(&mut self, hash: u64, key: &[u8], now: Millis) -> LookupResult<'_> {
+    pub(crate) fn lookup(&mut self, hash: u64, key: &[u8], now: Millis) -> LookupResult<'_> {
         let Db { entries, wheel, volatile, expire_sum, hashes, .. } = self;
         match entries.get_mut(hash, key) {
             None => LookupResult::Absent,
@@ -357,7 +358,7 @@ impl Db {
     }
 
     /// Returns an approximately uniformly chosen entry in `scope`.
-    pub fn random(&self, scope: KeyScope, rng: &mut Rng) -> Option<EntryRef<'_>> {
+    pub(crate) fn random(&self, scope: KeyScope, rng: &mut Rng) -> Option<EntryRef<'_>> {
         if scope == KeyScope::All || self.volatile == self.len() {
             return self.entries.random(|| rng.next_u64());
         }
@@ -389,7 +390,7 @@ const PREFETCH: usize = 16;
 const HIDDEN_RETRY_MS: i64 = 1000;
 
 /// What the callback of active expiry receives for an expired key: first the key's name, then its removed value.
-pub enum ExpireStep<'a> {
+pub(crate) enum ExpireStep<'a> {
     Key(EntryRef<'a>),
     Value(RemovedValue),
 }
@@ -403,7 +404,7 @@ pub enum Replaced {
 }
 
 /// The result of a key lookup.
-pub enum LookupResult<'a> {
+pub(crate) enum LookupResult<'a> {
     Absent,
     Present(EntryMut<'a>),
     /// The key had expired and was deleted. Holds the removed value.
@@ -412,7 +413,7 @@ pub enum LookupResult<'a> {
 
 /// A view of one key, which may or may not exist, with mutable access to the database's expiry bookkeeping. Similar to
 /// `hash_map::Entry`.
-pub struct KeyEntry<'a> {
+pub(crate) struct KeyEntry<'a> {
     pub(super) state: KeyEntryState<'a>,
     expires: ExpireIndex<'a>,
     hashes: &'a mut HashWheel,

@@ -11,8 +11,9 @@
 
 use std::ops::{Deref, DerefMut, Index, IndexMut};
 
+use redstart_base::millis::Millis;
+
 use super::{Db, INITIAL_DATABASES};
-use crate::base::millis::Millis;
 
 const IDLE_VISIT_MS: i64 = 1000;
 

@@ -18,12 +18,13 @@ mod relocate;
 use std::collections::VecDeque;
 use std::ptr::NonNull;
 
+use redstart_base::bytes::is_same;
+use redstart_base::hash::HashSeed;
+use redstart_base::rng::Rng;
+
 use self::compression::Compression;
 use super::by_slot::{FINGERPRINT_BITS, KeysBySlot, SLOTS, SlotOf, position_of};
 use super::entry::{self, EntryCell, EntryRef, ExpireMeta, NewValue, RemovedValue, ValueBuf};
-use crate::base::bytes::is_same;
-use crate::base::hash::HashSeed;
-use crate::base::rng::Rng;
 use crate::ds::arena::DefragContext;
 use crate::ds::blocks::{Blocks, EvacuationBoundary};
 use crate::ds::table::{BucketDraws, Handle, Slot, Table};
@@ -102,12 +103,12 @@ impl Entries {
     }
 
     /// Returns the number of keys in a cluster hash slot.
-    pub(crate) fn count_in_slot(&self, slot: usize) -> usize {
+    pub fn count_in_slot(&self, slot: usize) -> usize {
         self.by_slot.as_ref().map_or(0, |by_slot| by_slot.1.count(slot))
     }
 
     /// Returns up to `count` entries from a cluster hash slot.
-    pub(crate) fn entries_in_slot(&self, slot: usize, count: usize) -> Vec<EntryRef<'_>> {
+    pub fn entries_in_slot(&self, slot: usize, count: usize) -> Vec<EntryRef<'_>> {
         let mut found = Vec::new();
         self.scan_slot(slot, 0, &mut (count as u64), |entry| found.push(entry));
         found.truncate(count);
@@ -117,7 +118,7 @@ impl Entries {
     /// Visits the entries of a cluster hash slot from the position `from` on, and subtracts them from `budget`. Returns
     /// the position of the next entry once the budget is used up, or `None` at the end of the slot. A key keeps its
     /// position, so a scan in several steps visits each key that exists throughout exactly once.
-    pub(crate) fn scan_slot<'a>(
+    pub fn scan_slot<'a>(
         &'a self,
         slot: usize,
         from: u64,
@@ -153,7 +154,7 @@ impl Entries {
     }
 
     /// Returns true if finding `count` keys through the slot index is faster than a scan of all keys.
-    pub(crate) fn is_index_faster(&self, count: usize) -> bool {
+    pub fn is_index_faster(&self, count: usize) -> bool {
         /// Finding one key through the slot index takes about as long as visiting this many keys in a full scan.
         const LOOKUP_COST: usize = 32;
         LOOKUP_COST * count <= self.len()
@@ -170,12 +171,12 @@ impl Entries {
         self.by_slot.as_ref().map(|by_slot| by_slot.1.hidden_slots()).unwrap_or_default()
     }
 
-    pub(crate) fn is_slot_hidden(&self, slot: usize) -> bool {
+    pub fn is_slot_hidden(&self, slot: usize) -> bool {
         self.by_slot.as_ref().is_some_and(|by_slot| by_slot.1.is_hidden(slot))
     }
 
     #[inline]
-    pub(crate) fn is_hidden(&self, key: &[u8]) -> bool {
+    pub fn is_hidden(&self, key: &[u8]) -> bool {
         self.by_slot.as_deref().is_some_and(|(slot_of, keys)| keys.hidden_len() > 0 && keys.is_hidden(slot_of(key)))
     }
 
@@ -184,7 +185,7 @@ impl Entries {
         self.by_slot.as_ref().map_or(0, |by_slot| by_slot.1.hidden_len())
     }
 
-    pub(crate) fn visible_len(&self) -> usize {
+    pub fn visible_len(&self) -> usize {
         self.len() - self.hidden_len()
     }
 
@@ -238,7 +239,7 @@ impl Entries {
     }
 
     #[inline]
-    pub fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<EntryMut<'_>> {
+    pub(crate) fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<EntryMut<'_>> {
         let slot = self.slot(hash, key)?;
         let at = pointer_of(slot.handle());
         Some(EntryMut { entries: self, slot, at })
@@ -309,17 +310,17 @@ impl Entries {
     }
 
     #[inline]
-    pub(crate) fn prefetch_bucket(&self, hash: u64) {
+    pub fn prefetch_bucket(&self, hash: u64) {
         self.table.prefetch_bucket(hash);
     }
 
     #[inline]
-    pub(crate) fn prefetch_entry(&self, hash: u64) {
+    pub fn prefetch_entry(&self, hash: u64) {
         self.table.prefetch_candidates(hash);
     }
 
     /// In cluster mode, prefetches the parts of the slot index that inserting these keys will touch.
-    pub(crate) fn prefetch_slot_index<'a>(&self, keys: impl Iterator<Item = (&'a [u8], u64)>) {
+    pub fn prefetch_slot_index<'a>(&self, keys: impl Iterator<Item = (&'a [u8], u64)>) {
         if let Some(by_slot) = &self.by_slot {
             by_slot.1.prefetch_inserts(keys.map(|(key, hash)| (by_slot.0(key), hash)));
         }
@@ -332,7 +333,7 @@ impl Entries {
 
     /// Like [`Entries::iter`], for a caller that reads all entries in full, such as a snapshot. The small entries come
     /// first, in the order of their pages, so that their cost is about the same whether or not they fit in the CPU cache.
-    pub(crate) fn iter_by_address(&self) -> impl Iterator<Item = EntryRef<'_>> {
+    pub fn iter_by_address(&self) -> impl Iterator<Item = EntryRef<'_>> {
         // SAFETY: every live block holds an initialised entry, and the arena is borrowed with `self`.
         let small = self.blocks.small_blocks().map(|at| unsafe { EntryRef::new(at, &self.compression) });
         small.chain(self.large_entries())
@@ -372,7 +373,7 @@ impl Entries {
     }
 
     /// Returns an approximately uniformly chosen entry. `random` supplies random bits.
-    pub fn random(&self, random: impl FnMut() -> u64) -> Option<EntryRef<'_>> {
+    pub(crate) fn random(&self, random: impl FnMut() -> u64) -> Option<EntryRef<'_>> {
         // SAFETY: the handle comes from this table, which is borrowed with `self`.
         self.table.random(random).map(|h| unsafe { entry_of(h, &self.compression) })
     }
@@ -392,13 +393,13 @@ impl Entries {
     }
 
     /// Presizes the table for `expected` keys, before a file of known size is loaded.
-    pub(crate) fn reserve(&mut self, expected: usize) {
+    pub fn reserve(&mut self, expected: usize) {
         self.table.reserve(expected);
     }
 
     /// Performs up to `steps` bucket splits or merges that were deferred while resizing was paused. Returns true if
     /// more remain.
-    pub fn rebalance(&mut self, steps: usize) -> bool {
+    pub(crate) fn rebalance(&mut self, steps: usize) -> bool {
         let seed = &self.seed;
         // SAFETY: the handles come from this table, so they point to live entries.
         self.table.rebalance(steps, |h| seed.hash(unsafe { entry_of(h, &self.compression) }.key()))
@@ -462,7 +463,7 @@ impl Entries {
     }
 
     /// Pauses or resumes table resizing, to limit copy-on-write while a forked child is running.
-    pub fn set_resize_paused(&mut self, paused: bool) {
+    pub(crate) fn set_resize_paused(&mut self, paused: bool) {
         self.table.set_resize_paused(paused);
     }
 
@@ -473,7 +474,7 @@ impl Entries {
     }
 
     /// Returns the approximate size of the slot index in bytes.
-    pub(crate) fn by_slot_bytes(&self) -> usize {
+    pub fn by_slot_bytes(&self) -> usize {
         self.by_slot.as_ref().map_or(0, |by_slot| by_slot.1.memory_usage())
     }
 
@@ -491,7 +492,7 @@ impl Entries {
     }
 
     /// Returns true if some entries own memory outside the arena, so that dropping must visit every entry.
-    pub(crate) fn needs_walk(&self) -> bool {
+    pub fn needs_walk(&self) -> bool {
         self.external_count > 0 || self.blocks.large_blocks() > 0
     }
 }
@@ -536,7 +537,7 @@ impl<'a> EntryMut<'a> {
     }
 
     #[inline]
-    pub fn entry(&self) -> EntryRef<'_> {
+    pub(crate) fn entry(&self) -> EntryRef<'_> {
         // SAFETY: the entry lives while `entries` is borrowed and `self` is not changed.
         unsafe { EntryRef::new(self.at, &self.entries.compression) }
     }
@@ -595,7 +596,7 @@ impl<'a> EntryMut<'a> {
 
     /// Replaces the entry's value, TTL and LRU/LFU bits. Returns the old value's heap allocations.
     #[inline(always)]
-    pub fn replace(&mut self, meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) -> RemovedValue {
+    pub(crate) fn replace(&mut self, meta: Option<ExpireMeta>, access: u32, value: NewValue<'_>) -> RemovedValue {
         match self.entries.compression {
             None => self.replace_verbatim(meta, access, value),
             Some(_) => self.replace_compressing(meta, access, value),
@@ -644,7 +645,7 @@ impl<'a> EntryMut<'a> {
     }
 
     /// Removes the key from the table. Returns its value's heap allocations.
-    pub fn remove(self) -> RemovedValue {
+    pub(crate) fn remove(self) -> RemovedValue {
         self.remove_and_release().0
     }
 

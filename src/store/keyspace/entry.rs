@@ -29,12 +29,13 @@ mod buffer;
 
 use std::ptr::NonNull;
 
+use redstart_base::copy;
+use redstart_base::millis::Millis;
+use redstart_base::num::{self, IntBuf};
+use redstart_base::shared_bytes::SharedBytes;
+
 use self::buffer::{BufferParts, RAW_PARTS};
 use super::entries::compression::{CompressedBytes, Compression};
-use crate::base::copy;
-use crate::base::millis::Millis;
-use crate::base::num::{self, IntBuf};
-use crate::base::shared_bytes::SharedBytes;
 use crate::ds::arena::DefragContext;
 use crate::ds::blocks::{Blocks, SMALL_MAX};
 use crate::ds::table::prefetch;
@@ -110,7 +111,7 @@ impl NewValue<'_> {
     }
 
     /// Returns true if a collection with these encoded bytes is small enough to store inline.
-    pub(crate) fn fits(bytes: &[u8]) -> bool {
+    pub fn fits(bytes: &[u8]) -> bool {
         bytes.len() <= SMALL_VALUE_MAX
     }
 
@@ -171,8 +172,8 @@ pub enum RemovedValue {
 /// A key's expire time and the id of its timing wheel record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExpireMeta {
-    pub expire_at: Millis,
-    pub record: u16,
+    pub(crate) expire_at: Millis,
+    pub(crate) record: u16,
 }
 
 impl ExpireMeta {
@@ -337,7 +338,7 @@ impl<'a> EntryRef<'a> {
 
     /// Returns the length of a string, or `None` for another type.
     #[inline]
-    pub fn string_len(self) -> Option<usize> {
+    pub(crate) fn string_len(self) -> Option<usize> {
         match self.stored_view() {
             Some(View::Int(i)) => Some(num::digits10_i64(i)),
             Some(View::Str(bytes)) => Some(bytes.len()),
@@ -376,7 +377,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// Returns the value if it is a string in a buffer of its own.
-    pub(crate) fn string_buffer(self) -> Option<&'a [u8]> {
+    pub fn string_buffer(self) -> Option<&'a [u8]> {
         match self.stored_view() {
             Some(View::Str(bytes)) if self.kind() == RAW => Some(bytes),
             _ => None,
@@ -444,7 +445,7 @@ impl<'a> EntryRef<'a> {
 
     /// Returns the encoding and bytes of the value if it is an inline collection.
     #[inline]
-    pub fn small(self) -> Option<(InlineEncoding, &'a [u8])> {
+    pub(crate) fn small(self) -> Option<(InlineEncoding, &'a [u8])> {
         let flags = self.flags();
         let encoding = match flags & KIND {
             LIST if flags & MODULE != 0 => InlineEncoding::Module,
@@ -487,12 +488,12 @@ impl<'a> EntryRef<'a> {
     }
 
     #[inline]
-    pub(crate) fn expires_at(self) -> Option<Millis> {
+    pub fn expires_at(self) -> Option<Millis> {
         self.expire_meta().map(|s| s.expire_at)
     }
 
     #[inline]
-    pub(crate) fn is_expired(self, now: Millis) -> bool {
+    pub fn is_expired(self, now: Millis) -> bool {
         self.flags() & HAS_TTL != 0 && self.expires_at().is_some_and(|at| at <= now)
     }
 
@@ -507,7 +508,7 @@ impl<'a> EntryRef<'a> {
         self.at.as_ptr() as usize
     }
 
-    pub(crate) fn is_string(self) -> bool {
+    pub fn is_string(self) -> bool {
         self.kind() < OBJECT
     }
 
@@ -536,7 +537,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// Returns the size of the entry's block in bytes, rounded up to its size class.
-    pub(crate) fn block_size(self) -> usize {
+    pub fn block_size(self) -> usize {
         Blocks::class_size(self.block_len())
     }
 
@@ -566,7 +567,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// Returns the heap bytes that the entry owns outside its block.
-    pub(crate) fn external_len(self) -> usize {
+    pub fn external_len(self) -> usize {
         match self.kind() {
             // SAFETY: the parts belong to this live entry.
             RAW => unsafe { self.raw_parts().capacity() },

@@ -19,12 +19,12 @@ mod pool;
 
 pub(crate) use history::History;
 use pool::{Candidate, Pool};
+use redstart_base::rng::Rng;
 
 use super::Keyspace;
 use super::access::{AccessClock, LFU_INIT, Segment};
 use super::db::{Db, KeyScope};
 use super::entry::EntryRef;
-use crate::base::rng::Rng;
 use crate::call::DbId;
 use crate::ds::table::BucketDraws;
 

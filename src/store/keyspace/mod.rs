@@ -11,40 +11,44 @@
 //!
 //! Counterpart in C Redis: `db.c`, `expire.c`.
 
-pub(crate) mod access;
+pub mod access;
 pub(crate) mod budget;
 pub(crate) mod by_slot;
 pub(crate) mod changes;
-pub(crate) mod compact;
-pub(crate) mod compression;
+pub mod compact;
+pub mod compression;
 mod databases;
-pub(crate) mod db;
+pub mod db;
 mod db_list;
 pub(crate) mod entries;
 pub(crate) mod entry;
-pub(crate) mod evict;
+pub mod evict;
 mod links;
 mod overwrite;
 mod queries;
 pub(crate) mod value_guard;
 
 pub use access::AccessClock;
-pub use budget::{MemoryBudget, MemoryLimit};
+pub use budget::MemoryBudget;
+pub(crate) use budget::MemoryLimit;
 pub use changes::{Change, DbChange, Removal};
-pub use db::{Db, Expire, ExpireStep, FieldExpireStep, KeyEntry, LookupResult, Replaced};
-pub use entries::{Entries, EntryMut};
+pub use db::{Db, Expire, Replaced};
+pub(crate) use db::{ExpireStep, FieldExpireStep, KeyEntry, LookupResult};
+pub use entries::Entries;
+pub(crate) use entries::EntryMut;
 pub use entry::{EntryRef, NewValue, RemovedValue, ValueBuf, View};
 pub use value_guard::ValueGuard;
 
 use std::collections::BTreeMap;
 
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+use redstart_base::num;
+use redstart_base::rng::Rng;
+use redstart_base::shared_bytes::SHARED_MIN;
+
 use self::changes::{ChangeLog, KeyChange};
 use self::db_list::DbList;
-use crate::base::hash::HashSeed;
-use crate::base::millis::Millis;
-use crate::base::num;
-use crate::base::rng::Rng;
-use crate::base::shared_bytes::SHARED_MIN;
 use crate::call::effects::{Subkeys, Touched};
 use crate::call::{Args, Call, Class, CmdError, DbId, Effects, Event, Garbage};
 use crate::value::{Limits, Typed};
@@ -68,7 +72,7 @@ pub struct Settings {
     /// to it.
     pub hide_expired: bool,
     /// Disables updates of the keys' LRU/LFU bits, to avoid copy-on-write while a forked child is running.
-    pub freeze_access: bool,
+    pub(crate) freeze_access: bool,
     /// `proto-max-bulk-len`: the maximum length of a string, in bytes.
     pub max_string: u64,
     /// Integers below this value are reported as shared by OBJECT REFCOUNT, as in Redis 7.0.
@@ -93,7 +97,7 @@ pub struct Settings {
 }
 
 /// The number of small integers that Redis 7.0 shares.
-pub(crate) const SHARED_INTEGERS: i64 = 10_000;
+pub const SHARED_INTEGERS: i64 = 10_000;
 
 impl Settings {
     fn new(seed: HashSeed) -> Settings {
@@ -143,7 +147,7 @@ pub struct Keyspace {
     pub access: AccessClock,
     pub settings: Settings,
     pub rng: Rng,
-    pub(crate) eviction_history: evict::History,
+    pub eviction_history: evict::History,
     pub compaction: compact::Compaction,
     /// The number of keys that RESTORE has stored without the protection from eviction that their payloads asked for.
     pub(crate) restored_protected_keys: u64,
@@ -170,14 +174,14 @@ pub mod event {
     //! Keyspace notification events that more than one command family raises.
     use super::{Class, Event};
 
-    pub(crate) const DEL: Event = Event::new(Class::GENERIC, "del");
+    pub const DEL: Event = Event::new(Class::GENERIC, "del");
     pub(crate) const EXPIRED: Event = Event::new(Class::EXPIRED, "expired");
     pub(crate) const EXPIRE: Event = Event::new(Class::GENERIC, "expire");
     pub(crate) const PERSIST: Event = Event::new(Class::GENERIC, "persist");
     /// Keyspace event: fields of a hash have expired.
     pub(crate) const FIELD_EXPIRED: Event = Event::new(Class::HASH, "hexpired");
     pub(crate) const KEY_MISS: Event = Event::new(Class::KEY_MISS, "keymiss");
-    pub(crate) const NEW: Event = Event::new(Class::NEW, "new");
+    pub const NEW: Event = Event::new(Class::NEW, "new");
 }
 
 impl Keyspace {
@@ -199,7 +203,7 @@ impl Keyspace {
     }
 
     /// Enables cluster mode, which indexes keys by hash slot. Must be called once, before any key is added.
-    pub(crate) fn enable_cluster_mode(&mut self, databases: usize, slot_of: by_slot::SlotOf) {
+    pub fn enable_cluster_mode(&mut self, databases: usize, slot_of: by_slot::SlotOf) {
         self.settings.cluster = true;
         self.selectable_databases = databases;
         self.databases = self.databases.max(databases);
@@ -207,12 +211,12 @@ impl Keyspace {
     }
 
     /// Returns true in a cluster that has only database 0, as a Redis cluster does.
-    pub(crate) fn is_single_database_cluster(&self) -> bool {
+    pub fn is_single_database_cluster(&self) -> bool {
         self.settings.cluster && self.selectable_databases == 1
     }
 
     /// Like [`Keyspace::database`], for a database that a client or the master names.
-    pub(crate) fn selectable_database(&mut self, number: u64) -> Option<DbId> {
+    pub fn selectable_database(&mut self, number: u64) -> Option<DbId> {
         if number < self.selectable_databases as u64 { self.database(number) } else { None }
     }
 
@@ -276,7 +280,7 @@ impl Keyspace {
         self.lookup(call.db(), key, call, LookupMode::Inspect).map(EntryMut::into_entry)
     }
 
-    pub(crate) fn inspect_in(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
+    pub fn inspect_in(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>) -> Option<EntryRef<'_>> {
         self.lookup(db, key, call, LookupMode::Inspect).map(EntryMut::into_entry)
     }
 
@@ -312,11 +316,7 @@ impl Keyspace {
 
     /// Returns the value of `key` as a `T`, or `WRONGTYPE`.
     #[inline]
-    pub(crate) fn read_typed<T: Typed>(
-        &mut self,
-        key: &[u8],
-        call: &mut Call<'_>,
-    ) -> Result<Option<T::Ref<'_>>, CmdError> {
+    pub fn read_typed<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<Option<T::Ref<'_>>, CmdError> {
         match self.read_buffered(key, call).map(EntryRef::buffered_collection) {
             None => Ok(None),
             Some(Some(value)) => T::of(value).map(Some).ok_or(CmdError::WrongType),
@@ -328,7 +328,7 @@ impl Keyspace {
     // The functions that return a `ValueGuard` are inlined so that the large guard is constructed in the caller's
     // frame.
     #[inline(always)]
-    pub(crate) fn write_typed<'k, T: Typed>(
+    pub fn write_typed<'k, T: Typed>(
         &'k mut self,
         key: &'k [u8],
         call: &mut Call<'_>,
@@ -342,7 +342,7 @@ impl Keyspace {
 
     /// Returns whether `key` exists, or `WRONGTYPE` if it does not hold a `T`. Looks the key up like
     /// [`Keyspace::write_typed`], but does not copy a small value out of its entry.
-    pub(crate) fn exists_for_write<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<bool, CmdError> {
+    pub fn exists_for_write<T: Typed>(&mut self, key: &[u8], call: &mut Call<'_>) -> Result<bool, CmdError> {
         let mut buf = ValueBuf::new();
         match self.write(key, call).map(|entry| entry.into_entry().collection(&mut buf)) {
             None => Ok(false),
@@ -461,7 +461,7 @@ impl Keyspace {
         self.delete_in(call.db(), key, call)
     }
 
-    pub(crate) fn delete_in(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>) -> bool {
+    pub fn delete_in(&mut self, db: DbId, key: &[u8], call: &mut Call<'_>) -> bool {
         self.delete_with_lazyfree(db, key, self.settings.lazy_server_del, call)
     }
 
@@ -471,7 +471,7 @@ impl Keyspace {
     }
 
     /// Like [`Keyspace::delete`], for a key that MIGRATE has moved to another server.
-    pub(crate) fn delete_migrated(&mut self, key: &[u8], call: &mut Call<'_>) -> bool {
+    pub fn delete_migrated(&mut self, key: &[u8], call: &mut Call<'_>) -> bool {
         self.delete_because(call.db(), key, self.settings.lazy_server_del, Removal::Migrated, call)
     }
 
@@ -484,7 +484,7 @@ impl Keyspace {
     }
 
     /// Sets or clears the expire time of a key. The caller raises the keyspace events.
-    pub fn set_expire(&mut self, key: &[u8], expire_at: Option<Millis>, call: &mut Call<'_>) -> bool {
+    pub(crate) fn set_expire(&mut self, key: &[u8], expire_at: Option<Millis>, call: &mut Call<'_>) -> bool {
         let exists = self.dbs[call.db().0 as usize].set_expire(key, expire_at, call.now);
         if exists {
             self.changes.record(call.db(), key, KeyChange::Expire);
@@ -520,7 +520,7 @@ impl Keyspace {
 
     /// Under an LRM policy, resets the idle time of the keys that were modified. A lookup for writing cannot do that,
     /// because the command may then change nothing.
-    pub(crate) fn record_modifications(&mut self, touched: &[Touched]) {
+    pub fn record_modifications(&mut self, touched: &[Touched]) {
         if !self.access.lrm || self.settings.freeze_access {
             return;
         }
@@ -534,7 +534,7 @@ impl Keyspace {
 
     /// Deletes a key if it has expired, even on a replica. Returns the key's expire time if the key still exists and
     /// has a TTL.
-    pub(crate) fn expire_one(&mut self, db: DbId, key: &[u8], now: Millis, fx: &mut Effects) -> Option<Millis> {
+    pub fn expire_one(&mut self, db: DbId, key: &[u8], now: Millis, fx: &mut Effects) -> Option<Millis> {
         let lazy = self.settings.lazy_expire;
         let db_of = &mut self.dbs[db.0 as usize];
         match db_of.lookup(db_of.entries.hash(key), key, now) {
@@ -549,12 +549,12 @@ impl Keyspace {
     }
 
     /// Selects the databases that active expiry and the sweep for stale records visit.
-    pub(crate) fn begin_expiry_poll(&mut self, now: Millis) {
+    pub fn begin_expiry_poll(&mut self, now: Millis) {
         self.dbs.activate_due(now, self.expires_actively());
     }
 
     /// Returns when active expiry must run next, unless a command sets an earlier expire time.
-    pub(crate) fn end_expiry_poll(&mut self, now: Millis) -> Option<Millis> {
+    pub fn end_expiry_poll(&mut self, now: Millis) -> Option<Millis> {
         self.dbs.deactivate(now, self.expires_actively())
     }
 
@@ -563,7 +563,7 @@ impl Keyspace {
     }
 
     /// Returns true if active expiry is enabled and any database has expire times to process.
-    pub(crate) fn may_expire(&self) -> bool {
+    pub fn may_expire(&self) -> bool {
         let any = || self.dbs.active().any(|db| db.volatile() > 0 || !db.wheel_is_empty());
         self.expires_actively() && any()
     }
@@ -611,7 +611,7 @@ impl Keyspace {
     /// Removes stale records from the expiry timing wheels of databases that have many. Stops at the first database
     /// that needs more than `budget` steps. Clients cannot observe this cleanup, so it may run even while expiry is
     /// disabled. Returns true if work remains.
-    pub(crate) fn sweep_stale_records(&mut self, budget: usize) -> bool {
+    pub fn sweep_stale_records(&mut self, budget: usize) -> bool {
         let mut more = false;
         self.dbs.for_each_active(|_, db| more = more || db.sweep(budget));
         more
@@ -646,35 +646,35 @@ impl Keyspace {
     }
 
     /// Returns true if any database has a hash with field TTLs.
-    pub(crate) fn has_expiring_hashes(&self) -> bool {
+    pub fn has_expiring_hashes(&self) -> bool {
         self.dbs.iter().any(|db| db.expiring_hashes() > 0)
     }
 
-    pub(crate) fn has_arrays(&self) -> bool {
+    pub fn has_arrays(&self) -> bool {
         self.dbs.iter().any(|db| db.entries.has_arrays())
     }
 
-    pub(crate) fn total_keys(&self) -> usize {
+    pub fn total_keys(&self) -> usize {
         self.dbs.iter().map(Db::len).sum()
     }
 
     /// Pauses or resumes table resizing and updates of the keys' LRU/LFU bits, to limit copy-on-write while a forked
     /// child is running.
-    pub(crate) fn set_fork_child_active(&mut self, active: bool) {
+    pub fn set_fork_child_active(&mut self, active: bool) {
         self.settings.freeze_access = active;
         self.dbs.iter_mut().for_each(|db| db.entries.set_resize_paused(active));
     }
 
     /// Returns the allocated but unused bytes in all arenas, including the arenas of values. These bytes are subtracted
     /// from the allocator's count of used memory.
-    pub(crate) fn spare_bytes(&self) -> usize {
+    pub fn spare_bytes(&self) -> usize {
         self.dbs.iter().map(|db| db.entries.spare_bytes()).sum()
     }
 }
 
 /// Converts a string to a value for insertion, using the integer encoding if the string is a canonical integer.
 #[inline]
-pub fn string(bytes: &[u8]) -> NewValue<'_> {
+pub(crate) fn string(bytes: &[u8]) -> NewValue<'_> {
     match bytes.first() {
         Some(b'0'..=b'9' | b'-') if bytes.len() <= 20 => match num::parse_i64(bytes) {
             Some(i) => NewValue::Int(i),
@@ -742,7 +742,7 @@ fn on_key_expired(lazy: bool, db: DbId, key: &[u8], changes: &mut ChangeLog, fx:
 /// Frees a removed value, synchronously if that is cheap and otherwise on the background thread. `lazy` is the
 /// applicable `lazyfree-*` setting. If it is true, smaller values go to the background thread too.
 #[inline]
-pub(crate) fn discard(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
+pub fn discard(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
     if !matches!(removed, RemovedValue::Plain) {
         discard_owned(removed, lazy, false, fx);
     }

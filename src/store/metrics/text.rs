@@ -5,8 +5,9 @@
 
 use std::io::Write;
 
+use redstart_base::{float, num};
+
 use super::{BUCKETS_USEC, Source};
-use crate::base::{float, num};
 
 pub type Labels<'a> = [(&'a str, &'a str)];
 

@@ -10,8 +10,9 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use crate::base::glob::{self, Case};
-use crate::base::segmented_map::SegmentedMap;
+use redstart_base::glob::{self, Case};
+use redstart_base::segmented_map::SegmentedMap;
+
 use crate::call::ClientRef;
 use crate::call::client_queue::{ClientQueue, Ticket};
 

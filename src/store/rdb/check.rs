@@ -8,12 +8,13 @@
 
 use std::io::Read;
 
+use redstart_base::millis::Millis;
+use redstart_base::num;
+
 use super::error::{RdbError, RdbWarning};
 use super::format::ReadPhase;
 use super::reader::{Checksum, Item, Reader};
 use super::{Loaded, ReadOptions, Unsupported};
-use crate::base::millis::Millis;
-use crate::base::num;
 use crate::value::{ValueRef, View};
 
 /// An item of an RDB file, other than a loaded key, that redis-check-rdb reports.
@@ -66,7 +67,7 @@ pub struct CheckStats {
     pub already_expired: u64,
     pub empty: u64,
     /// Number of keys whose values were skipped without decoding.
-    pub skipped: u64,
+    pub(crate) skipped: u64,
     pub functions: u64,
     /// Total number of items read, including keys, aux fields, database selectors and the end marker.
     pub items: u64,

@@ -7,9 +7,10 @@
 use std::fmt;
 use std::io;
 
+use redstart_base::errors::reason;
+use redstart_base::lzf::LzfError;
+
 use super::format::type_name;
-use crate::base::errors::reason;
-use crate::base::lzf::LzfError;
 use crate::value::module::LoadError;
 
 /// A decoding error, with the number of bytes consumed when it was detected.

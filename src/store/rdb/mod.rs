@@ -77,20 +77,21 @@ mod writer;
 pub use check::{CheckEvent, CheckFailure, CheckNote, CheckStats, KeyInfo, check};
 pub use error::{RdbError, RdbErrorKind, RdbWarning};
 pub use format::{
-    ARRAY_VERSION, EXPIRING_VERSION, PRODUCERS_VERSION, ReadPhase, TEMPLATE_VERSION, VALKEY_VERSION, VERSION,
+    ARRAY_VERSION, EXPIRING_VERSION, PRODUCERS_VERSION, TEMPLATE_VERSION, VALKEY_VERSION, VERSION,
     is_redis7_compatible, is_snapshot, type_name,
 };
+pub(crate) use payload::{DowngradedPayload, downgrade_payload, dump_without_field_expiry, lacks_checksum};
 pub use payload::{
-    DowngradedPayload, FunctionsError, PayloadError, downgrade_functions, downgrade_payload, dump_for_valkey,
-    dump_functions, dump_payload, dump_without_field_expiry, is_protected_from_eviction, lacks_checksum,
-    parse_functions, parse_payload,
+    FunctionsError, PayloadError, downgrade_functions, dump_for_valkey, dump_functions, dump_payload,
+    is_protected_from_eviction, parse_functions, parse_payload,
 };
 pub use reader::{Checksum, Entry, FLUSHED_DB_FIELD, Item, KeyCounts, ORIGIN_FIELD, Reader, SLOT_IMPORT_FIELD};
 pub use writer::{Access, AuxFields, ReplicationAux, Writer};
 
 pub use crate::value::View;
 
-use crate::base::hash::HashSeed;
+use redstart_base::hash::HashSeed;
+
 use crate::value::{Limits, Value};
 
 /// Strings longer than this are read into a buffer of their own, which the keyspace can take over.

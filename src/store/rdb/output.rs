@@ -10,9 +10,10 @@
 
 use std::io::{self, Write};
 
+use redstart_base::buffered::Buffered;
+use redstart_base::{crc64, lzf, num};
+
 use super::format::{Dialect, len, string_enc};
-use crate::base::buffered::Buffered;
-use crate::base::{crc64, lzf, num};
 use crate::ds::listpack::Listpack;
 
 /// Maximum length of a string that can represent a 32-bit integer.

@@ -10,6 +10,8 @@
 use std::fmt;
 use std::io::{self, Write};
 
+use redstart_base::{copy, crc64, num};
+
 use super::format::{
     ARRAY_VERSION, Dialect, EXPIRING_VERSION, PRODUCERS_VERSION, TEMPLATE_VERSION, VALKEY_VERSION, VERSION, kind, op,
 };
@@ -17,7 +19,6 @@ use super::object::{self, Decoded, Templates};
 use super::output::Output;
 use super::source::Source;
 use super::{RdbError, RdbErrorKind, ValueOwned, View};
-use crate::base::{copy, crc64, num};
 use crate::value::{HashRef, Limits, ValueRef};
 
 const FOOTER_BYTES: usize = 10;

@@ -10,6 +10,9 @@
 
 use std::io::Read;
 
+use redstart_base::millis::Millis;
+use redstart_base::num;
+
 use super::error::{RdbError, RdbErrorKind as Kind, RdbWarning};
 use super::format::{Dialect, FIRST_WITH_CHECKSUM, ReadPhase, TEMPLATE_VERSION, VALKEY_VERSION, kind, module, op};
 use super::input::{COMPRESSED_MAGIC, Input, LZ4_CHECKSUM_FLAGS, LZ4_FRAME_MAGIC, LZ4_HEADER, OnRead};
@@ -17,8 +20,6 @@ use super::object::{self, Decoded, Templates};
 use super::skip;
 use super::source::{BUFFER_BYTES, RdbString, Result, Source};
 use super::{Loaded, OWNED_FROM, ReadOptions, Trailing, Unsupported};
-use crate::base::millis::Millis;
-use crate::base::num;
 use crate::value::module::AuxRecord;
 
 /// Maximum length of a string that can represent a 64-bit integer.
@@ -182,7 +183,7 @@ impl<R: Read> Reader<R> {
         self.source.compressed_offset().unwrap_or(self.offset())
     }
 
-    pub(crate) fn key_counts(&self) -> KeyCounts {
+    pub fn key_counts(&self) -> KeyCounts {
         self.keys
     }
 
@@ -203,7 +204,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Returns the type of the entry that `next_item` was last reading, and its key if that had been read.
-    pub(crate) fn current_entry(&self) -> Option<(u8, Option<&[u8]>)> {
+    pub fn current_entry(&self) -> Option<(u8, Option<&[u8]>)> {
         let key = (self.phase == ReadPhase::ReadValue).then_some(&self.key[..]);
         self.code.map(|code| (code, key))
     }
@@ -213,7 +214,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Returns the input and any bytes that were read past the end of the RDB data.
-    pub(crate) fn into_parts(self) -> (R, Vec<u8>) {
+    pub fn into_parts(self) -> (R, Vec<u8>) {
         self.source.into_parts()
     }
 
@@ -266,7 +267,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Like `next_item`, but calls `on_read` regularly while it reads a large value.
-    pub(crate) fn next_item_observed(&mut self, on_read: OnRead<'_>) -> Result<Item<'_>> {
+    pub fn next_item_observed(&mut self, on_read: OnRead<'_>) -> Result<Item<'_>> {
         if let Some(checksum) = self.ended {
             return Ok(Item::Eof(checksum));
         }

@@ -15,11 +15,12 @@
 
 use std::io::{self, Read};
 
+use redstart_base::{crc64, lzf, num};
+
 use super::error::{RdbError, RdbErrorKind};
 use super::format::{len, string_enc};
 use super::input::{Input, Observed, OnRead};
 use super::{OWNED_FROM, RdbErrorKind as Kind};
-use crate::base::{crc64, lzf, num};
 
 /// Buffer size: large enough to keep system calls rare, and small enough to still be in the CPU cache when it is
 /// checksummed.
@@ -91,35 +92,39 @@ impl RdbString<'_> {
 impl<R: Read> Source<R> {
     /// Creates a source. `capacity` is raised to at least `OWNED_FROM`, so that a short string always fits in the
     /// buffer.
-    pub fn new(input: R, capacity: usize, crc_enabled: bool, limit: Option<u64>) -> Source<R> {
+    pub(crate) fn new(input: R, capacity: usize, crc_enabled: bool, limit: Option<u64>) -> Source<R> {
         let buf = vec![0; capacity.max(OWNED_FROM)];
         Source { input, buf, pos: 0, end: 0, crc_pos: 0, crc: 0, crc_enabled, buf_offset: 0, limit }
     }
 
     /// Returns the number of bytes consumed so far.
     #[inline]
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.buf_offset + self.pos as u64
     }
 
     /// Returns the number of remaining bytes, or `None` if the input size is unknown.
-    pub fn left(&self) -> Option<u64> {
+    pub(crate) fn left(&self) -> Option<u64> {
         self.limit.map(|limit| limit.saturating_sub(self.offset()))
     }
 
-    pub fn error(&self, kind: RdbErrorKind) -> RdbError {
+    pub(crate) fn error(&self, kind: RdbErrorKind) -> RdbError {
         RdbError { offset: self.offset(), kind, key: None }
     }
 
     #[cold]
-    pub fn fail<T>(&self, kind: RdbErrorKind) -> Result<T> {
+    pub(crate) fn fail<T>(&self, kind: RdbErrorKind) -> Result<T> {
         Err(self.error(kind))
     }
 
     /// Runs `decode` on this source, and calls `on_read` before each read of the input. The source that `decode` gets
     /// has the same type for every input, so the decoders are compiled only once.
     #[inline]
-    pub fn observed<T>(&mut self, on_read: OnRead<'_>, decode: impl FnOnce(&mut Source<Observed<'_>>) -> T) -> T {
+    pub(crate) fn observed<T>(
+        &mut self,
+        on_read: OnRead<'_>,
+        decode: impl FnOnce(&mut Source<Observed<'_>>) -> T,
+    ) -> T {
         let Source { pos, end, crc_pos, crc, crc_enabled, buf_offset, limit, .. } = *self;
         let input = Observed { input: &mut self.input, offset: buf_offset + end as u64, on_read };
         let buf = std::mem::take(&mut self.buf);
@@ -139,13 +144,13 @@ impl<R: Read> Source<R> {
 
     /// Returns true if the next string is compressed or has a length of more than 14 bits, so that it may be very long.
     #[inline]
-    pub fn may_be_long_string(&self) -> bool {
+    pub(crate) fn may_be_long_string(&self) -> bool {
         const LZF: u8 = len::SPECIAL | string_enc::LZF;
         matches!(self.buf[self.pos..self.end].first(), None | Some(&(len::BYTES_4 | len::BYTES_8 | LZF)))
     }
 
     /// Returns the CRC of all consumed bytes.
-    pub fn checksum(&mut self) -> u64 {
+    pub(crate) fn checksum(&mut self) -> u64 {
         self.update_crc();
         self.crc
     }
@@ -180,7 +185,7 @@ impl<R: Read> Source<R> {
     }
 
     #[inline]
-    pub fn byte(&mut self) -> Result<u8> {
+    pub(crate) fn byte(&mut self) -> Result<u8> {
         if self.pos == self.end {
             self.fill(1)?;
         }
@@ -191,7 +196,7 @@ impl<R: Read> Source<R> {
 
     /// Consumes and returns the next `len` bytes. `len` must not exceed `OWNED_FROM`.
     #[inline]
-    pub fn slice(&mut self, len: usize) -> Result<&[u8]> {
+    pub(crate) fn slice(&mut self, len: usize) -> Result<&[u8]> {
         if len > self.end - self.pos {
             self.fill(len)?;
         }
@@ -201,7 +206,7 @@ impl<R: Read> Source<R> {
     }
 
     #[inline]
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let mut bytes = [0; N];
         bytes.copy_from_slice(self.slice(N)?);
         Ok(bytes)
@@ -247,7 +252,7 @@ impl<R: Read> Source<R> {
     }
 
     /// Discards the next `len` bytes.
-    pub fn skip(&mut self, mut len: u64) -> Result<()> {
+    pub(crate) fn skip(&mut self, mut len: u64) -> Result<()> {
         self.check(len)?;
         while len > 0 {
             if self.pos == self.end {
@@ -286,7 +291,7 @@ impl<R: Read> Source<R> {
 
     /// Reads a length-encoded number, without checking it against the remaining input.
     #[inline]
-    pub fn length(&mut self) -> Result<u64> {
+    pub(crate) fn length(&mut self) -> Result<u64> {
         match self.length_or_special()? {
             LengthOrSpecial::Length(len) => Ok(len),
             LengthOrSpecial::Special(low) => self.fail(Kind::BadLengthEncoding(len::SPECIAL | low)),
@@ -295,14 +300,14 @@ impl<R: Read> Source<R> {
 
     /// Reads an element count, and checks that the remaining input has at least one byte per element.
     #[inline]
-    pub fn count(&mut self) -> Result<u64> {
+    pub(crate) fn count(&mut self) -> Result<u64> {
         let count = self.length()?;
         self.check(count)?;
         Ok(count)
     }
 
     #[inline(always)]
-    pub fn string(&mut self) -> Result<RdbString<'_>> {
+    pub(crate) fn string(&mut self) -> Result<RdbString<'_>> {
         // Fast path: almost all strings have a one-byte length and are already in the buffer.
         if let [len, rest @ ..] = &self.buf[self.pos..self.end]
             && len & len::SPECIAL == 0
@@ -365,13 +370,13 @@ impl<R: Read> Source<R> {
 /// The functions for a whole file, which may be compressed.
 impl<R: Read> Source<Input<R>> {
     /// Returns the number of consumed bytes of a compressed file, or `None` if the input is plain.
-    pub fn compressed_offset(&self) -> Option<u64> {
+    pub(crate) fn compressed_offset(&self) -> Option<u64> {
         self.input.compressed_offset()
     }
 
     /// Continues with the contents of an LZ4 frame whose first bytes, `consumed`, were just read. From here on, offsets
     /// refer to the decompressed data. Its size is unknown, and the frame's checksums replace the CRC.
-    pub fn start_frame(&mut self, consumed: &[u8]) {
+    pub(crate) fn start_frame(&mut self, consumed: &[u8]) {
         self.input.start_frame([consumed, &self.buf[self.pos..self.end]].concat());
         self.buf.resize(BUFFER_BYTES, 0);
         (self.pos, self.end, self.crc_pos, self.buf_offset) = (0, 0, 0, 0);
@@ -379,7 +384,7 @@ impl<R: Read> Source<Input<R>> {
     }
 
     /// Checks that the LZ4 frame ends here and is intact.
-    pub fn end_frame(&mut self) -> Result<()> {
+    pub(crate) fn end_frame(&mut self) -> Result<()> {
         match self.input.end_frame() {
             Ok(true) if self.pos == self.end => Ok(()),
             Ok(_) => self.fail(Kind::Io(io::Error::other("the LZ4 data continues after the end of the RDB data"))),
@@ -387,7 +392,7 @@ impl<R: Read> Source<Input<R>> {
         }
     }
 
-    pub fn input(&mut self) -> &mut R {
+    pub(crate) fn input(&mut self) -> &mut R {
         self.input.reader()
     }
 

@@ -2,11 +2,12 @@
 
 use std::io::{self, Read};
 
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_base::{buffered, crc64};
+
 use super::*;
-use crate::base::hash::HashSeed;
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
-use crate::base::{buffered, crc64};
 use crate::ds::listpack::Listpack;
 use crate::value::list::End;
 use crate::value::{Hash, Limits, List, Typed, Value};
@@ -148,7 +149,7 @@ fn random_value(rng: &mut Rng) -> TestValue {
         }
         _ => {
             let bytes = random_bytes(rng);
-            let int = crate::base::num::parse_i64(&bytes);
+            let int = redstart_base::num::parse_i64(&bytes);
             int.map_or(TestValue::Bytes(bytes), TestValue::Int)
         }
     }

@@ -10,11 +10,12 @@
 
 use std::io::{self, Write};
 
+use redstart_base::buffered::{BUFFER_BYTES, Progress};
+use redstart_base::millis::Millis;
+
 use super::format::{Dialect, TEMPLATE_VERSION, VALKEY_VERSION, op};
 use super::output::Output;
 use super::{View, WriteOptions};
-use crate::base::buffered::{BUFFER_BYTES, Progress};
-use crate::base::millis::Millis;
 use crate::value::ValueRef;
 use crate::value::module::{AuxPosition, ItemWriter};
 
@@ -69,7 +70,7 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes the standard aux fields of Redis 7.0, in the same order.
-    pub(crate) fn aux_fields(&mut self, fields: &AuxFields<'_>) -> io::Result<()> {
+    pub fn aux_fields(&mut self, fields: &AuxFields<'_>) -> io::Result<()> {
         self.aux(b"redis-ver", fields.redis_version.as_bytes())?;
         self.aux_int(b"redis-bits", i64::from(usize::BITS))?;
         self.aux_int(b"ctime", fields.created.secs())?;
@@ -96,7 +97,7 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes a module's record that belongs to no key. `save` supplies its items.
-    pub(crate) fn module_aux(
+    pub fn module_aux(
         &mut self,
         name: &str,
         version: u16,
@@ -165,7 +166,7 @@ impl<W: Write> Writer<W> {
     /// Returns the progress if it has advanced by `keys` keys or `bytes` bytes since the last report. Cheap enough to
     /// call after each entry.
     #[inline]
-    pub(crate) fn progress_every(&mut self, keys: u64, bytes: u64) -> Option<Progress> {
+    pub fn progress_every(&mut self, keys: u64, bytes: u64) -> Option<Progress> {
         let now = self.progress();
         self.reported.step(now, keys, bytes)
     }

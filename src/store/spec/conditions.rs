@@ -8,7 +8,7 @@
 use crate::call::Args;
 
 /// A condition on one key.
-pub(crate) struct Condition<'a> {
+pub struct Condition<'a> {
     /// The argument index of the key.
     pub key_at: usize,
     /// The string to compare the key's value with, or `None` to test whether the key exists.
@@ -18,7 +18,7 @@ pub(crate) struct Condition<'a> {
 }
 
 /// Parses the arguments of EXEC. Returns `None` if they are malformed.
-pub(crate) fn parse(args: Args<'_>) -> Option<Vec<Condition<'_>>> {
+pub fn parse(args: Args<'_>) -> Option<Vec<Condition<'_>>> {
     let (mut conditions, mut at) = (Vec::new(), 1);
     while at < args.len() {
         let kinds = [("IFEQ", true, true), ("IFNE", true, false), ("XX", false, true), ("NX", false, false)];

@@ -129,8 +129,9 @@ fn migrate(args: Args<'_>) -> KeyRefs {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::resp::Argv;
+
     use super::*;
-    use crate::resp::Argv;
 
     /// Formats the keys of a command line as `position:access` pairs.
     fn describe_keys(line: &str) -> String {

@@ -122,7 +122,7 @@ impl KeySpec {
     }
 
     /// A key count at argument `index`, followed by that many keys.
-    pub(crate) const fn numkeys(index: i16, flags: KeyFlags) -> KeySpec {
+    pub const fn numkeys(index: i16, flags: KeyFlags) -> KeySpec {
         KeySpec { begin: Begin::Index(index), find: Find::KeyNum { count_at: 0, first: 1, step: 1 }, flags }
     }
 
@@ -131,7 +131,7 @@ impl KeySpec {
     }
 
     /// Returns true if this specification has a key count, and the request's count is zero or invalid.
-    pub(crate) fn lacks_counted_keys(&self, args: Args<'_>) -> bool {
+    pub fn lacks_counted_keys(&self, args: Args<'_>) -> bool {
         matches!(self.find, Find::KeyNum { .. }) && self.positions(args).is_none_or(|positions| positions.len() == 0)
     }
 
@@ -151,7 +151,7 @@ impl KeySpec {
             Find::Range { last, step, limit } => (begin, range_end(begin, last, limit, argc), step as i64),
             Find::KeyNum { count_at, first, step } => {
                 let at = begin + count_at as i64;
-                let count = crate::base::num::parse_i64(args.opt(at as usize)?)?;
+                let count = redstart_base::num::parse_i64(args.opt(at as usize)?)?;
                 let first = begin + first as i64;
                 // Bound the count by the number of arguments, so that the multiplication below cannot overflow.
                 if count < 0 || count > argc {

@@ -7,11 +7,11 @@
 //!
 //! Counterpart in C Redis: `commands/*.json` and the corresponding fields of `struct redisCommand`.
 
-pub(crate) mod conditions;
+pub mod conditions;
 mod getkeys;
 mod keys;
-pub(crate) mod names;
-pub(crate) mod syntax;
+pub mod names;
+pub mod syntax;
 pub mod table;
 
 pub use keys::{Begin, Find, KeyFlags, KeySpec, extract_keys};
@@ -62,7 +62,7 @@ flags! {
 
 /// The command reads keys that are not among its arguments and may expire them lazily. The resulting DELs are
 /// propagated without MULTI/EXEC. COMMAND does not report this flag.
-pub(crate) const TOUCHES_ARBITRARY_KEYS: Flags = Flags::TOUCHES_ARBITRARY_KEYS;
+pub const TOUCHES_ARBITRARY_KEYS: Flags = Flags::TOUCHES_ARBITRARY_KEYS;
 
 impl Flags {
     pub const NONE: Flags = Flags::empty();
@@ -71,7 +71,7 @@ impl Flags {
         self.union(other)
     }
 
-    pub(crate) const fn without(self, other: Flags) -> Flags {
+    pub const fn without(self, other: Flags) -> Flags {
         self.difference(other)
     }
 
@@ -264,7 +264,7 @@ impl Spec {
     };
 
     /// Template for the HELP subcommand of a container command. Each use sets `name` and `since`.
-    pub(crate) const HELP: Spec = Spec {
+    pub const HELP: Spec = Spec {
         arity: 2,
         flags: LOADING.or(STALE),
         complexity: "O(1)",
@@ -273,7 +273,7 @@ impl Spec {
     };
 
     /// Returns the name without the container prefix, for example `set` for `config|set`.
-    pub(crate) fn short_name(&self) -> &'static str {
+    pub fn short_name(&self) -> &'static str {
         self.name.rsplit('|').next().unwrap_or(self.name)
     }
 
@@ -285,7 +285,7 @@ impl Spec {
 
     /// Returns all ACL categories of the command: the explicit ones and those implied by its flags. As in
     /// Redis 8, a module command is never in `@slow`, and is in `@fast` only if `acl` says so.
-    pub(crate) fn categories(&self) -> Categories {
+    pub fn categories(&self) -> Categories {
         let mut set = self.acl;
         let is_module = self.group == Group::Module;
         let implied = [
@@ -310,7 +310,7 @@ impl Spec {
     /// Returns true if the command may appear in an AOF: it modifies data, selects a database or delimits a
     /// transaction. AOF loading rejects all other commands. `is_data` is true for a command that needs only the
     /// keyspace.
-    pub(crate) fn belongs_in_aof(&self, is_data: bool) -> bool {
+    pub fn belongs_in_aof(&self, is_data: bool) -> bool {
         let frames = ["select", "multi", "exec", "discard"].contains(&self.name);
         // Redis 6.2 and earlier wrote scripts and script cache changes to the AOF verbatim.
         let scripts = ["eval", "evalsha", "script|load", "script|flush"].contains(&self.name);
@@ -321,7 +321,7 @@ impl Spec {
 
     /// Returns the legacy `(first key, last key, step)` triple of COMMAND, or zeros if the command has none. With
     /// `shard_channels`, shard channels count as keys, as they do in the COMMAND reply.
-    pub(crate) fn key_range(&self, shard_channels: bool) -> (i64, i64, i64) {
+    pub fn key_range(&self, shard_channels: bool) -> (i64, i64, i64) {
         let spans = self.keys.iter().filter(|k| shard_channels || !k.flags.has(KeyFlags::NOT_KEY));
         let mut range: Option<(i64, i64, i64)> = None;
         for key in spans {

@@ -17,13 +17,13 @@ const SIZE: usize = 2048;
 const WORD: usize = 8;
 
 /// Returns the first eight bytes of `name` as a lowercase `u64` word.
-pub(crate) fn lowercase_word(name: &[u8]) -> u64 {
+pub fn lowercase_word(name: &[u8]) -> u64 {
     lower_case(word_of(name))
 }
 
 /// Converts eight ASCII bytes to lowercase at once. Bytes other than uppercase letters are unchanged.
 #[inline]
-pub(crate) fn lower_case(word: u64) -> u64 {
+pub fn lower_case(word: u64) -> u64 {
     const EACH: u64 = 0x0101_0101_0101_0101;
     const HIGH: u64 = 0x80 * EACH;
     let low = word & !HIGH;
@@ -36,7 +36,7 @@ pub(crate) fn lower_case(word: u64) -> u64 {
 /// Returns true if two names are equal after their first eight bytes, ignoring case. The names must have the same
 /// length.
 #[inline]
-pub(crate) fn tails_match(one: &[u8], other: &[u8]) -> bool {
+pub fn tails_match(one: &[u8], other: &[u8]) -> bool {
     other.len() <= WORD || one[WORD..].eq_ignore_ascii_case(&other[WORD..])
 }
 

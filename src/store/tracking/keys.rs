@@ -11,9 +11,9 @@
 //! Counterpart in C Redis: `TrackingTable`, a radix tree of radix trees, in which disconnected clients stay until their
 //! keys change.
 
+use redstart_base::hash::HashSeed;
 use slab::Slab;
 
-use crate::base::hash::HashSeed;
 use crate::call::ClientRef;
 use crate::ds::table::{Handle, Table};
 
@@ -270,8 +270,9 @@ fn number_of(handle: Handle) -> usize {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
     use crate::call::ClientId;
 
     fn client(n: u64) -> ClientRef {

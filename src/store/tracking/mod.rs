@@ -9,7 +9,8 @@ mod keys;
 mod prefixes;
 
 pub use keys::{Keys, TrackerId};
-pub use prefixes::{Broadcast, Change, Prefixes};
+pub(crate) use prefixes::Prefixes;
+pub use prefixes::{Broadcast, Change};
 
 #[derive(Default)]
 pub struct Tracking {

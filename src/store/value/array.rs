@@ -6,9 +6,10 @@
 //!
 //! Counterpart in C Redis: `arTryEncodeFloat`, `arFormatFloat`.
 
-pub use crate::ds::sparse_array::{MAX_INDEX, SparseArray as Array, SparseArrayRef as ArrayRef};
+pub use crate::ds::sparse_array::SparseArrayRef as ArrayRef;
+pub(crate) use crate::ds::sparse_array::{MAX_INDEX, SparseArray as Array};
 
-use crate::base::float::{self, DoubleFormat};
+use redstart_base::float::{self, DoubleFormat};
 
 /// The low bits of a double, in which Redis keeps the type of an element.
 const TAG_BITS: u64 = 0b11;

@@ -22,12 +22,13 @@ mod signature;
 
 use std::borrow::Cow;
 
+use redstart_base::lz4::{self, Encoder};
+use redstart_base::rng::Rng;
+
 use self::candidates::{Candidates, Sample, Verdict};
 use self::dictionary::Dictionary;
 use self::signature::{CHANCE_BINS, Signature};
 use super::{HashRef, InlineEncoding, ModuleRef, ValueRef};
-use crate::base::lz4::{self, Encoder};
-use crate::base::rng::Rng;
 
 /// The range of lengths that are compressed. Shorter values save too little, and longer ones would delay each read.
 const MIN_LEN: usize = 64;
@@ -74,19 +75,19 @@ impl CompressionMode {
 }
 
 /// A value as the byte string that is compressed.
-pub(crate) struct Compressible<'a> {
+pub struct Compressible<'a> {
     /// The encoding of a collection, or `None` for a string.
-    pub encoding: Option<InlineEncoding>,
+    pub(crate) encoding: Option<InlineEncoding>,
     pub bytes: Cow<'a, [u8]>,
 }
 
 impl<'a> Compressible<'a> {
-    pub(crate) fn string(bytes: &'a [u8]) -> Compressible<'a> {
+    pub fn string(bytes: &'a [u8]) -> Compressible<'a> {
         Compressible { encoding: None, bytes: Cow::Borrowed(bytes) }
     }
 
     /// Returns `None` unless the value is a small hash without field TTLs or a small value of a module type.
-    pub(crate) fn collection(value: ValueRef<'a>) -> Option<Compressible<'a>> {
+    pub fn collection(value: ValueRef<'a>) -> Option<Compressible<'a>> {
         let (encoding, bytes) = match value {
             ValueRef::Hash(HashRef::Packed(pack)) => (InlineEncoding::Hash, Cow::Borrowed(pack.bytes())),
             ValueRef::Module(ModuleRef::Inline(bytes)) => (InlineEncoding::Module, Cow::Borrowed(bytes)),
@@ -130,10 +131,10 @@ pub struct CompressionStats {
     /// The bytes taken by dictionaries, samples and encoders.
     pub memory: u64,
     /// The part of `memory` in dictionaries that no value uses.
-    pub unused_memory: u64,
+    pub(crate) unused_memory: u64,
 }
 
-pub(crate) struct Compressor {
+pub struct Compressor {
     mode: CompressionMode,
     /// Indexed by id.
     dictionaries: Vec<Option<Dictionary>>,
@@ -176,7 +177,7 @@ fn pad(stored: &mut Vec<u8>, len: usize) {
 }
 
 impl Compressor {
-    pub(crate) fn new(mode: CompressionMode) -> Compressor {
+    pub fn new(mode: CompressionMode) -> Compressor {
         Compressor {
             mode,
             dictionaries: Vec::new(),
@@ -211,7 +212,7 @@ impl Compressor {
 
     /// Compresses a new value into `out`, and may sample it for the dictionaries. Returns false if the value should be
     /// stored uncompressed.
-    pub(crate) fn compress(&mut self, key_hash: u64, plain: &[u8], out: &mut Vec<u8>) -> bool {
+    pub fn compress(&mut self, key_hash: u64, plain: &[u8], out: &mut Vec<u8>) -> bool {
         if !self.mode.accepts(plain.len()) {
             return false;
         }
@@ -304,7 +305,7 @@ impl Compressor {
     }
 
     /// Counts a value as a user of its dictionary. Must be called before the next value is compressed.
-    pub(crate) fn retain(&mut self, stored: &[u8]) {
+    pub fn retain(&mut self, stored: &[u8]) {
         let (id, len, _) = parse(stored);
         self.compressed.add(len, stored.len());
         if let Some(Some(dictionary)) = self.dictionaries.get_mut(usize::from(id)) {
@@ -420,7 +421,7 @@ impl Compressor {
     }
 
     /// Adds this compressor's totals to `stats`.
-    pub(crate) fn add_stats(&self, stats: &mut CompressionStats) {
+    pub fn add_stats(&self, stats: &mut CompressionStats) {
         stats.compressed.values += self.compressed.values;
         stats.compressed.plain_bytes += self.compressed.plain_bytes;
         stats.compressed.stored_bytes += self.compressed.stored_bytes;

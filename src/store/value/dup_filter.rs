@@ -3,7 +3,8 @@
 //! The filter stores 32 bits of each member's hash and has no false negatives. Most members therefore need no linear
 //! search for duplicates, which would make loading quadratic.
 
-use crate::base::hash::HashSeed;
+use redstart_base::hash::HashSeed;
+
 use crate::ds::element::Elem;
 use crate::ds::pack::ForwardListpackRef;
 
@@ -75,9 +76,10 @@ pub(super) fn has_unique_fields(pairs: ForwardListpackRef<'_>, seed: &HashSeed) 
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::millis::Millis;
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::millis::Millis;
-    use crate::base::rng::Rng;
     use crate::ds::pack::ForwardListpack;
     use crate::value::{Hash, Limits, Set, Zset, hash, zset};
 

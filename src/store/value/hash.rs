@@ -13,10 +13,11 @@
 //!
 //! Counterpart in C Redis: the first half of `t_hash.c`; `hash-max-listpack-entries`, `hash-max-listpack-value`.
 
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+
 use super::{InlineEncoding, Limits, dup_filter};
-use crate::base::hash::HashSeed;
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
 use crate::ds::arena::DefragContext;
 use crate::ds::dict::{self, Dict};
 use crate::ds::element::{Elem, encoded_len};
@@ -31,7 +32,7 @@ mod lookup;
 pub use builder::HashBuilder;
 use expires::FieldExpires;
 use listpack_ex::{ListpackEx, ListpackExRef};
-pub use lookup::Lookup;
+pub(crate) use lookup::Lookup;
 
 /// The maximum size of a packed hash in bytes, regardless of the configured limits.
 const PACK_MAX: usize = 1 << 30;
@@ -98,7 +99,7 @@ impl Hash {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.as_ref().is_empty()
     }
 
@@ -260,7 +261,7 @@ impl Hash {
     }
 
     /// Removes up to `budget` expired fields, calling `each` and decrementing `budget` for every one.
-    pub fn expire(&mut self, now: Millis, budget: &mut usize, mut each: impl FnMut(&[u8])) {
+    pub(crate) fn expire(&mut self, now: Millis, budget: &mut usize, mut each: impl FnMut(&[u8])) {
         let table = match self {
             Hash::Packed(_) => return,
             Hash::ListpackEx(listpack) => return listpack.expire(now, budget, each),
@@ -433,7 +434,7 @@ impl<'a> HashRef<'a> {
     }
 
     #[inline]
-    pub fn contains(self, field: &[u8]) -> bool {
+    pub(crate) fn contains(self, field: &[u8]) -> bool {
         match self {
             HashRef::Packed(pack) => pack.find(field, 2).is_some(),
             HashRef::Table(table) => table.fields.contains(field),
@@ -452,7 +453,7 @@ impl<'a> HashRef<'a> {
 
     /// Returns the earliest expire time of any field. This scans a small hash completely; `HashRef::expire_lower_bound`
     /// is cheaper.
-    pub(crate) fn first_expire(self) -> Option<Millis> {
+    pub fn first_expire(self) -> Option<Millis> {
         match self {
             HashRef::Packed(_) => None,
             HashRef::ListpackEx(listpack) => listpack.first_expire(),
@@ -471,7 +472,7 @@ impl<'a> HashRef<'a> {
     /// Returns a lower bound on the fields' expire times without scanning the hash. `None` means that no field has a
     /// TTL.
     #[inline]
-    pub(crate) fn expire_lower_bound(self) -> Option<Millis> {
+    pub fn expire_lower_bound(self) -> Option<Millis> {
         match self {
             HashRef::ListpackEx(listpack) => listpack.expire_lower_bound(),
             _ => self.first_expire(),
@@ -509,7 +510,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Iterates over all fields with their values and optional expire times.
-    pub(crate) fn iter_with_expires(self) -> impl Iterator<Item = (Elem<'a>, Elem<'a>, Option<Millis>)> {
+    pub fn iter_with_expires(self) -> impl Iterator<Item = (Elem<'a>, Elem<'a>, Option<Millis>)> {
         let mut pairs = self.iter();
         std::iter::from_fn(move || match &mut pairs {
             Pairs::ListpackEx(listpack) => listpack.next(),
@@ -522,7 +523,7 @@ impl<'a> HashRef<'a> {
 
     /// Runs one step of HSCAN: calls `visit` for some fields. Returns the next cursor, or 0 at the end. A small hash is
     /// visited completely, regardless of the cursor.
-    pub fn scan(self, cursor: u64, mut visit: impl FnMut(Elem<'a>, Elem<'a>)) -> u64 {
+    pub(crate) fn scan(self, cursor: u64, mut visit: impl FnMut(Elem<'a>, Elem<'a>)) -> u64 {
         match self {
             HashRef::Packed(_) | HashRef::ListpackEx(_) => {
                 self.iter().for_each(|(field, value)| visit(field, value));
@@ -560,7 +561,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Returns the name reported by OBJECT ENCODING.
-    pub fn encoding(self) -> &'static str {
+    pub(crate) fn encoding(self) -> &'static str {
         match self {
             HashRef::Packed(pack) if pack.has_flag() => "hashtable",
             HashRef::Packed(_) => "listpack",
@@ -570,7 +571,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Returns the heap usage in bytes.
-    pub fn memory(self) -> usize {
+    pub(crate) fn memory(self) -> usize {
         match self {
             HashRef::Packed(pack) => pack.byte_len(),
             HashRef::ListpackEx(listpack) => listpack.bytes().len(),
@@ -581,7 +582,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Returns the approximate number of `free` calls needed to drop the hash.
-    pub fn free_effort(self) -> usize {
+    pub(crate) fn free_effort(self) -> usize {
         match self {
             HashRef::Packed(_) | HashRef::ListpackEx(_) => 1,
             HashRef::Table(table) | HashRef::TableAt(table, _) => {
@@ -591,7 +592,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Returns the fields and values if OBJECT ENCODING reports `listpack`.
-    pub(crate) fn as_listpack(self) -> Option<ForwardListpackRef<'a>> {
+    pub fn as_listpack(self) -> Option<ForwardListpackRef<'a>> {
         match self {
             HashRef::Packed(pack) if !pack.has_flag() => Some(pack),
             _ => None,
@@ -600,7 +601,7 @@ impl<'a> HashRef<'a> {
 
     /// Returns the statistics for DEBUG HTSTATS-KEY if OBJECT ENCODING reports `hashtable`. For a packed table, they
     /// describe the table that it would be converted to.
-    pub(crate) fn table_stats(self, seed: HashSeed) -> Option<TableStats> {
+    pub fn table_stats(self, seed: HashSeed) -> Option<TableStats> {
         match self {
             HashRef::Packed(pack) if pack.has_flag() => {
                 let mut copy = Hash::from_inline(InlineEncoding::Hash, pack.bytes().to_vec());

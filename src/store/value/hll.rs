@@ -20,7 +20,7 @@
 //! The low 14 bits of an element's hash select a register. The register stores the maximum number of trailing zeros
 //! seen in the other 50 bits, plus one.
 
-use crate::base::murmur::murmur64a;
+use redstart_base::murmur::murmur64a;
 
 mod dense;
 mod estimate;
@@ -28,10 +28,10 @@ mod sparse;
 #[cfg(test)]
 mod tests;
 
-pub use estimate::estimate;
-pub use sparse::{Run, runs};
+pub(crate) use estimate::estimate;
+pub(crate) use sparse::{Run, runs};
 
-pub const HEADER: usize = 16;
+pub(crate) const HEADER: usize = 16;
 pub(crate) const REGISTERS: usize = 1 << INDEX_BITS;
 pub(crate) const DENSE_LEN: usize = HEADER + REGISTERS / 4 * 3;
 /// The largest value that a 6-bit dense register can hold. Adding elements never produces a value this large.
@@ -47,7 +47,7 @@ const STALE: u8 = 0x80;
 /// All registers, unpacked to one byte each.
 pub type Registers = [u8; REGISTERS];
 /// The number of registers that have each value.
-pub type Histogram = [u32; REGISTER_MAX as usize + 1];
+pub(crate) type Histogram = [u32; REGISTER_MAX as usize + 1];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
@@ -76,7 +76,7 @@ fn is_dense(hll: &[u8]) -> bool {
 }
 
 /// Returns an empty HyperLogLog in the sparse encoding.
-pub fn empty() -> Vec<u8> {
+pub(crate) fn empty() -> Vec<u8> {
     let mut hll = vec![0; HEADER];
     hll[..MAGIC.len()].copy_from_slice(MAGIC);
     hll[ENCODING_AT] = 1;
@@ -99,7 +99,7 @@ pub(crate) fn invalidate_estimate(hll: &mut [u8]) {
 }
 
 /// Adds an element. Returns true if a register changed. `sparse_max` is `hll-sparse-max-bytes`.
-pub fn add(hll: &mut Vec<u8>, element: &[u8], sparse_max: usize) -> Result<bool, Corrupt> {
+pub(crate) fn add(hll: &mut Vec<u8>, element: &[u8], sparse_max: usize) -> Result<bool, Corrupt> {
     let (index, value) = register_for(element);
     raise(hll, index, value, sparse_max)
 }
@@ -194,7 +194,7 @@ pub(crate) fn raise_dense(registers: &mut [u8], index: usize, value: u8) -> bool
 }
 
 /// Merges `hll` into `registers`, taking the maximum of each register.
-pub(crate) fn merge(registers: &mut Registers, hll: &[u8]) -> Result<(), Corrupt> {
+pub fn merge(registers: &mut Registers, hll: &[u8]) -> Result<(), Corrupt> {
     if is_dense(hll) {
         dense::raise(registers, hll[HEADER..].try_into().map_err(|_| Corrupt)?);
         return Ok(());
@@ -210,7 +210,12 @@ pub(crate) fn merge(registers: &mut Registers, hll: &[u8]) -> Result<(), Corrupt
 
 /// Writes merged `registers` back to `hll`, which must be one of the merge's inputs. `force_dense` selects the dense
 /// encoding.
-pub fn store(hll: &mut Vec<u8>, registers: &Registers, force_dense: bool, sparse_max: usize) -> Result<(), Corrupt> {
+pub(crate) fn store(
+    hll: &mut Vec<u8>,
+    registers: &Registers,
+    force_dense: bool,
+    sparse_max: usize,
+) -> Result<(), Corrupt> {
     if force_dense {
         store_dense(hll, registers);
     } else {
@@ -237,7 +242,7 @@ fn raise_all(hll: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Res
 }
 
 /// Returns the estimated number of distinct elements.
-pub fn count(hll: &[u8]) -> Result<u64, Corrupt> {
+pub(crate) fn count(hll: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = [0; 64];
     if is_dense(hll) {
         // Use four histograms, so that adjacent registers with equal values do not stall on the same counter.

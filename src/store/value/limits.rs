@@ -5,7 +5,8 @@
 //!
 //! Counterpart in C Redis: `server.hash_max_listpack_entries` and similar fields.
 
-use crate::base::hash::HashSeed;
+use redstart_base::hash::HashSeed;
+
 use crate::ds::quicklist::NodeLimits;
 use crate::value::stream::IdmpLimits;
 

@@ -13,7 +13,8 @@ use std::ops::ControlFlow;
 use super::{InlineEncoding, Limits};
 use crate::ds::element::{self, Elem, Needle};
 use crate::ds::pack::{ForwardListpack, ForwardListpackRef};
-pub use crate::ds::quicklist::{End, Removed};
+pub use crate::ds::quicklist::End;
+pub(crate) use crate::ds::quicklist::Removed;
 use crate::ds::quicklist::{NodeLimits, PackRun, Quicklist};
 
 /// The size in bytes up to which a list stays packed whatever its length.
@@ -180,7 +181,7 @@ impl List {
     }
 
     /// Appends all elements of `more`, as if each were pushed on the right.
-    pub fn append(&mut self, more: ForwardListpackRef<'_>, limits: &Limits) {
+    pub(crate) fn append(&mut self, more: ForwardListpackRef<'_>, limits: &Limits) {
         if let List::Packed(pack) = self {
             let bytes = more.run().len();
             if may_pack(pack.len() + more.len(), pack.as_ref().byte_len() + bytes, limits) {
@@ -341,7 +342,7 @@ impl<'a> ListRef<'a> {
 
     /// Calls `visit` for up to `elements` elements from `index` towards the given end.
     #[inline]
-    pub fn range(self, index: usize, elements: usize, towards: End, mut visit: impl FnMut(Elem<'_>)) {
+    pub(crate) fn range(self, index: usize, elements: usize, towards: End, mut visit: impl FnMut(Elem<'_>)) {
         let mut left = elements;
         if left == 0 {
             return;
@@ -359,7 +360,7 @@ impl<'a> ListRef<'a> {
     }
 
     /// Calls `visit` with the encoded elements of each node. A packed list counts as one node.
-    pub(crate) fn each_node<E>(self, mut visit: impl FnMut(PackRun<'_>) -> Result<(), E>) -> Result<(), E> {
+    pub fn each_node<E>(self, mut visit: impl FnMut(PackRun<'_>) -> Result<(), E>) -> Result<(), E> {
         match self {
             ListRef::Quick(list) => list.each_node(visit),
             ListRef::Packed(pack) if pack.is_empty() => Ok(()),
@@ -368,13 +369,13 @@ impl<'a> ListRef<'a> {
     }
 
     /// Calls `visit` with the buffer of each quicklist node as it is stored, which may be compressed.
-    pub(crate) fn each_stored_node(self, visit: impl FnMut(&[u8])) {
+    pub fn each_stored_node(self, visit: impl FnMut(&[u8])) {
         if let ListRef::Quick(list) = self {
             list.each_stored_node(visit);
         }
     }
 
-    pub(crate) fn node_count(self) -> usize {
+    pub fn node_count(self) -> usize {
         match self {
             ListRef::Quick(list) => list.node_count(),
             ListRef::Packed(_) => 1,
@@ -383,7 +384,7 @@ impl<'a> ListRef<'a> {
 
     /// Returns the limits of the list's quicklist nodes. For a list that is still a single listpack, returns the limits
     /// that it would get on conversion.
-    pub(crate) fn node_limits(self, limits: &Limits) -> NodeLimits {
+    pub fn node_limits(self, limits: &Limits) -> NodeLimits {
         match self {
             ListRef::Quick(list) => list.limits(),
             ListRef::Packed(_) => node_limits(limits),
@@ -391,25 +392,25 @@ impl<'a> ListRef<'a> {
     }
 
     /// Returns the total uncompressed size of the encoded elements in bytes.
-    pub(crate) fn encoded_len(self) -> usize {
+    pub fn encoded_len(self) -> usize {
         match self {
             ListRef::Quick(list) => list.uncompressed(),
             ListRef::Packed(pack) => pack.byte_len(),
         }
     }
 
-    pub fn encoding(self) -> &'static str {
+    pub(crate) fn encoding(self) -> &'static str {
         "quicklist"
     }
 
-    pub fn memory(self) -> usize {
+    pub(crate) fn memory(self) -> usize {
         match self {
             ListRef::Packed(pack) => pack.byte_len(),
             ListRef::Quick(list) => list.memory(),
         }
     }
 
-    pub fn free_effort(self) -> usize {
+    pub(crate) fn free_effort(self) -> usize {
         match self {
             ListRef::Packed(_) => 1,
             ListRef::Quick(list) => list.free_effort(),

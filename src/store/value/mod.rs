@@ -9,26 +9,28 @@
 //!
 //! Counterpart in C Redis: `robj` and the data structure code in `t_*.c`.
 
-pub mod array;
+pub(crate) mod array;
 pub mod compression;
 mod dup_filter;
 pub mod hash;
-pub(crate) mod hll;
+pub mod hll;
 pub(crate) mod limits;
 pub mod list;
 pub mod module;
 pub(crate) mod set;
 pub mod stream;
-pub(crate) mod zset;
+pub mod zset;
 
-pub(crate) use crate::ds::element::{DigitBuf, Elem};
-pub use array::{Array, ArrayRef};
-pub use dup_filter::DupFilter;
+pub use crate::ds::element::{DigitBuf, Elem};
+pub(crate) use array::Array;
+pub use array::ArrayRef;
+pub(crate) use dup_filter::DupFilter;
 pub use hash::{Hash, HashRef};
 pub use limits::Limits;
 pub use list::{List, ListRef};
-pub use module::{ModuleBox, ModuleRef};
-pub use set::{Set, SetRef};
+pub(crate) use module::{ModuleBox, ModuleRef};
+pub use set::Set;
+pub(crate) use set::SetRef;
 pub use stream::Stream;
 pub use zset::{Zset, ZsetRef};
 
@@ -176,7 +178,7 @@ impl Value {
     }
 
     /// Returns the heap usage in bytes, including the `Value` itself.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         std::mem::size_of::<Value>() + self.as_ref().memory()
     }
 
@@ -250,7 +252,7 @@ impl Value {
 
     /// Returns the number of `free` calls needed to drop the value, which decides whether it is freed on the background
     /// thread.
-    pub fn free_effort(&self) -> usize {
+    pub(crate) fn free_effort(&self) -> usize {
         self.as_ref().free_effort()
     }
 }

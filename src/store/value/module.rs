@@ -1,6 +1,6 @@
 //! The extension point for value types that Redis provides through modules, such as JSON and Bloom filters.
 //!
-//! A type implements [`ModuleValue`] and is registered in `src/modules/mod.rs`. The rest of the server handles every
+//! A type implements [`ModuleValue`] and is registered in `src/modules/lib.rs`. The rest of the server handles every
 //! such type in the same way, through [`ModuleBox`] and [`ModuleRef`]. See docs/internals/modules.md.
 //!
 //! Invariants: the first byte of an inline value is the `INLINE_TAG` of a registered type.
@@ -143,14 +143,11 @@ struct Registered {
 static REGISTERED: OnceLock<Registered> = OnceLock::new();
 
 /// Sets the known value types and kinds of records. Only the first call has an effect.
-pub(crate) fn register(types: &'static [&'static [ModuleType]], aux_types: &'static [AuxType]) {
+pub fn register(types: &'static [&'static [ModuleType]], aux_types: &'static [AuxType]) {
     REGISTERED.get_or_init(|| Registered { types, aux_types });
 }
 
 fn registered() -> Registered {
-    // Unit tests share a process, and have no `main` that could do this before the first of them starts.
-    #[cfg(test)]
-    crate::modules::register();
     REGISTERED.get().copied().unwrap_or_default()
 }
 
@@ -158,8 +155,8 @@ fn registered() -> Registered {
 #[derive(Clone, Copy, Debug)]
 pub struct ModuleType {
     pub name: &'static str,
-    pub inline_tag: Option<u8>,
-    pub load: fn(&mut dyn ItemReader, u16) -> Result<ModuleBox, LoadError>,
+    pub(crate) inline_tag: Option<u8>,
+    pub(crate) load: fn(&mut dyn ItemReader, u16) -> Result<ModuleBox, LoadError>,
     from_inline: fn(Vec<u8>) -> ModuleBox,
 }
 
@@ -180,7 +177,7 @@ impl ModuleType {
     }
 
     /// Returns the registered type with this name.
-    pub fn find(name: &[u8]) -> Option<&'static ModuleType> {
+    pub(crate) fn find(name: &[u8]) -> Option<&'static ModuleType> {
         ModuleType::all().find(|known| known.name.as_bytes() == name)
     }
 
@@ -225,7 +222,7 @@ impl AuxType {
 }
 
 /// The object-safe part of [`ModuleValue`], whose methods are documented there.
-pub(crate) trait DynValue: Any + Debug + Send {
+pub trait DynValue: Any + Debug + Send {
     fn name(&self) -> &'static str;
     fn load_warning(&self) -> Option<&'static str>;
     fn version(&self) -> u16;
@@ -388,7 +385,7 @@ impl ModuleRef<'_> {
     }
 
     /// Calls `visit` with the value, which is a temporary copy if the value is stored inline.
-    pub(crate) fn with<R>(self, visit: impl FnOnce(&dyn DynValue) -> R) -> R {
+    pub fn with<R>(self, visit: impl FnOnce(&dyn DynValue) -> R) -> R {
         match self {
             ModuleRef::Inline(bytes) => visit(&*ModuleBox::from_inline(bytes.to_vec()).0),
             ModuleRef::Heap(value) => visit(&*value.0),

@@ -17,9 +17,10 @@ use std::collections::BTreeSet;
 
 pub use batch::{DistinctMembers, Lookup};
 
+use redstart_base::hash::HashSeed;
+use redstart_base::rng::Rng;
+
 use super::{DupFilter, InlineEncoding, Limits};
-use crate::base::hash::HashSeed;
-use crate::base::rng::Rng;
 use crate::ds::dict::{self, Dict};
 use crate::ds::element::{Elem, encoded_len};
 use crate::ds::intset::{Intset, IntsetRef};
@@ -82,11 +83,11 @@ impl Set {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.as_ref().len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         match self {
             Set::Ints(ints) => ints.is_empty(),
             Set::Packed(pack) => pack.is_empty(),
@@ -141,7 +142,7 @@ impl Set {
     /// Like [`insert`](Set::insert), for bulk loading. Every member of the set must be added through this method with
     /// the same `seen` filter.
     #[inline(always)]
-    pub fn fill(&mut self, member: Elem<'_>, seen: &mut DupFilter, limits: &Limits) -> bool {
+    pub(crate) fn fill(&mut self, member: Elem<'_>, seen: &mut DupFilter, limits: &Limits) -> bool {
         if !matches!(self, Set::Table(_))
             && seen.insert(member.canonical(), &limits.seed)
             && let Set::Packed(pack) = self
@@ -448,7 +449,7 @@ impl<'a> SetRef<'a> {
     }
 
     /// Runs one step of SSCAN and returns the next cursor. A small set is visited completely in one step.
-    pub fn scan(self, cursor: u64, mut visit: impl FnMut(Elem<'a>)) -> u64 {
+    pub(crate) fn scan(self, cursor: u64, mut visit: impl FnMut(Elem<'a>)) -> u64 {
         match self {
             SetRef::Table(dict) => dict.scan(cursor, |member, _| visit(Elem::Str(member))),
             _ => {
@@ -458,13 +459,13 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    pub fn encoding(self) -> &'static str {
+    pub(crate) fn encoding(self) -> &'static str {
         if matches!(self, SetRef::Ints(_)) { "intset" } else { "hashtable" }
     }
 
     /// Returns the statistics for DEBUG HTSTATS-KEY if OBJECT ENCODING reports `hashtable`. For a packed set, they
     /// describe a table with the same members.
-    pub(crate) fn table_stats(self, seed: HashSeed) -> Option<TableStats> {
+    pub fn table_stats(self, seed: HashSeed) -> Option<TableStats> {
         match self {
             SetRef::Ints(_) => None,
             SetRef::Packed(_) => {
@@ -479,7 +480,7 @@ impl<'a> SetRef<'a> {
     }
 
     /// Returns the heap usage in bytes.
-    pub fn memory(self) -> usize {
+    pub(crate) fn memory(self) -> usize {
         match self {
             SetRef::Ints(ints) => ints.byte_len(),
             SetRef::Packed(pack) => pack.byte_len(),
@@ -487,7 +488,7 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    pub fn free_effort(self) -> usize {
+    pub(crate) fn free_effort(self) -> usize {
         match self {
             SetRef::Table(dict) => dict.free_effort(),
             _ => 1,

@@ -15,8 +15,9 @@ mod tests;
 use std::iter::Rev;
 use std::ops::Range;
 
+use redstart_base::rng::Rng;
+
 use super::{DupFilter, InlineEncoding, Limits};
-use crate::base::rng::Rng;
 use crate::ds::element::{self, DigitBuf, Elem, Pos};
 use crate::ds::listpack::{self, Listpack};
 use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef};
@@ -121,7 +122,7 @@ impl Zset {
 
     /// Inserts or updates a member. `decide` receives the current score (`None` if the member is absent) and returns
     /// the new score, or `None` to change nothing. Returns the old score and the result of `decide`.
-    pub fn update(
+    pub(crate) fn update(
         &mut self,
         member: &[u8],
         limits: &Limits,
@@ -205,7 +206,7 @@ impl Zset {
 
 /// A builder for bulk-loading a sorted set. As long as members arrive in sorted order, they are appended to the
 /// listpack without a search.
-pub struct ZsetBuilder {
+pub(crate) struct ZsetBuilder {
     zset: Zset,
     seen: DupFilter,
     /// The position and score of the listpack's last member.
@@ -268,7 +269,7 @@ impl ZsetBuilder {
 }
 
 /// Appends a packed sorted set to a listpack in the RDB format, in which non-integer scores are decimal strings.
-pub(crate) fn write_listpack(pack: ForwardListpackRef<'_>, listpack: &mut Listpack) {
+pub fn write_listpack(pack: ForwardListpackRef<'_>, listpack: &mut Listpack) {
     let (mut run, mut buf) = (pack.run(), score::FormatBuf::default());
     let extra_per_pair = 2 * listpack::MAX_BACKLEN_WIDTH + size_of::<DigitBuf>();
     listpack.append_with(run.len() + pack.len() / 2 * extra_per_pair, |out| {
@@ -364,7 +365,7 @@ impl<'a> ZsetRef<'a> {
             && self.iter().all(|(member, _)| member.str_len() <= limits.zset_max_listpack_value)
     }
 
-    pub fn score(self, member: &[u8]) -> Option<f64> {
+    pub(crate) fn score(self, member: &[u8]) -> Option<f64> {
         match self {
             ZsetRef::Packed(pack) => pack.find(member, 2).map(|at| score_at(pack, at)),
             ZsetRef::Tree(tree) => tree.score(member),
@@ -383,7 +384,7 @@ impl<'a> ZsetRef<'a> {
     }
 
     /// Returns the number of members whose score is below `bound`, or also equal to it if `inclusive`.
-    pub fn count_below(self, bound: f64, inclusive: bool) -> usize {
+    pub(crate) fn count_below(self, bound: f64, inclusive: bool) -> usize {
         match self {
             ZsetRef::Tree(tree) => tree.count_below(bound, inclusive),
             ZsetRef::Packed(pack) if inclusive && bound == f64::INFINITY => pack.len() / 2,
@@ -396,7 +397,7 @@ impl<'a> ZsetRef<'a> {
 
     /// Returns the number of leading members that satisfy `below`, which must be true for a prefix of the members and
     /// false for the rest.
-    pub fn partition(self, mut below: impl FnMut(&[u8]) -> bool) -> usize {
+    pub(crate) fn partition(self, mut below: impl FnMut(&[u8]) -> bool) -> usize {
         match self {
             ZsetRef::Tree(tree) => tree.partition(|_, member| below(member)),
             ZsetRef::Packed(pack) => {
@@ -406,7 +407,7 @@ impl<'a> ZsetRef<'a> {
     }
 
     /// Iterates over the members in a range of ranks, in descending order if `reverse`.
-    pub fn range(self, ranks: Range<usize>, reverse: bool) -> Items<'a> {
+    pub(crate) fn range(self, ranks: Range<usize>, reverse: bool) -> Items<'a> {
         let end = ranks.end.min(self.len());
         let ranks = ranks.start.min(end)..end;
         match self {
@@ -434,7 +435,7 @@ impl<'a> ZsetRef<'a> {
     }
 
     /// Runs one step of ZSCAN and returns the next cursor. A packed set is visited completely in one step.
-    pub fn scan(self, cursor: u64, mut visit: impl FnMut(Elem<'a>, f64)) -> u64 {
+    pub(crate) fn scan(self, cursor: u64, mut visit: impl FnMut(Elem<'a>, f64)) -> u64 {
         match self {
             ZsetRef::Tree(tree) => tree.scan(cursor, |member, score| visit(Elem::Str(member), score)),
             ZsetRef::Packed(_) => {
@@ -444,7 +445,7 @@ impl<'a> ZsetRef<'a> {
         }
     }
 
-    pub fn encoding(self) -> &'static str {
+    pub(crate) fn encoding(self) -> &'static str {
         match self {
             ZsetRef::Packed(_) => "listpack",
             ZsetRef::Tree(_) => "skiplist",
@@ -452,14 +453,14 @@ impl<'a> ZsetRef<'a> {
     }
 
     /// Returns the heap usage in bytes.
-    pub fn memory(self) -> usize {
+    pub(crate) fn memory(self) -> usize {
         match self {
             ZsetRef::Packed(pack) => pack.byte_len(),
             ZsetRef::Tree(tree) => size_of::<ZsetTree>() + tree.memory(),
         }
     }
 
-    pub fn free_effort(self) -> usize {
+    pub(crate) fn free_effort(self) -> usize {
         match self {
             ZsetRef::Packed(_) => 1,
             ZsetRef::Tree(tree) => tree.free_effort(),

@@ -45,7 +45,7 @@ impl VectorIndex {
         self.slots.is_empty()
     }
 
-    pub fn contains(&self, id: u32) -> bool {
+    pub(crate) fn contains(&self, id: u32) -> bool {
         self.slots.contains_key(&id)
     }
 
@@ -73,18 +73,6 @@ impl VectorIndex {
         if slot < self.ids.len() {
             self.slots.insert(self.ids.get(slot)[0], slot);
         }
-        true
-    }
-
-    /// Gives the vector of `old` to the id `new` without changing the graph. Returns false, and does nothing, if `old`
-    /// has no vector or `new` has one.
-    pub fn change_id(&mut self, old: u32, new: u32) -> bool {
-        if self.contains(new) {
-            return false;
-        }
-        let Some(slot) = self.slots.remove(&old) else { return false };
-        self.slots.insert(new, slot);
-        self.ids.get_mut(slot)[0] = new;
         true
     }
 

@@ -35,7 +35,7 @@ pub(super) fn prefetch<T>(data: &[T]) {
     let range = data.as_ptr_range();
     let mut line = range.start.addr() & !63;
     while line < range.end.addr() {
-        crate::base::prefetch::prefetch(line as u64);
+        redstart_base::prefetch::prefetch(line as u64);
         line += 64;
     }
 }

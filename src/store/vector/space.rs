@@ -85,14 +85,6 @@ impl Space {
         (1..=MAX_DIMENSION).contains(&dimension).then_some(Space { element, metric, dimension, kernel, formula })
     }
 
-    pub fn element(&self) -> Element {
-        self.element
-    }
-
-    pub fn metric(&self) -> Metric {
-        self.metric
-    }
-
     pub fn dimension(&self) -> usize {
         self.dimension
     }

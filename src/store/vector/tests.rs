@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 
 const ELEMENTS: [Element; 6] = [Element::F32, Element::F64, Element::F16, Element::BF16, Element::I8, Element::U8];
 

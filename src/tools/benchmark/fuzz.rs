@@ -16,14 +16,15 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use redstart_base::quote;
+use redstart_base::resp::encode;
+use redstart_base::resp::reader::{self, Element};
+use redstart_os::sys::clock;
+
 use super::load::Node;
 use super::options::{Options, THREADS_MAX};
 use super::{DEFAULT_REQUESTS, connect, output_error};
-use crate::base::quote;
-use crate::resp::encode;
-use crate::resp::reader::{self, Element};
-use crate::sys::clock;
-use crate::tools::connection::{Session, elements, reason};
+use crate::connection::{Session, elements, reason};
 
 use commands::{Command, Generator};
 

@@ -98,8 +98,9 @@ impl Latencies {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     /// Returns random durations of all magnitudes, biased towards short ones.
     fn durations(rng: &mut Rng) -> Vec<u64> {

@@ -4,7 +4,7 @@
 
 use super::requests::{Request, Test};
 use super::topology::NodeSelection;
-use crate::tools::connection::{ConnectOptions, Login, ResolvedAddr};
+use crate::connection::{ConnectOptions, Login, ResolvedAddr};
 
 /// One server, or one node of a cluster.
 #[derive(Clone, Debug)]

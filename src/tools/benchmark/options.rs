@@ -10,8 +10,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use super::fuzz::{Extras, LogLevel};
 use super::topology::NodeSelection;
-use crate::tools::connection::Server;
-use crate::tools::tls;
+use crate::connection::Server;
+use crate::tls;
 
 pub const THREADS_MAX: usize = 500;
 const SIZE_MAX: usize = 1 << 30;
@@ -135,7 +135,7 @@ impl Options {
             match &*name {
                 "--help" => return Err(EarlyExit { out: USAGE.to_owned(), error: String::new(), code: 0 }),
                 "-v" | "--version" => {
-                    let out = crate::tools::version_line("redis-benchmark", version);
+                    let out = crate::version_line("redis-benchmark", version);
                     return Err(EarlyExit { out, error: String::new(), code: 0 });
                 }
                 _ if options.server.tls.flag(&name) => continue,

@@ -13,11 +13,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
+use redstart_base::errors::reason;
+use redstart_os::sys::clock::monotonic_ns;
+
 use super::latency::Latencies;
 use super::load::Load;
 use super::worker::Worker;
-use crate::base::errors::reason;
-use crate::sys::clock::monotonic_ns;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 

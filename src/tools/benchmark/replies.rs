@@ -8,8 +8,8 @@
 //!
 //! Counterpart in C Redis: `redisGetReply`, which allocates an object for each reply.
 
-use crate::base::num;
-use crate::resp::reader::Malformed;
+use redstart_base::num;
+use redstart_base::resp::reader::Malformed;
 
 /// The maximum length of a line in a reply. A longer line is a protocol error.
 const MAX_LINE_LEN: usize = 1 << 20;
@@ -112,8 +112,9 @@ fn length(text: &[u8]) -> Result<u64, Malformed> {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     const SAMPLES: &[&[u8]] = &[
         b"+OK\r\n",

@@ -8,12 +8,13 @@
 
 use std::io::{self, Write};
 
+use redstart_base::quote;
+
 use super::latency::{CumulativeCount, Latencies};
 use super::load::Load;
 use super::options::Output;
 use super::pool::{Outcome, Progress};
 use super::topology::NodeSelection;
-use crate::base::quote;
 
 pub const CSV_HEADER: &str = "\"test\",\"rps\",\"avg_latency_ms\",\"min_latency_ms\",\"p50_latency_ms\",\
                             \"p95_latency_ms\",\"p99_latency_ms\",\"max_latency_ms\"";

@@ -7,10 +7,11 @@
 //!
 //! Counterpart in C Redis: the end of `main` in `redis-benchmark.c`, `randomizeClientKey`.
 
+use redstart_base::num;
+use redstart_base::resp::encode;
+use redstart_base::rng::Rng;
+
 use super::functions;
-use crate::base::num;
-use crate::base::rng::Rng;
-use crate::resp::encode;
 
 /// The placeholder for a 12-digit number.
 const NUMBER: &[u8] = b"__rand_int__";

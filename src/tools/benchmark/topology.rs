@@ -8,10 +8,11 @@
 
 use std::io;
 
+use redstart_base::resp::reader::Element;
+use redstart_base::slots::{SLOTS, Slot};
+
 use super::load::{Load, Node};
-use crate::base::slots::{SLOTS, Slot};
-use crate::resp::reader::Element;
-use crate::tools::connection::{Endpoint, ResolvedAddr, Session, elements, reason};
+use crate::connection::{Endpoint, ResolvedAddr, Session, elements, reason};
 
 /// Which cluster nodes receive requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

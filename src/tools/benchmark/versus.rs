@@ -10,12 +10,13 @@
 use std::fs;
 use std::io::{self, Write};
 
+use redstart_base::resp::reader::Element;
+
 use super::load::{Load, Node};
 use super::options::Output;
 use super::pool::{Job, WorkerPool, with_pool};
 use super::report::json;
-use crate::resp::reader::Element;
-use crate::tools::connection::{Session, elements};
+use crate::connection::{Session, elements};
 
 /// The number of measured pairs of runs per test. A pair is one run against each of the two servers.
 pub const PAIRS: u64 = 9;

@@ -15,6 +15,11 @@ use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
 
 use mio::Token;
+use redstart_base::resp::encode;
+use redstart_base::rng::Rng;
+use redstart_os::net::stream::IoStatus;
+use redstart_os::net::{Reactor, Ready, Stream};
+use redstart_os::sys::clock::{monotonic_ns, ns_to_ticks, ticks, ticks_to_ns};
 
 use super::latency::Latencies;
 use super::load::Load;
@@ -22,13 +27,8 @@ use super::pool::{Job, Report, Shared, ThreadCounters};
 use super::replies::Replies;
 use super::requests::Request;
 use super::topology::{self, NodeSelection};
-use crate::base::rng::Rng;
-use crate::net::stream::IoStatus;
-use crate::net::{Reactor, Ready, Stream};
-use crate::resp::encode;
-use crate::sys::clock::{monotonic_ns, ns_to_ticks, ticks, ticks_to_ns};
-use crate::tools::connection::reason;
-use crate::tools::tls;
+use crate::connection::reason;
+use crate::tls;
 
 /// The longest wait before a thread checks its stop flag.
 const MAX_POLL_TIMEOUT: Duration = Duration::from_millis(100);

@@ -12,9 +12,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use crate::aof;
-use crate::aof::checksum::{self, ChecksumFileError, Checksums, Coverage, Damage, RunningChecksum, Verifier};
-use crate::sys::files;
+use redstart_os::sys::files;
+use redstart_store::aof;
+use redstart_store::aof::checksum::{self, ChecksumFileError, Checksums, Coverage, Damage, RunningChecksum, Verifier};
 
 /// The permissions of a new checksum file. Like other data files, it is readable only by its owner.
 const MODE: u32 = 0o600;

@@ -11,8 +11,9 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
-use crate::resp::request::STRICT_MAX;
-use crate::tools::printable;
+use redstart_base::resp::request::STRICT_MAX;
+
+use crate::printable;
 
 /// The maximum number of bytes kept of a command's name and of its first argument.
 pub const MAX_STORED_ARG: usize = 128;

@@ -15,14 +15,15 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use redstart_os::sys::file_lock::FileLock;
+use redstart_store::aof::checksum::{Coverage, Damage};
+use redstart_store::aof::timeline::GAP;
+
 use super::checksums::{self, ChecksumStatus};
 use super::scan::{Command, Event, Scan, leading_number};
 use super::{Check, CheckError, Mode, Verdict, truncate};
-use crate::aof::checksum::{Coverage, Damage};
-use crate::aof::timeline::GAP;
-use crate::sys::file_lock::FileLock;
-use crate::tools::check_dump::{self, Extra, Intact};
-use crate::tools::{printable, reason};
+use crate::check_dump::{self, Extra, Intact};
+use crate::{printable, reason};
 
 /// The maximum number of commands printed in a list of commands that the server would refuse, or that lie in a damaged
 /// part of the file.

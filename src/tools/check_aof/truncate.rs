@@ -15,10 +15,9 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
-
-use crate::aof::Manifest;
-use crate::sys::file_lock::{FileLock, FlockGuard, LockError, LockInfo, LockMode};
-use crate::sys::{clock, files};
+use redstart_os::sys::file_lock::{FileLock, FlockGuard, LockError, LockInfo, LockMode};
+use redstart_os::sys::{clock, files};
+use redstart_store::aof::Manifest;
 
 /// Locks the AOF that `part` belongs to, so that no server can use it until the lock is dropped. Fails if a running
 /// server holds the lock.

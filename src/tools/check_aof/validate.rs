@@ -6,12 +6,13 @@
 //!
 //! Counterpart in C Redis: the command lookup in `loadSingleAppendOnlyFile`. Redis's checker has no such check.
 
+use redstart_base::num;
+use redstart_server::commands::specs;
+use redstart_store::spec::Table;
+use redstart_store::spec::table::LookupError;
+
 use super::scan::Command;
-use crate::base::num;
-use crate::server::commands::specs;
-use crate::spec::Table;
-use crate::spec::table::LookupError;
-use crate::tools::printable;
+use crate::printable;
 
 pub struct CommandValidator {
     table: Table,

@@ -8,9 +8,9 @@
 
 use std::io::{self, Write};
 
-use crate::base::rng::Rng;
-use crate::value::View;
-use crate::value::compression::{Compressible, CompressionMode, CompressionStats, Compressor};
+use redstart_base::rng::Rng;
+use redstart_store::value::View;
+use redstart_store::value::compression::{Compressible, CompressionMode, CompressionStats, Compressor};
 
 pub struct Estimate {
     /// The compressor of the selected database.

@@ -8,9 +8,10 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
-use crate::base::millis::Millis;
-use crate::rdb::{CheckEvent, CheckNote, KeyInfo};
-use crate::tools::{LibraryCheck, printable};
+use redstart_base::millis::Millis;
+use redstart_store::rdb::{CheckEvent, CheckNote, KeyInfo};
+
+use crate::{LibraryCheck, printable};
 
 /// The default of the `databases` directive.
 const DEFAULT_DATABASES: u64 = 16;

@@ -7,8 +7,9 @@
 
 use std::fmt;
 
-use crate::rdb::VALKEY_VERSION;
-use crate::tools::printable;
+use redstart_store::rdb::VALKEY_VERSION;
+
+use crate::printable;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Product {

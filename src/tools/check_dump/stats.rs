@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use crate::base::millis::Millis;
-use crate::rdb::KeyInfo;
+use redstart_base::millis::Millis;
+use redstart_store::rdb::KeyInfo;
 
 const TYPES: [&str; 8] = ["string", "list", "set", "zset", "hash", "module", "stream", "array"];
 

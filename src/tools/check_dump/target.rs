@@ -11,13 +11,14 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
+use redstart_base::quote;
+use redstart_store::rdb::{Item, ReadOptions, Reader, VALKEY_VERSION, View};
+use redstart_store::value::ValueRef;
+use redstart_store::value::module::AuxType;
+
 use super::release::{Feature, Release, Support};
-use crate::base::quote;
-use crate::rdb::{Item, ReadOptions, Reader, VALKEY_VERSION, View};
-use crate::tools::LibraryCheck;
-use crate::tools::library_name;
-use crate::value::ValueRef;
-use crate::value::module::AuxType;
+use crate::LibraryCheck;
+use crate::library_name;
 
 /// The number of names that are listed for each feature.
 const MAX_LISTED: usize = 10;
@@ -170,8 +171,9 @@ impl Findings<'_> {
 
 #[cfg(test)]
 mod tests {
+    use redstart_store::value::module::ModuleType;
+
     use super::*;
-    use crate::value::module::ModuleType;
 
     #[test]
     fn every_built_in_module_type_has_a_feature() {

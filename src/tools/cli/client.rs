@@ -12,13 +12,13 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use redstart_base::resp::{encode, reader};
 
 use super::keynames::KeySource;
 use super::options::Protocol;
 use super::reply::Reply;
 use super::stdio::eprint_line;
-use crate::resp::{encode, reader};
-use crate::tools::connection::{self, Endpoint, Login, Server, Session};
+use crate::connection::{self, Endpoint, Login, Server, Session};
 
 /// An I/O or protocol error that ended the connection.
 #[derive(Clone, Debug, PartialEq, Eq)]

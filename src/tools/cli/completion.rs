@@ -5,9 +5,10 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_store::spec::syntax;
+
 use super::help;
 use super::keynames::{KeySource, pattern, quote_if_needed, words};
-use crate::spec::syntax;
 
 /// The arguments of INFO. The server cannot list them, because `INFO everything` omits some sections.
 const INFO_SECTIONS: &str = "all clients cluster commandstats cpu default errorstats everything hotkeys keyspace \

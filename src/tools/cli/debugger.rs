@@ -9,6 +9,8 @@
 
 use std::io::{self, Write};
 
+use redstart_base::{quote, text_file};
+
 use super::client::ConnectionError;
 use super::format::{self, Output};
 use super::lines::{self, ControlFlow, InputHelp, LineSource};
@@ -17,7 +19,6 @@ use super::repl::Repl;
 use super::reply::Reply;
 use super::stdio::eprint_line;
 use super::{CliError, eval_command};
-use crate::base::{quote, text_file};
 
 const BANNER: &str = "\
 Lua debugging session started, please use:

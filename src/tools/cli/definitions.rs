@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use redstart_store::value::module::{AuxRecord, AuxType};
+
 use super::deployment::{Deployment, Failure, Info, Node, bytes_of, is_unknown, text_of};
 use super::reply::Reply;
-use crate::tools::{library_name, printable};
-use crate::value::module::{AuxRecord, AuxType};
+use crate::{library_name, printable};
 
 /// The library that marks a target as an unfinished copy. It is not part of the data.
 pub const MARKER_LIBRARY: &str = "redstart_migration";

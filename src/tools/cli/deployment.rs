@@ -15,11 +15,12 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use redstart_base::slots::{Slot, SlotSet};
+
 use super::cluster::nodes::NodeInfo;
 use super::options::Options;
 use super::reply::Reply;
-use crate::base::slots::{Slot, SlotSet};
-use crate::tools::connection::{Endpoint, Server};
+use crate::connection::{Endpoint, Server};
 pub use node::{Failure, Info, Node, TIMEOUT, Version, broadcast, bytes_of, is_demoted, is_unknown, text_of};
 pub use size_limit::SizeLimit;
 

@@ -6,9 +6,10 @@
 //!
 //! Counterpart in C Redis: `cliFormatReply` and the functions it calls.
 
+use redstart_base::quote;
+
 use super::escape::Charset;
 use super::reply::Reply;
-use crate::base::quote;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {

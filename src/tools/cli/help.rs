@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-use crate::server::commands::specs;
-use crate::spec::syntax::{self, Argument, ArgumentType};
-use crate::spec::{Categories, Group, Spec};
+use redstart_server::commands::specs;
+use redstart_store::spec::syntax::{self, Argument, ArgumentType};
+use redstart_store::spec::{Categories, Group, Spec};
 
 /// The repetition of a longer group of arguments is abbreviated, as in `[field ...]` or `[...]`.
 const MAX_REPEATED_LEN: usize = 100;
@@ -36,7 +36,7 @@ Set your preferences in ~/.redisclirc
 ";
 
 /// Prints the help for the arguments `words`. `version` is the version of redis-cli.
-pub fn print_help(words: &[Vec<u8>], version: &str, out: &mut impl Write) -> io::Result<()> {
+pub(crate) fn print_help(words: &[Vec<u8>], version: &str, out: &mut impl Write) -> io::Result<()> {
     if words.is_empty() {
         return write!(out, "redis-cli {version}\n{GENERAL}");
     }
@@ -129,7 +129,7 @@ fn format_argument(argument: &Argument) -> String {
 }
 
 /// The token and flags that determine how an argument's syntax is displayed.
-pub struct ArgumentSyntax {
+pub(crate) struct ArgumentSyntax {
     pub optional: bool,
     pub multiple: bool,
     /// Whether the keyword (token) is repeated before each value, as in `GET pattern [GET pattern ...]`.

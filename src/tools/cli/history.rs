@@ -12,8 +12,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
+use redstart_base::quote::split_args;
+
 use super::dotfile_path;
-use crate::base::quote::split_args;
 
 /// The number of lines to keep. The file is trimmed once it has more than twice as many.
 pub const MAX_LINES: usize = 1000;

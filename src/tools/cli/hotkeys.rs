@@ -11,6 +11,8 @@ use std::thread;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use redstart_base::glob::{self, Case};
+use redstart_os::sys::clock::wall_us;
 
 use super::client::Client;
 use super::keys::{self, HOTTEST, percentage};
@@ -19,9 +21,7 @@ use super::reply::Reply;
 use super::stdio::eprint_line;
 use super::terminal::Interrupts;
 use super::{CliError, connect};
-use crate::base::glob::{self, Case};
-use crate::sys::clock::wall_us;
-use crate::tools::{STAT_HOTKEYS_RATIO, STAT_HOTKEYS_SECONDS};
+use crate::{STAT_HOTKEYS_RATIO, STAT_HOTKEYS_SECONDS};
 
 const MEASURING_TIME: Duration = Duration::from_secs(3);
 /// The request that starts a session. COUNT is the maximum, so that `--pattern` has keys to select from. DURATION is

@@ -10,14 +10,15 @@
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
+use redstart_base::quote::split_args;
+use redstart_base::resp::{Argv, encode, reader};
+use redstart_server::commands::specs;
+use redstart_store::call::Args;
+use redstart_store::spec::extract_keys;
+
 use super::escape::{Charset, is_printable};
 use super::reply::Reply;
-use crate::base::quote::split_args;
-use crate::call::Args;
-use crate::resp::{Argv, encode, reader};
-use crate::server::commands::specs;
-use crate::spec::extract_keys;
-use crate::tools::connection::{Endpoint, Login, Session};
+use crate::connection::{Endpoint, Login, Session};
 
 /// The time limit of one search for key name completions. The next constants limit the number of matches and SCAN
 /// requests, and set SCAN's COUNT.

@@ -8,14 +8,15 @@ use std::io::{self, BufWriter, Write};
 use std::thread;
 use std::time::Duration;
 
+use redstart_base::num;
+use redstart_base::resp::encode;
+
 use super::client::Client;
 use super::format::Output;
 use super::options::Options;
 use super::reply::Reply;
 use super::stdio::eprint_line;
 use super::{CliError, connect};
-use crate::base::num;
-use crate::resp::encode;
 
 /// A SCAN iteration over all keys that match the pattern.
 pub struct KeyScan<'a> {

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
+use redstart_base::units;
 
 use super::CliError;
 use super::escape::Charset;
 use super::format::Output;
 use super::keys::{CommandWords, KeyScan, KeyType, builtin_types, percentage, throttle};
 use super::options::Options;
-use crate::base::units;
-use crate::tools::benchmark::latency::Latencies;
+use crate::benchmark::latency::Latencies;
 
 const HEADER: &str = "
 # Measuring the size and length of every key, to report the largest keys and the distributions.

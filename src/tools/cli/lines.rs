@@ -9,6 +9,9 @@ use std::env;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+use redstart_base::errors::reason;
+use redstart_base::{quote, text_file};
+
 use super::client::Client;
 use super::format::Output;
 use super::keynames::KeySource;
@@ -16,8 +19,6 @@ use super::options::{Options, parse_int};
 use super::repl::Repl;
 use super::stdio::{LenientStdout, eprint_line};
 use super::{CliError, prompt, utf8_text};
-use crate::base::errors::reason;
-use crate::base::{quote, text_file};
 
 /// What the loop does after a line.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -6,14 +6,15 @@ use std::io::{self, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use redstart_base::resp::encode;
+use redstart_base::rng::Rng;
+use redstart_os::sys::clock;
+
 use super::keys::field;
 use super::options::Options;
 use super::reply::Reply;
 use super::stdio::eprint_line;
 use super::{CliError, connect};
-use crate::base::rng::Rng;
-use crate::resp::encode;
-use crate::sys::clock;
 
 const HEADER: &str = "\
 ------- data ------ --------------------- load -------------------- - child -

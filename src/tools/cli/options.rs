@@ -8,13 +8,14 @@
 
 use std::time::Duration;
 
+use redstart_base::quote;
+
 use super::cluster::ClusterOptions;
 use super::escape::Charset;
 use super::format::{Output, Style};
 use super::source_options::SourceOptions;
 use super::stdio::eprint_line;
-use crate::base::quote;
-use crate::tools::connection::Server;
+use crate::connection::Server;
 
 /// The operating mode selected by the options.
 #[derive(Clone, Debug, PartialEq)]

@@ -10,8 +10,7 @@ use std::process::{Command, Stdio};
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-
-use crate::sys::terminal;
+use redstart_os::sys::terminal;
 
 /// The shell's exit code for a command that was not found.
 const COMMAND_NOT_FOUND: i32 = 127;

@@ -7,15 +7,16 @@
 use std::io::{self, BufRead, ErrorKind, Read, Write};
 use std::time::Duration;
 
+use redstart_base::errors::reason;
+use redstart_base::resp::encode;
+use redstart_base::resp::reader::{self, Element, ReplyScanner};
+use redstart_base::rng::Rng;
+use redstart_os::sys::clock;
+
 use super::client::Client;
 use super::options::Options;
 use super::stdio::{LenientStdout, eprint_line};
 use super::{CliError, connect, utf8_text};
-use crate::base::errors::reason;
-use crate::base::rng::Rng;
-use crate::resp::encode;
-use crate::resp::reader::{self, Element, ReplyScanner};
-use crate::sys::clock;
 
 #[derive(Default)]
 struct Count {

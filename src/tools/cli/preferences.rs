@@ -7,10 +7,11 @@
 use std::fs;
 use std::io::{self, Write};
 
+use redstart_base::quote::split_args;
+use redstart_base::text_file;
+
 use super::dotfile_path;
 use super::stdio::LenientStdout;
-use crate::base::quote::split_args;
-use crate::base::text_file;
 
 /// The user's preferences. `:set NAME` enables one and `:set noNAME` disables it.
 pub struct Preferences {

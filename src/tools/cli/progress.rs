@@ -5,9 +5,10 @@
 
 use std::time::Instant;
 
+use redstart_base::progress::{Amount, ProgressLog};
+
 use super::cluster::output::ProgressBar;
 use super::stdio::eprint_line;
-use crate::base::progress::{Amount, ProgressLog};
 
 pub struct Progress {
     bar: Option<ProgressBar>,

@@ -10,6 +10,8 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 
+use redstart_base::errors::reason;
+use redstart_base::quote::split_args;
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -25,9 +27,7 @@ use super::lines::{InputHelp, LineSource};
 use super::repl::Repl;
 use super::server_commands::{self, ServerCommand};
 use super::{CliError, help};
-use crate::base::errors::reason;
-use crate::base::quote::split_args;
-use crate::tools::connection::Endpoint;
+use crate::connection::Endpoint;
 
 /// A line source that reads from a terminal with line editing.
 pub struct LineEditor {

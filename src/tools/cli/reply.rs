@@ -5,7 +5,7 @@
 //!
 //! Counterpart in C Redis: hiredis' `redisReply`.
 
-use crate::resp::reader::{self, Element};
+use redstart_base::resp::reader::{self, Element};
 
 const DEPTH_MAX: usize = 128;
 

@@ -5,10 +5,11 @@
 //!
 //! Counterpart in C Redis: `cliInitHelp` (7.2), which fetches all commands.
 
+use redstart_server::commands::specs;
+
 use super::client::Client;
 use super::help;
 use super::reply::Reply;
-use crate::server::commands::specs;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerCommand {

@@ -11,13 +11,14 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use redstart_base::errors::reason;
+use redstart_os::sys::files;
+
 use super::client::Client;
 use super::options::Options;
 use super::stdio::eprint_line;
 use super::transfer::{self, PayloadEnd};
 use super::{CliError, connect};
-use crate::base::errors::reason;
-use crate::sys::files;
 
 pub fn run(options: &Options, name: &[u8], functions: bool) -> Result<i32, CliError> {
     let mut client = connect(options)?;

@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
+use redstart_base::num;
+
 use super::CliError;
 use super::options::Options;
-use crate::base::num;
-use crate::tools::connection::Server;
+use crate::connection::Server;
 
 pub struct SourceOptions {
     pub server: Server,

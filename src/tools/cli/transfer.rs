@@ -8,12 +8,13 @@
 
 use std::io::{self, BufRead, ErrorKind, Read};
 
+use redstart_base::errors::reason;
+use redstart_base::num;
+
 use super::CliError;
 use super::client::Client;
 use super::reply::Reply;
 use super::stdio::eprint_line;
-use crate::base::errors::reason;
-use crate::base::num;
 
 /// How the end of the RDB payload is detected.
 pub enum PayloadEnd {

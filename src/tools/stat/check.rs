@@ -4,8 +4,9 @@
 //!
 //! Invariants: an unknown metric neither passes nor fails. A metric with nothing to measure in the interval passes.
 
+use redstart_base::units::parse_memory;
+
 use super::metrics::{METRICS, Metric, Unit, Value};
-use crate::base::units::parse_memory;
 
 /// The result of `--check` or `redis-stat doctor`, in ascending order of severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

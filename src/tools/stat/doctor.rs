@@ -12,6 +12,9 @@ use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
+use redstart_os::sys::clock::wall_us;
+use redstart_os::sys::kernel::{self, KernelChecks};
+
 use super::check::Status;
 use super::fleet::Member;
 use super::info::Info;
@@ -22,13 +25,11 @@ use super::sentinel::SentinelConnection;
 use super::table::{server_summary, wrapped};
 use super::verdicts::{Level, Verdict, by_subject, current_problems};
 use super::{ExitError, POLL_TIMEOUT, Screen, backlog, fleet, screen, write_report};
-use crate::sys::clock::wall_us;
-use crate::sys::kernel::{self, KernelChecks};
-use crate::tools::cli::reply::Reply;
-use crate::tools::collector::{self, Settings};
-use crate::tools::connection::{Endpoint, Server};
-use crate::tools::default_user::{self, DefaultUser};
-use crate::tools::{printable, replication_user, short_history};
+use crate::cli::reply::Reply;
+use crate::collector::{self, Settings};
+use crate::connection::{Endpoint, Server};
+use crate::default_user::{self, DefaultUser};
+use crate::{printable, replication_user, short_history};
 
 /// The areas that `redis-stat doctor` checks on each server. The report's last line lists those without problems.
 const SUBJECTS: &[&str] =
@@ -478,7 +479,7 @@ fn two_machines(cluster: &Cluster) -> Option<Verdict> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tools::stat::sample::Node;
+    use crate::stat::sample::Node;
 
     fn settings(text: &str) -> Settings {
         Settings { values: Info::parse(text.replace(' ', "\n").replace('_', " ").as_bytes()), default_user: None }

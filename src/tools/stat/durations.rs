@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::resp::reader::Element;
+use redstart_base::resp::reader::Element;
 
 /// A histogram for each command, mapping a bucket's upper bound in microseconds to its number of calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl Durations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tools::connection::elements;
+    use crate::connection::elements;
 
     /// Builds and parses a reply from commands and their cumulative counts.
     fn reply(commands: &[(&str, &[(u64, u64)])]) -> Durations {

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::sample::{Cluster, Connection, Node, Sample, SampleOptions, writes_are_paused};
-use crate::tools::connection::{Endpoint, Server};
+use crate::connection::{Endpoint, Server};
 
 /// How long to wait for a server that did not answer in the previous sampling round.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(100);

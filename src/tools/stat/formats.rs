@@ -5,11 +5,12 @@
 //! Invariants: strings from a server are always quoted correctly. A metric that the server does not report is omitted
 //! from JSON and empty in CSV. `null` means that there was nothing to measure.
 
+use redstart_base::quote;
+
 use super::fleet::Member;
 use super::metrics::{METRICS, Metric, Value};
 use super::table::pair;
 use super::verdicts::current_problems;
-use crate::base::quote;
 
 /// The default CSV columns: those of the redis-stat Ruby gem, then the additional ones.
 const CSV_COLUMNS: &[&str] = &[

@@ -8,8 +8,9 @@
 
 use std::net::IpAddr;
 
+use redstart_os::net::http::{Request, head, response, text_response};
+
 use super::dashboard::assets::{Asset, SECURITY_HEADER};
-use crate::net::http::{Request, head, response, text_response};
 
 /// The resource that a request asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,8 +123,9 @@ pub fn events() -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use redstart_os::net::http::MAX_HEAD_LEN;
+
     use super::*;
-    use crate::net::http::MAX_HEAD_LEN;
 
     fn status(head: &str, policy: &AccessPolicy) -> String {
         match parse_request(format!("{head}\r\n\r\n").as_bytes(), policy).unwrap() {

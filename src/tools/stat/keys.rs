@@ -10,15 +10,16 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use redstart_base::quote;
+use redstart_base::resp::reader::Element;
+
 use super::info::part_number;
 use super::metrics::{Unit, format_short};
 use super::options::{Mode, Options};
 use super::sample::{Connection, SampleOptions};
 use super::{ExitError, Screen, bars, screen, servers};
-use crate::base::quote;
-use crate::resp::reader::Element;
-use crate::tools::connection::{Server, elements};
-use crate::tools::printable;
+use crate::connection::{Server, elements};
+use crate::printable;
 
 /// Values that use more memory than this are not serialized.
 const SERIALIZED_MAX: u64 = 1 << 20;

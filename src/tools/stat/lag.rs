@@ -1,11 +1,12 @@
-//! The replication lag of a sampled server. `crate::metrics::lag` has the computation.
+//! The replication lag of a sampled server. `redstart_store::metrics::lag` has the computation.
 
 use std::time::Instant;
+
+use redstart_store::metrics::lag;
 
 use super::info::{Info, part, part_number};
 use super::metrics::Value;
 use super::sample::Sample;
-use crate::metrics::lag;
 
 pub use lag::DEFAULT_PING_PERIOD_S;
 

@@ -11,16 +11,17 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use redstart_base::resp::reader::Element;
+
 use super::metrics::{SamplePair, Unit, format_short};
 use super::options::Options;
 use super::sample::{Connection, Sample, SampleOptions};
 use super::stalls::StallMonitor;
 use super::table::wrapped;
 use super::{DEFAULT_INTERVAL, ExitError, Screen, bars, screen, servers, time_of_day};
-use crate::resp::reader::Element;
-use crate::tools::benchmark::latency::Latencies;
-use crate::tools::connection::{Server, elements};
-use crate::tools::printable;
+use crate::benchmark::latency::Latencies;
+use crate::connection::{Server, elements};
+use crate::printable;
 
 /// The pause between two PINGs.
 const PING_INTERVAL: Duration = Duration::from_millis(10);
@@ -285,7 +286,7 @@ fn measure(number: usize, server: Server, interval: Duration, rows: &Sender<Row>
 mod tests {
     use super::super::metrics::tests::two_samples;
     use super::*;
-    use crate::tools::stat::durations::Durations;
+    use crate::stat::durations::Durations;
 
     fn cause(p99: f64, most: f64, busy_seconds: f64, slowest_us: Option<u64>) -> Cause {
         let now = format!("used_cpu_user:{busy_seconds} used_cpu_sys:0");

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use super::check::Check;
 use super::sentinel::{self, Sentinels};
-use crate::tools::connection::{Login, Server, reason};
-use crate::tools::tls;
+use crate::connection::{Login, Server, reason};
+use crate::tls;
 
 pub const USAGE: &str = include_str!("usage.txt");
 /// The default port of the web page, as in the Ruby gem.

@@ -1,6 +1,6 @@
 //! Converts key names and command arguments, which may contain any bytes, into text for the web page.
 
-use crate::base::quote;
+use redstart_base::quote;
 
 /// The number of bytes that are shown.
 const LEN_MAX: usize = 200;

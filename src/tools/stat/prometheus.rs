@@ -1,6 +1,6 @@
 //! The Prometheus metrics of the monitored servers.
 //!
-//! Converts samples for `crate::metrics`, which has the names and the format. `details` queries what INFO lacks.
+//! Converts samples for `redstart_store::metrics`, which has the names and the format. `details` queries what INFO lacks.
 //!
 //! Invariants: a request for one server only selects among the latest samples. It never causes a connection.
 
@@ -8,11 +8,12 @@ pub mod details;
 
 use std::collections::BTreeMap;
 
+use redstart_os::net::http::{metrics_response, text_response};
+use redstart_store::metrics::{self, BUCKETS_USEC, CommandHistogram, Source};
+
 use super::fleet::Fleet;
 use super::lag;
 use super::sample::Sample;
-use crate::metrics::{self, BUCKETS_USEC, CommandHistogram, Source};
-use crate::net::http::{metrics_response, text_response};
 
 /// The name of each monitored server, with its latest sample if it answers.
 #[derive(Default)]

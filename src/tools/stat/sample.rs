@@ -8,15 +8,16 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use redstart_base::resp::reader::Element;
+use redstart_base::slots::SLOTS;
+use redstart_store::metrics::Details;
+
 use super::durations::Durations;
 use super::info::Info;
 use super::lag::{self, PendingOffsets};
 use super::printable::printable;
 use super::prometheus::details;
-use crate::base::slots::SLOTS;
-use crate::metrics::Details;
-use crate::resp::reader::Element;
-use crate::tools::connection::{Endpoint, Server, Session, elements, reason};
+use crate::connection::{Endpoint, Server, Session, elements, reason};
 
 /// The timeout for connecting and for each reply.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);

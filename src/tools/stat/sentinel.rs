@@ -9,10 +9,11 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
+use redstart_base::resp::reader::Element;
+
 use super::info::Info;
 use super::sample::{Connection, bulk_text};
-use crate::resp::reader::Element;
-use crate::tools::connection::{Login, Server, elements};
+use crate::connection::{Login, Server, elements};
 
 /// The default sentinel port.
 pub const PORT: u16 = 26379;

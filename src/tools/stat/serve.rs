@@ -10,15 +10,16 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use redstart_base::errors::reason;
+use redstart_os::sys::clock::wall_us;
+use redstart_os::sys::random;
+
 use super::dashboard::Dashboard;
 use super::fleet::Fleet;
 use super::http::AccessPolicy;
 use super::options::Listen;
 use super::web::{Update, Web};
 use super::{ExitError, formats, prometheus};
-use crate::base::errors::reason;
-use crate::sys::clock::wall_us;
-use crate::sys::random;
 
 const TOKEN_MIN: usize = 16;
 

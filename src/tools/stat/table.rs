@@ -7,13 +7,14 @@
 
 use std::io::{self, Write};
 
+use redstart_os::sys::clock::wall_us;
+
 use super::fleet::{Fleet, Member};
 use super::info::Info;
 use super::metrics::{METRICS, Metric, SamplePair, Value, format_short, format_span};
 use super::verdicts::{Level, Verdict, current_problems};
-use crate::sys::clock::wall_us;
-use crate::tools::connection::Endpoint;
-use crate::tools::printable;
+use crate::connection::Endpoint;
+use crate::printable;
 
 /// The size and capabilities of the terminal.
 #[derive(Clone, Copy, Debug)]

@@ -7,12 +7,13 @@
 //! at risk; `Level::Warning` means that this may happen. Strings from the server are included unescaped, so the caller
 //! must escape them for display.
 
+use redstart_base::slots::SLOTS;
+
 use super::check::Status;
 use super::fleet::Member;
 use super::info::{Info, part, part_number};
 use super::metrics::{SamplePair, Unit, format_short, format_span};
 use super::sample::Cluster;
-use crate::base::slots::SLOTS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {

@@ -16,16 +16,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use mio::Token;
+use redstart_os::net::http::metrics_response;
+use redstart_os::net::stream::IoStatus;
+use redstart_os::net::{Listener, Reactor, Stream};
+use redstart_os::sys::pipe;
 use slab::Slab;
 
 use super::dashboard::{PageState, Snapshot};
 use super::http::{self, AccessPolicy, Resource};
 use super::options::Listen;
 use super::prometheus::Latest;
-use crate::net::http::metrics_response;
-use crate::net::stream::IoStatus;
-use crate::net::{Listener, Reactor, Stream};
-use crate::sys::pipe;
 
 const MAX_CONNECTIONS: usize = 64;
 /// The time limit for receiving a request and sending its response.

@@ -8,7 +8,7 @@ pub mod vector_sets;
 
 use std::path::Path;
 
-use redstart::value::module::{ItemReader, LoadError};
+use redstart_store::value::module::{ItemReader, LoadError};
 
 const IDS: [&str; 3] = [
     "0123456789abcdef0123456789abcdef01234567",
@@ -19,7 +19,7 @@ const IDS: [&str; 3] = [
 /// Prepares a target: registers the modules, and writes the seeds to the directory that `FUZZ_SEED_DIR` names, if it is
 /// set.
 pub fn write(seeds: fn() -> Vec<Vec<u8>>) {
-    redstart::modules::register();
+    redstart_modules::register();
     let Some(dir) = std::env::var_os("FUZZ_SEED_DIR") else { return };
     for (index, seed) in seeds().iter().enumerate() {
         std::fs::write(Path::new(&dir).join(format!("seed-{index}")), seed).expect("cannot write a seed");
@@ -120,7 +120,7 @@ pub fn aof() -> Vec<Vec<u8>> {
 }
 
 pub fn config() -> Vec<Vec<u8>> {
-    let all_directives = redstart::config::rewrite::rewrite(b"", &Default::default(), &[], true);
+    let all_directives = redstart_store::config::rewrite::rewrite(b"", &Default::default(), &[], true);
     let lines: Vec<&[u8]> = all_directives.split_inclusive(|byte| *byte == b'\n').collect();
     let mut seeds: Vec<_> = lines.chunks(2).map(<[_]>::concat).collect();
     let others: [&[u8]; 7] = [

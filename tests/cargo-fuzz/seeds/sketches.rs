@@ -1,10 +1,10 @@
 //! Seeds and checks that the fuzz targets of the probabilistic types share.
 
-use redstart::base::crc64;
-use redstart::base::millis::Millis;
-use redstart::call::{Args, Call, Caller, Effects};
-use redstart::keyspace::Keyspace;
-use redstart::resp::{Argv, Proto, ReplyBuf};
+use redstart_base::crc64;
+use redstart_base::millis::Millis;
+use redstart_base::resp::{Argv, Proto, ReplyBuf};
+use redstart_store::call::{Args, Call, Caller, Effects};
+use redstart_store::keyspace::Keyspace;
 
 /// The commands that create one value of each type under the key `k`.
 const CREATE: [&str; 5] = [
@@ -37,7 +37,8 @@ impl Default for Database {
 impl Database {
     /// Runs a command and returns its RESP2 reply, or `None` if it fails.
     pub fn run(&mut self, words: &[&[u8]]) -> Option<Vec<u8>> {
-        let mut commands = redstart::command::FAMILIES.iter().chain(&redstart::modules::COMMANDS).copied().flatten();
+        let mut commands =
+            redstart_store::command::FAMILIES.iter().chain(&redstart_modules::COMMANDS).copied().flatten();
         let command = commands.find(|command| command.spec.name.as_bytes() == words[0]).expect("a data command");
         let (argv, caller) = (Argv::from_args(words), Caller::default());
         let (reply, fx) = (&mut ReplyBuf::new(Proto::Resp2), &mut Effects::default());

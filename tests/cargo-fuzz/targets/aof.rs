@@ -6,11 +6,11 @@
 
 use std::io::{self, Read, Write};
 
-use redstart::aof::checksum::{ChecksumWriter, Checksums, Verifier};
-use redstart::aof::manifest::Manifest;
-use redstart::aof::{Chunk, Reader};
-use redstart::resp::encode;
+use redstart_base::resp::encode;
 use redstart_fuzz as seeds;
+use redstart_store::aof::checksum::{ChecksumWriter, Checksums, Verifier};
+use redstart_store::aof::manifest::Manifest;
+use redstart_store::aof::{Chunk, Reader};
 
 /// A source that returns at most the given number of bytes per read.
 struct ShortReads<'a>(&'a [u8], usize);

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use redstart::cluster::Message;
+use redstart_coordination::cluster::Message;
 use redstart_fuzz as seeds;
 
 libfuzzer_sys::fuzz_target!(init: seeds::write(seeds::bus), |data: &[u8]| {

@@ -5,11 +5,11 @@
 
 #![no_main]
 
-use redstart::config::finding::is_fatal;
-use redstart::config::fix::fix;
-use redstart::config::rewrite::rewrite;
-use redstart::config::{Config, Loader, Mode, lookup, newer, obsolete, parse_lines, table};
 use redstart_fuzz as seeds;
+use redstart_store::config::finding::is_fatal;
+use redstart_store::config::fix::fix;
+use redstart_store::config::rewrite::rewrite;
+use redstart_store::config::{Config, Loader, Mode, lookup, newer, obsolete, parse_lines, table};
 
 /// Parses a configuration file. Returns the configuration, or the reported problems if one of them is an error.
 fn load(file: &[u8], mut included: Option<&[u8]>, mode: Mode) -> Result<Config, String> {

@@ -3,9 +3,9 @@
 
 #![no_main]
 
-use redstart::modules::json::Document;
-use redstart::value::module::{ItemBuffer, ModuleValue};
 use redstart_fuzz as seeds;
+use redstart_modules::json::Document;
+use redstart_store::value::module::{ItemBuffer, ModuleValue};
 
 fn save(document: &Document) -> ItemBuffer {
     let mut items = ItemBuffer::default();

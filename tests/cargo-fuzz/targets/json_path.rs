@@ -2,9 +2,9 @@
 
 #![no_main]
 
-use redstart::modules::json::{Budget, Document, Path, to_text};
-use redstart::value::module::{Item, ItemBuffer, ModuleValue};
 use redstart_fuzz as seeds;
+use redstart_modules::json::{Budget, Document, Path, to_text};
+use redstart_store::value::module::{Item, ItemBuffer, ModuleValue};
 
 const DEFAULT_DOCUMENT: &[u8] = br#"{"a":[1,2.5,"text",null,{"a":true,"b":[[],{}]}],"b":{"a":"^t","c":-7}}"#;
 

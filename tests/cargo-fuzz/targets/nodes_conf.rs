@@ -3,9 +3,9 @@
 
 #![no_main]
 
-use redstart::base::millis::Millis;
-use redstart::cluster::voters::Policy;
-use redstart::cluster::{Cluster, Facts, Settings};
+use redstart_base::millis::Millis;
+use redstart_coordination::cluster::voters::Policy;
+use redstart_coordination::cluster::{Cluster, Facts, Settings};
 use redstart_fuzz as seeds;
 
 /// Loads the file and returns what the node would save, or the parse error.

@@ -8,9 +8,9 @@
 #[path = "../../fuzz/invariants.rs"]
 mod value_checks;
 
-use redstart::base::rng::Rng;
-use redstart::rdb::{Item, ReadOptions, Reader, Unsupported, parse_functions, parse_payload};
+use redstart_base::rng::Rng;
 use redstart_fuzz as seeds;
+use redstart_store::rdb::{Item, ReadOptions, Reader, Unsupported, parse_functions, parse_payload};
 
 libfuzzer_sys::fuzz_target!(init: seeds::write(seeds::rdb), |data: &[u8]| {
     let [flags, bytes @ ..] = data else { return };

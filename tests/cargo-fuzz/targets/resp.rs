@@ -4,9 +4,9 @@
 
 #![no_main]
 
-use redstart::base::rng::Rng;
-use redstart::resp::request::{End, parse};
-use redstart::resp::{Batch, Limits, Partial, ProtocolError, encode, reader};
+use redstart_base::resp::request::{End, parse};
+use redstart_base::resp::{Batch, Limits, Partial, ProtocolError, encode, reader};
+use redstart_base::rng::Rng;
 use redstart_fuzz as seeds;
 
 type Command = Vec<Vec<u8>>;

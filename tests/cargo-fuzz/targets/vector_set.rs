@@ -4,8 +4,8 @@
 
 #![no_main]
 
-use redstart::modules::vectorset::Filter;
 use redstart_fuzz as seeds;
+use redstart_modules::vectorset::Filter;
 
 libfuzzer_sys::fuzz_target!(init: seeds::write(seeds::vector_sets::inputs), |data: &[u8]| {
     let [kind, rest @ ..] = data else { return };

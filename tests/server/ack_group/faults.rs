@@ -19,7 +19,7 @@ mod history;
 mod run;
 mod workload;
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use crate::fixtures::netns::with_netns;
 use crate::harness::{status, wait_until};

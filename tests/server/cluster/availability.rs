@@ -1,6 +1,6 @@
 //! Availability of a two-master cluster after node failures and network partitions, with real processes.
 //!
-//! `SCENARIOS` has one entry for each failure. `tests/sim/cases.rs` simulates the same scenarios and measures their
+//! `SCENARIOS` has one entry for each failure. `src/coordination/tests/sim/cases.rs` simulates the same scenarios and measures their
 //! timing. These tests do not check the data.
 
 use nix::sys::signal::Signal;

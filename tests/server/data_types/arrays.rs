@@ -4,8 +4,8 @@
 
 use std::process::Command;
 
-use redstart::base::crc64;
-use redstart::base::rng::Rng;
+use redstart_base::crc64;
+use redstart_base::rng::Rng;
 
 use crate::harness::{Client, Reply, Server, bulk, status, wait_until};
 
@@ -41,7 +41,7 @@ fn restore(client: &mut Client, body: &[u8]) -> Reply {
     let bytes = [body, &[14, 0]].concat();
     let payload = [&bytes[..], &crc64::update(0, &bytes).to_le_bytes()].concat();
     let mut request = Vec::new();
-    redstart::resp::encode::request(&mut request, [&b"RESTORE"[..], b"a", b"0", &payload, b"REPLACE"].into_iter());
+    redstart_base::resp::encode::request(&mut request, [&b"RESTORE"[..], b"a", b"0", &payload, b"REPLACE"].into_iter());
     client.send_raw(&request);
     client.reply()
 }

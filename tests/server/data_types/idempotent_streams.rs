@@ -1,7 +1,7 @@
 //! XADD IDMP and IDMPAUTO, XCFGSET and XIDMPRECORD: deduplication, expiry, and the producers' state in files.
 
-use redstart::base::crc64;
-use redstart::resp::encode;
+use redstart_base::crc64;
+use redstart_base::resp::encode;
 
 use crate::harness::{Client, Reply, Server, TempDir, bulk, error, status, wait_until};
 use crate::persistence::aof::{ON, kill, start};

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use crate::harness::{Client, Reply, Server, TempDir, binary, cluster_ports, status, wait_until};
 use crate::seeds::first_seed;

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use redstart::base::crc64;
+use redstart_base::crc64;
 
 use crate::fixtures::nodes::Cluster;
 use crate::harness::prerequisites::redis7_binary;
@@ -138,7 +138,7 @@ fn write_all(client: &mut Client) {
 
 fn restore(client: &mut Client, key: &str, payload: &[u8]) -> Reply {
     let mut request = Vec::new();
-    redstart::resp::encode::request(&mut request, [b"RESTORE", key.as_bytes(), b"0", payload].into_iter());
+    redstart_base::resp::encode::request(&mut request, [b"RESTORE", key.as_bytes(), b"0", payload].into_iter());
     client.send_raw(&request);
     client.reply()
 }

@@ -2,7 +2,7 @@
 //!
 //! tests/commands/probabilistic.txt covers the replies of the commands.
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use crate::harness::{Client, Reply, Server, TempDir, status, wait_until};
 

@@ -2,8 +2,8 @@
 //!
 //! tests/commands/timeseries.txt covers the replies of the commands that work on one series.
 
-use redstart::base::crc64;
-use redstart::base::rng::Rng;
+use redstart_base::crc64;
+use redstart_base::rng::Rng;
 
 use crate::harness::{Client, Reply, Server, TempDir, encode_request, wait_until};
 

@@ -1,6 +1,6 @@
 //! Vector sets on a server: replies, replication, restarts and `maxmemory`.
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 

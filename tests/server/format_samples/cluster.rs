@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use redstart::aof::checksum::{Checksums, HEADER, RunningChecksum};
-use redstart::rdb::{Item, ReadOptions, Reader};
+use redstart_store::aof::checksum::{Checksums, HEADER, RunningChecksum};
+use redstart_store::rdb::{Item, ReadOptions, Reader};
 
 use super::tap::Tap;
 use super::{assert_matches_samples, copy_data_files, escape, record_data_files, run, samples, start_with_data_files};
@@ -146,7 +146,7 @@ fn queries_between_masters_are_unchanged() {
 fn aux_fields(dir: &Path) -> Vec<String> {
     const OF_REDIS: [&str; 8] =
         ["redis-ver", "redis-bits", "ctime", "used-mem", "aof-base", "repl-stream-db", "repl-id", "repl-offset"];
-    redstart::modules::register();
+    redstart_modules::register();
     let bytes = fs::read(dir.join("dump.rdb")).unwrap();
     let (mut reader, mut fields) = (Reader::new(&bytes[..], ReadOptions::default()), Vec::new());
     loop {

@@ -1,6 +1,6 @@
 //! Value compression saves memory, converts existing values, and is invisible to clients.
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use crate::harness::{Client, Reply, Server, TempDir, build_preload_library, encode_request, status, wait_until};
 use crate::seeds::first_seed;

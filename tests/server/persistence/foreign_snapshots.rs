@@ -5,8 +5,8 @@ use std::io::Write;
 use std::process::Command;
 
 use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
-use redstart::base::crc64;
-use redstart::resp::encode;
+use redstart_base::crc64;
+use redstart_base::resp::encode;
 
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Reply, Server, TempDir, bulk, encode_request, status, wait_until};

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use redstart::base::crc64;
+use redstart_base::crc64;
 
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, status, wait_until};
@@ -176,7 +176,7 @@ impl Pair {
     fn send_payload(&mut self, command: &str, payload: &[u8]) {
         let args = command.split(' ').map(|word| if word == "@" { payload } else { word.as_bytes() });
         let mut request = Vec::new();
-        redstart::resp::encode::request(&mut request, args.collect::<Vec<_>>().into_iter());
+        redstart_base::resp::encode::request(&mut request, args.collect::<Vec<_>>().into_iter());
         self.master.send_raw(&request);
         assert_eq!(self.master.reply(), status("OK"), "{command}");
     }

@@ -9,7 +9,7 @@ mod shortcuts;
 
 use std::process::Command;
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use crate::harness::{Client, Reply, Server, bulk, encode_request, error, program, status, wait_until};
 

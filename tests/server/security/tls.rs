@@ -1,6 +1,6 @@
 //! TLS: client authentication, data transfer, certificate reloading, and TLS between servers.
 //!
-//! The record layer has its own tests in `src/net/tls`. The certificates in `tests/data/tls` were made with openssl and
+//! The record layer has its own tests in `src/os/net/tls`. The certificates in `tests/data/tls` were made with openssl and
 //! are valid until 2126:
 //!
 //! - `ca` signed `server`, `client` (common name `ann`, URI `redis:ann`), `plain` (version 1, no extensions) and
@@ -14,8 +14,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use redstart::net::tls::{Identity, Settings};
-use redstart::tools::tls::TlsStream;
+use redstart_os::net::tls::{Identity, Settings};
+use redstart_tools::tls::TlsStream;
 
 use crate::harness::{
     Client, Reply, Server, TempDir, bulk, cluster_ports, encode_request, free_port, status, wait_until,

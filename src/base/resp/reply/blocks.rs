@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use std::ops::{Deref, Range};
 
 use super::ReplyBuf;
-use crate::base::copy;
-use crate::base::shared_bytes::SharedBytes;
+use crate::copy;
+use crate::shared_bytes::SharedBytes;
 
 /// Default block size. A longer string gets a block sized to fit it.
 pub const BLOCK: usize = 32 * 1024;
@@ -84,18 +84,18 @@ impl FullBlocks {
 
 impl ReplyBuf {
     /// Returns the total capacity of all blocks in bytes, without the strings of zero-copy replies.
-    pub(crate) fn capacity(&self) -> usize {
+    pub fn capacity(&self) -> usize {
         self.bytes.capacity() + self.full.as_ref().map_or(0, |full| full.capacity)
     }
 
     /// Returns the total length of the strings of zero-copy replies.
-    pub(crate) fn shared_len(&self) -> usize {
+    pub fn shared_len(&self) -> usize {
         self.full.as_ref().map_or(0, |full| full.shared_len)
     }
 
     /// Returns the memory that the output keeps allocated: the capacity, and its share of the strings of zero-copy
     /// replies that no key holds any more. Visits every block if there are such replies.
-    pub(crate) fn retained_bytes(&self) -> usize {
+    pub fn retained_bytes(&self) -> usize {
         let blocks = self.full.iter().filter(|full| full.shared_len > 0).flat_map(|full| &full.blocks);
         let strings = blocks.map(|block| if let Block::Shared(string) = block { string.retained_bytes() } else { 0 });
         self.capacity() + strings.sum::<usize>()
@@ -125,12 +125,12 @@ impl ReplyBuf {
 
     /// Returns the unsent bytes if they are in one block.
     #[inline]
-    pub(crate) fn contiguous_unsent(&self) -> Option<&[u8]> {
+    pub fn contiguous_unsent(&self) -> Option<&[u8]> {
         self.bytes.get(self.sent.checked_sub(self.base)?..)
     }
 
     /// Returns the bytes of an unsent range, one slice for each block.
-    pub(crate) fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
+    pub fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
         // Most ranges are near the end. Skip the full blocks if the range starts in the block being filled.
         let full = self.full.as_deref().filter(|_| range.start < self.base);
         let blocks = full.into_iter().flat_map(|full| &full.blocks).map(Block::deref).chain([self.bytes.as_slice()]);
@@ -152,7 +152,7 @@ impl ReplyBuf {
     }
 
     /// Returns the message of the reply at offset `start` if that reply is an error.
-    pub(crate) fn error_since(&self, start: usize) -> Option<Vec<u8>> {
+    pub fn error_since(&self, start: usize) -> Option<Vec<u8>> {
         self.slices(start..start + 1).next().filter(|first| *first == b"-")?;
         let line = self.since(start + 1);
         Some(line.strip_suffix(b"\r\n").unwrap_or(&line).to_vec())
@@ -197,7 +197,7 @@ impl ReplyBuf {
 
     /// Discards all replies and exchanges the allocation for `spare`, which must be empty.
     #[inline]
-    pub(crate) fn swap_buffer(&mut self, spare: Vec<u8>) -> Vec<u8> {
+    pub fn swap_buffer(&mut self, spare: Vec<u8>) -> Vec<u8> {
         debug_assert!(spare.is_empty());
         self.bytes.clear();
         (self.full, self.base, self.sent) = (None, 0, 0);
@@ -270,8 +270,8 @@ impl ReplyBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::rng::Rng;
     use crate::resp::Proto;
+    use crate::rng::Rng;
 
     /// Writes one random reply, which may be nested or truncated away again.
     fn write(reply: &mut ReplyBuf, rng: &mut Rng, source: &[u8], depth: u32) {

@@ -5,7 +5,7 @@
 //!
 //! Counterpart in C Redis: `PROTO_MBULK_BIG_ARG`.
 
-use crate::base::shared_bytes::SharedBytes;
+use crate::shared_bytes::SharedBytes;
 
 /// The buffer of an argument up to this length is reused for the client's next request, which is faster than
 /// allocating one for each request. The buffer of a longer argument is shared with the code that stores the argument.
@@ -39,17 +39,17 @@ impl BigArgs {
     }
 
     /// Returns the buffer of the first argument for reuse, unless it has been stored.
-    pub(crate) fn into_first(self) -> Option<Vec<u8>> {
+    pub fn into_first(self) -> Option<Vec<u8>> {
         self.buffers.into_iter().next()?.into_unique()
     }
 
     /// Returns the total length of the arguments.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns the allocated heap bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.capacity + self.buffers.capacity() * size_of::<SharedBytes>()
     }
 }

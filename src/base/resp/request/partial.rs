@@ -6,7 +6,7 @@
 //! Invariants: offsets are relative to the command's first byte, so the buffer may move.
 
 use super::{BigArgs, ParseState, REUSED_BUFFER_MAX, Span};
-use crate::base::shared_bytes::SharedBytes;
+use crate::shared_bytes::SharedBytes;
 
 /// Extra capacity for arguments such as `EX 10` after a big argument that stays in the read buffer. Growing the buffer
 /// for them would copy the big argument.
@@ -84,38 +84,38 @@ impl Partial {
     }
 
     /// Returns true if the last argument parsed was a big one that has been moved to its own buffer.
-    pub(crate) fn ends_with_big_arg(&self) -> bool {
+    pub fn ends_with_big_arg(&self) -> bool {
         self.bulk_len.is_none() && self.spans.last().is_some_and(|span| span.big_arg_index().is_some())
     }
 
     /// Returns the total length of the big arguments that have been moved to their own buffers.
-    pub(crate) fn big_arg_bytes(&self) -> usize {
+    pub fn big_arg_bytes(&self) -> usize {
         self.big_args.bytes()
     }
 
     /// Returns the buffer capacity needed for the command up to the end of the current argument, plus
     /// `TRAILING_CAPACITY` if more arguments will share the buffer.
-    pub(crate) fn capacity_hint(&self) -> usize {
+    pub fn capacity_hint(&self) -> usize {
         self.required_len() + if self.args_left > 1 && self.prefix.is_none() { TRAILING_CAPACITY } else { 0 }
     }
 
     /// Returns the number of bytes of the read buffer that have been parsed.
-    pub(crate) fn parsed_len(&self) -> usize {
+    pub fn parsed_len(&self) -> usize {
         self.at as usize
     }
 
     /// Returns the total length of all complete arguments.
-    pub(crate) fn argument_bytes(&self) -> usize {
+    pub fn argument_bytes(&self) -> usize {
         self.in_buffer + self.big_args.bytes()
     }
 
     /// Returns the buffer length required before parsing can make progress. Used as a hint for reads.
-    pub(crate) fn required_len(&self) -> usize {
+    pub fn required_len(&self) -> usize {
         self.at as usize + self.bulk_len.map_or(1, |n| n as usize + 2)
     }
 
     /// Returns the length of the argument being read, or 0 if its header has not been parsed yet.
-    pub(crate) fn bulk_len(&self) -> usize {
+    pub fn bulk_len(&self) -> usize {
         self.bulk_len.unwrap_or(0) as usize
     }
 

@@ -239,9 +239,9 @@ fn wire(commands: &[Vec<Vec<u8>>]) -> Vec<u8> {
 #[test]
 #[ignore = "slow"]
 fn detaching_big_args_does_not_change_parsed_commands() {
-    let (mut rng, mut total_big_args) = (crate::base::rng::Rng::new(4), 0);
+    let (mut rng, mut total_big_args) = (crate::rng::Rng::new(4), 0);
     for _ in 0..2000 {
-        let arg = |rng: &mut crate::base::rng::Rng| {
+        let arg = |rng: &mut crate::rng::Rng| {
             let len = [0, 3, 99, 100, 300, 5000][rng.index(6)];
             format!("{}\r\n", rng.below(1000)).bytes().cycle().take(len).collect::<Vec<u8>>()
         };

@@ -6,9 +6,10 @@
 //!
 //! Invariant: a master fences only if it expects to win, because a fence stops a working replication link.
 
+use redstart_base::millis::Millis;
+use redstart_base::slots::Slot;
+
 use super::{GroupContext, GroupRequest, REPORT_VALIDITY_MS};
-use crate::base::millis::Millis;
-use crate::base::slots::Slot;
 use crate::cluster::core::{Cluster, Facts, Level};
 use crate::cluster::manual_failover::TIMEOUT_MS;
 use crate::cluster::nodes::{MYSELF, Node, Peer};

@@ -10,7 +10,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::base::slots::SlotSet;
+use redstart_base::slots::SlotSet;
+
 use crate::cluster::NodeId;
 use crate::cluster::slot_migration::JobName;
 use crate::repl::group::GroupId;
@@ -110,7 +111,7 @@ impl fmt::Display for ShardRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::samples;
+    use crate::samples;
 
     #[test]
     fn record_survives_its_text_form() {

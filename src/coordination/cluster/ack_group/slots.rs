@@ -9,9 +9,10 @@
 
 use std::collections::BTreeSet;
 
+use redstart_base::slots::{Slot, SlotSet};
+
 use super::record::{Handover, ShardRecord, Verdict};
 use super::{GroupContext, PeerReport};
-use crate::base::slots::{Slot, SlotSet};
 use crate::cluster::NodeId;
 use crate::cluster::admin::SetSlotAction;
 use crate::cluster::core::{Action, Cluster, Facts, Level};

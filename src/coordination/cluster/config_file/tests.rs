@@ -1,8 +1,8 @@
 //! Tests for loading nodes.conf: Redis files, round trips and invalid files.
 
 use super::*;
-use crate::base::samples;
 use crate::cluster::voters::Policy;
+use crate::samples;
 
 const ID: [&str; 3] = [
     "907b3c711d7abba35f1bef9cc012d729d240afdf",

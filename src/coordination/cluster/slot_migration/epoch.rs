@@ -9,8 +9,9 @@
 //!
 //! Counterpart in Valkey: `clusterBumpConfigEpochWithoutConsensus`, which does not wait.
 
+use redstart_base::millis::Millis;
+
 use super::{PING_INTERVAL_MS, State};
-use crate::base::millis::Millis;
 use crate::cluster::core::{Cluster, Facts, Via};
 use crate::cluster::epoch::Ballot;
 use crate::cluster::wire::{Body, LeaseHeader, Message};

@@ -5,8 +5,9 @@
 //!
 //! Counterpart in Valkey: the `SLOT_EXPORT_*` states of `proceedWithSlotMigration`.
 
+use redstart_base::millis::Millis;
+
 use super::{GRANT_MS, Job, JobName, Outcome, Progress, Signal, State, Step};
-use crate::base::millis::Millis;
 use crate::cluster::core::{Cluster, Facts, Level, Via};
 use crate::cluster::wire::{Body, Message};
 use crate::cluster::{MYSELF, NodeId, Peer, SlotSet};

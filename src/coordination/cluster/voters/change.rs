@@ -16,9 +16,10 @@
 
 use std::collections::BTreeSet;
 
+use redstart_base::millis::Millis;
+
 use super::fallback::STARTUP_GRACE_MS;
 use super::{ConfigVersion, Policy, Rule, VoterConfig, VoterId};
-use crate::base::millis::Millis;
 use crate::cluster::NodeId;
 use crate::cluster::core::{Cluster, Facts, Level};
 use crate::cluster::epoch::Ballot;

@@ -2,7 +2,8 @@
 //!
 //! Invariant: during a change, every decision needs a majority of both sets (joint consensus).
 
-use crate::base::millis::Millis;
+use redstart_base::millis::Millis;
+
 use crate::cluster::NodeId;
 
 /// The value of `cluster-voters`, which selects the voters.
@@ -47,9 +48,9 @@ pub struct VoterConfig {
     /// The new voters while the set of voters is being changed.
     pub next: Vec<VoterId>,
     /// The change in progress ends the voter configuration, so that the masters with slots vote again, as in Redis.
-    pub ends: bool,
+    pub(crate) ends: bool,
     /// An administrator has chosen these voters with CLUSTER VOTERS.
-    pub is_pinned: bool,
+    pub(crate) is_pinned: bool,
 }
 
 impl VoterConfig {

@@ -14,10 +14,11 @@
 
 use std::fmt::Write;
 
+use redstart_base::ids::RunId;
+use redstart_base::num;
+use redstart_base::slots::SlotSet;
+
 use super::{ConfigVersion, SlotVote, VoterConfig, VoterId, Voters};
-use crate::base::ids::RunId;
-use crate::base::num;
-use crate::base::slots::SlotSet;
 use crate::cluster::core::{Cluster, Level};
 
 /// A parse error in the voter state file. Holds the line number, or 0 if the file is incomplete.

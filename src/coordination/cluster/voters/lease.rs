@@ -5,8 +5,9 @@
 //! Invariants: the master measures a lease from when it sent the request, and the voter measures its grant from when it
 //! replied. A voter grants no lease for slots on which it has voted in a newer epoch.
 
+use redstart_base::millis::Millis;
+
 use super::{Grant, Rule};
-use crate::base::millis::Millis;
 use crate::cluster::core::{Cluster, Facts};
 use crate::cluster::nodes::{MYSELF, Peer};
 use crate::cluster::wire::{LeaseHeader, Message};

@@ -7,8 +7,8 @@
 //!
 //! Counterpart in C Redis: none.
 
-use crate::base::fail_points::{HAS_FAIL_POINTS, expect_supported};
 use crate::cluster::core::Cluster;
+use crate::fail_points::{HAS_FAIL_POINTS, expect_supported};
 
 /// A safety rule of the voter protocol that a test can disable. `tests/sim/rule_mutations.rs` shows what goes wrong
 /// without each one.

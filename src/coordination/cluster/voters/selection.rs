@@ -62,7 +62,7 @@ impl NoConfigReason {
 }
 
 impl Cluster {
-    pub(crate) fn no_config_reason(&self, facts: &Facts) -> NoConfigReason {
+    pub fn no_config_reason(&self, facts: &Facts) -> NoConfigReason {
         let responsive = self.nodes.iter().filter(|(peer, _)| self.is_responsive(facts, *peer)).count();
         let known = self.nodes.iter().filter(|(_, node)| !node.is_in_handshake()).count();
         let is_master_down = self.nodes.slot_owners().any(|(_, node)| node.is_failing());

@@ -9,9 +9,10 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::millis::Millis;
+use redstart_base::slots::SlotSet;
+
 use super::{Grant, Rule};
-use crate::base::millis::Millis;
-use crate::base::slots::SlotSet;
 use crate::cluster::NodeId;
 use crate::cluster::core::{Action, Cluster, Facts, Level, To};
 use crate::cluster::election::FORCED_VOTE_GAP_MS;

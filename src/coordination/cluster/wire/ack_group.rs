@@ -16,12 +16,12 @@ const ELIGIBLE: u8 = 2;
 /// The sender's state in its acknowledgement group, and a request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GroupMessage {
-    pub report: Report,
+    pub(crate) report: Report,
     /// The sender is a master, and the attachment in its report is committed.
-    pub is_committed: bool,
+    pub(crate) is_committed: bool,
     /// The sender may be asked to take over.
-    pub is_eligible: bool,
-    pub request: GroupRequest,
+    pub(crate) is_eligible: bool,
+    pub(crate) request: GroupRequest,
 }
 
 /// The receiver replies to every request other than `None`.

@@ -1,10 +1,11 @@
 //! Tests for bus messages: round trips, the message sizes of Redis 7.0, and malformed input.
 
+use redstart_base::rng::Rng;
+
 use super::voters::VoterState;
 use super::*;
-use crate::base::rng::Rng;
-use crate::base::samples;
 use crate::cluster::voters::{VoterConfig, VoterId};
+use crate::samples;
 
 fn address(rng: &mut Rng) -> Address {
     let host = format!("10.{}.0.1", rng.below(250));

@@ -7,9 +7,10 @@
 //! "RSvoters"   length u32   kind u8   kind-specific body
 //! ```
 
+use redstart_base::ids::RunId;
+use redstart_base::slots::SlotSet;
+
 use super::{Fields, WireError};
-use crate::base::ids::RunId;
-use crate::base::slots::SlotSet;
 use crate::cluster::NodeId;
 use crate::cluster::voters::{ConfigVersion, VoterConfig, VoterId};
 
@@ -37,9 +38,9 @@ pub enum ReconfigMsg {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct VoterState {
     /// Each master with its config epoch and its slots.
-    pub owners: Vec<(NodeId, u64, SlotSet)>,
+    pub(crate) owners: Vec<(NodeId, u64, SlotSet)>,
     /// The latest failover votes, each as its epoch and the slots that the candidate asked for.
-    pub voted: Vec<(u64, SlotSet)>,
+    pub(crate) voted: Vec<(u64, SlotSet)>,
 }
 
 pub(super) fn parse(fields: &mut Fields<'_>) -> Result<Option<ReconfigMsg>, WireError> {

@@ -1,7 +1,8 @@
 //! Tests of the backlog, including a comparison with a plain `Vec` that keeps the whole stream.
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 
 fn active(size: u64) -> Backlog {
     let mut backlog = Backlog::new(size);

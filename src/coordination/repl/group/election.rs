@@ -51,7 +51,7 @@ impl DataRank {
     }
 
     /// Returns the rank of a node whose term says nothing about the age of its data.
-    pub fn without_term(keys: u64) -> DataRank {
+    pub(crate) fn without_term(keys: u64) -> DataRank {
         DataRank { has_data: keys > 0, keys, ..DataRank::default() }
     }
 

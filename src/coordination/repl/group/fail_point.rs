@@ -3,7 +3,7 @@
 //! Invariant: a fail point has an effect only in a build with debug assertions or with the Cargo feature `fail-points`.
 
 use super::Group;
-use crate::base::fail_points::{HAS_FAIL_POINTS, expect_supported};
+use crate::fail_points::{HAS_FAIL_POINTS, expect_supported};
 
 /// The rule numbers are those of `docs/internals/ack-group.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

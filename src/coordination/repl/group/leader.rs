@@ -9,8 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::millis::Millis;
+
 use super::{MemberSet, Membership, NodeId, Promotion, Record};
-use crate::base::millis::Millis;
 
 /// A replica sends an ACK every second. It counts as absent after this much silence.
 pub(super) const ABSENT_MS: i64 = 3_000;

@@ -2,12 +2,13 @@
 //!
 //! Invariant: a master that leads has promised no later term than its own.
 
+use redstart_base::millis::Millis;
+
 use super::leader::ABSENT_MS;
 use super::{
     FailPoint, Group, GroupAction, GroupId, Hello, LeaderFacts, Lineage, Marker, NodeId, Record, Refusal, Role, State,
     Store, Term,
 };
-use crate::base::millis::Millis;
 
 /// With more known addresses than this, the master keeps only those of the members.
 const ADDRESSES_MAX: usize = 256;
@@ -125,7 +126,7 @@ impl Group {
     }
 
     /// Changes the attachment, which must have no spaces. The next call of `advance` appends a marker with it.
-    pub fn attach(&mut self, attachment: String, store: &mut impl Store) -> Result<(), Refusal> {
+    pub(crate) fn attach(&mut self, attachment: String, store: &mut impl Store) -> Result<(), Refusal> {
         debug_assert!(!attachment.contains(' '));
         if !self.is_leading() {
             return Err(Refusal::NotLeading);

@@ -29,7 +29,7 @@ impl MemberSet {
     }
 
     /// Returns the number of members that an election needs.
-    pub fn election_quorum(&self) -> usize {
+    pub(crate) fn election_quorum(&self) -> usize {
         self.nodes.len().saturating_sub(self.acks).max(1)
     }
 }
@@ -44,32 +44,32 @@ impl Membership {
     }
 
     /// Returns true for a group of two, in which every write is on both members.
-    pub fn is_pair(&self) -> bool {
+    pub(crate) fn is_pair(&self) -> bool {
         matches!(&self.0[..], [set] if set.nodes.len() == 2)
     }
 
     /// Returns true if the node is in every set.
-    pub fn includes(&self, id: NodeId) -> bool {
+    pub(crate) fn includes(&self, id: NodeId) -> bool {
         !self.is_empty() && self.0.iter().all(|set| set.nodes.contains(&id))
     }
 
     /// Returns the nodes of all sets. During a change, a node may occur twice.
-    pub fn all(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = NodeId> {
         self.0.iter().flat_map(|set| &set.nodes).copied()
     }
 
     /// Returns true if the two memberships have a common node.
-    pub fn overlaps(&self, other: &Membership) -> bool {
+    pub(crate) fn overlaps(&self, other: &Membership) -> bool {
         self.all().any(|id| other.all().any(|it| it == id))
     }
 
     /// Returns true if the given nodes are enough to acknowledge a write.
-    pub fn has_write_quorum(&self, is_counted: impl Fn(NodeId) -> bool) -> bool {
+    pub(crate) fn has_write_quorum(&self, is_counted: impl Fn(NodeId) -> bool) -> bool {
         !self.is_empty() && self.0.iter().all(|set| set.count(&is_counted) > set.acks)
     }
 
     /// Returns true if the given nodes are enough for an election.
-    pub fn has_election_quorum(&self, is_counted: impl Fn(NodeId) -> bool) -> bool {
+    pub(crate) fn has_election_quorum(&self, is_counted: impl Fn(NodeId) -> bool) -> bool {
         !self.is_empty() && self.0.iter().all(|set| set.count(&is_counted) >= set.election_quorum())
     }
 }

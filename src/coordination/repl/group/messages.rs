@@ -46,11 +46,11 @@ pub struct Record {
     pub promised: Term,
     /// The latest term in which the node has been the master or has acknowledged writes.
     pub term: Term,
-    pub role: Role,
+    pub(crate) role: Role,
     pub membership: Membership,
     /// A word that the master sets and that travels like the membership. It is the group's [`Lineage`], or in a
     /// cluster the shard record. Both begin with the group's id.
-    pub attachment: String,
+    pub(crate) attachment: String,
 }
 
 /// The state of a node, which sentinels read from INFO.
@@ -73,18 +73,18 @@ pub struct Hello {
     pub is_eligible: bool,
     pub report: Report,
     /// True if a REPLICAOF command has named this master, so the replica may give up the data of another group.
-    pub may_change_group: bool,
+    pub(crate) may_change_group: bool,
 }
 
 /// An entry in the replication stream that states the master's term and the membership from there on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marker {
-    pub term: Term,
+    pub(crate) term: Term,
     pub membership: Membership,
     /// The sessions of the connected replicas. A replica that finds its own session knows that it has caught up with
     /// everything that it can have acknowledged over an earlier connection.
-    pub sessions: Vec<u64>,
-    pub attachment: String,
+    pub(crate) sessions: Vec<u64>,
+    pub(crate) attachment: String,
 }
 
 impl Record {
@@ -127,7 +127,7 @@ impl Record {
     }
 
     /// Returns true if the two nodes are in different groups. Groups without ids differ if they have no common member.
-    pub fn is_of_other_group(&self, other: &Record) -> bool {
+    pub(crate) fn is_of_other_group(&self, other: &Record) -> bool {
         if let (Some(own), Some(theirs)) = (self.group_id(), other.group_id()) {
             return own != theirs;
         }

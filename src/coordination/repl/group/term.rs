@@ -20,12 +20,12 @@ pub struct Term {
 
 impl Term {
     /// Returns the first term of a new group.
-    pub fn first(nonce: u64) -> Term {
+    pub(crate) fn first(nonce: u64) -> Term {
         Term { number: 0, nonce: nonce.max(1), handovers: 0 }
     }
 
     /// Returns a term for an election that replaces this term.
-    pub fn next(self, nonce: u64) -> Term {
+    pub(crate) fn next(self, nonce: u64) -> Term {
         Term { number: self.number.saturating_add(1), nonce, handovers: 0 }
     }
 
@@ -37,7 +37,7 @@ impl Term {
 
     /// Returns the term of the node to which this term's master hands over. No election can produce a term between the
     /// two, so a handover never overrides an election.
-    pub fn after_handover(self) -> Term {
+    pub(crate) fn after_handover(self) -> Term {
         Term { handovers: self.handovers.saturating_add(1), ..self }
     }
 
@@ -46,7 +46,7 @@ impl Term {
     }
 
     /// Returns true if neither an election nor an administrator has started this term.
-    pub fn is_first(self) -> bool {
+    pub(crate) fn is_first(self) -> bool {
         self.number == 0
     }
 
@@ -56,7 +56,7 @@ impl Term {
     }
 
     /// Returns true if the group got its id in this term, and has had no other master since.
-    pub fn has_named(self, group: GroupId) -> bool {
+    pub(crate) fn has_named(self, group: GroupId) -> bool {
         self.nonce == group.0 && self.handovers == 0
     }
 
@@ -70,7 +70,7 @@ impl Term {
 
     /// Returns true if a node that has promised `promised` may replicate from the master of this term. A master that has
     /// lost its files can start a second first term, which must not attract the replicas of the original one.
-    pub fn admits(self, promised: Term) -> bool {
+    pub(crate) fn admits(self, promised: Term) -> bool {
         let is_other_group = self.is_first() && !promised.is_none() && self.nonce != promised.nonce;
         self >= promised && !is_other_group
     }

@@ -1,7 +1,7 @@
 //! Tests of the rules of an acknowledgement group. The simulation in `tests/sim` runs them together with sentinels.
 
 use super::*;
-use crate::base::samples;
+use crate::samples;
 
 const FIRST: &str = "1.1.0";
 const SECOND: &str = "2.1.0";

@@ -1,7 +1,8 @@
 //! Tests of the PSYNC rules and their boundary cases.
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 
 fn id(seed: u64) -> RunId {
     RunId::random(&mut Rng::new(seed))

@@ -4,9 +4,10 @@
 //!
 //! Counterpart in C Redis: `replconfCommand`, `slave_capa`, `slave_req`.
 
-use crate::base::ids::RunId;
-use crate::base::num;
-use crate::base::quote::split_args;
+use redstart_base::ids::RunId;
+use redstart_base::num;
+use redstart_base::quote::split_args;
+
 use crate::repl::group::{self, Hello};
 use crate::repl::replica::ANNOUNCED_VALKEY_VERSION;
 
@@ -26,7 +27,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    pub fn is_any(self) -> bool {
+    pub(crate) fn is_any(self) -> bool {
         self.exclude_data || self.exclude_functions || self.for_valkey
     }
 }
@@ -38,13 +39,13 @@ pub struct Options {
     pub ip_address: Option<Vec<u8>>,
     /// `capa eof`: the replica accepts an RDB transfer that ends with an EOF mark instead of having a known length.
     /// `capa psync2` (next field): the replica accepts a new replication id in `+CONTINUE`.
-    pub eof: bool,
+    pub(crate) eof: bool,
     pub psync2: bool,
     /// The replica requests only the RDB, not the stream.
     pub rdb_only: bool,
-    pub filter: Filter,
+    pub(crate) filter: Filter,
     /// The replica is a Valkey server that reads hashes with field TTLs only in Valkey's encoding.
-    pub valkey: bool,
+    pub(crate) valkey: bool,
     /// The replica's cluster node id. A replica that sends it understands `CLUSTER FAILOVER REPLICAID`.
     pub node_id: Option<RunId>,
     /// `ack-group`: the state of a replica that has `min-replicas-to-ack` set.
@@ -55,9 +56,9 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Acked {
     /// The offset that the replica has applied.
-    pub offset: i64,
+    pub(crate) offset: i64,
     /// The offset that the replica has fsynced to its AOF (`FACK`, since Redis 7.2).
-    pub on_disk: Option<i64>,
+    pub(crate) on_disk: Option<i64>,
 }
 
 /// The outcome of REPLCONF, which determines the reply.

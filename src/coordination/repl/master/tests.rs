@@ -1,7 +1,8 @@
 //! Unit tests of the master's decisions about its replicas.
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 
 const DISK: Config = Config { diskless: false, delay_secs: 5, max_replicas: 0, has_field_ttls: false };
 const DISKLESS: Config = Config { diskless: true, delay_secs: 5, max_replicas: 0, has_field_ttls: false };

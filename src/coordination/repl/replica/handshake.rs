@@ -9,11 +9,12 @@
 //!
 //! Counterpart in C Redis: `syncWithMaster`, `slaveTryPartialResynchronization`.
 
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::num;
+
 use super::link_failure::{Cause, quote};
 use super::{Action, Consumed, MasterLink, Phase, Resume, Retry, State, StreamStart};
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::base::num;
 use crate::repl::replica::transfer::{Kind, Transfer};
 
 /// The maximum length of a reply line.

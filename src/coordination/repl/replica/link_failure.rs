@@ -7,12 +7,13 @@
 //!
 //! Counterpart in C Redis: none. Redis logs `Connection refused` every second, and INFO reports only `down`.
 
+use redstart_base::millis::Millis;
+
 use super::{Address, LogLine};
-use crate::base::millis::Millis;
 
 /// Why the last attempt to connect to the master and sync with it failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub(crate) enum Cause {
     Refused,
     /// The connection attempt could not start: unknown hostname or no route.
     Unreachable(String),
@@ -55,7 +56,7 @@ pub enum Cause {
 
 /// The phase that an attempt to sync with the master had reached when it failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub(crate) enum Phase {
     Connecting,
     Handshake,
     Transfer,
@@ -166,7 +167,7 @@ pub fn quote(reply: &[u8]) -> String {
 
 /// A series of consecutive failed attempts to reach one master.
 #[derive(Clone, Debug)]
-pub struct LinkFailure {
+pub(crate) struct LinkFailure {
     cause: Cause,
     at: Address,
     since: Millis,

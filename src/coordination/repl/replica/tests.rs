@@ -1,7 +1,8 @@
 //! Tests of `MasterLink` against scripted master replies.
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 
 fn settings() -> Settings {
     Settings {

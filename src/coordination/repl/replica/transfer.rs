@@ -11,10 +11,11 @@
 //! Counterpart in C Redis: the first half of `readSyncBulkPayload`, which writes the mark to the file and then
 //! truncates it.
 
-use super::LogLine;
-use crate::base::num;
+use redstart_base::num;
 
-pub const MARK_LEN: usize = 40;
+use super::LogLine;
+
+pub(crate) const MARK_LEN: usize = 40;
 
 /// How the end of the payload is determined: by its length or by an EOF mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub enum Kind {
 
 impl Kind {
     /// Parses the header line that follows `+FULLRESYNC`, without its line ending.
-    pub fn parse(line: &[u8]) -> Option<Kind> {
+    pub(crate) fn parse(line: &[u8]) -> Option<Kind> {
         let rest = line.strip_prefix(b"$")?;
         match rest.strip_prefix(b"EOF:") {
             Some(mark) => Some(Kind::Mark(mark.get(..MARK_LEN)?.try_into().expect("a slice of this length"))),
@@ -81,12 +82,12 @@ impl Transfer {
         Transfer { kind, read: 0, jump }
     }
 
-    pub fn kind(&self) -> Kind {
+    pub(crate) fn kind(&self) -> Kind {
         self.kind
     }
 
     /// Returns the number of RDB bytes received so far.
-    pub fn read(&self) -> u64 {
+    pub(crate) fn read(&self) -> u64 {
         self.read
     }
 
@@ -127,8 +128,9 @@ fn partial_mark_len(mark: &[u8; MARK_LEN], input: &[u8]) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     /// Feeds `input` to `transfer` in pieces of random length. Returns the payload and the bytes after it.
     fn run(transfer: &mut Transfer, input: &[u8], rng: &mut Rng) -> (Vec<u8>, Vec<u8>) {

@@ -2,9 +2,10 @@
 //!
 //! The dataset is a hash of all applied writes, the stream consists of small frames, and a snapshot is a few bytes.
 
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+
 use crate::repl::master::{Job, Options, PeerId, Target};
 use crate::repl::replica::{Address, Resume};
 use crate::repl::{Backlog, Failover, Ids, MasterLink, RdbReplInfo, Replicas};
@@ -62,34 +63,34 @@ pub struct Save {
 }
 
 pub struct Node {
-    pub at: usize,
-    pub alive: bool,
-    pub rng: Rng,
-    pub ids: Ids,
-    pub backlog: Backlog,
-    pub replicas: Replicas,
-    pub link: Option<MasterLink>,
-    pub failover: Failover,
-    pub paused: bool,
-    pub data: Data,
+    pub(crate) at: usize,
+    pub(crate) alive: bool,
+    pub(crate) rng: Rng,
+    pub(crate) ids: Ids,
+    pub(crate) backlog: Backlog,
+    pub(crate) replicas: Replicas,
+    pub(crate) link: Option<MasterLink>,
+    pub(crate) failover: Failover,
+    pub(crate) paused: bool,
+    pub(crate) data: Data,
     /// The saved snapshot, which survives a crash.
-    pub disk: Option<(Data, Option<RdbReplInfo>)>,
-    pub save: Option<Save>,
-    pub diskless: bool,
+    pub(crate) disk: Option<(Data, Option<RdbReplInfo>)>,
+    pub(crate) save: Option<Save>,
+    pub(crate) diskless: bool,
     /// Keeps the old data set until the new one is loaded (`repl-diskless-load swapdb`).
-    pub swap: bool,
+    pub(crate) swap: bool,
     /// The connection to the master. `input` is its unprocessed input, and `file` is the RDB being received.
-    pub conn: Option<u64>,
-    pub input: Vec<u8>,
-    pub file: Vec<u8>,
-    pub load_at: Option<Millis>,
-    pub full: u32,
-    pub partial: u32,
-    pub log: Vec<String>,
+    pub(crate) conn: Option<u64>,
+    pub(crate) input: Vec<u8>,
+    pub(crate) file: Vec<u8>,
+    pub(crate) load_at: Option<Millis>,
+    pub(crate) full: u32,
+    pub(crate) partial: u32,
+    pub(crate) log: Vec<String>,
 }
 
 impl Node {
-    pub fn new(at: usize, backlog_size: u64, seed: u64, now: Millis) -> Node {
+    pub(crate) fn new(at: usize, backlog_size: u64, seed: u64, now: Millis) -> Node {
         let mut rng = Rng::new(seed);
         Node {
             at,
@@ -116,16 +117,16 @@ impl Node {
         }
     }
 
-    pub fn fresh_id(&mut self) -> RunId {
+    pub(crate) fn fresh_id(&mut self) -> RunId {
         RunId::random(&mut self.rng)
     }
 
-    pub fn is_master(&self) -> bool {
+    pub(crate) fn is_master(&self) -> bool {
         self.link.is_none()
     }
 
     /// Executes one client write and propagates it.
-    pub fn write(&mut self) {
+    pub(crate) fn write(&mut self) {
         let mut body = vec![b'W'; 1 + self.rng.index(40)];
         let letters = body.len();
         self.rng.fill(&mut body[1..letters]);
@@ -133,13 +134,13 @@ impl Node {
         self.propagate(&body);
     }
 
-    pub fn propagate(&mut self, body: &[u8]) {
+    pub(crate) fn propagate(&mut self, body: &[u8]) {
         self.backlog.append(&[&[body.len() as u8], body].concat());
     }
 
     /// Applies the complete commands (frames) received from the master and appends them unchanged to the backlog.
     /// Returns the offset and dataset after each one.
-    pub fn apply_stream(&mut self) -> Vec<(u64, Data)> {
+    pub(crate) fn apply_stream(&mut self) -> Vec<(u64, Data)> {
         let mut applied = Vec::new();
         while let Some((len, body)) = frame(&self.input) {
             self.data.apply(body);
@@ -155,7 +156,7 @@ impl Node {
 
     /// Restarts from the saved snapshot. For a replica, returns the replication id and offset for a partial resync. The
     /// caller creates the master link.
-    pub fn restart(&mut self, as_replica: bool, now: Millis) -> Option<Resume> {
+    pub(crate) fn restart(&mut self, as_replica: bool, now: Millis) -> Option<Resume> {
         let (seed, size) = (self.rng.next_u64(), self.backlog.size());
         let (disk, log) = (self.disk, std::mem::take(&mut self.log));
         let (full, partial) = (self.full, self.partial);

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+
 use super::node::{Conn, Data, Node, PING, Save, Session, address, parse_command};
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
 use crate::repl::failover::{Candidate, FailoverAction, FailoverArgs, FailoverFacts};
 use crate::repl::ids::{self, Decision, ReplRole, Request};
 use crate::repl::master::{

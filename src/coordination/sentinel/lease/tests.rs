@@ -1,7 +1,7 @@
 //! Unit tests for the individual rules of [`Lease`]. `tests/sim/` tests them with simulated sentinels and servers.
 
 use super::*;
-use crate::base::samples;
+use crate::samples;
 
 const MS: i64 = 900;
 

@@ -1,10 +1,10 @@
 //! Clusters with `min-replicas-to-ack 1`: single faults, interrupted handovers, broken rules and random faults.
 
-use redstart::ack_group::FailPoint;
-use redstart::cluster::admin::SetSlotAction;
-use redstart::cluster::manual_failover::FailoverMode;
-use redstart::cluster::slot_migration::{Outcome, State};
-use redstart::cluster::{Slot, SlotSet};
+use redstart_coordination::cluster::admin::SetSlotAction;
+use redstart_coordination::cluster::manual_failover::FailoverMode;
+use redstart_coordination::cluster::slot_migration::{Outcome, State};
+use redstart_coordination::cluster::{Slot, SlotSet};
+use redstart_coordination::repl::group::FailPoint;
 
 use crate::scenarios::seeds;
 use crate::sentinel::ack_group::STEP_MS;

@@ -3,10 +3,10 @@
 //! The replica that wins must keep the slots. If the old master's epoch ended up higher, it would take them back, and
 //! the writes that the replica has acknowledged would be lost.
 
-use redstart::base::ids::RunId;
-use redstart::cluster::manual_failover::FailoverMode;
-use redstart::cluster::slot_migration::State;
-use redstart::cluster::wire::Body;
+use redstart_base::ids::RunId;
+use redstart_coordination::cluster::manual_failover::FailoverMode;
+use redstart_coordination::cluster::slot_migration::State;
+use redstart_coordination::cluster::wire::Body;
 
 use crate::scenarios::seeds;
 use crate::world::migration_driver::{Driver, tracked_slot};

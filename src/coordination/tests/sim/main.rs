@@ -3,7 +3,7 @@
 //! They cover formation, failover, partitions and restarts, and are reproducible from a seed. Tests with real sockets
 //! and processes are in `tests/server/`.
 
-#[path = "../common/seeds.rs"]
+#[path = "../../../../tests/common/seeds.rs"]
 mod seeds;
 
 mod ack_groups;

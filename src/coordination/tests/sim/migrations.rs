@@ -3,10 +3,10 @@
 //! Most faults hit the source or the target right after a step of the protocol. `Driver` checks every write. At the
 //! end of a run, each slot must be whole at exactly one owner, without any repair by an administrator.
 
-use redstart::base::ids::RunId;
-use redstart::cluster::SlotSet;
-use redstart::cluster::manual_failover::FailoverMode;
-use redstart::cluster::slot_migration::{Outcome, State};
+use redstart_base::ids::RunId;
+use redstart_coordination::cluster::SlotSet;
+use redstart_coordination::cluster::manual_failover::FailoverMode;
+use redstart_coordination::cluster::slot_migration::{Outcome, State};
 
 use crate::scenarios::{AdminCommands, inject_fault, seeds};
 use crate::world::migration_driver::{Driver, TRACKED, tracked_slot};

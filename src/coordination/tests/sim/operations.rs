@@ -3,9 +3,9 @@
 //! `scripts/operations` runs the same kinds of actions on real processes. Here each action states how long a shard may
 //! be without a writable master, and a thousand seeds take minutes.
 
-use redstart::cluster::admin::SetSlotAction;
-use redstart::cluster::manual_failover::FailoverMode;
-use redstart::cluster::{MYSELF, Slot};
+use redstart_coordination::cluster::admin::SetSlotAction;
+use redstart_coordination::cluster::manual_failover::FailoverMode;
+use redstart_coordination::cluster::{MYSELF, Slot};
 
 use crate::scenarios::seeds;
 use crate::world::{ExcusedShare, World};
@@ -39,7 +39,7 @@ const ACTIONS: &[(&str, Action)] = &[
 ];
 
 impl Operator {
-    fn running(&self, is_wanted: impl Fn(&redstart::cluster::Node) -> bool) -> Vec<usize> {
+    fn running(&self, is_wanted: impl Fn(&redstart_coordination::cluster::Node) -> bool) -> Vec<usize> {
         let nodes = &self.world.nodes;
         (0..nodes.len()).filter(|at| nodes[*at].is_up && is_wanted(nodes[*at].core.nodes().me())).collect()
     }

@@ -6,12 +6,12 @@
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use redstart::base::ids::RunId;
-use redstart::cluster::admin::SetSlotAction;
-use redstart::cluster::manual_failover::FailoverMode;
-use redstart::cluster::voters::{Policy, Rule};
-use redstart::cluster::wire::{Body, ReconfigMsg};
-use redstart::cluster::{Message, Slot};
+use redstart_base::ids::RunId;
+use redstart_coordination::cluster::admin::SetSlotAction;
+use redstart_coordination::cluster::manual_failover::FailoverMode;
+use redstart_coordination::cluster::voters::{Policy, Rule};
+use redstart_coordination::cluster::wire::{Body, ReconfigMsg};
+use redstart_coordination::cluster::{Message, Slot};
 
 use crate::world::{MessageFilter, TIMEOUT, World};
 

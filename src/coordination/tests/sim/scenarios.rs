@@ -1,11 +1,11 @@
 //! Cluster-wide guarantees: one scenario per test, and randomized fault injection.
 
-use redstart::base::ids::RunId;
-use redstart::cluster::admin::SetSlotAction;
-use redstart::cluster::manual_failover::FailoverMode;
-use redstart::cluster::voters::Policy;
-use redstart::cluster::wire::Body;
-use redstart::cluster::{MYSELF, SLOTS, Slot, Via};
+use redstart_base::ids::RunId;
+use redstart_coordination::cluster::admin::SetSlotAction;
+use redstart_coordination::cluster::manual_failover::FailoverMode;
+use redstart_coordination::cluster::voters::Policy;
+use redstart_coordination::cluster::wire::Body;
+use redstart_coordination::cluster::{MYSELF, SLOTS, Slot, Via};
 
 use crate::seeds::{env_number, is_seed_chosen, seed_range};
 use crate::world::{ExcusedShare, MessageFilter, TIMEOUT, World};
@@ -320,7 +320,9 @@ fn meet_is_repeated_until_the_other_node_connects_back() {
     let mut world = World::new(2, 1, TIMEOUT);
     let address = world.address(1);
     world.apply(0, |core, facts| core.meet(facts, address));
-    world.hold_rules.push((1, 0, |message| matches!(message.body, redstart::cluster::wire::Body::Meet(_))));
+    world
+        .hold_rules
+        .push((1, 0, |message| matches!(message.body, redstart_coordination::cluster::wire::Body::Meet(_))));
     world.run(3 * TIMEOUT);
     assert_eq!((world.nodes[0].known(), world.nodes[1].known()), (2, 1));
     world.hold_rules.clear();

@@ -3,9 +3,9 @@
 //! The old master's two replicas are still a quorum of the voters then. The two masters must not fall back to their own
 //! majority, but the cluster must stay available wherever a single master would.
 
-use redstart::cluster::admin::SetSlotAction;
-use redstart::cluster::wire::Body;
-use redstart::cluster::{Message, Slot};
+use redstart_coordination::cluster::admin::SetSlotAction;
+use redstart_coordination::cluster::wire::Body;
+use redstart_coordination::cluster::{Message, Slot};
 
 use crate::scenarios::seeds;
 use crate::world::{TIMEOUT, World};

@@ -9,9 +9,9 @@ mod server;
 mod slow_nodes;
 mod world;
 
-use redstart::base::ids::RunId;
-use redstart::base::millis::Millis;
-use redstart::sentinel::SimulatedFailure;
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_coordination::sentinel::SimulatedFailure;
 
 use crate::seeds::seed_range;
 use world::{DOWN_AFTER, World};
@@ -744,7 +744,7 @@ fn master_with_two_addresses_does_not_replicate_itself() {
         println!("REDSTART_SEED={seed}");
         let mut world = leased(3, 3, seed);
         let ip: std::net::IpAddr = "10.0.9.1".parse().unwrap();
-        let address = redstart::sentinel::Address { host: ip.to_string(), ip, port: 6379 };
+        let address = redstart_coordination::sentinel::Address { host: ip.to_string(), ip, port: 6379 };
         world.apply(0, |core, facts| {
             core.remove(world::NAME).unwrap();
             core.monitor(facts, world::NAME, address, 2).unwrap();

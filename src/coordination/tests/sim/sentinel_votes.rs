@@ -4,11 +4,11 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use redstart::base::ids::RunId;
-use redstart::base::millis::Millis;
-use redstart::base::quote;
-use redstart::base::rng::Rng;
-use redstart::sentinel::{Action, Address, Facts, Sentinel, config_file};
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::quote;
+use redstart_base::rng::Rng;
+use redstart_coordination::sentinel::{Action, Address, Facts, Sentinel, config_file};
 
 const EPOCH: i64 = 5;
 const FACTS: Facts = Facts { now: Millis(100_000), wall: Millis(100_000), is_executable: |_| true };

@@ -1,7 +1,7 @@
 //! Voter sets in which the masters are not a quorum by themselves, and voter state that is newer than nodes.conf.
 
-use redstart::cluster::manual_failover::FailoverMode;
-use redstart::cluster::wire::Body;
+use redstart_coordination::cluster::manual_failover::FailoverMode;
+use redstart_coordination::cluster::wire::Body;
 
 use crate::scenarios::{seeds, voters_of};
 use crate::world::{MessageFilter, TIMEOUT, World};

@@ -9,12 +9,12 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::rc::Rc;
 
-use redstart::base::ids::RunId;
-use redstart::base::millis::Millis;
-use redstart::base::rng::Rng;
-use redstart::cluster::core::Level;
-use redstart::cluster::voters::{Policy, Rule, VoterConfig, VoterId};
-use redstart::cluster::{
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_coordination::cluster::core::Level;
+use redstart_coordination::cluster::voters::{Policy, Rule, VoterConfig, VoterId};
+use redstart_coordination::cluster::{
     Action, Address, Cluster, Facts, Host, Message, Peer, SLOTS, Settings, Slot, SlotSet, To, Via,
 };
 

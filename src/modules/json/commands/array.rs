@@ -3,16 +3,17 @@
 //! Invariants: a negative index counts from the end. Only JSON.ARRINSERT rejects an index that is out of range; the other
 //! commands use the nearest element.
 
+use redstart_base::num;
+use redstart_base::resp::ReplyBuf;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::{NO_ARRAY, NO_KEY, NO_PATH, READ_SPEC, Update, WRITE_SPEC};
 use super::{budget_for, check_max_args, event, optional_path, parse_value, path_at};
 use super::{reply_each, reply_updated, restore_emptied, wrong_type};
-use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::json::packed::ContainerKind;
-use crate::modules::json::{ArrayRef, Document, Json, Path, to_text};
-use crate::resp::ReplyBuf;
+use crate::json::packed::ContainerKind;
+use crate::json::{ArrayRef, Document, Json, Path, to_text};
 
 const INSERT_SPEC: Spec = Spec {
     flags: WRITE.or(DENYOOM),

@@ -3,14 +3,15 @@
 //! Invariants: a match inside another match is not counted. JSON.DEL deletes the key if it removes the root or the root's
 //! last child.
 
+use redstart_store::call::{Call, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::{Update, WRITE_SPEC, budget_for, event, optional_path};
-use crate::call::{Call, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::json::node::Node;
-use crate::modules::json::packed::ContainerKind;
-use crate::modules::json::update::Targets;
-use crate::modules::json::{Document, Json, Number};
+use crate::json::node::Node;
+use crate::json::packed::ContainerKind;
+use crate::json::update::Targets;
+use crate::json::{Document, Json, Number};
 
 const DELETE_SPEC: Spec = Spec {
     keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::DELETE))],

@@ -4,14 +4,15 @@
 
 use std::collections::HashSet;
 
+use redstart_base::num;
+use redstart_base::resp::ReplyBuf;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::{NO_PATH, READ_SPEC, budget_for, check_max_args, optional_path};
-use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::json::text::{Format, Writer};
-use crate::modules::json::{Budget, Document, Json, JsonRef, Number, Path};
-use crate::resp::ReplyBuf;
+use crate::json::text::{Format, Writer};
+use crate::json::{Budget, Document, Json, JsonRef, Number, Path};
 
 pub(super) const GET: DataCommand = Command::new(
     get,

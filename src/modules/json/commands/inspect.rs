@@ -3,13 +3,14 @@
 //! The commands differ in whether a missing key or path gives null or an error. Clients depend on each of these choices
 //! of RedisJSON.
 
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::help;
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::{NO_ARRAY, NO_KEY, NO_PATH, READ_SPEC, budget_for, check_max_args, optional_path, reply_each, wrong_type};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::help;
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::json::{Document, Json, JsonRef, ObjectRef};
-use crate::resp::{Proto, ReplyBuf};
+use crate::json::{Document, Json, JsonRef, ObjectRef};
 
 /// Replies with a property of each match. `describe` returns `None` for a value of the wrong type. If a legacy path has
 /// no match or one of the wrong type, `legacy_error` chooses between an error and null.

@@ -15,6 +15,13 @@ mod inspect;
 mod scalar;
 mod set;
 
+use redstart_base::resp::ReplyBuf;
+use redstart_store::call::{Call, Class, CmdError, CmdResult, Event};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Expire, Keyspace, MemoryBudget, NewValue, ValueGuard};
+use redstart_store::value::InlineEncoding;
+use redstart_store::value::module::ModuleValue;
+
 use super::builder::Parsed;
 use super::document::Document;
 use super::limits::Budget;
@@ -25,12 +32,6 @@ use super::path::Path;
 use super::text;
 use super::update::Targets;
 use super::view::{Json, JsonRef};
-use crate::call::{Call, Class, CmdError, CmdResult, Event};
-use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, MemoryBudget, NewValue, ValueGuard};
-use crate::resp::ReplyBuf;
-use crate::value::InlineEncoding;
-use crate::value::module::ModuleValue;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[DataCommand] = &[

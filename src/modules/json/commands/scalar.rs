@@ -3,15 +3,16 @@
 //!
 //! Invariants: if the result for any match is out of range, no number changes.
 
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_store::call::{Call, CmdError, CmdResult, Event};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::get::write_number;
 use super::{Update, WRITE_SPEC, check_max_args, event, parse_value, path_at, reply_each, reply_updated, wrong_type};
-use crate::call::{Call, CmdError, CmdResult, Event};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::json::node::Node;
-use crate::modules::json::number::Operation;
-use crate::modules::json::{Json, Number, Path};
-use crate::resp::{Proto, ReplyBuf};
+use crate::json::node::Node;
+use crate::json::number::Operation;
+use crate::json::{Json, Number, Path};
 
 const NUMBER_SPEC: Spec = Spec { arity: 4, syntax: "key path value:double", ..WRITE_SPEC };
 

@@ -4,17 +4,18 @@
 
 use std::collections::HashMap;
 
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Keyspace, MemoryBudget};
+
 use super::{WRITE_SPEC, budget_for, event, memory_for, parse_value, path_at, restore_emptied, store};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::{Keyspace, MemoryBudget};
-use crate::modules::json::builder::Parsed;
-use crate::modules::json::limits::TOO_DEEP;
-use crate::modules::json::node::Node;
-use crate::modules::json::number::Precision;
-use crate::modules::json::packed::ContainerKind;
-use crate::modules::json::update::{SetCondition, SetPlan};
-use crate::modules::json::{Document, JsonRef, Path};
+use crate::json::builder::Parsed;
+use crate::json::limits::TOO_DEEP;
+use crate::json::node::Node;
+use crate::json::number::Precision;
+use crate::json::packed::ContainerKind;
+use crate::json::update::{SetCondition, SetPlan};
+use crate::json::{Document, JsonRef, Path};
 
 const NOT_AT_ROOT: CmdError = CmdError::Fixed("ERR new objects must be created at the root");
 

@@ -1,9 +1,10 @@
 //! Tests of the RDB encodings of documents.
 
+use redstart_store::value::module::{Item, ItemBuffer, LoadError, ModuleValue};
+
 use super::Document;
-use crate::modules::json::tests::parse;
-use crate::modules::json::to_text;
-use crate::value::module::{Item, ItemBuffer, LoadError, ModuleValue};
+use crate::json::tests::parse;
+use crate::json::to_text;
 
 fn string(text: &str) -> Item {
     Item::String(text.into())

@@ -5,11 +5,12 @@
 
 use std::cmp::Ordering;
 
+use redstart_store::call::CmdError;
+
 use super::{Comparison, Condition, MatchVisitor, Operand, Query, Segment, Selector, Step};
-use crate::call::CmdError;
-use crate::modules::json::limits::{Budget, MAX_DESCENT};
-use crate::modules::json::number::Number;
-use crate::modules::json::view::{ArrayRef, Json, JsonRef};
+use crate::json::limits::{Budget, MAX_DESCENT};
+use crate::json::number::Number;
+use crate::json::view::{ArrayRef, Json, JsonRef};
 
 /// The reason why a traversal ends early.
 pub(super) enum Stop {

@@ -17,10 +17,11 @@ mod tests;
 
 use std::borrow::Cow;
 
+use redstart_store::call::CmdError;
+
 use super::limits::Budget;
 use super::node::Node;
 use super::view::{Json, JsonRef};
-use crate::call::CmdError;
 use evaluate::{Evaluator, Stop};
 pub(super) use pattern::Patterns;
 
@@ -117,11 +118,11 @@ impl<'a> Path<'a> {
         parse::parse(text)
     }
 
-    pub fn is_legacy(&self) -> bool {
+    pub(crate) fn is_legacy(&self) -> bool {
         self.is_legacy
     }
 
-    pub fn is_root(&self) -> bool {
+    pub(crate) fn is_root(&self) -> bool {
         self.segments.is_empty()
     }
 

@@ -5,13 +5,14 @@
 
 use std::borrow::Cow;
 
+use redstart_store::call::CmdError;
+
 use super::pattern::Mode;
 use super::{Comparison, Condition, Operand, Path, Query, Segment, Selector, Step};
-use crate::call::CmdError;
-use crate::modules::json::limits::{MAX_PATH_NESTING, MAX_PATH_SIZE};
-use crate::modules::json::node::Node;
-use crate::modules::json::text;
-use crate::modules::json::view::Json;
+use crate::json::limits::{MAX_PATH_NESTING, MAX_PATH_SIZE};
+use crate::json::node::Node;
+use crate::json::text;
+use crate::json::view::Json;
 
 type ParseResult<T> = Result<T, CmdError>;
 

@@ -7,13 +7,13 @@
 
 use std::collections::HashMap;
 
+use redstart_store::call::CmdError;
 use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Hir, HirKind, Look};
 
-use crate::call::CmdError;
-use crate::modules::json::limits::Budget;
+use crate::json::limits::Budget;
 
 const MAX_COMPILED_SIZE: usize = 10 << 20;
 /// The memory at which the compiled expressions of a command are dropped. Patterns can come from the document.
@@ -32,7 +32,7 @@ pub(super) enum Mode {
 
 /// The expressions that one command has compiled, by mode and pattern.
 #[derive(Clone, Debug, Default)]
-pub(in crate::modules::json) struct Patterns {
+pub(in crate::json) struct Patterns {
     compiled: [HashMap<Vec<u8>, Option<Compiled>>; 3],
     memory: usize,
 }

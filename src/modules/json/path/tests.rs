@@ -1,7 +1,7 @@
 //! Tests of the path parser and the evaluator.
 
-use crate::modules::json::tests::{parse, show};
-use crate::modules::json::{Budget, Path};
+use crate::json::tests::{parse, show};
+use crate::json::{Budget, Path};
 
 /// Returns the matches separated by spaces, or the error message.
 fn select(document: &str, path: &str) -> Result<String, String> {

@@ -2,13 +2,13 @@
 //!
 //! The sizes of the values are chosen so that containers often change between the packed encoding and a tree.
 
+use redstart_base::rng::Rng;
 use serde_json::{Map, Value};
 
 use super::{parse, show};
-use crate::base::rng::Rng;
-use crate::modules::json::node::Node;
-use crate::modules::json::update::{SetCondition, SetPlan, Targets};
-use crate::modules::json::{Budget, Path, text};
+use crate::json::node::Node;
+use crate::json::update::{SetCondition, SetPlan, Targets};
+use crate::json::{Budget, Path, text};
 
 fn random_name(rng: &mut Rng) -> String {
     let len = if rng.below(200) == 0 { 2100 } else { 1 };

@@ -6,18 +6,19 @@
 //!
 //! Counterpart in C Redis: the `BF*_RedisCommand` functions in RedisBloom.
 
+use redstart_base::resp::Proto;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Keyspace, MemoryBudget};
+
 use super::filter::{BloomFilter, DEFAULT_EXPANSION, Options, Parameters, SubFilter};
 use super::persistence::BAD_DATA;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::{Keyspace, MemoryBudget};
-use crate::modules::probabilistic::chunks::{ChunkError, Chunked, HEADER_CURSOR, reply_chunk};
-use crate::modules::probabilistic::{
+use crate::probabilistic::chunks::{ChunkError, Chunked, HEADER_CURSOR, reply_chunk};
+use crate::probabilistic::{
     CREATED_KEY, READ_SPEC, UPDATED_KEY, WRITE_SPEC, double, integer, integer_in, is_insert_option, max_capacity,
     probability, propagate_prefix, record_write, reply_count, store, tuning_in, wrong_arity,
 };
-use crate::modules::{self, builtin};
-use crate::resp::Proto;
+use crate::{builtin, configured};
 
 pub(super) const ALL: &[DataCommand] =
     &[ADD, CARD, DEBUG, EXISTS, INFO, INSERT, LOADCHUNK, MADD, MEXISTS, RESERVE, SCANDUMP];
@@ -48,11 +49,11 @@ impl CreateArgs {
         let expansion = match self.expansion {
             Some(expansion) => expansion,
             None if self.is_non_scaling => DEFAULT_EXPANSION,
-            None => modules::integer(ks, &builtin::BF_EXPANSION_FACTOR),
+            None => configured::integer(ks, &builtin::BF_EXPANSION_FACTOR),
         };
-        let error_rate = self.error_rate.unwrap_or_else(|| modules::fraction(ks, &builtin::BF_ERROR_RATE));
+        let error_rate = self.error_rate.unwrap_or_else(|| configured::fraction(ks, &builtin::BF_ERROR_RATE));
         Parameters {
-            capacity: self.capacity.unwrap_or_else(|| modules::integer(ks, &builtin::BF_INITIAL_SIZE).into()),
+            capacity: self.capacity.unwrap_or_else(|| configured::integer(ks, &builtin::BF_INITIAL_SIZE).into()),
             error_rate: error_rate.min(MAX_ERROR_RATE),
             expansion,
             is_scaling: !self.is_non_scaling && expansion > 0,

@@ -9,9 +9,9 @@
 
 use std::f64::consts::LN_2;
 
-use crate::base::murmur::{murmur2, murmur64a};
-use crate::call::CmdError;
-use crate::keyspace::MemoryBudget;
+use redstart_base::murmur::{murmur2, murmur64a};
+use redstart_store::call::CmdError;
+use redstart_store::keyspace::MemoryBudget;
 
 /// The square of ln 2, with as many digits as RedisBloom uses. The sizes of the arrays depend on it.
 const LN_2_SQUARED: f64 = 0.480453013918201;

@@ -4,12 +4,13 @@
 //!
 //! Counterpart in C Redis: `BFRdbLoad`, `BFRdbSave` and `SB_NewChainFromHeader` in RedisBloom.
 
+use redstart_store::call::CmdError;
+use redstart_store::keyspace::MemoryBudget;
+use redstart_store::value::module::{CommandWriter, ItemReader, ItemWriter, LoadError, ModuleValue};
+
 use super::filter::{BloomFilter, DEFAULT_EXPANSION, Options, SubFilter, bits_per_item};
-use crate::call::CmdError;
-use crate::keyspace::MemoryBudget;
-use crate::modules::probabilistic::chunks::{Chunked, HeaderReader, pack};
-use crate::modules::probabilistic::{require, require_known_version};
-use crate::value::module::{CommandWriter, ItemReader, ItemWriter, LoadError, ModuleValue};
+use crate::probabilistic::chunks::{Chunked, HeaderReader, pack};
+use crate::probabilistic::{require, require_known_version};
 
 /// The most hashes per item. The smallest positive error rate, 2^-1074, needs this many.
 const MAX_HASHES: u64 = 1075;

@@ -1,11 +1,12 @@
 //! Tests of the Bloom filter and its persistence.
 
+use redstart_base::murmur::murmur2;
+use redstart_store::value::module::Item::{Double, String, Unsigned};
+use redstart_store::value::module::{ItemBuffer, ModuleValue};
+
 use super::filter::{BloomFilter, Options, Parameters};
-use crate::base::murmur::murmur2;
-use crate::modules::probabilistic::chunks::{ChunkError, Chunked};
-use crate::modules::probabilistic::test_support::*;
-use crate::value::module::Item::{Double, String, Unsigned};
-use crate::value::module::{ItemBuffer, ModuleValue};
+use crate::probabilistic::chunks::{ChunkError, Chunked};
+use crate::probabilistic::test_support::*;
 
 fn filled(capacity: u64, error_rate: f64, expansion: u32, items: u64) -> BloomFilter {
     let parameters = Parameters { capacity, error_rate, expansion, is_scaling: expansion > 0 };

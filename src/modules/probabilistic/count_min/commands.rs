@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::sketch::{CountMinSketch, WeightedSum};
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::probabilistic::{
+use crate::probabilistic::{
     CREATED_KEY, MAX_DEPTH, READ_KEY, READ_SPEC, WRITE_SPEC, integer, integer_in, probability, record_write,
     reply_fields, store, wrong_arity,
 };

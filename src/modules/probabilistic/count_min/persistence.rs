@@ -2,9 +2,10 @@
 //!
 //! Counterpart in C Redis: `CMSRdbLoad` and `CMSRdbSave` in RedisBloom.
 
+use redstart_store::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
+
 use super::sketch::{COUNTER_LEN, CountMinSketch};
-use crate::modules::probabilistic::{MAX_DEPTH, require, require_known_version};
-use crate::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
+use crate::probabilistic::{MAX_DEPTH, require, require_known_version};
 
 impl ModuleValue for CountMinSketch {
     const NAME: &'static str = "CMSk-TYPE";

@@ -6,9 +6,9 @@
 //!
 //! Counterpart in C Redis: `CMSketch` in RedisBloom.
 
-use crate::base::murmur::murmur2;
-use crate::call::CmdError;
-use crate::keyspace::MemoryBudget;
+use redstart_base::murmur::murmur2;
+use redstart_store::call::CmdError;
+use redstart_store::keyspace::MemoryBudget;
 
 pub(super) const COUNTER_LEN: usize = 4;
 

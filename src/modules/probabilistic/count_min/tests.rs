@@ -1,8 +1,9 @@
 //! Tests of the Count-min sketch and its persistence.
 
+use redstart_base::rng::Rng;
+
 use super::sketch::{CountMinSketch, WeightedSum};
-use crate::base::rng::Rng;
-use crate::modules::probabilistic::test_support::*;
+use crate::probabilistic::test_support::*;
 
 fn sketch_of(counts: &[u64]) -> CountMinSketch {
     let mut sketch = CountMinSketch::new(200, 7, &mut unlimited()).unwrap();

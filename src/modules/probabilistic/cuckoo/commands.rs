@@ -6,16 +6,17 @@
 //!
 //! Counterpart in C Redis: the `CF*_RedisCommand` functions in RedisBloom.
 
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::filter::{CuckooFilter, InsertError, InsertLimits, MAX_FILTERS, Parameters};
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::probabilistic::chunks::{Chunked, HEADER_CURSOR, reply_chunk};
-use crate::modules::probabilistic::{
+use crate::probabilistic::chunks::{Chunked, HEADER_CURSOR, reply_chunk};
+use crate::probabilistic::{
     CREATED_KEY, READ_SPEC, UPDATED_KEY, WRITE_SPEC, integer, integer_in, is_insert_option, max_capacity, record_write,
     reply_fields, store, tuning_in, wrong_arity,
 };
-use crate::modules::{self, builtin};
+use crate::{builtin, configured};
 
 pub(super) const ALL: &[DataCommand] =
     &[ADD, ADDNX, COMPACT, COUNT, DEBUG, DEL, EXISTS, INFO, INSERT, INSERTNX, LOADCHUNK, MEXISTS, RESERVE, SCANDUMP];
@@ -42,9 +43,9 @@ const KEY_EXISTS: CmdError = CmdError::Fixed("ERR item exists");
 
 fn default_parameters(ks: &Keyspace) -> Parameters {
     Parameters {
-        bucket_size: modules::integer(ks, &builtin::CF_BUCKET_SIZE) as u8,
-        max_iterations: modules::integer(ks, &builtin::CF_MAX_ITERATIONS) as u16,
-        expansion: modules::integer(ks, &builtin::CF_EXPANSION_FACTOR) as u16,
+        bucket_size: configured::integer(ks, &builtin::CF_BUCKET_SIZE) as u8,
+        max_iterations: configured::integer(ks, &builtin::CF_MAX_ITERATIONS) as u16,
+        expansion: configured::integer(ks, &builtin::CF_EXPANSION_FACTOR) as u16,
     }
 }
 
@@ -186,13 +187,13 @@ fn parse_insert(ks: &Keyspace, call: &Call<'_>) -> Result<InsertArgs, CmdError> 
 fn insert_items(ks: &mut Keyspace, call: &mut Call<'_>, insert: InsertArgs) -> CmdResult {
     let max_filters = match call.caller.must_obey() {
         true => MAX_FILTERS,
-        false => modules::integer(ks, &builtin::CF_MAX_EXPANSIONS) as usize,
+        false => configured::integer(ks, &builtin::CF_MAX_EXPANSIONS) as usize,
     };
     let (key, mut limits) = (call.arg(1), InsertLimits::new(ks.memory_budget(call), max_filters));
     let is_created = !ks.exists_for_write::<CuckooFilter>(key, call)? && insert.may_create;
     if is_created {
         let parameters = default_parameters(ks);
-        let capacity = insert.capacity.unwrap_or_else(|| modules::integer(ks, &builtin::CF_INITIAL_SIZE).into());
+        let capacity = insert.capacity.unwrap_or_else(|| configured::integer(ks, &builtin::CF_INITIAL_SIZE).into());
         let capacity = capacity.max(min_capacity(parameters));
         let filter = CuckooFilter::new(capacity, parameters, &mut limits.memory)?;
         create(ks, filter, capacity, call);

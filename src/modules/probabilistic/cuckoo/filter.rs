@@ -10,9 +10,9 @@
 //!
 //! Counterpart in C Redis: `CuckooFilter` in RedisBloom.
 
-use crate::base::murmur::murmur64a;
-use crate::call::CmdError;
-use crate::keyspace::MemoryBudget;
+use redstart_base::murmur::murmur64a;
+use redstart_store::call::CmdError;
+use redstart_store::keyspace::MemoryBudget;
 
 /// The content of a free slot.
 const FREE: u8 = 0;

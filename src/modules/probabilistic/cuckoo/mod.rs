@@ -8,8 +8,9 @@ mod persistence;
 #[cfg(test)]
 mod tests;
 
-use crate::modules::{Family, builtin};
-use crate::value::module::ModuleType;
+use redstart_store::value::module::ModuleType;
+
+use crate::{Family, builtin};
 
 pub(crate) const FAMILY: Family =
     Family { module: &builtin::BLOOM, types: &[ModuleType::of::<filter::CuckooFilter>()], commands: commands::ALL };

@@ -4,12 +4,13 @@
 //!
 //! Counterpart in C Redis: `CFRdbLoad`, `CFRdbSave` and `CFHeader_Load` in RedisBloom.
 
+use redstart_store::call::CmdError;
+use redstart_store::keyspace::MemoryBudget;
+use redstart_store::value::module::{CommandWriter, ItemReader, ItemWriter, LoadError, ModuleValue};
+
 use super::filter::{CuckooFilter, MAX_FILTERS, Parameters, SubFilter};
-use crate::call::CmdError;
-use crate::keyspace::MemoryBudget;
-use crate::modules::probabilistic::chunks::{Chunked, HeaderReader, pack};
-use crate::modules::probabilistic::{require, require_known_version};
-use crate::value::module::{CommandWriter, ItemReader, ItemWriter, LoadError, ModuleValue};
+use crate::probabilistic::chunks::{Chunked, HeaderReader, pack};
+use crate::probabilistic::{require, require_known_version};
 
 /// The bucket size, the most displacements and the expansion of the encoding versions that do not store them.
 const OLD_PARAMETERS: [u64; 3] = [2, 20, 1];

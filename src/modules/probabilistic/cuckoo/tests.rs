@@ -1,10 +1,11 @@
 //! Tests of the Cuckoo filter and its persistence.
 
+use redstart_base::rng::Rng;
+use redstart_store::value::module::ModuleValue;
+
 use super::filter::{CuckooFilter, InsertError, InsertLimits, MAX_FILTERS, Parameters};
-use crate::base::rng::Rng;
-use crate::modules::probabilistic::chunks::Chunked;
-use crate::modules::probabilistic::test_support::*;
-use crate::value::module::ModuleValue;
+use crate::probabilistic::chunks::Chunked;
+use crate::probabilistic::test_support::*;
 
 fn no_limits() -> InsertLimits {
     InsertLimits::new(unlimited(), MAX_FILTERS)

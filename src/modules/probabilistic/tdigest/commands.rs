@@ -4,15 +4,16 @@
 //!
 //! Counterpart in C Redis: `rm_tdigest.c` in RedisBloom.
 
+use redstart_base::resp::ReplyBuf;
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::digest::{Centroid, MAX_COMPRESSION, TDigest};
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::probabilistic::{
+use crate::probabilistic::{
     CREATED_KEY, READ_KEY, READ_SPEC, UPDATE_KEY, UPDATED_KEY, WRITE_SPEC, double, integer, integer_in, record_write,
     reply_fields, store, wrong_arity,
 };
-use crate::resp::ReplyBuf;
 
 pub(super) const ALL: &[DataCommand] =
     &[ADD, BYRANK, BYREVRANK, CDF, CREATE, INFO, MAX, MERGE, MIN, QUANTILE, RANK, RESET, REVRANK, TRIMMED_MEAN];

@@ -13,9 +13,10 @@
 
 use std::cell::OnceCell;
 
+use redstart_store::call::CmdError;
+
 use super::distribution::Distribution;
 use super::span::{self, Span};
-use crate::call::CmdError;
 
 /// The largest total weight. Weights are saved as doubles, which represent all integers up to this one.
 pub(super) const MAX_WEIGHT: u64 = 1 << 53;

@@ -10,8 +10,9 @@ mod span;
 #[cfg(test)]
 mod tests;
 
-use crate::modules::{Family, builtin};
-use crate::value::module::ModuleType;
+use redstart_store::value::module::ModuleType;
+
+use crate::{Family, builtin};
 
 pub(crate) const FAMILY: Family =
     Family { module: &builtin::BLOOM, types: &[ModuleType::of::<digest::TDigest>()], commands: commands::ALL };

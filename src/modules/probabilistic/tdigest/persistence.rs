@@ -5,9 +5,10 @@
 //!
 //! Counterpart in C Redis: `TDigestRdbLoad` and `TDigestRdbSave` in RedisBloom.
 
+use redstart_store::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
+
 use super::digest::{Centroid, MAX_COMPRESSION, MAX_WEIGHT, TDigest, sort};
-use crate::modules::probabilistic::{require, require_known_version};
-use crate::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
+use crate::probabilistic::{require, require_known_version};
 
 impl ModuleValue for TDigest {
     const NAME: &'static str = "TDIS-TYPE";

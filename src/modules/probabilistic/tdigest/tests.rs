@@ -1,10 +1,11 @@
 //! Tests of the t-digest and its persistence.
 
+use redstart_base::rng::Rng;
+use redstart_store::value::module::Item::{Double, Unsigned};
+use redstart_store::value::module::{ItemBuffer, ModuleValue};
+
 use super::digest::{MAX_WEIGHT, TDigest};
-use crate::base::rng::Rng;
-use crate::modules::probabilistic::test_support::*;
-use crate::value::module::Item::{Double, Unsigned};
-use crate::value::module::{ItemBuffer, ModuleValue};
+use crate::probabilistic::test_support::*;
 
 fn digest_of(compression: u64, values: impl IntoIterator<Item = f64>) -> TDigest {
     let mut digest = TDigest::new(compression);

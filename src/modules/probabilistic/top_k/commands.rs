@@ -2,15 +2,16 @@
 //!
 //! Counterpart in C Redis: `rm_topk.c` in RedisBloom.
 
+use redstart_base::resp::ReplyBuf;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::sketch::TopK;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::probabilistic::{
+use crate::probabilistic::{
     CREATED_KEY, MAX_DEPTH, READ_SPEC, WRITE_SPEC, double, integer_in, propagate_prefix, record_write, reply_fields,
     store, wrong_arity,
 };
-use crate::resp::ReplyBuf;
 
 pub(super) const ALL: &[DataCommand] = &[ADD, COUNT, INCRBY, INFO, LIST, QUERY, RESERVE];
 

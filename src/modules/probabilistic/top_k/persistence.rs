@@ -5,9 +5,10 @@
 //!
 //! Counterpart in C Redis: `TopKRdbLoad` and `TopKRdbSave` in RedisBloom.
 
+use redstart_store::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
+
 use super::sketch::{BUCKET_LEN, HeapEntry, TopK};
-use crate::modules::probabilistic::{MAX_DEPTH, require, require_known_version};
-use crate::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
+use crate::probabilistic::{MAX_DEPTH, require, require_known_version};
 
 const ENTRY_LEN: usize = 24;
 const FINGERPRINT_OFFSET: usize = 0;

@@ -11,10 +11,10 @@
 
 use std::cmp::Reverse;
 
-use crate::base::murmur::murmur2;
-use crate::base::rng::Rng;
-use crate::call::CmdError;
-use crate::keyspace::MemoryBudget;
+use redstart_base::murmur::murmur2;
+use redstart_base::rng::Rng;
+use redstart_store::call::CmdError;
+use redstart_store::keyspace::MemoryBudget;
 
 /// The bytes of a bucket: a 32-bit fingerprint and a 32-bit count.
 pub(super) const BUCKET_LEN: usize = 8;

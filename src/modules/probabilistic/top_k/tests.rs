@@ -1,8 +1,9 @@
 //! Tests of the Top-K sketch and its persistence.
 
+use redstart_base::rng::Rng;
+
 use super::sketch::TopK;
-use crate::base::rng::Rng;
-use crate::modules::probabilistic::test_support::*;
+use crate::probabilistic::test_support::*;
 
 fn new(k: u32, width: u32, depth: u32, decay: f64) -> TopK {
     TopK::new(k, width, depth, decay, &mut unlimited()).unwrap()

@@ -6,6 +6,11 @@
 //! A cursor without GROUPBY or SORTBY gets only the keys of the matches, as on a single server. Each batch then fetches
 //! its documents from the masters that have them at that time.
 
+use redstart_base::codec::codec;
+use redstart_base::resp::Argv;
+use redstart_base::rng::Rng;
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+
 use super::commands::{Aggregation, Prepared, make_plan};
 use super::group::Groups;
 use super::limits::Meter;
@@ -16,16 +21,12 @@ use super::request::Request;
 use super::sort::TopRows;
 use super::source::{FetchedMatches, LiveMatches, Loader, SavedMatches};
 use super::{Row, Value, row_memory};
-use crate::base::codec::codec;
-use crate::base::rng::Rng;
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::modules::context::Context;
-use crate::modules::search::INDEXED_DB;
-use crate::modules::search::cluster::{Portion, QueryTask, SpreadIndex};
-use crate::modules::search::deadline::{Deadline, TIMEOUT};
-use crate::modules::search::query::{QueryOptions, TRUNCATED};
-use crate::modules::shards::MALFORMED;
-use crate::resp::Argv;
+use crate::context::Context;
+use crate::search::INDEXED_DB;
+use crate::search::cluster::{Portion, QueryTask, SpreadIndex};
+use crate::search::deadline::{Deadline, TIMEOUT};
+use crate::search::query::{QueryOptions, TRUNCATED};
+use crate::shards::MALFORMED;
 
 /// What a master contributes to an aggregation.
 #[derive(Debug, Default)]
@@ -247,4 +248,4 @@ impl Fetch {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(aggregate: Partial, Fetch, Fetched);
+crate::samples::codec_samples!(aggregate: Partial, Fetch, Fetched);

@@ -3,6 +3,11 @@
 //! Invariants: a command writes its reply only after all its rows are computed, so an error is the whole reply. A
 //! cursor is closed by its last row and by an error.
 
+use redstart_base::rng::Rng;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::cluster::{self, Fetch, Fetched};
 use super::cursors::{CursorLimits, Cursors};
 use super::limits::{Meter, TIMEOUT};
@@ -11,20 +16,16 @@ use super::plan::{Load, Plan, Stage};
 use super::remote_cursor;
 use super::request::{CursorOptions, Request};
 use super::source::{IndexCatalog, LiveMatches, Loader, SavedMatches};
-use crate::base::rng::Rng;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::context::{Context, ContextCommand};
-use crate::modules::search::args::{self, ArgCursor, shown};
-use crate::modules::search::cluster::SpreadIndex;
-use crate::modules::search::commands::{Profile, SPEC, no_such_index};
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::index::Index;
-use crate::modules::search::query::{self, Matches, QueryOptions, TRUNCATED};
-use crate::modules::search::schema::Definition;
-use crate::modules::search::{INDEXED_DB, settings};
-use crate::modules::{self};
+use crate::configured;
+use crate::context::{Context, ContextCommand};
+use crate::search::args::{self, ArgCursor, shown};
+use crate::search::cluster::SpreadIndex;
+use crate::search::commands::{Profile, SPEC, no_such_index};
+use crate::search::deadline::Deadline;
+use crate::search::index::Index;
+use crate::search::query::{self, Matches, QueryOptions, TRUNCATED};
+use crate::search::schema::Definition;
+use crate::search::{INDEXED_DB, settings};
 
 /// The rows per reply of a cursor without COUNT.
 const DEFAULT_CURSOR_COUNT: usize = 1000;
@@ -89,7 +90,8 @@ pub(super) fn make_plan(
     distances: Vec<&[u8]>,
 ) -> Result<Plan, CmdError> {
     let mut plan = Plan::new(request, &IndexCatalog { definition, options, distances })?;
-    plan.stages.push(Stage::Limit { skip: 0, take: modules::integer(ks, &settings::MAX_AGGREGATE_RESULTS) as usize });
+    plan.stages
+        .push(Stage::Limit { skip: 0, take: configured::integer(ks, &settings::MAX_AGGREGATE_RESULTS) as usize });
     Ok(plan)
 }
 
@@ -121,7 +123,7 @@ fn parse<'a>(ks: &Keyspace, words: &'a [&'a [u8]]) -> Result<(Request<'a>, Query
             return Err(CmdError::text(format!("Unknown argument `{}`", shown(word))));
         }
     }
-    request.check_limits(modules::integer(ks, &settings::MAX_AGGREGATE_RESULTS) as usize)?;
+    request.check_limits(configured::integer(ks, &settings::MAX_AGGREGATE_RESULTS) as usize)?;
     Ok((request, options))
 }
 
@@ -214,9 +216,9 @@ fn open_cursor(
 }
 
 fn cursor_limits(ks: &Keyspace, options: CursorOptions) -> CursorLimits {
-    let longest = modules::integer(ks, &settings::CURSOR_MAX_IDLE);
+    let longest = configured::integer(ks, &settings::CURSOR_MAX_IDLE);
     CursorLimits {
-        per_index: modules::integer(ks, &settings::INDEX_CURSOR_LIMIT) as usize,
+        per_index: configured::integer(ks, &settings::INDEX_CURSOR_LIMIT) as usize,
         max_idle_ms: options.max_idle_ms.map_or(longest, |requested| requested.min(longest as usize) as u32),
     }
 }

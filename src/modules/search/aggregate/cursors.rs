@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::millis::Millis;
-use crate::call::CmdError;
+use redstart_base::millis::Millis;
+use redstart_store::call::CmdError;
 
 /// The most cursors of all indexes together.
 const MAX_CURSORS: usize = 4096;
@@ -127,8 +127,9 @@ impl<T> Cursors<T> {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     const LIMITS: CursorLimits = CursorLimits { per_index: 3, max_idle_ms: 100 };
 

@@ -14,11 +14,12 @@ mod time;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use redstart_store::call::CmdError;
+
 use self::functions::Function;
 use super::limits::{MAX_PROPERTIES, Meter, too_many_properties};
 use super::value::Value;
-use crate::call::CmdError;
-use crate::modules::search::args::shown;
+use crate::search::args::shown;
 
 /// The work that evaluating one node counts as.
 const WORK_PER_NODE: usize = 16;

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::rng::Rng;
+use redstart_store::call::CmdError;
+
 use super::limits::{Meter, TIMEOUT};
 use super::reducers::{Accumulator, ENTRY_OVERHEAD, Reducer};
 use super::value::Value;
 use super::{Row, row_memory};
-use crate::base::rng::Rng;
-use crate::call::CmdError;
-use crate::modules::shards::MALFORMED;
+use crate::shards::MALFORMED;
 
 #[derive(Debug)]
 pub(super) struct Grouping {

@@ -11,6 +11,11 @@ mod cluster;
 mod fusion;
 mod request;
 
+use redstart_base::rng::Rng;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use self::fusion::{Candidate, Rankings};
 use self::request::HybridRequest;
 use super::commands::make_plan;
@@ -19,15 +24,11 @@ use super::pipeline::{NoDocuments, Pipeline};
 use super::plan::{Load, Plan, Stage};
 use super::source::Loader;
 use super::{Row, Value, row_memory};
-use crate::base::rng::Rng;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::context::{Context, ContextCommand};
-use crate::modules::search::commands::{SPEC, best_matches};
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::schema::Definition;
-use crate::modules::search::{INDEXED_DB, args};
+use crate::context::{Context, ContextCommand};
+use crate::search::commands::{SPEC, best_matches};
+use crate::search::deadline::Deadline;
+use crate::search::schema::Definition;
+use crate::search::{INDEXED_DB, args};
 
 pub(crate) const COMMANDS: &[ContextCommand] = &[Command::new(
     hybrid,

@@ -3,9 +3,10 @@
 //! Invariants: code that loops over rows or values reports its work to the meter, so that the time between two
 //! readings of the clock is bounded.
 
-use crate::call::CmdError;
-use crate::modules::search::deadline::Deadline;
-pub(super) use crate::modules::search::deadline::{TIMEOUT, TIMEOUT_MESSAGE};
+use redstart_store::call::CmdError;
+
+use crate::search::deadline::Deadline;
+pub(super) use crate::search::deadline::{TIMEOUT, TIMEOUT_MESSAGE};
 
 /// The longest expression in bytes, including the values of its parameters.
 pub(super) const MAX_EXPRESSION_LEN: usize = 64 << 10;

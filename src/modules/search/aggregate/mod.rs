@@ -26,7 +26,7 @@ mod tests;
 mod value;
 
 pub(super) use self::commands::{COMMANDS, OpenCursors, aggregate};
-pub use self::expr::{Expression, Names};
+pub use self::expr::Expression;
 pub use self::limits::Meter;
 pub(super) use self::source::FieldReader;
 pub use self::value::Value;

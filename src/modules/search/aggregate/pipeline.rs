@@ -9,15 +9,16 @@
 
 use std::collections::VecDeque;
 
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_base::rng::Rng;
+use redstart_store::call::CmdError;
+
 use super::group::Groups;
 use super::limits::{Meter, TIMEOUT_MESSAGE};
 use super::plan::{Plan, Stage};
 use super::sort::TopRows;
 use super::value::Value;
 use super::{Row, row_memory};
-use crate::base::rng::Rng;
-use crate::call::CmdError;
-use crate::resp::{Proto, ReplyBuf};
 
 /// The documents that match the query.
 pub(super) trait Documents {

@@ -7,15 +7,16 @@
 //!
 //! Counterpart in RediSearch: `RLookup`, `AREQ_BuildPipeline`.
 
+use redstart_base::codec::codec;
+use redstart_store::call::CmdError;
+
 use super::expr::{Expression, Names};
 use super::group::Grouping;
 use super::limits::{MAX_PROPERTIES, too_many_properties};
 use super::reducers::Reducer;
 use super::request::{Arrange, Reduce, Request, Step, without_at};
 use super::sort::SortKey;
-use crate::base::codec::codec;
-use crate::call::CmdError;
-use crate::modules::search::args::shown;
+use crate::search::args::shown;
 
 pub(super) const KEY: &[u8] = b"__key";
 pub(super) const SCORE: &[u8] = b"__score";
@@ -374,4 +375,4 @@ impl Names for Planner<'_> {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(aggregate: Load);
+crate::samples::codec_samples!(aggregate: Load);

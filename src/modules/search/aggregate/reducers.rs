@@ -7,15 +7,16 @@
 
 use std::collections::HashSet;
 
+use redstart_base::codec::{Codec, codec};
+use redstart_base::float::parse_f64;
+use redstart_base::num::parse_u64;
+use redstart_base::rng::Rng;
+use redstart_store::call::CmdError;
+
 use super::limits::{MAX_SAMPLE, Meter};
 use super::sort::SortKey;
 use super::value::Value;
-use crate::base::codec::{Codec, codec};
-use crate::base::float::parse_f64;
-use crate::base::num::parse_u64;
-use crate::base::rng::Rng;
-use crate::call::CmdError;
-use crate::modules::search::args::shown;
+use crate::search::args::shown;
 
 /// The approximate bytes of a hash table entry, in addition to its key's contents.
 pub(super) const ENTRY_OVERHEAD: usize = 64;
@@ -318,4 +319,4 @@ impl Accumulator {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(aggregate: Accumulator, KeptValues);
+crate::samples::codec_samples!(aggregate: Accumulator, KeptValues);

@@ -3,15 +3,16 @@
 //! The id of a cursor contains a short hash of the owner's id, so the coordinator usually asks only one node. A node cannot
 //! ask others while it answers a step. The coordinator therefore fetches the documents that the owner needs.
 
+use redstart_base::codec::codec;
+use redstart_base::ids::RunId;
+use redstart_base::rng::Rng;
+use redstart_base::slots::Slot;
+use redstart_store::call::{Call, CmdError, CmdResult, Origin};
+
 use super::cluster::{Fetch, Fetched};
-use crate::base::codec::codec;
-use crate::base::ids::RunId;
-use crate::base::rng::Rng;
-use crate::base::slots::Slot;
-use crate::call::{Call, CmdError, CmdResult, Origin};
-use crate::modules::context::Context;
-use crate::modules::search::cluster::SpreadIndex;
-use crate::modules::shards::{Audience, Role, TOO_LARGE};
+use crate::context::Context;
+use crate::search::cluster::SpreadIndex;
+use crate::shards::{Audience, Role, TOO_LARGE};
 
 /// Some clients keep an id in a signed 32-bit integer.
 const IDS: u64 = 1 << 31;
@@ -95,4 +96,4 @@ pub(super) fn answer(
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(aggregate: CursorAnswer);
+crate::samples::codec_samples!(aggregate: CursorAnswer);

@@ -4,10 +4,11 @@
 //!
 //! Counterpart in RediSearch: `AGGPlan`.
 
+use redstart_store::call::CmdError;
+
 use super::limits::{MAX_PROPERTIES, MAX_STEPS};
 use super::sort::SortKey;
-use crate::call::CmdError;
-use crate::modules::search::args::{ArgCursor, bad_value, shown};
+use crate::search::args::{ArgCursor, bad_value, shown};
 
 type Words<'a> = &'a [&'a [u8]];
 

@@ -5,10 +5,11 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
+use redstart_store::call::CmdError;
+
 use super::limits::Meter;
 use super::value::Value;
 use super::{Row, row_memory};
-use crate::call::CmdError;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SortKey {

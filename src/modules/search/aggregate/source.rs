@@ -9,6 +9,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
+use redstart_base::millis::Millis;
+use redstart_store::call::CmdError;
+use redstart_store::keyspace::{Db, ValueBuf};
 use roaring::RoaringBitmap;
 use roaring::bitmap::IntoIter;
 
@@ -17,15 +20,12 @@ use super::limits::{Meter, TIMEOUT};
 use super::pipeline::Documents;
 use super::plan::{Catalog, FieldTraits, Load, Plan};
 use super::value::{Value, lowercase};
-use crate::base::millis::Millis;
-use crate::call::CmdError;
-use crate::keyspace::{Db, ValueBuf};
-use crate::modules::search::document::{Document, FieldPath, FieldValue};
-use crate::modules::search::index::prefetch::{Prefetching, RecordPart};
-use crate::modules::search::index::record::Record;
-use crate::modules::search::index::{DocId, DocsByKey};
-use crate::modules::search::query::{Matches, QueryOptions};
-use crate::modules::search::schema::{Definition, FieldKind, FieldOptions, KeyType};
+use crate::search::document::{Document, FieldPath, FieldValue};
+use crate::search::index::prefetch::{Prefetching, RecordPart};
+use crate::search::index::record::Record;
+use crate::search::index::{DocId, DocsByKey};
+use crate::search::query::{Matches, QueryOptions};
+use crate::search::schema::{Definition, FieldKind, FieldOptions, KeyType};
 
 /// The work that looking up a key, or scoring one term, counts as.
 const WORK_PER_LOOKUP: usize = 128;

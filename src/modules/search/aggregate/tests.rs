@@ -1,14 +1,15 @@
 //! Tests of planning and running aggregations on documents in memory.
 
+use redstart_base::rng::Rng;
+use redstart_store::call::CmdError;
+
 use super::limits::{Meter, TIMEOUT};
 use super::pipeline::{Documents, Pipeline};
 use super::plan::{Catalog, FieldTraits, Load, Plan};
 use super::request::Request;
 use super::{Row, Value};
-use crate::base::rng::Rng;
-use crate::call::CmdError;
-use crate::modules::search::args::ArgCursor;
-use crate::modules::search::deadline::Deadline;
+use crate::search::args::ArgCursor;
+use crate::search::deadline::Deadline;
 
 /// Documents numbered from 0. The sortable field `n` is the number, `t` is "even" or "odd", and `third` is the number
 /// if it is a multiple of 3.

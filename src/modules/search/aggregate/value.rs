@@ -7,9 +7,9 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use crate::base::codec::Codec;
-use crate::base::float::parse_f64;
-use crate::resp::ReplyBuf;
+use redstart_base::codec::Codec;
+use redstart_base::float::parse_f64;
+use redstart_base::resp::ReplyBuf;
 
 /// The significant digits of a number that is not an integer.
 const DIGITS: i32 = 12;
@@ -75,7 +75,7 @@ impl Value {
     }
 
     /// Returns the value as a condition: true unless it is absent, zero or empty.
-    pub fn is_true(&self) -> bool {
+    pub(crate) fn is_true(&self) -> bool {
         match self {
             Value::Missing | Value::Null => false,
             Value::Number(number) => *number != 0.0,
@@ -210,4 +210,4 @@ pub(super) fn uppercase(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(aggregate: Value);
+crate::samples::codec_samples!(aggregate: Value);

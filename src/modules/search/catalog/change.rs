@@ -6,14 +6,15 @@
 //!
 //! For a large list of synonyms or words, the other masters run the command too, so that the list is not sent each time.
 
+use redstart_base::codec::codec;
+use redstart_store::call::effects::Replicate;
+use redstart_store::call::{Call, CmdError, CmdResult, Origin};
+
 use super::sync::store;
 use super::{Entry, IndexRef, Name, Version};
-use crate::base::codec::codec;
-use crate::call::effects::Replicate;
-use crate::call::{Call, CmdError, CmdResult, Origin};
-use crate::modules::context::{Context, ContextHandler, KeyAccess};
-use crate::modules::search::commands::manage::{check_forwarded_create, delete_slice, deletes_documents};
-use crate::modules::shards::{Audience, Role};
+use crate::context::{Context, ContextHandler, KeyAccess};
+use crate::search::commands::manage::{check_forwarded_create, delete_slice, deletes_documents};
+use crate::shards::{Audience, Role};
 
 /// How long the coordinator waits for a master to store the changed entries. A slower master gets them through `sync`.
 const STORE_TIMEOUT_MS: u64 = 1000;
@@ -307,4 +308,4 @@ fn run_here(
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(catalog: Step, Outcome, Transition);
+crate::samples::codec_samples!(catalog: Step, Outcome, Transition);

@@ -8,10 +8,11 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::millis::Millis;
+use redstart_store::call::{Call, Effects};
+
 use super::{Entry, Name, Version};
-use crate::base::millis::Millis;
-use crate::call::{Call, Effects};
-use crate::modules::search::Search;
+use crate::search::Search;
 
 /// The delay before the entries return. A client that flushes all masters in turn must not find them again.
 const RETURN_DELAY_MS: u64 = 2_000;

@@ -15,15 +15,16 @@ mod sync;
 
 use std::collections::BTreeMap;
 
+use redstart_base::codec::{Codec, codec};
+use redstart_base::millis::Millis;
+use redstart_store::call::{CmdError, CmdResult, Effects};
+
 pub(super) use self::change::{Subject, change};
 pub(super) use self::flush::LastFlush;
 pub(super) use self::repeats::RecentChanges;
 pub(crate) use self::sync::{creation_commands, on_notice};
 use super::{INDEXED_DB, Search};
-use crate::base::codec::{Codec, codec};
-use crate::base::millis::Millis;
-use crate::call::{CmdError, CmdResult, Effects};
-use crate::modules::context::Context;
+use crate::context::Context;
 
 /// The aux field of an RDB file that holds the versions.
 pub(super) const AUX_FIELD: &[u8] = b"search-versions";
@@ -242,7 +243,7 @@ impl Context<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::samples;
+    use crate::samples;
 
     samples::codec_samples!(catalog: Name, Version, Entry, IndexRef);
 

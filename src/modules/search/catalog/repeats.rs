@@ -4,11 +4,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use redstart_base::codec::Codec;
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_store::call::Call;
+
 use super::{Name, Version, Versions, Words};
-use crate::base::codec::Codec;
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::call::Call;
 
 const MAX_CHANGES: usize = 64;
 /// The longest time between two nodes' copies of a command.

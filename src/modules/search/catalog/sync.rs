@@ -6,14 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::codec::{Codec, codec};
+use redstart_base::resp::{Argv, ReplyBuf};
+use redstart_store::call::{Args, Call, Caller, CmdResult, Origin};
+
 use super::{Entry, Name, Version, Words};
-use crate::base::codec::{Codec, codec};
-use crate::call::{Args, Call, Caller, CmdResult, Origin};
-use crate::modules::context::{Context, Environment, Unrestricted};
-use crate::modules::search::schema::Definition;
-use crate::modules::search::{INDEXED_DB, Search, commands};
-use crate::modules::shards::{MALFORMED, Role};
-use crate::resp::{Argv, ReplyBuf};
+use crate::context::{Context, Environment, Unrestricted};
+use crate::search::schema::Definition;
+use crate::search::{INDEXED_DB, Search, commands};
+use crate::shards::{MALFORMED, Role};
 
 const CREATE: &[u8] = b"FT._CREATEIFNX";
 const ADD_FIELD: &[u8] = b"FT._ALTERIFNX";
@@ -243,5 +244,5 @@ mod tests {
         assert_eq!(edit, Edit { removals: commands(&["FT.DICTDEL d a"]), additions: commands(&["FT.DICTADD d c"]) });
     }
 
-    crate::base::samples::codec_samples!(catalog: Notice);
+    crate::samples::codec_samples!(catalog: Notice);
 }

@@ -4,15 +4,16 @@
 //!
 //! Counterpart in C Redis: `ConfigCommand` of RediSearch.
 
+use redstart_base::glob::{self, Case};
+use redstart_base::resp::Proto;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::config::{self, Config, SetContext};
+
 use super::SPEC;
-use crate::base::glob::{self, Case};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::config::{self, Config, SetContext};
-use crate::modules::context::{Context, ContextCommand};
-use crate::modules::search::args::is_keyword;
-use crate::modules::search::settings;
-use crate::resp::Proto;
+use crate::context::{Context, ContextCommand};
+use crate::search::args::is_keyword;
+use crate::search::settings;
 
 pub(super) const COMMANDS: &[ContextCommand] = &[Command::new(
     run,

@@ -4,20 +4,21 @@
 //!
 //! Counterpart in C Redis: `document_add.c` of RediSearch.
 
+use redstart_base::float;
+use redstart_base::resp::Argv;
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::command::hash::HMSET;
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Keyspace, ValueBuf, event};
+use redstart_store::value::{Hash, Typed};
+
 use super::SPEC;
-use crate::base::float;
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::command::hash::HMSET;
-use crate::command::spec::*;
-use crate::keyspace::{Keyspace, ValueBuf, event};
-use crate::modules::context::{Context, ContextCommand};
-use crate::modules::search::args::{self, ArgCursor, shown, unsupported};
-use crate::modules::search::document::{Document, bytes_of};
-use crate::modules::search::filter;
-use crate::modules::search::schema::{Definition, KeyType};
-use crate::modules::search::text::Language;
-use crate::resp::Argv;
-use crate::value::{Hash, Typed};
+use crate::context::{Context, ContextCommand};
+use crate::search::args::{self, ArgCursor, shown, unsupported};
+use crate::search::document::{Document, bytes_of};
+use crate::search::filter;
+use crate::search::schema::{Definition, KeyType};
+use crate::search::text::Language;
 
 const READS: KeyFlags = KeyFlags::RO.or(KeyFlags::ACCESS);
 

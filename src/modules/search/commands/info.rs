@@ -2,23 +2,23 @@
 //!
 //! Counterpart in C Redis: `info_command.c` of RediSearch.
 
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
 use roaring::RoaringBitmap;
 
 use super::SPEC;
 use super::stats::{FailureStats, IndexStats};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::modules;
-use crate::modules::context::{Context, ContextCommand};
-use crate::modules::search::args::shown;
-use crate::modules::search::cluster::Portion;
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::document::format_number;
-use crate::modules::search::index::FieldContents;
-use crate::modules::search::schema::{Definition, Field, FieldKind};
-use crate::modules::search::text::Language;
-use crate::modules::search::{INDEXED_DB, settings};
-use crate::resp::{Proto, ReplyBuf};
+use crate::configured;
+use crate::context::{Context, ContextCommand};
+use crate::search::args::shown;
+use crate::search::cluster::Portion;
+use crate::search::deadline::Deadline;
+use crate::search::document::format_number;
+use crate::search::index::FieldContents;
+use crate::search::schema::{Definition, Field, FieldKind};
+use crate::search::text::Language;
+use crate::search::{INDEXED_DB, settings};
 
 const READ: Spec = Spec { arity: 2, flags: READONLY, syntax: "index:string", ..SPEC };
 
@@ -217,7 +217,7 @@ fn describe_cursors(context: &Context<'_>, index: &[u8]) -> Item<'static> {
     Item::Map(vec![
         ("global_idle", Item::Count(cursors.count_all() as u64)),
         ("global_total", Item::Count(cursors.count_all() as u64)),
-        ("index_capacity", Item::Count(modules::integer(context.ks, &settings::INDEX_CURSOR_LIMIT).into())),
+        ("index_capacity", Item::Count(configured::integer(context.ks, &settings::INDEX_CURSOR_LIMIT).into())),
         ("index_total", Item::Count(cursors.count(index) as u64)),
     ])
 }

@@ -4,20 +4,21 @@
 //!
 //! Counterpart in C Redis: `CreateIndexCommand`, `DropIndexCommand` and their neighbours in `module.c` of RediSearch.
 
+use redstart_base::resp::Argv;
+use redstart_store::call::effects::Replicate;
+use redstart_store::call::{BlockOn, Call, CmdError, CmdResult, Origin, WaitFor};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::event;
+
 use super::{SPEC, no_such_index};
-use crate::call::effects::Replicate;
-use crate::call::{BlockOn, Call, CmdError, CmdResult, Origin, WaitFor};
-use crate::command::spec::*;
-use crate::keyspace::event;
-use crate::modules::context::{Context, ContextCommand, ContextHandler, KeyAccess};
-use crate::modules::search::INDEXED_DB;
-use crate::modules::search::args::{self, ArgCursor, unsupported};
-use crate::modules::search::catalog::{Subject, change};
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::index::Index;
-use crate::modules::search::schema::{self, Definition, Field, IndexOptions};
-use crate::modules::search::text::folded;
-use crate::resp::Argv;
+use crate::context::{Context, ContextCommand, ContextHandler, KeyAccess};
+use crate::search::INDEXED_DB;
+use crate::search::args::{self, ArgCursor, unsupported};
+use crate::search::catalog::{Subject, change};
+use crate::search::deadline::Deadline;
+use crate::search::index::Index;
+use crate::search::schema::{self, Definition, Field, IndexOptions};
+use crate::search::text::folded;
 
 /// A database with at most this many keys is indexed within the command, however slow the machine is at the moment.
 const MAX_KEYS_INDEXED_AT_ONCE: usize = 128;

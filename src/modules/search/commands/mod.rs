@@ -14,17 +14,18 @@ mod profile;
 mod search;
 mod stats;
 
+use redstart_base::millis::Millis;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 pub(super) use self::profile::Profile;
 pub(super) use self::search::best_matches;
 use super::args::{shown, unsupported};
 use super::deadline::Deadline;
 use super::index::Index;
 use super::{INDEXED_DB, aggregate, dictionaries};
-use crate::base::millis::Millis;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::context::{Context, ContextCommand, KeyAccess};
+use crate::context::{Context, ContextCommand, KeyAccess};
 
 pub(crate) const ALL: &[ContextCommand] = &ContextCommand::concat::<{ ContextCommand::count(LISTS) }>(LISTS);
 

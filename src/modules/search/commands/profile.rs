@@ -4,13 +4,14 @@
 //!
 //! Counterpart in C Redis: `profile.c` of RediSearch.
 
+use redstart_base::resp::{Argv, Proto, ReplyBuf};
+use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+
 use super::SPEC;
-use crate::call::{Args, Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::modules::context::{Clock, Context, ContextCommand};
-use crate::modules::search::aggregate;
-use crate::modules::search::args::find_keyword;
-use crate::resp::{Argv, Proto, ReplyBuf};
+use crate::context::{Clock, Context, ContextCommand};
+use crate::search::aggregate;
+use crate::search::args::find_keyword;
 
 pub(super) const COMMANDS: &[ContextCommand] = &[Command::new(
     profile,

@@ -16,21 +16,22 @@ mod reply;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use redstart_base::millis::Millis;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Db, Keyspace};
+
 use self::highlight::Highlighter;
 use self::options::Request;
 use super::{Profile, SPEC};
-use crate::base::millis::Millis;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::{Db, Keyspace};
-use crate::modules::context::{Context, ContextCommand};
-use crate::modules::search::INDEXED_DB;
-use crate::modules::search::args::{self, shown};
-use crate::modules::search::deadline::{Deadline, TIMEOUT, TIMEOUT_MESSAGE};
-use crate::modules::search::document::{Document, FieldPath, FieldValue};
-use crate::modules::search::index::Index;
-use crate::modules::search::query::{self, Matches, QueryOptions, Ranking, TRUNCATED};
-use crate::modules::search::schema::Field;
+use crate::context::{Context, ContextCommand};
+use crate::search::INDEXED_DB;
+use crate::search::args::{self, shown};
+use crate::search::deadline::{Deadline, TIMEOUT, TIMEOUT_MESSAGE};
+use crate::search::document::{Document, FieldPath, FieldValue};
+use crate::search::index::Index;
+use crate::search::query::{self, Matches, QueryOptions, Ranking, TRUNCATED};
+use crate::search::schema::Field;
 
 const EXPLAIN: Spec = Spec {
     name: "ft.explain",

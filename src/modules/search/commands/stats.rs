@@ -1,11 +1,11 @@
 //! [`IndexStats`]: the statistics of an index that FT.INFO reports, for one server or added up over a cluster.
 
+use redstart_base::codec::codec;
+use redstart_base::millis::Millis;
+use redstart_store::keyspace::Db;
 use roaring::RoaringBitmap;
 
-use crate::base::codec::codec;
-use crate::base::millis::Millis;
-use crate::keyspace::Db;
-use crate::modules::search::index::{Failures, FieldContents, Index};
+use crate::search::index::{Failures, FieldContents, Index};
 
 #[derive(Debug, Default)]
 pub(super) struct IndexStats {
@@ -116,4 +116,4 @@ impl IndexStats {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(search: IndexStats, FailureStats);
+crate::samples::codec_samples!(search: IndexStats, FailureStats);

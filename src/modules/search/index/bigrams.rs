@@ -5,7 +5,7 @@
 //!
 //! Counterpart in C Redis: none.
 
-use crate::modules::search::chinese::Unigram;
+use crate::search::chinese::Unigram;
 
 /// With 8 bits per bigram, of which it sets 3, about 4 % of the absent bigrams pass the filter.
 const BIGRAMS_PER_BLOCK: usize = 8;

@@ -17,7 +17,7 @@ use super::bigrams::BigramFilter;
 use super::record::{self, Occurrence, Role};
 use super::slab::Slab;
 use super::sorted::{Abbreviated, Position, SortedList};
-use crate::modules::search::chinese::{self, Unigram};
+use crate::search::chinese::{self, Unigram};
 
 pub(crate) type TermId = u32;
 

@@ -10,16 +10,17 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
+use redstart_base::float;
+use redstart_base::hash::HashSeed;
+use redstart_store::vector::Vector;
+
 use super::record::{Location, Record, Role, SortString, Statistics};
-use crate::base::float;
-use crate::base::hash::HashSeed;
-use crate::modules::json::{Budget, Json, JsonRef};
-use crate::modules::search::chinese;
-use crate::modules::search::document::{Document, FieldPath, bytes_of};
-use crate::modules::search::geo::Point;
-use crate::modules::search::schema::{Definition, Field, FieldKind, FieldOptions, VectorSpec};
-use crate::modules::search::text::{self, Language, MIN_STEMMED_BYTES, STEM_MARK};
-use crate::vector::Vector;
+use crate::json::{Budget, Json, JsonRef};
+use crate::search::chinese;
+use crate::search::document::{Document, FieldPath, bytes_of};
+use crate::search::geo::Point;
+use crate::search::schema::{Definition, Field, FieldKind, FieldOptions, VectorSpec};
+use crate::search::text::{self, Language, MIN_STEMMED_BYTES, STEM_MARK};
 
 /// The distance between the positions of two strings of one TEXT field, which keeps a phrase within one string.
 const POSITION_GAP: u32 = 100;

@@ -21,6 +21,8 @@ mod slots;
 mod sorted;
 pub(super) mod vectors;
 
+use redstart_base::millis::Millis;
+use redstart_store::keyspace::{Db, EntryRef, ValueBuf};
 use roaring::RoaringBitmap;
 
 use self::dictionary::Dictionary;
@@ -36,8 +38,6 @@ use super::deadline::Deadline;
 use super::document::Document;
 use super::filter;
 use super::schema::{Definition, Field, FieldKind, FieldOptions};
-use crate::base::millis::Millis;
-use crate::keyspace::{Db, EntryRef, ValueBuf};
 
 pub(crate) type DocId = u32;
 pub(crate) type DocsByKey<'a> = std::iter::Map<Items<'a, Abbreviated>, fn(Abbreviated) -> DocId>;

@@ -51,8 +51,9 @@ impl Prefixes {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     #[test]
     fn search_prefixes_return_each_covering_index_once() {

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use redstart_base::millis::Millis;
+
 use super::DocId;
 use super::sorted::{Position, SortedList};
-use crate::base::millis::Millis;
 
 /// Returns an integer that sorts like `value`, which must not be NaN. Both zeros have the same key.
 pub(crate) fn number_key(value: f64) -> u64 {

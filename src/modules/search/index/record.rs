@@ -18,9 +18,10 @@
 //! summary      fingerprint of the text (8 bytes), then (field, flags and length, bytes)... for the sort strings
 //! ```
 
+use redstart_store::ds::table::prefetch;
+
 use super::dictionary::TermId;
-use crate::ds::table::prefetch;
-use crate::modules::search::geo::Point;
+use crate::search::geo::Point;
 
 const CACHE_LINE: usize = 64;
 const FIRST_OCCURRENCES: usize = CACHE_LINE / size_of::<Occurrence>();

@@ -5,8 +5,9 @@
 //!
 //! Counterpart in C Redis: `IndexesScanner` of RediSearch.
 
-use crate::keyspace::Db;
-use crate::modules::search::deadline::Deadline;
+use redstart_store::keyspace::Db;
+
+use crate::search::deadline::Deadline;
 
 /// The work of visiting one bucket of the database, in the steps of a deadline.
 const BUCKET_COST: usize = 8;

@@ -6,9 +6,8 @@
 //!
 //! Counterpart in C Redis: `DocTable` of RediSearch, which never reuses an id.
 
+use redstart_store::ds::table::prefetch;
 use roaring::RoaringBitmap;
-
-use crate::ds::table::prefetch;
 
 const PAGE_SLOTS: usize = 256;
 

@@ -2,11 +2,11 @@
 //!
 //! A master has such documents only during a slot migration. The table is built for the first query over a cluster.
 
+use redstart_base::slots::{Slot, SlotSet};
 use roaring::RoaringBitmap;
 
 use super::{DocId, Index};
-use crate::base::slots::{Slot, SlotSet};
-use crate::modules::shards::Scope;
+use crate::shards::Scope;
 
 /// The most sets of slots whose documents are cached. A master needs a few for each migration in progress.
 const MAX_SELECTIONS: usize = 16;
@@ -88,7 +88,7 @@ impl Index {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::modules::search::fuzzing::sample_index;
+    use crate::search::fuzzing::sample_index;
 
     /// Returns the number of documents that were visited for one query during which `open_slot` migrates.
     fn visits_of_query(index: &mut Index, open_slot: Slot) -> u64 {

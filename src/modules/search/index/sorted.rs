@@ -7,7 +7,7 @@
 //!
 //! Counterpart in C Redis: the tries and the numeric range tree of RediSearch.
 
-use crate::ds::table::prefetch;
+use redstart_store::ds::table::prefetch;
 
 const MAX_CHUNK: usize = 512;
 /// The number of items by which the capacity of a large chunk grows.
@@ -150,8 +150,9 @@ impl SortedList<Abbreviated> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     #[test]
     fn search_sorted_list_matches_a_btree_while_it_grows_and_shrinks() {

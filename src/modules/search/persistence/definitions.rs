@@ -6,13 +6,14 @@
 //!
 //! Counterpart in C Redis: `Indexes_RdbSave`, `IndexSpec_CreateFromRdb` and `FieldSpec_RdbLoad` of RediSearch.
 
-use crate::modules::search::args::{find_keyword, shown};
-use crate::modules::search::schema::{
+use redstart_store::value::module::{ItemReader, ItemWriter, LoadError};
+
+use crate::search::args::{find_keyword, shown};
+use crate::search::schema::{
     Definition, ElementType, Field, FieldKind, FieldOptions, HnswSpec, IndexOptions, KeyType, MAX_LINKS, Metric,
     VectorSpec,
 };
-use crate::modules::search::text::Language;
-use crate::value::module::{ItemReader, ItemWriter, LoadError};
+use crate::search::text::Language;
 
 pub(super) const NAME: &str = "ft_index0";
 pub(crate) const VERSION: u16 = 23;

@@ -16,11 +16,12 @@
 use std::collections::VecDeque;
 use std::io;
 
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::index::vectors::{params_of, space_of};
-use crate::modules::search::index::{FieldContents, Index};
-use crate::modules::search::schema::FieldKind;
-use crate::vector::Restore;
+use redstart_store::vector::Restore;
+
+use crate::search::deadline::Deadline;
+use crate::search::index::vectors::{params_of, space_of};
+use crate::search::index::{FieldContents, Index};
+use crate::search::schema::FieldKind;
 
 pub(super) const START: &[u8] = b"search-hnsw";
 pub(super) const NODES: &[u8] = b"search-hnsw-nodes";

@@ -14,6 +14,11 @@ mod graphs;
 use std::any::Any;
 use std::io::{self, Write};
 
+use redstart_base::progress::Amount;
+use redstart_store::keyspace::Db;
+use redstart_store::rdb::Writer;
+use redstart_store::value::module::{AuxPosition, AuxType, LoadError};
+
 use self::graphs::SavedGraph;
 use super::Search;
 use super::args::shown;
@@ -22,10 +27,6 @@ use super::deadline::Deadline;
 use super::dictionaries::{self, Dictionaries};
 use super::index::{FieldContents, Index};
 use super::schema::Definition;
-use crate::base::progress::Amount;
-use crate::keyspace::Db;
-use crate::rdb::Writer;
-use crate::value::module::{AuxPosition, AuxType, LoadError};
 
 /// The module records that are not part of a key. [`LoadedSearch::add_record`] receives what they load.
 pub(crate) const AUX_TYPES: &[AuxType] = &[

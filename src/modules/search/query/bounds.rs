@@ -21,9 +21,9 @@ use roaring::RoaringBitmap;
 
 use super::plan::{Operator, Plan};
 use super::score::Scoring;
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::index::dictionary::Postings;
-use crate::modules::search::index::{DocId, Index};
+use crate::search::deadline::Deadline;
+use crate::search::index::dictionary::Postings;
+use crate::search::index::{DocId, Index};
 
 /// The number of document ids in a window.
 const WINDOW: u32 = 4096;

@@ -4,15 +4,16 @@
 
 use std::ops::Bound;
 
+use redstart_store::call::CmdError;
+
 use super::QueryOptions;
 use super::terms::{expand_word, synonym_cost};
 use super::tree::{
     ALL_FIELDS, FieldMask, Kind, Node, NumberRange, Pattern, Proximity, Query, VectorClause, VectorLimit,
 };
-use crate::call::CmdError;
-use crate::modules::search::deadline::{Deadline, TIMEOUT};
-use crate::modules::search::schema::{Definition, FieldOptions};
-use crate::modules::search::text::STEM_MARK;
+use crate::search::deadline::{Deadline, TIMEOUT};
+use crate::search::schema::{Definition, FieldOptions};
+use crate::search::text::STEM_MARK;
 
 /// The text repeats field names and synonyms, so it can be much longer than the query.
 const MAX_BYTES: usize = 16 << 20;

@@ -9,7 +9,7 @@
 //!
 //! Counterpart in C Redis: `levenshtein.c` of RediSearch.
 
-use crate::modules::search::index::dictionary::Dictionary;
+use crate::search::index::dictionary::Dictionary;
 
 const MAX_DISTANCE: usize = 3;
 /// The automaton reads only this many characters of a term, so that a set of prefixes fits in 64 bits.
@@ -89,9 +89,10 @@ pub(super) fn candidates<'a>(
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
-    use crate::modules::search::text::is_within_edit_distance;
+    use crate::search::text::is_within_edit_distance;
 
     #[test]
     fn search_fuzzy_word_skips_only_terms_that_do_not_match() {

@@ -5,7 +5,7 @@
 //!
 //! Counterpart in C Redis: `lexer.rl` of RediSearch's two query parsers.
 
-use crate::modules::search::text::is_word_byte;
+use crate::search::text::is_word_byte;
 
 /// Words and names in tokens still contain their backslashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,10 +8,10 @@
 use super::plan::{Operator, Plan};
 use super::proximity::Positions;
 use super::tree::Proximity;
-use crate::modules::search::deadline::{Deadline, SoftDeadline};
-use crate::modules::search::index::DocId;
-use crate::modules::search::index::ranges::number_key;
-use crate::modules::search::index::record::Record;
+use crate::search::deadline::{Deadline, SoftDeadline};
+use crate::search::index::DocId;
+use crate::search::index::ranges::number_key;
+use crate::search::index::record::Record;
 
 #[derive(Debug)]
 pub(super) struct Matcher<'a> {

@@ -26,6 +26,9 @@ mod words;
 
 use std::collections::BTreeSet;
 
+use redstart_base::codec::codec;
+use redstart_base::millis::Millis;
+use redstart_store::call::CmdError;
 use roaring::RoaringBitmap;
 
 pub(crate) use self::bounds::ScoreBounds;
@@ -45,9 +48,6 @@ use super::deadline::Deadline;
 use super::index::{DocId, Index};
 use super::schema::{Definition, Field};
 use super::text::STEM_MARK;
-use crate::base::codec::codec;
-use crate::base::millis::Millis;
-use crate::call::CmdError;
 
 /// The warning for [`Matches::is_truncated`].
 pub(crate) const TRUNCATED: &str = "Max prefix expansions limit was reached";
@@ -302,4 +302,4 @@ impl<'a> Matches<'a> {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(query: Ranking);
+crate::samples::codec_samples!(query: Ranking);

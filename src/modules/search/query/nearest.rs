@@ -1,13 +1,14 @@
 //! A vector search that is given as arguments, as in the VSIM clause of FT.HYBRID, and not as the text of a query.
 
+use redstart_base::millis::Millis;
+use redstart_store::call::CmdError;
+
 use super::tree::{Query, VectorClause, VectorLimit};
 use super::{QueryOptions, Ranking, make_plan, parse, select};
-use crate::base::millis::Millis;
-use crate::call::CmdError;
-use crate::modules::search::args::shown;
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::index::Index;
-use crate::modules::search::schema::{Definition, FieldKind, VectorSpec};
+use crate::search::args::shown;
+use crate::search::deadline::Deadline;
+use crate::search::index::Index;
+use crate::search::schema::{Definition, FieldKind, VectorSpec};
 
 pub(crate) struct VectorQuery<'a> {
     pub field: &'a [u8],

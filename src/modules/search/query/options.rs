@@ -4,17 +4,18 @@
 
 use std::collections::BTreeMap;
 
+use redstart_store::call::CmdError;
+use redstart_store::keyspace::Keyspace;
+
 use super::part::Part;
 use super::score::Scorer;
 use super::tree::{Kind, Node, NumberRange, Proximity};
-use crate::call::CmdError;
-use crate::keyspace::Keyspace;
-use crate::modules::search::args::{ArgCursor, find_keyword, shown, unsupported};
-use crate::modules::search::geo::Circle;
-use crate::modules::search::schema::{Definition, FieldKind};
-use crate::modules::search::settings;
-use crate::modules::search::text::Language;
-use crate::modules::{self};
+use crate::configured;
+use crate::search::args::{ArgCursor, find_keyword, shown, unsupported};
+use crate::search::geo::Circle;
+use crate::search::schema::{Definition, FieldKind};
+use crate::search::settings;
+use crate::search::text::Language;
 
 const MAX_DIALECT: usize = 4;
 
@@ -54,10 +55,10 @@ impl<'a> QueryOptions<'a> {
     /// Returns the options that the server's configuration sets.
     pub(crate) fn new(ks: &Keyspace) -> QueryOptions<'a> {
         QueryOptions {
-            dialect: modules::integer(ks, &settings::DEFAULT_DIALECT),
+            dialect: configured::integer(ks, &settings::DEFAULT_DIALECT),
             scorer: Scorer::Bm25Standard,
-            timeout_ms: modules::integer(ks, &settings::TIMEOUT).into(),
-            fails_on_timeout: modules::text(ks, &settings::ON_TIMEOUT) == "fail",
+            timeout_ms: configured::integer(ks, &settings::TIMEOUT).into(),
+            fails_on_timeout: configured::text(ks, &settings::ON_TIMEOUT) == "fail",
             is_hybrid: false,
             filters: Vec::new(),
             parameters: BTreeMap::new(),
@@ -67,8 +68,8 @@ impl<'a> QueryOptions<'a> {
             proximity: Proximity::default(),
             in_fields: None,
             in_keys: None,
-            max_expansions: modules::integer(ks, &settings::MAX_EXPANSIONS) as usize,
-            min_affix: modules::integer(ks, &settings::MIN_PREFIX) as usize,
+            max_expansions: configured::integer(ks, &settings::MAX_EXPANSIONS) as usize,
+            min_affix: configured::integer(ks, &settings::MIN_PREFIX) as usize,
             part: None,
         }
     }

@@ -10,13 +10,14 @@
 mod chinese;
 mod clauses;
 
+use redstart_store::call::CmdError;
+
 use super::QueryOptions;
 use super::lexer::{Lexer, Token, unescape};
 use super::tree::{ALL_FIELDS, FieldMask, Kind, Node, Pattern, Proximity, Query};
-use crate::call::CmdError;
-use crate::modules::search::args::{is_keyword, shown, unsupported};
-use crate::modules::search::schema::{Definition, Field, FieldOptions};
-use crate::modules::search::text::{self, folded};
+use crate::search::args::{is_keyword, shown, unsupported};
+use crate::search::schema::{Definition, Field, FieldOptions};
+use crate::search::text::{self, folded};
 
 /// The most parentheses and prefix operators that may enclose each other.
 pub(crate) const MAX_DEPTH: usize = 128;

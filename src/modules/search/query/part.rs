@@ -8,17 +8,17 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::codec::codec;
+use redstart_base::millis::Millis;
+use redstart_store::call::CmdError;
 use roaring::RoaringBitmap;
 
 use super::score::Scorer;
 use super::tree::{Kind, Node, Pattern, VectorLimit};
 use super::{QueryOptions, make_plan, parse, run, select};
-use crate::base::codec::codec;
-use crate::base::millis::Millis;
-use crate::call::CmdError;
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::index::Index;
-use crate::modules::search::schema::Definition;
+use crate::search::deadline::Deadline;
+use crate::search::index::Index;
+use crate::search::schema::Definition;
 
 /// A pattern with its fields, in encoded form, and the first words that match it.
 pub(super) type Expansion = (Vec<u8>, Vec<Vec<u8>>);
@@ -223,4 +223,4 @@ impl Totals {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(query: Totals, Statistics, Survey);
+crate::samples::codec_samples!(query: Totals, Statistics, Survey);

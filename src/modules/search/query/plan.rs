@@ -10,21 +10,21 @@
 
 use std::ops::{Bound, RangeInclusive};
 
+use redstart_store::call::CmdError;
 use roaring::RoaringBitmap;
 
 use super::matcher::{Matcher, has_value};
 use super::substring::SubstringPlan;
 use super::terms::{Resolver, TermSet};
 use super::tree::{Kind, Node, NumberRange, Proximity, VectorClause, VectorLimit};
-use crate::call::CmdError;
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::geo::Circle;
-use crate::modules::search::index::prefetch::{Prefetching, RecordPart};
-use crate::modules::search::index::ranges::{RangeIndex, number_key};
-use crate::modules::search::index::record::Record;
-use crate::modules::search::index::vectors::VectorSearch;
-use crate::modules::search::index::{DocId, FieldContents, Index};
-use crate::modules::search::schema::{FieldKind, HnswSpec};
+use crate::search::deadline::Deadline;
+use crate::search::geo::Circle;
+use crate::search::index::prefetch::{Prefetching, RecordPart};
+use crate::search::index::ranges::{RangeIndex, number_key};
+use crate::search::index::record::Record;
+use crate::search::index::vectors::VectorSearch;
+use crate::search::index::{DocId, FieldContents, Index};
+use crate::search::schema::{FieldKind, HnswSpec};
 
 /// How many documents can be taken from a range index in the time that testing one record takes.
 const RECORD_TEST_COST: usize = 4;

@@ -12,8 +12,8 @@ use std::ops::Range;
 use roaring::RoaringBitmap;
 
 use super::tree::Proximity;
-use crate::modules::search::deadline::SoftDeadline;
-use crate::modules::search::index::record::{Occurrence, position_of};
+use crate::search::deadline::SoftDeadline;
+use crate::search::index::record::{Occurrence, position_of};
 
 /// The position of a cursor that has passed the end of its list. It is greater than any position in a document.
 const END: u32 = u32::MAX;

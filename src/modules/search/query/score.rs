@@ -10,8 +10,8 @@ use super::part;
 use super::plan::{Operator, Plan};
 use super::terms::{TermSet, Word};
 use super::tree::Proximity;
-use crate::modules::search::index::DocId;
-use crate::modules::search::index::record::{Record, Statistics};
+use crate::search::index::DocId;
+use crate::search::index::record::{Record, Statistics};
 
 /// RediSearch has this constant in single precision, which shows in the last digits of scores.
 const K1: f64 = 1.2f32 as f64;

@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use roaring::RoaringBitmap;
 
 use super::tree::Substring;
-use crate::modules::search::chinese::{self, Unigram};
-use crate::modules::search::deadline::{Deadline, SoftDeadline};
-use crate::modules::search::index::dictionary::{Dictionary, Postings};
-use crate::modules::search::index::record::{Record, Role};
-use crate::modules::search::index::{DocId, FieldContents, Index};
+use crate::search::chinese::{self, Unigram};
+use crate::search::deadline::{Deadline, SoftDeadline};
+use crate::search::index::dictionary::{Dictionary, Postings};
+use crate::search::index::record::{Record, Role};
+use crate::search::index::{DocId, FieldContents, Index};
 
 /// The documents that have a unigram as a term, and those that have it inside a term.
 type UnigramPostings<'a> = [Option<&'a Postings>; 2];

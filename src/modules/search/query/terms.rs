@@ -9,20 +9,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::codec::Codec;
+use redstart_base::glob::{self, Case};
+use redstart_store::call::{CmdError, CmdResult};
 use roaring::RoaringBitmap;
 
 use super::part::Expansion;
 use super::tree::{FieldMask, Pattern};
 use super::{QueryOptions, fuzzy};
-use crate::base::codec::Codec;
-use crate::base::glob::{self, Case};
-use crate::call::{CmdError, CmdResult};
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::index::dictionary::{Dictionary, Postings, TermId};
-use crate::modules::search::index::record::{self, Occurrence, Record};
-use crate::modules::search::index::{FieldContents, Index};
-use crate::modules::search::schema::{Definition, Field, FieldOptions};
-use crate::modules::search::text::{STEM_MARK, is_within_edit_distance};
+use crate::search::deadline::Deadline;
+use crate::search::index::dictionary::{Dictionary, Postings, TermId};
+use crate::search::index::record::{self, Occurrence, Record};
+use crate::search::index::{FieldContents, Index};
+use crate::search::schema::{Definition, Field, FieldOptions};
+use crate::search::text::{STEM_MARK, is_within_edit_distance};
 
 /// The most bytes of the terms that one query refers to. Each operand can stand for hundreds of terms in each field.
 const MAX_MEMORY: usize = 128 << 20;

@@ -6,9 +6,10 @@
 
 use std::ops::Bound;
 
-use crate::base::codec::codec;
-use crate::modules::search::chinese::{self, Unigram};
-use crate::modules::search::geo::Circle;
+use redstart_base::codec::codec;
+
+use crate::search::chinese::{self, Unigram};
+use crate::search::geo::Circle;
 
 /// A set of TEXT fields. Bit n stands for the nth TEXT field of the schema.
 pub(super) type FieldMask = u128;
@@ -127,4 +128,4 @@ impl From<Kind> for Node {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(query: Pattern);
+crate::samples::codec_samples!(query: Pattern);

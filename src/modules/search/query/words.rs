@@ -7,14 +7,15 @@
 
 use std::collections::BTreeMap;
 
+use redstart_store::call::{CmdError, CmdResult};
+
 use super::QueryOptions;
 use super::terms::Resolver;
 use super::tree::{FieldMask, Kind, Node, Pattern, Proximity, Substring};
-use crate::call::{CmdError, CmdResult};
-use crate::modules::search::chinese::{self, Unigram};
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::index::Index;
-use crate::modules::search::text::STEM_MARK;
+use crate::search::chinese::{self, Unigram};
+use crate::search::deadline::Deadline;
+use crate::search::index::Index;
+use crate::search::text::STEM_MARK;
 
 /// A longer substring is looked up in overlapping windows of this many unigrams, which bounds the look-ups per character.
 const MAX_WINDOW: usize = 8;

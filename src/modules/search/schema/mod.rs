@@ -11,12 +11,12 @@ mod parse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bitflags::bitflags;
+use redstart_base::slots::Slot;
 
 use super::args::shown;
 use super::document::FieldPath;
 use super::filter;
 use super::text::{self, Language};
-use crate::base::slots::Slot;
 pub(super) use parse::{parse_definition, parse_fields};
 
 pub(super) const MAX_FIELDS: usize = 1024;

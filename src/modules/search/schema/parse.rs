@@ -2,13 +2,14 @@
 //!
 //! Counterpart in C Redis: `IndexSpec_Parse` and `parseFieldSpec` of RediSearch.
 
+use redstart_store::call::CmdError;
+
 use super::{
     Definition, ElementType, FIELD_OPTIONS, Field, FieldKind, FieldOptions, HnswSpec, IndexOptions, KeyType,
     MAX_FIELDS, Metric, NEGATIVE_INDEX_OPTIONS, VectorSpec,
 };
-use crate::call::CmdError;
-use crate::modules::search::args::{ArgCursor, bad_value, find_keyword, is_keyword, shown, unsupported};
-use crate::modules::search::text::{Language, folded};
+use crate::search::args::{ArgCursor, bad_value, find_keyword, is_keyword, shown, unsupported};
+use crate::search::text::{Language, folded};
 
 /// Parses the arguments of FT.CREATE that follow the name. `must_obey` is true for a command from a master or the AOF,
 /// whose definition is accepted even if it uses missing features.

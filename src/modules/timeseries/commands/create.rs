@@ -5,15 +5,16 @@
 //!
 //! Counterpart in C Redis: `TSDB_create`, `TSDB_alter` and `SeriesCreateRulesFromGlobalConfig`.
 
+use redstart_base::resp::Argv;
+use redstart_store::call::{Call, CmdError, CmdResult, Event};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Expire, Keyspace, NewValue};
+
 use super::options::Options;
 use super::{ACL_FAST, WRITE_SPEC, event, open};
-use crate::call::{Call, CmdError, CmdResult, Event};
-use crate::command::spec::*;
-use crate::keyspace::{Expire, Keyspace, NewValue};
-use crate::modules::timeseries::rule::Rule;
-use crate::modules::timeseries::series::Series;
-use crate::modules::timeseries::settings::{self, DefaultRule};
-use crate::resp::Argv;
+use crate::timeseries::rule::Rule;
+use crate::timeseries::series::Series;
+use crate::timeseries::settings::{self, DefaultRule};
 
 pub(super) const CREATE: DataCommand = Command::new(
     create,

@@ -10,10 +10,11 @@ mod reply;
 mod rules;
 mod write;
 
+use redstart_store::call::{Call, Class, CmdError, Event};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Keyspace, ValueGuard};
+
 use super::series::Series;
-use crate::call::{Call, Class, CmdError, Event};
-use crate::command::spec::*;
-use crate::keyspace::{Keyspace, ValueGuard};
 
 /// The commands that need only the keyspace. Those of [`multi`] also need the label index.
 pub(super) const ALL: &[DataCommand] = &[

@@ -9,22 +9,23 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::codec::{Codec, codec};
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_base::slots::Slot;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+
 use super::options::Options;
 use super::{READ_SPEC, reply};
-use crate::base::codec::{Codec, codec};
-use crate::base::slots::Slot;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::modules;
-use crate::modules::context::{Context, ContextCommand};
-use crate::modules::shards::{Audience, Role, render};
-use crate::modules::timeseries::aggregator::Aggregator;
-use crate::modules::timeseries::labels::{Filter, Labels};
-use crate::modules::timeseries::query::{Query, ReducedRows, Rows, SeriesRows};
-use crate::modules::timeseries::series::Series;
-use crate::modules::timeseries::settings::QUERY_SCOPE;
-use crate::modules::timeseries::{Direction, Sample, find_by_name};
-use crate::resp::{Proto, ReplyBuf};
+use crate::configured;
+use crate::context::{Context, ContextCommand};
+use crate::shards::{Audience, Role, render};
+use crate::timeseries::aggregator::Aggregator;
+use crate::timeseries::labels::{Filter, Labels};
+use crate::timeseries::query::{Query, ReducedRows, Rows, SeriesRows};
+use crate::timeseries::series::Series;
+use crate::timeseries::settings::QUERY_SCOPE;
+use crate::timeseries::{Direction, Sample, find_by_name};
 
 pub(crate) const COMMANDS: &[ContextCommand] = &[
     Command::new(mget, MGET),
@@ -60,7 +61,7 @@ impl<'a> Context<'a> {
 
     /// Returns the answers of all masters for their series, sorted by key, or `None` if this node answers alone.
     fn gather<T: Codec>(&mut self, call: &Call<'_>) -> Result<Option<ByKey<T>>, CmdError> {
-        if !self.needs_shards(None) || modules::text(self.ks, &QUERY_SCOPE) == "node" {
+        if !self.needs_shards(None) || configured::text(self.ks, &QUERY_SCOPE) == "node" {
             return Ok(None);
         }
         let answers: Vec<ByKey<T>> = self.ask(call.args, Audience::Keys(None), 0, || true)?;
@@ -375,4 +376,4 @@ impl RangeWriter<'_> {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(timeseries: GroupMember);
+crate::samples::codec_samples!(timeseries: GroupMember);

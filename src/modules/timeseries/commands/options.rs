@@ -5,15 +5,16 @@
 //!
 //! Counterpart in C Redis: `query_language.c`.
 
-use crate::base::float;
-use crate::call::{Args, Caller, CmdError};
-use crate::modules::timeseries::aggregator::{Aggregator, Buckets};
-use crate::modules::timeseries::chunk::{Encoding, nearest_chunk_size};
-use crate::modules::timeseries::labels::Labels;
-use crate::modules::timeseries::query::{Aggregation, Query};
-use crate::modules::timeseries::series::{DuplicatePolicy, Ignore, Series};
-use crate::modules::timeseries::settings::{parse_chunk_size, parse_distance, parse_time};
-use crate::modules::timeseries::{Direction, MAX_TIME, find_by_name};
+use redstart_base::float;
+use redstart_store::call::{Args, Caller, CmdError};
+
+use crate::timeseries::aggregator::{Aggregator, Buckets};
+use crate::timeseries::chunk::{Encoding, nearest_chunk_size};
+use crate::timeseries::labels::Labels;
+use crate::timeseries::query::{Aggregation, Query};
+use crate::timeseries::series::{DuplicatePolicy, Ignore, Series};
+use crate::timeseries::settings::{parse_chunk_size, parse_distance, parse_time};
+use crate::timeseries::{Direction, MAX_TIME, find_by_name};
 
 /// The most aggregators in one query.
 const MAX_AGGREGATORS: usize = 16;
@@ -139,7 +140,7 @@ impl<'a> Options<'a> {
 
     /// Parses the aggregators and the bucket duration that follow the keyword AGGREGATION at position `at`.
     pub(super) fn aggregators(self, at: usize) -> Result<(Vec<Aggregator>, u64), CmdError> {
-        let duration = self.parse_at(at + 2, crate::base::num::parse_i64, "ERR TSDB: Couldn't parse AGGREGATION")?;
+        let duration = self.parse_at(at + 2, redstart_base::num::parse_i64, "ERR TSDB: Couldn't parse AGGREGATION")?;
         let parse =
             |list: &[u8]| list.split(|byte| *byte == b',').map(|name| find_by_name(&Aggregator::ALL, name)).collect();
         let aggregators: Vec<Aggregator> = self.parse_at(at + 1, parse, "ERR TSDB: Unknown aggregation type")?;

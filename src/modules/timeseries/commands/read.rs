@@ -2,18 +2,19 @@
 //!
 //! Counterpart in C Redis: `TSDB_get`, `TSDB_generic_range` and `TSDB_info`.
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::ReplyBuf;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::{Db, Keyspace};
+use redstart_store::value::module::ModuleValue;
+
 use super::options::Options;
 use super::{ACL_FAST, NO_KEY, READ_SPEC, reply};
-use crate::base::millis::Millis;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::keyspace::{Db, Keyspace};
-use crate::modules::timeseries::query::SeriesRows;
-use crate::modules::timeseries::rule::Rule;
-use crate::modules::timeseries::series::Series;
-use crate::modules::timeseries::{Direction, MAX_TIME, settings};
-use crate::resp::ReplyBuf;
-use crate::value::module::ModuleValue;
+use crate::timeseries::query::SeriesRows;
+use crate::timeseries::rule::Rule;
+use crate::timeseries::series::Series;
+use crate::timeseries::{Direction, MAX_TIME, settings};
 
 /// Returns the series at argument 1, and its database for looking up linked series.
 fn read<'a>(ks: &'a mut Keyspace, call: &mut Call<'_>) -> Result<(&'a Series, &'a Db), CmdError> {

@@ -4,11 +4,12 @@
 
 use std::io::Write;
 
-use crate::base::float::DoubleFormat;
-use crate::base::{float, num};
-use crate::modules::timeseries::Sample;
-use crate::modules::timeseries::query::{Row, Rows};
-use crate::resp::{Proto, ReplyBuf};
+use redstart_base::float::DoubleFormat;
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_base::{float, num};
+
+use crate::timeseries::Sample;
+use crate::timeseries::query::{Row, Rows};
 
 /// Appends a value. In RESP2 it is a simple string, which has an exponent if the value is below 1 or very large.
 fn value(reply: &mut ReplyBuf, value: f64, text: &mut Vec<u8>) {

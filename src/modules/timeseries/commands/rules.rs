@@ -7,15 +7,16 @@
 
 use std::collections::BTreeSet;
 
+use redstart_store::call::{Call, CmdError, CmdResult, Event};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::options::Options;
 use super::{ACL_FAST, UPDATE_KEY, WRITE_SPEC, event, open};
-use crate::call::{Call, CmdError, CmdResult, Event};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::timeseries::aggregator::Buckets;
-use crate::modules::timeseries::rule::{Edit, Rule};
-use crate::modules::timeseries::series::{Edits, Series};
-use crate::modules::timeseries::settings::parse_time;
+use crate::timeseries::aggregator::Buckets;
+use crate::timeseries::rule::{Edit, Rule};
+use crate::timeseries::series::{Edits, Series};
+use crate::timeseries::settings::parse_time;
 
 /// The links of a series that the series at the other end has too.
 pub(super) struct Links {

@@ -4,18 +4,19 @@
 //!
 //! Counterpart in C Redis: `TSDB_add`, `TSDB_madd`, `TSDB_incrby` and `TSDB_delete`.
 
+use redstart_base::resp::Argv;
+use redstart_base::{float, num};
+use redstart_store::call::{Call, Class, CmdError, CmdResult, Event};
+use redstart_store::command::spec::*;
+use redstart_store::keyspace::Keyspace;
+
 use super::create::create_implicitly;
 use super::options::Options;
 use super::rules::{apply_edits, links};
 use super::{UPDATE_KEY, WRITE_SPEC, event, open};
-use crate::base::{float, num};
-use crate::call::{Call, Class, CmdError, CmdResult, Event};
-use crate::command::spec::*;
-use crate::keyspace::Keyspace;
-use crate::modules::timeseries::Sample;
-use crate::modules::timeseries::series::{DuplicatePolicy, Series};
-use crate::modules::timeseries::settings;
-use crate::resp::Argv;
+use crate::timeseries::Sample;
+use crate::timeseries::series::{DuplicatePolicy, Series};
+use crate::timeseries::settings;
 
 const NOT_A_SERIES: CmdError = CmdError::Fixed("ERR TSDB: the key is not a TSDB key");
 const ADD_COMPLEXITY: &str = "O(1) per compaction rule for the newest sample, and O(chunk size) for an older one";

@@ -34,7 +34,7 @@ enum ChainEnd {
 }
 
 impl Chain {
-    pub fn of(presented: &[CertificateDer<'static>], known: &[CertificateDer<'static>]) -> Chain {
+    pub(crate) fn of(presented: &[CertificateDer<'static>], known: &[CertificateDer<'static>]) -> Chain {
         let mut left: Vec<_> =
             presented.iter().filter_map(|der| Some((X509::parse(der)?, files::parse(der).ok()?))).collect();
         if left.is_empty() {
@@ -65,14 +65,14 @@ impl Chain {
 
     /// Returns true if the previously loaded chain `before` ended at a configured CA, but would not end at any of the
     /// CAs that are configured now.
-    pub(crate) fn drops_ca_of(&self, before: &Chain) -> bool {
+    pub fn drops_ca_of(&self, before: &Chain) -> bool {
         before.end == ChainEnd::TrustedCa && Chain::of(&before.presented, &self.known).end != ChainEnd::TrustedCa
     }
 
     /// Returns a message naming the missing issuer, if the chain is probably incomplete by mistake. `before` is the
     /// previously loaded chain. A mistake is assumed if the file has gained unrelated certificates, if `before` reached
     /// a configured CA, or if `before` had intermediate certificates and this chain has none.
-    pub(crate) fn missing_issuer(&self, before: Option<&Chain>) -> Option<String> {
+    pub fn missing_issuer(&self, before: Option<&Chain>) -> Option<String> {
         let ChainEnd::UnknownIssuer { last, issuer } = &self.end else { return None };
         let was_more_complete = before.is_some_and(|before| {
             before.end == ChainEnd::TrustedCa || before.issuers_in_file > 0 && self.issuers_in_file == 0
@@ -91,7 +91,7 @@ mod tests {
     use crate::net::tls::files::certificates;
 
     fn read(names: &[&str]) -> Vec<CertificateDer<'static>> {
-        let file = |name: &&str| format!("{}/tests/data/tls/{name}.crt", env!("CARGO_MANIFEST_DIR"));
+        let file = |name: &&str| format!("{}/../../tests/data/tls/{name}.crt", env!("CARGO_MANIFEST_DIR"));
         names.iter().flat_map(|name| certificates(Path::new(&file(name))).unwrap()).collect()
     }
 

@@ -16,6 +16,7 @@ use std::time::SystemTime;
 use pkcs8::PrivateKeyInfoRef;
 use pkcs8::der::SecretDocument;
 use pkcs8::der::asn1::OctetString;
+use redstart_base::errors::reason;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer};
@@ -27,7 +28,6 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::spki::SubjectPublicKeyInfoRef;
 
 use super::rsa_pss::{self, PssKey};
-use crate::base::errors::reason;
 use crate::sys::x509;
 
 /// The certificate and private key files that this side presents to its peer.
@@ -45,7 +45,7 @@ impl Identity {
     }
 
     /// Loads the certificate chain and the key. Fails if the key does not match the certificate.
-    pub fn load(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, String> {
+    pub(crate) fn load(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, String> {
         let chain: Vec<_> = certificates(Path::new(&self.certificate))?.iter().map(without_trust_settings).collect();
         let leaf = parse(&chain[0]).map_err(|error| format!("{}: invalid certificate: {error}", self.certificate))?;
         let certified = leaf.tbs_certificate().subject_public_key_info();
@@ -191,8 +191,8 @@ fn decrypt_pbes2(text: &str, password: &str) -> Option<Vec<u8>> {
 pub struct Certificate {
     /// The serial number in hexadecimal, as OpenSSL prints it.
     pub serial: String,
-    pub not_before: SystemTime,
-    pub not_after: SystemTime,
+    pub(crate) not_before: SystemTime,
+    pub(crate) not_after: SystemTime,
     /// The subject's common name (CN).
     pub common_name: Option<String>,
     /// The URIs among the subject alternative names.
@@ -200,7 +200,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    pub(crate) fn from_der(bytes: &CertificateDer<'_>) -> Result<Certificate, String> {
+    pub fn from_der(bytes: &CertificateDer<'_>) -> Result<Certificate, String> {
         let parsed = parse(bytes).map_err(|error| format!("invalid certificate: {error}"))?;
         let inner = parsed.tbs_certificate();
         let names = inner.get_extension::<SubjectAltName>().ok().flatten();
@@ -218,7 +218,7 @@ impl Certificate {
         })
     }
 
-    pub(crate) fn check_dates(&self) -> Result<(), &'static str> {
+    pub fn check_dates(&self) -> Result<(), &'static str> {
         let now = SystemTime::now();
         match () {
             () if now < self.not_before => Err("the certificate is not valid yet"),
@@ -228,7 +228,7 @@ impl Certificate {
     }
 
     /// Returns the seconds until the certificate expires, or a negative number if it has expired.
-    pub(crate) fn expires_in(&self) -> i64 {
+    pub fn expires_in(&self) -> i64 {
         match self.not_after.duration_since(SystemTime::now()) {
             Ok(left) => left.as_secs() as i64,
             Err(gone) => -(gone.duration().as_secs() as i64),

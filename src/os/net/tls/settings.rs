@@ -58,7 +58,7 @@ pub struct Connector {
 
 impl Connector {
     /// Creates a client session for a connection whose I/O the caller performs.
-    pub(crate) fn session(&self) -> io::Result<ClientConnection> {
+    pub fn session(&self) -> io::Result<ClientConnection> {
         ClientConnection::new(Arc::clone(&self.config), self.name.clone()).map_err(io::Error::other)
     }
 }
@@ -112,7 +112,7 @@ impl TlsContext {
         files.load(&self.provider)
     }
 
-    pub(crate) fn acceptor(
+    pub fn acceptor(
         &self,
         certified_key: &Arc<CertifiedKey>,
         client_auth: ClientAuth,

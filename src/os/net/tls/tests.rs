@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 use crate::net::Stream;
 
 fn file(name: &str) -> String {
-    format!("{}/tests/data/tls/{name}", env!("CARGO_MANIFEST_DIR"))
+    format!("{}/../../tests/data/tls/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
 fn identity(name: &str) -> Identity {

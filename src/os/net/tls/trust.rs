@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     fn read(names: &[&str]) -> Vec<CertificateDer<'static>> {
-        let file = |name: &&str| format!("{}/tests/data/tls/{name}.crt", env!("CARGO_MANIFEST_DIR"));
+        let file = |name: &&str| format!("{}/../../tests/data/tls/{name}.crt", env!("CARGO_MANIFEST_DIR"));
         names.iter().flat_map(|name| files::certificates(Path::new(&file(name))).unwrap()).collect()
     }
 

@@ -41,7 +41,7 @@ fn count_ranges(mut address: usize, size: usize, sign: i32) {
 }
 
 /// Returns the total size of the page-aligned blocks.
-pub(crate) fn total_bytes() -> usize {
+pub fn total_bytes() -> usize {
     TOTAL.load(Relaxed).max(0) as usize
 }
 

@@ -8,19 +8,19 @@
 use super::{allocator_stats, control_number, largest_small, page};
 
 /// Returns the free bytes in all slabs; costs some microseconds. Larger blocks fill their pages.
-pub(crate) fn unused_bytes() -> usize {
+pub fn unused_bytes() -> usize {
     let stats = allocator_stats();
     stats.active.saturating_sub(stats.allocated)
 }
 
 /// Returns the size of the largest block that is allocated from a slab.
-pub(crate) fn largest_block() -> usize {
+pub fn largest_block() -> usize {
     largest_small(page())
 }
 
 /// Calls `work` with this thread's cache disabled. The cache would hand out the blocks that were just freed, instead of
 /// those in the oldest slabs.
-pub(crate) fn without_thread_cache<R>(work: impl FnOnce() -> R) -> R {
+pub fn without_thread_cache<R>(work: impl FnOnce() -> R) -> R {
     const ENABLED: &std::ffi::CStr = c"thread.tcache.enabled";
     let before = control_number(ENABLED, Some(0));
     let result = work();

@@ -189,17 +189,17 @@ mod tests {
     #[test]
     fn compact_joins_frames_and_drops_handler_and_std_frames() {
         let trace = "   0: capture\n             at /rustc/lib.rs:1:2\n   1: on_signal\n\
-                     \x20            at ./src/sys/crash.rs:9:9\n\
+                     \x20            at ./src/os/sys/crash.rs:9:9\n\
                      \x20  2: <unknown>\n   3: black_box<usize>\n             at /rustc/1/hint.rs:1:1\n\
-                     \x20  4: redstart::server::debug_command\n             at ./src/server/x.rs:3:4\n   5: main\n";
-        assert_eq!(compact(trace), "<unknown>\nredstart::server::debug_command at ./src/server/x.rs:3:4\nmain\n");
+                     \x20  4: redstart_server::debug_command\n             at ./src/server/x.rs:3:4\n   5: main\n";
+        assert_eq!(compact(trace), "<unknown>\nredstart_server::debug_command at ./src/server/x.rs:3:4\nmain\n");
     }
 
     #[test]
     fn compact_drops_handler_frames_without_debug_information() {
-        let trace = "   0: redstart::sys::crash::dump::symbols\n   1: redstart::sys::crash::on_signal\n\
-                     \x20  2: <unknown>\n   3: redstart::sys::crash::fault\n   4: main\n";
-        assert_eq!(compact(trace), "<unknown>\nredstart::sys::crash::fault\nmain\n");
+        let trace = "   0: redstart_os::sys::crash::dump::symbols\n   1: redstart_os::sys::crash::on_signal\n\
+                     \x20  2: <unknown>\n   3: redstart_os::sys::crash::fault\n   4: main\n";
+        assert_eq!(compact(trace), "<unknown>\nredstart_os::sys::crash::fault\nmain\n");
         let panic = "   0: std::panicking::panic_with_hook\n   1: core::panicking::panic_fmt\n   2: main\n";
         assert_eq!(compact(panic), "core::panicking::panic_fmt\nmain\n");
     }

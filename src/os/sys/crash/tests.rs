@@ -96,7 +96,7 @@ fn panic_is_reported_as_failed_assertion() {
         &[
             "=== REDIS BUG REPORT START",
             " # === ASSERTION FAILED ===\n",
-            "src/sys/crash/tests.rs:",
+            "src/os/sys/crash/tests.rs:",
             " 'value is 2'\n",
             "------ STACK TRACE ------",
             "fails_an_assertion",

@@ -22,7 +22,7 @@ static STACK: [AtomicUsize; FRAMES] = [const { AtomicUsize::new(0) }; FRAMES];
 
 /// Restarts the watchdog timer, which expires unless this is called again within `period_ms`. A period of 0 disables
 /// the watchdog.
-pub(crate) fn rearm(period_ms: u32) {
+pub fn rearm(period_ms: u32) {
     if STACK[0].load(SeqCst) != 0 {
         log_function_names();
     }

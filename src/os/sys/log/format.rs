@@ -6,8 +6,9 @@
 
 use std::fmt::{self, Write};
 
+use redstart_base::date::utc_datetime;
+
 use super::{Level, Role};
-use crate::base::date::utc_datetime;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {

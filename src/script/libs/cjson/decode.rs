@@ -13,7 +13,7 @@ use mlua::ffi;
 
 use super::super::number::leading_number;
 use super::{ARRAY_METATABLE, Settings};
-use crate::script::raw::{LuaBuffer, raise_error, string};
+use crate::raw::{LuaBuffer, raise_error, string};
 
 /// Hard nesting limit, regardless of the settings. Each level uses two Lua stack slots and some native stack.
 const MAX_DEPTH: i64 = 3900;

@@ -14,7 +14,7 @@ use mlua::ffi;
 use super::super::MAX_OUTPUT_LEN;
 use super::super::number::format_g;
 use super::{ARRAY_MARKER, ARRAY_METATABLE, NonFiniteMode, Settings};
-use crate::script::raw::{COPY_CHUNK_LEN, LuaBuffer, bytes_at, raise_error};
+use crate::raw::{COPY_CHUNK_LEN, LuaBuffer, bytes_at, raise_error};
 
 /// Hard nesting limit, regardless of the settings. Each level uses some native stack.
 const MAX_DEPTH: i64 = 2500;

@@ -3,7 +3,7 @@
 use mlua::Lua;
 
 use super::open;
-use crate::script::raw::init;
+use crate::raw::init;
 
 fn eval(code: &str) -> String {
     let lua = Lua::new();

@@ -11,17 +11,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::acl::user::merge_selectors;
-use crate::acl::users::{DEFAULT, read_file};
-use crate::acl::{User, UserId, has_spaces};
-use crate::base::errors::reason;
-use crate::call::{ClientIndex, CmdError};
-use crate::config::Config;
-use crate::config::check::{DefaultUser, ignored_password};
-use crate::server::Server;
-use crate::server::client::acl::AclState;
-use crate::sys::files::rewrite_file;
-use crate::sys::log::user_data;
+use redstart_base::errors::reason;
+use redstart_os::sys::files::rewrite_file;
+use redstart_os::sys::log::user_data;
+use redstart_store::acl::user::merge_selectors;
+use redstart_store::acl::users::{DEFAULT, read_file};
+use redstart_store::acl::{User, UserId, has_spaces};
+use redstart_store::call::{ClientIndex, CmdError};
+use redstart_store::config::Config;
+use redstart_store::config::check::{DefaultUser, ignored_password};
+
+use crate::Server;
+use crate::client::acl::AclState;
 
 /// Mode of a new ACL file. Owner-only, because the file contains password hashes.
 const NEW_FILE_MODE: u32 = 0o600;

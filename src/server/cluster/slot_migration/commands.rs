@@ -4,15 +4,16 @@
 //!
 //! Counterpart in Valkey: `clusterCommandMigrateSlots`, `clusterCommandSyncSlots`; in C Redis: `clusterMigrationCommand`.
 
+use redstart_base::resp::ReplyBuf;
+use redstart_coordination::cluster::slot_migration::{Job, JobName, Outcome, Progress, Signal, State};
+use redstart_coordination::cluster::{Cluster, Facts, NodeId, Slot, SlotSet};
+use redstart_store::call::{Args, Call, CmdError, CmdResult, Origin};
+use redstart_store::command::help;
+
 use super::{apply_config, export, import, update};
-use crate::call::{Args, Call, CmdError, CmdResult, Origin};
-use crate::cluster::slot_migration::{Job, JobName, Outcome, Progress, Signal, State};
-use crate::cluster::{Cluster, Facts, NodeId, Slot, SlotSet};
-use crate::command::help;
-use crate::resp::ReplyBuf;
-use crate::server::Server;
-use crate::server::cluster::commands::{core, slot_of, slots_from};
-use crate::server::cluster::slot_records;
+use crate::Server;
+use crate::cluster::commands::{core, slot_of, slots_from};
+use crate::cluster::slot_records;
 
 fn refusal(text: String) -> CmdError {
     CmdError::text(format!("ERR {text}"))

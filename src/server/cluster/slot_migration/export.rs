@@ -13,24 +13,25 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::os::fd::AsRawFd;
 
+use redstart_base::errors::reason;
+use redstart_base::millis::Millis;
+use redstart_base::num;
+use redstart_base::resp::request::{self, End};
+use redstart_base::resp::{Batch, Limits, Span, encode};
+use redstart_coordination::cluster::slot_migration::{Job, JobName, Progress, Signal};
+use redstart_coordination::cluster::{NodeId, Peer, Slot, SlotSet};
+use redstart_store::call::effects::PropagationBuffer;
+use redstart_store::call::{Args, DbId};
+use redstart_store::config::ClientClass;
+
 use super::import::BATCHES_ACCEPTED;
 use super::{fail, update};
-use crate::base::errors::reason;
-use crate::base::millis::Millis;
-use crate::base::num;
-use crate::call::effects::PropagationBuffer;
-use crate::call::{Args, DbId};
-use crate::cluster::slot_migration::{Job, JobName, Progress, Signal};
-use crate::cluster::{NodeId, Peer, Slot, SlotSet};
-use crate::config::ClientClass;
-use crate::resp::request::{self, End};
-use crate::resp::{Batch, Limits, Span, encode};
-use crate::server::Server;
-use crate::server::cluster::bus::master_address;
-use crate::server::cluster::slot_records::is_marker;
-use crate::server::persistence::slot_snapshot;
-use crate::server::runtime::event_loop::Route;
-use crate::server::runtime::links::{Event, LinkId, Links, Owner, Target};
+use crate::Server;
+use crate::cluster::bus::master_address;
+use crate::cluster::slot_records::is_marker;
+use crate::persistence::slot_snapshot;
+use crate::runtime::event_loop::Route;
+use crate::runtime::links::{Event, LinkId, Links, Owner, Target};
 
 /// The size of one read from the pipe, and of one block of buffered writes.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -180,7 +181,7 @@ pub(super) fn connect(srv: &mut Server, name: JobName, peer: Peer) {
     node.transfers.outgoing.push(Outgoing { name, link, is_export, expected, sends_batches: false, data: None });
 }
 
-pub(in crate::server) fn on_link_event(srv: &mut Server, name: JobName, event: Event) {
+pub(crate) fn on_link_event(srv: &mut Server, name: JobName, event: Event) {
     let Some(is_export) = find(srv, name).map(|outgoing| outgoing.is_export) else { return };
     let other = if is_export { "target" } else { "source" };
     match event {
@@ -282,7 +283,7 @@ pub(super) fn start_snapshot(srv: &mut Server, name: JobName) {
 }
 
 /// Handles the exit of a job's child process.
-pub(in crate::server) fn on_snapshot_exit(srv: &mut Server, name: JobName, succeeded: bool, cow_bytes: u64) {
+pub(crate) fn on_snapshot_exit(srv: &mut Server, name: JobName, succeeded: bool, cow_bytes: u64) {
     match find(srv, name).and_then(|outgoing| outgoing.data.as_mut()) {
         Some(data) if succeeded => {
             (data.is_child_running, data.can_send_more) = (false, true);
@@ -295,12 +296,12 @@ pub(in crate::server) fn on_snapshot_exit(srv: &mut Server, name: JobName, succe
 
 /// Returns true if an export needs the commands that are propagated.
 #[inline]
-pub(in crate::server) fn needs_writes(srv: &Server) -> bool {
+pub(crate) fn needs_writes(srv: &Server) -> bool {
     srv.cluster.as_ref().is_some_and(|node| node.transfers.outgoing.iter().any(|outgoing| outgoing.data.is_some()))
 }
 
 /// Returns the bytes of buffered writes, which like a replica's do not count toward `maxmemory`.
-pub(in crate::server) fn buffer_memory(srv: &Server) -> usize {
+pub(crate) fn buffer_memory(srv: &Server) -> usize {
     let all = srv.cluster.iter().flat_map(|node| &node.transfers.outgoing);
     all.filter_map(|outgoing| Some(outgoing.data.as_ref()?.buffered + srv.links.memory(outgoing.link))).sum()
 }
@@ -308,7 +309,7 @@ pub(in crate::server) fn buffer_memory(srv: &Server) -> usize {
 /// Buffers each command in `ops` for the export of its slot. The target hides the slots, so the commands of a
 /// transaction need not arrive together.
 #[cold]
-pub(in crate::server) fn feed(srv: &mut Server, ops: &PropagationBuffer) {
+pub(crate) fn feed(srv: &mut Server, ops: &PropagationBuffer) {
     let Some(node) = &mut srv.cluster else { return };
     let mut spans = Vec::new();
     for op in ops.iter() {

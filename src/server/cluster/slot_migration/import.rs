@@ -8,27 +8,28 @@
 //!
 //! Counterpart in Valkey: the `slot_migration_job` cases of `processCommand`.
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::{Argv, ReplyBuf, encode};
+use redstart_coordination::cluster::slot_migration::{JobName, Progress, Signal, State};
+use redstart_coordination::cluster::{Slot, SlotSet};
+use redstart_store::acl::selector::Access;
+use redstart_store::aof::rewrite;
+use redstart_store::call::{Args, Caller, ClientIndex, ClientRef, CmdError, Effects, Origin};
+use redstart_store::command::spec::{DENYOOM, MOVABLEKEYS, WRITE};
+use redstart_store::config::AppendFsync;
+use redstart_store::keyspace::discard as discard_value;
+use redstart_store::rdb::{Item, Reader};
+
 use super::{fail, update};
-use crate::acl::selector::Access;
-use crate::aof::rewrite;
-use crate::base::millis::Millis;
-use crate::call::{Args, Caller, ClientIndex, ClientRef, CmdError, Effects, Origin};
-use crate::cluster::slot_migration::{JobName, Progress, Signal, State};
-use crate::cluster::{Slot, SlotSet};
-use crate::command::spec::{DENYOOM, MOVABLEKEYS, WRITE};
-use crate::config::AppendFsync;
-use crate::keyspace::discard as discard_value;
-use crate::rdb::{Item, Reader};
-use crate::resp::{Argv, ReplyBuf, encode};
-use crate::server::Server;
-use crate::server::client::Flags;
-use crate::server::client::acl::db_context;
-use crate::server::cluster::keys::filled_slots;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::exec::registry::{CommandId, Registry};
-use crate::server::persistence::aof::AofOffset;
-use crate::server::persistence::load::batch::{self, Batch};
-use crate::server::persistence::load::read_options;
+use crate::Server;
+use crate::client::Flags;
+use crate::client::acl::db_context;
+use crate::cluster::keys::filled_slots;
+use crate::exec::checks::SlowPathFlags;
+use crate::exec::registry::{CommandId, Registry};
+use crate::persistence::aof::AofOffset;
+use crate::persistence::load::batch::{self, Batch};
+use crate::persistence::load::read_options;
 
 /// The reply to ESTABLISH with which a target offers to accept `CLUSTER SYNCSLOTS KEYS`.
 pub(super) const BATCHES_ACCEPTED: &str = "+OK KEYS";
@@ -128,7 +129,7 @@ pub(super) fn close(srv: &mut Server, name: JobName) {
 }
 
 /// Handles the end of a connection that has `Flags::IMPORT`.
-pub(in crate::server) fn on_disconnect(srv: &mut Server, client_index: ClientIndex) {
+pub(crate) fn on_disconnect(srv: &mut Server, client_index: ClientIndex) {
     if let Some(name) = of_client(srv, client_index).map(|incoming| incoming.name) {
         let message =
             "Connection lost to source. Check CLUSTER GETSLOTMIGRATIONS on the source node for more information.";
@@ -137,7 +138,7 @@ pub(in crate::server) fn on_disconnect(srv: &mut Server, client_index: ClientInd
 }
 
 /// Fails the imports of any of these slots. The source keeps its copy of the keys.
-pub(in crate::server) fn fail_overlapping(srv: &mut Server, slots: &SlotSet, message: &str) {
+pub(crate) fn fail_overlapping(srv: &mut Server, slots: &SlotSet, message: &str) {
     let overlapping = all(srv).filter(|incoming| incoming.slots.intersects(slots));
     for name in overlapping.map(|incoming| incoming.name).collect::<Vec<_>>() {
         fail(srv, name, message);
@@ -182,7 +183,7 @@ pub(super) fn report(srv: &mut Server, name: JobName, progress: &mut Progress) {
 }
 
 /// Returns the size of the input buffers of all imports.
-pub(in crate::server) fn buffer_memory(srv: &Server) -> usize {
+pub(crate) fn buffer_memory(srv: &Server) -> usize {
     all(srv).filter_map(|incoming| srv.clients.get(incoming.client.index)).map(|client| client.input.capacity()).sum()
 }
 
@@ -199,7 +200,7 @@ fn must_wait(srv: &Server) -> bool {
 }
 
 /// Returns true if an import's connection must not be read now. [`resume_reading`] then schedules the read.
-pub(in crate::server) fn defer_read(srv: &mut Server) -> bool {
+pub(crate) fn defer_read(srv: &mut Server) -> bool {
     let waits = must_wait(srv);
     if let Some(node) = &mut srv.cluster {
         node.transfers.has_deferred_read |= waits;
@@ -224,7 +225,7 @@ pub(super) fn resume_reading(srv: &mut Server) {
 }
 
 /// Runs a command from the source.
-pub(in crate::server) fn dispatch(
+pub(crate) fn dispatch(
     srv: &mut Server,
     client_index: ClientIndex,
     command_id: CommandId,
@@ -255,7 +256,7 @@ pub(in crate::server) fn dispatch(
 }
 
 /// Fails the import because a command from the source cannot be run.
-pub(in crate::server) fn reject(srv: &mut Server, client_index: ClientIndex, args: Args<'_>, error: &CmdError) {
+pub(crate) fn reject(srv: &mut Server, client_index: ClientIndex, args: Args<'_>, error: &CmdError) {
     let Some(name) = of_client(srv, client_index).map(|incoming| incoming.name) else { return };
     if matches!(error, CmdError::Oom) {
         return fail(srv, name, "Ran out of memory (OOM) during slot import");

@@ -4,15 +4,16 @@
 //!
 //! Counterpart in C Redis: the LOG branch of `aclCommand`.
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::ReplyBuf;
+use redstart_store::acl::log::Entry;
+use redstart_store::call::{Call, CmdResult};
+use redstart_store::command::help::unknown_or_misused;
+use redstart_store::command::spec::*;
+
 use super::{ADMIN_SPEC, command};
-use crate::acl::log::Entry;
-use crate::base::millis::Millis;
-use crate::call::{Call, CmdResult};
-use crate::command::help::unknown_or_misused;
-use crate::command::spec::*;
-use crate::resp::ReplyBuf;
-use crate::server::Server;
-use crate::server::commands::ServerCommand;
+use crate::Server;
+use crate::commands::ServerCommand;
 
 /// Number of entries returned when no count is given.
 const DEFAULT_COUNT: i64 = 10;

@@ -7,12 +7,13 @@
 
 use std::mem::discriminant;
 
+use redstart_base::num;
+use redstart_store::acl::UserId;
+use redstart_store::call::{Args, ClientId, ClientIndex, CmdError};
+
 use super::{ClientType, list, parse_int};
-use crate::acl::UserId;
-use crate::base::num;
-use crate::call::{Args, ClientId, ClientIndex, CmdError};
-use crate::server::Server;
-use crate::server::client::{Client, Flags as ClientFlags};
+use crate::Server;
+use crate::client::{Client, Flags as ClientFlags};
 
 enum Condition<'a> {
     Ids(Vec<u64>),

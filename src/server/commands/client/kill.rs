@@ -4,13 +4,14 @@
 //!
 //! Counterpart in C Redis: the KILL branch of `clientCommand`.
 
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+
 use super::filter::Filter;
 use super::{ADMIN_SPEC, command};
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::client::Flags as ClientFlags;
-use crate::server::commands::ServerCommand;
+use crate::Server;
+use crate::client::Flags as ClientFlags;
+use crate::commands::ServerCommand;
 
 pub const KILL: ServerCommand = command(
     kill,

@@ -8,19 +8,20 @@
 
 use std::net::SocketAddr;
 
+use redstart_base::num;
+use redstart_base::resp::Proto;
+use redstart_os::sys::clock::Clock;
+use redstart_os::sys::log::user_data;
+use redstart_store::call::{Call, ClientId, ClientIndex, CmdResult};
+use redstart_store::command::spec::*;
+use redstart_store::config::Config;
+
 use super::filter::{self, Filter};
 use super::tracking::redirect_of;
 use super::{ADMIN_SPEC, USER_SPEC, command, parse_int};
-use crate::base::num;
-use crate::call::{Call, ClientId, ClientIndex, CmdResult};
-use crate::command::spec::*;
-use crate::config::Config;
-use crate::resp::Proto;
-use crate::server::Server;
-use crate::server::client::{Client, FIXED_OUTPUT, Flags as ClientFlags, Memory};
-use crate::server::commands::ServerCommand;
-use crate::sys::clock::Clock;
-use crate::sys::log::user_data;
+use crate::Server;
+use crate::client::{Client, FIXED_OUTPUT, Flags as ClientFlags, Memory};
+use crate::commands::ServerCommand;
 
 pub const LIST: ServerCommand = command(
     list,

@@ -4,15 +4,16 @@
 //!
 //! Counterpart in C Redis: the PAUSE branch of `clientCommand`.
 
+use redstart_base::millis::Millis;
+use redstart_store::call::options::timeout_millis;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::help::unknown_or_misused;
+use redstart_store::command::spec::*;
+
 use super::{ADMIN_SPEC, command};
-use crate::base::millis::Millis;
-use crate::call::options::timeout_millis;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::help::unknown_or_misused;
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::commands::ServerCommand;
-use crate::server::exec::pause::{PausePurpose, PauseScope};
+use crate::Server;
+use crate::commands::ServerCommand;
+use crate::exec::pause::{PausePurpose, PauseScope};
 
 pub const PAUSE: ServerCommand = command(
     pause,

@@ -4,13 +4,14 @@
 //!
 //! Counterpart in C Redis: the branches of `clientCommand` with these names, `checkPrefixCollisionsOrReply`.
 
+use redstart_store::call::{Args, Call, ClientId, ClientRef, CmdError, CmdResult};
+use redstart_store::command::spec::*;
+
 use super::{USER_SPEC, caller, command};
-use crate::call::{Args, Call, ClientId, ClientRef, CmdError, CmdResult};
-use crate::command::spec::*;
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::client::{Client, Flags as ClientFlags};
-use crate::server::commands::ServerCommand;
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::client::{Client, Flags as ClientFlags};
+use crate::commands::ServerCommand;
 
 pub const TRACKING: ServerCommand = command(
     tracking,

@@ -2,10 +2,11 @@
 //!
 //! Counterpart in C Redis: `addReplyCommandInfo`, `addReplyCommandDocs`.
 
-use crate::command::spec::syntax::{self, Argument, ArgumentType};
-use crate::command::spec::*;
-use crate::resp::ReplyBuf;
-use crate::server::exec::registry::{CommandEntry, CommandId, Description, Registry};
+use redstart_base::resp::ReplyBuf;
+use redstart_store::command::spec::syntax::{self, Argument, ArgumentType};
+use redstart_store::command::spec::*;
+
+use crate::exec::registry::{CommandEntry, CommandId, Description, Registry};
 
 pub fn info(registry: &Registry, id: CommandId, out: &mut ReplyBuf) {
     out.raw(registry.cached_description(id, Description::Info, out.proto, |reply| write_info(registry, id, reply)));
@@ -137,7 +138,7 @@ fn write_docs(registry: &Registry, command: &CommandEntry, out: &mut ReplyBuf) {
     text("since", spec.since, out);
     text("group", spec.group.name(), out);
     text("complexity", spec.complexity, out);
-    text("module", crate::modules::of_command(spec.name).map_or("", |module| module.name), out);
+    text("module", redstart_modules::of_command(spec.name).map_or("", |module| module.name), out);
     if SYSTEM.contains(&spec.name) {
         word("doc_flags", out);
         statuses(std::iter::once("syscmd"), out);

@@ -7,17 +7,17 @@
 //!
 //! Counterpart in C Redis: `computeDatasetDigest`.
 
+use redstart_base::float;
+use redstart_base::num;
+use redstart_store::call::{Call, CmdResult, DbId};
+use redstart_store::ds::element::{DigitBuf, Elem};
+use redstart_store::keyspace::{EntryRef, ValueBuf};
+use redstart_store::value::module::ItemWriter;
+use redstart_store::value::stream::StreamId;
+use redstart_store::value::{ArrayRef, Stream, ValueRef, View};
 use sha1::{Digest as _, Sha1};
 
-use crate::base::float;
-use crate::base::num;
-use crate::call::{Call, CmdResult, DbId};
-use crate::ds::element::{DigitBuf, Elem};
-use crate::keyspace::{EntryRef, ValueBuf};
-use crate::server::Server;
-use crate::value::module::ItemWriter;
-use crate::value::stream::StreamId;
-use crate::value::{ArrayRef, Stream, ValueRef, View};
+use crate::Server;
 
 use super::inspect::find;
 
@@ -132,7 +132,7 @@ pub(super) fn of_whole_value(entry: EntryRef<'_>) -> Digest {
             }
         }),
         View::Object(ValueRef::Array(array)) => digest.append(&array.cursor().unwrap_or(u64::MAX).to_le_bytes()),
-        stream @ View::Object(ValueRef::Stream(_)) => digest.append(&crate::rdb::dump_payload(stream, false)),
+        stream @ View::Object(ValueRef::Stream(_)) => digest.append(&redstart_store::rdb::dump_payload(stream, false)),
         _ => {}
     }
     digest
@@ -201,11 +201,12 @@ pub(super) fn digest_value(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::hash::HashSeed;
+    use redstart_base::millis::Millis;
+    use redstart_store::keyspace::{Db, Expire, NewValue};
+    use redstart_store::value::{Hash, Limits, Set, Value, Zset};
+
     use super::*;
-    use crate::base::hash::HashSeed;
-    use crate::base::millis::Millis;
-    use crate::keyspace::{Db, Expire, NewValue};
-    use crate::value::{Hash, Limits, Set, Value, Zset};
 
     fn digest_of(keys: &[(&str, NewValue<'_>, Expire)]) -> Digest {
         let mut db = Db::new(HashSeed::new(99));

@@ -7,10 +7,11 @@
 
 use std::time::Duration;
 
-use crate::base::glob::{self, Case};
-use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::server::Server;
+use redstart_base::glob::{self, Case};
+use redstart_base::num;
+use redstart_store::call::{Call, CmdError, CmdResult};
+
+use crate::Server;
 
 pub(super) fn restart(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     restart_after_delay(srv, call, true)

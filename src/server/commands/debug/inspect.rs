@@ -8,18 +8,19 @@ use std::convert::Infallible;
 use std::fmt::Write;
 use std::io::Write as _;
 
-use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::ds::element::Elem;
-use crate::ds::listpack::Listpack;
-use crate::ds::quicklist::PackRun;
-use crate::ds::table::TableStats;
-use crate::keyspace::{EntryRef, ValueBuf, View};
-use crate::rdb::dump_payload;
-use crate::server::Server;
-use crate::server::keys::memory::entry_bytes;
-use crate::value::zset::write_listpack;
-use crate::value::{HashRef, Limits, ListRef, ValueRef, ZsetRef};
+use redstart_base::num;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::ds::element::Elem;
+use redstart_store::ds::listpack::Listpack;
+use redstart_store::ds::quicklist::PackRun;
+use redstart_store::ds::table::TableStats;
+use redstart_store::keyspace::{EntryRef, ValueBuf, View};
+use redstart_store::rdb::dump_payload;
+use redstart_store::value::zset::write_listpack;
+use redstart_store::value::{HashRef, Limits, ListRef, ValueRef, ZsetRef};
+
+use crate::Server;
+use crate::keys::memory::entry_bytes;
 
 pub(super) fn find<'s>(srv: &'s Server, call: &Call<'_>, key: &[u8]) -> Option<EntryRef<'s>> {
     let entries = &srv.ks.db(call.db()).entries;
@@ -42,7 +43,7 @@ pub(super) fn object(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         if shared { i32::MAX } else { 1 },
         entry.encoding(),
         dump_payload(value, srv.config.rdbcompression).len() - PAYLOAD_FRAME,
-        crate::keyspace::access::lru_field(entry.access()),
+        redstart_store::keyspace::access::lru_field(entry.access()),
         srv.ks.access.idle_seconds(entry.access()),
         match value {
             View::Object(ValueRef::List(list)) => list_stats(list, &srv.ks.settings.limits),

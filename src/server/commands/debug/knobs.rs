@@ -7,16 +7,17 @@
 
 use std::ffi::CString;
 
-use crate::base::errors::reason;
-use crate::base::ids::RunId;
-use crate::base::num;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::help::unknown_or_misused;
-use crate::keyspace::Db;
-use crate::server::Server;
-use crate::server::client::Client;
-use crate::sys::alloc;
-use crate::value::Value;
+use redstart_base::errors::reason;
+use redstart_base::ids::RunId;
+use redstart_base::num;
+use redstart_os::sys::alloc;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::help::unknown_or_misused;
+use redstart_store::keyspace::Db;
+use redstart_store::value::Value;
+
+use crate::Server;
+use crate::client::Client;
 
 pub(super) fn assert(srv: &mut Server, _: &mut Call<'_>) -> CmdResult {
     panic!("ASSERTION FAILED: DEBUG ASSERT was called at Unix time {}", srv.clock.now().secs());

@@ -9,11 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use redstart_base::millis::Millis;
+use redstart_store::call::{Call, CmdError, CmdResult, DbId};
+use redstart_store::keyspace::{Change, Db, DbChange, EntryRef, Keyspace};
+
 use super::digest::{Digest, of_whole_value};
-use crate::base::millis::Millis;
-use crate::call::{Call, CmdError, CmdResult, DbId};
-use crate::keyspace::{Change, Db, DbChange, EntryRef, Keyspace};
-use crate::server::Server;
+use crate::Server;
 
 /// The number of changes that the mirror keeps for the CHANGES subcommand.
 const RECENT_MAX: usize = 256;

@@ -2,14 +2,15 @@
 //!
 //! Counterpart in C Redis: `pubsubCommand`, `channelList`.
 
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::command::help::unknown_or_misused;
+use redstart_store::command::spec::*;
+use redstart_store::pubsub::Kind;
+use redstart_store::pubsub::PubSub;
+
 use super::command;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::command::help::unknown_or_misused;
-use crate::command::spec::*;
-use crate::pubsub::Kind;
-use crate::pubsub::PubSub;
-use crate::server::Server;
-use crate::server::commands::ServerCommand;
+use crate::Server;
+use crate::commands::ServerCommand;
 
 pub const PUBSUB: ServerCommand = command(
     container,
@@ -28,7 +29,7 @@ fn container(_: &mut Server, _: &mut Call<'_>) -> CmdResult {
     Err(CmdError::Syntax)
 }
 
-const QUERY_FLAGS: Flags = crate::command::spec::PUBSUB.or(LOADING).or(STALE);
+const QUERY_FLAGS: Flags = redstart_store::command::spec::PUBSUB.or(LOADING).or(STALE);
 
 pub const CHANNELS: ServerCommand = command(
     |srv, call| channels(srv, call, Kind::Channel),
@@ -131,7 +132,7 @@ pub const HELP: ServerCommand =
     command(help, Spec { name: "pubsub|help", acl: Categories::NONE, since: "6.2.0", ..Spec::HELP });
 
 fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    crate::command::help::reply(
+    redstart_store::command::help::reply(
         call,
         &[
             "CHANNELS [<pattern>]",

@@ -10,18 +10,19 @@
 
 mod ranking;
 
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+use redstart_base::resp::{ReplyBuf, encode};
+use redstart_base::rng::Rng;
+use redstart_coordination::cluster::{Slot, SlotSet};
+use redstart_os::sys::clock::{Clock, ticks_to_ns};
+use redstart_os::sys::process::{CpuScope, CpuTime, cpu_time};
+use redstart_store::call::Origin;
+use redstart_store::command::spec::extract_keys;
+
 use super::CompletedCall;
 use super::info::InfoWriter;
-use crate::base::hash::HashSeed;
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
-use crate::call::Origin;
-use crate::cluster::{Slot, SlotSet};
-use crate::command::spec::extract_keys;
-use crate::resp::{ReplyBuf, encode};
-use crate::server::Server;
-use crate::sys::clock::{Clock, ticks_to_ns};
-use crate::sys::process::{CpuScope, CpuTime, cpu_time};
+use crate::Server;
 use ranking::Ranking;
 
 /// The arguments of HOTKEYS START.

@@ -12,7 +12,7 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-use crate::server::diagnostics::slowlog::truncate_arg;
+use crate::diagnostics::slowlog::truncate_arg;
 
 /// The number of keys that are counted at a time.
 const CAPACITY: usize = 2048;

@@ -6,10 +6,11 @@
 
 use std::fmt::Write;
 
+use redstart_os::sys::clock;
+
 use super::InfoWriter;
-use crate::server::Server;
-use crate::server::exec::registry::CommandStats;
-use crate::sys::clock;
+use crate::Server;
+use crate::exec::registry::CommandStats;
 
 pub fn commands(srv: &Server, out: &mut InfoWriter) {
     for (_, command) in srv.registry.entries() {

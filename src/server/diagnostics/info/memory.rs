@@ -4,12 +4,13 @@
 //!
 //! Counterpart in C Redis: the memory section of `genRedisInfoString`.
 
+use redstart_os::sys::{alloc, kernel};
+use redstart_store::config::Choice;
+
 use super::InfoWriter;
-use crate::config::Choice;
-use crate::server::Server;
-use crate::server::cluster::slot_migration::{export, import};
-use crate::server::keys::memory::MemoryReport;
-use crate::sys::{alloc, kernel};
+use crate::Server;
+use crate::cluster::slot_migration::{export, import};
+use crate::keys::memory::MemoryReport;
 
 pub fn write(srv: &Server, out: &mut InfoWriter) {
     let (report, stream) = (srv.memory_report(), srv.replication.backlog.memory());

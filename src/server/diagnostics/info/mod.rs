@@ -20,9 +20,10 @@ mod writer;
 
 pub use writer::InfoWriter;
 
-use crate::config::module::Module;
-use crate::modules::state::State;
-use crate::server::Server;
+use redstart_modules::state::State;
+use redstart_store::config::module::Module;
+
+use crate::Server;
 
 struct Section {
     /// The section name that clients pass to INFO.
@@ -65,7 +66,7 @@ const SENTINEL_SECTIONS: [Section; 5] = [
 ];
 
 fn modules(_: &Server, out: &mut InfoWriter) {
-    for Module { name, version, .. } in crate::config::module::all() {
+    for Module { name, version, .. } in redstart_store::config::module::all() {
         out.line("module", format_args!("name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]"));
     }
 }

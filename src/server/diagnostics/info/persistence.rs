@@ -5,9 +5,10 @@
 //!
 //! Counterpart in C Redis: the same section of `genRedisInfoString`.
 
+use redstart_os::sys::bio::JobKind;
+
 use super::InfoWriter;
-use crate::server::Server;
-use crate::sys::bio::JobKind;
+use crate::Server;
 
 /// The status of loading and of RDB snapshots.
 #[derive(Clone, Debug, Default)]

@@ -2,15 +2,16 @@
 //!
 //! Counterpart in C Redis: the same sections of `genRedisInfoString`.
 
+use redstart_base::crc64;
+use redstart_os::sys::process::{CpuScope, CpuTime, cpu_time};
+use redstart_os::sys::{kernel, notify};
+use redstart_store::config::Supervised;
+
 use super::InfoWriter;
 use super::writer::InfoValue;
-use crate::base::crc64;
-use crate::config::Supervised;
-use crate::server::Server;
-use crate::server::exec::pause::PauseScope;
-use crate::server::runtime::version::{self, REDSTART_VERSION};
-use crate::sys::process::{CpuScope, CpuTime, cpu_time};
-use crate::sys::{kernel, notify};
+use crate::Server;
+use crate::exec::pause::PauseScope;
+use crate::runtime::version::{self, REDSTART_VERSION};
 
 /// The LRU clock has 24 bits.
 const LRU_CLOCK_MASK: i64 = (1 << 24) - 1;

@@ -6,7 +6,7 @@
 //! Counterpart in C Redis: the same sections of `genRedisInfoString`.
 
 use super::InfoWriter;
-use crate::server::Server;
+use crate::Server;
 
 pub fn write(srv: &Server, out: &mut InfoWriter) {
     let replication = &srv.replication;

@@ -5,7 +5,7 @@
 //! Counterpart in C Redis: `sentinelInfoCommand`.
 
 use super::InfoWriter;
-use crate::server::Server;
+use crate::Server;
 
 pub fn write(srv: &Server, out: &mut InfoWriter) {
     let Some(node) = &srv.sentinel else { return };

@@ -4,12 +4,13 @@
 //!
 //! Counterpart in C Redis: the same sections of `genRedisInfoString`.
 
+use redstart_os::sys::clock;
+use redstart_store::pubsub::Kind;
+
 use super::InfoWriter;
 use super::persistence::persistence_status;
-use crate::pubsub::Kind;
-use crate::server::Server;
-use crate::server::diagnostics::stats::Stats;
-use crate::sys::clock;
+use crate::Server;
+use crate::diagnostics::stats::Stats;
 
 pub fn write(srv: &Server, out: &mut InfoWriter) {
     traffic(&srv.stats, out);

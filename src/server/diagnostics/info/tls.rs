@@ -1,7 +1,7 @@
 //! INFO tls: certificate details, with the field names of Valkey 9.1.
 
 use super::InfoWriter;
-use crate::server::Server;
+use crate::Server;
 
 pub fn write(srv: &Server, out: &mut InfoWriter) {
     for (kind, certificate) in &srv.tls.certificates {

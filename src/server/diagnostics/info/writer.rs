@@ -7,8 +7,8 @@
 use std::fmt::Arguments;
 use std::io::Write;
 
-use crate::base::escape::without_info_separators;
-use crate::base::{num, units};
+use redstart_base::escape::without_info_separators;
+use redstart_base::{num, units};
 
 /// A value that can appear in an INFO line. Integers and strings bypass `std::fmt`, which would dominate the cost of
 /// INFO.

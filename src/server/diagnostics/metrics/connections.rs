@@ -6,12 +6,12 @@
 
 use std::os::fd::RawFd;
 
+use redstart_os::net::Stream;
+use redstart_os::net::http::MAX_HEAD_LEN;
+use redstart_os::net::stream::IoStatus;
 use slab::Slab;
 
-use crate::net::Stream;
-use crate::net::http::MAX_HEAD_LEN;
-use crate::net::stream::IoStatus;
-use crate::server::runtime::event_loop::{Reactor, Route};
+use crate::runtime::event_loop::{Reactor, Route};
 
 pub const MAX_CONNECTIONS: usize = 32;
 /// The limit if the process has no descriptors to spare. These connections use the descriptors reserved for files.

@@ -13,16 +13,17 @@ mod report;
 
 use std::os::fd::RawFd;
 
-use crate::base::errors::reason;
-use crate::config::Config;
-use crate::metrics::lag::PendingOffsets;
-use crate::net::Listener;
-use crate::net::http::{self, Request};
-use crate::server::Server;
-use crate::server::runtime::event_loop::{Reactor, Route};
-use crate::server::startup::{RESERVED_FDS, open_on_each_address};
-use crate::sys::clock::monotonic_ns;
-use crate::sys::process;
+use redstart_base::errors::reason;
+use redstart_os::net::Listener;
+use redstart_os::net::http::{self, Request};
+use redstart_os::sys::clock::monotonic_ns;
+use redstart_os::sys::process;
+use redstart_store::config::Config;
+use redstart_store::metrics::lag::PendingOffsets;
+
+use crate::Server;
+use crate::runtime::event_loop::{Reactor, Route};
+use crate::startup::{RESERVED_FDS, open_on_each_address};
 use connections::{Connections, MAX_CONNECTIONS};
 
 /// The minimum interval between two runs of `poll`.
@@ -75,7 +76,7 @@ impl Endpoint {
         self.listeners.drain(..).for_each(|(mut listener, token)| net.remove(&mut listener, token));
         (self.rendered, self.pending) = Default::default();
         for mut listener in listeners {
-            crate::server::startup::mark_listener(&listener, config);
+            crate::startup::mark_listener(&listener, config);
             match net.add(&mut listener, Route::MetricsListener) {
                 Ok(token) => self.listeners.push((listener, token)),
                 Err(error) => log::error!("Can't watch the socket of 'metrics-port': {}", reason(&error)),

@@ -4,19 +4,22 @@
 //!
 //! Invariants: the endpoint has no authentication, so nothing here may come from a key, a value or a secret.
 
-use crate::base::histogram::Doublings;
-use crate::metrics::info::Info;
-use crate::metrics::{self, CommandHistogram, Details, LatencySpike, MonitoredMaster, SlowlogSummary, Source, lag};
-use crate::repl::master::PeerState;
-use crate::server::Server;
-use crate::server::diagnostics::info::{self, InfoWriter};
-use crate::server::diagnostics::stats::Stats;
-use crate::server::diagnostics::stats::is_builtin;
-use crate::server::exec::registry::Registry;
-use crate::server::replication::{ReplicaState, Replication};
-use crate::server::scripting::host::ScriptRunState;
-use crate::server::sentinel::sentinel_facts;
-use crate::sys::clock::ticks_to_ns;
+use redstart_base::histogram::Doublings;
+use redstart_coordination::repl::master::PeerState;
+use redstart_os::sys::clock::ticks_to_ns;
+use redstart_store::metrics::info::Info;
+use redstart_store::metrics::{
+    self, CommandHistogram, Details, LatencySpike, MonitoredMaster, SlowlogSummary, Source, lag,
+};
+
+use crate::Server;
+use crate::diagnostics::info::{self, InfoWriter};
+use crate::diagnostics::stats::Stats;
+use crate::diagnostics::stats::is_builtin;
+use crate::exec::registry::Registry;
+use crate::replication::{ReplicaState, Replication};
+use crate::scripting::host::ScriptRunState;
+use crate::sentinel::sentinel_facts;
 
 /// The INFO sections that have metrics. `error_counts` replaces the section `errorstats`.
 const SECTIONS: [&str; 14] = [

@@ -1,7 +1,7 @@
 //! The FIFO queue of clients blocked on one key.
 
-use crate::call::client_queue::{ClientQueue, Ticket};
-use crate::call::{ClientRef, WaitFor};
+use redstart_store::call::client_queue::{ClientQueue, Ticket};
+use redstart_store::call::{ClientRef, WaitFor};
 
 #[derive(Default)]
 pub struct Queue {

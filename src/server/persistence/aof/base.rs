@@ -8,19 +8,20 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
+use redstart_store::aof::ChecksumWriter;
+use redstart_store::aof::rewrite::Writer;
+use redstart_store::keyspace::ValueBuf;
+
 use super::super::rdb::{KeyDelay, REPORT_BYTES, REPORT_KEYS, Snapshot, create};
 use super::incr_file::checksum_path;
-use crate::aof::ChecksumWriter;
-use crate::aof::rewrite::Writer;
-use crate::keyspace::ValueBuf;
-use crate::server::cluster::slot_records::start_marker;
+use crate::cluster::slot_records::start_marker;
 
 /// Number of bytes of the base file that are written between two checksum records.
 const CHECKSUM_INTERVAL: u64 = 1 << 20;
 
 impl Snapshot<'_> {
     /// Writes the dataset to `file` as commands. If `with_checksums` is set, also writes the checksum file for `path`.
-    pub(in crate::server::persistence) fn write_commands(
+    pub(in crate::persistence) fn write_commands(
         &self,
         file: File,
         path: &Path,

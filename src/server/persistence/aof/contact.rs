@@ -5,13 +5,14 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_base::millis::Millis;
+use redstart_coordination::repl::master::PeerState;
+use redstart_os::sys::clock::Clock;
+use redstart_store::aof::timeline::{ABSENT_PREFIX, STOP, SYNC_PREFIX};
+use redstart_store::config::Config;
+
 use super::Aof;
-use crate::aof::timeline::{ABSENT_PREFIX, STOP, SYNC_PREFIX};
-use crate::base::millis::Millis;
-use crate::config::Config;
-use crate::repl::master::PeerState;
-use crate::server::replication::Replication;
-use crate::sys::clock::Clock;
+use crate::replication::Replication;
 
 /// Replicas acknowledge, and cron runs, at least once a second. A longer silence than this is an interruption.
 const MAX_SILENCE_MS: i64 = 1500;
@@ -72,7 +73,7 @@ impl Aof {
     }
 
     /// Marks the end of the data that a full sync is about to replace.
-    pub(in crate::server) fn annotate_full_sync(&mut self, replication: &Replication, config: &Config, clock: &Clock) {
+    pub(crate) fn annotate_full_sync(&mut self, replication: &Replication, config: &Config, clock: &Clock) {
         // The sync may follow a demotion before cron has run.
         self.annotate_absence(replication, config, clock);
         self.end_period_with(&format!("{SYNC_PREFIX}{}\r\n", clock.now().secs()), config, clock);

@@ -12,21 +12,22 @@ use std::io::{self, Read, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
+use redstart_base::errors::reason;
+use redstart_os::sys::bio::{Bio, Job};
+use redstart_os::sys::file_lock::FileLock;
+use redstart_os::sys::{clock, files, notify, temp_files};
+use redstart_store::aof::CHECKSUM_SUFFIX;
+use redstart_store::aof::checksum::HEADER;
+use redstart_store::aof::journal::{AofDir, AofOffset, Journal, JournalError, Step};
+use redstart_store::aof::manifest::{self, Manifest, ManifestError};
+use redstart_store::config::Config;
+
 use super::super::rdb::{Snapshot, create};
 use super::incr_file::{IncrFile, checksum_path, remove_if_exists};
 use super::{Aof, side_files};
-use crate::aof::CHECKSUM_SUFFIX;
-use crate::aof::checksum::HEADER;
-use crate::aof::journal::{AofDir, AofOffset, Journal, JournalError, Step};
-use crate::aof::manifest::{self, Manifest, ManifestError};
-use crate::base::errors::reason;
-use crate::config::Config;
-use crate::server::Server;
-use crate::server::diagnostics::{Diagnostics, latency};
-use crate::server::persistence::Persistence;
-use crate::sys::bio::{Bio, Job};
-use crate::sys::file_lock::FileLock;
-use crate::sys::{clock, files, notify, temp_files};
+use crate::Server;
+use crate::diagnostics::{Diagnostics, latency};
+use crate::persistence::Persistence;
 
 /// Converts a file name from the manifest to a path.
 pub(super) fn file_name(bytes: &[u8]) -> &Path {
@@ -39,7 +40,7 @@ impl Aof {
     }
 
     /// Returns the paths of the files that a restart loads.
-    pub(in crate::server::persistence) fn file_paths(&self) -> Vec<PathBuf> {
+    pub(in crate::persistence) fn file_paths(&self) -> Vec<PathBuf> {
         self.journal.manifest().to_load().map(|file| self.file_path(&file.name)).collect()
     }
 
@@ -163,7 +164,7 @@ impl Aof {
 
     /// Reads the manifest, if there is one. Does nothing while the AOF is open, because the in-memory manifest is then
     /// current.
-    pub(in crate::server::persistence) fn read_manifest(&mut self, bio: &Bio, config: &Config) -> Result<(), String> {
+    pub(in crate::persistence) fn read_manifest(&mut self, bio: &Bio, config: &Config) -> Result<(), String> {
         if self.is_open() {
             return Ok(());
         }
@@ -187,7 +188,7 @@ impl Aof {
     }
 
     /// Reads the manifest at startup with `appendonly no`, where an error is not fatal.
-    pub(in crate::server::persistence) fn read_unused_manifest(&mut self, bio: &Bio, config: &Config) {
+    pub(in crate::persistence) fn read_unused_manifest(&mut self, bio: &Bio, config: &Config) {
         if let Err(error) = self.read_manifest(bio, config) {
             log::warn!("{error}. Starting anyway, because appendonly is no.");
             // Forget the AOF directory. Enabling the AOF later then reads the manifest again, instead of overwriting
@@ -197,11 +198,7 @@ impl Aof {
     }
 
     /// Moves a single-file AOF from before Redis 7.0 into the AOF directory, where it becomes the base file.
-    pub(in crate::server::persistence) fn adopt_single_file(
-        &mut self,
-        bio: &Bio,
-        config: &Config,
-    ) -> Result<(), String> {
+    pub(in crate::persistence) fn adopt_single_file(&mut self, bio: &Bio, config: &Config) -> Result<(), String> {
         let name = config.appendfilename.clone();
         let old = config.data_dir().join(&name);
         let (known, aof_dir) = (self.journal.manifest(), &self.dir);
@@ -238,7 +235,7 @@ impl Aof {
     }
 
     /// Deletes the files that a rewrite has made obsolete, unless `aof-disable-auto-gc` is set.
-    pub(in crate::server) fn remove_obsolete_files(&mut self, bio: &Bio, config: &Config) {
+    pub(crate) fn remove_obsolete_files(&mut self, bio: &Bio, config: &Config) {
         if config.aof_disable_auto_gc {
             return;
         }
@@ -265,7 +262,7 @@ impl Aof {
 impl Persistence {
     /// Returns the directories that must stay locked against other servers: the AOF directory, the destination of a
     /// rewrite in progress, and the previous AOF directory, which shares the INCR file until the next rewrite.
-    pub(in crate::server) fn aof_directories_in_use(&self) -> Vec<PathBuf> {
+    pub(crate) fn aof_directories_in_use(&self) -> Vec<PathBuf> {
         let aof = &self.aof;
         let destination = self.aof_rewrite_in_progress().then_some(&aof.destination);
         let directories = [&aof.dir].into_iter().chain(&aof.previous_dir).chain(destination);

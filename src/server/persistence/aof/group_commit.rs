@@ -16,20 +16,21 @@
 
 use std::io;
 
+use redstart_base::errors::reason;
+use redstart_os::sys::appender::{AppendRequest, AppendResult, Appender};
+use redstart_os::sys::bio::JobKind;
+use redstart_os::sys::clock;
+use redstart_store::config::AppendFsync;
+
 use super::commit_delay::CommitPacer;
 use super::pending_acks::PendingAcks;
 use super::write::MAX_REUSED_BUFFER;
 use super::{AofOffset, State};
-use crate::base::errors::reason;
-use crate::config::AppendFsync;
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::client::held_replies::HeldReplies;
-use crate::server::persistence::aof::Aof;
-use crate::server::runtime::event_loop::Route;
-use crate::sys::appender::{AppendRequest, AppendResult, Appender};
-use crate::sys::bio::JobKind;
-use crate::sys::clock;
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::client::held_replies::HeldReplies;
+use crate::persistence::aof::Aof;
+use crate::runtime::event_loop::Route;
 
 /// With `everysec`, the maximum time that replies wait for a write to complete. A write usually takes microseconds.
 const HOLD_NS: u64 = 10_000_000;
@@ -113,7 +114,7 @@ impl GroupCommit {
 
 impl Aof {
     /// Returns the INFO field `aof_early_replies`.
-    pub(in crate::server) fn early_replies(&self) -> u64 {
+    pub(crate) fn early_replies(&self) -> u64 {
         self.group_commit.early_replies
     }
 
@@ -130,13 +131,13 @@ impl Aof {
 
     /// Returns the held output, and the number of the batch that new output must wait for.
     #[inline]
-    pub(in crate::server) fn held_replies(&mut self) -> (&mut HeldReplies, u64) {
+    pub(crate) fn held_replies(&mut self) -> (&mut HeldReplies, u64) {
         (&mut self.group_commit.held, self.group_commit.submitted + 1)
     }
 
     /// Releases all replies that are held for an AOF write. The caller guarantees that none of them has to wait for the
     /// disk any longer.
-    pub(in crate::server) fn release_replies(&mut self, clients: &mut Clients) {
+    pub(crate) fn release_replies(&mut self, clients: &mut Clients) {
         if !self.pending_acks.is_empty() {
             // Replies are still pending here only if this is called in the middle of an event loop iteration: at
             // shutdown or during a busy script.
@@ -177,7 +178,7 @@ impl Server {
     /// Writes the AOF buffer, or submits it to the writer thread, at the end of an event loop iteration. Returns true
     /// if replies must wait for a batch. The caller must then call `hold_replies`.
     #[inline]
-    pub(in crate::server) fn flush_aof_before_sleep(&mut self) -> bool {
+    pub(crate) fn flush_aof_before_sleep(&mut self) -> bool {
         if self.persistence.aof.is_idle() { false } else { self.submit_or_flush_aof() }
     }
 
@@ -293,7 +294,7 @@ impl Server {
 
     /// Holds back the replies of this event loop iteration. If `may_release` is true, sends the replies whose AOF write
     /// batch has completed.
-    pub(in crate::server) fn hold_replies(&mut self, may_release: bool) {
+    pub(crate) fn hold_replies(&mut self, may_release: bool) {
         let group_commit = &mut self.persistence.aof.group_commit;
         group_commit.held.switch_on();
         if may_release {

@@ -14,18 +14,19 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use redstart_base::errors::reason;
+use redstart_os::sys::bio::{Bio, JobKind};
+use redstart_os::sys::files;
+use redstart_store::aof::Annotation;
+use redstart_store::aof::manifest::{Manifest, manifest_name};
+use redstart_store::aof::timeline::GAP;
+use redstart_store::config::Config;
+
 use super::dir::file_name;
 use super::incr_file::checksum_path;
 use super::reclaim::{MARGIN_DIVISOR, SMALL_FILES_BYTES};
 use super::side_files::{self, paths_in};
 use super::{Aof, State};
-use crate::aof::Annotation;
-use crate::aof::manifest::{Manifest, manifest_name};
-use crate::aof::timeline::GAP;
-use crate::base::errors::reason;
-use crate::config::Config;
-use crate::sys::bio::{Bio, JobKind};
-use crate::sys::files;
 
 /// The most disk space that stays free in addition to the space for a rewrite and a snapshot.
 const MAX_MARGIN: u64 = 1 << 30;
@@ -196,7 +197,7 @@ impl Aof {
     }
 
     /// Applies CONFIG SET aof-timestamp-enabled. Without a gap, later writes would seem to belong to the last timestamp.
-    pub(in crate::server) fn apply_timestamp_config(&mut self, config: &Config) {
+    pub(crate) fn apply_timestamp_config(&mut self, config: &Config) {
         if !config.aof_timestamp_enabled && config.aof_history_seconds == 0 && self.is_open() {
             self.journal.append(|buffer| buffer.extend([GAP, b"\r\n".as_slice()].concat()));
             self.timestamps.annotated = 0;
@@ -312,7 +313,7 @@ impl Aof {
     }
 
     /// Applies CONFIG SET aof-history-seconds. Disabling the history deletes it.
-    pub(in crate::server) fn apply_history_config(&mut self, bio: &Bio, config: &Config, now: i64) {
+    pub(crate) fn apply_history_config(&mut self, bio: &Bio, config: &Config, now: i64) {
         if config.aof_history_seconds == 0 {
             self.end_period(now);
             while self.history.remove_oldest(bio, log::Level::Info, "aof-history-seconds was set to 0") {}

@@ -15,11 +15,12 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use redstart_base::errors::reason;
+use redstart_os::sys::appender::write_all_counted;
+use redstart_store::aof::CHECKSUM_SUFFIX;
+use redstart_store::aof::checksum::{HEADER, RECORD_BYTES, RunningChecksum};
+
 use super::super::rdb::create;
-use crate::aof::CHECKSUM_SUFFIX;
-use crate::aof::checksum::{HEADER, RECORD_BYTES, RunningChecksum};
-use crate::base::errors::reason;
-use crate::sys::appender::write_all_counted;
 
 /// A checksum record is added each time this many bytes have been appended to the INCR file, and by `flush_checksums`.
 const CHECKSUM_INTERVAL: u64 = 64 << 10;
@@ -54,7 +55,7 @@ struct ChecksumFile {
 
 /// Checksum state from loading the last INCR file, needed to continue appending to it.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::server::persistence) struct LoadedChecksums {
+pub(in crate::persistence) struct LoadedChecksums {
     /// The running checksum of the whole INCR file.
     pub checksum: RunningChecksum,
     /// Length of the valid prefix of the checksum file.
@@ -62,7 +63,7 @@ pub(in crate::server::persistence) struct LoadedChecksums {
 }
 
 /// Returns the path of the checksum file for the AOF file at `path`.
-pub(in crate::server::persistence) fn checksum_path(path: &Path) -> PathBuf {
+pub(in crate::persistence) fn checksum_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(CHECKSUM_SUFFIX);
     PathBuf::from(name)

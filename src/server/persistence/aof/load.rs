@@ -14,22 +14,23 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use redstart_base::errors::reason;
+use redstart_os::sys::log::user_data;
+use redstart_os::sys::{clock, files};
+use redstart_store::aof::{Checksums, Chunk, Coverage, Damage, Fault, ReadError, Reader, RunningChecksum, Verifier};
+use redstart_store::config::Config;
+use redstart_store::rdb;
+
 use super::super::DataSource;
 use super::super::load::LoadAbort;
 use super::super::rdb::create;
 use super::incr_file::{LoadedChecksums, checksum_path};
 use super::replay::Replay;
-use crate::aof::{Checksums, Chunk, Coverage, Damage, Fault, ReadError, Reader, RunningChecksum, Verifier};
-use crate::base::errors::reason;
-use crate::config::Config;
-use crate::rdb;
-use crate::server::Server;
-use crate::sys::log::user_data;
-use crate::sys::{clock, files};
+use crate::Server;
 
 /// The outcome of loading the AOF.
 #[derive(Debug)]
-pub(in crate::server::persistence) enum AofLoadOutcome {
+pub(in crate::persistence) enum AofLoadOutcome {
     /// The manifest lists no files, or an RDB snapshot with newer data supersedes the listed files.
     NoFiles,
     /// All listed files are empty.
@@ -137,10 +138,7 @@ fn truncate_aof_tail(config: &Config, part: &Part<'_>, path: &Path, valid: u64) 
 
 impl Server {
     /// Loads the files in the manifest. On error, the details have already been logged.
-    pub(in crate::server::persistence) fn load_append_only_files(
-        &mut self,
-        serve: bool,
-    ) -> Result<AofLoadOutcome, String> {
+    pub(in crate::persistence) fn load_append_only_files(&mut self, serve: bool) -> Result<AofLoadOutcome, String> {
         let manifest = self.persistence.aof.journal.manifest();
         if manifest.base.is_none() && manifest.incr.is_empty() {
             return Ok(AofLoadOutcome::NoFiles);

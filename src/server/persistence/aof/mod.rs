@@ -1,6 +1,6 @@
 //! The append-only file (AOF): the server's state and its INFO fields.
 //!
-//! The state machine is `crate::aof::journal`; the submodules here perform its I/O. `write` writes and fsyncs changes,
+//! The state machine is `redstart_store::aof::journal`; the submodules here perform its I/O. `write` writes and fsyncs changes,
 //! `group_commit` does so on a background thread, `commit_delay` decides when to submit a batch, and `pending_acks`
 //! tracks replies that wait for an fsync. `incr_file` manages the current INCR file and its checksums, and `dir` the
 //! directory and the manifest. `rewrite` produces new base files, `switch` enables and disables the AOF, `load` loads
@@ -25,7 +25,7 @@ mod load;
 mod pending_acks;
 mod presync;
 mod reclaim;
-pub(in crate::server) mod recover;
+pub(crate) mod recover;
 mod relocate;
 mod replay;
 mod rewrite;
@@ -36,8 +36,8 @@ mod write;
 
 pub(super) use incr_file::checksum_path;
 pub(super) use load::AofLoadOutcome;
-pub(in crate::server) use presync::ReplacedData;
-pub(in crate::server) use reclaim::{Reclaimable, ReclaimingFile};
+pub(crate) use presync::ReplacedData;
+pub(crate) use reclaim::{Reclaimable, ReclaimingFile};
 pub use rewrite::RewriteChild;
 pub use superseded::PreviousRdb;
 
@@ -45,16 +45,17 @@ use std::path::PathBuf;
 
 use nix::errno::Errno;
 
-pub use crate::aof::journal::{AofOffset, State};
 pub use pending_acks::PendingAck;
+pub use redstart_store::aof::journal::{AofOffset, State};
 
-use crate::aof::journal::Journal;
-use crate::base::copy;
-use crate::base::millis::Millis;
-use crate::call::effects::{PropagationBuffer, Targets};
-use crate::config::Config;
-use crate::repl::position::IncrSize;
-use crate::server::exec::propagate::{Feed, Wrap};
+use redstart_base::copy;
+use redstart_base::millis::Millis;
+use redstart_coordination::repl::position::IncrSize;
+use redstart_store::aof::journal::Journal;
+use redstart_store::call::effects::{PropagationBuffer, Targets};
+use redstart_store::config::Config;
+
+use crate::exec::propagate::{Feed, Wrap};
 use incr_file::IncrFile;
 use pending_acks::PendingAcks;
 

@@ -9,11 +9,12 @@
 //!
 //! Counterpart in C Redis: none. Redis exits on such a failure.
 
-use crate::aof::journal::AofOffset;
-use crate::base::errors::reason;
-use crate::call::{ClientRef, CmdError};
-use crate::server::client::Flags;
-use crate::server::client::clients::Clients;
+use redstart_base::errors::reason;
+use redstart_store::aof::journal::AofOffset;
+use redstart_store::call::{ClientRef, CmdError};
+
+use crate::client::Flags;
+use crate::client::clients::Clients;
 
 /// A reply in a client's buffer that must not be sent before its write is fsynced.
 #[derive(Clone, Copy, Debug)]

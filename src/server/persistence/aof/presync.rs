@@ -14,19 +14,20 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use redstart_base::errors::reason;
+use redstart_base::progress::human;
+use redstart_os::sys::bio::{Bio, Job, JobKind};
+use redstart_os::sys::files;
+use redstart_store::aof::manifest::manifest_name;
+use redstart_store::config::Config;
+use redstart_store::config::fix::shell_word;
+use redstart_store::rdb::{Item, ReadOptions, Reader};
+
 use super::super::rdb::create;
 use super::history::reserved_bytes;
 use super::reclaim::{MARGIN_DIVISOR, frees_space_on};
 use super::side_files::{self, paths_in};
 use super::{Aof, State, checksum_path};
-use crate::aof::manifest::manifest_name;
-use crate::base::errors::reason;
-use crate::base::progress::human;
-use crate::config::Config;
-use crate::config::fix::shell_word;
-use crate::rdb::{Item, ReadOptions, Reader};
-use crate::sys::bio::{Bio, Job, JobKind};
-use crate::sys::files;
 
 /// The memory of a dataset is known only to about this many bytes.
 const MEMORY_TOLERANCE: u64 = 1 << 20;
@@ -212,12 +213,7 @@ impl Presync {
     }
 
     /// Completes a copy without hard links, if `is_obsolete` says that the server no longer needs its files.
-    pub(in crate::server) fn rename_obsolete(
-        &mut self,
-        bio: &Bio,
-        config: &Config,
-        is_obsolete: impl Fn(&Path) -> bool,
-    ) {
+    pub(crate) fn rename_obsolete(&mut self, bio: &Bio, config: &Config, is_obsolete: impl Fn(&Path) -> bool) {
         if let Some(new) = self.to_rename.take_if(|new| is_obsolete(&new.originals[0])) {
             let added = new.add_files(|from, to| fs::rename(from, to));
             self.install(bio, config, new, added);
@@ -227,7 +223,7 @@ impl Presync {
 
 impl Aof {
     /// Finds the copy of an earlier run. A crash may have left an incomplete or a second one, which is removed.
-    pub(in crate::server) fn find_presync_copy(&mut self, bio: &Bio, config: &Config) {
+    pub(crate) fn find_presync_copy(&mut self, bio: &Bio, config: &Config) {
         // Files that this server does not write may belong to another server in the same directory.
         let mut prefixes = Vec::new();
         if config.appendonly {
@@ -268,13 +264,7 @@ impl Aof {
     }
 
     /// Keeps the files of a dataset that the master may lack. Call this before a full sync stops the AOF.
-    pub(in crate::server) fn keep_presync_copy(
-        &mut self,
-        bio: &Bio,
-        config: &Config,
-        config_file: &Path,
-        data: ReplacedData,
-    ) {
+    pub(crate) fn keep_presync_copy(&mut self, bio: &Bio, config: &Config, config_file: &Path, data: ReplacedData) {
         if config.presync_copy_seconds == 0 || !config.appendonly && config.save.is_empty() {
             return;
         }
@@ -303,7 +293,7 @@ impl Aof {
     }
 
     /// Applies CONFIG SET presync-copy-seconds. The value 0 deletes the copy.
-    pub(in crate::server) fn apply_presync_config(&mut self, bio: &Bio, config: &Config) {
+    pub(crate) fn apply_presync_config(&mut self, bio: &Bio, config: &Config) {
         if config.presync_copy_seconds == 0 {
             self.find_presync_copy(bio, config);
             self.presync.to_rename = None;

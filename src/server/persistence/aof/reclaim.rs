@@ -10,13 +10,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use redstart_os::sys::bio::{Bio, JobKind};
+use redstart_os::sys::files;
+use redstart_os::sys::log::{Level, log_raw};
+
 use super::Aof;
 use super::history::reserved_bytes;
 use super::incr_file::AppendError;
 use super::side_files::{is_disk_full, paths_in};
-use crate::sys::bio::{Bio, JobKind};
-use crate::sys::files;
-use crate::sys::log::{Level, log_raw};
 
 /// The size of the pre-sync copy or of the newest generation, divided by this, stays free for new writes.
 pub(super) const MARGIN_DIVISOR: u64 = 8;
@@ -41,7 +42,7 @@ pub(super) fn frees_space_on(path: &Path, device: u64) -> bool {
 
 /// A generation of the history, or the pre-sync copy.
 #[derive(Clone, Debug)]
-pub(in crate::server) struct Reclaimable {
+pub(crate) struct Reclaimable {
     description: &'static str,
     path: PathBuf,
 }
@@ -63,7 +64,7 @@ impl Reclaimable {
 
 impl Aof {
     /// Returns what a `ReclaimingFile` may delete, in the order of deletion.
-    pub(in crate::server) fn reclaimable(&self) -> Vec<Reclaimable> {
+    pub(crate) fn reclaimable(&self) -> Vec<Reclaimable> {
         let entry = |description, path: &Path| Reclaimable { description, path: path.to_owned() };
         let history = self.history.paths().map(|path| entry("the AOF history", path));
         history.chain(self.presync.copy().map(|copy| entry("the pre-sync copy", &copy.path))).collect()
@@ -71,7 +72,7 @@ impl Aof {
 
     /// Waits until removed history has left the disk, if a snapshot or a base file may need its space. A child process
     /// would otherwise inherit the open files, and keep their blocks in use until it exits.
-    pub(in crate::server) fn finish_history_removal(&self, bio: &Bio) {
+    pub(crate) fn finish_history_removal(&self, bio: &Bio) {
         let removed = self.history.bytes_being_freed;
         let reserved = reserved_bytes(self.aof_current_size, removed);
         if removed > 0 && files::available_bytes(&self.dir).is_some_and(|free| free < reserved) {
@@ -120,7 +121,7 @@ impl Aof {
 
 /// A snapshot or a base file that is being written. If its disk is full, it deletes the entries of `reclaimable` until
 /// it can continue. This also works in a child process.
-pub(in crate::server) struct ReclaimingFile {
+pub(crate) struct ReclaimingFile {
     pub file: File,
     pub reclaimable: Vec<Reclaimable>,
     pub is_in_child: bool,

@@ -9,12 +9,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use redstart_os::sys::files;
+use redstart_store::aof::manifest;
+use redstart_store::config::Config;
+
 use super::{State, side_files};
-use crate::aof::manifest;
-use crate::config::Config;
-use crate::server::persistence::Persistence;
-use crate::server::persistence::aof::Aof;
-use crate::sys::files;
+use crate::persistence::Persistence;
+use crate::persistence::aof::Aof;
 
 /// The AOF directory according to the configuration file or the command line. The server will use it after a restart.
 #[derive(Debug)]
@@ -38,7 +39,7 @@ impl Aof {
     }
 
     /// Returns true if a requested move of the AOF to the configured `dir` is not complete yet.
-    pub(in crate::server) fn must_move(&self, config: &Config) -> bool {
+    pub(crate) fn must_move(&self, config: &Config) -> bool {
         self.move_requested && self.is_outside(&config.aof_dir())
     }
 
@@ -67,7 +68,7 @@ impl Aof {
     }
 
     /// Makes the next rewrite move the AOF to `dir`, even if that replaces another AOF, as BGREWRITEAOF does in Redis.
-    pub(in crate::server) fn request_move(&mut self) {
+    pub(crate) fn request_move(&mut self) {
         self.move_requested = true;
     }
 
@@ -114,7 +115,7 @@ impl Persistence {
 
     /// Handles `CONFIG SET dir`. The AOF moves to the new directory at once if it has no base file yet, or if that is
     /// the directory in which a restart would look for it.
-    pub(in crate::server) fn aof_dir_changed(&mut self, config: &Config) {
+    pub(crate) fn aof_dir_changed(&mut self, config: &Config) {
         let new = config.aof_dir();
         self.aof.move_requested = self.aof.may_return_to(config, &new) || self.aof.state() == State::WaitRewrite;
         if self.aof.must_move(config) {
@@ -126,7 +127,7 @@ impl Persistence {
     }
 
     /// Moves the AOF to the configured `dir` after CONFIG REWRITE, because a restart will now look for it there.
-    pub(in crate::server) fn aof_dir_saved(&mut self, config: &Config) {
+    pub(crate) fn aof_dir_saved(&mut self, config: &Config) {
         if self.aof.is_outside(&config.aof_dir()) && !self.aof.move_is_blocked(config) {
             self.aof.request_move();
             self.schedule_aof_move(config);

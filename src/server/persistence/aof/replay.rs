@@ -8,20 +8,21 @@
 //!
 //! Counterpart in C Redis: the fake client of `loadSingleAppendOnlyFile`.
 
+use redstart_base::num;
+use redstart_base::resp::{Argv, Proto, ReplyBuf};
+use redstart_os::sys::log::user_data;
+use redstart_store::aof::Commands;
+use redstart_store::call::{Args, Caller, DbId, Effects, Origin};
+use redstart_store::spec::extract_keys;
+
 use super::super::DataSource;
 use super::super::load::LoadAbort;
 use super::super::rdb::KeyDelay;
-use crate::aof::Commands;
-use crate::base::num;
-use crate::call::{Args, Caller, DbId, Effects, Origin};
-use crate::resp::{Argv, Proto, ReplyBuf};
-use crate::server::Server;
-use crate::server::cluster::slot_records;
-use crate::server::exec::prefetch::Prefetcher;
-use crate::server::exec::registry::CommandId;
-use crate::server::scripting::legacy;
-use crate::spec::extract_keys;
-use crate::sys::log::user_data;
+use crate::Server;
+use crate::cluster::slot_records;
+use crate::exec::prefetch::Prefetcher;
+use crate::exec::registry::CommandId;
+use crate::scripting::legacy;
 
 pub(super) struct Replay {
     db: DbId,

@@ -12,22 +12,22 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
+use redstart_base::errors::reason;
+use redstart_os::sys::fork::ExitStatus;
+use redstart_os::sys::log::{Level, log_raw};
+use redstart_os::sys::temp_files::TempNames;
+use redstart_os::sys::{clock, notify};
+use redstart_store::config::Config;
 
 use super::super::child::{ChildLabels, ChildPurpose, Reporter, describe_signal};
 use super::super::rdb::{SaveError, Snapshot};
 use super::dir::remove_placeholder_manifest;
 use super::incr_file::checksum_path;
 use super::{PendingRestart, Rewrites, State};
-use crate::base::errors::reason;
-use crate::config::Config;
-use crate::server::Server;
-use crate::server::diagnostics::latency;
-use crate::server::exec::execution_unit::NoOpenUnit;
-use crate::server::persistence::aof::Aof;
-use crate::sys::fork::ExitStatus;
-use crate::sys::log::{Level, log_raw};
-use crate::sys::temp_files::TempNames;
-use crate::sys::{clock, notify};
+use crate::Server;
+use crate::diagnostics::latency;
+use crate::exec::execution_unit::NoOpenUnit;
+use crate::persistence::aof::Aof;
 
 const CHILD_LABELS: ChildLabels = ChildLabels { title: "redis-aof-rewrite", noun: "AOF rewrite" };
 
@@ -219,7 +219,7 @@ impl Server {
 
     /// Writes the AOF's first base file in the foreground if the server shuts down before one exists, because the data
     /// would otherwise be lost. On a replica, a failure is tolerated if its connected master has the data.
-    pub(in crate::server) fn write_first_base(&mut self) -> Result<(), String> {
+    pub(crate) fn write_first_base(&mut self) -> Result<(), String> {
         let master_has_data = self.persistence.aof.pending_restart != PendingRestart::NotNeeded
             && self.replication.replica_state.as_ref().is_some_and(|follow| follow.is_up());
         let rdb = self.config.aof_use_rdb_preamble;
@@ -254,12 +254,7 @@ impl Server {
         installed
     }
 
-    pub(in crate::server::persistence) fn rewrite_ended(
-        &mut self,
-        status: ExitStatus,
-        rewrite: RewriteChild,
-        started: i64,
-    ) {
+    pub(in crate::persistence) fn rewrite_ended(&mut self, status: ExitStatus, rewrite: RewriteChild, started: i64) {
         match status {
             ExitStatus::Code(0) => {
                 log::info!("Background AOF rewrite terminated with success");

@@ -11,9 +11,9 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use crate::base::errors::reason;
-use crate::sys::bio::{Bio, Job};
-use crate::sys::files;
+use redstart_base::errors::reason;
+use redstart_os::sys::bio::{Bio, Job};
+use redstart_os::sys::files;
 
 /// Returns the device and the mount ID of a directory. A bind mount differs from its parent only in the mount ID.
 fn mount_of(dir: &Path) -> Option<(u64, Option<String>)> {

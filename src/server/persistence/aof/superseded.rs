@@ -14,10 +14,11 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use redstart_base::crc64;
+use redstart_os::sys::bio::Bio;
+use redstart_store::config::Config;
+
 use super::State;
-use crate::base::crc64;
-use crate::config::Config;
-use crate::sys::bio::Bio;
 
 /// Number of bytes from each end of an RDB file that go into its fingerprint. The start of the file holds the creation
 /// time, and the end holds the checksum of the contents.
@@ -53,14 +54,14 @@ impl super::Aof {
     }
 
     /// Records that the loaded snapshot has all data of the disabled AOF, so that it and later snapshots replace the AOF.
-    pub(in crate::server::persistence) fn supersede_by_snapshot(&mut self, bio: &Bio, config: &Config) {
+    pub(in crate::persistence) fn supersede_by_snapshot(&mut self, bio: &Bio, config: &Config) {
         self.superseded = true;
         self.record_snapshot_in_manifest(bio, config);
     }
 
     /// Returns the RDB file that a background save would replace. Returns `None` if the AOF manifest need not record
     /// that the new snapshot supersedes the AOF.
-    pub(in crate::server::persistence) fn previous_rdb(&self, config: &Config) -> Option<PreviousRdb> {
+    pub(in crate::persistence) fn previous_rdb(&self, config: &Config) -> Option<PreviousRdb> {
         let path = config.snapshot_path();
         self.is_superseded().then(|| PreviousRdb { identity: identity(&path), path })
     }
@@ -96,7 +97,7 @@ impl super::Aof {
 
     /// If the AOF is stale, records the RDB file's fingerprint in the AOF manifest, so that a restart loads the RDB
     /// file instead. Call this after saving a snapshot to the path that a restart loads.
-    pub(in crate::server::persistence) fn record_snapshot_in_manifest(&mut self, bio: &Bio, config: &Config) {
+    pub(in crate::persistence) fn record_snapshot_in_manifest(&mut self, bio: &Bio, config: &Config) {
         if !self.is_superseded() || self.dir != config.aof_dir() {
             return;
         }
@@ -116,7 +117,7 @@ impl super::Aof {
     /// Records the result of a background save in the AOF manifest if the RDB file was actually replaced. The child's
     /// exit status is not enough: the child may have been stopped after its rename, or the snapshot path may have
     /// changed.
-    pub(in crate::server::persistence) fn record_snapshot_if_replaced(
+    pub(in crate::persistence) fn record_snapshot_if_replaced(
         &mut self,
         bio: &Bio,
         config: &Config,

@@ -11,15 +11,16 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use redstart_base::errors::reason;
+use redstart_os::sys::bio::{Bio, JobKind};
+use redstart_store::aof::Manifest;
+use redstart_store::config::Config;
+use redstart_store::rdb;
+
 use super::incr_file::{IncrFile, LoadedChecksums, remove_if_exists};
 use super::{PendingRestart, State};
-use crate::aof::Manifest;
-use crate::base::errors::reason;
-use crate::config::Config;
-use crate::rdb;
-use crate::server::Server;
-use crate::server::persistence::aof::Aof;
-use crate::sys::bio::{Bio, JobKind};
+use crate::Server;
+use crate::persistence::aof::Aof;
 
 impl Aof {
     /// Returns true if the AOF base file and the RDB snapshot are hard links to one file. Redstart 0.1.0 linked them
@@ -61,7 +62,7 @@ impl Aof {
 
 impl Server {
     /// Opens the INCR file at startup, after loading. `loaded` is the checksum state of that file.
-    pub(in crate::server::persistence) fn open_aof(&mut self, loaded: Option<LoadedChecksums>) -> Result<(), String> {
+    pub(in crate::persistence) fn open_aof(&mut self, loaded: Option<LoadedChecksums>) -> Result<(), String> {
         self.persistence.aof.create_dir(&self.config)?;
         self.persistence.aof.remove_temp_files(&self.config);
         let mut manifest = self.persistence.aof.journal.manifest().clone();
@@ -96,7 +97,7 @@ impl Server {
     }
 
     /// Applies CONFIG SET appendonly by enabling or disabling the AOF.
-    pub(in crate::server) fn switch_aof(&mut self) -> Result<(), String> {
+    pub(crate) fn switch_aof(&mut self) -> Result<(), String> {
         match (self.config.appendonly, self.persistence.aof.state()) {
             // A full sync is pending. The AOF will start with the master's dataset, not with the current one.
             (true, State::Off) if self.persistence.aof.pending_restart != PendingRestart::NotNeeded => Ok(()),
@@ -127,7 +128,7 @@ impl Server {
     /// Starts the AOF with the RDB file of a full sync as its base, so that the AOF is valid from the first write on.
     /// `received` must be a temporary name that the caller removes. If this fails, `resume_aof` starts a rewrite to
     /// create the base file.
-    pub(in crate::server) fn begin_aof_with(&mut self, received: &Path) {
+    pub(crate) fn begin_aof_with(&mut self, received: &Path) {
         if !self.config.appendonly || self.persistence.aof.is_on() {
             return;
         }
@@ -158,7 +159,7 @@ impl Server {
 
     /// Restarts the AOF after a full sync has replaced the dataset, or after this replica was promoted. If the AOF
     /// cannot be created now, cron retries.
-    pub(in crate::server) fn resume_aof(&mut self) {
+    pub(crate) fn resume_aof(&mut self) {
         match self.persistence.aof.state() {
             State::On => return,
             State::WaitRewrite => {}
@@ -208,7 +209,7 @@ impl Server {
     }
 
     /// Flushes and disables the AOF. Also used before a full sync replaces the dataset.
-    pub(in crate::server) fn stop_aof(&mut self) {
+    pub(crate) fn stop_aof(&mut self) {
         self.persistence.aof.annotate_stop(&self.config, &self.clock);
         // A write error has already been logged. Unwritten changes are dropped.
         let _ = self.finish_aof();
@@ -235,7 +236,7 @@ impl Server {
     }
 
     /// Writes and fsyncs all remaining data before the AOF is closed. Returns an error if either step fails.
-    pub(in crate::server) fn finish_aof(&mut self) -> Result<(), String> {
+    pub(crate) fn finish_aof(&mut self) -> Result<(), String> {
         self.persistence.aof.end_period(self.clock.now().secs());
         self.flush_aof(true);
         let aof = &mut self.persistence.aof;

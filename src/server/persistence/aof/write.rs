@@ -12,15 +12,16 @@
 
 use std::io;
 
+use redstart_base::errors::reason;
+use redstart_os::sys::bio::{Bio, Job, JobKind};
+use redstart_os::sys::clock::{ns_since, ticks};
+use redstart_store::aof::journal::AofDir;
+use redstart_store::config::AppendFsync;
+
 use super::incr_file::AppendError;
 use super::{Aof, AofOffset, DiskStatus, State};
-use crate::aof::journal::AofDir;
-use crate::base::errors::reason;
-use crate::config::AppendFsync;
-use crate::server::Server;
-use crate::server::diagnostics::latency;
-use crate::sys::bio::{Bio, Job, JobKind};
-use crate::sys::clock::{ns_since, ticks};
+use crate::Server;
+use crate::diagnostics::latency;
 
 /// Minimum number of seconds between log messages for the same error.
 const ERROR_LOG_EVERY: u64 = 30;
@@ -32,7 +33,7 @@ pub(super) const MAX_REUSED_BUFFER: usize = 1 << 20;
 impl Server {
     /// Writes the buffered changes to the AOF, and fsyncs them as `appendfsync` requires. With `force`, writes
     /// immediately even if that means waiting for a background fsync or for the writer thread.
-    pub(in crate::server) fn flush_aof(&mut self, force: bool) {
+    pub(crate) fn flush_aof(&mut self, force: bool) {
         if self.persistence.aof.group_commit.in_progress() {
             if !force {
                 return;
@@ -193,7 +194,7 @@ impl Server {
     }
 
     /// Collects the results of completed background fsyncs, and updates how much of the AOF is durable.
-    pub(in crate::server) fn poll_background_fsyncs(&mut self) {
+    pub(crate) fn poll_background_fsyncs(&mut self) {
         let fsync = self.bio.fsync_state();
         if fsync.errno != 0 {
             if self.bio.pending(JobKind::Fsync) == 0 {
@@ -241,7 +242,7 @@ impl Server {
     }
 
     /// Flushes the buffer and the checksums, so that all changes can be read back from the files.
-    pub(in crate::server::persistence) fn flush_aof_for_reading(&mut self) {
+    pub(in crate::persistence) fn flush_aof_for_reading(&mut self) {
         self.flush_aof(true);
         if let Some(incr) = self.persistence.aof.journal.current_incr_mut() {
             incr.flush_checksums();
@@ -249,7 +250,7 @@ impl Server {
     }
 
     /// Runs the periodic AOF work from cron: postponed writes, error recovery and rewrites.
-    pub(in crate::server) fn aof_cron(&mut self) {
+    pub(crate) fn aof_cron(&mut self) {
         let has_lease = self.cluster.as_ref().is_none_or(|node| node.core.may_write(self.clock.mono_ms()));
         self.persistence.aof.check_contact(&self.replication, &self.config, &self.clock, has_lease);
         let has_current_data = match &self.replication.replica_state {
@@ -293,7 +294,7 @@ impl Server {
 impl Aof {
     /// Requests an fsync of all changes so far, whatever `appendfsync` is, because a WAITAOF waits for it. The fsync
     /// starts when the buffer has been written.
-    pub(in crate::server) fn request_fsync(&mut self) {
+    pub(crate) fn request_fsync(&mut self) {
         self.is_fsync_requested |= self.group_commit.in_progress() || !self.nothing_to_flush();
     }
 

@@ -8,15 +8,15 @@
 
 use std::ops::Range;
 
-use crate::base::millis::Millis;
-use crate::call::DbId;
-use crate::keyspace::{AccessClock, Db, Expire, Keyspace, NewValue, RemovedValue, Replaced};
-use crate::rdb::{Entry, Loaded};
+use redstart_base::millis::Millis;
+use redstart_store::call::DbId;
+use redstart_store::keyspace::{AccessClock, Db, Expire, Keyspace, NewValue, RemovedValue, Replaced};
+use redstart_store::rdb::{Entry, Loaded};
 
 const KEYS: usize = 32;
 
 #[derive(Default)]
-pub(in crate::server) struct Batch {
+pub(crate) struct Batch {
     keys: Vec<PendingKey>,
     /// The names and short string values of the keys.
     bytes: Vec<u8>,
@@ -40,7 +40,7 @@ enum PendingValue {
 
 /// Returns the LRU/LFU bits for a loaded entry. Its saved data is used only if it matches the eviction policy.
 #[inline]
-pub(in crate::server) fn access_bits(clock: &AccessClock, entry: &Entry<'_>) -> u32 {
+pub(crate) fn access_bits(clock: &AccessClock, entry: &Entry<'_>) -> u32 {
     match (entry.frequency, entry.idle) {
         (Some(frequency), _) if clock.lfu => clock.bits_for_frequency(frequency),
         (_, Some(idle)) if !clock.lfu => clock.bits_for_idle(idle),

@@ -1,18 +1,19 @@
 //! Connects the group to the cluster state machine, which runs its elections and slot handovers (`cluster::ack_group`).
 
+use redstart_base::millis::Millis;
+use redstart_coordination::cluster::ack_group::GroupContext;
+use redstart_coordination::repl::group::Group;
+
 use super::{AckGroup, run_actions, update};
-use crate::base::millis::Millis;
-use crate::cluster::ack_group::GroupContext;
-use crate::repl::group::Group;
-use crate::server::Server;
-use crate::server::exec::pause::PausePurpose;
-use crate::server::replication::Replication;
-use crate::server::replication::group::ack_wait_ms;
-use crate::server::runtime::links::{LinkId, Links};
+use crate::Server;
+use crate::exec::pause::PausePurpose;
+use crate::replication::Replication;
+use crate::replication::group::ack_wait_ms;
+use crate::runtime::links::{LinkId, Links};
 
 /// How long a promoted cluster node postpones commands while it waits for its term and its first replicas. After a
 /// planned failover, clients then see no errors.
-pub(in crate::server) const ELECTION_PAUSE_MS: i64 = 1_000;
+pub(crate) const ELECTION_PAUSE_MS: i64 = 1_000;
 
 /// The answer to another node's search or time series request, which waits for replicas like a reply to a client.
 #[derive(Debug)]
@@ -25,7 +26,7 @@ pub(super) struct HeldAnswer {
 
 impl Replication {
     /// Sends the answer to another node's request, as soon as all earlier writes are committed.
-    pub(in crate::server) fn send_answer(&mut self, links: &mut Links, link: LinkId, frame: Vec<u8>, now: Millis) {
+    pub(crate) fn send_answer(&mut self, links: &mut Links, link: LinkId, frame: Vec<u8>, now: Millis) {
         let offset = self.last_write_offset();
         // A master without a term answers no request with its data.
         if self.group.core.as_ref().is_some_and(Group::is_leading) && !self.group.held.is_committed(offset) {
@@ -37,7 +38,7 @@ impl Replication {
 }
 
 impl AckGroup {
-    pub(in crate::server) fn drop_answers_to(&mut self, link: LinkId) {
+    pub(crate) fn drop_answers_to(&mut self, link: LinkId) {
         self.answers.retain(|answer| answer.link != link);
     }
 
@@ -54,7 +55,7 @@ impl AckGroup {
 }
 
 /// Advances the cluster's part of the protocol. Called after `update`, before the event loop sleeps.
-pub(in crate::server) fn advance(srv: &mut Server) {
+pub(crate) fn advance(srv: &mut Server) {
     let (facts, is_between_units) = (srv.cluster_facts(), srv.between_units().is_some());
     let (applied, last_write) = (srv.replication.applied_offset(), srv.replication.last_write_offset());
     let (is_replica, accepts_writes) = (srv.replication.is_replica(), !srv.replication.group.rejects_writes());

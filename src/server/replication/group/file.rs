@@ -23,16 +23,17 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use crate::base::crc64;
-use crate::base::errors::reason;
-use crate::base::ids::RunId;
-use crate::config::Config;
-use crate::repl::RdbReplInfo;
-use crate::repl::freshness::{Evidence, Freshness, GroupEvidence, GroupShutdown, assess};
-use crate::repl::group::{Record, Store};
-use crate::server::persistence::Persistence;
-use crate::server::persistence::aof::Aof;
-use crate::sys::files;
+use redstart_base::crc64;
+use redstart_base::errors::reason;
+use redstart_base::ids::RunId;
+use redstart_coordination::repl::RdbReplInfo;
+use redstart_coordination::repl::freshness::{Evidence, Freshness, GroupEvidence, GroupShutdown, assess};
+use redstart_coordination::repl::group::{Record, Store};
+use redstart_os::sys::files;
+use redstart_store::config::Config;
+
+use crate::persistence::Persistence;
+use crate::persistence::aof::Aof;
 
 /// The smallest size of a slot. It is a multiple of the block size, so that the slots share no block.
 const SLOT_BYTES: usize = 8 << 10;
@@ -263,7 +264,7 @@ impl Store for GroupFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::samples;
+    use crate::samples;
 
     #[test]
     fn group_file_survives_damage_to_one_slot() {

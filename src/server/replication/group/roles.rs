@@ -1,24 +1,25 @@
 //! The events that change a node's part in its acknowledgement group: startup and shutdown, CONFIG SET, elections,
 //! promotions and demotions, and the connection of a replica.
 
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_coordination::repl::RdbReplInfo;
+use redstart_coordination::repl::group::{Access, Files, Group, Hello, Marker, NodeId, Record, Refusal, Term, parse};
+use redstart_coordination::repl::master::PeerState;
+use redstart_coordination::repl::replica::CloseReason;
+use redstart_os::sys::clock::Clock;
+use redstart_store::call::{Call, ClientIndex, CmdError, CmdResult};
+use redstart_store::config::{Config, MasterAddr};
+
 use super::file::GroupFile;
 use super::{AckGroup, run_actions, set_access, update};
-use crate::base::millis::Millis;
-use crate::base::rng::Rng;
-use crate::call::{Call, ClientIndex, CmdError, CmdResult};
-use crate::config::{Config, MasterAddr};
-use crate::repl::RdbReplInfo;
-use crate::repl::group::{Access, Files, Group, Hello, Marker, NodeId, Record, Refusal, Term, parse};
-use crate::repl::master::PeerState;
-use crate::repl::replica::CloseReason;
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::exec::pause::PausePurpose;
-use crate::server::persistence::Persistence;
-use crate::server::persistence::aof::Aof;
-use crate::server::replication::Replication;
-use crate::sys::clock::Clock;
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::exec::checks::SlowPathFlags;
+use crate::exec::pause::PausePurpose;
+use crate::persistence::Persistence;
+use crate::persistence::aof::Aof;
+use crate::replication::Replication;
 
 /// The maximum number of refused replicas that INFO lists.
 const REFUSED_MAX: usize = 32;
@@ -92,7 +93,7 @@ impl AckGroup {
     }
 
     /// Leaves the group, because this replica's master does not accept its record.
-    pub(in crate::server::replication) fn leave(&mut self, config: &Config) {
+    pub(in crate::replication) fn leave(&mut self, config: &Config) {
         let Some(core) = &mut self.core else { return };
         if config.cluster_enabled {
             log::warn!(
@@ -109,7 +110,7 @@ impl AckGroup {
     }
 
     /// Handles REPLICAOF FORGET ABSENT.
-    pub(in crate::server) fn forget_absent_members(&mut self) -> CmdResult {
+    pub(crate) fn forget_absent_members(&mut self) -> CmdResult {
         // The core keeps the members that are connected.
         self.core.as_mut().ok_or(NOT_SET)?.forget_members(|_| true).map_err(refused)?;
         log::warn!(
@@ -132,7 +133,7 @@ impl AckGroup {
 impl Replication {
     /// Stores this node's offset at a clean shutdown, after its last ACK and its last reply. `position` is that of the
     /// shutdown record.
-    pub(in crate::server) fn record_group_shutdown(&mut self, position: Option<RdbReplInfo>) {
+    pub(crate) fn record_group_shutdown(&mut self, position: Option<RdbReplInfo>) {
         let applied = self.applied_offset();
         // A server that is still loading has not read its record, and must not replace it.
         if let Some(core) = &self.group.core
@@ -143,7 +144,7 @@ impl Replication {
     }
 
     /// Records that a REPLICAOF command names `master`. A repetition for a working link changes nothing.
-    pub(in crate::server) fn on_master_chosen(&mut self, master: &MasterAddr) {
+    pub(crate) fn on_master_chosen(&mut self, master: &MasterAddr) {
         let is_connected = self.follows(master) && self.replica_state.as_ref().is_some_and(|replica| replica.is_up());
         if !is_connected && let Some(core) = &mut self.group.core {
             core.on_master_chosen();
@@ -159,7 +160,7 @@ impl Replication {
     }
 
     /// Returns the reply to REPLCONF ack-group. After `OFF`, the replica leaves its group.
-    pub(in crate::server) fn answer_hello(&self, hello: &Hello, address: &(String, i64), now: Millis) -> &'static str {
+    pub(crate) fn answer_hello(&self, hello: &Hello, address: &(String, i64), now: Millis) -> &'static str {
         let Some(core) = &self.group.core else { return "OFF" };
         if self.must_leave(hello, address, now) {
             return "OFF";
@@ -170,32 +171,27 @@ impl Replication {
     }
 
     /// Returns what this replica tells its master on a new connection.
-    pub(in crate::server::replication) fn group_hello(&mut self, config: &Config, rng: &mut Rng) -> Option<Hello> {
+    pub(in crate::replication) fn group_hello(&mut self, config: &Config, rng: &mut Rng) -> Option<Hello> {
         let applied = self.applied_offset();
         Some(self.group.core.as_mut()?.hello(rng.next_u64(), config.is_eligible_replica(), applied))
     }
 
     /// Call before this replica becomes a master.
-    pub(in crate::server::replication) fn fix_group_position(&mut self) {
+    pub(in crate::replication) fn fix_group_position(&mut self) {
         let applied = self.applied_offset();
         if let Some(core) = &mut self.group.core {
             core.stop_replicating(applied, self.replica_state.as_ref().is_some_and(|replica| replica.is_up()));
         }
     }
 
-    pub(in crate::server::replication) fn on_group_dataset_replaced(&mut self) {
+    pub(in crate::replication) fn on_group_dataset_replaced(&mut self) {
         if let Some(core) = &mut self.group.core {
             core.on_dataset_replaced();
         }
     }
 
     /// Handles the argument of REPLCONF GETACK from the master, which may be a marker.
-    pub(in crate::server::replication) fn on_marker(
-        &mut self,
-        clients: &mut Clients,
-        master: ClientIndex,
-        text: &[u8],
-    ) {
+    pub(in crate::replication) fn on_marker(&mut self, clients: &mut Clients, master: ClientIndex, text: &[u8]) {
         let AckGroup { core: Some(core), file, .. } = &mut self.group else { return };
         let Some(marker) = parse::<Marker>(text) else { return };
         if core.on_marker(&marker, file).is_err() {
@@ -207,7 +203,7 @@ impl Replication {
 }
 
 /// Applies a change of `min-replicas-to-ack`, `replica-priority` or `cluster-replica-no-failover`.
-pub(in crate::server) fn apply_config(srv: &mut Server) {
+pub(crate) fn apply_config(srv: &mut Server) {
     let (was_on, is_on) = (srv.replication.group.is_on(), srv.config.min_replicas_to_ack > 0);
     let replication = &mut srv.replication;
     if is_on && !was_on {
@@ -260,7 +256,7 @@ pub(in crate::server) fn apply_config(srv: &mut Server) {
 }
 
 /// Handles a promotion without an election. A master that is already leading keeps its term, unless it has resumed it.
-pub(in crate::server) fn force_promotion(srv: &mut Server) {
+pub(crate) fn force_promotion(srv: &mut Server) {
     let last_write = srv.replication.last_write_offset();
     if let AckGroup { core: Some(core), file, .. } = &mut srv.replication.group {
         core.force(forced_term(core.record(), &srv.clock, &mut srv.ks.rng), last_write, None, file);
@@ -271,7 +267,7 @@ pub(in crate::server) fn force_promotion(srv: &mut Server) {
 }
 
 /// Starts or stops holding output after the role has changed. Without the directive, only a master keeps a group file.
-pub(in crate::server::replication) fn on_role_changed(srv: &mut Server) {
+pub(in crate::replication) fn on_role_changed(srv: &mut Server) {
     let group = &mut srv.replication.group;
     if group.is_on() && srv.replication.replica_state.is_none() {
         group.held.switch_on();
@@ -288,7 +284,7 @@ pub(in crate::server::replication) fn on_role_changed(srv: &mut Server) {
 }
 
 /// Ends this master's term before it becomes a replica.
-pub(in crate::server::replication) fn on_demotion(srv: &mut Server) {
+pub(in crate::replication) fn on_demotion(srv: &mut Server) {
     if !srv.replication.group.is_on() {
         return;
     }
@@ -307,7 +303,7 @@ pub(in crate::server::replication) fn on_demotion(srv: &mut Server) {
 }
 
 /// Decides whether the replica at `address`, which has sent `hello`, may sync with this server.
-pub(in crate::server::replication) fn admit_replica(
+pub(in crate::replication) fn admit_replica(
     srv: &mut Server,
     hello: Option<&Hello>,
     address: &(String, i64),
@@ -336,7 +332,7 @@ pub(in crate::server::replication) fn admit_replica(
 }
 
 /// Promotes this replica for a master that hands over with FAILOVER and has sent `hello`.
-pub(in crate::server::replication) fn take_over(srv: &mut Server, hello: Option<&Hello>) -> CmdResult {
+pub(in crate::replication) fn take_over(srv: &mut Server, hello: Option<&Hello>) -> CmdResult {
     let applied = srv.replication.applied_offset();
     let AckGroup { core: Some(core), file, .. } = &mut srv.replication.group else {
         srv.stop_following();
@@ -350,7 +346,7 @@ pub(in crate::server::replication) fn take_over(srv: &mut Server, hello: Option<
 
 /// Handles `REPLICAOF FENCE term` and `REPLICAOF LEAD "term elected-term elected-offset"`, the two steps of a sentinel's
 /// election. They are forms of REPLICAOF because every sentinel's ACL user may run that command.
-pub(in crate::server) fn election_command(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+pub(crate) fn election_command(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.persistence.loading.is_some() {
         return Err(CmdError::Loading);
     }

@@ -1,13 +1,14 @@
 //! The INFO fields of `min-replicas-to-ack`, and the reason why the guarantee does not hold.
 
-use crate::config::Config;
-use crate::repl::group::{Access, Group};
-use crate::server::diagnostics::info::InfoWriter;
-use crate::server::replication::Replication;
-use crate::server::replication::group::max_silence_ms;
+use redstart_coordination::repl::group::{Access, Group};
+use redstart_store::config::Config;
+
+use crate::diagnostics::info::InfoWriter;
+use crate::replication::Replication;
+use crate::replication::group::max_silence_ms;
 
 impl Replication {
-    pub(in crate::server) fn write_group_info(&self, config: &Config, out: &mut InfoWriter) {
+    pub(crate) fn write_group_info(&self, config: &Config, out: &mut InfoWriter) {
         let Some(core) = &self.group.core else { return };
         let problem = self.group_problem(config);
         out.line("min_replicas_to_ack", config.min_replicas_to_ack);
@@ -29,7 +30,7 @@ impl Replication {
     }
 
     /// Returns true if this replica should be a member of its master's group, but does not count as one yet.
-    pub(in crate::server) fn awaits_membership(&self, config: &Config) -> bool {
+    pub(crate) fn awaits_membership(&self, config: &Config) -> bool {
         let (Some(core), Some(replica)) = (&self.group.core, &self.replica_state) else { return false };
         let has_group = replica.link.master_has_group || !core.record().membership.is_empty();
         has_group && config.is_eligible_replica() && !core.is_member(self.applied_offset())
@@ -58,7 +59,7 @@ impl Replication {
     fn master_problem(&self, core: &Group, config: &Config) -> Option<String> {
         let (acks, followers) = (config.min_replicas_to_ack as usize, &self.group.followers);
         let usable = followers.iter().filter(|it| it.is_eligible && it.silent_ms <= max_silence_ms(config)).count();
-        let is_foreign = |peer: &&crate::repl::master::Peer| {
+        let is_foreign = |peer: &&redstart_coordination::repl::master::Peer| {
             peer.options.group.is_none() && !peer.old_protocol && !peer.options.rdb_only
         };
         let foreign = self.replicas.iter().find(is_foreign).map(|peer| {

@@ -7,21 +7,22 @@
 //!
 //! Counterpart in C Redis: `waitCommand`, `processClientsWaitingReplicas`, `refreshGoodSlavesCount`.
 
-use crate::base::millis::Millis;
-use crate::base::num;
-use crate::call::options::timeout_millis;
-use crate::call::{Call, ClientIndex, ClientRef, CmdError, CmdResult, Origin};
-use crate::config::Config;
-use crate::repl::master::{Ack, Acked};
-use crate::server::Server;
-use crate::server::client::Flags;
-use crate::server::client::clients::Clients;
-use crate::server::exec::Exec;
-use crate::server::exec::blocking::{ROLE_CHANGED, UNBLOCKED, UnblockReason};
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::persistence::aof::AofOffset;
-use crate::server::replication::{GETACK_FSYNC, Replication};
-use crate::sys::clock::Clock;
+use redstart_base::millis::Millis;
+use redstart_base::num;
+use redstart_coordination::repl::master::{Ack, Acked};
+use redstart_os::sys::clock::Clock;
+use redstart_store::call::options::timeout_millis;
+use redstart_store::call::{Call, ClientIndex, ClientRef, CmdError, CmdResult, Origin};
+use redstart_store::config::Config;
+
+use crate::Server;
+use crate::client::Flags;
+use crate::client::clients::Clients;
+use crate::exec::Exec;
+use crate::exec::blocking::{ROLE_CHANGED, UNBLOCKED, UnblockReason};
+use crate::exec::checks::SlowPathFlags;
+use crate::persistence::aof::AofOffset;
+use crate::replication::{GETACK_FSYNC, Replication};
 
 const NOT_AN_INTEGER: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
@@ -172,7 +173,7 @@ impl Server {
         replicas >= condition.replicas && condition.disk.is_none_or(|disk| on_disk || !disk.needed)
     }
 
-    fn write_wait_reply(&self, condition: &WaitCondition, reply: &mut crate::resp::ReplyBuf) {
+    fn write_wait_reply(&self, condition: &WaitCondition, reply: &mut redstart_base::resp::ReplyBuf) {
         let (replicas, on_disk) = self.wait_progress(condition);
         if condition.disk.is_some() {
             reply.array(2);

@@ -6,14 +6,15 @@
 //!
 //! Counterpart in C Redis: the master's half of `replicationCron`.
 
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_coordination::repl::master::{PeerId, PeerState};
+
 use super::sync::log_line;
-use crate::base::ids::RunId;
-use crate::base::millis::Millis;
-use crate::repl::master::{PeerId, PeerState};
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::exec::pause::PausePurpose;
-use crate::server::replication::Replication;
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::exec::pause::PausePurpose;
+use crate::replication::Replication;
 
 const PERIOD_US: u64 = 1_000_000;
 const FAILOVER_PERIOD_US: u64 = 100_000;

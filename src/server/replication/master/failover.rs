@@ -4,20 +4,21 @@
 //!
 //! Counterpart in C Redis: `failoverCommand`, `updateFailoverStatus`, the start of `syncCommand`.
 
+use redstart_base::millis::Millis;
+use redstart_coordination::repl::failover::{Candidate, Command, FailoverAction, FailoverFacts};
+use redstart_coordination::repl::group::Hello;
+use redstart_coordination::repl::master::PeerState;
+use redstart_coordination::repl::replica::Address;
+use redstart_os::sys::clock::Clock;
+use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::config::MasterAddr;
+
 use super::sync::log_line;
-use crate::base::millis::Millis;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::config::MasterAddr;
-use crate::repl::failover::{Candidate, Command, FailoverAction, FailoverFacts};
-use crate::repl::group::Hello;
-use crate::repl::master::PeerState;
-use crate::repl::replica::Address;
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::exec::pause::{PausePurpose, PauseScope};
-use crate::server::replication::Replication;
-use crate::server::replication::group::roles;
-use crate::sys::clock::Clock;
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::exec::pause::{PausePurpose, PauseScope};
+use crate::replication::Replication;
+use crate::replication::group::roles;
 
 impl Replication {
     fn failover_facts<'a>(&self, clock: &Clock, replicas: &'a [Candidate]) -> FailoverFacts<'a> {

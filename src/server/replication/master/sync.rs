@@ -2,24 +2,27 @@
 //!
 //! Counterpart in C Redis: `syncCommand`, `startBgsaveForReplication`, `updateSlavesWaitingBgsave`.
 
-use crate::base::ids::RunId;
-use crate::base::num;
-use crate::call::{Call, ClientIndex, CmdError, CmdResult};
-use crate::repl::ids::{self, Decision, Request};
-use crate::repl::master::{AfterChild, Child, Config, FullSyncPlan, Job, PeerId, SyncFacts, Target, create_backlog};
-use crate::repl::{Level, LogLine};
-use crate::resp::ReplyBuf;
-use crate::server::Server;
-use crate::server::client::Flags;
-use crate::server::client::clients::Clients;
-use crate::server::persistence::{ChildPurpose, Persistence};
-use crate::server::replication::group::roles;
-use crate::server::replication::master::Master;
+use redstart_base::ids::RunId;
+use redstart_base::num;
+use redstart_base::resp::ReplyBuf;
+use redstart_coordination::repl::ids::{self, Decision, Request};
+use redstart_coordination::repl::master::{
+    AfterChild, Child, Config, FullSyncPlan, Job, PeerId, SyncFacts, Target, create_backlog,
+};
+use redstart_coordination::repl::{Level, LogLine};
+use redstart_store::call::{Call, ClientIndex, CmdError, CmdResult};
+
+use crate::Server;
+use crate::client::Flags;
+use crate::client::clients::Clients;
+use crate::persistence::{ChildPurpose, Persistence};
+use crate::replication::group::roles;
+use crate::replication::master::Master;
 
 const BAD_OFFSET: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
 /// Writes a log line produced by one of the I/O-free replication state machines in `repl`.
-pub(in crate::server) fn log_line(line: LogLine) {
+pub(crate) fn log_line(line: LogLine) {
     match line.level {
         Level::Debug => log::debug!("{}", line.text),
         Level::Notice => log::info!("{}", line.text),
@@ -146,7 +149,7 @@ impl Server {
     }
 
     /// Creates the backlog under a new replication id if there is none yet.
-    pub(in crate::server::replication) fn ensure_backlog(&mut self) {
+    pub(in crate::replication) fn ensure_backlog(&mut self) {
         let id = RunId::random(&mut self.ks.rng);
         let replication = &mut self.replication;
         if let Some(line) = create_backlog(&mut replication.ids, &mut replication.backlog, id) {

@@ -14,21 +14,22 @@ use std::io::{ErrorKind, Read};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
+use redstart_base::errors::reason;
+use redstart_base::ids::RunId;
+use redstart_coordination::repl::master::{Job, PeerId};
+use redstart_os::net::stream::IoStatus;
+use redstart_os::sys::pipe;
+use redstart_store::call::ClientIndex;
+use redstart_store::config::Config;
+
 use super::FileTransfer;
 use super::sync::log_line;
-use crate::base::errors::reason;
-use crate::base::ids::RunId;
-use crate::call::ClientIndex;
-use crate::config::Config;
-use crate::net::stream::IoStatus;
-use crate::repl::master::{Job, PeerId};
-use crate::server::Server;
-use crate::server::client::Flags;
-use crate::server::client::clients::Clients;
-use crate::server::exec::execution_unit::NoOpenUnit;
-use crate::server::replication::master::Master;
-use crate::server::runtime::event_loop::Route;
-use crate::sys::pipe;
+use crate::Server;
+use crate::client::Flags;
+use crate::client::clients::Clients;
+use crate::exec::execution_unit::NoOpenUnit;
+use crate::replication::master::Master;
+use crate::runtime::event_loop::Route;
 
 const CHUNK_SIZE: usize = 64 << 10;
 /// The maximum number of RDB chunks sent to replicas, from a file or from the child's pipe, before other clients are

@@ -8,9 +8,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::base::errors::reason;
-use crate::sys::lookup::BackgroundTask;
-use crate::sys::temp_files;
+use redstart_base::errors::reason;
+use redstart_os::sys::lookup::BackgroundTask;
+use redstart_os::sys::temp_files;
 
 const FILE_MODE: u32 = 0o644;
 

@@ -1,6 +1,6 @@
 //! The connection to the master before the stream starts.
 //!
-//! Opens the connection through `links`, lets [`MasterLink`](crate::repl::MasterLink) classify the input, and sends its
+//! Opens the connection through `links`, lets [`MasterLink`](redstart_coordination::repl::MasterLink) classify the input, and sends its
 //! requests.
 //!
 //! Invariants: unconsumed bytes are passed to the link again together with later input, and are discarded when the
@@ -11,17 +11,18 @@
 use std::io;
 use std::net::SocketAddr;
 
+use redstart_base::errors::reason;
+use redstart_coordination::repl::Consumed;
+use redstart_coordination::repl::replica::{Address, CloseReason, ConnectError, LoadError, LoadFailure};
+use redstart_os::net::tls::explain_failure;
+use redstart_os::sys::clock::Clock;
+
 use super::{LinkState, ReplicaState};
-use crate::base::errors::reason;
-use crate::net::tls::explain_failure;
-use crate::repl::Consumed;
-use crate::repl::replica::{Address, CloseReason, ConnectError, LoadError, LoadFailure};
-use crate::server::Server;
-use crate::server::persistence::sync::SyncLoadError;
-use crate::server::replication::Replication;
-use crate::server::replication::replica::link_settings;
-use crate::server::runtime::links::{Event, Fallback, LinkId, Owner, Target};
-use crate::sys::clock::Clock;
+use crate::Server;
+use crate::persistence::sync::SyncLoadError;
+use crate::replication::Replication;
+use crate::replication::replica::link_settings;
+use crate::runtime::links::{Event, Fallback, LinkId, Owner, Target};
 
 impl Replication {
     /// Aborts the full sync because its RDB was rejected, and keeps the old dataset. If the whole RDB has arrived,
@@ -92,7 +93,7 @@ impl Server {
         }
     }
 
-    pub(in crate::server) fn on_master_link(&mut self, id: LinkId, event: Event) {
+    pub(crate) fn on_master_link(&mut self, id: LinkId, event: Event) {
         // Update the master's node id before handling the event, because the update may close the connection that the
         // event belongs to.
         self.update_master_node();

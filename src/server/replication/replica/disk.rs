@@ -10,9 +10,9 @@
 
 use std::collections::VecDeque;
 
-use crate::server::Server;
-use crate::server::persistence::aof::{AofOffset, State};
-use crate::server::replication::GETACK_FSYNC;
+use crate::Server;
+use crate::persistence::aof::{AofOffset, State};
+use crate::replication::GETACK_FSYNC;
 
 /// The maximum number of marks, each of which pairs a replication offset with an AOF offset. At the limit, a new mark
 /// replaces the last one.
@@ -82,7 +82,7 @@ impl Server {
 
     /// Updates the replication offset up to which this replica's AOF is fsynced, and sends an ACK if the master is
     /// waiting for that offset. Called from `before_sleep`.
-    pub(in crate::server::replication) fn update_fsynced_repl_offset(&mut self) {
+    pub(in crate::replication) fn update_fsynced_repl_offset(&mut self) {
         let Some(replica) = &self.replication.replica_state else { return };
         if replica.on_disk.pending_ack.is_some() && self.persistence.aof.is_on() {
             self.poll_background_fsyncs();

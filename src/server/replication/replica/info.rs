@@ -2,12 +2,13 @@
 //!
 //! Counterpart in C Redis: the replica's half of `genRedisInfoString` and `roleCommand`.
 
-use crate::call::Call;
-use crate::config::Config;
-use crate::server::diagnostics::info::InfoWriter;
-use crate::server::replication::Replication;
-use crate::server::replication::replica::ReplicaState;
-use crate::sys::clock::Clock;
+use redstart_os::sys::clock::Clock;
+use redstart_store::call::Call;
+use redstart_store::config::Config;
+
+use crate::diagnostics::info::InfoWriter;
+use crate::replication::Replication;
+use crate::replication::replica::ReplicaState;
 
 fn write_link_info(clock: &Clock, replica: &ReplicaState, out: &mut InfoWriter) {
     let (link, now) = (&replica.link, clock.steady());
@@ -40,7 +41,7 @@ fn write_link_info(clock: &Clock, replica: &ReplicaState, out: &mut InfoWriter) 
 
 impl Replication {
     /// Writes `role:slave` and the other replica fields. Returns false if this server is a master.
-    pub(in crate::server) fn write_replica_info(&self, clock: &Clock, config: &Config, out: &mut InfoWriter) -> bool {
+    pub(crate) fn write_replica_info(&self, clock: &Clock, config: &Config, out: &mut InfoWriter) -> bool {
         let Some(master) = &config.replicaof else { return false };
         out.line("role", "slave");
         out.line("master_host", &master.host);
@@ -65,7 +66,7 @@ impl Replication {
     }
 
     /// Replies to ROLE on a replica. Returns false if this server is a master.
-    pub(in crate::server) fn reply_replica_role(&self, config: &Config, call: &mut Call<'_>) -> bool {
+    pub(crate) fn reply_replica_role(&self, config: &Config, call: &mut Call<'_>) -> bool {
         let Some(master) = &config.replicaof else { return false };
         call.reply.array(5);
         call.reply.bulk(b"slave");

@@ -10,13 +10,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::millis::Millis;
-use crate::call::effects::Touched;
-use crate::call::{DbId, Effects};
-use crate::config::Config;
-use crate::server::Server;
-use crate::server::replication::Replication;
-use crate::sys::bio::{Bio, Job};
+use redstart_base::millis::Millis;
+use redstart_os::sys::bio::{Bio, Job};
+use redstart_store::call::effects::Touched;
+use redstart_store::call::{DbId, Effects};
+use redstart_store::config::Config;
+
+use crate::Server;
+use crate::replication::Replication;
 
 type Name = (DbId, Box<[u8]>);
 
@@ -79,7 +80,7 @@ impl Replication {
 
 impl Server {
     /// Records the TTLs of keys that a client of a writable replica has changed.
-    pub(in crate::server) fn record_local_expires(&mut self, touched: &[Touched]) {
+    pub(crate) fn record_local_expires(&mut self, touched: &[Touched]) {
         for Touched { db, key, .. } in touched {
             let entries = &self.ks.db(*db).entries;
             let expiry = entries.get(entries.hash(key), key).and_then(|entry| entry.expires_at());
@@ -90,7 +91,7 @@ impl Server {
     }
 
     /// Deletes up to `budget` expired keys. Returns true if there may be more.
-    pub(in crate::server) fn expire_local_keys(&mut self, budget: usize, fx: &mut Effects) -> bool {
+    pub(crate) fn expire_local_keys(&mut self, budget: usize, fx: &mut Effects) -> bool {
         let now = self.clock.now();
         for _ in 0..budget {
             let Some(name) = self.replication.local_expires.pop_expired(now) else { return false };

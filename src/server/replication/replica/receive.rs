@@ -12,30 +12,31 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use redstart_base::errors::reason;
+use redstart_base::progress::ProgressLog;
+use redstart_coordination::repl::replica::transfer::Kind;
+use redstart_coordination::repl::replica::{LoadError, LoadFailure};
+use redstart_os::sys::bio::Bio;
+use redstart_os::sys::{files, temp_files};
+use redstart_store::call::Effects;
+use redstart_store::config::Config;
+use redstart_store::config::values::ReplDisklessLoad;
+use redstart_store::keyspace::Db;
+use redstart_store::rdb::ReadOptions;
+
 use super::base_copy::{self, BaseCopy};
 use super::socket_reader::SocketPayloadReader;
 use super::validate::RdbValidator;
 use super::{LinkState, seconds};
-use crate::base::errors::reason;
-use crate::base::progress::ProgressLog;
-use crate::call::Effects;
-use crate::config::Config;
-use crate::config::values::ReplDisklessLoad;
-use crate::keyspace::Db;
-use crate::rdb::ReadOptions;
-use crate::repl::replica::transfer::Kind;
-use crate::repl::replica::{LoadError, LoadFailure};
-use crate::server::Server;
-use crate::server::persistence::Persistence;
-use crate::server::persistence::aof::{ReclaimingFile, ReplacedData};
-use crate::server::persistence::load::progress_amount;
-use crate::server::persistence::load::read_options;
-use crate::server::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
-use crate::server::replication::Replication;
-use crate::server::runtime::links::Released;
-use crate::server::scripting::functions::Functions;
-use crate::sys::bio::Bio;
-use crate::sys::{files, temp_files};
+use crate::Server;
+use crate::persistence::Persistence;
+use crate::persistence::aof::{ReclaimingFile, ReplacedData};
+use crate::persistence::load::progress_amount;
+use crate::persistence::load::read_options;
+use crate::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
+use crate::replication::Replication;
+use crate::runtime::links::Released;
+use crate::scripting::functions::Functions;
 
 /// Permission bits of the received RDB file, as in Redis 7.0.15. The umask restricts them further.
 const FILE_MODE: u32 = 0o644;
@@ -213,7 +214,7 @@ impl Server {
 
     /// Once the thread that validates the received RDB has a result, loads the RDB or fails the full sync. Called in
     /// every event loop iteration.
-    pub(in crate::server) fn poll_rdb_validator(&mut self) {
+    pub(crate) fn poll_rdb_validator(&mut self) {
         let Some(replica) = &mut self.replication.replica_state else { return };
         let Some(result) = replica.receiving.as_ref().and_then(|receiving| receiving.validator.poll_result()) else {
             return;
@@ -402,7 +403,7 @@ impl Server {
         self.empty_databases(0..self.ks.dbs().len(), true, &mut fx);
         self.ks.install_loaded(spare);
         self.functions = arrived.temp_functions.unwrap_or_default();
-        crate::server::modules::install(self, arrived.modules);
+        crate::modules::install(self, arrived.modules);
         fx.ops.clear();
         self.drain_server_side(&mut fx);
         self.signal_dataset_replaced();

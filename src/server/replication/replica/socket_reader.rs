@@ -10,11 +10,12 @@
 use std::io::{self, Read};
 use std::time::Duration;
 
+use redstart_coordination::repl::replica::transfer::{Kind, Piece, Transfer};
+use redstart_os::net::Stream;
+use redstart_os::net::stream::IoStatus;
+use redstart_os::sys::clock;
+
 use super::receive::IncomingRdb;
-use crate::net::Stream;
-use crate::net::stream::IoStatus;
-use crate::repl::replica::transfer::{Kind, Piece, Transfer};
-use crate::sys::clock;
 
 pub(super) struct SocketPayloadReader {
     stream: Stream,

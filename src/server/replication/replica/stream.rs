@@ -9,29 +9,30 @@
 //! Counterpart in C Redis: `replicationCreateMasterClient`, `commandProcessed`,
 //! `replicationFeedStreamFromMasterStream`.
 
+use redstart_base::num;
+use redstart_base::quote::repr;
+use redstart_base::resp::request::{self, End};
+use redstart_base::resp::{Batch, Limits, Proto, ReplyBuf};
+use redstart_coordination::repl::replica::CloseReason;
+use redstart_coordination::repl::replica::link_failure::quote;
+use redstart_os::sys::log::user_data;
+use redstart_store::call::{Args, ClientIndex, ClientRef, CmdError, Effects};
+use redstart_store::command::spec::WRITE;
+use redstart_store::config::Config;
+use redstart_store::config::values::PropagationErrorBehavior;
+
 use super::LinkState;
-use crate::base::num;
-use crate::base::quote::repr;
-use crate::call::{Args, ClientIndex, ClientRef, CmdError, Effects};
-use crate::command::spec::WRITE;
-use crate::config::Config;
-use crate::config::values::PropagationErrorBehavior;
-use crate::repl::replica::CloseReason;
-use crate::repl::replica::link_failure::quote;
-use crate::resp::request::{self, End};
-use crate::resp::{Batch, Limits, Proto, ReplyBuf};
-use crate::server::Server;
-use crate::server::client::clients::Clients;
-use crate::server::client::{BatchScratch, Flags};
-use crate::server::cluster::slot_records;
-use crate::server::exec::checks::SlowPathFlags;
-use crate::server::exec::dispatch;
-use crate::server::exec::prefetch::Prefetcher;
-use crate::server::exec::registry::{CommandId, Unknown};
-use crate::server::replication::Replication;
-use crate::server::runtime::links::Released;
-use crate::server::scripting::legacy;
-use crate::sys::log::user_data;
+use crate::Server;
+use crate::client::clients::Clients;
+use crate::client::{BatchScratch, Flags};
+use crate::cluster::slot_records;
+use crate::exec::checks::SlowPathFlags;
+use crate::exec::dispatch;
+use crate::exec::prefetch::Prefetcher;
+use crate::exec::registry::{CommandId, Unknown};
+use crate::replication::Replication;
+use crate::runtime::links::Released;
+use crate::scripting::legacy;
 
 /// The protocol limits for commands from the master. They are permissive, because the master may forward anything that
 /// its own limits allowed.
@@ -66,7 +67,7 @@ impl Replication {
     }
 
     /// Records why the connection is closing, if the client is the master.
-    pub(in crate::server) fn record_master_close_reason(
+    pub(crate) fn record_master_close_reason(
         &mut self,
         clients: &Clients,
         client_index: ClientIndex,
@@ -155,7 +156,7 @@ impl Server {
     }
 
     /// Accounts for bytes received from the master, moving them from the client input stats to the replication stats.
-    pub(in crate::server) fn on_master_input(&mut self, bytes: usize) {
+    pub(crate) fn on_master_input(&mut self, bytes: usize) {
         self.stats.net_input_bytes -= bytes as u64;
         self.stats.net_repl_input_bytes += bytes as u64;
         let now = self.clock.steady();
@@ -165,7 +166,7 @@ impl Server {
     }
 
     /// Notifies `MasterLink` that the connection is closed, after the client that represents the master was freed.
-    pub(in crate::server) fn master_client_freed(&mut self, client_ref: ClientRef) {
+    pub(crate) fn master_client_freed(&mut self, client_ref: ClientRef) {
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else { return };
         if !matches!(replica.link_state, LinkState::Stream(current) if current == client_ref) {
@@ -178,7 +179,7 @@ impl Server {
     }
 
     /// Executes the complete commands of the replication stream in `buf`. Returns the number of bytes consumed.
-    pub(in crate::server) fn process_stream(&mut self, client_index: ClientIndex, buf: &mut [u8]) -> usize {
+    pub(crate) fn process_stream(&mut self, client_index: ClientIndex, buf: &mut [u8]) -> usize {
         let mut scratch = self.exec.buffers.scratch.take().unwrap_or_default();
         let BatchScratch { batch, prefetcher, fx } = &mut *scratch;
         let mut reply = ReplyBuf::new(Proto::Resp2);
@@ -360,7 +361,7 @@ impl Server {
     /// Redis version, the command is recorded as skipped, which marks this replica's data as incomplete. Other errors
     /// may be harmless, such as those of a script that an old master replicates verbatim.
     #[cold]
-    pub(in crate::server) fn on_master_command_error(&mut self, command_id: CommandId, error: &CmdError) {
+    pub(crate) fn on_master_command_error(&mut self, command_id: CommandId, error: &CmdError) {
         let name = self.registry.entry(command_id).spec.name;
         let has_own_errors = ["restore", "restore-asking", "function|restore", "hsetex", "hgetex"].contains(&name);
         let is_lost_script = name.starts_with("eval") && legacy::fails_only_here(&error.message());

@@ -15,11 +15,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel, sync_channel};
 
-use crate::base::errors::reason;
-use crate::rdb::{KeyCounts, ReadOptions};
-use crate::repl::replica::LoadFailure;
-use crate::server::persistence::sync::{SyncLoadError, ValidatedRdb, validate_rdb};
-use crate::sys::lookup::BackgroundTask;
+use redstart_base::errors::reason;
+use redstart_coordination::repl::replica::LoadFailure;
+use redstart_os::sys::lookup::BackgroundTask;
+use redstart_store::rdb::{KeyCounts, ReadOptions};
+
+use crate::persistence::sync::{SyncLoadError, ValidatedRdb, validate_rdb};
 
 /// The validator thread is notified each time the received RDB file has grown by this many bytes.
 const NOTIFY_EVERY: u64 = 1 << 20;

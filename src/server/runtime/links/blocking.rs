@@ -11,10 +11,10 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 
-use crate::net::stream::IoStatus;
-use crate::net::tls::Connector;
-use crate::net::{Stream, connect};
-use crate::sys::clock::monotonic_ns;
+use redstart_os::net::stream::IoStatus;
+use redstart_os::net::tls::Connector;
+use redstart_os::net::{Stream, connect};
+use redstart_os::sys::clock::monotonic_ns;
 
 pub struct BlockingConnection {
     stream: Stream,

@@ -89,8 +89,8 @@ fn closed_address() -> SocketAddr {
 
 /// Returns an address that does not respond, because its accept backlog is full. This lasts as long as the returned
 /// sockets live.
-fn unresponsive_address() -> (SocketAddr, crate::net::Listener, Vec<mio::net::TcpStream>) {
-    let listener = crate::net::Listener::tcp(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), 0).unwrap();
+fn unresponsive_address() -> (SocketAddr, redstart_os::net::Listener, Vec<mio::net::TcpStream>) {
+    let listener = redstart_os::net::Listener::tcp(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), 0).unwrap();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, listener.local_port().unwrap()));
     let backlog = (0..4).map(|_| mio::net::TcpStream::connect(address).unwrap()).collect();
     std::thread::sleep(Duration::from_millis(20));

@@ -3,17 +3,17 @@
 use std::io::{Read, Write};
 
 use mio::net::UnixStream;
+use redstart_base::resp::Argv;
+use redstart_os::sys::clock::Clock;
+use redstart_store::call::effects::Targets;
+use redstart_store::call::{Class, ClientIndex, DbId};
+use redstart_store::config::{Config, MasterAddr, Mode};
 
 use super::*;
-use crate::call::effects::Targets;
-use crate::call::{Class, ClientIndex, DbId};
-use crate::config::{Config, MasterAddr, Mode};
-use crate::resp::Argv;
-use crate::server::client::Flags as ClientFlags;
-use crate::server::exec::execution_unit::Deferred;
-use crate::server::exec::propagate::{Feed, Wrap};
-use crate::server::startup;
-use crate::sys::clock::Clock;
+use crate::client::Flags as ClientFlags;
+use crate::exec::execution_unit::Deferred;
+use crate::exec::propagate::{Feed, Wrap};
+use crate::startup;
 
 const FIRST: ClientIndex = ClientIndex(0);
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use redstart_coordination::sentinel::{Action, Address, Certainty, LinkEvent, Purpose};
+use redstart_store::config::Mode;
+use redstart_store::config::parse::{Loader, parse_lines};
+use redstart_store::config::rewrite::rewrite_sentinel;
+
 use super::*;
-use crate::config::Mode;
-use crate::config::parse::{Loader, parse_lines};
-use crate::config::rewrite::rewrite_sentinel;
-use crate::sentinel::{Action, Address, Certainty, LinkEvent, Purpose};
 
 const SHIPPED: &str = include_str!("../../../../conf/sentinel.conf");
 
@@ -29,7 +30,8 @@ fn shipped_sentinel_conf_has_defaults_and_valid_examples() {
     let (loaded, bare) = (load(SHIPPED), load("sentinel monitor mymaster 127.0.0.1 6379 2"));
     assert_eq!(loaded.findings, []);
     assert_eq!(lines(&loaded), lines(&bare), "a default is not written");
-    let plain = |loaded: &LoadedConfig| crate::config::Config { sentinel: Vec::new(), ..loaded.config.clone() };
+    let plain =
+        |loaded: &LoadedConfig| redstart_store::config::Config { sentinel: Vec::new(), ..loaded.config.clone() };
     assert_eq!(plain(&loaded), plain(&bare));
     let names = ["sentinel ", "requirepass ", "pidfile ", "dir "];
     let examples = SHIPPED.lines().filter_map(|line| line.strip_prefix("# "));

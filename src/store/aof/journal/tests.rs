@@ -8,9 +8,10 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use redstart_base::rng::Rng;
+
 use super::*;
 use crate::aof::manifest::FileKind;
-use crate::base::rng::Rng;
 
 const NAME: &str = "a.aof";
 const MANIFEST: &[u8] = b"manifest";

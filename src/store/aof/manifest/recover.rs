@@ -9,10 +9,7 @@ use super::{File, FileKind, Manifest};
 impl Manifest {
     /// Builds the manifest that matches `names`, which is empty if none of them is an AOF file. If the names are
     /// ambiguous, returns `Err` with a manifest that holds only the highest sequence numbers.
-    pub(crate) fn from_names<'a>(
-        filename: &str,
-        names: impl Iterator<Item = &'a [u8]>,
-    ) -> Result<Manifest, Box<Manifest>> {
+    pub fn from_names<'a>(filename: &str, names: impl Iterator<Item = &'a [u8]>) -> Result<Manifest, Box<Manifest>> {
         let mut files: Vec<File> = names.filter_map(|name| parse_file_name(filename, name)).collect();
         files.sort_by_key(|file| file.seq);
         let (bases, incr): (Vec<File>, Vec<File>) = files.into_iter().partition(|file| file.kind == FileKind::Base);
@@ -30,7 +27,7 @@ impl Manifest {
 
     /// Returns a manifest with the same sequence numbers but no files, so that new names do not collide with existing
     /// files.
-    pub(crate) fn without_files(&self) -> Manifest {
+    pub fn without_files(&self) -> Manifest {
         Manifest { base_seq: self.base_seq, incr_seq: self.incr_seq, ..Manifest::default() }
     }
 }

@@ -1,7 +1,7 @@
 //! Tests for manifest parsing, serialization and transitions.
 
 use super::*;
-use crate::base::samples;
+use crate::samples;
 
 const FULL: &[u8] = b"file appendonly.aof.2.base.rdb seq 2 type b
 file appendonly.aof.1.base.rdb seq 1 type h

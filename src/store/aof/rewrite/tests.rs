@@ -1,8 +1,9 @@
 //! Tests for features that Redis 7.0 lacks and for cases that need large data. `tests/aof.rs` compares the rest with a
 //! file written by Redis.
 
+use redstart_base::hash::HashSeed;
+
 use super::*;
-use crate::base::hash::HashSeed;
 use crate::value::{Hash, Limits, List, Stream, Value};
 
 fn limits() -> Limits {

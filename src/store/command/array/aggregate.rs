@@ -7,13 +7,14 @@
 
 use std::ops::ControlFlow;
 
+use redstart_base::longdouble::LongDouble;
+use redstart_base::resp::ReplyBuf;
+
 use super::{IndexRange, READ};
-use crate::base::longdouble::LongDouble;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::ds::element::{Elem, Needle};
 use crate::keyspace::Keyspace;
-use crate::resp::ReplyBuf;
 use crate::value::array::{self, Array, ArrayRef};
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 //! Counterpart in C Redis: `argrepCommand`.
 
 use memchr::memmem::Finder;
+use redstart_base::glob::{self, Case};
 
 use super::regex::{self, Regex};
 use super::{IndexRange, READ, limit_arg, parse_index};
-use crate::base::glob::{self, Case};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::ds::element::DigitBuf;

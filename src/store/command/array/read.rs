@@ -2,11 +2,12 @@
 //!
 //! Counterpart in C Redis: `argetCommand`, `armgetCommand`, `argetrangeCommand`, `arscanCommand`.
 
+use redstart_base::resp::ReplyBuf;
+
 use super::{IndexRange, READ, check_indexes, limit_arg, parse_index, write_element};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
-use crate::resp::ReplyBuf;
 use crate::value::array::{Array, ArrayRef};
 
 /// The widest range of ARGETRANGE, whose reply has a null for each unused index.

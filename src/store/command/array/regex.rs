@@ -5,11 +5,11 @@
 //!
 //! Counterpart in C Redis: `tre_regncompb`, `tre_regnexecb`.
 
+use redstart_base::glob::Case;
 use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_syntax::hir::{Class, ClassBytes, ClassBytesRange, Dot, Hir, Look, Repetition};
 
-use crate::base::glob::Case;
 use crate::call::CmdError;
 
 /// The bytes that the compiled expressions of one command may take together.

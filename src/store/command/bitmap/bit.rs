@@ -5,8 +5,9 @@
 //!
 //! Counterpart in C Redis: `setbitCommand`, `getbitCommand`.
 
+use redstart_base::num;
+
 use super::{BITMAP_SPEC, BITS_SET, bit_offset};
-use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::string::{bytes_of, make_room};

@@ -5,13 +5,14 @@
 //!
 //! Counterpart in C Redis: `bitfieldGeneric`.
 
+use redstart_base::num;
+use redstart_base::resp::ReplyBuf;
+
 use super::{BITMAP_SPEC, BITS_SET, bit_offset};
-use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::string::{bytes_of, make_room};
 use crate::keyspace::{Expire, Keyspace, NewValue, ValueBuf};
-use crate::resp::ReplyBuf;
 
 const FIELD_SPEC: Spec = Spec { arity: -2, complexity: "O(N) for N operations.", ..BITMAP_SPEC };
 

@@ -107,8 +107,9 @@ pub(crate) fn not(target: &mut [u8]) {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     fn bit(bytes: &[u8], at: u64) -> bool {
         bytes[(at / 8) as usize] & (0x80 >> (at % 8)) != 0

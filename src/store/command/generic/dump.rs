@@ -10,13 +10,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::millis::Millis;
+use redstart_base::millis::Millis;
+use redstart_base::resp::Argv;
+
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::keyspace::{Expire, Keyspace, NewValue, Removal, ValueBuf, View, discard, event};
 use crate::rdb::RdbErrorKind::{BadModuleValue, MissingDataType, ModuleType, NewerRecord};
 use crate::rdb::{self, DowngradedPayload, PayloadError, RdbError, RdbWarning, ValueOwned};
-use crate::resp::Argv;
 use crate::value::{HashRef, Value, ValueRef};
 
 const RESTORED: Event = Event::new(Class::GENERIC, "restore");
@@ -145,12 +146,12 @@ fn restore(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// Returns true if RESTORE must verify the checksum. Only payloads from the master or the AOF may omit it.
-pub(crate) fn verifies_checksum(ks: &Keyspace, call: &Call<'_>) -> bool {
+pub fn verifies_checksum(ks: &Keyspace, call: &Call<'_>) -> bool {
     ks.settings.checksums && !(call.caller.must_obey() && rdb::lacks_checksum(call.arg(3)))
 }
 
 /// Runs the checks of RESTORE that precede parsing the payload, which can be slow.
-pub(crate) fn check_restore_args(ks: &mut Keyspace, call: &mut Call<'_>) -> Result<Options, CmdError> {
+pub fn check_restore_args(ks: &mut Keyspace, call: &mut Call<'_>) -> Result<Options, CmdError> {
     let mut options = Options::parse(call.args)?;
     if !options.replace && ks.write(call.arg(1), call).is_some() {
         return Err(CmdError::BusyKey);

@@ -5,7 +5,7 @@
 //!
 //! Counterpart in C Redis: `db.c`, `expire.c` and the OBJECT command in `object.c`.
 
-pub(crate) mod dump;
+pub mod dump;
 mod expire;
 mod keys;
 mod object;
@@ -21,7 +21,7 @@ use crate::call::{Call, Caller};
 use crate::keyspace::{EntryRef, Keyspace};
 
 #[rustfmt::skip]
-pub const COMMANDS: &[DataCommand] = &[
+pub(crate) const COMMANDS: &[DataCommand] = &[
     relocate::COPY, keys::DBSIZE, keys::DEL, dump::DUMP, keys::EXISTS, expire::EXPIRE, expire::EXPIREAT, ttl::EXPIRETIME,
     scan::KEYS, relocate::MOVE, object::OBJECT, object::ENCODING, object::FREQ, object::HELP, object::IDLETIME,
     object::REFCOUNT, ttl::PERSIST, expire::PEXPIRE, expire::PEXPIREAT, ttl::PEXPIRETIME, ttl::PTTL,

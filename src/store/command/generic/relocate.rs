@@ -7,8 +7,9 @@
 //!
 //! Counterpart in C Redis: `renameGenericCommand`, `copyCommand`, `moveCommand`, `swapdbCommand`.
 
-use crate::base::millis::Millis;
-use crate::base::num;
+use redstart_base::millis::Millis;
+use redstart_base::num;
+
 use crate::call::effects::Replicate;
 use crate::call::{Call, Class, CmdError, CmdResult, DbId, Event, Origin};
 use crate::command::spec::*;

@@ -5,8 +5,9 @@
 //!
 //! Counterpart in C Redis: `keysCommand`, `scanGenericCommand`, `dbRandomKey`.
 
-use crate::base::glob;
-use crate::base::millis::Millis;
+use redstart_base::glob;
+use redstart_base::millis::Millis;
+
 use crate::call::{Call, CmdResult};
 use crate::command::scanning::{self, Filter, name_matches, tagged_prefix};
 use crate::command::spec::*;

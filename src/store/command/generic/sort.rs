@@ -14,7 +14,8 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use crate::base::{float, glob};
+use redstart_base::{float, glob};
+
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event, Origin};
 use crate::command::hash::expire_field_if_needed;
 use crate::command::scanning::tagged_prefix;

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::{Argv, Proto, ReplyBuf};
+
 use super::COMMANDS;
-use crate::base::millis::Millis;
 use crate::call::{Args, Call, Caller, DbId, EffectMask, Effects, Origin};
 use crate::keyspace::{Expire, Keyspace, NewValue};
-use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::value::list::End;
 use crate::value::{Limits, List, Typed};
 

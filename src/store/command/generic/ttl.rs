@@ -2,8 +2,9 @@
 //!
 //! Counterpart in C Redis: `ttlGenericCommand`, `persistCommand`.
 
+use redstart_base::millis::Millis;
+
 use super::{LookupMode, read};
-use crate::base::millis::Millis;
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, KeyEntry, Keyspace, event};

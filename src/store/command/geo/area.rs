@@ -294,11 +294,11 @@ mod tests {
     /// sizes.
     #[test]
     fn polygon_matches_winding_number_and_is_covered_by_its_cells() {
-        let mut rng = crate::base::rng::Rng::new(7);
+        let mut rng = redstart_base::rng::Rng::new(7);
         let mut inside = 0;
         for round in 0..300 {
             let spread = [0.001, 0.5, 20.0, 170.0][round % 4];
-            let at = |rng: &mut crate::base::rng::Rng, center: GeoPoint| GeoPoint {
+            let at = |rng: &mut redstart_base::rng::Rng, center: GeoPoint| GeoPoint {
                 longitude: (center.longitude + spread * (rng.below(2001) as f64 / 1000.0 - 1.0)).clamp(-180.0, 180.0),
                 latitude: (center.latitude + spread / 2.0 * (rng.below(2001) as f64 / 1000.0 - 1.0)).clamp(-85.0, 85.0),
             };

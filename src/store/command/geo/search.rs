@@ -4,17 +4,18 @@
 //!
 //! Counterpart in C Redis: `georadiusGeneric`.
 
+use redstart_base::float;
+use redstart_base::resp::ReplyBuf;
+
 use super::area::{Area, Polygon, Shape};
 use super::hash::GeoPoint;
 use super::{BASE, point_arg, point_of, reply_distance, reply_point, unit_arg};
-use crate::base::float;
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::command::zset::store::{propagate_result, store};
 use crate::command::zset::{bulk, event};
 use crate::ds::element::{DigitBuf, Elem};
 use crate::keyspace::Keyspace;
-use crate::resp::ReplyBuf;
 use crate::value::{Limits, Zset, ZsetRef};
 
 const COMPLEXITY: &str =

@@ -5,17 +5,18 @@
 //!
 //! Counterpart in C Redis: `hexpireGenericCommand` in Redis 7.4.
 
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+use redstart_base::num::{self, IntBuf};
+use redstart_base::resp::{Argv, ReplyBuf};
+
 use super::fields::{FieldCommand, parse_expire_time, parse_fields_and_options};
 use super::{EXPIRES, HASH_SPEC, REMOVED, delete_expired_fields};
-use crate::base::hash::HashSeed;
-use crate::base::millis::Millis;
-use crate::base::num::{self, IntBuf};
 use crate::call::effects::Replicate;
 use crate::call::options::ExpireUnit;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};
-use crate::resp::{Argv, ReplyBuf};
 use crate::value::{Hash, Limits};
 
 /// The codes that HEXPIRE and its variants reply with for each field.

@@ -8,17 +8,18 @@
 
 use std::ops::Range;
 
+use redstart_base::millis::Millis;
+use redstart_base::num::{self, IntBuf};
+use redstart_base::resp::Argv;
+
 use super::expire::ExpireUpdate;
 use super::fields::{FieldCommand, parse_expire_time, parse_fields, parse_fields_and_options};
 use super::{EXPIRES, HASH_SPEC, PERSISTED, REMOVED, SET_EVENT, delete_expired_fields, reply_elem};
-use crate::base::millis::Millis;
-use crate::base::num::{self, IntBuf};
 use crate::call::effects::Replicate;
 use crate::call::options::ExpireUnit;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};
-use crate::resp::Argv;
 use crate::value::Hash;
 
 const EXTENDED_SPEC: Spec =

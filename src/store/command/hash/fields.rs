@@ -7,8 +7,9 @@
 
 use std::ops::Range;
 
-use crate::base::millis::Millis;
-use crate::base::num;
+use redstart_base::millis::Millis;
+use redstart_base::num;
+
 use crate::call::options::ExpireUnit;
 use crate::call::{Call, CmdError};
 

@@ -29,12 +29,12 @@ fn size_of_fieldset(name: &[u8], fields: &[Field]) -> usize {
 }
 
 impl Fieldsets {
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         size_of::<Fieldsets>() + self.by_name.capacity() * size_of::<(Box<[u8]>, Box<[Field]>)>() + self.bytes
     }
 
     /// Implements HIMPORT PREPARE.
-    pub(crate) fn prepare(&mut self, call: &mut Call<'_>) -> CmdResult {
+    pub fn prepare(&mut self, call: &mut Call<'_>) -> CmdResult {
         let mut fields: Box<[Field]> = call.args.from(3).map(Box::from).zip(0..).collect();
         // Redis returns the fields of an imported hash in this order.
         fields.sort_unstable_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
@@ -54,19 +54,19 @@ impl Fieldsets {
     }
 
     /// Implements HIMPORT DISCARD.
-    pub(crate) fn discard(&mut self, call: &mut Call<'_>) -> CmdResult {
+    pub fn discard(&mut self, call: &mut Call<'_>) -> CmdResult {
         call.reply.int(self.remove(call.arg(2)).into());
         Ok(())
     }
 
     /// Implements HIMPORT DISCARDALL.
-    pub(crate) fn discard_all(&mut self, call: &mut Call<'_>) -> CmdResult {
+    pub fn discard_all(&mut self, call: &mut Call<'_>) -> CmdResult {
         call.reply.len_of(std::mem::take(self).by_name.len());
         Ok(())
     }
 
     /// Implements HIMPORT SET, which replaces an existing hash and clears its TTL.
-    pub(crate) fn create_hash(&self, ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
+    pub fn create_hash(&self, ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         const FIRST_VALUE: usize = 4;
         let (args, key, limits) = (call.args, call.arg(2), ks.settings.limits);
         let exists = ks.exists_for_write::<Hash>(key, call)?;

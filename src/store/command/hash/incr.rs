@@ -5,9 +5,10 @@
 //!
 //! Counterpart in C Redis: `hincrbyCommand`, `hincrbyfloatCommand`.
 
+use redstart_base::longdouble::LongDouble;
+use redstart_base::num::{self, IntBuf};
+
 use super::{HASH_SPEC, delete_expired_fields};
-use crate::base::longdouble::LongDouble;
-use crate::base::num::{self, IntBuf};
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::ds::element::Elem;

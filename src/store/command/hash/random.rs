@@ -7,14 +7,15 @@
 
 use std::collections::HashSet;
 
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_base::rng::Rng;
+
 use super::{HASH_SPEC, read, reply_elem};
-use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::repeats::reply_with_repeats;
 use crate::command::spec::*;
 use crate::ds::element::Elem;
 use crate::keyspace::Keyspace;
-use crate::resp::{Proto, ReplyBuf};
 use crate::value::HashRef;
 
 pub(crate) const HRANDFIELD: DataCommand = Command::new(

@@ -36,7 +36,7 @@ fn hset(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-pub(crate) const HMSET: DataCommand = Command::new(
+pub const HMSET: DataCommand = Command::new(
     hmset,
     Spec {
         name: "hmset",

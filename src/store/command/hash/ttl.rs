@@ -5,9 +5,10 @@
 //!
 //! Counterpart in C Redis: `httlGenericCommand` and `hpersistCommand` in Redis 7.4.
 
+use redstart_base::millis::Millis;
+
 use super::fields::parse_fields;
 use super::{HASH_SPEC, PERSISTED, delete_expired_fields, read};
-use crate::base::millis::Millis;
 use crate::call::effects::Subkeys;
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;

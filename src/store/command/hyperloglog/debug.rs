@@ -4,8 +4,9 @@
 //!
 //! Counterpart in C Redis: `pfdebugCommand`, `pfselftestCommand`.
 
+use redstart_base::rng::Rng;
+
 use super::{HLL_SPEC, hll_of};
-use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryMut, Keyspace, ValueBuf};

@@ -5,8 +5,9 @@
 //!
 //! Counterpart in C Redis: `blockingPopGenericCommand`, `mpopGenericCommand`, `serveClientBlockedOnList`.
 
+use redstart_base::num;
+
 use super::{end_arg, notify_removed, pop_into_reply, pop_name, popped};
-use crate::base::num;
 use crate::call::options::timeout_seconds;
 use crate::call::{BlockOn, Call, CmdError, CmdResult, WaitFor};
 use crate::command::spec::*;

@@ -2,8 +2,9 @@
 //!
 //! Counterpart in C Redis: `pushGenericCommand`, `popGenericCommand`.
 
+use redstart_base::num;
+
 use super::{notify_removed, pop_into_reply, popped, pushed};
-use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;

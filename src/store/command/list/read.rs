@@ -4,8 +4,9 @@
 
 use std::ops::ControlFlow;
 
+use redstart_base::num;
+
 use super::{clip, write_element};
-use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::ds::element::Needle;

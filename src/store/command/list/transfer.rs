@@ -5,8 +5,9 @@
 //!
 //! Counterpart in C Redis: `lmoveGenericCommand`, `blmoveGenericCommand`.
 
+use redstart_base::millis::Millis;
+
 use super::{end_arg, popped, pushed};
-use crate::base::millis::Millis;
 use crate::call::options::timeout_seconds;
 use crate::call::{BlockOn, Call, CmdError, CmdResult, WaitFor};
 use crate::command::spec::*;

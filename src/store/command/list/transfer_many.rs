@@ -7,9 +7,10 @@
 
 use std::ops::Range;
 
+use redstart_base::num;
+
 use super::transfer::{BLOCKING_TRANSFER, TRANSFER};
 use super::{end_arg, pop_name, popped, pushed};
-use crate::base::num;
 use crate::call::options::timeout_seconds;
 use crate::call::{BlockOn, Call, CmdError, CmdResult, WaitFor};
 use crate::command::spec::*;

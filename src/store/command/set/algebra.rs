@@ -5,8 +5,9 @@
 //!
 //! Counterpart in C Redis: `sinterGenericCommand`, `sunionDiffGenericCommand`.
 
+use redstart_base::num;
+
 use super::{SET_SPEC, drop_set, read_sets, reply_member, reply_set, store};
-use crate::base::num;
 use crate::call::{Args, Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::ds::element::Elem;

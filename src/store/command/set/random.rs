@@ -5,9 +5,10 @@
 //!
 //! Counterpart in C Redis: `spopCommand`, `srandmemberCommand`.
 
+use redstart_base::num;
+use redstart_base::rng::Rng;
+
 use super::{POPPED, READ_KEY, SET_SPEC, drop_set, reply_member, reply_set};
-use crate::base::num;
-use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::repeats::reply_with_repeats;
 use crate::command::spec::*;

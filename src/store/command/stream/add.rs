@@ -5,14 +5,15 @@
 //!
 //! Counterpart in C Redis: `xaddCommand`, `xtrimCommand`, `streamParseAddOrTrimArgsOrReply`.
 
+use redstart_base::num;
+use redstart_base::resp::Argv;
+
 use super::delete::{refs_option, replicate_steps};
 use super::idempotent::{IdempotentId, count_duplicate};
 use super::{id_arg, reply_id, stream_event};
-use crate::base::num;
 use crate::call::{Args, Call, CmdError, CmdResult, Event, Garbage};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
-use crate::resp::Argv;
 use crate::value::stream::{DeletionSteps, IdArg, Log, Node, RefPolicy, StreamId, TrimThreshold};
 use crate::value::{Limits, Stream};
 

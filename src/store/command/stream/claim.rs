@@ -7,9 +7,10 @@
 //!
 //! Counterpart in C Redis: `xclaimCommand`, `xautoclaimCommand`.
 
+use redstart_base::num;
+
 use super::read::{advance, get_or_create_consumer, replicate_position};
 use super::{id_arg, lookup_with_stats, no_group_of_key, replicate_pending, reply_entry, reply_id, start_arg};
-use crate::base::num;
 use crate::call::effects::Replicate;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;

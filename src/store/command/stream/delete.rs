@@ -5,13 +5,14 @@
 //!
 //! Counterpart in C Redis: `xdelexCommand` and `xackdelCommand` in Redis 8.2.
 
+use redstart_base::num;
+use redstart_base::resp::Argv;
+
 use super::{id_arg, stream_event};
-use crate::base::num;
 use crate::call::effects::Replicate;
 use crate::call::{Args, Call, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
-use crate::resp::Argv;
 use crate::value::Stream;
 use crate::value::stream::{Deletion, DeletionSteps, RefPolicy, StreamId};
 

@@ -5,13 +5,14 @@
 //!
 //! Counterpart in C Redis: `xgroupCommand`, `xackCommand`.
 
+use redstart_base::num::{self, IntBuf};
+use redstart_base::resp::Argv;
+
 use super::{CONSUMER_CREATED, INVALID_ID, id_arg, lookup_with_stats, stream_event};
-use crate::base::num::{self, IntBuf};
 use crate::call::{Args, Call, CmdError, CmdResult, Event, Garbage};
 use crate::command::help;
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, ValueGuard};
-use crate::resp::Argv;
 use crate::value::Stream;
 use crate::value::stream::{Group as ConsumerGroup, Log, StreamId, UNKNOWN};
 

@@ -7,10 +7,10 @@
 
 use std::borrow::Cow;
 
+use redstart_base::millis::Millis;
 use twox_hash::XxHash3_128;
 
 use super::{id_arg, reply_id};
-use crate::base::millis::Millis;
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;

@@ -5,12 +5,13 @@
 //!
 //! Counterpart in C Redis: `xinfoCommand`.
 
+use redstart_base::resp::ReplyBuf;
+
 use super::{reply_entries, reply_entry, reply_id};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::help;
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
-use crate::resp::ReplyBuf;
 use crate::value::Stream as StreamValue;
 use crate::value::stream::{Consumer, Entry, Group as ConsumerGroup, Pending, Producers, StreamId, UNKNOWN};
 

@@ -19,12 +19,13 @@ mod range;
 mod read;
 mod release;
 
+use redstart_base::num;
+use redstart_base::resp::ReplyBuf;
+
 use super::spec::DataCommand;
-use crate::base::num;
 use crate::call::{Call, Class, CmdError, Event};
 use crate::ds::element::Elem;
 use crate::keyspace::{Keyspace, ValueGuard, event};
-use crate::resp::ReplyBuf;
 use crate::value::Stream;
 use crate::value::stream::{Entry, Group, Pending, StreamId};
 

@@ -7,18 +7,19 @@
 //!
 //! Counterpart in C Redis: `xreadCommand`, `streamReplyWithRange`, `serveClientsBlockedOnStreamKey`.
 
+use redstart_base::millis::Millis;
+use redstart_base::num;
+use redstart_base::resp::reply::Deferred;
+use redstart_base::resp::{Argv, Proto, ReplyBuf};
+
 use super::{
     CONSUMER_CREATED, INVALID_ID, id_arg, lookup_with_stats, replicate_pending, reply_contents, reply_entry, reply_id,
 };
-use crate::base::millis::Millis;
-use crate::base::num;
 use crate::call::effects::Replicate;
 use crate::call::options::timeout_millis;
 use crate::call::{BlockOn, Call, CmdError, CmdResult, WaitFor};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
-use crate::resp::reply::Deferred;
-use crate::resp::{Argv, Proto, ReplyBuf};
 use crate::value::Stream;
 use crate::value::stream::{ConsumerId, Entry, Group as ConsumerGroup, Log, Pending, StreamId, UNKNOWN};
 

@@ -5,8 +5,9 @@
 //!
 //! Counterpart in C Redis: `xnackCommand` in Redis 8.8, where a released entry has no owner.
 
+use redstart_base::num;
+
 use super::{id_arg, lookup_with_stats, no_group_of_key, replicate_pending};
-use crate::base::num;
 use crate::call::effects::Replicate;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;

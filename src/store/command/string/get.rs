@@ -5,11 +5,12 @@
 //!
 //! Counterpart in C Redis: `getCommand`, `getdelCommand`, `getexCommand`.
 
+use redstart_base::millis::Millis;
+use redstart_base::num;
+
 use super::compare::deletion;
 use super::set::ExpireOption;
 use super::{STRING_SPEC, reply_string};
-use crate::base::millis::Millis;
-use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};

@@ -5,9 +5,10 @@
 //!
 //! Counterpart in C Redis: `incrDecrCommand`, `incrbyfloatCommand`.
 
+use redstart_base::longdouble::LongDouble;
+use redstart_base::num;
+
 use super::STRING_SPEC;
-use crate::base::longdouble::LongDouble;
-use crate::base::num;
 use crate::call::{Call, Class, CmdError, CmdResult, Event};
 use crate::command::spec::*;
 use crate::keyspace::{EntryMut, EntryRef, Expire, Keyspace, NewValue, ValueBuf, View, discard};

@@ -5,16 +5,17 @@
 //!
 //! Counterpart in C Redis: `increxCommand` in Redis 8.8.
 
+use redstart_base::longdouble::LongDouble;
+use redstart_base::num;
+use redstart_base::resp::ReplyBuf;
+
 use super::compare::deletion;
 use super::get::is_past;
 use super::incr::{COUNTER_SPEC, FLOAT_INCREMENTED, INCREMENTED, float, integer};
-use crate::base::longdouble::LongDouble;
-use crate::base::num;
 use crate::call::options::{ExpireUnit, expire_arg};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryMut, EntryRef, Expire, Keyspace, NewValue, event};
-use crate::resp::ReplyBuf;
 
 pub(crate) const INCREX: DataCommand = Command::new(
     increx,

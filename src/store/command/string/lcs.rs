@@ -7,11 +7,12 @@
 //! Counterpart in C Redis: `lcsCommand`. If there are several longest subsequences, both find the same one with the
 //! same runs.
 
+use redstart_base::resp::ReplyBuf;
+
 use super::{STRING_SPEC, bytes_of};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, ValueBuf};
-use crate::resp::ReplyBuf;
 
 pub(crate) const LCS: DataCommand = Command::new(
     lcs,
@@ -220,8 +221,9 @@ fn reply_runs(reply: &mut ReplyBuf, runs: &[Run], length: usize, options: &Optio
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     /// Computes the LCS lengths for all pairs of prefixes with the textbook algorithm.
     fn naive_table(a: &[u8], b: &[u8]) -> Vec<Vec<usize>> {

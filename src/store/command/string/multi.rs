@@ -5,9 +5,10 @@
 //!
 //! Counterpart in C Redis: `mgetCommand`, `msetGenericCommand`.
 
+use redstart_base::num;
+
 use super::set::ExpireOption;
 use super::{SET_EVENT, STRING_SPEC, reply_string};
-use crate::base::num;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{Expire, Keyspace, event, string_arg};

@@ -5,15 +5,16 @@
 //!
 //! Counterpart in C Redis: `setGenericCommand`, `parseExtendedStringArgumentsOrReply`.
 
+use redstart_base::millis::Millis;
+use redstart_base::num;
+use redstart_base::resp::Argv;
+
 use super::compare::Comparison;
 use super::{SET_EVENT, STRING_SPEC, bytes_of, reply_string};
-use crate::base::millis::Millis;
-use crate::base::num;
 use crate::call::options::{ExpireUnit, expire_arg};
 use crate::call::{Args, Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryMut, Expire, Keyspace, ValueBuf, event, string_arg};
-use crate::resp::Argv;
 
 pub(crate) const SET: DataCommand = Command::new(
     set,

@@ -1,12 +1,13 @@
 //! Tests of string command behaviour that the request-and-reply transcript tests cannot show: commands from the master
 //! or the AOF, commands whose notifications and propagation have no receiver, and LRU/LFU data.
 
+use redstart_base::millis::Millis;
+use redstart_base::resp::{Argv, Proto};
+
 use super::*;
-use crate::base::millis::Millis;
 use crate::call::effects::{Op, Replicate};
 use crate::call::{Args, Caller, DbId, EffectMask, Effects, Origin};
 use crate::keyspace::Keyspace;
-use crate::resp::{Argv, Proto};
 
 struct Fixture {
     ks: Keyspace,

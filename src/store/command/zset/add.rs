@@ -45,11 +45,11 @@ pub(crate) const ZINCRBY: DataCommand = Command::new(
 
 #[derive(Default)]
 pub(in crate::command) struct Options {
-    pub nx: bool,
-    pub xx: bool,
+    pub(crate) nx: bool,
+    pub(crate) xx: bool,
     gt: bool,
     lt: bool,
-    pub ch: bool,
+    pub(crate) ch: bool,
     incr: bool,
     /// The argument index of the first score.
     first: usize,

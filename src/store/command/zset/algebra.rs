@@ -6,7 +6,8 @@
 //! Invariants: except for a difference, the inputs are processed from smallest to largest, because floating-point sums
 //! depend on the order. Members are borrowed, not copied.
 
-use crate::base::hash::HashSeed;
+use redstart_base::hash::HashSeed;
+
 use crate::ds::element::{DigitBuf, Elem};
 use crate::ds::pack::Index;
 use crate::value::set::{DistinctMembers, Lookup, MemberProbe};
@@ -250,8 +251,9 @@ fn remove_members_of<'a>(members: &mut Vec<(Elem<'a>, f64)>, others: &[Weighted<
 mod tests {
     use std::collections::BTreeMap;
 
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
     use crate::value::{Limits, Set, Zset};
 
     type Model = BTreeMap<Vec<u8>, f64>;

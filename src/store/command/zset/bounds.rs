@@ -7,7 +7,8 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use crate::base::float::parse_f64;
+use redstart_base::float::parse_f64;
+
 use crate::call::{Args, CmdError};
 use crate::value::ZsetRef;
 
@@ -141,9 +142,10 @@ fn lex_edge(arg: &[u8]) -> Option<LexEdge<'_>> {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::hash::HashSeed;
+    use redstart_base::resp::Argv;
+
     use super::*;
-    use crate::base::hash::HashSeed;
-    use crate::resp::Argv;
     use crate::value::{Limits, Zset};
 
     #[test]

@@ -4,10 +4,11 @@
 //!
 //! Counterpart in C Redis: `zunionInterDiffGenericCommand`.
 
+use redstart_base::float;
+
 use super::algebra::{Aggregate, Op, Source, Weighted, combine, count_shared};
 use super::store::{propagate_result, store};
 use super::{BASE, event, int_at_least, pair, pairs_head};
-use crate::base::float;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
 use crate::keyspace::{EntryRef, Keyspace};

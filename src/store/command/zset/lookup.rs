@@ -2,9 +2,10 @@
 //!
 //! *Counterpart in C Redis:* the commands of these names in `t_zset.c`.
 
+use redstart_base::float;
+use redstart_base::float::DoubleFormat;
+
 use super::{BASE, bulk};
-use crate::base::float;
-use crate::base::float::DoubleFormat;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::scanning::{self, Filter};
 use crate::command::spec::*;

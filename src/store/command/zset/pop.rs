@@ -5,14 +5,15 @@
 //!
 //! Counterpart in C Redis: `genericZpopCommand`, `blockingGenericZpopCommand`, `zmpopGenericCommand`.
 
+use redstart_base::num;
+use redstart_base::resp::Proto;
+
 use super::{BASE, bulk, event, int_at_least};
-use crate::base::num;
 use crate::call::options::timeout_seconds;
 use crate::call::{BlockOn, Call, CmdError, CmdResult, Event, WaitFor};
 use crate::command::spec::*;
 use crate::ds::element::Elem;
 use crate::keyspace::{Keyspace, event as key_event};
-use crate::resp::Proto;
 use crate::value::Zset;
 
 const POP_KEY_FLAGS: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);

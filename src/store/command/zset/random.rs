@@ -7,13 +7,14 @@
 
 use std::collections::BTreeSet;
 
+use redstart_base::resp::ReplyBuf;
+use redstart_base::rng::Rng;
+
 use super::{BASE, bulk, pair, pairs_head};
-use crate::base::rng::Rng;
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::repeats::reply_with_repeats;
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
-use crate::resp::ReplyBuf;
 use crate::value::{Zset, ZsetRef};
 
 pub(crate) const ZRANDMEMBER: DataCommand = Command::new(

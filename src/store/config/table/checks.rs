@@ -5,7 +5,8 @@
 //!
 //! Counterpart in C Redis: the `isValid…` functions of `config.c`.
 
-use crate::base::num;
+use redstart_base::num;
+
 use crate::config::directive::ConfigResult;
 
 /// The maximum host name length plus one.

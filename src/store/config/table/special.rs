@@ -7,8 +7,9 @@
 //!
 //! Counterpart in C Redis: the `setConfig…Option`/`getConfig…Option` pairs of `config.c`.
 
-use crate::base::ids::RunId;
-use crate::base::num;
+use redstart_base::ids::RunId;
+use redstart_base::num;
+
 use crate::config::Config;
 use crate::config::directive::{ConfigError, ConfigResult, Kind, one_of_error};
 use crate::config::number::{NumberFormat, parse_lenient, parse_memory};

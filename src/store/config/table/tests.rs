@@ -13,7 +13,7 @@ struct RedisDirective {
 }
 
 fn redis_directives() -> Vec<RedisDirective> {
-    let lines = include_str!("../../../tests/data/config-defaults-7.0.15.txt").lines();
+    let lines = include_str!("../../../../tests/data/config-defaults-7.0.15.txt").lines();
     let directives = lines.filter(|line| !line.starts_with('#')).map(|line| {
         let [name, flags, default] = line.splitn(3, '\t').collect::<Vec<_>>()[..] else {
             panic!("expected three columns: {line}");

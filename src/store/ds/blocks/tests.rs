@@ -2,7 +2,7 @@
 //! corruption.
 
 use super::*;
-use crate::base::rng::Rng;
+use redstart_base::rng::Rng;
 use std::collections::HashMap;
 
 #[derive(Clone, Copy)]

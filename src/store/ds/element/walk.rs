@@ -8,8 +8,9 @@
 
 use std::iter::zip;
 
+use redstart_base::bytes::is_same;
+
 use super::{Elem, head, skip};
-use crate::base::bytes::is_same;
 
 /// With fewer bytes or elements than these limits, stepping one element at a time is faster than trying to jump over
 /// equal-length elements with a fixed stride.
@@ -164,8 +165,9 @@ fn skip_each(run: &[u8], mut at: usize, elements: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
     use crate::ds::element::encode;
 
     /// Returns a random string of the given kind. Most kinds have a fixed length; some contain bytes that look like

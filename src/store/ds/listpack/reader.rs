@@ -20,7 +20,7 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     #[inline]
-    pub fn new(bytes: &'a [u8]) -> Checked<Reader<'a>> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Checked<Reader<'a>> {
         let [a, b, c, d, e, f, rest @ .., END] = bytes else {
             return Err("listpack header or terminator is missing");
         };
@@ -43,7 +43,7 @@ impl<'a> Reader<'a> {
 
     /// Returns the next element, or `None` at the end.
     #[inline(always)]
-    pub fn read(&mut self) -> Checked<Option<Elem<'a>>> {
+    pub(crate) fn read(&mut self) -> Checked<Option<Elem<'a>>> {
         if self.rest.is_empty() {
             let is_right = self.header_count == self.count || self.header_count == COUNT_UNKNOWN;
             return if is_right { Ok(None) } else { Err("listpack element count does not match its header") };

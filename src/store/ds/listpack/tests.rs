@@ -1,7 +1,8 @@
 //! Tests listpacks against a vector of strings, and against malformed input.
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 use crate::ds::pack::ForwardListpack;
 
 fn random_string(rng: &mut Rng) -> Vec<u8> {

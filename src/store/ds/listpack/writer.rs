@@ -22,7 +22,7 @@ impl<'a> Writer<'a> {
     }
 
     #[inline(always)]
-    pub fn push(&mut self, elem: Elem<'_>) {
+    pub(crate) fn push(&mut self, elem: Elem<'_>) {
         let dst = &mut self.dst[self.at..];
         self.count += 1;
         self.at += match (elem, dst.first_chunk_mut::<{ size_of::<Head>() + 1 }>()) {
@@ -61,7 +61,7 @@ impl<'a> Writer<'a> {
 
     /// Copies all encoded elements of `run`. Returns their number.
     #[inline(always)]
-    pub fn run(&mut self, mut run: &[u8]) -> usize {
+    pub(crate) fn run(&mut self, mut run: &[u8]) -> usize {
         let before = self.count;
         while !run.is_empty() {
             run = self.push_first(run);

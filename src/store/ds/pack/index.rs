@@ -5,8 +5,9 @@
 //!
 //! Invariants: the indexed elements are canonical and distinct.
 
+use redstart_base::hash::HashSeed;
+
 use super::{ForwardListpackRef, HEADER};
-use crate::base::hash::HashSeed;
 use crate::ds::element::{self, Elem, Pos};
 
 /// With fewer lookups or elements than this, searching the listpack linearly is faster than building a hash index.
@@ -97,8 +98,9 @@ impl<'a, const STEP: usize> Index<'a, STEP> {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
     use crate::ds::pack::ForwardListpack;
 
     #[test]

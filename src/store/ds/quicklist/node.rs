@@ -11,7 +11,8 @@
 
 use std::cell::Cell;
 
-use crate::base::lzf;
+use redstart_base::lzf;
+
 use crate::ds::arena::DefragContext;
 use crate::ds::buffer::{self, size_class};
 use crate::ds::element::{self, Elem, make_room};

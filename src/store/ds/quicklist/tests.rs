@@ -1,7 +1,8 @@
 //! Tests quicklists against a vector of strings, with various node limits.
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 
 fn random_string(rng: &mut Rng) -> Vec<u8> {
     match rng.below(8) {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 
 type Model = BTreeMap<u64, Vec<u8>>;
 

@@ -2,7 +2,7 @@
 //! point to no memory.
 
 use super::*;
-use crate::base::rng::Rng;
+use redstart_base::rng::Rng;
 use std::collections::{HashMap, HashSet};
 
 fn mix(mut x: u64) -> u64 {

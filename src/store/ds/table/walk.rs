@@ -7,8 +7,9 @@
 //!
 //! Counterpart in C Redis: `dictScan`, `dictNext`, `dictGetFairRandomKey`, `dictGetSomeKeys`, `dictGetStats`.
 
+use redstart_base::rng::Rng;
+
 use super::{Handle, Node, Table, lanes};
-use crate::base::rng::Rng;
 
 /// [`Table::random`] is unbiased as long as no bucket, including its overflow nodes, has more entries than this.
 const FAIR_CHAIN: u64 = 32;
@@ -40,7 +41,7 @@ pub(crate) struct BucketDraws(Option<[u64; 2]>);
 
 impl Table {
     /// Iterates over all handles in arbitrary order, prefetching the entries of each node.
-    pub fn iter(&self) -> Iter<'_> {
+    pub(crate) fn iter(&self) -> Iter<'_> {
         Iter { table: self, next_bucket: 0, node: None, lanes: 0 }
     }
 
@@ -82,7 +83,7 @@ impl Table {
     /// an interval, in which case some entries are returned twice. An entry has a fixed fraction and the cursor covers
     /// 0 to 1 without gaps, so an entry that stays in the table is returned at least once, however often the table is
     /// resized.
-    pub fn scan(&self, cursor: u64, mut f: impl FnMut(Handle)) -> u64 {
+    pub(crate) fn scan(&self, cursor: u64, mut f: impl FnMut(Handle)) -> u64 {
         if self.buckets == 0 {
             return 0;
         }
@@ -102,7 +103,7 @@ impl Table {
 
     /// Like [`Table::scan`], but returns no entry twice. If a merge has left the cursor inside a bucket's interval, this
     /// skips the entries to the left of the cursor. `rehash` is called only in that case.
-    pub fn scan_once(&self, cursor: u64, rehash: impl Fn(Handle) -> u64, mut f: impl FnMut(Handle)) -> u64 {
+    pub(crate) fn scan_once(&self, cursor: u64, rehash: impl Fn(Handle) -> u64, mut f: impl FnMut(Handle)) -> u64 {
         let is_inside = self.buckets > 0 && cursor & !self.bucket_mask(cursor) != 0;
         self.scan(cursor, |handle| {
             if !is_inside || rehash(handle).reverse_bits() >= cursor.reverse_bits() {
@@ -130,7 +131,7 @@ impl Table {
     /// bucket and one of `FAIR_CHAIN` positions until the position is occupied, which takes about five tries. There are
     /// two exceptions to uniformity: entries in longer chains (about one chain in 10^5) are slightly less likely, and a
     /// table that is nearly empty because resizing is paused falls back to the next non-empty bucket.
-    pub fn random(&self, mut rng: impl FnMut() -> u64) -> Option<Handle> {
+    pub(crate) fn random(&self, mut rng: impl FnMut() -> u64) -> Option<Handle> {
         if self.len == 0 {
             return None;
         }

@@ -25,9 +25,10 @@
 //!   `256 * bound[k + 1]`. That is fewer than 512 numbers, so no two share an index.
 //! * The position enters a slot of any level only after that slot has been cascaded completely.
 
+use redstart_base::rng::Rng;
+
 use super::pool::{Pool, Queue};
 use super::{Fired, HASH_MASK, SlotId};
-use crate::base::rng::Rng;
 
 const TICK_BITS: u32 = 4;
 const LEVEL_BITS: u32 = 8;

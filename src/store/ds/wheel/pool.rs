@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 pub(super) const CHUNK_RECORDS: usize = 15;
 /// The number of record chunks that the pool allocates together as one segment (32 KiB).

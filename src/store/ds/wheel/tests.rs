@@ -1,7 +1,7 @@
 //! Tests the wheel against a map of all scheduled records: each must fire once, on time and with its id.
 
 use super::*;
-use crate::base::rng::Rng;
+use redstart_base::rng::Rng;
 use std::collections::{BTreeMap, HashMap};
 
 const SECOND: i64 = 1_000;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 
 /// The model: a map of members to scores that can be listed in sorted set order.
 #[derive(Default)]

@@ -69,16 +69,16 @@ fn precedes(records: &Records, score: f64, record: Handle, other_score: f64, oth
 }
 
 impl Tree {
-    pub fn new() -> Tree {
+    pub(crate) fn new() -> Tree {
         Tree { root: Node::Leaf(Leaf::new()), len: 0 }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Adds a record that is not in the tree.
-    pub fn insert(&mut self, handle: Handle, records: &Records) {
+    pub(crate) fn insert(&mut self, handle: Handle, records: &Records) {
         if let Node::Leaf(leaf) = &mut self.root {
             if !leaf.is_full() {
                 let (score, member) = (records.score(handle), records.member(handle));
@@ -101,7 +101,7 @@ impl Tree {
     }
 
     /// Removes a record, which must be in the tree, and returns its handle.
-    pub fn remove(&mut self, target: Target<'_>, records: &Records) -> Handle {
+    pub(crate) fn remove(&mut self, target: Target<'_>, records: &Records) -> Handle {
         self.len -= 1;
         let handle = match &mut self.root {
             Node::Leaf(leaf) => leaf.remove(target.index_in(leaf)),
@@ -120,7 +120,7 @@ impl Tree {
 
     /// Returns the number of records that satisfy `below`, which must be true for a prefix of the records and false for
     /// the rest.
-    pub fn partition(&self, records: &Records, mut below: impl FnMut(f64, Handle) -> bool) -> usize {
+    pub(crate) fn partition(&self, records: &Records, mut below: impl FnMut(f64, Handle) -> bool) -> usize {
         let (mut node, mut rank) = (&self.root, 0);
         loop {
             match node {
@@ -135,7 +135,7 @@ impl Tree {
     }
 
     /// Finds a record by its score and member. Returns its leaf, its index in the leaf and its rank.
-    pub fn find(&self, record: Handle, score: f64, member: &[u8], records: &Records) -> (&Leaf, usize, usize) {
+    pub(crate) fn find(&self, record: Handle, score: f64, member: &[u8], records: &Records) -> (&Leaf, usize, usize) {
         let (mut node, mut rank) = (&self.root, 0);
         loop {
             match node {
@@ -167,12 +167,12 @@ impl Tree {
     }
 
     /// Calls `f` with every handle, in order.
-    pub fn for_each(&self, f: &mut impl FnMut(Handle)) {
+    pub(crate) fn for_each(&self, f: &mut impl FnMut(Handle)) {
         self.root.for_each(f);
     }
 
     /// Replaces the handle of a record with that of its relocated copy.
-    pub fn replace(&mut self, old: Handle, new: Handle, records: &Records) {
+    pub(crate) fn replace(&mut self, old: Handle, new: Handle, records: &Records) {
         let (score, member, mut node) = (records.score(old), records.member(old), &mut self.root);
         loop {
             match node {
@@ -194,7 +194,7 @@ impl Tree {
     }
 
     /// Estimates the heap usage in bytes from the estimated number of leaves.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         let entry = size_of::<f64>() + size_of::<Handle>() + size_of::<usize>() + size_of::<Node>();
         let inner = size_of::<Inner>() + FANOUT * entry;
         let leaves = self.leaves();
@@ -202,7 +202,7 @@ impl Tree {
     }
 
     /// Returns the approximate number of `free` calls needed to drop the tree.
-    pub fn blocks(&self) -> usize {
+    pub(crate) fn blocks(&self) -> usize {
         let leaves = self.leaves();
         leaves + inner_nodes(leaves) * 5
     }
@@ -547,7 +547,7 @@ impl Inner {
 #[cfg(test)]
 impl Tree {
     /// Panics if an invariant does not hold. Returns the fill factor of the leaves.
-    pub fn check(&self, records: &Records) -> f64 {
+    pub(crate) fn check(&self, records: &Records) -> f64 {
         let mut leaves = 0;
         let (len, _) = check_node(&self.root, records, &mut leaves);
         assert_eq!(len, self.len);

@@ -10,8 +10,9 @@
 //!
 //! Counterpart in C Redis: `db->hexpires` of 7.4, `hashTypeDbActiveExpireFields`.
 
+use redstart_base::millis::Millis;
+
 use super::{Db, Entries, ExpireIndex, HIDDEN_RETRY_MS, sweep};
-use crate::base::millis::Millis;
 use crate::ds::wheel::{Fired, SlotId, Wheel};
 use crate::keyspace::entry::{EntryRef, NewValue, RemovedValue};
 use crate::value::{Hash, InlineEncoding, Typed, Value, ValueRef};
@@ -181,8 +182,9 @@ impl Db {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::hash::HashSeed;
+
     use super::*;
-    use crate::base::hash::HashSeed;
     use crate::keyspace::db::STALE_FLOOR;
     use crate::keyspace::{Expire, ValueGuard};
     use crate::value::Limits;

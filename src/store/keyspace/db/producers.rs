@@ -9,8 +9,9 @@
 
 use std::collections::BTreeSet;
 
+use redstart_base::millis::Millis;
+
 use super::Db;
-use crate::base::millis::Millis;
 use crate::call::DbId;
 use crate::keyspace::Keyspace;
 use crate::keyspace::entry::NewValue;
@@ -77,7 +78,7 @@ impl Keyspace {
     }
 
     /// Returns true if any database has a stream whose producer state must be saved.
-    pub(crate) fn has_stream_producers(&self) -> bool {
+    pub fn has_stream_producers(&self) -> bool {
         self.dbs.iter().any(Db::has_stream_producers)
     }
 

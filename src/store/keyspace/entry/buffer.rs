@@ -10,8 +10,9 @@
 use std::mem::ManuallyDrop;
 use std::sync::Arc;
 
+use redstart_base::shared_bytes::{SHARED_MIN, SharedBuffer, SharedBytes};
+
 use super::RemovedValue;
-use crate::base::shared_bytes::{SHARED_MIN, SharedBuffer, SharedBytes};
 
 /// The size of the parts in an entry, in bytes.
 pub(super) const RAW_PARTS: usize = 24;

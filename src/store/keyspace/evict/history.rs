@@ -29,7 +29,7 @@ const MIN_CHUNK_BITS: u32 = 8;
 const GROWTH_PER_EVICTION: usize = 8;
 const MAX_BYTES_PER_KEY: usize = 2;
 
-pub(crate) struct History {
+pub struct History {
     /// The allocated part of the table. Each chunk has `1 << chunk_bits` slots.
     chunks: Vec<Box<[u8]>>,
     chunk_bits: u32,
@@ -123,14 +123,14 @@ impl History {
     }
 
     /// Frees the table if it is too large for `keys` keys. Pass 0 if no LFU eviction can take place.
-    pub(crate) fn trim(&mut self, keys: usize) {
+    pub fn trim(&mut self, keys: usize) {
         if self.slots + self.chunks.capacity() * size_of::<Box<[u8]>>() > keys * MAX_BYTES_PER_KEY {
             self.plan(0);
         }
     }
 
     /// Returns the heap usage in bytes.
-    pub(crate) fn memory(&self) -> usize {
+    pub fn memory(&self) -> usize {
         (self.chunks.len() << self.chunk_bits) + self.chunks.capacity() * size_of::<Box<[u8]>>()
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::millis::Millis;
+
 use super::*;
-use crate::base::millis::Millis;
 use crate::keyspace::{Expire, NewValue};
 
 const NOW: Millis = Millis(1_000_000_000);

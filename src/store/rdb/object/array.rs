@@ -10,8 +10,9 @@
 
 use std::io::Read;
 
+use redstart_base::num::IntBuf;
+
 use super::{Kind, check_element, require_unique};
-use crate::base::num::IntBuf;
 use crate::ds::element::Elem;
 use crate::rdb::format::array_tag;
 use crate::rdb::source::{Result, Source};

@@ -14,12 +14,13 @@
 
 use std::io::Read;
 
+use redstart_base::millis::Millis;
+use redstart_base::num::MAX_DECIMAL_LEN;
+
 use super::{
     DUPLICATE_ELEMENTS, ODD_ELEMENT_COUNT, PackedEncoding, check_element, initial_capacity, listpack, packed_groups,
     packed_pairs, require_unique,
 };
-use crate::base::millis::Millis;
-use crate::base::num::MAX_DECIMAL_LEN;
 use crate::ds::element::Elem;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;

@@ -20,12 +20,13 @@ pub(super) use template::Templates;
 
 use std::io::Read;
 
+use redstart_base::num::MAX_DECIMAL_LEN;
+
 use super::RdbErrorKind as Kind;
 use super::format::{Dialect, kind};
 use super::input::Observed;
 use super::packed;
 use super::source::{Result, Source};
-use crate::base::num::MAX_DECIMAL_LEN;
 use crate::ds::element::Elem;
 use crate::ds::listpack::Reader;
 use crate::value::{Limits, Typed, Value};

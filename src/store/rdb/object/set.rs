@@ -4,8 +4,9 @@
 
 use std::io::Read;
 
+use redstart_base::num::MAX_DECIMAL_LEN;
+
 use super::{PackedEncoding, each_string, initial_capacity, packed_elements, require_unique};
-use crate::base::num::MAX_DECIMAL_LEN;
 use crate::ds::element::Elem;
 use crate::ds::intset::Intset;
 use crate::rdb::RdbErrorKind as Kind;

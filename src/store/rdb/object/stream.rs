@@ -21,7 +21,8 @@
 
 use std::io::Read;
 
-use crate::base::num::MAX_DECIMAL_LEN;
+use redstart_base::num::MAX_DECIMAL_LEN;
+
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::source::{Result, Source};

@@ -17,8 +17,9 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
+use redstart_base::num::MAX_DECIMAL_LEN;
+
 use super::{PackedEncoding, check_element, each_string, initial_capacity, packed_elements, require_unique};
-use crate::base::num::MAX_DECIMAL_LEN;
 use crate::ds::element::Elem;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;

@@ -6,10 +6,11 @@
 
 use std::io::Read;
 
+use redstart_base::float;
+
 use super::{
     ODD_ELEMENT_COUNT, PackedEncoding, check_element, initial_capacity, listpack, packed_pairs, require_unique,
 };
-use crate::base::float;
 use crate::ds::element::Elem;
 use crate::ds::pack::ForwardListpack;
 use crate::rdb::RdbErrorKind as Kind;

@@ -1,7 +1,8 @@
 //! Tests with hand-built listpacks and ziplists, intact and corrupt, that cover every element encoding.
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 
 fn listpack_of(elements: &[&[u8]]) -> Vec<u8> {
     let mut bytes = vec![0; 4];

@@ -6,8 +6,9 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_base::rng::Rng;
+
 use super::signature::{BINS, CHANCE_BINS, Signature};
-use crate::base::rng::Rng;
 
 const MAX_CANDIDATES: usize = 256;
 /// One in this many values without a candidate becomes one.

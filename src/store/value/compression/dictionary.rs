@@ -5,9 +5,10 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_base::lz4::{DICTIONARY_MAX, IndexedDictionary};
+
 use super::Sizes;
 use super::signature::{Centroid, Signature};
-use crate::base::lz4::{DICTIONARY_MAX, IndexedDictionary};
 
 /// A dictionary is idle if none of this many latest values has chosen it.
 const IDLE_VALUES: u64 = 2048;

@@ -2,8 +2,9 @@
 //!
 //! The result is the same as from individual commands, but without a linear duplicate search for each field.
 
+use redstart_base::millis::Millis;
+
 use super::{Hash, ListpackEx, fits_packed_table, may_pack};
-use crate::base::millis::Millis;
 use crate::ds::element::{Elem, encoded_len};
 use crate::value::{DupFilter, Limits};
 

@@ -12,8 +12,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::hash::HashSeed;
-use crate::base::millis::Millis;
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+
 use crate::ds::arena::DefragContext;
 use crate::ds::dict::Dict;
 

@@ -17,8 +17,9 @@
 //! expiry   an empty string for no TTL, or an integer: ms after the bound
 //! ```
 
-use crate::base::hash::HashSeed;
-use crate::base::millis::Millis;
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+
 use crate::ds::element::{Elem, Pos};
 use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef, Index};
 

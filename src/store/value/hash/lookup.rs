@@ -2,9 +2,10 @@
 //!
 //! It returns the same results as [`HashRef`], but indexes a small hash to avoid a linear search for each field.
 
+use redstart_base::hash::HashSeed;
+use redstart_base::millis::Millis;
+
 use super::{HashRef, ListpackExRef};
-use crate::base::hash::HashSeed;
-use crate::base::millis::Millis;
 use crate::ds::element::Elem;
 use crate::ds::pack::Index;
 

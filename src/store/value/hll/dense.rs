@@ -109,8 +109,9 @@ mod avx2 {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     #[test]
     fn simd_matches_scalar_code() {

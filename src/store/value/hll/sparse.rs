@@ -221,8 +221,9 @@ fn join_neighbours(hll: &mut Vec<u8>, mut at: usize) {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     #[test]
     fn skip_eight_bytes_matches_decoding_the_runs() {

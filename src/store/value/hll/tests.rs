@@ -1,7 +1,8 @@
 //! Tests the sparse and dense encodings against each other and against corrupt input.
 
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::rng::Rng;
 
 const NO_LIMIT: usize = usize::MAX;
 

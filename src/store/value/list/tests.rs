@@ -1,8 +1,9 @@
 //! Tests lists against a vector while they grow, shrink and change encoding.
 
+use redstart_base::hash::HashSeed;
+use redstart_base::rng::Rng;
+
 use super::*;
-use crate::base::hash::HashSeed;
-use crate::base::rng::Rng;
 
 fn strings(list: ListRef<'_>, index: usize, towards: End) -> Vec<Vec<u8>> {
     let mut out = Vec::new();

@@ -43,7 +43,7 @@ impl LoadError {
     }
 
     /// Returns the error for an item that is missing or of another kind. `expected` is a phrase such as "a string".
-    pub(crate) fn expected(expected: &str) -> LoadError {
+    pub fn expected(expected: &str) -> LoadError {
         format!("expected {expected}").into()
     }
 }

@@ -3,8 +3,9 @@
 //! `DistinctMembers` deduplicates members by hash, borrowing them instead of copying. [`Lookup`] speeds up many
 //! membership tests on one set.
 
+use redstart_base::hash::HashSeed;
+
 use super::{MemberProbe, SetRef};
-use crate::base::hash::HashSeed;
 use crate::ds::element::Elem;
 use crate::ds::pack::Index;
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use redstart_base::hash::HashSeed;
+
 use super::*;
-use crate::base::hash::HashSeed;
 
 fn limits() -> Limits {
     Limits { set_max_intset_entries: 8, set_max_listpack_entries: 12, ..Limits::new(HashSeed::new(7)) }

@@ -59,9 +59,9 @@ impl Pending {
 pub struct Consumer {
     name: Box<[u8]>,
     /// The time of the consumer's last attempted read or claim, in Unix milliseconds.
-    pub seen_time: i64,
+    pub(crate) seen_time: i64,
     /// The time of the consumer's last successful read or claim, in Unix milliseconds. Negative if there was none.
-    pub active_time: i64,
+    pub(crate) active_time: i64,
     pub(super) pending: BTreeSet<StreamId>,
 }
 
@@ -124,7 +124,7 @@ impl Group {
         self.order.binary_search_by(|id| self.consumer(*id).name().cmp(name))
     }
 
-    pub fn find(&self, name: &[u8]) -> Option<ConsumerId> {
+    pub(crate) fn find(&self, name: &[u8]) -> Option<ConsumerId> {
         self.search(name).ok().map(|at| self.order[at])
     }
 
@@ -198,7 +198,7 @@ impl Group {
     }
 
     /// Estimates the heap usage in bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         /// The bytes per pending entry in the group's and the consumer's PEL together. Doubled, because ascending
         /// inserts leave the B-tree nodes half full.
         const PENDING: usize = (size_of::<StreamId>() * 2 + size_of::<Pending>()) * 2;

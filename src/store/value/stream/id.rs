@@ -4,7 +4,7 @@
 //!
 //! Counterpart in C Redis: `streamID`, `streamCompareID`, `streamGenericParseIDOrReply`.
 
-use crate::base::num;
+use redstart_base::num;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
@@ -22,7 +22,8 @@ impl StreamId {
     pub const MIN: StreamId = StreamId { ms: 0, seq: 0 };
     pub const MAX: StreamId = StreamId { ms: u64::MAX, seq: u64::MAX };
 
-    pub const fn new(ms: u64, seq: u64) -> StreamId {
+    #[cfg(test)]
+    pub(crate) const fn new(ms: u64, seq: u64) -> StreamId {
         StreamId { ms, seq }
     }
 
@@ -54,13 +55,13 @@ impl StreamId {
         bytes
     }
 
-    pub fn from_bytes(bytes: &[u8; 16]) -> StreamId {
+    pub(crate) fn from_bytes(bytes: &[u8; 16]) -> StreamId {
         let half = |i: usize| u64::from_be_bytes(bytes[i..i + 8].try_into().expect("half of sixteen bytes"));
         StreamId { ms: half(0), seq: half(8) }
     }
 
     /// Formats the id as `ms-seq` into `buf`.
-    pub fn format(self, buf: &mut IdBuf) -> &[u8] {
+    pub(crate) fn format(self, buf: &mut IdBuf) -> &[u8] {
         let mut digits = [0; num::MAX_DECIMAL_LEN];
         let ms = num::format_u64(self.ms, &mut digits);
         let dash = ms.len();

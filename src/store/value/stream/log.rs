@@ -53,11 +53,11 @@ pub enum TrimThreshold {
 /// The result of [`Log::trim`].
 #[derive(Debug, Default)]
 pub struct Trimmed {
-    pub removed: u64,
+    pub(crate) removed: u64,
     /// The removed nodes, if there are many, for the caller to free in the background.
-    pub garbage: Vec<Node>,
+    pub(crate) garbage: Vec<Node>,
     /// The individual acknowledgements and deletions performed for DELREF or ACKED.
-    pub steps: DeletionSteps,
+    pub(crate) steps: DeletionSteps,
 }
 
 impl Log {
@@ -145,7 +145,7 @@ impl Log {
         }
     }
 
-    pub fn contains(&self, id: StreamId) -> bool {
+    pub(crate) fn contains(&self, id: StreamId) -> bool {
         self.node_of(id).is_some_and(|node| node.find(id).is_some())
     }
 
@@ -378,7 +378,7 @@ impl Log {
     }
 
     /// Estimates the heap usage in bytes from a sample of nodes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         /// The bytes per element of the `sealed` map. Doubled, because ascending inserts leave the B-tree nodes half
         /// full.
         const SLOT: usize = size_of::<(StreamId, Box<Node>)>() * 2;

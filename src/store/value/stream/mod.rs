@@ -26,17 +26,18 @@ mod walk;
 
 use std::collections::BTreeMap;
 
-pub use group::{Consumer, ConsumerId, DELIVERIES_MAX, Group, Pending, UNKNOWN};
-pub use id::{IdArg, IdBuf, StreamId};
-pub use load::{GroupLoader, StreamLoader, StreamMeta};
-pub use log::{Log, TrimThreshold, Trimmed};
-pub use node::{Entry, Item, Node};
-pub use producers::{IdmpLimits, Producers};
-pub use refs::{Deletion, DeletionSteps, RefPolicy};
-pub use serialize::Reason;
-pub use walk::{Backward, Forward, Nodes};
+pub(crate) use group::{Consumer, ConsumerId, DELIVERIES_MAX, UNKNOWN};
+pub use group::{Group, Pending};
+pub(crate) use id::IdArg;
+pub use id::StreamId;
+pub(crate) use load::{StreamLoader, StreamMeta};
+pub(crate) use log::Log;
+pub use log::TrimThreshold;
+pub(crate) use node::{Entry, Node};
+pub(crate) use producers::{IdmpLimits, Producers};
+pub(crate) use refs::{Deletion, DeletionSteps, RefPolicy};
 
-use crate::base::millis::Millis;
+use redstart_base::millis::Millis;
 
 pub type Groups = BTreeMap<Box<[u8]>, Group>;
 
@@ -79,11 +80,11 @@ impl Stream {
     }
 
     /// Borrows the entries for reading and the groups for writing.
-    pub fn split(&mut self) -> (&Log, &mut Groups) {
+    pub(crate) fn split(&mut self) -> (&Log, &mut Groups) {
         (&self.body.log, &mut self.body.groups)
     }
 
-    pub fn producers(&self) -> Option<&Producers> {
+    pub(crate) fn producers(&self) -> Option<&Producers> {
         self.body.producers.as_deref()
     }
 
@@ -93,12 +94,12 @@ impl Stream {
     }
 
     /// Returns the producer state, creating it with the limits `defaults` if needed.
-    pub fn producers_or_create(&mut self, defaults: IdmpLimits) -> &mut Producers {
+    pub(crate) fn producers_or_create(&mut self, defaults: IdmpLimits) -> &mut Producers {
         self.body.producers.get_or_insert_with(|| Box::new(Producers::new(defaults)))
     }
 
     /// See [`Producers::expire`].
-    pub fn expire_producer_records(&mut self, now: Millis, budget: usize) -> usize {
+    pub(crate) fn expire_producer_records(&mut self, now: Millis, budget: usize) -> usize {
         self.body.producers.as_mut().map_or(0, |producers| producers.expire(now, budget))
     }
 
@@ -107,12 +108,8 @@ impl Stream {
         self.log().entries_after(group.last_id, Some(group.entries_read).filter(|read| *read != UNKNOWN))
     }
 
-    pub fn encoding(&self) -> &'static str {
-        "stream"
-    }
-
     /// Estimates the heap usage in bytes from a sample of nodes and groups.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         const SAMPLES: usize = 16;
         let sampled = self.groups().iter().take(SAMPLES).map(|(name, group)| name.len() + group.memory());
         let groups = sampled.sum::<usize>() * self.groups().len() / self.groups().len().clamp(1, SAMPLES);
@@ -120,7 +117,7 @@ impl Stream {
     }
 
     /// Returns the approximate number of `free` calls needed to drop the stream.
-    pub fn free_effort(&self) -> usize {
+    pub(crate) fn free_effort(&self) -> usize {
         /// The maximum number of consumer groups to examine. Each further group adds only 1 to the estimate, which is
         /// already high by then.
         const MAX_COUNTED_GROUPS: usize = 1024;

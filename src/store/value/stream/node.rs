@@ -76,21 +76,21 @@ impl Node {
         Node { first, last: first, live: 0, deleted: 0, entries_at, listpack, bytes }
     }
 
-    pub fn first(&self) -> StreamId {
+    pub(crate) fn first(&self) -> StreamId {
         self.first
     }
 
     /// Returns the number of live entries.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.live as usize
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.live == 0
     }
 
     /// Returns the heap usage in bytes.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         self.bytes.capacity()
     }
 
@@ -338,7 +338,7 @@ struct Head {
 pub struct Entry<'a> {
     pub id: StreamId,
     /// The number of fields.
-    pub fields: usize,
+    pub(crate) fields: usize,
     /// The node's master field names, or `None` if the entry stores its own names with the values.
     names: Option<&'a [u8]>,
     elements: &'a [u8],

@@ -12,8 +12,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, VecDeque};
 
+use redstart_base::millis::Millis;
+
 use super::id::StreamId;
-use crate::base::millis::Millis;
 
 /// The limits that XCFGSET and the `stream-idmp-*` directives set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,11 +25,11 @@ pub struct IdmpLimits {
 }
 
 impl IdmpLimits {
-    pub const DEFAULT: IdmpLimits = IdmpLimits { duration_secs: 100, max_size: 100 };
+    pub(crate) const DEFAULT: IdmpLimits = IdmpLimits { duration_secs: 100, max_size: 100 };
     /// The highest allowed values. The lowest is 1 for both.
-    pub const MAX: IdmpLimits = IdmpLimits { duration_secs: 86_400, max_size: 10_000 };
+    pub(crate) const MAX: IdmpLimits = IdmpLimits { duration_secs: 86_400, max_size: 10_000 };
 
-    pub fn are_valid(self) -> bool {
+    pub(crate) fn are_valid(self) -> bool {
         (1..=Self::MAX.duration_secs).contains(&self.duration_secs) && (1..=Self::MAX.max_size).contains(&self.max_size)
     }
 }
@@ -39,8 +40,8 @@ pub struct Producers {
     /// True if `limits` differed from the directives when they were set.
     has_own_limits: bool,
     /// The number of records ever added, and of duplicates ever rejected.
-    pub added: u64,
-    pub duplicates: u64,
+    pub(crate) added: u64,
+    pub(crate) duplicates: u64,
     by_name: BTreeMap<Box<[u8]>, Producer>,
     /// The producers' names, each with the time of its oldest record when the name was pushed.
     by_age: BinaryHeap<Reverse<(u64, Box<[u8]>)>>,
@@ -72,7 +73,7 @@ impl Producer {
 
 impl Producers {
     /// Creates a state without records that has the limits of the directives.
-    pub fn new(defaults: IdmpLimits) -> Producers {
+    pub(crate) fn new(defaults: IdmpLimits) -> Producers {
         Producers {
             limits: defaults,
             has_own_limits: false,
@@ -85,38 +86,38 @@ impl Producers {
         }
     }
 
-    pub fn limits(&self) -> IdmpLimits {
+    pub(crate) fn limits(&self) -> IdmpLimits {
         self.limits
     }
 
     /// Sets the limits and, as Redis does, removes all records. `defaults` are the limits of the directives.
-    pub fn set_limits(&mut self, limits: IdmpLimits, defaults: IdmpLimits) {
+    pub(crate) fn set_limits(&mut self, limits: IdmpLimits, defaults: IdmpLimits) {
         let (added, duplicates) = (self.added, self.duplicates);
         *self = Producers { has_own_limits: limits != defaults, added, duplicates, ..Producers::new(limits) };
     }
 
     /// Returns true if the state affects later commands. Otherwise it holds only statistics, which do not justify a
     /// file format that Redis 7.0 cannot read.
-    pub fn must_persist(&self) -> bool {
+    pub(crate) fn must_persist(&self) -> bool {
         self.has_own_limits || self.record_count > 0
     }
 
-    pub fn record_count(&self) -> usize {
+    pub(crate) fn record_count(&self) -> usize {
         self.record_count
     }
 
     /// Iterates over the producers in name order.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &Producer)> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &Producer)> {
         self.by_name.iter().map(|(name, producer)| (&**name, producer))
     }
 
     /// Returns the id of the entry that `producer` added with `iid`.
-    pub fn find(&self, producer: &[u8], iid: &[u8]) -> Option<StreamId> {
+    pub(crate) fn find(&self, producer: &[u8], iid: &[u8]) -> Option<StreamId> {
         self.by_name.get(producer)?.ids.get(iid).copied()
     }
 
     /// Adds a record. It replaces the producer's record with the same iid, or else its oldest if the producer is full.
-    pub fn insert(&mut self, name: &[u8], iid: &[u8], id: StreamId) {
+    pub(crate) fn insert(&mut self, name: &[u8], iid: &[u8], id: StreamId) {
         let producer = match self.by_name.get_mut(name) {
             Some(producer) => producer,
             None => {
@@ -141,7 +142,7 @@ impl Producers {
 
     /// Removes expired records, and the producers that they leave empty. Examines at most `budget` records and returns
     /// how many it examined.
-    pub fn expire(&mut self, now: Millis, budget: usize) -> usize {
+    pub(crate) fn expire(&mut self, now: Millis, budget: usize) -> usize {
         let Ok(newest_expired) = u64::try_from(now.0 - self.limits.duration_secs as i64 * 1000) else { return 0 };
         let mut steps = 0;
         while steps < budget && self.by_age.peek().is_some_and(|Reverse((ms, _))| *ms <= newest_expired) {
@@ -168,7 +169,7 @@ impl Producers {
     }
 
     /// Estimates the heap usage in bytes. Each name and iid is stored twice.
-    pub fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         let per_producer = size_of::<(Box<[u8]>, Producer)>() + size_of::<(u64, Box<[u8]>)>();
         let per_record = 2 * size_of::<Box<[u8]>>() + size_of::<StreamId>();
         size_of::<Producers>()

@@ -58,7 +58,7 @@ impl Stream {
 
     /// Deletes an entry and records the effects in `steps`. With DELREF, references are removed even if the entry no
     /// longer exists.
-    pub fn delete(&mut self, id: StreamId, refs: RefPolicy, steps: &mut DeletionSteps) -> Deletion {
+    pub(crate) fn delete(&mut self, id: StreamId, refs: RefPolicy, steps: &mut DeletionSteps) -> Deletion {
         if refs == RefPolicy::Drop {
             self.drop_references(id, steps);
         }
@@ -76,7 +76,7 @@ impl Stream {
     /// Like [`Log::trim`](super::Log::trim), but applies a reference policy. With ACKED, entries are checked
     /// individually regardless of `approx`, and entries after a referenced one may still be deleted. Only ACKED fills
     /// `deleted` in the returned steps.
-    pub fn trim(&mut self, refs: RefPolicy, threshold: TrimThreshold, approx: bool, limit: u64) -> Trimmed {
+    pub(crate) fn trim(&mut self, refs: RefPolicy, threshold: TrimThreshold, approx: bool, limit: u64) -> Trimmed {
         match refs {
             RefPolicy::Keep => self.log_mut().trim(threshold, approx, limit),
             RefPolicy::Drop if self.groups().values().all(|group| group.pending().is_empty()) => {

@@ -51,7 +51,7 @@ impl Node {
     }
 
     /// Returns true if releases disagree on the listpack of this node (see [`listpack::AMBIGUOUS_LENGTHS`]).
-    pub(crate) fn has_ambiguous_element(&self) -> bool {
+    pub fn has_ambiguous_element(&self) -> bool {
         let (mut at, end) = self.span();
         let mut is_found = listpack::has_ambiguous_element(self.names().1);
         while at < end && !is_found {

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::hash::HashSeed;
+use redstart_base::rng::Rng;
+
+use super::node::Item;
 use super::*;
-use crate::base::hash::HashSeed;
-use crate::base::rng::Rng;
 use crate::value::Limits;
 
 type Fields = Vec<Vec<u8>>;

@@ -12,7 +12,8 @@
 //! Invariants: [`read`] returns exactly the double that was passed to [`element`], except that -0 becomes 0 as in Redis
 //! 7.0. The output of `format` also parses back to that double.
 
-use crate::base::float::{parse_f64, plain_digits, write_f64};
+use redstart_base::float::{parse_f64, plain_digits, write_f64};
+
 use crate::ds::element::{DigitBuf, Elem};
 
 /// Integer scores up to this magnitude are stored as integers, which is visible in the output of ZSCAN.
@@ -157,8 +158,9 @@ pub(super) fn format<'a>(bytes: &[u8], buf: &'a mut FormatBuf) -> &'a [u8] {
 
 #[cfg(test)]
 mod tests {
+    use redstart_base::rng::Rng;
+
     use super::*;
-    use crate::base::rng::Rng;
 
     /// Encodes a score and checks the round trip. Returns the encoded length and the formatted score.
     fn round_trip(score: f64) -> (usize, String) {

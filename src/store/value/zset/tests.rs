@@ -1,7 +1,8 @@
 //! Tests that both sorted set encodings behave identically.
 
+use redstart_base::hash::HashSeed;
+
 use super::*;
-use crate::base::hash::HashSeed;
 
 fn limits() -> Limits {
     Limits::new(HashSeed::new(3))

@@ -6,10 +6,10 @@
 //!
 //! Counterpart in C Redis: none; `fuzzer_command_generator.c` in Valkey.
 
-use crate::base::rng::Rng;
-use crate::server::commands::specs;
-use crate::spec::syntax::{self, Argument, ArgumentType};
-use crate::spec::{ADMIN, BLOCKING, Group, Spec};
+use redstart_base::rng::Rng;
+use redstart_server::commands::specs;
+use redstart_store::spec::syntax::{self, Argument, ArgumentType};
+use redstart_store::spec::{ADMIN, BLOCKING, Group, Spec};
 
 /// The commands that the fuzzer may send in addition to those that access only the keyspace.
 const OTHER_ALLOWED: &str = "acl|cat acl|genpass acl|whoami client|getname client|id client|info client|list client|setname \

@@ -13,6 +13,8 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use redstart_base::slots::{Slot, SlotSet};
+
 use super::interrupt::StopRequest;
 use super::migration::Progress;
 use super::migration_job::{Job, LIST_JOBS};
@@ -20,8 +22,7 @@ use super::nodes::Node;
 use super::options::MigrationMethod;
 use super::output::{self, ProgressBar};
 use super::topology::Cluster;
-use crate::base::slots::{Slot, SlotSet};
-use crate::tools::cli::CliError;
+use crate::cli::CliError;
 
 /// The longest pause between two queries. The first pauses are shorter, because a small job takes milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);

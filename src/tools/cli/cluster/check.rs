@@ -7,12 +7,13 @@
 
 use std::collections::BTreeSet;
 
+use redstart_base::slots::{SLOTS, Slot, SlotSet};
+use redstart_coordination::repl::group::Report;
+
 use super::nodes::{Node, OpenSlot, ranges};
 use super::output;
 use super::topology::Cluster;
-use crate::base::slots::{SLOTS, Slot, SlotSet};
-use crate::repl::group::Report;
-use crate::tools::cli::CliError;
+use crate::cli::CliError;
 
 impl Cluster<'_> {
     pub fn info(&mut self) -> Result<(), CliError> {

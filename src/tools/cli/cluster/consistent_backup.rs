@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 use super::import_backup::{open_snapshot_link, snapshot_path};
 use super::nodes::Node;
 use super::output;
-use crate::tools::cli::client::Client;
-use crate::tools::cli::deployment::pause::{check_not_paused, pause, read_states};
-use crate::tools::cli::deployment::{Deployment, Failure, Info, TIMEOUT};
-use crate::tools::cli::options::Options;
-use crate::tools::cli::{CliError, snapshot};
-use crate::tools::printable;
+use crate::cli::client::Client;
+use crate::cli::deployment::pause::{check_not_paused, pause, read_states};
+use crate::cli::deployment::{Deployment, Failure, Info, TIMEOUT};
+use crate::cli::options::Options;
+use crate::cli::{CliError, snapshot};
+use crate::printable;
 
 const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(1);
 /// The longest wait for running saves and AOF rewrites. A master cannot fork again before they end.

@@ -11,15 +11,16 @@ use std::collections::BTreeSet;
 
 use std::collections::BTreeMap;
 
+use redstart_base::slots::{SLOTS, Slot, SlotSet};
+
 use super::members::require_empty_node;
 use super::nodes::Node;
 use super::output;
 use super::placement::host;
 use super::topology::Cluster;
-use crate::base::slots::{SLOTS, Slot, SlotSet};
-use crate::tools::cli::CliError;
-use crate::tools::cli::keys::field;
-use crate::tools::cli::options::Options;
+use crate::cli::CliError;
+use crate::cli::keys::field;
+use crate::cli::options::Options;
 
 pub fn run(options: &Options, addrs: &[&str]) -> Result<i32, CliError> {
     let replicas = options.cluster.replicas;

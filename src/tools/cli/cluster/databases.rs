@@ -5,9 +5,10 @@
 //!
 //! Counterpart in Valkey: the loops over `getDatabases` in `valkey-cli.c`.
 
+use redstart_base::slots::Slot;
+
 use super::nodes::Node;
-use crate::base::slots::Slot;
-use crate::tools::cli::CliError;
+use crate::cli::CliError;
 
 impl Node {
     /// Returns the databases that may have keys, in ascending order. Database 0 is always one of them.

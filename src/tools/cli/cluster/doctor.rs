@@ -8,17 +8,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use redstart_coordination::repl::group::{DataRank, Outage, Report, Voter, choose, outage_without};
+use redstart_store::metrics::info::Info;
+
 use super::nodes::{Node, NodeInfo, ranges};
 use super::topology::Cluster;
 use super::{output, placement, reshard};
-use crate::metrics::info::Info;
-use crate::repl::group::{DataRank, Outage, Report, Voter, choose, outage_without};
-use crate::tools::cli::CliError;
-use crate::tools::cli::keys::field;
-use crate::tools::cli::options::Options;
-use crate::tools::collector::{self, Settings};
-use crate::tools::default_user::{self, DefaultUser};
-use crate::tools::{replication_user, short_history};
+use crate::cli::CliError;
+use crate::cli::keys::field;
+use crate::cli::options::Options;
+use crate::collector::{self, Settings};
+use crate::default_user::{self, DefaultUser};
+use crate::{replication_user, short_history};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -12,12 +12,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::slots::{Slot, SlotSet};
+
 use super::migration::{MAX_BATCH_SLOTS, Progress, batch_len, no_errors};
 use super::nodes::{Node, OpenSlot, ranges};
 use super::output;
 use super::topology::Cluster;
-use crate::base::slots::{Slot, SlotSet};
-use crate::tools::cli::CliError;
+use crate::cli::CliError;
 
 /// The masters that claim one slot or have keys in it. Nodes are identified by their index in `Cluster::nodes`.
 struct SlotClaims {

@@ -7,19 +7,20 @@
 
 use std::path::Path;
 
+use redstart_base::errors::reason;
+use redstart_base::slots::Slot;
+use redstart_os::sys::files;
+
 use super::migration::{credentials, display_key};
 use super::nodes::{self, Node, OpenSlot, ranges};
 use super::topology::Cluster;
 use super::{consistent_backup, output};
-use crate::base::errors::reason;
-use crate::base::slots::Slot;
-use crate::sys::files;
-use crate::tools::cli::client::Client;
-use crate::tools::cli::keys::field;
-use crate::tools::cli::options::{Options, Protocol};
-use crate::tools::cli::reply::Reply;
-use crate::tools::cli::{CliError, ask_password, snapshot};
-use crate::tools::connection::Login;
+use crate::cli::client::Client;
+use crate::cli::keys::field;
+use crate::cli::options::{Options, Protocol};
+use crate::cli::reply::Reply;
+use crate::cli::{CliError, ask_password, snapshot};
+use crate::connection::Login;
 
 /// The server to import from, with its address as given on the command line.
 struct ImportSource {

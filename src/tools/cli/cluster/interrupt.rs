@@ -7,10 +7,10 @@ use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::{io, thread};
 
 use nix::sys::signal::{SigSet, Signal, raise};
+use redstart_base::errors::reason;
 
-use crate::base::errors::reason;
-use crate::tools::cli::CliError;
-use crate::tools::cli::stdio::eprint_line;
+use crate::cli::CliError;
+use crate::cli::stdio::eprint_line;
 
 /// Records whether the user has pressed Ctrl-C. The thread that receives the signal then closes the channel.
 pub struct StopRequest(Receiver<()>);

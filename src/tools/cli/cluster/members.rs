@@ -9,9 +9,9 @@
 use super::nodes::Node;
 use super::output;
 use super::topology::Cluster;
-use crate::tools::cli::CliError;
-use crate::tools::cli::keys::field;
-use crate::tools::cli::stdio::eprint_line;
+use crate::cli::CliError;
+use crate::cli::keys::field;
+use crate::cli::stdio::eprint_line;
 
 /// Returns an error if the node has keys or knows other nodes.
 pub fn require_empty_node(node: &mut Node) -> Result<(), CliError> {

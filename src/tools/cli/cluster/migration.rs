@@ -13,15 +13,16 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use redstart_base::quote;
+use redstart_base::resp::encode;
+use redstart_base::slots::Slot;
+
 use super::nodes::{Node, NodeInfo, no_error, split_addr};
 use super::output;
 use super::topology::Cluster;
-use crate::base::quote;
-use crate::base::slots::Slot;
-use crate::resp::encode;
-use crate::tools::cli::CliError;
-use crate::tools::cli::reply::Reply;
-use crate::tools::connection::Login;
+use crate::cli::CliError;
+use crate::cli::reply::Reply;
+use crate::connection::Login;
 
 /// The level of detail of the progress output.
 #[derive(Clone, Copy, PartialEq, Eq)]

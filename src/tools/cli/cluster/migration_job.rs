@@ -1,7 +1,8 @@
 //! One job of atomic slot migration, as CLUSTER GETSLOTMIGRATIONS reports it.
 
-use crate::base::slots::SlotSet;
-use crate::tools::cli::reply::Reply;
+use redstart_base::slots::SlotSet;
+
+use crate::cli::reply::Reply;
 
 pub const LIST_JOBS: [&[u8]; 2] = [b"CLUSTER", b"GETSLOTMIGRATIONS"];
 

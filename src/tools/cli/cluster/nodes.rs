@@ -6,14 +6,15 @@ use std::net::IpAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use redstart_base::resp::encode;
+use redstart_base::slots::{Slot, SlotSet};
+
 use super::output;
-use crate::base::slots::{Slot, SlotSet};
-use crate::resp::encode;
-use crate::tools::cli::CliError;
-use crate::tools::cli::client::Client;
-use crate::tools::cli::options::Options;
-use crate::tools::cli::reply::Reply;
-use crate::tools::connection::ResolvedAddr;
+use crate::cli::CliError;
+use crate::cli::client::Client;
+use crate::cli::options::Options;
+use crate::cli::reply::Reply;
+use crate::connection::ResolvedAddr;
 
 /// The timeout of a request. If a node is blocked for this long, the cluster will already have failed it over.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

@@ -2,7 +2,7 @@
 //!
 //! Counterpart in C Redis: `clusterManagerCommand`, and the related part of `parseOptions`.
 
-use crate::tools::cli::options::{parse_float, parse_int};
+use crate::cli::options::{parse_float, parse_int};
 
 /// How `reshard` and `rebalance` move slots.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -10,8 +10,9 @@
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
-use crate::base::errors::reason;
-use crate::tools::cli::CliError;
+use redstart_base::errors::reason;
+
+use crate::cli::CliError;
 
 fn write(text: &str) {
     let mut out = io::stdout().lock();

@@ -6,6 +6,8 @@
 //!
 //! Counterpart in C Redis: `clusterManagerCommandReshard`, `clusterManagerCommandRebalance`.
 
+use redstart_base::slots::{SLOTS, Slot, SlotSet};
+
 use super::atomic_migration::AtomicMigration;
 use super::interrupt::StopRequest;
 use super::migration::Progress;
@@ -13,9 +15,8 @@ use super::nodes::Node;
 use super::options::MigrationMethod;
 use super::output;
 use super::topology::Cluster;
-use crate::base::slots::{SLOTS, Slot, SlotSet};
-use crate::tools::cli::CliError;
-use crate::tools::cli::options::{parse_float, parse_int};
+use crate::cli::CliError;
+use crate::cli::options::{parse_float, parse_int};
 
 /// Chooses `count` slots to move and returns each with the index of its master. Every source contributes in proportion
 /// to its size, lowest slots first.

@@ -10,12 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use redstart_base::slots::Slot;
+
 use super::nodes::Node;
 use super::output;
-use crate::base::slots::Slot;
-use crate::tools::cli::CliError;
-use crate::tools::cli::options::Options;
-use crate::tools::cli::stdio::eprint_line;
+use crate::cli::CliError;
+use crate::cli::options::Options;
+use crate::cli::stdio::eprint_line;
 
 /// How long to wait for the nodes to agree. Nodes that can reach each other need only seconds.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,16 +12,16 @@ mod decoded;
 
 use std::time::Instant;
 
+use redstart_base::crc64;
+use redstart_store::value::hll;
+use redstart_store::value::stream::StreamId;
 use twox_hash::XxHash3_64;
 
-use crate::base::crc64;
-use crate::tools::cli::deployment::{
+use crate::cli::deployment::{
     ASSUMED_BYTES, Deployment, Failure, PIPELINE_BYTES, bytes_of, estimated_bytes, is_unknown, pipelines, text_of,
 };
-use crate::tools::cli::reply::Reply;
-use crate::tools::printable;
-use crate::value::hll;
-use crate::value::stream::StreamId;
+use crate::cli::reply::Reply;
+use crate::printable;
 
 /// The number of elements that all steps of one pipeline ask for together, unless each would get too few.
 const PIPELINE_ELEMENTS: usize = 16384;

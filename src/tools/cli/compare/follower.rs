@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::ScriptKeys;
-use crate::tools::cli::deployment::{Failure, Kind, Pair};
+use crate::cli::deployment::{Failure, Kind, Pair};
 
 /// The longest wait for a target that is a replica of the source.
 const REPLICA_WAIT: Duration = Duration::from_secs(10);

@@ -6,8 +6,8 @@
 
 use super::fingerprint::Mismatch;
 use super::{BusyKey, CANNOT_COMPARE};
-use crate::tools::cli::definitions::Class;
-use crate::tools::cli::escape::Charset;
+use crate::cli::definitions::Class;
+use crate::cli::escape::Charset;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Subject {

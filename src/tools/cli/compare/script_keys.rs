@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::{BusyKey, LARGE_KEY_BYTES, SUSPECT_BATCH_KEYS};
-use crate::tools::cli::deployment::{BATCH_KEYS, Batch, Deployment, Failure, PIPELINE_BYTES, estimated_bytes};
+use crate::cli::deployment::{BATCH_KEYS, Batch, Deployment, Failure, PIPELINE_BYTES, estimated_bytes};
 
 /// Further keys are only counted.
 const KEYS_MAX: usize = 1 << 20;

@@ -10,12 +10,13 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, ErrorKind};
 use std::time::{Duration, Instant};
 
-use crate::resp::{encode, reader};
-use crate::tools::cli::CliError;
-use crate::tools::cli::client::ConnectionError;
-use crate::tools::cli::reply::Reply;
-use crate::tools::connection::{self, Endpoint, Server, Session};
-use crate::tools::printable;
+use redstart_base::resp::{encode, reader};
+
+use crate::cli::CliError;
+use crate::cli::client::ConnectionError;
+use crate::cli::reply::Reply;
+use crate::connection::{self, Endpoint, Server, Session};
+use crate::printable;
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Half of the shortest `timeout` after which a server can close an idle connection.

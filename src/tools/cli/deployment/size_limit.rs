@@ -3,7 +3,7 @@
 //! Counterpart in C Redis: none.
 
 use super::{Deployment, Failure};
-use crate::tools::cli::escape::Charset;
+use crate::cli::escape::Charset;
 
 pub struct SizeLimit {
     bytes: u64,

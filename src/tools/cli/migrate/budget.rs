@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use super::Copier;
 use super::unverified::Unverified;
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::deployment::{Deployment, Failure, Pair};
-use crate::tools::cli::options::Options;
+use crate::cli::cluster::output;
+use crate::cli::deployment::{Deployment, Failure, Pair};
+use crate::cli::options::Options;
 
 const DEFAULT_LIMIT: Duration = Duration::from_secs(5);
 /// The round trips of a cutover, apart from those that copy and compare.

@@ -15,15 +15,15 @@ use super::method::{self, Method};
 use super::sentinels::{self, Monitoring};
 use super::writers::WriterWatch;
 use super::{ownership, slot_ranges};
-use crate::tools::cli::cluster::migration_job::{Job, LIST_JOBS};
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::definitions::{Class, Definitions};
-use crate::tools::cli::deployment::{
+use crate::cli::cluster::migration_job::{Job, LIST_JOBS};
+use crate::cli::cluster::output;
+use crate::cli::definitions::{Class, Definitions};
+use crate::cli::deployment::{
     Deployment, Failure, Info, Kind, Node, Pair, Version, bytes_of, is_unknown, pause, text_of,
 };
-use crate::tools::cli::options::Options;
-use crate::tools::connection::Endpoint;
-use crate::tools::printable;
+use crate::cli::options::Options;
+use crate::connection::Endpoint;
+use crate::printable;
 
 /// The memory that the source needs below `maxmemory`, for the replies to this program.
 pub const MEMORY_MARGIN: u64 = 8 << 20;

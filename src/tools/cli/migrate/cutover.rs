@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
+use redstart_base::errors::reason;
 
 use super::budget::Budget;
 use super::checks::{self, Plan};
@@ -23,13 +24,12 @@ use super::fence::{self, Fence};
 use super::method::Method;
 use super::unverified::Unverified;
 use super::{Copier, VerifiedCopy, durability, ownership, replicas};
-use crate::base::errors::reason;
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::definitions::{Command, MARKER_LIBRARY, words};
-use crate::tools::cli::deployment::pause::{ServerState, check_not_paused, pause, read_states};
-use crate::tools::cli::deployment::{Deployment, Failure, Kind, Node, Pair};
-use crate::tools::cli::options::Options;
-use crate::tools::cli::terminal::Interrupts;
+use crate::cli::cluster::output;
+use crate::cli::definitions::{Command, MARKER_LIBRARY, words};
+use crate::cli::deployment::pause::{ServerState, check_not_paused, pause, read_states};
+use crate::cli::deployment::{Deployment, Failure, Kind, Node, Pair};
+use crate::cli::options::Options;
+use crate::cli::terminal::Interrupts;
 
 const LONG_PAUSE: Duration = Duration::from_secs(24 * 3600);
 /// How long a server may take to answer just before and after the pause.

@@ -13,8 +13,8 @@ use super::checks::{Address, Plan};
 use super::durability::Durability;
 use super::method::Method;
 use super::replication;
-use crate::tools::cli::deployment::{Failure, Node, Pair, text_of};
-use crate::tools::connection::ResolvedAddr;
+use crate::cli::deployment::{Failure, Node, Pair, text_of};
+use crate::connection::ResolvedAddr;
 
 /// How long the target may take to save its data.
 const SAVE_WAIT: Duration = Duration::from_secs(30);

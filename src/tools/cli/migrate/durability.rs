@@ -6,8 +6,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Copier;
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::deployment::{Failure, Node, Pair};
+use crate::cli::cluster::output;
+use crate::cli::deployment::{Failure, Node, Pair};
 
 /// How long the target may take for its first snapshot of the copy.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(3600);

@@ -10,8 +10,8 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use super::spawn;
-use crate::tools::cli::deployment::{Deployment, Failure, Node, bytes_of};
-use crate::tools::cli::reply::Reply;
+use crate::cli::deployment::{Deployment, Failure, Node, bytes_of};
+use crate::cli::reply::Reply;
 
 const READ_INTERVAL: Duration = Duration::from_millis(5);
 /// The memory that the collected names may use, and the estimated overhead of each.

@@ -13,9 +13,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::link;
-use crate::tools::cli::definitions::{Command, words};
-use crate::tools::cli::deployment::{Deployment, Failure, Node, text_of};
-use crate::tools::connection::{Endpoint, Server};
+use crate::cli::definitions::{Command, words};
+use crate::cli::deployment::{Deployment, Failure, Node, text_of};
+use crate::connection::{Endpoint, Server};
 
 /// A `min-replicas-to-write` that no master reaches.
 const UNREACHABLE_REPLICAS: &str = "1000000";

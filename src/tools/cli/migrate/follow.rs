@@ -16,8 +16,8 @@ use nix::sys::termios::{FlushArg, tcflush};
 
 use super::cutover::{self, Outcome, is_readable};
 use super::{VerifiedCopy, checks, replicas};
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::deployment::{Failure, Kind};
+use crate::cli::cluster::output;
+use crate::cli::deployment::{Failure, Kind};
 
 const PROMPT: &str = "Following the source. Type 'cutover' to switch to the target, or press Ctrl-C to stop.";
 /// The columns of a terminal that are left for typing, before the status.

@@ -14,11 +14,12 @@ use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError};
 use std::time::{Duration, Instant};
 use std::{mem, thread};
 
+use redstart_base::resp::reader;
+
 use super::offsets::AckLimit;
 use super::spool::Spool;
-use crate::resp::reader;
-use crate::tools::cli::deployment::{Failure, Node, TIMEOUT};
-use crate::tools::{connection, printable};
+use crate::cli::deployment::{Failure, Node, TIMEOUT};
+use crate::{connection, printable};
 
 const READ_BYTES: usize = 128 << 10;
 /// The interval of the acknowledgements that keep the link open.

@@ -11,14 +11,15 @@ use std::io::{self, BufReader, Cursor, ErrorKind, Read};
 use std::sync::mpsc::{self, Receiver, Sender, SyncSender, TryRecvError};
 use std::time::{Duration, Instant};
 
+use redstart_base::resp::Argv;
+use redstart_store::rdb::{self, Item, RdbWarning, ReadOptions};
+
 use super::intake::{self, Intake, SyncHeader};
 use super::offsets::{self, CommandTime, Timeline};
 use super::spawn;
 use super::spool::Spool;
-use crate::rdb::{self, Item, RdbWarning, ReadOptions};
-use crate::resp::Argv;
-use crate::tools::cli::deployment::{Deployment, Failure};
-use crate::tools::cli::reply::Reply;
+use crate::cli::deployment::{Deployment, Failure};
+use crate::cli::reply::Reply;
 
 /// The name of the link in the master's CLIENT LIST.
 pub const CLIENT_NAME: &str = "redis-cli-stream";

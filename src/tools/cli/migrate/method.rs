@@ -10,10 +10,10 @@ use std::os::fd::{AsFd, AsRawFd};
 use nix::sys::socket::{SockaddrStorage, getsockname};
 
 use super::checks::{Address, MEMORY_MARGIN, Plan, clock_shift};
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::deployment::{Failure, Info, Node, Pair, Version, is_unknown, text_of};
-use crate::tools::cli::options::Options;
-use crate::tools::connection::{Endpoint, ResolvedAddr};
+use crate::cli::cluster::output;
+use crate::cli::deployment::{Failure, Info, Node, Pair, Version, is_unknown, text_of};
+use crate::cli::options::Options;
+use crate::connection::{Endpoint, ResolvedAddr};
 
 /// The ways to copy, in the order of preference.
 #[derive(Clone, Copy, PartialEq, Eq)]

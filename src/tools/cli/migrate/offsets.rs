@@ -8,8 +8,8 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use super::spawn;
-use crate::tools::cli::deployment::{Deployment, Failure, Info, Node};
-use crate::tools::connection::Server;
+use crate::cli::deployment::{Deployment, Failure, Info, Node};
+use crate::connection::Server;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// While a client waits for the replicas, the interval starts with this and doubles.

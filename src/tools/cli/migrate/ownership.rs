@@ -11,13 +11,13 @@
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
+use redstart_server::commands::specs;
+use redstart_store::spec::Flags;
 use twox_hash::XxHash3_64;
 
-use crate::server::commands::specs;
-use crate::spec::Flags;
-use crate::tools::cli::definitions::{Definitions, MARKER_LIBRARY};
-use crate::tools::cli::deployment::{Deployment, Failure, Info, Node, Pair, text_of};
-use crate::tools::cli::escape::Charset;
+use crate::cli::definitions::{Definitions, MARKER_LIBRARY};
+use crate::cli::deployment::{Deployment, Failure, Info, Node, Pair, text_of};
+use crate::cli::escape::Charset;
 
 const CLIENT_NAME_PREFIX: &str = "redis-cli-migration-";
 

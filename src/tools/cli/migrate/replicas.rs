@@ -8,9 +8,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Copier;
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::deployment::{Deployment, Failure, Info, Kind, Node, Pair, TIMEOUT};
-use crate::tools::connection::Endpoint;
+use crate::cli::cluster::output;
+use crate::cli::deployment::{Deployment, Failure, Info, Kind, Node, Pair, TIMEOUT};
+use crate::connection::Endpoint;
 
 /// The most bytes that a master gets before its replicas must catch up.
 const WINDOW_BYTES_MAX: u64 = 8 << 20;

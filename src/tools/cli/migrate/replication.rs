@@ -8,10 +8,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Copier, target};
-use crate::tools::cli::compare::Follower;
-use crate::tools::cli::deployment::{Failure, Node, Pair};
-use crate::tools::cli::progress::Progress;
-use crate::tools::connection::{Endpoint, Login};
+use crate::cli::compare::Follower;
+use crate::cli::deployment::{Failure, Node, Pair};
+use crate::cli::progress::Progress;
+use crate::connection::{Endpoint, Login};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Replication is given up after the link has shown an error at this many polls.

@@ -8,6 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
+use redstart_base::hash::HashSeed;
+use redstart_store::rdb::{self, ValueOwned, View};
+use redstart_store::value::{Limits, Value};
 use twox_hash::XxHash3_64;
 
 use super::Copier;
@@ -15,18 +18,15 @@ use super::checks::{self, MEMORY_MARGIN, Plan};
 use super::feed::Feed;
 use super::target::{ClearedTarget, copy_definitions};
 use super::writers::WriterWatch;
-use crate::base::hash::HashSeed;
-use crate::rdb::{self, ValueOwned, View};
-use crate::tools::cli::compare::Follower;
-use crate::tools::cli::deployment::{
+use crate::cli::compare::Follower;
+use crate::cli::deployment::{
     BATCH_KEYS, Deployment, Failure, Info, Kind, PIPELINE_BYTES, Pair, estimated_bytes, is_demoted, pipelines,
 };
-use crate::tools::cli::escape::Charset;
-use crate::tools::cli::options::Options;
-use crate::tools::cli::progress::Progress;
-use crate::tools::cli::reply::Reply;
-use crate::tools::printable;
-use crate::value::{Limits, Value};
+use crate::cli::escape::Charset;
+use crate::cli::options::Options;
+use crate::cli::progress::Progress;
+use crate::cli::reply::Reply;
+use crate::printable;
 
 /// The shortest time between two readings of the feeds.
 const FEED_INTERVAL: Duration = Duration::from_millis(50);

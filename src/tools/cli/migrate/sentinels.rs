@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::tools::cli::deployment::{Deployment, Failure, Info, Kind, Pair, text_of};
+use crate::cli::deployment::{Deployment, Failure, Info, Kind, Pair, text_of};
 
 const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 /// Each sentinel publishes a hello message every two seconds.

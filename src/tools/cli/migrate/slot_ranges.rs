@@ -5,10 +5,11 @@
 //!
 //! Counterpart in C Redis: none.
 
-use crate::base::slots::SlotSet;
-use crate::tools::cli::deployment::{Kind, Master, Pair};
-use crate::tools::connection::Endpoint;
-use crate::tools::printable;
+use redstart_base::slots::SlotSet;
+
+use crate::cli::deployment::{Kind, Master, Pair};
+use crate::connection::Endpoint;
+use crate::printable;
 
 /// Returns what the user must do so that scripts with undeclared keys can move, or `None` if they can already.
 pub fn advice(pair: &Pair<'_>) -> Option<String> {

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::{env, io, mem};
 
-use crate::sys::files;
+use redstart_os::sys::files;
 
 /// The size from which the newest bytes move into the file, and the size of the blocks that are read from it.
 const BLOCK_BYTES: usize = 256 << 10;

@@ -9,6 +9,10 @@ use std::collections::{BTreeMap, HashSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use redstart_base::num;
+use redstart_server::commands::specs;
+use redstart_store::call::Args;
+use redstart_store::spec::{Spec, Table, extract_keys};
 use twox_hash::XxHash3_64;
 
 use super::checks::Plan;
@@ -17,18 +21,14 @@ use super::offsets::CommandTime;
 use super::target::{self, ClearedTarget};
 use super::writers::WriterWatch;
 use super::{Copier, slot_ranges};
-use crate::base::num;
-use crate::call::Args;
-use crate::server::commands::specs;
-use crate::spec::{Spec, Table, extract_keys};
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::compare::{Follower, ScriptKeys};
-use crate::tools::cli::deployment::{
+use crate::cli::cluster::output;
+use crate::cli::compare::{Follower, ScriptKeys};
+use crate::cli::deployment::{
     BATCH_KEYS, Failure, Kind, PIPELINE_BYTES, Pair, TIMEOUT, Version, broadcast, is_demoted,
 };
-use crate::tools::cli::escape::Charset;
-use crate::tools::cli::progress::Progress;
-use crate::tools::printable;
+use crate::cli::escape::Charset;
+use crate::cli::progress::Progress;
+use crate::printable;
 
 const POLL_INTERVAL: Duration = Duration::from_micros(500);
 /// The longest wait for a snapshot to begin, while the master shows that it is alive.

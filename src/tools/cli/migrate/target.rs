@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use super::ownership;
 use super::replicas::{self, RECONNECT_WAIT, Throttle};
 use super::writers::{WriterWatch, other_writer};
-use crate::tools::cli::definitions::{self, Class, Definitions};
-use crate::tools::cli::deployment::{BATCH_KEYS, Deployment, Failure, Info, Node, Pair, SizeLimit, bytes_of};
-use crate::tools::cli::escape::Charset;
-use crate::tools::cli::reply::Reply;
-use crate::tools::printable;
+use crate::cli::definitions::{self, Class, Definitions};
+use crate::cli::deployment::{BATCH_KEYS, Deployment, Failure, Info, Node, Pair, SizeLimit, bytes_of};
+use crate::cli::escape::Charset;
+use crate::cli::reply::Reply;
+use crate::printable;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);

@@ -8,9 +8,9 @@
 use std::time::{Duration, Instant};
 
 use super::Copier;
-use crate::tools::cli::compare::{self, BusyKey, Report, ScriptKeys};
-use crate::tools::cli::deployment::{BATCH_KEYS, Failure, Pair};
-use crate::tools::cli::options::Options;
+use crate::cli::compare::{self, BusyKey, Report, ScriptKeys};
+use crate::cli::deployment::{BATCH_KEYS, Failure, Pair};
+use crate::cli::options::Options;
 
 /// The pause compares this many keys of scripts even if that takes long, because a script can give another result.
 const SCRIPT_KEYS_MIN: usize = 64;

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::ownership::{self, client_changes};
-use crate::tools::cli::deployment::{Deployment, Failure, Info};
+use crate::cli::deployment::{Deployment, Failure, Info};
 
 const REPLICA_WAIT: Duration = Duration::from_secs(2);
 /// A lost master takes its counter with it. The last check stands in for that counter for this long, which covers the

@@ -2,8 +2,8 @@
 //!
 //! Counterpart in C Redis: none.
 
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::options::Options;
+use crate::cli::cluster::output;
+use crate::cli::options::Options;
 
 #[derive(Default)]
 pub struct Counts {

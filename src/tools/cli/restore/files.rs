@@ -10,18 +10,19 @@ use std::io::{self, Seek};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 
-use crate::base::errors::reason;
-use crate::base::glob::{self, Case};
-use crate::base::num;
-use crate::base::slots::{Slot, SlotSet};
-use crate::rdb::{
+use redstart_base::errors::reason;
+use redstart_base::glob::{self, Case};
+use redstart_base::num;
+use redstart_base::slots::{Slot, SlotSet};
+use redstart_store::rdb::{
     Entry, FLUSHED_DB_FIELD, Item, ORIGIN_FIELD, RdbWarning, ReadOptions, Reader, SLOT_IMPORT_FIELD, Unsupported,
 };
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::definitions::Definitions;
-use crate::tools::cli::deployment::Failure;
-use crate::tools::cli::options::Options;
-use crate::tools::printable;
+
+use crate::cli::cluster::output;
+use crate::cli::definitions::Definitions;
+use crate::cli::deployment::Failure;
+use crate::cli::options::Options;
+use crate::printable;
 
 /// The length of the hexadecimal mark that ends a diskless transfer.
 const EOF_MARK_LEN: usize = 40;

@@ -8,17 +8,18 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use redstart_base::millis::Millis;
+use redstart_base::num;
+use redstart_store::rdb::{self, Entry, View};
+
 use super::counts::Counts;
 use super::files::SavedKey;
-use crate::base::millis::Millis;
-use crate::base::num;
-use crate::rdb::{self, Entry, View};
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::compare::{Fingerprint, Mismatch, Reader};
-use crate::tools::cli::deployment::{Deployment, Failure, SizeLimit, bytes_of};
-use crate::tools::cli::options::Options;
-use crate::tools::cli::reply::Reply;
-use crate::tools::printable;
+use crate::cli::cluster::output;
+use crate::cli::compare::{Fingerprint, Mismatch, Reader};
+use crate::cli::deployment::{Deployment, Failure, SizeLimit, bytes_of};
+use crate::cli::options::Options;
+use crate::cli::reply::Reply;
+use crate::printable;
 
 /// The estimated memory of the keys in one batch, unless a single key is larger.
 const BATCH_BYTES: u64 = 256 << 10;

@@ -5,11 +5,11 @@
 //!
 //! Counterpart in C Redis: none.
 
-use crate::tools::cli::cluster::output;
-use crate::tools::cli::definitions::{self, Class, Command, Definitions};
-use crate::tools::cli::deployment::{Deployment, Failure, Node};
-use crate::tools::cli::options::Options;
-use crate::tools::cli::reply::Reply;
+use crate::cli::cluster::output;
+use crate::cli::definitions::{self, Class, Command, Definitions};
+use crate::cli::deployment::{Deployment, Failure, Node};
+use crate::cli::options::Options;
+use crate::cli::reply::Reply;
 
 /// A text index can take this many times the memory of its documents.
 const INDEX_MEMORY_FACTOR: u64 = 8;

@@ -5,15 +5,15 @@
 
 use std::time::{Duration, Instant};
 
+use redstart_base::resp::reader::Element;
+use redstart_os::sys::clock::wall_us;
 use serde_json::{Value, json};
 
 use super::workers::Job;
-use crate::resp::reader::Element;
-use crate::sys::clock::wall_us;
-use crate::tools::connection::{Server, elements};
-use crate::tools::stat::info::{Info, part_number};
-use crate::tools::stat::printable::printable;
-use crate::tools::stat::sample::{Connection, string_reply};
+use crate::connection::{Server, elements};
+use crate::stat::info::{Info, part_number};
+use crate::stat::printable::printable;
+use crate::stat::sample::{Connection, string_reply};
 
 /// With `STEP_PAUSE`, this limits the scan to about 500 keys per second.
 const KEYS_PER_STEP: &[u8] = b"100";

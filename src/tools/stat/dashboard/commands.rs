@@ -8,15 +8,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
 
+use redstart_server::commands::specs;
+use redstart_store::spec::{Flags, Table};
 use serde_json::{Value, json};
 
-use crate::server::commands::specs;
-use crate::spec::{Flags, Table};
-use crate::tools::stat::durations::is_monitoring_command;
-use crate::tools::stat::fleet::Member;
-use crate::tools::stat::metrics::SamplePair;
-use crate::tools::stat::printable::printable;
-use crate::tools::stat::table::pair;
+use crate::stat::durations::is_monitoring_command;
+use crate::stat::fleet::Member;
+use crate::stat::metrics::SamplePair;
+use crate::stat::printable::printable;
+use crate::stat::table::pair;
 
 const WINDOW_S: f64 = 60.0;
 /// The number of commands that are reported for each server.
@@ -117,7 +117,7 @@ impl CommandTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tools::stat::metrics::tests::two_samples;
+    use crate::stat::metrics::tests::two_samples;
 
     const STATS: &str = "cmdstat_get:calls=100,usec=100 cmdstat_set:calls=20,usec=4000 cmdstat_info:calls=1,usec=9000 \
                          cmdstat_JSON.SET:calls=2,usec=2 cmdstat_xgroup|create:calls=2,usec=2 cmdstat_exec:calls=2,usec=2";

@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use serde_json::{Value, json};
 
 use super::commands::replicated_rate;
-use crate::tools::stat::fleet::Member;
-use crate::tools::stat::lag;
-use crate::tools::stat::metrics::SamplePair;
-use crate::tools::stat::table::pair;
+use crate::stat::fleet::Member;
+use crate::stat::lag;
+use crate::stat::metrics::SamplePair;
+use crate::stat::table::pair;
 
 /// The longest time range of the charts.
 const AGE_MAX_MS: u64 = 3_600_000;

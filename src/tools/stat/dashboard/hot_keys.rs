@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use redstart_base::resp::reader::Element;
 use serde_json::{Value, json};
 
 use super::workers::Job;
-use crate::resp::reader::Element;
-use crate::tools::connection::{Server, elements};
-use crate::tools::stat::printable::printable;
-use crate::tools::stat::sample::{Connection, list_field};
-use crate::tools::{STAT_HOTKEYS_RATIO, STAT_HOTKEYS_SECONDS};
+use crate::connection::{Server, elements};
+use crate::stat::printable::printable;
+use crate::stat::sample::{Connection, list_field};
+use crate::{STAT_HOTKEYS_RATIO, STAT_HOTKEYS_SECONDS};
 
 /// The time between two sessions, in which other users can start theirs.
 const REST: Duration = Duration::from_secs(25);

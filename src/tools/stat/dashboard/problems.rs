@@ -8,8 +8,8 @@
 use serde_json::{Value, json};
 
 use super::topology::{Failover, Group, Kind};
-use crate::tools::stat::fleet::Member;
-use crate::tools::stat::verdicts::{Level, current_problems};
+use crate::stat::fleet::Member;
+use crate::stat::verdicts::{Level, current_problems};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Severity {

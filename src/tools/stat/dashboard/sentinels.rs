@@ -4,12 +4,13 @@
 
 use std::time::Duration;
 
+use redstart_base::resp::reader::Element;
+
 use super::workers::Job;
-use crate::resp::reader::Element;
-use crate::tools::connection::{Server, elements};
-use crate::tools::stat::info::Info;
-use crate::tools::stat::sample::string_reply;
-use crate::tools::stat::sentinel::{SentinelConnection, records};
+use crate::connection::{Server, elements};
+use crate::stat::info::Info;
+use crate::stat::sample::string_reply;
+use crate::stat::sentinel::{SentinelConnection, records};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, VecDeque};
 use serde_json::{Value, json};
 
 use super::topology::{Group, Shard};
-use crate::tools::stat::fleet::Member;
-use crate::tools::stat::info::Info;
-use crate::tools::stat::metrics::format_span;
+use crate::stat::fleet::Member;
+use crate::stat::info::Info;
+use crate::stat::metrics::format_span;
 
 const EVENTS_MAX: usize = 200;
 /// Evictions count as stopped after this many seconds without one.

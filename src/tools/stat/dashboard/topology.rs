@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::sentinels::SentinelReport;
-use crate::tools::connection::Endpoint;
-use crate::tools::stat::fleet::Member;
-use crate::tools::stat::info::Info;
+use crate::connection::Endpoint;
+use crate::stat::fleet::Member;
+use crate::stat::info::Info;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {

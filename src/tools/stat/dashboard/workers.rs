@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, TrySendError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use crate::tools::connection::Server;
+use crate::connection::Server;
 
 /// The number of reports that a thread may queue between two updates.
 const QUEUE_LEN: usize = 64;

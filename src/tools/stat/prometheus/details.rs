@@ -5,11 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use redstart_base::resp::reader::Element;
+use redstart_store::metrics::info::{Info, part};
+use redstart_store::metrics::{Details, LatencySpike, MonitoredMaster, SlowlogSummary};
+
 use super::super::sample::{Connection, string_reply};
-use crate::metrics::info::{Info, part};
-use crate::metrics::{Details, LatencySpike, MonitoredMaster, SlowlogSummary};
-use crate::resp::reader::Element;
-use crate::tools::connection::elements;
+use crate::connection::elements;
 
 /// The commands, each with its subcommand, that a server does not know or does not permit.
 pub type Rejected = BTreeSet<[&'static str; 2]>;

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use super::cluster::SECOND_SHARD;
 use super::deployment::{ADDRESSES, Deployment, Loss, SENTINELS, SERVERS, connect, request, trace};

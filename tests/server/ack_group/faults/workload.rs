@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use super::cluster::{SECOND_SHARD, ask_for_slot_owner};
 use super::deployment::{Layout, SENTINELS, SERVERS, ask_for_master, connect, request};

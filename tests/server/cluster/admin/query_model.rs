@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use super::fixture::{LONG_TIMEOUT, close_slot, form_with, migrate, open_slot, slot_of};
 use crate::fixtures::nodes::Cluster;

@@ -1,6 +1,6 @@
 //! Recovery of earlier data in a cluster. `REDSTART_SEED=7` runs another seed.
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use super::fixture::{LONG_TIMEOUT, cli, form_from, form_with, slot_of, tool};
 use crate::fixtures::nodes::{Cluster, Node};

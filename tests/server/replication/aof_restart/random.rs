@@ -2,7 +2,7 @@
 //!
 //! `REDSTART_SEEDS=200` runs more seeds.
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use super::{assert_converges, replica_of, server};
 use crate::fixtures::nodes::{Node, copy_of};

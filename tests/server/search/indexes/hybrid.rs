@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use super::{CREATE, call, found, start, try_call};
 use crate::harness::{Client, Reply, Server, error, status, wait_until};

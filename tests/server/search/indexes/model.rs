@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use super::{call, start};
 use crate::harness::{Client, Reply};

@@ -3,7 +3,7 @@
 //! The index `i` follows random writes, and is asked for short pages. The index `plain` is built afterwards and asked
 //! for all matches, so it can skip no document. It sorts and groups by copies of the values that only the keys hold.
 
-use redstart::base::rng::Rng;
+use redstart_base::rng::Rng;
 
 use super::{CREATE as CREATE_SMALL, call, found, start};
 use crate::harness::{Client, Reply, status, wait_until};

@@ -13,7 +13,7 @@ mod replication;
 mod rule_mutations;
 mod scenarios;
 
-use redstart::sentinel::Replica;
+use redstart_coordination::sentinel::Replica;
 
 use super::world::{NAME, World, ip};
 use node::Restart;

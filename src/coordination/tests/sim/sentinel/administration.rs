@@ -1,6 +1,6 @@
 //! Routine administration of a Sentinel group: no step may lose data or cause a longer outage than in Redis.
 
-use redstart::base::millis::Millis;
+use redstart_base::millis::Millis;
 
 use super::world::{DOWN_AFTER, NAME, World};
 use super::{FAILOVER, assert_no_lost_writes, leased, lost_writes, recent_writes, seeds};

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redstart::sentinel::{Event, Sentinel};
+use redstart_coordination::sentinel::{Event, Sentinel};
 
 use super::world::NAME;
 

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::panic::catch_unwind;
 
-use redstart::sentinel::FailPoint::{self, *};
+use redstart_coordination::sentinel::FailPoint::{self, *};
 
 use super::*;
 use crate::rule_mutations::panic_message;

@@ -5,10 +5,10 @@
 //!
 //! Invariant: a replica has the data that its master had at their last contact.
 
-use redstart::base::ids::RunId;
-use redstart::base::millis::Millis;
-use redstart::base::rng::Rng;
-use redstart::sentinel::Lease;
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_coordination::sentinel::Lease;
 
 use super::rule_mutations;
 

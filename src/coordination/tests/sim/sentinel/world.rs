@@ -9,13 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::net::{IpAddr, Ipv4Addr};
 
-use redstart::base::ids::RunId;
-use redstart::base::millis::Millis;
-use redstart::base::quote;
-use redstart::base::rng::Rng;
-use redstart::resp::ReplyBuf;
-use redstart::sentinel::lease_command::LeaseCommand;
-use redstart::sentinel::{
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::quote;
+use redstart_base::resp::ReplyBuf;
+use redstart_base::rng::Rng;
+use redstart_coordination::sentinel::lease_command::LeaseCommand;
+use redstart_coordination::sentinel::{
     Action, Address, Certainty, Facts, Level, LinkEvent, LinkId, Sentinel, UNSAVED, config_file, hello_sender,
 };
 

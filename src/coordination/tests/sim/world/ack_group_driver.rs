@@ -11,9 +11,9 @@ mod transfers;
 
 use std::collections::BTreeSet;
 
-use redstart::ack_group::FailPoint;
-use redstart::cluster::ack_group::GroupContext;
-use redstart::cluster::{MYSELF, SLOTS, Slot};
+use redstart_coordination::cluster::ack_group::GroupContext;
+use redstart_coordination::cluster::{MYSELF, SLOTS, Slot};
+use redstart_coordination::repl::group::FailPoint;
 
 use super::World;
 use crate::sentinel::ack_group::node::{Entry, Node, Restart};

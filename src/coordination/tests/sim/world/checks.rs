@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redstart::base::ids::RunId;
-use redstart::cluster::voters::{ConfigVersion, Policy, VoterConfig, VoterId};
-use redstart::cluster::wire::{Body, ReconfigMsg};
-use redstart::cluster::{MYSELF, Message, Slot, To};
+use redstart_base::ids::RunId;
+use redstart_coordination::cluster::voters::{ConfigVersion, Policy, VoterConfig, VoterId};
+use redstart_coordination::cluster::wire::{Body, ReconfigMsg};
+use redstart_coordination::cluster::{MYSELF, Message, Slot, To};
 
 use super::excuses::Excuse;
 use super::{EPOCH, World};

@@ -5,13 +5,13 @@
 //!
 //! Invariant: a node that may resync partially has only writes that its master has too.
 
-use redstart::base::ids::RunId;
-use redstart::cluster::SlotSet;
-use redstart::cluster::data::LoadedFiles;
-use redstart::files::{
-    ClusterEvidence, DataSource, Evidence, Fingerprint, IncrSize, Position, PositionUpdate, RdbReplInfo,
-    ShutdownRecord, assess,
-};
+use redstart_base::ids::RunId;
+use redstart_coordination::cluster::SlotSet;
+use redstart_coordination::cluster::data::LoadedFiles;
+use redstart_coordination::repl::RdbReplInfo;
+use redstart_coordination::repl::freshness::{ClusterEvidence, DataSource, Evidence, PositionUpdate, assess};
+use redstart_coordination::repl::position::{IncrSize, Position};
+use redstart_coordination::repl::shutdown_record::{Fingerprint, ShutdownRecord};
 
 use super::World;
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redstart::cluster::manual_failover::{FailoverMode, TIMEOUT_MS};
+use redstart_coordination::cluster::manual_failover::{FailoverMode, TIMEOUT_MS};
 
 use super::{TICK, World};
 

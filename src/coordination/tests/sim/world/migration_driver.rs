@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use redstart::base::ids::RunId;
-use redstart::cluster::slot_migration::{Job, JobName, Progress, Signal, State, Step};
-use redstart::cluster::{Facts, MYSELF, SLOTS, Slot, SlotSet};
+use redstart_base::ids::RunId;
+use redstart_coordination::cluster::slot_migration::{Job, JobName, Progress, Signal, State, Step};
+use redstart_coordination::cluster::{Facts, MYSELF, SLOTS, Slot, SlotSet};
 
 use super::World;
 use crate::write_ledger::{Version, WriteLedger};

@@ -9,14 +9,14 @@
 use std::borrow::Cow;
 
 use memchr::memmem;
+use redstart_store::call::CmdError;
 
 use super::super::limits::Meter;
 use super::super::value::{lowercase, uppercase};
 use super::time::{self, DateTime};
 use super::{Evaluated, Node, Value};
-use crate::call::CmdError;
-use crate::modules::search::args::shown;
-use crate::modules::search::geo::Point;
+use crate::search::args::shown;
+use crate::search::geo::Point;
 
 /// The most elements that `split` returns.
 const MAX_SPLIT: usize = 1024;

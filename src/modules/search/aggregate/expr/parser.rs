@@ -5,10 +5,11 @@
 //!
 //! Invariants: every recursion passes through [`Parser::nested`], which limits the depth.
 
+use redstart_store::call::CmdError;
+
 use super::super::limits::{MAX_EXPRESSION_DEPTH, MAX_EXPRESSION_LEN};
 use super::{Expression, Function, Names, Node, Operator, Value};
-use crate::call::CmdError;
-use crate::modules::search::args::shown;
+use crate::search::args::shown;
 
 /// The operators and their precedences. A spelling comes before those that are a prefix of it.
 const OPERATORS: &[(&str, Operator, u8)] = &[

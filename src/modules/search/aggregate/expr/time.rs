@@ -6,8 +6,7 @@
 //! Invariants: a [`DateTime`] is less than a billion years from 1970, so no calculation overflows.
 
 use jiff::civil::date;
-
-use crate::base::date::utc_datetime;
+use redstart_base::date::utc_datetime;
 
 pub(super) const DAY: i64 = 86_400;
 /// An upper bound of the bytes that [`DateTime::format`] writes for each byte of a pattern.

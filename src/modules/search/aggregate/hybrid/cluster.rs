@@ -6,19 +6,20 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::codec::codec;
+use redstart_store::call::{Call, CmdError, CmdResult};
+
 use super::Fused;
 use super::fusion::Rankings;
 use super::request::HybridRequest;
-use crate::base::codec::codec;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::modules::context::Context;
-use crate::modules::search::aggregate::cluster::Fetch;
-use crate::modules::search::aggregate::{Meter, Row};
-use crate::modules::search::cluster::{Portion, QueryTask, SpreadIndex};
-use crate::modules::search::commands::best_matches;
-use crate::modules::search::deadline::{Deadline, TIMEOUT};
-use crate::modules::search::query::{QueryOptions, Totals};
-use crate::modules::shards::MALFORMED;
+use crate::context::Context;
+use crate::search::aggregate::cluster::Fetch;
+use crate::search::aggregate::{Meter, Row};
+use crate::search::cluster::{Portion, QueryTask, SpreadIndex};
+use crate::search::commands::best_matches;
+use crate::search::deadline::{Deadline, TIMEOUT};
+use crate::search::query::{QueryOptions, Totals};
+use crate::shards::MALFORMED;
 
 #[derive(Debug)]
 pub(super) enum Task {
@@ -111,4 +112,4 @@ pub(super) fn answer(
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(hybrid: Task);
+crate::samples::codec_samples!(hybrid: Task);

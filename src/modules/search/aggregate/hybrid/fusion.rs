@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use redstart_base::codec::codec;
+use redstart_store::call::CmdError;
+
 use super::request::{HybridRequest, Method, ScoreKind};
-use crate::base::codec::codec;
-use crate::call::CmdError;
-use crate::modules::search::aggregate::Meter;
-use crate::modules::search::query::{Ranking, TRUNCATED, VectorLimit};
-use crate::modules::search::schema::Metric;
+use crate::search::aggregate::Meter;
+use crate::search::query::{Ranking, TRUNCATED, VectorLimit};
+use crate::search::schema::Metric;
 
 /// The results of the two searches.
 #[derive(Debug, Default)]
@@ -121,4 +122,4 @@ impl Rankings {
 }
 
 #[cfg(test)]
-crate::base::samples::codec_samples!(hybrid: Rankings);
+crate::samples::codec_samples!(hybrid: Rankings);

@@ -4,15 +4,16 @@
 
 use std::ops::RangeBounds;
 
-use crate::base::num;
-use crate::call::{CmdError, CmdResult};
-use crate::keyspace::Keyspace;
-use crate::modules::search::aggregate::plan::{KEY, SCORE};
-use crate::modules::search::aggregate::request::{Request, Step};
-use crate::modules::search::args::{ArgCursor, bad_value, out_of_bounds, shown, unsupported};
-use crate::modules::search::query::{QueryOptions, VectorLimit, VectorQuery};
-use crate::modules::search::settings;
-use crate::modules::{self};
+use redstart_base::num;
+use redstart_store::call::{CmdError, CmdResult};
+use redstart_store::keyspace::Keyspace;
+
+use crate::configured;
+use crate::search::aggregate::plan::{KEY, SCORE};
+use crate::search::aggregate::request::{Request, Step};
+use crate::search::args::{ArgCursor, bad_value, out_of_bounds, shown, unsupported};
+use crate::search::query::{QueryOptions, VectorLimit, VectorQuery};
+use crate::search::settings;
 
 const DEFAULT_NEIGHBORS: usize = 10;
 const DEFAULT_WINDOW: usize = 20;
@@ -248,7 +249,7 @@ impl<'a> HybridRequest<'a> {
     /// Checks WINDOW and LIMIT against `search-max-search-results`, and adds the default LIMIT. In a cluster, only the
     /// coordinator does this, because its directives apply.
     pub(super) fn apply_result_limits(&mut self, ks: &Keyspace) -> CmdResult {
-        let max = modules::integer(ks, &settings::MAX_SEARCH_RESULTS) as usize;
+        let max = configured::integer(ks, &settings::MAX_SEARCH_RESULTS) as usize;
         let max_window = max.max(DEFAULT_WINDOW);
         if self.window > max_window {
             return Err(CmdError::text(format!("WINDOW exceeds maximum of {max_window}")));

@@ -3,16 +3,17 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use redstart_base::codec::Codec;
+use redstart_store::call::{Call, CmdError, CmdResult};
+
 use super::options::Request;
 use super::ranking::{Hit, SortValue};
 use super::{Results, TRUNCATED};
-use crate::base::codec::Codec;
-use crate::call::{Call, CmdError, CmdResult};
-use crate::modules::context::Context;
-use crate::modules::search::cluster::{Portion, QueryTask, SpreadIndex};
-use crate::modules::search::commands::Profile;
-use crate::modules::search::deadline::TIMEOUT;
-use crate::modules::shards::{MALFORMED, render};
+use crate::context::Context;
+use crate::search::cluster::{Portion, QueryTask, SpreadIndex};
+use crate::search::commands::Profile;
+use crate::search::deadline::TIMEOUT;
+use crate::shards::{MALFORMED, render};
 
 /// If a page starts at this offset or later, the masters first send only keys, and then the documents of the page.
 const MIN_OFFSET_FOR_KEYS_FIRST: usize = 64;
@@ -172,7 +173,7 @@ pub(super) fn answer(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::samples;
+    use crate::samples;
 
     samples::codec_samples!(search: SortValue);
 

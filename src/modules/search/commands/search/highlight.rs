@@ -10,16 +10,17 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use redstart_store::call::{CmdError, CmdResult};
+
 use super::options::Request;
 use super::passages::{MarkedText, Output, Summary, Tags};
-use crate::call::{CmdError, CmdResult};
-use crate::modules::search::args::ArgCursor;
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::document::{Document, FieldPath};
-use crate::modules::search::index::Index;
-use crate::modules::search::query::{QueryWords, TextField};
-use crate::modules::search::schema::{Definition, Field, FieldOptions, IndexOptions, KeyType};
-use crate::modules::search::text::Language;
+use crate::search::args::ArgCursor;
+use crate::search::deadline::Deadline;
+use crate::search::document::{Document, FieldPath};
+use crate::search::index::Index;
+use crate::search::query::{QueryWords, TextField};
+use crate::search::schema::{Definition, Field, FieldOptions, IndexOptions, KeyType};
+use crate::search::text::Language;
 
 /// The most bytes of tags and separators in one result. Long tags could otherwise multiply a text without bound.
 const MAX_ADDED_BYTES: usize = 64 << 20;

@@ -4,14 +4,16 @@
 
 use std::ops::Bound;
 
+use redstart_base::float;
+use redstart_store::call::{CmdError, CmdResult};
+use redstart_store::keyspace::Keyspace;
+
 use super::highlight::HighlightOptions;
-use crate::base::float;
-use crate::call::{CmdError, CmdResult};
-use crate::keyspace::Keyspace;
-use crate::modules::search::args::{ArgCursor, bad_value, shown};
-use crate::modules::search::geo::Circle;
-use crate::modules::search::query::{FieldFilter, QueryOptions};
-use crate::modules::search::settings;
+use crate::configured;
+use crate::search::args::{ArgCursor, bad_value, shown};
+use crate::search::geo::Circle;
+use crate::search::query::{FieldFilter, QueryOptions};
+use crate::search::settings;
 
 /// The most names after RETURN, and the most FILTER and GEOFILTER options.
 const MAX_LISTED_FIELDS: usize = 4096;
@@ -50,7 +52,7 @@ impl<'a> Request<'a> {
     }
 
     pub(super) fn parse(ks: &Keyspace, words: &'a [&'a [u8]]) -> Result<Request<'a>, CmdError> {
-        let limit = crate::modules::integer(ks, &settings::MAX_SEARCH_RESULTS) as usize;
+        let limit = configured::integer(ks, &settings::MAX_SEARCH_RESULTS) as usize;
         let mut request = Request::new(QueryOptions::new(ks), limit.min(10));
         let mut args = ArgCursor::new(words);
         while args.peek().is_some() {

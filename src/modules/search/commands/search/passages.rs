@@ -9,10 +9,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use crate::modules::search::chinese;
-use crate::modules::search::query::{OperandId, QueryWords, TextField};
-use crate::modules::search::schema::Definition;
-use crate::modules::search::text::{self, Language, MIN_STEMMED_BYTES};
+use crate::search::chinese;
+use crate::search::query::{OperandId, QueryWords, TextField};
+use crate::search::schema::Definition;
+use crate::search::text::{self, Language, MIN_STEMMED_BYTES};
 
 /// The bytes that one word of LEN stands for. With this value, passages are as long as those of RediSearch.
 const BYTES_PER_WORD: usize = 6;

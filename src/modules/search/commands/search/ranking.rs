@@ -15,15 +15,15 @@ use roaring::RoaringBitmap;
 
 use super::options::Request;
 use super::{Results, Source};
-use crate::modules::search::deadline::Deadline;
-use crate::modules::search::document::FieldValue;
-use crate::modules::search::index::prefetch::{Prefetching, RecordPart};
-use crate::modules::search::index::ranges::number_key;
-use crate::modules::search::index::record::SortString;
-use crate::modules::search::index::{DocId, FieldContents};
-use crate::modules::search::query::ScoreBounds;
-use crate::modules::search::schema::{FieldKind, FieldOptions, KeyType};
-use crate::modules::search::text::folded;
+use crate::search::deadline::Deadline;
+use crate::search::document::FieldValue;
+use crate::search::index::prefetch::{Prefetching, RecordPart};
+use crate::search::index::ranges::number_key;
+use crate::search::index::record::SortString;
+use crate::search::index::{DocId, FieldContents};
+use crate::search::query::ScoreBounds;
+use crate::search::schema::{FieldKind, FieldOptions, KeyType};
+use crate::search::text::folded;
 
 /// A query that has timed out still ranks this many of the documents that it has found.
 const MIN_RANKED: usize = 128;

@@ -4,13 +4,14 @@
 
 use std::borrow::Cow;
 
+use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_store::keyspace::ValueBuf;
+
 use super::options::Request;
 use super::ranking::{Hit, SortValue};
 use super::{Results, Source};
-use crate::keyspace::ValueBuf;
-use crate::modules::search::document::{Document, FieldPath, format_number};
-use crate::modules::search::schema::{FieldOptions, KeyType};
-use crate::resp::{Proto, ReplyBuf};
+use crate::search::document::{Document, FieldPath, format_number};
+use crate::search::schema::{FieldOptions, KeyType};
 
 type Fields<'a> = Vec<(Cow<'a, [u8]>, Option<Cow<'a, [u8]>>)>;
 

@@ -7,11 +7,12 @@
 
 use std::ops::Range;
 
+use redstart_store::call::CmdError;
+
 use super::{Parsed, Parser, combine, phrase_of};
-use crate::call::CmdError;
-use crate::modules::search::chinese;
-use crate::modules::search::query::tree::{FieldMask, Kind, Node, Pattern, Substring};
-use crate::modules::search::text::Language;
+use crate::search::chinese;
+use crate::search::query::tree::{FieldMask, Kind, Node, Pattern, Substring};
+use crate::search::text::Language;
 
 /// The weight of a substring, which is so low that every match of whole words ranks higher.
 const PARTIAL_WEIGHT: f64 = 1e-6;

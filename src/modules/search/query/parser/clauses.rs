@@ -4,15 +4,16 @@
 
 use std::ops::Bound;
 
+use redstart_base::{float, num};
+use redstart_store::call::CmdError;
+
 use super::{FieldName, Parser};
-use crate::base::{float, num};
-use crate::call::CmdError;
-use crate::modules::search::args::{find_keyword, is_keyword, shown, unsupported};
-use crate::modules::search::geo::Circle;
-use crate::modules::search::query::lexer::{Token, unescape};
-use crate::modules::search::query::tree::{Kind, Node, Pattern, VectorClause, VectorLimit};
-use crate::modules::search::schema::{FieldKind, FieldOptions, VectorSpec};
-use crate::modules::search::text::folded;
+use crate::search::args::{find_keyword, is_keyword, shown, unsupported};
+use crate::search::geo::Circle;
+use crate::search::query::lexer::{Token, unescape};
+use crate::search::query::tree::{Kind, Node, Pattern, VectorClause, VectorLimit};
+use crate::search::schema::{FieldKind, FieldOptions, VectorSpec};
+use crate::search::text::folded;
 
 pub(super) const NEEDS_INDEX_EMPTY: CmdError =
     CmdError::Fixed("Use `INDEXEMPTY` in field creation in order to index and query for empty strings");

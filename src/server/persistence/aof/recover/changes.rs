@@ -6,17 +6,18 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::ops::Range;
 
+use redstart_base::errors::reason;
+use redstart_base::num;
+use redstart_store::aof::timeline::{GAP, Position};
+use redstart_store::aof::{Chunk, ReadError, Reader};
+use redstart_store::call::Args;
+use redstart_store::config::Config;
+
 use super::generation::{AofFile, Generation};
 use super::printer::{ChangesFormat, Printer};
 use super::scan::{AofFiles, Selection};
 use super::{NO_PERIODS, Point, describe_flush, local_time};
-use crate::aof::timeline::{GAP, Position};
-use crate::aof::{Chunk, ReadError, Reader};
-use crate::base::errors::reason;
-use crate::base::num;
-use crate::call::Args;
-use crate::config::Config;
-use crate::server::exec::registry::Registry;
+use crate::exec::registry::Registry;
 
 pub struct ChangesOptions {
     pub from: Option<Point>,

@@ -4,23 +4,24 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use redstart_base::errors::reason;
+use redstart_base::millis::Millis;
+use redstart_base::progress::{Amount, ProgressLog, human};
+use redstart_os::sys::{alloc, clock, files};
+use redstart_store::aof::timeline::FlushScope;
+use redstart_store::aof::{Chunk, Reader};
+use redstart_store::call::DbId;
+use redstart_store::keyspace::{Keyspace, Removal};
+use redstart_store::rdb;
+
 use super::super::replay::Replay;
 use super::generation::{AofFile, Generation};
 use super::{RecoveryPoint, print_line};
-use crate::aof::timeline::FlushScope;
-use crate::aof::{Chunk, Reader};
-use crate::base::errors::reason;
-use crate::base::millis::Millis;
-use crate::base::progress::{Amount, ProgressLog, human};
-use crate::call::DbId;
-use crate::keyspace::{Keyspace, Removal};
-use crate::rdb;
-use crate::server::Server;
-use crate::server::persistence::DataSource;
-use crate::server::persistence::load::read_options;
-use crate::server::persistence::load::{LoadAbort, LoadMode};
-use crate::server::persistence::rdb::Snapshot;
-use crate::sys::{alloc, clock, files};
+use crate::Server;
+use crate::persistence::DataSource;
+use crate::persistence::load::read_options;
+use crate::persistence::load::{LoadAbort, LoadMode};
+use crate::persistence::rdb::Snapshot;
 
 /// Expired keys stay, because they may have been valid at the time of the recovery point.
 const LOAD_MODE: LoadMode =

@@ -5,18 +5,19 @@ use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use redstart_base::errors::reason;
+use redstart_base::num;
+use redstart_os::sys::file_lock::{FileLock, LockError, LockMode};
+use redstart_os::sys::{clock, files};
+use redstart_store::aof::timeline::{Event, Position, Scanner};
+use redstart_store::aof::{Checksums, Manifest, ReadError, Reader, Verifier};
+use redstart_store::config::Config;
+use redstart_store::rdb::{self, Item, ReadOptions};
+
 use super::super::dir::file_name;
 use super::super::load::zero_tail_start;
 use super::super::{checksum_path, history};
-use crate::aof::timeline::{Event, Position, Scanner};
-use crate::aof::{Checksums, Manifest, ReadError, Reader, Verifier};
-use crate::base::errors::reason;
-use crate::base::num;
-use crate::config::Config;
-use crate::rdb::{self, Item, ReadOptions};
-use crate::server::persistence::sync::validate_rdb;
-use crate::sys::file_lock::{FileLock, LockError, LockMode};
-use crate::sys::{clock, files};
+use crate::persistence::sync::validate_rdb;
 
 /// The longest time, in seconds, from a timestamp annotation to the write of its commands.
 const MAX_WRITE_DELAY: i64 = 3;

@@ -22,14 +22,14 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use jiff::tz::{Offset, TimeZone};
+use redstart_base::date::ZonedTime;
+use redstart_os::sys::clock;
+use redstart_os::sys::log::local_offset;
+use redstart_store::aof::timeline::{Flush, FlushScope, FullSync, Position, Timeline};
+use redstart_store::config::Config;
+use redstart_store::rdb::FLUSHED_DB_FIELD;
 
-use crate::aof::timeline::{Flush, FlushScope, FullSync, Position, Timeline};
-use crate::base::date::ZonedTime;
-use crate::config::Config;
-use crate::rdb::FLUSHED_DB_FIELD;
-use crate::server::Server;
-use crate::sys::clock;
-use crate::sys::log::local_offset;
+use crate::Server;
 use scan::Selection;
 
 const SECONDS_PER_HOUR: i64 = 3600;

@@ -5,14 +5,15 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, StdoutLock, Write};
 
+use redstart_base::escape::Charset;
+use redstart_base::glob::{self, Case};
+use redstart_base::resp::{Argv, encode};
+use redstart_os::sys::terminal;
+use redstart_store::call::Args;
+use redstart_store::spec::{Spec, extract_keys};
+
 use super::local_time;
-use crate::base::escape::Charset;
-use crate::base::glob::{self, Case};
-use crate::call::Args;
-use crate::resp::{Argv, encode};
-use crate::server::exec::registry::Registry;
-use crate::spec::{Spec, extract_keys};
-use crate::sys::terminal;
+use crate::exec::registry::Registry;
 
 const UNKNOWN_TIME: &str = "unknown time";
 

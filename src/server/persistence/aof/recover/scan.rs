@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use redstart_os::sys::clock;
+use redstart_store::aof::timeline::{Event, Position, Scanner, Timeline};
+use redstart_store::config::Config;
+
 use super::generation::{Generation, Predecessor};
-use crate::aof::timeline::{Event, Position, Scanner, Timeline};
-use crate::config::Config;
-use crate::sys::clock;
 
 /// The time between two progress lines.
 const PROGRESS_NS: u64 = 3_000_000_000;

@@ -4,14 +4,15 @@
 //!
 //! Counterpart in C Redis: none.
 
+use redstart_base::crc64;
+use redstart_base::millis::Millis;
+use redstart_store::rdb::{self, PayloadError, ReadOptions};
+use redstart_store::value::module::ItemWriter;
+use redstart_store::value::stream::StreamId;
+use redstart_store::value::{DigitBuf, Elem, HashRef, Stream, ValueRef, View};
+
 use super::{Expiry, Fingerprint, HLL_BYTES_MAX, add, hash, hash_float, hash_hyperloglog, hash_reply, hash_string};
-use crate::base::crc64;
-use crate::base::millis::Millis;
-use crate::rdb::{self, PayloadError, ReadOptions};
-use crate::tools::cli::reply::Reply;
-use crate::value::module::ItemWriter;
-use crate::value::stream::StreamId;
-use crate::value::{DigitBuf, Elem, HashRef, Stream, ValueRef, View};
+use crate::cli::reply::Reply;
 
 impl Fingerprint {
     /// Returns the fingerprint that a saved key has at the time `now`, by which the key or its fields may have expired.

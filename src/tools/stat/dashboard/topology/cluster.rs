@@ -6,10 +6,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::escape::without_info_separators;
+
 use super::{Failover, Group, Instance, Kind, Quorum, Shard, sync_obstacle};
-use crate::base::escape::without_info_separators;
-use crate::tools::stat::fleet::Member;
-use crate::tools::stat::sample::{Cluster, Node, Sample};
+use crate::stat::fleet::Member;
+use crate::stat::sample::{Cluster, Node, Sample};
 
 /// One node's description of its cluster.
 struct View<'a> {

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use super::{Failover, Group, Instance, Kind, Shard, address, last_info, sync_obstacle};
-use crate::tools::stat::fleet::Member;
-use crate::tools::stat::info::{Info, part};
+use crate::stat::fleet::Member;
+use crate::stat::info::{Info, part};
 
 /// A server that has reported its role.
 struct Known<'a> {

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use super::{Failover, Group, Instance, Kind, Quorum, Shard, address, last_info, sync_obstacle};
-use crate::tools::stat::dashboard::sentinels::{MonitoredMaster, SentinelReport};
-use crate::tools::stat::fleet::Member;
-use crate::tools::stat::info::Info;
+use crate::stat::dashboard::sentinels::{MonitoredMaster, SentinelReport};
+use crate::stat::fleet::Member;
+use crate::stat::info::Info;
 
 /// One sentinel's description of one master.
 struct View<'a> {

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redstart::ack_group::Term;
+use redstart_coordination::repl::group::Term;
 
 #[derive(Default)]
 pub struct Ledger {

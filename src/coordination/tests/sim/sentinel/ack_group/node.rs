@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use redstart::ack_group::{Group, Hello, Marker, NodeId, Record, Store};
-use redstart::base::ids::RunId;
-use redstart::base::millis::Millis;
-use redstart::base::rng::Rng;
-use redstart::files::{
-    DataSource, Evidence, Fingerprint, GroupEvidence, GroupShutdown, RdbReplInfo, ShutdownRecord, assess,
-};
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::rng::Rng;
+use redstart_coordination::repl::RdbReplInfo;
+use redstart_coordination::repl::freshness::{DataSource, Evidence, GroupEvidence, GroupShutdown, assess};
+use redstart_coordination::repl::group::{Group, Hello, Marker, NodeId, Record, Store};
+use redstart_coordination::repl::shutdown_record::{Fingerprint, ShutdownRecord};
 
 #[derive(Clone, Debug)]
 pub enum Entry {

@@ -3,13 +3,13 @@
 //! The `Group` core makes the decisions, and this model executes its actions. Only a master can run without the
 //! directive, and every write reaches the AOF at once.
 
-use redstart::ack_group::{
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_base::resp::ReplyBuf;
+use redstart_base::rng::Rng;
+use redstart_coordination::repl::group::{
     Access, FailPoint, Follower, Group, GroupAction, LeaderFacts, NodeId, Promotion, Refusal, Term, parse,
 };
-use redstart::base::ids::RunId;
-use redstart::base::millis::Millis;
-use redstart::base::rng::Rng;
-use redstart::resp::ReplyBuf;
 
 use super::super::server::PORT;
 use super::super::world::{ip, machine};

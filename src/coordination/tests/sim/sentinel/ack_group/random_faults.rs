@@ -15,8 +15,8 @@
 
 use std::collections::BTreeSet;
 
-use redstart::ack_group::FailPoint;
-use redstart::sentinel::SimulatedFailure;
+use redstart_coordination::repl::group::FailPoint;
+use redstart_coordination::sentinel::SimulatedFailure;
 
 use super::super::seeds;
 use super::super::world::{NAME, World};

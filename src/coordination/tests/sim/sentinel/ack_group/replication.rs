@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use redstart::ack_group::{Hello, Record};
-use redstart::base::ids::RunId;
-use redstart::base::millis::Millis;
+use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
+use redstart_coordination::repl::group::{Hello, Record};
 
 use super::node::{Dataset, Entry, FullSync, Handover, Link, LinkState, Peer};
 use super::nodes::Nodes;

@@ -1,7 +1,7 @@
 //! Mutation tests: for each rule of the protocol, a run that loses acknowledged writes if the servers break the rule,
 //! and loses none if they follow it. A fail point in the core breaks the rule.
 
-use redstart::ack_group::FailPoint;
+use redstart_coordination::repl::group::FailPoint;
 
 use super::super::world::World;
 use super::nodes::MAX_LAG_MS;

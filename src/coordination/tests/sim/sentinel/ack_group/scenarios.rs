@@ -1,7 +1,7 @@
 //! Scripted faults in a group with two replicas and K = 1. Server 2 has the better priority.
 
-use redstart::ack_group::Files;
-use redstart::base::millis::Millis;
+use redstart_base::millis::Millis;
+use redstart_coordination::repl::group::Files;
 
 use super::super::seeds;
 use super::super::server::PORT;

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use redstart::base::ids::RunId;
-use redstart::cluster::SlotSet;
-use redstart::cluster::slot_migration::{JobName, Outcome, Progress, Signal, State, Step};
+use redstart_base::ids::RunId;
+use redstart_coordination::cluster::SlotSet;
+use redstart_coordination::cluster::slot_migration::{JobName, Outcome, Progress, Signal, State, Step};
 
 use super::{Entry, Shards, index_of, tracked_slot};
 
