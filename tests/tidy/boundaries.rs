@@ -1,12 +1,10 @@
 //! Rules for work that must happen in exactly one place.
 //!
 //! The server opens connections only in `server/links`, and exactly one file of the server executes the actions of each
-//! protocol core. A core is any pure module that has a `take_action` function. The server names no individual built-in
-//! module.
+//! protocol core. A core is any pure module that has a `take_action` function.
 //!
 //! Invariants: test code is exempt from these rules.
 
-use crate::layers::IO_LAYERS;
 use crate::source::{Finding, Source, Token, follows, paths_at, test_lines};
 
 /// The files that may open outgoing connections: the network layer, the server's links, and one file for the tools.
@@ -26,33 +24,19 @@ pub fn connections(source: &Source) -> Vec<Finding> {
     named.map(|(path, line)| source.finding(line, format!("`{}`: {why}", path.join("::")))).collect()
 }
 
-/// The directories of `src/modules/` that the server may not name, because they have state.
-const MODULES_WITH_STATE: &[&str] = &["search", "timeseries"];
-
-/// Finds paths in the server that bypass the interface of the modules with state.
-pub fn module_interface(source: &Source) -> Vec<Finding> {
-    if source.layer() != Some("server") {
-        return Vec::new();
-    }
-    let bypasses =
-        |path: &[&str]| path.windows(2).any(|pair| pair[0] == "modules" && MODULES_WITH_STATE.contains(&pair[1]));
-    let named = named_paths(source).into_iter().filter(|(path, _)| bypasses(path));
-    let why = "the server uses a module only through modules::state and modules::context";
-    named.map(|(path, line)| source.finding(line, format!("`{}`: {why}", path.join("::")))).collect()
-}
-
 /// Checks that, for each protocol state machine (core), exactly one file of the server executes its actions.
 pub fn drivers(sources: &[Source]) -> Vec<Finding> {
     let shell: Vec<_> = sources
         .iter()
-        .filter(|source| source.layer() == Some("server"))
+        .filter(|source| source.crate_name() == Some("server"))
         .map(|source| (source, named_paths(source)))
         .collect();
     let mut findings = Vec::new();
-    for core in sources.iter().filter(|source| source.layer().is_some_and(|l| !IO_LAYERS.contains(&l))) {
-        let (tokens, layer) = (core.tokens(), core.layer().unwrap_or_default());
+    for core in sources.iter().filter(|source| source.is_pure()) {
+        let [crate_name, layer, ..] = core.module()[..] else { continue };
+        let (tokens, root) = (core.tokens(), format!("redstart_{crate_name}"));
         for (action, line) in actions(core, &tokens) {
-            let names = |path: &[&str]| path.starts_with(&["crate", layer]) && path[2..].contains(&action);
+            let names = |path: &[&str]| path.starts_with(&[root.as_str(), layer]) && path[2..].contains(&action);
             let mut drivers = shell.iter().filter_map(|(source, paths)| {
                 let (_, line) = paths.iter().find(|(path, _)| names(path))?;
                 Some((*source, *line))
@@ -105,8 +89,8 @@ mod tests {
             connections(&Source::new(path, code)).iter().map(|finding| finding.line).collect()
         };
         for code in [
-            "use crate::net::{Stream,\n connect};",
-            "use crate::net;\nfn f() { net::connect::connect(a, None) }",
+            "use redstart_os::net::{Stream,\n connect};",
+            "use redstart_os::net;\nfn f() { net::connect::connect(a, None) }",
             "use std::net::TcpStream;\nfn f() { TcpStream::connect(a) }",
             "\nfn f() { std::net::TcpStream::connect_timeout(&a, t) }",
         ] {
@@ -126,19 +110,6 @@ mod tests {
     }
 
     #[test]
-    fn a_module_that_the_server_names_is_found() {
-        let count = |path: &str, code: &str| module_interface(&Source::new(path, code)).len();
-        for code in [
-            "use crate::modules::search::Search;",
-            "use crate::modules::{state::State, timeseries};",
-            "use crate::modules;\nfn f() { modules::search::run() }",
-        ] {
-            assert_eq!((count("src/server/a.rs", code), count("src/modules/state.rs", code)), (1, 0), "{code}");
-        }
-        assert_eq!(count("src/server/a.rs", "use crate::modules::{context::Context, state::State};"), 0);
-    }
-
-    #[test]
     fn a_core_has_one_driver() {
         let core = || {
             Source::new(
@@ -146,11 +117,11 @@ mod tests {
                 "impl Cluster {\n pub fn take_action(&mut self) -> Option<Action> { self.actions.pop_front() }\n}",
             )
         };
-        let named = |path: &str| Source::new(path, "use crate::cluster::{Action, Facts};");
+        let named = |path: &str| Source::new(path, "use redstart_coordination::cluster::{Action, Facts};");
         let found = |sources: &[Source]| -> Vec<String> { drivers(sources).into_iter().map(|f| f.path).collect() };
         assert_eq!(found(&[core(), named("src/server/cluster_bus.rs")]), [""; 0]);
         assert_eq!(found(&[core()]), ["src/coordination/cluster/core.rs"]);
-        let other = Source::new("src/server/replication/replica.rs", "use crate::repl::Action;");
+        let other = Source::new("src/server/replication/replica.rs", "use redstart_coordination::repl::Action;");
         assert_eq!(found(&[core(), other]), ["src/coordination/cluster/core.rs"], "the action belongs to another core");
         assert_eq!(
             found(&[core(), named("src/server/cluster_bus.rs"), named("src/server/runtime/cron.rs")]),

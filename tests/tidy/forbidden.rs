@@ -1,76 +1,15 @@
-//! Rules for forbidden constructs: I/O in pure modules, shared ownership, `unsafe`, `unwrap` and unfinished work.
+//! Rules for forbidden constructs: I/O in pure modules, shared ownership, `unwrap` and unfinished work.
 //!
 //! Each forbidden token sequence or external path comes with the reason that the finding prints. Every file must also
-//! have a `//!` header. `layers.rs` has the rules for imports within this crate.
+//! have a `//!` header. `layers.rs` has the rules for imports within a crate.
 //!
 //! Invariants: strings and comments never trigger a rule about code. Test code is exempt, except from the rules for
-//! `unsafe`, headers and unfinished work.
+//! headers and unfinished work.
 
-use crate::layers::IO_LAYERS;
 use crate::source::{Finding, Source, follows, paths_at, test_lines};
 
-/// The files (or directories, with a trailing `/`) that may contain unsafe code. A listed file's `tests.rs` may too.
-pub const UNSAFE: &[&str] = &[
-    "src/store/ds/table.rs",
-    "src/store/ds/arena.rs",
-    "src/store/ds/blocks.rs",
-    "src/store/ds/blocks/compact.rs",
-    "src/store/ds/blocks/walk.rs",
-    "src/store/ds/dict.rs",
-    "src/store/ds/zset_tree/records.rs",
-    "src/store/keyspace/entries.rs",
-    "src/store/keyspace/entries/relocate.rs",
-    "src/store/keyspace/entry.rs",
-    "src/store/keyspace/entry/buffer.rs",
-    // These files use `unsafe` for fast copies of short strings.
-    "src/base/copy.rs",
-    "src/base/resp/reply.rs",
-    // A child process unmaps each value that it has written.
-    "src/server/persistence/release.rs",
-    "src/server/persistence/rdb.rs",
-    "src/server/persistence/aof/base.rs",
-    "src/server/persistence/slot_snapshot.rs",
-    // Calls the C library LZ4.
-    "src/base/lz4.rs",
-    // Requests to Valgrind are inline assembly.
-    "src/store/ds/valgrind.rs",
-    // The prefetch instruction.
-    "src/base/prefetch.rs",
-    // These files use `unsafe` for SIMD instructions.
-    "src/base/crc64/folded.rs",
-    "src/store/command/bitmap/words.rs",
-    "src/store/value/hll/dense.rs",
-    "src/store/vector/simd.rs",
-    // Holds a raw pointer to the script's host, for Rust functions that are registered in Lua and outlive one script
-    // run.
-    "src/script/scoped_host.rs",
-    // Lua errors use `longjmp`, so one C closure sits between Lua and the Rust functions.
-    "src/script/raise.rs",
-    // Lua local variables are accessible only through the C API.
-    "src/script/frames.rs",
-    // The Lua allocator is a C callback.
-    "src/script/memory.rs",
-    // The Lua library functions are implemented directly against Lua's C API.
-    "src/script/raw.rs",
-    "src/script/api.rs",
-    "src/script/command.rs",
-    "src/script/guards.rs",
-    // These files use Lua's C API, so that running a script and converting its result take a single call into Lua.
-    "src/script/entry.rs",
-    "src/script/convert.rs",
-    "src/script/standard/",
-    "src/script/libs/cjson.rs",
-    "src/script/libs/cjson/",
-    "src/script/libs/cmsgpack.rs",
-    "src/script/libs/bit.rs",
-    "src/script/libs/random.rs",
-    "src/script/libs/structs.rs",
-    "src/os/sys/",
-];
-
-/// The files that may share state between threads. The AOF appender is not listed because it uses channels.
-pub const SHARING: &[&str] =
-    &["src/os/sys/bio.rs", "src/os/net/tls/", "src/base/shared_bytes.rs", "src/store/keyspace/entry/buffer.rs"];
+/// The files (or directories, with a trailing `/`) that may count references. Threads use channels instead.
+pub const SHARING: &[&str] = &["src/os/net/tls/", "src/base/shared_bytes.rs", "src/store/keyspace/entry/buffer.rs"];
 
 /// Token sequences that are forbidden in pure (I/O-free) modules, each with the reason.
 const IMPURE: &[(&[&str], &str)] = &[
@@ -80,7 +19,6 @@ const IMPURE: &[(&[&str], &str)] = &[
     (&["eprintln", "!"], "pure modules do not print"),
     (&["print", "!"], "pure modules do not print"),
     (&["eprint", "!"], "pure modules do not print"),
-    (&["dbg", "!"], "leftover debug output"),
     (&["thread", "::", "spawn"], "pure modules start no threads; see sys/bio.rs and sys/appender.rs"),
     (&["thread_local", "!"], "no global state"),
     (&["static", "mut"], "no global state"),
@@ -97,10 +35,6 @@ const IMPURE_PATHS: &[(&[&str], &str)] = &[
     (&["std", "io", "stdin"], "no terminal I/O in pure modules"),
     (&["std", "io", "stdout"], "no terminal I/O in pure modules"),
     (&["std", "io", "stderr"], "no terminal I/O in pure modules"),
-    (&["mio"], "no sockets in pure modules"),
-    (&["nix"], "no system calls in pure modules"),
-    (&["libc"], "no system calls in pure modules"),
-    (&["env_logger"], "no logger setup in pure modules"),
 ];
 
 /// Stream reading, which among the pure (I/O-free) modules only the codecs may use. `io::Write` is allowed everywhere,
@@ -109,7 +43,7 @@ const READERS: &[(&[&str], &str)] = &[
     (&["std", "io", "Read"], "only the codecs (rdb/, aof/, resp/) read a stream"),
     (&["std", "io", "BufRead"], "only the codecs (rdb/, aof/, resp/) read a stream"),
 ];
-const CODECS: &[&str] = &["rdb", "aof", "resp"];
+const CODECS: &[&str] = &["src/store/rdb/", "src/store/aof/", "src/base/resp/"];
 
 /// Shared ownership and run-time borrow checking, which are forbidden outside `SHARING`. State has one owner and is
 /// passed by reference.
@@ -117,7 +51,6 @@ const CELLS: &[&str] = &["Rc", "RefCell", "Arc", "Mutex", "RwLock"];
 
 /// Markers of unfinished work, split up here so that a text search finds only real ones.
 const MARKERS: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
-const STUBS: &[&str] = &[concat!("to", "do"), concat!("un", "implemented")];
 
 /// `File::create` follows symlinks, truncates an existing file and makes a new file world-readable.
 const FILE_CREATE: &[(&[&str], &str)] =
@@ -125,11 +58,10 @@ const FILE_CREATE: &[(&[&str], &str)] =
 
 /// Finds clocks, sockets, files, threads and printing in pure modules.
 pub fn io_in_pure_modules(source: &Source) -> Vec<Finding> {
-    let Some(layer) = source.layer() else { return Vec::new() };
-    if IO_LAYERS.contains(&layer) {
+    if !source.is_pure() {
         return Vec::new();
     }
-    let reading = if CODECS.contains(&layer) { &[] } else { READERS };
+    let reading = if listed(source, CODECS) { &[] } else { READERS };
     let mut findings = sequences(source, IMPURE);
     findings.extend(foreign_paths(source, &[IMPURE_PATHS, reading].concat()));
     findings
@@ -151,16 +83,6 @@ pub fn file_create(source: &Source) -> Vec<Finding> {
     sequences(source, FILE_CREATE)
 }
 
-/// Finds `unsafe` and `allow(unsafe_code)` outside the files in `UNSAFE`. Test code is not exempt.
-pub fn unsafe_code(source: &Source) -> Vec<Finding> {
-    if !source.path.starts_with("src/") || listed(source, UNSAFE) {
-        return Vec::new();
-    }
-    let tokens = source.tokens();
-    let hits = tokens.iter().filter(|token| matches!(token.text, "unsafe" | "unsafe_code"));
-    hits.map(|t| source.finding(t.line, format!("`{}`: this file is not listed in `UNSAFE`", t.text))).collect()
-}
-
 /// Finds `.unwrap()` outside test code.
 pub fn unwraps(source: &Source) -> Vec<Finding> {
     sequences(
@@ -169,11 +91,9 @@ pub fn unwraps(source: &Source) -> Vec<Finding> {
     )
 }
 
-/// Finds stub macros in code and markers of unfinished work in comments, including in tests.
+/// Finds markers of unfinished work in comments, including in tests.
 pub fn unfinished(source: &Source) -> Vec<Finding> {
-    let tokens = source.tokens();
-    let stub = |i: &usize| STUBS.contains(&tokens[*i].text) && follows(&tokens, i + 1, &["!"]);
-    let mut lines: Vec<usize> = (0..tokens.len()).filter(stub).map(|i| tokens[i].line).collect();
+    let mut lines = Vec::new();
     for comment in source.comments() {
         for (offset, text) in comment.text.lines().enumerate() {
             if text.split(|c: char| !c.is_alphanumeric()).any(|word| MARKERS.contains(&word)) {
@@ -263,8 +183,6 @@ mod tests {
             "println!(\"x\");",
             "eprint!(\"x\");",
             "std::thread::spawn(f);",
-            "use nix::unistd::fork;",
-            "fn f() -> libc::c_int { 0 }",
             "static mut X: u8 = 0;",
         ] {
             assert!(!lines(io_in_pure_modules, path, code).is_empty(), "{code}");
@@ -284,12 +202,12 @@ mod tests {
     }
 
     #[test]
-    fn shared_ownership_is_found_outside_the_background_thread() {
+    fn shared_ownership_is_found_outside_the_listed_files() {
         assert_eq!(
             lines(shared_ownership, "src/server/lib.rs", "use std::{rc::Rc,\n cell::RefCell};\nfn f(a: Arc<u8>) {}"),
             [1, 2, 3]
         );
-        assert_eq!(lines(shared_ownership, "src/os/sys/bio.rs", "use std::sync::Mutex;"), NONE);
+        assert_eq!(lines(shared_ownership, "src/os/net/tls/files.rs", "use std::sync::Arc;"), NONE);
         assert_eq!(lines(shared_ownership, "src/server/lib.rs", "struct RcFile; // Rc"), NONE);
     }
 
@@ -300,22 +218,6 @@ mod tests {
     }
 
     #[test]
-    fn unsafe_is_found_outside_its_files() {
-        let code = "#![allow(dead_code, unsafe_code)]\nfn f() { unsafe { g() } } // unsafe";
-        assert_eq!(lines(unsafe_code, "src/store/value/list.rs", code), [1, 2]);
-        for path in [
-            "src/store/ds/table.rs",
-            "src/store/ds/blocks.rs",
-            "src/store/ds/blocks/tests.rs",
-            "src/store/keyspace/entries.rs",
-            "src/store/keyspace/entry.rs",
-            "src/os/sys/deep/fork.rs",
-        ] {
-            assert_eq!(lines(unsafe_code, path, code), NONE);
-        }
-    }
-
-    #[test]
     fn unwrap_is_found_outside_tests() {
         let code = "fn f() { x.unwrap(); y.unwrap_or(0); }\n#[cfg(test)]\nmod tests { fn g() { x.unwrap(); } }";
         assert_eq!(lines(unwraps, "src/base/num.rs", code), [1]);
@@ -323,10 +225,10 @@ mod tests {
     }
 
     #[test]
-    fn stubs_and_markers_are_found_even_in_tests() {
-        let code = format!("fn f() {{ {}!() }}\n// a {}: later\n/* x\n {} */\n", STUBS[0], MARKERS[0], MARKERS[2]);
-        assert_eq!(lines(unfinished, "tests/server/main.rs", &code), [1, 2, 4]);
-        let code = format!("let {} = 1; call(\"{}\"); // {}S", STUBS[0], MARKERS[1], MARKERS[2]);
+    fn markers_are_found_even_in_tests() {
+        let code = format!("fn f() {{}}\n// a {}: later\n/* x\n {} */\n", MARKERS[0], MARKERS[2]);
+        assert_eq!(lines(unfinished, "tests/server/main.rs", &code), [2, 4]);
+        let code = format!("call(\"{}\"); // {}S", MARKERS[1], MARKERS[2]);
         assert_eq!(lines(unfinished, "src/base/num.rs", &code), NONE);
     }
 

@@ -1,12 +1,33 @@
-//! Rules: the dependencies match the table in `BUILD.md`, and every binary is installed.
+//! Rules for the manifests of the workspace and its crates.
 //!
 //! Compares the `[dependencies]` tables of `Cargo.toml` with the "Dependencies" table in `BUILD.md`, and its binaries
 //! with `packaging/programs`.
 
-use crate::source::Finding;
+use crate::source::{Finding, Source};
+
+/// The dependencies that a pure crate must not have.
+const IO_DEPENDENCIES: &[&str] = &["redstart-os", "mio", "nix", "libc", "env_logger"];
+
+/// Checks that `cargo test` covers a crate, that its versions come from the workspace, and that it stays pure.
+pub fn check_member(workspace: &str, member: &Source) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let directory = member.path.trim_end_matches("/Cargo.toml");
+    if !workspace.contains(&format!("\"{directory}\",")) {
+        findings.push(member.finding(1, "the crate is not in `default-members`, so `cargo test` skips it"));
+    }
+    for (name, line) in dependencies(&member.text) {
+        if member.is_pure() && IO_DEPENDENCIES.contains(&name) {
+            findings.push(member.finding(line, format!("a pure crate must not depend on {name}")));
+        } else if !member.text.contains(&format!("\n{name}.workspace = true")) {
+            findings.push(member.finding(line, format!("declare {name} in the workspace")));
+        }
+    }
+    findings
+}
 
 pub fn unexplained(cargo_toml: &str, build_md: &str) -> Vec<Finding> {
-    let (declared, documented) = (dependencies(cargo_toml), rows(build_md));
+    let (mut declared, documented) = (dependencies(cargo_toml), rows(build_md));
+    declared.retain(|(name, _)| !name.starts_with("redstart-"));
     let finding = |path: &str, line: usize, message: String| Finding { path: path.to_string(), line, message };
     let missing = declared.iter().filter(|(name, _)| !documented.iter().any(|(row, _)| row == name));
     let stale = documented.iter().filter(|(row, _)| !declared.iter().any(|(name, _)| row == name));
@@ -41,7 +62,7 @@ fn dependencies(cargo_toml: &str) -> Vec<(&str, usize)> {
         if line.starts_with('[') {
             inside = line.trim_end().ends_with("dependencies]");
         } else if let (true, Some((name, _))) = (inside && !line.starts_with('#'), line.split_once('=')) {
-            found.push((name.trim(), number + 1));
+            found.push((name.trim().trim_end_matches(".workspace"), number + 1));
         }
     }
     found
@@ -67,6 +88,16 @@ mod tests {
         let lines: Vec<(String, usize)> = unexplained(cargo, BUILD).into_iter().map(|f| (f.path, f.line)).collect();
         let at = |path: &str, line| (path.to_string(), line);
         assert_eq!(lines, [at("Cargo.toml", 5), at("Cargo.toml", 7), at("BUILD.md", 6)]);
+    }
+
+    #[test]
+    fn skipped_crate_own_version_and_io_dependency_are_found() {
+        let lines = |path| -> Vec<usize> {
+            let member = Source::new(path, "[dependencies]\nmio.workspace = true\nlog = \"1\"\n");
+            check_member("default-members = [\"src/os\",]", &member).iter().map(|f| f.line).collect()
+        };
+        assert_eq!(lines("src/os/Cargo.toml"), [3]);
+        assert_eq!(lines("src/store/Cargo.toml"), [1, 2, 3]);
     }
 
     #[test]

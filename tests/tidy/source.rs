@@ -41,18 +41,20 @@ impl Source {
         Finding { path: self.path.clone(), line, message: message.into() }
     }
 
-    /// Returns the file's top-level directory under `src/` (`lib` for `lib.rs`), or `None` outside `src/`.
-    pub fn layer(&self) -> Option<&str> {
-        let inside = self.path.strip_prefix("src/")?;
-        let first = inside.split('/').next().expect("split gives at least one part");
-        Some(first.strip_suffix(".rs").unwrap_or(first))
+    /// Returns the file's top-level directory under `src/`, or `None` outside `src/`.
+    pub fn crate_name(&self) -> Option<&str> {
+        self.path.strip_prefix("src/")?.split('/').next()
     }
 
-    /// Returns the file's module path, such as `["ds", "table"]` for `src/store/ds/table.rs`. It is empty for `lib.rs` and
-    /// outside `src/`.
+    /// Returns true if the file's crate must not use clocks, sockets, files or threads.
+    pub fn is_pure(&self) -> bool {
+        self.crate_name().is_some_and(|name| !["os", "server", "tools", "bin"].contains(&name))
+    }
+
+    /// Returns the file's module path, such as `["store", "ds", "table"]`. It is empty outside `src/`.
     pub fn module(&self) -> Vec<&str> {
         let inside = self.path.strip_prefix("src/").unwrap_or("lib.rs").trim_end_matches(".rs");
-        inside.split('/').filter(|part| !matches!(*part, "mod" | "lib")).collect()
+        inside.split('/').filter(|part| !matches!(*part, "mod" | "lib" | "main")).collect()
     }
 
     /// Returns true if the whole file is test code: `tests.rs`, a file in a `tests` directory, or one with
