@@ -160,6 +160,14 @@ impl Backlog {
         self.first
     }
 
+    /// Panics unless the backlog holds all data that a replica has yet to be sent.
+    pub fn check_invariants(&self) {
+        assert!(self.first <= self.end, "the backlog begins after its end");
+        for sent in self.cursors.iter().flatten() {
+            assert!((self.first..=self.end).contains(sent), "the position of a replica is outside the backlog");
+        }
+    }
+
     /// Returns `repl_backlog_histlen`: the number of stored bytes.
     pub fn len(&self) -> u64 {
         self.end - self.first

@@ -140,9 +140,7 @@ impl Server {
     /// Does one step of removing disconnected clients from the tracking table. Returns true if more work remains.
     pub fn purge_closed_trackers(&mut self) -> bool {
         let more = self.tracking.keys.purge_unregistered(CLEANUP_STEPS);
-        if !more {
-            self.refresh_effect_mask();
-        }
+        self.refresh_effect_mask();
         more
     }
 
@@ -211,6 +209,9 @@ impl Server {
     /// Sends an invalidation to the clients that have read `key`, except to the modifying client if it uses NOLOOP.
     fn invalidate_key(&mut self, key: &[u8], by: Option<ClientRef>) {
         let readers = self.tracking.keys.invalidate(key);
+        if !self.tracking.is_active() {
+            self.refresh_effect_mask();
+        }
         if readers.is_empty() {
             return;
         }

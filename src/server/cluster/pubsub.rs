@@ -46,5 +46,6 @@ impl Server {
                 self.after_output(subscriber.index);
             }
         }
+        self.refresh_effect_mask();
     }
 }

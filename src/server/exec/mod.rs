@@ -59,7 +59,7 @@ pub struct Exec {
     pub large_bytes: usize,
     /// True if a reply to a write carries a guarantee: that the write is on disk (`appendfsync always`) or that this
     /// server is still the master.
-    tracks_write_acks: bool,
+    pub tracks_write_acks: bool,
     /// Cached value of `latency-tracking`.
     pub tracks_latency: bool,
     /// The client that caused the changes whose side effects are being applied, or `None` if the server itself made
@@ -364,10 +364,18 @@ impl Server {
     /// Recomputes which side effects of commands must be recorded because something consumes them. Must be called
     /// whenever watching clients, blocked clients, subscribers or the configured keyspace event classes change.
     pub fn refresh_effect_mask(&mut self) {
-        self.exec.tracks_write_acks = self.persistence.aof.replies_need_fsync(&self.config)
+        self.exec.tracks_write_acks = self.must_track_write_acks();
+        self.exec.effect_mask = self.needed_effects();
+    }
+
+    pub fn must_track_write_acks(&self) -> bool {
+        self.persistence.aof.replies_need_fsync(&self.config)
             || self.config.cluster_enabled
-            || self.replication.lease.is_on();
-        self.exec.effect_mask = EffectMask {
+            || self.replication.lease.is_on()
+    }
+
+    pub fn needed_effects(&self) -> EffectMask {
+        EffectMask {
             ops: self.propagates(),
             touched: !self.watch.is_empty()
                 || !self.blocking.is_empty()
@@ -376,6 +384,6 @@ impl Server {
                 || self.replication.is_writable_replica(&self.config),
             events: self.wanted_events(),
             time_frees: self.config.latency_monitor_threshold > 0,
-        };
+        }
     }
 }

@@ -199,13 +199,17 @@ impl Server {
     /// Updates whether expired keys are hidden instead of deleted. They are hidden while writes are paused or rejected,
     /// in import mode, during REPLAY, and on a replica, which waits for its master's DEL.
     pub fn refresh_hide_expired(&mut self) {
-        self.ks.settings.hide_expired = self.pause.is_on()
+        self.ks.settings.hide_expired = self.must_hide_expired();
+    }
+
+    pub fn must_hide_expired(&self) -> bool {
+        self.pause.is_on()
             || self.config.import_mode
             || self.cluster_refuses_sync()
             || !self.pause.replaying_clients.is_empty()
             || self.replication.is_replica()
             || self.replication.lease.rejects_writes()
-            || self.replication.group.rejects_writes();
+            || self.replication.group.rejects_writes()
     }
 
     pub fn end_elapsed_pauses(&mut self) {

@@ -214,9 +214,12 @@ impl Server {
     /// Sets or clears the flag that rejects writes after snapshot or AOF errors. Also call this when `save` or
     /// `stop-writes-on-bgsave-error` changes, so that the change takes effect before the next cron run.
     pub fn update_disk_error_flag(&mut self) {
-        let on = self.persistence.snapshot_error_blocks_writes(&self.config)
-            || self.persistence.aof.rejects_writes(self.replication.is_replica());
-        self.exec.set_flag(SlowPathFlags::DISK_ERROR, on);
+        self.exec.set_flag(SlowPathFlags::DISK_ERROR, self.disk_error_blocks_writes());
+    }
+
+    pub fn disk_error_blocks_writes(&self) -> bool {
+        self.persistence.snapshot_error_blocks_writes(&self.config)
+            || self.persistence.aof.rejects_writes(self.replication.is_replica())
     }
 
     /// Handles a wake-up of the event loop caused by a signal or by the exit of a child.

@@ -248,11 +248,17 @@ impl Server {
     /// Updates the flags that make a replica check commands before running them, such as read-only and stale. Must be
     /// called whenever the state of the master link or a related directive changes.
     pub fn refresh_replica_slow_path_flags(&mut self) {
-        let replica = self.replication.replica_state.as_ref();
-        let read_only = replica.is_some() && self.config.is_read_only_as_replica();
-        let stale = replica.is_some_and(|replica| !replica.link.is_online()) && !self.config.replica_serve_stale_data;
-        self.exec.set_flag(SlowPathFlags::READ_ONLY, read_only);
-        self.exec.set_flag(SlowPathFlags::STALE, stale);
+        self.exec.set_flag(SlowPathFlags::READ_ONLY, self.is_read_only_replica());
+        self.exec.set_flag(SlowPathFlags::STALE, self.refuses_stale_data());
+    }
+
+    pub fn is_read_only_replica(&self) -> bool {
+        self.replication.replica_state.is_some() && self.config.is_read_only_as_replica()
+    }
+
+    pub fn refuses_stale_data(&self) -> bool {
+        let is_link_down = self.replication.replica_state.as_ref().is_some_and(|replica| !replica.link.is_online());
+        is_link_down && !self.config.replica_serve_stale_data
     }
 
     /// Unblocks clients when this server gets a new master. Blocking commands such as BLPOP cannot modify keys on a

@@ -3,7 +3,8 @@
 //! `run` is the loop itself. `before_sleep` lists, in order, the work that must be done before the process waits for
 //! events.
 //!
-//! Invariants: replies are written and clients are freed only in `before_sleep`.
+//! Replies are normally written, and clients freed, in `before_sleep`. Loading, a busy script and shutdown keep the
+//! loop from getting there, so they write replies themselves. Loading also frees clients.
 //!
 //! Counterpart in C Redis: `aeMain`, `beforeSleep`, `acceptCommonHandler`.
 
@@ -137,6 +138,9 @@ impl Server {
             if let Some(code) = self.event_loop.exit {
                 self.write_all_replies();
                 return code;
+            }
+            if cfg!(debug_assertions) {
+                self.check_invariants();
             }
             self.run_iteration(self.sleep_us());
         }

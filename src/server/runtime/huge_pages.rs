@@ -1,9 +1,9 @@
 //! Decides when to collapse memory into huge pages, and when to split them again.
 //!
-//! In this module, used memory is that of the arenas and hash tables. A pass (`redstart_os::sys::huge_pages`) starts when it
-//! is large, stable, and has changed since the last pass. Once huge pages exist, a pass also starts when parts of them
-//! may have been unmapped: after a fork, and after the allocator has returned memory to the kernel. No pass starts while
-//! a child process exists.
+//! In this module, used memory is that of the arenas and hash tables. A pass (`redstart_os::sys::huge_pages`) starts
+//! when it is large, stable, and has changed since the last pass. Once huge pages exist, a pass also starts when parts
+//! of them may have been unmapped: after a fork, and after the allocator has returned memory to the kernel. No pass
+//! starts while a child process exists.
 //!
 //! Huge pages shorten forks, which copy the page tables: for 256 MB the stall is 8.8 ms with 4 KiB pages and 0.4 ms
 //! with huge pages. Leaving this to the kernel and jemalloc (`thp:always`) grew the process and converted only a fifth

@@ -4,6 +4,7 @@ pub(crate) mod cron;
 pub(crate) mod event_loop;
 pub(crate) mod huge_pages;
 pub(crate) mod identity;
+mod invariants;
 pub(crate) mod links;
 pub(crate) mod shutdown;
 pub(crate) mod tls;

@@ -15,7 +15,7 @@ use redstart_base::resp::{Argv, encode};
 use crate::call::DbId;
 
 /// The kinds of command effects that must be recorded, because the AOF, a replica or another client needs them.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EffectMask {
     /// Record commands to propagate, because there is an AOF or a replica.
     pub ops: bool,
