@@ -1,8 +1,8 @@
 //! The global allocator: jemalloc, tuned for one thread and low RSS, with exact memory accounting.
 //!
-//! `Counting` is the global allocator of every program that links this crate. Each operation adds or subtracts the block's
-//! size class, which is the memory that it really occupies. `used_memory`, on which `maxmemory` is based, is therefore
-//! always exact without querying jemalloc.
+//! `Counting` is the global allocator of every program that links this crate. Each operation adds or subtracts the
+//! block's size class, which is the memory that it really occupies. `used_memory`, on which `maxmemory` is based, is
+//! therefore always exact without querying jemalloc.
 //!
 //! To keep accounting cheap, the main thread has its own counter, which it updates with a plain load and store. All
 //! other threads share a second counter and use an atomic add. jemalloc registers `pthread_atfork` handlers, so a child

@@ -1,7 +1,8 @@
 //! ACL enforcement: tracks each client's user, checks permissions and handles changes to users.
 //!
 //! `AclState::check` extracts the keys and channels of a request and checks them against the user's permissions.
-//! Denials go to the ACL log. The rule language is in `redstart_store::acl` and the ACL command is in `commands/acl.rs`.
+//! Denials go to the ACL log. The rule language is in `redstart_store::acl` and the ACL command is in
+//! `commands/acl.rs`.
 //!
 //! Invariants: a client whose user is unrestricted does not have the `RESTRICTED` flag, so its commands
 //! skip ACL checks. Any command that changes whether a user is unrestricted calls `Clients::refresh_restricted_flags`.

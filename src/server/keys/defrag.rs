@@ -1,7 +1,7 @@
 //! Active defragmentation: schedules the moving of entries out of sparse pages.
 //!
-//! Starts passes of `redstart_store::keyspace::compact` and splits them into time slices, between which clients are served.
-//! Without `activedefrag`, a pass starts only when fragmentation is high.
+//! Starts passes of `redstart_store::keyspace::compact` and splits them into time slices, between which clients are
+//! served. Without `activedefrag`, a pass starts only when fragmentation is high.
 //!
 //! Invariants: nothing is moved while a child process exists, because that would trigger copy-on-write.
 //!

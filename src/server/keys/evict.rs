@@ -1,7 +1,8 @@
 //! Key eviction: keeps used memory below `maxmemory`.
 //!
 //! Keys are evicted before a command runs, and in later event loop iterations if that ran out of time. If nothing can
-//! be evicted, a pre-execution check rejects commands that need memory. Victims are chosen by `redstart_store::keyspace::evict`.
+//! be evicted, a pre-execution check rejects commands that need memory. Victims are chosen by
+//! `redstart_store::keyspace::evict`.
 //!
 //! Invariants: one call takes at most the time allowed by `maxmemory-eviction-tenacity`, plus 16 keys. The effects of
 //! an eviction (DEL or UNLINK, the `evicted` event, watchers) are applied here.

@@ -1,8 +1,8 @@
 //! Enforcement of the Sentinel lease on a master: holds replies and rejects writes when the lease is late or has
 //! expired.
 //!
-//! Implements FAILOVER LEASE. The lease (`redstart_coordination::sentinel::lease`) is checked at the start of each event loop
-//! iteration, and again before replies are sent, because the process may have stalled in between.
+//! Implements FAILOVER LEASE. The lease (`redstart_coordination::sentinel::lease`) is checked at the start of each
+//! event loop iteration, and again before replies are sent, because the process may have stalled in between.
 //!
 //! Without a lease, writes first wait briefly, because sentinels or replicas usually respond. After that they are
 //! rejected with READONLY, which makes clients ask a sentinel for the master. Nothing else modifies the dataset either,

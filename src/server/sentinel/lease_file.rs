@@ -1,8 +1,8 @@
 //! The lease file, from which a master learns after a restart that it needs a lease.
 //!
-//! The file is written when its content changes and read at startup. `redstart_coordination::sentinel::lease` defines its text. The
-//! state has a file of its own because Redis rejects unknown directives, many masters have no configuration file, and a
-//! snapshot may be old or loaded elsewhere.
+//! The file is written when its content changes and read at startup. `redstart_coordination::sentinel::lease` defines
+//! its text. The state has a file of its own because Redis rejects unknown directives, many masters have no
+//! configuration file, and a snapshot may be old or loaded elsewhere.
 //!
 //! The first line holds the file's own inode number. A copy in a restored directory has a different one, and a file of
 //! release 0.1.0, where leases were the default, has none. Such a file is unconfirmed: it applies only if a sentinel

@@ -1,8 +1,8 @@
 //! [`SentinelNode`]: the server's state in Sentinel mode, with its startup and periodic tick.
 //!
-//! All decisions are made by the core in `redstart_coordination::sentinel`. Of the submodules, `driver` executes the core's actions,
-//! `file` reads and writes sentinel.conf, `resolver` resolves hostnames, `scripts` runs the configured scripts, and
-//! `commands` implements SENTINEL.
+//! All decisions are made by the core in `redstart_coordination::sentinel`. Of the submodules, `driver` executes the
+//! core's actions, `file` reads and writes sentinel.conf, `resolver` resolves hostnames, `scripts` runs the configured
+//! scripts, and `commands` implements SENTINEL.
 //!
 //! Invariants: a server has a `SentinelNode` if and only if it was started as a sentinel, and it then has no dataset.
 //!

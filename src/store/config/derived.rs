@@ -57,8 +57,8 @@ impl Config {
         if self.cluster_enabled { !self.cluster_replica_no_failover } else { self.replica_priority != 0 }
     }
 
-    /// Returns true if this server rejects the writes of clients while it is a replica. A member of a group always does,
-    /// because it would acknowledge them without any copy.
+    /// Returns true if this server rejects the writes of clients while it is a replica. A member of a group always
+    /// does, because it would acknowledge them without any copy.
     pub fn is_read_only_as_replica(&self) -> bool {
         self.replica_read_only || self.min_replicas_to_ack > 0 && self.is_eligible_replica()
     }

@@ -1,6 +1,7 @@
 //! The Prometheus metrics of the monitored servers.
 //!
-//! Converts samples for `redstart_store::metrics`, which has the names and the format. `details` queries what INFO lacks.
+//! Converts samples for `redstart_store::metrics`, which has the names and the format. `details` queries what INFO
+//! lacks.
 //!
 //! Invariants: a request for one server only selects among the latest samples. It never causes a connection.
 

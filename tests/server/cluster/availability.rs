@@ -1,7 +1,7 @@
 //! Availability of a two-master cluster after node failures and network partitions, with real processes.
 //!
-//! `SCENARIOS` has one entry for each failure. `src/coordination/tests/sim/cases.rs` simulates the same scenarios and measures their
-//! timing. These tests do not check the data.
+//! `SCENARIOS` has one entry for each failure. `src/coordination/tests/sim/cases.rs` simulates the same scenarios and
+//! measures their timing. These tests do not check the data.
 
 use nix::sys::signal::Signal;
 

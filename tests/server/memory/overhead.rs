@@ -1,7 +1,7 @@
 //! Replies, transactions and expired keys must not occupy more memory than they need.
 //!
-//! Covers cases in which excess memory would evict keys, close clients or grow without bound. `src/store/keyspace/evict.rs`
-//! tests how keys are sampled for eviction.
+//! Covers cases in which excess memory would evict keys, close clients or grow without bound.
+//! `src/store/keyspace/evict.rs` tests how keys are sampled for eviction.
 
 use crate::harness::{Client, Reply, Server, encode_request, status, wait_until};
 

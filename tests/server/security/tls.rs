@@ -1,7 +1,7 @@
 //! TLS: client authentication, data transfer, certificate reloading, and TLS between servers.
 //!
-//! The record layer has its own tests in `src/os/net/tls`. The certificates in `tests/data/tls` were made with openssl and
-//! are valid until 2126:
+//! The record layer has its own tests in `src/os/net/tls`. The certificates in `tests/data/tls` were made with openssl
+//! and are valid until 2126:
 //!
 //! - `ca` signed `server`, `client` (common name `ann`, URI `redis:ann`), `plain` (version 1, no extensions) and
 //!   `expired`.

@@ -1,12 +1,12 @@
 //! The append-only file (AOF): the server's state and its INFO fields.
 //!
-//! The state machine is `redstart_store::aof::journal`; the submodules here perform its I/O. `write` writes and fsyncs changes,
-//! `group_commit` does so on a background thread, `commit_delay` decides when to submit a batch, and `pending_acks`
-//! tracks replies that wait for an fsync. `incr_file` manages the current INCR file and its checksums, and `dir` the
-//! directory and the manifest. `rewrite` produces new base files, `switch` enables and disables the AOF, `load` loads
-//! it, and `superseded` detects snapshots that are newer than a disabled AOF. `history` keeps replaced files, from
-//! which `recover` rebuilds earlier data. `presync` keeps what a full sync replaces, and `side_files` places both.
-//! `reclaim` deletes them when a write finds the disk full.
+//! The state machine is `redstart_store::aof::journal`; the submodules here perform its I/O. `write` writes and fsyncs
+//! changes, `group_commit` does so on a background thread, `commit_delay` decides when to submit a batch, and
+//! `pending_acks` tracks replies that wait for an fsync. `incr_file` manages the current INCR file and its checksums,
+//! and `dir` the directory and the manifest. `rewrite` produces new base files, `switch` enables and disables the AOF,
+//! `load` loads it, and `superseded` detects snapshots that are newer than a disabled AOF. `history` keeps replaced
+//! files, from which `recover` rebuilds earlier data. `presync` keeps what a full sync replaces, and `side_files`
+//! places both. `reclaim` deletes them when a write finds the disk full.
 //!
 //! Invariants: every file in the manifest exists on disk. The reply to a write is sent only after `Server::flush_aof`
 //! has met the guarantee of `appendfsync`. Write commands are rejected while writes or fsyncs fail, and accepted again

@@ -1,7 +1,7 @@
 //! The connection to the master before the stream starts.
 //!
-//! Opens the connection through `links`, lets [`MasterLink`](redstart_coordination::repl::MasterLink) classify the input, and sends its
-//! requests.
+//! Opens the connection through `links`, lets [`MasterLink`](redstart_coordination::repl::MasterLink) classify the
+//! input, and sends its requests.
 //!
 //! Invariants: unconsumed bytes are passed to the link again together with later input, and are discarded when the
 //! connection closes.
