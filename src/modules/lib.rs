@@ -91,3 +91,16 @@ pub fn of_command(name: &str) -> Option<&'static Module> {
     let family = COMMANDS.iter().position(|commands| commands.iter().any(|command| command.spec.name == name))?;
     Some(MODULES[family])
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn type_names_fit_in_an_rdb_type_id() {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        for ModuleType { name, .. } in TYPES.iter().copied().flatten() {
+            assert!(name.len() == 9 && name.bytes().all(is_allowed), "{name}");
+        }
+    }
+}

@@ -27,8 +27,6 @@ pub mod obsolete;
 pub mod parse;
 pub mod repair;
 pub mod rewrite;
-#[cfg(test)]
-mod shipped;
 pub mod table;
 mod trailing_comment;
 mod typing_errors;

@@ -195,8 +195,8 @@ mod tests {
     #[test]
     fn module_type_ids_hold_the_name_and_the_version() {
         assert_eq!(type_id("ReJSON-RL", 3), 0x45e2_5238_df91_2c03);
-        for module_type in ModuleType::all() {
-            assert_eq!(type_name(type_id(module_type.name, 1023)), module_type.name.as_bytes());
+        for name in ID_CHARACTERS.windows(9) {
+            assert_eq!(type_name(type_id(str::from_utf8(name).unwrap(), 1023)), name);
         }
     }
 }

@@ -177,6 +177,7 @@ mod tests {
 
     #[test]
     fn every_built_in_module_type_has_a_feature() {
+        redstart_modules::register();
         for module_type in ModuleType::all() {
             assert_ne!(module_feature(module_type.name.as_bytes(), 0), Feature::OtherModule, "{}", module_type.name);
         }

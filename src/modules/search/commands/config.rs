@@ -111,6 +111,7 @@ mod tests {
 
     #[test]
     fn search_config_options_name_existing_directives() {
+        crate::register();
         for (option, directive) in options() {
             assert_eq!(config::get_many(&Config::default(), &[directive]).len(), 1, "{option}");
         }

@@ -136,6 +136,3 @@ pub fn lookup(name: &[u8]) -> Option<&'static Directive> {
 pub fn is_secret(name: &[u8]) -> bool {
     lookup(name).is_some_and(|directive| directive.has(Flags::SENSITIVE) || directive.name.ends_with("-pass"))
 }
-
-#[cfg(test)]
-mod tests;

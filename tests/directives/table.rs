@@ -1,10 +1,11 @@
 //! Tests the table for consistency and against the Redis data in `tests/data/config-defaults-7.0.15.txt`.
 
-use crate::config::Config;
-use crate::config::directive::{Change, Directive, DirectiveOrigin, Flags, Kind};
-use crate::config::module::ModuleNumber;
-use crate::config::table::{lookup, table};
 use std::collections::BTreeSet;
+
+use redstart_store::config::rewrite::rewrite;
+use redstart_store::config::{
+    Change, Config, Directive, DirectiveOrigin, Flags, Kind, ModuleNumber, Severity, lookup, table,
+};
 
 struct RedisDirective {
     name: &'static str,
@@ -13,7 +14,7 @@ struct RedisDirective {
 }
 
 fn redis_directives() -> Vec<RedisDirective> {
-    let lines = include_str!("../../../../tests/data/config-defaults-7.0.15.txt").lines();
+    let lines = include_str!("../data/config-defaults-7.0.15.txt").lines();
     let directives = lines.filter(|line| !line.starts_with('#')).map(|line| {
         let [name, flags, default] = line.splitn(3, '\t').collect::<Vec<_>>()[..] else {
             panic!("expected three columns: {line}");
@@ -39,6 +40,7 @@ fn set_text(directive: &Directive, config: &mut Config, text: &str) -> Result<Ch
 
 #[test]
 fn names_are_unique() {
+    redstart_modules::register();
     let mut seen = BTreeSet::new();
     for name in table().flat_map(Directive::names) {
         assert!(seen.insert(name), "{name}");
@@ -46,7 +48,19 @@ fn names_are_unique() {
 }
 
 #[test]
+fn no_name_is_listed_as_unsupported_or_renamed() {
+    redstart_modules::register();
+    for directive in table() {
+        for name in directive.names() {
+            assert!(redstart_store::config::newer::find(name.as_bytes()).is_none(), "{name}");
+            assert_eq!(lookup(name.as_bytes()), Some(directive));
+        }
+    }
+}
+
+#[test]
 fn origins_match_redis_7_0_15() {
+    redstart_modules::register();
     let in_redis: BTreeSet<&str> = redis_directives().iter().map(|redis| redis.name).collect();
     for directive in table() {
         assert_eq!(directive.origin == DirectiveOrigin::Redis70, in_redis.contains(directive.name), "{directive:?}");
@@ -55,6 +69,7 @@ fn origins_match_redis_7_0_15() {
 
 #[test]
 fn help_is_one_sentence() {
+    redstart_modules::register();
     for directive in table() {
         assert!(directive.help.ends_with('.') && !directive.help.contains(". "), "{directive:?}");
     }
@@ -62,7 +77,8 @@ fn help_is_one_sentence() {
 
 #[test]
 fn config_get_star_returns_the_names_of_redis_7_0_15_and_all_extensions() {
-    let reply = crate::config::get_many(&Config::default(), &["*"]);
+    redstart_modules::register();
+    let reply = redstart_store::config::get_many(&Config::default(), &["*"]);
     let is_returned = |name: &str| reply.iter().any(|(returned, _)| returned == name.as_bytes());
     for redis in redis_directives() {
         assert_eq!(is_returned(redis.name), !redis.flags.contains("hidden"), "{}", redis.name);
@@ -74,6 +90,7 @@ fn config_get_star_returns_the_names_of_redis_7_0_15_and_all_extensions() {
 /// A program for Redis 7.0 may copy the reply of `CONFIG GET *` into CONFIG SET, and skip only what is immutable there.
 #[test]
 fn listed_extensions_are_mutable() {
+    redstart_modules::register();
     for directive in table().filter(|directive| directive.origin != DirectiveOrigin::Redis70) {
         assert!(directive.has(Flags::HIDDEN) || !directive.has(Flags::IMMUTABLE), "{directive:?}");
     }
@@ -81,6 +98,7 @@ fn listed_extensions_are_mutable() {
 
 #[test]
 fn defaults_match_redis_7_0_15() {
+    redstart_modules::register();
     let config = Config::default();
     for redis in redis_directives() {
         let directive = lookup(redis.name.as_bytes()).unwrap();
@@ -96,6 +114,7 @@ fn defaults_match_redis_7_0_15() {
 
 #[test]
 fn flags_match_redis_7_0_15() {
+    redstart_modules::register();
     let names = [
         (Flags::IMMUTABLE, "immutable"),
         (Flags::MULTI_ARG, "multi_arg"),
@@ -117,6 +136,7 @@ fn flags_match_redis_7_0_15() {
 
 #[test]
 fn lookup_ignores_case_and_accepts_aliases() {
+    redstart_modules::register();
     assert_eq!(lookup(b"SlaveOf").unwrap().name, "replicaof");
     assert_eq!(lookup(b"lua-time-limit").unwrap().name, "busy-reply-threshold");
     assert_eq!(lookup(b"hash-max-ziplist-value").unwrap().name, "hash-max-listpack-value");
@@ -173,6 +193,7 @@ fn settable() -> impl Iterator<Item = &'static Directive> {
 
 #[test]
 fn formatted_values_round_trip() {
+    redstart_modules::register();
     for directive in settable() {
         let mut config = Config::default();
         let default = text(directive, &config);
@@ -193,6 +214,7 @@ fn formatted_values_round_trip() {
 
 #[test]
 fn each_directive_sets_only_its_own_field() {
+    redstart_modules::register();
     for directive in settable() {
         let mut config = Config::default();
         set_text(directive, &mut config, &another_value(directive, &Config::default())).unwrap();
@@ -205,6 +227,7 @@ fn each_directive_sets_only_its_own_field() {
 
 #[test]
 fn numeric_bounds_are_enforced() {
+    redstart_modules::register();
     for directive in table() {
         let Kind::Number { min, max, format, .. } = directive.kind else {
             continue;
@@ -225,6 +248,7 @@ fn numeric_bounds_are_enforced() {
 
 #[test]
 fn cluster_voters_requires_odd_number_of_distinct_nodes() {
+    redstart_modules::register();
     let [a, b] = ["a".repeat(40), "b".repeat(40)];
     let set = |text: &str| set_text(lookup(b"cluster-voters").unwrap(), &mut Config::default(), text);
     assert_eq!(set(&a), Ok(Change::Changed));
@@ -238,6 +262,7 @@ fn cluster_voters_requires_odd_number_of_distinct_nodes() {
 
 #[test]
 fn error_messages_match_redis_7_0_15() {
+    redstart_modules::register();
     let cases = [
         ("port", "70000", "argument must be between 0 and 65535 inclusive"),
         ("port", "x", "argument couldn't be parsed into an integer"),
@@ -264,6 +289,7 @@ fn error_messages_match_redis_7_0_15() {
 
 #[test]
 fn single_value_directive_rejects_two_arguments() {
+    redstart_modules::register();
     let two = [b"1".to_vec(), b"2".to_vec()];
     let error = lookup(b"timeout").unwrap().set(&mut Config::default(), &two).unwrap_err();
     assert_eq!(error.to_string(), "wrong number of arguments");
@@ -271,6 +297,7 @@ fn single_value_directive_rejects_two_arguments() {
 
 #[test]
 fn strings_must_be_utf8_but_passwords_are_binary_safe() {
+    redstart_modules::register();
     let bytes = [vec![0xff, 0x00]];
     assert!(lookup(b"logfile").unwrap().set(&mut Config::default(), &bytes).is_err());
     let mut config = Config::default();
@@ -280,6 +307,7 @@ fn strings_must_be_utf8_but_passwords_are_binary_safe() {
 
 #[test]
 fn setting_same_tls_cert_file_counts_as_a_change() {
+    redstart_modules::register();
     let directive = lookup(b"tls-cert-file").unwrap();
     let mut config = Config::default();
     assert_eq!(set_text(directive, &mut config, "a.pem"), Ok(Change::Changed));
@@ -290,9 +318,22 @@ fn setting_same_tls_cert_file_counts_as_a_change() {
 
 #[test]
 fn maxmemory_clients_accepts_a_percentage_of_maxmemory() {
+    redstart_modules::register();
     let mut config = Config { maxmemory: 1000, ..Config::default() };
     set_text(lookup(b"maxmemory-clients").unwrap(), &mut config, "5%").unwrap();
     assert_eq!(config.maxmemory_clients_bytes(), 50);
     set_text(lookup(b"maxmemory-clients").unwrap(), &mut config, "1kb").unwrap();
     assert_eq!(config.maxmemory_clients_bytes(), 1024);
+}
+
+#[test]
+fn rewrite_of_all_parameters_round_trips() {
+    redstart_modules::register();
+    let config = Config { dir: "/".to_owned(), ..Config::default() };
+    let new = String::from_utf8(rewrite(b"", &config, &[], true)).unwrap();
+    assert!(new.starts_with("# Generated by CONFIG REWRITE\n"));
+    assert!(new.lines().count() > 150);
+    let loaded = crate::shipped::load(&new);
+    assert!(loaded.findings.iter().all(|finding| finding.severity != Severity::Error), "{:?}", loaded.findings);
+    assert_eq!(loaded.config, config);
 }

@@ -5,14 +5,14 @@
 //!
 //! Counterpart in C Redis: none; its shipped file and table are kept in sync by hand.
 
-use super::parse::{LoadedConfig, Loader, Mode, parse_lines};
-use super::table::{lookup, table};
-use super::{Config, Flags};
+use redstart_store::config::parse::{LoadedConfig, Loader, Mode, parse_lines};
+use redstart_store::config::table::{lookup, table};
+use redstart_store::config::{Config, Flags};
 use std::collections::BTreeSet;
 
-const SHIPPED: &str = include_str!("../../../conf/redis.conf");
+const SHIPPED: &str = include_str!("../../conf/redis.conf");
 
-fn load(text: &str) -> LoadedConfig {
+pub fn load(text: &str) -> LoadedConfig {
     let mut loader = Loader::new(Mode::Server);
     parse_lines(text.as_bytes(), "redis.conf", &mut loader, &mut |_| Ok(Vec::new()));
     loader.finish()
@@ -30,6 +30,7 @@ fn examples() -> impl Iterator<Item = &'static str> {
 
 #[test]
 fn the_shipped_file_states_the_defaults() {
+    redstart_modules::register();
     let loaded = load(SHIPPED);
     assert_eq!(loaded.findings, []);
     assert_eq!(loaded.config, Config::default());
@@ -38,7 +39,8 @@ fn the_shipped_file_states_the_defaults() {
 /// Redis refuses a file with an unknown directive, which would block a rollback.
 #[test]
 fn shipped_file_sets_only_directives_of_redis_7_0() {
-    let defaults = include_str!("../../../tests/data/config-defaults-7.0.15.txt");
+    redstart_modules::register();
+    let defaults = include_str!("../data/config-defaults-7.0.15.txt");
     let known: BTreeSet<&str> = defaults.lines().filter_map(|line| line.split('\t').next()).collect();
     let active = SHIPPED.lines().filter(|line| !line.starts_with('#'));
     for name in active.filter_map(|line| line.split_whitespace().next()) {
@@ -48,6 +50,7 @@ fn shipped_file_sets_only_directives_of_redis_7_0() {
 
 #[test]
 fn shipped_file_examples_are_valid() {
+    redstart_modules::register();
     for line in examples() {
         assert_eq!(load(line).findings, [], "{line}");
     }
@@ -57,6 +60,7 @@ fn shipped_file_examples_are_valid() {
 /// A commented-out line may show another value only if the default is empty or an active line states it.
 #[test]
 fn commented_out_lines_state_the_defaults() {
+    redstart_modules::register();
     let defaults = Config::default();
     let active: BTreeSet<&str> = load(SHIPPED).origins.iter().map(|(directive, _)| directive.name).collect();
     let mut checked = 0;
@@ -73,11 +77,12 @@ fn commented_out_lines_state_the_defaults() {
 
 #[test]
 fn shipped_file_lists_every_current_parameter() {
+    redstart_modules::register();
     let loaded = load(SHIPPED);
     let active = loaded.origins.iter().map(|(directive, _)| directive.name);
     let shown: BTreeSet<&str> = active.chain(examples().filter_map(|line| line.split(' ').next())).collect();
     for directive in table().filter(|directive| !directive.has(Flags::HIDDEN)) {
-        let is_obsolete = super::obsolete::find(directive.name.as_bytes()).is_some();
+        let is_obsolete = redstart_store::config::obsolete::find(directive.name.as_bytes()).is_some();
         assert!(is_obsolete || shown.contains(directive.name), "{} is not shown", directive.name);
     }
 }
