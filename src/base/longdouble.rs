@@ -97,6 +97,7 @@ impl LongDouble {
     }
 
     /// Returns the sum, rounded once. Overflow gives infinity, and opposite infinities give NaN.
+    #[expect(clippy::should_implement_trait, reason = "the type has no other arithmetic operators")]
     pub fn add(self, other: LongDouble) -> LongDouble {
         use Magnitude::{Finite, Infinity, Nan};
         let same_sign = self.negative == other.negative;

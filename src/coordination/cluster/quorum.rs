@@ -16,7 +16,6 @@ const RECONNECT_LIMIT_MS: i64 = 200;
 
 /// Why a master would not be replaced if it failed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::enum_variant_names, reason = "each variant names what is missing")]
 pub enum FailoverBlocker {
     NoMasters,
     /// No master has a replica.
