@@ -72,6 +72,7 @@ fn matches_whole(pattern: &[u8], text: &[u8], case: Case) -> bool {
 }
 
 /// Returns true if `pattern` has no special characters, so that a direct lookup can replace a scan.
+#[inline]
 pub fn is_literal(pattern: &[u8]) -> bool {
     !pattern.iter().any(|b| matches!(b, b'*' | b'?' | b'[' | b'\\'))
 }

@@ -135,6 +135,7 @@ const DOUBLINGS: usize = 21;
 
 /// Returns the bucket that contains 2^(10 + `doubling`). 2^30 is outside the reported range, so it gets the last bucket
 /// below it.
+#[inline]
 fn last_bucket_of_doubling(doubling: usize) -> usize {
     bucket_of(1024 << doubling).min(PAGES_NS * PAGE - 1)
 }

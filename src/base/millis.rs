@@ -21,6 +21,7 @@ impl Millis {
     }
 
     /// Returns the Unix time in seconds, rounded down.
+    #[inline]
     pub fn secs(self) -> i64 {
         self.0.div_euclid(1000)
     }

@@ -153,6 +153,7 @@ impl Cache {
         digest
     }
 
+    #[inline]
     pub fn get(&self, digest: &Digest) -> Option<&Script> {
         self.scripts.get(digest)
     }
@@ -162,6 +163,7 @@ impl Cache {
     }
 
     /// Returns a script that is about to run, and marks it as recently used.
+    #[inline]
     pub fn get_and_touch(&mut self, digest: &Digest) -> Option<&Script> {
         let script = self.scripts.get_mut(digest)?;
         self.uses += 1;
@@ -224,6 +226,7 @@ pub fn digest(source: &[u8]) -> Digest {
 }
 
 /// Parses a digest from 40 hex digits, ignoring case.
+#[inline]
 pub fn parse_digest(hex: &[u8]) -> Option<Digest> {
     let (pairs, rest) = hex.as_chunks::<2>();
     if pairs.len() != 20 || !rest.is_empty() {

@@ -31,6 +31,7 @@ pub struct KeysAndArgs<'a> {
 const FIRST_KEY: usize = 3;
 
 impl<'a> KeysAndArgs<'a> {
+    #[inline]
     pub fn keys(self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         self.args.from(FIRST_KEY).take(self.keys)
     }

@@ -8,7 +8,9 @@ use crate::{copy, num};
 #[inline]
 pub fn request<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'a [u8]>) {
     begin(out, args.len());
-    args.for_each(|arg| argument(out, arg));
+    for arg in args {
+        argument(out, arg);
+    }
 }
 
 /// Returns the number of bytes that `request` would append.
@@ -23,14 +25,14 @@ pub(crate) fn begin(out: &mut Vec<u8>, args: usize) {
     header(out, b'*', args);
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn argument(out: &mut Vec<u8>, arg: &[u8]) {
     header(out, b'$', arg.len());
     copy::append(out, arg);
     out.extend_from_slice(b"\r\n");
 }
 
-#[inline]
+#[inline(always)]
 fn header(out: &mut Vec<u8>, mark: u8, n: usize) {
     if n < 10 {
         out.extend_from_slice(&[mark, b'0' + n as u8, b'\r', b'\n']);

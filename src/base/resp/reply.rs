@@ -170,6 +170,7 @@ impl ReplyBuf {
         }
     }
 
+    #[inline]
     pub fn len_of(&mut self, count: usize) {
         self.int(count as i64);
     }
@@ -249,6 +250,7 @@ impl ReplyBuf {
     }
 
     /// Appends the header of a map with `pairs` entries. In RESP2 this is a flat array.
+    #[inline]
     pub fn map(&mut self, pairs: usize) {
         match self.proto {
             Proto::Resp2 => self.header(b'*', 2 * pairs as i64),

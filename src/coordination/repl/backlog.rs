@@ -320,6 +320,7 @@ impl Backlog {
         slices.flatten().copied().collect()
     }
 
+    #[inline]
     pub fn memory(&self) -> Memory {
         let readers = self.cursors.iter().any(Option::is_some);
         let total = self.allocated + self.blocks.capacity() as u64 * BLOCK_OVERHEAD;

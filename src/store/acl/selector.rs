@@ -396,6 +396,7 @@ impl Selector {
         if known.iter().any(|allowed| allowed.eq_ignore_ascii_case(arg)) { Ok(()) } else { Err(Denied::Command) }
     }
 
+    #[inline]
     fn allows_key(&self, key: &KeyArg<'_>) -> bool {
         let needed = Access::needed(key.flags);
         let matches_key = |known: &KeyPattern| glob::matches(&known.pattern, key.name, Case::Sensitive);

@@ -159,6 +159,7 @@ impl User {
 
     /// Succeeds if any one selector allows the whole request. Otherwise returns the denial of the selector that got
     /// furthest in checking the databases, the command, the keys and the channels.
+    #[inline]
     pub fn check(&self, commands: &Commands, request: &Request<'_>) -> Result<(), Denied> {
         let mut reason = Denied::Database(0);
         for selector in &self.selectors {

@@ -41,6 +41,7 @@ impl Users {
         self.by_name.get(name).copied()
     }
 
+    #[inline]
     pub fn get(&self, id: UserId) -> Option<&User> {
         self.users.get(&id)
     }

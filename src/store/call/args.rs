@@ -92,15 +92,18 @@ impl<'a> Args<'a> {
         Some(self.big_args?.get(index)).filter(|arg| arg.len() > REUSED_BUFFER_MAX)
     }
 
+    #[inline]
     pub fn opt(self, i: usize) -> Option<&'a [u8]> {
         self.spans.get(i).map(|s| self.at(*s))
     }
 
     /// Iterates over the arguments from index `i`. Empty if there are not that many.
+    #[inline]
     pub fn from(self, i: usize) -> impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone {
         self.spans[i.min(self.spans.len())..].iter().map(move |s| self.at(*s))
     }
 
+    #[inline]
     pub fn iter(self) -> impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone {
         self.from(0)
     }
@@ -111,6 +114,7 @@ impl<'a> Args<'a> {
         self.opt(i).is_some_and(|a| a.eq_ignore_ascii_case(word.as_bytes()))
     }
 
+    #[inline]
     pub fn int(self, i: usize) -> Result<i64, CmdError> {
         num::parse_i64(self.get(i)).ok_or(CmdError::NotInteger)
     }

@@ -294,6 +294,7 @@ impl PropagationBuffer {
         })
     }
 
+    #[inline]
     pub fn clear(&mut self) {
         self.marks.clear();
         self.bytes.clear();

@@ -186,7 +186,7 @@ impl<'a> IntsetRef<'a> {
         (index < self.len()).then(|| self.value(index))
     }
 
-    #[inline]
+    #[inline(always)]
     fn value(self, index: usize) -> i64 {
         let values = &self.bytes[HEADER..];
         match self.width() {

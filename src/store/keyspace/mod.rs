@@ -520,6 +520,7 @@ impl Keyspace {
 
     /// Under an LRM policy, resets the idle time of the keys that were modified. A lookup for writing cannot do that,
     /// because the command may then change nothing.
+    #[inline]
     pub fn record_modifications(&mut self, touched: &[Touched]) {
         if !self.access.lrm || self.settings.freeze_access {
             return;
@@ -563,6 +564,7 @@ impl Keyspace {
     }
 
     /// Returns true if active expiry is enabled and any database has expire times to process.
+    #[inline]
     pub fn may_expire(&self) -> bool {
         let any = || self.dbs.active().any(|db| db.volatile() > 0 || !db.wheel_is_empty());
         self.expires_actively() && any()
@@ -667,6 +669,7 @@ impl Keyspace {
 
     /// Returns the allocated but unused bytes in all arenas, including the arenas of values. These bytes are subtracted
     /// from the allocator's count of used memory.
+    #[inline]
     pub fn spare_bytes(&self) -> usize {
         self.dbs.iter().map(|db| db.entries.spare_bytes()).sum()
     }

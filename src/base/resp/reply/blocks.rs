@@ -84,6 +84,7 @@ impl FullBlocks {
 
 impl ReplyBuf {
     /// Returns the total capacity of all blocks in bytes, without the strings of zero-copy replies.
+    #[inline]
     pub fn capacity(&self) -> usize {
         self.bytes.capacity() + self.full.as_ref().map_or(0, |full| full.capacity)
     }

@@ -37,6 +37,7 @@ impl Argv {
         self.big_args = None;
     }
 
+    #[inline]
     pub fn push(&mut self, arg: &[u8]) {
         self.spans.push(Span { at: self.bytes.len() as u32, len: arg.len() as u32 });
         copy::append(&mut self.bytes, arg);
@@ -60,6 +61,7 @@ impl Argv {
     }
 
     /// Returns the allocated heap bytes.
+    #[inline]
     pub fn memory(&self) -> usize {
         self.bytes.capacity() + self.spans.capacity() * size_of::<Span>() + self.big_args().map_or(0, BigArgs::memory)
     }

@@ -114,7 +114,7 @@ fn reply_contents(reply: &mut ReplyBuf, entry: &Entry<'_>) {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn reply_elem(reply: &mut ReplyBuf, elem: Elem<'_>) {
     match elem {
         Elem::Str(bytes) => reply.bulk(bytes),
