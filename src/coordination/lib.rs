@@ -6,6 +6,8 @@
 //!
 //! Start with `repl::replica`, then read `cluster::core` and `sentinel`.
 
+#![forbid(unsafe_code)]
+
 pub mod cluster;
 mod fail_points;
 pub mod repl;

@@ -8,6 +8,8 @@
 //!
 //! Counterpart in C Redis: `module.c`, and the `RedisModule_OnLoad` function of each module.
 
+#![forbid(unsafe_code)]
+
 pub(crate) mod builtin;
 mod configured;
 pub mod context;
@@ -16,7 +18,7 @@ mod probabilistic;
 #[cfg(test)]
 #[path = "../../tests/common/samples.rs"]
 mod samples;
-pub mod search;
+mod search;
 pub mod shards;
 pub mod state;
 pub(crate) mod timeseries;
@@ -29,6 +31,12 @@ use redstart_store::value;
 use redstart_store::value::module::{AuxType, ModuleType};
 
 use self::context::ContextCommand;
+
+/// The parts of `search` that the fuzz targets call. The server reaches search only through `state` and `context`.
+pub mod search_fuzzing {
+    pub use crate::search::aggregate::{Expression, Meter, Value};
+    pub use crate::search::fuzzing::{check_definitions, check_query};
+}
 
 /// All families, in the order in which their modules and commands are listed.
 #[rustfmt::skip]

@@ -10,6 +10,8 @@
 //! Counterpart in C Redis: `redis-check-rdb.c`, `redis-check-aof.c`, and the start of `main`, which dispatches on the
 //! name under which redis-server was started.
 
+#![forbid(unsafe_code)]
+
 pub mod benchmark;
 pub(crate) mod check_aof;
 pub(crate) mod check_dump;

@@ -4,7 +4,7 @@
 //! streams. [`ListpackRef`] reads the same bytes from any borrowed slice.
 //!
 //! Invariants: the size field equals the buffer length. Every element is accepted by [`element::decode`] and followed
-//! by its back-length, and the last byte is the terminator. Untrusted bytes must pass [`Listpack::validate`] first. On
+//! by its back-length, and the last byte is the terminator. Untrusted bytes must pass [`Listpack::check`] first. On
 //! invalid bytes the methods may panic, but never read out of bounds.
 //!
 //! Counterpart in C Redis: `listpack.c`.
@@ -314,13 +314,12 @@ impl Listpack {
         self.bytes[4..HEADER].copy_from_slice(&(count.min(COUNT_UNKNOWN) as u16).to_le_bytes());
     }
 
-    /// Returns true if `bytes` is a well-formed listpack. Every field is checked, so the input may be untrusted.
     #[cfg(test)]
     pub(crate) fn validate(bytes: &[u8]) -> bool {
         Listpack::check(bytes).is_ok()
     }
 
-    /// Like [`Listpack::validate`], but returns the reason for a failure.
+    /// Checks that `bytes` is a well-formed listpack. Every field is checked, so the input may be untrusted.
     pub fn check(bytes: &[u8]) -> Result<(), &'static str> {
         Listpack::check_each(bytes, |_| ())
     }
@@ -343,7 +342,7 @@ pub struct ListpackRef<'a> {
 }
 
 impl<'a> ListpackRef<'a> {
-    /// Wraps bytes that came from [`Listpack::into_bytes`] or passed [`Listpack::validate`].
+    /// Wraps bytes that came from [`Listpack::into_bytes`] or passed [`Listpack::check`].
     #[inline]
     pub fn new(bytes: &'a [u8]) -> ListpackRef<'a> {
         ListpackRef { bytes }

@@ -5,7 +5,7 @@
 #![no_main]
 
 use redstart_fuzz as seeds;
-use redstart_modules::search::aggregate::{Expression, Meter, Value};
+use redstart_modules::search_fuzzing::{Expression, Meter, Value};
 
 libfuzzer_sys::fuzz_target!(init: seeds::write(seeds::expression), |data: &[u8]| {
     let mut names: Vec<Vec<u8>> = Vec::new();

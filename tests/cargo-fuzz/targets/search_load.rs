@@ -7,5 +7,5 @@ use redstart_fuzz as seeds;
 
 libfuzzer_sys::fuzz_target!(init: seeds::write(seeds::search_load), |data: &[u8]| {
     let Some((version, input)) = data.split_first() else { return };
-    redstart_modules::search::fuzzing::check_definitions(&mut seeds::Items(input), (version % 32).into());
+    redstart_modules::search_fuzzing::check_definitions(&mut seeds::Items(input), (version % 32).into());
 });

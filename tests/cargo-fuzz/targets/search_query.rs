@@ -6,5 +6,5 @@
 use redstart_fuzz as seeds;
 
 libfuzzer_sys::fuzz_target!(init: seeds::write(seeds::search_query), |data: &[u8]| {
-    redstart_modules::search::fuzzing::check_query(data);
+    redstart_modules::search_fuzzing::check_query(data);
 });
