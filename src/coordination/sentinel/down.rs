@@ -111,10 +111,16 @@ impl Sentinel {
         let is_commands_idle = is_waiting && silence > down_after / 2 && age(&link.commands) > min_age;
         let is_pubsub_idle = age(&link.pubsub) > times.min_link_reconnect_period
             && facts.now.since(link.pubsub_active_at) > times.publish_period * 3;
-        if is_commands_idle {
+        // A new command connection would repeat a promotion that may only be slow. The Pub/Sub connection then finds out
+        // whether the server is reachable, and whether it is still blocked.
+        let is_pubsub_served = link.pubsub.as_ref().is_some_and(|conn| conn.has_replied)
+            && link.pubsub_active_at.since(link.answered_at) > down_after / 2;
+        let may_be_promoting = link.awaits_promotion() && !is_pubsub_served;
+        let probes_pubsub = is_commands_idle && may_be_promoting && age(&link.pubsub) > min_age;
+        if is_commands_idle && !may_be_promoting {
             self.close(key, Purpose::Commands);
         }
-        if is_pubsub_idle {
+        if is_pubsub_idle || probes_pubsub {
             self.close(key, Purpose::PubSub);
         }
     }

@@ -39,7 +39,7 @@ const PAUSE_MAX_MS: i64 = 5_000;
 /// If SENTINEL FAILOVER cannot use FAILOVER TO, the sentinel pauses the master itself. The replica then has this long
 /// to receive the last writes.
 const CATCH_UP_MS: i64 = 200;
-/// REPLICAOF NO ONE is resent after this time if the replica has not become a master.
+/// REPLICAOF NO ONE is resent this long after its reply if the replica has not become a master.
 const REPEAT_MS: i64 = 2_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -483,10 +483,13 @@ impl Sentinel {
     }
 
     /// Aborts the failover if the selected replica is down or `failover-timeout` has elapsed. The next attempt can
-    /// select another replica.
+    /// select another replica. One that still accepts connections may only be busy with its promotion.
     fn check_promotion_timeout(&mut self, facts: &Facts, key: Key, replica: Key, since: Millis) {
         let master = &self.masters[&key];
-        let is_down = master.replicas[&replica].server.down_since.is_some();
+        let server = &master.replicas[&replica].server;
+        let is_busy = |link: &InstanceLink| !link.is_unreachable && link.answered_at <= link.available_at;
+        let is_down =
+            server.down_since.is_some() && !self.instance_links.get(&server.instance_link).is_some_and(is_busy);
         if is_down || facts.now.since(since) > master.config.failover_timeout {
             self.abort_failover(facts, key, "-failover-abort-slave-timeout", None);
         }
@@ -518,14 +521,14 @@ impl Sentinel {
         self.check_promotion_timeout(facts, key, replica, failover.since);
     }
 
-    /// Resends REPLICAOF NO ONE after a reconnection or after `REPEAT_MS`, because the command or its reply may have
-    /// been lost.
+    /// Resends REPLICAOF NO ONE if its connection was lost, or if it was answered without effect. It is never repeated
+    /// while the reply is outstanding, because each CONFIG REWRITE that comes with it blocks the replica for two fsyncs.
     fn resend_promotion(&mut self, facts: &Facts, key: Key, replica: Key, since: Millis) {
         let it = &self.masters[&key].replicas[&replica];
         let sent_at = it.corrected_at.map_or(since, |at| at.max(since));
-        let connected_at = self.instance_links.get(&it.server.instance_link).and_then(InstanceLink::connected_at);
-        let is_lost = connected_at.is_some_and(|at| at > sent_at);
-        if !is_lost && facts.now.since(sent_at) <= REPEAT_MS {
+        let Some(link) = self.instance_links.get(&it.server.instance_link) else { return };
+        let is_lost = link.connected_at().is_some_and(|at| at > sent_at);
+        if link.awaits_promotion() || !is_lost && facts.now.since(sent_at) <= REPEAT_MS {
             return;
         }
         let instance = InstanceId::Replica(key, replica);
@@ -537,10 +540,19 @@ impl Sentinel {
     }
 
     /// Handles the reply to the transaction that contains REPLICAOF NO ONE.
-    pub(super) fn on_promotion_reply(&mut self, instance: InstanceId, epoch: u64, reply: &[Element<'_>]) {
+    pub(super) fn on_promotion_reply(
+        &mut self,
+        facts: &Facts,
+        instance: InstanceId,
+        epoch: u64,
+        reply: &[Element<'_>],
+    ) {
         let InstanceId::Replica(key, replica) = instance else { return };
-        let failover = self.masters.get_mut(&key).and_then(|master| master.failover.as_mut());
-        if let Some(failover) = failover.filter(|it| it.epoch == epoch && it.promoted == Some(replica)) {
+        let Some(master) = self.masters.get_mut(&key) else { return };
+        if let Some(failover) = master.failover.as_mut().filter(|it| it.epoch == epoch && it.promoted == Some(replica))
+            && let Some(promoted) = master.replicas.get_mut(&replica)
+        {
+            promoted.corrected_at = Some(facts.now);
             failover.is_promotion_acked |= matches!(reply, [Element::Array(_), Element::Status(_), ..]);
         }
     }
@@ -625,8 +637,9 @@ impl Sentinel {
             *key != promoted && replica.reconf != Some(Reconf::Done) && replica.server.down_since.is_none()
         };
         // If the new master is down too, end this failover now: the new master can itself be failed over only once it
-        // is monitored as the master.
-        let is_down = master.replicas[&promoted].server.down_since.is_some();
+        // is monitored as the master. After a slow promotion, it is flagged as down until its next PONG.
+        let is_settled = master.failover.as_ref().is_some_and(|failover| facts.now.since(failover.since) > REPLY_MS);
+        let is_down = is_settled && master.replicas[&promoted].server.down_since.is_some();
         // Wait until the new master has acknowledged REPLICAOF NO ONE and rewritten its configuration, because ending
         // the failover closes the connection to it.
         let is_unacked = master.failover.as_ref().is_some_and(|failover| !failover.is_promotion_acked)

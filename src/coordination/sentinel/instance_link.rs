@@ -74,6 +74,8 @@ pub(super) struct Conn {
     pub since: Millis,
     /// The local address of the connection; `None` while it is still connecting.
     pub local: Option<IpAddr>,
+    /// For a Pub/Sub connection, true once it has received anything.
+    pub has_replied: bool,
 }
 
 #[derive(Debug)]
@@ -87,6 +89,8 @@ pub(super) struct InstanceLink {
     pub pending_requests: VecDeque<(InstanceId, PendingRequest, String)>,
     /// The time of the last connection attempt.
     pub tried_at: Option<Millis>,
+    /// True if the command connection has failed, or an attempt has timed out, and none has succeeded since.
+    pub is_unreachable: bool,
     /// When the oldest PING without a valid reply was sent. Before the first connection, the time at which the link was
     /// created.
     pub ping_since: Option<Millis>,
@@ -129,6 +133,10 @@ impl InstanceLink {
         conn.local.map(|_| conn.since)
     }
 
+    pub fn awaits_promotion(&self) -> bool {
+        self.pending_requests.iter().any(|(_, request, _)| matches!(request, PendingRequest::Promote { .. }))
+    }
+
     /// Returns true if the command connection, and the Pub/Sub connection where one is needed, are established.
     pub fn is_up(&self) -> bool {
         let is_up = |conn: &Option<Conn>| conn.as_ref().is_some_and(|conn| conn.local.is_some());
@@ -145,6 +153,7 @@ impl Sentinel {
             pubsub: None,
             pending_requests: VecDeque::new(),
             tried_at: None,
+            is_unreachable: false,
             ping_since: Some(now),
             pinged_at: None,
             available_at: now,
@@ -209,9 +218,10 @@ impl Sentinel {
         let Some(key) = self.instance_link_of(instance) else { return };
         // Abandon a slow connection attempt: TCP retransmits a lost SYN late, so a new attempt is faster.
         for purpose in [Purpose::Commands, Purpose::PubSub] {
-            let instance_link = &self.instance_links[&key];
+            let instance_link = self.instance_links.get_mut(&key).expect("instance link exists");
             let conn = if purpose == Purpose::Commands { &instance_link.commands } else { &instance_link.pubsub };
             if conn.as_ref().is_some_and(|conn| conn.local.is_none() && facts.now.since(conn.since) > 2 * period) {
+                instance_link.is_unreachable = true;
                 self.close(key, purpose);
             }
         }
@@ -237,7 +247,7 @@ impl Sentinel {
             }
             let link = LinkId(self.next_id());
             self.links.insert(link, key);
-            let conn = Some(Conn { link, since: facts.now, local: None });
+            let conn = Some(Conn { link, since: facts.now, local: None, has_replied: false });
             let instance_link = self.instance_links.get_mut(&key).expect("instance link exists");
             instance_link.tried_at = Some(facts.now);
             match purpose {
@@ -268,6 +278,7 @@ impl Sentinel {
                 if is_for_commands {
                     instance_link.denials = Denials::default();
                 }
+                instance_link.is_unreachable = false;
                 instance_link.pubsub_active_at = facts.now;
                 self.init_connection(facts, key, instance, link, is_for_commands);
             }
@@ -276,6 +287,7 @@ impl Sentinel {
                 let name = match is_for_commands {
                     true => {
                         instance_link.commands = None;
+                        instance_link.is_unreachable = true;
                         instance_link.rejection = is_tls_failure.then(|| Rejection::Tls(reason.clone()));
                         instance_link.pending_requests.clear();
                         "-cmd-link-reconnection"
@@ -401,7 +413,8 @@ impl Sentinel {
     pub fn on_reply(&mut self, facts: &Facts, link: LinkId, reply: &[u8], certainty: Certainty) {
         let Some(key) = self.links.get(&link).copied() else { return };
         let instance_link = self.instance_links.get_mut(&key).expect("every connection belongs to an instance link");
-        if instance_link.pubsub.as_ref().is_some_and(|conn| conn.link == link) {
+        if let Some(conn) = instance_link.pubsub.as_mut().filter(|conn| conn.link == link) {
+            conn.has_replied = true;
             instance_link.pubsub_active_at = facts.now;
             return self.on_pubsub_reply(facts, key, reply);
         }
@@ -427,7 +440,7 @@ impl Sentinel {
             PendingRequest::Lease { is_granted } => self.on_lease_reply(facts, instance, is_granted, &elements),
             PendingRequest::Fence => self.on_fence_reply(instance, *first),
             PendingRequest::LeaseProbe => self.on_lease_probe_reply(instance, *first),
-            PendingRequest::Promote { epoch } => self.on_promotion_reply(instance, epoch, &elements),
+            PendingRequest::Promote { epoch } => self.on_promotion_reply(facts, instance, epoch, &elements),
             PendingRequest::HandOver { epoch } => self.on_handover_reply(facts, instance, epoch, *first),
         }
     }

@@ -21,6 +21,8 @@ pub struct Server {
     pub master: Option<usize>,
     /// The index of this server's master as last saved by CONFIG REWRITE.
     pub disk: Option<usize>,
+    /// How long CONFIG REWRITE blocks this server.
+    pub rewrite_ms: i64,
     pub priority: i64,
     /// Supports the FAILOVER command, which Redis added in 6.2.
     pub supports_failover: bool,
@@ -71,6 +73,7 @@ impl Server {
             is_up: true,
             master,
             disk: master,
+            rewrite_ms: 0,
             priority: 100,
             supports_failover: true,
             is_persistent: true,

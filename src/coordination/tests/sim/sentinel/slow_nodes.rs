@@ -44,3 +44,15 @@ fn replica_takes_over_while_the_network_is_slow() {
         world.delay
     });
 }
+
+/// CONFIG REWRITE blocks the promoted replica, in some runs for longer than `down-after-milliseconds`.
+#[test]
+#[ignore = "slow"]
+fn replica_takes_over_while_the_servers_disks_are_slow() {
+    check_failover(|world| {
+        let rewrite_ms = 1_000 + world.rng.below(6_000) as i64;
+        world.servers.iter_mut().for_each(|server| server.rewrite_ms = rewrite_ms);
+        // The limit leaves time for one rewrite on each replica, but not for a repeated one.
+        rewrite_ms / 5
+    });
+}

@@ -535,6 +535,8 @@ impl World {
                 reply.ok();
             }
             b"CONFIG" => {
+                self.saving_until[number] = now + self.servers[number].rewrite_ms;
+                self.paused_until[number] = self.saving_until[number];
                 self.servers[number].disk = self.servers[number].master;
                 reply.ok();
             }
