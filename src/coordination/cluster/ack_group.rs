@@ -63,6 +63,7 @@ pub(super) struct GroupState {
     has_position: bool,
     is_leading: bool,
     is_resuming: bool,
+    awaits_disk: bool,
     is_committed: bool,
     accepts_writes: bool,
     /// A master of another shard has claimed slots of this master, with a higher config epoch.
@@ -110,6 +111,11 @@ impl Cluster {
         }
         let is_committed = group.is_attachment_committed();
         state.must_poll |= state.is_leading != group.is_leading() || state.is_committed != is_committed;
+        if std::mem::replace(&mut state.awaits_disk, group.awaits_disk()) && !state.awaits_disk {
+            // The report may have a new promise, for which an election waits.
+            state.must_poll = true;
+            state.unread.extend(self.nodes.me().master);
+        }
         state.is_leading = group.is_leading();
         state.is_committed = is_committed;
         state.is_resuming = group.is_resuming();
@@ -149,6 +155,7 @@ impl Cluster {
             }
             self.send_group_requests(facts, cx);
             self.group.owners_version = self.owners.version();
+            self.group.awaits_disk = cx.group.awaits_disk();
         }
     }
 

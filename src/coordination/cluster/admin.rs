@@ -8,6 +8,7 @@
 //! Counterpart in C Redis: the second half of `clusterCommand`, `clusterReset`,
 //! `clusterBumpConfigEpochWithoutConsensus`.
 
+use super::storage::Storage;
 use redstart_base::ids::RunId;
 use redstart_base::slots::{Slot, SlotSet};
 
@@ -153,6 +154,13 @@ impl Cluster {
                         "Can't assign hashslot {slot} to a different node while I still hold keys for this hash slot."
                     ));
                 }
+                // Other nodes accept the new owner only if its config epoch exceeds the previous owner's.
+                if to == MYSELF
+                    && owner != Some(MYSELF)
+                    && let Some(epoch) = self.bump_epoch()
+                {
+                    self.log(Level::Notice, format!("configEpoch updated after importing slot {slot}: {epoch}"));
+                }
                 self.assign(facts, slot, to);
             }
         }
@@ -189,8 +197,28 @@ impl Cluster {
     /// Handles a message in which the owner of `slots` hands them over to this node. If this node is importing the
     /// slots, it finishes the migration. Without that, the two nodes would redirect clients to each other.
     pub(super) fn on_handoff(&mut self, facts: &Facts, from: Peer, slots: &SlotSet) {
+        let mut imported: SlotSet =
+            slots.iter().filter(|slot| self.owners.importing.get(slot) == Some(&from)).collect();
+        if !self.nodes.me().is_master() || imported.is_empty() {
+            return;
+        }
+        if !self.has_highest_epoch(self.epoch_to_exceed(MYSELF)) {
+            if let Some(earlier) = self.pending_claim.take() {
+                imported.add_all(&earlier.imported);
+            }
+            let epoch = self.new_epoch(1);
+            self.claim_epoch(facts, epoch, false);
+        }
+        match &mut self.pending_claim {
+            Some(claim) => claim.imported.add_all(&imported),
+            None => self.finish_imports(facts, &imported),
+        }
+    }
+
+    /// Takes those of `slots` that this node is still importing.
+    pub(super) fn finish_imports(&mut self, facts: &Facts, slots: &SlotSet) {
         for slot in slots.iter() {
-            if self.nodes.me().is_master() && self.owners.importing.get(&slot) == Some(&from) {
+            if self.owners.importing.contains_key(&slot) {
                 self.assign(facts, slot, MYSELF);
                 self.ping_replicas(facts);
                 self.owners_changed(facts);
@@ -207,10 +235,6 @@ impl Cluster {
         }
         self.owners.assign(&mut self.nodes, slot, Some(to));
         if is_new {
-            // Other nodes accept this node as the slot's owner only if its config epoch exceeds the previous owner's.
-            if let Some(epoch) = self.bump_epoch() {
-                self.log(Level::Notice, format!("configEpoch updated after importing slot {slot}: {epoch}"));
-            }
             // Write nodes.conf before broadcasting, so that this node still owns the slot if the process is killed. No
             // fsync is requested here, because only a change of the epoch justifies its cost.
             self.push_action(Action::SaveConfig { sync: false });
@@ -229,14 +253,18 @@ impl Cluster {
         }
     }
 
+    fn has_highest_epoch(&self, own: u64) -> bool {
+        own != 0 && own == self.highest_config_epoch().max(self.current_epoch)
+    }
+
     /// Gives this node the highest config epoch, without consensus. Returns `None` if it already has the highest.
     pub fn bump_epoch(&mut self) -> Option<u64> {
-        let own = self.nodes.me().config_epoch;
-        if own != 0 && own == self.highest_config_epoch().max(self.current_epoch) {
+        if self.has_highest_epoch(self.nodes.me().config_epoch) {
             return None;
         }
         let epoch = self.new_epoch(1);
-        self.take_config_epoch(epoch);
+        self.raise_config_epoch(epoch);
+        self.save_now();
         Some(epoch)
     }
 
@@ -291,6 +319,7 @@ impl Cluster {
             self.nodes.me_mut().shard = Some(RunId::random(&mut self.rng));
         }
         self.leave_group();
+        self.cancel_claim();
         self.end_election();
         self.reset_manual_failover(facts);
         self.data.is_foreign = false;
@@ -301,6 +330,7 @@ impl Cluster {
     pub fn reset(&mut self, facts: &Facts, hard: bool) {
         self.leave_shard(facts);
         self.voters = Voters::new(self.rng.next_u64());
+        self.storage = Storage::default();
         self.restart_check = None;
         let all: Vec<Peer> = self.nodes.iter().map(|(peer, _)| peer).filter(|peer| *peer != MYSELF).collect();
         all.into_iter().for_each(|peer| self.drop_node(peer));

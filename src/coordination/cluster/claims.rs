@@ -284,7 +284,7 @@ impl Cluster {
             is_master && me.is_master() && epoch == me.config_epoch && (me.id < message.sender || lacks_lease);
         if collides && self.may_take_epoch(facts) {
             let epoch = self.new_epoch(1);
-            self.take_config_epoch(epoch);
+            self.claim_epoch(facts, epoch, false);
             let text =
                 format!("WARNING: configEpoch collision with node {}. configEpoch set to {epoch}", message.sender);
             self.log(Level::Debug, text);
@@ -326,7 +326,7 @@ impl Cluster {
                 continue;
             }
             let is_released = self.owners.released.has(slot);
-            if owner.is_some_and(|owner| !is_released && self.nodes[owner].config_epoch >= epoch) {
+            if owner.is_some_and(|owner| !is_released && self.epoch_to_exceed(owner) >= epoch) {
                 continue;
             }
             if is_distrusted && !is_successor && owner == Some(MYSELF) && !self.owners.migrating.contains_key(&slot) {
@@ -424,13 +424,14 @@ impl Cluster {
             self.data.is_foreign |= !is_same_dataset;
         }
         self.restart_check = None;
+        self.cancel_claim();
         let shard = self.nodes[master].shard;
         let me = self.nodes.me_mut();
         me.flags.set(Flags::MASTER.or(Flags::MIGRATE_TO), false);
         me.flags.set(Flags::REPLICA, true);
         me.shard = shard.or(me.shard);
         self.nodes.set_master(MYSELF, Some(master));
-        self.on_shard_master_changed(facts);
+        self.on_shard_master_changed(facts.now);
         self.owners.migrating.clear();
         self.owners.importing.clear();
         self.unassign_slots_of(MYSELF);

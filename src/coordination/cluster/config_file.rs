@@ -55,9 +55,8 @@ impl std::fmt::Display for ParseError {
 
 impl Cluster {
     /// Returns a node's flags as a comma-separated list.
-    pub(crate) fn flags_text(node: &Node) -> String {
-        let words: Vec<&str> =
-            FLAG_NAMES.iter().filter(|(flag, _)| node.flags.has(*flag)).map(|(_, word)| *word).collect();
+    pub(crate) fn flags_text(flags: Flags) -> String {
+        let words: Vec<&str> = FLAG_NAMES.iter().filter(|(flag, _)| flags.has(*flag)).map(|(_, word)| *word).collect();
         if words.is_empty() { "noflags".to_owned() } else { words.join(",") }
     }
 
@@ -71,13 +70,21 @@ impl Cluster {
         if !node.hostname.is_empty() {
             let _ = write!(text, ",{}", String::from_utf8_lossy(&node.hostname));
         }
-        let master = node.master.map_or_else(|| "-".to_owned(), |master| self.nodes()[master].id.to_string());
+        let mut flags = node.flags;
+        let mut master = node.master;
+        let mut epoch = self.nodes[master.unwrap_or(peer)].config_epoch;
+        if let Some(pending) = self.pending_epoch().filter(|_| peer == MYSELF && client.is_none()) {
+            flags.set(Flags::REPLICA, false);
+            flags.set(Flags::MASTER, true);
+            master = None;
+            epoch = pending.max(node.config_epoch);
+        }
+        let master = master.map_or_else(|| "-".to_owned(), |master| self.nodes()[master].id.to_string());
         // Convert monotonic time to Unix time.
         let wall = |at: Option<Millis>| at.map_or(0, |at| facts.wall.plus(at.since(facts.now)).0);
-        let epoch = node.master.map_or(node.config_epoch, |master| self.nodes()[master].config_epoch);
         let link = if peer == MYSELF || matches!(node.link, Link::Up { .. }) { "connected" } else { "disconnected" };
         let (ping, pong) = (wall(node.ping_sent), wall(node.pong_received));
-        let _ = write!(text, " {} {master} {ping} {pong} {epoch} {link}", Cluster::flags_text(node));
+        let _ = write!(text, " {} {master} {ping} {pong} {epoch} {link}", Cluster::flags_text(flags));
         if !slots.is_empty() {
             let _ = write!(text, " {slots}");
         }
@@ -122,6 +129,10 @@ impl Cluster {
     /// Returns the contents of nodes.conf, with the `added` slots on this node's line.
     pub fn config_text_with_slots(&self, facts: &Facts, added: &SlotSet) -> String {
         let mut slots = self.slots_by_owner();
+        if let Some(master) = self.nodes.me().master.filter(|_| self.pending_claim.is_some()) {
+            slots.remove(&master);
+            slots.insert(MYSELF, self.inherited_slots(master));
+        }
         slots.entry(MYSELF).or_default().add_all(added);
         let (current, voted) = (self.current_epoch(), self.last_vote_epoch());
         let keys = match self.data.had_keys {
@@ -151,7 +162,7 @@ impl Cluster {
         Some(slots)
     }
 
-    /// Restores the cluster state from the contents of nodes.conf.
+    /// Restores the cluster state from the contents of nodes.conf, which must be durable.
     pub fn load(text: &[u8], settings: Settings, seed: u64, now: Millis) -> Result<Cluster, ParseError> {
         let lines: Vec<&[u8]> = text.split(|b| *b == b'\n').collect();
         let mut nodes = Vec::new();
@@ -207,6 +218,7 @@ impl Cluster {
             );
             cluster.log(Level::Warning, text);
         }
+        cluster.storage.durable_epoch = cluster.current_epoch;
         Ok(cluster)
     }
 

@@ -21,8 +21,10 @@ use super::failure::{StallDetector, State};
 use super::gossip::PingState;
 use super::manual_failover::ManualFailover;
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Nodes, Peer};
+use super::pending_claim::PendingClaim;
 use super::restart_check::RestartCheck;
 use super::slot_migration::Migrations;
+use super::storage::Storage;
 use super::voters::{Policy, Voters};
 use super::wire::{Body, Message};
 
@@ -108,6 +110,9 @@ pub enum Action {
     },
     /// Write nodes.conf without an fsync, and execute further actions only once that has succeeded.
     WriteConfig,
+    /// Write nodes.conf and the voter state file, and fsync them in the background. Call `Cluster::on_synced` once this
+    /// state or a later one is durable.
+    BeginSync,
     /// Become a replica of the server at this address.
     ReplicateFrom(Address),
     /// Become a master.
@@ -157,6 +162,8 @@ pub struct Cluster {
     pub(super) group: GroupState,
     /// This node has learned its non-loopback IP address from an incoming connection since it started.
     pub(super) knows_own_host: bool,
+    pub(super) storage: Storage,
+    pub(super) pending_claim: Option<PendingClaim>,
     actions: VecDeque<Action>,
     /// There are changes that have not been written to nodes.conf.
     unsaved: bool,
@@ -186,6 +193,8 @@ impl Cluster {
             voters: Voters::new(seed),
             group: GroupState::default(),
             knows_own_host: false,
+            storage: Storage::default(),
+            pending_claim: None,
             actions: VecDeque::new(),
             unsaved: true,
         }
@@ -193,6 +202,10 @@ impl Cluster {
 
     /// Returns the next queued action for the server. The caller must execute it before calling this again.
     pub fn take_action(&mut self) -> Option<Action> {
+        if self.actions.is_empty() && self.storage.begin_sync(self.current_epoch, self.stall_detector.last_tick) {
+            self.unsaved = false;
+            return Some(Action::BeginSync);
+        }
         if self.actions.is_empty() && std::mem::take(&mut self.unsaved) {
             return Some(Action::SaveConfig { sync: false });
         }
@@ -212,7 +225,7 @@ impl Cluster {
         self.unsaved = true;
     }
 
-    /// Queues a write and fsync of nodes.conf, for state that must be on disk before the next bus messages are sent.
+    /// Queues a write and fsync that block the event loop. Only for the start, the shutdown and admin commands.
     pub(super) fn save_now(&mut self) {
         self.unsaved = false;
         // A write stores the state at the time when it runs, so one that is still queued covers this change too.
@@ -346,6 +359,9 @@ impl Cluster {
         if matches!(message.body, Body::VoteRequest | Body::ManualFailover) {
             self.nodes[sender].failover_requested_at = Some(facts.now);
         }
+        if let (Body::VoteRequest | Body::Voters(_), Some(header)) = (&message.body, message.lease_header) {
+            self.nodes[sender].consent_request_time = header.request_time;
+        }
         match &message.body {
             Body::Fail(node) => self.on_fail(facts, sender, *node),
             Body::Publish { is_sharded, channel, message } => {
@@ -457,6 +473,7 @@ impl Cluster {
     /// Runs the periodic tasks. Must be called ten times per second.
     pub fn tick(&mut self, facts: &Facts) {
         self.record_tick(facts.now);
+        self.check_sync_timeout(facts);
         self.tick_group();
         self.announce(facts);
         self.update_data_state(facts);
@@ -474,6 +491,7 @@ impl Cluster {
         self.report_late_master(facts);
         self.check_node_timeouts(facts);
         self.tick_manual_failover(facts);
+        self.tick_pending_claim(facts);
         self.tick_voters(facts);
         if self.nodes.me().master.is_some() {
             if !self.has_voter_config() {
@@ -488,5 +506,8 @@ impl Cluster {
     pub fn shut_down(&mut self, facts: &Facts) {
         self.record_final_data_state(facts);
         self.resign(facts);
+        if !self.storage.is_idle() {
+            self.save_now();
+        }
     }
 }

@@ -10,7 +10,9 @@
 //! Counterpart in C Redis: `clusterHandleSlaveFailover`, `clusterSendFailoverAuthIfNeeded`,
 //! `clusterFailoverReplaceYourMaster`.
 
+use super::storage::Answer;
 use redstart_base::millis::Millis;
+use redstart_base::slots::SlotSet;
 
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::epoch::Ballot;
@@ -62,7 +64,7 @@ impl Cluster {
     }
 
     pub(super) fn stand_for_election(&mut self, facts: &Facts) {
-        let Some(master) = self.nodes.me().master else { return };
+        let Some(master) = self.nodes.me().master.filter(|_| self.pending_claim.is_none()) else { return };
         let is_manual = self.manual_failover.can_start_election();
         if !(self.nodes[master].has_failed() || is_manual) || self.nodes[master].slots == 0 {
             self.end_election();
@@ -182,9 +184,17 @@ impl Cluster {
             self.election.ballot = Some(ballot);
         }
         self.election.requested_at = Some(facts.now);
-        let peers = self.linked_peers(Node::is_master);
+        self.send_vote_request(facts, self.current_epoch, is_manual);
+    }
+
+    pub(super) fn send_vote_request(&mut self, facts: &Facts, epoch: u64, is_forced: bool) {
+        if self.is_bus_suspended(facts) {
+            return;
+        }
+        let peers = self.linked_peers(|node| node.is_master() || self.voters.config.has(node.id));
         let mut request = self.message(facts, Body::VoteRequest);
-        request.is_forced = is_manual;
+        request.current_epoch = epoch;
+        request.is_forced = is_forced;
         self.push_action(Action::Send(To::Peers(peers), request));
     }
 
@@ -198,28 +208,36 @@ impl Cluster {
         let Some(ballot) = &mut self.election.ballot else { return };
         ballot.consents.insert(by);
         let epoch = ballot.epoch;
-        if self.election.ballot.as_ref().is_some_and(|ballot| self.has_consent(ballot, |_| false)) {
+        if self.pending_claim.is_none()
+            && self.election.ballot.as_ref().is_some_and(|ballot| self.has_consent(ballot, |_| false))
+        {
             self.log(Level::Notice, "Failover election won: I'm the new master.");
-            self.take_over(facts, epoch);
+            self.claim_epoch(facts, epoch, true);
         }
     }
 
-    /// Promotes this replica and takes over its master's slots.
-    pub(super) fn take_over(&mut self, facts: &Facts, epoch: u64) {
+    /// Returns the slots that this node gets if it replaces `master`.
+    pub(super) fn inherited_slots(&self, master: Peer) -> SlotSet {
+        let slots = self.owners.slots_of(master);
+        slots.iter().filter(|slot| !self.migrations.lost_by_master.has(*slot) && self.inherits_slot(*slot)).collect()
+    }
+
+    /// Promotes this replica and takes over its master's slots. The caller makes the claim durable.
+    pub(super) fn take_over(&mut self, facts: &Facts, epoch: u64, decided_at: Millis) {
         let Some(master) = self.nodes.me().master else { return };
         self.update_slots_lost_by_master();
         // A replica that has not synced since its start may lack slots that its shard received while it was down.
         self.data.files.has_slot_data &= facts.data_age.is_some();
         self.set_master_role(MYSELF);
-        self.on_shard_master_changed(facts);
+        self.on_shard_master_changed(decided_at);
+        let inherited = self.inherited_slots(master);
         for slot in self.owners.slots_of(master).iter() {
-            let owner = (!self.migrations.lost_by_master.has(slot) && self.inherits_slot(slot)).then_some(MYSELF);
-            self.owners.assign(&mut self.nodes, slot, owner);
+            self.owners.assign(&mut self.nodes, slot, inherited.has(slot).then_some(MYSELF));
         }
         self.log(Level::Notice, format!("configEpoch set to {epoch} after successful failover"));
         self.end_election();
         self.reset_manual_failover(facts);
-        self.take_config_epoch(epoch);
+        self.raise_config_epoch(epoch);
         self.push_action(Action::Promote);
         self.push_action(Action::OwnersChanged);
         self.request_lease(facts);
@@ -242,14 +260,15 @@ impl Cluster {
             self.nodes[master].voted_at = Some(facts.now);
             self.nodes[master].failover_vote = (!message.is_forced).then_some((facts.now, candidate));
         }
-        self.save_now();
+        let sequence = self.storage.request_sync();
         let text = format!(
             "Failover auth granted to {} for epoch {}",
             self.nodes[candidate].display_name(),
             self.current_epoch
         );
         self.log(Level::Notice, text);
-        self.send(facts, To::Peers(vec![candidate]), Body::Vote);
+        let vote = Answer { to: message.sender, epoch: self.current_epoch, body: Body::Vote, lease_from: None };
+        self.send_when_durable(facts, sequence, vote);
     }
 
     fn vote_refusal(&self, facts: &Facts, candidate: Peer, message: &Message) -> Option<&'static str> {

@@ -32,6 +32,17 @@ pub(super) struct Ballot {
     pub consents: BTreeSet<Peer>,
 }
 
+/// What has become of the latest request for consent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequestStatus {
+    /// Too few voters have answered a ping since the request.
+    Unknown,
+    /// A voter has consented, and waits for its disk. A new epoch would discard that consent.
+    AwaitsDisk,
+    /// No further consent is expected.
+    Finished,
+}
+
 impl Cluster {
     pub(super) fn highest_config_epoch(&self) -> u64 {
         self.nodes.iter().map(|(_, node)| node.config_epoch).max().unwrap_or(0)
@@ -43,45 +54,38 @@ impl Cluster {
         self.current_epoch
     }
 
-    /// Opens a ballot for an epoch that is `step` above every known epoch.
+    /// Opens a ballot for an epoch that is `step` above every known epoch. That needs no fsync: a node that forgets the
+    /// epoch in a power failure has not used it yet, and each voter still votes only once in it.
     pub(super) fn open_ballot(&mut self, facts: &Facts, step: u64) -> Ballot {
-        self.save_now();
-        self.new_ballot(facts, step)
-    }
-
-    /// Opens the ballot of an election among the voters, without waiting for an fsync. A candidate that forgets the
-    /// epoch in a power failure may ask in it again, but each voter still votes only once in that epoch.
-    pub(super) fn open_election_ballot(&mut self, facts: &Facts) -> Ballot {
-        // A node that cannot write nodes.conf could not take over, so it must not use up the votes.
+        // A node that cannot write nodes.conf could not use the epoch, so it must not use up the votes.
         self.push_action(Action::WriteConfig);
-        self.new_ballot(facts, 1)
-    }
-
-    fn new_ballot(&mut self, facts: &Facts, step: u64) -> Ballot {
         let epoch = self.new_epoch(step);
         let (now, config_version) = (facts.now, self.voters.config.version);
         Ballot { epoch, opened_at: now, requested_at: now, config_version, consents: BTreeSet::new() }
     }
 
-    /// Returns true if the voters may still answer a request that this node sent at `requested_at`, and pings them to
-    /// find out. A new epoch would discard those answers, and make each voter fsync once more.
+    /// Returns the status of a request that this node sent at `requested_at`, and pings the voters if it is unknown.
     ///
-    /// A voter does not reply to a request that it refuses, and a slow disk delays its consent by an unknown time. It
-    /// handles a link's messages in order, though. Its PONG to a ping that followed the request therefore shows that it
-    /// has sent any consent. That consent takes another link, and if it is still under way, the attempt is repeated.
-    pub(super) fn awaits_answers(&mut self, facts: &Facts, requested_at: Millis) -> bool {
-        let has_answered = |node: &Node| node.echoed_ping_sent.or(node.acked_ping_sent) > Some(requested_at);
+    /// A voter does not reply to a request that it refuses, but it answers the next ping. That PONG echoes the time of
+    /// the ping, or the time of the request while the voter's consent waits for the disk.
+    pub(super) fn request_status(&mut self, facts: &Facts, requested_at: Millis) -> RequestStatus {
+        let has_answered = |node: &Node| node.echoed_ping_sent.max(node.acked_ping_sent) > Some(requested_at);
+        let awaits_disk =
+            |node: &Node| has_answered(node) && node.echoed_ping_sent.is_some_and(|at| at <= requested_at);
+        if self.nodes.iter().any(|(peer, node)| awaits_disk(node) && self.is_voting_member(peer)) {
+            return RequestStatus::AwaitsDisk;
+        }
         if facts.now.since(requested_at) > self.election_ms()
             || self.is_majority(|peer| peer == MYSELF || has_answered(&self.nodes[peer]))
         {
-            return false;
+            return RequestStatus::Finished;
         }
         for peer in self.linked_peers(|node| node.ping_sent.is_none() && !has_answered(node)) {
             if self.is_voting_member(peer) {
                 self.ping(facts, peer);
             }
         }
-        true
+        RequestStatus::Unknown
     }
 
     pub(super) fn is_ballot_current(&self, ballot: &Ballot) -> bool {
@@ -97,10 +101,9 @@ impl Cluster {
     }
 
     /// Makes `epoch` this master's config epoch, unless it has taken a higher one meanwhile.
-    pub(super) fn take_config_epoch(&mut self, epoch: u64) {
+    pub(super) fn raise_config_epoch(&mut self, epoch: u64) {
         let me = self.nodes.me_mut();
         me.config_epoch = me.config_epoch.max(epoch);
-        self.save_now();
     }
 
     /// Returns true if this node may raise its config epoch without an election. A master must not if a replica may be
@@ -108,7 +111,8 @@ impl Cluster {
     pub(super) fn may_take_epoch(&self, facts: &Facts) -> bool {
         let me = self.nodes.me();
         let is_outvoted = || self.has_voted_to_replace(facts, MYSELF, me.config_epoch, &self.owners.slots_of(MYSELF));
-        !me.owns_slots() || self.may_write(facts.now) && !self.has_released_lease() && !is_outvoted()
+        let keeps_slots = || self.may_write(facts.now) && !self.has_released_lease() && !is_outvoted();
+        me.is_master() && self.pending_claim.is_none() && (!me.owns_slots() || keeps_slots())
     }
 
     /// Returns true if this node has voted in an election that may override the claim of `master` to `slots`.

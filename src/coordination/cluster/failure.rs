@@ -109,12 +109,6 @@ impl StallDetector {
 }
 
 impl Cluster {
-    /// Returns true if this node has stalled for more than `limit_ms` within the last node timeout.
-    pub(super) fn has_recently_stalled(&self, now: Millis, limit_ms: i64) -> bool {
-        let detector = &self.stall_detector;
-        detector.stall_ms > limit_ms && now.since(detector.resumed_at) < self.settings.node_timeout
-    }
-
     /// Records a run of the cluster timer, and detects whether this node has stalled since the previous run.
     pub(super) fn record_tick(&mut self, now: Millis) {
         let resumed_at = self.awake_since(now);
@@ -403,11 +397,11 @@ impl Cluster {
         (self.state.is_ok && self.nodes.me().owns_slots() && !self.may_write(now) && now < ends).then_some(ends)
     }
 
-    /// Returns true while this master deliberately sends nothing on the bus, so that it appears failed and a replica
-    /// takes over. This is the case while it loads its data, as with a Redis master, and while `must_appear_failed` is
-    /// true. A master that has continued without its group must not be replaced while it loads.
+    /// Returns true while this node deliberately sends nothing on the bus, so that it appears failed and is replaced.
+    /// A master does so while it loads its data, as in Redis, unless it has continued without its group.
     pub(super) fn is_bus_suspended(&self, facts: &Facts) -> bool {
         self.must_appear_failed()
+            || self.storage.is_overdue()
             || facts.is_loading && self.nodes.me().is_master() && self.has_replicas() && !self.is_resuming_alone()
     }
 

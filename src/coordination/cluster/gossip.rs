@@ -127,6 +127,7 @@ impl Cluster {
         }
         let payload = self.build_ping_payload(facts, sender);
         let mut message = self.message(facts, Body::Pong(payload));
+        message.current_epoch = self.epoch_for_pong(sender);
         message.lease_header = header.or(message.lease_header);
         self.omit_control_commands(facts, &mut message, sender);
         self.hide_tls_port(&mut message, &To::Incoming(link), sender);

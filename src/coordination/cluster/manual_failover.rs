@@ -11,6 +11,7 @@
 //! master            pauses writes ─> Ping (paused, offset N)                      ─> becomes a replica
 //! ```
 
+use super::election::FORCED_VOTE_GAP_MS;
 use redstart_base::millis::Millis;
 
 use super::core::{Action, Cluster, Facts, Level, To};
@@ -118,7 +119,9 @@ impl Cluster {
                 self.log(Level::Notice, "Taking over the master (user request).");
                 let epoch = self.new_epoch(1);
                 self.record_takeover(facts);
-                self.take_over(facts, epoch);
+                self.cancel_claim();
+                self.save_now();
+                self.take_over(facts, epoch, facts.now);
             }
         }
         Ok(())
@@ -235,6 +238,9 @@ impl Cluster {
             ManualFailover::ProbingMaster { ticks_left } => {
                 self.manual_failover = ManualFailover::ProbingMaster { ticks_left: ticks_left - 1 };
             }
+            ManualFailover::Paused { ends, to }
+                if facts.now < ends.plus(TIMEOUT_MS) && self.requests_votes(facts, to) => {}
+            ManualFailover::Ready { .. } if self.pending_claim.is_some() => {}
             ManualFailover::CatchingUp { ends, .. }
             | ManualFailover::Ready { ends, .. }
             | ManualFailover::Deferred { ends, .. }
@@ -258,6 +264,12 @@ impl Cluster {
             }
             _ => {}
         }
+    }
+
+    /// Returns true if `replica` is still repeating its vote request. Slow disks can make it win after the timeout.
+    pub(super) fn requests_votes(&self, facts: &Facts, replica: Peer) -> bool {
+        let requested_at = self.nodes.get(replica).and_then(|node| node.failover_requested_at);
+        requested_at.is_some_and(|at| facts.now.since(at) <= FORCED_VOTE_GAP_MS)
     }
 
     pub(super) fn reset_manual_failover(&mut self, facts: &Facts) {

@@ -3,7 +3,7 @@
 //! `Cluster` takes bus messages, link events, the time and admin commands as input, and queues `Action`s. The driver
 //! performs all I/O and owns the clocks and keys. `wire` encodes bus messages, and `config_file` encodes nodes.conf.
 //!
-//! Invariants: actions are executed in order, so state is persisted before any message that depends on it is sent. A
+//! Invariants: actions are executed in order, and state is persisted before any message that depends on it is sent. A
 //! node can change this node's state only if it was introduced with MEET, or was gossiped by a known node and then
 //! replied with the gossiped id.
 //!
@@ -25,11 +25,13 @@ mod hostnames;
 pub mod manual_failover;
 mod moved_slots;
 pub mod nodes;
+mod pending_claim;
 pub(crate) mod publish;
 pub mod quorum;
 pub(crate) mod replica_migration;
 pub(crate) mod restart_check;
 pub mod slot_migration;
+mod storage;
 pub mod voters;
 pub mod wire;
 

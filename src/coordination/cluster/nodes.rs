@@ -205,6 +205,8 @@ pub struct Node {
     /// The send time of the last ping that the node has answered, as its PONG repeats it. `acked_ping_sent` can be later
     /// than that if several pings were unanswered.
     pub(super) echoed_ping_sent: Option<Millis>,
+    /// When the node last asked for a vote, promise or acceptance, on its own clock.
+    pub(super) consent_request_time: u64,
     /// In its last reply, this peer refused the local node a write lease, because the peer has voted in a newer epoch.
     pub(crate) needs_new_epoch: bool,
     /// The incarnation number in this peer's last ping, which changes when the peer loses its voter state file. `Some`
@@ -263,6 +265,7 @@ impl Node {
             grant_given: None,
             grant_received: None,
             echoed_ping_sent: None,
+            consent_request_time: 0,
             needs_new_epoch: false,
             ping_incarnation: None,
             repeats_meet: false,

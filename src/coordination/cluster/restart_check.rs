@@ -103,7 +103,9 @@ impl Cluster {
             Some(_) if must_appear_failed => ELECTION_MS + 2 * self.settings.node_timeout,
             Some(_) => ELECTION_MS,
         };
-        if is_useless || facts.now.since(restart.since) > limit || !self.nodes.me().owns_slots() {
+        let is_being_elected = restart.successor.is_some_and(|peer| self.requests_votes(facts, peer));
+        let extension = if is_being_elected { self.sync_limit_ms() } else { 0 };
+        if is_useless || facts.now.since(restart.since) > limit + extension || !self.nodes.me().owns_slots() {
             return self.keep_loaded_data(facts, restart.offset);
         }
         self.restart_check = Some(restart);

@@ -200,6 +200,8 @@ pub struct Job {
     owners_version: Option<u64>,
     /// The job was cancelled when the source might already have granted the handover.
     is_cancelled: bool,
+    /// The config epoch with which the source overrides a claim that it has not seen.
+    overriding_epoch: Option<u64>,
 }
 
 impl Job {
@@ -223,6 +225,7 @@ impl Job {
             best_progress: 0,
             owners_version: None,
             is_cancelled: false,
+            overriding_epoch: None,
         }
     }
 

@@ -21,6 +21,7 @@ mod vote;
 
 use std::collections::BTreeSet;
 
+use super::storage::Sequence;
 use redstart_base::millis::Millis;
 use redstart_base::rng::Rng;
 use redstart_base::slots::SlotSet;
@@ -46,6 +47,10 @@ pub(crate) struct Voters {
     is_unconfirmed_takeover: bool,
     takeover_at: Option<Millis>,
     stored_at: Option<Millis>,
+    /// The change that has stored `config`.
+    config_sequence: Sequence,
+    /// The proposer to which this node has last made a promise, until a change is committed.
+    promised_to: Option<NodeId>,
     /// When this master last gave up its write lease. Grants that answer a lease request sent up to this time are
     /// ignored.
     released_at: Option<Millis>,

@@ -85,12 +85,12 @@ pub struct Message {
     pub sender: NodeId,
     pub current_epoch: u64,
     /// The sender's config epoch, or its master's if the sender is a replica.
-    pub(crate) config_epoch: u64,
+    pub config_epoch: u64,
     pub(crate) offset: u64,
     /// The sender's slots, or its master's if the sender is a replica.
     pub(crate) slots: SlotSet,
     /// The sender's master, if the sender is a replica.
-    pub(crate) master: Option<NodeId>,
+    pub master: Option<NodeId>,
     /// The sender's address. If the host is empty, the receiver uses the connection's remote address.
     pub(crate) address: Address,
     pub(crate) flags: Flags,

@@ -8,8 +8,9 @@
 //! This file has the changes of role and the replica's side, and `master` has the master's side. An input may queue
 //! [`GroupAction`]s for the driver.
 //!
-//! Invariants: a [`Record`] is on disk before the node acts on it. A node leads only after an election, a handover or an
-//! administrator's command, or as the first master of a new group. A restart ends every term that has members.
+//! Invariants: a new [`Record`] applies at once, but no promise is reported, no marker acknowledged and no term or
+//! attachment committed until it is durable. A node leads only after an election, a handover or an administrator's
+//! command, or as the first master of a new group. A restart ends every term that has members.
 //!
 //! Counterpart in C Redis: none.
 
@@ -46,8 +47,11 @@ const DISCOVERY_MS: i64 = 1_000;
 
 /// The durable storage of a node's [`Record`].
 pub trait Store {
-    /// Returns true once the record is on disk.
+    /// Begins to store the record. Returns false if the store is known to be unwritable.
     fn save(&mut self, record: &Record) -> bool;
+
+    /// Returns true until the last record that `save` has accepted is durable.
+    fn is_pending(&self) -> bool;
 }
 
 /// A task for the driver.
@@ -131,8 +135,10 @@ enum State {
 #[derive(Debug)]
 pub struct Group {
     record: Record,
-    /// False until the store is known to hold `record`.
+    /// False until the store has accepted `record`.
     is_saved: bool,
+    /// The last durable record, while `record` waits for the disk.
+    durable: Option<Record>,
     state: State,
     /// The group of a replica that has asked this master for a sync. A master that has lost its record continues that
     /// group if an administrator promotes it.
@@ -157,6 +163,7 @@ impl Group {
         Group {
             record: Record::new(id),
             is_saved: false,
+            durable: None,
             state: State::Unknown,
             replicas_group: None,
             detached_at: None,
@@ -245,6 +252,9 @@ impl Group {
     pub fn report(&self, applied: Option<u64>) -> Report {
         let record = if let State::Resuming(stored) = &self.state { stored } else { &self.record };
         let mut report = Report { record: record.clone(), offset: self.offset(applied), is_leading: self.is_leading() };
+        if let Some(durable) = &self.durable {
+            report.record.promised = durable.promised.min(record.promised).max(record.term);
+        }
         if self.fails_at(FailPoint::NoElection) {
             report.record.membership = Membership(vec![MemberSet { acks: 0, nodes: [self.record.id].into() }]);
             report.offset = Some(0);
@@ -272,8 +282,26 @@ impl Group {
         if !self.is_saved {
             return Err(Refusal::Unsaved);
         }
-        self.record = record;
+        let previous = std::mem::replace(&mut self.record, record);
+        self.await_store(previous, store);
         Ok(())
+    }
+
+    fn await_store(&mut self, previous: Record, store: &impl Store) {
+        self.durable.get_or_insert(previous);
+        self.poll_store(store);
+    }
+
+    /// Must be called after the store has completed a write.
+    pub fn poll_store(&mut self, store: &impl Store) {
+        if !store.is_pending() || self.fails_at(FailPoint::ActsBeforeFsync) {
+            self.durable = None;
+        }
+    }
+
+    /// Returns true while the record is not durable. A replica must acknowledge no further offset meanwhile.
+    pub fn awaits_disk(&self) -> bool {
+        self.durable.is_some()
     }
 }
 
@@ -395,9 +423,10 @@ impl Group {
 
     fn begin_lone_term(&mut self, record: Record, leader: Leader, store: &mut impl Store) {
         debug_assert!(record.is_lone_master());
-        self.record = record;
+        let previous = std::mem::replace(&mut self.record, record);
         // A failure is ignored, because a forced promotion must always work. The first membership saves the record too.
         self.is_saved = store.save(&self.record);
+        self.await_store(previous, store);
         self.become_leader(leader);
     }
 
@@ -427,7 +456,10 @@ impl Group {
     pub fn hello(&mut self, session: u64, is_eligible: bool, applied: Option<u64>) -> Hello {
         debug_assert!(!self.is_leading(), "a master ends its term before it replicates");
         self.session = Some(session);
-        Hello { session, is_eligible, report: self.report(applied), may_change_group: self.may_change_group }
+        let mut report = self.report(applied);
+        // A promise excludes older masters even before it is durable.
+        report.record.promised = report.record.promised.max(self.record.promised);
+        Hello { session, is_eligible, report, may_change_group: self.may_change_group }
     }
 
     /// Records that an administrator or a sentinel has named the master to which this node is about to connect.

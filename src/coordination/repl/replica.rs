@@ -280,6 +280,8 @@ pub struct MasterLink {
     /// The replication offset just before the first command from the master that this replica could not execute. Only a
     /// full sync clears it.
     pub skipped_at: Option<u64>,
+    /// While this is set, ACKs carry the offset 0. They then show only that this replica is alive.
+    pub withholds_offset: bool,
     /// What the next or current handshake tells the master, if `min-replicas-to-ack` is set.
     pub group_hello: Option<Hello>,
     /// True if the master has said in the last handshake that it has a group for this replica to join.
@@ -325,6 +327,7 @@ impl MasterLink {
             failover: false,
             on_disk: None,
             skipped_at: None,
+            withholds_offset: false,
             group_hello: None,
             master_has_group: false,
             node: None,
@@ -611,7 +614,7 @@ impl MasterLink {
         }
         online.acked = now;
         online.ack_interval = (2 * online.ack_interval).min(ACK_MS);
-        let offset = online.offset;
+        let offset = if self.withholds_offset { 0 } else { online.offset };
         let offset = self.complete_up_to(offset).to_string();
         // A master older than Redis 7.2 ignores the arguments after the offset.
         match self.on_disk.map(|at| self.complete_up_to(at).to_string()) {

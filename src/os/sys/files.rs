@@ -93,35 +93,24 @@ pub fn rename_durable(from: &Path, to: &Path) -> io::Result<()> {
 ///
 /// Some volumes, such as SMB shares, refuse `chmod`. The file then stays private, or has the mode that the volume sets.
 pub fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
-    Replacement::write(path, text, mode)?.commit()
+    replace(path, text, mode, false)
 }
 
-/// The new contents of a file, written and fsynced under a temporary name. This is the first half of `replace_file`.
-pub struct Replacement {
-    path: PathBuf,
-    temp: PathBuf,
-}
-
-impl Replacement {
-    pub fn write(path: &Path, text: &[u8], mode: u32) -> io::Result<Replacement> {
-        Replacement::write_checked(path, text, mode, false)
+/// With `needs_mode`, fails if the permissions cannot be set.
+fn replace(path: &Path, text: &[u8], mode: u32, needs_mode: bool) -> io::Result<()> {
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let before = std::fs::metadata(&path).ok();
+    if before.as_ref().is_some_and(|before| !before.is_file()) {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
     }
-
-    /// With `needs_mode`, fails if the permissions cannot be set.
-    fn write_checked(path: &Path, text: &[u8], mode: u32, needs_mode: bool) -> io::Result<Replacement> {
-        let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let before = std::fs::metadata(&path).ok();
-        if before.as_ref().is_some_and(|before| !before.is_file()) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
-        }
-        let mode = before.as_ref().map_or(mode, |before| before.permissions().mode() & 0o7777);
-        let mut temp = path.as_os_str().to_owned();
-        temp.push(format!(".{}.tmp", std::process::id()));
-        let temp = PathBuf::from(temp);
-        // Remove a temporary file left by an earlier process with the same pid. No running server can be using it.
-        let _ = std::fs::remove_file(&temp);
-        let mut file = create_new_private(&temp)?;
-        let replacement = Replacement { path, temp };
+    let mode = before.as_ref().map_or(mode, |before| before.permissions().mode() & 0o7777);
+    let mut temp = path.as_os_str().to_owned();
+    temp.push(format!(".{}.tmp", std::process::id()));
+    let temp = PathBuf::from(temp);
+    // Remove a temporary file left by an earlier process with the same pid. No running server can be using it.
+    let _ = std::fs::remove_file(&temp);
+    let mut file = create_new_private(&temp)?;
+    let write_and_rename = || {
         file.write_all(text)?;
         if let Some(before) = before {
             copy_ownership(&before, &file)?;
@@ -131,40 +120,16 @@ impl Replacement {
             changed?;
         }
         file.sync_all()?;
-        Ok(replacement)
-    }
-
-    /// Gives the new contents the file's name, and fsyncs the directory.
-    pub fn commit(&self) -> io::Result<()> {
-        rename_durable(&self.temp, &self.path)
-    }
-}
-
-impl Drop for Replacement {
-    /// Removes the temporary file, which still exists unless it was committed.
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.temp);
-    }
-}
-
-/// Runs two disk operations at the same time, so that a slow disk delays the caller only once. Runs them in turn if no
-/// thread can be started.
-pub fn overlap<A, B: Send>(first: impl FnOnce() -> A, second: impl Fn() -> B + Sync) -> (A, B) {
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name("fsync".to_owned()).spawn_scoped(scope, &second);
-        let result = first();
-        match thread {
-            Ok(thread) => (result, thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))),
-            Err(_) => (result, second()),
-        }
-    })
+        rename_durable(&temp, &path)
+    };
+    write_and_rename().inspect_err(|_| _ = std::fs::remove_file(&temp))
 }
 
 /// Like `replace_file`, but for user-supplied files. Overwrites the file in place if it cannot be replaced, as with a
 /// single file that is bind-mounted into a container, or if a replacement would lose its permissions.
 pub fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     let exists = path.is_file();
-    let replaced = Replacement::write_checked(path, text, mode, exists).and_then(|replacement| replacement.commit());
+    let replaced = replace(path, text, mode, exists);
     replaced.or_else(|error| match requires_in_place_write(&error) && exists {
         true => write_in_place(path, text),
         false => Err(error),

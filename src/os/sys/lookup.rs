@@ -3,7 +3,7 @@
 //! The thread wakes the event loop when the result is ready, and then exits. The `bio` thread is not used, because its
 //! jobs would have to wait for the resolver.
 //!
-//! Invariants: the caller never blocks, and an unclaimed result is dropped. The thread blocks signals and never logs.
+//! Invariants: only `wait` blocks the caller, and an unclaimed result is dropped. The thread blocks signals and never logs.
 //!
 //! Counterpart in C Redis: none. `anetTcpGenericConnect` blocks.
 
@@ -38,6 +38,11 @@ impl<T: Send + 'static> BackgroundTask<T> {
         })?;
         drop(blocked);
         Ok(BackgroundTask { result })
+    }
+
+    /// Blocks until the result is ready. Returns `None` if there will never be one.
+    pub(crate) fn wait(self) -> Option<T> {
+        self.result.recv().ok()
     }
 
     /// Returns the result without blocking: `None` if it is not ready yet, and `Some(None)` if there will never be one.

@@ -9,12 +9,12 @@
 use std::io;
 use std::net::SocketAddr;
 
+use crate::cluster::save::SaveMode;
 use redstart_base::errors::reason;
 use redstart_coordination::cluster::core::Level;
 use redstart_coordination::cluster::wire::Body;
 use redstart_coordination::cluster::{Action, Address, Cluster, Host, Message, Peer, To, Via, wire};
 use redstart_os::net::Listener;
-use redstart_store::call::ClientRef;
 use redstart_store::config::{Config, MasterAddr};
 
 use crate::cluster::keys::slots_to_keep;
@@ -42,18 +42,6 @@ enum Destination {
     Hostname,
     /// The host name, without replacing the node's outgoing link yet.
     HostnameProbe,
-}
-
-/// How to write nodes.conf, and what happens if the write fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SaveMode {
-    /// If writing nodes.conf fails, the next cluster timer tick retries it.
-    BestEffort,
-    /// A vote request or the reply to an admin command depends on writing nodes.conf. If the write fails, the node
-    /// sends no bus messages until a retry succeeds.
-    Required,
-    /// Like `Required`, but the file is also fsynced.
-    Durable,
 }
 
 /// The maximum accepted size of a cluster bus message. A Pub/Sub message can be as large as a value.
@@ -296,14 +284,14 @@ impl Server {
                 Action::Send(to, message) if node.is_config_dirty => node.hold_back(to, message),
                 Action::Send(to, message) => self.send_message(&to, &message),
                 Action::SaveConfig { sync: false } => node.is_config_dirty = true,
-                Action::SaveConfig { sync: true } | Action::WriteConfig => {
-                    let syncs = matches!(action, Action::SaveConfig { .. });
-                    if self.save_cluster_config(if syncs { SaveMode::Durable } else { SaveMode::Required }).is_err() {
+                Action::SaveConfig { sync: true } | Action::WriteConfig | Action::BeginSync => {
+                    let mode = match action {
+                        Action::WriteConfig => SaveMode::Required,
+                        Action::BeginSync => SaveMode::Background,
+                        _ => SaveMode::Durable,
+                    };
+                    if self.save_cluster_config(mode).is_err() {
                         return;
-                    }
-                    // The next tick must see how long the fsync has taken.
-                    if self.between_units().is_some() {
-                        self.clock.refresh();
                     }
                 }
                 Action::ReplicateFrom(address) => self.replicate_cluster_node(&address),
@@ -365,7 +353,7 @@ impl Server {
         }
     }
 
-    fn send_message(&mut self, to: &To, message: &Message) {
+    pub(super) fn send_message(&mut self, to: &To, message: &Message) {
         let Some(node) = &mut self.cluster else { return };
         let links: Vec<LinkId> = match to {
             To::Peers(peers) => peers.iter().filter_map(|peer| node.outgoing.get(peer).copied()).collect(),
@@ -384,80 +372,6 @@ impl Server {
                 self.links.cut(link);
             }
         }
-    }
-
-    /// Writes pending changes to nodes.conf before replies and bus messages announce them. All changes of one event
-    /// loop iteration share one write, because resharding tools pipeline many commands.
-    #[inline]
-    pub(crate) fn flush_cluster_config(&mut self) {
-        if self.cluster.as_ref().is_some_and(|node| node.is_config_dirty || !node.admin_clients.is_empty()) {
-            self.write_pending_cluster_config();
-        }
-    }
-
-    fn write_pending_cluster_config(&mut self) {
-        let Some(node) = &mut self.cluster else { return };
-        let admin_clients = std::mem::take(&mut node.admin_clients);
-        if !node.is_config_dirty || node.waits_for_disk {
-            return;
-        }
-        let mode = if admin_clients.is_empty() { SaveMode::BestEffort } else { SaveMode::Required };
-        if self.save_cluster_config(mode).is_err() {
-            // Close the clients whose admin commands were not saved to nodes.conf, so that they do not receive OK. This
-            // is rare: the first admin command of this event loop iteration has just written the file successfully.
-            for client in
-                admin_clients.iter().filter(|client| self.clients.find(**client).is_some()).collect::<Vec<_>>()
-            {
-                self.clients.close_asap(client.index);
-            }
-        }
-    }
-
-    /// Persists the effect of an admin command. The first command of an event loop iteration writes nodes.conf at once,
-    /// so that it can report a disk error. Later commands share one write.
-    pub(super) fn persist_cluster_command(&mut self, client: ClientRef) {
-        let Some(node) = &self.cluster else { return };
-        if !node.is_config_dirty && node.save_error.is_none() || node.waits_for_disk {
-            return;
-        }
-        if (!node.admin_clients.is_empty() || self.save_cluster_config(SaveMode::Required).is_ok())
-            && let Some(node) = &mut self.cluster
-        {
-            node.admin_clients.push(client);
-        }
-    }
-
-    /// Writes nodes.conf and the voter state file.
-    ///
-    /// If a write other than `SaveMode::BestEffort` fails, the cluster state machine is suspended until a retry
-    /// succeeds. Otherwise the node could send messages that it forgets after a restart, and for example vote twice in
-    /// one epoch.
-    pub(super) fn save_cluster_config(&mut self, mode: SaveMode) -> Result<(), String> {
-        let facts = self.cluster_facts();
-        let Some(node) = &mut self.cluster else { return Ok(()) };
-        let saved = node.file.save(&node.core, &facts, mode == SaveMode::Durable).map_err(|error| reason(&error));
-        let waits = mode != SaveMode::BestEffort && saved.is_err();
-        let waited = std::mem::replace(&mut node.waits_for_disk, waits);
-        let before = std::mem::replace(&mut node.save_error, saved.clone().err());
-        let name = &self.config.cluster_config_file;
-        match &saved {
-            // Writing nodes.conf is retried at every cluster tick, and this error has already been logged.
-            Err(why) if before.as_ref() == Some(why) && waited == waits => {}
-            Err(why) if waits => {
-                log::warn!(
-                    "Writing {name} failed: {why}. This node sends no cluster bus messages until the write succeeds."
-                )
-            }
-            Err(why) => log::warn!("Writing {name} failed: {why}. The write will be retried."),
-            Ok(()) if before.is_some() => log::info!("Writing {name} succeeded after earlier failures."),
-            Ok(()) => {}
-        }
-        if !waits {
-            node.is_config_dirty = false;
-            let held_back = std::mem::take(&mut node.held_back);
-            held_back.iter().for_each(|(to, message)| self.send_message(to, message));
-        }
-        saved
     }
 
     fn replicate_cluster_node(&mut self, address: &Address) {

@@ -16,7 +16,7 @@ use redstart_coordination::cluster::{Address, BUS_PORT_OFFSET, Cluster, Facts, H
 use redstart_store::call::{Args, Call, CmdError, CmdResult, Origin, options};
 use redstart_store::command::help;
 
-use super::bus::SaveMode;
+use super::save::SaveMode;
 use super::{info, keys, slot_stats, voters};
 use crate::Server;
 use crate::client::Flags;

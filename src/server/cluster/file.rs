@@ -21,6 +21,7 @@ use redstart_base::millis::Millis;
 use redstart_base::rng::Rng;
 use redstart_coordination::cluster::voters::VoterFileError;
 use redstart_coordination::cluster::{Cluster, Facts, SlotSet};
+use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::file_lock::{FlockGuard, LockMode};
 use redstart_os::sys::files;
 use redstart_store::config::Config;
@@ -33,8 +34,10 @@ pub struct ConfigFile {
     lock: Option<FlockGuard>,
     /// True if the nodes.conf on disk is valid. An invalid one must not replace the backup on the next save.
     is_good: bool,
-    /// The current contents of the voter state file, which records the voting nodes and is stored next to nodes.conf.
+    /// The contents of the voter state file once `syncs` have finished. `None` if they are unknown.
     votes: Option<String>,
+    /// The parts of the running sync.
+    syncs: Vec<DiskTask>,
     /// The contents that this process last read from nodes.conf or wrote to it. `None` after the file was found
     /// missing.
     contents: Option<Vec<u8>>,
@@ -93,8 +96,14 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 /// copy is.
 fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
     let copy = with_suffix(path, suffix);
-    match files::replace_file(&copy, text, MODE) {
-        Ok(()) => format!("A copy of the overwritten file is kept as {}.", copy.display()),
+    // Only the latest copy is kept.
+    let _ = std::fs::remove_file(&copy);
+    let written = files::create_new(&copy, MODE).and_then(|mut file| {
+        file.write_all(text)?;
+        Ok(DiskTask::start(move || file.sync_all()))
+    });
+    match written {
+        Ok(_) => format!("A copy of the overwritten file is kept as {}.", copy.display()),
         Err(error) => format!("The file's old contents could not be kept as {}: {}.", copy.display(), reason(&error)),
     }
 }
@@ -174,12 +183,20 @@ impl ConfigFile {
             (core, is_good)
         };
         let votes = load_voter_file(&path, &mut core);
-        let is_new_voter = votes.is_none();
-        let mut file = ConfigFile { path, lock, is_good, votes, contents: Some(text), added_slots: SlotSet::default() };
-        // Persist this node's new incarnation number (part of its voter identity) now. With a different number after
-        // the next start, the node would no longer count as the same voter.
-        if is_new_voter && let Err(error) = file.save_votes(core.voters_text()) {
-            log::warn!("Can't write {}: {}", voters_path(&file.path).display(), reason(&error));
+        // A new voter stores its incarnation number now, or it would be another voter after its next start.
+        let stored_votes = votes.clone().unwrap_or_else(|| core.voters_text());
+        let mut file = ConfigFile {
+            path,
+            lock,
+            is_good,
+            votes,
+            syncs: Vec::new(),
+            contents: Some(text),
+            added_slots: SlotSet::default(),
+        };
+        // The previous process may have been killed before the loaded state was durable.
+        if let Err(error) = file.begin_sync(stored_votes).and_then(|()| file.finish_sync()) {
+            log::warn!("Can't write {} or its voter state file: {}", file.path.display(), reason(&error));
         }
         Ok((file, core))
     }
@@ -193,38 +210,55 @@ impl ConfigFile {
         }
     }
 
-    fn save_votes(&mut self, votes: String) -> io::Result<()> {
-        files::replace_file(&voters_path(&self.path), votes.as_bytes(), MODE)?;
-        self.votes = Some(votes);
-        Ok(())
-    }
-
-    /// Atomically replaces nodes.conf, and the voter state file if its contents have changed. The voter state file is
-    /// always fsynced, and nodes.conf with `sync`.
+    /// Begins to fsync nodes.conf, and to replace the voter state file if `votes` differ from it. Write nodes.conf first,
+    /// because a voter state file that is ahead of it shows a restore from a backup.
     ///
-    /// The node answers no pings meanwhile. The fsyncs of the two files therefore overlap, or a vote on a slow disk
-    /// could take as long as the node timeout.
-    pub fn save(&mut self, core: &Cluster, facts: &Facts, sync: bool) -> io::Result<()> {
-        let (votes, path) = (core.voters_text(), self.path.clone());
-        let sync_directory = || if sync { files::fsync_dir(files::parent_dir(&path)) } else { Ok(()) };
-        if self.votes.as_ref() == Some(&votes) {
-            self.replace_nodes_conf(core, facts, sync)?;
-            return sync_directory();
+    /// The fsyncs run in parallel, so a slow disk adds the time of one, or of two with the voter state file.
+    pub fn begin_sync(&mut self, votes: String) -> io::Result<()> {
+        debug_assert!(!self.is_syncing());
+        let file = File::open(&self.path)?;
+        self.syncs.push(DiskTask::start(move || file.sync_all()));
+        let dir = files::parent_dir(&self.path).to_owned();
+        self.syncs.push(DiskTask::start(move || files::fsync_dir(&dir)));
+        if self.votes.as_ref() != Some(&votes) {
+            self.votes = Some(votes.clone());
+            let path = voters_path(&self.path);
+            self.syncs.push(DiskTask::start(move || files::replace_file(&path, votes.as_bytes(), MODE)));
         }
-        let write_votes = || files::Replacement::write(&voters_path(&path), votes.as_bytes(), MODE);
-        let (replaced, new_votes) = files::overlap(|| self.replace_nodes_conf(core, facts, sync), write_votes);
-        // Rename nodes.conf first. A voter state file that is ahead of it shows a restore from a backup.
-        replaced?;
-        let (committed, synced) = files::overlap(|| new_votes?.commit(), sync_directory);
-        committed.and(synced)?;
-        self.votes = Some(votes);
         Ok(())
     }
 
-    /// Writes and renames nodes.conf, but does not fsync its directory.
-    fn replace_nodes_conf(&mut self, core: &Cluster, facts: &Facts, sync: bool) -> io::Result<()> {
+    pub fn is_syncing(&self) -> bool {
+        !self.syncs.is_empty()
+    }
+
+    /// Returns the result of the running sync if it has finished.
+    pub fn poll_sync(&mut self) -> Option<io::Result<()>> {
+        (self.is_syncing() && self.syncs.iter_mut().all(DiskTask::is_finished)).then(|| self.finish_sync())
+    }
+
+    /// Waits for the running sync, if there is one.
+    fn finish_sync(&mut self) -> io::Result<()> {
+        let mut result = Ok(());
+        for task in self.syncs.drain(..) {
+            result = result.and(task.wait());
+        }
+        result.inspect_err(|_| self.votes = None)
+    }
+
+    /// Writes both files, and waits until they are durable.
+    pub fn write_durably(&mut self, core: &Cluster, facts: &Facts) -> io::Result<()> {
+        // This write replaces whatever an earlier sync has failed to store.
+        let _ = self.finish_sync();
+        self.write(core, facts)?;
+        self.begin_sync(core.voters_text())?;
+        self.finish_sync()
+    }
+
+    /// Atomically replaces nodes.conf, without an fsync.
+    pub fn write(&mut self, core: &Cluster, facts: &Facts) -> io::Result<()> {
         let temp_path = with_suffix(&self.path, &format!(".tmp-{}", std::process::id()));
-        let written = self.write_and_rename(&temp_path, core, facts, sync);
+        let written = self.write_and_rename(&temp_path, core, facts);
         if written.is_err() {
             // Remove the incomplete temporary file.
             let _ = std::fs::remove_file(&temp_path);
@@ -286,22 +320,19 @@ impl ConfigFile {
     }
 
     /// Writes the next version of nodes.conf to `temp_path`, and returns its contents.
-    fn write_temp(&mut self, temp_path: &Path, core: &Cluster, facts: &Facts, sync: bool) -> io::Result<String> {
+    fn write_temp(&mut self, temp_path: &Path, core: &Cluster, facts: &Facts) -> io::Result<String> {
         self.drop_unavailable_slots(core);
         let text = core.config_text_with_slots(facts, &self.added_slots);
         let mut file = File::options().write(true).create(true).truncate(true).mode(MODE).open(temp_path)?;
         file.write_all(text.as_bytes())?;
-        if sync {
-            file.sync_all()?;
-        }
         Ok(text)
     }
 
-    fn write_and_rename(&mut self, temp_path: &Path, core: &Cluster, facts: &Facts, sync: bool) -> io::Result<()> {
-        let mut text = self.write_temp(temp_path, core, facts, sync)?;
-        // Checking after the fsync also finds an edit that was made during it.
+    fn write_and_rename(&mut self, temp_path: &Path, core: &Cluster, facts: &Facts) -> io::Result<()> {
+        let mut text = self.write_temp(temp_path, core, facts)?;
+        // Checking after the write also finds an edit that was made during it.
         if self.read_manual_edit(core) {
-            text = self.write_temp(temp_path, core, facts, sync)?;
+            text = self.write_temp(temp_path, core, facts)?;
             if !self.added_slots.is_empty() {
                 log::warn!(
                     "The added slots {} stay in {}, and this node will serve them after a restart. All other changes \

@@ -1,7 +1,7 @@
 //! The driver of the cluster core, which connects the state machine in `cluster` to the server.
 //!
 //! This module holds the state (`ClusterNode`) and handles startup, ticks and write leases. `bus` carries messages and
-//! executes the core's actions, and `file` maintains nodes.conf.
+//! executes the core's actions, and `save` and `file` maintain nodes.conf.
 //!
 //! Invariant: a server has a `ClusterNode` if and only if `cluster-enabled` is set.
 //!
@@ -18,6 +18,7 @@ mod keys;
 mod position;
 mod pubsub;
 mod route;
+mod save;
 pub(crate) mod scan;
 pub(crate) mod shutdown_failover;
 pub(crate) mod slot_migration;
@@ -29,7 +30,6 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 pub use bus::BusLink;
-use bus::SaveMode;
 pub use route::{Redirect, is_redirect_error};
 
 use redstart_base::errors::reason;
@@ -74,6 +74,8 @@ pub struct ClusterNode {
     /// True if a required write of nodes.conf has failed. The cluster state machine receives no messages or timer ticks
     /// until a write succeeds.
     waits_for_disk: bool,
+    /// True if the running sync began after that failure.
+    is_retrying: bool,
     /// True if nodes.conf has unsaved changes. Outgoing bus messages wait in `held_back` until it is written.
     is_config_dirty: bool,
     held_back: Vec<(To, Box<Message>)>,
@@ -223,6 +225,7 @@ impl Server {
             over_limit: 0,
             next_tick_us: 0,
             waits_for_disk: false,
+            is_retrying: false,
             is_config_dirty: false,
             held_back: Vec::new(),
             save_error: None,
@@ -337,20 +340,22 @@ impl Server {
     pub(super) fn tick_cluster(&mut self) {
         let Some(node) = &self.cluster else { return };
         let (now_us, due_us) = (self.clock.mono_us(), node.next_tick_us);
-        let (waits, is_unsaved) = (node.waits_for_disk, node.save_error.is_some());
+        let is_syncing = node.file.is_syncing();
         if node.dropping.is_some() {
             self.continue_dropping_keys();
+        }
+        if is_syncing {
+            self.poll_cluster_sync();
         }
         if now_us < due_us {
             return;
         }
         let facts = self.cluster_facts();
         let mut settings = settings(&self.config);
-        let mode = if waits { SaveMode::Durable } else { SaveMode::BestEffort };
-        let is_stuck = is_unsaved && self.save_cluster_config(mode).is_err() && waits;
+        self.retry_cluster_save();
         if let Some(node) = &mut self.cluster {
             node.next_tick_us = now_us + TICK_US;
-            if is_stuck {
+            if node.waits_for_disk {
                 return;
             }
             if self.config.cluster_announce_bus_port == 0 {

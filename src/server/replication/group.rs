@@ -1,7 +1,7 @@
 //! The driver of `repl::group`, which implements `min-replicas-to-ack`.
 //!
 //! This file holds the state and does the work of each event loop iteration. Of the submodules, `roles` handles
-//! startup, elections and other changes of the role, `file` stores the record, `status` reports, and
+//! startup, elections and other changes of the role, `file` and `writer` store the record, `status` reports, and
 //! `cluster` serves the cluster state machine.
 //!
 //! Invariants: output is held exactly while the directive is set and this server is a master. A master that cannot
@@ -13,13 +13,14 @@ pub(crate) mod cluster;
 mod file;
 pub(crate) mod roles;
 mod status;
+mod writer;
 
 use std::collections::VecDeque;
 
 use redstart_base::ids::RunId;
 use redstart_base::millis::Millis;
 use redstart_coordination::cluster::Cluster;
-use redstart_coordination::repl::group::{Access, Follower, Group, GroupAction, LeaderFacts, Promotion, Report};
+use redstart_coordination::repl::group::{Access, Follower, Group, GroupAction, LeaderFacts, Promotion, Report, Store};
 use redstart_coordination::repl::master::PeerState;
 use redstart_coordination::repl::{Replicas, command};
 use redstart_store::call::{CmdError, CmdResult};
@@ -42,7 +43,7 @@ const NOT_COMMITTED: CmdError = CmdError::Fixed(
 );
 
 /// How much of an acknowledged write the AOF keeps.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum AofMode {
     #[default]
     Unusable,
@@ -76,6 +77,10 @@ pub struct AckGroup {
 #[derive(Debug, Default)]
 struct AofProgress {
     mode: AofMode,
+    /// True while the `data` line on disk may still state a stronger mode.
+    is_overstated: bool,
+    /// The committed offset, which does not advance meanwhile.
+    committed: Option<u64>,
     next_check: Millis,
     /// The replication offset up to which the writes are in the file.
     written: u64,
@@ -132,6 +137,14 @@ impl AckGroup {
         }
     }
 
+    /// Continues the background writes of the group file. A server without the directive can have one too.
+    #[inline]
+    pub fn poll_file(&mut self) {
+        if self.file.is_pending() {
+            self.file.writer.poll();
+        }
+    }
+
     fn collect_followers(&mut self, replicas: &Replicas, cluster: Option<&Cluster>, now: Millis) {
         // A node that the cluster has forgotten can still sync, but could not take part in an election.
         let is_known = |id: RunId| cluster.is_none_or(|cluster| cluster.nodes().find(id).is_some());
@@ -161,6 +174,7 @@ impl AckGroup {
             () if config.appendfsync == AppendFsync::Always && !config.no_appendfsync_on_rewrite => AofMode::Fsynced,
             () => AofMode::Written,
         };
+        self.aof.is_overstated |= mode < self.aof.mode;
         if std::mem::replace(&mut self.aof.mode, mode) == mode && now < self.aof.next_check {
             return;
         }
@@ -260,10 +274,17 @@ pub(crate) fn update(srv: &mut Server) {
     run_actions(srv);
     let (now, applied) = (srv.clock.steady(), srv.replication.applied_offset());
     let replication = &mut srv.replication;
+    if let AckGroup { core: Some(core), file, .. } = &mut replication.group {
+        core.poll_store(file);
+    }
     replication.group.track_aof(&srv.persistence.aof, &srv.config, applied, now);
     if let Some(replica) = &mut replication.replica_state {
         let offset = replication.group.core.as_ref().and_then(|core| core.offset(applied));
-        if let Some(offset) = offset.filter(|offset| *offset != replication.group.acked) {
+        let awaits_disk = replication.group.core.as_ref().is_some_and(Group::awaits_disk);
+        let has_withheld = std::mem::replace(&mut replica.link.withholds_offset, awaits_disk);
+        if let Some(offset) =
+            offset.filter(|offset| !awaits_disk && (has_withheld || *offset != replication.group.acked))
+        {
             replication.group.acked = offset;
             replica.link.send_ack(now);
             srv.run_master_link_actions();
@@ -278,7 +299,12 @@ pub(crate) fn update(srv: &mut Server) {
     if committed.is_some() {
         group.refused.clear();
     }
-    if group.file.has_outdated_data_line() {
+    group.aof.is_overstated &= group.file.is_pending();
+    if group.aof.is_overstated {
+        committed = committed.min(group.aof.committed);
+    }
+    group.aof.committed = committed;
+    if group.file.has_outdated_data_line() || group.aof.is_overstated && group.file.writer.error.is_some() {
         // After a crash, the file would vouch for an AOF that lacks the writes from now on.
         access = Access::Nothing;
         committed = None;

@@ -328,6 +328,7 @@ impl Server {
         if self.tracking.prefixes.has_pending() {
             self.broadcast_invalidations();
         }
+        self.replication.group.poll_file();
         if self.replication.group.is_on() {
             group::update(self);
             if self.cluster.is_some() {

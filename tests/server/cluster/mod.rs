@@ -8,5 +8,6 @@ mod keys;
 mod master_link;
 mod routes;
 mod runbook;
+mod slow_disks;
 mod start_script;
 mod under_load;

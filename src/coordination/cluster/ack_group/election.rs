@@ -98,12 +98,12 @@ impl Cluster {
     }
 
     /// Ends the election, because this node is promoted or gets another master.
-    pub(in crate::cluster) fn on_shard_master_changed(&mut self, facts: &Facts) {
+    pub(in crate::cluster) fn on_shard_master_changed(&mut self, decided_at: Millis) {
         if self.nodes.me().is_master() && self.has_foreign_record() {
             self.group.must_leave = true;
             self.group.record = None;
         }
-        let is_forced = self.group.election.forced_until.is_some_and(|until| facts.now <= until);
+        let is_forced = self.group.election.forced_until.is_some_and(|until| decided_at <= until);
         self.group.election = Election { is_forced: is_forced && self.nodes.me().is_master(), ..Election::default() };
         self.group.is_leading = false;
         self.group.is_committed = false;
@@ -113,7 +113,8 @@ impl Cluster {
 
     /// Returns true if this newly promoted node takes over a slot that the slot table assigns to its old master.
     pub(in crate::cluster) fn inherits_slot(&self, slot: Slot) -> bool {
-        self.group.record.as_ref().is_none_or(|record| match self.group.election.is_forced {
+        let record = self.group.record.as_ref().filter(|_| self.nodes.me().is_master() || !self.has_foreign_record());
+        record.is_none_or(|record| match self.group.election.is_forced {
             // The record may be outdated, because this node need not have the newest data.
             true => !self.owners.is_released(slot) && !record.handover.as_ref().is_some_and(|it| it.slots.has(slot)),
             false => record.slots.has(slot),
@@ -295,10 +296,10 @@ impl Cluster {
     /// a master with a term, because it may be the target of a handover.
     fn replace_master_without_slots(&mut self, facts: &Facts, master: Peer) -> bool {
         let has_no_slots = self.nodes[master].slots == 0 && self.nodes[master].is_master();
-        if has_no_slots {
+        if has_no_slots && self.pending_claim.is_none() {
             self.log(Level::Notice, "Replacing the master, which has no slots (min-replicas-to-ack).");
             let epoch = self.new_epoch(1);
-            self.take_over(facts, epoch);
+            self.claim_epoch(facts, epoch, false);
         }
         has_no_slots
     }
@@ -336,7 +337,8 @@ impl Cluster {
         }
         let own = cx.group.report(cx.applied);
         let term = own.record.promised;
-        let has_won = self.elect(&own, |report| report.record.promised == term, false).is_ok();
+        let has_won =
+            !cx.group.awaits_disk() && self.elect(&own, |report| report.record.promised == term, false).is_ok();
         let position = own.offset.filter(|_| has_won).map(|offset| (own.record.term, offset));
         if position.is_some_and(|position| cx.group.lead(term, position, cx.applied, cx.store).is_ok()) {
             self.log(

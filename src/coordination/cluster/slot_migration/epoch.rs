@@ -38,14 +38,18 @@ impl Cluster {
         // A new epoch would also renew this node's claim to slots whose handover is not settled.
         let is_unsettled =
             self.migrations.active.iter().any(|job| matches!(job.state, State::Granted | State::Claimed));
-        self.outranks(facts, other) || !is_unsettled && self.try_to_take_epoch(facts, 1)
+        let outranks = self.outranks(facts, other);
+        if !outranks && !is_unsettled {
+            self.try_to_take_epoch(facts, 1);
+        }
+        outranks
     }
 
-    /// Works towards a config epoch that exceeds every known epoch by `margin`. Returns true once this node has it.
-    pub(super) fn try_to_take_epoch(&mut self, facts: &Facts, margin: u64) -> bool {
+    /// Works towards a config epoch that exceeds every known epoch by `margin`. Returns it once a quorum consents.
+    pub(super) fn try_to_take_epoch(&mut self, facts: &Facts, margin: u64) -> Option<u64> {
         if !self.may_take_epoch(facts) {
             self.migrations.reservation = None;
-            return false;
+            return None;
         }
         // Another master may have overtaken the reservation.
         let taken = self.highest_config_epoch();
@@ -59,16 +63,15 @@ impl Cluster {
             Reservation { ballot, margin, pinged_at: facts.now.plus(-PING_INTERVAL_MS) }
         });
         if self.has_consent(&reservation.ballot, |peer| peer == MYSELF) {
-            self.take_config_epoch(reservation.ballot.epoch);
-            self.broadcast_pong(facts, |_| true);
-            return true;
+            self.claim_epoch(facts, reservation.ballot.epoch, false);
+            return Some(reservation.ballot.epoch);
         }
         if facts.now.since(reservation.pinged_at) >= PING_INTERVAL_MS {
             reservation.pinged_at = facts.now;
             self.linked_peers(|_| true).into_iter().for_each(|peer| self.ping(facts, peer));
         }
         self.migrations.reservation = Some(reservation);
-        false
+        None
     }
 
     /// Counts the answer to a ping as consent if its sender has passed the reserved epoch, and has not voted to replace

@@ -129,7 +129,10 @@ impl Cluster {
         // A new epoch needs a write lease, which by then rests on pings sent after the target's deadline. A voting node
         // that knew of a claim would have reported it before its PONG. Without a lease this node accepts no writes.
         let has_expired = facts.now.since(job.since) >= GRANT_MS + self.settings.node_timeout;
-        if has_expired && self.try_to_take_epoch(facts, EPOCH_MARGIN) {
+        if has_expired && job.overriding_epoch.is_none() {
+            self.migrations.active[at].overriding_epoch = self.try_to_take_epoch(facts, EPOCH_MARGIN);
+        }
+        if self.migrations.active[at].overriding_epoch.is_some_and(|epoch| self.nodes.me().config_epoch >= epoch) {
             self.finish_job(facts, at, Outcome::Failed, &format!("{UNPAUSED}: the target is unreachable"));
         } else {
             self.ping_other_node(facts, at);

@@ -21,11 +21,12 @@ use redstart_base::millis::Millis;
 use super::fallback::STARTUP_GRACE_MS;
 use super::{ConfigVersion, Policy, Rule, VoterConfig, VoterId};
 use crate::cluster::NodeId;
-use crate::cluster::core::{Cluster, Facts, Level};
-use crate::cluster::epoch::Ballot;
+use crate::cluster::core::{Action, Cluster, Facts, Level, To};
+use crate::cluster::epoch::{Ballot, RequestStatus};
 use crate::cluster::nodes::{MYSELF, Node, Peer};
+use crate::cluster::storage::{Answer, Sequence};
 use crate::cluster::wire::voters::VoterState;
-use crate::cluster::wire::{Message, ReconfigMsg};
+use crate::cluster::wire::{Body, Message, ReconfigMsg};
 
 /// How long the set of voters must be outdated before a non-urgent change starts. The delay avoids repeated changes
 /// while a new cluster gains its masters one by one.
@@ -43,8 +44,8 @@ pub(super) struct Change {
     ballot: Ballot,
     /// When this node stops repeating its requests.
     ends: Millis,
-    /// When the current phase got its quorum, while the change pauses before the next one.
-    paused_at: Option<Millis>,
+    /// The change of this node's state that records its own promise.
+    promise: Sequence,
     state: VoterState,
     /// The joint configuration (old and new voters together), and the nodes that have persisted it.
     record: Option<(VoterConfig, BTreeSet<Peer>)>,
@@ -54,82 +55,47 @@ impl Cluster {
     /// Continues the current change of the voter configuration, or starts one if needed. Called once per tick.
     pub(super) fn tick_voter_config(&mut self, facts: &Facts) {
         if let Some(change) = &self.voters.change {
-            if change.paused_at.is_some() {
-                return self.end_pause(facts);
-            }
-            if facts.now < change.ends {
+            if facts.now < change.ends || self.awaits_disks(facts, change) {
                 return self.continue_change(facts);
             }
-            if self.awaits_answers(facts, change.ballot.requested_at) {
-                return;
+            match self.request_status(facts, change.ballot.requested_at) {
+                RequestStatus::Unknown => return,
+                RequestStatus::AwaitsDisk => return self.continue_change(facts),
+                RequestStatus::Finished => self.voters.change = None,
             }
-            self.voters.change = None;
         }
         if self.is_bus_suspended(facts) || self.is_awaiting_voter_config() || !self.is_proposer(facts) {
             return;
         }
-        if self.may_be_storing_config(facts) {
-            return;
-        }
         if !self.voters.config.version.is_committed && !self.rule_disabled(Rule::PendingChangeFinishesFirst) {
-            return self.begin_change(facts, self.voters.config.clone());
+            // The joint configuration can elect a replica too, and a new version would delay that election.
+            if !(self.awaits_failover(facts) && self.has_quorum_same_config(facts)) {
+                self.begin_change(facts, self.voters.config.clone());
+            }
+            return;
         }
         let wanted = self.propose_config(facts);
         self.voters.outdated_since = wanted.as_ref().map(|_| self.voters.outdated_since.unwrap_or(facts.now));
         let (Some(wanted), Some(since)) = (wanted, self.voters.outdated_since) else { return };
-        let delay = match wanted.is_urgent {
-            true if self.has_recently_stalled(facts.now, self.slow_phase_ms()) => self.renewal_pause_ms(),
-            true => 0,
-            false => DEBOUNCE_MS,
-        };
-        if facts.now.since(since) >= delay {
+        if wanted.is_urgent || facts.now.since(since) >= DEBOUNCE_MS {
             self.begin_change(facts, wanted.config);
         }
     }
 
-    /// Returns true if a connected node is late during or right after a change, but has not timed out. It may be
-    /// writing that change to a slow disk. If it counted as failed, each change would cause another one.
-    fn may_be_storing_config(&self, facts: &Facts) -> bool {
-        let is_late = |(peer, node): (Peer, &Node)| {
-            Cluster::is_linked(node)
-                && node.acked_ping_sent.is_some()
-                && !node.is_failing()
-                && !self.is_responsive(facts, peer)
-        };
-        let is_changing = self.has_voter_config() && !self.voters.config.version.is_committed;
-        (is_changing || self.config_changed_recently(facts)) && self.nodes.iter().any(is_late)
-    }
-
-    /// A change that takes longer than this pauses between its phases.
-    fn slow_phase_ms(&self) -> i64 {
-        self.settings.node_timeout / 4
-    }
-
-    /// Returns the length of that pause, in which the masters renew their write leases. Each phase makes the proposer
-    /// and then the voters fsync, and a node neither requests nor grants a lease during its fsync.
-    fn renewal_pause_ms(&self) -> i64 {
-        self.settings.node_timeout / 2
-    }
-
-    /// Returns true if the change must pause although its current phase has a quorum.
-    fn must_pause(&mut self, facts: &Facts) -> bool {
-        let (slow_ms, pause_ms) = (self.slow_phase_ms(), self.renewal_pause_ms());
-        let Some(change) = &mut self.voters.change else { return false };
-        let is_slow = facts.now.since(change.ballot.opened_at) > slow_ms;
-        is_slow && facts.now.since(*change.paused_at.get_or_insert(facts.now)) < pause_ms
-    }
-
-    /// Starts the next phase if the pause is over.
-    fn end_pause(&mut self, facts: &Facts) {
-        if self.must_pause(facts) {
-            return;
+    /// Returns true if the change waits for this node's promise, or a quorum's acceptance, to become durable.
+    fn awaits_disks(&self, facts: &Facts, change: &Change) -> bool {
+        match &change.record {
+            None => !self.storage.is_durable(change.promise),
+            Some((record, _)) => record.version == self.voters.config.version && self.has_quorum_same_config(facts),
         }
-        match &self.voters.change {
-            Some(Change { record: None, .. }) => self.check_promise_quorum(facts),
-            _ => self.commit_if_accepted(facts),
-        }
-        // The quorum may have been lost during the pause.
-        self.voters.change.iter_mut().for_each(|change| change.paused_at = None);
+    }
+
+    /// Returns true if a quorum of the voters responds and has this node's version of the configuration.
+    fn has_quorum_same_config(&self, facts: &Facts) -> bool {
+        let is_same = |node: &Node| node.lease_header.is_some_and(|it| it.config_version == self.voters.config.version);
+        let responsive = self.nodes.iter().filter(|(peer, node)| is_same(node) && self.is_responsive(facts, *peer));
+        let peers = responsive.map(|(peer, _)| peer).collect();
+        self.is_quorum_of(&self.voters.config, &peers, |peer| self.agrees_implicitly(facts, peer))
     }
 
     /// Returns true if this node is the voter that proposes changes of the voter configuration. Only one voter does, so
@@ -172,6 +138,7 @@ impl Cluster {
                 .to_owned());
         }
         if forced {
+            self.save_now();
             self.force_voter_config(facts, next);
             return Ok(());
         }
@@ -201,11 +168,13 @@ impl Cluster {
 
     fn begin_change(&mut self, facts: &Facts, wanted: VoterConfig) {
         let ballot = self.open_ballot(facts, 1);
+        self.last_vote_epoch = ballot.epoch;
+        let promise = self.storage.request_sync();
         let pause = BACKOFF_MS << self.voters.attempts.min(DOUBLINGS);
         let ends = facts.now.plus(pause + self.rng.below(BACKOFF_JITTER_MS) as i64);
         self.voters.attempts += 1;
         let state = VoterState::default();
-        self.voters.change = Some(Change { wanted, ballot, ends, paused_at: None, state, record: None });
+        self.voters.change = Some(Change { wanted, ballot, ends, promise, state, record: None });
         self.continue_change(facts);
     }
 
@@ -218,10 +187,25 @@ impl Cluster {
             let state = change.state.clone();
             return self.send_reconfig(facts, missing, ReconfigMsg::Accept(record, state));
         }
+        // A promise refers to the proposer's configuration, so the proposer must not lose that one in a crash.
+        if !self.storage.is_durable(self.voters.config_sequence) || self.is_bus_suspended(facts) {
+            return;
+        }
+        let epoch = change.ballot.epoch;
         let peers = self.linked_peers_except(&change.ballot.consents);
         let peers = peers.into_iter().filter(|peer| self.is_voting_member(*peer)).collect();
-        self.send_reconfig(facts, peers, ReconfigMsg::Prepare(Vec::new()));
+        let mut prepare = self.message(facts, Body::Voters(ReconfigMsg::Prepare(Vec::new())));
+        prepare.current_epoch = epoch;
+        self.push_action(Action::Send(To::Peers(peers), prepare));
         self.check_promise_quorum(facts);
+    }
+
+    /// Continues this node's change after one of its own fsyncs.
+    pub(in crate::cluster) fn advance_change(&mut self, facts: &Facts) {
+        match &self.voters.change {
+            Some(Change { record: None, .. }) => self.continue_change(facts),
+            _ => self.commit_if_accepted(facts),
+        }
     }
 
     fn linked_peers_except(&self, done: &BTreeSet<Peer>) -> Vec<Peer> {
@@ -243,9 +227,15 @@ impl Cluster {
             || failing.iter().any(|voter| self.peer_of(voter).is_some_and(answers));
         if !is_refused {
             self.last_vote_epoch = message.current_epoch;
-            self.save_now();
-            let state = self.voter_state();
-            self.send_reconfig(facts, vec![from], ReconfigMsg::Promise(state));
+            let to = self.nodes[from].id;
+            self.voters.promised_to = Some(to);
+            let sequence = self.storage.request_sync();
+            let body = Body::Voters(ReconfigMsg::Promise(self.voter_state()));
+            self.send_when_durable(
+                facts,
+                sequence,
+                Answer { to, epoch: message.current_epoch, body, lease_from: None },
+            );
         }
     }
 
@@ -266,15 +256,12 @@ impl Cluster {
         if !self.is_ballot_current(&change.ballot) || !(has_majority || self.rule_disabled(Rule::ChangeNeedsElection)) {
             return;
         }
-        if self.must_pause(facts) {
+        if !self.storage.is_durable(change.promise) {
             return;
         }
-        if self.is_valid_voter(MYSELF) {
-            if self.epoch_refusal(epoch).is_some() {
-                self.voters.change = None;
-                return;
-            }
-            self.last_vote_epoch = epoch;
+        if self.last_vote_epoch != epoch {
+            self.voters.change = None;
+            return;
         }
         let (own, skips_joint_consensus) = (self.voter_state(), self.rule_disabled(Rule::ChangeNeedsBothMajorities));
         let Some(change) = &mut self.voters.change else { return };
@@ -284,7 +271,6 @@ impl Cluster {
             record.members.clone_from(&record.next);
         }
         change.record = Some((record.clone(), BTreeSet::new()));
-        change.paused_at = None;
         let state = change.state.clone();
         self.store_voter_config(facts, &record, &state);
         self.commit_if_accepted(facts);
@@ -304,7 +290,9 @@ impl Cluster {
         let own = self.voters.config.version;
         let is_same_epoch = own.epoch == config.version.epoch || self.rule_disabled(Rule::AcceptedMatchesEpoch);
         if is_same_epoch && own >= config.version {
-            self.send_reconfig(facts, vec![from], ReconfigMsg::Accepted(config.version));
+            let body = Body::Voters(ReconfigMsg::Accepted(config.version));
+            let accepted = Answer { to: self.nodes[from].id, epoch: own.epoch, body, lease_from: None };
+            self.send_when_durable(facts, self.voters.config_sequence, accepted);
         }
     }
 
@@ -319,13 +307,12 @@ impl Cluster {
     fn commit_if_accepted(&mut self, facts: &Facts) {
         let Some(Change { record: Some((record, stored)), state, .. }) = &self.voters.change else { return };
         let is_accepted = self.is_quorum_of(record, stored, |peer| self.agrees_implicitly(facts, peer));
-        if self.voters.config.version != record.version || !is_accepted {
+        let is_stored =
+            self.voters.config.version == record.version && self.storage.is_durable(self.voters.config_sequence);
+        if !is_stored || !is_accepted {
             return;
         }
         let (committed, state) = (record.committed(), state.clone());
-        if self.must_pause(facts) {
-            return;
-        }
         self.voters.change = None;
         self.store_voter_config(facts, &committed, &state);
         let all = self.linked_peers(|node| node.lease_header.is_some());
@@ -353,16 +340,16 @@ impl Cluster {
         self.voters.config = config.clone();
         self.voters.newest_seen = self.voters.newest_seen.max(config.version);
         self.voters.stored_at = Some(facts.now);
-        // Reset the retry backoff only on commit: with a slow disk, an uncommitted change needs more time per attempt.
         if config.version.is_committed {
             self.voters.attempts = 0;
+            self.voters.promised_to = None;
         }
         // Discard the write lease grants received so far, because they are valid only under the old voter
         // configuration.
         if !self.rule_disabled(Rule::ChangeClearsGrants) {
             self.nodes.iter_mut().for_each(|(_, node)| node.grant_received = None);
         }
-        self.save_now();
+        self.voters.config_sequence = self.storage.request_sync();
         if config.version.is_committed && (had_config || config.is_active()) {
             let name = |voter: &VoterId| match self.nodes.find(voter.node).map(|peer| self.nodes[peer].address) {
                 Some(address) => format!("{} ({}:{})", voter.node, address.host, address.port),

@@ -25,7 +25,7 @@ impl Cluster {
     pub(super) fn check_fallback(&mut self, facts: &Facts) {
         if self.voters.is_unconfirmed_takeover && (self.may_write(facts.now) || !self.nodes.me().owns_slots()) {
             self.voters.is_unconfirmed_takeover = false;
-            self.save_later();
+            self.storage.request_sync();
         }
         if self.is_awaiting_voter_config() {
             return self.check_lost_config(facts);
@@ -107,7 +107,7 @@ impl Cluster {
                 "No reachable node knows the current voter set. A majority of the masters decides on failovers, \
                  as in Redis.",
             );
-            self.save_now();
+            self.storage.request_sync();
             self.update_state(facts);
         }
     }

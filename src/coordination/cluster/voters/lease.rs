@@ -10,7 +10,7 @@ use redstart_base::millis::Millis;
 use super::{Grant, Rule};
 use crate::cluster::core::{Cluster, Facts};
 use crate::cluster::nodes::{MYSELF, Peer};
-use crate::cluster::wire::{LeaseHeader, Message};
+use crate::cluster::wire::{Body, LeaseHeader, Message};
 
 impl Cluster {
     /// Decides whether this voter grants the write lease that a master requests in `ping`. Returns the lease header for
@@ -26,17 +26,30 @@ impl Cluster {
         let is_outvoted = |sender| self.has_voted_to_replace(facts, sender, ping.config_epoch, &ping.slots);
         let needs_new_epoch = (is_acceptable || !self.has_voter_config())
             && sender.is_some_and(is_outvoted)
-            && !self.rule_disabled(Rule::GrantChecksVotes);
+            && !self.rule_disabled(Rule::GrantChecksVotes)
+            && (self.storage.is_idle() || !self.rule_disabled(Rule::GrantChecksPendingVotes));
         let is_granted = is_acceptable && !needs_new_epoch;
         if let Some(sender) = sender {
             if is_granted {
                 let grant = Grant { at: facts.now, request_time, slots: ping.slots.clone() };
                 self.nodes[sender].grant_given = Some(grant);
+                self.voters.candidate.has_granted_lease |= sender == self.shard_master();
             } else if ping.lease_header.is_some_and(|header| header.is_released) {
                 self.revoke_grant(sender, request_time);
             }
         }
+        let unanswered = sender.and_then(|sender| self.unanswered_request_time(sender));
+        let request_time = unanswered.map_or(request_time, |time| time.min(request_time));
         LeaseHeader { request_time, is_granted, needs_new_epoch, ..self.build_lease_header(facts) }
+    }
+
+    /// Returns the time of the latest request of a candidate or proposer, if this node's answer waits for the disk. A
+    /// PONG echoes no later time, because `request_status` would take that as a refusal.
+    fn unanswered_request_time(&self, peer: Peer) -> Option<u64> {
+        let node = &self.nodes[peer];
+        let is_proposer = self.voters.promised_to == Some(node.id);
+        let is_unanswered = self.storage.answers_to(node.id).any(|answer| is_proposer || answer.body == Body::Vote);
+        (is_unanswered && !self.rule_disabled(Rule::PongShowsPendingAnswer)).then_some(node.consent_request_time)
     }
 
     /// Revokes the write lease that this voter granted to `master`, which has given it up. A lease that the master

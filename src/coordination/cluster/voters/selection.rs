@@ -100,7 +100,7 @@ impl Cluster {
             Policy::Auto if masters.len() == 1 && !self.has_replica_for_failover() => {
                 self.propose_masters_rule(facts, &masters)
             }
-            Policy::Auto if self.keeps_config() || self.awaits_failover(facts, &masters) => None,
+            Policy::Auto if self.keeps_config() || self.awaits_failover(facts) => None,
             Policy::Auto => match self.choose_voters(facts, &masters) {
                 Some(voters) => self.change_to(facts, &masters, &voters),
                 None => self.propose_masters_rule(facts, &masters),
@@ -129,11 +129,11 @@ impl Cluster {
             && self.voters.config.all().all(|voter| is_present(voter) || is_not_seen_yet(voter))
     }
 
-    fn awaits_failover(&self, facts: &Facts, masters: &[Peer]) -> bool {
-        masters.iter().any(|peer| {
-            let last_seen = self.nodes[*peer].data_received.unwrap_or(self.stall_detector.started);
+    pub(super) fn awaits_failover(&self, facts: &Facts) -> bool {
+        self.nodes.slot_owners().any(|(peer, node)| {
+            let last_seen = node.data_received.unwrap_or(self.stall_detector.started);
             let is_recent = facts.now.since(last_seen) <= FAILOVER_TIMEOUTS * self.settings.node_timeout;
-            is_recent && !self.is_responsive(facts, *peer)
+            is_recent && !self.is_responsive(facts, peer)
         })
     }
 

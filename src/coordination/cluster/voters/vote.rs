@@ -14,10 +14,11 @@ use redstart_base::slots::SlotSet;
 
 use super::{Grant, Rule};
 use crate::cluster::NodeId;
-use crate::cluster::core::{Action, Cluster, Facts, Level, To};
+use crate::cluster::core::{Cluster, Facts, Level};
 use crate::cluster::election::FORCED_VOTE_GAP_MS;
-use crate::cluster::epoch::Ballot;
+use crate::cluster::epoch::{Ballot, RequestStatus};
 use crate::cluster::nodes::{MYSELF, Peer};
+use crate::cluster::storage::Answer;
 use crate::cluster::wire::{Body, LeaseHeader, Message};
 
 /// How long a candidate without a quorum repeats its request in one epoch, plus random jitter.
@@ -46,6 +47,10 @@ pub(super) struct Candidate {
     /// This master requested votes while holding a write lease. No other node can write to its slots during the lease,
     /// so the voters may vote without waiting for a lease to expire. Their votes count only while the lease lasts.
     relies_on_lease: bool,
+    /// The ballot was opened for a manual failover.
+    is_manual: bool,
+    /// This replica has granted its master a lease since it opened the ballot.
+    pub has_granted_lease: bool,
     /// For each vote, the send time of the request that it answered. The winner's first write lease starts then.
     grants: BTreeMap<Peer, Millis>,
     /// When this replica was last found ineligible.
@@ -55,9 +60,16 @@ pub(super) struct Candidate {
 
 impl Cluster {
     pub(in crate::cluster) fn run_voter_election(&mut self, facts: &Facts) {
+        if self.pending_claim.is_some() {
+            return;
+        }
         let shard = self.shard_master();
         if !self.wants_votes(facts, shard) {
-            self.voters.candidate = Candidate::default();
+            // Votes that wait for a disk already deny the master its lease, so a manual failover collects them even
+            // after its timeout. Its requests are then no longer forced.
+            if !(self.voters.candidate.is_manual && self.await_votes(facts, false)) {
+                self.reset_candidate();
+            }
             return;
         }
         let is_manual = self.manual_failover.can_start_election();
@@ -153,25 +165,37 @@ impl Cluster {
 
     fn request_votes_from_voters(&mut self, facts: &Facts, is_manual: bool) {
         let is_over = self.voters.candidate.ballot_ends.is_none_or(|at| facts.now >= at);
-        let epoch = match self.current_ballot().map(|ballot| (ballot.epoch, ballot.requested_at)) {
-            Some((epoch, _)) if !is_over => epoch,
-            Some((_, requested_at)) if self.awaits_answers(facts, requested_at) => return self.count_votes(facts),
-            _ => self.begin_attempt(facts),
-        };
-        if let Some(ballot) = &mut self.voters.candidate.ballot {
-            ballot.requested_at = facts.now;
+        if is_over && self.await_votes(facts, is_manual) {
+            return;
         }
-        let peers = self.linked_peers(|node| self.voters.config.has(node.id));
-        let mut request = self.message(facts, Body::VoteRequest);
-        request.is_forced = is_manual || self.voters.candidate.relies_on_lease;
-        request.current_epoch = epoch;
-        self.push_action(Action::Send(To::Peers(peers), request));
+        if is_over || self.current_ballot().is_none() {
+            self.begin_attempt(facts, is_manual);
+        }
+        self.repeat_request(facts, is_manual);
+    }
+
+    /// Continues the current ballot and returns true, unless no further vote is expected.
+    fn await_votes(&mut self, facts: &Facts, is_manual: bool) -> bool {
+        let Some(ballot) = self.current_ballot() else { return false };
+        match self.request_status(facts, ballot.requested_at) {
+            RequestStatus::Unknown => self.count_votes(facts),
+            RequestStatus::AwaitsDisk => self.repeat_request(facts, is_manual),
+            RequestStatus::Finished => return false,
+        }
+        true
+    }
+
+    fn repeat_request(&mut self, facts: &Facts, is_manual: bool) {
+        let Some(ballot) = &mut self.voters.candidate.ballot else { return };
+        ballot.requested_at = facts.now;
+        let epoch = ballot.epoch;
+        self.send_vote_request(facts, epoch, is_manual || self.voters.candidate.relies_on_lease);
         self.count_votes(facts);
     }
 
-    /// Opens the ballot of the next election attempt, and returns its epoch.
-    fn begin_attempt(&mut self, facts: &Facts) -> u64 {
-        let ballot = self.open_election_ballot(facts);
+    /// Opens the ballot of the next election attempt.
+    fn begin_attempt(&mut self, facts: &Facts, is_manual: bool) {
+        let ballot = self.open_ballot(facts, 1);
         let (epoch, lasts) = (ballot.epoch, EPOCH_MS + self.rng.below(EPOCH_RANDOM_MS) as i64);
         let is_leased = self.nodes.me().owns_slots() && self.may_write(facts.now);
         let candidate = &mut self.voters.candidate;
@@ -179,9 +203,10 @@ impl Cluster {
         candidate.ballot_ends = Some(facts.now.plus(lasts << candidate.attempts.min(DOUBLINGS)));
         candidate.attempts += 1;
         candidate.relies_on_lease = is_leased;
+        candidate.is_manual = is_manual;
+        candidate.has_granted_lease = false;
         candidate.grants.clear();
         self.log(Level::Notice, format!("Starting a failover election for epoch {epoch}."));
-        epoch
     }
 
     /// Returns the ballot of this node's election, unless the voter configuration has changed since it was opened.
@@ -195,6 +220,12 @@ impl Cluster {
         if self.own_voter_id().is_none() || self.is_bus_suspended(facts) {
             return;
         }
+        // A candidate repeats its request until its claim is durable. This node supports no other one for that long.
+        for vote in self.voters.voted.iter_mut().filter(|vote| vote.epoch == message.current_epoch) {
+            if vote.last.is_some_and(|(_, voted_for)| voted_for == message.sender) {
+                vote.last = Some((facts.now, message.sender));
+            }
+        }
         if let Some(reason) = self.config_vote_refusal(facts, candidate, message) {
             let text = format!("Failover auth denied to {}: {reason}", self.nodes[candidate].display_name());
             return self.log(Level::Debug, text);
@@ -207,10 +238,10 @@ impl Cluster {
             message.current_epoch
         );
         self.log(Level::Notice, text);
-        let mut vote = self.message(facts, Body::Vote);
-        vote.lease_header = Some(LeaseHeader { request_time, is_granted: true, ..self.build_lease_header(facts) });
-        vote.current_epoch = message.current_epoch;
-        self.push_action(Action::Send(To::Peers(vec![candidate]), vote));
+        let sequence = self.storage.request_sync();
+        let lease_from = Some(request_time);
+        let vote = Answer { to: message.sender, epoch: message.current_epoch, body: Body::Vote, lease_from };
+        self.send_when_durable(facts, sequence, vote);
     }
 
     fn vote(&mut self, facts: &Facts, candidate: Peer, epoch: u64, slots: &SlotSet, request_time: u64) {
@@ -219,10 +250,6 @@ impl Cluster {
         self.remember_vote(epoch, slots, Some((facts.now, id)));
         // A vote also grants the candidate its first write lease.
         self.nodes[candidate].grant_given = Some(Grant { at: facts.now, request_time, slots: slots.clone() });
-        if self.rule_disabled(Rule::VoteOnDiskFirst) {
-            return self.save_later();
-        }
-        self.save_now();
     }
 
     fn config_vote_refusal(&self, facts: &Facts, candidate: Peer, message: &Message) -> Option<&'static str> {
@@ -233,7 +260,7 @@ impl Cluster {
             return Some("the candidate and this node do not have the same voter set yet");
         }
         let slots = &message.slots;
-        let is_newer = |owner: Peer| owner != candidate && self.nodes[owner].config_epoch > message.config_epoch;
+        let is_newer = |owner: Peer| owner != candidate && self.epoch_to_exceed(owner) > message.config_epoch;
         if slots.iter().any(|slot| self.owners.of(slot).is_some_and(is_newer))
             && !self.rule_disabled(Rule::VoteForNewestOwner)
         {
@@ -255,6 +282,10 @@ impl Cluster {
         if epoch < self.current_epoch {
             return Some("its epoch is stale");
         }
+        self.second_vote_refusal(epoch)
+    }
+
+    fn second_vote_refusal(&self, epoch: u64) -> Option<&'static str> {
         let has_voted = epoch <= self.last_vote_epoch && !self.rule_disabled(Rule::OneVoteInAnEpoch);
         has_voted.then_some("already voted for this epoch")
     }
@@ -316,7 +347,7 @@ impl Cluster {
     /// Completes the election if there is a quorum. This node casts its own vote last, under the same rules as any
     /// voter.
     fn count_votes(&mut self, facts: &Facts) {
-        let Some(ballot) = self.current_ballot() else { return };
+        let Some(ballot) = self.current_ballot().filter(|_| self.pending_claim.is_none()) else { return };
         let (epoch, shard) = (ballot.epoch, self.shard_master());
         let relies_on_lease = self.voters.candidate.relies_on_lease;
         let has_lost_lease = relies_on_lease && !self.may_write(facts.now);
@@ -326,7 +357,13 @@ impl Cluster {
         let slots = self.owners.slots_of(shard);
         if self.own_voter_id().is_some() {
             let own = self.nodes.me().id;
-            let refusal = self.epoch_refusal(epoch).or_else(|| {
+            // Another candidate may have raised the epoch while the votes waited for a disk. That matters only after a
+            // lease grant, which the master may have counted as consent to a higher config epoch.
+            let refusal = match self.voters.candidate.has_granted_lease {
+                true => self.epoch_refusal(epoch),
+                false => self.second_vote_refusal(epoch),
+            };
+            let refusal = refusal.or_else(|| {
                 self.must_wait(facts, own, &slots, relies_on_lease || self.manual_failover.can_start_election())
             });
             match refusal {
@@ -335,22 +372,22 @@ impl Cluster {
                 None => self.vote(facts, MYSELF, epoch, &slots, facts.now.0 as u64),
             }
         }
-        let grants = std::mem::take(&mut self.voters.candidate).grants;
         if shard == MYSELF {
             self.log(Level::Notice, format!("The voters agreed in epoch {epoch} that this master keeps its slots."));
-            self.take_config_epoch(epoch);
-        }
-        for (peer, node) in self.nodes.iter_mut() {
-            node.grant_received = grants.get(&peer).copied().or(node.grant_received);
-            node.needs_new_epoch = false;
-        }
-        if shard == MYSELF {
-            self.update_state(facts);
-            self.broadcast_pong(facts, |_| true);
         } else {
             self.log(Level::Notice, "Failover election won: I'm the new master.");
             self.state.writable_until = None;
-            self.take_over(facts, epoch);
+        }
+        self.claim_epoch(facts, epoch, true);
+    }
+
+    /// Ends the election that this node has won, and starts its first write lease from the votes.
+    pub(in crate::cluster) fn use_votes_as_grants(&mut self) {
+        let is_current = self.current_ballot().is_some_and(|ballot| Some(ballot.opened_at) > self.voters.released_at);
+        let grants = std::mem::take(&mut self.voters.candidate).grants;
+        for (peer, node) in self.nodes.iter_mut() {
+            node.grant_received = grants.get(&peer).copied().filter(|_| is_current).or(node.grant_received);
+            node.needs_new_epoch = false;
         }
     }
 }

@@ -20,6 +20,8 @@ pub enum FailPoint {
     RestartedReplicaCounts,
     /// Rule 4: without a write quorum, the master accepts writes and replies at once.
     AsynchronousFallback,
+    /// A node treats its record as durable as soon as the write has begun.
+    ActsBeforeFsync,
     /// In a cluster, the target of a handover refuses an offer although it may have passed some of the slots on.
     RefusesMovedSlots,
 }

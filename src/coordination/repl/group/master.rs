@@ -154,7 +154,13 @@ impl Group {
     ) -> Access {
         let State::Leading(leader) = &mut self.state else { return Access::Nothing };
         debug_assert!(self.record.has_led() && self.record.promised == self.record.term);
-        leader.commit(&self.record, facts);
+        // Commits continue while only a change of the members waits for the disk, because the quorums of two successive
+        // memberships overlap.
+        let may_commit = self.durable.as_ref().is_none_or(|it| {
+            it.term == self.record.term && it.attachment == self.record.attachment && !it.membership.is_empty()
+        });
+        leader
+            .commit(&self.record, &LeaderFacts { followers: if may_commit { facts.followers } else { &[] }, ..*facts });
         if leader.track_departures(facts) && !facts.followers.is_empty() && self.record.lineage().is_some() {
             self.actions.push_back(GroupAction::Ping);
         }
@@ -189,7 +195,9 @@ impl Group {
     fn update_record(&mut self, facts: &LeaderFacts<'_>, store: &mut impl Store) {
         let State::Leading(leader) = &mut self.state else { return };
         let was_lone = self.record.is_lone_master();
-        if let Some(membership) = leader.next_membership(&self.record, facts, &self.addresses) {
+        if self.durable.is_none()
+            && let Some(membership) = leader.next_membership(&self.record, facts, &self.addresses)
+        {
             debug_assert!(membership.0.len() <= 2);
             let is_stored =
                 self.persist(Record { membership, role: Role::Master, ..self.record.clone() }, store).is_ok();

@@ -15,6 +15,10 @@ impl Store for Disk {
     fn save(&mut self, _: &Record) -> bool {
         !self.is_full
     }
+
+    fn is_pending(&self) -> bool {
+        false
+    }
 }
 
 fn disk() -> Disk {

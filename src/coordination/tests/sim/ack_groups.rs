@@ -401,6 +401,18 @@ fn breaking_any_rule_loses_writes() {
     }
 }
 
+#[test]
+#[ignore = "slow"]
+fn new_master_acknowledges_writes_only_when_its_term_is_durable() {
+    for mutation in [None, Some(FailPoint::ActsBeforeFsync)] {
+        let mut shards = cluster(2, 1, mutation);
+        shards.world.disk_ms = 1_500;
+        shards.stop(shard(&shards).0, Restart::Aof);
+        shards.until_writes_resume(RECOVERY_MS);
+        assert_eq!(shards.violation.is_some(), mutation.is_some(), "{:?}", shards.violation);
+    }
+}
+
 /// What the restarts of one episode may lose.
 #[derive(Clone, Copy, PartialEq)]
 enum Damage {
@@ -506,7 +518,7 @@ fn random_cluster(seed: u64) -> Shards {
             world.apply(node, |core, facts| core.replicate(facts, id, false).unwrap());
         }
     }
-    world.disk_ms = [0, 0, 20][world.rng.index(3)];
+    world.disk_ms = [0, 20, 300][world.rng.index(3)];
     Shards::new(world, None)
 }
 

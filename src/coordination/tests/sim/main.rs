@@ -17,6 +17,7 @@ mod scenarios;
 mod second_master;
 mod sentinel;
 mod sentinel_votes;
+mod slow_disks;
 mod slow_nodes;
 mod voter_sets;
 mod world;

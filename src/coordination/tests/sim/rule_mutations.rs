@@ -237,16 +237,16 @@ const MUTATIONS: &[Mutation] = &[
         },
         expected_violation: "votes twice in epoch",
     },
-    // A voter that crashes before it has persisted its vote would vote again in the same epoch.
+    // A voter that crashes before it has persisted its promise would make another one. `slow_disks` checks the votes.
     Mutation {
-        rule: Rule::VoteOnDiskFirst,
+        rule: Rule::AnswerOnDiskFirst,
         world: (TIMEOUT, 2, 1),
         run: |w| {
             w.configure_voters(&[M2, S1, S2]);
             w.kill(M1);
             w.run(2 * TIMEOUT);
         },
-        expected_violation: "gives a vote that is not on disk",
+        expected_violation: "makes a promise that is not on disk",
     },
     // The voter M2 loses contact with the master M1 for a while and votes for M1's replica S1. M1 is reachable again
     // before M2 learns the election result.

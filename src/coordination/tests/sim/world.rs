@@ -23,6 +23,7 @@ mod checks;
 pub mod disks;
 mod excuses;
 pub mod migration_driver;
+mod storage;
 
 pub use excuses::ExcusedShare;
 
@@ -35,6 +36,8 @@ const EPOCH: i64 = 1_700_000_000_000;
 #[derive(Clone, Debug)]
 enum Event {
     Tick(usize, u32),
+    /// The background sync of this node may have completed.
+    Synced(usize),
     /// A connection attempt has succeeded or failed.
     Connected {
         conn: usize,
@@ -73,8 +76,9 @@ pub struct Node {
     /// without fsync is deferred until the node is killed.
     disk: String,
     votes: String,
-    /// The voter configuration and the node's incarnation number, as persisted in its voter state file.
+    /// The voter configuration that the node uses, or would use after a start.
     config: VoterConfig,
+    syncs: storage::Syncs,
     incarnation: u32,
     is_unwritten: bool,
     paused_until: i64,
@@ -132,7 +136,7 @@ pub struct World {
     /// One in this many messages breaks its connection. 0 disables loss.
     pub loss: u64,
     pub delay: i64,
-    /// How long an fsync blocks a node.
+    /// How long a sync with the voter state file takes, which is two fsyncs. Any other sync takes half as long.
     pub disk_ms: i64,
     /// The nodes to which `disk_ms` does not apply.
     pub fast_disks: Vec<usize>,
@@ -253,6 +257,7 @@ impl World {
             disk,
             votes,
             config: VoterConfig::default(),
+            syncs: Default::default(),
             incarnation: 0,
             is_unwritten: false,
             paused_until: 0,
@@ -361,16 +366,20 @@ impl World {
     /// Like `apply`, for any input. If the node takes a new config epoch, checks that it may.
     fn input<T>(&mut self, number: usize, apply: impl FnOnce(&mut Cluster, &Facts) -> T) -> T {
         let facts = self.facts_of(Some(&self.nodes[number]));
-        let claim = |core: &Cluster| (core.nodes().me().config_epoch, core.owners().version());
+        let claim = |core: &Cluster| {
+            (core.nodes().me().config_epoch.max(core.pending_epoch().unwrap_or(0)), core.owners().version())
+        };
         let core = &mut self.nodes[number].core;
         let (before, was_importing) = (claim(core), !core.owners().importing.is_empty());
         let result = apply(core, &facts);
         let after = claim(core);
         self.is_unchecked |= after != before;
+        self.record_config(number);
         self.perform(number);
-        if after.0 != before.0 {
-            self.check_new_epoch(number, before.0, was_importing);
+        if after.0 > before.0 {
+            self.check_new_epoch(number, before.0, after.0, was_importing);
         }
+        self.complete_sync_if_due(number);
         result
     }
 
@@ -383,12 +392,8 @@ impl World {
                 Action::ProbeHostname(peer) => self.probe_hostname(number, peer),
                 Action::Disconnect(peer) => self.disconnect(number, peer),
                 Action::Send(to, message) => self.send(number, &to, *message),
-                Action::SaveConfig { sync: true } => {
-                    self.write_disk(number);
-                    let disk_ms = if self.fast_disks.contains(&number) { 0 } else { self.disk_ms };
-                    let node = &mut self.nodes[number];
-                    node.paused_until = node.paused_until.max(self.now) + disk_ms;
-                }
+                Action::SaveConfig { sync: true } => self.sync_and_wait(number),
+                Action::BeginSync => self.begin_sync(number),
                 Action::SaveConfig { sync: false } | Action::WriteConfig => self.nodes[number].is_unwritten = true,
                 Action::ReplicateFrom(address) => {
                     let source = self.find(address);
@@ -464,6 +469,7 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: &To, message: Message) {
+        self.check_durability(from, to, &message);
         self.check_vote(from, to, &message);
         let leaves = self.nodes[from].paused_until.max(self.now);
         // Serialization is slower than the rest of the simulation, so only a sample of the messages is round-tripped.
@@ -563,6 +569,7 @@ impl World {
                     if self.nodes[number].loads_until.take_if(|until| self.now >= *until).is_some() {
                         self.input(number, |core, facts| core.loaded(facts, &SlotSet::default()));
                     }
+                    self.complete_sync_if_due(number);
                     self.copy_data(number);
                     self.input(number, |core, facts| core.tick(facts));
                 }
@@ -577,6 +584,7 @@ impl World {
                     self.input(from, |core, facts| core.on_link(facts, peer, is_up));
                 }
             }
+            Event::Synced(number) => self.complete_sync_if_due(number),
             Event::Broken { conn } => self.break_off(conn),
             Event::Deliver { conn, back, message } => {
                 let link = &self.conns[conn];
@@ -674,19 +682,6 @@ impl World {
         node.core.revalidating_until(node.clock.at(self.now)).is_some()
     }
 
-    fn write_disk(&mut self, number: usize) {
-        let facts = self.facts_of(Some(&self.nodes[number]));
-        let node = &mut self.nodes[number];
-        let had_taken_over = node.votes.contains("unvoted");
-        (node.disk, node.votes, node.is_unwritten) = (node.core.config_text(&facts), node.core.voters_text(), false);
-        if node.config.version != node.core.voter_config().version {
-            let before = std::mem::replace(&mut node.config, node.core.voter_config().clone());
-            node.incarnation = incarnation_of(&node.votes);
-            self.last_transition = Some(number);
-            self.check_configs(number, &before, had_taken_over);
-        }
-    }
-
     /// Shuts a node down cleanly.
     pub fn stop(&mut self, number: usize) {
         self.input(number, |core, facts| core.shut_down(facts));
@@ -694,9 +689,7 @@ impl World {
     }
 
     pub fn kill(&mut self, number: usize) {
-        if self.nodes[number].is_unwritten {
-            self.write_disk(number);
-        }
+        self.interrupt_sync(number);
         self.nodes[number].is_up = false;
         for conn in 0..self.conns.len() {
             if self.conns[conn].is_open && self.conns[conn].to == number {
@@ -719,7 +712,8 @@ impl World {
         };
         let newest = others().map(|node| &node.config).max_by_key(|list| list.version).unwrap();
         let own = self.nodes[number].config.version;
-        let is_changing = !newest.version.is_committed || own > newest.version && !own.is_committed;
+        let is_changing =
+            self.is_any_syncing() || !newest.version.is_committed || own > newest.version && !own.is_committed;
         !is_changing && newest.has_quorum(|voter| others().any(|node| holds(node, voter)))
     }
 
@@ -769,6 +763,7 @@ impl World {
         let master = node.core.nodes().me().master.map(|master| node.core.nodes()[master].address);
         let source = master.and_then(|address| self.find(address));
         self.nodes[number].source = source;
+        self.write_disk(number);
         self.nodes[number].loads_until = Some(self.now + self.rng.below(2 * self.timeout as u64) as i64);
         self.schedule(0, Event::Tick(number, start_count));
     }

@@ -17,38 +17,32 @@
 //!
 //! Counterpart in C Redis: none; Redis ignores the file.
 
-use std::fs::{File, Metadata};
-use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use redstart_base::crc64;
 use redstart_base::errors::reason;
 use redstart_base::ids::RunId;
 use redstart_coordination::repl::RdbReplInfo;
 use redstart_coordination::repl::freshness::{Evidence, Freshness, GroupEvidence, GroupShutdown, assess};
 use redstart_coordination::repl::group::{Record, Store};
-use redstart_os::sys::files;
 use redstart_store::config::Config;
 
+use super::writer::{Change, Writer, valid_text};
 use crate::persistence::Persistence;
 use crate::persistence::aof::Aof;
 
-/// The smallest size of a slot. It is a multiple of the block size, so that the slots share no block.
-const SLOT_BYTES: usize = 8 << 10;
-
 #[derive(Debug, Default)]
 pub(super) struct GroupFile {
-    path: PathBuf,
+    pub writer: Writer,
     /// The value of the `data` line, which is written only with the record of a master.
     data: Option<String>,
-    /// The value of the `data` line on disk.
+    /// The value of the `data` line in the last accepted write.
     saved_data: Option<String>,
     /// True if the record of a lone master gets the `aof` line.
     has_used_aof: bool,
-    /// Why the last write failed, if it did.
-    pub error: Option<String>,
 }
 
 /// Returns the `data` value for an AOF file that is being appended to. Unless each write is fsynced, the value includes
@@ -74,9 +68,12 @@ fn identity(file: &Metadata) -> String {
 }
 
 impl GroupFile {
-    pub fn new(config: &Config) -> GroupFile {
+    /// Forgets what is known about the file. A write in progress continues.
+    pub fn reopen(&mut self, config: &Config) -> &mut GroupFile {
+        *self = GroupFile { writer: std::mem::take(&mut self.writer), ..GroupFile::default() };
         let path = config.ack_group_path();
-        GroupFile { path: std::path::absolute(&path).unwrap_or(path), ..GroupFile::default() }
+        self.writer.path = std::path::absolute(&path).unwrap_or(path);
+        self
     }
 
     /// Returns the record and what the file says about the loaded dataset, or `None` if there is no valid file.
@@ -85,7 +82,7 @@ impl GroupFile {
             Ok(found) => found,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             Err(error) => {
-                let path = self.path.display();
+                let path = self.writer.path.display();
                 log::warn!("Ignoring '{path}': {}. This server joins its group as a new node.", reason(&error));
                 return None;
             }
@@ -120,12 +117,12 @@ impl GroupFile {
 
     /// Returns the record and the text of its slot.
     fn read(&self) -> io::Result<(Record, String)> {
-        let bytes = std::fs::read(&self.path)?;
+        let bytes = std::fs::read(&self.writer.path)?;
         let text = valid_text(&bytes).unwrap_or_default();
         let record = value(text, "record ").and_then(|record| record.parse().ok());
         let record = record.ok_or_else(|| io::Error::other("it is damaged"))?;
         // A running server may have made promises since the copy. A stopped one has been moved to another disk.
-        let is_copy = value(text, "inode ") != Some(&std::fs::metadata(&self.path)?.ino().to_string());
+        let is_copy = value(text, "inode ") != Some(&std::fs::metadata(&self.writer.path)?.ino().to_string());
         if is_copy && value(text, "shutdown ").is_none() {
             return Err(io::Error::other("it is a copy that was not made after a clean shutdown"));
         }
@@ -144,27 +141,17 @@ impl GroupFile {
 
     /// Returns true if the file has a `data` line that no longer applies, because it could not be replaced.
     pub fn has_outdated_data_line(&self) -> bool {
-        self.error.is_some() && self.saved_data.is_some() && self.saved_data != self.data
+        self.writer.error.is_some() && self.saved_data.is_some() && self.saved_data != self.data
     }
 
-    pub fn save_at_shutdown(&self, record: &Record, offset: Option<u64>, position: Option<RdbReplInfo>) {
+    pub fn save_at_shutdown(&mut self, record: &Record, offset: Option<u64>, position: Option<RdbReplInfo>) {
         let position = position.map_or_else(|| "-".to_owned(), position_text);
         let offset = offset.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
-        if let Err(error) = self.write(&format!("{}shutdown {offset}\nposition {position}\n", self.lines(record))) {
-            log::warn!(
-                "Can't write '{}': {}. The next start is as after a crash.",
-                self.path.display(),
-                reason(&error)
-            );
-        }
+        self.writer.submit(Change::Write(format!("{}shutdown {offset}\nposition {position}\n", self.lines(record))));
     }
 
-    pub fn remove(&self) {
-        if self.path.exists()
-            && let Err(error) = std::fs::remove_file(&self.path)
-        {
-            log::warn!("Can't remove '{}': {}.", self.path.display(), reason(&error));
-        }
+    pub fn remove(&mut self) {
+        self.writer.submit(Change::Remove);
     }
 
     fn lines(&self, record: &Record) -> String {
@@ -176,37 +163,6 @@ impl GroupFile {
             lines += "aof used\n";
         }
         lines
-    }
-
-    fn write(&self, lines: &str) -> io::Result<()> {
-        let Ok(file) = File::options().read(true).write(true).open(&self.path) else { return self.replace(lines) };
-        let metadata = file.metadata()?;
-        let size = metadata.len() as usize / 2;
-        let slot = encode_slot(metadata.ino(), lines, size);
-        if slot.len() != size {
-            return self.replace(lines);
-        }
-        // The slot that a start would read is overwritten last.
-        let mut first = vec![0; size];
-        file.read_exact_at(&mut first, 0)?;
-        let positions = if decode_slot(&first).is_some() { [size, 0] } else { [0, size] };
-        for position in positions {
-            file.write_all_at(&slot, position as u64)?;
-            file.sync_data()?;
-        }
-        Ok(())
-    }
-
-    /// Creates a file whose slots are large enough for `lines`.
-    fn replace(&self, lines: &str) -> io::Result<()> {
-        let temporary = self.path.with_extension("tmp");
-        // An earlier process may have left a temporary file.
-        let _ = std::fs::remove_file(&temporary);
-        let mut file = files::create_new_private(&temporary)?;
-        let slot = encode_slot(file.metadata()?.ino(), lines, 2 * lines.len());
-        file.write_all(&slot.repeat(2))?;
-        file.sync_all()?;
-        files::rename_durable(&temporary, &self.path)
     }
 }
 
@@ -220,68 +176,20 @@ fn parse_shutdown(text: &str) -> Option<GroupShutdown> {
     Some(GroupShutdown { offset: value(text, "shutdown ")?.parse().ok()?, position })
 }
 
-fn value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+pub(super) fn value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(name))
-}
-
-/// Returns a slot of at least `min_size` bytes.
-fn encode_slot(inode: u64, lines: &str, min_size: usize) -> Vec<u8> {
-    let text = format!("inode {inode}\n{lines}");
-    let mut slot = format!("{text}checksum {:016x}\n", crc64::update(0, text.as_bytes())).into_bytes();
-    slot.resize(slot.len().max(min_size).next_multiple_of(SLOT_BYTES), b' ');
-    slot
-}
-
-/// Returns the lines before the checksum, if they match it.
-fn decode_slot(slot: &[u8]) -> Option<&str> {
-    let (text, rest) = str::from_utf8(slot).ok()?.split_once("checksum ")?;
-    let checksum = u64::from_str_radix(rest.lines().next()?, 16).ok()?;
-    (checksum == crc64::update(0, text.as_bytes())).then_some(text)
-}
-
-/// Returns the text of the first valid slot, or the whole text of a file of an earlier release.
-fn valid_text(file: &[u8]) -> Option<&str> {
-    let (first, second) = file.split_at(file.len() / 2);
-    let unchecked = str::from_utf8(file).ok().filter(|text| text.ends_with('\n') && !text.contains("checksum "));
-    decode_slot(first).or_else(|| decode_slot(second)).or(unchecked)
 }
 
 impl Store for GroupFile {
     fn save(&mut self, record: &Record) -> bool {
-        let result = self.write(&self.lines(record));
-        if result.is_ok() {
+        let is_accepted = self.writer.submit(Change::Write(self.lines(record)));
+        if is_accepted {
             self.saved_data = self.data.clone().filter(|_| record.has_led());
         }
-        let error = result.err().map(|error| format!("can't write '{}': {}", self.path.display(), reason(&error)));
-        if let Some(text) = error.as_ref().filter(|_| self.error.is_none()) {
-            log::warn!("This server cannot take part in an election or in a change of its group: {text}.");
-        }
-        self.error = error;
-        self.error.is_none()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::samples;
-
-    #[test]
-    fn group_file_survives_damage_to_one_slot() {
-        let mut file = [encode_slot(1, "record old\n", 0), encode_slot(1, "record new\n", 0)].concat();
-        assert_eq!(valid_text(&file), Some("inode 1\nrecord old\n"));
-        file[16] ^= 1;
-        assert_eq!(valid_text(&file), Some("inode 1\nrecord new\n"));
-        file[SLOT_BYTES + 16] ^= 1;
-        assert_eq!(valid_text(&file), None);
+        is_accepted
     }
 
-    #[test]
-    fn group_file_matches_format_samples() {
-        samples::check("ack-group.File", |bytes| {
-            let text = valid_text(bytes)?;
-            let slot = encode_slot(value(text, "inode ")?.parse().ok()?, text.split_once('\n')?.1, 0);
-            Some((format!("{text:?}"), slot.repeat(2)))
-        });
+    fn is_pending(&self) -> bool {
+        self.writer.is_pending()
     }
 }

@@ -51,7 +51,7 @@ impl AckGroup {
     pub fn prepare(&mut self, config: &Config, clock: &Clock, rng: &mut Rng) {
         if config.min_replicas_to_ack > 0 {
             let core = self.core.insert(Group::new(NodeId(rng.next_u64()), clock.steady()));
-            self.file = GroupFile::new(config);
+            self.file.reopen(config).writer.flush();
             if let Some(stored) = self.file.record().filter(|_| config.replicaof.is_none()) {
                 core.prepare_to_resume(stored);
             }
@@ -60,7 +60,12 @@ impl AckGroup {
 
     /// Restores the record from the group file. Called after the dataset has been loaded.
     pub fn restore(&mut self, config: &Config, clock: &Clock, rng: &mut Rng, persistence: &Persistence) {
-        self.file = GroupFile::new(config);
+        self.restore_record(config, clock, rng, persistence);
+        self.file.writer.flush();
+    }
+
+    fn restore_record(&mut self, config: &Config, clock: &Clock, rng: &mut Rng, persistence: &Persistence) {
+        self.file.reopen(config);
         let (record, freshness) = self.file.load(config, persistence).unzip();
         let is_master = config.replicaof.is_none();
         // Older files may lack guaranteed writes, which the former members would lose by copying them.
@@ -141,6 +146,10 @@ impl Replication {
         {
             self.group.file.save_at_shutdown(core.record(), core.offset(applied), position);
         }
+        self.group.file.writer.flush();
+        if let Some(error) = &self.group.file.writer.error {
+            log::warn!("The next start is as after a crash: {error}.");
+        }
     }
 
     /// Records that a REPLICAOF command names `master`. A repetition for a working link changes nothing.
@@ -194,8 +203,12 @@ impl Replication {
     pub(in crate::replication) fn on_marker(&mut self, clients: &mut Clients, master: ClientIndex, text: &[u8]) {
         let AckGroup { core: Some(core), file, .. } = &mut self.group else { return };
         let Some(marker) = parse::<Marker>(text) else { return };
-        if core.on_marker(&marker, file).is_err() {
-            let error = file.error.clone().unwrap_or_default();
+        let result = core.on_marker(&marker, file);
+        if let Some(replica) = &mut self.replica_state {
+            replica.link.withholds_offset |= core.awaits_disk();
+        }
+        if result.is_err() {
+            let error = file.writer.error.clone().unwrap_or_default();
             self.record_master_close_reason(clients, master, CloseReason::GroupFile(error));
             clients.close_asap(master);
         }
@@ -230,9 +243,16 @@ pub(crate) fn apply_config(srv: &mut Server) {
             Some(core) => continue_alone(&mut file, core.record(), &srv.persistence.aof, &srv.clock, &mut srv.ks.rng),
             None => file.remove(),
         }
+        replication.group.file = file;
+        if let Some(replica) = &mut replication.replica_state {
+            replica.link.withholds_offset = false;
+        }
         srv.refresh_hide_expired();
         // The replicas learn of the change when they reconnect.
         srv.drop_replicas();
+    }
+    if was_on != is_on {
+        srv.replication.group.file.writer.flush();
     }
     srv.exec.set_flag(SlowPathFlags::ACK_GROUP, is_on);
     srv.refresh_replica_slow_path_flags();
@@ -276,10 +296,10 @@ pub(in crate::replication) fn on_role_changed(srv: &mut Server) {
         group.held.reset(&mut srv.clients);
         set_access(srv, Access::All);
     } else if srv.replication.replica_state.is_some() {
-        GroupFile::new(&srv.config).remove();
+        group.file.reopen(&srv.config).remove();
     } else if group.is_switched_off {
         let record = Record::new(NodeId(srv.ks.rng.next_u64()));
-        continue_alone(&mut GroupFile::new(&srv.config), &record, &srv.persistence.aof, &srv.clock, &mut srv.ks.rng);
+        continue_alone(group.file.reopen(&srv.config), &record, &srv.persistence.aof, &srv.clock, &mut srv.ks.rng);
     }
 }
 
@@ -369,7 +389,13 @@ pub(crate) fn election_command(srv: &mut Server, call: &mut Call<'_>) -> CmdResu
             log::info!("MASTER MODE enabled (elected for term {term})");
         }
     }
+    // A sentinel takes the reply as proof that the step is durable.
+    file.writer.flush();
+    let is_durable = !file.writer.is_pending();
     update(srv);
+    if !is_durable {
+        return Err(refused(Refusal::Unsaved));
+    }
     call.reply.ok();
     Ok(())
 }

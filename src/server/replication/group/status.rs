@@ -52,7 +52,7 @@ impl Replication {
             Some(_) => None,
             None => self.master_problem(core, config),
         };
-        let all = [problem, self.group.cluster_problem.clone(), self.group.file.error.clone()];
+        let all = [problem, self.group.cluster_problem.clone(), self.group.file.writer.error.clone()];
         all.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
     }
 

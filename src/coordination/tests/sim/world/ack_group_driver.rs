@@ -156,6 +156,9 @@ impl Shards {
 
     fn advance_group(&mut self, number: usize) {
         let server = &mut self.servers.all[number];
+        server.file.delay_ms = if self.world.fast_disks.contains(&number) { 0 } else { self.world.disk_ms };
+        server.file.advance(STEP_MS);
+        server.core.poll_store(&server.file);
         let (applied, last_write, accepts_writes) = (server.applied(), server.last_write, server.accepts_writes);
         let mut context =
             GroupContext { group: &mut server.core, store: &mut server.file, applied, last_write, accepts_writes };
@@ -213,10 +216,21 @@ impl Shards {
         let released = self.held[number].partition_point(|reply| Some(reply.offset) <= committed);
         for HeldReply { write, was_complete, .. } in self.held[number].drain(..released).collect::<Vec<_>>() {
             self.acknowledged[index_of(write)].push(write);
+            if !self.is_term_durable(number) {
+                self.report_violation(format!(
+                    "node {number} acknowledges write {write} in a term that is not durable"
+                ));
+            }
             if !was_complete {
                 self.report_violation(format!("node {number} acknowledges write {write} without an earlier one"));
             }
         }
+    }
+
+    /// Returns true if a power failure would not make this master forget its term, or the guarantee does not apply.
+    fn is_term_durable(&self, number: usize) -> bool {
+        let Node { core, file, .. } = &self.servers.all[number];
+        core.is_forced() || file.durable_record().is_some_and(|record| record.term == core.record().term)
     }
 
     fn report_violation(&mut self, text: String) {

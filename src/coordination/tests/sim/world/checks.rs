@@ -85,9 +85,9 @@ impl World {
 
     /// Checks a node's new config epoch. Without an election, a master may take one only for a command, for an import,
     /// or if another node has had its old epoch too.
-    pub(super) fn check_new_epoch(&mut self, number: usize, before: u64, was_importing: bool) {
-        let me = self.nodes[number].core.nodes().me();
-        let (epoch, is_checked) = (me.config_epoch, self.is_formed && me.owns_slots());
+    pub(super) fn check_new_epoch(&mut self, number: usize, before: u64, epoch: u64, was_importing: bool) {
+        let core = &self.nodes[number].core;
+        let is_checked = self.is_formed && core.nodes()[core.shard_master()].owns_slots();
         self.ledger.holders.entry(epoch).or_default().insert(number);
         let Some(&is_forced) = self.ledger.requests.get(&(number, epoch)) else {
             self.ledger.unelected.insert(epoch);
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    /// Checks that an outgoing vote is persisted and is the sender's only vote in its epoch.
+    /// Checks that an outgoing vote is the sender's only vote in its epoch.
     pub(super) fn check_vote(&mut self, from: usize, to: &To, message: &Message) {
         if message.body == Body::VoteRequest {
             *self.ledger.requests.entry((from, message.current_epoch)).or_default() |= message.is_forced;
@@ -116,12 +116,6 @@ impl World {
         };
         let (node, epoch) = (&self.nodes[from], message.current_epoch);
         let candidate = node.core.nodes()[peers[0]].id;
-        let is_about_slots = message.body == Body::Vote && node.core.has_voter_config();
-        let is_kept = node.disk.contains(&format!("lastVoteEpoch {epoch}"))
-            && (!is_about_slots || node.votes.contains(&format!("voted {epoch} ")));
-        if !is_kept {
-            self.fail(&format!("node {from} gives a vote that is not on disk"));
-        }
         self.count_vote(from, epoch, candidate);
         self.last_transition = Some(from);
     }
@@ -159,7 +153,7 @@ impl World {
         self.count_vote(number, epoch, own);
     }
 
-    /// Checks the voter configuration that a node has just persisted against all other voter configurations.
+    /// Checks the voter configuration that a node has just adopted against all other voter configurations.
     pub(super) fn check_configs(&mut self, number: usize, before: &VoterConfig, had_taken_over: bool) {
         let config = self.nodes[number].config.clone();
         if config.version.epoch == 0 {

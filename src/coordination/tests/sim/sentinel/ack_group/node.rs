@@ -55,14 +55,36 @@ pub struct GroupFile {
     /// The offset in the `shutdown` line, if the data files match it.
     pub shutdown: Option<u64>,
     pub is_failing: bool,
+    /// How long a write takes to become durable.
+    pub delay_ms: i64,
+    /// While a write is not durable: the remaining time, and the record that a power failure would leave.
+    unsynced: Option<(i64, Option<Record>)>,
+}
+
+impl GroupFile {
+    pub fn advance(&mut self, ms: i64) {
+        self.unsynced.take_if(|(remaining_ms, _)| {
+            *remaining_ms -= ms;
+            *remaining_ms <= 0
+        });
+    }
+
+    pub fn durable_record(&self) -> Option<&Record> {
+        self.unsynced.as_ref().map_or(&self.record, |(_, record)| record).as_ref()
+    }
 }
 
 impl Store for GroupFile {
     fn save(&mut self, record: &Record) -> bool {
         if !self.is_failing {
+            self.unsynced = (self.delay_ms > 0).then(|| (self.delay_ms, self.durable_record().cloned()));
             (self.record, self.names_data) = (Some(record.clone()), self.has_complete_data && record.has_led());
         }
         !self.is_failing
+    }
+
+    fn is_pending(&self) -> bool {
+        self.unsynced.is_some()
     }
 }
 
@@ -223,6 +245,10 @@ impl Node {
     /// Changes the files as `restart` says.
     pub fn stop(&mut self, restart: Restart) {
         (self.is_up, self.restart) = (false, restart);
+        if let Some((_, durable)) = self.file.unsynced.take().filter(|_| restart != Restart::FinalSnapshot) {
+            self.file.names_data &= durable.as_ref().is_some_and(|it| it.term == self.core.record().term);
+            self.file.record = durable;
+        }
         self.file.names_data &= matches!(restart, Restart::Aof | Restart::FinalSnapshot);
         let is_clean = restart == Restart::FinalSnapshot && !self.file.is_failing;
         self.file.shutdown =
@@ -256,6 +282,7 @@ impl Node {
             Some(stored) if may_resume && stored.is_resumable() => self.core.resume(stored, &mut self.file),
             stored => self.core.restore(stored, freshness.group_files, Millis(now), &mut self.file),
         }
+        self.file.unsynced = None;
     }
 
     /// Keeps the `data` line current (`AckGroup::track_aof`).

@@ -313,6 +313,7 @@ impl Nodes {
     fn send_ack(&mut self, number: usize) {
         let node = &mut self.all[number];
         let (link, offset, master) = (node.link.as_mut().unwrap(), node.data.offset, node.master.unwrap());
+        let offset = if node.core.awaits_disk() { 0 } else { offset };
         link.acked = (offset, self.now);
         let session = link.session;
         self.send(session, number, master, Message::Ack(offset));

@@ -1,0 +1,153 @@
+//! Tracks which state is durable, and holds back the answers that depend on it.
+//!
+//! A change applies in memory at once and gets a sequence number. The driver fsyncs the newest state in the background,
+//! one sync at a time, and reports each completion. Pings, PONGs and write leases continue meanwhile.
+//!
+//! Invariant: a vote, promise or acceptance is sent only when the state that records it is durable.
+//!
+//! Counterpart in C Redis: `CLUSTER_TODO_FSYNC_CONFIG`, which blocks the event loop.
+
+use redstart_base::millis::Millis;
+
+use super::NodeId;
+use super::core::{Action, Cluster, Facts, Level, To};
+use super::nodes::{MYSELF, Peer};
+use super::voters::Rule;
+use super::wire::Body;
+
+/// A disk counts as failed if one sync takes longer than this, and longer than the election timeout.
+const SYNC_LIMIT_MIN_MS: i64 = 10_000;
+
+/// Numbers the changes that need an fsync.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Sequence(u64);
+
+#[derive(Debug, Default)]
+pub(super) struct Storage {
+    newest: Sequence,
+    durable: Sequence,
+    /// The current epoch of the durable state.
+    pub durable_epoch: u64,
+    running: Option<RunningSync>,
+    answers: Vec<(Sequence, Answer)>,
+}
+
+#[derive(Debug)]
+struct RunningSync {
+    sequence: Sequence,
+    epoch: u64,
+    since: Millis,
+    is_overdue: bool,
+}
+
+/// A vote, promise or acceptance.
+#[derive(Debug, PartialEq)]
+pub(super) struct Answer {
+    pub to: NodeId,
+    pub epoch: u64,
+    pub body: Body,
+    /// For a vote that also grants a write lease, the time of the request on the candidate's clock.
+    pub lease_from: Option<u64>,
+}
+
+impl Storage {
+    /// Asks for an fsync of the state as it is after the current input.
+    pub fn request_sync(&mut self) -> Sequence {
+        self.newest.0 += 1;
+        self.newest
+    }
+
+    pub fn is_durable(&self, sequence: Sequence) -> bool {
+        sequence <= self.durable
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.is_durable(self.newest)
+    }
+
+    /// Returns true if the driver must start a sync now.
+    pub fn begin_sync(&mut self, epoch: u64, now: Millis) -> bool {
+        let is_due = self.running.is_none() && !self.is_idle();
+        if is_due {
+            self.running = Some(RunningSync { sequence: self.newest, epoch, since: now, is_overdue: false });
+        }
+        is_due
+    }
+
+    pub fn is_overdue(&self) -> bool {
+        self.running.as_ref().is_some_and(|sync| sync.is_overdue)
+    }
+
+    /// Returns the answers to this node that wait for the disk.
+    pub fn answers_to(&self, node: NodeId) -> impl Iterator<Item = &Answer> {
+        self.answers.iter().map(|(_, answer)| answer).filter(move |answer| answer.to == node)
+    }
+}
+
+impl Cluster {
+    /// Handles the completion of [`Action::BeginSync`].
+    pub fn on_synced(&mut self, facts: &Facts) {
+        let Some(sync) = self.storage.running.take() else { return };
+        self.storage.durable = sync.sequence;
+        self.storage.durable_epoch = sync.epoch;
+        if sync.is_overdue {
+            self.log(Level::Notice, "The fsync of the cluster state has completed.");
+        }
+        for (sequence, answer) in std::mem::take(&mut self.storage.answers) {
+            self.send_when_durable(facts, sequence, answer);
+        }
+        self.apply_durable_claim(facts);
+        self.advance_change(facts);
+    }
+
+    pub(super) fn send_when_durable(&mut self, facts: &Facts, sequence: Sequence, answer: Answer) {
+        if !self.storage.is_durable(sequence) && !self.rule_disabled(Rule::AnswerOnDiskFirst) {
+            if self.storage.answers_to(answer.to).all(|held| *held != answer) {
+                self.storage.answers.push((sequence, answer));
+            }
+            return;
+        }
+        let Some(peer) = self.nodes.find(answer.to).filter(|_| !self.is_bus_suspended(facts)) else { return };
+        let mut message = self.message(facts, answer.body);
+        message.current_epoch = answer.epoch;
+        if let (Some(header), Some(request_time)) = (&mut message.lease_header, answer.lease_from) {
+            header.request_time = request_time;
+            header.is_granted = true;
+        }
+        self.omit_control_commands(facts, &mut message, Some(peer));
+        self.push_action(Action::Send(To::Peers(vec![peer]), message));
+    }
+
+    /// Returns the current epoch to report in the answer to a ping. A master takes a voter's epoch as its consent to a
+    /// slot migration, so the voter reports only a durable one.
+    pub(super) fn epoch_for_pong(&mut self, to: Option<Peer>) -> u64 {
+        let is_to_master = to.and_then(|peer| self.nodes.get(peer)).is_some_and(|node| node.is_master());
+        if !is_to_master || !self.is_voting_member(MYSELF) || self.rule_disabled(Rule::PongHasDurableEpoch) {
+            return self.current_epoch;
+        }
+        if self.storage.durable_epoch < self.current_epoch && self.storage.is_idle() {
+            self.storage.request_sync();
+        }
+        self.storage.durable_epoch
+    }
+
+    pub(super) fn sync_limit_ms(&self) -> i64 {
+        self.election_ms().max(SYNC_LIMIT_MIN_MS)
+    }
+
+    /// Suspends the bus if the disk hangs. This node cannot vote then, so the others must find it failed and replace it.
+    pub(super) fn check_sync_timeout(&mut self, facts: &Facts) {
+        let limit = self.sync_limit_ms();
+        if let Some(sync) = &mut self.storage.running
+            && !sync.is_overdue
+            && facts.now.since(sync.since) > limit
+        {
+            sync.is_overdue = true;
+            let text = format!(
+                "The fsync of the cluster state has taken more than {limit} ms. This node sends no cluster bus messages \
+                 until it completes."
+            );
+            self.log(Level::Warning, text);
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Progress and safety while the cluster state is fsynced in the background.
+//!
+//! A sync takes up to two fsyncs of 3 s. That range lies on both sides of the node timeout, of the time limit of a manual
+//! failover, and of every retry interval. One node, a random set or all nodes are slow.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use redstart_coordination::cluster::manual_failover::FailoverMode;
+use redstart_coordination::cluster::voters::Rule;
+
+use crate::rule_mutations::panic_message;
+use crate::scenarios::seeds;
+use crate::world::World;
+
+const NODE_TIMEOUT: i64 = 5_000;
+const MAX_SYNC_MS: i64 = 6_000;
+/// The numbers of masters and of nodes.
+const SHAPES: [(usize, usize); 5] = [(2, 4), (1, 3), (2, 6), (3, 6), (1, 5)];
+
+fn cluster((masters, nodes): (usize, usize), seed: u64) -> World {
+    let mut world = World::new(nodes, seed, NODE_TIMEOUT);
+    world.form(masters);
+    world.nodes.iter_mut().for_each(|node| node.core.settings.require_full_coverage = false);
+    let phase = world.rng.below(1_000) as i64;
+    world.run(3 * NODE_TIMEOUT + phase);
+    world.back_up();
+    world
+}
+
+fn slow_cluster(shape: (usize, usize), seed: u64) -> World {
+    let mut world = cluster(shape, seed);
+    world.disk_ms = MAX_SYNC_MS.min(50 + world.rng.below(8_000) as i64);
+    let (kind, slow) = (world.rng.below(3), world.rng.index(shape.1));
+    let is_fast = |node: &usize| kind == 0 && *node != slow || kind == 1 && world.rng.below(2) == 0;
+    world.fast_disks = (0..shape.1).filter(is_fast).collect();
+    println!("REDSTART_SEED={seed}, {shape:?}, syncs of {} ms except on {:?}", world.disk_ms, world.fast_disks);
+    world
+}
+
+fn writers(world: &World) -> Vec<usize> {
+    (0..world.nodes.len()).filter(|node| world.writes(*node)).collect()
+}
+
+fn is_voter(world: &World, node: usize) -> bool {
+    world.nodes[writers(world)[0]].core.voter_config().has(world.id(node))
+}
+
+fn tie_breaker(world: &World) -> usize {
+    if is_voter(world, 2) { 2 } else { 3 }
+}
+
+/// Runs until `holds` returns true, and checks that the current masters accept writes all the time.
+#[track_caller]
+fn serve_until(world: &mut World, what: &str, limit: i64, holds: impl Fn(&World) -> bool) {
+    let masters = writers(world);
+    world.until(what, limit, |w| {
+        if let Some(node) = masters.iter().find(|node| !w.writes(**node)) {
+            w.fail(&format!("node {node} stops accepting writes"));
+        }
+        holds(w)
+    });
+}
+
+fn serve_for(world: &mut World, ms: i64) {
+    let end = world.now + ms;
+    serve_until(world, "the time passes", 2 * ms, |w| w.now >= end);
+}
+
+/// The vote and the winner's claim take one sync each. The vote may wait for the fsync of an epoch.
+fn election_ms(world: &World) -> i64 {
+    1_500 + 5 * world.disk_ms / 2
+}
+
+fn replace_first_master(world: &mut World) {
+    let masters = writers(world).len();
+    world.kill(0);
+    serve_until(world, "a replica takes over", NODE_TIMEOUT + election_ms(world), |w| writers(w).len() == masters);
+    serve_for(world, 6 * NODE_TIMEOUT);
+    world.until("the dead master is no voter", 0, |w| !is_voter(w, 0) && !w.is_any_syncing());
+}
+
+#[test]
+#[ignore = "slow"]
+fn dead_master_is_replaced_and_no_other_master_pauses() {
+    for seed in seeds(30) {
+        replace_first_master(&mut slow_cluster(SHAPES[seed as usize % SHAPES.len()], seed));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn restart_of_the_tie_breaker_pauses_no_master() {
+    for seed in seeds(12) {
+        let mut world = slow_cluster((2, 4), seed);
+        let (node, absence) = (tie_breaker(&world), 100 + world.rng.below(12_000) as i64);
+        world.stop(node);
+        serve_for(&mut world, absence);
+        world.start(node);
+        serve_for(&mut world, 6 * NODE_TIMEOUT);
+        replace_first_master(&mut world);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn manual_failover_completes_and_loses_no_write() {
+    for seed in seeds(30) {
+        let shape = SHAPES[seed as usize % SHAPES.len()];
+        let (mut world, replica) = (slow_cluster(shape, seed), shape.0);
+        world.fail_over(replica, FailoverMode::Default).unwrap();
+        world.until("the master pauses", 100, |w| !w.writes(0));
+        let limit = election_ms(&world);
+        serve_until(&mut world, "the replica takes over", limit, |w| w.writes(replica) || w.writes(0));
+        world.until("the master has not resumed", 0, |w| !w.writes(0));
+        serve_for(&mut world, 6 * NODE_TIMEOUT);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn master_that_dies_during_a_change_of_the_voters_is_replaced() {
+    for seed in seeds(20) {
+        let mut world = slow_cluster((2, 4), seed);
+        world.fail_over(2, FailoverMode::Default).unwrap();
+        world.until("the replica takes over", election_ms(&world), |w| w.writes(2));
+        let wait = 100 + world.rng.below(2 * world.disk_ms as u64) as i64;
+        world.run(wait);
+        world.kill(1);
+        let limit = NODE_TIMEOUT + election_ms(&world) + 2 * world.disk_ms;
+        serve_until(&mut world, "the other replica takes over", limit, |w| w.writes(3));
+    }
+}
+
+#[test]
+fn tie_breaker_whose_disk_hangs_is_replaced() {
+    let mut world = cluster((2, 4), 1);
+    let hung = tie_breaker(&world);
+    world.disk_ms = 1_000_000;
+    world.fast_disks = (0..4).filter(|node| *node != hung).collect();
+    world.apply(0, |core, _| core.bump_epoch()).unwrap();
+    serve_until(&mut world, "another tie-breaker", 3 * NODE_TIMEOUT, |w| !is_voter(w, hung));
+}
+
+#[test]
+#[ignore = "slow"]
+fn cluster_recovers_from_crashes_and_power_failures_during_syncs() {
+    for seed in seeds(30) {
+        let (masters, nodes) = SHAPES[seed as usize % SHAPES.len()];
+        let mut world = slow_cluster((masters, nodes), seed);
+        for _ in 0..6 {
+            let isolated = world.rng.index(nodes);
+            world.split(&[isolated]);
+            world.run_to_transition(4 * NODE_TIMEOUT);
+            let wait = world.rng.below(3 * world.disk_ms as u64 / 2) as i64;
+            world.run(wait);
+            for node in 0..nodes {
+                match world.rng.below(3) {
+                    0 if world.is_syncing(node) => world.power_off(node),
+                    1 if world.is_syncing(node) => world.kill(node),
+                    _ => continue,
+                }
+                world.start(node);
+            }
+            world.cuts.clear();
+            let wait = world.rng.below(4 * NODE_TIMEOUT as u64) as i64;
+            world.run(wait);
+        }
+        world.wait("all shards accept writes", 20 * NODE_TIMEOUT, 100, |w| {
+            writers(w).len() == masters && w.is_converged()
+        });
+    }
+}
+
+/// A master is cut off until the other master has voted for its replica. It then reaches that voter again, but does not
+/// learn the result of the election.
+fn master_returns_while_a_vote_is_pending(world: &mut World) {
+    let replica = tie_breaker(world);
+    let (master, voter) = (replica - 2, 3 - replica);
+    world.disk_ms = 9_000;
+    world.fast_disks = vec![master, replica];
+    world.split(&[master]);
+    world.until("a vote", 2 * NODE_TIMEOUT, |w| w.nodes[voter].core.voters_text().contains("voted"));
+    world.cuts.retain(|(from, to)| ![*from, *to].contains(&voter));
+    world.run(3 * NODE_TIMEOUT);
+}
+
+#[test]
+#[ignore = "slow"]
+fn disabling_each_storage_rule_causes_a_violation() {
+    let failover: fn(&mut World) = replace_first_master;
+    let mutations = [
+        (Rule::GrantChecksPendingVotes, master_returns_while_a_vote_is_pending as _, "write the same slots"),
+        (Rule::AnswerOnDiskFirst, failover, "gives a vote that is not on disk"),
+        (Rule::ClaimOnDiskFirst, failover, "claims an epoch that is not on disk"),
+        (Rule::PongHasDurableEpoch, failover, "consents to an epoch that is not on disk"),
+        (Rule::PongShowsPendingAnswer, failover, "a replica takes over"),
+    ];
+    for (rule, scenario, expected) in mutations {
+        let run = |disabled_rule| {
+            let mut world = cluster((2, 4), 1);
+            world.disk_ms = MAX_SYNC_MS;
+            world.disable_rule(disabled_rule);
+            catch_unwind(AssertUnwindSafe(|| scenario(&mut world))).err().map(panic_message)
+        };
+        assert_eq!(run(None), None);
+        let violation = run(Some(rule));
+        assert!(violation.as_ref().is_some_and(|text| text.contains(expected)), "without {rule:?}: {violation:?}");
+    }
+}
