@@ -14,6 +14,7 @@
 //! proposer -> all      Accept(committed configuration)
 //! ```
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use redstart_base::millis::Millis;
@@ -99,16 +100,17 @@ impl Cluster {
     }
 
     /// Returns true if this node is the voter that proposes changes of the voter configuration. Only one voter does, so
-    /// that proposals do not compete. Masters are preferred, because whether a master can write depends on which nodes
-    /// it reaches.
+    /// that proposals do not compete. Among those with the newest configuration, masters are preferred, because whether
+    /// a master can write depends on which nodes it reaches.
     fn is_proposer(&self, facts: &Facts) -> bool {
-        let is_up_to_date =
-            |node: &Node| node.lease_header.is_some_and(|header| header.config_version >= self.voters.config.version);
-        let is_able = |(peer, node): &(Peer, &Node)| {
-            let is_current = *peer == MYSELF || node.is_revision_2() && is_up_to_date(node);
-            is_current && self.is_valid_voter(*peer) && self.is_responsive(facts, *peer)
+        let version = |peer: Peer| match peer {
+            MYSELF => Some(self.voters.config.version),
+            _ => {
+                self.nodes[peer].lease_header.filter(|header| header.is_revision_2).map(|header| header.config_version)
+            }
         };
-        let first = self.nodes.iter().filter(is_able).min_by_key(|(_, node)| (!node.owns_slots(), node.id));
+        let able = self.nodes.iter().filter(|(peer, _)| self.is_valid_voter(*peer) && self.is_responsive(facts, *peer));
+        let first = able.min_by_key(|(peer, node)| (Reverse(version(*peer)), !node.owns_slots(), node.id));
         first.is_some_and(|(peer, _)| peer == MYSELF) && facts.now.since(self.stall_detector.started) > STARTUP_GRACE_MS
     }
 

@@ -5,6 +5,7 @@
 //! Invariants: the master measures a lease from when it sent the request, and the voter measures its grant from when it
 //! replied. A voter grants no lease for slots on which it has voted in a newer epoch.
 
+use crate::cluster::storage::Answer;
 use redstart_base::millis::Millis;
 
 use super::{Grant, Rule};
@@ -48,7 +49,11 @@ impl Cluster {
     fn unanswered_request_time(&self, peer: Peer) -> Option<u64> {
         let node = &self.nodes[peer];
         let is_proposer = self.voters.promised_to == Some(node.id);
-        let is_unanswered = self.storage.answers_to(node.id).any(|answer| is_proposer || answer.body == Body::Vote);
+        let is_awaited = |answer: &Answer| match answer.body {
+            Body::Vote => answer.epoch > node.config_epoch,
+            _ => is_proposer,
+        };
+        let is_unanswered = self.storage.answers_to(node.id).any(is_awaited);
         (is_unanswered && !self.rule_disabled(Rule::PongShowsPendingAnswer)).then_some(node.consent_request_time)
     }
 
@@ -133,13 +138,14 @@ impl Cluster {
         self.manual_failover.is_paused() || self.may_have_old_data()
     }
 
-    /// Requests a write lease from the voters at once if this master has none, so that writes wait for the replies
-    /// instead of being rejected. Called when this node becomes a master with slots, or resumes after a manual
-    /// failover.
+    /// Requests a write lease from the voters at once if this master has less than half of one, so that writes wait for
+    /// the replies instead of being rejected. Called when this node becomes a master with slots, or resumes after a
+    /// manual failover.
     pub(in crate::cluster) fn request_lease(&mut self, facts: &Facts) {
         self.renew_lease(facts);
-        if self.has_voter_config() && self.nodes.me().owns_slots() && !self.may_write(facts.now) {
-            self.state.writable_until = Some(facts.now);
+        let is_short = !self.may_write(facts.now.plus(self.settings.node_timeout / 2));
+        if self.has_voter_config() && self.nodes.me().owns_slots() && is_short {
+            self.state.writable_until = self.state.writable_until.max(Some(facts.now));
             for peer in self.linked_peers(|node| self.voters.config.has(node.id)) {
                 self.ping(facts, peer);
             }

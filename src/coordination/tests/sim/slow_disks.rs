@@ -104,7 +104,8 @@ fn restart_of_the_tie_breaker_pauses_no_master() {
 #[test]
 #[ignore = "slow"]
 fn manual_failover_completes_and_loses_no_write() {
-    for seed in seeds(30) {
+    // With the last seed, the lease from the votes is almost over when the claim is durable.
+    for seed in seeds(30).chain([279]) {
         let shape = SHAPES[seed as usize % SHAPES.len()];
         let (mut world, replica) = (slow_cluster(shape, seed), shape.0);
         world.fail_over(replica, FailoverMode::Default).unwrap();
@@ -119,7 +120,8 @@ fn manual_failover_completes_and_loses_no_write() {
 #[test]
 #[ignore = "slow"]
 fn master_that_dies_during_a_change_of_the_voters_is_replaced() {
-    for seed in seeds(20) {
+    // With the last seed, the first winner needs the grants of a voter whose vote still waits for the disk.
+    for seed in seeds(20).chain([166]) {
         let mut world = slow_cluster((2, 4), seed);
         world.fail_over(2, FailoverMode::Default).unwrap();
         world.until("the replica takes over", election_ms(&world), |w| w.writes(2));
@@ -144,7 +146,8 @@ fn tie_breaker_whose_disk_hangs_is_replaced() {
 #[test]
 #[ignore = "slow"]
 fn cluster_recovers_from_crashes_and_power_failures_during_syncs() {
-    for seed in seeds(30) {
+    // With the last seed, voters with different configurations could both propose.
+    for seed in seeds(30).chain([174]) {
         let (masters, nodes) = SHAPES[seed as usize % SHAPES.len()];
         let mut world = slow_cluster((masters, nodes), seed);
         for _ in 0..6 {
