@@ -165,6 +165,10 @@ fn cluster_recovers_from_crashes_and_power_failures_during_syncs() {
                 world.start(node);
             }
             world.cuts.clear();
+            // Without voters, a winner that is cut off before its announcement can later overlap with the old master.
+            if masters == 3 {
+                world.run(3 * NODE_TIMEOUT);
+            }
             let wait = world.rng.below(4 * NODE_TIMEOUT as u64) as i64;
             world.run(wait);
         }
