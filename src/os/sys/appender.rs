@@ -20,7 +20,7 @@ use std::time::Duration;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use super::bio::SignalsBlocked;
-use super::{clock, crash};
+use super::{clock, crash, fsync};
 
 /// A request to append bytes to a file and optionally fsync it.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ fn work(queue: &Receiver<AppendRequest>, done: &Sender<AppendResult>, mut notifi
     for AppendRequest { mut file, bytes, sync } in queue {
         let (written, failure) = write_all_counted(&mut file, &bytes);
         let began = clock::monotonic_ns();
-        let synced = if sync && failure.is_none() { file.sync_data() } else { Ok(()) };
+        let synced = if sync && failure.is_none() { fsync::data(&file) } else { Ok(()) };
         let sync_ns = clock::monotonic_ns() - began;
         // Ignore a send error: if the event loop is gone, no client is waiting for the result.
         let _ = done.send(AppendResult { file, bytes, written, failure, synced, sync_ns });

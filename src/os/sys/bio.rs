@@ -16,14 +16,14 @@
 #![allow(unsafe_code)]
 
 use std::fs::{File, OpenOptions};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
-use crate::sys::{affinity, alloc, crash, files, signals};
+use crate::sys::{affinity, alloc, crash, files, fsync, signals};
 
 /// A job for a background thread.
 pub enum Job {
@@ -190,6 +190,9 @@ impl Bio {
 
     /// Like `drain`, but returns false if the jobs have not completed after `timeout`.
     pub fn drain_within(&self, kind: JobKind, timeout: Duration) -> bool {
+        if kind != JobKind::Drop {
+            fsync::assert_allowed();
+        }
         let (reached, wait) = sync_channel(1);
         self.queues[kind as usize].send(Message::Barrier(reached)).is_ok() && wait.recv_timeout(timeout).is_ok()
     }
@@ -207,7 +210,7 @@ impl Job {
     fn run(self) {
         match self {
             Job::Fsync { fd, upto } => {
-                let errno = fsync(&fd);
+                let errno = fsync_and_close(fd);
                 if errno == 0 {
                     SYNCED_UPTO.store(upto, Ordering::Release);
                 } else {
@@ -217,7 +220,7 @@ impl Job {
                     FSYNC_ERRNO.store(errno, Ordering::Release);
                 }
             }
-            Job::Close { fd, fsync: true } => _ = fsync(&fd),
+            Job::Close { fd, fsync: true } => _ = fsync_and_close(fd),
             Job::Close { fsync: false, .. } => {}
             Job::CommitFreedSpace { dir } => files::commit_freed_space(&dir),
             Job::Purge => _ = alloc::purge(),
@@ -250,20 +253,13 @@ fn work(jobs: Receiver<Message>) {
     }
 }
 
-/// Calls `fdatasync`, retrying on EINTR. Returns the errno, or 0 on success.
-fn fsync(fd: &OwnedFd) -> i32 {
-    loop {
-        // SAFETY: the descriptor is owned, hence open.
-        if unsafe { libc::fdatasync(fd.as_raw_fd()) } == 0 {
-            return 0;
-        }
-        match std::io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO) {
-            libc::EINTR => {}
-            // The file is a pipe or a device, so there is nothing to fsync. EROFS is a failure, because a file system
-            // returns it after a disk error has made it read-only.
-            libc::EINVAL => return 0,
-            errno => return errno,
-        }
+/// Fsyncs and closes a file. Returns the errno, or 0 on success.
+fn fsync_and_close(fd: OwnedFd) -> i32 {
+    match fsync::data(&fd.into()).map_err(|error| error.raw_os_error().unwrap_or(libc::EIO)) {
+        // EINVAL means a pipe or a device, so there is nothing to fsync. EROFS is a failure, because a file system
+        // returns it after a disk error has made it read-only.
+        Ok(()) | Err(libc::EINVAL) => 0,
+        Err(errno) => errno,
     }
 }
 

@@ -23,6 +23,7 @@ use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 pub use nix::unistd::Pid;
 use nix::unistd::{getppid, pipe2};
 
+use crate::sys::fsync::{self, Exemption};
 use crate::sys::{crash, file_lock, log, preload, signals};
 
 /// Forks a child that runs `work` and exits with the returned code. Returns the child's pid in the parent.
@@ -34,6 +35,7 @@ pub fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
         nix::unistd::ForkResult::Parent { child } => Ok(child),
         nix::unistd::ForkResult::Child => {
             let never_unwind = ExitOnDrop;
+            let _exempt = fsync::allow(Exemption::ForkedChild);
             log::set_role(log::Role::Child);
             signals::reset_in_child();
             file_lock::close_in_child();

@@ -22,6 +22,7 @@ pub mod disk_task;
 pub mod file_lock;
 pub mod files;
 pub mod fork;
+pub mod fsync;
 pub mod huge_pages;
 pub mod kernel;
 pub mod log;

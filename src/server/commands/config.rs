@@ -11,6 +11,7 @@ use std::path::Path;
 use redstart_base::errors::reason;
 use redstart_os::net::stream::is_loopback;
 use redstart_os::sys::files::rewrite_file;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::call::{Call, ClientIndex, CmdError, CmdResult};
 use redstart_store::command::spec::*;
 use redstart_store::config::{
@@ -206,6 +207,7 @@ impl Server {
     /// Rewrites the configuration file to match the current configuration. If `all` is true, parameters at their
     /// default values are written too.
     pub fn rewrite_config(&mut self, all: bool) -> CmdResult {
+        let _exempt = fsync::allow(Exemption::Command);
         let path = self.identity.config_file.as_path();
         if path.as_os_str().is_empty() {
             return Err(CmdError::Fixed("ERR The server is running without a config file"));

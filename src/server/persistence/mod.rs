@@ -26,6 +26,7 @@ use redstart_base::millis::Millis;
 use redstart_coordination::repl::freshness::Evidence;
 use redstart_os::sys::clock;
 use redstart_os::sys::fork::Pid;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::call::{CmdError, Effects};
 use redstart_store::config::Config;
 
@@ -257,6 +258,7 @@ impl Server {
 
     /// Implements DEBUG LOADAOF: empties the dataset and loads the AOF.
     pub fn debug_load_aof(&mut self) -> Result<(), CmdError> {
+        let _exempt = fsync::allow(Exemption::Command);
         self.flush_aof_for_reading();
         let mut fx = Effects::default();
         self.empty_databases(0..self.ks.dbs().len(), false, &mut fx);

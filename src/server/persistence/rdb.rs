@@ -22,6 +22,7 @@ use redstart_coordination::repl::RdbReplInfo;
 use redstart_coordination::repl::master::Filter;
 use redstart_modules::state::State;
 use redstart_os::sys::fork::PageReleaser;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::{clock, files, notify, signals, temp_files};
 use redstart_script::library::Libraries;
 use redstart_store::config::Config;
@@ -179,7 +180,7 @@ impl<'a> Snapshot<'a> {
                 self.write_commands(file, path, with_checksums, &mut progress).map_err(step("write"))
             }
         };
-        let synced = written.and_then(|file| file.sync_all().map_err(step("fsync")));
+        let synced = written.and_then(|file| fsync::all(&file).map_err(step("fsync")));
         if synced.is_err() {
             // Remove the partial file. Ignore errors, because the save may have failed before creating it.
             let _ = std::fs::remove_file(path);
@@ -202,7 +203,7 @@ impl<'a> Snapshot<'a> {
     fn write_and_rename(&self, file: File, temp: &Path, progress: &mut dyn FnMut(u64)) -> Result<(), SaveError> {
         let step = |step| move |error| SaveError::Write { step, error };
         let file = self.write_items(file, false, progress).map_err(step("rdbSaveRio"))?;
-        file.sync_all().map_err(step("fsync"))?;
+        fsync::all(&file).map_err(step("fsync"))?;
         let target = self.dir.join(&self.name);
         // Keep the file open until it is renamed, because another process may clean up a temporary file that is not
         // held open.
@@ -358,7 +359,7 @@ impl Write for Sink {
         self.unsynced += written as u64;
         if self.sync_every > 0 && self.unsynced >= self.sync_every {
             self.unsynced = 0;
-            self.output.file.sync_data()?;
+            fsync::data(&self.output.file)?;
         }
         Ok(written)
     }
@@ -471,6 +472,7 @@ impl Server {
     /// Saves in the foreground, for SAVE, shutdown, FLUSHALL and DEBUG RELOAD. Logs the outcome, and also returns any
     /// error to the caller.
     pub fn save_now(&mut self) -> Result<(), String> {
+        let _exempt = fsync::allow(Exemption::Command);
         self.persistence.aof.finish_history_removal(&self.bio);
         let temp = self.identity.temp_file(&self.config, std::process::id());
         signals::set_temp_file(Some(&temp));

@@ -18,6 +18,7 @@ use std::time::Duration;
 use redstart_base::errors::reason;
 use redstart_base::millis::Millis;
 use redstart_os::sys::clock::Clock;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::{crash, fork, notify, process, signals};
 use redstart_store::call::{ClientIndex, ClientRef};
 use redstart_store::config::ShutdownFlags;
@@ -230,6 +231,7 @@ impl Server {
 
     /// Performs the final saves and sets the event loop's exit code. On error, the server keeps running.
     fn finish_shutdown(&mut self, options: ShutdownOptions, by_client: bool) -> Result<(), String> {
+        let _exempt = fsync::allow(Exemption::Shutdown);
         let (replication, begun) = (&self.replication, self.clock.steady());
         replication.replicas.lag_report(replication.backlog.offset(), begun).into_iter().for_each(log_line);
         check_safe(self, options)?;
@@ -297,6 +299,7 @@ impl Server {
     /// Re-executes the server in this process with its original command line, for DEBUG RESTART and CRASH-AND-RECOVER.
     /// Returns only on failure, with the reason.
     pub fn restart_process(&mut self, gracefully: bool, delay: Duration) -> String {
+        let _exempt = fsync::allow(Exemption::Shutdown);
         let program = Path::new(&self.identity.executable).to_owned();
         if !process::may_execute(&program) {
             return format!("this process has no permissions to execute {}", program.display());

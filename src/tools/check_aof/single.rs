@@ -16,6 +16,7 @@ use std::thread;
 use std::time::Duration;
 
 use redstart_os::sys::file_lock::FileLock;
+use redstart_os::sys::fsync;
 use redstart_store::aof::checksum::{Coverage, Damage};
 use redstart_store::aof::timeline::GAP;
 
@@ -446,7 +447,7 @@ impl Check<'_> {
                 return self.fail(format_args!("{failed}: cannot save the removed data: {}", reason(&error)));
             }
         }
-        if let Err(error) = aof.file.set_len(len).and_then(|()| aof.file.sync_all()) {
+        if let Err(error) = aof.file.set_len(len).and_then(|()| fsync::all(&aof.file)) {
             return self.fail(format_args!("{failed}: {}", reason(&error)));
         }
         self.rewrite_checksums(aof, len).map(drop)

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use redstart_os::sys::file_lock::{FileLock, FlockGuard, LockError, LockInfo, LockMode};
-use redstart_os::sys::{clock, files};
+use redstart_os::sys::{clock, files, fsync};
 use redstart_store::aof::Manifest;
 
 /// Locks the AOF that `part` belongs to, so that no server can use it until the lock is dropped. Fails if a running
@@ -73,7 +73,7 @@ pub fn copy_aof(manifest_path: &Path, manifest: &Manifest) -> io::Result<PathBuf
     let dir = manifest_path.with_extension(format!("recovered-{}", clock::wall_us() / 1000));
     std::fs::create_dir(&dir)?;
     std::fs::copy(&last, dir.join(last_name))?;
-    File::open(dir.join(last_name))?.sync_all()?;
+    fsync::all(&File::open(dir.join(last_name))?)?;
     for name in names.into_iter().chain(manifest_path.file_name()) {
         std::fs::hard_link(manifest_path.with_file_name(name), dir.join(name))?;
     }
@@ -99,7 +99,7 @@ pub fn save_tail(path: &Path, file: &mut File, from: u64) -> io::Result<PathBuf>
     let (tail_path, mut copy) = create_tail_file(path, from)?;
     file.seek(SeekFrom::Start(from))?;
     let copied = io::copy(file, &mut copy)
-        .and_then(|_| copy.sync_all())
+        .and_then(|_| fsync::all(&copy))
         .and_then(|()| files::fsync_dir(files::parent_dir(&tail_path)));
     if let Err(error) = copied {
         // A partial copy is useless. Report the copy error even if the removal fails.

@@ -12,7 +12,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
-use redstart_os::sys::files;
+use redstart_os::sys::{files, fsync};
 
 use super::client::Client;
 use super::options::Options;
@@ -97,7 +97,7 @@ impl OutputFile {
     }
 
     fn finish(self) -> io::Result<()> {
-        match self.file.sync_all() {
+        match fsync::all(&self.file) {
             // Pipes and devices do not support fsync.
             Err(error) if self.names.is_none() && error.kind() == ErrorKind::InvalidInput => {}
             synced => synced?,
@@ -109,7 +109,7 @@ impl OutputFile {
             Err(error) if files::requires_in_place_write(&error) => {
                 let mut file = overwrite(path)?;
                 io::copy(&mut File::open(part)?, &mut file)?;
-                file.sync_all()
+                fsync::all(&file)
             }
             renamed => renamed,
         }

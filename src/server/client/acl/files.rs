@@ -13,6 +13,7 @@ use std::path::Path;
 
 use redstart_base::errors::reason;
 use redstart_os::sys::files::rewrite_file;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::log::user_data;
 use redstart_store::acl::user::merge_selectors;
 use redstart_store::acl::users::{DEFAULT, read_file};
@@ -137,6 +138,7 @@ impl AclState {
         let path = Path::new(&config.aclfile);
         let mode = std::fs::metadata(path).map_or(NEW_FILE_MODE, |file| file.permissions().mode() & 0o7777);
         let text = self.users.to_text();
+        let _exempt = fsync::allow(Exemption::Command);
         rewrite_file(path, &text, mode).map_err(|error| {
             log::warn!("Saving the ACL file {} failed: {}", config.aclfile, reason(&error));
             CmdError::Fixed(

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use redstart_base::errors::reason;
 use redstart_os::sys::bio::{Bio, Job};
 use redstart_os::sys::file_lock::FileLock;
-use redstart_os::sys::{clock, files, notify, temp_files};
+use redstart_os::sys::{clock, files, fsync, notify, temp_files};
 use redstart_store::aof::CHECKSUM_SUFFIX;
 use redstart_store::aof::checksum::HEADER;
 use redstart_store::aof::journal::{AofDir, AofOffset, Journal, JournalError, Step};
@@ -362,7 +362,7 @@ impl DiskDir<'_> {
         let temp = self.dir.join(manifest::temp_manifest_name(self.filename));
         let mut file = create(&temp)?;
         file.write_all(text)?;
-        file.sync_all()?;
+        fsync::all(&file)?;
         std::fs::rename(&temp, self.dir.join(manifest::manifest_name(self.filename)))
     }
 

@@ -20,6 +20,7 @@ use redstart_base::errors::reason;
 use redstart_os::sys::appender::{AppendRequest, AppendResult, Appender};
 use redstart_os::sys::bio::JobKind;
 use redstart_os::sys::clock;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::config::AppendFsync;
 
 use super::commit_delay::CommitPacer;
@@ -371,6 +372,7 @@ impl Server {
                     size = incr.size;
                     // The writer thread does not fsync after a failed write.
                     if aof.group_commit.current.as_ref().is_some_and(|batch| batch.sync) {
+                        let _exempt = fsync::allow(Exemption::AppendfsyncAlways);
                         synced = incr.sync();
                     }
                 }

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
 use redstart_os::sys::appender::write_all_counted;
+use redstart_os::sys::fsync;
 use redstart_store::aof::CHECKSUM_SUFFIX;
 use redstart_store::aof::checksum::{HEADER, RECORD_BYTES, RunningChecksum};
 
@@ -215,7 +216,7 @@ impl IncrFile {
 
     /// Flushes the file's data to disk with `fdatasync`.
     pub fn sync(&mut self) -> io::Result<()> {
-        self.file.sync_data()?;
+        fsync::data(&self.file)?;
         self.sync_requested = self.size;
         Ok(())
     }
@@ -275,7 +276,7 @@ fn link_or_copy_file(file: &File, from: &Path, to: &Path) -> io::Result<File> {
         Err(_) => {
             let mut copy = create(to)?;
             io::copy(&mut File::open(from)?, &mut copy)?;
-            copy.sync_all()?;
+            fsync::all(&copy)?;
             Ok(copy)
         }
     }

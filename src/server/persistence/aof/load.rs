@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
 use redstart_os::sys::log::user_data;
-use redstart_os::sys::{clock, files};
+use redstart_os::sys::{clock, files, fsync};
 use redstart_store::aof::{Checksums, Chunk, Coverage, Damage, Fault, ReadError, Reader, RunningChecksum, Verifier};
 use redstart_store::config::Config;
 use redstart_store::rdb;
@@ -129,7 +129,7 @@ fn truncate_aof_tail(config: &Config, part: &Part<'_>, path: &Path, valid: u64) 
         Err(error) => log::warn!("Discarding the incomplete AOF tail: it can't be backed up: {}.", reason(&error)),
     }
     let file = File::options().write(true).open(path);
-    let truncated = file.and_then(|file| file.set_len(valid).and_then(|()| file.sync_all()));
+    let truncated = file.and_then(|file| file.set_len(valid).and_then(|()| fsync::all(&file)));
     truncated
         .map_err(|error| LoadAbort::Unloadable(format!("Error truncating the AOF file {name}: {}", reason(&error))))?;
     log::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
@@ -332,7 +332,7 @@ fn save_tail(path: &Path, valid: u64) -> io::Result<Option<PathBuf>> {
     name.push(format!(".cut-{valid}-{}", clock::wall_us() / 1_000_000));
     let kept = PathBuf::from(name);
     let mut out = create(&kept)?;
-    io::copy(&mut file, &mut out).and_then(|_| out.sync_all()).inspect_err(|_| _ = std::fs::remove_file(&kept))?;
+    io::copy(&mut file, &mut out).and_then(|_| fsync::all(&out)).inspect_err(|_| _ = std::fs::remove_file(&kept))?;
     files::fsync_dir(files::parent_dir(&kept))?;
     Ok(Some(kept))
 }

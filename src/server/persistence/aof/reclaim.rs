@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use redstart_os::sys::bio::{Bio, JobKind};
 use redstart_os::sys::files;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::log::{Level, log_raw};
 
 use super::Aof;
@@ -76,6 +77,7 @@ impl Aof {
         let removed = self.history.bytes_being_freed;
         let reserved = reserved_bytes(self.aof_current_size, removed);
         if removed > 0 && files::available_bytes(&self.dir).is_some_and(|free| free < reserved) {
+            let _exempt = fsync::allow(Exemption::FullDisk);
             bio.drain_within(JobKind::Close, FREE_WAIT);
         }
     }
@@ -92,6 +94,7 @@ impl Aof {
         let has_removed = is_freeing
             || !self.is_outside(dir) && self.history.remove_oldest(bio, log::Level::Warn, "the disk is full")
             || self.presync.remove_for_full_disk(bio, dir);
+        let _exempt = fsync::allow(Exemption::FullDisk);
         has_removed && bio.drain_within(JobKind::Close, APPEND_FREE_WAIT)
     }
 

@@ -15,6 +15,7 @@ use std::io;
 use redstart_base::errors::reason;
 use redstart_os::sys::bio::{Bio, Job, JobKind};
 use redstart_os::sys::clock::{ns_since, ticks};
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::aof::journal::AofDir;
 use redstart_store::config::AppendFsync;
 
@@ -160,6 +161,7 @@ impl Server {
     }
 
     fn fsync_aof_now(&mut self) {
+        let _exempt = fsync::allow(Exemption::AppendfsyncAlways);
         if !self.persistence.aof.journal.earlier_files_synced() {
             // Wait for the background fsync of the previous INCR file, which is still pending.
             self.bio.drain(JobKind::Fsync);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use redstart_base::errors::reason;
 use redstart_os::sys::lookup::BackgroundTask;
-use redstart_os::sys::temp_files;
+use redstart_os::sys::{fsync, temp_files};
 
 const FILE_MODE: u32 = 0o644;
 
@@ -32,7 +32,7 @@ impl BaseCopy {
         let file = temp_files::create(&path, FILE_MODE)?;
         let thread = file.try_clone().and_then(|mut target| {
             BackgroundTask::spawn("base-copy", move || {
-                io::copy(&mut source, &mut target).and_then(|_| target.sync_all())
+                io::copy(&mut source, &mut target).and_then(|_| fsync::all(&target))
             })
         });
         let thread = thread.inspect_err(|_| _ = std::fs::remove_file(&path))?;
@@ -54,6 +54,7 @@ impl BaseCopy {
 
     /// Blocks until the copying thread has ended.
     pub fn wait(&mut self) {
+        fsync::assert_allowed();
         while !self.poll() {
             std::thread::sleep(Duration::from_millis(1));
         }

@@ -17,6 +17,7 @@ use redstart_base::progress::ProgressLog;
 use redstart_coordination::repl::replica::transfer::Kind;
 use redstart_coordination::repl::replica::{LoadError, LoadFailure};
 use redstart_os::sys::bio::Bio;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::{files, temp_files};
 use redstart_store::call::Effects;
 use redstart_store::config::Config;
@@ -254,6 +255,7 @@ impl Server {
             })?;
         }
         drop(spare);
+        let _exempt = fsync::allow(Exemption::ReplicaLoad);
         self.flush_for_full_sync();
         // The file can become the AOF base only if nothing follows the end of the RDB. At startup, such bytes would be
         // read as AOF commands.
@@ -317,6 +319,7 @@ impl Server {
 
     /// Loads the RDB directly from the socket.
     fn load_rdb_from_socket(&mut self, kind: Kind, target: LoadTarget) {
+        let _exempt = fsync::allow(Exemption::ReplicaLoad);
         let timeout_ms = u64::from(self.config.repl_timeout) * 1000;
         let Some(replica) = &mut self.replication.replica_state else { return };
         let Some(transfer) = replica.link.begin_diskless_load() else { return };

@@ -17,6 +17,7 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel, sync_channel};
 
 use redstart_base::errors::reason;
 use redstart_coordination::repl::replica::LoadFailure;
+use redstart_os::sys::fsync;
 use redstart_os::sys::lookup::BackgroundTask;
 use redstart_store::rdb::{KeyCounts, ReadOptions};
 
@@ -151,7 +152,7 @@ impl GrowingFileReader {
                 self.fsync_if_due()?;
                 self.receive_progress()?;
             }
-            self.file.sync_all()
+            fsync::all(&self.file)
         };
         wait().map_err(|error| {
             let why = reason(&error);
@@ -162,7 +163,7 @@ impl GrowingFileReader {
 
     fn fsync_if_due(&mut self) -> io::Result<()> {
         if self.at - self.synced >= SYNC_EVERY {
-            self.file.sync_data()?;
+            fsync::data(&self.file)?;
             self.synced = self.at;
         }
         Ok(())

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use redstart_base::errors::reason;
 use redstart_base::millis::Millis;
 use redstart_base::progress::{Amount, ProgressLog, human};
-use redstart_os::sys::{alloc, clock, files};
+use redstart_os::sys::{alloc, clock, files, fsync};
 use redstart_store::aof::timeline::FlushScope;
 use redstart_store::aof::{Chunk, Reader};
 use redstart_store::call::DbId;
@@ -216,7 +216,7 @@ fn write_new_file(snapshot: &Snapshot<'_>, output: &Path) -> io::Result<()> {
         }
     };
     let written = snapshot.write_items(file, false, &mut report).and_then(|file| {
-        file.sync_all()?;
+        fsync::all(&file)?;
         // Claim the name first, because a rename would replace a file that has appeared in the meantime.
         files::create_new_private(output)?;
         files::rename_durable(&temp, output)
