@@ -188,7 +188,10 @@ impl Check<'_> {
             writeln!(self.out, "Start to check INCR files.")?;
         }
         for (i, incr) in manifest.incr.iter().enumerate() {
-            let (path, last) = (path_of(incr), i + 1 == manifest.incr.len());
+            // A rewrite lists its empty INCR file before it stops writing to the previous one.
+            let is_ignored =
+                |later| self.mode == Mode::Fix && path_of(later).metadata().is_ok_and(|file| file.len() == 0);
+            let (path, last) = (path_of(incr), manifest.incr[i + 1..].iter().all(is_ignored));
             if self.was_replaced(manifest_path, &manifest, &path)? {
                 return self.check_multi_part(manifest_path);
             }

@@ -159,6 +159,18 @@ fn value_resembling_manifest_is_not_taken_for_one() {
     assert!(result.code == Some(0) && result.out.starts_with("Start checking Old-Style AOF\n"), "{result:?}");
 }
 
+#[test]
+fn fix_truncates_an_incr_file_that_only_empty_files_follow() {
+    let manifest = b"file 1.aof seq 1 type i\nfile 2.aof seq 2 type i\n";
+    for (later, code, len) in [(Vec::new(), 0, 33), (foo_bar(), 1, 60)] {
+        let files = [("a.manifest", &manifest[..]), ("1.aof", &foo_bar()[..60]), ("2.aof", &later)];
+        // Redis refuses in both cases, so its output is not compared.
+        let dir = TempDir::with(&files);
+        let result = dir.run(CHECK_AOF, &["--fix", "a.manifest"], "y\n");
+        assert_eq!((result.code, dir.read("1.aof").len()), (Some(code), len), "{}", result.out);
+    }
+}
+
 fn with_timestamps() -> Vec<u8> {
     let set = |n: u8| command(&["set", &format!("foo{n}"), "bar"]);
     let parts = [b"#TS:1628217470\r\n".to_vec(), set(1), b"#TS:1628217471\r\n".to_vec(), set(2)];
