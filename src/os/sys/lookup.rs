@@ -41,7 +41,7 @@ impl<T: Send + 'static> BackgroundTask<T> {
     }
 
     /// Blocks until the result is ready. Returns `None` if there will never be one.
-    pub(crate) fn wait(self) -> Option<T> {
+    pub fn wait(self) -> Option<T> {
         self.result.recv().ok()
     }
 

@@ -69,7 +69,8 @@ bitflags::bitflags! {
         const NO_TOUCH = 1 << 30;
         const NO_EVICT = 1 << 31;
         const UNIX_SOCKET = 1 << 32;
-        /// The client waits until the data of its synchronous flush has been freed. See `keys::flush_wait`.
+        /// The client waits until its synchronous flush has freed the data, or its BGREWRITEAOF has forked. See
+        /// `keys::flush_wait`.
         const AWAITS_FREE = 1 << 33;
         /// CLIENT IMPORT-SOURCE ON. Set only while `import-mode` is on.
         const IMPORT_SOURCE = 1 << 34;

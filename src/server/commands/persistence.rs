@@ -67,12 +67,12 @@ fn bgsave(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(IN_PROGRESS);
     }
     // Inside EXEC, only schedule the save: a fork now would save half of the transaction.
-    if call.caller.origin == Origin::Exec || srv.persistence.child.is_some() && call.args.len() == 2 {
+    if call.caller.origin == Origin::Exec || !srv.persistence.can_fork() && call.args.len() == 2 {
         srv.persistence.bgsave_scheduled = true;
         call.reply.status("Background saving scheduled");
         return Ok(());
     }
-    if srv.persistence.child.is_some() {
+    if !srv.persistence.can_fork() {
         return Err(CmdError::Fixed(
             "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to \
              schedule a BGSAVE whenever possible.",
@@ -114,7 +114,7 @@ fn bgrewriteaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Fixed("ERR Background append only file rewriting already in progress"));
     }
     srv.persistence.aof.request_move();
-    if srv.persistence.child.is_some() || call.caller.origin == Origin::Exec {
+    if !srv.persistence.can_fork() || call.caller.origin == Origin::Exec {
         srv.persistence.aof.schedule_rewrite();
         call.reply.status("Background append only file rewriting scheduled");
         return Ok(());
@@ -125,6 +125,7 @@ fn bgrewriteaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         )
     })?;
     call.reply.status("Background append only file rewriting started");
+    srv.hold_rewrite_caller(call.caller);
     Ok(())
 }
 

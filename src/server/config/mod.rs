@@ -213,7 +213,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
         srv.replication.backlog.resize(srv.config.repl_backlog_size);
     }),
     on_change(&["appendonly"], stop_aof_if_disabled),
-    on_change(&["aof-disable-auto-gc"], |srv| srv.persistence.aof.remove_obsolete_files(&srv.bio, &srv.config)),
+    on_change(&["aof-disable-auto-gc"], Server::apply_aof_gc_config),
     on_change(&["aof-history-seconds"], |srv| {
         srv.persistence.aof.apply_history_config(&srv.bio, &srv.config, srv.clock.now().secs());
     }),

@@ -1,7 +1,7 @@
 //! Delays the reply to a synchronous FLUSHDB or FLUSHALL until the flushed data has been freed.
 //!
 //! The background thread frees the data, so that other clients are served meanwhile. The calling client waits, so that
-//! the memory is available to its next command.
+//! the memory is available to its next command. BGREWRITEAOF waits for its fork in the same way.
 //!
 //! Invariants: a waiting client has `Flags::AWAITS_FREE`. The server neither reads from it, writes to it nor runs its
 //! commands. The wait ends when the background thread has freed the values that were queued before the wait began.
@@ -32,10 +32,7 @@ impl FlushWaits {
 
     /// Makes the caller wait once its command, transaction or script has ended. A master and the AOF never wait.
     pub fn add(&mut self, clients: &mut Clients, caller: &Caller) {
-        let can_wait = !caller.must_obey() && caller.client.id != ClientId(0);
-        let Some(client) = clients.find(caller.client).filter(|_| can_wait) else { return };
-        if !client.flags.intersects(Flags::AWAITS_FREE | Flags::MASTER) {
-            client.flags.insert(Flags::AWAITS_FREE);
+        if hold(clients, caller) {
             self.waits.push((caller.client, None));
         }
     }
@@ -47,13 +44,30 @@ impl FlushWaits {
             if !bio.has_freed(*position.get_or_insert_with(|| bio.free_position())) {
                 return true;
             }
-            if let Some(client) = clients.find(*client_ref) {
-                client.flags.remove(Flags::AWAITS_FREE);
-                clients.schedule_write(client_ref.index);
-                clients.schedule_read(client_ref.index);
-                blocking.resume(*client_ref);
-            }
+            resume(clients, blocking, *client_ref);
             false
         });
+    }
+}
+
+/// Holds back the caller's output and further commands until `resume`. Returns false if the caller cannot wait, or
+/// already waits.
+pub fn hold(clients: &mut Clients, caller: &Caller) -> bool {
+    let can_wait = !caller.must_obey() && caller.client.id != ClientId(0);
+    match clients.find(caller.client) {
+        Some(client) if can_wait && !client.flags.intersects(Flags::AWAITS_FREE | Flags::MASTER) => {
+            client.flags.insert(Flags::AWAITS_FREE);
+            true
+        }
+        _ => false,
+    }
+}
+
+pub fn resume(clients: &mut Clients, blocking: &mut Blocking, client_ref: ClientRef) {
+    if let Some(client) = clients.find(client_ref) {
+        client.flags.remove(Flags::AWAITS_FREE);
+        clients.schedule_write(client_ref.index);
+        clients.schedule_read(client_ref.index);
+        blocking.resume(client_ref);
     }
 }

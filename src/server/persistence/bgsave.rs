@@ -44,7 +44,7 @@ impl Persistence {
 impl Server {
     /// Starts a background save. On error, the failure has already been logged and recorded.
     pub fn bgsave(&mut self) -> Result<(), String> {
-        if self.persistence.child.is_some() {
+        if !self.persistence.can_fork() {
             return Err("Background save already in progress".to_owned());
         }
         let Some(no_open_unit) = self.between_units() else {
@@ -113,7 +113,7 @@ impl Server {
             );
         }
         if let Some(before) = replaces {
-            self.persistence.aof.record_snapshot_if_replaced(&self.bio, &self.config, &before);
+            self.record_snapshot_if_replaced(&before, started);
         }
         self.sync_child_done(status == ExitStatus::Code(0), Target::Disk);
     }

@@ -10,6 +10,7 @@
 
 use std::os::fd::{AsRawFd, RawFd};
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use nix::unistd::{self, Pid};
@@ -39,6 +40,8 @@ use crate::runtime::event_loop::Route;
 const REPORT_NS: u64 = 1_000_000_000;
 /// The child spends at most `1 / COW_DUTY_CYCLE` of its time on measuring its copy-on-write size.
 const COW_DUTY_CYCLE: u64 = 100;
+/// The longest wait for the exit of a cancelled rewrite child. It lets the next command fork again, as in Redis.
+const CANCEL_WAIT: Duration = Duration::from_millis(250);
 
 /// The task of a child, with the data needed to handle its exit.
 #[derive(Debug)]
@@ -238,13 +241,15 @@ impl Server {
         }
     }
 
-    /// Handles the child's exit if it has terminated. During a transaction or script, does nothing and leaves this to
-    /// cron.
+    /// Handles the end of the child or of an AOF manifest update. During a transaction or script, does nothing and
+    /// leaves this to cron.
     pub fn reap_child(&mut self) {
+        self.poll_aof_update();
         if self.persistence.child.as_ref().is_some_and(|child| child.reports_token.is_none()) {
             self.persistence.on_child_report(&self.clock);
         }
-        let Some(child) = self.persistence.child.as_ref().filter(|_| self.between_units().is_some()) else { return };
+        let may_reap = self.between_units().is_some() && !self.persistence.aof.is_updating();
+        let Some(child) = self.persistence.child.as_ref().filter(|_| may_reap) else { return };
         let Some(status) = fork::wait_nohang(child.pid) else {
             return;
         };
@@ -284,9 +289,30 @@ impl Server {
         self.start_due_sync();
     }
 
-    /// Stops the child, if there is one, and waits for it to exit.
+    /// Stops the child, if there is one, and waits for its exit and for any update of the AOF manifest.
     pub fn kill_child(&mut self) {
-        let Some(child) = &self.persistence.child else { return };
+        self.wait_for_aof_update();
+        if let Some(pid) = self.log_and_stop_child() {
+            self.child_ended(fork::wait(pid));
+            self.wait_for_aof_update();
+        }
+    }
+
+    /// Stops the child of the running rewrite, if it has one. A child cannot exit during an fsync, so after
+    /// `CANCEL_WAIT` it is left to `reap_child`.
+    pub(super) fn cancel_rewrite_child(&mut self) {
+        let Some(pid) = self.log_and_stop_child() else { return };
+        let deadline = Instant::now() + CANCEL_WAIT;
+        while Instant::now() < deadline {
+            match fork::wait_nohang(pid) {
+                Some(status) => return self.child_ended(status),
+                None => std::thread::sleep(Duration::from_millis(1)),
+            }
+        }
+    }
+
+    fn log_and_stop_child(&mut self) -> Option<Pid> {
+        let child = self.persistence.child.as_ref()?;
         match child.purpose {
             ChildPurpose::Snapshot { .. } | ChildPurpose::Replicas => {
                 log::warn!("There is a child saving an .rdb. Killing it!")
@@ -296,8 +322,7 @@ impl Server {
         }
         let pid = child.pid;
         self.persistence.stop_child(&self.bio);
-        let status = fork::wait(pid);
-        self.child_ended(status);
+        Some(pid)
     }
 }
 

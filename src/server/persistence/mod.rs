@@ -131,8 +131,26 @@ impl Persistence {
         (self.last_bgsave_ok, self.failures) = (false, self.failures + 1);
     }
 
+    /// Returns false while a child runs, or an update of the AOF manifest that precedes or follows one.
+    pub fn can_fork(&self) -> bool {
+        self.child.is_none() && !self.aof.is_updating()
+    }
+
+    /// Returns the Unix time at which the running background save began.
+    fn bgsave_start(&self) -> Option<i64> {
+        let saves =
+            |child: &&SavingChild| matches!(child.purpose, ChildPurpose::Snapshot { .. } | ChildPurpose::Replicas);
+        self.child.as_ref().filter(saves).map(|child| child.started).or(self.aof.updating_save_start())
+    }
+
+    /// Returns the Unix time at which the running AOF rewrite began.
+    fn rewrite_start(&self) -> Option<i64> {
+        let child = self.child.as_ref().filter(|child| matches!(child.purpose, ChildPurpose::Rewrite(_)));
+        child.map(|child| child.started).or(self.aof.updating_rewrite_start())
+    }
+
     pub fn rdb_bgsave_in_progress(&self) -> bool {
-        matches!(&self.child, Some(child) if matches!(child.purpose, ChildPurpose::Snapshot { .. } | ChildPurpose::Replicas))
+        self.bgsave_start().is_some()
     }
 
     /// Returns the name of the slot migration for which the child works, if it does.
@@ -141,17 +159,17 @@ impl Persistence {
     }
 
     pub fn aof_rewrite_in_progress(&self) -> bool {
-        matches!(&self.child, Some(child) if matches!(child.purpose, ChildPurpose::Rewrite(_)))
+        self.rewrite_start().is_some()
     }
 
     /// Returns the seconds since the background save started, or -1 if none is running.
     pub fn rdb_current_bgsave_time_sec(&self, now: Millis) -> i64 {
-        self.child.as_ref().filter(|_| self.rdb_bgsave_in_progress()).map_or(-1, |child| now.secs() - child.started)
+        self.bgsave_start().map_or(-1, |started| now.secs() - started)
     }
 
     /// Returns the seconds since the AOF rewrite started, or -1 if none is running.
     pub fn aof_current_rewrite_time_sec(&self, now: Millis) -> i64 {
-        self.child.as_ref().filter(|_| self.aof_rewrite_in_progress()).map_or(-1, |child| now.secs() - child.started)
+        self.rewrite_start().map_or(-1, |started| now.secs() - started)
     }
 
     /// Returns the seconds since the child last reported its copy-on-write size.
@@ -178,15 +196,18 @@ impl Persistence {
 impl Server {
     /// Runs from cron. Reaps a finished child, runs the periodic AOF work, and starts a background save if one is due.
     pub(super) fn persistence_cron(&mut self) {
+        self.release_rewrite_caller_if_due();
         if self.persistence.loading.is_some() {
             return;
         }
         self.reap_child();
         self.update_disk_error_flag();
         self.aof_cron();
-        if self.persistence.child.is_none() {
+        if self.persistence.can_fork() {
             self.save_if_due();
         }
+        // This comes last, so that repeated failures do not prevent rewrites and saves.
+        self.retry_aof_dir_sync();
     }
 
     fn save_if_due(&mut self) {
@@ -259,6 +280,7 @@ impl Server {
     /// Implements DEBUG LOADAOF: empties the dataset and loads the AOF.
     pub fn debug_load_aof(&mut self) -> Result<(), CmdError> {
         let _exempt = fsync::allow(Exemption::Command);
+        self.wait_for_aof_update();
         self.flush_aof_for_reading();
         let mut fx = Effects::default();
         self.empty_databases(0..self.ks.dbs().len(), false, &mut fx);

@@ -33,7 +33,7 @@ use redstart_store::rdb::{
 };
 use redstart_store::value::module::AuxPosition;
 
-use super::aof::{Reclaimable, ReclaimingFile};
+use super::aof::{self, Reclaimable, ReclaimingFile};
 use super::child::ChildPurpose;
 use crate::Server;
 use crate::cluster::slot_records::origin_value;
@@ -490,7 +490,10 @@ impl Server {
         self.invalidate_running_bgsave();
         self.persistence.record_save_success();
         self.update_disk_error_flag();
-        self.persistence.aof.record_snapshot_in_manifest(&self.bio, &self.config);
+        if self.persistence.aof.state() != aof::State::On {
+            self.wait_for_aof_update();
+            self.persistence.aof.record_snapshot_in_manifest(&self.bio, &self.config);
+        }
         Ok(())
     }
 }

@@ -4,6 +4,10 @@
 //! failed writes. It performs no I/O itself. The caller reports the results of writes, fsyncs and child processes, and
 //! file operations go through `AofDir`, where any of them may fail.
 //!
+//! The manifest changes in an *update*: a `prepare_` method returns `FileOp`s, the caller performs them on any thread,
+//! and `on_updated` receives the outcome. Until then, no rewrite or other update may begin, but changes are appended
+//! and fsynced as usual: in `State::On`, both the old and the new manifest list the current INCR file.
+//!
 //! Invariants: for any order of events, the files in the on-disk manifest hold a prefix of the log, without gaps or
 //! duplicates. `Journal::is_durable` returns true only for fsynced offsets within that prefix. Per-file state is
 //! dropped together with its INCR file, and offsets are never reused.
@@ -42,17 +46,9 @@ pub trait AofDir {
 
     /// Creates an empty file for appending. An existing file of that name is not in any manifest and may be replaced.
     fn create(&mut self, name: &[u8]) -> io::Result<Self::File>;
-    /// Renames a file that was created in this directory.
-    fn rename(&mut self, file: &mut Self::File, name: &[u8]) -> io::Result<()>;
     /// Links or copies a file from another directory into this one. The new file is fsynced at least up to the same
     /// offset as the original. The caller may append to both files.
     fn link_or_copy(&mut self, file: &mut Self::File, name: &[u8]) -> io::Result<Self::File>;
-    /// Renames the temporary base file of a rewrite to `name`.
-    fn rename_base(&mut self, name: &[u8]) -> io::Result<()>;
-    /// Atomically replaces the manifest. On error, the old manifest remains in place.
-    fn write_manifest(&mut self, manifest: &Manifest) -> io::Result<()>;
-    /// Fsyncs the directory, which makes all file names durable, including that of the manifest.
-    fn sync_dir(&mut self) -> io::Result<()>;
     /// Fsyncs and closes an INCR file that receives no more writes. The implementation must report the result later
     /// through `Journal::on_background_synced` or `Journal::on_sync_failed`.
     fn close(&mut self, file: Self::File, upto: AofOffset);
@@ -71,10 +67,67 @@ pub struct JournalError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Create,
-    RenameBase,
-    RenameIncr,
     MoveIncr,
-    Manifest,
+}
+
+/// A step of a manifest update. The steps run in order, up to the first failure.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FileOp {
+    /// Gives the temporary base file of a rewrite this name.
+    RenameBase(Vec<u8>),
+    /// Gives the temporary INCR file this name.
+    RenameIncr(Vec<u8>),
+    /// Atomically replaces the manifest with this text. On error, the old manifest remains in place.
+    WriteManifest(Vec<u8>),
+    /// Fsyncs the directory, which makes all file names durable, including that of the manifest.
+    SyncDir,
+}
+
+impl FileOp {
+    pub fn outcome_of_failure(&self) -> UpdateOutcome {
+        if *self == FileOp::SyncDir { UpdateOutcome::NotSynced } else { UpdateOutcome::Unchanged }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum UpdateOutcome {
+    /// The old manifest is still in place.
+    #[default]
+    Unchanged,
+    /// The new manifest is in place, but a power failure may bring back the old one.
+    NotSynced,
+    Durable,
+}
+
+/// How a rewrite's base file is installed.
+#[derive(Clone, Copy, Debug)]
+pub struct BaseOptions {
+    /// The file is in RDB format.
+    pub rdb: bool,
+    /// The file goes to another directory than the current INCR file. Nothing may be written during such an update,
+    /// because the INCR file may be a copy.
+    pub moves: bool,
+    /// The replaced files are to be deleted, and not listed as obsolete.
+    pub removes_obsolete: bool,
+}
+
+/// A manifest update whose outcome is not known yet.
+#[derive(Debug)]
+struct Update<F> {
+    manifest: Manifest,
+    /// The files that may be deleted once `manifest` is durable.
+    dropped: Vec<super::File>,
+    change: ManifestChange<F>,
+}
+
+#[derive(Debug)]
+enum ManifestChange<F> {
+    /// The same files are loaded as before.
+    None,
+    /// An empty INCR file follows the current one.
+    NewIncr(F),
+    /// A new base file holds all changes up to `end`. `moved` is the current INCR file in the new directory.
+    NewBase { end: u64, moved: Option<F> },
 }
 
 fn failed(step: Step, name: &[u8]) -> impl FnOnce(io::Error) -> JournalError {
@@ -118,8 +171,9 @@ pub struct Journal<F> {
     sync_failed_upto: u64,
     /// Log offset at which the base file of the running rewrite ends.
     rewrite_offset: Option<u64>,
-    /// Set if the manifest was replaced but the directory is not fsynced yet. Holds the value that `base_end` takes
-    /// after that fsync.
+    update: Option<Update<F>>,
+    /// Set if the manifest was replaced but the fsync of the directory has failed. Holds the value that `base_end`
+    /// takes after a successful one.
     pending_dir_sync: Option<u64>,
     /// The next append must start with SELECT, because it may be the first command that is loaded from its file.
     needs_select: bool,
@@ -138,6 +192,7 @@ impl<F> Default for Journal<F> {
             synced: 0,
             sync_failed_upto: 0,
             rewrite_offset: None,
+            update: None,
             pending_dir_sync: None,
             needs_select: true,
         }
@@ -189,7 +244,8 @@ impl<F> Journal<F> {
 
     /// Returns the highest durable offset. Meaningful only in `State::On`.
     fn durable_offset(&self) -> AofOffset {
-        AofOffset(if self.needs_rewrite() { self.base_end } else { self.synced.max(self.base_end) })
+        let is_in_doubt = self.needs_rewrite() || self.needs_dir_sync();
+        AofOffset(if is_in_doubt { self.base_end } else { self.synced.max(self.base_end) })
     }
 
     /// Returns true if a failed fsync may have lost written data, so that the AOF must be rewritten.
@@ -206,7 +262,7 @@ impl<F> Journal<F> {
         self.current.as_ref().is_none_or(|incr| self.synced.max(self.base_end) >= incr.start)
     }
 
-    /// Returns true if the directory must be fsynced before further writes can count as durable.
+    /// Returns true if the directory must be fsynced before anything more is written.
     pub fn needs_dir_sync(&self) -> bool {
         self.pending_dir_sync.is_some()
     }
@@ -308,41 +364,149 @@ impl<F> Journal<F> {
             State::WaitRewrite => self.current.as_ref().is_some_and(|incr| upto.0 > incr.start),
         }
     }
+}
 
-    /// Records that the directory has been fsynced.
-    pub fn on_dir_synced(&mut self, dir: &mut impl AofDir<File = F>) {
-        let Some(base_end) = self.pending_dir_sync.take() else { return };
-        self.base_end = self.base_end.max(base_end);
-        // The new base file holds the changes not yet written to the previous INCR file, so drop them from the buffer.
-        if let Some(start) = self.current.as_ref().map(|incr| incr.start).filter(|start| *start <= self.base_end)
-            && let Some(previous) = self.previous.take()
-        {
-            self.buffer.drain(..start.saturating_sub(self.written_offset().0) as usize);
-            dir.close(previous.file, AofOffset(start));
-        }
-        self.advance_synced();
+/// Manifest updates.
+impl<F> Journal<F> {
+    fn prepare(&mut self, manifest: Manifest, dropped: Vec<super::File>, change: ManifestChange<F>) -> Vec<FileOp> {
+        debug_assert!(self.update.is_none());
+        let ops = vec![FileOp::WriteManifest(manifest.to_text()), FileOp::SyncDir];
+        self.update = Some(Update { manifest, dropped, change });
+        ops
     }
 
-    /// Replaces the manifest with one that describes the same log contents.
-    pub fn write_manifest(&mut self, manifest: Manifest, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
-        self.commit_manifest(manifest, self.base_end, dir)
+    /// Prepares to replace the manifest with one that describes the same log contents.
+    pub fn prepare_manifest(&mut self, manifest: Manifest) -> Vec<FileOp> {
+        self.prepare(manifest, Vec::new(), ManifestChange::None)
     }
 
-    /// Writes `manifest`, whose base file holds all changes up to `base_end`, and fsyncs the directory.
-    fn commit_manifest(
+    /// Prepares to repeat a failed fsync of the directory.
+    pub fn prepare_dir_sync(&mut self) -> Vec<FileOp> {
+        self.prepare_manifest(self.manifest.clone());
+        vec![FileOp::SyncDir]
+    }
+
+    /// Prepares to remove the obsolete files from the manifest. Returns `None` if there are none.
+    pub fn prepare_cleanup(&mut self) -> Option<Vec<FileOp>> {
+        let mut manifest = self.manifest.clone();
+        let dropped = manifest.take_obsolete();
+        (!dropped.is_empty()).then(|| self.prepare(manifest, dropped, ManifestChange::None))
+    }
+
+    /// Creates the INCR file that will follow a new base file, and prepares to list it. The file stays empty until
+    /// `on_updated`, so a crash can truncate only the last file that has data. Returns `None` if `begin_rewrite` needs
+    /// no update. `filename` is `appendfilename`.
+    pub fn prepare_rewrite(
         &mut self,
-        manifest: Manifest,
-        base_end: u64,
+        filename: &str,
         dir: &mut impl AofDir<File = F>,
-    ) -> Result<(), JournalError> {
-        dir.write_manifest(&manifest).map_err(failed(Step::Manifest, b""))?;
-        self.manifest = manifest;
-        // A restart now reads the new manifest (barring a power failure), so it stays even if the fsync below fails.
-        self.pending_dir_sync = Some(self.pending_dir_sync.unwrap_or(0).max(base_end));
-        if dir.sync_dir().is_ok() {
-            self.on_dir_synced(dir);
+    ) -> Result<Option<Vec<FileOp>>, JournalError> {
+        if self.state != State::On || self.has_previous_tail() {
+            return Ok(None);
         }
-        Ok(())
+        let mut manifest = self.manifest.clone();
+        let name = &manifest.new_incr(filename).name;
+        let file = dir.create(name).map_err(failed(Step::Create, name))?;
+        Ok(Some(self.prepare(manifest, Vec::new(), ManifestChange::NewIncr(file))))
+    }
+
+    /// Returns true from `begin_rewrite` until its base file is prepared or the rewrite is abandoned.
+    pub fn awaits_base(&self) -> bool {
+        self.rewrite_offset.is_some()
+    }
+
+    /// Prepares to install the base file that the child has written, so that a restart loads it and the INCR file after
+    /// it. Requires `awaits_base`.
+    pub fn prepare_base(
+        &mut self,
+        filename: &str,
+        options: BaseOptions,
+        dir: &mut impl AofDir<File = F>,
+    ) -> Result<Vec<FileOp>, JournalError> {
+        let end = self.rewrite_offset.take().expect("a rewrite has begun");
+        let mut manifest = self.manifest.clone();
+        let mut ops = vec![FileOp::RenameBase(manifest.new_base(filename, options.rdb).name.clone())];
+        let mut moved = None;
+        if let Some(incr) = &mut self.current {
+            let is_temp = self.state == State::WaitRewrite;
+            let last = if is_temp { Some(manifest.new_incr(filename)) } else { manifest.last_incr() };
+            let name = last.map(|file| file.name.clone()).unwrap_or_default();
+            if options.moves {
+                moved = Some(dir.link_or_copy(&mut incr.file, &name).map_err(failed(Step::MoveIncr, &name))?);
+            } else if is_temp {
+                ops.push(FileOp::RenameIncr(name));
+            }
+        }
+        manifest.retire_incrs(self.current.is_some());
+        if options.moves {
+            // Do not delete the files in the old directory. They form a complete AOF that a server may still start
+            // from.
+            manifest.take_obsolete();
+        }
+        let dropped = if options.removes_obsolete { manifest.take_obsolete() } else { Vec::new() };
+        ops.extend(self.prepare(manifest, dropped, ManifestChange::NewBase { end, moved }));
+        Ok(ops)
+    }
+
+    /// Records the outcome of the prepared update. Returns the files that the caller may now delete.
+    pub fn on_updated(&mut self, outcome: UpdateOutcome, dir: &mut impl AofDir<File = F>) -> Vec<super::File> {
+        let Some(Update { manifest, dropped, change }) = self.update.take() else { return Vec::new() };
+        if outcome == UpdateOutcome::Unchanged {
+            if let ManifestChange::NewIncr(file) | ManifestChange::NewBase { moved: Some(file), .. } = change {
+                dir.discard(file);
+            }
+            return Vec::new();
+        }
+        self.manifest = manifest;
+        let mut base_end = self.pending_dir_sync.take().unwrap_or(0).max(self.base_end);
+        match change {
+            ManifestChange::None => {}
+            ManifestChange::NewIncr(file) => self.switch_to_incr(file, dir),
+            ManifestChange::NewBase { end, moved } => {
+                base_end = end;
+                self.switch_to_base(moved, dir);
+            }
+        }
+        if outcome == UpdateOutcome::NotSynced {
+            self.pending_dir_sync = Some(base_end);
+            // The old manifest may return, so its files stay until a later update drops them.
+            self.manifest.obsolete.extend(dropped);
+            return Vec::new();
+        }
+        self.base_end = base_end;
+        self.advance_synced();
+        dropped
+    }
+
+    fn switch_to_incr(&mut self, file: F, dir: &mut impl AofDir<File = F>) {
+        // Without a current file, the AOF was disabled during the update.
+        let Some(current) = &mut self.current else { return };
+        let before = std::mem::replace(current, IncrState::new(file, self.end_offset));
+        self.needs_select = true;
+        if self.buffer.is_empty() {
+            dir.close(before.file, AofOffset(self.end_offset));
+        } else {
+            self.previous = Some(before);
+        }
+    }
+
+    fn switch_to_base(&mut self, moved: Option<F>, dir: &mut impl AofDir<File = F>) {
+        let written = self.written_offset().0;
+        // Without a current file, the AOF was off at some time since the fork, so it still needs a first base file.
+        let Some(incr) = &mut self.current else { return };
+        if let Some(previous) = self.previous.take() {
+            // The new base file holds the changes not yet written to the previous INCR file.
+            self.buffer.drain(..incr.start.saturating_sub(written) as usize);
+            dir.close(previous.file, AofOffset(incr.start));
+        }
+        if let Some(file) = moved {
+            let old_file = std::mem::replace(&mut incr.file, file);
+            match self.state {
+                State::WaitRewrite => dir.discard(old_file),
+                _ => dir.close(old_file, AofOffset(incr.start)),
+            }
+        }
+        self.state = State::On;
     }
 }
 
@@ -359,17 +523,12 @@ impl<F> Journal<F> {
         self.manifest.retire_all();
     }
 
-    /// Opens the AOF at startup. The files in `manifest` must hold the whole dataset, and `file` is the last of them.
-    pub fn open(&mut self, manifest: Manifest, file: F, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
-        // Do not rewrite an unchanged manifest, so that the server can start on a full disk.
-        if manifest != self.manifest {
-            self.commit_manifest(manifest, self.end_offset, dir)?;
-        }
+    /// Opens the AOF at startup. The files in the manifest must hold the whole dataset, and `file` is the last of them.
+    pub fn open(&mut self, file: F) {
         (self.base_end, self.synced) = (self.end_offset, self.end_offset);
         self.current = Some(IncrState::new(file, self.end_offset));
         self.needs_select = true;
         self.state = State::On;
-        Ok(())
     }
 
     /// Enables the AOF. It is not valid until a rewrite has produced the first base file.
@@ -382,7 +541,9 @@ impl<F> Journal<F> {
     /// Disables the AOF, dropping unwritten changes and any rewrite in progress. The files on disk remain a valid
     /// prefix of the log.
     pub fn switch_off(&mut self, dir: &mut impl AofDir<File = F>) {
-        if self.state == State::WaitRewrite {
+        // An update that installs a base file may already have listed the temporary INCR file.
+        let is_installing = matches!(self.update, Some(Update { change: ManifestChange::NewBase { .. }, .. }));
+        if self.state == State::WaitRewrite && !is_installing {
             self.discard_temp_incr(dir);
         }
         self.buffer.clear();
@@ -396,8 +557,8 @@ impl<F> Journal<F> {
         self.end_offset += 1;
     }
 
-    /// Directs further changes to a new INCR file, so that the caller can fork a child to write the base file.
-    /// `filename` is `appendfilename`.
+    /// Makes the new base file end at the current offset, so that the caller can fork a child to write it. Call this
+    /// directly after the update of `prepare_rewrite`, if there is one.
     pub fn begin_rewrite(&mut self, filename: &str, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
         match self.state {
             State::Off => {}
@@ -407,14 +568,14 @@ impl<F> Journal<F> {
                 let file = dir.create(&name).map_err(failed(Step::Create, &name))?;
                 self.current = Some(IncrState::new(file, self.end_offset));
             }
-            // The previous INCR file still has unwritten bytes, so the current INCR file is still empty. Reuse the
-            // current file for this rewrite. Everything buffered so far will be written to the previous file.
-            State::On if self.has_previous_tail() => {
+            // The current INCR file is empty: it is new, or the previous one still has unwritten bytes. Everything
+            // buffered so far will be written to the previous file.
+            State::On => {
+                debug_assert!(self.has_previous_tail() || self.added_to_current_incr() == 0);
                 if let Some(incr) = &mut self.current {
                     incr.start = self.end_offset;
                 }
             }
-            State::On => self.open_new_incr(filename, dir)?,
         }
         self.needs_select = true;
         self.rewrite_offset = Some(self.end_offset);
@@ -424,69 +585,6 @@ impl<F> Journal<F> {
             self.end_offset += 1;
         }
         Ok(())
-    }
-
-    fn open_new_incr(&mut self, filename: &str, dir: &mut impl AofDir<File = F>) -> Result<(), JournalError> {
-        let mut manifest = self.manifest.clone();
-        let name = manifest.new_incr(filename).name.clone();
-        let file = dir.create(&name).map_err(failed(Step::Create, &name))?;
-        if let Err(failure) = self.write_manifest(manifest, dir) {
-            dir.discard(file);
-            return Err(failure);
-        }
-        let before = self.current.replace(IncrState::new(file, self.end_offset));
-        match before {
-            Some(incr) if self.buffer.is_empty() => dir.close(incr.file, AofOffset(self.end_offset)),
-            rest => self.previous = rest,
-        }
-        Ok(())
-    }
-
-    /// Installs the base file that the child has written, so that a restart loads it and the INCR files after it. `rdb`
-    /// is true if the base is in RDB format. `moves` is true if `dir` is not the directory of the current INCR file.
-    ///
-    /// Returns false if the rewrite was abandoned in the meantime.
-    pub fn finish_rewrite(
-        &mut self,
-        (filename, rdb, moves): (&str, bool, bool),
-        dir: &mut impl AofDir<File = F>,
-    ) -> Result<bool, JournalError> {
-        let Some(from) = self.rewrite_offset.take() else { return Ok(false) };
-        let mut manifest = self.manifest.clone();
-        let base = manifest.new_base(filename, rdb).name.clone();
-        dir.rename_base(&base).map_err(failed(Step::RenameBase, &base))?;
-        let mut moved_file = None;
-        if let Some(incr) = &mut self.current {
-            let is_temp = self.state == State::WaitRewrite;
-            let last = if is_temp { Some(manifest.new_incr(filename)) } else { manifest.last_incr() };
-            let name = last.map(|file| file.name.clone()).unwrap_or_default();
-            if moves {
-                moved_file = Some(dir.link_or_copy(&mut incr.file, &name).map_err(failed(Step::MoveIncr, &name))?);
-            } else if is_temp {
-                dir.rename(&mut incr.file, &name).map_err(failed(Step::RenameIncr, &name))?;
-            }
-        }
-        manifest.retire_incrs(self.current.is_some());
-        if moves {
-            // Do not delete the files in the old directory. They form a complete AOF that a server may still start
-            // from.
-            manifest.take_obsolete();
-        }
-        if let Err(failure) = self.commit_manifest(manifest, from, dir) {
-            moved_file.into_iter().for_each(|file| dir.discard(file));
-            return Err(failure);
-        }
-        if let (Some(incr), Some(file)) = (&mut self.current, moved_file) {
-            let old_file = std::mem::replace(&mut incr.file, file);
-            match self.state {
-                State::WaitRewrite => dir.discard(old_file),
-                _ => dir.close(old_file, AofOffset(incr.start)),
-            }
-        }
-        if self.state == State::WaitRewrite {
-            self.state = State::On;
-        }
-        Ok(true)
     }
 
     /// Abandons the rewrite. The existing files, if any, remain the valid AOF.
@@ -503,20 +601,6 @@ impl<F> Journal<F> {
         if let Some(incr) = self.current.take() {
             dir.discard(incr.file);
         }
-    }
-
-    /// Removes the obsolete files from the manifest. Returns the files that the caller may now delete, which
-    /// are none unless the new manifest is durable.
-    pub fn take_obsolete(&mut self, dir: &mut impl AofDir<File = F>) -> Result<Vec<super::File>, JournalError> {
-        let mut manifest = self.manifest.clone();
-        let obsolete = manifest.take_obsolete();
-        if obsolete.is_empty() || self.needs_dir_sync() {
-            return Ok(Vec::new());
-        }
-        self.write_manifest(manifest, dir)?;
-        // If the directory fsync failed, the old manifest may still be the one on disk, so the obsolete files are not
-        // deleted. This only wastes disk space.
-        Ok(if self.needs_dir_sync() { Vec::new() } else { obsolete })
     }
 }
 

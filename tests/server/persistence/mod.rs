@@ -17,3 +17,4 @@ mod loading;
 pub mod presync_copy;
 mod rdb;
 mod replay;
+mod slow_fsync;

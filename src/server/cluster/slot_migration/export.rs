@@ -395,7 +395,7 @@ pub(super) fn send_data(srv: &mut Server) {
 }
 
 pub(super) fn report(srv: &Server, name: JobName, progress: &mut Progress) {
-    progress.can_fork = srv.persistence.child.is_none();
+    progress.can_fork = srv.persistence.can_fork();
     let mut all = srv.cluster.iter().flat_map(|node| &node.transfers.outgoing);
     if let Some(Outgoing { link, data: Some(data), .. }) = all.find(|outgoing| outgoing.name == name) {
         progress.is_snapshot_sent = data.is_snapshot_sent();

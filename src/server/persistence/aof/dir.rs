@@ -8,22 +8,23 @@
 //! Counterpart in C Redis: `aofLoadManifestFromDisk`, `persistAofManifest`, `aofUpgradePrepare`, `aofDelHistoryFiles`.
 
 use std::ffi::OsStr;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
 use redstart_os::sys::bio::{Bio, Job};
 use redstart_os::sys::file_lock::FileLock;
-use redstart_os::sys::{clock, files, fsync, notify, temp_files};
+use redstart_os::sys::{clock, files, notify, temp_files};
 use redstart_store::aof::CHECKSUM_SUFFIX;
 use redstart_store::aof::checksum::HEADER;
-use redstart_store::aof::journal::{AofDir, AofOffset, Journal, JournalError, Step};
+use redstart_store::aof::journal::{AofDir, AofOffset, Journal};
 use redstart_store::aof::manifest::{self, Manifest, ManifestError};
 use redstart_store::config::Config;
 
-use super::super::rdb::{Snapshot, create};
+use super::super::rdb::Snapshot;
 use super::incr_file::{IncrFile, checksum_path, remove_if_exists};
+use super::update::{sync_path, write_placeholder_manifest};
 use super::{Aof, side_files};
 use crate::Server;
 use crate::diagnostics::{Diagnostics, latency};
@@ -48,25 +49,32 @@ impl Aof {
     pub(super) fn use_directory(&mut self, config: &Config, directory: PathBuf) -> Result<(), String> {
         let made = match std::fs::create_dir(&directory) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
-            other => other,
+            other => other.inspect(|()| self.synced_dir = None),
         };
         let dir = &config.appenddirname;
         made.map_err(|error| format!("Can't open or create append-only dir {dir}: {}", reason(&error)))?;
-        // Fsync the parent directory, because its entry for the AOF directory may not be on disk yet, even if that
-        // directory already existed.
-        if self.dir != directory || !self.is_on() {
-            let parent = files::parent_dir(&directory);
-            if let Err(error) = files::fsync_dir(parent) {
-                log::warn!("Failed to fsync the directory {}: {}", parent.display(), reason(&error));
-            }
-        }
         self.record_directory(config, directory);
         Ok(())
     }
 
-    /// Creates the configured AOF directory if it is missing, and keeps the AOF there.
+    /// Returns the parent of the AOF directory if the caller must fsync it. The entry for the AOF directory may not be
+    /// on disk yet, even if that directory already existed.
+    pub(super) fn take_unsynced_parent(&mut self) -> Option<PathBuf> {
+        let before = self.synced_dir.replace(self.dir.clone());
+        (before != self.synced_dir).then(|| files::parent_dir(&self.dir).to_owned())
+    }
+
+    /// Creates the configured AOF directory at startup if it is missing, and keeps the AOF there.
     pub(super) fn create_dir(&mut self, config: &Config) -> Result<(), String> {
-        self.use_directory(config, config.aof_dir())
+        self.use_directory(config, config.aof_dir())?;
+        let mut unsynced = Vec::from_iter(self.take_unsynced_parent());
+        // A server that was killed at the start of a rewrite may not have fsynced the manifest's name and the previous
+        // INCR file. No write to the last file is durable without them.
+        if let [.., previous, _] = &self.journal.manifest().incr[..] {
+            unsynced.extend([self.file_path(&previous.name), self.dir.clone()]);
+        }
+        unsynced.iter().filter_map(|path| sync_path(path).err()).for_each(|error| log::warn!("{error}"));
+        Ok(())
     }
 
     /// Resolves the `#equal-snapshot` marker of Redstart 0.2.0, which says that the snapshot has the same data as the AOF.
@@ -124,7 +132,7 @@ impl Aof {
     ) -> (&'a mut Journal<IncrFile>, DiskDir<'a>) {
         let Aof { journal, dir, .. } = self;
         let (filename, with_checksums) = (config.appendfilename.as_str(), config.aof_checksum);
-        (journal, DiskDir { dir, filename, with_checksums, bio, base: None, renamed_base: None, move_here: false })
+        (journal, DiskDir { dir, filename, with_checksums, bio })
     }
 
     /// Handles a missing manifest. AOF files may still exist and must not be overwritten. At startup the manifest is
@@ -143,8 +151,7 @@ impl Aof {
             Ok(manifest) if starts && !manifest.is_empty() => {
                 log::warn!("{} is missing. Rebuilding it from these files in the AOF directory:", path.display());
                 manifest.to_load().for_each(|file| log::warn!("  {}", file.name.escape_ascii()));
-                let (journal, mut files) = self.journal_and_dir(bio, config);
-                journal.write_manifest(manifest, &mut files).map_err(|failure| files.error_message(&failure))
+                self.write_manifest_now(bio, config, manifest)
             }
             Err(_) if starts => Err(format!(
                 "{} is missing, and the file names in the AOF directory are ambiguous. Nothing was changed. \
@@ -211,8 +218,7 @@ impl Aof {
         self.create_dir(config)?;
         let mut manifest = Manifest::default();
         manifest.adopt_single_file(&name);
-        let (journal, mut files) = self.journal_and_dir(bio, config);
-        journal.write_manifest(manifest, &mut files).map_err(|failure| files.error_message(&failure))?;
+        self.write_manifest_now(bio, config, manifest)?;
         let dir = config.appenddirname.clone();
         files::rename_durable(&old, &self.dir.join(&name)).map_err(|error| {
             format!("Error trying to move the old AOF file {name} into dir {dir}: {}", reason(&error))
@@ -234,17 +240,19 @@ impl Aof {
         }
     }
 
-    /// Deletes the files that a rewrite has made obsolete, unless `aof-disable-auto-gc` is set.
-    pub(crate) fn remove_obsolete_files(&mut self, bio: &Bio, config: &Config) {
-        if config.aof_disable_auto_gc {
-            return;
+    /// Deletes the files that the manifest lists as obsolete, unless `aof-disable-auto-gc` is set. Waits for the disk.
+    pub(super) fn remove_obsolete_files(&mut self, bio: &Bio, config: &Config) {
+        if !config.aof_disable_auto_gc
+            && let Some(ops) = self.journal.prepare_cleanup()
+            && let Err(error) = self.update_now(bio, config, ops)
+        {
+            // Only log the error: the next rewrite deletes the obsolete files.
+            log::warn!("{error}");
         }
-        let (journal, mut files) = self.journal_and_dir(bio, config);
-        let obsolete = journal.take_obsolete(&mut files).unwrap_or_else(|failure| {
-            // Only log the error: deleting the obsolete files is retried after the next rewrite.
-            log::warn!("{}", files.error_message(&failure));
-            Vec::new()
-        });
+    }
+
+    /// Deletes files that a durable manifest has dropped.
+    pub(super) fn remove_files(&mut self, bio: &Bio, config: &Config, obsolete: &[manifest::File]) {
         let paths: Vec<PathBuf> = obsolete.iter().map(|file| self.file_path(&file.name)).collect();
         self.presync.rename_obsolete(bio, config, |path| paths.iter().any(|file| file == path));
         for file in obsolete {
@@ -266,7 +274,7 @@ impl Persistence {
         let aof = &self.aof;
         let destination = self.aof_rewrite_in_progress().then_some(&aof.destination);
         let directories = [&aof.dir].into_iter().chain(&aof.previous_dir).chain(destination);
-        if aof.is_open() { directories.cloned().collect() } else { Vec::new() }
+        if aof.is_open() || aof.is_updating() { directories.cloned().collect() } else { Vec::new() }
     }
 }
 
@@ -290,12 +298,7 @@ impl Server {
         let temp = self.persistence.aof.file_path(manifest::temp_base_name(&filename).as_bytes());
         let written = Snapshot::of(self).write_base(&temp, |_| notify::extend_timeout());
         written.map_err(|error| error.to_string())?;
-        let (_, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
-        files.base = Some(&temp);
-        let named = files.rename_base(&name);
-        named.map_err(|error| {
-            files.error_message(&JournalError { step: Step::RenameBase, name: name.clone(), error })
-        })?;
+        self.persistence.aof.rename_base_now(&self.config, temp, name.clone())?;
         let size = self.diagnostics.aof_file_size(&self.config, &self.persistence.aof.file_path(&name)).unwrap_or(0);
         (self.persistence.aof.aof_base_size, self.persistence.aof.aof_current_size) = (size, size);
         Ok(())
@@ -328,64 +331,12 @@ pub(super) struct DiskDir<'a> {
     pub filename: &'a str,
     with_checksums: bool,
     bio: &'a Bio,
-    /// Temporary path of the base file that a rewrite has produced. `renamed_base` is its path after the rename.
-    pub base: Option<&'a Path>,
-    pub renamed_base: Option<PathBuf>,
-    /// True if the AOF is being moved into this directory from another one.
-    pub move_here: bool,
 }
 
 /// Infers a manifest from the file names in `dir`. See `Manifest::from_names`.
-fn infer_manifest(dir: &Path, filename: &str) -> io::Result<Result<Manifest, Box<Manifest>>> {
+pub(super) fn infer_manifest(dir: &Path, filename: &str) -> io::Result<Result<Manifest, Box<Manifest>>> {
     let names: Vec<Vec<u8>> = std::fs::read_dir(dir)?.flatten().map(|entry| entry.file_name().into_vec()).collect();
     Ok(Manifest::from_names(filename, names.iter().map(Vec::as_slice)))
-}
-
-impl DiskDir<'_> {
-    /// Writes a placeholder manifest into a directory that has no AOF. Without a manifest, a restart would infer one
-    /// from the file names and mistake a lone base file for the complete log.
-    fn write_placeholder_manifest(&mut self) -> io::Result<()> {
-        let is_there = self.dir.join(manifest::manifest_name(self.filename)).exists();
-        if is_there || infer_manifest(self.dir, self.filename)? != Ok(Manifest::default()) {
-            return Ok(());
-        }
-        // While the AOF is being moved here, the data is still in the old directory. Write a manifest that makes a
-        // restart here fail rather than start empty.
-        let text = if self.move_here { manifest::MOVE_IN_PROGRESS.to_vec() } else { Manifest::default().to_text() };
-        self.write_manifest_bytes(&text)?;
-        // If this fsync fails, the directory is fsynced again after the real manifest is written.
-        let _ = self.sync_dir();
-        Ok(())
-    }
-
-    fn write_manifest_bytes(&self, text: &[u8]) -> io::Result<()> {
-        let temp = self.dir.join(manifest::temp_manifest_name(self.filename));
-        let mut file = create(&temp)?;
-        file.write_all(text)?;
-        fsync::all(&file)?;
-        std::fs::rename(&temp, self.dir.join(manifest::manifest_name(self.filename)))
-    }
-
-    /// Formats a journal error for logs and replies.
-    pub fn error_message(&self, failure: &JournalError) -> String {
-        let JournalError { step, name, error } = failure;
-        let (shown, why) = (name.escape_ascii(), reason(error));
-        let target = self.dir.join(file_name(name));
-        let target = target.display();
-        match step {
-            Step::Create => format!("Can't open the append-only file {shown}: {why}"),
-            Step::RenameBase => {
-                let temp = self.base.unwrap_or(Path::new("")).display();
-                format!("Error trying to rename the temporary AOF base file {temp} into {target}: {why}")
-            }
-            Step::RenameIncr => format!("Error trying to rename the temporary AOF incr file into {target}: {why}"),
-            Step::MoveIncr => format!("Error moving the AOF file {shown} to the new directory: {why}"),
-            Step::Manifest => {
-                let target = self.dir.join(manifest::manifest_name(self.filename));
-                format!("Error trying to write the AOF manifest file {}: {why}", target.display())
-            }
-        }
-    }
 }
 
 impl AofDir for DiskDir<'_> {
@@ -397,37 +348,10 @@ impl AofDir for DiskDir<'_> {
         Ok(incr)
     }
 
-    fn rename(&mut self, file: &mut IncrFile, name: &[u8]) -> io::Result<()> {
-        let before = file.path.clone();
-        file.rename(self.dir.join(file_name(name)))?;
-        let (before, name) = (before.file_name().unwrap_or_default().display(), name.escape_ascii());
-        log::info!("Successfully renamed the temporary AOF incr file {before} into {name}");
-        Ok(())
-    }
-
     fn link_or_copy(&mut self, file: &mut IncrFile, name: &[u8]) -> io::Result<IncrFile> {
+        // The data is still in the old directory. This manifest makes a restart here fail rather than start empty.
+        write_placeholder_manifest(self.dir, self.filename, manifest::MOVE_IN_PROGRESS)?;
         file.link_or_copy(self.dir.join(file_name(name)))
-    }
-
-    fn rename_base(&mut self, name: &[u8]) -> io::Result<()> {
-        self.write_placeholder_manifest()?;
-        let (from, to) = (self.base.unwrap_or(Path::new("")), self.dir.join(file_name(name)));
-        match std::fs::rename(checksum_path(from), checksum_path(&to)) {
-            // The new base has no checksum file. Remove any that an interrupted rewrite left, as it would not match.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => remove_if_exists(&checksum_path(&to))?,
-            renamed => renamed?,
-        }
-        std::fs::rename(from, &to)?;
-        self.renamed_base = Some(to);
-        Ok(())
-    }
-
-    fn write_manifest(&mut self, manifest: &Manifest) -> io::Result<()> {
-        self.write_manifest_bytes(&manifest.to_text())
-    }
-
-    fn sync_dir(&mut self) -> io::Result<()> {
-        files::fsync_dir(self.dir)
     }
 
     fn close(&mut self, file: IncrFile, upto: AofOffset) {

@@ -63,6 +63,29 @@ impl KeptGeneration {
     }
 }
 
+/// A generation that is about to be added to the history.
+#[derive(Clone, Debug)]
+pub(super) struct NewGeneration {
+    pub path: PathBuf,
+    manifest: Manifest,
+}
+
+impl NewGeneration {
+    /// Creates the links and the manifest, and waits until they are on disk.
+    pub fn link(&self, aof_dir: &Path, filename: &str) -> io::Result<()> {
+        side_files::create_dir(&self.path, aof_dir)?;
+        for file in self.manifest.to_load() {
+            let [original, link] = [aof_dir, &self.path].map(|dir| dir.join(file_name(&file.name)));
+            fs::hard_link(&original, &link)?;
+            if checksum_path(&original).exists() {
+                fs::hard_link(checksum_path(&original), checksum_path(&link))?;
+            }
+        }
+        files::replace_file(&self.path.join(manifest_name(filename)), &self.manifest.to_text(), 0o644)?;
+        files::fsync_dir(files::parent_dir(&self.path))
+    }
+}
+
 fn history_name(filename: &str) -> String {
     format!("{filename}.history")
 }
@@ -213,7 +236,8 @@ impl Aof {
 
     /// Reads the history directory, unless it is known already.
     fn list_history(&mut self, bio: &Bio, config: &Config) {
-        if self.history.listed_dir.as_ref() == Some(&self.dir) {
+        // An update may be adding a generation, which would look like the leftover of a failed rewrite.
+        if self.history.listed_dir.as_ref() == Some(&self.dir) || self.is_updating() {
             return;
         }
         // Without the AOF, this server has no lock on the directory, which may belong to another server.
@@ -264,10 +288,18 @@ impl Aof {
         manifest
     }
 
-    /// Adds the files that a new base file is about to replace to the history.
+    /// Adds the AOF's files to the history at startup, because a newer snapshot replaces them.
     pub(super) fn keep_generation(&mut self, bio: &Bio, config: &Config, now: i64) {
+        if let Some(new) = self.plan_generation(bio, config, now) {
+            let linked = new.link(&self.dir, &config.appendfilename);
+            self.on_generation_linked(bio, config, new.path, linked);
+        }
+    }
+
+    /// Returns the files that a new base file is about to replace, if the history is to keep them.
+    pub(super) fn plan_generation(&mut self, bio: &Bio, config: &Config, now: i64) -> Option<NewGeneration> {
         if config.aof_history_seconds == 0 {
-            return;
+            return None;
         }
         self.list_history(bio, config);
         let mut manifest = self.standalone_manifest();
@@ -276,13 +308,24 @@ impl Aof {
             manifest.incr.pop();
         }
         if manifest.is_empty() || self.history.listed_dir.as_ref() != Some(&self.dir) {
-            return;
+            return None;
         }
         let number = self.history.last_number.saturating_add(1);
-        self.history.last_number = number;
         let first = self.history.first_in_aof.unwrap_or(0).max(0);
         let path = generation_path(&self.dir, &config.appendfilename, number, (first, now));
-        match self.link_generation(&manifest, &path, &config.appendfilename) {
+        Some(NewGeneration { path, manifest })
+    }
+
+    /// Records the result of `NewGeneration::link`.
+    pub(super) fn on_generation_linked(&mut self, bio: &Bio, config: &Config, path: PathBuf, linked: io::Result<()>) {
+        if config.aof_history_seconds == 0 {
+            // The history was disabled, and so deleted, in the meantime.
+            side_files::remove(bio, &path);
+            let _ = fs::remove_dir(files::parent_dir(&path));
+            return;
+        }
+        self.history.last_number = self.history.last_number.saturating_add(1);
+        match linked {
             Ok(()) => {
                 log::info!("Keeping the replaced AOF files in {}", path.display());
                 self.history.generations.extend(KeptGeneration::at(path));
@@ -296,20 +339,6 @@ impl Aof {
                 side_files::remove(bio, &path);
             }
         }
-    }
-
-    fn link_generation(&self, manifest: &Manifest, path: &Path, filename: &str) -> io::Result<()> {
-        side_files::create_dir(path, &self.dir)?;
-        for file in manifest.to_load() {
-            let original = self.file_path(&file.name);
-            let link = path.join(file_name(&file.name));
-            fs::hard_link(&original, &link)?;
-            if checksum_path(&original).exists() {
-                fs::hard_link(checksum_path(&original), checksum_path(&link))?;
-            }
-        }
-        files::replace_file(&path.join(manifest_name(filename)), &manifest.to_text(), 0o644)?;
-        files::fsync_dir(files::parent_dir(path))
     }
 
     /// Applies CONFIG SET aof-history-seconds. Disabling the history deletes it.

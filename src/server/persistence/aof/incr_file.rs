@@ -227,16 +227,6 @@ impl IncrFile {
         self.file.into()
     }
 
-    /// Renames the file and its checksum file.
-    pub fn rename(&mut self, path: PathBuf) -> io::Result<()> {
-        std::fs::rename(&self.path, &path)?;
-        if self.checksums.is_some() {
-            std::fs::rename(checksum_path(&self.path), checksum_path(&path))?;
-        }
-        self.path = path;
-        Ok(())
-    }
-
     /// Hard-links the file into another directory, so that both directories hold a complete log. Across file systems
     /// the file is copied instead, which blocks the event loop. The file holds only the changes made since the rewrite
     /// began.

@@ -6,7 +6,8 @@
 //! and `dir` the directory and the manifest. `rewrite` produces new base files, `switch` enables and disables the AOF,
 //! `load` loads it, and `superseded` detects snapshots that are newer than a disabled AOF. `history` keeps replaced
 //! files, from which `recover` rebuilds earlier data. `presync` keeps what a full sync replaces, and `side_files`
-//! places both. `reclaim` deletes them when a write finds the disk full.
+//! places both. `reclaim` deletes them when a write finds the disk full. `update` replaces the manifest in the
+//! background.
 //!
 //! Invariants: every file in the manifest exists on disk. The reply to a write is sent only after `Server::flush_aof`
 //! has met the guarantee of `appendfsync`. Write commands are rejected while writes or fsyncs fail, and accepted again
@@ -32,6 +33,7 @@ mod rewrite;
 mod side_files;
 mod superseded;
 mod switch;
+mod update;
 mod write;
 
 pub(super) use incr_file::checksum_path;
@@ -52,6 +54,7 @@ use redstart_base::copy;
 use redstart_base::millis::Millis;
 use redstart_coordination::repl::position::IncrSize;
 use redstart_store::aof::journal::Journal;
+use redstart_store::call::ClientRef;
 use redstart_store::call::effects::{PropagationBuffer, Targets};
 use redstart_store::config::Config;
 
@@ -65,6 +68,11 @@ pub struct Aof {
     /// The AOF state machine, which tracks the buffered changes, the open files and the offset up to which the AOF is
     /// fsynced.
     journal: Journal<IncrFile>,
+    update: Option<update::RunningUpdate>,
+    /// The error of the last fsync of `dir`. Nothing is written until another one has succeeded.
+    dir_sync_error: Option<Errno>,
+    /// The AOF directory whose entry in its parent was last fsynced.
+    synced_dir: Option<PathBuf>,
     /// True if a loaded file was shorter than its checksums, or did not match them.
     pub contradicts_checksums: bool,
     /// True if the AOF files are stale: the dataset came from them, but later changes were not appended to them.
@@ -151,6 +159,8 @@ pub struct Rewrites {
     pub last_duration_secs: Option<i64>,
     pub last_cow_bytes: u64,
     backoff: rewrite::Backoff,
+    /// The client whose BGREWRITEAOF waits for the fork, and the end of that wait in monotonic microseconds.
+    caller: Option<(ClientRef, u64)>,
 }
 
 impl Aof {

@@ -1,7 +1,8 @@
 //! AOF rewrite: a child process writes the current dataset as a new base file.
 //!
-//! Forks after the journal has opened a new INCR file. When the child finishes, installs the new base and deletes the
-//! files that it replaces. Also decides when an automatic rewrite is due, and backs off after failures.
+//! A manifest update (`update`) first lists a new INCR file. The server then switches to that file and forks. When the
+//! child finishes, a second update installs the new base, and the files that it replaces are deleted. This module also
+//! decides when an automatic rewrite is due, and backs off after failures.
 //!
 //! Invariants: a rewrite that cannot start now is started later by cron.
 //!
@@ -14,19 +15,24 @@ use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use redstart_base::errors::reason;
 use redstart_os::sys::fork::ExitStatus;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::log::{Level, log_raw};
 use redstart_os::sys::temp_files::TempNames;
 use redstart_os::sys::{clock, notify};
+use redstart_store::aof::journal::{BaseOptions, JournalError, Step, UpdateOutcome};
+use redstart_store::call::Caller;
 use redstart_store::config::Config;
 
 use super::super::child::{ChildLabels, ChildPurpose, Reporter, describe_signal};
 use super::super::rdb::{SaveError, Snapshot};
 use super::dir::remove_placeholder_manifest;
 use super::incr_file::checksum_path;
+use super::update::{UpdateJob, UpdatePurpose, UpdateResult};
 use super::{PendingRestart, Rewrites, State};
 use crate::Server;
 use crate::diagnostics::latency;
 use crate::exec::execution_unit::NoOpenUnit;
+use crate::keys::flush_wait;
 use crate::persistence::aof::Aof;
 
 const CHILD_LABELS: ChildLabels = ChildLabels { title: "redis-aof-rewrite", noun: "AOF rewrite" };
@@ -36,6 +42,11 @@ const BACKOFF_THRESHOLD: u64 = 3;
 const DELAY_MAX_MINUTES: u64 = 60;
 /// Seconds between rewrite attempts after a failed fsync.
 const RETRY_DELAY: u64 = 1;
+/// The longest time that the reply to BGREWRITEAOF waits for the fork.
+const REPLY_WAIT_US: u64 = 2_000_000;
+
+/// A function that performs a manifest update before it returns.
+type RunUpdate = fn(&mut Server, &UpdateJob) -> UpdateResult;
 
 /// A rewrite in progress.
 #[derive(Debug)]
@@ -46,14 +57,26 @@ pub struct RewriteChild {
 }
 
 /// The reason that a rewrite could not be started or installed.
-struct RewriteError {
-    message: String,
-    errno: Errno,
+#[derive(Debug)]
+pub(super) struct RewriteError {
+    pub message: String,
+    pub errno: Errno,
 }
 
 impl RewriteError {
-    fn new(message: String, error: &io::Error) -> RewriteError {
+    pub fn new(message: String, error: &io::Error) -> RewriteError {
         RewriteError { message, errno: error.raw_os_error().map_or(Errno::EIO, Errno::from_raw) }
+    }
+}
+
+impl From<JournalError> for RewriteError {
+    fn from(JournalError { step, name, error }: JournalError) -> RewriteError {
+        let (name, why) = (name.escape_ascii(), reason(&error));
+        let message = match step {
+            Step::Create => format!("Can't open the append-only file {name}: {why}"),
+            Step::MoveIncr => format!("Error moving the AOF file {name} to the new directory: {why}"),
+        };
+        RewriteError::new(message, &error)
     }
 }
 
@@ -125,7 +148,7 @@ impl Aof {
 impl Server {
     /// Starts a rewrite. On error, the failure has already been logged and recorded.
     pub fn rewrite_aof(&mut self) -> Result<(), String> {
-        if self.persistence.child.is_some() {
+        if !self.persistence.can_fork() {
             return Err("Another child is saving".to_owned());
         }
         let Some(no_open_unit) = self.between_units() else {
@@ -133,17 +156,66 @@ impl Server {
             return Ok(());
         };
         self.persistence.aof.rewrites.backoff.last_try = Some(self.clock.mono_secs());
-        self.start_rewrite(&no_open_unit).map_err(|RewriteError { message, errno }| {
-            log::warn!("{message}");
-            self.persistence.aof.rewrites.last_failed = true;
-            self.clean_up_rewrite();
-            self.record_aof_restart_failure(errno);
-            message
-        })
+        self.start_rewrite(&no_open_unit).map_err(|error| self.on_rewrite_not_started(error))
+    }
+
+    /// Logs and records a failure before the fork. Returns its message.
+    fn on_rewrite_not_started(&mut self, RewriteError { message, errno }: RewriteError) -> String {
+        log::warn!("{message}");
+        self.persistence.aof.rewrites.last_failed = true;
+        self.clean_up_rewrite();
+        self.record_aof_restart_failure(errno);
+        message
     }
 
     fn start_rewrite(&mut self, no_open_unit: &NoOpenUnit) -> Result<(), RewriteError> {
-        self.begin_incr_file()?;
+        if let Some(job) = self.prepare_rewrite()? {
+            self.start_aof_update(&job, UpdatePurpose::BeginRewrite, self.clock.now().secs());
+            return Ok(());
+        }
+        self.begin_incr_file(None)?;
+        self.fork_rewrite_child(no_open_unit)
+    }
+
+    /// Holds back the reply to BGREWRITEAOF and the caller's next commands until the fork, which precedes them in Redis.
+    pub(crate) fn hold_rewrite_caller(&mut self, caller: &Caller) {
+        if self.persistence.aof.is_updating() && flush_wait::hold(&mut self.clients, caller) {
+            self.persistence.aof.rewrites.caller = Some((caller.client, self.clock.mono_us() + REPLY_WAIT_US));
+        }
+    }
+
+    /// Ends the wait of `hold_rewrite_caller` if the update has ended or takes too long.
+    pub(in crate::persistence) fn release_rewrite_caller_if_due(&mut self) {
+        let (is_updating, now) = (self.persistence.aof.is_updating(), self.clock.mono_us());
+        if let Some((client, _)) = self.persistence.aof.rewrites.caller.take_if(|(_, end)| !is_updating || now >= *end)
+        {
+            flush_wait::resume(&mut self.clients, &mut self.blocking, client);
+        }
+    }
+
+    /// Continues a rewrite after the update that lists its INCR file.
+    pub(super) fn on_incr_listed(&mut self, result: UpdateResult, may_fork: bool) {
+        let is_open = self.persistence.aof.is_open();
+        let begun = match is_open && result.outcome != UpdateOutcome::Unchanged {
+            true => self.begin_incr_file(Some(result)),
+            false => self.persistence.aof.apply_update(&self.bio, &self.config, result),
+        };
+        let forked = begun.and_then(|()| match self.between_units() {
+            Some(no_open_unit) if is_open && may_fork => self.fork_rewrite_child(&no_open_unit),
+            _ => {
+                self.persistence.aof.rewrites.scheduled |= is_open;
+                self.clean_up_rewrite();
+                Ok(())
+            }
+        });
+        if let Err(error) = forked {
+            self.on_rewrite_not_started(error);
+            self.persistence.aof.rewrite_failed(&self.config);
+        }
+        self.release_rewrite_caller_if_due();
+    }
+
+    fn fork_rewrite_child(&mut self, no_open_unit: &NoOpenUnit) -> Result<(), RewriteError> {
         self.persistence.aof.rewrites.started += 1;
         let forked = self.fork_child(no_open_unit, CHILD_LABELS, write_base);
         let (pid, reports) = forked.map_err(|error| {
@@ -157,8 +229,8 @@ impl Server {
         Ok(())
     }
 
-    /// Flushes the AOF and directs further changes to a new INCR file.
-    fn begin_incr_file(&mut self) -> Result<(), RewriteError> {
+    /// Chooses the directory of a rewrite. Returns the update that must precede `begin_incr_file`, if any.
+    fn prepare_rewrite(&mut self) -> Result<Option<UpdateJob>, RewriteError> {
         if !self.persistence.aof.is_open() && self.persistence.aof.dir != self.config.aof_dir() {
             // Read the manifest first: the directory may already hold AOF files, whose names must not be reused.
             self.persistence.aof.read_manifest(&self.bio, &self.config)?;
@@ -169,13 +241,23 @@ impl Server {
             self.persistence.aof.use_directory(&self.config, destination)?;
         }
         self.persistence.aof.make_room_for_small_files(&self.bio, &self.persistence.aof.dir.clone());
+        let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
+        let ops = journal.prepare_rewrite(files.filename, &mut files)?;
+        Ok(ops.map(|ops| self.persistence.aof.new_job(&self.config, ops)))
+    }
+
+    /// Directs further changes to a new INCR file. `listed` is the result of the update from `prepare_rewrite`.
+    fn begin_incr_file(&mut self, listed: Option<UpdateResult>) -> Result<(), RewriteError> {
         let now = self.clock.now().secs();
         let was_recording = self.persistence.aof.history.is_recording;
         self.persistence.aof.end_period(now);
-        self.flush_aof(true);
+        self.wait_for_batch();
+        if let Some(result) = listed {
+            self.flush_aof(true);
+            self.persistence.aof.apply_update(&self.bio, &self.config, result)?;
+        }
         let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
-        let begun = journal.begin_rewrite(files.filename, &mut files);
-        begun.map_err(|failure| RewriteError::new(files.error_message(&failure), &failure.error))?;
+        journal.begin_rewrite(files.filename, &mut files)?;
         self.persistence.aof.history.first_since_rewrite = None;
         if was_recording {
             self.persistence.aof.begin_period(now);
@@ -188,7 +270,9 @@ impl Server {
     /// Clears the state of a finished rewrite. If the rewrite was meant to enable the AOF and failed, discards its INCR
     /// file and schedules a new attempt.
     fn clean_up_rewrite(&mut self) {
-        self.wait_for_batch();
+        if self.persistence.aof.state() == State::WaitRewrite {
+            self.wait_for_batch();
+        }
         let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         journal.abort_rewrite(&mut files);
         if self.persistence.aof.state() == State::WaitRewrite {
@@ -226,7 +310,7 @@ impl Server {
         let write = |srv: &Server, base: &Path| {
             Snapshot::of(srv).write_base(base, |_| notify::extend_timeout()).map_err(|error| error.to_string())
         };
-        match self.make_first_base(rdb, write) {
+        match self.make_first_base(rdb, |_, job| job.run(), write) {
             Err(error) if master_has_data => {
                 log::warn!("{error}. Continuing without an append only file, because the master has the data.");
                 Ok(())
@@ -236,17 +320,20 @@ impl Server {
     }
 
     /// Creates and installs the first base file without forking. `write` produces the file, and `rdb` is true if it is
-    /// in RDB format.
+    /// in RDB format. `run` performs the update that installs it.
     pub(super) fn make_first_base(
         &mut self,
         rdb: bool,
+        run: RunUpdate,
         write: impl FnOnce(&Server, &Path) -> Result<(), String>,
     ) -> Result<(), String> {
-        self.begin_incr_file().map_err(|failed| failed.message)?;
+        self.wait_for_aof_update();
+        let begun = self.prepare_rewrite().and_then(|job| self.begin_incr_file(job.map(|job| job.run())));
+        begun.map_err(|failed| failed.message)?;
         let rewrite =
             RewriteChild { temp: self.persistence.aof.temp_base(&self.identity.temp_names, std::process::id()), rdb };
         let written = write(self, &rewrite.temp);
-        let installed = written.and_then(|()| self.install_base(&rewrite).map(drop).map_err(|failed| failed.message));
+        let installed = written.and_then(|()| self.install_base_now(&rewrite, run).map_err(|failed| failed.message));
         if installed.is_err() {
             self.bio.remove_in_background(&rewrite.temp);
             self.clean_up_rewrite();
@@ -258,15 +345,10 @@ impl Server {
         match status {
             ExitStatus::Code(0) => {
                 log::info!("Background AOF rewrite terminated with success");
-                match self.install_base(&rewrite) {
-                    Ok(true) => self.rewrite_succeeded(),
-                    Ok(false) => log::info!("Discarding the new AOF base file, because the rewrite was cancelled."),
-                    Err(RewriteError { message, errno }) => {
-                        log::warn!("{message}");
-                        self.persistence.aof.rewrite_failed(&self.config);
-                        self.record_aof_restart_failure(errno);
-                    }
+                if self.persistence.aof.journal.awaits_base() {
+                    return self.install_base(rewrite, started);
                 }
+                log::info!("Discarding the new AOF base file, because the rewrite was cancelled.");
             }
             ExitStatus::Code(_) | ExitStatus::Lost => {
                 log::warn!("Background AOF rewrite terminated with error");
@@ -283,9 +365,27 @@ impl Server {
                 }
             }
         }
-        for path in [checksum_path(&rewrite.temp), rewrite.temp] {
-            self.bio.remove_in_background(&path);
+        self.end_rewrite(&rewrite, None, started);
+    }
+
+    /// Ends a rewrite that had a child. `installed` is `None` if the child has produced no usable base file.
+    pub(super) fn end_rewrite(
+        &mut self,
+        rewrite: &RewriteChild,
+        installed: Option<Result<(), RewriteError>>,
+        started: i64,
+    ) {
+        match installed {
+            Some(Ok(())) => self.rewrite_succeeded(),
+            Some(Err(RewriteError { message, errno })) => {
+                log::warn!("{message}");
+                self.persistence.aof.rewrite_failed(&self.config);
+                self.record_aof_restart_failure(errno);
+            }
+            None => {}
         }
+        self.bio.remove_in_background(&checksum_path(&rewrite.temp));
+        self.bio.remove_in_background(&rewrite.temp);
         self.persistence.aof.rewrites.last_duration_secs = Some(clock::wall_us() / 1_000_000 - started);
         // Clean up whether the rewrite succeeded or failed.
         self.clean_up_rewrite();
@@ -296,65 +396,91 @@ impl Server {
         aof.rewrites.last_failed = false;
         aof.rewrites.consecutive_failures = 0;
         let buffer_is_empty = aof.journal.buffer().is_empty();
-        self.persistence.aof.remove_obsolete_files(&self.bio, &self.config);
         log::info!("Background AOF rewrite finished successfully");
         if buffer_is_empty {
             self.on_aof_io_success();
         }
     }
 
-    /// Installs the file written by the rewrite child as the AOF base, and marks the files that it replaces as
-    /// obsolete. Returns false if the rewrite was abandoned.
-    fn install_base(&mut self, rewrite: &RewriteChild) -> Result<bool, RewriteError> {
+    /// Starts to install the file written by the rewrite child as the AOF base.
+    fn install_base(&mut self, rewrite: RewriteChild, started: i64) {
+        if self.persistence.aof.is_outside(&self.persistence.aof.destination) {
+            let _exempt = fsync::allow(Exemption::AofMove);
+            let installed = self.install_base_now(&rewrite, |_, job| job.run());
+            return self.end_rewrite(&rewrite, Some(installed), started);
+        }
+        match self.prepare_base(&rewrite, false) {
+            Ok(job) => self.start_aof_update(&job, UpdatePurpose::EndRewrite(rewrite), started),
+            Err(error) => self.end_rewrite(&rewrite, Some(Err(error)), started),
+        }
+    }
+
+    /// Installs a base file before it returns, and moves the AOF if the rewrite has another destination.
+    fn install_base_now(&mut self, rewrite: &RewriteChild, run: RunUpdate) -> Result<(), RewriteError> {
         self.wait_for_batch();
-        let destination = self.persistence.aof.destination.clone();
-        self.persistence.aof.make_room_for_small_files(&self.bio, &destination);
-        let old = self.persistence.aof.is_outside(&destination).then(|| self.persistence.aof.dir.clone());
-        if old.is_some() && self.persistence.aof.history.is_recording {
+        let aof = &self.persistence.aof;
+        let old = aof.is_outside(&aof.destination).then(|| aof.dir.clone());
+        if old.is_some() && aof.history.is_recording {
             // The old directory stays locked, so `--recover` would take its open period for that of an idle server.
             let now = self.clock.now().secs();
             self.persistence.aof.end_period(now);
             self.flush_aof(true);
             self.persistence.aof.begin_period(now);
         }
-        if old.is_some() {
-            self.persistence.aof.use_directory(&self.config, destination)?;
-        } else {
-            self.persistence.aof.keep_generation(&self.bio, &self.config, self.clock.now().secs());
+        let installed = self.prepare_base(rewrite, old.is_some()).and_then(|job| {
+            let result = run(self, &job);
+            self.apply_base(rewrite, result, old.clone())
+        });
+        if let Some(old) = old.filter(|_| installed.is_err()) {
+            self.persistence.aof.dir = old;
+            remove_placeholder_manifest(&self.config, &self.persistence.aof.destination);
         }
-        let began = clock::monotonic_ns();
-        let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
-        files.base = Some(&rewrite.temp);
-        files.move_here = old.is_some();
-        let finished = journal.finish_rewrite((files.filename, rewrite.rdb, old.is_some()), &mut files);
-        let renamed_base = files.renamed_base.take();
-        let finished = finished.map_err(|failure| RewriteError::new(files.error_message(&failure), &failure.error));
-        self.diagnostics.record_latency(&self.config, latency::AOF_RENAME, (clock::monotonic_ns() - began) / 1000);
-        if let Ok(true) = finished {
-            self.base_installed(rewrite, &renamed_base.unwrap_or_default());
-            self.persistence.aof.unlock_previous_dir(&mut self.event_loop.locks, old);
-            return finished;
-        }
-        self.persistence.aof.remove_unreplaced_generation(&self.bio);
-        if let Some(base) = renamed_base {
-            self.bio.remove_in_background(&checksum_path(&base));
-            self.bio.remove_in_background(&base);
-        }
-        if let Some(old) = old {
-            let new = std::mem::replace(&mut self.persistence.aof.dir, old);
-            remove_placeholder_manifest(&self.config, &new);
-        }
-        finished
+        installed
     }
 
-    fn base_installed(&mut self, rewrite: &RewriteChild, base: &Path) {
-        log::info!(
-            "Successfully renamed the temporary AOF base file {} into {}",
-            rewrite.temp.display(),
-            base.file_name().unwrap_or_default().display()
-        );
+    /// Returns the update that installs a base file.
+    fn prepare_base(&mut self, rewrite: &RewriteChild, moves: bool) -> Result<UpdateJob, RewriteError> {
+        let (aof, bio, config) = (&mut self.persistence.aof, &self.bio, &self.config);
+        let destination = aof.destination.clone();
+        aof.make_room_for_small_files(bio, &destination);
+        if moves {
+            aof.use_directory(config, destination)?;
+        }
+        let generation = if moves { None } else { aof.plan_generation(bio, config, self.clock.now().secs()) };
+        let options = BaseOptions { rdb: rewrite.rdb, moves, removes_obsolete: !config.aof_disable_auto_gc };
+        let (journal, mut files) = aof.journal_and_dir(bio, config);
+        let ops = journal.prepare_base(files.filename, options, &mut files)?;
+        let mut job = aof.new_job(config, ops);
+        (job.base, job.generation) = (rewrite.temp.clone(), generation);
+        Ok(job)
+    }
+
+    /// Applies the update from `prepare_base`. `old` is the directory that it moves the AOF out of, if any.
+    pub(super) fn apply_base(
+        &mut self,
+        rewrite: &RewriteChild,
+        result: UpdateResult,
+        old: Option<PathBuf>,
+    ) -> Result<(), RewriteError> {
+        let (began, base) = (clock::monotonic_ns(), result.renamed_base.clone().unwrap_or_default());
+        if result.outcome != UpdateOutcome::Unchanged {
+            log::info!(
+                "Successfully renamed the temporary AOF base file {} into {}",
+                rewrite.temp.display(),
+                base.file_name().unwrap_or_default().display()
+            );
+        }
+        let applied = self.persistence.aof.apply_update(&self.bio, &self.config, result);
+        self.diagnostics.record_latency(&self.config, latency::AOF_RENAME, (clock::monotonic_ns() - began) / 1000);
+        applied.inspect_err(|_| self.persistence.aof.remove_unreplaced_generation(&self.bio))?;
+        self.base_installed(&base);
+        self.persistence.aof.unlock_previous_dir(&mut self.event_loop.locks, old);
+        Ok(())
+    }
+
+    fn base_installed(&mut self, base: &Path) {
         self.persistence.aof.history.first_in_aof = self.persistence.aof.history.first_since_rewrite;
-        if self.persistence.aof.is_on() {
+        if self.persistence.aof.state() == State::On {
             self.persistence.aof.pending_restart = PendingRestart::NotNeeded;
             self.update_disk_error_flag();
             let base_size = self.diagnostics.aof_file_size(&self.config, base).unwrap_or(0);
@@ -369,7 +495,7 @@ impl Server {
     /// Runs from cron. Starts a scheduled rewrite, or an automatic one if the AOF has grown enough.
     pub(super) fn rewrite_if_due(&mut self) {
         let aof = &self.persistence.aof;
-        if self.persistence.child.is_some() || !aof.is_on() && !aof.rewrites.scheduled {
+        if !self.persistence.can_fork() || !aof.is_on() && !aof.rewrites.scheduled {
             return;
         }
         let (percentage, min_size) = (self.config.auto_aof_rewrite_percentage, self.config.auto_aof_rewrite_min_size);

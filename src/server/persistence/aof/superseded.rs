@@ -15,10 +15,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use redstart_base::crc64;
-use redstart_os::sys::bio::Bio;
+use redstart_os::sys::bio::{Bio, JobKind};
 use redstart_store::config::Config;
 
 use super::State;
+use super::update::{UpdateJob, UpdatePurpose, UpdateResult};
+use crate::Server;
 
 /// Number of bytes from each end of an RDB file that go into its fingerprint. The start of the file holds the creation
 /// time, and the end holds the checksum of the contents.
@@ -98,34 +100,46 @@ impl super::Aof {
     /// If the AOF is stale, records the RDB file's fingerprint in the AOF manifest, so that a restart loads the RDB
     /// file instead. Call this after saving a snapshot to the path that a restart loads.
     pub(in crate::persistence) fn record_snapshot_in_manifest(&mut self, bio: &Bio, config: &Config) {
-        if !self.is_superseded() || self.dir != config.aof_dir() {
-            return;
-        }
-        let Ok(fingerprint) = self.snapshot_fingerprint(config) else { return };
-        let (journal, mut files) = self.journal_and_dir(bio, config);
-        let mut manifest = journal.manifest().clone();
-        manifest.newer_snapshot = Some(fingerprint);
-        if let Err(failure) = journal.write_manifest(manifest, &mut files) {
-            log::warn!(
-                "{}. With appendonly yes the next start would load the older append only file instead of the \
-                 newer RDB snapshot.",
-                files.error_message(&failure)
-            );
+        if let Some(job) = self.prepare_snapshot_record(bio, config) {
+            self.on_snapshot_recorded(bio, config, job.run());
         }
     }
 
-    /// Records the result of a background save in the AOF manifest if the RDB file was actually replaced. The child's
-    /// exit status is not enough: the child may have been stopped after its rename, or the snapshot path may have
-    /// changed.
-    pub(in crate::persistence) fn record_snapshot_if_replaced(
-        &mut self,
-        bio: &Bio,
-        config: &Config,
-        before: &PreviousRdb,
-    ) {
+    fn prepare_snapshot_record(&mut self, bio: &Bio, config: &Config) -> Option<UpdateJob> {
+        if !self.is_superseded() || self.dir != config.aof_dir() {
+            return None;
+        }
+        let mut manifest = self.journal.manifest().clone();
+        manifest.newer_snapshot = Some(self.snapshot_fingerprint(config).ok()?);
+        let ops = self.journal.prepare_manifest(manifest);
+        let mut job = self.new_job(config, ops);
+        if bio.pending(JobKind::Fsync) > 0 {
+            // The fingerprint includes the size of the AOF, which a power failure could still change.
+            job.sync_first.extend(self.journal.manifest().incr.iter().map(|file| self.file_path(&file.name)));
+        }
+        Some(job)
+    }
+
+    pub(super) fn on_snapshot_recorded(&mut self, bio: &Bio, config: &Config, result: UpdateResult) {
+        if let Err(error) = self.apply_update(bio, config, result) {
+            log::warn!(
+                "{}. With appendonly yes the next start would load the older append only file instead of the \
+                 newer RDB snapshot.",
+                error.message
+            );
+        }
+    }
+}
+
+impl Server {
+    /// Starts to record the result of a background save in the AOF manifest if the RDB file was actually replaced. The
+    /// child's exit status is not enough: the child may have been stopped after its rename, or the snapshot path may
+    /// have changed.
+    pub(in crate::persistence) fn record_snapshot_if_replaced(&mut self, before: &PreviousRdb, started: i64) {
         let found = identity(&before.path);
-        if self.superseded && config.snapshot_path() == before.path && found.is_some() && found != before.identity {
-            self.record_snapshot_in_manifest(bio, config);
+        let is_replaced = self.config.snapshot_path() == before.path && found.is_some() && found != before.identity;
+        if is_replaced && let Some(job) = self.persistence.aof.prepare_snapshot_record(&self.bio, &self.config) {
+            self.start_aof_update(&job, UpdatePurpose::RecordSnapshot, started);
         }
     }
 }

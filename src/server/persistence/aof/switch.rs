@@ -52,8 +52,11 @@ impl Aof {
         };
         let failed = |error| format!("Can't open the append-only file {}: {}", name.escape_ascii(), reason(&error));
         let opened = opened.map_err(failed)?;
-        let (journal, mut files) = self.journal_and_dir(bio, config);
-        journal.open(manifest, opened, &mut files).map_err(|failure| files.error_message(&failure))?;
+        // Do not rewrite an unchanged manifest, so that the server can start on a full disk.
+        if manifest != *self.journal.manifest() {
+            self.write_manifest_now(bio, config, manifest)?;
+        }
+        self.journal.open(opened);
         let verb = if existing.is_some() { "Opening" } else { "Creating" };
         log::info!("{verb} AOF incr file {} on server start", name.escape_ascii());
         Ok(())
@@ -135,7 +138,7 @@ impl Server {
         self.await_first_base();
         self.persistence.aof.pending_restart = PendingRestart::Needed;
         let mut is_redis7_compatible = false;
-        let begun = self.make_first_base(true, |_, base| {
+        let begun = self.make_first_base(true, Server::run_aof_update_serving_bus, |_, base| {
             let mut head = [0; 9];
             let linked = File::open(received).and_then(|mut file| file.read_exact(&mut head)).and_then(|()| {
                 is_redis7_compatible = rdb::is_redis7_compatible(&head);
@@ -148,7 +151,6 @@ impl Server {
         match begun {
             Ok(()) => {
                 log::info!("Using the RDB file from the master as the base of the append only file");
-                self.persistence.aof.remove_obsolete_files(&self.bio, &self.config);
                 let rewrites = &mut self.persistence.aof.rewrites;
                 rewrites.consecutive_failures = 0;
                 rewrites.scheduled |= !is_redis7_compatible || !self.config.aof_use_rdb_preamble;
@@ -183,7 +185,7 @@ impl Server {
             );
             // The AOF was off when the rewrite child forked, so the changes since then are in no file. Its result is
             // unusable.
-            self.kill_child();
+            self.cancel_rewrite_child();
         }
     }
 
@@ -191,7 +193,7 @@ impl Server {
         if self.persistence.aof_rewrite_in_progress() {
             return Ok(());
         }
-        if self.persistence.child.is_some() || self.between_units().is_none() {
+        if !self.persistence.can_fork() || self.between_units().is_none() {
             log::warn!(
                 "AOF was enabled but there is already another background operation. An AOF background was scheduled \
                  to start when possible."
@@ -208,18 +210,20 @@ impl Server {
         })
     }
 
-    /// Flushes and disables the AOF. Also used before a full sync replaces the dataset.
+    /// Flushes and disables the AOF. The last fsync runs in the background. Also used before a full sync replaces the
+    /// dataset.
     pub(crate) fn stop_aof(&mut self) {
         self.persistence.aof.annotate_stop(&self.config, &self.clock);
-        // A write error has already been logged. Unwritten changes are dropped.
-        let _ = self.finish_aof();
+        self.persistence.aof.end_period(self.clock.now().secs());
+        // Changes that cannot be written are dropped.
+        self.flush_aof(true);
         self.drop_aof();
         if self.config.appendonly {
             self.persistence.aof.pending_restart = PendingRestart::Needed;
         }
         if self.persistence.aof_rewrite_in_progress() {
             // Stop the rewrite child: its base file is no longer needed, even if it is already complete.
-            self.kill_child();
+            self.cancel_rewrite_child();
         }
     }
 
@@ -235,19 +239,21 @@ impl Server {
         self.refresh_effect_mask();
     }
 
-    /// Writes and fsyncs all remaining data before the AOF is closed. Returns an error if either step fails.
+    /// Writes and fsyncs all remaining data at shutdown. Returns an error if either step fails.
     pub(crate) fn finish_aof(&mut self) -> Result<(), String> {
+        self.retry_aof_dir_sync();
+        self.wait_for_aof_update();
         self.persistence.aof.end_period(self.clock.now().secs());
         self.flush_aof(true);
         let aof = &mut self.persistence.aof;
+        if !aof.is_open() || !aof.journal.earlier_files_synced() {
+            // The background fsync of a closed INCR file may still be pending.
+            self.bio.drain(JobKind::Fsync);
+        }
         let waiting = aof.journal.buffer().len();
         let Some(incr) = aof.journal.current_incr_mut() else { return Ok(()) };
         let synced = incr.sync();
         incr.flush_checksums();
-        if !aof.journal.earlier_files_synced() {
-            // Wait for the background fsync of the previous INCR file, which is still pending.
-            self.bio.drain(JobKind::Fsync);
-        }
         self.poll_background_fsyncs();
         if let Err(error) = synced {
             return Err(format!("Fail to fsync the AOF file: {}", reason(&error)));

@@ -16,10 +16,10 @@ use redstart_base::errors::reason;
 use redstart_os::sys::bio::{Bio, Job, JobKind};
 use redstart_os::sys::clock::{ns_since, ticks};
 use redstart_os::sys::fsync::{self, Exemption};
-use redstart_store::aof::journal::AofDir;
 use redstart_store::config::AppendFsync;
 
 use super::incr_file::AppendError;
+use super::update::DIR_SYNC_FAILED;
 use super::{Aof, AofOffset, DiskStatus, State};
 use crate::Server;
 use crate::diagnostics::latency;
@@ -48,7 +48,7 @@ impl Server {
 
     #[cold]
     fn flush_pending_aof(&mut self, force: bool) {
-        if !self.complete_earlier_aof_io() {
+        if !self.check_aof_dir_synced() || !self.write_previous_tail() {
             return;
         }
         let syncing = self.bio.pending(JobKind::Fsync) > 0;
@@ -84,18 +84,16 @@ impl Server {
         }
     }
 
-    /// Completes the work that must precede new writes: fsyncs the AOF directory if needed, and writes the bytes that
-    /// still belong in the previous INCR file. Returns false on a disk error.
-    fn complete_earlier_aof_io(&mut self) -> bool {
-        let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
-        if journal.needs_dir_sync() {
-            if let Err(error) = files.sync_dir() {
-                self.record_aof_error("Error syncing the AOF directory", &error);
-                return false;
-            }
-            journal.on_dir_synced(&mut files);
-            self.on_aof_io_success();
-        }
+    /// Returns false, and records the error, if a failed fsync of the AOF directory has not been repeated with success.
+    pub(super) fn check_aof_dir_synced(&mut self) -> bool {
+        let aof = &self.persistence.aof;
+        let Some(errno) = aof.dir_sync_error.filter(|_| aof.is_on()) else { return true };
+        self.record_aof_error(DIR_SYNC_FAILED, &errno.into());
+        false
+    }
+
+    /// Writes the bytes that still belong in the previous INCR file. Returns false on a disk error.
+    fn write_previous_tail(&mut self) -> bool {
         let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         let Some((file, tail)) = journal.previous_tail() else { return true };
         let (whole, appended) = (tail.len(), file.append(tail));
@@ -229,9 +227,10 @@ impl Server {
         self.update_disk_error_flag();
     }
 
-    /// Clears the disk error after a successful operation, unless a failed fsync still requires a rewrite.
+    /// Clears the disk error after a successful operation, unless a failed fsync still has to be repaired.
     pub(super) fn on_aof_io_success(&mut self) {
-        if self.persistence.aof.disk.errno != 0 && !self.persistence.aof.journal.needs_rewrite() {
+        let aof = &self.persistence.aof;
+        if aof.disk.errno != 0 && !aof.journal.needs_rewrite() && !aof.journal.needs_dir_sync() {
             log::warn!("AOF write error looks solved, Redis can write again.");
             self.clear_aof_error();
         }
@@ -272,10 +271,6 @@ impl Server {
         // Retry an AOF write that failed, or that was postponed because an fsync was running.
         let force = self.persistence.aof.disk.errno != 0;
         self.flush_aof(force);
-        if self.persistence.aof.journal.needs_dir_sync() {
-            // Any error has been recorded, and the next cron run retries.
-            let _ = self.complete_earlier_aof_io();
-        }
         self.rewrite_after_failed_fsync();
         self.rewrite_if_due();
     }
@@ -284,7 +279,7 @@ impl Server {
     fn rewrite_after_failed_fsync(&mut self) {
         let now = self.clock.mono_secs();
         let aof = &self.persistence.aof;
-        if !aof.journal.needs_rewrite() || self.persistence.child.is_some() || !aof.rewrites.backoff.retry_due(now) {
+        if !aof.journal.needs_rewrite() || !self.persistence.can_fork() || !aof.rewrites.backoff.retry_due(now) {
             return;
         }
         log::info!("Rewriting the append only file, because an fsync failed and data on disk may be incomplete.");

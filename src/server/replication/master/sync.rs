@@ -34,10 +34,10 @@ impl Persistence {
     /// Returns the kind of child process that is currently running.
     pub(super) fn running_child(&self) -> Child {
         match self.child.as_ref().map(|child| &child.purpose) {
-            None => Child::None,
+            None if self.can_fork() => Child::None,
             Some(ChildPurpose::Snapshot { .. }) => Child::Disk,
             Some(ChildPurpose::Replicas) => Child::Sockets,
-            Some(ChildPurpose::Rewrite(_) | ChildPurpose::Slots { .. }) => Child::Other,
+            Some(ChildPurpose::Rewrite(_) | ChildPurpose::Slots { .. }) | None => Child::Other,
         }
     }
 }

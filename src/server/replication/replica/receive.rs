@@ -287,6 +287,7 @@ impl Server {
     }
 
     fn discard_repl_history(&mut self) {
+        self.wait_for_aof_update();
         let keys = self.ks.total_keys() as u64;
         if keys > 0 && (self.persistence.aof.differs_from_stream || !self.replication.is_only_behind_master()) {
             let data = ReplacedData { time: self.clock.now().secs(), keys, memory: self.memory_report().dataset };

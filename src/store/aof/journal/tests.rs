@@ -3,7 +3,8 @@
 //! Each simulation applies changes to a list, as a server does to its databases, and appends them to the journal. After
 //! each step it checks what a restart would load after a kill or a power failure. The result must be a prefix of the
 //! list that includes every acknowledged change, without duplicates or gaps, and with each change in the right
-//! database. `REDSTART_JOURNAL_WORLDS` sets the number of seeds.
+//! database. Manifest updates advance by one operation per step, so every other event and a crash can occur between any
+//! two of them. `REDSTART_JOURNAL_WORLDS` sets the number of seeds.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -88,6 +89,28 @@ impl Disk {
         attempt
     }
 
+    fn perform(&mut self, op: &FileOp) -> io::Result<()> {
+        self.attempt()?;
+        let (name, file) = match op {
+            FileOp::RenameBase(name) => (&name[..], self.base.take()),
+            FileOp::RenameIncr(name) => (&name[..], self.names().remove(temp_incr_name(NAME).as_bytes())),
+            FileOp::WriteManifest(text) => (MANIFEST, Some(self.add(text.clone()))),
+            FileOp::SyncDir => {
+                self.dirs[self.current_dir].synced = self.names().clone();
+                self.previous_dir = None;
+                return Ok(());
+            }
+        };
+        self.names().insert(name.to_vec(), file.expect("the renamed file exists"));
+        Ok(())
+    }
+
+    /// Removes a file. The removal may reach the disk before earlier changes of the directory.
+    fn remove(&mut self, name: &[u8]) {
+        self.names().remove(name);
+        self.dirs[self.current_dir].synced.remove(name);
+    }
+
     /// Returns the changes that a restart would load. After a power failure, only fsynced data and a random prefix of
     /// the remaining writes survive. The returned `bool` is false if a failed fsync may have left a gap.
     fn recover(&self, power_fails: bool, rng: &mut Rng) -> (Vec<Change>, bool) {
@@ -129,41 +152,12 @@ impl AofDir for Disk {
         Ok(file)
     }
 
-    fn rename(&mut self, file: &mut usize, name: &[u8]) -> io::Result<()> {
-        self.attempt()?;
-        let file = *file;
-        self.names().retain(|_, known| *known != file);
-        self.names().insert(name.to_vec(), file);
-        Ok(())
-    }
-
     fn link_or_copy(&mut self, file: &mut usize, name: &[u8]) -> io::Result<usize> {
         self.attempt()?;
         // Copy the file, as a move to another file system would.
         let copy = self.add(self.files[*file].bytes.clone());
         self.names().insert(name.to_vec(), copy);
         Ok(copy)
-    }
-
-    fn rename_base(&mut self, name: &[u8]) -> io::Result<()> {
-        self.attempt()?;
-        let base = self.base.take().expect("the child has written a base file");
-        self.names().insert(name.to_vec(), base);
-        Ok(())
-    }
-
-    fn write_manifest(&mut self, manifest: &Manifest) -> io::Result<()> {
-        self.attempt()?;
-        let file = self.add(manifest.to_text());
-        self.names().insert(MANIFEST.to_vec(), file);
-        Ok(())
-    }
-
-    fn sync_dir(&mut self) -> io::Result<()> {
-        self.attempt()?;
-        self.dirs[self.current_dir].synced = self.dirs[self.current_dir].names.clone();
-        self.previous_dir = None;
-        Ok(())
     }
 
     fn close(&mut self, file: usize, upto: AofOffset) {
@@ -197,7 +191,22 @@ fn read(mut bytes: &[u8], changes: &mut Vec<Change>) -> bool {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    BeginRewrite,
+    EndRewrite,
+    Other,
+}
+
+/// A manifest update on the background thread.
+struct SimUpdate {
+    remaining: Vec<FileOp>,
+    outcome: UpdateOutcome,
+    purpose: Purpose,
+}
+
 struct Simulation {
+    update: Option<SimUpdate>,
     journal: Journal<usize>,
     disk: Disk,
     /// The in-memory dataset. `offsets` holds the log offset that the client of each change waits for.
@@ -228,6 +237,7 @@ impl Simulation {
             rng: Rng::new(rng.next_u64()),
         };
         Simulation {
+            update: None,
             journal: Journal::default(),
             disk,
             memory: Vec::new(),
@@ -262,8 +272,8 @@ impl Simulation {
 
     /// Writes the buffered changes and, if that succeeds, acknowledges them.
     fn flush(&mut self) {
-        if self.journal.needs_dir_sync() && self.disk.sync_dir().is_ok() {
-            self.journal.on_dir_synced(&mut self.disk);
+        if self.journal.needs_dir_sync() {
+            return;
         }
         if let Some((file, bytes)) = self.journal.previous_tail() {
             let whole = bytes.len();
@@ -307,11 +317,65 @@ impl Simulation {
         }
     }
 
+    fn start_update(&mut self, ops: Vec<FileOp>, purpose: Purpose) {
+        self.update = Some(SimUpdate { remaining: ops, outcome: UpdateOutcome::Durable, purpose });
+    }
+
+    /// Performs the next operation of the update, or else applies and returns its outcome.
+    fn advance_update(&mut self) -> Option<UpdateOutcome> {
+        let update = self.update.as_mut()?;
+        if !update.remaining.is_empty() {
+            let op = update.remaining.remove(0);
+            if self.disk.perform(&op).is_err() {
+                (update.remaining, update.outcome) = (Vec::new(), op.outcome_of_failure());
+            }
+            return None;
+        }
+        let SimUpdate { outcome, purpose, .. } = self.update.take()?;
+        let is_listed = purpose == Purpose::BeginRewrite && outcome != UpdateOutcome::Unchanged;
+        if is_listed {
+            self.flush();
+        }
+        for file in self.journal.on_updated(outcome, &mut self.disk) {
+            self.disk.remove(&file.name);
+        }
+        if is_listed && self.journal.current_incr().is_some() {
+            self.fork();
+        } else if purpose != Purpose::Other {
+            self.journal.abort_rewrite(&mut self.disk);
+        }
+        Some(outcome)
+    }
+
+    fn finish_update(&mut self) -> UpdateOutcome {
+        let mut outcome = None;
+        while self.update.is_some() {
+            outcome = self.advance_update();
+        }
+        outcome.unwrap_or_default()
+    }
+
+    /// Starts to repeat a failed fsync of the directory, or to remove the obsolete files.
+    fn maintain(&mut self) {
+        let ops = match self.journal.needs_dir_sync() {
+            true => Some(self.journal.prepare_dir_sync()),
+            false => self.journal.prepare_cleanup(),
+        };
+        ops.into_iter().for_each(|ops| self.start_update(ops, Purpose::Other));
+    }
+
     fn begin_rewrite(&mut self) {
         if self.child.is_some() {
             return;
         }
-        self.flush();
+        match self.journal.prepare_rewrite(NAME, &mut self.disk) {
+            Ok(Some(ops)) => self.start_update(ops, Purpose::BeginRewrite),
+            Ok(None) => self.fork(),
+            Err(_) => {}
+        }
+    }
+
+    fn fork(&mut self) {
         if self.journal.begin_rewrite(NAME, &mut self.disk).is_ok() {
             self.child = Some(self.memory.len());
         }
@@ -319,7 +383,7 @@ impl Simulation {
 
     fn end_rewrite(&mut self) {
         let Some(changes) = self.child.take() else { return };
-        if self.disk.attempt().is_err() {
+        if self.disk.attempt().is_err() || !self.journal.awaits_base() {
             return self.journal.abort_rewrite(&mut self.disk);
         }
         let mut bytes = Vec::new();
@@ -331,14 +395,17 @@ impl Simulation {
         let before = self.disk.current_dir;
         let moves = before != self.configured_dir && self.journal.state() != State::Off;
         self.disk.current_dir = if moves { self.configured_dir } else { before };
-        let finished = self.journal.finish_rewrite((NAME, false, moves), &mut self.disk);
-        if !matches!(finished, Ok(true)) {
-            self.disk.current_dir = before;
-        } else if moves && self.journal.needs_dir_sync() {
-            self.disk.previous_dir = Some(before);
+        let options = BaseOptions { rdb: false, moves, removes_obsolete: self.rng.below(4) > 0 };
+        match self.journal.prepare_base(NAME, options, &mut self.disk) {
+            Ok(ops) => self.start_update(ops, Purpose::EndRewrite),
+            Err(_) => self.journal.abort_rewrite(&mut self.disk),
         }
-        if finished.is_err() {
-            self.journal.abort_rewrite(&mut self.disk);
+        if moves {
+            match self.finish_update() {
+                UpdateOutcome::Unchanged => self.disk.current_dir = before,
+                UpdateOutcome::NotSynced => _ = self.disk.previous_dir.get_or_insert(before),
+                UpdateOutcome::Durable => {}
+            }
         }
     }
 
@@ -354,7 +421,8 @@ impl Simulation {
     }
 
     fn step(&mut self) {
-        match self.rng.below(100) {
+        match self.rng.below(120) {
+            80..92 | 95 | 100.. if self.update.is_some() => _ = self.advance_update(),
             0..40 => self.change(),
             40..65 => self.flush(),
             65..75 => self.sync(),
@@ -363,13 +431,8 @@ impl Simulation {
             86..92 => self.end_rewrite(),
             92..94 => self.switch(),
             94 => self.configured_dir = 1 - self.configured_dir,
-            95 => {
-                if let Ok(obsolete) = self.journal.take_obsolete(&mut self.disk) {
-                    obsolete.iter().for_each(|file| {
-                        self.disk.names().remove(&file.name);
-                    });
-                }
-            }
+            95 | 100..110 => self.maintain(),
+            110.. => self.change(),
             _ => self.disk.failure_percent = [0, 0, 0, 20, 60][self.rng.index(5)],
         }
         let durable = self.offsets.iter().take_while(|offset| self.journal.is_durable(**offset)).count();
@@ -400,8 +463,11 @@ fn journal_recovers_acknowledged_changes_under_random_faults() {
         let mut manifest = Manifest::default();
         let name = manifest.new_incr(NAME).name.clone();
         sim.disk.names().insert(name, file);
-        sim.journal.open(manifest, file, &mut sim.disk).unwrap();
-        for step in 0..200 {
+        let ops = sim.journal.prepare_manifest(manifest);
+        sim.start_update(ops, Purpose::Other);
+        sim.finish_update();
+        sim.journal.open(file);
+        for step in 0..300 {
             sim.step();
             sim.check(seed, step);
         }
@@ -410,9 +476,11 @@ fn journal_recovers_acknowledged_changes_under_random_faults() {
         if sim.journal.state() == State::Off {
             sim.switch();
         }
-        sim.end_rewrite();
-        sim.begin_rewrite();
-        sim.end_rewrite();
+        sim.finish_update();
+        for act in [Simulation::end_rewrite, Simulation::begin_rewrite, Simulation::end_rewrite] {
+            act(&mut sim);
+            sim.finish_update();
+        }
         sim.flush();
         sim.sync();
         sim.change();
@@ -421,7 +489,7 @@ fn journal_recovers_acknowledged_changes_under_random_faults() {
         acknowledged += sim.acknowledged;
         durable += sim.durable;
         assert!(sim.journal.is_durable(sim.journal.end_offset()), "seed {seed}: {:?}", sim.journal);
-        sim.check(seed, 200);
+        sim.check(seed, 300);
     }
     assert!(
         durable > 40 * seeds as usize && acknowledged > durable,

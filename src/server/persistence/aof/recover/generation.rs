@@ -125,10 +125,11 @@ impl Generation {
             return Err(format!("{} lists no files", manifest_path.display()));
         }
         let mut files = Vec::new();
-        for file in manifest.to_load() {
+        // Open the last file first. Once it has data, the files before it no longer grow, so there is no gap.
+        for file in manifest.base.iter().chain(&manifest.incr).rev() {
             let path = manifest_path.with_file_name(file_name(&file.name));
             match AofFile::open(&path) {
-                Ok(file) => files.push(file),
+                Ok(file) => files.insert(0, file),
                 // A rewrite has just finished.
                 Err(error) if error.kind() == ErrorKind::NotFound && read_manifest()? != text => {
                     return Generation::open(manifest_path);

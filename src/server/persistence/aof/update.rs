@@ -1,0 +1,351 @@
+//! Manifest updates: the renames, writes and fsyncs that change which files form the AOF.
+//!
+//! The journal prepares an update, a temporary thread performs it, and the event loop applies the result. Meanwhile
+//! changes are appended to the current INCR file as usual.
+//!
+//! Invariants: at most one update runs. No persistence child is forked or reaped meanwhile, so an update counts as a
+//! part of the rewrite or the save that needs it. Code that must use the AOF's files at once calls
+//! `Server::wait_for_aof_update` first.
+//!
+//! Counterpart in C Redis: `persistAofManifest`, which blocks the main thread.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use redstart_base::errors::reason;
+use redstart_os::sys::bio::Bio;
+use redstart_os::sys::files;
+use redstart_os::sys::fsync::{self, Exemption};
+use redstart_os::sys::lookup::BackgroundTask;
+use redstart_store::aof::journal::{FileOp, UpdateOutcome};
+use redstart_store::aof::manifest::{self, Manifest};
+use redstart_store::config::Config;
+
+use super::super::rdb::create;
+use super::Aof;
+use super::dir::{file_name, infer_manifest};
+use super::history::NewGeneration;
+use super::incr_file::{checksum_path, remove_if_exists};
+use super::rewrite::{RewriteChild, RewriteError};
+use crate::Server;
+
+/// How long each poll of the cluster bus may wait while a replica installs the base file of a full sync.
+const BUS_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The blocking work of an update.
+#[derive(Clone, Debug)]
+pub(super) struct UpdateJob {
+    dir: PathBuf,
+    /// The value of `appendfilename`.
+    filename: String,
+    ops: Vec<FileOp>,
+    /// Files and directories to fsync before `ops`. A failure is only logged.
+    pub sync_first: Vec<PathBuf>,
+    /// The temporary path of the new base file.
+    pub base: PathBuf,
+    /// The files to link into the history before the manifest drops them.
+    pub generation: Option<NewGeneration>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct UpdateResult {
+    pub outcome: UpdateOutcome,
+    error: Option<RewriteError>,
+    /// Lines for the log, which only the main thread may write.
+    warnings: Vec<String>,
+    generation: Option<(PathBuf, io::Result<()>)>,
+    pub renamed_base: Option<PathBuf>,
+    renamed_incr: Option<PathBuf>,
+}
+
+/// The reason for an update, which determines what follows it.
+#[derive(Debug)]
+pub(super) enum UpdatePurpose {
+    /// Lists a new INCR file. The rewrite's child is forked afterwards.
+    BeginRewrite,
+    /// Installs the base file that the child has written.
+    EndRewrite(RewriteChild),
+    /// Records that a background save has superseded a disabled AOF.
+    RecordSnapshot,
+    /// Repeats a failed fsync of the directory.
+    RetryDirSync,
+}
+
+#[derive(Debug)]
+pub(super) struct RunningUpdate {
+    task: BackgroundTask<UpdateResult>,
+    purpose: UpdatePurpose,
+    /// The Unix time in seconds at which the rewrite or the save began.
+    started: i64,
+}
+
+impl UpdateResult {
+    /// Returns the result of an update whose thread has ended. How far a lost update got is unknown, so the journal
+    /// could not continue.
+    fn of_thread(result: Option<UpdateResult>) -> UpdateResult {
+        result.expect("a panic in the thread ends the process")
+    }
+}
+
+impl UpdateJob {
+    /// Performs the update on the calling thread.
+    pub fn run(&self) -> UpdateResult {
+        let mut result = UpdateResult { outcome: UpdateOutcome::Durable, ..UpdateResult::default() };
+        result.warnings.extend(self.sync_first.iter().filter_map(|path| sync_path(path).err()));
+        result.generation = self.generation.as_ref().map(|new| (new.path.clone(), new.link(&self.dir, &self.filename)));
+        for op in &self.ops {
+            if let Err(error) = self.perform(op, &mut result) {
+                result.outcome = op.outcome_of_failure();
+                result.error = Some(RewriteError::new(format!("{}: {}", self.describe(op), reason(&error)), &error));
+                break;
+            }
+        }
+        result
+    }
+
+    fn spawn(&self) -> io::Result<BackgroundTask<UpdateResult>> {
+        let job = self.clone();
+        BackgroundTask::spawn("aof-manifest", move || job.run())
+    }
+
+    fn perform(&self, op: &FileOp, result: &mut UpdateResult) -> io::Result<()> {
+        match op {
+            FileOp::RenameBase(name) => result.renamed_base = Some(self.rename_base(name)?),
+            FileOp::RenameIncr(name) => {
+                let temp = self.dir.join(manifest::temp_incr_name(&self.filename));
+                result.renamed_incr = Some(self.rename_with_checksums(&temp, name)?);
+            }
+            FileOp::WriteManifest(text) => write_manifest(&self.dir, &self.filename, text)?,
+            FileOp::SyncDir => files::fsync_dir(&self.dir)?,
+        }
+        Ok(())
+    }
+
+    fn rename_base(&self, name: &[u8]) -> io::Result<PathBuf> {
+        write_placeholder_manifest(&self.dir, &self.filename, &Manifest::default().to_text())?;
+        self.rename_with_checksums(&self.base, name)
+    }
+
+    fn rename_with_checksums(&self, from: &Path, name: &[u8]) -> io::Result<PathBuf> {
+        let to = self.dir.join(file_name(name));
+        match fs::rename(checksum_path(from), checksum_path(&to)) {
+            // The file has no checksums. Remove any that an interrupted rewrite left, as they would not match.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => remove_if_exists(&checksum_path(&to))?,
+            renamed => renamed?,
+        }
+        fs::rename(from, &to).map(|()| to)
+    }
+
+    /// Returns the start of the log message for a failure of `op`.
+    fn describe(&self, op: &FileOp) -> String {
+        let path = |name: &[u8]| self.dir.join(file_name(name)).display().to_string();
+        match op {
+            FileOp::RenameBase(name) => {
+                format!(
+                    "Error trying to rename the temporary AOF base file {} into {}",
+                    self.base.display(),
+                    path(name)
+                )
+            }
+            FileOp::RenameIncr(name) => {
+                format!("Error trying to rename the temporary AOF incr file into {}", path(name))
+            }
+            FileOp::WriteManifest(_) => {
+                let name = manifest::manifest_name(&self.filename);
+                format!("Error trying to write the AOF manifest file {}", path(name.as_bytes()))
+            }
+            FileOp::SyncDir => DIR_SYNC_FAILED.to_owned(),
+        }
+    }
+}
+
+pub(super) const DIR_SYNC_FAILED: &str = "Error syncing the AOF directory";
+
+/// Fsyncs a file or a directory. Returns a line for the log on failure.
+pub(super) fn sync_path(path: &Path) -> Result<(), String> {
+    let (kind, synced) = match path.is_dir() {
+        true => ("directory", files::fsync_dir(path)),
+        false => ("file", File::open(path).and_then(|file| fsync::data(&file))),
+    };
+    synced.map_err(|error| format!("Failed to fsync the {kind} {}: {}", path.display(), reason(&error)))
+}
+
+fn write_manifest(dir: &Path, filename: &str, text: &[u8]) -> io::Result<()> {
+    let temp = dir.join(manifest::temp_manifest_name(filename));
+    let mut file = create(&temp)?;
+    file.write_all(text)?;
+    fsync::all(&file)?;
+    fs::rename(&temp, dir.join(manifest::manifest_name(filename)))
+}
+
+/// Writes a placeholder manifest into a directory that has no AOF. Without a manifest, a restart would infer one from
+/// the file names and mistake a lone base file for the complete log.
+pub(super) fn write_placeholder_manifest(dir: &Path, filename: &str, text: &[u8]) -> io::Result<()> {
+    if dir.join(manifest::manifest_name(filename)).exists() || infer_manifest(dir, filename)? != Ok(Manifest::default())
+    {
+        return Ok(());
+    }
+    write_manifest(dir, filename, text)?;
+    // If this fsync fails, the directory is fsynced again after the real manifest is written.
+    let _ = files::fsync_dir(dir);
+    Ok(())
+}
+
+impl Aof {
+    pub(crate) fn is_updating(&self) -> bool {
+        self.update.is_some()
+    }
+
+    /// Returns the Unix time at which a rewrite began, if it is waiting for an update.
+    pub(in crate::persistence) fn updating_rewrite_start(&self) -> Option<i64> {
+        let update = self.update.as_ref()?;
+        matches!(update.purpose, UpdatePurpose::BeginRewrite | UpdatePurpose::EndRewrite(_)).then_some(update.started)
+    }
+
+    /// Returns the Unix time at which a background save began, if it is waiting for an update.
+    pub(in crate::persistence) fn updating_save_start(&self) -> Option<i64> {
+        let update = self.update.as_ref()?;
+        matches!(update.purpose, UpdatePurpose::RecordSnapshot).then_some(update.started)
+    }
+
+    /// Returns the job for operations that the journal has prepared. Its result must be passed to `apply_update`.
+    pub(super) fn new_job(&mut self, config: &Config, ops: Vec<FileOp>) -> UpdateJob {
+        let sync_first = Vec::from_iter(self.take_unsynced_parent());
+        let filename = config.appendfilename.clone();
+        UpdateJob { dir: self.dir.clone(), filename, ops, sync_first, base: PathBuf::new(), generation: None }
+    }
+
+    /// Passes the result of an update to the journal, and removes the files that no manifest lists any more. Returns an
+    /// error if the manifest is unchanged.
+    pub(super) fn apply_update(
+        &mut self,
+        bio: &Bio,
+        config: &Config,
+        result: UpdateResult,
+    ) -> Result<(), RewriteError> {
+        result.warnings.iter().for_each(|warning| log::warn!("{warning}"));
+        if let Some((path, linked)) = result.generation {
+            self.on_generation_linked(bio, config, path, linked);
+        }
+        let (journal, mut files) = self.journal_and_dir(bio, config);
+        let obsolete = journal.on_updated(result.outcome, &mut files);
+        match result.error {
+            Some(error) if result.outcome == UpdateOutcome::Unchanged => {
+                for path in result.renamed_base.iter().chain(&result.renamed_incr) {
+                    bio.remove_in_background(&checksum_path(path));
+                    bio.remove_in_background(path);
+                }
+                return Err(error);
+            }
+            error => self.dir_sync_error = error.map(|error| error.errno),
+        }
+        if let (Some(path), Some(incr)) = (result.renamed_incr, self.journal.current_incr_mut()) {
+            let [from, to] = [&incr.path, &path].map(|path| path.file_name().unwrap_or_default().display());
+            log::info!("Successfully renamed the temporary AOF incr file {from} into {to}");
+            incr.path = path;
+        }
+        self.remove_files(bio, config, &obsolete);
+        Ok(())
+    }
+
+    /// Performs an update on the calling thread and applies it.
+    pub(super) fn update_now(&mut self, bio: &Bio, config: &Config, ops: Vec<FileOp>) -> Result<(), String> {
+        let result = self.new_job(config, ops).run();
+        self.apply_update(bio, config, result).map_err(|error| error.message)
+    }
+
+    pub(super) fn write_manifest_now(&mut self, bio: &Bio, config: &Config, manifest: Manifest) -> Result<(), String> {
+        let ops = self.journal.prepare_manifest(manifest);
+        self.update_now(bio, config, ops)
+    }
+
+    /// Gives the base file that the start has written its final name. No manifest lists it yet.
+    pub(super) fn rename_base_now(&mut self, config: &Config, base: PathBuf, name: Vec<u8>) -> Result<(), String> {
+        let job = UpdateJob { base, ..self.new_job(config, vec![FileOp::RenameBase(name)]) };
+        job.run().error.map_or(Ok(()), |error| Err(error.message))
+    }
+}
+
+impl Server {
+    /// Starts an update in the background. `started` is the Unix time at which its rewrite or save began.
+    pub(super) fn start_aof_update(&mut self, job: &UpdateJob, purpose: UpdatePurpose, started: i64) {
+        if let Ok(task) = job.spawn() {
+            self.persistence.aof.update = Some(RunningUpdate { task, purpose, started });
+        } else {
+            let _exempt = fsync::allow(Exemption::NoThread);
+            self.on_aof_updated(job.run(), purpose, started, true);
+        }
+    }
+
+    /// Performs an update before it returns, and serves the cluster bus meanwhile, so that this node is not considered
+    /// failed.
+    pub(super) fn run_aof_update_serving_bus(&mut self, job: &UpdateJob) -> UpdateResult {
+        fsync::assert_allowed();
+        let is_possible = self.cluster.is_some() && self.between_units().is_some();
+        let Some(Ok(task)) = is_possible.then(|| job.spawn()) else { return job.run() };
+        loop {
+            match task.try_result() {
+                Some(result) => return UpdateResult::of_thread(result),
+                None => self.serve_bus(BUS_POLL_INTERVAL),
+            }
+        }
+    }
+
+    /// Applies the running update if it has ended. During a transaction, a script or a load, leaves this to cron.
+    pub(in crate::persistence) fn poll_aof_update(&mut self) {
+        if self.between_units().is_some()
+            && let Some(result) = self.persistence.aof.update.as_ref().and_then(|update| update.task.try_result())
+            && let Some(update) = self.persistence.aof.update.take()
+        {
+            self.on_aof_updated(UpdateResult::of_thread(result), update.purpose, update.started, true);
+            self.start_due_sync();
+        }
+    }
+
+    /// Blocks until the running update, if any, has been applied. A rewrite that has no child yet is left to cron.
+    pub(crate) fn wait_for_aof_update(&mut self) {
+        fsync::assert_allowed();
+        if let Some(update) = self.persistence.aof.update.take() {
+            self.on_aof_updated(UpdateResult::of_thread(update.task.wait()), update.purpose, update.started, false);
+        }
+    }
+
+    fn on_aof_updated(&mut self, result: UpdateResult, purpose: UpdatePurpose, started: i64, may_fork: bool) {
+        match purpose {
+            UpdatePurpose::BeginRewrite => self.on_incr_listed(result, may_fork),
+            UpdatePurpose::EndRewrite(rewrite) => {
+                let installed = self.apply_base(&rewrite, result, None);
+                self.end_rewrite(&rewrite, Some(installed), started);
+            }
+            UpdatePurpose::RecordSnapshot => self.persistence.aof.on_snapshot_recorded(&self.bio, &self.config, result),
+            UpdatePurpose::RetryDirSync => {
+                if self.persistence.aof.apply_update(&self.bio, &self.config, result).is_ok() {
+                    self.on_aof_io_success();
+                }
+            }
+        }
+        self.check_aof_dir_synced();
+        self.update_disk_error_flag();
+    }
+
+    /// Starts another fsync of the AOF directory if the last one has failed.
+    pub(in crate::persistence) fn retry_aof_dir_sync(&mut self) {
+        let aof = &mut self.persistence.aof;
+        if aof.is_on() && aof.journal.needs_dir_sync() && !aof.is_updating() {
+            let ops = aof.journal.prepare_dir_sync();
+            let job = aof.new_job(&self.config, ops);
+            self.start_aof_update(&job, UpdatePurpose::RetryDirSync, self.clock.now().secs());
+        }
+    }
+
+    /// Applies CONFIG SET aof-disable-auto-gc. As in Redis, the manifest is up to date when the command replies.
+    pub(crate) fn apply_aof_gc_config(&mut self) {
+        if !self.config.aof_disable_auto_gc {
+            let _exempt = fsync::allow(Exemption::Command);
+            self.wait_for_aof_update();
+            self.persistence.aof.remove_obsolete_files(&self.bio, &self.config);
+        }
+    }
+}
