@@ -261,6 +261,8 @@ impl Server {
         self.event_loop.uncommitted_sockets.clear();
         if let Err(refused) = claimed {
             self.config = before;
+            // A failed start of the AOF has computed the mask from the rejected configuration.
+            self.refresh_effect_mask();
             return Err(refused);
         }
         steps.into_iter().for_each(|step| (step.commit)(self));
