@@ -7,6 +7,7 @@
 use std::io;
 use std::sync::mpsc::{SendError, channel};
 
+use super::fsync::{self, Exemption};
 use super::lookup::BackgroundTask;
 
 #[derive(Debug)]
@@ -27,7 +28,10 @@ impl DiskTask {
         let task = BackgroundTask::spawn("fsync", move || receiver.recv().map_err(io::Error::other)?());
         match sender.send(work) {
             Ok(()) => task.map_or_else(|error| DiskTask::Finished(Err(error)), DiskTask::Running),
-            Err(SendError(work)) => DiskTask::Finished(work()),
+            Err(SendError(work)) => {
+                let _exempt = fsync::allow(Exemption::NoThread);
+                DiskTask::Finished(work())
+            }
         }
     }
 
@@ -43,7 +47,10 @@ impl DiskTask {
 
     pub fn wait(self) -> io::Result<()> {
         match self {
-            DiskTask::Running(task) => task.wait().unwrap_or_else(lost_thread),
+            DiskTask::Running(task) => {
+                fsync::assert_allowed();
+                task.wait().unwrap_or_else(lost_thread)
+            }
             DiskTask::Finished(result) => result,
         }
     }

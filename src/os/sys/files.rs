@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs};
-use nix::unistd::{AccessFlags, access, syncfs};
+use nix::unistd::{AccessFlags, access};
 
-use super::kernel;
+use super::{fsync, kernel};
 
 /// Creates a new file. Fails if `path` exists, even as a symlink.
 pub fn create_new(path: &Path, mode: u32) -> io::Result<File> {
@@ -38,7 +38,7 @@ pub fn available_bytes(path: &Path) -> Option<u64> {
 pub(crate) fn commit_freed_space(dir: &File) {
     if fstatfs(dir).is_ok_and(|stats| stats.filesystem_type() == BTRFS_SUPER_MAGIC) {
         // A disk error also fails the next write, which reports it.
-        let _ = syncfs(dir);
+        let _ = fsync::file_system(dir);
     }
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn may_remove(file: &Path) -> io::Result<()> {
 /// Fsyncs a directory, so that new names and renames in it survive a power failure.
 pub fn fsync_dir(dir: &Path) -> io::Result<()> {
     let dir = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
-    match dir.sync_all() {
+    match fsync::all(&dir) {
         // Some file systems do not support fsync on a directory, and keep directory entries durable by themselves.
         Err(e) if matches!(e.raw_os_error(), Some(libc::EINVAL | libc::EBADF)) => Ok(()),
         other => other,
@@ -119,7 +119,7 @@ fn replace(path: &Path, text: &[u8], mode: u32, needs_mode: bool) -> io::Result<
         if needs_mode {
             changed?;
         }
-        file.sync_all()?;
+        fsync::all(&file)?;
         rename_durable(&temp, &path)
     };
     write_and_rename().inspect_err(|_| _ = std::fs::remove_file(&temp))
@@ -155,7 +155,7 @@ fn write_in_place(path: &Path, text: &[u8]) -> io::Result<()> {
     }
     file.write_all_at(head, 0)?;
     file.set_len(text.len() as u64)?;
-    file.sync_all()
+    fsync::all(&file)
 }
 
 /// Gives `file` the owner and group in `before` if possible. Without root privileges, the current user remains the

@@ -23,7 +23,7 @@ use redstart_coordination::cluster::voters::VoterFileError;
 use redstart_coordination::cluster::{Cluster, Facts, SlotSet};
 use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::file_lock::{FlockGuard, LockMode};
-use redstart_os::sys::files;
+use redstart_os::sys::{files, fsync};
 use redstart_store::config::Config;
 
 use super::settings;
@@ -100,7 +100,7 @@ fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
     let _ = std::fs::remove_file(&copy);
     let written = files::create_new(&copy, MODE).and_then(|mut file| {
         file.write_all(text)?;
-        Ok(DiskTask::start(move || file.sync_all()))
+        Ok(DiskTask::start(move || fsync::all(&file)))
     });
     match written {
         Ok(_) => format!("A copy of the overwritten file is kept as {}.", copy.display()),
@@ -217,7 +217,7 @@ impl ConfigFile {
     pub fn begin_sync(&mut self, votes: String) -> io::Result<()> {
         debug_assert!(!self.is_syncing());
         let file = File::open(&self.path)?;
-        self.syncs.push(DiskTask::start(move || file.sync_all()));
+        self.syncs.push(DiskTask::start(move || fsync::all(&file)));
         let dir = files::parent_dir(&self.path).to_owned();
         self.syncs.push(DiskTask::start(move || files::fsync_dir(&dir)));
         if self.votes.as_ref() != Some(&votes) {

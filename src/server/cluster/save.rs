@@ -11,6 +11,7 @@
 use std::io;
 
 use redstart_base::errors::reason;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::call::ClientRef;
 
 use crate::Server;
@@ -79,7 +80,10 @@ impl Server {
             SaveMode::Background => {
                 node.file.write(&node.core, &facts).and_then(|()| node.file.begin_sync(node.core.voters_text()))
             }
-            SaveMode::Durable => node.file.write_durably(&node.core, &facts).map(|()| node.core.on_synced(&facts)),
+            SaveMode::Durable => {
+                let _exempt = fsync::allow(Exemption::Command);
+                node.file.write_durably(&node.core, &facts).map(|()| node.core.on_synced(&facts))
+            }
         };
         node.is_retrying = node.waits_for_disk && mode == SaveMode::Background && result.is_ok();
         if node.is_retrying { Ok(()) } else { self.record_cluster_save(result, mode) }

@@ -15,6 +15,7 @@ use redstart_base::errors::reason;
 use redstart_os::net::stream::is_loopback;
 use redstart_os::net::{self, Listener, Stream};
 use redstart_os::sys::clock::{monotonic_ns, ns_since, ticks};
+use redstart_os::sys::fsync;
 use redstart_store::acl::UserId;
 use redstart_store::call::ClientIndex;
 use redstart_store::config::Config;
@@ -129,6 +130,7 @@ impl AclState {
 impl Server {
     /// Runs the event loop until `EventLoop::exit` is set, and returns the exit code.
     pub fn run(&mut self) -> i32 {
+        let _serving = fsync::forbid();
         loop {
             if self.event_loop.exit.is_none() {
                 self.before_sleep();

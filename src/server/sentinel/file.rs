@@ -16,6 +16,7 @@ use redstart_base::millis::Millis;
 use redstart_base::rng::Rng;
 use redstart_coordination::sentinel::{Facts, Sentinel, config_file};
 use redstart_os::sys::files;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::config::parse::LoadedConfig;
 use redstart_store::config::values::RawDirective;
 use redstart_store::config::{Finding, Severity};
@@ -93,6 +94,7 @@ impl SentinelNode {
 impl Server {
     /// Writes sentinel.conf and returns true on success. A failed write is retried at each tick.
     pub(super) fn save_sentinel(&mut self) -> bool {
+        let _exempt = fsync::allow(Exemption::SentinelFile);
         let path = self.identity.config_file.as_path();
         let started = Instant::now();
         let written = self.replace_config(path, false);

@@ -8,6 +8,7 @@ use redstart_coordination::repl::group::{Access, Files, Group, Hello, Marker, No
 use redstart_coordination::repl::master::PeerState;
 use redstart_coordination::repl::replica::CloseReason;
 use redstart_os::sys::clock::Clock;
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::call::{Call, ClientIndex, CmdError, CmdResult};
 use redstart_store::config::{Config, MasterAddr};
 
@@ -252,6 +253,7 @@ pub(crate) fn apply_config(srv: &mut Server) {
         srv.drop_replicas();
     }
     if was_on != is_on {
+        let _exempt = fsync::allow(Exemption::Command);
         srv.replication.group.file.writer.flush();
     }
     srv.exec.set_flag(SlowPathFlags::ACK_GROUP, is_on);
@@ -389,6 +391,7 @@ pub(crate) fn election_command(srv: &mut Server, call: &mut Call<'_>) -> CmdResu
             log::info!("MASTER MODE enabled (elected for term {term})");
         }
     }
+    let _exempt = fsync::allow(Exemption::Command);
     // A sentinel takes the reply as proof that the step is durable.
     file.writer.flush();
     let is_durable = !file.writer.is_pending();

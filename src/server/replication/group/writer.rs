@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use redstart_base::crc64;
 use redstart_base::errors::reason;
 use redstart_os::sys::disk_task::DiskTask;
-use redstart_os::sys::files;
+use redstart_os::sys::{files, fsync};
 
 /// The smallest size of a slot. It is a multiple of the block size, so that the slots share no block.
 const SLOT_BYTES: usize = 8 << 10;
@@ -129,9 +129,9 @@ fn begin_write(path: &Path, lines: &str) -> io::Result<DiskTask> {
     let position = if decode_slot(&second).is_some() { 0 } else { size };
     file.write_all_at(&slot, position)?;
     Ok(DiskTask::start(move || {
-        file.sync_data()?;
+        fsync::data(&file)?;
         file.write_all_at(&slot, size - position)?;
-        file.sync_data()
+        fsync::data(&file)
     }))
 }
 
@@ -145,7 +145,7 @@ fn begin_replace(path: &Path, lines: &str) -> io::Result<DiskTask> {
     file.write_all(&slot.repeat(2))?;
     let path = path.to_owned();
     Ok(DiskTask::start(move || {
-        file.sync_all()?;
+        fsync::all(&file)?;
         files::rename_durable(&temporary, &path)
     }))
 }
