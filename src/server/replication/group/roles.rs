@@ -221,6 +221,7 @@ pub(crate) fn apply_config(srv: &mut Server) {
     let (was_on, is_on) = (srv.replication.group.is_on(), srv.config.min_replicas_to_ack > 0);
     let replication = &mut srv.replication;
     if is_on && !was_on {
+        let _exempt = fsync::allow(Exemption::Command);
         replication.group.prepare(&srv.config, &srv.clock, &mut srv.ks.rng);
         let last_write = replication.last_write_offset();
         if let AckGroup { core: Some(core), file, .. } = &mut replication.group {
