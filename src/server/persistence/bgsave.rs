@@ -85,11 +85,7 @@ impl Server {
         let now = clock::wall_us() / 1_000_000;
         let state = &mut self.persistence;
         match status {
-            ExitStatus::Code(0) => {
-                log::info!("Background saving terminated with success");
-                self.exec.dirty = self.exec.dirty.saturating_sub(dirty_at_start);
-                state.record_save_success();
-            }
+            ExitStatus::Code(0) => {}
             ExitStatus::Code(_) | ExitStatus::Lost => {
                 log::warn!("Background saving error");
                 state.record_save_failure();
@@ -112,10 +108,21 @@ impl Server {
                 (clock::monotonic_ns() - began) / 1000,
             );
         }
-        if let Some(before) = replaces {
-            self.record_snapshot_if_replaced(&before, started);
+        let saved_changes = (status == ExitStatus::Code(0)).then_some(dirty_at_start);
+        match replaces {
+            Some(before) => self.record_snapshot_if_replaced(&before, started, saved_changes),
+            None => self.report_bgsave(saved_changes),
         }
         self.sync_child_done(status == ExitStatus::Code(0), Target::Disk);
+    }
+
+    /// Reports the success of a save, unless `saved_changes` is `None`. A restart must by now load its snapshot.
+    pub(super) fn report_bgsave(&mut self, saved_changes: Option<u64>) {
+        if let Some(changes) = saved_changes {
+            log::info!("Background saving terminated with success");
+            self.exec.dirty = self.exec.dirty.saturating_sub(changes);
+            self.persistence.record_save_success();
+        }
     }
 
     /// Starts a child for a diskless sync, which writes the dataset to `out`, framed by the EOF marker `mark`. The

@@ -81,11 +81,17 @@ pub enum FileOp {
     WriteManifest(Vec<u8>),
     /// Fsyncs the directory, which makes all file names durable, including that of the manifest.
     SyncDir,
+    /// Like `WriteManifest`, for a text that only omits the obsolete files. Either manifest may remain after a failure.
+    UnlistObsolete(Vec<u8>),
 }
 
 impl FileOp {
     pub fn outcome_of_failure(&self) -> UpdateOutcome {
-        if *self == FileOp::SyncDir { UpdateOutcome::NotSynced } else { UpdateOutcome::Unchanged }
+        match self {
+            FileOp::SyncDir => UpdateOutcome::NotSynced,
+            FileOp::UnlistObsolete(_) => UpdateOutcome::Durable,
+            _ => UpdateOutcome::Unchanged,
+        }
     }
 }
 
@@ -443,8 +449,13 @@ impl<F> Journal<F> {
             // from.
             manifest.take_obsolete();
         }
+        // The replaced files stay listed until the new manifest is durable, so that a start after a crash deletes them.
+        ops.extend([FileOp::WriteManifest(manifest.to_text()), FileOp::SyncDir]);
         let dropped = if options.removes_obsolete { manifest.take_obsolete() } else { Vec::new() };
-        ops.extend(self.prepare(manifest, dropped, ManifestChange::NewBase { end, moved }));
+        if !dropped.is_empty() {
+            ops.push(FileOp::UnlistObsolete(manifest.to_text()));
+        }
+        self.prepare(manifest, dropped, ManifestChange::NewBase { end, moved });
         Ok(ops)
     }
 

@@ -115,6 +115,19 @@ fn cluster_recovers_from_its_files_after_all_nodes_were_killed() {
 
 #[test]
 #[ignore = "slow"]
+fn cluster_recovers_after_all_nodes_were_killed_at_the_start_of_a_rewrite() {
+    let mut cluster = cluster();
+    cluster.0.iter().for_each(|node| node.signal(Signal::SIGSTOP));
+    cluster.0.iter_mut().for_each(Node::kill);
+    let (dir, manifest) = (cluster[0].dir(), "appendonlydir/appendonly.aof.manifest");
+    dir.write("appendonlydir/appendonly.aof.9.incr.aof", "");
+    dir.write(manifest, &(dir.read(manifest) + "file appendonly.aof.9.incr.aof seq 9 type i\n"));
+    cluster.0.iter_mut().for_each(Node::start);
+    assert_eq!(wait_for_key(&cluster), 0);
+}
+
+#[test]
+#[ignore = "slow"]
 fn takeover_without_a_quorum_serves_writes_and_logs_the_end_of_the_guarantee() {
     let mut cluster = cluster();
     [0, 2].into_iter().for_each(|node| cluster[node].kill());

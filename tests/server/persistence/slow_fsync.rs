@@ -151,7 +151,7 @@ fn aof_rewrite_serves_clients_and_keeps_their_writes_during_each_fsync() {
             let has_old_base = scene.server.dir().join("appendonlydir/appendonly.aof.1.base.rdb").exists();
             assert!(has_old_base || scene.is_idle(), "the old files must stay until the rewrite ends");
         });
-        assert_eq!(fsyncs, 9, "two for each manifest, three for the history, the old INCR file and the base file");
+        assert_eq!(fsyncs, 10, "five for the manifests, three for the history, the old INCR file and the base file");
         assert_eq!(scene.client.info("aof_last_bgrewrite_status"), "ok");
         assert!(!scene.server.dir().join("appendonlydir/appendonly.aof.1.base.rdb").exists());
         scene.write();
@@ -194,7 +194,10 @@ fn bgsave_after_appendonly_no_ends_when_the_manifest_names_its_snapshot() {
     scene.write();
     assert_eq!(scene.client.call(&["BGSAVE"]), status("Background saving started"));
     wait_until("the first fsync", || scene.held().is_some());
-    scene.during_each_fsync(|scene| assert_eq!(scene.client.call(&["PING"]), status("PONG")));
+    scene.during_each_fsync(|scene| {
+        let is_reported = scene.client.info("rdb_changes_since_last_save") == "0";
+        assert!(!is_reported || scene.is_idle());
+    });
     assert_eq!(start(kill(scene.server), ON).client().call(&["GET", "count"]), bulk("2"));
 }
 
@@ -269,4 +272,50 @@ fn aof_history_can_be_disabled_during_each_fsync_of_a_rewrite() {
         assert!(!scene.server.dir().join("appendonlydir.appendonly.aof.history").exists());
         scene.assert_kill_loses_nothing();
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn kill_during_each_fsync_of_a_rewrite_leaves_no_replaced_file() {
+    at_each_fsync_of_a_rewrite(|scene| {
+        let dir = kill(scene.server);
+        fs::rename(dir.join("held"), dir.join("released")).unwrap();
+        let server = start(dir, ON);
+        wait_until("the cleanup", || {
+            let name = "appendonly.aof.1.base.rdb";
+            let is_listed = server.dir().read("appendonlydir/appendonly.aof.manifest").contains(name);
+            is_listed == server.dir().join("appendonlydir").join(name).exists()
+        });
+    });
+}
+
+#[test]
+fn bgsave_is_accepted_while_a_cancelled_rewrite_updates_the_manifest() {
+    let Some(mut scene) = Scene::new(true) else { return };
+    scene.begin(REWRITE);
+    assert_eq!(scene.client.call(DISABLE), status("OK"));
+    assert_eq!(scene.client.call(&["BGSAVE"]), status("Background saving scheduled"));
+    scene.release_all();
+    wait_until("the snapshot", || scene.server.dir().join("dump.rdb").exists());
+}
+
+#[test]
+fn shortened_incr_file_before_an_empty_one_is_reported_once() {
+    let Some(mut scene) = Scene::new(true) else { return };
+    scene.begin(REWRITE);
+    // The checksums of the old file are complete when the server switches to the new one.
+    assert!(scene.advance() && scene.advance());
+    assert_eq!(scene.client.call(&["PING"]), status("PONG"));
+    let mut dir = kill(scene.server);
+    fs::rename(dir.join("held"), dir.join("released")).unwrap();
+    dir.write("appendonlydir/appendonly.aof.2.incr.aof", "");
+    fs::remove_file(dir.join("appendonlydir/appendonly.aof.2.incr.aof.sum")).unwrap();
+    let text = dir.read("appendonlydir/appendonly.aof.1.incr.aof");
+    dir.write("appendonlydir/appendonly.aof.1.incr.aof", &text[..text.len() - 5]);
+    for is_first_start in [true, false] {
+        dir.write("stdout", "");
+        let server = start(dir, ON);
+        assert_eq!(server.log().contains("shorter than its checksums"), is_first_start, "{}", server.log());
+        dir = kill(server);
+    }
 }

@@ -24,7 +24,7 @@ use redstart_store::rdb;
 use super::super::DataSource;
 use super::super::load::LoadAbort;
 use super::super::rdb::create;
-use super::incr_file::{LoadedChecksums, checksum_path};
+use super::incr_file::{IncrFile, LoadedChecksums, checksum_path};
 use super::replay::Replay;
 use crate::Server;
 
@@ -187,6 +187,12 @@ impl Server {
                 Err(stop) => {
                     self.clear_loading_state();
                     return Err(stop.into_message().unwrap_or_else(|| UNREADABLE.to_owned()));
+                }
+            }
+            if is_last && i + 1 < names.len() && checksums.is_some() && self.persistence.source != DataSource::Aof {
+                // Reopening adjusts the checksums to the loaded data. Otherwise each start would report the same loss.
+                if let Err(error) = IncrFile::reopen(self.persistence.aof.file_path(name), checksums, true) {
+                    log::warn!("Can't update the checksums of {}: {}", name.escape_ascii(), reason(&error));
                 }
             }
             before += sizes[i];

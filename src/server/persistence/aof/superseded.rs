@@ -135,11 +135,18 @@ impl Server {
     /// Starts to record the result of a background save in the AOF manifest if the RDB file was actually replaced. The
     /// child's exit status is not enough: the child may have been stopped after its rename, or the snapshot path may
     /// have changed.
-    pub(in crate::persistence) fn record_snapshot_if_replaced(&mut self, before: &PreviousRdb, started: i64) {
+    pub(in crate::persistence) fn record_snapshot_if_replaced(
+        &mut self,
+        before: &PreviousRdb,
+        started: i64,
+        saved_changes: Option<u64>,
+    ) {
         let found = identity(&before.path);
         let is_replaced = self.config.snapshot_path() == before.path && found.is_some() && found != before.identity;
         if is_replaced && let Some(job) = self.persistence.aof.prepare_snapshot_record(&self.bio, &self.config) {
-            self.start_aof_update(&job, UpdatePurpose::RecordSnapshot, started);
+            self.start_aof_update(&job, UpdatePurpose::RecordSnapshot(saved_changes), started);
+        } else {
+            self.report_bgsave(saved_changes);
         }
     }
 }

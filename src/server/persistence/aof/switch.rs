@@ -178,6 +178,7 @@ impl Server {
 
     fn await_first_base(&mut self) {
         self.persistence.aof.journal.switch_on();
+        self.refresh_effect_mask();
         if self.persistence.aof_rewrite_in_progress() {
             log::warn!(
                 "AOF was enabled but there is already an AOF rewriting in background. Stopping background AOF and \

@@ -67,8 +67,8 @@ pub(super) enum UpdatePurpose {
     BeginRewrite,
     /// Installs the base file that the child has written.
     EndRewrite(RewriteChild),
-    /// Records that a background save has superseded a disabled AOF.
-    RecordSnapshot,
+    /// Records that a background save has superseded a disabled AOF. A successful save has stored this many changes.
+    RecordSnapshot(Option<u64>),
     /// Repeats a failed fsync of the directory.
     RetryDirSync,
 }
@@ -98,7 +98,11 @@ impl UpdateJob {
         for op in &self.ops {
             if let Err(error) = self.perform(op, &mut result) {
                 result.outcome = op.outcome_of_failure();
-                result.error = Some(RewriteError::new(format!("{}: {}", self.describe(op), reason(&error)), &error));
+                let message = format!("{}: {}", self.describe(op), reason(&error));
+                match result.outcome {
+                    UpdateOutcome::Durable => result.warnings.push(message),
+                    _ => result.error = Some(RewriteError::new(message, &error)),
+                }
                 break;
             }
         }
@@ -117,7 +121,9 @@ impl UpdateJob {
                 let temp = self.dir.join(manifest::temp_incr_name(&self.filename));
                 result.renamed_incr = Some(self.rename_with_checksums(&temp, name)?);
             }
-            FileOp::WriteManifest(text) => write_manifest(&self.dir, &self.filename, text)?,
+            FileOp::WriteManifest(text) | FileOp::UnlistObsolete(text) => {
+                write_manifest(&self.dir, &self.filename, text)?
+            }
             FileOp::SyncDir => files::fsync_dir(&self.dir)?,
         }
         Ok(())
@@ -152,7 +158,7 @@ impl UpdateJob {
             FileOp::RenameIncr(name) => {
                 format!("Error trying to rename the temporary AOF incr file into {}", path(name))
             }
-            FileOp::WriteManifest(_) => {
+            FileOp::WriteManifest(_) | FileOp::UnlistObsolete(_) => {
                 let name = manifest::manifest_name(&self.filename);
                 format!("Error trying to write the AOF manifest file {}", path(name.as_bytes()))
             }
@@ -207,7 +213,7 @@ impl Aof {
     /// Returns the Unix time at which a background save began, if it is waiting for an update.
     pub(in crate::persistence) fn updating_save_start(&self) -> Option<i64> {
         let update = self.update.as_ref()?;
-        matches!(update.purpose, UpdatePurpose::RecordSnapshot).then_some(update.started)
+        matches!(update.purpose, UpdatePurpose::RecordSnapshot(_)).then_some(update.started)
     }
 
     /// Returns the job for operations that the journal has prepared. Its result must be passed to `apply_update`.
@@ -319,7 +325,10 @@ impl Server {
                 let installed = self.apply_base(&rewrite, result, None);
                 self.end_rewrite(&rewrite, Some(installed), started);
             }
-            UpdatePurpose::RecordSnapshot => self.persistence.aof.on_snapshot_recorded(&self.bio, &self.config, result),
+            UpdatePurpose::RecordSnapshot(saved_changes) => {
+                self.persistence.aof.on_snapshot_recorded(&self.bio, &self.config, result);
+                self.report_bgsave(saved_changes);
+            }
             UpdatePurpose::RetryDirSync => {
                 if self.persistence.aof.apply_update(&self.bio, &self.config, result).is_ok() {
                     self.on_aof_io_success();

@@ -88,9 +88,12 @@ impl GroupFile {
             }
         };
         let loaded = match persistence.aof.complete_file() {
-            Some(path) => [aof_identity(path, true), aof_identity(path, false)],
-            None if config.appendonly => [None, None],
-            None => [snapshot_identity(&config.snapshot_path()), None],
+            Some(_) => {
+                let files = persistence.aof.final_incr_files();
+                files.iter().flat_map(|path| [aof_identity(path, true), aof_identity(path, false)]).collect()
+            }
+            None if config.appendonly => Vec::new(),
+            None => vec![snapshot_identity(&config.snapshot_path())],
         };
         self.saved_data = value(&text, "data ").map(str::to_owned);
         let names_loaded_file = self.saved_data.is_some() && loaded.contains(&self.saved_data);

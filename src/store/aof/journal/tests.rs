@@ -94,7 +94,7 @@ impl Disk {
         let (name, file) = match op {
             FileOp::RenameBase(name) => (&name[..], self.base.take()),
             FileOp::RenameIncr(name) => (&name[..], self.names().remove(temp_incr_name(NAME).as_bytes())),
-            FileOp::WriteManifest(text) => (MANIFEST, Some(self.add(text.clone()))),
+            FileOp::WriteManifest(text) | FileOp::UnlistObsolete(text) => (MANIFEST, Some(self.add(text.clone()))),
             FileOp::SyncDir => {
                 self.dirs[self.current_dir].synced = self.names().clone();
                 self.previous_dir = None;
