@@ -64,6 +64,8 @@ pub(super) struct GroupState {
     is_leading: bool,
     is_resuming: bool,
     awaits_disk: bool,
+    /// The last tick at which the group file was durable.
+    durable_at: Option<Millis>,
     is_committed: bool,
     accepts_writes: bool,
     /// A master of another shard has claimed slots of this master, with a higher config epoch.
@@ -181,6 +183,9 @@ impl Cluster {
     pub(super) fn tick_group(&mut self) {
         if self.settings.has_ack_group {
             self.group.has_ticked = true;
+            if !self.group.awaits_disk {
+                self.group.durable_at = Some(self.stall_detector.last_tick);
+            }
         } else {
             self.group = GroupState::default();
         }
@@ -194,6 +199,12 @@ impl Cluster {
     /// Returns true for a master that waits for a term, although the nodes that answer cannot elect a master.
     pub fn is_group_election_blocked(&self) -> bool {
         self.awaits_term() && self.group.election.problem().is_some()
+    }
+
+    /// Returns true if this master cannot commit, because its group file has waited for longer than two slow writes.
+    pub(super) fn is_group_file_overdue(&self, facts: &Facts) -> bool {
+        let is_late = self.group.durable_at.is_some_and(|at| facts.now.since(at) > 2 * self.sync_limit_ms());
+        self.group.awaits_disk && is_late && !self.group.is_committed && self.nodes.me().is_master()
     }
 
     /// Returns true while this master loads writes that none of its replicas has received.

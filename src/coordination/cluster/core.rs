@@ -26,7 +26,7 @@ use super::restart_check::RestartCheck;
 use super::slot_migration::Migrations;
 use super::storage::Storage;
 use super::voters::{Policy, Voters};
-use super::wire::{Body, Message};
+use super::wire::{Body, Message, ReconfigMsg};
 
 /// The current time and server state, which the server passes to the cluster state machine with every input.
 #[derive(Clone, Copy, Debug)]
@@ -358,8 +358,11 @@ impl Cluster {
         let Some(sender) = sender.filter(|sender| *sender != MYSELF) else { return };
         if matches!(message.body, Body::VoteRequest | Body::ManualFailover) {
             self.nodes[sender].failover_requested_at = Some(facts.now);
+            self.nodes[sender].has_unforced_request = message.body == Body::VoteRequest && !message.is_forced;
         }
-        if let (Body::VoteRequest | Body::Voters(_), Some(header)) = (&message.body, message.lease_header) {
+        if let (Body::VoteRequest | Body::Voters(ReconfigMsg::Prepare(_)), Some(header)) =
+            (&message.body, message.lease_header)
+        {
             self.nodes[sender].consent_request_time = header.request_time;
         }
         match &message.body {
@@ -504,6 +507,7 @@ impl Cluster {
 
     /// Prepares for a clean shutdown.
     pub fn shut_down(&mut self, facts: &Facts) {
+        self.cancel_takeover_at_exit(facts);
         self.record_final_data_state(facts);
         self.resign(facts);
         if !self.storage.is_idle() {

@@ -402,6 +402,7 @@ impl Cluster {
     pub(super) fn is_bus_suspended(&self, facts: &Facts) -> bool {
         self.must_appear_failed()
             || self.storage.is_overdue()
+            || self.is_group_file_overdue(facts)
             || facts.is_loading && self.nodes.me().is_master() && self.has_replicas() && !self.is_resuming_alone()
     }
 

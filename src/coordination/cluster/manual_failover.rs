@@ -156,6 +156,7 @@ impl Cluster {
         );
         if follows_exit && self.nodes.me().master == Some(peer) {
             self.log(Level::Notice, "The master is running again. Cancelling the failover that it requested at exit.");
+            self.cancel_claim();
             self.reset_manual_failover(facts);
             self.end_election();
         }
@@ -268,8 +269,10 @@ impl Cluster {
 
     /// Returns true if `replica` is still repeating its vote request. Slow disks can make it win after the timeout.
     pub(super) fn requests_votes(&self, facts: &Facts, replica: Peer) -> bool {
-        let requested_at = self.nodes.get(replica).and_then(|node| node.failover_requested_at);
-        requested_at.is_some_and(|at| facts.now.since(at) <= FORCED_VOTE_GAP_MS)
+        let Some(node) = self.nodes.get(replica) else { return false };
+        // A manual failover sends unforced requests only while it waits for a disk, so its claim will probably follow.
+        let limit = if node.has_unforced_request { TIMEOUT_MS } else { FORCED_VOTE_GAP_MS };
+        node.failover_requested_at.is_some_and(|at| facts.now.since(at) <= limit)
     }
 
     pub(super) fn reset_manual_failover(&mut self, facts: &Facts) {

@@ -185,6 +185,8 @@ pub struct Node {
     pub(crate) failover_vote: Option<(Millis, Peer)>,
     /// When this node last asked the local node for a vote, or to pause its writes for a manual failover.
     pub(crate) failover_requested_at: Option<Millis>,
+    /// That request was a vote request without the forced flag.
+    pub(super) has_unforced_request: bool,
     pub offset: u64,
     /// Since when the node has been a master with slots but no working replica.
     pub(crate) orphaned_at: Option<Millis>,
@@ -256,6 +258,7 @@ impl Node {
             answered_at: None,
             failover_vote: None,
             failover_requested_at: None,
+            has_unforced_request: false,
             offset: 0,
             orphaned_at: None,
             reports: Vec::new(),

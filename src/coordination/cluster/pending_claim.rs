@@ -51,6 +51,17 @@ impl Cluster {
         }
     }
 
+    /// Leaves the shard to its other nodes, if one of them runs. They could not replace a master that has exited before
+    /// they have synchronized with it.
+    pub(super) fn cancel_takeover_at_exit(&mut self, facts: &Facts) {
+        let Some(master) = self.nodes.me().master else { return };
+        let has_other_candidate =
+            self.nodes.replicas_of(master).any(|(peer, node)| peer != MYSELF && self.is_candidate(facts, peer, node));
+        if has_other_candidate || self.is_responsive(facts, master) {
+            self.cancel_claim();
+        }
+    }
+
     /// Repeats the winner's vote request, so that the voters and a paused master keep waiting for its claim.
     pub(super) fn tick_pending_claim(&mut self, facts: &Facts) {
         if let Some(claim) = self.pending_claim.as_ref().filter(|claim| claim.is_elected) {

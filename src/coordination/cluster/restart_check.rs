@@ -24,6 +24,8 @@ const DISCOVERY_MS: i64 = 2_000;
 const CHOICE_MS: i64 = 500;
 /// How long a restarted master waits for the chosen replica to win its election.
 const ELECTION_MS: i64 = 3_000;
+/// That wait lasts up to this long while the replica keeps requesting votes, as it does on slow disks.
+const SLOW_ELECTION_MS: i64 = 15_000;
 /// How long a master's request that a replica take over is valid. The master repeats the request, and waits for the
 /// last one to expire before it accepts writes.
 pub(super) const REQUEST_MS: i64 = 1_000;
@@ -98,14 +100,14 @@ impl Cluster {
             self.log(Level::Warning, text);
             (restart.since, restart.successor) = (facts.now, Some(peer));
         }
+        let has_quorum = self.is_majority(|peer| self.is_responsive(facts, peer));
         let limit = match restart.successor {
             None => DISCOVERY_MS,
             Some(_) if must_appear_failed => ELECTION_MS + 2 * self.settings.node_timeout,
+            Some(peer) if has_quorum && self.requests_votes(facts, peer) => SLOW_ELECTION_MS,
             Some(_) => ELECTION_MS,
         };
-        let is_being_elected = restart.successor.is_some_and(|peer| self.requests_votes(facts, peer));
-        let extension = if is_being_elected { self.sync_limit_ms() } else { 0 };
-        if is_useless || facts.now.since(restart.since) > limit + extension || !self.nodes.me().owns_slots() {
+        if is_useless || facts.now.since(restart.since) > limit || !self.nodes.me().owns_slots() {
             return self.keep_loaded_data(facts, restart.offset);
         }
         self.restart_check = Some(restart);

@@ -222,7 +222,16 @@ impl Cluster {
         match reconfig {
             ReconfigMsg::Prepare(failing) => self.on_prepare(facts, sender, message, failing),
             ReconfigMsg::Promise(state) => self.on_promise(facts, sender, message, state),
-            ReconfigMsg::Accept(config, state) => self.on_accept(facts, sender, config, state),
+            ReconfigMsg::Accept(config, state) => {
+                self.on_accept(facts, sender, config, state);
+                // The first copies may only answer messages that this node sent with its old version. They are no new
+                // request, and a proposer of Redstart 0.4.0 would take the echo of their time as a refusal.
+                let is_repeated =
+                    self.voters.stored_at.is_some_and(|at| facts.now.since(at) > self.settings.node_timeout / 4);
+                if let Some(header) = message.lease_header.filter(|_| is_repeated) {
+                    self.nodes[sender].consent_request_time = header.request_time;
+                }
+            }
             ReconfigMsg::Accepted(version) => self.on_accepted(facts, sender, *version),
         }
     }

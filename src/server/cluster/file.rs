@@ -344,8 +344,8 @@ impl ConfigFile {
         }
         // Lock before renaming, so that the file is never unlocked under its final name.
         let lock = FlockGuard::acquire(temp_path, LockMode::Exclusive).ok();
-        // Keep the previous version as a backup, in case the new one gets damaged.
-        if self.is_good {
+        // Keep the previous version as a backup, in case the new one gets damaged. During a sync, it is not durable yet.
+        if self.is_good && !self.is_syncing() {
             let copy = backup_path(&self.path);
             let _ = std::fs::remove_file(&copy);
             let _ = std::fs::hard_link(&self.path, &copy);

@@ -413,6 +413,20 @@ fn new_master_acknowledges_writes_only_when_its_term_is_durable() {
     }
 }
 
+#[test]
+#[ignore = "slow"]
+fn master_whose_group_file_hangs_is_replaced() {
+    let mut shards = cluster(3, 1, None);
+    let (master, _) = shard(&shards);
+    shards.world.disk_ms = 1_000_000;
+    shards.world.fast_disks = (0..9).filter(|node| *node != master).collect();
+    shards
+        .world
+        .apply(master, |core, facts| core.delete_slots(facts, &[tracked_slot(TRACKED)].into_iter().collect()))
+        .unwrap();
+    shards.until("another master", RECOVERY_MS, |it| it.owner(0).is_some_and(|owner| owner != master));
+}
+
 /// What the restarts of one episode may lose.
 #[derive(Clone, Copy, PartialEq)]
 enum Damage {

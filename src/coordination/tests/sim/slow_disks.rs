@@ -133,6 +133,58 @@ fn master_that_dies_during_a_change_of_the_voters_is_replaced() {
     }
 }
 
+fn has_pending_claim(world: &World, node: usize) -> bool {
+    world.nodes[node].core.pending_epoch().is_some()
+}
+
+#[test]
+fn winner_that_is_stopped_before_its_claim_leaves_the_shard_to_its_master() {
+    let mut world = cluster((2, 4), 1);
+    world.disk_ms = 2_000;
+    world.fail_over(2, FailoverMode::Default).unwrap();
+    world.until("the replica wins", NODE_TIMEOUT, |w| has_pending_claim(w, 2));
+    world.stop(2);
+    world.until("the master resumes", 5 * NODE_TIMEOUT, |w| w.writes(0));
+}
+
+#[test]
+fn paused_master_waits_for_a_claim_that_arrives_late() {
+    let mut world = cluster((3, 6), 1);
+    world.disk_ms = MAX_SYNC_MS;
+    world.fail_over(3, FailoverMode::Default).unwrap();
+    world.run(5_800);
+    assert!(has_pending_claim(&world, 3));
+    world.pause(3, 2_000);
+    world.until("a master accepts writes", NODE_TIMEOUT, |w| w.writes(0) || w.writes(3));
+    assert!(!world.writes(0));
+}
+
+#[test]
+fn master_that_returns_after_its_exit_cancels_the_pending_claim() {
+    let mut world = cluster((3, 6), 1);
+    world.disk_ms = MAX_SYNC_MS;
+    world.stop(0);
+    world.apply(3, |core, facts| core.replace_exited_master(facts)).unwrap();
+    world.until("the replica wins", NODE_TIMEOUT, |w| has_pending_claim(w, 3));
+    world.start(0);
+    world.finish_loading(0);
+    world.until("the master accepts writes", NODE_TIMEOUT, |w| w.writes(0));
+    serve_for(&mut world, 2 * NODE_TIMEOUT);
+}
+
+#[test]
+#[ignore = "slow"]
+fn master_that_restarts_empty_is_replaced_before_it_serves() {
+    for seed in seeds(20) {
+        let (masters, nodes) = SHAPES[seed as usize % SHAPES.len()];
+        let mut world = slow_cluster((masters, nodes), seed);
+        world.nodes[0].offset = 0;
+        world.restart(0);
+        world.until("the shard accepts writes", 4 * NODE_TIMEOUT, |w| writers(w).len() == masters);
+        world.until("the master is a replica", 0, |w| !w.writes(0));
+    }
+}
+
 #[test]
 fn tie_breaker_whose_disk_hangs_is_replaced() {
     let mut world = cluster((2, 4), 1);

@@ -69,6 +69,9 @@ impl World {
         self.write_disk(number);
         let node = &mut self.nodes[number];
         node.paused_until = node.paused_until.max(self.now) + ms;
+        node.syncs.running = None;
+        let facts = self.facts(number);
+        self.nodes[number].core.on_synced(&facts);
     }
 
     /// Makes the node's current state durable.
