@@ -344,10 +344,8 @@ impl<F> Journal<F> {
     }
 
     /// Records that the background thread has fsynced a closed INCR file or the current one up to `upto`.
+    /// That thread works in order, so this covers all earlier files. Their failures must be reported first.
     pub fn on_background_synced(&mut self, upto: AofOffset) {
-        if self.current.as_ref().is_some_and(|incr| upto.0 > incr.start) {
-            return self.on_synced(upto);
-        }
         self.synced = self.synced.max(upto.0);
         self.advance_synced();
     }

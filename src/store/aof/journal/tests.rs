@@ -306,6 +306,20 @@ impl Simulation {
         }
     }
 
+    /// Lets the background thread fsync the closed files and the current one. It reports only its last success.
+    fn sync_in_background(&mut self) {
+        let current = self.journal.current_incr().filter(|_| !self.journal.has_previous_tail());
+        self.disk.closing.extend(current.map(|file| (*file, self.journal.written_offset())));
+        let mut synced = AofOffset(0);
+        for (file, upto) in std::mem::take(&mut self.disk.closing) {
+            match self.disk.sync(file) {
+                Ok(()) => synced = upto,
+                Err(_) => drop(self.journal.on_sync_failed(upto)),
+            }
+        }
+        self.journal.on_background_synced(synced);
+    }
+
     fn sync_closed(&mut self) {
         if self.disk.closing.is_empty() {
             return;
@@ -426,7 +440,8 @@ impl Simulation {
             0..40 => self.change(),
             40..65 => self.flush(),
             65..75 => self.sync(),
-            75..80 => self.sync_closed(),
+            75..78 => self.sync_closed(),
+            78..80 => self.sync_in_background(),
             80..86 => self.begin_rewrite(),
             86..92 => self.end_rewrite(),
             92..94 => self.switch(),
@@ -450,6 +465,19 @@ impl Simulation {
             assert!(sure <= self.memory.len() && found[..sure] == self.memory[..sure], "{context}: {found:?}");
         }
     }
+}
+
+#[test]
+fn background_fsync_of_the_current_file_covers_the_closed_files() {
+    let mut sim = Simulation::new(0);
+    sim.journal.open(sim.disk.create(b"first").unwrap());
+    sim.change();
+    sim.begin_rewrite();
+    sim.finish_update();
+    sim.change();
+    sim.flush();
+    sim.sync_in_background();
+    assert!(sim.journal.is_durable(sim.journal.end_offset()));
 }
 
 #[test]
