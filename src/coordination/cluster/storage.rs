@@ -5,7 +5,7 @@
 //!
 //! Invariant: a vote, promise or acceptance is sent only when the state that records it is durable.
 //!
-//! Counterpart in C Redis: `CLUSTER_TODO_FSYNC_CONFIG`, which blocks the event loop.
+//! Counterpart in C Redis: the fsync in `clusterBeforeSleep`, which blocks the event loop.
 
 use redstart_base::millis::Millis;
 
