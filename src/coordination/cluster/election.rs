@@ -15,7 +15,7 @@ use redstart_base::millis::Millis;
 use redstart_base::slots::SlotSet;
 
 use super::core::{Action, Cluster, Facts, Level, To};
-use super::epoch::Ballot;
+use super::epoch::{Ballot, RequestStatus};
 use super::nodes::{MYSELF, Node, Peer};
 use super::wire::{Body, Message};
 
@@ -171,9 +171,16 @@ impl Cluster {
     fn request_votes(&mut self, facts: &Facts, is_manual: bool) {
         // Retry in a new epoch, because each master votes once per epoch and another shard's election may have used
         // this one. The masters also refuse an epoch that has been overtaken.
-        let is_open =
-            |ballot: &Ballot| ballot.epoch == self.current_epoch && facts.now.since(ballot.opened_at) < EPOCH_MS;
-        if !self.election.ballot.as_ref().is_some_and(is_open) {
+        let latest = self.election.ballot.as_ref().filter(|ballot| ballot.epoch == self.current_epoch);
+        let is_open = match latest.zip(self.election.requested_at) {
+            None => false,
+            Some((ballot, _)) if facts.now.since(ballot.opened_at) < EPOCH_MS => true,
+            Some((_, requested_at)) => match self.request_status(facts, requested_at) {
+                RequestStatus::Unknown => return,
+                status => status == RequestStatus::AwaitsDisk,
+            },
+        };
+        if !is_open {
             let mut ballot = self.open_ballot(facts, 1);
             // Earlier votes remain valid, because a master does not vote twice on one shard within a short time.
             match self.election.ballot.take() {

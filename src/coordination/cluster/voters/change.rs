@@ -55,6 +55,7 @@ pub(super) struct Change {
 impl Cluster {
     /// Continues the current change of the voter configuration, or starts one if needed. Called once per tick.
     pub(super) fn tick_voter_config(&mut self, facts: &Facts) {
+        self.commit_if_accepted(facts);
         if let Some(change) = &self.voters.change {
             if facts.now < change.ends || self.awaits_disks(facts, change) {
                 return self.continue_change(facts);
@@ -68,12 +69,11 @@ impl Cluster {
         if self.is_bus_suspended(facts) || self.is_awaiting_voter_config() || !self.is_proposer(facts) {
             return;
         }
-        if !self.voters.config.version.is_committed && !self.rule_disabled(Rule::PendingChangeFinishesFirst) {
-            // The joint configuration can elect a replica too, and a new version would delay that election.
-            if !(self.awaits_failover(facts) && self.has_quorum_same_config(facts)) {
-                self.begin_change(facts, self.voters.config.clone());
-            }
+        if self.would_delay_election(facts) {
             return;
+        }
+        if !self.voters.config.version.is_committed && !self.rule_disabled(Rule::PendingChangeFinishesFirst) {
+            return self.begin_change(facts, self.voters.config.clone());
         }
         let wanted = self.propose_config(facts);
         self.voters.outdated_since = wanted.as_ref().map(|_| self.voters.outdated_since.unwrap_or(facts.now));
@@ -81,6 +81,17 @@ impl Cluster {
         if wanted.is_urgent || facts.now.since(since) >= DEBOUNCE_MS {
             self.begin_change(facts, wanted.config);
         }
+    }
+
+    /// Returns true if an automatic change must wait for a failover. A joint configuration can elect a replica too, and
+    /// each new version would restart that election.
+    fn would_delay_election(&self, facts: &Facts) -> bool {
+        let is_requested = self.voters.change.as_ref().is_some_and(|change| change.wanted.is_pinned);
+        let is_automatic = self.settings.voters == Policy::Auto && !is_requested;
+        // Voters with different versions cannot elect anybody, and only a change makes them agree.
+        let needs_change =
+            || self.is_majority(|peer| self.is_responsive(facts, peer)) && !self.has_quorum_same_config(facts);
+        is_automatic && self.has_voter_config() && self.awaits_failover(facts) && !needs_change()
     }
 
     /// Returns true if the change waits for this node's promise, or a quorum's acceptance, to become durable.
@@ -258,7 +269,7 @@ impl Cluster {
         if !self.is_ballot_current(&change.ballot) || !(has_majority || self.rule_disabled(Rule::ChangeNeedsElection)) {
             return;
         }
-        if !self.storage.is_durable(change.promise) {
+        if !self.storage.is_durable(change.promise) || self.would_delay_election(facts) {
             return;
         }
         if self.last_vote_epoch != epoch {
@@ -311,7 +322,7 @@ impl Cluster {
         let is_accepted = self.is_quorum_of(record, stored, |peer| self.agrees_implicitly(facts, peer));
         let is_stored =
             self.voters.config.version == record.version && self.storage.is_durable(self.voters.config_sequence);
-        if !is_stored || !is_accepted {
+        if !is_stored || !is_accepted || self.would_delay_election(facts) {
             return;
         }
         let (committed, state) = (record.committed(), state.clone());

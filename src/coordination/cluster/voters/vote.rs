@@ -17,7 +17,7 @@ use crate::cluster::NodeId;
 use crate::cluster::core::{Cluster, Facts, Level};
 use crate::cluster::election::FORCED_VOTE_GAP_MS;
 use crate::cluster::epoch::{Ballot, RequestStatus};
-use crate::cluster::nodes::{MYSELF, Peer};
+use crate::cluster::nodes::{MYSELF, Node, Peer};
 use crate::cluster::storage::Answer;
 use crate::cluster::wire::{Body, LeaseHeader, Message};
 
@@ -83,12 +83,13 @@ impl Cluster {
         }
         let limit = self.settings.node_timeout;
         let is_recent = |at: Option<Millis>| at.is_some_and(|at| facts.now.since(at) <= limit);
+        // An election that cannot succeed would only interrupt the change that gives the voters the same version.
+        let may_vote =
+            |node: &Node| is_recent(node.data_received) && node.lease_header.is_some_and(|it| self.has_own_version(it));
         if self.is_awaiting_voter_config()
             || shard != MYSELF && !is_manual && self.would_lose_group_election()
             || !is_manual && self.voters.candidate.blocked_at.is_some_and(|at| facts.now.since(at) < ELIGIBLE_DELAY_MS)
-            || !self.is_majority(|peer| {
-                self.is_valid_voter(peer) && (peer == MYSELF || is_recent(self.nodes[peer].data_received))
-            })
+            || !self.is_majority(|peer| self.is_valid_voter(peer) && (peer == MYSELF || may_vote(&self.nodes[peer])))
         {
             return;
         }
@@ -252,11 +253,12 @@ impl Cluster {
         self.nodes[candidate].grant_given = Some(Grant { at: facts.now, request_time, slots: slots.clone() });
     }
 
+    fn has_own_version(&self, header: LeaseHeader) -> bool {
+        header.config_version == self.voters.config.version || self.rule_disabled(Rule::VoteForSameConfig)
+    }
+
     fn config_vote_refusal(&self, facts: &Facts, candidate: Peer, message: &Message) -> Option<&'static str> {
-        let differs = |header: LeaseHeader| {
-            header.config_version != self.voters.config.version && !self.rule_disabled(Rule::VoteForSameConfig)
-        };
-        if self.is_awaiting_voter_config() || message.lease_header.is_none_or(differs) {
+        if self.is_awaiting_voter_config() || !message.lease_header.is_some_and(|it| self.has_own_version(it)) {
             return Some("the candidate and this node do not have the same voter set yet");
         }
         let slots = &message.slots;

@@ -109,10 +109,12 @@ fn manual_failover_completes_and_loses_no_write() {
         let shape = SHAPES[seed as usize % SHAPES.len()];
         let (mut world, replica) = (slow_cluster(shape, seed), shape.0);
         world.fail_over(replica, FailoverMode::Default).unwrap();
+        let epoch = world.nodes[replica].core.current_epoch();
         world.until("the master pauses", 100, |w| !w.writes(0));
         let limit = election_ms(&world);
         serve_until(&mut world, "the replica takes over", limit, |w| w.writes(replica) || w.writes(0));
         world.until("the master has not resumed", 0, |w| !w.writes(0));
+        assert_eq!(world.nodes[replica].core.nodes().me().config_epoch, epoch + 1, "each further epoch costs an fsync");
         serve_for(&mut world, 6 * NODE_TIMEOUT);
     }
 }
@@ -120,15 +122,15 @@ fn manual_failover_completes_and_loses_no_write() {
 #[test]
 #[ignore = "slow"]
 fn master_that_dies_during_a_change_of_the_voters_is_replaced() {
-    // With the last seed, the first winner needs the grants of a voter whose vote still waits for the disk.
-    for seed in seeds(20).chain([166]) {
+    // With the last seeds, the first winner needs the grants of a voter whose answer still waits for the disk.
+    for seed in seeds(20).chain([104, 166]) {
         let mut world = slow_cluster((2, 4), seed);
         world.fail_over(2, FailoverMode::Default).unwrap();
         world.until("the replica takes over", election_ms(&world), |w| w.writes(2));
         let wait = 100 + world.rng.below(2 * world.disk_ms as u64) as i64;
         world.run(wait);
         world.kill(1);
-        let limit = NODE_TIMEOUT + election_ms(&world) + 2 * world.disk_ms;
+        let limit = NODE_TIMEOUT + election_ms(&world) + world.disk_ms / 2;
         serve_until(&mut world, "the other replica takes over", limit, |w| w.writes(3));
     }
 }
@@ -198,9 +200,11 @@ fn tie_breaker_whose_disk_hangs_is_replaced() {
 #[test]
 #[ignore = "slow"]
 fn cluster_recovers_from_crashes_and_power_failures_during_syncs() {
-    // With the last seed, voters with different configurations could both propose.
-    for seed in seeds(30).chain([174]) {
+    // With the last seeds, voters with different configurations could keep interrupting each other.
+    for seed in seeds(30).chain([162, 174]) {
         let (masters, nodes) = SHAPES[seed as usize % SHAPES.len()];
+        // Only the voters guarantee a single writer across restarts and partitions.
+        let masters = masters.min(2);
         let mut world = slow_cluster((masters, nodes), seed);
         for _ in 0..6 {
             let isolated = world.rng.index(nodes);
@@ -217,10 +221,6 @@ fn cluster_recovers_from_crashes_and_power_failures_during_syncs() {
                 world.start(node);
             }
             world.cuts.clear();
-            // Without voters, a winner that is cut off before its announcement can later overlap with the old master.
-            if masters == 3 {
-                world.run(3 * NODE_TIMEOUT);
-            }
             let wait = world.rng.below(4 * NODE_TIMEOUT as u64) as i64;
             world.run(wait);
         }
