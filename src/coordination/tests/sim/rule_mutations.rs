@@ -474,8 +474,12 @@ const MUTATIONS: &[Mutation] = &[
             w.delay(&all, &[S2], accept);
             w.cut(M1, &[M2, R2, S1]);
             w.choose_voters(M2, &[M2, R2, S1]);
-            w.when("both vote", |w| w.has_voted(M2) && w.has_voted(R2));
+            // S1 stands only when a quorum has the joint configuration. M1 keeps the lease that S2 has granted before.
+            w.run(w.timeout() + 20);
+            w.delay(&[S2], &[M2], |message| matches!(message.body, Body::Voters(ReconfigMsg::Accepted(_))));
             w.release_held(S2);
+            w.when("both vote", |w| w.has_voted(M2) && w.has_voted(R2));
+            w.release_held(M2);
             w.run(TIMEOUT);
         },
         expected_violation: TWO_WRITERS,
