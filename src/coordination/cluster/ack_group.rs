@@ -202,7 +202,7 @@ impl Cluster {
     }
 
     /// Returns true if this master cannot commit, because its group file has waited for longer than two slow writes.
-    pub(super) fn is_group_file_overdue(&self, facts: &Facts) -> bool {
+    pub(super) fn has_group_file_timed_out(&self, facts: &Facts) -> bool {
         let is_late = self.group.durable_at.is_some_and(|at| facts.now.since(at) > 2 * self.sync_limit_ms());
         self.group.awaits_disk && is_late && !self.group.is_committed && self.nodes.me().is_master()
     }

@@ -401,8 +401,8 @@ impl Cluster {
     /// A master does so while it loads its data, as in Redis, unless it has continued without its group.
     pub(super) fn is_bus_suspended(&self, facts: &Facts) -> bool {
         self.must_appear_failed()
-            || self.storage.is_overdue()
-            || self.is_group_file_overdue(facts)
+            || self.storage.has_timed_out()
+            || self.has_group_file_timed_out(facts)
             || facts.is_loading && self.nodes.me().is_master() && self.has_replicas() && !self.is_resuming_alone()
     }
 

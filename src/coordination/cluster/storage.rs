@@ -37,7 +37,7 @@ struct RunningSync {
     sequence: Sequence,
     epoch: u64,
     since: Millis,
-    is_overdue: bool,
+    has_timed_out: bool,
 }
 
 /// A vote, promise or acceptance.
@@ -69,13 +69,13 @@ impl Storage {
     pub fn begin_sync(&mut self, epoch: u64, now: Millis) -> bool {
         let is_due = self.running.is_none() && !self.is_idle();
         if is_due {
-            self.running = Some(RunningSync { sequence: self.newest, epoch, since: now, is_overdue: false });
+            self.running = Some(RunningSync { sequence: self.newest, epoch, since: now, has_timed_out: false });
         }
         is_due
     }
 
-    pub fn is_overdue(&self) -> bool {
-        self.running.as_ref().is_some_and(|sync| sync.is_overdue)
+    pub fn has_timed_out(&self) -> bool {
+        self.running.as_ref().is_some_and(|sync| sync.has_timed_out)
     }
 
     /// Returns the answers to this node that wait for the disk.
@@ -90,7 +90,7 @@ impl Cluster {
         let Some(sync) = self.storage.running.take() else { return };
         self.storage.durable = sync.sequence;
         self.storage.durable_epoch = sync.epoch;
-        if sync.is_overdue {
+        if sync.has_timed_out {
             self.log(Level::Notice, "The fsync of the cluster state has completed.");
         }
         for (sequence, answer) in std::mem::take(&mut self.storage.answers) {
@@ -139,10 +139,10 @@ impl Cluster {
     pub(super) fn check_sync_timeout(&mut self, facts: &Facts) {
         let limit = self.sync_limit_ms();
         if let Some(sync) = &mut self.storage.running
-            && !sync.is_overdue
+            && !sync.has_timed_out
             && facts.now.since(sync.since) > limit
         {
-            sync.is_overdue = true;
+            sync.has_timed_out = true;
             let text = format!(
                 "The fsync of the cluster state has taken more than {limit} ms. This node sends no cluster bus messages \
                  until it completes."
