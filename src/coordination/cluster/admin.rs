@@ -8,13 +8,13 @@
 //! Counterpart in C Redis: the second half of `clusterCommand`, `clusterReset`,
 //! `clusterBumpConfigEpochWithoutConsensus`.
 
-use super::storage::Storage;
 use redstart_base::ids::RunId;
 use redstart_base::slots::{Slot, SlotSet};
 
 use super::NodeId;
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{Address, Flags, MYSELF, Node, Peer};
+use super::storage::Storage;
 use super::voters::Voters;
 use super::wire::Body;
 

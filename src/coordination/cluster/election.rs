@@ -10,13 +10,13 @@
 //! Counterpart in C Redis: `clusterHandleSlaveFailover`, `clusterSendFailoverAuthIfNeeded`,
 //! `clusterFailoverReplaceYourMaster`.
 
-use super::storage::Answer;
 use redstart_base::millis::Millis;
 use redstart_base::slots::SlotSet;
 
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::epoch::{Ballot, RequestStatus};
 use super::nodes::{MYSELF, Node, Peer};
+use super::storage::Answer;
 use super::wire::{Body, Message};
 
 /// The delay between learning that the master has failed and the first vote request. It lets the FAIL message reach the

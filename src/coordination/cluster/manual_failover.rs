@@ -11,10 +11,10 @@
 //! master            pauses writes ─> Ping (paused, offset N)                      ─> becomes a replica
 //! ```
 
-use super::election::FORCED_VOTE_GAP_MS;
 use redstart_base::millis::Millis;
 
 use super::core::{Action, Cluster, Facts, Level, To};
+use super::election::FORCED_VOTE_GAP_MS;
 use super::nodes::{MYSELF, Peer};
 use super::restart_check::REQUEST_MS;
 use super::wire::{Body, Message};

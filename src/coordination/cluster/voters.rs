@@ -21,7 +21,6 @@ mod vote;
 
 use std::collections::BTreeSet;
 
-use super::storage::Sequence;
 use redstart_base::millis::Millis;
 use redstart_base::rng::Rng;
 use redstart_base::slots::SlotSet;
@@ -29,6 +28,7 @@ use redstart_base::slots::SlotSet;
 use super::NodeId;
 use super::core::{Cluster, Facts, To};
 use super::nodes::{MYSELF, Peer};
+use super::storage::Sequence;
 use super::wire::{Body, LeaseHeader, Message, ReconfigMsg};
 
 pub use config::{ConfigVersion, Policy, VoterConfig, VoterId};

@@ -9,7 +9,6 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::cluster::save::SaveMode;
 use redstart_base::errors::reason;
 use redstart_coordination::cluster::core::Level;
 use redstart_coordination::cluster::wire::Body;
@@ -18,6 +17,7 @@ use redstart_os::net::Listener;
 use redstart_store::config::{Config, MasterAddr};
 
 use crate::cluster::keys::slots_to_keep;
+use crate::cluster::save::SaveMode;
 use crate::cluster::{ClusterNode, Incoming, slot_migration};
 use crate::exec::execution_unit::Deferred;
 use crate::exec::pause::{PausePurpose, PauseScope};

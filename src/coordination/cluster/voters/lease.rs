@@ -5,12 +5,12 @@
 //! Invariants: the master measures a lease from when it sent the request, and the voter measures its grant from when it
 //! replied. A voter grants no lease for slots on which it has voted in a newer epoch.
 
-use crate::cluster::storage::Answer;
 use redstart_base::millis::Millis;
 
 use super::{Grant, Rule};
 use crate::cluster::core::{Cluster, Facts};
 use crate::cluster::nodes::{MYSELF, Peer};
+use crate::cluster::storage::Answer;
 use crate::cluster::wire::{Body, LeaseHeader, Message};
 
 impl Cluster {
