@@ -24,7 +24,7 @@ const DISCOVERY_MS: i64 = 2_000;
 const CHOICE_MS: i64 = 500;
 /// How long a restarted master waits for the chosen replica to win its election.
 const ELECTION_MS: i64 = 3_000;
-/// That wait lasts up to this long while the replica keeps requesting votes, as it does on slow disks.
+/// That wait lasts up to this long while the election waits for a disk.
 const SLOW_ELECTION_MS: i64 = 15_000;
 /// How long a master's request that a replica take over is valid. The master repeats the request, and waits for the
 /// last one to expire before it accepts writes.
@@ -39,6 +39,8 @@ pub struct RestartCheck {
     /// False until the first tick. The rest of the startup, with its fsyncs, must not shorten the wait.
     has_begun: bool,
     successor: Option<Peer>,
+    /// The current epoch halfway through the usual wait for the election.
+    epoch: u64,
 }
 
 impl Cluster {
@@ -54,7 +56,7 @@ impl Cluster {
     }
 
     pub(super) fn begin_restart_check(&mut self, now: Millis, offset: u64) {
-        self.restart_check = Some(RestartCheck { offset, since: now, has_begun: false, successor: None });
+        self.restart_check = Some(RestartCheck { offset, since: now, has_begun: false, successor: None, epoch: 0 });
     }
 
     /// Returns true if the replica chosen to take over runs Redstart 0.1.0 (protocol revision 1). Such a replica takes
@@ -100,11 +102,18 @@ impl Cluster {
             self.log(Level::Warning, text);
             (restart.since, restart.successor) = (facts.now, Some(peer));
         }
-        let has_quorum = self.is_majority(|peer| self.is_responsive(facts, peer));
+        // An election that fails keeps taking new epochs, whereas one that waits for a disk does not.
+        if facts.now.since(restart.since) < ELECTION_MS / 2 {
+            restart.epoch = self.current_epoch;
+        }
+        let awaits_disk = |peer: Peer| {
+            let is_slow = restart.epoch == self.current_epoch || !self.storage.is_idle();
+            self.requests_votes(facts, peer) && (is_slow || self.nodes[peer].has_unforced_request)
+        };
         let limit = match restart.successor {
             None => DISCOVERY_MS,
             Some(_) if must_appear_failed => ELECTION_MS + 2 * self.settings.node_timeout,
-            Some(peer) if has_quorum && self.requests_votes(facts, peer) => SLOW_ELECTION_MS,
+            Some(peer) if awaits_disk(peer) => SLOW_ELECTION_MS,
             Some(_) => ELECTION_MS,
         };
         if is_useless || facts.now.since(restart.since) > limit || !self.nodes.me().owns_slots() {
