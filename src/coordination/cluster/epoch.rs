@@ -70,8 +70,12 @@ impl Cluster {
     /// the ping, or the time of the request while the voter's consent waits for the disk.
     pub(super) fn request_status(&mut self, facts: &Facts, requested_at: Millis) -> RequestStatus {
         let has_answered = |node: &Node| node.echoed_ping_sent.max(node.acked_ping_sent) > Some(requested_at);
-        let awaits_disk =
-            |node: &Node| has_answered(node) && node.echoed_ping_sent.is_some_and(|at| at <= requested_at);
+        // A node that was rolled back to Redis echoes nothing, so its last echo stays old.
+        let awaits_disk = |node: &Node| {
+            node.supports_extensions()
+                && has_answered(node)
+                && node.echoed_ping_sent.is_some_and(|at| at <= requested_at)
+        };
         if self.nodes.iter().any(|(peer, node)| awaits_disk(node) && self.is_voting_member(peer)) {
             return RequestStatus::AwaitsDisk;
         }
