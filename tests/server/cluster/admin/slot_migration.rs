@@ -511,11 +511,9 @@ fn source_keeps_moved_keys_if_the_new_owner_is_a_replica_that_missed_the_migrati
     cluster[3].kill();
     // The target must then raise its epoch, or no node would correct its replica's slot table.
     cluster[0].run("CLUSTER BUMPEPOCH");
-    let epoch = |index: usize| {
-        let info = cluster[index].run("CLUSTER INFO").text();
-        info.lines().find(|line| line.starts_with("cluster_current_epoch:")).unwrap().to_owned()
-    };
-    cluster.wait("the target knows the epoch", || epoch(0) == epoch(1));
+    let source = cluster[0].id();
+    let epoch = |index: usize| cluster[index].column_of(&source, 6);
+    cluster.wait("the target knows the source's config epoch", || epoch(0) == epoch(1));
     start(&cluster[0], &cluster[1]);
     [0, 1].into_iter().for_each(|index| wait_for_state(&cluster, index, "success"));
     let target = cluster[1].id();
