@@ -91,6 +91,16 @@ fn append_large(out: &mut Vec<u8>, bytes: &[u8]) {
     pieces(bytes, out.as_ptr_range().end).for_each(|piece| out.extend_from_slice(piece));
 }
 
+/// Like `copy_from_slice`, but avoids the slow path.
+#[inline(always)]
+pub fn overwrite(target: &mut [u8], bytes: &[u8]) {
+    if bytes.len() > PIECE && is_slow(bytes.as_ptr().addr(), target.as_ptr().addr()) {
+        target.chunks_mut(PIECE).zip(bytes.chunks(PIECE)).for_each(|(to, from)| to.copy_from_slice(from));
+    } else {
+        target.copy_from_slice(bytes);
+    }
+}
+
 /// Splits `bytes` into the pieces that are fastest to copy to `target`. Usually this is a single piece.
 #[inline]
 pub fn pieces(bytes: &[u8], target: *const u8) -> std::slice::Chunks<'_, u8> {
@@ -110,7 +120,7 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn append_copies_correctly_at_every_offset_and_length() {
+    fn append_and_overwrite_copy_correctly_at_every_offset_and_length() {
         let mut source = vec![0; 3 * PAGE];
         Rng::new(5).fill(&mut source);
         for len in [0, 1, PIECE, PIECE + 1, 2 * PIECE, 2 * PIECE + 7, 2 * PAGE] {
@@ -118,6 +128,8 @@ mod tests {
                 let mut out = b"$8192\r\n".to_vec();
                 append(&mut out, &source[from..from + len]);
                 assert_eq!(out.strip_prefix(b"$8192\r\n"), Some(&source[from..from + len]), "{len} from {from}");
+                overwrite(&mut out[..len], &source[from..from + len]);
+                assert_eq!(out[..len], source[from..from + len], "{len} from {from}");
             }
         }
     }

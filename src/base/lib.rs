@@ -36,6 +36,7 @@ pub mod rng;
 mod samples;
 pub mod segmented_map;
 pub mod shared_bytes;
+pub mod sliding_buffer;
 pub mod slots;
 pub mod text_file;
 pub mod units;

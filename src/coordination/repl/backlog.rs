@@ -2,54 +2,27 @@
 //!
 //! Keeps the last `repl-backlog-size` bytes for partial resyncs, plus everything that has not been sent to a connected
 //! replica yet. These bytes are stored and counted once: a replica has no output buffer of its own, only a [`Cursor`],
-//! and its pending data is written to the socket directly from the blocks.
+//! and its pending data is written to the socket directly from the backlog.
 //!
-//! Invariants: blocks are contiguous, and the last one ends at `offset()`. Only whole blocks are freed, from the front,
-//! and never one that a cursor still has to read. Memory use is therefore `repl-backlog-size`, plus at most one block,
-//! plus what the slowest replica retains.
+//! Invariants: the buffer starts at `first()`. It grows and shrinks by whole blocks, and keeps those that a cursor still
+//! has to read. Memory use is therefore `repl-backlog-size` in whole blocks, plus at most one block, plus what the
+//! slowest replica retains.
 //!
 //! Counterpart in C Redis: `replBacklog`, `replBufBlock` with their reference counts, `feedReplicationBuffer`,
 //! `incrementalTrimReplicationBacklog`, `copyReplicaOutputBuffer`.
 
-use std::collections::VecDeque;
-
 use redstart_base::copy;
+use redstart_base::sliding_buffer::SlidingBuffer;
 
-/// The minimum and maximum size of a backlog block. The minimum lets small commands share a block. The maximum keeps
-/// the backlog close to `repl-backlog-size`, because only whole blocks are freed.
-const BLOCK_MIN: u64 = 16 << 10;
-const BLOCK_MAX: u64 = 64 << 10;
+/// The number of bytes by which the buffer grows and shrinks.
+const BLOCK: u64 = 16 << 10;
 /// Smaller values of `repl-backlog-size` are rounded up to this.
 const SIZE_MIN: u64 = 16 << 10;
-/// The maximum number of backlog blocks that one call to `trim` frees, which takes some tens of microseconds. When a
-/// lagging replica disconnects, later calls free the rest.
-const TRIM_BLOCKS: usize = 256;
-/// The unused capacity, in blocks, that the block queue may keep without being shrunk.
-const SPARE_CAPACITY: usize = 64;
-const BLOCK_OVERHEAD: u64 = size_of::<Block>() as u64;
 
 /// Returns true for a PING or REPLCONF GETACK. Masters and replicas append each of them in a call of its own.
 #[inline]
 fn is_control_command(bytes: &[u8]) -> bool {
     bytes.eq_ignore_ascii_case(b"*1\r\n$4\r\nPING\r\n") || bytes.starts_with(b"*3\r\n$8\r\nREPLCONF\r\n")
-}
-
-#[derive(Debug)]
-struct Block {
-    /// The replication offset just before the block's first byte.
-    start: u64,
-    /// The data. It never grows beyond its initial capacity.
-    bytes: Vec<u8>,
-}
-
-impl Block {
-    fn end(&self) -> u64 {
-        self.start + self.bytes.len() as u64
-    }
-
-    fn capacity(&self) -> u64 {
-        self.bytes.capacity() as u64
-    }
 }
 
 /// A handle for one replica's read position in the backlog. The backlog stores the position itself. The handle is valid
@@ -81,8 +54,8 @@ pub struct Backlog {
     end: u64,
     /// The number of bytes at the end of the stream that belong to commands such as PING, which change no data.
     control_bytes: u64,
-    blocks: VecDeque<Block>,
-    /// The total capacity of all blocks.
+    buffer: Box<dyn SlidingBuffer>,
+    /// The length of `buffer`.
     allocated: u64,
     /// The replication offset up to which the stream has been sent to each replica, indexed by `Cursor`. `None` marks a
     /// free slot, which is reused.
@@ -90,16 +63,16 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Creates an inactive backlog. A server that has never had a replica stores nothing, and its offset does not
-    /// advance.
-    pub fn new(size: u64) -> Backlog {
+    /// Creates an inactive backlog in an empty buffer. A server that has never had a replica stores nothing, and its
+    /// offset does not advance.
+    pub fn new(size: u64, buffer: impl SlidingBuffer + 'static) -> Backlog {
         Backlog {
             active: false,
             size: size.max(SIZE_MIN),
             first: 0,
             end: 0,
             control_bytes: 0,
-            blocks: VecDeque::new(),
+            buffer: Box::new(buffer),
             allocated: 0,
             cursors: Vec::new(),
         }
@@ -109,8 +82,8 @@ impl Backlog {
     pub fn activate(&mut self) {
         self.active = true;
         // Allocate the first block now, so that the first write does not increase memory use and trigger eviction.
-        if self.blocks.is_empty() {
-            self.open_block(0);
+        if self.allocated == 0 {
+            self.open_block();
         }
     }
 
@@ -129,7 +102,7 @@ impl Backlog {
     /// replicas must have been detached.
     pub fn restart_at(&mut self, offset: u64) {
         assert!(self.cursors.iter().all(Option::is_none), "a replica still reads the backlog that is being discarded");
-        self.blocks.clear();
+        self.buffer.discard(self.allocated as usize);
         self.allocated = 0;
         self.first = offset;
         self.end = offset;
@@ -141,7 +114,6 @@ impl Backlog {
     pub fn rebase(&mut self, by: u64) {
         self.first += by;
         self.end += by;
-        self.blocks.iter_mut().for_each(|block| block.start += by);
         self.cursors.iter_mut().flatten().for_each(|at| *at += by);
     }
 
@@ -187,7 +159,7 @@ impl Backlog {
     /// Applies a new `repl-backlog-size`, keeping as much data as fits.
     pub fn resize(&mut self, size: u64) {
         self.size = size.max(SIZE_MIN);
-        self.trim(TRIM_BLOCKS);
+        self.trim();
     }
 
     /// Appends to the stream if the backlog is active. Returns true if a block was added, in which case the caller
@@ -199,54 +171,41 @@ impl Backlog {
         self.control_bytes = if is_control_command(bytes) { self.control_bytes + bytes.len() as u64 } else { 0 };
         let mut opened = false;
         while !bytes.is_empty() {
-            let room = self.blocks.back().map_or(0, |block| block.bytes.capacity() - block.bytes.len());
-            if room == 0 {
-                self.open_block(bytes.len() as u64);
-                self.trim(TRIM_BLOCKS);
+            if self.len() == self.allocated {
+                self.open_block();
                 opened = true;
-                continue;
             }
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
-            let block = self.blocks.back_mut().expect("the last block has room");
-            copy::append(&mut block.bytes, now);
+            let room = self.buffer.piece_mut((self.end - self.first) as usize);
+            let (now, later) = bytes.split_at(room.len().min(bytes.len()));
+            copy::overwrite(&mut room[..now.len()], now);
             self.end += now.len() as u64;
             bytes = later;
         }
         opened
     }
 
-    fn open_block(&mut self, wanted: u64) {
-        let limit = (self.size / 16).clamp(BLOCK_MIN, BLOCK_MAX);
-        let capacity = wanted.clamp(BLOCK_MIN, limit);
-        let block = Block { start: self.end, bytes: Vec::with_capacity(capacity as usize) };
-        self.allocated += block.capacity();
-        self.blocks.push_back(block);
+    #[cold]
+    fn open_block(&mut self) {
+        self.trim();
+        self.buffer.grow(BLOCK as usize);
+        self.allocated += BLOCK;
     }
 
-    /// Frees at most `max_blocks` old blocks that are neither within `repl-backlog-size` nor still unsent to a replica.
-    /// Returns true if more could be freed; later calls do that incrementally.
-    pub fn trim(&mut self, max_blocks: usize) -> bool {
-        if self.len() <= self.size {
-            return false;
+    /// Discards the blocks that are neither within `repl-backlog-size` nor still unsent to a replica.
+    fn trim(&mut self) {
+        let slowest_cursor = self.cursors.iter().flatten().min().copied().unwrap_or(self.end);
+        let unneeded = self.len().saturating_sub(self.size).min(slowest_cursor - self.first);
+        let bytes = unneeded / BLOCK * BLOCK;
+        if bytes > 0 {
+            self.buffer.discard(bytes as usize);
+            self.allocated -= bytes;
+            self.first += bytes;
         }
-        let min_cursor = self.cursors.iter().flatten().min().copied().unwrap_or(u64::MAX);
-        for _ in 0..max_blocks {
-            if !self.can_free_front(min_cursor) {
-                break;
-            }
-            let block = self.blocks.pop_front().expect("the front block exists");
-            self.allocated -= block.capacity();
-            self.first = block.end();
-        }
-        if self.blocks.capacity() > 4 * self.blocks.len() + SPARE_CAPACITY {
-            self.blocks.shrink_to(2 * self.blocks.len());
-        }
-        self.can_free_front(min_cursor)
     }
 
-    fn can_free_front(&self, min_cursor: u64) -> bool {
-        let Some(front) = self.blocks.front() else { return false };
-        self.blocks.len() > 1 && front.end() <= min_cursor && self.end - front.end() >= self.size
+    /// Returns the memory of discarded blocks that has not been reused since the previous call.
+    pub fn take_unused_memory(&mut self) -> Option<Box<dyn Send>> {
+        self.buffer.take_unused()
     }
 
     /// Adds a read position for a replica that has received the stream up to `offset`. Panics unless
@@ -270,7 +229,7 @@ impl Backlog {
     pub(crate) fn detach(&mut self, cursor: Cursor) {
         self.position(cursor);
         self.cursors[cursor.0] = None;
-        self.trim(TRIM_BLOCKS);
+        self.trim();
     }
 
     /// Returns the offset up to which the stream has been sent to the cursor's replica.
@@ -283,7 +242,7 @@ impl Backlog {
         let to = self.position(cursor) + bytes;
         assert!(to <= self.end, "cursor advanced past the end of the backlog");
         self.cursors[cursor.0] = Some(to);
-        self.trim(TRIM_BLOCKS);
+        self.trim();
     }
 
     /// Returns the number of bytes not yet sent to the cursor's replica.
@@ -296,7 +255,7 @@ impl Backlog {
     /// is reported as the replica's output buffer size, although all replicas share the blocks.
     pub fn output_memory(&self, cursor: Cursor) -> u64 {
         let at = self.position(cursor);
-        self.blocks.range(self.block_of(at)..).map(|block| block.capacity() + BLOCK_OVERHEAD).sum()
+        if at == self.end { 0 } else { self.allocated - (at - self.first) / BLOCK * BLOCK }
     }
 
     /// Returns the data after `offset` as slices for a vectored write, or `None` if `offset` is outside the backlog.
@@ -304,13 +263,16 @@ impl Backlog {
         if !(self.first..=self.end).contains(&offset) {
             return None;
         }
-        let blocks = self.blocks.range(self.block_of(offset)..);
-        Some(blocks.map(move |block| &block.bytes[offset.saturating_sub(block.start) as usize..]))
-    }
-
-    /// Returns the index of the first block that ends after `offset`.
-    fn block_of(&self, offset: u64) -> usize {
-        self.blocks.partition_point(|block| block.end() <= offset)
+        let mut unread = (offset - self.first) as usize..self.len() as usize;
+        Some(std::iter::from_fn(move || {
+            if unread.is_empty() {
+                return None;
+            }
+            let piece = self.buffer.piece(unread.start);
+            let slice = &piece[..piece.len().min(unread.len())];
+            unread.start += slice.len();
+            Some(slice)
+        }))
     }
 
     /// Returns up to `max` bytes from the end of the stream, for logging after a replication error.
@@ -323,15 +285,10 @@ impl Backlog {
     #[inline]
     pub fn memory(&self) -> Memory {
         let readers = self.cursors.iter().any(Option::is_some);
-        let total = self.allocated + self.blocks.capacity() as u64 * BLOCK_OVERHEAD;
-        let replicas = if readers { total.saturating_sub(self.size) } else { 0 };
-        let bookkeeping = (self.size / BLOCK_MIN + 1) * BLOCK_OVERHEAD;
-        Memory {
-            total,
-            backlog: total - replicas,
-            replicas,
-            not_counted: total.saturating_sub(self.size + bookkeeping),
-        }
+        let total = self.allocated;
+        let not_counted = total.saturating_sub(self.size);
+        let replicas = if readers { not_counted } else { 0 };
+        Memory { total, backlog: total - replicas, replicas, not_counted }
     }
 
     /// Returns the effective hard limit of a replica's output buffer; 0 means no limit. A limit below the backlog size

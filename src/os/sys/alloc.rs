@@ -25,6 +25,7 @@ use tikv_jemallocator::Jemalloc;
 
 pub mod paged;
 pub mod slabs;
+pub mod unforked;
 
 #[global_allocator]
 static GLOBAL: Counting = Counting;
@@ -214,7 +215,7 @@ fn aligned_class(size: usize, align: usize) -> usize {
     size_class(size).max(4 * page)
 }
 
-/// jemalloc's own statistics, for INFO and MEMORY STATS.
+/// The statistics of jemalloc and of the `unforked` buffers, for INFO and MEMORY STATS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AllocatorStats {
     /// Allocated bytes. Unlike `used_memory`, this includes jemalloc's thread caches.
@@ -245,10 +246,11 @@ fn refresh_stats() {
 /// Reads jemalloc's statistics; costs some microseconds.
 pub fn allocator_stats() -> AllocatorStats {
     refresh_stats();
+    let unforked_bytes = unforked::USED_BYTES.load(Relaxed);
     AllocatorStats {
-        allocated: control(c"stats.allocated").unwrap_or(0),
-        active: control(c"stats.active").unwrap_or(0),
-        resident: control(c"stats.resident").unwrap_or(0),
+        allocated: control(c"stats.allocated").unwrap_or(0) + unforked_bytes,
+        active: control(c"stats.active").unwrap_or(0) + unforked_bytes,
+        resident: control(c"stats.resident").unwrap_or(0) + unforked::MAPPED_BYTES.load(Relaxed),
         retained: control(c"stats.retained").unwrap_or(0),
     }
 }

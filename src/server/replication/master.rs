@@ -40,7 +40,7 @@ use transfer::SyncPipe;
 
 /// The maximum number of buffers in one vectored write to a replica, and the maximum number of such writes before other
 /// clients are served.
-const MAX_SLICES: usize = 16;
+const MAX_SLICES: usize = 4;
 const WRITES_PER_ITERATION: usize = 4;
 
 /// The state of the connections to this server's replicas.
@@ -274,7 +274,7 @@ fn write_from(backlog: &Backlog, at: u64, stream: &mut Stream) -> std::io::Resul
     let mut io_slices = [IoSlice::new(&[]); MAX_SLICES];
     let slices = backlog.slices_from(at).expect("the cursor is within the backlog");
     let mut count = 0;
-    for (io_slice, slice) in io_slices.iter_mut().zip(slices.filter(|slice| !slice.is_empty())) {
+    for (io_slice, slice) in io_slices.iter_mut().zip(slices) {
         *io_slice = IoSlice::new(slice);
         count += 1;
     }

@@ -11,6 +11,7 @@
 use redstart_base::ids::RunId;
 use redstart_base::millis::Millis;
 use redstart_coordination::repl::{Backlog, Failover, Ids, Replicas, Resume, command};
+use redstart_os::sys::alloc::unforked::UnforkedBuffer;
 use redstart_store::call::effects::{PropagationBuffer, Targets};
 
 use crate::Server;
@@ -64,7 +65,7 @@ impl Replication {
     pub fn new(id: RunId, backlog_size: u64, now: Millis) -> Replication {
         Replication {
             ids: Ids::new(id),
-            backlog: Backlog::new(backlog_size),
+            backlog: Backlog::new(backlog_size, UnforkedBuffer::default()),
             replicas: Replicas::new(now),
             failover: Failover::default(),
             lease: LeaseState::default(),

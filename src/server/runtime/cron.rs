@@ -7,6 +7,7 @@
 //!
 //! Counterpart in C Redis: `serverCron`, `clientsCron`, `databasesCron`.
 
+use redstart_os::sys::bio::Job;
 use redstart_os::sys::clock::{ns_since, ticks};
 use redstart_os::sys::{crash, notify};
 use redstart_store::call::ClientIndex;
@@ -71,6 +72,9 @@ impl Server {
             self.sample_rates(now_us);
             self.ks.settings.memory_limit.not_counted =
                 self.scripts.vm_memory() + self.functions.vm_memory() + self.mem_not_counted_for_evict();
+            if let Some(value) = self.replication.backlog.take_unused_memory() {
+                self.bio.submit(Job::Drop { value, objects: 0, bytes: 0 });
+            }
             self.huge_pages_cron();
             self.start_defrag_if_needed();
             self.conversion.schedule(&mut self.ks, &self.persistence, now_us);

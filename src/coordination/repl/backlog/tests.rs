@@ -5,7 +5,7 @@ use redstart_base::rng::Rng;
 use super::*;
 
 fn active(size: u64) -> Backlog {
-    let mut backlog = Backlog::new(size);
+    let mut backlog = Backlog::new(size, Vec::new());
     backlog.activate();
     backlog
 }
@@ -16,7 +16,7 @@ fn bytes_from(backlog: &Backlog, offset: u64) -> Vec<u8> {
 
 #[test]
 fn backlog_stores_nothing_until_activated() {
-    let mut backlog = Backlog::new(1 << 20);
+    let mut backlog = Backlog::new(1 << 20, Vec::new());
     assert!(!backlog.append(b"SET a b"));
     assert_eq!((backlog.offset(), backlog.len(), backlog.can_continue_from(0)), (0, 0, false));
     backlog.activate();
@@ -36,11 +36,11 @@ fn backlog_without_cursors_stays_within_one_block_of_its_size() {
     for _ in 0..10_000 {
         backlog.append(&[b'x'; 777]);
     }
-    assert!((1 << 20..(1 << 20) + BLOCK_MAX).contains(&backlog.len()), "{}", backlog.len());
+    assert!((1 << 20..(1 << 20) + BLOCK).contains(&backlog.len()), "{}", backlog.len());
     assert_eq!(backlog.first() + backlog.len(), 7_770_000);
     let memory = backlog.memory();
     assert_eq!((memory.replicas, memory.backlog), (0, memory.total));
-    assert!(memory.total < (1 << 20) + 2 * BLOCK_MAX + 100 * BLOCK_OVERHEAD);
+    assert!(memory.total <= (1 << 20) + BLOCK);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn backlog_keeps_only_the_tail_of_a_huge_append() {
     let mut backlog = active(1 << 20);
     let huge: Vec<u8> = (0..20_000_000u32).map(|i| (i % 251) as u8).collect();
     backlog.append(&huge);
-    assert!(backlog.len() < (1 << 20) + BLOCK_MAX + 1);
+    assert!(backlog.len() < (1 << 20) + BLOCK + 1);
     assert_eq!(bytes_from(&backlog, backlog.first()), huge[backlog.first() as usize..]);
 }
 
@@ -67,36 +67,16 @@ fn backlog_retains_data_for_a_slow_cursor_and_accounts_for_it() {
     assert_eq!(bytes_from(&backlog, backlog.position(slow)).len(), 1_000_000);
     let memory = backlog.memory();
     assert_eq!(memory.replicas, memory.total - (16 << 10));
-    assert!(backlog.output_memory(slow) >= 1_000_000 && backlog.output_memory(fast) <= BLOCK_MAX);
+    assert!(backlog.output_memory(slow) >= 1_000_000 && backlog.output_memory(fast) <= BLOCK);
     assert!(memory.not_counted > 900_000);
 
     backlog.advance(slow, 900_000);
-    assert!(backlog.len() < 100_000 + 2 * BLOCK_MAX, "what was sent is freed at once");
+    assert!(backlog.len() < 100_000 + 2 * BLOCK, "what was sent is freed at once");
     backlog.detach(slow);
-    assert!(backlog.len() < (16 << 10) + BLOCK_MAX);
+    assert!(backlog.len() < (16 << 10) + BLOCK);
     assert_eq!(backlog.memory().replicas, backlog.memory().total - (16 << 10));
     backlog.detach(fast);
     assert_eq!(backlog.memory().replicas, 0);
-}
-
-#[test]
-fn backlog_trims_incrementally_after_a_lagging_cursor_detaches() {
-    let mut backlog = active(16 << 10);
-    let slow = backlog.attach(0);
-    for _ in 0..10_000 {
-        backlog.append(&[b'z'; 16 << 10]);
-    }
-    let capacity = backlog.blocks.capacity();
-    backlog.detach(slow);
-    let after_first = backlog.len();
-    assert!(after_first > 9_000 * (16 << 10), "one call frees at most {TRIM_BLOCKS} blocks");
-    let mut calls = 0;
-    while backlog.trim(10 * TRIM_BLOCKS) {
-        calls += 1;
-    }
-    assert_eq!(calls, 3);
-    assert!(backlog.len() <= (16 << 10) + BLOCK_MAX);
-    assert!(capacity >= 10_000 && backlog.blocks.capacity() <= SPARE_CAPACITY, "the block queue shrinks");
 }
 
 /// The Redis test suite kills a replica that lags by a megabyte and expects all that memory to be freed immediately.
@@ -119,7 +99,7 @@ fn backlog_resize_shrinks_and_grows() {
         backlog.append(&[b'k'; 10_000]);
     }
     backlog.resize(100_000);
-    assert!((100_000..100_000 + BLOCK_MAX).contains(&backlog.len()));
+    assert!((100_000..100_000 + BLOCK).contains(&backlog.len()));
     let before = backlog.len();
     backlog.resize(1 << 20);
     backlog.append(&[b'k'; 50_000]);
@@ -192,9 +172,7 @@ fn backlog_matches_a_vec_model_under_random_operations() {
             assert!(readers.iter().all(|r| backlog.position(*r) >= first), "seed {seed} step {step}");
             if step % 20 == 0 {
                 assert_eq!(bytes_from(&backlog, first), all[first as usize..], "seed {seed} step {step}");
-                let held: u64 = backlog.blocks.iter().map(Block::capacity).sum();
-                let overhead = backlog.blocks.capacity() as u64 * BLOCK_OVERHEAD;
-                assert_eq!(backlog.memory().total, held + overhead);
+                assert_eq!(backlog.memory().total, backlog.buffer.piece(0).len() as u64);
             }
         }
     }

@@ -10,7 +10,7 @@ fn id(seed: u64) -> RunId {
 
 /// Returns a master whose backlog covers the offsets 100 to 300.
 fn master() -> (Ids, Backlog) {
-    let mut backlog = Backlog::new(1 << 20);
+    let mut backlog = Backlog::new(1 << 20, Vec::new());
     backlog.activate();
     backlog.restart_at(100);
     backlog.append(&[b'x'; 200]);
@@ -150,7 +150,7 @@ fn rdb_repl_info_requires_all_fields_to_be_valid() {
 #[test]
 fn psync_after_master_restart_accepts_offsets_up_to_the_snapshot() {
     let saved = RdbReplInfo { id: id(3), offset: 5_000, stream_db: 0 };
-    let (mut ids, mut backlog) = (Ids::new(id(4)), Backlog::new(1 << 20));
+    let (mut ids, mut backlog) = (Ids::new(id(4)), Backlog::new(1 << 20, Vec::new()));
     backlog.activate();
     backlog.append(b"DEL of a key that expired");
     backlog.rebase(saved.offset);

@@ -21,7 +21,7 @@ fn options() -> Options {
 impl Master {
     fn new() -> Master {
         let mut ids = Ids::new(RunId::ZERO);
-        let mut backlog = Backlog::new(1 << 20);
+        let mut backlog = Backlog::new(1 << 20, Vec::new());
         let now = Millis(1_000_000);
         let line = create_backlog(&mut ids, &mut backlog, RunId::random(&mut Rng::new(1))).unwrap();
         assert!(

@@ -96,7 +96,7 @@ impl Node {
             at,
             alive: true,
             ids: Ids::new(RunId::random(&mut rng)),
-            backlog: Backlog::new(backlog_size),
+            backlog: Backlog::new(backlog_size, Vec::new()),
             replicas: Replicas::new(now),
             link: None,
             failover: Failover::default(),

@@ -65,7 +65,6 @@ impl Server {
             self.replication.master.close_peer(&mut self.clients, id);
         }
         self.expire_backlog();
-        self.replication.backlog.trim(usize::MAX);
         self.start_due_sync();
         self.remove_sync_file();
     }
