@@ -97,13 +97,12 @@ unsafe impl GlobalAlloc for Counting {
         // SAFETY: the caller keeps the contract of `GlobalAlloc::realloc`.
         let new = unsafe { Layout::from_size_align_unchecked(new_size, layout.align()) };
         let (before, after) = (class_of(layout), class_of(new));
-        if before == after {
-            return block;
-        }
         // SAFETY: the caller keeps the contract of `GlobalAlloc::realloc`.
-        let moved = unsafe { Jemalloc.realloc(block, layout, new_size) };
+        let moved = if before == after { block } else { unsafe { Jemalloc.realloc(block, layout, new_size) } };
         if !moved.is_null() {
             count(after as isize - before as isize);
+            paged::count(block, layout, -1);
+            paged::count(moved, new, 1);
         }
         moved
     }

@@ -1,7 +1,7 @@
-//! Collapses the arenas and hash tables into huge pages, so that a fork has 512 times fewer page table entries to copy.
+//! Collapses small values and hash tables into huge pages, so that a fork has 512 times fewer page table entries to copy.
 //!
-//! A short-lived thread makes one pass over the process's anonymous memory. Each 2 MiB range that mainly holds arenas
-//! and tables (`alloc::paged`) and is almost fully resident becomes one huge page (`MADV_COLLAPSE`, Linux 6.1), so RSS
+//! A short-lived thread makes one pass over the process's anonymous memory. Each 2 MiB range that mainly holds such
+//! data (`alloc::paged`) and is almost fully resident becomes one huge page (`MADV_COLLAPSE`, Linux 6.1), so RSS
 //! barely grows. Large values stay in ordinary pages, because a child process releases each value that it has saved, and
 //! a part of a huge page cannot be freed.
 //!

@@ -1,6 +1,6 @@
 //! Decides when to collapse memory into huge pages, and when to split them again.
 //!
-//! In this module, used memory is that of the arenas and hash tables. A pass (`redstart_os::sys::huge_pages`) starts
+//! In this module, used memory is what `alloc::paged` counts. A pass (`redstart_os::sys::huge_pages`) starts
 //! when it is large, stable, and has changed since the last pass. Once huge pages exist, a pass also starts when parts
 //! of them may have been unmapped: after a fork, and after the allocator has returned memory to the kernel. No pass
 //! starts while a child process exists.

@@ -1,5 +1,6 @@
 //! Memory use: eviction, compression, defragmentation and limits under pressure.
 
+mod backlog;
 mod collections;
 mod compression;
 mod defrag;

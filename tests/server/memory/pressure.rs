@@ -8,7 +8,7 @@ use crate::harness::{
     Client, Reply, Server, TempDir, build_preload_library, bulk, encode_request, skip_missing, status, wait_until,
 };
 
-const MB: usize = 1 << 20;
+pub(super) const MB: usize = 1 << 20;
 const BASE_CONFIG: &str = "save \"\"\nenable-debug-command yes\n";
 
 /// Replaces fdatasync. It fails with EROFS while the file `fail` exists. While `hold` exists, it creates `held` and waits.
@@ -36,7 +36,13 @@ pub fn start_with_controlled_fsync(config: &str) -> Option<Server> {
     Some(Server::try_start(dir, &config, &[("LD_PRELOAD", &library)]).ok().expect("the server starts"))
 }
 
-fn number(client: &mut Client, field: &str) -> usize {
+pub(super) fn anonymous_bytes(pid: impl std::fmt::Display) -> usize {
+    let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
+    let line = rollup.lines().find_map(|line| line.strip_prefix("Anonymous:")).unwrap();
+    line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
+}
+
+pub(super) fn number(client: &mut Client, field: &str) -> usize {
     client.info(field).parse().unwrap()
 }
 
@@ -224,12 +230,7 @@ fn snapshot_child_releases_the_values_that_it_has_written() {
         let log = server.log();
         let child = log.split("Background saving started by pid ").nth(1).unwrap().lines().next().unwrap();
         wait_until(&format!("the child to release the values of {write}"), || {
-            let anonymous = |pid: &str| {
-                let status = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
-                let line = status.lines().find_map(|line| line.strip_prefix("Anonymous:")).unwrap();
-                line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
-            };
-            anonymous(child) + 20 * MB < anonymous(&server.pid().to_string())
+            anonymous_bytes(child) + 20 * MB < anonymous_bytes(server.pid())
         });
     }
 }
@@ -311,4 +312,17 @@ fn large_values_stay_out_of_huge_pages() {
     let is_refused = || server.log().contains("Cannot collapse memory into huge pages");
     wait_until("memory to be in huge pages", || number(&mut client, "mem_huge_pages") > 0 || is_refused());
     assert!(number(&mut client, "mem_huge_pages") < 40 * MB);
+}
+
+#[test]
+fn medium_values_move_into_huge_pages() {
+    let (server, mut client) = start("");
+    for (count, size) in [("32000", "600"), ("10000", "2000"), ("4000", "4096")] {
+        client.call(&["DEBUG", "POPULATE", count, size, size]);
+    }
+    let is_refused = || server.log().contains("Cannot collapse memory into huge pages");
+    // Each size takes about 20 MB.
+    wait_until("all three sizes to be in huge pages", || {
+        number(&mut client, "mem_huge_pages") > 44 * MB || is_refused()
+    });
 }

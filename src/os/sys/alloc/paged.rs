@@ -1,19 +1,20 @@
-//! Records where the page-aligned blocks are, so that only they are collapsed into huge pages.
+//! Records where the data is that a child process never releases, so that only it is collapsed into huge pages.
 //!
-//! Only the chunks of the arenas and the segments of large hash tables ask for that alignment. They hold the small keys
-//! and members, whose pages a child process never releases.
+//! Two kinds of blocks are counted. Page-aligned blocks are the chunks of the arenas and the segments of large hash
+//! tables. Medium blocks hold the values that are too large for an arena, and too small to cover whole pages.
 //!
-//! Invariants: the counters are only a heuristic. Address ranges that are a terabyte apart share a counter. A
-//! page-aligned block is never reallocated.
+//! Invariants: the counters are only a heuristic. Address ranges that are a terabyte apart share a counter.
 
 use std::alloc::Layout;
 use std::sync::atomic::{AtomicI32, AtomicIsize, Ordering::Relaxed};
 
 const ALIGN: usize = 4096;
+/// The sizes of medium blocks. The largest holds a value of 4 KiB together with its key.
+const MEDIUM: std::ops::RangeInclusive<usize> = 513..=4096 + 256;
 const RANGE_BYTES: usize = 2 << 20;
 const RANGES: usize = 1 << 19;
 
-/// The bytes of page-aligned blocks in each address range. Only the counters in use take memory.
+/// The bytes of counted blocks in each address range. Only the counters in use take memory.
 static BYTES_IN_RANGE: [AtomicI32; RANGES] = [const { AtomicI32::new(0) }; RANGES];
 static TOTAL: AtomicIsize = AtomicIsize::new(0);
 
@@ -24,7 +25,7 @@ fn counter(address: usize) -> &'static AtomicI32 {
 /// Records that a block has been allocated (`sign` is 1) or freed (-1).
 #[inline(always)]
 pub(super) fn count(block: *mut u8, layout: Layout, sign: i32) {
-    if layout.align() >= ALIGN {
+    if layout.align() >= ALIGN || MEDIUM.contains(&layout.size()) {
         count_ranges(block.addr(), layout.size(), sign);
     }
 }
@@ -40,12 +41,12 @@ fn count_ranges(mut address: usize, size: usize, sign: i32) {
     }
 }
 
-/// Returns the total size of the page-aligned blocks.
+/// Returns the total size of the counted blocks.
 pub fn total_bytes() -> usize {
     TOTAL.load(Relaxed).max(0) as usize
 }
 
-/// Returns true if page-aligned blocks fill at least half of the 2 MiB range around `address`. Small allocations, such
+/// Returns true if counted blocks fill at least half of the 2 MiB range around `address`. Small allocations, such
 /// as the overflow nodes of the tables, lie between them.
 pub(crate) fn fills_range(address: usize) -> bool {
     counter(address).load(Relaxed) >= RANGE_BYTES as i32 / 2
