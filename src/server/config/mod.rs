@@ -371,7 +371,7 @@ fn shrink_to_limit(srv: &mut Server) {
              ({used}). This will result in key eviction and/or the inability to accept new write commands depending on \
              the maxmemory-policy."
         );
-        srv.evict.running = true;
+        srv.evict.restart();
     }
 }
 

@@ -1,7 +1,10 @@
 //! Key eviction: keeps used memory below `maxmemory`.
 //!
-//! Keys are evicted before a command runs, and in later event loop iterations if that ran out of time. If nothing can
-//! be evicted, a pre-execution check rejects commands that need memory. Victims are chosen by
+//! Keys are evicted before a command runs. If that runs out of time, the remaining excess is deferred to the event loop,
+//! which evicts for one time limit per iteration. Later commands evict only for growth beyond the deferred excess. They
+//! therefore do not each wait for the same excess, and sustained writes still cannot outpace eviction.
+//!
+//! If nothing can be evicted, a pre-execution check rejects commands that need memory. Victims are chosen by
 //! `redstart_store::keyspace::evict`.
 //!
 //! Invariants: one call takes at most the time allowed by `maxmemory-eviction-tenacity`, plus 16 keys. The effects of
@@ -57,6 +60,9 @@ use crate::replication::Replication;
 const EVICTED: Event = Event::new(Class::EVICTED, "evicted");
 /// Keys evicted between two checks of the time budget.
 const KEYS_PER_TIME_CHECK: usize = 16;
+/// An excess that has been deferred may grow up to `1 / DEFERRED_SHARE` of `maxmemory`, which allows for a burst of large
+/// writes.
+const DEFERRED_SHARE: u64 = 32;
 /// Polling interval while waiting for the background thread to free memory.
 const LAZYFREE_POLL_INTERVAL: Duration = Duration::from_micros(50);
 
@@ -67,6 +73,8 @@ pub struct Evict {
     /// True if eviction ran out of time while memory was above `maxmemory`. It continues in the next event loop
     /// iterations.
     pub running: bool,
+    /// The bytes above `maxmemory` for which commands do not evict, because the event loop does.
+    deferred: usize,
     /// True if memory was above `maxmemory` with nothing left to evict when the current command began.
     pub out_of_memory: bool,
     /// When used memory went above `maxmemory`, in monotonic microseconds.
@@ -92,6 +100,20 @@ impl Evict {
     pub fn exceeded_ms(&self, now_us: u64) -> (u64, u64) {
         let current = self.exceeded_since_us.map_or(0, |since| now_us.saturating_sub(since));
         ((self.exceeded_us + current) / 1000, current / 1000)
+    }
+
+    /// Starts eviction after `maxmemory` has been lowered. The whole new excess can then be deferred.
+    pub fn restart(&mut self) {
+        self.running = true;
+        self.deferred = 0;
+    }
+
+    /// Lets the event loop continue an eviction cycle that ran out of time with `excess` bytes above `limit`.
+    fn defer(&mut self, excess: usize, limit: u64) {
+        self.running = true;
+        if self.deferred == 0 || excess < self.deferred || excess as u64 <= limit / DEFERRED_SHARE {
+            self.deferred = excess;
+        }
     }
 
     /// Resets the eviction timers for CONFIG RESETSTAT.
@@ -219,18 +241,22 @@ impl Server {
     pub fn perform_evictions(&mut self, reply: Option<&ReplyBuf>) {
         // Never evict during a transaction or script: the DELs would be propagated ahead of its earlier writes.
         if self.config.maxmemory > 0 && !self.exec.units.is_open() {
-            self.evict.out_of_memory = self.evict_within_time(reply) == EvictResult::OutOfMemory;
+            self.evict.out_of_memory = self.evict_within_time(reply, self.evict.deferred) == EvictResult::OutOfMemory;
         }
     }
 
     /// Continues an eviction cycle that ran out of time. Called in every event loop iteration.
     pub fn continue_eviction(&mut self) {
         if self.evict.running {
-            self.evict.running = self.evict_within_time(None) == EvictResult::Shrinking;
+            self.evict.running = self.evict_within_time(None, 0) == EvictResult::Shrinking;
+            if !self.evict.running {
+                self.evict.deferred = 0;
+            }
         }
     }
 
-    fn evict_within_time(&mut self, reply: Option<&ReplyBuf>) -> EvictResult {
+    /// Evicts until used memory is at most `tolerated` bytes above `maxmemory`, or the time limit is reached.
+    fn evict_within_time(&mut self, reply: Option<&ReplyBuf>, tolerated: usize) -> EvictResult {
         if !is_active(self) {
             return EvictResult::Fits;
         }
@@ -241,9 +267,10 @@ impl Server {
                 self.evict.last_fit = state;
                 EvictResult::Fits
             }
+            Some(excess) if excess <= tolerated => EvictResult::Shrinking,
             Some(excess) => {
                 let began = ticks();
-                let memory = self.evict_keys(excess);
+                let memory = self.evict_keys(excess, tolerated);
                 self.diagnostics.record_latency(&self.config, latency::EVICTION_CYCLE, us_since(began));
                 memory
             }
@@ -260,7 +287,7 @@ impl Server {
     }
 
     #[cold]
-    fn evict_keys(&mut self, mut excess: usize) -> EvictResult {
+    fn evict_keys(&mut self, mut excess: usize, tolerated: usize) -> EvictResult {
         let limit_ns = time_limit_ns(self.config.maxmemory_eviction_tenacity);
         let budget = Budget { start: ticks(), limit_ns };
         // Free the pooled buffers before evicting keys, or buffers left over from invalidation messages cause more
@@ -282,8 +309,7 @@ impl Server {
         let mut freed = pending as isize;
         let mut fx = Effects { mask: self.exec.effect_mask, ..Effects::default() };
         let (mut evicted, mut key) = (0, Vec::new());
-        let mut memory = EvictResult::Fits;
-        while freed < excess as isize {
+        while freed < excess.saturating_sub(tolerated) as isize {
             let Some(gain) = self.evict_one(policy, &mut key, &mut fx) else {
                 self.drain_server_side(&mut fx);
                 return if self.await_background(&budget) { EvictResult::Fits } else { EvictResult::OutOfMemory };
@@ -293,14 +319,13 @@ impl Server {
             if evicted % KEYS_PER_TIME_CHECK == 0 {
                 self.drain_server_side(&mut fx);
                 if budget.is_spent() {
-                    self.evict.running = true;
-                    memory = EvictResult::Shrinking;
+                    self.evict.defer((excess as isize - freed).max(0) as usize, self.config.maxmemory);
                     break;
                 }
             }
         }
         self.drain_server_side(&mut fx);
-        memory
+        if freed < excess as isize { EvictResult::Shrinking } else { EvictResult::Fits }
     }
 
     /// Evicts one key. Returns the bytes freed, immediately or later, or `None` if there is no

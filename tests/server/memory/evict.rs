@@ -420,3 +420,42 @@ fn import_mode_suspends_expiry_and_eviction() {
     wait_until("the key to expire", || other.info("expired_keys") == "1");
     assert!(source.call(&["CLIENT", "INFO"]).text().contains(" flags=N "));
 }
+
+/// Returns a full cache and its limit. With a tenacity of 0, the time limit ends each eviction cycle after 16 keys.
+fn full_cache_without_tenacity() -> (Server, Client, u64) {
+    let server = Server::with_config("save \"\"\nenable-debug-command yes\nmaxmemory-eviction-tenacity 0\n");
+    let mut client = server.client();
+    client.call(&["DEBUG", "POPULATE", "20000", "key", "1000"]);
+    let limit = limit_to(&mut client, 0, "allkeys-random");
+    (server, client, limit)
+}
+
+#[test]
+fn pipelined_commands_do_not_each_evict_for_the_same_excess() {
+    let one_write = "SETRANGE large 4000000 x\r\n";
+    let burst = "SETRANGE a 200000 x\r\nSETRANGE b 300000 x\r\n";
+    let lowered_twice = "CONFIG SET maxmemory 17mb\r\nCONFIG SET maxmemory 13mb\r\n";
+    for cause in [one_write, burst, lowered_twice] {
+        let (_server, mut client, _) = full_cache_without_tenacity();
+        let pipeline = format!("{cause}{}", "DBSIZE\r\n".repeat(200));
+        client.send_raw(pipeline.as_bytes());
+        let last = pipeline.lines().map(|_| client.reply()).collect::<Vec<_>>().pop();
+        assert!(matches!(last, Some(Reply::Int(19_800..))), "{cause}: {last:?}");
+        let limit = info_number(&mut client, "maxmemory");
+        wait_until("eviction to catch up", || info_number(&mut client, "used_memory") < limit + 100_000);
+    }
+}
+
+#[test]
+fn sustained_writes_do_not_outpace_deferred_eviction() {
+    let (_server, mut client, limit) = full_cache_without_tenacity();
+    // Each write needs more evictions than its own cycle and that of the event loop can make.
+    let round = |number| format!("SETRANGE large:{number} 300000 x\r\n{}INFO memory\r\n", "PING\r\n".repeat(50));
+    client.send_raw((0..40).map(round).collect::<String>().as_bytes());
+    for round in 0..40 {
+        (0..51).for_each(|_| assert_ne!(client.reply(), error(OOM)));
+        let info = client.reply().text();
+        let used: u64 = info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap().parse().unwrap();
+        assert!(used < limit + limit / 25, "round {round}: {used} of {limit}");
+    }
+}
