@@ -24,7 +24,8 @@ const KEYS_PER_BATCH: usize = 16;
 
 /// Returns the slots that have keys.
 pub(super) fn filled_slots(ks: &Keyspace) -> SlotSet {
-    Slot::all().filter(|slot| ks.count_in_slot(*slot) > 0).collect()
+    let used_dbs = ks.dbs().iter().filter(|db| !db.is_empty());
+    used_dbs.flat_map(|db| Slot::all().filter(|slot| db.entries.count_in_slot(slot.index()) > 0)).collect()
 }
 
 /// Returns the slots that have keys, except those whose keys are only left from an atomic slot migration.
