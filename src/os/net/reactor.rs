@@ -18,6 +18,7 @@ use mio::{Events, Interest, Poll, Token};
 use slab::Slab;
 
 use super::timer::Timer;
+use crate::sys::clock::monotonic_ns;
 
 /// A readiness event for one registered socket or descriptor, which the caller's route value `R` identifies.
 #[derive(Clone, Copy, Debug)]
@@ -105,6 +106,16 @@ impl<R: Copy> Reactor<R> {
         self.poll((!is_timed).then(|| Duration::from_micros(at_most_us)), ready)
     }
 
+    /// Polls without sleeping until `ready` has an event or the monotonic clock reaches `deadline_us`.
+    pub fn poll_until(&mut self, deadline_us: u64, ready: &mut VecDeque<Ready<R>>) -> io::Result<()> {
+        loop {
+            self.wait(Duration::ZERO, ready)?;
+            if !ready.is_empty() || monotonic_ns() / 1000 >= deadline_us {
+                return Ok(());
+            }
+        }
+    }
+
     /// Returns true if the last poll fetched all pending events, and false if it filled the event buffer, so that more
     /// may be pending.
     pub fn fetched_all_events(&self) -> bool {
@@ -141,7 +152,6 @@ mod tests {
     use mio::net::UnixStream;
 
     use super::*;
-    use crate::sys::clock::monotonic_ns;
 
     /// Sleeps once and returns the number of events and the elapsed milliseconds.
     fn sleep(net: &mut Reactor<()>, at_most_ms: u64) -> (usize, u128) {

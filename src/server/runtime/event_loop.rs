@@ -20,6 +20,7 @@ use redstart_store::acl::UserId;
 use redstart_store::call::ClientIndex;
 use redstart_store::config::Config;
 
+use super::busy_poll::BusyPoll;
 use super::links::Owner;
 use crate::client::acl::AclState;
 use crate::client::{Client, Flags};
@@ -85,6 +86,7 @@ pub struct EventLoop {
     /// Duration of the longest iteration, excluding sleep, in ticks.
     pub longest_ticks: u64,
     awake_since: u64,
+    busy_poll: BusyPoll,
     /// I/O events that were polled but not handled yet. Code that serves other clients during a slow script or a load
     /// must handle these too, because the kernel reports each event only once.
     ready: VecDeque<Ready>,
@@ -163,7 +165,7 @@ impl Server {
             self.event_loop.busy_ticks += awake;
             self.event_loop.longest_ticks = self.event_loop.longest_ticks.max(awake);
         }
-        if let Err(error) = self.net.sleep(self.clock.mono_us(), timeout_us, &mut self.event_loop.ready) {
+        if let Err(error) = self.wait_for_events(timeout_us) {
             log::error!("Waiting for events failed: {}", reason(&error));
         }
         self.event_loop.awake_since = ticks();
@@ -184,6 +186,19 @@ impl Server {
         if saw_all {
             self.event_loop.last_poll_ms = poll_ms;
         }
+    }
+
+    /// Sleeps or polls for up to `timeout_us`, and queues the events that have arrived.
+    fn wait_for_events(&mut self, timeout_us: u64) -> std::io::Result<()> {
+        let EventLoop { busy_poll, ready, .. } = &mut self.event_loop;
+        let window_us = self.config.busy_poll_microseconds.into();
+        if window_us > 0 {
+            let now_us = monotonic_ns() / 1000;
+            if let Some(deadline_us) = busy_poll.deadline_us(self.stats.commands_processed, now_us, window_us) {
+                return self.net.poll_until(deadline_us.min(now_us + timeout_us), ready);
+            }
+        }
+        self.net.sleep(self.clock.mono_us(), timeout_us, ready)
     }
 
     /// Waits up to `at_most` for events, and handles only those of links to other servers. Other events stay queued.

@@ -1,5 +1,6 @@
 //! The process and its event loop: iterations, timers, outgoing connections, TLS state and shutdown.
 
+mod busy_poll;
 pub(crate) mod cron;
 pub(crate) mod event_loop;
 pub(crate) mod huge_pages;

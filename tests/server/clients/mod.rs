@@ -1,6 +1,7 @@
 //! Connections and what clients can do with them: blocking, transactions, large values and slow readers.
 
 mod blocking;
+mod busy_poll;
 mod conditional_exec;
 mod connection;
 mod fairness;

@@ -179,6 +179,8 @@ directives! {
         hz: u32 = 10 => custom("hz", special::HZ);
         /// Raises `hz` with the number of clients.
         dynamic_hz: bool = true => yes_no("dynamic-hz");
+        /// How long the server [polls for the next request](monitoring.md#shorten-round-trips) before it sleeps (0: never).
+        busy_poll_microseconds: u32 = 0 => number("busy-poll-microseconds", 0, 100_000).origin(Redstart);
         /// Continues to resize hash tables while no command accesses them.
         activerehashing: bool = true => yes_no("activerehashing");
         /// Logs a stack trace if the event loop stalls for this many milliseconds (0: never).
