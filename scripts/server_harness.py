@@ -244,9 +244,10 @@ class Server(contextlib.ExitStack):
             raise ServerError(f"{self.directory.name} exited with status {self.process.returncode} after SIGTERM")
 
 
-def production_node(programs: Path | str, directory: Path | str, *options: object) -> Server:
+def production_node(programs: Path | str, directory: Path | str, *options: object, launcher: Sequence[object] = ()) -> Server:
     """Returns a cluster node without slots that has the settings of conf/production.conf."""
-    return Server(programs, directory, *production_conf.options(Path(programs, "redis-server"), free_port()), *options)
+    settings = production_conf.options(Path(programs, "redis-server"), free_port())
+    return Server(programs, directory, *settings, *options, launcher=launcher)
 
 
 @contextlib.contextmanager
