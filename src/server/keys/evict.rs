@@ -1,14 +1,14 @@
 //! Key eviction: keeps used memory below `maxmemory`.
 //!
 //! Keys are evicted before a command runs. If that runs out of time, the remaining excess is deferred to the event loop,
-//! which evicts for one time limit per iteration. Later commands evict only for growth beyond the deferred excess. They
-//! therefore do not each wait for the same excess, and sustained writes still cannot outpace eviction.
+//! which evicts once per iteration. Later commands evict only for growth beyond the deferred excess. They therefore do
+//! not each wait for the same excess, and sustained writes still wait for the evictions that they cause.
 //!
 //! If nothing can be evicted, a pre-execution check rejects commands that need memory. Victims are chosen by
 //! `redstart_store::keyspace::evict`.
 //!
-//! Invariants: one call takes at most the time allowed by `maxmemory-eviction-tenacity`, plus 16 keys. The effects of
-//! an eviction (DEL or UNLINK, the `evicted` event, watchers) are applied here.
+//! Invariants: one cycle takes at most the time of its `Budget`, plus 16 keys. The effects of an eviction (DEL or UNLINK,
+//! the `evicted` event, watchers) are applied here.
 //!
 //! Counterpart in C Redis: `performEvictions`, `getMaxmemoryState`.
 //!
@@ -63,6 +63,10 @@ const KEYS_PER_TIME_CHECK: usize = 16;
 /// An excess that has been deferred may grow up to `1 / DEFERRED_SHARE` of `maxmemory`, which allows for a burst of large
 /// writes.
 const DEFERRED_SHARE: u64 = 32;
+/// Deferred eviction may extend an event loop iteration by `1 / CATCH_UP_SHARE` of its duration, up to `CATCH_UP_NS_MAX`.
+/// With only a fixed time limit, it would make little progress on a busy server.
+const CATCH_UP_SHARE: u64 = 2;
+const CATCH_UP_NS_MAX: u64 = 50_000_000;
 /// Polling interval while waiting for the background thread to free memory.
 const LAZYFREE_POLL_INTERVAL: Duration = Duration::from_micros(50);
 
@@ -120,6 +124,13 @@ impl Evict {
     pub fn reset_stats(&mut self) {
         (self.exceeded_since_us, self.exceeded_us) = (None, 0);
     }
+}
+
+/// What an eviction cycle runs for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trigger {
+    Command,
+    EventLoop,
 }
 
 /// The result of an eviction cycle.
@@ -241,27 +252,35 @@ impl Server {
     pub fn perform_evictions(&mut self, reply: Option<&ReplyBuf>) {
         // Never evict during a transaction or script: the DELs would be propagated ahead of its earlier writes.
         if self.config.maxmemory > 0 && !self.exec.units.is_open() {
-            self.evict.out_of_memory = self.evict_within_time(reply, self.evict.deferred) == EvictResult::OutOfMemory;
+            self.evict.out_of_memory = self.evict_within_time(reply, Trigger::Command) == EvictResult::OutOfMemory;
         }
     }
 
     /// Continues an eviction cycle that ran out of time. Called in every event loop iteration.
     pub fn continue_eviction(&mut self) {
         if self.evict.running {
-            self.evict.running = self.evict_within_time(None, 0) == EvictResult::Shrinking;
+            self.evict.running = self.evict_within_time(None, Trigger::EventLoop) == EvictResult::Shrinking;
             if !self.evict.running {
                 self.evict.deferred = 0;
             }
         }
     }
 
-    /// Evicts until used memory is at most `tolerated` bytes above `maxmemory`, or the time limit is reached.
-    fn evict_within_time(&mut self, reply: Option<&ReplyBuf>, tolerated: usize) -> EvictResult {
+    fn start_budget(&self, trigger: Trigger) -> Budget {
+        let mut limit_ns = time_limit_ns(self.config.maxmemory_eviction_tenacity);
+        if trigger == Trigger::EventLoop {
+            limit_ns = limit_ns.max((self.event_loop.awake_ns() / CATCH_UP_SHARE).min(CATCH_UP_NS_MAX));
+        }
+        Budget { start: ticks(), limit_ns }
+    }
+
+    fn evict_within_time(&mut self, reply: Option<&ReplyBuf>, trigger: Trigger) -> EvictResult {
         if !is_active(self) {
             return EvictResult::Fits;
         }
         unread::check(self, reply);
         let state = self.memory_state();
+        let tolerated = if trigger == Trigger::Command { self.evict.deferred } else { 0 };
         let memory = match self.excess_memory() {
             None => {
                 self.evict.last_fit = state;
@@ -269,9 +288,9 @@ impl Server {
             }
             Some(excess) if excess <= tolerated => EvictResult::Shrinking,
             Some(excess) => {
-                let began = ticks();
-                let memory = self.evict_keys(excess, tolerated);
-                self.diagnostics.record_latency(&self.config, latency::EVICTION_CYCLE, us_since(began));
+                let budget = self.start_budget(trigger);
+                let memory = self.evict_keys(excess, tolerated, &budget);
+                self.diagnostics.record_latency(&self.config, latency::EVICTION_CYCLE, us_since(budget.start));
                 memory
             }
         };
@@ -286,15 +305,14 @@ impl Server {
         memory
     }
 
+    /// Evicts until used memory is at most `tolerated` bytes above `maxmemory`, or the budget is spent.
     #[cold]
-    fn evict_keys(&mut self, mut excess: usize, tolerated: usize) -> EvictResult {
-        let limit_ns = time_limit_ns(self.config.maxmemory_eviction_tenacity);
-        let budget = Budget { start: ticks(), limit_ns };
+    fn evict_keys(&mut self, mut excess: usize, tolerated: usize, budget: &Budget) -> EvictResult {
         // Free the pooled buffers before evicting keys, or buffers left over from invalidation messages cause more
         // evictions.
         self.exec.buffers.free_pool();
         if self.bio.pending_bytes() >= excess {
-            self.await_background(&budget);
+            self.await_background(budget);
             self.diagnostics.record_latency(&self.config, latency::EVICTION_LAZYFREE, us_since(budget.start));
         }
         // Count memory that the background thread has yet to free as already freed. Read that amount before the memory
@@ -312,7 +330,7 @@ impl Server {
         while freed < excess.saturating_sub(tolerated) as isize {
             let Some(gain) = self.evict_one(policy, &mut key, &mut fx) else {
                 self.drain_server_side(&mut fx);
-                return if self.await_background(&budget) { EvictResult::Fits } else { EvictResult::OutOfMemory };
+                return if self.await_background(budget) { EvictResult::Fits } else { EvictResult::OutOfMemory };
             };
             freed += gain;
             evicted += 1;

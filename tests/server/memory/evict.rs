@@ -421,7 +421,7 @@ fn import_mode_suspends_expiry_and_eviction() {
     assert!(source.call(&["CLIENT", "INFO"]).text().contains(" flags=N "));
 }
 
-/// Returns a full cache and its limit. With a tenacity of 0, the time limit ends each eviction cycle after 16 keys.
+/// Returns a full cache and its limit. With a tenacity of 0, the time limit ends the eviction cycle of a command after 16 keys.
 fn full_cache_without_tenacity() -> (Server, Client, u64) {
     let server = Server::with_config("save \"\"\nenable-debug-command yes\nmaxmemory-eviction-tenacity 0\n");
     let mut client = server.client();
@@ -449,7 +449,7 @@ fn pipelined_commands_do_not_each_evict_for_the_same_excess() {
 #[test]
 fn sustained_writes_do_not_outpace_deferred_eviction() {
     let (_server, mut client, limit) = full_cache_without_tenacity();
-    // Each write needs more evictions than its own cycle and that of the event loop can make.
+    // Each write needs more evictions than one cycle can make.
     let round = |number| format!("SETRANGE large:{number} 300000 x\r\n{}INFO memory\r\n", "PING\r\n".repeat(50));
     client.send_raw((0..40).map(round).collect::<String>().as_bytes());
     for round in 0..40 {
@@ -458,4 +458,16 @@ fn sustained_writes_do_not_outpace_deferred_eviction() {
         let used: u64 = info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap().parse().unwrap();
         assert!(used < limit + limit / 25, "round {round}: {used} of {limit}");
     }
+}
+
+#[test]
+fn deferred_eviction_gets_more_time_in_long_iterations() {
+    let (_server, mut client, _) = full_cache_without_tenacity();
+    wait_until("one iteration to evict hundreds of keys", || {
+        client.call(&["CONFIG", "SET", "maxmemory", "0"]);
+        client.call(&["DEBUG", "POPULATE", "20000", "key", "1000"]);
+        client.send_raw(b"CONFIG RESETSTAT\r\nCONFIG SET maxmemory 10mb\r\nDEBUG SLEEP 0.1\r\n");
+        (0..3).for_each(|_| assert_eq!(client.reply(), status("OK")));
+        info_number(&mut client, "evicted_keys") > 500 + 32 * info_number(&mut client, "eventloop_cycles")
+    });
 }
