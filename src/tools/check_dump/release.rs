@@ -51,6 +51,7 @@ const RELEASES: &[(Product, Version, u32, u32)] = &[
     (Product::Redstart, (0, 2), 15, 81),
     (Product::Redstart, (0, 3), 15, 81),
     (Product::Redstart, (0, 4), 15, 81),
+    (Product::Redstart, (0, 5), 15, 81),
 ];
 
 /// A module that Redis or Valkey loads from a file.
