@@ -170,7 +170,7 @@ impl Checker<'_> {
             self.warn(
                 "maxmemory",
                 reason,
-                "leave room for copy-on-write during saves: set maxmemory to about two thirds of the available memory",
+                "leave room for copy-on-write during saves: set maxmemory to 60% of the available memory",
             );
         }
     }
@@ -306,6 +306,7 @@ mod tests {
         let found = findings("maxmemory 2gb\n", &facts);
         assert_eq!(found.len(), 1);
         assert!(found[0].reason.contains("control group"), "{}", found[0].reason);
+        assert!(found[0].suggestion.as_ref().unwrap().contains("60%"), "conf/production.conf sets 60%");
         assert_eq!(findings("maxmemory 1gb\n", &facts), []);
     }
 

@@ -281,7 +281,7 @@ fn memory(info: &Info, limit: Option<u64>) -> Vec<Verdict> {
             found.push(Verdict::new(
                 Level::Warning,
                 what,
-                "set maxmemory to three quarters of the available memory, to leave room for snapshots and clients",
+                "set maxmemory to 60% of the available memory, to leave room for snapshots and clients",
             ));
         } else if maxmemory == 0.0 && rss > available * 0.7 {
             let what = format!(
@@ -291,7 +291,7 @@ fn memory(info: &Info, limit: Option<u64>) -> Vec<Verdict> {
             found.push(Verdict::new(Level::Error, what, "CONFIG SET maxmemory and maxmemory-policy, or remove keys"));
         } else if maxmemory == 0.0 {
             let what = format!("maxmemory is not set: at {size} the OOM killer would terminate the server");
-            found.push(Verdict::new(Level::Note, what, "CONFIG SET maxmemory to three quarters of the memory size"));
+            found.push(Verdict::new(Level::Note, what, "CONFIG SET maxmemory to 60% of the memory size"));
         }
     }
     if rss > used * 1.5 && rss - used > 200e6 {
@@ -548,6 +548,16 @@ mod tests {
             (levels(&memory(&full, None)), levels(&memory(&full, Some(1000)))),
             (vec![Level::Note], vec![Level::Error])
         );
+    }
+
+    #[test]
+    fn advice_for_maxmemory_is_the_recommended_setting() {
+        let production = include_str!("../../../conf/production.conf");
+        let recommended = production.lines().find_map(|line| line.strip_prefix("maxmemory ")).unwrap();
+        for maxmemory in [0, 4000] {
+            let found = memory(&info(&format!("maxmemory:{maxmemory} total_system_memory:4000")), None);
+            assert!(found[0].remedy.contains(recommended), "{}", found[0].remedy);
+        }
     }
 
     /// Builds a cluster of masters with 100 slots each. Each tuple says whether the master is up and whether it has a
