@@ -83,10 +83,12 @@ pub fn missing_tests(page: &Source, sources: &[Source]) -> Vec<Finding> {
     findings
 }
 
-/// Returns the path of the English original if `path` is a Chinese page.
+/// Returns the path of the English original if `path` is a translated page.
 pub fn original_of(path: &str) -> Option<String> {
     match path.strip_prefix("docs/zh/")? {
         "README.md" => Some("README.md".to_owned()),
+        // These pages exist only in Chinese. `scripts/check-task-guides` runs their commands.
+        "add-master.md" | "going-back.md" | "sentinel-setup.md" => None,
         name => Some(format!("docs/{name}")),
     }
 }

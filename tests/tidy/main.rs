@@ -4,6 +4,7 @@
 //! a function in `tests/tidy/`, with a test that feeds it bad code so that a rule which can no longer fail is noticed.
 
 mod boundaries;
+mod contents;
 mod docs;
 mod forbidden;
 mod layers;
@@ -107,6 +108,16 @@ fn manual_has_no_dead_links_or_paths() {
     report(
         pages.iter().flat_map(|page| docs::dead_links(page, |path| std::fs::read_to_string(root.join(path)))).collect(),
     );
+}
+
+#[test]
+fn contents_list_every_page() {
+    report(contents::unlisted(&docs::read_all(Path::new(env!("CARGO_MANIFEST_DIR")))));
+}
+
+#[test]
+fn manual_stays_within_its_word_limits() {
+    report(contents::too_long(&docs::read_all(Path::new(env!("CARGO_MANIFEST_DIR")))));
 }
 
 #[test]
