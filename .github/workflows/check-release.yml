@@ -1,0 +1,39 @@
+name: Release checks
+
+on:
+  schedule:
+    - cron: "41 1 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  # One job for all checks could exceed a runner's six hours or its disk. Checks whose names have the same first word
+  # share a job.
+  list:
+    runs-on: ubuntu-24.04
+    outputs:
+      groups: ${{ steps.list.outputs.groups }}
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - id: list
+        shell: bash
+        run: |
+          groups=$(scripts/check-release --list | jq -Rnc '[inputs | scan("^[^ -]+")] | unique')
+          echo "groups=$groups" >>"$GITHUB_OUTPUT"
+
+  check:
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        group: ${{ fromJSON(needs.list.outputs.groups) }}
+    uses: ./.github/workflows/debian.yml
+    with:
+      # If a check is skipped, the exit status is 77, and the job fails.
+      command: .ci/install-packages release && scripts/check-release ${{ matrix.group }}
+      artifact: logs-${{ matrix.group }}
+      artifact-path: target/check-release
