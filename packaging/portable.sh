@@ -19,7 +19,8 @@ use_toolchain() {
 
     export PATH=$TOOLCHAIN/bin:$PATH
     export CARGO_BUILD_TARGET=$1-unknown-linux-gnu
-    export CARGO_TARGET_DIR=$PWD/target/portable
+    # In a shared directory, a build for one architecture would make Cargo rebuild everything for the other.
+    export CARGO_TARGET_DIR=$PWD/target/portable/$1
     export "CC_$target=$TOOL_PREFIX-gcc" "AR_$target=$TOOL_PREFIX-ar" "CARGO_TARGET_${target^^}_LINKER=$TOOL_PREFIX-gcc"
     # The compiler's installed specs would make the programs search for libraries in the toolchain's directory.
     "$TOOL_PREFIX-gcc" -dumpspecs >"$TOOLCHAIN/$1.specs"
