@@ -1,21 +1,46 @@
-"""The machines of check-production-guide: namespaces with an address and their own /etc, /opt, /root and /var/backups."""
+"""The machines, servers and application that check-production-guide and check-task-guides share.
 
+A machine is a set of namespaces with an address and its own /etc, /opt, /root, /usr/local and /var/backups.
+"""
+
+import contextlib
+import os
+import re
 import shutil
 import subprocess
+import sys
 import tempfile
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Event
 
-from server_harness import wait_until
+from server_harness import Client, ReplyError, ServerError, succeeds, wait_until
 
+ROOT = Path(__file__).resolve().parent.parent
+PORT = 6379
+SOURCE_PASSWORD = "password-of-the-source"
+# One hash tag for each half of the slots. The first has slot 741, which moves when a master is added.
+TAGS = ("{age}", "{a}")
+OLD_PREFIX = "/usr/local/redis"
+OLD_CONFIG = f"""daemonize\tyes
+pidfile\t{OLD_PREFIX}/var/redis.pid
+logfile\t{OLD_PREFIX}/var/redis.log
+dir\t{OLD_PREFIX}/var
+requirepass\t{SOURCE_PASSWORD}
+timeout\t300
+appendonly\tyes
+"""
 SUBSTITUTES = Path(__file__).resolve().with_name("guide-substitutes.sh").read_text()
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 STATUS_MARK = "\nexit status of the block: "
 MOUNTS = """
-mkdir etc work opt root backups
+mkdir etc work opt root local backups
 mount -t overlay -o lowerdir=/etc,upperdir=etc,workdir=work none /etc
 mkdir -p /etc/systemd/system
 mount --bind opt /opt
 mount --bind root /root
+mount --bind local /usr/local
 mount --bind backups /var/backups
 echo $$ >pid
 echo mounted
@@ -62,11 +87,11 @@ class Machine:
     def power_off(self) -> None:
         """Disconnects the machine first, so that its peers get no TCP reset. The page cache survives."""
         run_script(f"ip link set {self._link} down")
-        Shell(self).run("stop_service KILL")
+        Shell(self).run("for_enabled_services stop_service KILL")
 
     def power_on(self) -> None:
         run_script(f"ip link set {self._link} up")
-        Shell(self).run("start_service")
+        Shell(self).run("for_enabled_services start_service")
 
     def destroy(self) -> None:
         self.power_off()
@@ -112,8 +137,10 @@ class Shell:
         """Waits for the block, all of whose commands must succeed."""
         self.expect(f"{STATUS_MARK}0.")
 
-    def run(self, block: str) -> None:
+    def run(self, block: str, *answers: str) -> None:
         self.start(block)
+        for answer in answers:
+            self.type(answer)
         self.finish()
 
     def succeeds(self, block: str) -> bool:
@@ -121,5 +148,255 @@ class Shell:
         wait_until(block, self._has_finished)
         return f"{STATUS_MARK}0." in self.output()
 
-    def repeat(self, block: str) -> None:
-        wait_until(f"the success of {block}", lambda: self.succeeds(f"sleep 1; {block}"))
+    def repeat(self, block: str, *texts: str) -> None:
+        """Repeats a block until it succeeds and prints all of `texts`."""
+        wait_until(
+            f"the success of {block}",
+            lambda: self.succeeds(f"sleep 1; {block}") and all(text in self.output() for text in texts),
+        )
+
+
+def run_on_each(shells: list[Shell], block: str) -> None:
+    for shell in shells:
+        shell.start(block)
+    for shell in shells:
+        shell.finish()
+
+
+def blocks_of(text: str, language: str = "sh") -> list[str]:
+    return re.findall(rf"(?ms)^```{language}\n(.*?)\n```$", text)
+
+
+def sections(page: str) -> dict[str, list[str]]:
+    """Returns the shell blocks under each heading that has any."""
+    parts = re.split(r"(?m)^#+ ", page)
+    return {part.partition("\n")[0]: blocks_of(part) for part in parts if blocks_of(part)}
+
+
+@contextlib.contextmanager
+def connected(address: str, password: str) -> Iterator[Client]:
+    with contextlib.closing(Client(PORT, host=address)) as client:
+        client.call("AUTH", password)
+        yield client
+
+
+def is_listening(address: str, port: int) -> bool:
+    try:
+        Client(port, host=address).close()
+    except OSError:
+        return False
+    return True
+
+
+class Application:
+    """Writes numbered keys to both shards, and remembers those that were acknowledged."""
+
+    def __init__(self) -> None:
+        self.keys: list[str] = []
+
+    def write(self, address: str, password: str) -> None:
+        key = f"{TAGS[len(self.keys) % 2]}order:{len(self.keys)}"
+        try:
+            with connected(address, password) as client:
+                client.call("SET", key, key.upper())
+        except ReplyError as error:
+            if not str(error).startswith("MOVED"):
+                raise
+            self.write(str(error).split()[2].partition(":")[0], password)
+        else:
+            self.keys.append(key)
+
+    @contextlib.contextmanager
+    def running(self, address: str, password: str) -> Iterator[None]:
+        """Writes in the background, and repeats a write that fails."""
+        stop = Event()
+
+        def keep_writing() -> None:
+            while not stop.wait(0.01):
+                with contextlib.suppress(OSError, ReplyError):
+                    self.write(address, password)
+
+        with ThreadPoolExecutor() as pool:
+            writer = pool.submit(keep_writing)
+            try:
+                self.wait_for_writes()
+                yield
+            finally:
+                stop.set()
+            writer.result()
+
+    def wait_for_writes(self) -> None:
+        wanted = len(self.keys) + 200
+        wait_until("writes of the application", lambda: len(self.keys) >= wanted)
+
+    def is_stored_on(self, machines: list[Machine], password: str) -> bool:
+        """Returns true if two nodes have the keys of each shard."""
+        for tag in TAGS:
+            keys = [key for key in self.keys if key.startswith(tag)]
+            copies = 0
+            for machine in machines:
+                with connected(machine.address, password) as client:
+                    succeeds(client, "READONLY")  # Only a cluster has this command.
+                    if succeeds(client, "EXISTS", tag):
+                        copies += client.array("MGET", *keys) == [key.upper() for key in keys]
+            if copies != 2:
+                return False
+        return True
+
+
+class OldServers:
+    """Servers of Redis that were installed by hand under OLD_PREFIX, with only the features of Redis 3.0.
+
+    The first half of the machines are the masters, which lack `masterauth`.
+    """
+
+    def __init__(self, work: Path, programs: Path, numbers: Iterable[int]) -> None:
+        self.programs = programs
+        self.machines = [Machine(work, number) for number in numbers]
+
+    def _start(self, machine: Machine, settings: str) -> None:
+        shell, prefix = Shell(machine), Path(f"{machine.root}{OLD_PREFIX}")
+        shell.run(f"mkdir -p {OLD_PREFIX}/{{bin,etc,var}}")
+        if machine in self.machines[len(self.machines) // 2 :]:
+            settings += f"masterauth {SOURCE_PASSWORD}\n"
+        (prefix / "etc/redis.conf").write_text(OLD_CONFIG + settings)
+        # The machine's own mounts may hide the programs. Process 1 still sees them.
+        (prefix / "bin/redis-server").write_text(f'#!/bin/sh\nexec "/proc/1/root{self.programs}/redis-server" "$@"\n')
+        (prefix / "bin/redis-server").chmod(0o755)
+        shell.run(f"{OLD_PREFIX}/bin/redis-server {OLD_PREFIX}/etc/redis.conf")
+        wait_until("an old server", lambda: is_listening(machine.address, PORT))
+
+    def start_pair(self) -> None:
+        master, replica = self.machines
+        self._start(master, "")
+        self._start(replica, f"slaveof {master.address} {PORT}\n")
+
+    def start_cluster(self) -> None:
+        for machine in self.machines:
+            self._start(machine, "cluster-enabled yes\ncluster-config-file nodes-6379.conf\ncluster-node-timeout 5000\n")
+        with contextlib.ExitStack() as stack:
+            self._join([stack.enter_context(connected(machine.address, SOURCE_PASSWORD)) for machine in self.machines])
+
+    def _join(self, nodes: list[Client]) -> None:
+        masters, replicas = nodes[:2], nodes[2:]
+        for index, master in enumerate(masters):
+            master.call("CLUSTER", "ADDSLOTS", *range(index * 8192, (index + 1) * 8192))
+        for machine in self.machines[1:]:
+            nodes[0].call("CLUSTER", "MEET", machine.address, PORT)
+        wait_until("the source", lambda: all("cluster_state:ok" in node.text("CLUSTER", "INFO") for node in nodes))
+        for master, replica in zip(masters, replicas, strict=True):
+            myself = next(line for line in master.text("CLUSTER", "NODES").splitlines() if "myself" in line)
+            replica.call("CLUSTER", "REPLICATE", myself.split()[0])
+        wait_until("the source's replicas", lambda: all("link_status:up" in node.text("INFO") for node in replicas))
+        wait_until("the source's roles", lambda: all(node.text("CLUSTER", "NODES").count("slave") == 2 for node in nodes))
+
+
+class ProductionCluster(contextlib.ExitStack):
+    """The cluster of the production guide. A method that is named after a heading takes that section's blocks."""
+
+    def __init__(self, work: Path, tarball: Path, source: Path) -> None:
+        super().__init__()
+        self.work, self.tarball = work, tarball
+        self.machines = [Machine(work, number) for number in range(1, 5)]
+        self.first = self.machines[0]
+        self.source = OldServers(work, source, range(11, 15))
+        self.password_suffix = ""
+        self.application, self.before_cutover = Application(), Application()
+
+    def shells(self) -> list[Shell]:
+        return [Shell(machine) for machine in self.machines]
+
+    def password(self) -> str:
+        return (self.first.root / "root/redis-password").read_text().strip()
+
+    def ask(self, machine: Machine, *words: str) -> str:
+        with connected(machine.address, self.password()) as client:
+            return client.text(*words)
+
+    def wait_until_healthy(self) -> None:
+        doctor = f"/opt/redstart/bin/redis-cli --cluster doctor {self.first.address}:{PORT}"
+        Shell(self.first).repeat(f"REDISCLI_AUTH={self.password()} {doctor}")
+
+    def verify(self, application: Application) -> None:
+        self.wait_until_healthy()
+        wait_until("all acknowledged writes on two nodes", lambda: application.is_stored_on(self.machines, self.password()))
+
+    def prepare_the_machines(self, create_password: str) -> None:
+        Shell(self.first).run(create_password)
+
+    def install_on(self, machine: Machine, install: str) -> None:
+        shutil.copy(self.tarball, machine.root / "root")
+        Shell(machine).run(install.replace(f"address={self.first.address}", f"address={machine.address}"))
+
+    def install_and_configure(self, install: str) -> None:
+        for machine in self.machines:
+            self.install_on(machine, install)
+
+    def create_the_cluster(self, create: str, doctor: str) -> None:
+        shell = Shell(self.first)
+        shell.run(create)
+        shell.repeat(doctor)
+
+    def back_up(self, schedule: str) -> None:
+        run_on_each(self.shells(), schedule)
+
+    def move_your_data(self, move: str, back_up: str) -> None:
+        shell = Shell(self.first)
+        self.source.start_cluster()
+        with self.application.running(self.source.machines[0].address, SOURCE_PASSWORD):
+            shell.start(move)
+            shell.type(SOURCE_PASSWORD)
+            shell.expect("Type 'cutover'")
+            self.application.wait_for_writes()
+            shell.type("cutover")
+            shell.expect("The migration is complete")
+            shell.finish()
+        self.before_cutover.keys = self.application.keys.copy()
+        self.password_suffix = "".join(re.findall(r"moved-[0-9a-f]+", shell.output())[-1:])
+        with self.application.running(self.first.address, self.password()):
+            run_on_each(self.shells(), back_up)
+        self.verify(self.application)
+
+    def stop_the_old_servers(self, stop: str) -> None:
+        Shell(self.first).run(stop, SOURCE_PASSWORD + self.password_suffix)
+        for machine in self.source.machines:
+            require(not is_listening(machine.address, PORT), f"the old server {machine.address} still runs")
+
+
+def make_tarball(programs: Path, work: Path) -> Path:
+    name = "redstart-0-linux-local"
+    script = '. packaging/portable.sh; lay_out_tarball "$0" "$1/$2"; cd "$1"; tar -I "gzip -1" -cf "$2.tar.gz" "$2"'
+    subprocess.run(["bash", "-ec", script, programs, work, name], cwd=ROOT, check=True)
+    return work / f"{name}.tar.gz"
+
+
+def _check_in_namespaces(check: Callable[[Path, Path, Path], None]) -> None:
+    ours, redis, work = (Path(path).resolve() for path in sys.argv[1:])
+    # The upper directory of an overlay cannot be on another overlay, as in a container.
+    subprocess.run(["mount", "-t", "tmpfs", "none", work], check=True)
+    create_network()
+    check(work, make_tarball(ours, work) if ours.is_dir() else ours, redis)
+
+
+def _restart_in_namespaces(programs: Iterable[str]) -> None:
+    require(os.geteuid() == 0, "it needs root")
+    require(Path(sys.argv[1]).exists(), f"{sys.argv[1]} does not exist")
+    for program in "ip", "openssl", *programs, f"{sys.argv[2]}/redis-server":
+        require(shutil.which(program), f"{program} is missing")
+    # All processes and mounts end with the first process of these namespaces.
+    unshare = ["unshare", "--net", "--pid", "--kill-child", "--mount-proc"]
+    with tempfile.TemporaryDirectory(dir="/tmp") as work:
+        sys.exit(subprocess.call([*unshare, sys.executable, *sys.argv, work]))
+
+
+def run_check(check: Callable[[Path, Path, Path], None], usage: str | None, *needed_programs: str) -> None:
+    """Calls `check` in new namespaces with a work directory, our tarball and the directory of Redis."""
+    try:
+        if len(sys.argv) == 4 and os.getpid() == 1:
+            _check_in_namespaces(check)
+        elif len(sys.argv) == 3:
+            _restart_in_namespaces(needed_programs)
+        else:
+            sys.exit(usage)
+    except (CheckError, ServerError) as failure:
+        sys.exit(f"{Path(sys.argv[0]).name}: {failure}")
