@@ -4,8 +4,9 @@ Each writer uses one slot. The first shard also owns all other slots, so that an
 """
 
 import math
+import re
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -113,11 +114,20 @@ def voter_ids(node: Node) -> set[str]:
     return set(strings(fields["voters"])) if fields["rule"] == "list" and not fields["next"] else set()
 
 
-def _close_reopened_slots(node: Node) -> None:
-    """Deletes the keys that the node's snapshot had in slots of other nodes, and ends the import of those slots. An
-    administrator would have to do this too, and the scenario can then go on."""
+def _slots_with_kept_keys(log: str) -> set[int]:
+    """Returns the moved slots whose keys a Redstart node has kept, according to its log."""
+    lists = re.findall(r"the new owner may have lost them: ([\d -]+)\.", log)
+    bounds = [text.split("-") for ranges in lists for text in ranges.split()]
+    return {slot for ends in bounds for slot in range(int(ends[0]), int(ends[-1]) + 1)}
+
+
+def _close_reopened_slots(node: Node, allowed: Container[int]) -> None:
+    """Deletes the keys of the allowed slots that the node imports, and ends their import, as an administrator would have
+    to. Any other importing slot stays open, so that the scenario fails."""
     own = next(line for line in str(node.query("CLUSTER", "NODES")).splitlines() if "myself" in line)
-    for slot in (word[1:].split("-")[0] for word in own.split() if "-<-" in word):
+    for slot in (int(word[1:].split("-")[0]) for word in own.split() if "-<-" in word):
+        if slot not in allowed:
+            continue
         for key in strings(node.query("CLUSTER", "GETKEYSINSLOT", slot, 100000)):
             node.query("ASKING")
             node.query("DEL", key)
@@ -381,10 +391,10 @@ class Cluster:
                 return f"the shard of {shard.master} has {len(masters)} masters"
             shard.members.sort(key=lambda node: node not in masters)
         for node, view in views.items():
-            if view[self.ids[node]].migrating and self._may_reopen_slots(node):
+            if view[self.ids[node]].migrating:
                 # DEL fails while the cluster is down.
                 with suppress(Stuck):
-                    _close_reopened_slots(node)
+                    _close_reopened_slots(node, self._reopenable_slots(node))
         for node, view in views.items():
             if difference := self._difference(view):
                 return f"in the view of {node}, {difference}"
@@ -399,12 +409,12 @@ class Cluster:
                     return f"{replica} is not in sync with {shard.master}"
         return None
 
-    def _may_reopen_slots(self, node: Node) -> bool:
+    def _reopenable_slots(self, node: Node) -> Container[int]:
         """Redis marks every slot of another node as importing if its snapshot has keys of it. Redstart may do so only
-        if that node has restarted without the slot's data, which an AOF prevents, and it must log the reason."""
+        if that node has restarted without the slot's data, which an AOF prevents, and it must log the slot."""
         if not node.is_redstart:
-            return True
-        return self._settings.persistence != "AOF" and node.has_logged_since_start("the new owner may have lost them")
+            return range(SLOTS)
+        return () if self._settings.persistence == "AOF" else _slots_with_kept_keys(node.log_since_start())
 
     def _difference(self, view: dict[str, Entry]) -> str | None:
         if view.keys() != {self.ids[node] for node in self.nodes}:

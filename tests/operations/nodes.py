@@ -232,8 +232,8 @@ class Node:
         found = self._log.exists() and CRASH_REPORT.search(self._log.read_text(errors="replace"))
         return f"{self} logged: {found.group().strip()}" if found else None
 
-    def has_logged_since_start(self, text: str) -> bool:
-        return text.encode() in self._log.read_bytes()[self._log_size_at_start :]
+    def log_since_start(self) -> str:
+        return self._log.read_bytes()[self._log_size_at_start :].decode(errors="replace")
 
     def disconnect(self) -> None:
         self._connection.close()
