@@ -32,7 +32,7 @@ from .sentinel_config import MASTER_NAME
 from .waiting import Stuck, require
 
 FORGET = "REPLICAOF FORGET ABSENT"
-# The rows of "Resume writes" in docs/durable-writes.md. The last one applies only under Sentinel.
+# The manual's ways to resume writes by force. The last one applies only under Sentinel.
 Remedy = Literal["switch off", "promote replica", "promote master", "choose successor"]
 
 
