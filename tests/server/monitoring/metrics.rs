@@ -326,6 +326,16 @@ fn metrics_port_reports_a_cluster_node_as_ready_only_while_the_cluster_is_up() {
 }
 
 #[test]
+fn metrics_port_reports_the_state_of_the_cluster_secret() {
+    let http = Http::new();
+    let mut node = Node::new(binary()).with(&format!("--metrics-port {} --cluster-secret {}", http.0, "a1".repeat(32)));
+    node.start();
+    assert_eq!(http.metric("redis_cluster_bus_secret_used "), Some(1.0));
+    assert_eq!(http.metric("redis_cluster_bus_secret_required "), Some(0.0));
+    assert_eq!(http.metric("redis_cluster_bus_plain_links "), Some(0.0));
+}
+
+#[test]
 #[ignore = "slow"]
 fn metrics_port_reports_no_possible_failover_once_a_master_has_no_replica() {
     let http = Http::new();
