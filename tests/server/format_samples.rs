@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use crate::harness::{Client, Reply, Server, TempDir, bulk};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, wait_until};
 use crate::persistence::aof_history::Viewer;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/formats");
@@ -95,6 +95,17 @@ fn run(client: &mut Client, line: &str) -> Reply {
     let reply = client.reply();
     assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
     reply
+}
+
+#[test]
+fn snapshot_of_a_replica_with_its_own_writes_is_unchanged() {
+    let master = Server::with_config("repl-diskless-sync-delay 0\n");
+    let replica = Server::with_config(&format!("replicaof 127.0.0.1 {}\nreplica-read-only no\n", master.port));
+    let mut client = replica.client();
+    wait_until("the sync", || client.info("master_link_status") == "up");
+    run(&mut client, "SET own write");
+    run(&mut client, "SAVE");
+    assert_matches_samples("diverged-snapshot.txt", &cluster::aux_fields(replica.dir().path()));
 }
 
 #[test]

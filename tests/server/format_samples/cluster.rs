@@ -143,7 +143,7 @@ fn queries_between_masters_are_unchanged() {
 }
 
 /// Returns the aux fields of the snapshot in `dir` that Redis does not write.
-fn aux_fields(dir: &Path) -> Vec<String> {
+pub(super) fn aux_fields(dir: &Path) -> Vec<String> {
     const OF_REDIS: [&str; 8] =
         ["redis-ver", "redis-bits", "ctime", "used-mem", "aof-base", "repl-stream-db", "repl-id", "repl-offset"];
     redstart_modules::register();

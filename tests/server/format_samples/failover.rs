@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
+use super::cluster::aux_fields;
 use super::{assert_matches_samples, escape, run};
 use crate::harness::{Client, Reply, Server, TEST_TIMEOUT, TempDir, binary, free_port, wait_for, wait_until};
 
@@ -54,19 +55,25 @@ fn lease_file_and_replies_are_unchanged() {
     assert_matches_samples("lease.txt", &lines);
 }
 
-#[test]
-fn sentinel_conf_is_unchanged() {
+/// Starts a sentinel with these `settings` for the master `m`, and returns the `sentinel` lines that it then writes.
+fn rewritten_sentinel_conf(settings: &str) -> Vec<String> {
     let (master, dir) = (Server::start(), TempDir::new());
     let address = format!("127.0.0.1 {}", master.port);
-    let text = format!("sentinel myid {}\nsentinel monitor m {address} 2\nsentinel lease m yes\n", "a".repeat(40));
+    let text = format!("sentinel myid {}\nsentinel monitor m {address} 2\n{settings}", "a".repeat(40));
     let path = dir.write("sentinel.conf", &text);
     let sentinel = Server::loading_on_port(dir, Command::new(binary()).args([&path, "--sentinel"]), free_port());
     // Other sentinels detect support for leases with this command.
     run(&mut sentinel.client(), "SENTINEL DOCTOR m");
     run(&mut sentinel.client(), "SENTINEL FLUSHCONFIG");
     let text = sentinel.dir().read("sentinel.conf").replace(&address, "<address>");
-    let lines: Vec<String> = text.lines().filter(|line| line.starts_with("sentinel ")).map(String::from).collect();
-    assert_matches_samples("sentinel-conf.txt", &lines);
+    text.lines().filter(|line| line.starts_with("sentinel ")).map(String::from).collect()
+}
+
+#[test]
+fn sentinel_conf_is_unchanged() {
+    assert_matches_samples("sentinel-conf.txt", &rewritten_sentinel_conf("sentinel lease m yes\n"));
+    let settings = "sentinel discovery no\nsentinel rename-command m ack-group-id 11\n";
+    assert_matches_samples("sentinel-conf-group.txt", &rewritten_sentinel_conf(settings));
 }
 
 /// Returns the inode number and the creation time by which a group file identifies a data file.
@@ -119,4 +126,6 @@ fn group_file_and_election_are_unchanged() {
     // The new master gives the group an id. Earlier releases store and forward it as an attachment.
     let lines: Vec<String> = lines.iter().map(|line| line.replace(" @11", "")).collect();
     assert_matches_samples("ack-group.txt", &lines);
+    wait_until("a snapshot after the AOF rewrite", || !matches!(client.call(&["SAVE"]), Reply::Error(_)));
+    assert_matches_samples("ack-group-snapshot.txt", &aux_fields(server.dir().path()));
 }
