@@ -72,7 +72,7 @@ fn rewritten_sentinel_conf(settings: &str) -> Vec<String> {
 #[test]
 fn sentinel_conf_is_unchanged() {
     assert_matches_samples("sentinel-conf.txt", &rewritten_sentinel_conf("sentinel lease m yes\n"));
-    let settings = "sentinel discovery no\nsentinel rename-command m ack-group-id 11\n";
+    let settings = "sentinel rename-command m ack-group-id 11\n";
     assert_matches_samples("sentinel-conf-group.txt", &rewritten_sentinel_conf(settings));
 }
 
