@@ -131,7 +131,7 @@ impl Datasets {
         }
         for &field in fields {
             if is_due(self.repaired.field_expire_time(key, field), self.actual.field_expire_time(key, field)) {
-                self.repaired.run_words(key.db, &[b"HDEL", &key.name[..], field])?;
+                self.repaired.run_words(key.db, &[&b"HDEL"[..], &key.name, field])?;
             }
         }
         Ok(())

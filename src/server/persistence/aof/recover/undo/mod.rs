@@ -209,7 +209,7 @@ impl<'a> Undo<'a> {
         }
         // The AOF does not show the writes of a compaction rule.
         if data.actual.get(key).is_some_and(|entry| entry.type_name() == "TSDB-TYPE") {
-            let info = data.actual.run_words(key.db, &[b"TS.INFO", &key.name[..]])?;
+            let info = data.actual.run_words(key.db, &[&b"TS.INFO"[..], &key.name])?;
             if !String::from_utf8_lossy(&info).contains("sourceKey\r\n$-1") {
                 return Ok(Some("a compaction rule writes to the time series"));
             }

@@ -229,7 +229,7 @@ impl Replay {
                 _ if self.mistake.filter.has_key(&key.name) => {}
                 "del" | "unlink" => self.data.repaired.remove(key),
                 "mset" | "msetnx" => {
-                    self.data.repaired.run_words(db, &[b"SET", &key.name[..], args.get(2 * index + 2)])?;
+                    self.data.repaired.run_words(db, &[&b"SET"[..], &key.name, args.get(2 * index + 2)])?;
                 }
                 _ => {}
             }
