@@ -212,15 +212,27 @@ mod tests {
         assert_eq!(code, 0);
     }
 
+    const USER_TIME_US: u64 = 20_000;
+
+    /// Runs until the user time of `scope` has grown by `USER_TIME_US`. Running for a fixed duration would not be
+    /// enough, because a process on a busy machine may get almost no CPU time in it.
+    fn use_user_time(scope: CpuScope) {
+        let target = cpu_time(scope).user_us + USER_TIME_US;
+        let start = std::time::Instant::now();
+        while cpu_time(scope).user_us < target {
+            assert!(start.elapsed().as_secs() < 60, "the user time does not grow");
+            for _ in 0..10_000 {
+                std::hint::spin_loop();
+            }
+        }
+    }
+
     #[test]
     fn rss_and_cpu_time_are_plausible() {
         let rss = rss_bytes();
         assert!(rss > 1 << 20 && rss < 1 << 40, "{rss}");
         let before = cpu_time(CpuScope::Thread);
-        let start = std::time::Instant::now();
-        while start.elapsed().as_millis() < 20 {
-            std::hint::black_box(rss_bytes());
-        }
+        use_user_time(CpuScope::Thread);
         let after = cpu_time(CpuScope::Thread);
         assert!(after.user_us + after.sys_us > before.user_us + before.sys_us);
         let all = cpu_time(CpuScope::Process);
@@ -234,14 +246,12 @@ mod tests {
             return;
         }
         let before = cpu_time(CpuScope::Children);
-        in_child(|| {
-            let start = std::time::Instant::now();
-            while start.elapsed().as_millis() < 30 {
-                std::hint::spin_loop();
-            }
+        let code = in_child(|| {
+            use_user_time(CpuScope::Process);
             0
         });
-        assert!(cpu_time(CpuScope::Children).user_us > before.user_us);
+        assert_eq!(code, 0);
+        assert!(cpu_time(CpuScope::Children).user_us >= before.user_us + USER_TIME_US);
     }
 
     #[test]
