@@ -88,48 +88,88 @@ pub fn rename_durable(from: &Path, to: &Path) -> io::Result<()> {
     fsync_dir(parent_dir(to))
 }
 
-/// Atomically replaces the contents of a file by writing, fsyncing and renaming a temporary file. Preserves the owner
-/// and permissions, and follows a symlink at `path`. `mode` applies only if the file does not exist yet.
+/// The next version of a file, under a temporary name.
 ///
-/// Some volumes, such as SMB shares, refuse `chmod`. The file then stays private, or has the mode that the volume sets.
-pub fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
-    replace(path, text, mode, false)
+/// It takes the file's name only once it is durable, so a power failure leaves the old or the new version. The event
+/// loop may create and write it, and leaves `commit` to a `DiskTask`.
+#[derive(Debug)]
+pub struct Replacement {
+    pub file: File,
+    temp: PathBuf,
+    path: PathBuf,
+    is_committed: bool,
 }
 
-/// With `needs_mode`, fails if the permissions cannot be set.
-fn replace(path: &Path, text: &[u8], mode: u32, needs_mode: bool) -> io::Result<()> {
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let before = std::fs::metadata(&path).ok();
-    if before.as_ref().is_some_and(|before| !before.is_file()) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
+impl Replacement {
+    /// Creates an empty, private file at `temp`, which will replace `path`. No other process may use that name.
+    pub fn create(path: &Path, temp: PathBuf) -> io::Result<Replacement> {
+        // An earlier process may have left the file.
+        let _ = std::fs::remove_file(&temp);
+        Ok(Replacement { file: create_new_private(&temp)?, temp, path: path.to_owned(), is_committed: false })
     }
-    let mode = before.as_ref().map_or(mode, |before| before.permissions().mode() & 0o7777);
-    let mut temp = path.as_os_str().to_owned();
-    temp.push(format!(".{}.tmp", std::process::id()));
-    let temp = PathBuf::from(temp);
-    // Remove a temporary file left by an earlier process with the same pid. No running server can be using it.
-    let _ = std::fs::remove_file(&temp);
-    let mut file = create_new_private(&temp)?;
-    let write_and_rename = || {
-        file.write_all(text)?;
-        if let Some(before) = before {
-            copy_ownership(&before, &file)?;
+
+    /// Writes `text` to a replacement with the owner and permissions of the file, and follows a symlink at `path`. `mode`
+    /// applies only if the file does not exist yet.
+    ///
+    /// Some volumes, such as SMB shares, refuse `chmod`. The file then stays private, or has the mode that the volume sets.
+    pub fn with_text(path: &Path, text: &[u8], mode: u32) -> io::Result<Replacement> {
+        Replacement::with_permissions(path, text, mode, false)
+    }
+
+    /// With `needs_mode`, fails if the permissions cannot be set.
+    fn with_permissions(path: &Path, text: &[u8], mode: u32, needs_mode: bool) -> io::Result<Replacement> {
+        let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let before = std::fs::metadata(&path).ok();
+        if before.as_ref().is_some_and(|before| !before.is_file()) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
         }
-        let changed = file.set_permissions(std::fs::Permissions::from_mode(mode));
+        let mode = before.as_ref().map_or(mode, |before| before.permissions().mode() & 0o7777);
+        let mut replacement = Replacement::create(&path, with_suffix(&path, &format!(".{}.tmp", std::process::id())))?;
+        replacement.file.write_all(text)?;
+        if let Some(before) = before {
+            copy_ownership(&before, &replacement.file)?;
+        }
+        let changed = replacement.file.set_permissions(std::fs::Permissions::from_mode(mode));
         if needs_mode {
             changed?;
         }
-        fsync::all(&file)?;
-        rename_durable(&temp, &path)
-    };
-    write_and_rename().inspect_err(|_| _ = std::fs::remove_file(&temp))
+        Ok(replacement)
+    }
+
+    /// Fsyncs the new version, renames it, and fsyncs the directory.
+    pub fn commit(self) -> io::Result<()> {
+        self.commit_after(|| Ok(()))
+    }
+
+    /// Like `commit`, but calls `wait` before the rename. It should wait until the files that the new version refers to
+    /// are durable.
+    pub fn commit_after(mut self, wait: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        fsync::all(&self.file)?;
+        wait()?;
+        rename_durable(&self.temp, &self.path)?;
+        self.is_committed = true;
+        Ok(())
+    }
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        if !self.is_committed {
+            let _ = std::fs::remove_file(&self.temp);
+        }
+    }
+}
+
+/// Atomically and durably replaces the contents of a file. See [`Replacement::with_text`].
+pub fn replace_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
+    Replacement::with_text(path, text, mode)?.commit()
 }
 
 /// Like `replace_file`, but for user-supplied files. Overwrites the file in place if it cannot be replaced, as with a
 /// single file that is bind-mounted into a container, or if a replacement would lose its permissions.
 pub fn rewrite_file(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
     let exists = path.is_file();
-    let replaced = replace(path, text, mode, exists);
+    let replaced = Replacement::with_permissions(path, text, mode, exists).and_then(Replacement::commit);
     replaced.or_else(|error| match requires_in_place_write(&error) && exists {
         true => write_in_place(path, text),
         false => Err(error),
@@ -169,6 +209,13 @@ fn copy_ownership(before: &Metadata, file: &File) -> io::Result<()> {
         let _ = given.or_else(|_| fchown(file, None, Some(before.gid())));
     }
     Ok(())
+}
+
+/// Returns `path` with `suffix` appended to its file name.
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    PathBuf::from(name)
 }
 
 /// Returns the directory that contains `path`, or `.` for a bare file name.

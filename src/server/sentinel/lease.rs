@@ -217,7 +217,7 @@ impl Server {
             self.replication.lease.sentinels.push(client_ref);
         }
         self.lease_changed();
-        self.replication.update_lease_file(&self.bio, &self.config);
+        self.replication.update_lease_file(&self.config);
         let (state, known) = self.replication.lease.core.status(now).encode();
         call.reply.array(3);
         call.reply.int(now.0);
@@ -233,7 +233,7 @@ impl Server {
         self.replication.lease.core.on_hello(now, sentinel);
         if was_on && !self.replication.lease.is_on() {
             self.lease_changed();
-            self.replication.update_lease_file(&self.bio, &self.config);
+            self.replication.update_lease_file(&self.config);
         }
     }
 
@@ -242,7 +242,7 @@ impl Server {
         let now = self.clock.mono_ms();
         self.replication.lease.core.on_promotion(now, was_master);
         self.lease_changed();
-        self.replication.update_lease_file(&self.bio, &self.config);
+        self.replication.update_lease_file(&self.config);
     }
 
     /// Updates the state of the Sentinel write lease when this server becomes a replica. If the lease had expired or
@@ -290,7 +290,7 @@ impl Server {
             return;
         }
         if core.stop_waiting_if_due(now) {
-            self.replication.update_lease_file(&self.bio, &self.config);
+            self.replication.update_lease_file(&self.config);
             return self.lease_changed();
         }
         let may_refuse = !core.is_unconfirmed();

@@ -19,8 +19,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
-use redstart_os::sys::bio::{Bio, Job};
-use redstart_os::sys::files;
+use redstart_os::sys::disk_task::DiskTask;
+use redstart_os::sys::files::{self, Replacement};
+use redstart_os::sys::fsync;
 use redstart_store::config::Config;
 
 use crate::Server;
@@ -31,6 +32,8 @@ pub struct LeaseFile {
     /// The path of the lease file on disk, and its text after the first line (the inode number). The text is empty if
     /// that inode number is missing or wrong.
     written: Option<(PathBuf, String)>,
+    /// The fsyncs of the last write.
+    task: Option<DiskTask>,
     /// True if the last write of the lease file failed. The failure has been logged.
     has_failed: bool,
 }
@@ -54,59 +57,84 @@ fn lease_file_path(config: &Config) -> PathBuf {
     config.data_dir().join(format!("sentinel-lease-{}", config.main_port()))
 }
 
-/// Replaces the lease file atomically. The fsync runs on a background thread. If a power failure leaves the file empty,
-/// it applies after the restart only if a sentinel offers a lease.
-fn write_lease_file(bio: &Bio, path: &Path, text: &str) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    // An earlier process may have left a temporary file.
-    let _ = std::fs::remove_file(&temporary);
-    let mut file = files::create_new_private(&temporary)?;
-    file.write_all((first_line(&file)? + text).as_bytes())?;
-    std::fs::rename(&temporary, path)?;
-    for fd in [file, File::open(files::parent_dir(path))?] {
-        bio.submit(Job::Close { fd: fd.into(), fsync: true });
+fn temp_path(path: &Path) -> PathBuf {
+    path.with_extension("tmp")
+}
+
+/// Writes the lease file, and returns the task that makes it durable.
+fn begin_write(path: &Path, text: &str) -> io::Result<DiskTask> {
+    let write = |file: &mut File| file.write_all((first_line(file)? + text).as_bytes());
+    if path.symlink_metadata().is_ok() {
+        let mut replacement = Replacement::create(path, temp_path(path))?;
+        write(&mut replacement.file)?;
+        return Ok(DiskTask::start(move || replacement.commit()));
     }
-    Ok(())
+    // The first version has its name at once, so that it applies even if the process is killed during the fsync.
+    let mut file = files::create_new_private(path)?;
+    write(&mut file).inspect_err(|_| _ = std::fs::remove_file(path))?;
+    let dir = files::parent_dir(path).to_owned();
+    Ok(DiskTask::start(move || fsync::all(&file).and_then(|()| files::fsync_dir(&dir))))
+}
+
+fn remove(path: &Path) {
+    // A replacement that waits for its fsync would bring the file back.
+    let _ = std::fs::remove_file(temp_path(path));
+    match std::fs::remove_file(path) {
+        Ok(()) => {
+            let dir = files::parent_dir(path).to_owned();
+            DiskTask::start(move || files::fsync_dir(&dir));
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => log::warn!(
+            "Can't remove '{}': {}. While it exists, this master waits for sentinels when it starts.",
+            path.display(),
+            reason(&error)
+        ),
+    }
+}
+
+impl LeaseFile {
+    /// Makes the file hold `text`. If a write is running or fails, the next FAILOVER LEASE command repeats the call.
+    fn store(&mut self, path: PathBuf, text: String) {
+        if let Some(task) = self.task.take_if(DiskTask::is_finished) {
+            self.record_result(&path, task.wait());
+        }
+        let new = Some((path.clone(), text.clone()));
+        if self.task.is_some() || self.written == new && !self.has_failed {
+            return;
+        }
+        match begin_write(&path, &text) {
+            Ok(task) => self.task = Some(task),
+            Err(error) => return self.record_result(&path, Err(error)),
+        }
+        if let Some((old, _)) = std::mem::replace(&mut self.written, new).filter(|(old, _)| *old != path) {
+            remove(&old);
+        }
+    }
+
+    fn record_result(&mut self, path: &Path, result: io::Result<()>) {
+        let had_failed = std::mem::replace(&mut self.has_failed, result.is_err());
+        if let Some(error) = result.err().filter(|_| !had_failed) {
+            log::warn!(
+                "Can't write '{}': {}. If this master is replaced while it is down, it will briefly accept writes after \
+                 its restart.",
+                path.display(),
+                reason(&error)
+            );
+        }
+    }
 }
 
 impl Replication {
     /// Writes or removes the lease file to match the current lease state. A replica keeps its file, because it restarts
     /// as a master if its configuration could not be rewritten.
-    pub(super) fn update_lease_file(&mut self, bio: &Bio, config: &Config) {
+    pub(super) fn update_lease_file(&mut self, config: &Config) {
         if self.is_replica() {
             return;
         }
-        let new = self.lease.to_file().map(|text| (lease_file_path(config), text));
-        if new == self.lease.file.written {
-            return;
-        }
-        if let Some((path, text)) = &new {
-            let written = write_lease_file(bio, path, text);
-            let had_failed = std::mem::replace(&mut self.lease.file.has_failed, written.is_err());
-            if let Err(error) = written {
-                if !had_failed {
-                    log::warn!(
-                        "Can't write '{}': {}. If this master is replaced while it is down, it will briefly accept writes \
-                         after its restart.",
-                        path.display(),
-                        reason(&error)
-                    );
-                }
-                // Give up for now. The next FAILOVER LEASE command from a sentinel retries writing the file.
-                return;
-            }
-        }
-        let old = std::mem::replace(&mut self.lease.file.written, new);
-        let current = self.lease.file.written.as_ref().map(|(path, _)| path);
-        if let Some((path, _)) = old.filter(|(path, _)| Some(path) != current)
-            && let Err(error) = std::fs::remove_file(&path)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            log::warn!(
-                "Can't remove '{}': {}. While it exists, this master waits for sentinels when it starts.",
-                path.display(),
-                reason(&error)
-            );
+        match self.lease.to_file() {
+            Some(text) => self.lease.file.store(lease_file_path(config), text),
+            None => self.lease.file.written.take().iter().for_each(|(path, _)| remove(path)),
         }
     }
 }
@@ -127,7 +155,7 @@ impl Server {
         if self.config.cluster_enabled {
             // Sentinels do not monitor cluster nodes, so this node has no lease and `update_lease_file` removes the
             // file.
-            return self.replication.update_lease_file(&self.bio, &self.config);
+            return self.replication.update_lease_file(&self.config);
         }
         if !self.replication.is_replica() {
             self.replication.lease.resume(&text, is_confirmed);

@@ -49,6 +49,10 @@ fn lease_file_and_replies_are_unchanged() {
         stamp = *time;
         lines.push(format!("< {} {}", state.text(), grantors.text()));
     }
+    wait_until("the file is replaced", || {
+        run(&mut client, &format!("FAILOVER LEASE s1 600000 {stamp} 3 - 127.0.0.1:2"));
+        !read_file(&server, "sentinel-lease").contains("127.0.0.1:1")
+    });
     lines.extend([info(&mut client, "sentinel_lease"), read_file(&server, "sentinel-lease")]);
     run(&mut client, "FAILOVER LEASE OFF");
     lines.push(info(&mut client, "sentinel_lease_reason"));

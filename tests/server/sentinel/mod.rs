@@ -2,4 +2,5 @@
 
 mod admin;
 pub mod basics;
+mod lease_file;
 mod partitions;

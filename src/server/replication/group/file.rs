@@ -87,6 +87,7 @@ impl GroupFile {
                 return None;
             }
         };
+        self.writer.sync_existing_file();
         let loaded = match persistence.aof.complete_file() {
             Some(_) => {
                 let files = persistence.aof.final_incr_files();

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use redstart_base::crc64;
 use redstart_base::errors::reason;
 use redstart_os::sys::disk_task::DiskTask;
-use redstart_os::sys::{files, fsync};
+use redstart_os::sys::files::{self, Replacement};
+use redstart_os::sys::fsync;
 
 /// The smallest size of a slot. It is a multiple of the block size, so that the slots share no block.
 const SLOT_BYTES: usize = 8 << 10;
@@ -68,20 +69,30 @@ impl Writer {
         self.finish_running();
     }
 
+    /// Fsyncs the file and its name at the start, because the previous process may have been killed during a write.
+    pub fn sync_existing_file(&mut self) {
+        let synced = File::open(&self.path).and_then(|file| fsync::data(&file));
+        if let Err(error) = synced.and_then(|()| files::fsync_dir(files::parent_dir(&self.path))) {
+            self.record_failure(&error);
+        }
+    }
+
     fn start_queued(&mut self) {
         self.queued = self.queued.take().and_then(|change| self.start(change).err());
     }
 
     fn start(&mut self, change: Change) -> Result<(), Change> {
-        let Change::Write(lines) = &change else {
-            if self.path.exists()
-                && let Err(error) = std::fs::remove_file(&self.path)
-            {
-                log::warn!("Can't remove '{}': {}.", self.path.display(), reason(&error));
+        let started = match &change {
+            Change::Remove if !self.path.exists() => return Ok(()),
+            Change::Remove => Ok(begin_remove(&self.path)),
+            // After a failure, it is unknown which slot is durable, and whether the name is. A full disk has no room for
+            // a new file, though.
+            Change::Write(lines) if self.error.is_some() => {
+                begin_replace(&self.path, lines).or_else(|_| begin_write(&self.path, lines))
             }
-            return Ok(());
+            Change::Write(lines) => begin_write(&self.path, lines),
         };
-        match begin_write(&self.path, lines) {
+        match started {
             Ok(task) => {
                 self.running = Some((change, task));
                 Ok(())
@@ -114,6 +125,15 @@ impl Writer {
     }
 }
 
+/// Removes the file, and returns the task that makes the removal durable.
+fn begin_remove(path: &Path) -> DiskTask {
+    if let Err(error) = std::fs::remove_file(path) {
+        log::warn!("Can't remove '{}': {}.", path.display(), reason(&error));
+    }
+    let dir = files::parent_dir(path).to_owned();
+    DiskTask::start(move || files::fsync_dir(&dir))
+}
+
 /// Does the work before the first fsync, which finds most errors, and returns the task that does the rest.
 fn begin_write(path: &Path, lines: &str) -> io::Result<DiskTask> {
     let Ok(file) = File::options().read(true).write(true).open(path) else { return begin_replace(path, lines) };
@@ -137,17 +157,10 @@ fn begin_write(path: &Path, lines: &str) -> io::Result<DiskTask> {
 
 /// Creates a file whose slots are large enough for `lines`.
 fn begin_replace(path: &Path, lines: &str) -> io::Result<DiskTask> {
-    let temporary = path.with_extension("tmp");
-    // An earlier process may have left a temporary file.
-    let _ = std::fs::remove_file(&temporary);
-    let mut file = files::create_new_private(&temporary)?;
-    let slot = encode_slot(file.metadata()?.ino(), lines, 2 * lines.len());
-    file.write_all(&slot.repeat(2))?;
-    let path = path.to_owned();
-    Ok(DiskTask::start(move || {
-        fsync::all(&file)?;
-        files::rename_durable(&temporary, &path)
-    }))
+    let mut replacement = Replacement::create(path, path.with_extension("tmp"))?;
+    let slot = encode_slot(replacement.file.metadata()?.ino(), lines, 2 * lines.len());
+    replacement.file.write_all(&slot.repeat(2))?;
+    Ok(DiskTask::start(move || replacement.commit()))
 }
 
 /// Returns a slot of at least `min_size` bytes.

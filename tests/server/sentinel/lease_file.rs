@@ -1,0 +1,26 @@
+//! The lease file keeps its durable version until the next one is durable.
+
+use std::fs;
+use std::process::Command;
+
+use crate::fixtures::disk::server_with_controlled_fsync;
+use crate::harness::{Server, TempDir, free_port, wait_until};
+
+#[test]
+fn lease_file_is_replaced_only_after_the_fsync_of_its_next_version() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_controlled_fsync(&tools) else { return };
+    let (dir, port) = (TempDir::new(), free_port());
+    let name = format!("sentinel-lease-{port}");
+    dir.write(&name, "the durable version\n");
+    dir.write("hang", "");
+    let started = Server::on_port(dir, Command::new(program).args(["--save", ""]), port);
+    let server = started.unwrap_or_else(|(_, exited)| panic!("{}", exited.output));
+    let dir = server.dir();
+
+    server.client().call(&["FAILOVER", "LEASE", "s1", "60000", "0", "3", "-", "127.0.0.1:2"]);
+    assert!(dir.read(&format!("{name}.tmp")).contains("After a restart"));
+    assert_eq!(dir.read(&name), "the durable version\n");
+    fs::remove_file(dir.join("hang")).unwrap();
+    wait_until("the next version is durable", || dir.read(&name).contains("After a restart"));
+}
