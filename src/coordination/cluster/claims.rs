@@ -223,9 +223,13 @@ impl Cluster {
             node.flags.set(Flags::REPLICA, true);
             let text = format!("Node {} is a replica now.", node.display_name());
             self.log(Level::Debug, text);
-            // Another master will advertise the sender's former slots shortly, so the cluster state is not re-evaluated
-            // until the next tick.
-            self.unassign_slots_of(sender);
+            // A sender that has forgotten its promotion names its old master, which may be down. That master gets its
+            // slots back, so that its replicas can replace it. Another master will advertise any other slots shortly,
+            // so the cluster state is not re-evaluated until the next tick.
+            let old_master = master.filter(|master| *master != MYSELF && self.nodes[*master].is_master());
+            for slot in self.owners.slots_of(sender).iter() {
+                self.owners.assign(&mut self.nodes, slot, old_master.filter(|_| message.slots.has(slot)));
+            }
             self.save_later();
         }
         if master.is_some() && self.nodes[sender].master != master {
@@ -254,12 +258,6 @@ impl Cluster {
         node.flags.set(Flags::MASTER.or(Flags::MIGRATE_TO), true);
         self.nodes.set_master(peer, None);
         self.save_later();
-    }
-
-    fn unassign_slots_of(&mut self, peer: Peer) {
-        for slot in self.owners.slots_of(peer).iter() {
-            self.owners.assign(&mut self.nodes, slot, None);
-        }
     }
 
     /// Processes the slot bitmap in a message header, which lists the slots of the sender or of the sender's master.
@@ -434,12 +432,14 @@ impl Cluster {
         self.on_shard_master_changed(facts.now);
         self.owners.migrating.clear();
         self.owners.importing.clear();
-        self.unassign_slots_of(MYSELF);
+        for slot in self.owners.slots_of(MYSELF).iter() {
+            self.owners.assign(&mut self.nodes, slot, None);
+        }
         let (address, id) = (self.nodes[master].address, self.nodes[master].id);
         self.push_action(Action::ReplicateFrom(address));
         self.push_action(Action::OwnersChanged);
-        self.end_election();
         self.reset_manual_failover(facts);
+        self.end_election();
         self.save_later();
         self.update_state(facts);
         // Announce the new role to the shard, because a node forwards SPUBLISH only to the replicas that it knows.

@@ -70,15 +70,11 @@ impl Cluster {
         if !node.hostname.is_empty() {
             let _ = write!(text, ",{}", String::from_utf8_lossy(&node.hostname));
         }
-        let mut flags = node.flags;
-        let mut master = node.master;
-        let mut epoch = self.nodes[master.unwrap_or(peer)].config_epoch;
-        if let Some(pending) = self.pending_epoch().filter(|_| peer == MYSELF && client.is_none()) {
-            flags.set(Flags::REPLICA, false);
-            flags.set(Flags::MASTER, true);
-            master = None;
-            epoch = pending.max(node.config_epoch);
-        }
+        let (flags, master) = (node.flags, node.master);
+        let epoch = match client {
+            None => self.epoch_to_exceed(master.unwrap_or(peer)),
+            Some(_) => self.nodes[master.unwrap_or(peer)].config_epoch,
+        };
         let master = master.map_or_else(|| "-".to_owned(), |master| self.nodes()[master].id.to_string());
         // Convert monotonic time to Unix time.
         let wall = |at: Option<Millis>| at.map_or(0, |at| facts.wall.plus(at.since(facts.now)).0);
@@ -129,12 +125,8 @@ impl Cluster {
     /// Returns the contents of nodes.conf, with the `added` slots on this node's line.
     pub fn config_text_with_slots(&self, facts: &Facts, added: &SlotSet) -> String {
         let mut slots = self.slots_by_owner();
-        if let Some(master) = self.nodes.me().master.filter(|_| self.pending_claim.is_some()) {
-            slots.remove(&master);
-            slots.insert(MYSELF, self.inherited_slots(master));
-        }
         slots.entry(MYSELF).or_default().add_all(added);
-        let (current, voted) = (self.current_epoch(), self.last_vote_epoch());
+        let (current, voted) = (self.epoch_to_store(), self.last_vote_epoch());
         let keys = match self.data.had_keys {
             true if self.data.has_position_file => " hadKeys 1 positionFile 1",
             true => " hadKeys 1",

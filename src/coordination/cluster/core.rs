@@ -17,6 +17,7 @@ use super::addresses::{ClientAddress, announced_address};
 use super::claims::Owners;
 use super::data::DataState;
 use super::election::Election;
+use super::epoch::ReservedEpochs;
 use super::failure::{StallDetector, State};
 use super::gossip::PingState;
 use super::manual_failover::ManualFailover;
@@ -24,7 +25,7 @@ use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Nodes, Peer};
 use super::pending_claim::PendingClaim;
 use super::restart_check::RestartCheck;
 use super::slot_migration::Migrations;
-use super::storage::Storage;
+use super::storage::{Sequence, Storage};
 use super::voters::{Policy, Voters};
 use super::wire::{Body, Message, ReconfigMsg};
 
@@ -104,12 +105,12 @@ pub enum Action {
     /// Close the connection to this node, without calling `Cluster::on_link`.
     Disconnect(Peer),
     Send(To, Box<Message>),
-    /// Write nodes.conf. If `sync` is set, fsync it before executing further actions.
+    /// Write nodes.conf. If `sync` is set, make it durable before executing further actions.
     SaveConfig {
         sync: bool,
     },
-    /// Write nodes.conf without an fsync, and execute further actions only once that has succeeded.
-    WriteConfig,
+    /// Hand all earlier messages to the network now, without waiting for a write of nodes.conf.
+    FlushMessages,
     /// Write nodes.conf and the voter state file, and fsync them in the background. Call `Cluster::on_synced` once this
     /// state or a later one is durable.
     BeginSync,
@@ -163,7 +164,10 @@ pub struct Cluster {
     /// This node has learned its non-loopback IP address from an incoming connection since it started.
     pub(super) knows_own_host: bool,
     pub(super) storage: Storage,
+    pub(super) reserved_epochs: Option<ReservedEpochs>,
     pub(super) pending_claim: Option<PendingClaim>,
+    /// The change that records this node's last promotion.
+    pub(super) promotion: Sequence,
     actions: VecDeque<Action>,
     /// There are changes that have not been written to nodes.conf.
     unsaved: bool,
@@ -194,7 +198,9 @@ impl Cluster {
             group: GroupState::default(),
             knows_own_host: false,
             storage: Storage::default(),
+            reserved_epochs: None,
             pending_claim: None,
+            promotion: Sequence::default(),
             actions: VecDeque::new(),
             unsaved: true,
         }
@@ -259,6 +265,13 @@ impl Cluster {
     pub fn on_message(&mut self, facts: &Facts, via: Via, message: &Message) {
         let known = self.nodes.find(message.sender).filter(|peer| !self.nodes[*peer].is_in_handshake());
         if let Some(sender) = known.filter(|sender| *sender != MYSELF) {
+            if self.shows_forgotten_promotion(sender, message) {
+                // A node cannot take over before its data is loaded. The sender's next ping repeats the information.
+                if facts.is_loading {
+                    return;
+                }
+                self.repeat_promotion(facts, sender, message);
+            }
             self.update_sender(facts, sender, message);
         }
         let Some(payload) = message.body.ping_payload() else {
@@ -507,7 +520,6 @@ impl Cluster {
 
     /// Prepares for a clean shutdown.
     pub fn shut_down(&mut self, facts: &Facts) {
-        self.cancel_takeover_at_exit(facts);
         self.record_final_data_state(facts);
         self.resign(facts);
         if !self.storage.is_idle() {

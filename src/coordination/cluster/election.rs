@@ -7,11 +7,9 @@
 //! for a replica stops answering the old master's pings, and does not vote within a node timeout of its last answer.
 //! Since any two majorities intersect, a master and its successor never accept writes at the same time.
 //!
-//! Counterpart in C Redis: `clusterHandleSlaveFailover`, `clusterSendFailoverAuthIfNeeded`,
-//! `clusterFailoverReplaceYourMaster`.
+//! Counterpart in C Redis: `clusterHandleSlaveFailover`, `clusterSendFailoverAuthIfNeeded`.
 
 use redstart_base::millis::Millis;
-use redstart_base::slots::SlotSet;
 
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::epoch::{Ballot, RequestStatus};
@@ -63,8 +61,13 @@ impl Cluster {
         ELECTION_TIMEOUT_MIN_MS.max(2 * self.settings.node_timeout)
     }
 
+    /// Starts or continues this node's election, if it has a reason for one.
+    pub(super) fn run_election(&mut self, facts: &Facts) {
+        if self.has_voter_config() { self.run_voter_election(facts) } else { self.stand_for_election(facts) }
+    }
+
     pub(super) fn stand_for_election(&mut self, facts: &Facts) {
-        let Some(master) = self.nodes.me().master.filter(|_| self.pending_claim.is_none()) else { return };
+        let Some(master) = self.nodes.me().master else { return };
         let is_manual = self.manual_failover.can_start_election();
         if !(self.nodes[master].has_failed() || is_manual) || self.nodes[master].slots == 0 {
             self.end_election();
@@ -77,7 +80,7 @@ impl Cluster {
             }
             return;
         }
-        if !is_manual && self.would_lose_group_election() {
+        if !is_manual && (self.would_lose_group_election() || !self.reserve_epochs(facts)) {
             return;
         }
         match self.election.starts_at {
@@ -215,41 +218,10 @@ impl Cluster {
         let Some(ballot) = &mut self.election.ballot else { return };
         ballot.consents.insert(by);
         let epoch = ballot.epoch;
-        if self.pending_claim.is_none()
-            && self.election.ballot.as_ref().is_some_and(|ballot| self.has_consent(ballot, |_| false))
-        {
+        if self.election.ballot.as_ref().is_some_and(|ballot| self.has_consent(ballot, |_| false)) {
             self.log(Level::Notice, "Failover election won: I'm the new master.");
-            self.claim_epoch(facts, epoch, true);
+            self.promote(facts, epoch);
         }
-    }
-
-    /// Returns the slots that this node gets if it replaces `master`.
-    pub(super) fn inherited_slots(&self, master: Peer) -> SlotSet {
-        let slots = self.owners.slots_of(master);
-        slots.iter().filter(|slot| !self.migrations.lost_by_master.has(*slot) && self.inherits_slot(*slot)).collect()
-    }
-
-    /// Promotes this replica and takes over its master's slots. The caller makes the claim durable.
-    pub(super) fn take_over(&mut self, facts: &Facts, epoch: u64, decided_at: Millis) {
-        let Some(master) = self.nodes.me().master else { return };
-        self.update_slots_lost_by_master();
-        // A replica that has not synced since its start may lack slots that its shard received while it was down.
-        self.data.files.has_slot_data &= facts.data_age.is_some();
-        self.set_master_role(MYSELF);
-        self.on_shard_master_changed(decided_at);
-        let inherited = self.inherited_slots(master);
-        for slot in self.owners.slots_of(master).iter() {
-            self.owners.assign(&mut self.nodes, slot, inherited.has(slot).then_some(MYSELF));
-        }
-        self.log(Level::Notice, format!("configEpoch set to {epoch} after successful failover"));
-        self.end_election();
-        self.reset_manual_failover(facts);
-        self.raise_config_epoch(epoch);
-        self.push_action(Action::Promote);
-        self.push_action(Action::OwnersChanged);
-        self.request_lease(facts);
-        self.update_state(facts);
-        self.broadcast_pong(facts, |_| true);
     }
 
     /// Handles a replica's vote request when the masters with slots vote, as in Redis.

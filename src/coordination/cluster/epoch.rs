@@ -4,9 +4,9 @@
 //! use that epoch once a quorum has consented. They differ only in the message that carries the consent. Admin commands
 //! and epoch collisions use `new_epoch` without a ballot, as in Redis.
 //!
-//! Invariants: a node asks for consent only in an epoch that it has opened and written to nodes.conf, and never uses a
-//! lower epoch than one in which it has received consent. A master's config epoch never decreases, and rises without a
-//! vote or an admin command only while no replica can be replacing that master.
+//! Invariants: a node asks for consent only in an epoch that it has opened, and never uses a lower epoch than one in
+//! which it has received consent. A master's config epoch never decreases, and rises without a vote or an admin command
+//! only while no replica can be replacing that master.
 //!
 //! Counterpart in C Redis: `failover_auth_epoch`, `clusterBumpConfigEpochWithoutConsensus`.
 
@@ -18,7 +18,20 @@ use redstart_base::slots::SlotSet;
 use super::core::{Action, Cluster, Facts};
 use super::manual_failover::TIMEOUT_MS;
 use super::nodes::{MYSELF, Node, Peer};
-use super::voters::ConfigVersion;
+use super::storage::Sequence;
+use super::voters::{ConfigVersion, Rule};
+
+/// How many epochs a candidate makes durable at once. With an fsync for each attempt, the elections of other shards
+/// could overtake a candidate on a slow disk every time.
+const RESERVED_EPOCHS: u64 = 50;
+
+/// The epochs that nodes.conf records as used, so that a candidate can request votes in any of them.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReservedEpochs {
+    pub last: u64,
+    pub since: Millis,
+    pub sequence: Sequence,
+}
 
 /// An epoch that this node wants to use, and the nodes that have consented so far.
 #[derive(Debug)]
@@ -54,11 +67,32 @@ impl Cluster {
         self.current_epoch
     }
 
-    /// Opens a ballot for an epoch that is `step` above every known epoch. That needs no fsync: a node that forgets the
-    /// epoch in a power failure has not used it yet, and each voter still votes only once in it.
+    /// Returns true if the epoch of this node's next ballot is durable, and otherwise begins to make it so. A candidate
+    /// calls this first, so that a node whose disk hangs does not use up the votes that another replica needs.
+    pub(super) fn reserve_epochs(&mut self, facts: &Facts) -> bool {
+        let highest = self.current_epoch.max(self.highest_config_epoch());
+        let reserved = self.reserved_epochs.filter(|reserved| reserved.last > highest).unwrap_or_else(|| {
+            ReservedEpochs { last: highest + RESERVED_EPOCHS, since: facts.now, sequence: self.storage.request_sync() }
+        });
+        self.reserved_epochs = Some(reserved);
+        self.storage.is_durable(reserved.sequence) || self.rule_disabled(Rule::EpochOnDiskFirst)
+    }
+
+    /// Gives up the unused epochs. The next election must show again that the disk works.
+    pub(super) fn release_epochs(&mut self) {
+        if !self.manual_failover.is_preparing() && self.reserved_epochs.take().is_some() {
+            self.save_later();
+        }
+    }
+
+    /// Returns the current epoch for nodes.conf.
+    pub fn epoch_to_store(&self) -> u64 {
+        self.current_epoch.max(self.reserved_epochs.map_or(0, |reserved| reserved.last))
+    }
+
+    /// Opens a ballot for an epoch that is `step` above every known epoch.
     pub(super) fn open_ballot(&mut self, facts: &Facts, step: u64) -> Ballot {
-        // A node that cannot write nodes.conf could not use the epoch, so it must not use up the votes.
-        self.push_action(Action::WriteConfig);
+        self.push_action(Action::SaveConfig { sync: false });
         let epoch = self.new_epoch(step);
         let (now, config_version) = (facts.now, self.voters.config.version);
         Ballot { epoch, opened_at: now, requested_at: now, config_version, consents: BTreeSet::new() }

@@ -156,6 +156,11 @@ impl Cluster {
     /// Recomputes until when this master may accept writes (its lease), from the PONGs of a majority of the voting
     /// nodes.
     pub(super) fn renew_lease(&mut self, facts: &Facts) {
+        if self.is_storing_promotion() {
+            // A lease that has just ended makes writes wait. They are rejected only if the disk hangs.
+            self.state.writable_until = (!self.storage.has_timed_out()).then_some(facts.now);
+            return;
+        }
         if self.has_voter_config() || self.is_awaiting_voter_config() {
             return self.renew_lease_from_grants(facts);
         }

@@ -1,8 +1,9 @@
 //! CLUSTER FAILOVER: a replica takes over from a running master without losing writes.
 //!
-//! The replica asks its master to pause writes, waits until it has caught up, and starts an election.
+//! The replica makes its epoch durable, asks its master to pause writes, waits until it has caught up, and starts an
+//! election. A replica whose disk hangs therefore does not disturb its master.
 //!
-//! Invariant: an attempt times out after five seconds, and a paused master resumes writes after at most ten.
+//! Invariant: an attempt times out five seconds after that fsync, and a paused master resumes writes after at most ten.
 //!
 //! Counterpart in C Redis: `clusterHandleManualFailover`, `resetManualFailover`.
 //!
@@ -43,6 +44,8 @@ pub enum FailoverMode {
 pub(crate) enum ManualFailover {
     #[default]
     None,
+    /// This replica waits until the epoch for its election is durable.
+    ReservingEpoch { ends: Millis, mode: FailoverMode, master_has_exited: bool },
     /// This replica waits to learn the replication offset at which its master paused writes, and then to reach that
     /// offset.
     CatchingUp { ends: Millis, offset: Option<u64> },
@@ -60,6 +63,11 @@ pub(crate) enum ManualFailover {
 impl ManualFailover {
     pub(crate) fn can_start_election(&self) -> bool {
         matches!(self, ManualFailover::Ready { .. })
+    }
+
+    /// Returns true if this replica has begun a manual failover, but may not request votes yet.
+    pub(crate) fn is_preparing(&self) -> bool {
+        matches!(self, ManualFailover::ReservingEpoch { .. } | ManualFailover::CatchingUp { .. })
     }
 
     /// Returns true if this replica was ready for its election but the manual failover has timed out.
@@ -103,28 +111,36 @@ impl Cluster {
         }
         self.reset_manual_failover(facts);
         self.end_election();
-        self.set_failover_forced(facts, mode != FailoverMode::Default);
-        let ends = facts.now.plus(TIMEOUT_MS);
         match mode {
-            FailoverMode::Default => {
-                self.log(Level::Notice, "Manual failover user request accepted.");
-                self.manual_failover = ManualFailover::CatchingUp { ends, offset: None };
-                self.send(facts, To::Peers(vec![master]), Body::ManualFailover);
-            }
-            FailoverMode::Force => {
-                self.log(Level::Notice, "Forced failover user request accepted.");
-                self.force_failover(facts, ends);
-            }
+            FailoverMode::Default => self.log(Level::Notice, "Manual failover user request accepted."),
+            FailoverMode::Force => self.log(Level::Notice, "Forced failover user request accepted."),
             FailoverMode::Takeover => {
                 self.log(Level::Notice, "Taking over the master (user request).");
                 let epoch = self.new_epoch(1);
                 self.record_takeover(facts);
-                self.cancel_claim();
+                self.set_failover_forced(facts, true);
                 self.save_now();
-                self.take_over(facts, epoch, facts.now);
+                self.take_over(facts, epoch);
+                return Ok(());
             }
         }
+        let ends = facts.now.plus(self.sync_limit_ms());
+        self.manual_failover = ManualFailover::ReservingEpoch { ends, mode, master_has_exited: false };
+        self.reserve_epochs(facts);
         Ok(())
+    }
+
+    /// Continues a manual failover whose epoch is durable.
+    fn begin_failover(&mut self, facts: &Facts, mode: FailoverMode, master_has_exited: bool) {
+        let ends = facts.now.plus(TIMEOUT_MS);
+        self.set_failover_forced(facts, mode == FailoverMode::Force && !master_has_exited);
+        if mode == FailoverMode::Force {
+            self.manual_failover = ManualFailover::Ready { ends, master_has_exited };
+            self.run_election(facts);
+        } else {
+            self.manual_failover = ManualFailover::CatchingUp { ends, offset: None };
+            self.send(facts, To::Peers(vec![self.shard_master()]), Body::ManualFailover);
+        }
     }
 
     /// Accepts the forced failover that this replica's master requested just before its exit.
@@ -152,11 +168,12 @@ impl Cluster {
     pub(super) fn on_reply_during_failover(&mut self, facts: &Facts, peer: Peer) {
         let follows_exit = matches!(
             self.manual_failover,
-            ManualFailover::ProbingMaster { .. } | ManualFailover::Ready { master_has_exited: true, .. }
+            ManualFailover::ProbingMaster { .. }
+                | ManualFailover::ReservingEpoch { master_has_exited: true, .. }
+                | ManualFailover::Ready { master_has_exited: true, .. }
         );
         if follows_exit && self.nodes.me().master == Some(peer) {
             self.log(Level::Notice, "The master is running again. Cancelling the failover that it requested at exit.");
-            self.cancel_claim();
             self.reset_manual_failover(facts);
             self.end_election();
         }
@@ -167,24 +184,21 @@ impl Cluster {
         if let Err(reason) = self.fail_over(facts, FailoverMode::Force) {
             self.log(Level::Warning, format!("The master has exited, but this replica can't take over: {reason}"));
         }
-        self.set_failover_forced(facts, false);
-        if let ManualFailover::Ready { master_has_exited, .. } = &mut self.manual_failover {
+        if let ManualFailover::ReservingEpoch { master_has_exited, .. } = &mut self.manual_failover {
             *master_has_exited = true;
         }
     }
 
-    fn force_failover(&mut self, facts: &Facts, ends: Millis) {
-        self.manual_failover = ManualFailover::Ready { ends, master_has_exited: false };
-        if self.has_voter_config() { self.run_voter_election(facts) } else { self.stand_for_election(facts) }
-    }
-
     /// Starts or prolongs the forced failover that this replica's master has requested, and logs `reason`.
+    ///
+    /// The election waits for no fsync of its epoch. That master has older data, and would soon serve it instead.
     pub(super) fn take_over_on_request(&mut self, facts: &Facts, reason: &str) {
         if !self.manual_failover.can_start_election() {
             self.log(Level::Warning, reason);
             self.end_election();
         }
-        self.force_failover(facts, facts.now.plus(REQUEST_MS));
+        self.manual_failover = ManualFailover::Ready { ends: facts.now.plus(REQUEST_MS), master_has_exited: false };
+        self.run_election(facts);
     }
 
     pub(super) fn on_manual_failover_request(&mut self, facts: &Facts, from: Peer, message: &Message) {
@@ -233,7 +247,8 @@ impl Cluster {
     }
 
     pub(super) fn tick_manual_failover(&mut self, facts: &Facts) {
-        match self.manual_failover {
+        let state = self.manual_failover;
+        match state {
             ManualFailover::None => {}
             ManualFailover::ProbingMaster { ticks_left: 0 } => self.force_failover_after_exit(facts),
             ManualFailover::ProbingMaster { ticks_left } => {
@@ -241,8 +256,8 @@ impl Cluster {
             }
             ManualFailover::Paused { ends, to }
                 if facts.now < ends.plus(TIMEOUT_MS) && self.requests_votes(facts, to) => {}
-            ManualFailover::Ready { .. } if self.pending_claim.is_some() => {}
-            ManualFailover::CatchingUp { ends, .. }
+            ManualFailover::ReservingEpoch { ends, .. }
+            | ManualFailover::CatchingUp { ends, .. }
             | ManualFailover::Ready { ends, .. }
             | ManualFailover::Deferred { ends, .. }
             | ManualFailover::Paused { ends, .. }
@@ -250,6 +265,9 @@ impl Cluster {
             {
                 self.log(Level::Warning, "Manual failover timed out.");
                 self.reset_manual_failover(facts);
+            }
+            ManualFailover::ReservingEpoch { mode, master_has_exited, .. } if self.reserve_epochs(facts) => {
+                self.begin_failover(facts, mode, master_has_exited);
             }
             ManualFailover::Deferred { to, .. }
                 if !self.migrations.has_granted()

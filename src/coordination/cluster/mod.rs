@@ -3,9 +3,9 @@
 //! `Cluster` takes bus messages, link events, the time and admin commands as input, and queues `Action`s. The driver
 //! performs all I/O and owns the clocks and keys. `wire` encodes bus messages, and `config_file` encodes nodes.conf.
 //!
-//! Invariants: actions are executed in order, and state is persisted before any message that depends on it is sent. A
-//! node can change this node's state only if it was introduced with MEET, or was gossiped by a known node and then
-//! replied with the gossiped id.
+//! Invariants: actions are executed in order, and state is persisted before any message that depends on it is sent,
+//! except in a `promotion`. A node can change this node's state only if it was introduced with MEET, or was gossiped by
+//! a known node and then replied with the gossiped id.
 //!
 //! Counterpart in C Redis: `cluster.c`.
 
@@ -26,6 +26,7 @@ pub mod manual_failover;
 mod moved_slots;
 pub mod nodes;
 mod pending_claim;
+mod promotion;
 pub(crate) mod publish;
 pub mod quorum;
 pub(crate) mod replica_migration;

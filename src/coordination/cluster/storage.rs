@@ -85,10 +85,15 @@ impl Storage {
 }
 
 impl Cluster {
+    /// Returns true from an [`Action::BeginSync`] until its completion.
+    pub fn awaits_sync(&self) -> bool {
+        self.storage.running.is_some()
+    }
+
     /// Handles the completion of [`Action::BeginSync`].
     pub fn on_synced(&mut self, facts: &Facts) {
         let Some(sync) = self.storage.running.take() else { return };
-        self.storage.durable = sync.sequence;
+        let was_durable = std::mem::replace(&mut self.storage.durable, sync.sequence);
         self.storage.durable_epoch = sync.epoch;
         if sync.has_timed_out {
             self.log(Level::Notice, "The fsync of the cluster state has completed.");
@@ -98,6 +103,13 @@ impl Cluster {
         }
         self.apply_durable_claim(facts);
         self.advance_change(facts);
+        if self.promotion > was_durable {
+            self.update_state(facts);
+        }
+        if self.reserved_epochs.is_some_and(|reserved| reserved.sequence > was_durable) {
+            self.tick_manual_failover(facts);
+            self.run_election(facts);
+        }
     }
 
     pub(super) fn send_when_durable(&mut self, facts: &Facts, sequence: Sequence, answer: Answer) {

@@ -17,7 +17,6 @@ use redstart_os::net::{Listener, tls};
 use redstart_store::config::{Config, MasterAddr};
 
 use crate::cluster::keys::slots_to_keep;
-use crate::cluster::save::SaveMode;
 use crate::cluster::{ClusterNode, Incoming, secret, slot_migration};
 use crate::exec::execution_unit::Deferred;
 use crate::exec::pause::{PausePurpose, PauseScope};
@@ -296,15 +295,18 @@ impl Server {
                 Action::Send(to, message) if node.is_config_dirty => node.hold_back(to, message),
                 Action::Send(to, message) => self.send_message(&to, &message),
                 Action::SaveConfig { sync: false } => node.is_config_dirty = true,
-                Action::SaveConfig { sync: true } | Action::WriteConfig | Action::BeginSync => {
-                    let mode = match action {
-                        Action::WriteConfig => SaveMode::Required,
-                        Action::BeginSync => SaveMode::Background,
-                        _ => SaveMode::Durable,
+                Action::SaveConfig { sync: true } | Action::BeginSync => {
+                    let saved = match action {
+                        Action::BeginSync => self.begin_cluster_sync(),
+                        _ => self.save_cluster_config_durably(),
                     };
-                    if self.save_cluster_config(mode).is_err() {
+                    if saved.is_err() {
                         return;
                     }
+                }
+                Action::FlushMessages => {
+                    self.send_held_back_messages();
+                    self.links.flush_all();
                 }
                 Action::ReplicateFrom(address) => self.replicate_cluster_node(&address),
                 Action::Promote => {

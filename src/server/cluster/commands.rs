@@ -16,7 +16,6 @@ use redstart_coordination::cluster::{Address, BUS_PORT_OFFSET, Cluster, Facts, H
 use redstart_store::call::{Args, Call, CmdError, CmdResult, Origin, options};
 use redstart_store::command::help;
 
-use super::save::SaveMode;
 use super::{info, keys, slot_stats, voters};
 use crate::Server;
 use crate::client::Flags;
@@ -68,7 +67,7 @@ const SUBCOMMANDS: &[(&str, Subcommand)] = &[
         if let Some(node) = &mut srv.cluster {
             node.file.discard_manual_edit(&node.core);
         }
-        let saved = srv.save_cluster_config(SaveMode::Durable);
+        let saved = srv.save_cluster_config_durably();
         saved.map_err(|why| CmdError::text(format!("ERR error saving the cluster node config: {why}")))?;
         call.reply.ok();
         Ok(())

@@ -1,7 +1,8 @@
 //! File I/O for nodes.conf and its companion files: locking, reading and atomic replacement.
 //!
-//! Invariants: the file under the configured name is always complete, and always locked by the node that writes it.
-//! Redis 7.0 locks the same file, so two nodes never share one.
+//! Invariants: the file under the configured name is always locked by the node that writes it. Redis 7.0 locks the same
+//! file, so two nodes never share one. Only a power failure leaves it incomplete, and `backup` then has its last durable
+//! version. The voter state file is replaced only after nodes.conf is durable.
 //!
 //! A node rewrites nodes.conf more often than Redis does, because a change of voters takes a new epoch. That write
 //! cannot wait, but it must not undo the setup of an administrator who enters slots in the file and then restarts the
@@ -23,21 +24,23 @@ use redstart_coordination::cluster::voters::VoterFileError;
 use redstart_coordination::cluster::{Cluster, Facts, SlotSet};
 use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::file_lock::{FlockGuard, LockMode};
-use redstart_os::sys::{files, fsync};
+use redstart_os::sys::files::{self, Replacement, with_suffix};
+use redstart_os::sys::fsync;
 use redstart_store::config::Config;
 
+use super::backup::Backups;
 use super::settings;
 
 pub struct ConfigFile {
     path: PathBuf,
     /// The file lock. `None` if the file system does not support locks.
     lock: Option<FlockGuard>,
-    /// True if the nodes.conf on disk is valid. An invalid one must not replace the backup on the next save.
-    is_good: bool,
-    /// The contents of the voter state file once `syncs` have finished. `None` if they are unknown.
+    backups: Backups,
+    /// The contents of the voter state file once the running sync has finished. `None` if they are unknown.
     votes: Option<String>,
-    /// The parts of the running sync.
-    syncs: Vec<DiskTask>,
+    /// The version that was written last, until its sync begins.
+    unsynced: Option<Version>,
+    sync: Option<RunningSync>,
     /// The contents that this process last read from nodes.conf or wrote to it. `None` after the file was found
     /// missing.
     contents: Option<Vec<u8>>,
@@ -45,51 +48,75 @@ pub struct ConfigFile {
     added_slots: SlotSet,
 }
 
-const MODE: u32 = 0o644;
+/// One version of nodes.conf.
+struct Version {
+    file: File,
+    text: String,
+}
 
-/// Loads the cluster state from `text`, or from the backup if `text` is truncated. The returned boolean is false if the
+struct RunningSync {
+    tasks: Vec<DiskTask>,
+    replaces_votes: bool,
+}
+
+pub(super) const MODE: u32 = 0o644;
+
+/// Loads the cluster state from `text`, or from `backup` if `text` is incomplete. The returned boolean is false if the
 /// backup was used.
 fn load_or_recover(
     path: &Path,
     text: &[u8],
+    backup: Option<&str>,
     config: &Config,
     seed: u64,
     now: Millis,
 ) -> Result<(Cluster, bool), String> {
     let (shown, settings) = (path.display(), settings(config));
-    let loaded = Cluster::load(text, settings.clone(), seed, now).map(|core| (core, true));
-    loaded.or_else(|error| {
-        let damage = format!("Unrecoverable error: corrupted cluster config file {shown}: {error}");
-        // A syntax error is left for the administrator to fix. Only truncation, as after a power failure or a full
-        // disk, is recovered from.
-        if error.line > 0 && text.ends_with(b"\n") {
-            return Err(damage);
+    let (is_zeroed, is_terminated) = (text.contains(&0), text.ends_with(b"\n"));
+    let error = match Cluster::load(text, settings.clone(), seed, now) {
+        Ok(mut core) if !is_zeroed || backup.is_none() => {
+            if !is_terminated && backup.is_some() {
+                // The file may have been truncated within the epoch of this node's last vote.
+                core.suspend_voting(now);
+            }
+            return Ok((core, true));
         }
-        let copy = backup_path(path);
-        let before = std::fs::read(&copy).map_err(|_| damage.clone())?;
-        let mut core = Cluster::load(&before, settings, seed, now).map_err(|_| damage)?;
-        log::warn!("{shown} is damaged ({error}). Starting from the backup {}.", copy.display());
-        // The backup may lack this node's last failover vote. Suspend voting, so as not to vote twice in an epoch.
-        core.suspend_voting(now);
-        Ok((core, false))
-    })
+        // A syntax error is left for the administrator to fix.
+        Err(error) if !is_zeroed && is_terminated && error.line > 0 => {
+            return Err(corruption(path, &error.to_string()));
+        }
+        Err(error) if !is_zeroed => error.to_string(),
+        _ => "it contains zero bytes".to_owned(),
+    };
+    let recovered = backup.and_then(|backup| Cluster::load(backup.as_bytes(), settings, seed, now).ok());
+    let mut core = recovered.ok_or_else(|| corruption(path, &error))?;
+    log::warn!("{shown} is damaged ({error}). Starting from the backup of its last durable version.");
+    // The backup of an older release may lack this node's last vote. Suspend voting, so as not to vote twice in an epoch.
+    core.suspend_voting(now);
+    Ok((core, false))
 }
 
-/// Returns the path of the backup, which holds the previous version of nodes.conf.
-fn backup_path(path: &Path) -> PathBuf {
-    with_suffix(path, ".before")
+fn corruption(path: &Path, error: &str) -> String {
+    format!("Unrecoverable error: corrupted cluster config file {}: {error}", path.display())
+}
+
+/// Begins to fsync the files and the directory that holds `path`. The fsyncs run in parallel, so a slow disk adds the
+/// time of one.
+fn begin_fsyncs(path: &Path, files: impl IntoIterator<Item = io::Result<File>>) -> Vec<DiskTask> {
+    let dir = files::parent_dir(path).to_owned();
+    let tasks = files.into_iter().map(|file| DiskTask::start(move || fsync::all(&file?)));
+    tasks.chain([DiskTask::start(move || files::fsync_dir(&dir))]).collect()
+}
+
+fn wait_for_all(tasks: Vec<DiskTask>) -> io::Result<()> {
+    let results: Vec<_> = tasks.into_iter().map(DiskTask::wait).collect();
+    results.into_iter().collect()
 }
 
 /// Returns the path of the file that records the voting nodes. Storing that state in nodes.conf would make nodes.conf
 /// unreadable for Redis and Valkey.
 fn voters_path(path: &Path) -> PathBuf {
     with_suffix(path, ".voters")
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    PathBuf::from(name)
 }
 
 /// Saves a copy of a nodes.conf that is about to be overwritten. Returns a sentence for the log that says where the
@@ -100,7 +127,7 @@ fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
     let _ = std::fs::remove_file(&copy);
     let written = files::create_new(&copy, MODE).and_then(|mut file| {
         file.write_all(text)?;
-        Ok(DiskTask::start(move || fsync::all(&file)))
+        Ok(begin_fsyncs(&copy, [Ok(file)]))
     });
     match written {
         Ok(_) => format!("A copy of the overwritten file is kept as {}.", copy.display()),
@@ -143,8 +170,8 @@ impl ConfigFile {
     }
 
     /// Locks and loads nodes.conf. Creates a new node if the file is missing or empty.
-    pub fn open(dir: &Path, config: &Config, seed: u64, now: Millis) -> Result<(ConfigFile, Cluster), String> {
-        let path = dir.join(&config.cluster_config_file);
+    pub fn open(config: &Config, seed: u64, facts: &Facts) -> Result<(ConfigFile, Cluster), String> {
+        let (path, now) = (config.data_dir().join(&config.cluster_config_file), facts.now);
         let (shown, was_there) = (path.display(), path.exists());
         let lock = match FlockGuard::acquire(&path, LockMode::Exclusive) {
             Ok(lock) => Some(lock),
@@ -166,15 +193,16 @@ impl ConfigFile {
         };
         let text = std::fs::read(&path).map_err(|error| format!("Can't read {shown}: {}", reason(&error)))?;
         // Start as a new node if nodes.conf was removed. If it is empty but has a backup, it was truncated instead.
-        let is_new = text.is_empty() && !(was_there && backup_path(&path).exists());
+        let (backups, backup) = Backups::find(&path);
+        let is_new = text.is_empty() && !(was_there && backups.exist());
         let (mut core, is_good) = if is_new {
-            let _ = std::fs::remove_file(backup_path(&path));
+            backups.remove();
             let _ = std::fs::remove_file(voters_path(&path));
             let id = RunId::random(&mut Rng::new(seed));
             log::info!("No cluster configuration found, I'm {id}");
             (Cluster::new(id, settings(config), seed.rotate_left(17), now), false)
         } else {
-            let (core, is_good) = load_or_recover(&path, &text, config, seed, now)?;
+            let (core, is_good) = load_or_recover(&path, &text, backup.as_deref(), config, seed, now)?;
             if !is_good && !text.is_empty() {
                 // Keep a copy, because the damaged file may be an administrator's edit with a mistake in it.
                 log::warn!("The damaged {shown} will be overwritten. {}", keep_copy(&path, ".damaged", &text));
@@ -183,76 +211,99 @@ impl ConfigFile {
             (core, is_good)
         };
         let votes = load_voter_file(&path, &mut core);
-        // A new voter stores its incarnation number now, or it would be another voter after its next start.
-        let stored_votes = votes.clone().unwrap_or_else(|| core.voters_text());
-        let mut file = ConfigFile {
-            path,
-            lock,
-            is_good,
-            votes,
-            syncs: Vec::new(),
-            contents: Some(text),
-            added_slots: SlotSet::default(),
-        };
-        // The previous process may have been killed before the loaded state was durable.
-        if let Err(error) = file.begin_sync(stored_votes).and_then(|()| file.finish_sync()) {
+        let has_current_backup = is_good && backup.is_some_and(|backup| backup.as_bytes() == text);
+        let contents = Some(text);
+        let added_slots = SlotSet::default();
+        let mut file = ConfigFile { path, lock, backups, votes, unsynced: None, sync: None, contents, added_slots };
+        if let Err(error) = file.store_loaded_state(&core, facts, is_good, has_current_backup) {
             log::warn!("Can't write {} or its voter state file: {}", file.path.display(), reason(&error));
         }
         Ok((file, core))
+    }
+
+    /// Makes the loaded state durable in nodes.conf and in a backup, because the previous process may have been killed
+    /// during a sync. `is_good` is true if nodes.conf holds that state.
+    fn store_loaded_state(
+        &mut self,
+        core: &Cluster,
+        facts: &Facts,
+        is_good: bool,
+        has_current_backup: bool,
+    ) -> io::Result<()> {
+        if is_good {
+            // The older backup may be the only durable file, so it cannot be replaced yet.
+            let newer = File::open(self.backups.newer_path()).ok().map(Ok);
+            wait_for_all(begin_fsyncs(&self.path, newer.into_iter().chain([File::open(&self.path)])))?;
+            if has_current_backup && self.votes.is_some() {
+                return Ok(());
+            }
+            self.unsynced = Some(Version { file: File::open(&self.path)?, text: core.config_text(facts) });
+        } else {
+            self.write(core, facts)?;
+        }
+        // A new voter stores its incarnation number now, or it would be another voter after its next start.
+        self.begin_sync(Some(self.votes.clone().unwrap_or_else(|| core.voters_text())));
+        self.finish_sync()
     }
 
     /// Checks that the node could start from its nodes.conf. A missing file is not an error.
     pub fn check(dir: &Path, config: &Config) -> Result<(), String> {
         let path = dir.join(&config.cluster_config_file);
         match std::fs::read(&path) {
-            Ok(text) if !text.is_empty() => load_or_recover(&path, &text, config, 1, Millis(0)).map(drop),
+            Ok(text) if !text.is_empty() => {
+                let (_, backup) = Backups::find(&path);
+                load_or_recover(&path, &text, backup.as_deref(), config, 1, Millis(0)).map(drop)
+            }
             _ => Ok(()),
         }
     }
 
-    /// Begins to fsync nodes.conf, and to replace the voter state file if `votes` differ from it. Write nodes.conf first,
-    /// because a voter state file that is ahead of it shows a restore from a backup.
-    ///
-    /// The fsyncs run in parallel, so a slow disk adds the time of one, or of two with the voter state file.
-    pub fn begin_sync(&mut self, votes: String) -> io::Result<()> {
+    /// Begins to make the last write durable, unless that has begun. Also replaces the voter state file if `votes` differ
+    /// from it, which adds the time of a second fsync.
+    pub fn begin_sync(&mut self, votes: Option<String>) {
         debug_assert!(!self.is_syncing());
-        let file = File::open(&self.path)?;
-        self.syncs.push(DiskTask::start(move || fsync::all(&file)));
-        let dir = files::parent_dir(&self.path).to_owned();
-        self.syncs.push(DiskTask::start(move || files::fsync_dir(&dir)));
-        if self.votes.as_ref() != Some(&votes) {
-            self.votes = Some(votes.clone());
-            let path = voters_path(&self.path);
-            self.syncs.push(DiskTask::start(move || files::replace_file(&path, votes.as_bytes(), MODE)));
-        }
-        Ok(())
+        let Some(Version { file, text }) = self.unsynced.take() else { return };
+        let tasks = begin_fsyncs(&self.path, [Ok(file), self.backups.write(&text)]);
+        let Some(votes) = votes.filter(|votes| self.votes.as_ref() != Some(votes)) else {
+            self.sync = Some(RunningSync { tasks, replaces_votes: false });
+            return;
+        };
+        self.votes = Some(votes.clone());
+        let path = voters_path(&self.path);
+        // A voter state file that is ahead of nodes.conf would look like a restore from a backup.
+        let replace =
+            move || Replacement::with_text(&path, votes.as_bytes(), MODE)?.commit_after(|| wait_for_all(tasks));
+        self.sync = Some(RunningSync { tasks: vec![DiskTask::start(replace)], replaces_votes: true });
     }
 
     pub fn is_syncing(&self) -> bool {
-        !self.syncs.is_empty()
+        self.sync.is_some()
     }
 
     /// Returns the result of the running sync if it has finished.
     pub fn poll_sync(&mut self) -> Option<io::Result<()>> {
-        (self.is_syncing() && self.syncs.iter_mut().all(DiskTask::is_finished)).then(|| self.finish_sync())
+        self.sync.as_mut()?.tasks.iter_mut().all(DiskTask::is_finished).then(|| self.finish_sync())
     }
 
     /// Waits for the running sync, if there is one.
-    fn finish_sync(&mut self) -> io::Result<()> {
-        let mut result = Ok(());
-        for task in self.syncs.drain(..) {
-            result = result.and(task.wait());
+    pub fn finish_sync(&mut self) -> io::Result<()> {
+        let Some(sync) = self.sync.take() else { return Ok(()) };
+        let result = wait_for_all(sync.tasks);
+        match result {
+            Ok(()) => self.backups.on_durable(),
+            Err(_) if sync.replaces_votes => self.votes = None,
+            Err(_) => {}
         }
-        result.inspect_err(|_| self.votes = None)
+        result
     }
 
-    /// Writes both files, and waits until they are durable.
-    pub fn write_durably(&mut self, core: &Cluster, facts: &Facts) -> io::Result<()> {
-        // This write replaces whatever an earlier sync has failed to store.
-        let _ = self.finish_sync();
-        self.write(core, facts)?;
-        self.begin_sync(core.voters_text())?;
-        self.finish_sync()
+    /// Makes way for a newer sync. Waits only if the running one will still rename a file.
+    pub fn abandon_sync(&mut self) {
+        if self.sync.as_ref().is_some_and(|sync| sync.replaces_votes) {
+            // The newer sync stores whatever this one has failed to store.
+            let _ = self.finish_sync();
+        }
+        self.sync = None;
     }
 
     /// Atomically replaces nodes.conf, without an fsync.
@@ -301,8 +352,6 @@ impl ConfigFile {
         owned.subtract(&self.added_slots);
         self.added_slots = listed_in(found.as_deref());
         self.added_slots.subtract(&owned);
-        // The edited file has not been validated, so it must not replace the backup.
-        self.is_good = false;
         self.contents = found;
         true
     }
@@ -319,20 +368,20 @@ impl ConfigFile {
         }
     }
 
-    /// Writes the next version of nodes.conf to `temp_path`, and returns its contents.
-    fn write_temp(&mut self, temp_path: &Path, core: &Cluster, facts: &Facts) -> io::Result<String> {
+    /// Writes the next version of nodes.conf to `temp_path`.
+    fn write_temp(&mut self, temp_path: &Path, core: &Cluster, facts: &Facts) -> io::Result<Version> {
         self.drop_unavailable_slots(core);
         let text = core.config_text_with_slots(facts, &self.added_slots);
         let mut file = File::options().write(true).create(true).truncate(true).mode(MODE).open(temp_path)?;
         file.write_all(text.as_bytes())?;
-        Ok(text)
+        Ok(Version { file, text })
     }
 
     fn write_and_rename(&mut self, temp_path: &Path, core: &Cluster, facts: &Facts) -> io::Result<()> {
-        let mut text = self.write_temp(temp_path, core, facts)?;
+        let mut version = self.write_temp(temp_path, core, facts)?;
         // Checking after the write also finds an edit that was made during it.
         if self.read_manual_edit(core) {
-            text = self.write_temp(temp_path, core, facts)?;
+            version = self.write_temp(temp_path, core, facts)?;
             if !self.added_slots.is_empty() {
                 log::warn!(
                     "The added slots {} stay in {}, and this node will serve them after a restart. All other changes \
@@ -344,15 +393,9 @@ impl ConfigFile {
         }
         // Lock before renaming, so that the file is never unlocked under its final name.
         let lock = FlockGuard::acquire(temp_path, LockMode::Exclusive).ok();
-        // Keep the previous version as a backup, in case the new one gets damaged. During a sync, it is not durable yet.
-        if self.is_good && !self.is_syncing() {
-            let copy = backup_path(&self.path);
-            let _ = std::fs::remove_file(&copy);
-            let _ = std::fs::hard_link(&self.path, &copy);
-        }
         std::fs::rename(temp_path, &self.path)?;
-        self.is_good = true;
-        self.contents = Some(text.into());
+        self.contents = Some(version.text.clone().into());
+        self.unsynced = Some(version);
         self.lock = lock;
         Ok(())
     }

@@ -1,12 +1,13 @@
 //! The driver of the cluster core, which connects the state machine in `cluster` to the server.
 //!
 //! This module holds the state (`ClusterNode`) and handles startup, ticks and write leases. `bus` carries messages and
-//! executes the core's actions, and `save` and `file` maintain nodes.conf.
+//! executes the core's actions, and `save`, `file` and `backup` maintain nodes.conf.
 //!
 //! Invariant: a server has a `ClusterNode` if and only if `cluster-enabled` is set.
 //!
 //! Counterpart in C Redis: `clusterInit`.
 
+mod backup;
 mod bus;
 mod bus_stats;
 mod bus_while_blocked;
@@ -76,12 +77,12 @@ pub struct ClusterNode {
     /// True if a required write of nodes.conf has failed. The cluster state machine receives no messages or timer ticks
     /// until a write succeeds.
     waits_for_disk: bool,
-    /// True if the running sync began after that failure.
+    /// True if the running sync began after the last failure, so that its success ends that failure.
     is_retrying: bool,
     /// True if nodes.conf has unsaved changes. Outgoing bus messages wait in `held_back` until it is written.
     is_config_dirty: bool,
     held_back: Vec<(To, Box<Message>)>,
-    /// The error of the last write of nodes.conf, if it failed.
+    /// The error of the last write or sync that failed, until a later state is durable.
     save_error: Option<String>,
     /// Clients whose admin commands were executed in this event loop iteration, and whose replies depend on the pending
     /// write of nodes.conf.
@@ -202,8 +203,8 @@ impl Server {
             return Ok(());
         }
         let bus_port = bus_port(&self.config)?;
-        let (now, seed) = (self.clock.mono_ms(), self.ks.rng.next_u64());
-        let (file, core) = file::ConfigFile::open(&self.config.data_dir(), &self.config, seed, now)?;
+        let (facts, seed) = (self.cluster_facts(), self.ks.rng.next_u64());
+        let (file, core) = file::ConfigFile::open(&self.config, seed, &facts)?;
         let mut listeners = Vec::new();
         for mut listener in startup::open_tcp(&Config { port: bus_port, tls_port: 0, ..self.config.clone() })? {
             let token = bus::register_listener(&mut self.net, &mut listener, listeners.len());
@@ -355,7 +356,7 @@ impl Server {
         }
         let facts = self.cluster_facts();
         let mut settings = settings(&self.config);
-        self.retry_cluster_save();
+        self.tick_cluster_save();
         if let Some(node) = &mut self.cluster {
             node.next_tick_us = now_us + TICK_US;
             node.limit_handshakes(&mut self.net, &mut self.links, now_us);

@@ -1,10 +1,11 @@
 //! When the cluster state is written and fsynced, and what a node does if that fails. `file` has the file operations.
 //!
 //! The event loop writes nodes.conf itself, so that a killed process loses no change and an admin command can report a
-//! disk error. The fsyncs run in the background.
+//! disk error. A background sync makes each write durable: at once if the cluster state machine waits for it, and
+//! otherwise from the next tick.
 //!
-//! Invariant: after a required write or an fsync has failed, the cluster state machine is suspended until a later state
-//! is durable.
+//! Invariant: after a required write or sync has failed, the cluster state machine is suspended until a later state is
+//! durable.
 //!
 //! Counterpart in C Redis: `clusterBeforeSleep`, `clusterSaveConfigOrDie`.
 
@@ -16,18 +17,13 @@ use redstart_store::call::ClientRef;
 
 use crate::Server;
 
-/// How to write nodes.conf, and what happens if the write fails.
+/// What happens if a write or a sync fails. The next cluster timer tick retries it in both modes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SaveMode {
-    /// If writing nodes.conf fails, the next cluster timer tick retries it.
+enum SaveMode {
+    /// The node continues.
     BestEffort,
-    /// A vote request or the reply to an admin command depends on writing nodes.conf. If the write fails, the node
-    /// sends no bus messages until a retry succeeds.
+    /// The node sends no bus messages meanwhile, because a message or the reply to an admin command depends on the state.
     Required,
-    /// Like `Required`, and both files are then fsynced in the background.
-    Background,
-    /// Like `Background`, but the event loop waits for the fsyncs.
-    Durable,
 }
 
 impl Server {
@@ -47,7 +43,7 @@ impl Server {
             return;
         }
         let mode = if admin_clients.is_empty() { SaveMode::BestEffort } else { SaveMode::Required };
-        if self.save_cluster_config(mode).is_err() {
+        if self.write_cluster_config(mode).is_err() {
             // Close the clients whose admin commands were not saved to nodes.conf, so that they do not receive OK. This
             // is rare: the first admin command of this event loop iteration has just written the file successfully.
             for client in
@@ -65,81 +61,114 @@ impl Server {
         if !node.is_config_dirty && node.save_error.is_none() || node.waits_for_disk {
             return;
         }
-        if (!node.admin_clients.is_empty() || self.save_cluster_config(SaveMode::Required).is_ok())
+        if (!node.admin_clients.is_empty() || self.write_cluster_config(SaveMode::Required).is_ok())
             && let Some(node) = &mut self.cluster
         {
             node.admin_clients.push(client);
         }
     }
 
-    pub(super) fn save_cluster_config(&mut self, mode: SaveMode) -> Result<(), String> {
+    /// Writes nodes.conf without an fsync.
+    fn write_cluster_config(&mut self, mode: SaveMode) -> Result<(), String> {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
-        let result = match mode {
-            SaveMode::BestEffort | SaveMode::Required => node.file.write(&node.core, &facts),
-            SaveMode::Background => {
-                node.file.write(&node.core, &facts).and_then(|()| node.file.begin_sync(node.core.voters_text()))
-            }
-            SaveMode::Durable => {
-                let _exempt = fsync::allow(Exemption::Command);
-                node.file.write_durably(&node.core, &facts).map(|()| node.core.on_synced(&facts))
-            }
-        };
-        node.is_retrying = node.waits_for_disk && mode == SaveMode::Background && result.is_ok();
-        if node.is_retrying { Ok(()) } else { self.record_cluster_save(result, mode) }
+        let written = node.file.write(&node.core, &facts).map_err(|error| self.on_cluster_save_failed(&error, mode));
+        if let Some(node) = self.cluster.as_mut().filter(|node| !node.waits_for_disk) {
+            node.is_config_dirty = false;
+            self.send_held_back_messages();
+        }
+        written
     }
 
-    /// Repeats a write that has failed. Called at each cluster tick.
-    pub(super) fn retry_cluster_save(&mut self) {
-        let Some(node) = self.cluster.as_ref().filter(|node| node.save_error.is_some() && !node.file.is_syncing())
-        else {
+    /// Writes the state and begins the sync for which the cluster state machine waits.
+    pub(super) fn begin_cluster_sync(&mut self) -> Result<(), String> {
+        // An earlier sync would delay this one, and its completion must not be mistaken for that of this one.
+        self.cluster.iter_mut().for_each(|node| node.file.abandon_sync());
+        self.write_cluster_config(SaveMode::Required)?;
+        if let Some(node) = &mut self.cluster {
+            node.is_retrying = node.save_error.is_some();
+            node.file.begin_sync(Some(node.core.voters_text()));
+        }
+        Ok(())
+    }
+
+    /// Writes the state, and blocks the event loop until it is durable.
+    pub(super) fn save_cluster_config_durably(&mut self) -> Result<(), String> {
+        let _exempt = fsync::allow(Exemption::Command);
+        self.begin_cluster_sync()?;
+        let Some(node) = &mut self.cluster else { return Ok(()) };
+        let result = node.file.finish_sync();
+        self.on_cluster_sync_finished(result, SaveMode::Required)
+    }
+
+    /// Repeats a save that has failed, and begins to sync the latest write. Called at each cluster tick.
+    pub(super) fn tick_cluster_save(&mut self) {
+        let Some(node) = self.cluster.as_ref().filter(|node| !node.file.is_syncing()) else { return };
+        if node.waits_for_disk {
+            // The error has been logged.
+            let _ = self.begin_cluster_sync();
             return;
-        };
-        let mode = if node.waits_for_disk { SaveMode::Background } else { SaveMode::BestEffort };
-        // `record_cluster_save` logs the error.
-        let _ = self.save_cluster_config(mode);
+        }
+        // After a failed fsync, only a new file can become durable.
+        let is_retry = node.save_error.is_some();
+        if (!is_retry || self.write_cluster_config(SaveMode::BestEffort).is_ok())
+            && let Some(node) = &mut self.cluster
+        {
+            node.is_retrying = is_retry;
+            node.file.begin_sync(None);
+        }
     }
 
-    /// Reports a finished background sync to the cluster state machine.
+    /// Handles the result of the background sync if it has finished.
     pub(super) fn poll_cluster_sync(&mut self) {
         let Some(node) = &mut self.cluster else { return };
         let Some(result) = node.file.poll_sync() else { return };
-        let changes_status = std::mem::take(&mut node.is_retrying) || result.is_err();
-        if changes_status && self.record_cluster_save(result, SaveMode::Background).is_err() {
-            return;
+        let mode = if node.core.awaits_sync() { SaveMode::Required } else { SaveMode::BestEffort };
+        if self.on_cluster_sync_finished(result, mode).is_ok() {
+            self.run_cluster_actions();
+            self.finish_revalidation();
         }
-        let facts = self.cluster_facts();
-        if let Some(node) = &mut self.cluster {
-            node.core.on_synced(&facts);
-        }
-        self.run_cluster_actions();
-        self.finish_revalidation();
     }
 
-    fn record_cluster_save(&mut self, result: io::Result<()>, mode: SaveMode) -> Result<(), String> {
+    fn on_cluster_sync_finished(&mut self, result: io::Result<()>, mode: SaveMode) -> Result<(), String> {
+        result.map_err(|error| self.on_cluster_save_failed(&error, mode))?;
+        let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
-        let saved = result.map_err(|error| reason(&error));
-        let waits = mode != SaveMode::BestEffort && saved.is_err();
-        let waited = std::mem::replace(&mut node.waits_for_disk, waits);
-        let before = std::mem::replace(&mut node.save_error, saved.clone().err());
-        let name = &self.config.cluster_config_file;
-        match &saved {
-            // Writing nodes.conf is retried at every cluster tick, and this error has already been logged.
-            Err(why) if before.as_ref() == Some(why) && waited == waits => {}
-            Err(why) if waits => {
-                log::warn!(
-                    "Writing {name} failed: {why}. This node sends no cluster bus messages until the write succeeds."
-                )
+        node.core.on_synced(&facts);
+        if std::mem::take(&mut node.is_retrying) {
+            log::info!("Writing {} succeeded after earlier failures.", self.config.cluster_config_file);
+            node.save_error = None;
+            // The retry has written the changes for which any messages were held back.
+            if std::mem::take(&mut node.waits_for_disk) {
+                node.is_config_dirty = false;
+                self.send_held_back_messages();
             }
-            Err(why) => log::warn!("Writing {name} failed: {why}. The write will be retried."),
-            Ok(()) if before.is_some() => log::info!("Writing {name} succeeded after earlier failures."),
-            Ok(()) => {}
         }
-        if !waits {
-            node.is_config_dirty = false;
-            let held_back = std::mem::take(&mut node.held_back);
-            held_back.iter().for_each(|(to, message)| self.send_message(to, message));
+        Ok(())
+    }
+
+    /// Records and logs the error, and returns its text.
+    fn on_cluster_save_failed(&mut self, error: &io::Error, mode: SaveMode) -> String {
+        let why = reason(error);
+        let Some(node) = &mut self.cluster else { return why };
+        let must_suspend = mode == SaveMode::Required && !node.waits_for_disk;
+        node.waits_for_disk |= must_suspend;
+        node.is_retrying = false;
+        // Each tick retries the save, so a repeated error is not logged.
+        if node.save_error.replace(why.clone()).as_ref() != Some(&why) || must_suspend {
+            let consequence = match node.waits_for_disk {
+                true => "This node sends no cluster bus messages until the write succeeds.",
+                false => "The write will be retried.",
+            };
+            log::warn!("Writing {} failed: {why}. {consequence}", self.config.cluster_config_file);
         }
-        saved
+        why
+    }
+
+    pub(super) fn send_held_back_messages(&mut self) {
+        let Some(node) = &mut self.cluster else { return };
+        for (to, message) in std::mem::take(&mut node.held_back) {
+            self.send_message(&to, &message);
+        }
     }
 }

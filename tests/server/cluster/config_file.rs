@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::harness::{Reply, Server, TempDir, binary, cluster_ports, status};
+use crate::harness::{Reply, Server, TempDir, binary, cluster_ports, status, wait_until};
 
 #[track_caller]
 fn start(dir: TempDir, port: u16) -> Server {
@@ -28,7 +28,9 @@ fn an_edit_while_the_node_runs_is_kept_and_reported_once() {
     std::fs::rename(dir.write("draft", &edited), dir.join("nodes.conf")).unwrap();
     save(&server);
     assert_eq!(dir.read("nodes.conf.edited"), edited);
-    assert!(!(dir.read("nodes.conf") + &dir.read("nodes.conf.before")).contains("0-10000"));
+    for name in ["nodes.conf", "nodes.conf.before", "nodes.conf.before2"] {
+        assert!(!dir.read(name).contains("0-10000"), "{name}");
+    }
     save(&server);
     assert_eq!(server.log().matches("nodes.conf was edited while this node was running").count(), 1);
     assert!(server.log().contains("nodes.conf.edited"), "{}", server.log());
@@ -61,6 +63,19 @@ fn an_edit_while_the_node_is_stopped_is_applied_or_kept() {
     let server = restart(server, |text| text.replace("myself,master", "myself,mister").trim_end().to_owned());
     assert!(server.dir().read("nodes.conf.damaged").contains("mister"));
     assert!(server.log().contains("nodes.conf.damaged"), "{}", server.log());
+}
+
+#[test]
+fn a_change_that_requests_no_fsync_reaches_a_backup() {
+    let port = cluster_ports(1);
+    let server = start(TempDir::new(), port);
+    change(&server, &["ADDSLOTS", "500"]);
+    let is_saved = |name: &str| server.dir().read(name).contains("connected 500\n");
+    wait_until("a backup has the slot", || is_saved("nodes.conf.before") || is_saved("nodes.conf.before2"));
+    let dir = server.into_dir();
+    dir.write("nodes.conf", "");
+    let server = start(dir, port);
+    assert_eq!(own_slots(&server.client().call(&["CLUSTER", "NODES"]).text()), "500");
 }
 
 /// Runs a CLUSTER subcommand that rewrites nodes.conf.

@@ -2,27 +2,19 @@
 
 use std::fs;
 
-use crate::fixtures::nodes::{Cluster, Node};
-use crate::harness::{TempDir, binary, build_preload_library, status, wait_until};
+use crate::fixtures::disk::server_with_controlled_fsync;
+use crate::fixtures::nodes::{Cluster, Node, copy_of};
+use crate::harness::{Reply, TempDir, status, wait_until};
 
-/// An fsync waits while the node's directory has the file `hang`, and fails while it has the file `fail`.
-const CONTROLLED_FSYNC: &str = "#include <errno.h>
-#include <unistd.h>
-int fsync(int fd) {
-    while (access(\"hang\", F_OK) == 0) usleep(5000);
-    if (access(\"fail\", F_OK) != 0) return 0;
-    errno = EIO;
-    return -1;
+/// Returns the masters, followed by one replica for each.
+fn cluster_of(tools: &TempDir, masters: usize) -> Option<Cluster> {
+    let program = server_with_controlled_fsync(tools)?;
+    Some(Cluster::from_nodes((0..2 * masters).map(|_| Node::new(program.clone())).collect(), masters))
 }
-int fdatasync(int fd) { return fsync(fd); }
-";
 
 /// Returns two masters, and the replicas 2 and 3. Node 1 is a voter.
 fn two_plus_two(tools: &TempDir) -> Option<Cluster> {
-    let library = build_preload_library(tools, CONTROLLED_FSYNC)?;
-    let script = format!("#!/bin/sh\nLD_PRELOAD='{library}' exec '{}' \"$@\"\n", binary().display());
-    let program = tools.write_executable("redis-server", &script);
-    let cluster = Cluster::from_nodes((0..4).map(|_| Node::new(program.clone().into())).collect(), 2);
+    let cluster = cluster_of(tools, 2)?;
     let has_voters = |node: usize| cluster[node].dir().read("nodes.conf.voters").contains("settled");
     wait_until("all nodes have stored the voters", || (0..4).all(has_voters));
     Some(cluster)
@@ -36,22 +28,30 @@ fn wait_for_log(node: &Node, text: &str) {
     wait_until(text, || node.log().contains(text));
 }
 
-#[test]
-fn nodes_answer_while_a_vote_and_a_claim_wait_for_the_disk() {
-    let tools = TempDir::new();
-    let Some(mut cluster) = two_plus_two(&tools) else { return };
+/// Kills master 0, and lets replica 2 win on a disk that hangs from the moment of its vote request.
+fn elect_replica_on_a_hung_disk(cluster: &mut Cluster) {
     cluster[1].dir().write("hang", "");
-    cluster[2].dir().write("hang", "");
     cluster[0].kill();
     wait_for_log(&cluster[1], "Failover auth granted");
     assert_eq!(cluster[1].call(&["PING"]), status("PONG"));
     assert!(!cluster[2].log().contains("Failover election won"));
-
+    cluster[2].dir().write("hang", "");
     repair(&cluster[1], "hang");
     wait_for_log(&cluster[2], "Failover election won");
-    assert!(!cluster[2].is_master());
+}
+
+#[test]
+fn winner_answers_but_accepts_no_write_until_its_role_is_durable() {
+    let tools = TempDir::new();
+    let Some(mut cluster) = two_plus_two(&tools) else { return };
+    let key = cluster.tag_of(0);
+    elect_replica_on_a_hung_disk(&mut cluster);
+    let mut writer = cluster[2].client();
+    writer.send(&["SET", &key, "1"]);
+    cluster[2].client().wait_server_ms(1_500);
+    assert_eq!(cluster[2].call(&["EXISTS", &key]), Reply::Int(0));
     repair(&cluster[2], "hang");
-    wait_until("the replica takes over", || cluster[2].is_master() && cluster[2].is_healthy());
+    assert_eq!(writer.reply(), status("OK"));
 }
 
 #[test]
@@ -59,13 +59,85 @@ fn winner_that_is_killed_during_its_fsync_restarts_as_the_master() {
     let tools = TempDir::new();
     let Some(mut cluster) = two_plus_two(&tools) else { return };
     let key = cluster.tag_of(0);
-    cluster[2].dir().write("hang", "");
-    cluster[0].kill();
+    elect_replica_on_a_hung_disk(&mut cluster);
     wait_until("nodes.conf has the claim", || cluster[2].dir().read("nodes.conf").contains("myself,master"));
     cluster[2].kill();
     repair(&cluster[2], "hang");
     cluster[2].start();
     wait_until("the winner accepts writes", || cluster[2].call(&["SET", &key, "1"]) == status("OK"));
+}
+
+#[test]
+fn replica_whose_fsync_hangs_does_not_replace_its_master_at_the_next_start() {
+    let tools = TempDir::new();
+    let Some(mut cluster) = cluster_of(&tools, 3) else { return };
+    let key = cluster.tag_of(0);
+    cluster[3].dir().write("hang", "");
+    cluster[3].call_ok(&["CLUSTER", "FAILOVER"]);
+    wait_for_log(&cluster[3], "Manual failover timed out");
+    assert!(!cluster[0].log().contains("Manual failover requested"));
+    cluster[3].kill();
+    cluster[0].call_ok(&["SET", &key, "1"]);
+    repair(&cluster[3], "hang");
+    cluster[3].start();
+    wait_until("the replica follows its master", || cluster[3].is_replica_of(&cluster[0]));
+    assert_eq!(cluster[0].call(&["GET", &key]).text(), "1");
+}
+
+#[test]
+fn winner_that_has_lost_its_role_in_a_power_failure_loses_no_data() {
+    let tools = TempDir::new();
+    let Some(mut cluster) = cluster_of(&tools, 3) else { return };
+    let key = cluster.tag_of(0);
+    cluster[0].call_ok(&["SET", &key, "1"]);
+    let before = cluster[3].dir().read("nodes.conf");
+    cluster[3].call_ok(&["CLUSTER", "FAILOVER"]);
+    wait_until("the master follows the winner", || cluster[0].is_replica_of(&cluster[3]));
+    cluster[3].kill();
+    cluster[3].dir().write("nodes.conf", &before);
+    cluster[3].start();
+    wait_until("a master has the key", || [0, 3].iter().any(|node| cluster[*node].call(&["GET", &key]).text() == "1"));
+}
+
+#[test]
+fn node_keeps_its_identity_and_slots_if_all_files_since_the_last_fsync_are_damaged() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_controlled_fsync(&tools) else { return };
+    let node = &mut Node::new(program);
+    node.start();
+    node.call_ok(&["CLUSTER", "ADDSLOTSRANGE", "0", "100"]);
+    let damages: [fn(&[u8]) -> Vec<u8>; 4] = [
+        |_| Vec::new(),
+        |bytes| bytes[..bytes.len() / 2].to_vec(),
+        |bytes| vec![0; bytes.len()],
+        |bytes| [&bytes[..45], &[0; 20], &bytes[65..]].concat(),
+    ];
+    let id = node.id();
+    for (slot, damage) in damages.into_iter().enumerate() {
+        let slot = slot.to_string();
+        node.call_ok(&["CLUSTER", "DELSLOTS", &slot]);
+        node.call_ok(&["CLUSTER", "SAVECONFIG"]);
+        node.dir().write("hang", "");
+        let (slots, durable) = (own_slots(node), copy_of(node.dir()));
+        for command in ["ADDSLOTS", "DELSLOTS", "ADDSLOTS", "DELSLOTS"] {
+            node.call_ok(&["CLUSTER", command, &slot]);
+            node.client().wait_server_ms(150);
+        }
+        node.kill();
+        repair(node, "hang");
+        for name in ["nodes.conf", "nodes.conf.before", "nodes.conf.before2"] {
+            let bytes = fs::read(node.dir().join(name)).unwrap();
+            if fs::read(durable.join(name)).ok().as_ref() != Some(&bytes) {
+                fs::write(node.dir().join(name), damage(&bytes)).unwrap();
+            }
+        }
+        node.start();
+        assert_eq!((node.id(), own_slots(node)), (id.clone(), slots));
+    }
+}
+
+fn own_slots(node: &Node) -> String {
+    node.myself_line().split_once("connected").unwrap().1.to_owned()
 }
 
 #[test]

@@ -98,12 +98,12 @@ impl Cluster {
     }
 
     /// Ends the election, because this node is promoted or gets another master.
-    pub(in crate::cluster) fn on_shard_master_changed(&mut self, decided_at: Millis) {
+    pub(in crate::cluster) fn on_shard_master_changed(&mut self, now: Millis) {
         if self.nodes.me().is_master() && self.has_foreign_record() {
             self.group.must_leave = true;
             self.group.record = None;
         }
-        let is_forced = self.group.election.forced_until.is_some_and(|until| decided_at <= until);
+        let is_forced = self.group.election.forced_until.is_some_and(|until| now <= until);
         self.group.election = Election { is_forced: is_forced && self.nodes.me().is_master(), ..Election::default() };
         self.group.is_leading = false;
         self.group.is_committed = false;
@@ -296,10 +296,10 @@ impl Cluster {
     /// a master with a term, because it may be the target of a handover.
     fn replace_master_without_slots(&mut self, facts: &Facts, master: Peer) -> bool {
         let has_no_slots = self.nodes[master].slots == 0 && self.nodes[master].is_master();
-        if has_no_slots && self.pending_claim.is_none() {
+        if has_no_slots {
             self.log(Level::Notice, "Replacing the master, which has no slots (min-replicas-to-ack).");
             let epoch = self.new_epoch(1);
-            self.claim_epoch(facts, epoch, false);
+            self.promote(facts, epoch);
         }
         has_no_slots
     }

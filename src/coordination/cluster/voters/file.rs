@@ -98,17 +98,17 @@ impl Cluster {
         if self.is_restored_from_backup(&voters) {
             self.discard_voter_state(&voters);
         } else {
+            self.current_epoch = self.current_epoch.max(voters.highest_epoch());
             self.voters = voters;
         }
         Ok(())
     }
 
-    /// Returns true if `voters` has an epoch that nodes.conf has not reached. nodes.conf is written first, so it must
+    /// Returns true if `voters` has an epoch that nodes.conf has not reached. nodes.conf is durable first, so it must
     /// have been replaced with an older copy: by an administrator, or by this node if the file was damaged.
     fn is_restored_from_backup(&self, voters: &Voters) -> bool {
-        let mut epochs = voters.voted.iter().map(|vote| vote.epoch).chain([voters.config.version.epoch]);
         let was_damaged = self.no_vote_until.is_some();
-        !was_damaged && epochs.any(|epoch| epoch > self.current_epoch)
+        !was_damaged && voters.highest_epoch() > self.current_epoch
     }
 
     /// Continues as if the file were lost. Its votes are for failovers that the restore has undone, and would deny the
@@ -124,9 +124,13 @@ impl Cluster {
     }
 }
 
-#[cfg(test)]
 impl Voters {
+    fn highest_epoch(&self) -> u64 {
+        self.voted.iter().map(|vote| vote.epoch).fold(self.config.version.epoch, u64::max)
+    }
+
     /// Returns the debug output of the fields that the file holds.
+    #[cfg(test)]
     pub(in crate::cluster) fn describe_stored(&self) -> String {
         format!("{:?}", (self.incarnation, &self.config, &self.voted, self.is_unconfirmed_takeover))
     }

@@ -22,6 +22,8 @@ pub enum Rule {
     OneVoteInAnEpoch,
     AnswerOnDiskFirst,
     ClaimOnDiskFirst,
+    PromotionOnDiskFirst,
+    EpochOnDiskFirst,
     PongHasDurableEpoch,
     PongShowsPendingAnswer,
     GrantChecksPendingVotes,

@@ -102,13 +102,14 @@ impl Cluster {
                 starts_at
             }
         };
-        if facts.now >= starts_at {
+        if (is_manual || self.reserve_epochs(facts)) && facts.now >= starts_at {
             self.request_votes_from_voters(facts, is_manual);
         }
     }
 
     pub(in crate::cluster) fn reset_candidate(&mut self) {
         self.voters.candidate = Candidate::default();
+        self.release_epochs();
     }
 
     /// Returns true if this replica should replace its master, or if this master must win an election in a new epoch to
@@ -135,9 +136,9 @@ impl Cluster {
         // The master must also be unresponsive now. An old last PONG does not prove a failure, because a newly promoted
         // master was pinged rarely while it was a replica. A stall of this node can make the master count as
         // responsive, so an election that has begun ends only with a PONG.
-        let is_still_waiting = |ballot: &Ballot| self.nodes[shard].ping_sent.is_some_and(|at| at <= ballot.opened_at);
-        let is_silent =
-            self.voters.candidate.ballot.as_ref().is_some_and(is_still_waiting) || !self.is_responsive(facts, shard);
+        let is_still_waiting = |began: Millis| self.nodes[shard].ping_sent.is_some_and(|at| at <= began);
+        let is_silent = self.reserved_epochs.is_some_and(|reserved| is_still_waiting(reserved.since))
+            || !self.is_responsive(facts, shard);
         let has_timed_out = self.nodes[shard].acked_ping_sent.is_none_or(is_late) && is_silent;
         self.manual_failover.can_start_election()
             || has_timed_out && !self.supports_other(facts, self.grant_expiry_ms())
@@ -221,7 +222,7 @@ impl Cluster {
         if self.own_voter_id().is_none() || self.is_bus_suspended(facts) {
             return;
         }
-        // A candidate repeats its request until its claim is durable. This node supports no other one for that long.
+        // A candidate repeats its request until it announces its claim. This node supports no other one for that long.
         for vote in self.voters.voted.iter_mut().filter(|vote| vote.epoch == message.current_epoch) {
             if vote.last.is_some_and(|(_, voted_for)| voted_for == message.sender) {
                 vote.last = Some((facts.now, message.sender));
@@ -376,11 +377,11 @@ impl Cluster {
         }
         if shard == MYSELF {
             self.log(Level::Notice, format!("The voters agreed in epoch {epoch} that this master keeps its slots."));
+            self.claim_epoch(facts, epoch, true);
         } else {
             self.log(Level::Notice, "Failover election won: I'm the new master.");
-            self.state.writable_until = None;
+            self.promote(facts, epoch);
         }
-        self.claim_epoch(facts, epoch, true);
     }
 
     /// Ends the election that this node has won, and starts its first write lease from the votes.

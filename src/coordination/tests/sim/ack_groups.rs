@@ -404,8 +404,9 @@ fn breaking_any_rule_loses_writes() {
 #[test]
 #[ignore = "slow"]
 fn new_master_acknowledges_writes_only_when_its_term_is_durable() {
-    for mutation in [None, Some(FailPoint::ActsBeforeFsync)] {
-        let mut shards = cluster(2, 1, mutation);
+    // With voters, the promotion takes as long to become durable as the term, which would hide the mutation.
+    for (masters, mutation) in [(2, None), (3, None), (3, Some(FailPoint::ActsBeforeFsync))] {
+        let mut shards = cluster(masters, 1, mutation);
         shards.world.disk_ms = 1_500;
         shards.stop(shard(&shards).0, Restart::Aof);
         shards.until_writes_resume(RECOVERY_MS);

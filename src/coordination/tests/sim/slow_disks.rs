@@ -66,9 +66,10 @@ fn serve_for(world: &mut World, ms: i64) {
     serve_until(world, "the time passes", 2 * ms, |w| w.now >= end);
 }
 
-/// The vote and the winner's claim take one sync each. The vote may wait for the fsync of an epoch.
+/// The candidate's epoch takes one fsync, and the vote and the winner's role up to two each. The vote may wait for the
+/// fsync of an epoch.
 fn election_ms(world: &World) -> i64 {
-    1_500 + 5 * world.disk_ms / 2
+    1_500 + 3 * world.disk_ms
 }
 
 fn replace_first_master(world: &mut World) {
@@ -110,7 +111,7 @@ fn manual_failover_completes_and_loses_no_write() {
         let (mut world, replica) = (slow_cluster(shape, seed), shape.0);
         world.fail_over(replica, FailoverMode::Default).unwrap();
         let epoch = world.nodes[replica].core.current_epoch();
-        world.until("the master pauses", 100, |w| !w.writes(0));
+        world.until("the master pauses", 100 + 3 * world.disk_ms / 2, |w| !w.writes(0));
         let limit = election_ms(&world);
         serve_until(&mut world, "the replica takes over", limit, |w| w.writes(replica) || w.writes(0));
         world.until("the master has not resumed", 0, |w| !w.writes(0));
@@ -135,39 +136,110 @@ fn master_that_dies_during_a_change_of_the_voters_is_replaced() {
     }
 }
 
-fn has_pending_claim(world: &World, node: usize) -> bool {
-    world.nodes[node].core.pending_epoch().is_some()
+/// The shapes with voters and under Redis' standard rule.
+const BOTH_RULES: [(usize, usize); 2] = [(2, 4), (3, 6)];
+
+fn is_master(world: &World, node: usize) -> bool {
+    world.nodes[node].core.nodes().me().is_master()
+}
+
+fn hang_disk(world: &mut World, hung: usize) {
+    world.disk_ms = 1_000_000;
+    world.fast_disks = (0..world.nodes.len()).filter(|node| *node != hung).collect();
 }
 
 #[test]
-fn winner_that_is_stopped_before_its_claim_leaves_the_shard_to_its_master() {
-    let mut world = cluster((2, 4), 1);
-    world.disk_ms = 2_000;
-    world.fail_over(2, FailoverMode::Default).unwrap();
-    world.until("the replica wins", NODE_TIMEOUT, |w| has_pending_claim(w, 2));
-    world.stop(2);
-    world.until("the master resumes", 5 * NODE_TIMEOUT, |w| w.writes(0));
+fn replica_whose_disk_hangs_does_not_disturb_its_master() {
+    for shape in BOTH_RULES {
+        for mode in [FailoverMode::Default, FailoverMode::Force] {
+            let (mut world, replica) = (cluster(shape, 1), shape.0);
+            hang_disk(&mut world, replica);
+            world.fail_over(replica, mode).unwrap();
+            serve_for(&mut world, 3 * NODE_TIMEOUT);
+            world.kill(replica);
+            world.disk_ms = 0;
+            world.start(replica);
+            serve_for(&mut world, 2 * NODE_TIMEOUT);
+            assert!(!is_master(&world, replica));
+        }
+    }
 }
 
 #[test]
-fn paused_master_waits_for_a_claim_that_arrives_late() {
-    let mut world = cluster((3, 6), 1);
-    world.disk_ms = MAX_SYNC_MS;
-    world.fail_over(3, FailoverMode::Default).unwrap();
-    world.run(5_800);
-    assert!(has_pending_claim(&world, 3));
-    world.pause(3, 2_000);
-    world.until("a master accepts writes", NODE_TIMEOUT, |w| w.writes(0) || w.writes(3));
-    assert!(!world.writes(0));
+fn replica_whose_disk_hangs_leaves_the_votes_to_another_replica() {
+    for hung in [3, 6] {
+        let mut world = cluster((3, 9), 1);
+        hang_disk(&mut world, hung);
+        world.kill(0);
+        world.until("the other replica takes over", 2 * NODE_TIMEOUT, |w| w.writes(9 - hung));
+    }
+}
+
+/// Stops a replica in each way at each stage of a manual failover, and starts it again sooner or later. If the master has
+/// accepted writes meanwhile, it must keep the shard.
+#[test]
+#[ignore = "slow"]
+fn interrupted_winner_never_replaces_a_master_that_has_continued() {
+    let stops: [fn(&mut World, usize); 3] = [World::kill, World::power_off, World::stop];
+    for seed in seeds(60) {
+        let shape = BOTH_RULES[seed as usize % 2];
+        let (mut world, replica) = (cluster(shape, seed), shape.0);
+        println!("REDSTART_SEED={seed}");
+        world.disk_ms = 1_000;
+        world.fail_over(replica, FailoverMode::Default).unwrap();
+        let (stage, absence) = (world.rng.below(2_800) as i64, [100, 6 * NODE_TIMEOUT][world.rng.index(2)]);
+        world.run(stage);
+        stops[world.rng.index(3)](&mut world, replica);
+        world.run(absence);
+        let has_continued = absence > NODE_TIMEOUT && world.writes(0);
+        world.start(replica);
+        if has_continued {
+            serve_for(&mut world, 2 * NODE_TIMEOUT);
+        }
+        world.wait("the shard accepts writes", 10 * NODE_TIMEOUT, 100, |w| {
+            writers(w).len() == shape.0 && w.is_converged()
+        });
+    }
 }
 
 #[test]
-fn master_that_returns_after_its_exit_cancels_the_pending_claim() {
+fn winner_repeats_a_promotion_that_it_has_forgotten() {
+    for shape in BOTH_RULES {
+        let (mut world, replica) = (cluster(shape, 1), shape.0);
+        world.disk_ms = 1_000;
+        world.fail_over(replica, FailoverMode::Default).unwrap();
+        world.until("the master steps down", NODE_TIMEOUT, |w| !is_master(w, 0));
+        world.power_off_before_sync(replica);
+        world.start(replica);
+        assert!(!is_master(&world, replica));
+        world.wait("the shard accepts writes", 3 * NODE_TIMEOUT, 100, |w| {
+            writers(w).len() == shape.0 && w.is_converged()
+        });
+    }
+}
+
+#[test]
+fn dead_master_is_replaced_although_the_first_winner_has_forgotten_its_promotion() {
+    for shape in [(2, 6), (3, 9)] {
+        let (mut world, replicas) = (cluster(shape, 1), [shape.0, 2 * shape.0]);
+        world.disk_ms = 1_000;
+        world.kill(0);
+        world.until("a replica wins", 3 * NODE_TIMEOUT, |w| replicas.iter().any(|node| is_master(w, *node)));
+        let winner = replicas.into_iter().find(|node| is_master(&world, *node)).unwrap();
+        world.run(100);
+        world.power_off_before_sync(winner);
+        world.start(winner);
+        world.until("the shard accepts writes", 6 * NODE_TIMEOUT, |w| writers(w).len() == shape.0);
+    }
+}
+
+#[test]
+fn master_that_returns_after_its_exit_cancels_the_failover() {
     let mut world = cluster((3, 6), 1);
     world.disk_ms = MAX_SYNC_MS;
     world.stop(0);
     world.apply(3, |core, facts| core.replace_exited_master(facts)).unwrap();
-    world.until("the replica wins", NODE_TIMEOUT, |w| has_pending_claim(w, 3));
+    world.until("the replica waits for its disk", NODE_TIMEOUT, |w| w.is_syncing(3));
     world.start(0);
     world.finish_loading(0);
     world.until("the master accepts writes", NODE_TIMEOUT, |w| w.writes(0));
@@ -191,8 +263,7 @@ fn master_that_restarts_empty_is_replaced_before_it_serves() {
 fn tie_breaker_whose_disk_hangs_is_replaced() {
     let mut world = cluster((2, 4), 1);
     let hung = tie_breaker(&world);
-    world.disk_ms = 1_000_000;
-    world.fast_disks = (0..4).filter(|node| *node != hung).collect();
+    hang_disk(&mut world, hung);
     world.apply(0, |core, _| core.bump_epoch()).unwrap();
     serve_until(&mut world, "another tie-breaker", 3 * NODE_TIMEOUT, |w| !is_voter(w, hung));
 }
@@ -243,6 +314,15 @@ fn master_returns_while_a_vote_is_pending(world: &mut World) {
     world.run(3 * NODE_TIMEOUT);
 }
 
+fn master_is_confirmed_after_a_lost_election(world: &mut World) {
+    let replica = tie_breaker(world);
+    let (master, voter) = (replica - 2, 3 - replica);
+    world.fail_over(replica, FailoverMode::Default).unwrap();
+    world.until("a vote", 2 * NODE_TIMEOUT, |w| w.nodes[voter].core.voters_text().contains("voted"));
+    world.kill(replica);
+    world.until("the master resumes", 10 * NODE_TIMEOUT, |w| w.writes(master));
+}
+
 #[test]
 #[ignore = "slow"]
 fn disabling_each_storage_rule_causes_a_violation() {
@@ -250,7 +330,9 @@ fn disabling_each_storage_rule_causes_a_violation() {
     let mutations = [
         (Rule::GrantChecksPendingVotes, master_returns_while_a_vote_is_pending as _, "write the same slots"),
         (Rule::AnswerOnDiskFirst, failover, "gives a vote that is not on disk"),
-        (Rule::ClaimOnDiskFirst, failover, "claims an epoch that is not on disk"),
+        (Rule::EpochOnDiskFirst, failover, "requests an epoch that is not on disk"),
+        (Rule::PromotionOnDiskFirst, failover, "writes in a role that is not on disk"),
+        (Rule::ClaimOnDiskFirst, master_is_confirmed_after_a_lost_election as _, "claims an epoch that is not on disk"),
         (Rule::PongHasDurableEpoch, failover, "consents to an epoch that is not on disk"),
         (Rule::PongShowsPendingAnswer, failover, "a replica takes over"),
     ];

@@ -379,6 +379,7 @@ impl World {
         if after.0 > before.0 {
             self.check_new_epoch(number, before.0, after.0, was_importing);
         }
+        self.check_durable_role(number);
         self.complete_sync_if_due(number);
         result
     }
@@ -394,7 +395,7 @@ impl World {
                 Action::Send(to, message) => self.send(number, &to, *message),
                 Action::SaveConfig { sync: true } => self.sync_and_wait(number),
                 Action::BeginSync => self.begin_sync(number),
-                Action::SaveConfig { sync: false } | Action::WriteConfig => self.nodes[number].is_unwritten = true,
+                Action::SaveConfig { sync: false } => self.nodes[number].is_unwritten = true,
                 Action::ReplicateFrom(address) => {
                     let source = self.find(address);
                     let node = &mut self.nodes[number];
@@ -403,13 +404,14 @@ impl World {
                 Action::Promote => {
                     let node = &mut self.nodes[number];
                     (node.source, node.fresh_at, node.is_in_sync) = (None, None, false);
+                    node.syncs.promoted_in = node.core.nodes().me().config_epoch;
                     self.last_transition = Some(number);
                 }
                 Action::PauseWrites { until } => self.nodes[number].writes_paused_until = until.0,
                 Action::ResumeWrites => self.nodes[number].writes_paused_until = 0,
                 Action::Log(Level::Debug, _) if std::env::var_os("REDSTART_SIM_DEBUG").is_none() => {}
                 Action::DropKeys(slots) => slots.iter().for_each(|slot| self.nodes[number].dropped.insert(slot)),
-                Action::OwnersChanged | Action::Deliver { .. } => {}
+                Action::OwnersChanged | Action::Deliver { .. } | Action::FlushMessages => {}
                 Action::Log(_, text) => {
                     let line = format!("{:>7} {text}", self.now - EPOCH);
                     self.nodes[number].log.push(line);

@@ -35,6 +35,11 @@ pub struct Ledger {
 }
 
 impl Ledger {
+    /// Returns true if the node has sent a forced vote request in this epoch.
+    pub(super) fn was_forced(&self, number: usize, epoch: u64) -> bool {
+        self.requests.get(&(number, epoch)) == Some(&true)
+    }
+
     pub fn forget_elections(&mut self) {
         (self.votes, self.won, self.requests) = Default::default();
     }
@@ -88,7 +93,12 @@ impl World {
     pub(super) fn check_new_epoch(&mut self, number: usize, before: u64, epoch: u64, was_importing: bool) {
         let core = &self.nodes[number].core;
         let is_checked = self.is_formed && core.nodes()[core.shard_master()].owns_slots();
-        self.ledger.holders.entry(epoch).or_default().insert(number);
+        // A node may repeat a promotion that it has forgotten in a power failure.
+        if !self.ledger.holders.entry(epoch).or_default().insert(number)
+            && self.nodes[number].syncs.promoted_in == epoch
+        {
+            return;
+        }
         let Some(&is_forced) = self.ledger.requests.get(&(number, epoch)) else {
             self.ledger.unelected.insert(epoch);
             let has_collided = self.ledger.holders.get(&before).is_none_or(|holders| holders.len() > 1);

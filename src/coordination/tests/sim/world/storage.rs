@@ -1,6 +1,7 @@
 //! The background syncs of nodes.conf and the voter state file, and what a crash or a power failure leaves of them.
 //!
-//! Invariant, checked for every message: it shows no consent and no config epoch that a power failure could undo.
+//! Invariants: no message shows a consent or a master's new config epoch that a power failure could undo. A promoted
+//! replica may announce its role early, but accepts no write until that role is durable.
 
 use redstart_coordination::cluster::voters::VoterConfig;
 use redstart_coordination::cluster::wire::{Body, ReconfigMsg};
@@ -22,6 +23,8 @@ struct Snapshot {
 #[derive(Default)]
 pub struct Syncs {
     durable: Snapshot,
+    /// The config epoch of the node's last promotion.
+    pub(super) promoted_in: u64,
     /// The state that is being fsynced, and when that ends.
     running: Option<(Snapshot, i64)>,
 }
@@ -33,7 +36,7 @@ impl World {
             nodes_conf: core.config_text(&self.facts(number)),
             votes: core.voters_text(),
             config: core.voter_config().clone(),
-            current_epoch: core.current_epoch(),
+            current_epoch: core.epoch_to_store(),
             config_epoch: core.nodes().me().config_epoch.max(core.pending_epoch().unwrap_or(0)),
             last_vote_epoch: core.last_vote_epoch(),
         }
@@ -110,6 +113,13 @@ impl World {
         node.disk.clone_from(&node.syncs.durable.nodes_conf);
     }
 
+    /// Like `power_off`, but nothing of the running sync has reached the disk.
+    pub fn power_off_before_sync(&mut self, number: usize) {
+        let syncs = &mut self.nodes[number].syncs;
+        syncs.running.as_mut().expect("a sync is running").0 = syncs.durable.clone();
+        self.power_off(number);
+    }
+
     pub fn is_syncing(&self, number: usize) -> bool {
         self.nodes[number].syncs.running.is_some()
     }
@@ -130,6 +140,13 @@ impl World {
         }
     }
 
+    pub(super) fn check_durable_role(&mut self, number: usize) {
+        let (epoch, durable) = (self.nodes[number].core.nodes().me().config_epoch, &self.nodes[number].syncs.durable);
+        if epoch > durable.config_epoch && self.writes(number) {
+            self.fail(&format!("node {number} writes in a role that is not on disk"));
+        }
+    }
+
     pub(super) fn check_durability(&self, from: usize, to: &To, message: &Message) {
         let (core, durable) = (&self.nodes[from].core, &self.nodes[from].syncs.durable);
         let is_master = |conn: u64| {
@@ -137,8 +154,16 @@ impl World {
             peer.is_some_and(|peer| core.nodes()[peer].owns_slots())
         };
         let epoch = message.current_epoch;
+        let is_promoted = message.config_epoch == self.nodes[from].syncs.promoted_in;
+        // A replica that its restarted master has asked to take over does not wait for its disk.
+        let is_handover = self.ledger.was_forced(from, epoch);
         let what = match (&message.body, to) {
-            _ if message.master.is_none() && message.config_epoch > durable.config_epoch => "claims an epoch",
+            _ if message.master.is_none() && message.config_epoch > durable.config_epoch && !is_promoted => {
+                "claims an epoch"
+            }
+            (Body::VoteRequest, _) if epoch > durable.current_epoch && !message.is_forced && !is_handover => {
+                "requests an epoch"
+            }
             (Body::Vote, _) if epoch > durable.last_vote_epoch => "gives a vote",
             (Body::Voters(ReconfigMsg::Promise(_)), _) if epoch > durable.last_vote_epoch => "makes a promise",
             (Body::Voters(ReconfigMsg::Accepted(version)), _) if *version > durable.config.version => {

@@ -1,0 +1,112 @@
+//! The two backups of nodes.conf, one of which always holds its last durable version.
+//!
+//! The event loop replaces nodes.conf without an fsync, so a power failure can leave it empty, truncated or partly
+//! zeroed. Each sync therefore also stores the text in the older backup. Two files need no rename between two fsyncs,
+//! so a sync takes the time of one.
+//!
+//! Invariant: the newer backup is not touched until the other one is durable.
+//!
+//! Counterpart in C Redis: none.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use redstart_os::sys::files::{self, with_suffix};
+
+use super::file::MODE;
+
+/// The variable at the end of a backup's `vars` line that orders the backups. Every release ignores it.
+const NUMBER_VARIABLE: &str = " backupNumber ";
+
+pub(super) struct Backups {
+    older: PathBuf,
+    newer: PathBuf,
+    /// The number of the newer backup.
+    number: u64,
+}
+
+/// Returns the number of a backup and its text without that number, or `None` if the backup is missing or incomplete.
+fn read(path: &Path) -> Option<(u64, String)> {
+    let text = std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n') && !text.contains('\0'))?;
+    match text.rsplit_once(NUMBER_VARIABLE) {
+        Some((rest, number)) => Some((number.trim_end().parse().ok()?, format!("{rest}\n"))),
+        // Older releases do not number their only backup.
+        None => text.contains("\nvars ").then_some((0, text)),
+    }
+}
+
+impl Backups {
+    /// Finds the backups of the nodes.conf at `path`. Also returns the text of the newer one, if it is complete.
+    pub fn find(path: &Path) -> (Backups, Option<String>) {
+        let mut found = [".before", ".before2"].map(|suffix| {
+            let path = with_suffix(path, suffix);
+            (read(&path), path)
+        });
+        found.sort();
+        let [(_, older), (contents, newer)] = found;
+        let (number, text) = contents.unzip();
+        (Backups { older, newer, number: number.unwrap_or(0) }, text)
+    }
+
+    pub fn newer_path(&self) -> &Path {
+        &self.newer
+    }
+
+    pub fn exist(&self) -> bool {
+        self.older.exists() || self.newer.exists()
+    }
+
+    pub fn remove(&self) {
+        for path in [&self.older, &self.newer] {
+            // The file usually does not exist. Any other error also fails the next write, which reports it.
+            let _ = std::fs::remove_file(path);
+        }
+    }
+
+    /// Replaces the older backup. The caller fsyncs the returned file and its directory, and then calls `on_durable`.
+    pub fn write(&self, text: &str) -> io::Result<File> {
+        // An overwritten file could mix two versions after a power failure, whereas a new one is visibly incomplete.
+        let _ = std::fs::remove_file(&self.older);
+        let mut file = files::create_new(&self.older, MODE)?;
+        file.write_all(format!("{}{NUMBER_VARIABLE}{}\n", text.trim_end(), self.number + 1).as_bytes())?;
+        Ok(file)
+    }
+
+    pub fn on_durable(&mut self) {
+        std::mem::swap(&mut self.older, &mut self.newer);
+        self.number += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_to_an_unfinished_backup_leaves_the_durable_one() {
+        let dir = std::env::temp_dir().join(format!("redstart-backups-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        let path = dir.join("nodes.conf");
+        let version = |epoch: u64| format!("node\nvars currentEpoch {epoch}\n");
+        std::fs::write(with_suffix(&path, ".before"), version(0)).unwrap();
+        for epoch in 1..12 {
+            let (mut backups, text) = Backups::find(&path);
+            assert_eq!(text, Some(version(epoch - 1)));
+            backups.write(&version(epoch)).unwrap();
+            let whole = std::fs::read(&backups.older).unwrap();
+            for length in 0..whole.len() {
+                let mut zeroed = whole.clone();
+                zeroed[length] = 0;
+                for damaged in [&whole[..length], &zeroed] {
+                    std::fs::write(&backups.older, damaged).unwrap();
+                    assert_eq!(Backups::find(&path).1, text);
+                }
+            }
+            backups.write(&version(epoch)).unwrap();
+            backups.on_durable();
+            assert_eq!(read(backups.newer_path()), Some((epoch, version(epoch))));
+        }
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+}
