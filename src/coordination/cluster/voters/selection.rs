@@ -129,10 +129,14 @@ impl Cluster {
             && self.voters.config.all().all(|voter| is_present(voter) || is_not_seen_yet(voter))
     }
 
+    /// Returns true if a master has recently stopped responding, so that one of its replicas may be about to replace it.
     pub(super) fn awaits_failover(&self, facts: &Facts) -> bool {
         self.nodes.slot_owners().any(|(peer, node)| {
             let last_seen = node.data_received.unwrap_or(self.stall_detector.started);
-            let is_recent = facts.now.since(last_seen) <= FAILOVER_TIMEOUTS * self.settings.node_timeout;
+            let is_electing = self.nodes.replicas_of(peer).any(|(replica, _)| self.requests_votes(facts, replica));
+            let time_for_disks = if is_electing { self.sync_limit_ms() } else { 0 };
+            let is_recent =
+                facts.now.since(last_seen) <= FAILOVER_TIMEOUTS * self.settings.node_timeout + time_for_disks;
             is_recent && !self.is_responsive(facts, peer)
         })
     }

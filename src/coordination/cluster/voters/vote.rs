@@ -93,6 +93,10 @@ impl Cluster {
         {
             return;
         }
+        // The delay by rank begins after this fsync, or a slow disk would cancel the head start of the best replica.
+        if !is_manual && !self.reserve_epochs(facts) {
+            return;
+        }
         let starts_at = match self.voters.candidate.starts_at {
             Some(starts_at) => starts_at,
             None => {
@@ -102,7 +106,7 @@ impl Cluster {
                 starts_at
             }
         };
-        if (is_manual || self.reserve_epochs(facts)) && facts.now >= starts_at {
+        if facts.now >= starts_at {
             self.request_votes_from_voters(facts, is_manual);
         }
     }

@@ -83,7 +83,8 @@ fn replace_first_master(world: &mut World) {
 #[test]
 #[ignore = "slow"]
 fn dead_master_is_replaced_and_no_other_master_pauses() {
-    for seed in seeds(30) {
+    // With the last seed, two replicas would split the votes if their delay by rank passed during their fsyncs.
+    for seed in seeds(30).chain([8097]) {
         replace_first_master(&mut slow_cluster(SHAPES[seed as usize % SHAPES.len()], seed));
     }
 }
@@ -123,8 +124,9 @@ fn manual_failover_completes_and_loses_no_write() {
 #[test]
 #[ignore = "slow"]
 fn master_that_dies_during_a_change_of_the_voters_is_replaced() {
-    // With the last seeds, the first winner needs the grants of a voter whose answer still waits for the disk.
-    for seed in seeds(20).chain([104, 166]) {
+    // With the last seeds, the first winner needs the grants of a voter whose answer still waits for the disk, or
+    // the next change would interrupt the election.
+    for seed in seeds(20).chain([104, 166, 8034]) {
         let mut world = slow_cluster((2, 4), seed);
         world.fail_over(2, FailoverMode::Default).unwrap();
         world.until("the replica takes over", election_ms(&world), |w| w.writes(2));
