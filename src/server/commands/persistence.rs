@@ -66,10 +66,8 @@ fn bgsave(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if srv.persistence.rdb_bgsave_in_progress() {
         return Err(IN_PROGRESS);
     }
-    // In Redis, CONFIG SET appendonly no ends a rewrite at once. Here its manifest update may still be running.
-    let may_wait = call.args.len() == 2 || srv.persistence.aof.is_updating() && !srv.config.appendonly;
     // Inside EXEC, only schedule the save: a fork now would save half of the transaction.
-    if call.caller.origin == Origin::Exec || !srv.persistence.can_fork() && may_wait {
+    if call.caller.origin == Origin::Exec || !srv.persistence.can_fork() && call.args.len() == 2 {
         srv.persistence.bgsave_scheduled = true;
         call.reply.status("Background saving scheduled");
         return Ok(());

@@ -10,7 +10,6 @@
 
 use std::os::fd::{AsRawFd, RawFd};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use nix::unistd::{self, Pid};
@@ -40,8 +39,6 @@ use crate::runtime::event_loop::Route;
 const REPORT_NS: u64 = 1_000_000_000;
 /// The child spends at most `1 / COW_DUTY_CYCLE` of its time on measuring its copy-on-write size.
 const COW_DUTY_CYCLE: u64 = 100;
-/// The longest wait for the exit of a cancelled rewrite child. It lets the next command fork again, as in Redis.
-const CANCEL_WAIT: Duration = Duration::from_millis(250);
 
 /// The task of a child, with the data needed to handle its exit.
 #[derive(Debug)]
@@ -292,27 +289,7 @@ impl Server {
     /// Stops the child, if there is one, and waits for its exit and for any update of the AOF manifest.
     pub fn kill_child(&mut self) {
         self.wait_for_aof_update();
-        if let Some(pid) = self.log_and_stop_child() {
-            self.child_ended(fork::wait(pid));
-            self.wait_for_aof_update();
-        }
-    }
-
-    /// Stops the child of the running rewrite, if it has one. A child cannot exit during an fsync, so after
-    /// `CANCEL_WAIT` it is left to `reap_child`.
-    pub(super) fn cancel_rewrite_child(&mut self) {
-        let Some(pid) = self.log_and_stop_child() else { return };
-        let deadline = Instant::now() + CANCEL_WAIT;
-        while Instant::now() < deadline {
-            match fork::wait_nohang(pid) {
-                Some(status) => return self.child_ended(status),
-                None => std::thread::sleep(Duration::from_millis(1)),
-            }
-        }
-    }
-
-    fn log_and_stop_child(&mut self) -> Option<Pid> {
-        let child = self.persistence.child.as_ref()?;
+        let Some(child) = &self.persistence.child else { return };
         match child.purpose {
             ChildPurpose::Snapshot { .. } | ChildPurpose::Replicas => {
                 log::warn!("There is a child saving an .rdb. Killing it!")
@@ -322,7 +299,8 @@ impl Server {
         }
         let pid = child.pid;
         self.persistence.stop_child(&self.bio);
-        Some(pid)
+        self.child_ended(fork::wait(pid));
+        self.wait_for_aof_update();
     }
 }
 

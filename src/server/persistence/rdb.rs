@@ -483,12 +483,18 @@ impl Server {
         let _exempt = fsync::allow(Exemption::Command);
         self.persistence.aof.finish_history_removal(&self.bio);
         let temp = self.identity.temp_file(&self.config, std::process::id());
+        let previous = self.persistence.aof.previous_rdb(&self.config);
         signals::set_temp_file(Some(&temp));
         let saved = match self.persistence.loading {
             Some(_) => Err(SaveError::Loading),
             None => Snapshot::of(self).write(&temp, |_| notify::extend_timeout()),
         };
         signals::set_temp_file(None);
+        let is_replaced = saved.is_ok() || previous.is_some_and(|previous| previous.is_replaced(&self.config));
+        if is_replaced && self.persistence.aof.state() != aof::State::On {
+            self.wait_for_aof_update();
+            self.persistence.aof.record_snapshot_in_manifest(&self.bio, &self.config);
+        }
         if let Err(error) = saved {
             log::warn!("{error}");
             return Err(error.to_string());
@@ -498,10 +504,6 @@ impl Server {
         self.invalidate_running_bgsave();
         self.persistence.record_save_success();
         self.update_disk_error_flag();
-        if self.persistence.aof.state() != aof::State::On {
-            self.wait_for_aof_update();
-            self.persistence.aof.record_snapshot_in_manifest(&self.bio, &self.config);
-        }
         Ok(())
     }
 }

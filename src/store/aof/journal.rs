@@ -5,8 +5,8 @@
 //! file operations go through `AofDir`, where any of them may fail.
 //!
 //! The manifest changes in an *update*: a `prepare_` method returns `FileOp`s, the caller performs them on any thread,
-//! and `on_updated` receives the outcome. Until then, no rewrite or other update may begin, but changes are appended
-//! and fsynced as usual: in `State::On`, both the old and the new manifest list the current INCR file.
+//! and `on_updated` receives the outcome. Until then, no rewrite or other update may begin, and the AOF is not disabled.
+//! Changes are appended and fsynced as usual: in `State::On`, both manifests list the current INCR file.
 //!
 //! Invariants: for any order of events, the files in the on-disk manifest hold a prefix of the log, without gaps or
 //! duplicates. `Journal::is_durable` returns true only for fsynced offsets within that prefix. Per-file state is
@@ -77,7 +77,10 @@ pub enum FileOp {
     RenameBase(Vec<u8>),
     /// Gives the temporary INCR file this name.
     RenameIncr(Vec<u8>),
-    /// Atomically replaces the manifest with this text. On error, the old manifest remains in place.
+    /// Fsyncs the directory before the manifest lists new files. Its rename could otherwise reach the disk before them.
+    SyncNewNames,
+    /// Atomically replaces the manifest with this text. If it is unknown whether that has happened, the outcome is
+    /// `NotSynced`.
     WriteManifest(Vec<u8>),
     /// Fsyncs the directory, which makes all file names durable, including that of the manifest.
     SyncDir,
@@ -100,7 +103,7 @@ pub enum UpdateOutcome {
     /// The old manifest is still in place.
     #[default]
     Unchanged,
-    /// The new manifest is in place, but a power failure may bring back the old one.
+    /// A restart may find either manifest, so the new one must be written again.
     NotSynced,
     Durable,
 }
@@ -178,8 +181,7 @@ pub struct Journal<F> {
     /// Log offset at which the base file of the running rewrite ends.
     rewrite_offset: Option<u64>,
     update: Option<Update<F>>,
-    /// Set if the manifest was replaced but the fsync of the directory has failed. Holds the value that `base_end`
-    /// takes after a successful one.
+    /// Set after the outcome `NotSynced`. Holds the value that `base_end` takes after the next durable update.
     pending_dir_sync: Option<u64>,
     /// The next append must start with SELECT, because it may be the first command that is loaded from its file.
     needs_select: bool,
@@ -268,7 +270,7 @@ impl<F> Journal<F> {
         self.current.as_ref().is_none_or(|incr| self.synced.max(self.base_end) >= incr.start)
     }
 
-    /// Returns true if the directory must be fsynced before anything more is written.
+    /// Returns true if an update must make the manifest durable before anything more is written.
     pub fn needs_dir_sync(&self) -> bool {
         self.pending_dir_sync.is_some()
     }
@@ -372,9 +374,15 @@ impl<F> Journal<F> {
 
 /// Manifest updates.
 impl<F> Journal<F> {
+    fn ops_to_write(&self, manifest: &Manifest) -> Vec<FileOp> {
+        let has_new_file = manifest.to_load().any(|file| self.manifest.to_load().all(|listed| listed != file));
+        let first = has_new_file.then_some(FileOp::SyncNewNames);
+        first.into_iter().chain([FileOp::WriteManifest(manifest.to_text()), FileOp::SyncDir]).collect()
+    }
+
     fn prepare(&mut self, manifest: Manifest, dropped: Vec<super::File>, change: ManifestChange<F>) -> Vec<FileOp> {
         debug_assert!(self.update.is_none());
-        let ops = vec![FileOp::WriteManifest(manifest.to_text()), FileOp::SyncDir];
+        let ops = self.ops_to_write(&manifest);
         self.update = Some(Update { manifest, dropped, change });
         ops
     }
@@ -382,12 +390,6 @@ impl<F> Journal<F> {
     /// Prepares to replace the manifest with one that describes the same log contents.
     pub fn prepare_manifest(&mut self, manifest: Manifest) -> Vec<FileOp> {
         self.prepare(manifest, Vec::new(), ManifestChange::None)
-    }
-
-    /// Prepares to repeat a failed fsync of the directory.
-    pub fn prepare_dir_sync(&mut self) -> Vec<FileOp> {
-        self.prepare_manifest(self.manifest.clone());
-        vec![FileOp::SyncDir]
     }
 
     /// Prepares to remove the obsolete files from the manifest. Returns `None` if there are none.
@@ -414,13 +416,8 @@ impl<F> Journal<F> {
         Ok(Some(self.prepare(manifest, Vec::new(), ManifestChange::NewIncr(file))))
     }
 
-    /// Returns true from `begin_rewrite` until its base file is prepared or the rewrite is abandoned.
-    pub fn awaits_base(&self) -> bool {
-        self.rewrite_offset.is_some()
-    }
-
     /// Prepares to install the base file that the child has written, so that a restart loads it and the INCR file after
-    /// it. Requires `awaits_base`.
+    /// it. Requires `begin_rewrite`.
     pub fn prepare_base(
         &mut self,
         filename: &str,
@@ -448,7 +445,7 @@ impl<F> Journal<F> {
             manifest.take_obsolete();
         }
         // The replaced files stay listed until the new manifest is durable, so that a start after a crash deletes them.
-        ops.extend([FileOp::WriteManifest(manifest.to_text()), FileOp::SyncDir]);
+        ops.extend(self.ops_to_write(&manifest));
         let dropped = if options.removes_obsolete { manifest.take_obsolete() } else { Vec::new() };
         if !dropped.is_empty() {
             ops.push(FileOp::UnlistObsolete(manifest.to_text()));
@@ -488,8 +485,7 @@ impl<F> Journal<F> {
     }
 
     fn switch_to_incr(&mut self, file: F, dir: &mut impl AofDir<File = F>) {
-        // Without a current file, the AOF was disabled during the update.
-        let Some(current) = &mut self.current else { return };
+        let current = self.current.as_mut().expect("the AOF stays on during an update");
         let before = std::mem::replace(current, IncrState::new(file, self.end_offset));
         self.needs_select = true;
         if self.buffer.is_empty() {
@@ -501,7 +497,7 @@ impl<F> Journal<F> {
 
     fn switch_to_base(&mut self, moved: Option<F>, dir: &mut impl AofDir<File = F>) {
         let written = self.written_offset().0;
-        // Without a current file, the AOF was off at some time since the fork, so it still needs a first base file.
+        // Without a current file, this was a rewrite of a disabled AOF.
         let Some(incr) = &mut self.current else { return };
         if let Some(previous) = self.previous.take() {
             // The new base file holds the changes not yet written to the previous INCR file.
@@ -550,9 +546,8 @@ impl<F> Journal<F> {
     /// Disables the AOF, dropping unwritten changes and any rewrite in progress. The files on disk remain a valid
     /// prefix of the log.
     pub fn switch_off(&mut self, dir: &mut impl AofDir<File = F>) {
-        // An update that installs a base file may already have listed the temporary INCR file.
-        let is_installing = matches!(self.update, Some(Update { change: ManifestChange::NewBase { .. }, .. }));
-        if self.state == State::WaitRewrite && !is_installing {
+        debug_assert!(self.update.is_none());
+        if self.state == State::WaitRewrite {
             self.discard_temp_incr(dir);
         }
         self.buffer.clear();

@@ -209,6 +209,12 @@ impl Manifest {
         self.incr.last().expect("an entry was just pushed")
     }
 
+    /// Makes new files get higher sequence numbers than those of `other`.
+    pub fn skip_numbers_of(&mut self, other: &Manifest) {
+        self.base_seq = self.base_seq.max(other.base_seq);
+        self.incr_seq = self.incr_seq.max(other.incr_seq);
+    }
+
     /// Returns the first file name after sequence number `last` that is not in the manifest, and its number. Names of
     /// obsolete files are skipped too, because files with those names will be deleted.
     fn free_name(&self, last: i64, name: impl Fn(i64) -> String) -> (Vec<u8>, i64) {

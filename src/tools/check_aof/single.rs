@@ -385,7 +385,7 @@ impl Check<'_> {
 
     fn remove_position_files(&mut self, part: &Path) -> io::Result<()> {
         for path in truncate::position_files(part) {
-            match std::fs::remove_file(&path) {
+            match truncate::remove_durably(&path) {
                 Ok(()) => writeln!(self.out, "Removed {}, so that a cluster master keeps this data", path.display())?,
                 Err(error) => {
                     writeln!(
@@ -464,7 +464,7 @@ impl Check<'_> {
         };
         let (checksum_path, error) = (checksums::checksum_path(aof.path), reason(&error));
         // The server can load an AOF without checksums, but not one with stale checksums.
-        if std::fs::remove_file(&checksum_path).is_err() {
+        if truncate::remove_durably(&checksum_path).is_err() {
             return self.fail(format_args!("Cannot write the checksum file {}: {error}", checksum_path.display()));
         }
         writeln!(self.out, "AOF {} no longer has checksums, because they could not be written: {error}", aof.name)?;

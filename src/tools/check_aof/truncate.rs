@@ -74,12 +74,19 @@ pub fn copy_aof(manifest_path: &Path, manifest: &Manifest) -> io::Result<PathBuf
     std::fs::create_dir(&dir)?;
     std::fs::copy(&last, dir.join(last_name))?;
     fsync::all(&File::open(dir.join(last_name))?)?;
-    for name in names.into_iter().chain(manifest_path.file_name()) {
-        std::fs::hard_link(manifest_path.with_file_name(name), dir.join(name))?;
+    // The files must be durable before the manifest lists them.
+    for names in [names, Vec::from_iter(manifest_path.file_name())] {
+        names.iter().try_for_each(|name| std::fs::hard_link(manifest_path.with_file_name(name), dir.join(name)))?;
+        files::fsync_dir(&dir)?;
     }
-    files::fsync_dir(&dir)?;
     files::fsync_dir(files::parent_dir(&dir))?;
     Ok(dir)
+}
+
+/// Removes a file so that it does not return after a power failure.
+pub fn remove_durably(path: &Path) -> io::Result<()> {
+    std::fs::remove_file(path)?;
+    files::fsync_dir(files::parent_dir(path))
 }
 
 /// Checks that there is disk space to save the `len` bytes that start at offset `from`.

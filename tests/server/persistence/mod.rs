@@ -16,6 +16,7 @@ mod group_commit;
 mod loading;
 pub mod presync_copy;
 mod rdb;
+mod replaced_files;
 mod replay;
 mod slow_fsync;
 mod undo;

@@ -29,7 +29,7 @@ fn master_on(port: u16) -> Server {
     Server::on_port(TempDir::new(), &mut command, port).unwrap_or_else(|(_, exit)| panic!("{}", exit.output))
 }
 
-fn new_master() -> Server {
+pub fn new_master() -> Server {
     master_on(free_port())
 }
 
@@ -57,7 +57,7 @@ fn wait_for_sync(replica: &mut Client, master: &Server) {
 }
 
 /// Replaces the data of the server on `port` with that of `master`, and promotes the server again.
-fn replace_data(port: u16, master: &Server) {
+pub fn replace_data(port: u16, master: &Server) {
     send(Client::connect(port), &format!("REPLICAOF 127.0.0.1 {}", master.port));
     wait_for_sync(&mut Client::connect(port), master);
     send(Client::connect(port), "REPLICAOF NO ONE");

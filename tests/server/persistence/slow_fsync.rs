@@ -9,6 +9,7 @@ use nix::sys::signal::Signal;
 
 use crate::harness::{Client, Reply, Server, TempDir, build_preload_library, bulk, status, wait_until};
 use crate::persistence::aof::{ON, kill, start};
+use crate::persistence::presync_copy::{new_master, replace_data};
 
 /// While the directory `HELD` exists, each fsync creates a file in it and waits until that file is gone. The fsync then
 /// fails if the file `FAIL` exists.
@@ -31,6 +32,7 @@ int fsync(int fd) {
 int fdatasync(int fd) { return fsync(fd); }
 "#;
 
+const DEBUG: &str = "enable-debug-command local\n";
 const REWRITE: &[&str] = &["BGREWRITEAOF"];
 const ENABLE: &[&str] = &["CONFIG", "SET", "appendonly", "yes"];
 const DISABLE: &[&str] = &["CONFIG", "SET", "appendonly", "no"];
@@ -51,7 +53,7 @@ impl Scene {
         let [held, fail] = ["held", "fail"].map(|name| dir.join(name).display().to_string());
         let env = [("LD_PRELOAD", library.as_str()), ("HELD", &held), ("FAIL", &fail)];
         let appendonly = if appendonly { "yes" } else { "no" };
-        let config = format!("save \"\"\nappendfsync no\naof-history-seconds 1000\nappendonly {appendonly}\n");
+        let config = format!("{DEBUG}save \"\"\nappendfsync no\naof-history-seconds 1000\nappendonly {appendonly}\n");
         let Ok(server) = Server::try_start(dir, &config, &env) else { panic!("the server did not start") };
         let mut scene = Scene { client: server.client(), admin: server.client(), server, count: 0 };
         wait_until("the load", || scene.client.info("loading") == "0");
@@ -100,6 +102,16 @@ impl Scene {
 
     fn release_all(&self) {
         fs::rename(self.server.dir().join("held"), self.server.dir().join("released")).unwrap();
+    }
+
+    /// Sends CONFIG SET appendonly no and then `next` during the current fsync, and lets all fsyncs end.
+    fn disable_aof(&mut self, next: &[&str]) -> Reply {
+        let pipeline = format!("DEBUG LOG disabling\r\n{}\r\n{}\r\n", DISABLE.join(" "), next.join(" "));
+        self.client.send_raw(pipeline.as_bytes());
+        wait_until("the pipeline", || self.server.log().contains("DEBUG LOG: disabling"));
+        self.release_all();
+        assert_eq!([self.client.reply(), self.client.reply()], [status("OK"), status("OK")]);
+        self.client.reply()
     }
 
     /// Returns the counter that a restart would load if the server were killed now.
@@ -151,7 +163,7 @@ fn aof_rewrite_serves_clients_and_keeps_their_writes_during_each_fsync() {
             let has_old_base = scene.server.dir().join("appendonlydir/appendonly.aof.1.base.rdb").exists();
             assert!(has_old_base || scene.is_idle(), "the old files must stay until the rewrite ends");
         });
-        assert_eq!(fsyncs, 10, "five for the manifests, three for the history, the old INCR file and the base file");
+        assert_eq!(fsyncs, 14, "seven for the manifests, five for the history, the old INCR file and the base file");
         assert_eq!(scene.client.info("aof_last_bgrewrite_status"), "ok");
         assert!(!scene.server.dir().join("appendonlydir/appendonly.aof.1.base.rdb").exists());
         scene.write();
@@ -205,11 +217,10 @@ fn bgsave_after_appendonly_no_ends_when_the_manifest_names_its_snapshot() {
 #[ignore = "slow"]
 fn appendonly_can_be_toggled_during_each_fsync_of_a_rewrite() {
     at_each_fsync_of_a_rewrite(|mut scene| {
-        for command in [DISABLE, ENABLE] {
-            assert_eq!(scene.client.call(command), status("OK"));
-            scene.write();
-        }
-        scene.release_all();
+        assert_eq!(scene.disable_aof(&["PING"]), status("PONG"));
+        scene.write();
+        assert_eq!(scene.client.call(ENABLE), status("OK"));
+        scene.write();
         wait_until("the new AOF", || scene.is_idle());
         scene.write();
         scene.assert_kill_loses_nothing();
@@ -290,13 +301,30 @@ fn kill_during_each_fsync_of_a_rewrite_leaves_no_replaced_file() {
 }
 
 #[test]
-fn bgsave_is_accepted_while_a_cancelled_rewrite_updates_the_manifest() {
+#[ignore = "slow"]
+fn bgsave_starts_at_once_after_appendonly_no_during_each_fsync_of_a_rewrite() {
+    at_each_fsync_of_a_rewrite(|mut scene| {
+        assert_eq!(scene.disable_aof(&["BGSAVE"]), status("Background saving started"));
+        wait_until("the save", || scene.client.info("rdb_bgsave_in_progress") == "0");
+        let backup = TempDir::new();
+        fs::copy(scene.server.dir().join("dump.rdb"), backup.join("dump.rdb")).unwrap();
+        assert_eq!(start(backup, "").client().call(&["GET", "count"]), bulk(&scene.count.to_string()));
+    });
+}
+
+#[test]
+fn aof_rewrites_rises_before_the_manifest_changes() {
     let Some(mut scene) = Scene::new(true) else { return };
     scene.begin(REWRITE);
-    assert_eq!(scene.client.call(DISABLE), status("OK"));
-    assert_eq!(scene.client.call(&["BGSAVE"]), status("Background saving scheduled"));
-    scene.release_all();
-    wait_until("the snapshot", || scene.server.dir().join("dump.rdb").exists());
+    scene.during_each_fsync(|scene| assert_eq!(scene.client.info("aof_rewrites"), "1"));
+}
+
+#[test]
+fn aof_rewrites_rises_when_a_full_sync_replaces_the_aof() {
+    let server = start(TempDir::new(), ON);
+    replace_data(server.port, &new_master());
+    assert!(server.log().contains("Using the RDB file from the master as the base"));
+    assert_eq!(server.client().info("aof_rewrites"), "1");
 }
 
 #[test]
@@ -304,7 +332,7 @@ fn shortened_incr_file_before_an_empty_one_is_reported_once() {
     let Some(mut scene) = Scene::new(true) else { return };
     scene.begin(REWRITE);
     // The checksums of the old file are complete when the server switches to the new one.
-    assert!(scene.advance() && scene.advance());
+    assert!((0..3).all(|_| scene.advance()));
     assert_eq!(scene.client.call(&["PING"]), status("PONG"));
     let mut dir = kill(scene.server);
     fs::rename(dir.join("held"), dir.join("released")).unwrap();

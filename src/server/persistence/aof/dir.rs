@@ -3,7 +3,8 @@
 //! Reads the manifest, implements `AofDir` for the journal, migrates a single-file AOF into the directory, and deletes
 //! files that are no longer in the manifest.
 //!
-//! Invariants: the on-disk manifest is replaced atomically, and only after every file that it lists exists.
+//! Invariants: the on-disk manifest is replaced atomically, and only after the name of every file that it lists is
+//! durable. The exception is the adoption of a single file, which the next start completes.
 //!
 //! Counterpart in C Redis: `aofLoadManifestFromDisk`, `persistAofManifest`, `aofUpgradePrepare`, `aofDelHistoryFiles`.
 
@@ -68,11 +69,12 @@ impl Aof {
     pub(super) fn create_dir(&mut self, config: &Config) -> Result<(), String> {
         self.use_directory(config, config.aof_dir())?;
         let mut unsynced = Vec::from_iter(self.take_unsynced_parent());
-        // A server that was killed at the start of a rewrite may not have fsynced the manifest's name and the previous
-        // INCR file. No write to the last file is durable without them.
+        // A server that was killed during a rewrite may not have fsynced the manifest's name and the previous INCR file.
+        // No write to the last file is durable without them.
         if let [.., previous, _] = &self.journal.manifest().incr[..] {
-            unsynced.extend([self.file_path(&previous.name), self.dir.clone()]);
+            unsynced.push(self.file_path(&previous.name));
         }
+        unsynced.push(self.dir.clone());
         unsynced.iter().filter_map(|path| sync_path(path).err()).for_each(|error| log::warn!("{error}"));
         Ok(())
     }

@@ -81,8 +81,10 @@ impl NewGeneration {
                 fs::hard_link(checksum_path(&original), checksum_path(&link))?;
             }
         }
+        files::fsync_dir(&self.path)?;
         files::replace_file(&self.path.join(manifest_name(filename)), &self.manifest.to_text(), 0o644)?;
-        files::fsync_dir(files::parent_dir(&self.path))
+        // The history directory may be new too.
+        self.path.ancestors().skip(1).take(2).try_for_each(files::fsync_dir)
     }
 }
 

@@ -69,7 +69,7 @@ pub struct Aof {
     /// fsynced.
     journal: Journal<IncrFile>,
     update: Option<update::RunningUpdate>,
-    /// The error of the last fsync of `dir`. Nothing is written until another one has succeeded.
+    /// The error that has kept the manifest from becoming durable. Nothing is written until another update has succeeded.
     dir_sync_error: Option<Errno>,
     /// The AOF directory whose entry in its parent was last fsynced.
     synced_dir: Option<PathBuf>,

@@ -4,8 +4,8 @@
 //! links, which are made before the old data is flushed. Without hard links, the files are renamed once they are
 //! obsolete.
 //!
-//! Invariants: an earlier copy is removed only when the next one is complete. No failure here fails a sync. A write
-//! that finds the disk full removes the copy, if that frees space on this disk, and is repeated.
+//! Invariants: the original files and an earlier copy are removed only when the links are durable. No failure here fails
+//! a sync. A write that finds the disk full removes the copy, if that frees space on this disk, and is repeated.
 //!
 //! Counterpart in C Redis: none.
 
@@ -13,20 +13,24 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use redstart_base::errors::reason;
 use redstart_base::progress::human;
-use redstart_os::sys::bio::{Bio, Job, JobKind};
-use redstart_os::sys::files;
-use redstart_store::aof::manifest::manifest_name;
+use redstart_os::sys::bio::{Bio, JobKind};
+use redstart_os::sys::lookup::BackgroundTask;
+use redstart_os::sys::{files, fsync};
+use redstart_store::aof::manifest::{Manifest, manifest_name};
 use redstart_store::config::fix::shell_word;
 use redstart_store::config::{Config, MasterAddr};
 use redstart_store::rdb::{Item, ReadOptions, Reader};
 
 use super::super::rdb::create;
+use super::dir::file_name;
 use super::history::reserved_bytes;
 use super::reclaim::{MARGIN_DIVISOR, frees_space_on};
 use super::side_files::{self, paths_in};
+use super::update::sync_path;
 use super::{Aof, State, checksum_path};
 
 /// The memory of a dataset is known only to about this many bytes.
@@ -73,6 +77,21 @@ impl PresyncCopy {
             let bytes = if is_aof { paths_in(&path).map(|file| file_size(&file)).sum() } else { file_size(&path) };
             Some(PresyncCopy { path, data, bytes, is_aof })
         })
+    }
+
+    /// Returns true if a crash has left the copy of an AOF without its manifest, or without a file that it lists.
+    fn is_incomplete(&self, filename: &str) -> bool {
+        let is_missing = |name: &[u8]| self.path.join(file_name(name)).try_exists().is_ok_and(|exists| !exists);
+        self.is_aof
+            && match fs::read(self.path.join(manifest_name(filename))) {
+                Ok(text) => Manifest::parse(&text).map_or(true, |it| it.to_load().any(|file| is_missing(&file.name))),
+                Err(error) => error.kind() == io::ErrorKind::NotFound,
+            }
+    }
+
+    fn remove(self, bio: &Bio, level: log::Level, why: &str) {
+        log::log!(level, "Removing the pre-sync copy {}, because {why}.", self.path.display());
+        side_files::remove(bio, &self.path);
     }
 
     /// Returns true if this copy has less than half the data of `other`.
@@ -131,16 +150,34 @@ impl NewCopy {
         Ok(())
     }
 
-    /// Writes the manifest. The fsyncs run in the background, so that a slow disk does not delay the sync.
-    fn complete(&self, bio: &Bio) -> io::Result<()> {
-        let fsync = |file: File| bio.submit(Job::Close { fd: file.into(), fsync: true });
-        if let Some((path, text)) = &self.manifest {
-            let mut file = create(path)?;
-            file.write_all(text)?;
-            fsync(file);
-            fsync(File::open(&self.copy.path)?);
-        }
-        File::open(files::parent_dir(&self.copy.path)).map(fsync)
+    fn write_manifest(&self) -> io::Result<()> {
+        self.manifest.iter().try_for_each(|(path, text)| create(path)?.write_all(text))
+    }
+
+    /// Starts the fsyncs in the background, so that the load need not wait for them.
+    fn start_sync(&self) -> Arc<CopySync> {
+        let inner = self.manifest.iter().flat_map(|(manifest, _)| [manifest.clone(), self.copy.path.clone()]);
+        let paths = inner.chain([files::parent_dir(&self.copy.path).to_owned()]).collect();
+        let sync = Arc::new(CopySync { paths, result: OnceLock::new() });
+        let shared = Arc::clone(&sync);
+        // Without a thread, the next caller of `complete` makes the fsyncs.
+        let _ = BackgroundTask::spawn("presync-fsync", move || shared.complete());
+        sync
+    }
+}
+
+/// The fsyncs that make a new copy durable.
+#[derive(Debug)]
+pub(super) struct CopySync {
+    paths: Vec<PathBuf>,
+    result: OnceLock<Result<(), String>>,
+}
+
+impl CopySync {
+    /// Makes the fsyncs, or waits for the thread that has begun them.
+    pub fn complete(&self) {
+        fsync::assert_allowed();
+        self.result.get_or_init(|| self.paths.iter().try_for_each(|path| sync_path(path)));
     }
 }
 
@@ -160,6 +197,10 @@ fn snapshot_has_keys(path: &Path) -> bool {
 #[derive(Debug, Default)]
 pub struct Presync {
     copy: Option<PresyncCopy>,
+    /// The fsyncs of `copy`, until their result has been handled.
+    pub(super) sync: Option<Arc<CopySync>>,
+    /// The copy that `copy` replaces. It stays until `copy` is durable.
+    earlier: Option<PresyncCopy>,
     /// The next copy, while its files are still in use and cannot be linked.
     to_rename: Option<NewCopy>,
     /// True while the background thread may still be freeing the blocks of a removed copy.
@@ -171,20 +212,48 @@ impl Presync {
         self.copy.as_ref()
     }
 
+    /// Returns the paths of the copies, oldest first.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.earlier.iter().chain(&self.copy).map(|copy| copy.path.as_path())
+    }
+
     fn remove(&mut self, bio: &Bio, level: log::Level, why: &str) {
-        let Some(copy) = self.copy.take() else { return };
-        log::log!(level, "Removing the pre-sync copy {}, because {why}.", copy.path.display());
-        side_files::remove(bio, &copy.path);
+        for copy in [self.earlier.take(), self.copy.take()].into_iter().flatten() {
+            self.sync = None;
+            copy.remove(bio, level, why);
+            self.is_freeing = true;
+        }
+    }
+
+    /// Returns true if there was an earlier copy.
+    fn remove_earlier(&mut self, bio: &Bio) -> bool {
+        let Some(earlier) = self.earlier.take() else { return false };
+        earlier.remove(bio, log::Level::Warn, "a full sync has made a newer one");
         self.is_freeing = true;
+        true
+    }
+
+    /// Removes the earlier copy if the new one has become durable.
+    pub(super) fn poll_sync(&mut self, bio: &Bio) {
+        match self.sync.take_if(|sync| sync.result.get().is_some()).as_ref().and_then(|sync| sync.result.get()) {
+            Some(Ok(())) => _ = self.remove_earlier(bio),
+            Some(Err(error)) => log::warn!("{error}. The pre-sync copy may not survive a power failure."),
+            None => {}
+        }
+    }
+
+    /// Blocks until the fsync of a new copy of the snapshot has ended. A manifest update waits for the copy of an AOF.
+    pub(crate) fn wait_for_snapshot_copy(&mut self, bio: &Bio) {
+        if self.copy.as_ref().is_some_and(|copy| !copy.is_aof) {
+            self.sync.iter().for_each(|sync| sync.complete());
+        }
+        self.poll_sync(bio);
     }
 
     /// Removes the copy if that frees space on the full disk of `dir`. Returns true if it was removed.
     pub(super) fn remove_for_full_disk(&mut self, bio: &Bio, dir: &Path) -> bool {
-        let frees_space = self
-            .copy
-            .as_ref()
-            .is_some_and(|copy| dir.metadata().is_ok_and(|dir| frees_space_on(&copy.path, dir.dev())));
-        if frees_space {
+        let frees_space = dir.metadata().is_ok_and(|dir| self.paths().any(|path| frees_space_on(path, dir.dev())));
+        if frees_space && !self.remove_earlier(bio) {
             self.remove(bio, log::Level::Warn, "the disk is full");
         }
         frees_space
@@ -192,11 +261,12 @@ impl Presync {
 
     fn install(&mut self, bio: &Bio, config: &Config, new: NewCopy, added: io::Result<()>) {
         let path = new.copy.path.display();
-        if let Err(error) = added.and_then(|()| new.complete(bio)) {
+        if let Err(error) = added.and_then(|()| new.write_manifest()) {
             log::warn!("Can't keep the data that the full sync replaces in {path}: {}.", reason(&error));
             return side_files::remove(bio, &new.copy.path);
         }
-        self.remove(bio, log::Level::Warn, "a full sync has made a newer one");
+        self.remove_earlier(bio);
+        (self.earlier, self.sync) = (self.copy.take(), Some(new.start_sync()));
         let what = match new.copy.is_aof {
             true => format!("The AOF with these {} keys", new.copy.data.keys),
             false => "The last snapshot".to_owned(),
@@ -218,7 +288,11 @@ impl Presync {
     /// Completes a copy without hard links, if `is_obsolete` says that the server no longer needs its files.
     pub(crate) fn rename_obsolete(&mut self, bio: &Bio, config: &Config, is_obsolete: impl Fn(&Path) -> bool) {
         if let Some(new) = self.to_rename.take_if(|new| is_obsolete(&new.originals[0])) {
-            let added = new.add_files(|from, to| fs::rename(from, to));
+            // On NFS, a rename can succeed and report an error. `install` would then delete the only name of the file.
+            let has_moved = |from: &Path, to: &Path| to.exists() && !from.exists();
+            let added = new.add_files(|from, to| {
+                fs::rename(from, to).or_else(|error| if has_moved(from, to) { Ok(()) } else { Err(error) })
+            });
             self.install(bio, config, new, added);
         }
     }
@@ -227,6 +301,7 @@ impl Presync {
 impl Aof {
     /// Finds the copy of an earlier run. A crash may have left an incomplete or a second one, which is removed.
     pub(crate) fn find_presync_copy(&mut self, bio: &Bio, config: &Config) {
+        self.presync.remove_earlier(bio);
         // Files that this server does not write may belong to another server in the same directory.
         let mut prefixes = Vec::new();
         if config.appendonly {
@@ -240,7 +315,7 @@ impl Aof {
         copies.extend(known.filter(|known| copies.iter().all(|copy| copy.path != known.path)));
         copies.sort_by_key(|copy| copy.data.time);
         for copy in copies {
-            if copy.is_aof && file_size(&copy.path.join(manifest_name(&config.appendfilename))) == 0 {
+            if copy.is_incomplete(&config.appendfilename) {
                 side_files::remove(bio, &copy.path);
             } else {
                 self.presync.remove(bio, log::Level::Info, "there is a newer one");
@@ -314,6 +389,7 @@ impl Aof {
 
     /// Runs from cron. Removes the copy if it is too old, or if the disk is nearly full.
     pub(super) fn presync_cron(&mut self, bio: &Bio, config: &Config, now: i64) {
+        self.presync.poll_sync(bio);
         // A removed file occupies the disk until the background thread has closed it.
         let is_closing = bio.pending(JobKind::Close) > 0;
         self.presync.is_freeing &= is_closing;
@@ -321,11 +397,15 @@ impl Aof {
         let seconds = i64::from(config.presync_copy_seconds);
         if copy.path.try_exists().is_ok_and(|exists| !exists) {
             log::info!("The pre-sync copy {} no longer exists.", copy.path.display());
-            self.presync.copy = None;
+            (self.presync.copy, self.presync.sync) = (self.presync.earlier.take(), None);
         } else if seconds == 0 || now.saturating_sub(copy.data.time) > seconds {
             self.presync.remove(bio, log::Level::Info, "it is older than presync-copy-seconds");
         // The history goes first, because the copy may be the only one of its keys.
-        } else if !is_closing && self.lacks_space_for(copy, config) && !self.history_lacks_space() {
+        } else if !is_closing
+            && self.lacks_space_for(copy, config)
+            && !self.history_lacks_space()
+            && !self.presync.remove_earlier(bio)
+        {
             self.presync.remove(bio, log::Level::Warn, "the disk is nearly full");
         }
     }

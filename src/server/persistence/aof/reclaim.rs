@@ -68,7 +68,7 @@ impl Aof {
     pub(crate) fn reclaimable(&self) -> Vec<Reclaimable> {
         let entry = |description, path: &Path| Reclaimable { description, path: path.to_owned() };
         let history = self.history.paths().map(|path| entry("the AOF history", path));
-        history.chain(self.presync.copy().map(|copy| entry("the pre-sync copy", &copy.path))).collect()
+        history.chain(self.presync.paths().map(|path| entry("the pre-sync copy", path))).collect()
     }
 
     /// Waits until removed history has left the disk, if a snapshot or a base file may need its space. A child process

@@ -13,6 +13,7 @@ use redstart_os::sys::files;
 use redstart_store::aof::manifest;
 use redstart_store::config::Config;
 
+use super::dir::infer_manifest;
 use super::{State, side_files};
 use crate::persistence::Persistence;
 use crate::persistence::aof::Aof;
@@ -100,6 +101,16 @@ impl Aof {
         self.destination = if stays { self.dir.clone() } else { config.aof_dir() };
         let is_own_mount = side_files::is_own_mount(&self.destination);
         self.temp_dir = if is_own_mount { &self.destination } else { files::parent_dir(&self.destination) }.to_owned();
+    }
+
+    /// Gives the files of a move higher numbers than those of an AOF in the destination. That AOF must stay intact until
+    /// its manifest is replaced.
+    pub(super) fn avoid_names_in_destination(&mut self, config: &Config) {
+        if let Ok(found) = infer_manifest(&self.destination, &config.appendfilename) {
+            let mut manifest = self.journal.manifest().clone();
+            manifest.skip_numbers_of(&found.unwrap_or_else(|ambiguous| *ambiguous));
+            self.journal.set_manifest(manifest);
+        }
     }
 }
 

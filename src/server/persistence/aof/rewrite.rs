@@ -195,15 +195,14 @@ impl Server {
 
     /// Continues a rewrite after the update that lists its INCR file.
     pub(super) fn on_incr_listed(&mut self, result: UpdateResult, may_fork: bool) {
-        let is_open = self.persistence.aof.is_open();
-        let begun = match is_open && result.outcome != UpdateOutcome::Unchanged {
-            true => self.begin_incr_file(Some(result)),
-            false => self.persistence.aof.apply_update(&self.bio, &self.config, result),
+        let begun = match result.outcome {
+            UpdateOutcome::Unchanged => self.persistence.aof.apply_update(&self.bio, &self.config, result),
+            _ => self.begin_incr_file(Some(result)),
         };
         let forked = begun.and_then(|()| match self.between_units() {
-            Some(no_open_unit) if is_open && may_fork => self.fork_rewrite_child(&no_open_unit),
+            Some(no_open_unit) if may_fork => self.fork_rewrite_child(&no_open_unit),
             _ => {
-                self.persistence.aof.rewrites.scheduled |= is_open;
+                self.persistence.aof.rewrites.scheduled = true;
                 self.clean_up_rewrite();
                 Ok(())
             }
@@ -216,7 +215,6 @@ impl Server {
     }
 
     fn fork_rewrite_child(&mut self, no_open_unit: &NoOpenUnit) -> Result<(), RewriteError> {
-        self.persistence.aof.rewrites.started += 1;
         let forked = self.fork_child(no_open_unit, CHILD_LABELS, write_base);
         let (pid, reports) = forked.map_err(|error| {
             RewriteError::new(format!("Can't rewrite append only file in background: fork: {}", reason(&error)), &error)
@@ -237,12 +235,16 @@ impl Server {
         }
         self.persistence.aof.choose_rewrite_destination(&self.config);
         let destination = self.persistence.aof.destination.clone();
-        if !self.persistence.aof.is_outside(&destination) {
+        if self.persistence.aof.is_outside(&destination) {
+            self.persistence.aof.avoid_names_in_destination(&self.config);
+        } else {
             self.persistence.aof.use_directory(&self.config, destination)?;
         }
         self.persistence.aof.make_room_for_small_files(&self.bio, &self.persistence.aof.dir.clone());
         let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
         let ops = journal.prepare_rewrite(files.filename, &mut files)?;
+        // Backup jobs compare this counter before and after their copy, so it must rise before the manifest changes.
+        self.persistence.aof.rewrites.started += 1;
         Ok(ops.map(|ops| self.persistence.aof.new_job(&self.config, ops)))
     }
 
@@ -345,10 +347,7 @@ impl Server {
         match status {
             ExitStatus::Code(0) => {
                 log::info!("Background AOF rewrite terminated with success");
-                if self.persistence.aof.journal.awaits_base() {
-                    return self.install_base(rewrite, started);
-                }
-                log::info!("Discarding the new AOF base file, because the rewrite was cancelled.");
+                return self.install_base(rewrite, started);
             }
             ExitStatus::Code(_) | ExitStatus::Lost => {
                 log::warn!("Background AOF rewrite terminated with error");

@@ -26,7 +26,7 @@ use crate::Server;
 /// time, and the end holds the checksum of the contents.
 const FINGERPRINT_BYTES: u64 = 256;
 
-/// The RDB file that a background save is about to replace, recorded while the AOF is disabled and out of date.
+/// The RDB file that a save is about to replace, recorded while the AOF is disabled and out of date.
 #[derive(Debug)]
 pub struct PreviousRdb {
     path: PathBuf,
@@ -40,6 +40,15 @@ type Identity = (u64, u64, i64, i64);
 fn identity(path: &Path) -> Option<Identity> {
     let file = std::fs::metadata(path).ok()?;
     Some((file.dev(), file.ino(), file.mtime(), file.mtime_nsec()))
+}
+
+impl PreviousRdb {
+    /// Returns true if a save has replaced the file. The result of the save does not show that: it may have failed or been
+    /// stopped after its rename, and the snapshot path may have changed.
+    pub(in crate::persistence) fn is_replaced(&self, config: &Config) -> bool {
+        let found = identity(&self.path);
+        config.snapshot_path() == self.path && found.is_some() && found != self.identity
+    }
 }
 
 impl super::Aof {
@@ -61,7 +70,7 @@ impl super::Aof {
         self.record_snapshot_in_manifest(bio, config);
     }
 
-    /// Returns the RDB file that a background save would replace. Returns `None` if the AOF manifest need not record
+    /// Returns the RDB file that a save would replace. Returns `None` if the AOF manifest need not record
     /// that the new snapshot supersedes the AOF.
     pub(in crate::persistence) fn previous_rdb(&self, config: &Config) -> Option<PreviousRdb> {
         let path = config.snapshot_path();
@@ -113,6 +122,8 @@ impl super::Aof {
         manifest.newer_snapshot = Some(self.snapshot_fingerprint(config).ok()?);
         let ops = self.journal.prepare_manifest(manifest);
         let mut job = self.new_job(config, ops);
+        // The save may have ended between its rename and its fsync of the directory.
+        job.sync_first.push(config.data_dir());
         if bio.pending(JobKind::Fsync) > 0 {
             // The fingerprint includes the size of the AOF, which a power failure could still change.
             job.sync_first.extend(self.journal.manifest().incr.iter().map(|file| self.file_path(&file.name)));
@@ -132,18 +143,16 @@ impl super::Aof {
 }
 
 impl Server {
-    /// Starts to record the result of a background save in the AOF manifest if the RDB file was actually replaced. The
-    /// child's exit status is not enough: the child may have been stopped after its rename, or the snapshot path may
-    /// have changed.
+    /// Starts to record the result of a background save in the AOF manifest if the RDB file was actually replaced.
     pub(in crate::persistence) fn record_snapshot_if_replaced(
         &mut self,
         before: &PreviousRdb,
         started: i64,
         saved_changes: Option<u64>,
     ) {
-        let found = identity(&before.path);
-        let is_replaced = self.config.snapshot_path() == before.path && found.is_some() && found != before.identity;
-        if is_replaced && let Some(job) = self.persistence.aof.prepare_snapshot_record(&self.bio, &self.config) {
+        if before.is_replaced(&self.config)
+            && let Some(job) = self.persistence.aof.prepare_snapshot_record(&self.bio, &self.config)
+        {
             self.start_aof_update(&job, UpdatePurpose::RecordSnapshot(saved_changes), started);
         } else {
             self.report_bgsave(saved_changes);

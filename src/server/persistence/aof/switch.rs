@@ -13,6 +13,7 @@ use std::path::Path;
 
 use redstart_base::errors::reason;
 use redstart_os::sys::bio::{Bio, JobKind};
+use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::aof::Manifest;
 use redstart_store::config::Config;
 use redstart_store::rdb;
@@ -120,6 +121,9 @@ impl Server {
                 Ok(())
             }
             (false, State::On | State::WaitRewrite) => {
+                // As in Redis, a rewrite has ended when the command replies, so that BGSAVE can follow.
+                let _exempt = fsync::allow(Exemption::Command);
+                self.wait_for_aof_update();
                 let descends_from_aof = self.persistence.aof.state() == State::On || self.persistence.aof.superseded;
                 self.stop_aof();
                 self.persistence.aof.superseded = descends_from_aof;
@@ -177,8 +181,6 @@ impl Server {
     }
 
     fn await_first_base(&mut self) {
-        self.persistence.aof.journal.switch_on();
-        self.refresh_effect_mask();
         if self.persistence.aof_rewrite_in_progress() {
             log::warn!(
                 "AOF was enabled but there is already an AOF rewriting in background. Stopping background AOF and \
@@ -186,8 +188,11 @@ impl Server {
             );
             // The AOF was off when the rewrite child forked, so the changes since then are in no file. Its result is
             // unusable.
-            self.cancel_rewrite_child();
+            let _exempt = fsync::allow(Exemption::Command);
+            self.kill_child();
         }
+        self.persistence.aof.journal.switch_on();
+        self.refresh_effect_mask();
     }
 
     fn begin_first_base(&mut self) -> Result<(), String> {
@@ -211,8 +216,8 @@ impl Server {
         })
     }
 
-    /// Flushes and disables the AOF. The last fsync runs in the background. Also used before a full sync replaces the
-    /// dataset.
+    /// Flushes and disables the AOF, and waits for the exit of a rewrite child. No manifest update may be running. The
+    /// last fsync runs in the background. Also used before a full sync replaces the dataset.
     pub(crate) fn stop_aof(&mut self) {
         self.persistence.aof.annotate_stop(&self.config, &self.clock);
         self.persistence.aof.end_period(self.clock.now().secs());
@@ -224,7 +229,7 @@ impl Server {
         }
         if self.persistence.aof_rewrite_in_progress() {
             // Stop the rewrite child: its base file is no longer needed, even if it is already complete.
-            self.cancel_rewrite_child();
+            self.kill_child();
         }
     }
 

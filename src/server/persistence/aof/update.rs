@@ -12,6 +12,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use redstart_base::errors::reason;
@@ -28,6 +29,7 @@ use super::Aof;
 use super::dir::{file_name, infer_manifest};
 use super::history::NewGeneration;
 use super::incr_file::{checksum_path, remove_if_exists};
+use super::presync::CopySync;
 use super::rewrite::{RewriteChild, RewriteError};
 use crate::Server;
 
@@ -43,6 +45,8 @@ pub(super) struct UpdateJob {
     ops: Vec<FileOp>,
     /// Files and directories to fsync before `ops`. A failure is only logged.
     pub sync_first: Vec<PathBuf>,
+    /// The fsyncs of a new pre-sync copy, whose original files the manifest may be about to drop.
+    copy_sync: Option<Arc<CopySync>>,
     /// The temporary path of the new base file.
     pub base: PathBuf,
     /// The files to link into the history before the manifest drops them.
@@ -56,8 +60,21 @@ pub(super) struct UpdateResult {
     /// Lines for the log, which only the main thread may write.
     warnings: Vec<String>,
     generation: Option<(PathBuf, io::Result<()>)>,
+    /// The new path of the base file. It is set even if the rename reports an error, because it may have succeeded.
     pub renamed_base: Option<PathBuf>,
     renamed_incr: Option<PathBuf>,
+}
+
+struct OpError {
+    error: io::Error,
+    /// True if the operation may have succeeded.
+    is_result_unknown: bool,
+}
+
+impl From<io::Error> for OpError {
+    fn from(error: io::Error) -> OpError {
+        OpError { error, is_result_unknown: false }
+    }
 }
 
 /// The reason for an update, which determines what follows it.
@@ -69,7 +86,7 @@ pub(super) enum UpdatePurpose {
     EndRewrite(RewriteChild),
     /// Records that a background save has superseded a disabled AOF. A successful save has stored this many changes.
     RecordSnapshot(Option<u64>),
-    /// Repeats a failed fsync of the directory.
+    /// Writes a manifest again that may not be durable.
     RetryDirSync,
 }
 
@@ -94,11 +111,16 @@ impl UpdateJob {
     pub fn run(&self) -> UpdateResult {
         let mut result = UpdateResult { outcome: UpdateOutcome::Durable, ..UpdateResult::default() };
         result.warnings.extend(self.sync_first.iter().filter_map(|path| sync_path(path).err()));
+        self.copy_sync.iter().for_each(|sync| sync.complete());
         result.generation = self.generation.as_ref().map(|new| (new.path.clone(), new.link(&self.dir, &self.filename)));
         for op in &self.ops {
-            if let Err(error) = self.perform(op, &mut result) {
+            if let Err(OpError { error, is_result_unknown }) = self.perform(op, &mut result) {
                 result.outcome = op.outcome_of_failure();
                 let message = format!("{}: {}", self.describe(op), reason(&error));
+                if is_result_unknown && matches!(op, FileOp::WriteManifest(_)) {
+                    result.outcome = UpdateOutcome::NotSynced;
+                    result.warnings.push(format!("{message}. It can't be read back, so the old and new files stay."));
+                }
                 match result.outcome {
                     UpdateOutcome::Durable => result.warnings.push(message),
                     _ => result.error = Some(RewriteError::new(message, &error)),
@@ -114,34 +136,22 @@ impl UpdateJob {
         BackgroundTask::spawn("aof-manifest", move || job.run())
     }
 
-    fn perform(&self, op: &FileOp, result: &mut UpdateResult) -> io::Result<()> {
+    fn perform(&self, op: &FileOp, result: &mut UpdateResult) -> Result<(), OpError> {
         match op {
-            FileOp::RenameBase(name) => result.renamed_base = Some(self.rename_base(name)?),
+            FileOp::RenameBase(name) => {
+                write_placeholder_manifest(&self.dir, &self.filename, &Manifest::default().to_text())?;
+                rename_with_checksums(&self.base, result.renamed_base.insert(self.dir.join(file_name(name))))?;
+            }
             FileOp::RenameIncr(name) => {
                 let temp = self.dir.join(manifest::temp_incr_name(&self.filename));
-                result.renamed_incr = Some(self.rename_with_checksums(&temp, name)?);
+                rename_with_checksums(&temp, result.renamed_incr.insert(self.dir.join(file_name(name))))?;
             }
             FileOp::WriteManifest(text) | FileOp::UnlistObsolete(text) => {
                 write_manifest(&self.dir, &self.filename, text)?
             }
-            FileOp::SyncDir => files::fsync_dir(&self.dir)?,
+            FileOp::SyncNewNames | FileOp::SyncDir => files::fsync_dir(&self.dir)?,
         }
         Ok(())
-    }
-
-    fn rename_base(&self, name: &[u8]) -> io::Result<PathBuf> {
-        write_placeholder_manifest(&self.dir, &self.filename, &Manifest::default().to_text())?;
-        self.rename_with_checksums(&self.base, name)
-    }
-
-    fn rename_with_checksums(&self, from: &Path, name: &[u8]) -> io::Result<PathBuf> {
-        let to = self.dir.join(file_name(name));
-        match fs::rename(checksum_path(from), checksum_path(&to)) {
-            // The file has no checksums. Remove any that an interrupted rewrite left, as they would not match.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => remove_if_exists(&checksum_path(&to))?,
-            renamed => renamed?,
-        }
-        fs::rename(from, &to).map(|()| to)
     }
 
     /// Returns the start of the log message for a failure of `op`.
@@ -162,7 +172,7 @@ impl UpdateJob {
                 let name = manifest::manifest_name(&self.filename);
                 format!("Error trying to write the AOF manifest file {}", path(name.as_bytes()))
             }
-            FileOp::SyncDir => DIR_SYNC_FAILED.to_owned(),
+            FileOp::SyncNewNames | FileOp::SyncDir => DIR_SYNC_FAILED.to_owned(),
         }
     }
 }
@@ -178,12 +188,32 @@ pub(super) fn sync_path(path: &Path) -> Result<(), String> {
     synced.map_err(|error| format!("Failed to fsync the {kind} {}: {}", path.display(), reason(&error)))
 }
 
-fn write_manifest(dir: &Path, filename: &str, text: &[u8]) -> io::Result<()> {
+fn rename_with_checksums(from: &Path, to: &Path) -> io::Result<()> {
+    match checksum_path(from).try_exists()? {
+        true => fs::rename(checksum_path(from), checksum_path(to))?,
+        // Remove any checksums that an interrupted rewrite left, as they would not match.
+        false => remove_if_exists(&checksum_path(to))?,
+    }
+    fs::rename(from, to)
+}
+
+fn write_manifest(dir: &Path, filename: &str, text: &[u8]) -> Result<(), OpError> {
+    let path = dir.join(manifest::manifest_name(filename));
     let temp = dir.join(manifest::temp_manifest_name(filename));
     let mut file = create(&temp)?;
     file.write_all(text)?;
     fsync::all(&file)?;
-    fs::rename(&temp, dir.join(manifest::manifest_name(filename)))
+    drop(file);
+    let Err(error) = fs::rename(&temp, &path) else { return Ok(()) };
+    // On NFS, a rename can succeed and report an error. Without its source, it cannot succeed after the check.
+    let _ = fs::remove_file(&temp);
+    match fs::read(&path) {
+        Ok(found) if found == text => Ok(()),
+        Err(unreadable) if unreadable.kind() != io::ErrorKind::NotFound => {
+            Err(OpError { error, is_result_unknown: true })
+        }
+        _ => Err(error.into()),
+    }
 }
 
 /// Writes a placeholder manifest into a directory that has no AOF. Without a manifest, a restart would infer one from
@@ -193,10 +223,8 @@ pub(super) fn write_placeholder_manifest(dir: &Path, filename: &str, text: &[u8]
     {
         return Ok(());
     }
-    write_manifest(dir, filename, text)?;
-    // If this fsync fails, the directory is fsynced again after the real manifest is written.
-    let _ = files::fsync_dir(dir);
-    Ok(())
+    write_manifest(dir, filename, text).map_err(|failed| failed.error)?;
+    files::fsync_dir(dir)
 }
 
 impl Aof {
@@ -219,8 +247,16 @@ impl Aof {
     /// Returns the job for operations that the journal has prepared. Its result must be passed to `apply_update`.
     pub(super) fn new_job(&mut self, config: &Config, ops: Vec<FileOp>) -> UpdateJob {
         let sync_first = Vec::from_iter(self.take_unsynced_parent());
-        let filename = config.appendfilename.clone();
-        UpdateJob { dir: self.dir.clone(), filename, ops, sync_first, base: PathBuf::new(), generation: None }
+        let (filename, copy_sync) = (config.appendfilename.clone(), self.presync.sync.clone());
+        UpdateJob {
+            dir: self.dir.clone(),
+            filename,
+            ops,
+            sync_first,
+            copy_sync,
+            base: PathBuf::new(),
+            generation: None,
+        }
     }
 
     /// Passes the result of an update to the journal, and removes the files that no manifest lists any more. Returns an
@@ -232,6 +268,7 @@ impl Aof {
         result: UpdateResult,
     ) -> Result<(), RewriteError> {
         result.warnings.iter().for_each(|warning| log::warn!("{warning}"));
+        self.presync.poll_sync(bio);
         if let Some((path, linked)) = result.generation {
             self.on_generation_linked(bio, config, path, linked);
         }
@@ -339,11 +376,11 @@ impl Server {
         self.update_disk_error_flag();
     }
 
-    /// Starts another fsync of the AOF directory if the last one has failed.
+    /// Starts to write the manifest again if the last update has not made it durable.
     pub(in crate::persistence) fn retry_aof_dir_sync(&mut self) {
         let aof = &mut self.persistence.aof;
         if aof.is_on() && aof.journal.needs_dir_sync() && !aof.is_updating() {
-            let ops = aof.journal.prepare_dir_sync();
+            let ops = aof.journal.prepare_manifest(aof.journal.manifest().clone());
             let job = aof.new_job(&self.config, ops);
             self.start_aof_update(&job, UpdatePurpose::RetryDirSync, self.clock.now().secs());
         }

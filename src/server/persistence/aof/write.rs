@@ -84,7 +84,7 @@ impl Server {
         }
     }
 
-    /// Returns false, and records the error, if a failed fsync of the AOF directory has not been repeated with success.
+    /// Returns false, and records the error, while the manifest is not known to be durable.
     pub(super) fn check_aof_dir_synced(&mut self) -> bool {
         let aof = &self.persistence.aof;
         let Some(errno) = aof.dir_sync_error.filter(|_| aof.is_on()) else { return true };

@@ -95,9 +95,9 @@ impl Disk {
             FileOp::RenameBase(name) => (&name[..], self.base.take()),
             FileOp::RenameIncr(name) => (&name[..], self.names().remove(temp_incr_name(NAME).as_bytes())),
             FileOp::WriteManifest(text) | FileOp::UnlistObsolete(text) => (MANIFEST, Some(self.add(text.clone()))),
-            FileOp::SyncDir => {
+            FileOp::SyncNewNames | FileOp::SyncDir => {
                 self.dirs[self.current_dir].synced = self.names().clone();
-                self.previous_dir = None;
+                self.previous_dir.take_if(|_| *op == FileOp::SyncDir);
                 return Ok(());
             }
         };
@@ -115,13 +115,16 @@ impl Disk {
     /// the remaining writes survive. The returned `bool` is false if a failed fsync may have left a gap.
     fn recover(&self, power_fails: bool, rng: &mut Rng) -> (Vec<Change>, bool) {
         let dir = &self.dirs[self.previous_dir.filter(|_| power_fails).unwrap_or(self.current_dir)];
-        let names = if power_fails && rng.below(2) == 0 { &dir.synced } else { &dir.names };
-        let Some(&manifest) = names.get(MANIFEST) else { return (Vec::new(), true) };
+        // Each change of the directory may reach the disk without the others.
+        let find = |name: &[u8], rng: &mut Rng| {
+            if power_fails && rng.below(2) == 0 { dir.synced.get(name) } else { dir.names.get(name) }
+        };
+        let Some(&manifest) = find(MANIFEST, rng) else { return (Vec::new(), true) };
         let manifest = Manifest::parse(&self.files[manifest].bytes).expect("the manifest is valid");
         let mut parts = Vec::new();
         let (mut cut, mut intact) = (false, true);
         for file in manifest.to_load() {
-            let number = names.get(&file.name).unwrap_or_else(|| panic!("{} is missing", file.name.escape_ascii()));
+            let number = find(&file.name, rng).unwrap_or_else(|| panic!("{} is missing", file.name.escape_ascii()));
             let SimFile { bytes, synced, has_hole } = &self.files[*number];
             let kept = match power_fails {
                 true if cut => *synced,
@@ -361,6 +364,18 @@ impl Simulation {
         Some(outcome)
     }
 
+    /// Ends an update with a rename of the manifest whose result is unknown.
+    fn lose_manifest_result(&mut self) {
+        if let Some(update) = &mut self.update
+            && let Some(op @ FileOp::WriteManifest(_)) = update.remaining.first()
+        {
+            if self.rng.below(2) == 0 {
+                let _ = self.disk.perform(op);
+            }
+            (update.remaining, update.outcome) = (Vec::new(), UpdateOutcome::NotSynced);
+        }
+    }
+
     fn finish_update(&mut self) -> UpdateOutcome {
         let mut outcome = None;
         while self.update.is_some() {
@@ -369,10 +384,10 @@ impl Simulation {
         outcome.unwrap_or_default()
     }
 
-    /// Starts to repeat a failed fsync of the directory, or to remove the obsolete files.
+    /// Starts to write a manifest again that may not be durable, or to remove the obsolete files.
     fn maintain(&mut self) {
         let ops = match self.journal.needs_dir_sync() {
-            true => Some(self.journal.prepare_dir_sync()),
+            true => Some(self.journal.prepare_manifest(self.journal.manifest().clone())),
             false => self.journal.prepare_cleanup(),
         };
         ops.into_iter().for_each(|ops| self.start_update(ops, Purpose::Other));
@@ -397,7 +412,7 @@ impl Simulation {
 
     fn end_rewrite(&mut self) {
         let Some(changes) = self.child.take() else { return };
-        if self.disk.attempt().is_err() || !self.journal.awaits_base() {
+        if self.disk.attempt().is_err() {
             return self.journal.abort_rewrite(&mut self.disk);
         }
         let mut bytes = Vec::new();
@@ -424,10 +439,10 @@ impl Simulation {
     }
 
     fn switch(&mut self) {
+        // The server waits for the update, and kills the child.
+        self.finish_update();
+        self.child = None;
         if self.journal.state() == State::Off {
-            // The AOF was off, so the changes since the fork were not logged and a running rewrite's base file is
-            // unusable.
-            self.child = None;
             return self.journal.switch_on();
         }
         self.flush();
@@ -447,6 +462,7 @@ impl Simulation {
             92..94 => self.switch(),
             94 => self.configured_dir = 1 - self.configured_dir,
             95 | 100..110 => self.maintain(),
+            96 => self.lose_manifest_result(),
             110.. => self.change(),
             _ => self.disk.failure_percent = [0, 0, 0, 20, 60][self.rng.index(5)],
         }
