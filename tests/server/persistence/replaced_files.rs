@@ -278,7 +278,7 @@ fn aof_rewrite_leaves_no_partial_result_if_the_rename_of_a_file_succeeds_and_rep
 fn save_that_fails_after_its_rename_still_supersedes_a_disabled_aof() {
     let Some(control) = Control::new() else { return };
     let server = control.start(TempDir::new(), ON);
-    send(server.client(), "INCR count;CONFIG SET appendonly no;INCR count;SAVE;INCR count");
+    send(server.client(), "INCR count;CONFIG SET appendonly no;INCR count;SAVE;INCR count;SET other 1");
     control.dir.write("fault", "0 1 rename */dump.rdb");
     assert!(matches!(server.client().call(&["SAVE"]), Reply::Error(_)));
     assert_restart_has_count(server, "3");

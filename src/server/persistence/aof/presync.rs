@@ -13,13 +13,12 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
 
 use redstart_base::errors::reason;
 use redstart_base::progress::human;
 use redstart_os::sys::bio::{Bio, JobKind};
+use redstart_os::sys::files;
 use redstart_os::sys::lookup::BackgroundTask;
-use redstart_os::sys::{files, fsync};
 use redstart_store::aof::manifest::{Manifest, manifest_name};
 use redstart_store::config::fix::shell_word;
 use redstart_store::config::{Config, MasterAddr};
@@ -155,30 +154,21 @@ impl NewCopy {
     }
 
     /// Starts the fsyncs in the background, so that the load need not wait for them.
-    fn start_sync(&self) -> Arc<CopySync> {
+    fn start_sync(&self) -> CopySync {
         let inner = self.manifest.iter().flat_map(|(manifest, _)| [manifest.clone(), self.copy.path.clone()]);
-        let paths = inner.chain([files::parent_dir(&self.copy.path).to_owned()]).collect();
-        let sync = Arc::new(CopySync { paths, result: OnceLock::new() });
-        let shared = Arc::clone(&sync);
-        // Without a thread, the next caller of `complete` makes the fsyncs.
-        let _ = BackgroundTask::spawn("presync-fsync", move || shared.complete());
-        sync
+        let paths: Vec<PathBuf> = inner.chain([files::parent_dir(&self.copy.path).to_owned()]).collect();
+        let to_sync = paths.clone();
+        let task = BackgroundTask::spawn("presync-fsync", move || to_sync.iter().try_for_each(|path| sync_path(path)));
+        CopySync { paths, task: task.ok() }
     }
 }
 
 /// The fsyncs that make a new copy durable.
 #[derive(Debug)]
-pub(super) struct CopySync {
+struct CopySync {
     paths: Vec<PathBuf>,
-    result: OnceLock<Result<(), String>>,
-}
-
-impl CopySync {
-    /// Makes the fsyncs, or waits for the thread that has begun them.
-    pub fn complete(&self) {
-        fsync::assert_allowed();
-        self.result.get_or_init(|| self.paths.iter().try_for_each(|path| sync_path(path)));
-    }
+    /// `None` if the thread could not be started.
+    task: Option<BackgroundTask<Result<(), String>>>,
 }
 
 /// Returns false if the snapshot is missing or has no keys. Reads only up to the first database.
@@ -198,7 +188,7 @@ fn snapshot_has_keys(path: &Path) -> bool {
 pub struct Presync {
     copy: Option<PresyncCopy>,
     /// The fsyncs of `copy`, until their result has been handled.
-    pub(super) sync: Option<Arc<CopySync>>,
+    sync: Option<CopySync>,
     /// The copy that `copy` replaces. It stays until `copy` is durable.
     earlier: Option<PresyncCopy>,
     /// The next copy, while its files are still in use and cannot be linked.
@@ -233,21 +223,26 @@ impl Presync {
         true
     }
 
-    /// Removes the earlier copy if the new one has become durable.
-    pub(super) fn poll_sync(&mut self, bio: &Bio) {
-        match self.sync.take_if(|sync| sync.result.get().is_some()).as_ref().and_then(|sync| sync.result.get()) {
-            Some(Ok(())) => _ = self.remove_earlier(bio),
-            Some(Err(error)) => log::warn!("{error}. The pre-sync copy may not survive a power failure."),
-            None => {}
+    /// Returns the paths that must be fsynced before the original files are removed. Removes the earlier copy if the new
+    /// one has become durable.
+    pub(super) fn poll_sync(&mut self, bio: &Bio) -> Vec<PathBuf> {
+        let Some(sync) = &self.sync else { return Vec::new() };
+        let Some(result) = sync.task.as_ref().and_then(|task| task.try_result().flatten()) else {
+            return sync.paths.clone();
+        };
+        self.sync = None;
+        match result {
+            Ok(()) => _ = self.remove_earlier(bio),
+            Err(error) => log::warn!("{error}. The pre-sync copy may not survive a power failure."),
         }
+        Vec::new()
     }
 
-    /// Blocks until the fsync of a new copy of the snapshot has ended. A manifest update waits for the copy of an AOF.
-    pub(crate) fn wait_for_snapshot_copy(&mut self, bio: &Bio) {
+    /// Makes a new copy of the snapshot durable before it returns. A manifest update does that for the copy of an AOF.
+    pub(crate) fn sync_snapshot_copy(&mut self, bio: &Bio) {
         if self.copy.as_ref().is_some_and(|copy| !copy.is_aof) {
-            self.sync.iter().for_each(|sync| sync.complete());
+            self.poll_sync(bio).iter().filter_map(|path| sync_path(path).err()).for_each(|error| log::warn!("{error}"));
         }
-        self.poll_sync(bio);
     }
 
     /// Removes the copy if that frees space on the full disk of `dir`. Returns true if it was removed.

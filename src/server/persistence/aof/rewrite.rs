@@ -450,6 +450,7 @@ impl Server {
         let (journal, mut files) = aof.journal_and_dir(bio, config);
         let ops = journal.prepare_base(files.filename, options, &mut files)?;
         let mut job = aof.new_job(config, ops);
+        job.sync_first.extend(aof.presync.poll_sync(bio));
         (job.base, job.generation) = (rewrite.temp.clone(), generation);
         Ok(job)
     }

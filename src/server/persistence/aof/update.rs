@@ -12,7 +12,6 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use redstart_base::errors::reason;
@@ -29,7 +28,6 @@ use super::Aof;
 use super::dir::{file_name, infer_manifest};
 use super::history::NewGeneration;
 use super::incr_file::{checksum_path, remove_if_exists};
-use super::presync::CopySync;
 use super::rewrite::{RewriteChild, RewriteError};
 use crate::Server;
 
@@ -45,8 +43,6 @@ pub(super) struct UpdateJob {
     ops: Vec<FileOp>,
     /// Files and directories to fsync before `ops`. A failure is only logged.
     pub sync_first: Vec<PathBuf>,
-    /// The fsyncs of a new pre-sync copy, whose original files the manifest may be about to drop.
-    copy_sync: Option<Arc<CopySync>>,
     /// The temporary path of the new base file.
     pub base: PathBuf,
     /// The files to link into the history before the manifest drops them.
@@ -111,7 +107,6 @@ impl UpdateJob {
     pub fn run(&self) -> UpdateResult {
         let mut result = UpdateResult { outcome: UpdateOutcome::Durable, ..UpdateResult::default() };
         result.warnings.extend(self.sync_first.iter().filter_map(|path| sync_path(path).err()));
-        self.copy_sync.iter().for_each(|sync| sync.complete());
         result.generation = self.generation.as_ref().map(|new| (new.path.clone(), new.link(&self.dir, &self.filename)));
         for op in &self.ops {
             if let Err(OpError { error, is_result_unknown }) = self.perform(op, &mut result) {
@@ -247,16 +242,8 @@ impl Aof {
     /// Returns the job for operations that the journal has prepared. Its result must be passed to `apply_update`.
     pub(super) fn new_job(&mut self, config: &Config, ops: Vec<FileOp>) -> UpdateJob {
         let sync_first = Vec::from_iter(self.take_unsynced_parent());
-        let (filename, copy_sync) = (config.appendfilename.clone(), self.presync.sync.clone());
-        UpdateJob {
-            dir: self.dir.clone(),
-            filename,
-            ops,
-            sync_first,
-            copy_sync,
-            base: PathBuf::new(),
-            generation: None,
-        }
+        let filename = config.appendfilename.clone();
+        UpdateJob { dir: self.dir.clone(), filename, ops, sync_first, base: PathBuf::new(), generation: None }
     }
 
     /// Passes the result of an update to the journal, and removes the files that no manifest lists any more. Returns an

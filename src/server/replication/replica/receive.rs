@@ -104,7 +104,7 @@ impl Persistence {
             return;
         }
         self.stop_save_child(bio);
-        self.aof.presync.wait_for_snapshot_copy(bio);
+        self.aof.presync.sync_snapshot_copy(bio);
         let snapshot = config.snapshot_path();
         if let Err(error) = &files::rename_durable(path, &snapshot) {
             log::warn!(
