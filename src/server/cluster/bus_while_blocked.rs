@@ -1,10 +1,11 @@
-//! Serving the cluster bus during a long-running command.
+//! Serving the cluster bus during and between long-running commands.
 //!
-//! A node that sends nothing for `cluster-node-timeout` is considered failed, even if it is only busy. MIGRATE, which
-//! waits for another server, and RESTORE of a large payload therefore serve the bus periodically.
+//! A node that sends nothing for `cluster-node-timeout` is considered failed, even if it is only busy. After a slow
+//! command, the bus is therefore served before the next client. MIGRATE, which waits for another server, and RESTORE of
+//! a large payload also serve it while they run.
 //!
-//! Invariants: only the bus is served, under the rules of an open execution unit: no client is read, no key changes,
-//! and a role change is deferred until the command ends. The command holds no references into the dataset meanwhile.
+//! Invariants: during a command, the rules of an open execution unit apply: no client is read, no key changes, and a
+//! role change is deferred until the command ends. The command holds no references into the dataset meanwhile.
 //!
 //! Counterpart in C Redis: none; in Redis a big key can cause a failover.
 
@@ -15,8 +16,10 @@ use redstart_store::call::{Call, CmdResult, Origin};
 use redstart_store::command::generic::dump;
 use redstart_store::rdb::{self, PayloadError, ValueOwned};
 
+use super::{ClusterNode, TICK_US};
 use crate::Server;
 use crate::exec::registry::{Handler, Registry};
+use crate::runtime::links::Owner;
 
 /// How long each poll of the cluster bus may wait during a long-running command.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,6 +32,32 @@ impl Server {
     /// transaction or script.
     fn may_serve_bus(&self) -> bool {
         self.cluster.is_some() && self.between_units().is_some()
+    }
+
+    /// Serves the bus if the cluster timer has missed a tick. Called before each client, and before that timer, which
+    /// would otherwise close a link on which a PONG waits unread.
+    #[inline]
+    pub(crate) fn serve_bus_if_late(&mut self) {
+        if self.cluster.as_ref().is_some_and(|node| self.clock.mono_us() > node.next_tick_us + TICK_US) {
+            self.serve_late_bus();
+        }
+    }
+
+    #[cold]
+    fn serve_late_bus(&mut self) {
+        if !self.may_serve_bus() || self.event_loop.exit.is_some() {
+            return;
+        }
+        // Try each socket, because a poll would also fetch events of clients, and so prolong this iteration.
+        (0..self.cluster.as_deref().map_or(0, ClusterNode::listener_count)).for_each(|index| self.accept_nodes(index));
+        let is_bus = |owner| matches!(owner, Owner::Bus(_));
+        for _ in 0..self.links.assume_ready(&mut self.net, is_bus, self.clock.mono_us()) {
+            let Some((link, Owner::Bus(end), event)) = self.links.next(&mut self.net, is_bus) else { break };
+            self.on_bus_link(link, end, event);
+        }
+        self.tick_cluster();
+        self.flush_cluster_config();
+        self.capture_lease_deadline();
     }
 
     /// Handles cluster bus events and runs the cluster timer, waiting up to `at_most` for events.

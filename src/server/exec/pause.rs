@@ -254,6 +254,7 @@ impl Server {
     /// Dispatches the commands released by the end of a pause. Another pause may postpone them again.
     pub fn run_released(&mut self) {
         while let Some(client_ref) = self.pause.released.pop_front() {
+            self.serve_bus_if_late();
             let client_index = client_ref.index;
             let Some(client) = self.clients.find(client_ref).filter(|c| c.flags.contains(Flags::POSTPONED)) else {
                 continue;

@@ -177,9 +177,11 @@ impl Server {
         let saw_all = self.net.fetched_all_events();
         self.requeue_deferred_events();
         while let Some(event) = self.event_loop.ready.pop_front() {
+            self.serve_bus_if_late();
             self.handle_or_defer_event(event);
         }
         for _ in 0..self.clients.readers() {
+            self.serve_bus_if_late();
             let Some(client_index) = self.clients.next_reader() else { break };
             self.read_client(client_index);
         }
@@ -244,6 +246,7 @@ impl Server {
         if self.coordinator.has_work() {
             modules::continue_commands(self);
         }
+        self.serve_bus_if_late();
         self.tick_cluster();
         self.tick_sentinel();
         self.poll_rdb_validator();
@@ -335,6 +338,7 @@ impl Server {
         }
         // Run the commands that unblocked clients had pipelined after the blocking one.
         while let Some(client_ref) = self.blocking.next_resumed() {
+            self.serve_bus_if_late();
             let client_index = client_ref.index;
             if self.clients.find(client_ref).is_some_and(|c| !c.flags.intersects(Flags::STOPPED) && !c.input.is_empty())
             {

@@ -439,6 +439,16 @@ impl Links {
         self.enqueue(id);
     }
 
+    /// Treats the links whose owner satisfies `filter` as ready, without a poll. Returns their number.
+    pub fn assume_ready(&mut self, net: &mut Reactor, filter: fn(Owner) -> bool, now_us: u64) -> usize {
+        let owned: Vec<LinkId> = self.owned_by(filter).collect();
+        for id in &owned {
+            let ready = Ready { route: Route::Link(id.slot), readable: true, writable: true, drain: false };
+            self.on_ready(net, &ready, now_us);
+        }
+        owned.len()
+    }
+
     /// Handles finished name lookups and expired timeouts. Called in every event loop iteration.
     #[inline]
     pub fn tick(&mut self, net: &mut Reactor, now_us: u64) {

@@ -282,3 +282,33 @@ fn failover_possible_and_both_doctors_require_enough_reachable_voters() {
         !failover_claims(&cluster).contains(&true)
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn slow_commands_in_a_row_cause_no_failover() {
+    let options = format!("--cluster-secret {} --cluster-bus-port-protected-mode yes", "1f".repeat(16));
+    let cluster = form_with(2, 2, Duration::from_secs(3), &options);
+    cluster.wait("a failover is possible", || {
+        cluster.running().all(|node| node.cluster_info("cluster_failover_possible") == "1")
+    });
+    let id = cluster[0].id();
+    let assert_master_stays = || assert!(!cluster[1].suspects(&id) && !cluster[2].is_master());
+
+    // One command per event loop iteration. Each arrives while the previous one runs.
+    let mut client = cluster[0].client();
+    client.send(&["DEBUG", "SLEEP", "1"]);
+    for _ in 0..12 {
+        cluster.assert_holds_for(Duration::from_millis(300), "the master stays", || !cluster[1].suspects(&id));
+        client.send(&["DEBUG", "SLEEP", "1"]);
+        assert_eq!(client.reply(), status("OK"));
+    }
+    assert_eq!(client.reply(), status("OK"));
+    assert_master_stays();
+
+    // Many commands in one iteration.
+    let mut clients: Vec<_> = (0..14).map(|_| cluster[0].client()).collect();
+    clients.iter_mut().for_each(|client| client.send(&["DEBUG", "SLEEP", "0.5"]));
+    clients.iter_mut().for_each(|client| assert_eq!(client.reply(), status("OK")));
+    assert_master_stays();
+    cluster[0].ok("SET b v");
+}
