@@ -301,6 +301,41 @@ fn missing_secret_problem(node: &Facts, all: &[Facts]) -> Option<&'static str> {
         .then_some("This node uses no cluster-secret, but other nodes require it: set it here too")
 }
 
+/// Compares the nodes' `cluster-secret`. Open links survive a difference, so it would otherwise show only at a restart.
+/// The report contains nothing that is derived from a secret, such as a hash.
+fn check_secrets(cluster: &Cluster<'_>, all: &[Facts], problems: &mut Vec<String>, notes: &mut Vec<String>) {
+    let (mut groups, mut unknown) = (Vec::<(&str, Vec<&str>)>::new(), Vec::new());
+    let uses_secret = |(_, facts): &(&Node, &Facts)| facts.info_field("cluster_bus_secret_used") == Some("1");
+    for (node, facts) in cluster.nodes.iter().zip(all).filter(uses_secret) {
+        let Some(secrets) = facts.settings.text("cluster-secret") else {
+            unknown.push(node.addr.as_str());
+            continue;
+        };
+        match groups.iter_mut().find(|(other, _)| *other == secrets) {
+            Some((_, addrs)) => addrs.push(&node.addr),
+            None => groups.push((secrets, vec![&node.addr])),
+        }
+    }
+    if !unknown.is_empty() {
+        let unknown = unknown.join(", ");
+        notes.push(format!("cluster-secret was not compared on {unknown}: run the doctor as a user with CONFIG GET"));
+    }
+    match &groups[..] {
+        [(secrets, _)] if secrets.contains(' ') => {
+            notes.push("cluster-secret has two values, so a change of the secret is not finished".to_owned());
+        }
+        [] | [_] => {}
+        _ => {
+            let groups: Vec<String> = groups.iter().map(|(_, addrs)| format!("({})", addrs.join(", "))).collect();
+            problems.push(format!(
+                "cluster-secret differs between these groups of nodes: {}. A node that restarts may not rejoin: set \
+                 the same secrets in the same order on every node",
+                groups.join(", ")
+            ));
+        }
+    }
+}
+
 /// Checks the node's `masterauth` against the passwords of all nodes, since it may become the replica of any of them.
 fn masterauth_problem(node: &Facts, all: &[Facts]) -> Option<&'static str> {
     let mut passwords =
@@ -455,6 +490,7 @@ fn check_cluster(
     if !cluster.is_consistent() {
         problems.push("The nodes disagree about slot ownership".to_owned());
     }
+    check_secrets(cluster, facts, &mut problems, notes);
     let mut versions = BTreeMap::<String, Vec<&str>>::new();
     for (node, facts) in cluster.nodes.iter().zip(facts) {
         versions.entry(facts.version()).or_default().push(&node.addr);

@@ -136,6 +136,24 @@ fn cluster_secret_that_a_node_lacks_is_found_by_the_doctor() {
 }
 
 #[test]
+fn cluster_secret_round_that_a_node_has_missed_is_found_by_the_doctor() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, &protected(OLD));
+    let finding =
+        format!("differs between these groups of nodes: ({}), ({})", cluster[0].address(), cluster[1].address());
+    for secrets in [&format!("{OLD} {NEW}"), &format!("{NEW} {OLD}"), NEW] {
+        set_secret(&cluster[0], secrets);
+        let report = doctor(&cluster[0]);
+        assert!(report.contains(&finding) && !report.contains(OLD) && !report.contains(NEW), "{report}");
+        set_secret(&cluster[1], secrets);
+        let report = doctor(&cluster[0]);
+        assert!(!report.contains("groups of nodes"), "{report}");
+        assert_eq!(report.contains("is not finished"), secrets != NEW, "{report}");
+    }
+    cluster[1].ok("ACL SETUSER default -config");
+    assert!(doctor(&cluster[0]).contains(&format!("cluster-secret was not compared on {}", cluster[1].address())));
+}
+
+#[test]
 fn cluster_secret_that_is_wrong_splits_nothing_without_protected_mode() {
     let cluster = with_query_links("");
     set_secret(&cluster[0], OLD);
