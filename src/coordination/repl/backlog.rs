@@ -11,18 +11,43 @@
 //! Counterpart in C Redis: `replBacklog`, `replBufBlock` with their reference counts, `feedReplicationBuffer`,
 //! `incrementalTrimReplicationBacklog`, `copyReplicaOutputBuffer`.
 
+use std::ops::Range;
+
 use redstart_base::copy;
 use redstart_base::sliding_buffer::SlidingBuffer;
+
+use super::command;
 
 /// The number of bytes by which the buffer grows and shrinks.
 const BLOCK: u64 = 16 << 10;
 /// Smaller values of `repl-backlog-size` are rounded up to this.
 const SIZE_MIN: u64 = 16 << 10;
 
-/// Returns true for a PING or REPLCONF GETACK. Masters and replicas append each of them in a call of its own.
+const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+
+/// Returns true for a PING, REPLCONF GETACK or CLUSTER FAILOVER. Masters and replicas append each of them in a call of
+/// its own.
 #[inline]
 fn is_control_command(bytes: &[u8]) -> bool {
-    bytes.eq_ignore_ascii_case(b"*1\r\n$4\r\nPING\r\n") || bytes.starts_with(b"*3\r\n$8\r\nREPLCONF\r\n")
+    // The sixth byte is the length of the command's name.
+    match bytes.get(5) {
+        Some(b'4') => bytes.eq_ignore_ascii_case(PING),
+        Some(b'7') => bytes[4..].starts_with(b"$7\r\nCLUSTER\r\n$8\r\nFAILOVER\r\n"),
+        Some(b'8') => bytes.starts_with(b"*3\r\n$8\r\nREPLCONF\r\n"),
+        _ => false,
+    }
+}
+
+/// Returns PING commands with a total of `length` bytes, if there are such. Empty lines would not do, because a replica
+/// counts them only if it reads them together with the next command.
+fn pings(length: usize) -> Option<Vec<u8>> {
+    if length.is_multiple_of(PING.len()) {
+        return Some(PING.repeat(length / PING.len()));
+    }
+    // The argument always has a two-digit length, so the command grows only by the added bytes.
+    let with_argument = |added: usize| command(&[b"PING", &b"x".repeat(10 + added)]);
+    let rest = length.checked_sub(with_argument(0).len())?;
+    Some([PING.repeat(rest / PING.len()), with_argument(rest % PING.len())].concat())
 }
 
 /// A handle for one replica's read position in the backlog. The backlog stores the position itself. The handle is valid
@@ -54,6 +79,8 @@ pub struct Backlog {
     end: u64,
     /// The number of bytes at the end of the stream that belong to commands such as PING, which change no data.
     control_bytes: u64,
+    /// The offsets after the last write of the previous process, whose backlog is lost.
+    lost_control_range: Range<u64>,
     buffer: Box<dyn SlidingBuffer>,
     /// The length of `buffer`.
     allocated: u64,
@@ -72,6 +99,7 @@ impl Backlog {
             first: 0,
             end: 0,
             control_bytes: 0,
+            lost_control_range: 0..0,
             buffer: Box::new(buffer),
             allocated: 0,
             cursors: Vec::new(),
@@ -107,6 +135,20 @@ impl Backlog {
         self.first = offset;
         self.end = offset;
         self.control_bytes = 0;
+        self.lost_control_range = 0..0;
+    }
+
+    /// Records that the stream before a restart ended with `range`, which contains no write.
+    pub fn set_lost_control_range(&mut self, range: Range<u64>) {
+        self.lost_control_range = range;
+    }
+
+    /// Returns commands without effect that take a replica from `offset` to the start of the backlog, or `None` if the
+    /// replica would miss a write.
+    pub fn padding_from(&self, offset: u64) -> Option<Vec<u8>> {
+        let range = &self.lost_control_range;
+        let is_in_range = self.active && range.end == self.first && range.contains(&offset);
+        if is_in_range && range.end - offset <= self.size { pings((range.end - offset) as usize) } else { None }
     }
 
     /// Adds `by` to all offsets. Used when a master loads an RDB file: data appended during the load must come after
@@ -122,7 +164,7 @@ impl Backlog {
         self.end
     }
 
-    /// Returns the offset without the PING and REPLCONF GETACK commands at the end of the stream.
+    /// Returns the offset without the commands at the end of the stream that change no data, such as PING.
     pub fn data_offset(&self) -> u64 {
         self.end - self.control_bytes
     }

@@ -22,7 +22,7 @@ use redstart_base::ids::RunId;
 use super::RdbReplInfo;
 use super::group::Files;
 use super::position::{AofAlignment, IncrSize, Position};
-use super::shutdown_record::{Fingerprint, ShutdownRecord};
+use super::shutdown_record::{EarlierPositions, Fingerprint, ShutdownRecord};
 
 /// The files from which the dataset was loaded at startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -104,6 +104,8 @@ pub struct Freshness {
     pub matches_shutdown: bool,
     /// The exact position of the files, from which a partial resync may continue.
     pub resume: Option<RdbReplInfo>,
+    /// Further positions from which a replica may continue.
+    pub earlier: EarlierPositions,
     /// The loaded snapshot was saved at the same shutdown at which the AOF ended.
     pub snapshot_replaces_aof: bool,
 
@@ -144,7 +146,8 @@ pub fn assess(evidence: &Evidence<'_>) -> Freshness {
         _ => false,
     };
     let shutdown_position = record.position.filter(|_| matches_shutdown);
-    let resume = if source.is_aof() { shutdown_position } else { evidence.snapshot_position };
+    // The record comes first, because a master requests a forced failover in the stream after its final snapshot.
+    let resume = shutdown_position.or(evidence.snapshot_position.filter(|_| !source.is_aof()));
 
     // Redis and earlier releases update neither the position file nor the shutdown record.
     let has_other_program_run = !cluster.has_position_file || source.is_aof() && cluster.was_single_file;
@@ -168,6 +171,7 @@ pub fn assess(evidence: &Evidence<'_>) -> Freshness {
     Freshness {
         matches_shutdown,
         resume,
+        earlier: shutdown_position.map(|_| record.earlier).unwrap_or_default(),
         snapshot_replaces_aof: source == DataSource::Snapshot && matches_shutdown && aof_matches,
         end: end.filter(|_| has_data),
         last_id: last.map(|last| last.replication_id),

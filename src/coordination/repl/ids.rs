@@ -36,6 +36,9 @@ const PRIVATE_PREFIX_LEN: usize = 24;
 pub struct Ids {
     pub id: RunId,
     second: Option<SecondId>,
+    /// The second id that this master had before its restart, and the offset up to which it is valid. A replica still
+    /// has it if the master stopped right after its promotion.
+    third: Option<(RunId, u64)>,
     /// True if this replica's dataset differs from the history of `id`.
     has_diverged: bool,
     /// The private id of the latest full sync that this replica has served since it diverged.
@@ -53,7 +56,7 @@ struct SecondId {
 
 impl Ids {
     pub fn new(id: RunId) -> Ids {
-        Ids { id, second: None, has_diverged: false, private: None }
+        Ids { id, second: None, third: None, has_diverged: false, private: None }
     }
 
     /// Returns `master_replid2`, which is forty zeros if there is no second id.
@@ -138,6 +141,16 @@ impl Ids {
     pub fn resume_as_master(&mut self, saved: &RdbReplInfo) {
         self.second = Some(SecondId { id: saved.id, offset: saved.offset, has_diverged: false });
     }
+
+    /// Returns the second id and its last offset, if a replica at that position has the writes up to `last_write`.
+    pub fn second_with_all_writes(&self, last_write: u64) -> Option<(RunId, u64)> {
+        self.second.filter(|it| it.offset >= last_write && !it.has_diverged).map(|it| (it.id, it.offset))
+    }
+
+    /// Restores the result of `second_with_all_writes` after a restart.
+    pub fn set_third(&mut self, third: Option<(RunId, u64)>) {
+        self.third = third;
+    }
 }
 
 /// Returns the 1-based number, as used by PSYNC, of the byte that follows `offset`.
@@ -156,7 +169,8 @@ pub struct Request<'a> {
 /// The master's response to a PSYNC request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Partial resync: send everything after the offset `from`, currently `bytes` bytes.
+    /// Partial resync: send everything after the offset `from`, currently `bytes` bytes. They may begin with
+    /// [`Backlog::padding_from`].
     Continue {
         from: u64,
         bytes: u64,
@@ -205,8 +219,8 @@ pub fn decide(request: &Request<'_>, ids: &Ids, backlog: &Backlog) -> Decision {
         Err(reason) => return Decision::FullResync(reason),
     };
     // A replica that requests byte N has the first N-1 bytes.
-    let is_in_backlog = |from: &u64| backlog.can_continue_from(*from);
-    match u64::try_from(request.byte.saturating_sub(1)).ok().filter(is_in_backlog) {
+    let can_continue = |from: &u64| backlog.can_continue_from(*from) || backlog.padding_from(*from).is_some();
+    match u64::try_from(request.byte.saturating_sub(1)).ok().filter(can_continue) {
         Some(from) => Decision::Continue { from, bytes: backlog.offset() - from, by },
         None => Decision::FullResync(FullResyncReason::NotInBacklog {
             byte: request.byte,
@@ -226,7 +240,10 @@ fn match_id(request: &Request<'_>, ids: &Ids) -> Result<Match, FullResyncReason>
     if second && ids.second.is_some_and(|second| second.has_diverged) {
         return Err(FullResyncReason::Diverged);
     }
-    if second && request.byte <= ids.second_offset() {
+    let is_within = |(id, offset): (RunId, u64)| {
+        request.id.eq_ignore_ascii_case(id.as_bytes()) && request.byte <= byte_number(offset)
+    };
+    if second && request.byte <= ids.second_offset() || ids.third.is_some_and(is_within) {
         return Ok(Match::Second);
     }
     Err(if request.id.first() == Some(&b'?') {

@@ -7,6 +7,8 @@
 //! aof 52114 8c1f0a7d3e5b9264             the length and checksum of the AOF, if it has the whole dataset
 //! snapshot 17220 03d9e1b27c44a8f0        the same for the snapshot
 //! position <replication id> 48911 0      the replication offset and the database that the stream has selected
+//! last-write 48818                       the offset after the last write, if commands such as PING follow it
+//! previous <replication id> 48818        the previous id and its last offset, if no write follows it
 //! checksum 5be07a91c3d2f468              the CRC-64 of the lines above
 //! ```
 
@@ -14,6 +16,7 @@ use std::fmt::{self, Write};
 use std::str::FromStr;
 
 use redstart_base::crc64;
+use redstart_base::ids::RunId;
 
 use crate::repl::RdbReplInfo;
 
@@ -35,6 +38,15 @@ impl Fingerprint {
     }
 }
 
+/// Positions before the end of the replication stream at which a replica already has every write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EarlierPositions {
+    /// The offset after the last write, if commands such as PING follow it.
+    pub last_write: Option<u64>,
+    /// The previous replication id of a master and its last offset, if the master has written nothing since.
+    pub previous: Option<(RunId, u64)>,
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShutdownRecord {
     /// The number of keys in memory. It reveals keys that never reached the AOF.
@@ -43,6 +55,7 @@ pub struct ShutdownRecord {
     pub snapshot: Option<Fingerprint>,
     /// The point of the replication stream that the files correspond to, if there is one.
     pub position: Option<RdbReplInfo>,
+    pub earlier: EarlierPositions,
 }
 
 impl fmt::Display for ShutdownRecord {
@@ -55,6 +68,12 @@ impl fmt::Display for ShutdownRecord {
         }
         if let Some(RdbReplInfo { id, offset, stream_db }) = self.position {
             writeln!(lines, "position {id} {offset} {stream_db}")?;
+        }
+        if let Some(offset) = self.earlier.last_write {
+            writeln!(lines, "last-write {offset}")?;
+        }
+        if let Some((id, offset)) = self.earlier.previous {
+            writeln!(lines, "previous {id} {offset}")?;
         }
         writeln!(f, "{lines}checksum {:016x}", crc64::update(0, lines.as_bytes()))
     }
@@ -81,6 +100,10 @@ impl FromStr for ShutdownRecord {
                     record.position =
                         RdbReplInfo::parse(Some(id.as_bytes()), Some(offset.as_bytes()), Some(db.as_bytes()));
                 }
+                ["last-write", offset] => record.earlier.last_write = offset.parse().ok(),
+                ["previous", id, offset] => {
+                    record.earlier.previous = RunId::parse(id.as_bytes()).zip(offset.parse().ok())
+                }
                 // A later release may add lines.
                 _ => {}
             }
@@ -91,8 +114,6 @@ impl FromStr for ShutdownRecord {
 
 #[cfg(test)]
 mod tests {
-    use redstart_base::ids::RunId;
-
     use super::*;
     use crate::samples;
 
@@ -104,7 +125,9 @@ mod tests {
     #[test]
     fn changed_or_truncated_record_is_rejected() {
         let position = Some(RdbReplInfo { id: RunId::ZERO, offset: 77, stream_db: 3 });
-        let record = ShutdownRecord { keys: 5, aof: Some(Fingerprint::default()), snapshot: None, position };
+        let aof = Some(Fingerprint::default());
+        let earlier = EarlierPositions { last_write: Some(40), previous: Some((RunId::ZERO, 54)) };
+        let record = ShutdownRecord { keys: 5, aof, snapshot: None, position, earlier };
         let text = record.to_string();
         assert_eq!(text.parse(), Ok(record));
         for at in 0..text.len() {

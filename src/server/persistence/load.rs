@@ -219,9 +219,28 @@ impl Server {
         self.persistence.aof.read_unused_manifest(&self.bio, &self.config);
         self.load_snapshot()?;
         if self.event_loop.exit.is_none() {
-            self.persistence.assess_files(&self.bio, &self.config, self.ks.total_keys());
+            self.restore_position();
         }
         Ok(())
+    }
+
+    /// Assesses the loaded files, and continues the replication stream from their position if it is known.
+    fn restore_position(&mut self) {
+        let freshness = self.persistence.assess_files(&self.bio, &self.config, self.ks.total_keys());
+        let Some(position) = freshness.resume else { return self.restore_repl_info(None) };
+        if self.persistence.source.is_aof() {
+            log::info!("The AOF ends at offset {} of the replication ID {}.", position.offset, position.id);
+            self.replication.backlog.activate();
+            self.expiry.postpone_after_restart(&self.clock);
+        }
+        self.restore_repl_info(Some(position));
+        if !self.persistence.source.is_aof() && self.persistence.aof.differs_from_stream {
+            self.replication.ids.mark_diverged(position.id);
+        }
+        self.replication.ids.set_third(freshness.earlier.previous);
+        if let Some(last_write) = freshness.earlier.last_write {
+            self.replication.backlog.set_lost_control_range(last_write..position.offset);
+        }
     }
 
     /// Loads and opens the AOF. If there is none, loads the snapshot and creates the AOF from it.
@@ -252,13 +271,7 @@ impl Server {
                 None
             }
         };
-        let freshness = self.persistence.assess_files(&self.bio, &self.config, self.ks.total_keys());
-        if let Some(position) = freshness.resume.filter(|_| self.persistence.source.is_aof()) {
-            log::info!("The AOF ends at offset {} of the replication ID {}.", position.offset, position.id);
-            self.replication.backlog.activate();
-            self.restore_repl_info(Some(position));
-            self.expiry.postpone_after_restart(&self.clock);
-        }
+        self.restore_position();
         self.open_aof(checksums)
     }
 
@@ -284,10 +297,6 @@ impl Server {
             return Ok(true);
         }
         self.persistence.evidence.snapshot_position = found.flatten();
-        self.restore_repl_info(found.flatten());
-        if let Some(saved) = found.flatten().filter(|_| self.persistence.aof.differs_from_stream) {
-            self.replication.ids.mark_diverged(saved.id);
-        }
         if found.is_some() {
             self.persistence.source = DataSource::Snapshot;
             let seconds = (clock::monotonic_ns() - began) as f64 / 1e9;

@@ -18,7 +18,7 @@ use redstart_base::crc64;
 use redstart_base::errors::reason;
 use redstart_coordination::repl::RdbReplInfo;
 use redstart_coordination::repl::freshness::{Evidence, Freshness, assess};
-use redstart_coordination::repl::shutdown_record::{Fingerprint, ShutdownRecord};
+use redstart_coordination::repl::shutdown_record::{EarlierPositions, Fingerprint, ShutdownRecord};
 use redstart_os::sys::bio::Bio;
 use redstart_os::sys::files;
 use redstart_store::aof::checksum::whole_file_crc;
@@ -102,19 +102,24 @@ impl Persistence {
         config: &Config,
         keys: usize,
         position: Option<RdbReplInfo>,
+        earlier: EarlierPositions,
         has_saved: bool,
     ) {
         let position = position.filter(|_| !self.aof.differs_from_stream);
+        let earlier = position.map(|_| earlier).unwrap_or_default();
         let has_aof = self.aof.has_whole_dataset(config);
-        // A snapshot contains its position. Only a group of `min-replicas-to-ack` must know that it was the last one.
+        // A snapshot contains its position, but a group of `min-replicas-to-ack` must know that it was the last one.
         let has_group = config.min_replicas_to_ack > 0 || config.ack_group_path().exists();
-        let is_useful = if has_aof { position.is_some() || has_saved || has_group } else { has_saved && has_group };
+        let is_useful = match has_aof {
+            true => position.is_some() || has_saved || has_group,
+            false => has_saved && (has_group || earlier != EarlierPositions::default()),
+        };
         if !is_useful {
             return;
         }
         let aof = if has_aof { fingerprint(config, &self.aof.file_paths()) } else { None };
         let snapshot = if has_saved { fingerprint(config, &[config.snapshot_path()]) } else { None };
-        let record = ShutdownRecord { keys, aof, snapshot, position };
+        let record = ShutdownRecord { keys, aof, snapshot, position, earlier };
         let path = record_path(config);
         if let Err(error) = files::replace_file(&path, record.to_string().as_bytes(), 0o600) {
             log::warn!("Can't write {}: {}. The next start may need a full sync.", path.display(), reason(&error));

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use redstart_base::errors::reason;
 use redstart_base::millis::Millis;
+use redstart_coordination::repl::shutdown_record::EarlierPositions;
 use redstart_os::sys::clock::Clock;
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::{crash, fork, notify, process, signals};
@@ -115,6 +116,15 @@ impl Persistence {
 impl Replication {
     fn replicas_caught_up(&self) -> bool {
         self.replicas.all_acked(self.backlog.offset())
+    }
+
+    fn earlier_positions(&self) -> EarlierPositions {
+        // In a group, a REPLCONF GETACK may be a marker, which a replica must not miss.
+        let last_write = if self.group.is_on() { self.last_write_offset() } else { self.backlog.data_offset() };
+        EarlierPositions {
+            last_write: (last_write < self.backlog.offset()).then_some(last_write),
+            previous: self.ids.second_with_all_writes(last_write).filter(|_| !self.is_replica()),
+        }
     }
 }
 
@@ -287,7 +297,8 @@ impl Server {
         // Close the listeners first, so that a client that sees its connection close cannot reconnect.
         self.stop_listening();
         if is_clean {
-            self.persistence.write_shutdown_record(&self.config, self.ks.total_keys(), self.rdb_repl_info(), saved);
+            let (keys, earlier) = (self.ks.total_keys(), self.replication.earlier_positions());
+            self.persistence.write_shutdown_record(&self.config, keys, self.rdb_repl_info(), earlier, saved);
         }
         self.replication.record_group_shutdown(self.rdb_repl_info());
         crate::startup::notify_supervisor("STOPPING=1\n");

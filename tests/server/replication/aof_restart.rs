@@ -71,6 +71,76 @@ fn clean_restarts_need_no_full_sync_and_keep_the_selected_database() {
     }
 }
 
+/// Makes a master append PINGs and a REPLCONF GETACK to its stream, but no write.
+fn send_control_commands(master: &Node) {
+    let offset = || master.client().info("master_repl_offset");
+    // A master sends these commands only while it has a replica.
+    let _replica = replica_of(master, "");
+    wait_until("the new replica to be online", || master.text("INFO replication").contains("state=online"));
+    let before = offset();
+    master.ok("CONFIG SET repl-ping-replica-period 1");
+    wait_until("a PING", || offset() != before);
+    master.run("WAIT 9 1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn replica_that_stops_before_its_master_needs_a_full_sync_only_if_it_misses_a_write() {
+    const SNAPSHOTS: &str = "--appendonly no --save 3600 1";
+    let redis = redis7_binary("redis-server").map(|redis| (redis, SNAPSHOTS, false));
+    let cases = [(binary(), "", false), (binary(), SNAPSHOTS, false), (binary(), SNAPSHOTS, true)];
+    for (program, options, misses_write) in cases.into_iter().chain(redis) {
+        let mut master = server(options);
+        let mut replica =
+            Node::new(program).with(&format!("--cluster-enabled no {options} --replicaof 127.0.0.1 {}", master.port));
+        replica.start();
+        assert_converges(&master, &replica);
+        // The next start deletes this key, so the stream continues with a write.
+        ["DEBUG SET-ACTIVE-EXPIRE 0", "SET key v", "SET short v PX 1"].into_iter().for_each(|it| master.ok(it));
+        assert_eq!(master.run("WAIT 1 0"), Reply::Int(1));
+        replica.stop();
+        wait_until("the replica to disconnect", || master.client().info("connected_slaves") == "0");
+        if misses_write {
+            master.ok("SET key missed");
+        }
+        send_control_commands(&master);
+        master.restart();
+        replica.start();
+        assert_eq!(full_syncs(&master, &replica), u32::from(misses_write), "{options}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn sub_replica_that_stops_first_needs_no_full_sync() {
+    let (master, mut replica) = pair("");
+    let mut last = replica_of(&replica, "");
+    assert_converges(&replica, &last);
+    last.stop();
+    master.ok("CONFIG SET repl-ping-replica-period 1");
+    let offset = replica.client().info("master_repl_offset");
+    wait_until("a PING", || replica.client().info("master_repl_offset") != offset);
+    replica.restart();
+    last.start();
+    assert_eq!(full_syncs(&replica, &last), 0);
+}
+
+#[test]
+fn master_that_stops_right_after_its_promotion_accepts_a_partial_resync() {
+    for options in ["", "--appendonly no --save 3600 1"] {
+        let (mut old, mut promoted) = pair(options);
+        old.stop();
+        promoted.ok("REPLICAOF NO ONE");
+        promoted.stop();
+        promoted.add_options("--replicaof no one");
+        promoted.start();
+        old.add_options(&format!("--replicaof 127.0.0.1 {}", promoted.port));
+        old.start();
+        promoted.run("INCR counter");
+        assert_eq!(full_syncs(&promoted, &old), 0, "{options}");
+    }
+}
+
 #[test]
 fn former_master_resyncs_partially_with_its_successor() {
     for has_expired_key in [false, true] {

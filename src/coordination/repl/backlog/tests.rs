@@ -177,3 +177,37 @@ fn backlog_matches_a_vec_model_under_random_operations() {
         }
     }
 }
+
+#[test]
+fn padding_fills_exactly_the_lost_control_range() {
+    let mut backlog = Backlog::new(SIZE_MIN, Vec::new());
+    backlog.restart_at(50_000);
+    backlog.activate();
+    backlog.set_lost_control_range(49_000..50_000);
+    for length in (31..=1000).chain([14, 28]) {
+        let padding = backlog.padding_from(50_000 - length).unwrap();
+        assert_eq!(padding.len() as u64, length);
+        let last = &padding[padding.chunks(PING.len()).take_while(|chunk| *chunk == PING).count() * PING.len()..];
+        assert!(last.is_empty() || last == command(&[b"PING", &b"x".repeat(last.len() - 21)]));
+    }
+    assert_eq!([48_999, 49_999, 50_000].map(|offset| backlog.padding_from(offset)), [None, None, None]);
+
+    backlog.set_lost_control_range(0..50_000);
+    assert!(backlog.padding_from(50_000 - SIZE_MIN).is_some() && backlog.padding_from(49_999 - SIZE_MIN).is_none());
+    backlog.append(&[0; 4 * BLOCK as usize]);
+    assert_eq!(backlog.padding_from(49_000), None, "later writes have left the backlog");
+    backlog.restart_at(50_000);
+    assert_eq!(backlog.padding_from(49_000), None, "a full sync has replaced the history");
+}
+
+#[test]
+fn data_offset_excludes_the_requests_of_a_shutdown() {
+    let mut backlog = Backlog::new(SIZE_MIN, Vec::new());
+    backlog.activate();
+    backlog.append(&command(&[b"PERSIST", b"key"]));
+    let last_write = backlog.offset();
+    backlog.append(&command(&[b"REPLCONF", b"GETACK", b"*"]));
+    backlog.append(&command(&[b"CLUSTER", b"FAILOVER", b"REPLICAID", b"id"]));
+    backlog.append(PING);
+    assert_eq!(backlog.data_offset(), last_write);
+}

@@ -31,7 +31,8 @@ fn after_shutdown() -> Evidence<'static> {
     let position = Some(RdbReplInfo { id: id(1), offset: 1074, stream_db: 0 });
     let mut evidence = after_crash();
     evidence.aof = fingerprint(60);
-    evidence.shutdown_record = Some(ShutdownRecord { keys: 3, aof: evidence.aof, snapshot: None, position });
+    let earlier = EarlierPositions { last_write: Some(1060), previous: None };
+    evidence.shutdown_record = Some(ShutdownRecord { keys: 3, aof: evidence.aof, snapshot: None, position, earlier });
     evidence.group.shutdown = Some(GroupShutdown { offset: 1060, position: (id(1), 1074) });
     evidence
 }
@@ -48,6 +49,18 @@ fn clean_shutdown_gives_the_exact_position() {
     let freshness = assess(&after_shutdown());
     assert_eq!((freshness.resume.map(|it| it.offset), freshness.end), (Some(1074), Some((id(1), 1074))));
     assert_eq!(freshness.group_files, Files::OfShutdown(1060));
+}
+
+#[test]
+fn shutdown_record_extends_only_the_position_of_its_own_snapshot() {
+    let mut evidence = after_shutdown();
+    evidence.shutdown_record.as_mut().unwrap().snapshot = fingerprint(500);
+    evidence.source = DataSource::Snapshot;
+    evidence.snapshot_position = Some(RdbReplInfo { id: id(1), offset: 1060, stream_db: 0 });
+    for (length, expected) in [(500, (1074, Some(1060))), (499, (1060, None))] {
+        let freshness = assess(&Evidence { snapshot: fingerprint(length), ..evidence });
+        assert_eq!((freshness.resume.unwrap().offset, freshness.earlier.last_write), expected);
+    }
 }
 
 #[test]

@@ -166,3 +166,17 @@ fn psync_replies_have_the_wire_format() {
     assert_eq!(continue_line(id(1), false), "+CONTINUE\r\n");
     assert_eq!(full_resync_line(id(1), 17), format!("+FULLRESYNC {} 17\r\n", id(1)));
 }
+
+#[test]
+fn psync_accepts_the_id_from_before_a_promotion_and_a_restart() {
+    let (mut promoted, backlog) = master();
+    promoted.shift(id(2), 200);
+    assert_eq!(promoted.second_with_all_writes(201), None);
+    let mut ids = Ids::new(id(3));
+    ids.resume_as_master(&RdbReplInfo { id: id(2), offset: 214, stream_db: 0 });
+    ids.set_third(promoted.second_with_all_writes(200));
+    assert_eq!(psync(id(1), 201, &ids, &backlog), Decision::Continue { from: 200, bytes: 100, by: Match::Second });
+    assert!(psync(id(1), 202, &ids, &backlog).is_failed_partial());
+    promoted.mark_diverged(id(1));
+    assert_eq!(promoted.second_with_all_writes(200), None);
+}

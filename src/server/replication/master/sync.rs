@@ -138,7 +138,9 @@ impl Server {
         let client_index = call.caller.client.index;
         let options = self.clients[client_index].link.get_or_insert_default().options.clone();
         call.reply.raw(ids::continue_line(by.continued_id(&replication.ids), options.psync2).as_bytes());
-        let (id, now) = (call.caller.client.id.0, self.clock.steady());
+        let padding = replication.backlog.padding_from(from).unwrap_or_default();
+        call.reply.raw(&padding);
+        let (id, from, now) = (call.caller.client.id.0, from + padding.len() as u64, self.clock.steady());
         replication.replicas.add_continued(id, name.to_owned(), options, from, &mut replication.backlog, now);
         self.register_replica_client(client_index);
         self.clients.schedule_write(client_index);

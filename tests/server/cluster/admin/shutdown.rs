@@ -163,6 +163,43 @@ fn shutdown_failover_stops_waiting_for_a_replica_that_has_exited() {
     assert!(cluster[0].dir().read("stdout").contains("has disconnected without taking over"));
 }
 
+/// Starts a stopped master and its replica, and asserts that the replica continues without a full sync.
+#[track_caller]
+fn assert_partial_resync_after_start(cluster: &mut Cluster) {
+    (0..2).for_each(|index| cluster[index].start());
+    cluster.wait("the master accepts a write", || cluster[0].run("SET b v") == status("OK"));
+    wait_for_new_value(cluster, 1);
+    assert_eq!(cluster[0].client().info("sync_full"), "0");
+}
+
+#[test]
+#[ignore = "slow"]
+fn shutdown_failover_request_that_the_replica_misses_causes_no_full_sync() {
+    for options in ["--appendonly yes", "--save 3600 1"] {
+        let mut cluster = form_with(1, 1, LONG_TIMEOUT, &format!("{options} --shutdown-on-sigterm failover"));
+        cluster[0].ok("SET b old");
+        cluster.wait_replicated(0, 1);
+        // The replica exits without having read the master's requests.
+        cluster[1].client().send_raw(b"DEBUG SLEEP 1\r\nSHUTDOWN\r\n");
+        cluster[0].stop();
+        cluster[1].wait_for_exit();
+        assert_partial_resync_after_start(&mut cluster);
+    }
+}
+
+#[test]
+fn shutdown_failover_request_after_the_final_snapshot_causes_no_full_sync() {
+    let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--save 3600 1");
+    cluster[0].ok("SET b old");
+    cluster.wait_replicated(0, 1);
+    cluster[0].run("WAIT 1 0");
+    cluster[0].client().send(&["SHUTDOWN", "FAILOVER", "NOW"]);
+    cluster[0].wait_for_exit();
+    cluster.wait("the replica is asked to take over", || has_received_request(&cluster[1]));
+    cluster[1].stop();
+    assert_partial_resync_after_start(&mut cluster);
+}
+
 #[test]
 fn shutdown_failover_sends_nothing_to_a_redis_replica() {
     let Some(redis) = redis7_binary("redis-server") else { return };
