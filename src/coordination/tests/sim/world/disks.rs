@@ -216,7 +216,7 @@ impl Shard {
         let Member { id, offset, writes, disk, .. } = &mut self.members[number];
         let position = Some(RdbReplInfo { id: *id, offset: *offset, stream_db: 0 });
         let aof = Some(fingerprint(writes));
-        disk.shutdown_record = Some(ShutdownRecord { keys: keys(writes).len(), aof, snapshot: None, position });
+        disk.shutdown_record = Some(ShutdownRecord { keys: keys(writes).len(), aof, position, ..Default::default() });
     }
 
     /// Starts a node from its files, as `Server::load_at_start` and `Server::cluster_loaded` do.

@@ -272,7 +272,7 @@ impl Node {
                 Restart::FinalSnapshot | Restart::OldSnapshot => DataSource::Snapshot,
                 Restart::Empty | Restart::NoFiles => DataSource::Nothing,
             },
-            shutdown_record: shutdown.map(|_| ShutdownRecord { keys: 0, aof: None, snapshot: fingerprint, position }),
+            shutdown_record: shutdown.map(|_| ShutdownRecord { snapshot: fingerprint, position, ..Default::default() }),
             snapshot: fingerprint,
             group: GroupEvidence { names_loaded_file: self.file.names_data, has_used_aof: true, shutdown },
             ..Evidence::default()
