@@ -65,8 +65,8 @@ impl Sentinel {
         Ok(())
     }
 
-    /// Handles SENTINEL RESET: discards the discovered state of the masters whose names match `pattern`. Returns the
-    /// number of masters reset.
+    /// Handles SENTINEL RESET: discards the discovered state of the masters whose names match `pattern`. A master
+    /// that has become a replica is replaced by its own master. Returns the number of masters reset.
     pub fn reset(&mut self, facts: &Facts, pattern: &[u8]) -> usize {
         let matches = |master: &Master| glob::matches(pattern, master.name.as_bytes(), Case::Sensitive);
         let found: Vec<_> = self.masters.iter().filter(|(_, master)| matches(master)).map(|(key, _)| *key).collect();
@@ -75,9 +75,19 @@ impl Sentinel {
             if self.settings.discovery {
                 self.drop_peers(*key);
             }
+            // Only a master lists the group's servers, so a sentinel that is left with a replica would not find them.
+            let master = &self.masters[key];
+            let from = master.server.address.clone();
+            let promoted = Some(master.current_address().clone()).filter(|address| *address != from);
+            let to = promoted.or_else(|| self.upstream_address(master));
             self.reset_master(facts, *key);
             self.masters.get_mut(key).expect("master exists").group_id = None;
             self.emit(Level::Warning, "+reset-master", InstanceId::Master(*key), "");
+            if let Some(to) = to {
+                self.emit_switch_master(*key, &to);
+                self.run_reconfig_script(*key, "observer", &from, &to);
+                self.masters.get_mut(key).expect("master exists").server.address = to;
+            }
         }
         if !found.is_empty() {
             self.push_action(Action::Save { sync: true });

@@ -119,10 +119,7 @@ impl Sentinel {
 
     fn read_address(&self, host: &[u8], port: &[u8]) -> Result<Address, String> {
         let port = u16::try_from(number(port)).map_err(|_| "Invalid port number.")?;
-        let host = parse_utf8(host)?;
-        let by_name = self.resolved_hosts.get(&host).copied().filter(|_| self.settings.resolve_hostnames);
-        let ip = host.parse().ok().or(by_name).ok_or("Can't resolve instance hostname.")?;
-        Ok(Address { host, ip, port })
+        Ok(self.cached_address(&parse_utf8(host)?, port).ok_or("Can't resolve instance hostname.")?)
     }
 
     fn read_master_line(&mut self, facts: &Facts, key: Key, name: &[u8], values: &[Vec<u8>]) -> Result<(), String> {
@@ -137,10 +134,12 @@ impl Sentinel {
             (b"known-sentinel", [_, _]) => {}
             (b"known-sentinel", [host, port, id]) => {
                 let (address, id) = (self.read_address(host, port)?, parse_utf8(id)?);
-                if self.masters[&key].find_peer(&id).is_some() {
-                    return Err("Duplicate runid for sentinel.".to_string());
+                match self.masters[&key].peers.values().find(|peer| peer.id == id) {
+                    // An administrator may add the line of a sentinel that a hello has already announced.
+                    Some(known) if known.address.is_same(&address) => {}
+                    Some(_) => return Err("Duplicate runid for sentinel.".to_string()),
+                    None => _ = self.add_peer(facts, key, id, address),
                 }
-                self.add_peer(facts, key, id, address);
             }
             _ => return self.read_master_option(facts, key, name, values),
         }

@@ -364,17 +364,17 @@ impl Sentinel {
     /// Returns the address for a host and port announced by another instance. If the hostname is not cached yet,
     /// requests a DNS lookup for next time and returns `None`.
     pub(super) fn resolve_cached(&mut self, host: &str, port: u16) -> Option<Address> {
-        if let Ok(ip) = host.parse() {
-            return Some(Address { host: host.to_string(), ip, port });
+        let address = self.cached_address(host, port);
+        if address.is_none() && self.settings.resolve_hostnames && !host.is_empty() {
+            self.push_action(Action::Resolve(host.to_string()));
         }
-        if !self.settings.resolve_hostnames || host.is_empty() {
-            return None;
-        }
-        if let Some(ip) = self.resolved_hosts.get(host) {
-            return Some(Address { host: host.to_string(), ip: *ip, port });
-        }
-        self.push_action(Action::Resolve(host.to_string()));
-        None
+        address
+    }
+
+    /// Returns the address for an IP address or a cached hostname.
+    pub(super) fn cached_address(&self, host: &str, port: u16) -> Option<Address> {
+        let by_name = || self.resolved_hosts.get(host).copied().filter(|_| self.settings.resolve_hostnames);
+        Some(Address { host: host.to_string(), ip: host.parse().ok().or_else(by_name)?, port })
     }
 
     /// Returns true if a host and port from a server's INFO are known to stand for `address`.

@@ -125,9 +125,6 @@ impl Sentinel {
         if hello.id == self.id {
             return self.check_duplicate_id(facts, &hello);
         }
-        if !self.settings.discovery && self.masters[&key].find_peer(hello.id).is_none() {
-            return;
-        }
         let Some(peer) = self.learn_peer(facts, key, &hello) else { return };
         self.learn_epoch(key, hello.current_epoch);
         self.learn_config(facts, key, peer, &hello);
@@ -172,6 +169,12 @@ impl Sentinel {
                 let suffix = format!(" ip {} port {} for {}", hello.host, hello.port, hello.id);
                 self.emit(Level::Notice, "+sentinel-address-switch", InstanceId::Master(key), &suffix);
                 self.move_peer(InstanceId::Peer(key, peer), hello.id, &address);
+                self.push_action(Action::Save { sync: true });
+            }
+            // sentinel.conf may also list this sentinel under a former id. It must not count or vote twice.
+            let is_former = |it: &&Peer| it.id != hello.id && !it.has_received_hello && it.address.is_same(&address);
+            if let Some(old) = self.masters[&key].peers.values().find(is_former).map(|it| it.id.clone()) {
+                self.rename_peer(&old, hello.id);
                 self.push_action(Action::Save { sync: true });
             }
             return Some(peer);
@@ -305,5 +308,12 @@ impl Sentinel {
         let limit = self.times.publish_period + self.times.publish_period / 2;
         let is_recent = |peer: &&Peer| peer.has_received_hello && facts.now.since(peer.hello_received_at) <= limit;
         1 + master.peers.values().filter(is_recent).count() >= master.majority()
+    }
+
+    /// Returns true if other sentinels may have replaced the master although no hello has announced that. With
+    /// discovery, their hellos also arrive through the server that they have promoted.
+    pub(super) fn may_miss_failover(&self, facts: &Facts, master: &Master) -> bool {
+        let knows_quorum = master.peers.len() + 1 >= master.config.quorum as usize;
+        !(self.settings.discovery || knows_quorum && self.has_recent_majority(facts, master))
     }
 }

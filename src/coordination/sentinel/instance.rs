@@ -102,6 +102,11 @@ impl Server {
     pub fn address(&self) -> &Address {
         &self.address
     }
+
+    /// Returns the host and port of the server's master, if the server is connected to that master or syncing with it.
+    pub(super) fn upstream(&self) -> Option<&(String, u16)> {
+        self.info.master.as_ref().filter(|_| self.info.is_link_up || self.info.is_syncing)
+    }
 }
 
 /// The settings of one monitored master.
@@ -245,6 +250,9 @@ pub struct Replica {
     pub(super) reconf: Option<Reconf>,
     /// True if the server has reported the replica role since it was added.
     pub(super) has_followed: bool,
+    /// True if this sentinel has seen the server being replaced as the master, or restart from a replica into a master,
+    /// and the server has not been a replica since. Its master role then does not come from a newer failover.
+    pub(super) is_stale_master: bool,
     /// True if the server does not support write leases from sentinels, so as a master it would accept writes without
     /// one.
     pub(super) lacks_leases: bool,

@@ -81,6 +81,7 @@ impl Sentinel {
             server,
             reconf: None,
             has_followed: false,
+            is_stale_master: false,
             lacks_leases: false,
             restarted_as_master: false,
             corrected_at: None,
@@ -149,14 +150,29 @@ impl Sentinel {
         let Some(master) = self.masters.get_mut(&key) else { return };
         let from = std::mem::replace(&mut master.server.address, to);
         let replicas = master.replicas.values().map(|replica| replica.server.address.clone());
-        let others: Vec<_> = replicas.chain([from]).collect();
+        let others: Vec<_> = replicas.chain([from.clone()]).collect();
         self.reset_master(facts, key);
         for address in others {
             if let Some(replica) = self.add_replica(facts, key, address) {
                 self.emit(Level::Notice, "+slave", InstanceId::Replica(key, replica), "");
             }
         }
+        for replica in self.masters.get_mut(&key).expect("master exists").replicas.values_mut() {
+            replica.is_stale_master = replica.server.address.is_same(&from);
+        }
         self.push_action(Action::Save { sync: true });
+    }
+
+    /// Returns the address of the server from which the monitored master replicates, if this sentinel can determine it.
+    pub(super) fn upstream_address(&self, master: &Master) -> Option<Address> {
+        let monitored = &master.server;
+        let (host, port) = monitored.upstream().filter(|_| self.is_up(monitored) && monitored.is_info_current)?;
+        // Prefer a known address, because the reported one may be valid only on the server's machine.
+        let is_source = |it: &&Server| {
+            it.info.role == Some(Role::Master) && it.info.replid == monitored.info.replid && self.is_up(it)
+        };
+        let known = master.replicas.values().map(|replica| &replica.server).find(is_source);
+        known.map(|server| server.address.clone()).or_else(|| self.cached_address(host, *port))
     }
 
     /// Returns the host and port under which the master lists a replica. The sentinel may know the same process under

@@ -56,7 +56,9 @@ impl Sentinel {
         let is_new_epoch = self.epoch_change.1.is_some_and(|at| facts.now.since(at) < self.times.info_period);
         let normal = if is_new_epoch { self.times.info_period.min(1_000) } else { self.times.info_period };
         let Some(master) = self.masters.get(&instance.master()) else { return normal };
-        let normal = if master.has_ack_reports() { normal.min(1_000) } else { normal };
+        // SENTINEL RESET follows the last INFO of a master that has become a replica.
+        let is_demoted = matches!(instance, InstanceId::Master(_)) && master.server.upstream().is_some();
+        let normal = if master.has_ack_reports() || is_demoted { normal.min(1_000) } else { normal };
         let failover = master.failover.as_ref();
         let is_electing = failover.is_some_and(|it| it.state == State::SelectReplica && master.is_ack_group());
         let is_awaited = failover.is_some_and(|failover| failover.state == State::WaitPromotion);

@@ -45,6 +45,7 @@ impl Sentinel {
         }
         let replicas = info.replicas.clone();
         let role = info.role;
+        let has_restarted_as_master = is_restarted && server.role == Role::Replica && role == Some(Role::Master);
         (server.info, server.raw_info, server.info_at) = (info, text.to_vec(), Some(facts.now));
         server.is_info_current = true;
         self.learn_group_id(instance.master());
@@ -56,16 +57,20 @@ impl Sentinel {
             if is_restarted && master.config.reboot_down_after != 0 {
                 master.rebooted_at = Some(facts.now);
             }
+            if let Some((host, port)) = master.server.upstream().cloned() {
+                // SENTINEL RESET needs this address, and cannot wait for a lookup.
+                self.resolve_cached(&host, port);
+            }
             if is_trusted {
                 self.learn_replicas(facts, key, replicas);
             } else if !replicas.is_empty() {
                 // Ask again at once, so that new replicas are known as soon as the lookup has finished.
-                master.server.info_sent_at = None;
+                self.masters.get_mut(&key).expect("master exists").server.info_sent_at = None;
             }
         }
         if let Some(role) = role {
             self.release_lease(instance, role);
-            self.learn_role(facts, instance, role);
+            self.learn_role(facts, instance, role, has_restarted_as_master);
         }
         self.check_master_term(facts, instance.master());
         if self.tilt_since.is_some() {
@@ -94,7 +99,7 @@ impl Sentinel {
         }
     }
 
-    fn learn_role(&mut self, facts: &Facts, instance: InstanceId, role: Role) {
+    fn learn_role(&mut self, facts: &Facts, instance: InstanceId, role: Role, has_restarted_as_master: bool) {
         let Some(server) = self.server_mut(instance) else { return };
         if role != server.role {
             (server.role, server.role_since) = (role, facts.now);
@@ -108,11 +113,11 @@ impl Sentinel {
             let name = if is_expected { "+role-change" } else { "-role-change" };
             self.emit(Level::Verbose, name, instance, &format!(" new reported role is {}", role.name()));
         }
-        if let InstanceId::Replica(key, replica) = instance
-            && role == Role::Replica
-        {
+        if let InstanceId::Replica(key, replica) = instance {
             let master = self.masters.get_mut(&key).expect("master exists");
-            master.replicas.get_mut(&replica).expect("replica exists").has_followed = true;
+            let it = master.replicas.get_mut(&replica).expect("replica exists");
+            it.has_followed |= role == Role::Replica;
+            it.is_stale_master = role == Role::Master && (it.is_stale_master || has_restarted_as_master);
         }
     }
 
@@ -233,6 +238,19 @@ impl Sentinel {
             && server.info_at.is_some_and(is_fresh)
     }
 
+    /// Returns true if another sentinel may have promoted this server, or the server from which it replicates.
+    fn may_belong_to_newer_master(&self, master: &Master, replica: &Replica) -> bool {
+        let may_be_promoted = |it: &Replica| {
+            // sentinel.conf does not name the replaced master, but a single sentinel has run the last failover itself.
+            let is_replaced = master.peers.is_empty() && master.config_epoch > 0 && !it.has_followed;
+            it.server.info.role != Some(Role::Replica) && !it.is_stale_master && !is_replaced
+        };
+        let Some((host, port)) = &replica.server.info.master else { return may_be_promoted(replica) };
+        let is_upstream = |server: &Server| self.matches_address(host, *port, &server.address);
+        !is_upstream(&master.server)
+            && master.replicas.values().find(|it| is_upstream(&it.server)).is_none_or(may_be_promoted)
+    }
+
     fn fix_replica_config(&mut self, facts: &Facts, key: Key, replica: Key, name: &'static str) {
         let (instance, to) = (InstanceId::Replica(key, replica), self.masters[&key].server.address.clone());
         let master = &self.masters[&key];
@@ -245,7 +263,9 @@ impl Sentinel {
             && !self.fails_at(FailPoint::DemotesMasterAlias);
         let has_conflict =
             master.epoch_conflict_since().is_some() && !self.fails_at(FailPoint::ReconfiguresDuringConflict);
-        if !has_conflict && !is_master && self.send_replicaof(instance, Some(&to)) {
+        let may_undo_failover = self.may_miss_failover(facts, master)
+            && self.may_belong_to_newer_master(master, &master.replicas[&replica]);
+        if !has_conflict && !is_master && !may_undo_failover && self.send_replicaof(instance, Some(&to)) {
             let master = self.masters.get_mut(&key).expect("master exists");
             master.replicas.get_mut(&replica).expect("replica exists").corrected_at = Some(facts.now);
             self.emit(Level::Notice, name, instance, "");

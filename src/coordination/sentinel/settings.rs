@@ -24,7 +24,7 @@ pub struct Settings {
     pub resolve_hostnames: bool,
     pub(crate) announce_hostnames: bool,
     pub(crate) deny_scripts_reconfig: bool,
-    /// `discovery`. If false, only the hellos that known sentinels send directly are trusted.
+    /// `discovery`. If false, only the hellos that other sentinels send directly are trusted.
     pub discovery: bool,
 }
 

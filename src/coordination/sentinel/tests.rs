@@ -227,6 +227,16 @@ fn hello_with_unresolved_hostname_is_applied_after_lookup() {
 }
 
 #[test]
+fn sentinel_that_the_file_lists_twice_counts_once() {
+    for id in [PEER, "0000000000000000000000000000000000000001"] {
+        let mut sentinel = read(&format!("{FILE}\nsentinel known-sentinel mymaster 127.0.0.1 27315 {id}")).unwrap();
+        sentinel.on_hello(&facts(5), format!("127.0.0.1,27315,{PEER},1,mymaster,127.0.0.1,27312,1").as_bytes());
+        assert_eq!(sorted(sentinel.config_lines()), sorted(read(FILE).unwrap().config_lines()));
+    }
+    assert!(read(&format!("{FILE}\nsentinel known-sentinel mymaster 127.0.0.1 27316 {PEER}")).is_err());
+}
+
+#[test]
 fn doctor_reports_why_failover_would_fail() {
     let sentinel = read(FILE).unwrap();
     let diagnosis = sentinel.doctor(&facts(0), "mymaster").unwrap();

@@ -80,6 +80,17 @@ impl Sentinel {
         if master.servers(key).any(|(_, server)| server.info.is_loading && self.is_reachable(facts, server)) {
             return "Wait until all servers have loaded their data.".to_owned();
         }
+        // A forced promotion would add a second master to the one from which the monitored server replicates.
+        if let Some((host, port)) = master.server.upstream()
+            && self.is_reachable(facts, &master.server)
+            && !master.is_foreign(&master.server)
+        {
+            let commands = match self.upstream_address(master) {
+                Some(_) => format!("'SENTINEL RESET {name}'"),
+                None => "SENTINEL REMOVE and SENTINEL MONITOR".to_owned(),
+            };
+            return format!("The master is now {host}:{port}. To monitor it, run {commands} on each sentinel.");
+        }
         let (instance, server) = match &self.newest_servers(facts, key)[..] {
             [] if master.is_foreign(&master.server) => return "Start the old members, if they exist.".to_owned(),
             [] if master.servers(key).all(|(_, server)| self.is_reachable(facts, server)) => {

@@ -4,6 +4,7 @@
 pub mod ack_group;
 mod administration;
 mod checks;
+mod discovery;
 mod rule_mutations;
 mod server;
 mod slow_nodes;

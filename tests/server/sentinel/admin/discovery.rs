@@ -1,4 +1,4 @@
-//! `sentinel discovery no`: only the hellos that known sentinels send directly are trusted.
+//! `sentinel discovery no`: only the hellos that other sentinels send directly, after AUTH, are trusted.
 
 use std::process::Command;
 
@@ -33,7 +33,7 @@ fn master_field(client: &mut Client, name: &str) -> String {
 }
 
 #[test]
-fn discovery_no_trusts_only_direct_hellos_of_known_sentinels() {
+fn discovery_no_trusts_only_direct_hellos_after_auth() {
     let (master, known, unknown) = (Server::start(), free_port(), free_port());
     let (sentinel, mut client) = start(master.port, free_port(), &[known]);
     let hello = |port| format!("127.0.0.1,{port},{},7,main,127.0.0.1,{},7", id_of(port), master.port);
@@ -44,31 +44,35 @@ fn discovery_no_trusts_only_direct_hellos_of_known_sentinels() {
     subscriber.call(&["SUBSCRIBE", CHANNEL]);
     (0..2).for_each(|_| assert!(subscriber.reply().list()[2].text().contains(&id_of(sentinel.port))));
     assert!(sentinel.client().call(&["PUBLISH", CHANNEL, &hello(known)]).text().starts_with("NOAUTH"));
-    client.call(&["PUBLISH", CHANNEL, &hello(unknown)]);
     client.call(&["ACL", "SETUSER", "default", "nopass"]);
     assert!(sentinel.client().call(&["PUBLISH", CHANNEL, &hello(known)]).text().contains("needs requirepass"));
     client.call(&["ACL", "SETUSER", "default", ">pw"]);
     assert_eq!(master_field(&mut client, "config-epoch"), "0");
 
-    client.call(&["PUBLISH", CHANNEL, &hello(known)]);
+    client.call(&["PUBLISH", CHANNEL, &hello(unknown)]);
     assert_eq!(master_field(&mut client, "config-epoch"), "7");
     assert_eq!(client.call(&["SENTINEL", "RESET", "main"]), Reply::Int(1));
-    assert_eq!(master_field(&mut client, "num-other-sentinels"), "1");
+    assert_eq!(master_field(&mut client, "num-other-sentinels"), "2");
     assert!(sentinel.dir().read("sentinel.conf").contains("sentinel discovery no\n"));
 
     assert_eq!(client.call(&["SENTINEL", "CONFIG", "SET", "discovery", "yes"]), status("OK"));
     assert_eq!(client.call(&["SENTINEL", "CONFIG", "GET", "discovery"]).list(), ["discovery", "yes"].map(bulk));
-    client.call(&["PUBLISH", CHANNEL, &hello(unknown)]);
-    assert_eq!(master_field(&mut client, "num-other-sentinels"), "2");
+    let discovered = hello(free_port());
+    wait_until("the discovery", || {
+        master.client().call(&["PUBLISH", CHANNEL, &discovered]);
+        master_field(&mut client, "num-other-sentinels") == "3"
+    });
     assert!(!sentinel.dir().read("sentinel.conf").contains("sentinel discovery"));
 }
 
 #[test]
-fn discovery_no_lets_known_sentinels_agree_on_a_failover() {
+fn discovery_no_lets_added_sentinels_join_and_agree_on_a_failover() {
     let mut group = Group::servers(1, "");
     let ports = [free_port(), free_port(), free_port()];
-    let mut sentinels = ports.map(|port| start(group.first, port, &ports));
+    // Each sentinel's file lists only those that were started before it.
+    let mut sentinels = [0, 1, 2].map(|index| start(group.first, ports[index], &ports[..index]));
     for (_, client) in &mut sentinels {
+        wait_until("the added sentinels", || master_field(client, "num-other-sentinels") == "2");
         wait_until("the replica to be known", || master_field(client, "num-slaves") == "1");
     }
     group.kill(group.first);

@@ -134,3 +134,18 @@ fn manual_failover_completes_when_the_master_cannot_log_in_to_the_replica() {
     wait_for_new_master(&group.sentinels[0], group.first);
     wait_for_master_with_data(&group.sentinels[0]);
 }
+
+#[test]
+fn reset_follows_the_host_name_that_a_monitored_replica_reports() {
+    let master = data_server(TempDir::new(), free_port(), "");
+    let replica = data_server(TempDir::new(), free_port(), &format!("--replicaof localhost {}", master.port));
+    let lines = format!("sentinel resolve-hostnames yes\nsentinel monitor main 127.0.0.1 {} 2\n", replica.port);
+    let sentinel = start_sentinel(&binary(), TempDir::new(), &lines, free_port());
+    wait_for_info(replica.port, "master_link_status:up");
+    wait_until("the switch", || {
+        wait_for_diagnosis(&sentinel, "is itself a replica of localhost");
+        sentinel.client().call(&["SENTINEL", "RESET", "main"]);
+        master_port(&sentinel) == master.port
+    });
+    wait_until("the replica", || sentinel.client().call(&["SENTINEL", "REPLICAS", "main"]).list().len() == 1);
+}

@@ -321,6 +321,33 @@ fn handover_is_completed_when_its_sentinel_stops_or_is_reset() {
 }
 
 #[test]
+fn reset_during_a_failover_keeps_the_promoted_replica() {
+    let mut world = group(0, "1000");
+    world.kill(0);
+    failover(&mut world, 0);
+    world.until("the promotion", 2_000, |world| world.advertised_master(0) != Some(0));
+    let promoted = world.advertised_master(0);
+    assert!(world.sentinels[0].core.master(NAME).unwrap().failover().is_some());
+    world.apply(0, |core, facts| core.reset(facts, b"*"));
+    world.until("all agree", 30_000, World::is_converged);
+    assert_eq!(world.advertised_master(0), promoted);
+}
+
+#[test]
+fn reset_moves_a_sentinel_from_a_replica_to_its_master() {
+    let mut world = World::new(3, 3, 0, false);
+    world.ledger.shared.insert(0);
+    (0..3).for_each(|sentinel| world.sentinels[sentinel].core = world.new_sentinel(3 + sentinel, 1));
+    world.run(15_000);
+    for sentinel in 0..3 {
+        world.apply(sentinel, |core, facts| core.reset(facts, b"*"));
+        assert!(world.sentinels[sentinel].has_logged("+switch-master"));
+    }
+    world.run(5_000);
+    assert!(world.is_converged() && world.advertised_master(0) == Some(0));
+}
+
+#[test]
 fn manual_failover_skips_a_frozen_replica() {
     let mut world = group(0, LONG);
     world.servers[1].priority = 1;

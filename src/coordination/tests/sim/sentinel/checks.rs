@@ -21,9 +21,9 @@ pub struct Ledger {
     /// The elected leader of each epoch. `advertised` holds the master that clients were given for each config epoch.
     winners: BTreeMap<u64, usize>,
     advertised: BTreeMap<u64, String>,
-    /// Epochs that may be used by two failovers: the epochs of SENTINEL FAILOVER commands, and those in which a
-    /// sentinel voted before it lost its configuration file.
-    shared: BTreeSet<u64>,
+    /// Epochs that may have two masters: the epochs of SENTINEL FAILOVER commands, those in which a sentinel voted
+    /// before it lost its configuration file, and those in which a test moves the master with SENTINEL RESET.
+    pub shared: BTreeSet<u64>,
     pub failovers: usize,
     /// The server index and term of the master that last accepted a write while holding a write lease. A term is one
     /// period as master. `past` holds the earlier terms.

@@ -219,6 +219,57 @@ fn recreated_replicas_do_not_replace_the_master() {
     }
 }
 
+/// Fails over to server 2 and stops all servers, which will start without files and with server 0 as their master.
+fn erase_group_after_failover(world: &mut World) {
+    world.apply(1, |core, facts| core.failover(facts, NAME)).unwrap();
+    world.until("the master hands over", 1_000, |w| w.nodes().leader() == Some(2));
+    repair(world);
+    world.run(3_000);
+    world.ledger.shared.insert(1);
+    world.nodes_mut().ledger = Default::default();
+    for server in 0..3 {
+        world.restore_original_config(server);
+        world.stop_server(server, Restart::NoFiles);
+    }
+}
+
+fn reset_sentinels(world: &mut World, pause_ms: i64) {
+    for sentinel in 0..SENTINELS {
+        world.apply(sentinel, |core, facts| core.reset(facts, b"*"));
+        world.run(pause_ms);
+    }
+}
+
+#[test]
+fn reset_finds_the_master_of_a_group_that_was_recreated_after_a_failover() {
+    for (mut world, pause_ms) in groups(3).zip([0, 1_000, 30_000].into_iter().cycle()) {
+        erase_group_after_failover(&mut world);
+        (0..3).for_each(|server| world.start_server(server));
+        world.run(10_000);
+        assert!(world.sentinels[0].has_logged("run 'SENTINEL RESET m' on each sentinel"));
+        reset_sentinels(&mut world, pause_ms);
+        world.check_recovery(10_000);
+        assert_eq!(world.nodes().leader(), Some(0));
+        world.run(5_000);
+        world.stop_server(0, Restart::Aof);
+        world.until_writes_resume(OUTAGE_MS);
+    }
+}
+
+#[test]
+fn doctor_advises_no_promotion_of_a_monitored_server_that_has_a_master() {
+    for mut world in groups(1) {
+        erase_group_after_failover(&mut world);
+        reset_sentinels(&mut world, 0);
+        (0..3).for_each(|server| world.start_server(server));
+        world.run(10_000);
+        let advice = world.apply(0, |core, facts| core.doctor_report(facts, NAME)).unwrap();
+        assert!(advice.contains("run 'SENTINEL RESET m' on each") && !advice.contains("NO ONE"), "{advice}");
+        reset_sentinels(&mut world, 1_000);
+        world.check_recovery(10_000);
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn recreated_master_does_not_erase_the_last_copy() {
