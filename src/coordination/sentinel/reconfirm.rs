@@ -89,7 +89,8 @@ impl Sentinel {
                 self.abort_reconfirmation(key, facts.now.plus((RANK_MS / 2 + delay) << attempt.failures.min(8)));
             }
             _ => {
-                let pause = BACKOFF_MS + master.config.down_after;
+                // A split vote ends here too if a sentinel follows another master, so the retries must differ in time.
+                let pause = BACKOFF_MS + master.config.down_after + self.rank(master) * RANK_MS;
                 self.abort_reconfirmation(key, facts.now.plus(pause));
             }
         }

@@ -147,7 +147,7 @@ fn last_sentinel_without_discovery_demotes_the_master_that_it_has_replaced() {
 #[test]
 #[ignore = "slow"]
 fn sentinels_without_discovery_converge_after_faults_and_a_replacement() {
-    for seed in seeds(30) {
+    for seed in seeds(30).chain([731_060]) {
         let mut world = without_discovery(seed);
         world.loss = 500;
         for round in 0..20 {
