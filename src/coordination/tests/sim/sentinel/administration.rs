@@ -329,6 +329,7 @@ fn reset_during_a_failover_keeps_the_promoted_replica() {
     let promoted = world.advertised_master(0);
     assert!(world.sentinels[0].core.master(NAME).unwrap().failover().is_some());
     world.apply(0, |core, facts| core.reset(facts, b"*"));
+    assert_eq!(world.advertised_master(0), promoted);
     world.until("all agree", 30_000, World::is_converged);
     assert_eq!(world.advertised_master(0), promoted);
 }
