@@ -45,6 +45,12 @@ impl DiskTask {
         matches!(self, DiskTask::Finished(_))
     }
 
+    /// Waits for every task, even after an error, and returns the first error.
+    pub fn wait_for_all(tasks: Vec<DiskTask>) -> io::Result<()> {
+        let results: Vec<_> = tasks.into_iter().map(DiskTask::wait).collect();
+        results.into_iter().collect()
+    }
+
     pub fn wait(self) -> io::Result<()> {
         match self {
             DiskTask::Running(task) => {

@@ -207,7 +207,7 @@ impl Server {
             self.save_if_due();
         }
         // This comes last, so that repeated failures do not prevent rewrites and saves.
-        self.retry_aof_dir_sync();
+        self.retry_aof_manifest();
     }
 
     fn save_if_due(&mut self) {

@@ -259,6 +259,19 @@ fn aof_rewrite_loses_nothing_if_one_fsync_of_the_directory_fails() {
 }
 
 #[test]
+fn promoted_replica_loses_no_write_if_an_fsync_of_its_full_sync_has_failed() {
+    let Some(control) = Control::new() else { return };
+    // The slow timer delays the retry of the fsync.
+    let server = control.start(TempDir::new(), &format!("{ON}hz 1\ndynamic-hz no\n"));
+    control.dir.write("fault", &format!("1 0 fsync */appendonlydir"));
+    replace_data(server.port, &new_master());
+    control.assert_fault_occurred();
+    wait_until("the AOF", || server.client().info("aof_rewrite_in_progress") == "0");
+    wait_until("a write", || server.client().call(&["SET", "count", "7"]) == status("OK"));
+    assert_restart_has_count(server, "7");
+}
+
+#[test]
 fn aof_rewrite_leaves_no_partial_result_if_the_rename_of_a_file_succeeds_and_reports_an_error() {
     for pattern in ["*.base.aof", "*.base.aof.sum"] {
         let Some(control) = Control::new() else { return };

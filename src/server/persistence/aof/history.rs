@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
 use redstart_os::sys::bio::{Bio, JobKind};
-use redstart_os::sys::files;
+use redstart_os::sys::disk_task::DiskTask;
+use redstart_os::sys::files::{self, Replacement};
 use redstart_store::aof::Annotation;
 use redstart_store::aof::manifest::{Manifest, manifest_name};
 use redstart_store::aof::timeline::GAP;
@@ -81,10 +82,12 @@ impl NewGeneration {
                 fs::hard_link(checksum_path(&original), checksum_path(&link))?;
             }
         }
-        files::fsync_dir(&self.path)?;
-        files::replace_file(&self.path.join(manifest_name(filename)), &self.manifest.to_text(), 0o644)?;
-        // The history directory may be new too.
-        self.path.ancestors().skip(1).take(2).try_for_each(files::fsync_dir)
+        let manifest =
+            Replacement::with_text(&self.path.join(manifest_name(filename)), &self.manifest.to_text(), 0o644)?;
+        // The links, this directory and the history directory all have new names.
+        let start = |dir: PathBuf| DiskTask::start(move || files::fsync_dir(&dir));
+        let tasks = self.path.ancestors().take(3).map(Path::to_owned).map(start).collect();
+        manifest.commit_after(|| DiskTask::wait_for_all(tasks))
     }
 }
 

@@ -311,7 +311,7 @@ impl Aof {
         copies.sort_by_key(|copy| copy.data.time);
         for copy in copies {
             if copy.is_incomplete(&config.appendfilename) {
-                side_files::remove(bio, &copy.path);
+                copy.remove(bio, log::Level::Warn, "it is incomplete");
             } else {
                 self.presync.remove(bio, log::Level::Info, "there is a newer one");
                 self.presync.copy = Some(copy);

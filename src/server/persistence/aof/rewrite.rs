@@ -434,6 +434,8 @@ impl Server {
             self.persistence.aof.dir = old;
             remove_placeholder_manifest(&self.config, &self.persistence.aof.destination);
         }
+        self.check_aof_dir_synced();
+        self.update_disk_error_flag();
         installed
     }
 

@@ -247,7 +247,7 @@ impl Server {
 
     /// Writes and fsyncs all remaining data at shutdown. Returns an error if either step fails.
     pub(crate) fn finish_aof(&mut self) -> Result<(), String> {
-        self.retry_aof_dir_sync();
+        self.retry_aof_manifest();
         self.wait_for_aof_update();
         self.persistence.aof.end_period(self.clock.now().secs());
         self.flush_aof(true);

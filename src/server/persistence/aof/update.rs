@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use redstart_base::errors::reason;
 use redstart_os::sys::bio::Bio;
+use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::files;
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::lookup::BackgroundTask;
@@ -83,7 +84,7 @@ pub(super) enum UpdatePurpose {
     /// Records that a background save has superseded a disabled AOF. A successful save has stored this many changes.
     RecordSnapshot(Option<u64>),
     /// Writes a manifest again that may not be durable.
-    RetryDirSync,
+    RetryManifest,
 }
 
 #[derive(Debug)]
@@ -106,15 +107,20 @@ impl UpdateJob {
     /// Performs the update on the calling thread.
     pub fn run(&self) -> UpdateResult {
         let mut result = UpdateResult { outcome: UpdateOutcome::Durable, ..UpdateResult::default() };
-        result.warnings.extend(self.sync_first.iter().filter_map(|path| sync_path(path).err()));
+        // These fsyncs run in parallel, because a replica waits for this update at the end of a full sync.
+        let start = |path: PathBuf| DiskTask::start(move || sync_path(&path).map_err(io::Error::other));
+        let tasks: Vec<DiskTask> = self.sync_first.iter().cloned().map(start).collect();
         result.generation = self.generation.as_ref().map(|new| (new.path.clone(), new.link(&self.dir, &self.filename)));
+        result.warnings.extend(tasks.into_iter().filter_map(|task| Some(task.wait().err()?.to_string())));
         for op in &self.ops {
             if let Err(OpError { error, is_result_unknown }) = self.perform(op, &mut result) {
                 result.outcome = op.outcome_of_failure();
                 let message = format!("{}: {}", self.describe(op), reason(&error));
                 if is_result_unknown && matches!(op, FileOp::WriteManifest(_)) {
                     result.outcome = UpdateOutcome::NotSynced;
-                    result.warnings.push(format!("{message}. It can't be read back, so the old and new files stay."));
+                    result
+                        .warnings
+                        .push(format!("{message}. The manifest can't be read back, so the old and new files stay."));
                 }
                 match result.outcome {
                     UpdateOutcome::Durable => result.warnings.push(message),
@@ -200,7 +206,8 @@ fn write_manifest(dir: &Path, filename: &str, text: &[u8]) -> Result<(), OpError
     fsync::all(&file)?;
     drop(file);
     let Err(error) = fs::rename(&temp, &path) else { return Ok(()) };
-    // On NFS, a rename can succeed and report an error. Without its source, it cannot succeed after the check.
+    // On NFS, a rename can succeed and report an error. Remove the temporary file first, so that a delayed
+    // rename cannot take effect after the manifest is read back.
     let _ = fs::remove_file(&temp);
     match fs::read(&path) {
         Ok(found) if found == text => Ok(()),
@@ -353,7 +360,7 @@ impl Server {
                 self.persistence.aof.on_snapshot_recorded(&self.bio, &self.config, result);
                 self.report_bgsave(saved_changes);
             }
-            UpdatePurpose::RetryDirSync => {
+            UpdatePurpose::RetryManifest => {
                 if self.persistence.aof.apply_update(&self.bio, &self.config, result).is_ok() {
                     self.on_aof_io_success();
                 }
@@ -364,12 +371,12 @@ impl Server {
     }
 
     /// Starts to write the manifest again if the last update has not made it durable.
-    pub(in crate::persistence) fn retry_aof_dir_sync(&mut self) {
+    pub(in crate::persistence) fn retry_aof_manifest(&mut self) {
         let aof = &mut self.persistence.aof;
         if aof.is_on() && aof.journal.needs_dir_sync() && !aof.is_updating() {
             let ops = aof.journal.prepare_manifest(aof.journal.manifest().clone());
             let job = aof.new_job(&self.config, ops);
-            self.start_aof_update(&job, UpdatePurpose::RetryDirSync, self.clock.now().secs());
+            self.start_aof_update(&job, UpdatePurpose::RetryManifest, self.clock.now().secs());
         }
     }
 
