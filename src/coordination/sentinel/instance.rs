@@ -253,6 +253,8 @@ pub struct Replica {
     /// True if this sentinel has seen the server being replaced as the master, or restart from a replica into a master,
     /// and the server has not been a replica since. Its master role then does not come from a newer failover.
     pub(super) is_stale_master: bool,
+    /// True once the log has said that this server is not reconfigured, because a failover may have been missed.
+    pub(super) is_left_unchanged: bool,
     /// True if the server does not support write leases from sentinels, so as a master it would accept writes without
     /// one.
     pub(super) lacks_leases: bool,

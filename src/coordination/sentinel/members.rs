@@ -82,6 +82,7 @@ impl Sentinel {
             reconf: None,
             has_followed: false,
             is_stale_master: false,
+            is_left_unchanged: false,
             lacks_leases: false,
             restarted_as_master: false,
             corrected_at: None,

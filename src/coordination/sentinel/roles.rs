@@ -265,6 +265,17 @@ impl Sentinel {
             master.epoch_conflict_since().is_some() && !self.fails_at(FailPoint::ReconfiguresDuringConflict);
         let may_undo_failover = self.may_miss_failover(facts, master)
             && self.may_belong_to_newer_master(master, &master.replicas[&replica]);
+        let it =
+            self.masters.get_mut(&key).and_then(|master| master.replicas.get_mut(&replica)).expect("replica exists");
+        if !std::mem::replace(&mut it.is_left_unchanged, may_undo_failover) && may_undo_failover {
+            let address = it.server.address.clone();
+            let text = format!(
+                "Not reconfiguring {}, because other sentinels may have failed over without this one. Start the missing \
+                 sentinels, and check that they can reach this sentinel.",
+                self.display_address(&address)
+            );
+            self.log(Level::Warning, text);
+        }
         if !has_conflict && !is_master && !may_undo_failover && self.send_replicaof(instance, Some(&to)) {
             let master = self.masters.get_mut(&key).expect("master exists");
             master.replicas.get_mut(&replica).expect("replica exists").corrected_at = Some(facts.now);

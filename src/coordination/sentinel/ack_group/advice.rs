@@ -87,7 +87,7 @@ impl Sentinel {
         {
             let commands = match self.upstream_address(master) {
                 Some(_) => format!("'SENTINEL RESET {name}'"),
-                None => "SENTINEL REMOVE and SENTINEL MONITOR".to_owned(),
+                None => format!("'SENTINEL CONFIG SET resolve-hostnames yes' and then 'SENTINEL RESET {name}'"),
             };
             return format!("The master is now {host}:{port}. To monitor it, run {commands} on each sentinel.");
         }
@@ -147,7 +147,11 @@ impl Sentinel {
         let is_refused = has_master && master.refuses(server) && !master.is_foreign(server);
         let advice = match instance {
             InstanceId::Master(_) if master.is_foreign(server) => {
-                format!("If you have restored or recreated this master, and the old members are gone, run {reset}")
+                let switch = |(host, port): &(String, u16)| format!(". That makes {host}:{port} the monitored master");
+                let effect = server.upstream().map(switch).unwrap_or_default();
+                format!(
+                    "If you have restored or recreated this master, and the old members are gone, run {reset}{effect}"
+                )
             }
             _ if !master.has_foreign_data(server) && !is_refused => return None,
             _ if !has_master => "It takes no part in the failover".to_owned(),

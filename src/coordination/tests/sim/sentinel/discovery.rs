@@ -49,6 +49,7 @@ fn assert_failover_is_kept(mut world: World) {
     world.start(0);
     world.run(SETTLE_MS);
     assert_eq!([world.servers[new].master, world.servers[3 - new].master], [None, Some(new)], "it was undone");
+    assert!(world.sentinels[0].has_logged("Not reconfiguring"));
     world.cuts.clear();
     [4, 5].into_iter().for_each(|machine| world.start(machine));
     world.until("all agree", 20_000, World::is_converged);
