@@ -384,6 +384,7 @@ impl Cluster {
                 let (is_sharded, channel, message) = (*is_sharded, channel.clone(), message.clone());
                 self.push_action(Action::Deliver { is_sharded, channel, message });
             }
+            Body::VoteRequest if message.current_epoch == 0 => self.on_successor_awaits_disk(facts, sender),
             Body::VoteRequest if self.has_voter_config() => self.on_config_vote_request(facts, sender, message),
             Body::Vote if self.has_voter_config() => self.on_config_vote(facts, sender, message),
             Body::VoteRequest => self.on_vote_request(facts, sender, message),

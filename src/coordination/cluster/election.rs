@@ -80,7 +80,7 @@ impl Cluster {
             }
             return;
         }
-        if !is_manual && (self.would_lose_group_election() || !self.reserve_epochs(facts)) {
+        if !is_manual && self.would_lose_group_election() || !self.reserve_epochs(facts) {
             return;
         }
         match self.election.starts_at {

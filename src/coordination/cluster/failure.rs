@@ -45,6 +45,8 @@ pub enum DownReason {
     Starting,
     /// This master has restarted, and a replica may have newer data.
     MayHaveOldData,
+    /// This node has been promoted, but the fsync of its new role has timed out.
+    PromotionNotDurable,
     /// Some slots are unassigned. Holds their number.
     Uncovered(usize),
     /// The owners of some slots have failed. Holds the number of those slots.
@@ -66,6 +68,9 @@ impl std::fmt::Display for DownReason {
             }
             DownReason::MayHaveOldData => {
                 f.write_str("this master has restarted and waits for its replicas because they may have newer data")
+            }
+            DownReason::PromotionNotDurable => {
+                f.write_str("the disk has not completed the fsync of this node's promotion")
             }
             DownReason::Uncovered(1) => f.write_str("1 slot is unassigned"),
             DownReason::Uncovered(slots) => write!(f, "{slots} slots are unassigned"),
@@ -323,6 +328,9 @@ impl Cluster {
     fn down_reason(&self, facts: &Facts) -> DownReason {
         if self.may_have_old_data() {
             return DownReason::MayHaveOldData;
+        }
+        if self.is_storing_promotion() && self.storage.has_timed_out() {
+            return DownReason::PromotionNotDurable;
         }
         // While this node waits for a new voter configuration, it keeps serving until its write lease ends. That is
         // safe, because the new voters wait at least that long before they elect a replacement.

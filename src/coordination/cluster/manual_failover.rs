@@ -190,14 +190,20 @@ impl Cluster {
     }
 
     /// Starts or prolongs the forced failover that this replica's master has requested, and logs `reason`.
-    ///
-    /// The election waits for no fsync of its epoch. That master has older data, and would soon serve it instead.
     pub(super) fn take_over_on_request(&mut self, facts: &Facts, reason: &str) {
         if !self.manual_failover.can_start_election() {
             self.log(Level::Warning, reason);
             self.end_election();
         }
         self.manual_failover = ManualFailover::Ready { ends: facts.now.plus(REQUEST_MS), master_has_exited: false };
+        if let Some(master) = self.nodes.me().master.filter(|_| !self.is_bus_suspended(facts))
+            && !self.reserve_epochs(facts)
+        {
+            // A request for epoch 0 asks the master to keep waiting. Older releases refuse it, but wait too.
+            let mut request = self.message(facts, Body::VoteRequest);
+            (request.current_epoch, request.is_forced) = (0, true);
+            self.push_action(Action::Send(To::Peers(vec![master]), request));
+        }
         self.run_election(facts);
     }
 

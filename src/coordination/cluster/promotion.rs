@@ -32,7 +32,9 @@ impl Cluster {
 
     /// Returns true while this node must not accept writes, because a power failure could undo its promotion.
     pub(super) fn is_storing_promotion(&self) -> bool {
-        !self.storage.is_durable(self.promotion) && !self.rule_disabled(Rule::PromotionOnDiskFirst)
+        self.nodes.me().is_master()
+            && !self.storage.is_durable(self.promotion)
+            && !self.rule_disabled(Rule::PromotionOnDiskFirst)
     }
 
     /// Makes this replica a master with its old master's slots. The caller makes that durable.

@@ -39,6 +39,8 @@ pub struct RestartCheck {
     /// False until the first tick. The rest of the startup, with its fsyncs, must not shorten the wait.
     has_begun: bool,
     successor: Option<Peer>,
+    /// When this master chose `successor`.
+    asked_at: Millis,
     /// The current epoch halfway through the usual wait for the election.
     epoch: u64,
 }
@@ -56,7 +58,8 @@ impl Cluster {
     }
 
     pub(super) fn begin_restart_check(&mut self, now: Millis, offset: u64) {
-        self.restart_check = Some(RestartCheck { offset, since: now, has_begun: false, successor: None, epoch: 0 });
+        self.restart_check =
+            Some(RestartCheck { offset, since: now, has_begun: false, successor: None, asked_at: now, epoch: 0 });
     }
 
     /// Returns true if the replica chosen to take over runs Redstart 0.1.0 (protocol revision 1). Such a replica takes
@@ -101,6 +104,7 @@ impl Cluster {
             );
             self.log(Level::Warning, text);
             (restart.since, restart.successor) = (facts.now, Some(peer));
+            restart.asked_at = facts.now;
         }
         // An election that fails keeps taking new epochs, whereas one that waits for a disk does not.
         if facts.now.since(restart.since) < ELECTION_MS / 2 {
@@ -122,6 +126,17 @@ impl Cluster {
         self.restart_check = Some(restart);
         if let Some(successor) = restart.successor.filter(|_| facts.now.since(restart.since) < limit - REQUEST_MS) {
             self.send(facts, To::Peers(vec![successor]), Body::ManualFailover);
+        }
+    }
+
+    /// Restarts the wait for the election, because `sender` is still making its epoch durable.
+    pub(super) fn on_successor_awaits_disk(&mut self, facts: &Facts, sender: Peer) {
+        let limit = self.sync_limit_ms();
+        if let Some(restart) = &mut self.restart_check
+            && restart.successor == Some(sender)
+            && facts.now.since(restart.asked_at) < limit
+        {
+            restart.since = facts.now;
         }
     }
 

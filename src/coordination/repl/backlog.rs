@@ -38,8 +38,8 @@ fn is_control_command(bytes: &[u8]) -> bool {
     }
 }
 
-/// Returns PING commands with a total of `length` bytes, if there are such. Empty lines would not do, because a replica
-/// counts them only if it reads them together with the next command.
+/// Returns PING commands with a total of `length` bytes, or `None` if no combination has that length. Empty lines would
+/// not do, because a replica counts them only if it reads them together with the next command.
 fn pings(length: usize) -> Option<Vec<u8>> {
     if length.is_multiple_of(PING.len()) {
         return Some(PING.repeat(length / PING.len()));

@@ -19,6 +19,9 @@ use super::file::MODE;
 /// The variable at the end of a backup's `vars` line that orders the backups. Every release ignores it.
 const NUMBER_VARIABLE: &str = " backupNumber ";
 
+/// The number of the only backup of an older release. A start replaces that backup, so it is newer than any other.
+const UNNUMBERED: u64 = u64::MAX;
+
 pub(super) struct Backups {
     older: PathBuf,
     newer: PathBuf,
@@ -31,8 +34,7 @@ fn read(path: &Path) -> Option<(u64, String)> {
     let text = std::fs::read_to_string(path).ok().filter(|text| text.ends_with('\n') && !text.contains('\0'))?;
     match text.rsplit_once(NUMBER_VARIABLE) {
         Some((rest, number)) => Some((number.trim_end().parse().ok()?, format!("{rest}\n"))),
-        // Older releases do not number their only backup.
-        None => text.contains("\nvars ").then_some((0, text)),
+        None => text.contains("\nvars ").then_some((UNNUMBERED, text)),
     }
 }
 
@@ -57,7 +59,12 @@ impl Backups {
         self.older.exists() || self.newer.exists()
     }
 
-    pub fn remove(&self) {
+    pub fn are_numbered(&self) -> bool {
+        self.number != UNNUMBERED
+    }
+
+    pub fn remove(&mut self) {
+        self.number = 0;
         for path in [&self.older, &self.newer] {
             // The file usually does not exist. Any other error also fails the next write, which reports it.
             let _ = std::fs::remove_file(path);
@@ -69,13 +76,13 @@ impl Backups {
         // An overwritten file could mix two versions after a power failure, whereas a new one is visibly incomplete.
         let _ = std::fs::remove_file(&self.older);
         let mut file = files::create_new(&self.older, MODE)?;
-        file.write_all(format!("{}{NUMBER_VARIABLE}{}\n", text.trim_end(), self.number + 1).as_bytes())?;
+        file.write_all(format!("{}{NUMBER_VARIABLE}{}\n", text.trim_end(), self.number.wrapping_add(1)).as_bytes())?;
         Ok(file)
     }
 
     pub fn on_durable(&mut self) {
         std::mem::swap(&mut self.older, &mut self.newer);
-        self.number += 1;
+        self.number = self.number.wrapping_add(1);
     }
 }
 
@@ -89,8 +96,8 @@ mod tests {
         std::fs::create_dir_all(&dir).unwrap();
         let path = dir.join("nodes.conf");
         let version = |epoch: u64| format!("node\nvars currentEpoch {epoch}\n");
-        std::fs::write(with_suffix(&path, ".before"), version(0)).unwrap();
-        for epoch in 1..12 {
+        Backups::find(&path).0.write(&version(1)).unwrap();
+        for epoch in 2..12 {
             let (mut backups, text) = Backups::find(&path);
             assert_eq!(text, Some(version(epoch - 1)));
             backups.write(&version(epoch)).unwrap();
@@ -107,6 +114,8 @@ mod tests {
             backups.on_durable();
             assert_eq!(read(backups.newer_path()), Some((epoch, version(epoch))));
         }
+        std::fs::write(with_suffix(&path, ".before"), version(0)).unwrap();
+        assert_eq!(Backups::find(&path).1, Some(version(0)), "an older release has run last");
         std::fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -75,8 +75,9 @@ fn load_or_recover(
     let (is_zeroed, is_terminated) = (text.contains(&0), text.ends_with(b"\n"));
     let error = match Cluster::load(text, settings.clone(), seed, now) {
         Ok(mut core) if !is_zeroed || backup.is_none() => {
-            if !is_terminated && backup.is_some() {
-                // The file may have been truncated within the epoch of this node's last vote.
+            // The variable shardId follows the epochs. An edit that only drops the final newline keeps it.
+            if !is_terminated && backup.is_some() && !String::from_utf8_lossy(text).contains(" shardId") {
+                log::warn!("The last line of {shown} is incomplete. This node does not vote for a while.");
                 core.suspend_voting(now);
             }
             return Ok((core, true));
@@ -106,11 +107,6 @@ fn begin_fsyncs(path: &Path, files: impl IntoIterator<Item = io::Result<File>>) 
     let dir = files::parent_dir(path).to_owned();
     let tasks = files.into_iter().map(|file| DiskTask::start(move || fsync::all(&file?)));
     tasks.chain([DiskTask::start(move || files::fsync_dir(&dir))]).collect()
-}
-
-fn wait_for_all(tasks: Vec<DiskTask>) -> io::Result<()> {
-    let results: Vec<_> = tasks.into_iter().map(DiskTask::wait).collect();
-    results.into_iter().collect()
 }
 
 /// Returns the path of the file that records the voting nodes. Storing that state in nodes.conf would make nodes.conf
@@ -193,7 +189,7 @@ impl ConfigFile {
         };
         let text = std::fs::read(&path).map_err(|error| format!("Can't read {shown}: {}", reason(&error)))?;
         // Start as a new node if nodes.conf was removed. If it is empty but has a backup, it was truncated instead.
-        let (backups, backup) = Backups::find(&path);
+        let (mut backups, backup) = Backups::find(&path);
         let is_new = text.is_empty() && !(was_there && backups.exist());
         let (mut core, is_good) = if is_new {
             backups.remove();
@@ -211,7 +207,8 @@ impl ConfigFile {
             (core, is_good)
         };
         let votes = load_voter_file(&path, &mut core);
-        let has_current_backup = is_good && backup.is_some_and(|backup| backup.as_bytes() == text);
+        let has_current_backup =
+            is_good && backups.are_numbered() && backup.is_some_and(|backup| backup.as_bytes() == text);
         let contents = Some(text);
         let added_slots = SlotSet::default();
         let mut file = ConfigFile { path, lock, backups, votes, unsynced: None, sync: None, contents, added_slots };
@@ -230,17 +227,17 @@ impl ConfigFile {
         is_good: bool,
         has_current_backup: bool,
     ) -> io::Result<()> {
-        if is_good {
-            // The older backup may be the only durable file, so it cannot be replaced yet.
-            let newer = File::open(self.backups.newer_path()).ok().map(Ok);
-            wait_for_all(begin_fsyncs(&self.path, newer.into_iter().chain([File::open(&self.path)])))?;
-            if has_current_backup && self.votes.is_some() {
-                return Ok(());
-            }
-            self.unsynced = Some(Version { file: File::open(&self.path)?, text: core.config_text(facts) });
-        } else {
-            self.write(core, facts)?;
+        if !is_good {
+            self.replace(core, facts, true)?;
         }
+        // A backup may be the only durable version, so none can be removed yet.
+        let newer = File::open(self.backups.newer_path()).ok().map(Ok);
+        DiskTask::wait_for_all(begin_fsyncs(&self.path, newer.into_iter().chain([File::open(&self.path)])))?;
+        if has_current_backup && self.votes.is_some() {
+            return Ok(());
+        }
+        self.backups.remove();
+        self.unsynced = Some(Version { file: File::open(&self.path)?, text: core.config_text(facts) });
         // A new voter stores its incarnation number now, or it would be another voter after its next start.
         self.begin_sync(Some(self.votes.clone().unwrap_or_else(|| core.voters_text())));
         self.finish_sync()
@@ -271,8 +268,9 @@ impl ConfigFile {
         self.votes = Some(votes.clone());
         let path = voters_path(&self.path);
         // A voter state file that is ahead of nodes.conf would look like a restore from a backup.
-        let replace =
-            move || Replacement::with_text(&path, votes.as_bytes(), MODE)?.commit_after(|| wait_for_all(tasks));
+        let replace = move || {
+            Replacement::with_text(&path, votes.as_bytes(), MODE)?.commit_after(|| DiskTask::wait_for_all(tasks))
+        };
         self.sync = Some(RunningSync { tasks: vec![DiskTask::start(replace)], replaces_votes: true });
     }
 
@@ -288,7 +286,7 @@ impl ConfigFile {
     /// Waits for the running sync, if there is one.
     pub fn finish_sync(&mut self) -> io::Result<()> {
         let Some(sync) = self.sync.take() else { return Ok(()) };
-        let result = wait_for_all(sync.tasks);
+        let result = DiskTask::wait_for_all(sync.tasks);
         match result {
             Ok(()) => self.backups.on_durable(),
             Err(_) if sync.replaces_votes => self.votes = None,
@@ -308,8 +306,13 @@ impl ConfigFile {
 
     /// Atomically replaces nodes.conf, without an fsync.
     pub fn write(&mut self, core: &Cluster, facts: &Facts) -> io::Result<()> {
+        self.replace(core, facts, false)
+    }
+
+    /// `fsyncs_first` is for the start, when there may be no backup.
+    fn replace(&mut self, core: &Cluster, facts: &Facts, fsyncs_first: bool) -> io::Result<()> {
         let temp_path = with_suffix(&self.path, &format!(".tmp-{}", std::process::id()));
-        let written = self.write_and_rename(&temp_path, core, facts);
+        let written = self.write_and_rename(&temp_path, core, facts, fsyncs_first);
         if written.is_err() {
             // Remove the incomplete temporary file.
             let _ = std::fs::remove_file(&temp_path);
@@ -377,7 +380,13 @@ impl ConfigFile {
         Ok(Version { file, text })
     }
 
-    fn write_and_rename(&mut self, temp_path: &Path, core: &Cluster, facts: &Facts) -> io::Result<()> {
+    fn write_and_rename(
+        &mut self,
+        temp_path: &Path,
+        core: &Cluster,
+        facts: &Facts,
+        fsyncs_first: bool,
+    ) -> io::Result<()> {
         let mut version = self.write_temp(temp_path, core, facts)?;
         // Checking after the write also finds an edit that was made during it.
         if self.read_manual_edit(core) {
@@ -390,6 +399,9 @@ impl ConfigFile {
                     self.path.display()
                 );
             }
+        }
+        if fsyncs_first {
+            fsync::all(&version.file)?;
         }
         // Lock before renaming, so that the file is never unlocked under its final name.
         let lock = FlockGuard::acquire(temp_path, LockMode::Exclusive).ok();

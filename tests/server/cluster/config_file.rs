@@ -58,6 +58,11 @@ fn an_edit_while_the_node_is_stopped_is_applied_or_kept() {
     assert!(server.dir().read("nodes.conf").contains("0-10000"));
     assert!(!server.dir().join("nodes.conf.edited").exists());
 
+    let server = restart(server, |text| text.trim_end().to_owned());
+    assert!(!server.log().contains("does not vote"), "{}", server.log());
+    let server = restart(server, |text| text.split(" shardId").next().unwrap().to_owned());
+    assert!(server.log().contains("does not vote"), "{}", server.log());
+
     // Without a final newline, a nodes.conf with a typo looks truncated, so the node falls back to the file's previous
     // version.
     let server = restart(server, |text| text.replace("myself,master", "myself,mister").trim_end().to_owned());

@@ -1,10 +1,11 @@
 //! Nodes whose fsyncs hang or fail. The simulator covers the timing.
 
 use std::fs;
+use std::process::{Command, Stdio};
 
 use crate::fixtures::disk::server_with_controlled_fsync;
 use crate::fixtures::nodes::{Cluster, Node, copy_of};
-use crate::harness::{Reply, TempDir, status, wait_until};
+use crate::harness::{Reply, TEST_TIMEOUT, TempDir, cluster_ports, poll_until, status, wait_until};
 
 /// Returns the masters, followed by one replica for each.
 fn cluster_of(tools: &TempDir, masters: usize) -> Option<Cluster> {
@@ -138,6 +139,22 @@ fn node_keeps_its_identity_and_slots_if_all_files_since_the_last_fsync_are_damag
 
 fn own_slots(node: &Node) -> String {
     node.myself_line().split_once("connected").unwrap().1.to_owned()
+}
+
+#[test]
+fn first_start_that_is_interrupted_during_an_fsync_leaves_no_damaged_file() {
+    let (tools, dir) = (TempDir::new(), TempDir::new());
+    let Some(program) = server_with_controlled_fsync(&tools) else { return };
+    dir.write("hang", "");
+    let mut command = Command::new(program);
+    command.args(["--cluster-enabled", "yes", "--port", &cluster_ports(1).to_string()]);
+    let mut child = command.current_dir(dir.path()).stdout(Stdio::null()).spawn().unwrap();
+    let temp = format!("nodes.conf.tmp-{}", child.id());
+    let is_waiting = poll_until(TEST_TIMEOUT, || dir.read(&temp).contains("myself"));
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(is_waiting && dir.read("nodes.conf").is_empty());
+    assert!(!dir.join("nodes.conf.before").exists() && !dir.join("nodes.conf.before2").exists());
 }
 
 #[test]

@@ -94,7 +94,7 @@ impl Cluster {
             return;
         }
         // The delay by rank begins after this fsync, or a slow disk would cancel the head start of the best replica.
-        if !is_manual && !self.reserve_epochs(facts) {
+        if !self.reserve_epochs(facts) {
             return;
         }
         let starts_at = match self.voters.candidate.starts_at {

@@ -262,6 +262,18 @@ fn master_that_restarts_empty_is_replaced_before_it_serves() {
 }
 
 #[test]
+fn restarted_master_keeps_its_shard_if_the_disk_of_its_replica_hangs() {
+    for shape in BOTH_RULES {
+        let (mut world, replica) = (cluster(shape, 1), shape.0);
+        hang_disk(&mut world, replica);
+        world.nodes[0].offset = 0;
+        world.restart(0);
+        world.until("the shard accepts writes", 3 * NODE_TIMEOUT, |w| w.writes(0) || is_master(w, replica));
+        assert!(!is_master(&world, replica));
+    }
+}
+
+#[test]
 fn tie_breaker_whose_disk_hangs_is_replaced() {
     let mut world = cluster((2, 4), 1);
     let hung = tie_breaker(&world);

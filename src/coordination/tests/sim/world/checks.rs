@@ -35,11 +35,6 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Returns true if the node has sent a forced vote request in this epoch.
-    pub(super) fn was_forced(&self, number: usize, epoch: u64) -> bool {
-        self.requests.get(&(number, epoch)) == Some(&true)
-    }
-
     pub fn forget_elections(&mut self) {
         (self.votes, self.won, self.requests) = Default::default();
     }

@@ -155,15 +155,11 @@ impl World {
         };
         let epoch = message.current_epoch;
         let is_promoted = message.config_epoch == self.nodes[from].syncs.promoted_in;
-        // A replica that its restarted master has asked to take over does not wait for its disk.
-        let is_handover = self.ledger.was_forced(from, epoch);
         let what = match (&message.body, to) {
             _ if message.master.is_none() && message.config_epoch > durable.config_epoch && !is_promoted => {
                 "claims an epoch"
             }
-            (Body::VoteRequest, _) if epoch > durable.current_epoch && !message.is_forced && !is_handover => {
-                "requests an epoch"
-            }
+            (Body::VoteRequest, _) if epoch > durable.current_epoch => "requests an epoch",
             (Body::Vote, _) if epoch > durable.last_vote_epoch => "gives a vote",
             (Body::Voters(ReconfigMsg::Promise(_)), _) if epoch > durable.last_vote_epoch => "makes a promise",
             (Body::Voters(ReconfigMsg::Accepted(version)), _) if *version > durable.config.version => {
