@@ -107,7 +107,8 @@ fn node_keeps_its_identity_and_slots_if_all_files_since_the_last_fsync_are_damag
     let node = &mut Node::new(program);
     node.start();
     node.call_ok(&["CLUSTER", "ADDSLOTSRANGE", "0", "100"]);
-    let damages: [fn(&[u8]) -> Vec<u8>; 4] = [
+    type Damage = fn(&[u8]) -> Vec<u8>;
+    let damages: [Damage; 4] = [
         |_| Vec::new(),
         |bytes| bytes[..bytes.len() / 2].to_vec(),
         |bytes| vec![0; bytes.len()],

@@ -263,7 +263,7 @@ fn promoted_replica_loses_no_write_if_an_fsync_of_its_full_sync_has_failed() {
     let Some(control) = Control::new() else { return };
     // The slow timer delays the retry of the fsync.
     let server = control.start(TempDir::new(), &format!("{ON}hz 1\ndynamic-hz no\n"));
-    control.dir.write("fault", &format!("1 0 fsync */appendonlydir"));
+    control.dir.write("fault", "1 0 fsync */appendonlydir");
     replace_data(server.port, &new_master());
     control.assert_fault_occurred();
     wait_until("the AOF", || server.client().info("aof_rewrite_in_progress") == "0");
