@@ -222,7 +222,8 @@ fn presync_copy_survives_a_restart_and_is_not_displaced_by_a_much_smaller_one() 
         assert_eq!(copies(&server), first);
         fill(server.client(), KEYS - 10);
         replace_data(server.port, &master);
-        assert!(copies(&server).len() == 1 && copies(&server) != first, "{:?}", copies(&server));
+        wait_until("the durable copy replaces the first", || copies(&server).len() == 1);
+        assert_ne!(copies(&server), first);
         send(server.client(), "CONFIG SET presync-copy-seconds 0");
         assert!(copies(&server).is_empty());
     }

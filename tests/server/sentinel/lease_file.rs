@@ -1,6 +1,7 @@
 //! The lease file keeps its durable version until the next one is durable.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 use crate::fixtures::disk::server_with_controlled_fsync;
@@ -12,7 +13,8 @@ fn lease_file_is_replaced_only_after_the_fsync_of_its_next_version() {
     let Some(program) = server_with_controlled_fsync(&tools) else { return };
     let (dir, port) = (TempDir::new(), free_port());
     let name = format!("sentinel-lease-{port}");
-    dir.write(&name, "the durable version\n");
+    let durable = format!("inode {}\nthe durable version\n", fs::metadata(dir.write(&name, "")).unwrap().ino());
+    dir.write(&name, &durable);
     dir.write("hang", "");
     let started = Server::on_port(dir, Command::new(program).args(["--save", ""]), port);
     let server = started.unwrap_or_else(|(_, exited)| panic!("{}", exited.output));
@@ -20,7 +22,7 @@ fn lease_file_is_replaced_only_after_the_fsync_of_its_next_version() {
 
     server.client().call(&["FAILOVER", "LEASE", "s1", "60000", "0", "3", "-", "127.0.0.1:2"]);
     assert!(dir.read(&format!("{name}.tmp")).contains("After a restart"));
-    assert_eq!(dir.read(&name), "the durable version\n");
+    assert_eq!(dir.read(&name), durable);
     fs::remove_file(dir.join("hang")).unwrap();
     wait_until("the next version is durable", || dir.read(&name).contains("After a restart"));
 }
