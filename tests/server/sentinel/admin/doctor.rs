@@ -30,6 +30,10 @@ fn doctor_reports_a_replica_that_has_never_synced() {
     let lines = format!("{}sentinel known-replica main 127.0.0.1 {}\n", monitor(master.port), replica.port);
     let sentinel = start_sentinel(&binary(), TempDir::new(), &lines, free_port());
     wait_for_diagnosis(&sentinel, "but it is not connected to the master.");
+    // The sentinel can compare the replication IDs only if it has the master's INFO.
+    let run_id = master.client().info("run_id");
+    let fields = || sentinel.client().call(&["SENTINEL", "MASTER", "main"]);
+    wait_until("the master's INFO", || fields().list().iter().any(|field| field.text() == run_id));
     drop(master);
     wait_for_diagnosis(&sentinel, "but it has not synced with the master.");
 }
