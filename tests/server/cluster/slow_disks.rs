@@ -177,7 +177,9 @@ fn replica_acknowledges_nothing_until_its_group_file_is_durable() {
     let (master, replica, key) = (&cluster[0], &cluster[2], cluster.tag_of(0));
     replica.call_ok(&["CONFIG", "SET", "min-replicas-to-ack", "1"]);
     replica.dir().write("hang", "");
-    master.call_ok(&["CONFIG", "SET", "min-replicas-to-ack", "1"]);
+    // If the replica has already reconnected, this reply waits for its acknowledgement too.
+    let mut admin = master.client();
+    admin.send(&["CONFIG", "SET", "min-replicas-to-ack", "1"]);
     wait_for_log(master, "Accepting writes (min-replicas-to-ack)");
     let mut writer = master.client();
     writer.send(&["SET", &key, "1"]);
@@ -187,5 +189,5 @@ fn replica_acknowledges_nothing_until_its_group_file_is_durable() {
     let acknowledged: u64 = link.split(',').find_map(|it| it.strip_prefix("offset=")).unwrap().parse().unwrap();
     assert!(acknowledged < received, "{link}");
     repair(replica, "hang");
-    assert_eq!(writer.reply(), status("OK"));
+    assert_eq!([admin.reply(), writer.reply()], [status("OK"), status("OK")]);
 }
