@@ -1,7 +1,7 @@
 //! A master's new config epoch, from the decision to take it until it is durable.
 //!
 //! nodes.conf gets the epoch at once. The master keeps its old epoch in memory until the fsync has completed, so no
-//! message or reply shows an epoch that a power failure could undo. `promotion` has the different order for a replica.
+//! message or reply shows an epoch that a power failure could undo. A replica announces first; see `promotion`.
 //!
 //! Invariant: the master loses no slot to a claim below the pending epoch, because a restart would take that slot back.
 
