@@ -1,1 +1,1 @@
-"""The operations test: routine administration under load, compared with Redis. Run it with scripts/operations."""
+"""The operations test: routine administration under load, in the simulator. Run it with scripts/operations."""

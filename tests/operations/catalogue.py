@@ -55,7 +55,7 @@ def draw_documents(rng: random.Random, keys: Sequence[str]) -> dict[str, Documen
 
 
 def _command(name: str, query: str, options: str, *more: str) -> list[str]:
-    # A query that times out on a busy machine may return a partial answer.
+    # A query that times out on a busy or paused machine may return a partial answer.
     return [name, INDEX, query, *options.split(), *more, "TIMEOUT", "0", "DIALECT", "2"]
 
 

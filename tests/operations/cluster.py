@@ -1,4 +1,4 @@
-"""One side's cluster: its intended topology and the administrator's basic steps.
+"""A cluster: its intended topology and the administrator's basic steps.
 
 Each writer uses one slot. The first shard also owns all other slots, so that any other shard can be emptied quickly.
 """
@@ -6,22 +6,25 @@ Each writer uses one slot. The first shard also owns all other slots, so that an
 import math
 import re
 import time
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Collection, Container, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
 from . import slot_migration
-from .cluster_client import SLOTS, ClusterClient, hash_tag
+from .cluster_client import SLOTS, ClusterClient
 from .cluster_config import Settings
+from .guarantees import Row
 from .load import Client, Load, Risk
-from .nodes import Fleet, Node
+from .nodes import Fault, Fleet, Node
+from .replicas import await_catch_up
 from .values import strings
 from .waiting import Stuck, poll, require
 
 WRITER_SLOTS = range(6)
-PREFIXES = [hash_tag(slot) for slot in WRITER_SLOTS]
+# The hash tags of those slots.
+PREFIXES = ["{s7920}", "{s28218}", "{s10029}", "{s3245}", "{s54292}", "{s44829}"]
 UNHEALTHY = {"fail", "fail?", "handshake", "noaddr", "disconnected"}
 
 
@@ -33,7 +36,7 @@ class ShardLayout:
 
 @dataclass
 class Layout:
-    """The logical topology, which is the same on both sides between actions."""
+    """The logical topology between two actions."""
 
     shards: list[ShardLayout]
     witness: bool
@@ -140,13 +143,14 @@ class Cluster:
     def __init__(self, fleet: Fleet, layout: Layout, settings: Settings, programs: Path | None = None) -> None:
         self.fleet = fleet
         self.timeout = settings.timeout
-        # Leaves Redis the time to repeat an election.
+        # Leaves the time to repeat an election.
         self.limit = 6 * self.timeout + 8
         self.load = Load(self.new_clients(), self.limit, fleet.log)
         self.ids: dict[Node, str] = {}
         self._programs = programs
         self._settings = settings
-        self._last_election: dict[Node, float] = {}
+        # When each slot has last moved.
+        self._moved: dict[int, float] = {}
         self.shards = [
             Shard(list(shard.slots), [self.new_node() for _ in range(1 + shard.replicas)]) for shard in layout.shards
         ]
@@ -181,6 +185,9 @@ class Cluster:
 
     def data_servers(self) -> list[Node]:
         return self.nodes
+
+    def shards_of_servers(self) -> list[list[Node]]:
+        return [shard.members for shard in self.shards]
 
     def new_clients(self) -> list[Client]:
         return [ClusterClient(prefix, self.fleet) for prefix in PREFIXES]
@@ -271,6 +278,7 @@ class Cluster:
             self._move_keys(slot, source, target)
         source.slots.remove(slot)
         target.slots.append(slot)
+        self._moved[slot] = time.monotonic()
 
     def _move_keys(self, slot: int, source: Shard, target: Shard) -> None:
         """Sends the commands of `redis-cli --cluster reshard`, slowly enough for clients to meet the open slot."""
@@ -306,6 +314,8 @@ class Cluster:
                 for shard in (source, target):
                     shard.slots = [other for other in shard.slots if other != slot]
                 (target if has_moved else source).slots.append(slot)
+                if has_moved:
+                    self._moved[slot] = time.monotonic()
             return self._unsettled()
 
         require(self.limit, obstacle)
@@ -321,19 +331,24 @@ class Cluster:
 
         require(self.limit, obstacle)
 
-    def checkpoint(self, shard: Shard) -> Risk:
-        """Waits until the replicas have all writes so far. Later writes at this master are not judged."""
-        risk = self.load.at_risk(shard.master.address)
-        offset = int(shard.master.fields("INFO", "replication")["master_repl_offset"])
-
-        def obstacle() -> str | None:
-            for replica in shard.replicas:
-                if replica.running and int(replica.fields("INFO", "replication").get("slave_repl_offset", 0)) < offset:
-                    return f"{replica} has not caught up"
-            return None
-
-        require(self.limit, obstacle)
+    def checkpoint(self, shard: Shard, row: Row = Row.CLUSTER_MASTER_FAILS) -> Risk:
+        """Waits until the replicas have all writes so far, and excuses the later writes of this master."""
+        risk = self.load.at_risk(row, shard.master.address)
+        await_catch_up(shard.master, shard.replicas, self.limit)
         return risk
+
+    def excuse_unsaved(self, stopped: Collection[Node], fault: Fault) -> None:
+        """Excuses the writes that no file has, in each shard whose nodes have all just been stopped."""
+        persistence = self._settings.persistence
+        if fault == "freeze" or persistence == "AOF" or (persistence, fault) == ("RDB", "stop"):
+            return
+        row = Row.NO_AOF if fault == "kill" else Row.NO_PERSISTENCE
+        for shard in (shard for shard in self.shards if all(node in stopped for node in shard.members)):
+            saved = shard.master.snapshot_time()
+            for slot in shard.slots:
+                # The keys of a slot that has arrived later are not in the snapshot, however old they are.
+                start = saved if self._moved.get(slot, -math.inf) < saved else -math.inf
+                self.load.excuse(row, None, start, math.inf, [PREFIXES[slot]]).end_at_stop()
 
     def choose_voters(self, chosen: Sequence[Node]) -> None:
         """Repeats CLUSTER VOTERS until all nodes have these voters. It is refused while the set changes by itself."""
@@ -355,23 +370,11 @@ class Cluster:
 
         require(self.limit, obstacle)
 
-    def expect_no_loss(self, shards: Iterable[Shard]) -> None:
-        """Requires that Redstart keeps the keys of these shards in the current action, even if Redis does not."""
-        for shard in shards:
-            if all(node.is_redstart for node in shard.members):
-                self.load.guarantee(PREFIXES[slot] for slot in shard.slots)
-
-    def await_election_backoff(self, shard: Shard) -> None:
-        """Waits until Redis lets the replicas run for election again, so that the result does not depend on luck."""
-        last = max((self._last_election.get(node, -math.inf) for node in shard.replicas), default=-math.inf)
-        time.sleep(max(0.0, last + 4 * max(self.timeout, 1) - time.monotonic()))
-
     def await_promotion(self, shard: Shard, candidates: list[Node], seconds: float) -> bool:
         """Returns true, and records the new master, as soon as one of the candidates has taken over."""
         if not poll(seconds, lambda: any(map(is_master, candidates))):
             return False
         shard.members.sort(key=lambda node: not (node in candidates and is_master(node)))
-        self._last_election.update(dict.fromkeys(candidates, time.monotonic()))
         self.fleet.log(f"{shard.master} has taken over")
         return True
 

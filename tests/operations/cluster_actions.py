@@ -1,7 +1,7 @@
 """The routine operations on a cluster.
 
-An action goes through the same phases on both sides. It calls `await_service` only where Redis serves, and
-`checkpoint` before each fault that lets asynchronous replication lose writes. The runner settles the cluster afterwards.
+An action starts a phase wherever the kind of outage that it allows changes. It calls `checkpoint` before each fault that
+lets asynchronous replication lose writes. The runner settles the cluster afterwards.
 """
 
 import time
@@ -10,8 +10,10 @@ from typing import Literal
 
 from . import slot_migration
 from .cluster import PREFIXES, Cluster, Move, Role, Shard, voter_ids
+from .guarantees import Row
 from .load import BURST_SECONDS
 from .nodes import Fault, Node
+from .outages import Outage
 from .waiting import Stuck, require
 
 Comeback = Literal["unchanged", "new address", "new disk", "new disk and address"]
@@ -28,8 +30,12 @@ def detection_time(cluster: Cluster) -> float:
 
 
 def is_accepted_outage(cluster: Cluster, absent_without_notice: int) -> bool:
-    """The only case in which Redstart may refuse writes that Redis accepts: one master, two of three voters gone."""
+    """A cluster's only master refuses writes while two of the three voters are gone."""
     return len(cluster.shards) == 1 and len(cluster.nodes) == 3 and absent_without_notice >= 2
+
+
+def restart_outage(cluster: Cluster, nodes: Sequence[Node]) -> Outage:
+    return Outage.RESTART if any(shard.master in nodes for shard in cluster.shards) else Outage.NONE
 
 
 def _recover(cluster: Cluster) -> None:
@@ -83,6 +89,7 @@ def _await_successor(cluster: Cluster, shard: Shard, *, automatic: bool) -> None
         if automatic:
             raise Stuck(f"after {patience:.0f} s no replica has replaced {shard.master}")
         cluster.fail_over(shard, shard.replicas[0], "TAKEOVER")
+    cluster.load.end_risks()
     cluster.load.await_service()
 
 
@@ -119,7 +126,7 @@ def add_master(cluster: Cluster, source: int, slot: int, replicas: int, *, atomi
     shard.master.resume()
     cluster.join(shard.master)
     cluster.settle()
-    cluster.load.phase("resharding")
+    cluster.load.phase("resharding", Outage.HANDOVER)
     cluster.move_slot(slot, cluster.shards[source], shard, atomic=atomic)
     for _ in range(replicas):
         join_replica(cluster, shard)
@@ -127,7 +134,7 @@ def add_master(cluster: Cluster, source: int, slot: int, replicas: int, *, atomi
 
 
 def remove_master(cluster: Cluster, shard: int, target: int, *, atomic: bool) -> None:
-    cluster.load.phase("resharding")
+    cluster.load.phase("resharding", Outage.HANDOVER)
     leaving = cluster.shards[shard]
     for slot in list(leaving.slots):
         cluster.move_slot(slot, leaving, cluster.shards[target], atomic=atomic)
@@ -140,7 +147,7 @@ def remove_master(cluster: Cluster, shard: int, target: int, *, atomic: bool) ->
 
 
 def reshard(cluster: Cluster, source: int, target: int, slot: int) -> None:
-    cluster.load.phase("resharding")
+    cluster.load.phase("resharding", Outage.HANDOVER)
     cluster.move_slot(slot, cluster.shards[source], cluster.shards[target])
 
 
@@ -188,12 +195,14 @@ def migrate(
     migration must succeed. Redis goes through the same disturbance first, and then moves the slot key by key."""
     old, new, shard = cluster.shards[source], cluster.shards[target], cluster.shards[disturbed]
     is_fault = disturbance in ("kill", "restart", "freeze")
-    cluster.await_election_backoff(shard)
     automatic = bool(shard.replicas) and (len(cluster.shards) >= 3 or _promises_failover(shard))
     if is_fault and shard.replicas:
         cluster.checkpoint(shard)
-    # On Redis too, a slot that is moving takes no new keys while its target is away. Here its slot is not moving yet.
-    cluster.load.phase("disturbance", ignored=PREFIXES[slot] if is_fault and shard is new else None)
+    # A slot that is moving takes no writes while its target is away.
+    ignored = PREFIXES[slot] if is_fault and shard is new else None
+    is_unreplaced = is_fault and not shard.replicas
+    expected = Outage.FAILOVER if is_fault else Outage.HANDOVER
+    cluster.load.phase("disturbance", expected, outage_accepted=is_unreplaced, ignored=ignored)
     cluster.load.burst()
     if slot_migration.is_supported(old.master):
         _advance_migration(cluster, slot, old.master, new.master, turns)
@@ -208,9 +217,7 @@ def migrate_in_parallel(
     through the failover first, and then moves the slots key by key."""
     planned = [Move(slot, cluster.shards[source], cluster.shards[target]) for slot, source, target in moves]
     shard = None if failover is None else cluster.shards[failover]
-    if shard:
-        cluster.await_election_backoff(shard)
-    cluster.load.phase("parallel migrations")
+    cluster.load.phase("parallel migrations", Outage.HANDOVER)
     cluster.load.burst()
     if slot_migration.is_supported(planned[0].source.master):
         for slot, source, target in planned:
@@ -230,7 +237,7 @@ def _finish_moves(cluster: Cluster, moves: Sequence[Move]) -> None:
     cluster.load.end_risks()
     for move in moves:
         cluster.await_cleanup(move.slot)
-    cluster.load.phase("resharding")
+    cluster.load.phase("resharding", Outage.HANDOVER)
     for slot, source, target in moves:
         if slot in source.slots:
             cluster.move_slot(slot, source, target, atomic=True)
@@ -243,10 +250,9 @@ def failover(cluster: Cluster, role: Role, option: str = "") -> None:
     replica = cluster.node(role)
     shard = cluster.shard_of(replica)
     assert shard
-    cluster.await_election_backoff(shard)
-    cluster.load.phase("failover")
+    cluster.load.phase("failover", Outage.HANDOVER)
     if option:
-        cluster.checkpoint(shard)
+        cluster.checkpoint(shard, Row.CLUSTER_FORCED_FAILOVER)
     cluster.fail_over(shard, replica, *option.split())
 
 
@@ -255,16 +261,16 @@ def failover_of_dead_masters(cluster: Cluster, shards: Sequence[int], option: st
     affected = [cluster.shards[index] for index in shards]
     masters = [shard.master for shard in affected]
     for shard in affected:
-        cluster.await_election_backoff(shard)
-    for shard in affected:
         cluster.checkpoint(shard)
-    cluster.load.phase("masters down")
+    cluster.load.phase("masters down", outage_accepted=True)
     for master in masters:
         master.interrupt("kill")
     time.sleep(delay)
+    cluster.load.phase("promotion", Outage.RESTART)
     for shard in affected:
         if not cluster.await_promotion(shard, shard.replicas, 0):
             cluster.fail_over(shard, shard.replicas[0], option)
+    cluster.load.end_risks()
     cluster.load.await_service()
     _hold(cluster)
     cluster.load.phase("return")
@@ -276,19 +282,19 @@ def lose_master(cluster: Cluster, shard: int, fault: Fault, comeback: Comeback) 
     """A master stays away until it has been replaced. One without a replica returns after it was missed."""
     affected = cluster.shards[shard]
     master = affected.master
-    cluster.await_election_backoff(affected)
     automatic = bool(affected.replicas) and (len(cluster.shards) >= 3 or _promises_failover(affected))
     if affected.replicas and fault != "stop":
         cluster.checkpoint(affected)
-    cluster.load.phase("master away")
+    cluster.load.phase("master away", Outage.FAILOVER, outage_accepted=not affected.replicas)
     if fault == "stop":
         cluster.load.burst()
     master.interrupt(fault)
+    cluster.excuse_unsaved([master], fault)
     if affected.replicas:
         _await_successor(cluster, affected, automatic=automatic)
     else:
         time.sleep(detection_time(cluster) + 0.5)
-    cluster.load.phase("return")
+    cluster.load.phase("return", restart_outage(cluster, [master]))
     _bring_back(cluster, master, comeback)
 
 
@@ -321,10 +327,9 @@ def replace_master_in_place(cluster: Cluster, shard: int) -> None:
     """A master is killed, and a node without its disk starts at its address at once. Redis does not fail over."""
     affected = cluster.shards[shard]
     master = affected.master
-    cluster.await_election_backoff(affected)
     automatic = _promises_failover(affected)
     cluster.checkpoint(affected)
-    cluster.load.phase("new node at the address")
+    cluster.load.phase("new node at the address", Outage.FAILOVER)
     master.interrupt("kill")
     cluster.reinstall(master)
     master.resume()
@@ -350,7 +355,7 @@ def lose_others(cluster: Cluster, roles: Sequence[Role], fault: Fault, *, one_at
         _hold(cluster)
     for number, node in enumerate(nodes, 1):
         node.resume()
-        cluster.load.phase(f"{number} back")
+        cluster.load.phase(f"{number} back", Outage.RESTART if accepted else Outage.NONE)
         cluster.load.await_service()
 
 
@@ -394,10 +399,11 @@ def reset(cluster: Cluster, role: Role, mode: Literal["SOFT", "HARD"]) -> None:
 
 def short_freeze(cluster: Cluster, role: Role) -> None:
     node = cluster.node(role)
-    cluster.load.phase("freeze")
+    cluster.load.phase("freeze", outage_accepted=role.is_master)
     node.interrupt("freeze")
     time.sleep(0.4 * cluster.timeout)
     node.resume()
+    cluster.load.phase("thawed")
     _hold(cluster)
 
 
@@ -413,15 +419,15 @@ def snapshot(cluster: Cluster, roles: Sequence[Role]) -> None:
 def quick_restart(cluster: Cluster, roles: Sequence[Role], fault: Fault) -> None:
     """Nodes are back before they are missed, as under a supervisor."""
     nodes = [cluster.node(role) for role in roles]
-    risks = [cluster.checkpoint(shard) for shard in cluster.shards if shard.master in nodes and fault == "kill"]
-    cluster.expect_no_loss(shard for shard in cluster.shards if any(node not in nodes for node in shard.replicas))
-    cluster.load.phase("restart")
+    replicated = [shard for shard in cluster.shards if shard.master in nodes and shard.replicas]
+    risks = {shard.master: cluster.checkpoint(shard) for shard in replicated if fault == "kill"}
+    cluster.load.phase("restart", restart_outage(cluster, nodes))
     for node in nodes:
         node.interrupt(fault)
-        for risk in risks:
-            if risk.server == node.address:
-                risk.end = time.monotonic()
+        if node in risks:
+            risks[node].end_at_stop()
         node.launch()
+    cluster.excuse_unsaved(nodes, fault)
     for node in nodes:
         node.await_ready()
 
@@ -430,20 +436,20 @@ def restart_gracefully(cluster: Cluster, node: Node, *, hand_over: bool, reboot:
     """Restarts one node. With `hand_over`, a master first lets a replica take its place."""
     shard = cluster.shard_of(node)
     if hand_over and shard and node is shard.master and shard.replicas:
-        cluster.await_election_backoff(shard)
+        cluster.load.phase(f"handover by {node}", Outage.HANDOVER)
         cluster.fail_over(shard, shard.replicas[0])
-        cluster.settle()
+        _recover(cluster)
+    cluster.load.phase(f"restart of {node}", restart_outage(cluster, [node]))
     node.interrupt("stop")
+    cluster.excuse_unsaved([node], "stop")
     if reboot:
-        node.change_boot_id()
+        node.reboot()
     node.resume()
     _recover(cluster)
 
 
 def rolling_restart(cluster: Cluster, order: Sequence[Role], *, hand_over: bool, reboot: bool) -> None:
-    cluster.expect_no_loss(shard for shard in cluster.shards if shard.replicas)
-    for role, node in [(role, cluster.node(role)) for role in order]:
-        cluster.load.phase(f"restart of {role}")
+    for node in [cluster.node(role) for role in order]:
         restart_gracefully(cluster, node, hand_over=hand_over, reboot=reboot)
 
 
@@ -452,7 +458,7 @@ def full_restart(
 ) -> None:
     """Stops all nodes, then starts all. The last `late` of them start only after the others have missed them."""
     nodes = {role: cluster.node(role) for role in stops}
-    cluster.load.phase("stopping")
+    cluster.load.phase("stopping", outage_accepted=True)
     cluster.load.burst()
     for role in stops:
         node, shard = nodes[role], cluster.shard_of(nodes[role])
@@ -460,11 +466,12 @@ def full_restart(
         if fault == "stop" and node.includes_production_conf and shard and node is shard.master:
             cluster.await_promotion(shard, [replica for replica in shard.replicas if replica.running], 0)
         if reboot:
-            node.change_boot_id()
+            node.reboot()
         if fault == "stop" and all(each.master.running for each in cluster.shards):
             # The masters acknowledge writes that this node does not have in its files.
             time.sleep(0.3)
-    # A master may have handed over at its shutdown. The roles that are late must be the same on both sides.
+    cluster.excuse_unsaved(cluster.nodes, fault)
+    # A master may have handed over at its shutdown, which changes the roles.
     nodes = {role: cluster.node(role) for role in starts}
     masters = [shard.master for shard in cluster.shards]
     early = len(starts) - late
@@ -476,10 +483,8 @@ def full_restart(
         for role in group:
             nodes[role].await_ready()
         absent = len(nodes) - len(cluster.running)
-        # While a master is missing, Redis does not serve either. It only accepts a few writes, by chance, between
-        # the end of its startup delay and the moment it misses that master.
         must_serve = all(master.running for master in masters) and not is_accepted_outage(cluster, absent)
-        cluster.load.phase(name, outage_accepted=not must_serve)
+        cluster.load.phase(name, Outage.RESTART, outage_accepted=not must_serve)
         if absent:
             time.sleep(detection_time(cluster) + 1.5)
             if must_serve:

@@ -1,6 +1,5 @@
 """A cluster client for the keys of one slot."""
 
-import binascii
 import itertools
 
 from .nodes import Fleet
@@ -10,12 +9,6 @@ SLOTS = 16384
 # Short, because a client that waits for a frozen master does not see its successor.
 TIMEOUT_SECONDS = 0.5
 REDIRECTIONS = 4
-
-
-def hash_tag(slot: int) -> str:
-    """Returns a key prefix that hashes to the slot."""
-    tags = (f"s{number}" for number in itertools.count())
-    return "{" + next(tag for tag in tags if binascii.crc_hqx(tag.encode(), 0) % SLOTS == slot) + "}"
 
 
 class ClusterClient:

@@ -20,7 +20,7 @@ SHAPES = {
     "2+1": ([1, 0], False),
     "2+2": ([1, 1], False),
 }
-# With 3 s, a needless wait of one timeout exceeds the margin.
+# With 3 s, a needless wait of one timeout exceeds the limits of an outage.
 TIMEOUTS = (1.0, 1.0, 1.5, 3.0)
 
 # With "RDB" a node saves at a clean shutdown. Even with "none" it loads the snapshot of its last full sync or SAVE.
@@ -39,7 +39,7 @@ class Settings:
         return f"{self.shape}, {persistence}, node timeout {self.timeout:g} s"
 
     def directives(self) -> list[str]:
-        # Replicas stay in their shards, or the two sides would drift apart.
+        # Replicas stay in their shards, because the plan addresses them by role.
         lines = ["cluster-migration-barrier 99", "repl-diskless-sync-delay 0"]
         if self.features.production_conf:
             return lines

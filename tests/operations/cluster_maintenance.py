@@ -8,8 +8,10 @@ from contextlib import closing, suppress
 
 from . import catalogue, firewall, maintenance
 from .cluster import Cluster, Role, is_master
-from .cluster_actions import detection_time, restart_gracefully
+from .cluster_actions import detection_time, restart_gracefully, restart_outage
+from .guarantees import Row
 from .nodes import BUS_PORT, COMMAND_SECONDS, Node
+from .outages import Outage
 from .resp import ReplyError
 from .search import await_answer
 from .waiting import Stuck
@@ -21,21 +23,19 @@ IMPATIENT_SECONDS = 0.3
 def fill_disk(cluster: Cluster, role: Role, seconds: float) -> None:
     """A disk is full for that long. The node then restarts, which shows whether its files are intact."""
     node = cluster.node(role)
-    cluster.expect_no_loss(cluster.shards)
-    cluster.load.phase("disk full")
-    with maintenance.full_disk(node, cluster.load, cluster.limit):
+    cluster.load.phase("disk full", outage_accepted=role.is_master)
+    with maintenance.full_disk(cluster.fleet, node, cluster.load, cluster.limit, restart_outage(cluster, [node])):
         time.sleep(seconds)
     cluster.settle()
     cluster.load.await_service()
-    cluster.load.phase("restart")
     restart_gracefully(cluster, node, hand_over=False)
 
 
 def move_directory(cluster: Cluster, role: Role) -> None:
     node = cluster.node(role)
-    cluster.expect_no_loss(shard for shard in cluster.shards if shard.replicas)
-    cluster.load.phase("moving")
+    cluster.load.phase("moving", restart_outage(cluster, [node]))
     node.interrupt("stop")
+    cluster.excuse_unsaved([node], "stop")
     node.move_to_new_disk()
     node.resume()
 
@@ -44,9 +44,9 @@ def forget_connections(cluster: Cluster) -> None:
     """Replication links are not forgotten: they carry an acknowledgement every second, and so are never idle."""
     # A node may count as failed before its links are replaced.
     for shard in cluster.shards:
-        cluster.checkpoint(shard)
-    cluster.load.phase("connections forgotten")
-    firewall.forget(cluster.fleet, lambda _, destination: destination.port == BUS_PORT)
+        cluster.checkpoint(shard, Row.CLUSTER_MASTER_CUT_OFF)
+    cluster.load.phase("connections forgotten", Outage.HANDOVER)
+    firewall.forget(cluster.fleet, cluster.nodes, BUS_PORT)
     time.sleep(detection_time(cluster))
 
 
@@ -68,7 +68,6 @@ def overload(cluster: Cluster, seconds: float) -> None:
 
     # A single shard runs each query at once, like any slow command, so that many would delay its heartbeats.
     clients = OVERLOAD_CLIENTS if len(cluster.shards) > 1 else len(nodes)
-    cluster.expect_no_loss(cluster.shards)
     cluster.load.phase("overload")
     with ThreadPoolExecutor(clients) as pool:
         answers = sum(pool.map(count_answers, range(clients)))
@@ -82,11 +81,10 @@ def overload(cluster: Cluster, seconds: float) -> None:
 def flush_and_restore(cluster: Cluster, shard: int, *, stop_replicas: bool) -> None:
     """FLUSHALL reaches one master by mistake. Its shard is restored from a snapshot, in one of the manual's two ways."""
     master, *replicas = cluster.shards[shard].members
-    cluster.load.at_risk(master.address)
+    cluster.load.at_risk(Row.BACKUP_RESTORED, master.address)
     await_answer(master, ["SAVE"])
     backup = (master.disk.data / "dump.rdb").read_bytes()
     has_aof = master.fields("INFO", "persistence")["aof_enabled"] == "1"
-    cluster.expect_no_loss([cluster.shards[shard]])
     cluster.load.phase("flush and restore", outage_accepted=True)
     cluster.load.is_flushed = True
     master.command("FLUSHALL")
@@ -107,6 +105,7 @@ def flush_and_restore(cluster: Cluster, shard: int, *, stop_replicas: bool) -> N
     _start_from_snapshot(master, cluster.limit, has_aof=has_aof)
     cluster.load.is_flushed = False
     cluster.load.end_risks()
+    cluster.load.phase("restored", Outage.RESTART)
     for node in stopped:
         node.resume()
     if running:
@@ -135,11 +134,10 @@ def change_password(cluster: Cluster, order: Sequence[Role], *, overlap: bool) -
 
 
 def change_secret(cluster: Cluster) -> None:
-    """Changes `cluster-secret` in three rounds. Redis has no secret, and so shows the outage of doing nothing."""
+    """Changes `cluster-secret` in three rounds."""
     nodes = [node for node in cluster.nodes if node.uses_cluster_secret]
     old = cluster.fleet.cluster_secret
     new = cluster.fleet.cluster_secret = f"{old}x"
-    cluster.expect_no_loss(cluster.shards)
     cluster.load.phase("secret change")
     for secrets in (f"{old} {new}", f"{new} {old}", new):
         for node in nodes:

@@ -11,8 +11,9 @@ from . import cluster_maintenance as maintenance
 from .cluster import WRITER_SLOTS, Cluster, Layout, Role, ShardLayout
 from .cluster_actions import Comeback, Disturbance, Removal
 from .cluster_config import PRODUCTION, SHAPES, Settings, choose_settings
-from .maintenance import FULL_DISK
+from .maintenance import FORGET_CONNECTIONS, FULL_DISK, OVERLOAD
 from .nodes import Fault
+from .outages import cluster_limits
 from .scenario import Action, Scenario
 
 MAX_NODES = 8
@@ -25,9 +26,6 @@ MIGRATION_TURNS = 10
 MIGRATION = "atomic migration"
 # The share of maintenance among the actions of the production shape.
 MAINTENANCE_SHARE = 0.75
-# With this value, the short plans of seeds 3 to 6, which CI runs with one durable seed, include a migration and each
-# maintenance action on some shape. Choose it again when the weights change.
-SALT = 2961
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -374,17 +372,16 @@ class Planner:
         self._append("move directory", self._fixed(3), maintenance.move_directory, role=role)
 
     def _forget_connections(self) -> None:
-        self._append("forget connections", 3, maintenance.forget_connections)
+        self._append(FORGET_CONNECTIONS, 3, maintenance.forget_connections)
 
     def _overload(self) -> None:
         seconds = 2 * self._timeout + 2
-        self._append("overload", self._fixed(seconds + 1), maintenance.overload, seconds=seconds)
+        self._append(OVERLOAD, self._fixed(seconds + 1), maintenance.overload, seconds=seconds)
 
     def _flush_and_restore(self) -> None:
         if self._settings.persistence != "none":
             shard = self._rng.randrange(len(self._layout.shards))
-            # A random choice here would change the later actions of every seed, and so what CI covers.
-            stop_replicas, play = len(self.actions) % 2 == 0, maintenance.flush_and_restore
+            stop_replicas, play = self._rng.random() < 0.5, maintenance.flush_and_restore
             self._append("flush and restore", self._fixed(8), play, shard=shard, stop_replicas=stop_replicas)
 
     def _change_password(self) -> None:
@@ -403,7 +400,7 @@ def plan(
 ) -> Scenario[Cluster]:
     """Returns actions for about that many seconds. A shorter plan is a prefix of a longer one. With `migrations`, all
     actions move slots, and at least one is a disturbed atomic migration."""
-    rng = random.Random(f"{SALT} {seed}")
+    rng = random.Random(seed)
     settings = choose_settings(seed, rng, shapes)
     layout = initial_layout(settings.shape)
     planner = Planner(rng, layout, settings)
@@ -420,4 +417,4 @@ def plan(
     if settings.shape == PRODUCTION and not migrations:
         # It comes first, so that later restarts show whether the nodes have saved the new secret.
         planned.insert(0, Action("change secret", "", maintenance.change_secret, 0.0))
-    return Scenario(str(settings), settings.features, deploy, planned)
+    return Scenario(str(settings), settings.features, deploy, planned, cluster_limits(settings.timeout))

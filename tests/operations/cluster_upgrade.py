@@ -9,6 +9,7 @@ from .cluster import Cluster
 from .cluster_actions import lose_master, restart_gracefully
 from .cluster_config import PRODUCTION, Persistence, choose_settings
 from .cluster_plan import initial_layout
+from .outages import cluster_limits
 from .scenario import Action, Scenario
 
 # Time for a new cluster to choose its voters, so that the upgrade meets their files.
@@ -22,7 +23,6 @@ def upgrade_node(cluster: Cluster, choice: int, *, hand_over: bool) -> None:
         masters = [shard.master for shard in cluster.shards]
         old = [node for node in old if node not in masters] or old
     node = old[choice % len(old)]
-    cluster.load.phase(f"upgrade of {node}")
     node.programs = cluster.fleet.programs
     restart_gracefully(cluster, node, hand_over=hand_over)
 
@@ -52,4 +52,4 @@ def plan(seed: int, shapes: list[str], old_programs: Path) -> Scenario[Cluster]:
     actions.insert(rng.randrange(1, layout.size), Action("kill master, mixed versions", f"shard={shard}", kill, 1.0))
     actions.append(Action("kill master, upgraded", f"shard={shard}", kill, 1.0))
     deploy = partial(Cluster, layout=layout, settings=settings, programs=old_programs)
-    return Scenario(f"{settings}, {kind}", settings.features, deploy, actions)
+    return Scenario(f"{settings}, {kind}", settings.features, deploy, actions, cluster_limits(timeout))

@@ -1,6 +1,5 @@
 """Controls a server with `daemonize yes` through the same methods as a child process."""
 
-import ctypes
 import os
 import signal
 import subprocess
@@ -9,14 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from .waiting import poll
-
-PR_SET_CHILD_SUBREAPER = 36
-
-
-def adopt_daemons() -> None:
-    """Makes daemons children of this process. It then gets their exit status, and their ids are not reused early."""
-    if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
-        raise OSError(f"prctl: {os.strerror(ctypes.get_errno())}")
 
 
 class Daemon:
@@ -35,8 +26,8 @@ class Daemon:
             if self._status is not None:
                 return self._status
             with suppress(FileNotFoundError, ValueError):
-                self._pid = self._pid or int(self._pid_file.read_text())
-            # The daemon becomes a child of this process when the launcher exits.
+                self._pid = self._pid or int(self._pid_file.read_bytes())
+            # This process has the id 1, so it adopts the daemon when the launcher exits.
             if self._launcher.poll() != 0:
                 self._status = self._launcher.returncode
             elif self._pid:

@@ -1,6 +1,6 @@
 """Scenarios with `min-replicas-to-ack`: each kind of maintenance once, or an upgrade.
 
-Redis takes no part. No acknowledged write may be lost, not even one that follows a command that resumes writes.
+No acknowledged write may be lost, not even one that follows a command that resumes writes.
 """
 
 import random
@@ -24,8 +24,10 @@ from . import (
 from .cluster import WRITER_SLOTS, Cluster, Layout, Role, Shard, ShardLayout
 from .cluster_plan import EXITS, REMOVALS
 from .features import Features, draw_features
-from .maintenance import FULL_DISK
+from .guarantees import Row
+from .maintenance import FORGET_CONNECTIONS, FULL_DISK
 from .nodes import Node
+from .outages import Outage, cluster_limits, sentinel_limits
 from .scenario import Action, D, Scenario
 from .sentinel import Comeback, Group
 from .sentinel_config import MASTER_NAME
@@ -72,9 +74,9 @@ class DurableGroup(Group):
         self.load.excuses_risks = False
         super().form()
 
-    def checkpoint(self) -> None:
+    def checkpoint(self, row: Row = Row.SENTINEL_MASTER_FAILS) -> None:
         """Does not wait for the replicas, so that a fault can meet writes that only some of them have."""
-        self.load.at_risk(self.master.address)
+        self.load.at_risk(row, self.master.address)
 
     def settle(self) -> None:
         super().settle()
@@ -91,7 +93,7 @@ def _add_shard(cluster: Cluster) -> None:
     for _ in source.replicas:
         cluster_actions.join_replica(cluster, shard)
     cluster.settle()
-    cluster.load.phase("resharding")
+    cluster.load.phase("resharding", Outage.HANDOVER)
     cluster.move_slot(source.slots[-1], source, shard, atomic=True)
 
 
@@ -104,7 +106,7 @@ def _add_and_remove_replica(group: Group) -> None:
 
 def _replace_replicas_as_advised(group: Group) -> None:
     """All replicas are lost, and new ones start at other addresses. The administrator follows the master's advice."""
-    group.load.phase("replacing")
+    group.load.phase("replacing", outage_accepted=True)
     replicas = group.replicas
     group.interrupt(replicas, "kill")
     for replica in replicas:
@@ -124,7 +126,7 @@ def _set_acks(node: Node, acks: int) -> None:
 
 def _resume_shard(cluster: Cluster, shard: int, remedy: Remedy, order: Sequence[int]) -> None:
     """Resumes the writes of a shard that has lost its quorum. Its master then restarts, and the other nodes return."""
-    cluster.load.phase("resuming writes")
+    cluster.load.phase("resuming writes", outage_accepted=True)
     nodes = list(cluster.shards[shard].members)
     master = nodes[0]
     for replica in nodes[2 if remedy == "promote replica" else 1 :]:
@@ -177,7 +179,7 @@ def _choose_successor(group: Group) -> None:
 
 def _resume_group(group: Group, remedy: Remedy, order: Sequence[int]) -> None:
     """Resumes the writes of a group that has lost its quorum. Its master then restarts, and the others return."""
-    group.load.phase("resuming writes")
+    group.load.phase("resuming writes", outage_accepted=True)
     servers, old = list(group.servers), group.master
     if remedy == "promote replica":
         survivor = next(it for it in group.replicas if it.fields("INFO", "replication")["slave_priority"] != "0")
@@ -258,7 +260,7 @@ def plan_cluster(seed: int, old_programs: Path | None) -> Scenario[Cluster]:
         ("add and remove replica", partial(add_and_remove, removal=rng.choice(REMOVALS))),
         (FULL_DISK, partial(cluster_maintenance.fill_disk, role=Role(shard, rng.randrange(2)), seconds=1)),
         ("move directory", partial(cluster_maintenance.move_directory, role=Role(shard, rng.randrange(2)))),
-        ("forget connections", cluster_maintenance.forget_connections),
+        (FORGET_CONNECTIONS, cluster_maintenance.forget_connections),
         ("resume writes", partial(_resume_shard, shard=shard, remedy=remedy, order=returns)),
     ]
     if old_programs:
@@ -268,7 +270,8 @@ def plan_cluster(seed: int, old_programs: Path | None) -> Scenario[Cluster]:
     # The other actions address the nodes of two shards, so the third one comes last.
     actions = [*_shuffled_actions(rng, plays), Action("add master", "", _add_shard)]
     deploy = partial(DurableCluster, layout=layout, settings=settings, programs=old_programs)
-    return Scenario(f"2+{2 * replicas}, {settings.persistence}", settings.features, deploy, actions)
+    description = f"2+{2 * replicas}, {settings.persistence}"
+    return Scenario(description, settings.features, deploy, actions, cluster_limits(settings.timeout))
 
 
 def plan_group(seed: int, old_programs: Path | None) -> Scenario[Group]:
@@ -296,7 +299,7 @@ def plan_group(seed: int, old_programs: Path | None) -> Scenario[Group]:
         ("add and remove replica", _add_and_remove_replica),
         (FULL_DISK, partial(sentinel_maintenance.fill_disk, server=rng.randrange(2))),
         ("move directory", partial(sentinel_maintenance.move_directory, server=rng.randrange(2))),
-        ("forget connections", partial(sentinel_maintenance.forget_connections, sentinel=0)),
+        (FORGET_CONNECTIONS, partial(sentinel_maintenance.forget_connections, sentinel=0)),
         ("resume writes", partial(_resume_group, remedy=_remedy(seed, has_sentinels=True), order=order)),
     ]
     if old_programs:
@@ -304,4 +307,4 @@ def plan_group(seed: int, old_programs: Path | None) -> Scenario[Group]:
         plays = [("upgrade", partial(upgrade, choice=rng.randrange(1000))) for _ in range(servers)]
         plays.append(("kill master", partial(lose_master, comeback=same)))
     deploy = partial(DurableGroup, settings=settings, programs=old_programs)
-    return Scenario(str(settings), features, deploy, _shuffled_actions(rng, plays))
+    return Scenario(str(settings), features, deploy, _shuffled_actions(rng, plays), sentinel_limits(settings.down_after))

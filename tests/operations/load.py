@@ -6,11 +6,13 @@ import math
 import random
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from .guarantees import Row
+from .outages import Outage
 from .resp import Address, Reply, ReplyError
 from .values import Value, strings, value_of
 from .waiting import Stuck, require
@@ -23,6 +25,8 @@ DELETE_SHARE = 0.25
 # Each action starts with this many keys per writer, and with some deleted ones.
 KEYS = 30
 DELETED_KEYS = 10
+# A writer may read a reply this long after the server that sent it has stopped.
+REPLY_SECONDS = 0.1
 
 
 class Client(Protocol):
@@ -45,17 +49,29 @@ class Write:
     server: Address
     acknowledged: float
 
+    def __str__(self) -> str:
+        seconds, fraction = divmod(self.acknowledged - time.monotonic() + time.time(), 1)
+        moment = time.strftime("%H:%M:%S", time.localtime(seconds))
+        return f"acknowledged by {self.server.host} at {moment}.{int(fraction * 1000):03}"
+
 
 @dataclass
 class Risk:
-    """A period in which asynchronous replication may lose what one server acknowledges. None stands for all servers."""
+    """A period in which a row of guarantees.md allows the loss of what a server acknowledges."""
 
+    row: Row
+    # None stands for all servers, or all writers.
     server: Address | None
     start: float
     end: float = math.inf
+    writers: Collection[str] | None = None
 
     def covers(self, server: Address, moment: float) -> bool:
         return self.server in (None, server) and self.start <= moment <= self.end
+
+    def end_at_stop(self) -> None:
+        """Ends the risk because its server has just stopped."""
+        self.end = min(self.end, time.monotonic() + REPLY_SECONDS)
 
 
 @dataclass
@@ -63,12 +79,12 @@ class Audit:
     """The keys of one writer, read back after an action."""
 
     checked: int = 0
-    # No key may differ, whatever happens to the reference.
-    guaranteed: bool = False
     # A write from before the action is missing, whether or not it is judged.
     rolled_back: bool = False
     lost: list[str] = field(default_factory=list)
     resurrected: list[str] = field(default_factory=list)
+    # For each other key that differs, the row that allows it.
+    allowed: list[Row] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -76,8 +92,16 @@ class Phase:
     """A part of an action, with each writer's longest time without an acknowledged write."""
 
     name: str
-    outage_accepted: bool
+    # None if the test itself keeps the deployment from serving.
+    expected: Outage | None
     outages: dict[str, float]
+
+    def __str__(self) -> str:
+        return f"'{self.name}' {self.longest_outage:.2f} s ({self.expected.value if self.expected else 'accepted'})"
+
+    @property
+    def longest_outage(self) -> float:
+        return max(self.outages.values())
 
 
 class Writer:
@@ -100,9 +124,8 @@ class Writer:
         pause, succeeded = 0.0, True
         while not stop.wait(pause):
             with self._lock:
-                keys = self._keys(exists=True)
                 # A failed DEL leaves its key in doubt. During an outage that would use up the keys to check.
-                if succeeded and keys and self._random.random() < DELETE_SHARE:
+                if succeeded and self._random.random() < DELETE_SHARE and (keys := self._keys(exists=True)):
                     succeeded = self._delete(self._random.choice(keys))
                 else:
                     succeeded = self._add_key()
@@ -167,22 +190,25 @@ class Writer:
         with self._lock:
             replies = [self._client.call(*write.value.read)[0] for write in self._writes.values()]
             audit = Audit()
+            risks = [risk for risk in risks if risk.writers is None or self.name in risk.writers]
             for (key, write), reply in zip(list(self._writes.items()), replies, strict=True):
-                judged = not any(risk.covers(write.server, write.acknowledged) for risk in risks)
-                audit.checked += judged
+                row = next((risk.row for risk in risks if risk.covers(write.server, write.acknowledged)), None)
+                audit.checked += row is None
                 if not (write.value.matches(reply) if write.exists else not strings(reply)):
                     del self._writes[key]
                     audit.rolled_back |= write.acknowledged <= self._restocked
-                    if judged:
-                        (audit.lost if write.exists else audit.resurrected).append(f"{key} at {write.server.host}")
+                    if row:
+                        audit.allowed.append(row)
+                    else:
+                        (audit.lost if write.exists else audit.resurrected).append(f"{key}, {write}")
             return audit
 
 
 class Load:
-    """The writers of one side, and the measurements of the current action."""
+    """The writers, and the measurements of the current action."""
 
     def __init__(self, clients: Sequence[Client], limit: float, log: Callable[[str], None]) -> None:
-        # Without this, a write is judged even if asynchronous replication could have lost it.
+        # Without this, a write is judged even if a risk covers it.
         self.excuses_risks = True
         # True from a FLUSHALL until the restore, while search answers are not judged.
         self.is_flushed = False
@@ -191,8 +217,7 @@ class Load:
         self._log = log
         self._stop = threading.Event()
         self._risks: list[Risk] = []
-        self._guaranteed: set[str] = set()
-        self._marks: list[tuple[float, str, bool, list[Writer]]] = []
+        self._marks: list[tuple[float, str, Outage | None, list[Writer]]] = []
 
     def start(self) -> None:
         for writer in self._writers:
@@ -211,12 +236,14 @@ class Load:
         with ExitStack() as stack:
             yield dict(item for writer in self._writers for item in stack.enter_context(writer.paused()).items())
 
-    def phase(self, name: str, *, outage_accepted: bool = False, ignored: str | None = None) -> None:
-        """Starts a phase. Outages are compared per phase, so a long one of Redis hides none of ours elsewhere.
-        `ignored` names a writer whose outage is not compared."""
+    def phase(
+        self, name: str, expected: Outage = Outage.NONE, *, outage_accepted: bool = False, ignored: str | None = None
+    ) -> None:
+        """Starts a phase, whose outages must stay within the limit for the expected kind. With `outage_accepted`, the
+        test itself keeps the deployment from serving. `ignored` names a single writer for which that is so."""
         self._log(f"-- {name}")
         writers = [writer for writer in self._writers if writer.name != ignored]
-        self._marks.append((time.monotonic(), name, outage_accepted, writers))
+        self._marks.append((time.monotonic(), name, None if outage_accepted else expected, writers))
 
     def burst(self) -> None:
         """Raises the write rate for a moment, so that a handover meets writes in flight."""
@@ -224,21 +251,19 @@ class Load:
             writer.burst_until = time.monotonic() + WRITE_INTERVAL + BURST_SECONDS
         time.sleep(WRITE_INTERVAL)
 
-    def at_risk(self, server: Address) -> Risk:
-        """Stops judging the writes that this server acknowledges from now on, until the risk or the action ends."""
-        self._risks.append(Risk(server, time.monotonic()))
+    def excuse(
+        self, row: Row, server: Address | None, start: float, end: float, writers: Collection[str] | None = None
+    ) -> Risk:
+        """Allows the current action to lose the writes that this server, or any, has acknowledged in this period."""
+        self._risks.append(Risk(row, server, start, end, writers))
         return self._risks[-1]
+
+    def at_risk(self, row: Row, server: Address) -> Risk:
+        """Excuses the writes that this server acknowledges from now on, until the risk or the action ends."""
+        return self.excuse(row, server, time.monotonic(), math.inf)
 
     def is_at_risk(self, server: Address) -> bool:
         return any(risk.covers(server, time.monotonic()) for risk in self._risks)
-
-    def all_at_risk(self) -> None:
-        """Stops judging all earlier writes, and later ones until the risk ends."""
-        self._risks.append(Risk(None, -math.inf))
-
-    def guarantee(self, writers: Iterable[str]) -> None:
-        """Makes any loss of these writers in the current action a failure, even if the reference has one too."""
-        self._guaranteed.update(writers)
 
     def end_risks(self) -> None:
         """Judges all writes that are acknowledged from now on."""
@@ -259,8 +284,8 @@ class Load:
         marks, self._marks = self._marks, []
         ends = [start for start, *_ in marks[1:]] + [time.monotonic()]
         return [
-            Phase(name, accepted, {writer.name: writer.longest_outage(start, end) for writer in writers})
-            for (start, name, accepted, writers), end in zip(marks, ends, strict=False)
+            Phase(name, expected, {writer.name: writer.longest_outage(start, end) for writer in writers})
+            for (start, name, expected, writers), end in zip(marks, ends, strict=False)
         ]
 
     def audit(self) -> dict[str, Audit]:
@@ -276,9 +301,7 @@ class Load:
             return None
 
         require(self._limit, obstacle)
-        for name in self._guaranteed:
-            audits[name].guaranteed = True
-        self._risks, self._guaranteed = [], set()
-        if not any(audit.checked for audit in audits.values()):
+        self._risks = []
+        if not any(audit.checked or audit.allowed for audit in audits.values()):
             raise Stuck("no key could be checked")
         return audits

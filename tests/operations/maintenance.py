@@ -6,16 +6,19 @@ from contextlib import closing, contextmanager, suppress
 from . import catalogue
 from .load import Load
 from .nodes import COMMAND_SECONDS, Fleet, Node
+from .outages import Outage
 from .resp import Connection, ReplyError
 from .search import await_answer
 from .values import strings
 from .waiting import Stuck, require
 
 FULL_DISK = "full disk"
+FORGET_CONNECTIONS = "forget connections"
+OVERLOAD = "overload"
 
 
 @contextmanager
-def full_disk(node: Node, load: Load, seconds: float) -> Iterator[None]:
+def full_disk(fleet: Fleet, node: Node, load: Load, seconds: float, afterwards: Outage) -> Iterator[None]:
     """Fills the disk and waits until the server reports an error. Afterwards it must recover without a restart."""
     has_aof = node.fields("INFO", "persistence")["aof_enabled"] == "1"
     status = "aof_last_write_status" if has_aof else "rdb_last_bgsave_status"
@@ -37,12 +40,14 @@ def full_disk(node: Node, load: Load, seconds: float) -> Iterator[None]:
 
     original = strings(node.query("CONFIG", "GET", "appendfsync"))
     if not node.is_redstart:
-        # Redis would exit, and leave nothing to compare.
+        # Redis would exit.
         node.command("CONFIG", "SET", "appendfsync", "everysec", "replica-ignore-disk-write-errors", "yes")
+    fleet.log(f"fill the disk of {node}")
+    fleet.faults[FULL_DISK] += 1
     with node.disk.full():
         require(seconds, lambda: obstacle("err"))
         yield
-    load.phase("space freed")
+    load.phase("space freed", afterwards)
     require(seconds, lambda: obstacle("ok"))
     if not node.is_redstart:
         await_answer(node, ["CONFIG", "SET", *original])

@@ -1,27 +1,33 @@
 """Ensures that the nodes of a seed with conf/production.conf serve their metrics."""
 
-from contextlib import closing
-from http.client import HTTPConnection, HTTPException
+import socket
 
 import production_conf
 
 from .nodes import COMMAND_SECONDS, Fleet
-from .resp import CLIENT_HOST
 from .waiting import require
+
+PORT = int(production_conf.settings()["metrics-port"])
+
+
+def _scrape(host: str) -> bytes:
+    """Does without `http.client`, whose import would slow down every seed."""
+    with socket.socket() as connection:
+        connection.settimeout(COMMAND_SECONDS)
+        connection.connect((host, PORT))
+        connection.sendall(f"GET /metrics HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
+        return b"".join(iter(lambda: connection.recv(65536), b""))
 
 
 def require_metrics(fleet: Fleet, seconds: float) -> None:
     """Waits until each running node that has `metrics-port` answers a scrape."""
-    port = int(production_conf.settings()["metrics-port"])
 
     def obstacle() -> str | None:
         for node in (node for node in fleet.running() if node.includes_production_conf):
             try:
-                with closing(HTTPConnection(node.address.host, port, COMMAND_SECONDS, (CLIENT_HOST, 0))) as connection:
-                    connection.request("GET", "/metrics")
-                    if b"\nredis_cluster_" not in connection.getresponse().read():
-                        return f"{node} reports no cluster metrics"
-            except (OSError, HTTPException) as error:
+                if b"\nredis_cluster_" not in _scrape(node.address.host):
+                    return f"{node} reports no cluster metrics"
+            except OSError as error:
                 return f"{node} does not answer a scrape: {error}"
         return None
 

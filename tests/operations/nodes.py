@@ -1,29 +1,27 @@
-"""Server processes, their directories and their loopback addresses."""
+"""Server processes, each on a machine of its own, with their disks and addresses."""
 
-import errno
-import random
+import math
+import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
-import threading
-import uuid
+import time
+from collections import Counter
+from collections.abc import Mapping
 from contextlib import suppress
-from datetime import datetime
-from functools import cache
 from pathlib import Path
 from typing import Literal
 
-import production_conf
-
-from . import namespaces
+from . import simulator
 from .daemon import Daemon
 from .disk import Disk
 from .features import Features
+from .releases import Release
 from .resp import Address, Connection, Reply, ReplyError
-from .waiting import Stuck, require
+from .waiting import Stuck, poll, require
 
+SUBNET = "127.64.1"
 PORT = 6477
 BUS_PORT = PORT + 10000
 COMMAND_SECONDS = 10
@@ -32,40 +30,53 @@ START_SECONDS = 20
 STOP_SECONDS = 5
 STOP_ATTEMPTS = 3
 CRASH_REPORT = re.compile(r"^.*(panicked at|BUG REPORT START|ASSERTION FAILED).*$", re.MULTILINE)
+# The field of a snapshot's header that says when the snapshot was taken.
+SNAPSHOT_TIME = re.compile(rb"\xfa\x05ctime\xc2(.{4})", re.DOTALL)
 
 Fault = Literal["stop", "kill", "freeze"]
 Process = subprocess.Popen[bytes] | Daemon
 
 
-@cache
-def _is_redstart(programs: Path) -> bool:
-    return "redstart" in subprocess.check_output([programs / "redis-server", "--version"], text=True).lower()
+def _copy_directory(source: Path, target: Path) -> None:
+    """Copies names and contents only. `shutil` would also ask the simulator for extended attributes."""
+    target.mkdir()
+    for path in sorted(source.iterdir()):
+        if path.is_dir():
+            _copy_directory(path, target / path.name)
+        else:
+            (target / path.name).write_bytes(path.read_bytes())
 
 
-@cache
-def _has_cluster_secret(programs: Path) -> bool:
-    """Returns false for an earlier release. A development build has the same version number as the last one."""
-    return b"cluster-secret" in (programs / "redis-server").read_bytes()
+def _has_children() -> bool:
+    """Reaps the child processes that have exited."""
+    with suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
+        return True
+    return False
 
 
 class Node:
-    """One server. Its log is kept outside its data directory, so it survives the loss of the disk."""
+    """One server and its machine. Its log is not on its disk, so no fault affects it."""
 
-    def __init__(self, fleet: "Fleet", name: str, programs: Path, *, is_sentinel: bool) -> None:
-        self.name = name
+    def __init__(self, fleet: "Fleet", kind: str, machine: int, programs: Path) -> None:
+        self.name = f"{kind}{machine}"
+        self.machine = machine
         self.programs = programs
         self.address = fleet.new_address()
-        self.password = fleet.sentinel_password if is_sentinel else fleet.password
-        self.config_file = fleet.directory / f"{name}.conf"
-        self.disk = Disk(fleet.directory / name, mounted=fleet.small_disks and not is_sentinel)
+        self._is_sentinel = kind == "sentinel"
+        self.password = fleet.sentinel_password if self._is_sentinel else fleet.password
+        self.disk = fleet.new_disk(self.name, machine)
+        # It is outside the data directory, and stays on this disk when the data moves.
+        self.config_file = self.disk.path / f"{self.name}.conf"
         # An upgrade keeps the configuration file, so this depends on the program for which the file was written.
         self.includes_production_conf = False
         self._fleet = fleet
-        self._is_sentinel = is_sentinel
-        self._boot_id = fleet.directory / f"{name}.boot-id"
-        self._pid_file = fleet.directory / f"{name}.pid" if fleet.features.daemonize else None
-        self._log = fleet.directory / f"{name}.log"
+        self._disks = 1
+        self._pid_file = fleet.directory / f"{self.name}.pid" if fleet.features.daemonize else None
+        self._log = fleet.directory / f"{self.name}.log"
         self._log_size_at_start = 0
+        self._log_size_checked = 0
         self._process: Process | None = None
         self._frozen = False
         self._bad_exit: int | None = None
@@ -79,20 +90,29 @@ class Node:
         return self._process is not None and not self._frozen
 
     @property
+    def is_frozen(self) -> bool:
+        return self._frozen
+
+    @property
     def is_redstart(self) -> bool:
-        return _is_redstart(self.programs)
+        return self._fleet.releases[self.programs].is_redstart
 
     @property
     def uses_cluster_secret(self) -> bool:
-        return self._fleet.features.production_conf and self.is_redstart and _has_cluster_secret(self.programs)
+        return self._fleet.features.production_conf and self._fleet.releases[self.programs].has_cluster_secret
 
     def write_config(self, directives: list[str]) -> None:
         """Writes a new configuration file with these directives and those of the seed's features."""
         features = self._fleet.features
         lines = [f"timeout {features.idle_timeout}"]
         if features.production_conf:
-            shipped = production_conf.directives(self.programs / "redis-server")
+            shipped = dict(self._fleet.releases[self.programs].production_directives)
             self.includes_production_conf = "include" in shipped
+            if self.includes_production_conf:
+                # With a copy, the run does not depend on the path of the repository.
+                copy = self.config_file.with_name("production.conf")
+                copy.write_bytes(Path(shipped["include"]).read_bytes())
+                shipped["include"] = str(copy)
             lines = [f'{name} "{value}"' for name, value in shipped.items()]
         if self.password:
             lines += [f"requirepass {self.password}"] + [f"masterauth {self.password}"] * (not self._is_sentinel)
@@ -102,13 +122,16 @@ class Node:
             lines.append("value-compression yes")
         if features.acks and not self._is_sentinel:
             lines.append(f"min-replicas-to-ack {features.acks}")
+        if not self._is_sentinel:
+            lines.append("enable-debug-command yes")
         if self._pid_file:
             lines += ["daemonize yes", f'pidfile "{self._pid_file}"', f'logfile "{self._log}"']
         self.config_file.write_text("\n".join(lines + directives) + "\n")
 
     def launch(self) -> None:
         """Starts the process without waiting for it."""
-        self._fleet.log(f"start {self} at {self.address} from {self.programs}")
+        release = "" if self.programs == self._fleet.programs else " with the old release"
+        self._fleet.log(f"start {self} at {self.address}{release}")
         self.disk.data.mkdir(exist_ok=True)
         host = self.address.host
         # Redis takes only 127.0.0.1 for loopback in protected mode.
@@ -118,13 +141,11 @@ class Node:
         command = [str(self.programs / "redis-server"), str(self.config_file)] + ["--sentinel"] * self._is_sentinel
         for name, value in network.items():
             command += [f"--{name}", value]
-        if self._boot_id.exists():
-            command = namespaces.with_boot_id(self._boot_id, command)
         self._connection.close()
         self._connection = Connection(self.address, COMMAND_SECONDS, self.password)
         with self._log.open("ab") as log:
             self._log_size_at_start = log.tell()
-            self._process = self._fleet.spawn(command, self.disk.data, log.fileno(), self._pid_file)
+            self._process = self._fleet.spawn(self.machine, command, self.disk.data, log.fileno(), self._pid_file)
 
     def await_ready(self) -> None:
         def obstacle() -> str | None:
@@ -143,6 +164,7 @@ class Node:
         assert self._process
         if crash := self.crash():
             raise Stuck(crash)
+        self._fleet.faults[fault] += 1
         if fault == "freeze":
             self._frozen = True
             self._process.send_signal(signal.SIGSTOP)
@@ -175,15 +197,27 @@ class Node:
 
     def move_to_new_disk(self) -> None:
         """Moves the data directory of a stopped server to another file system and path."""
-        old, self.disk = self.disk, Disk(self._fleet.directory / f"{self}-{uuid.uuid4().hex[:6]}", mounted=True)
+        self._disks += 1
+        old, self.disk = self.disk, self._fleet.new_disk(f"{self}-{self._disks}", self.machine)
         self._fleet.log(f"move {old.data} to {self.disk.data}")
-        shutil.move(old.data, self.disk.data)
-        old.close()
+        _copy_directory(old.data, self.disk.data)
+        shutil.rmtree(old.data)
         self.config_file.write_text(self.config_file.read_text().replace(str(old.data), str(self.disk.data)))
 
-    def change_boot_id(self) -> None:
-        """Makes the next start of a stopped server the first one after a reboot."""
-        self._boot_id.write_text(f"{uuid.uuid4()}\n")
+    def reboot(self) -> None:
+        """Gives the machine of a stopped server a new boot ID, and keeps its unsynced data."""
+        if simulator.is_active():
+            self._fleet.log(f"reboot {self}")
+            self._fleet.faults["reboot"] += 1
+            simulator.boot(self.machine)
+
+    def snapshot_time(self) -> float:
+        """Returns a time of `time.monotonic` before which all writes are in the server's snapshot."""
+        with suppress(FileNotFoundError), (self.disk.data / "dump.rdb").open("rb") as file:
+            if found := SNAPSHOT_TIME.search(file.read(256)):
+                # A replica that saves may lag a little.
+                return int.from_bytes(found[1], "little") - time.time() + time.monotonic() - 0.1
+        return -math.inf
 
     def use_password(self, password: str) -> None:
         """Makes the test's new connections to this server log in with this password."""
@@ -229,69 +263,68 @@ class Node:
         return None if status is None else f"{self} exited with status {status}"
 
     def crash_report(self) -> str | None:
-        found = self._log.exists() and CRASH_REPORT.search(self._log.read_text(errors="replace"))
+        """Describes a crash that the server has logged since the last call."""
+        unread = self._read_log(self._log_size_checked)
+        # The last line may be incomplete.
+        self._log_size_checked += unread.rfind(b"\n") + 1
+        found = CRASH_REPORT.search(unread.decode(errors="replace"))
         return f"{self} logged: {found.group().strip()}" if found else None
 
     def log_since_start(self) -> str:
-        return self._log.read_bytes()[self._log_size_at_start :].decode(errors="replace")
+        return self._read_log(self._log_size_at_start).decode(errors="replace")
+
+    def _read_log(self, start: int) -> bytes:
+        with suppress(FileNotFoundError), self._log.open("rb", buffering=0) as log:
+            log.seek(start)
+            return log.read()
+        return b""
 
     def disconnect(self) -> None:
         self._connection.close()
 
 
 class Fleet:
-    """All processes of one side of a run. They share a /24 of the loopback network that no other run uses."""
+    """All machines of a seed. `directory` has the logs and pid files, and the disks are beside it."""
 
-    def __init__(self, directory: Path, programs: Path, features: Features, *, small_disks: bool) -> None:
-        directory.mkdir(parents=True)
-        self.directory = directory.resolve()
+    def __init__(self, directory: Path, programs: Path, features: Features, releases: Mapping[Path, Release]) -> None:
+        directory.mkdir()
+        self.directory = directory
         self.programs = programs
         self.features = features
-        self.small_disks = small_disks
-        self.has_search = features.search and _is_redstart(programs)
+        self.releases = releases
+        self.has_search = features.search and releases[programs].is_redstart
         self.password = "server-secret" if features.password else None
         self.sentinel_password = "sentinel-secret" if features.password else None
         self.cluster_secret = "5e" * 32
+        # The number of injected faults of each kind.
+        self.faults: Counter[str] = Counter()
         self._nodes: list[Node] = []
         self._processes: list[Process] = []
-        self._lock = threading.Lock()
-        self._closed = False
         self._hosts = 0
-        self._reservation = socket.socket()
-        self._subnet = self._reserve_subnet()
-
-    def _reserve_subnet(self) -> str:
-        """Binds the last address of a subnet. The kernel releases it however this process ends."""
-        for _ in range(100):
-            subnet = f"127.{random.randrange(64, 255)}.{random.randrange(256)}"
-            try:
-                self._reservation.bind((f"{subnet}.254", PORT))
-            except OSError as error:
-                if error.errno != errno.EADDRINUSE:
-                    raise
-            else:
-                return subnet
-        raise OSError(f"port {PORT} is in use on all loopback addresses")
+        self._log = (directory / "actions.log").open("ab", buffering=0)
 
     def new_address(self) -> Address:
         self._hosts += 1
-        return Address(f"{self._subnet}.{self._hosts}", PORT)
+        return Address(f"{SUBNET}.{self._hosts}", PORT)
+
+    def new_disk(self, name: str, machine: int) -> Disk:
+        return Disk(self.directory.with_name(name), machine)
 
     def new_node(self, programs: Path | None = None, kind: str = "node") -> Node:
-        node = Node(self, f"{kind}{len(self._nodes) + 1}", programs or self.programs, is_sentinel=kind == "sentinel")
-        self._nodes.append(node)
-        return node
+        self._nodes.append(Node(self, kind, len(self._nodes) + 1, programs or self.programs))
+        return self._nodes[-1]
 
-    def spawn(self, command: list[str], directory: Path, output: int, pid_file: Path | None) -> Process:
+    def spawn(self, machine: int, command: list[str], directory: Path, output: int, pid_file: Path | None) -> Process:
         """Starts a process. With `pid_file`, returns the daemon that it becomes."""
-        with self._lock:
-            if self._closed:
-                raise Stuck("the run was interrupted")
-            if pid_file:
-                pid_file.unlink(missing_ok=True)
-            process = subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
-            self._processes.append(Daemon(process, pid_file, START_SECONDS) if pid_file else process)
-            return self._processes[-1]
+        if pid_file:
+            pid_file.unlink(missing_ok=True)
+        environment = simulator.environment(machine)
+        child = subprocess.Popen(
+            command, cwd=directory, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+        )
+        process = Daemon(child, pid_file, START_SECONDS) if pid_file else child
+        self._processes.append(process)
+        return process
 
     def running(self) -> list[Node]:
         return [node for node in self._nodes if node.running]
@@ -311,22 +344,17 @@ class Fleet:
         return [crash for node in self._nodes for crash in (node.crash(), node.crash_report()) if crash]
 
     def log(self, message: str) -> None:
-        """Appends to actions.log, with the local time as in the servers' logs."""
-        with (self.directory / "actions.log").open("a") as log:
-            print(datetime.now().astimezone().time().isoformat("milliseconds"), message, file=log)
-
-    def kill_all(self) -> None:
-        """May be called from any thread."""
-        with self._lock:
-            self._closed = True
-            for process in self._processes:
-                process.kill()
-            for process in self._processes:
-                process.wait()
+        """Appends to actions.log, with the time as in the servers' logs."""
+        seconds, milliseconds = divmod(time.time_ns() // 1_000_000, 1000)
+        moment = time.strftime("%d %b %Y %H:%M:%S", time.localtime(seconds))
+        self._log.write(f"{moment}.{milliseconds:03} {message}\n".encode())
 
     def close(self) -> None:
-        self.kill_all()
+        for process in self._processes:
+            process.kill()
+        for process in self._processes:
+            process.wait()
+        # The CPU time of the servers' orphans counts only if this process reaps them.
+        poll(1, lambda: not _has_children())
         for node in self._nodes:
             node.disconnect()
-            node.disk.close()
-        self._reservation.close()

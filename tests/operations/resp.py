@@ -8,9 +8,6 @@ Reply: TypeAlias = "str | int | list[Reply] | None"
 
 # An idle connection is replaced before a server with `timeout` could close it.
 IDLE_SECONDS = 1.5
-# The firewall recognizes the test's connections by this source address.
-CLIENT_HOST = "127.0.0.2"
-IP_BIND_ADDRESS_NO_PORT = 24
 
 
 class Address(NamedTuple):
@@ -40,12 +37,14 @@ class Connection:
         self._timeout = timeout
         self._socket: socket.socket | None = None
         self._input = b""
+        # How much of the input has been parsed.
+        self._position = 0
 
     def close(self) -> None:
         if self._socket:
             self._socket.close()
         self._socket = None
-        self._input = b""
+        self._input, self._position = b"", 0
 
     def call(self, *arguments: str | int) -> Reply:
         if time.monotonic() - self._last_call > IDLE_SECONDS:
@@ -64,9 +63,6 @@ class Connection:
     def _connect(self) -> None:
         self._socket = socket.socket()
         self._socket.settimeout(self._timeout)
-        # Otherwise each closed connection would keep a port from all destinations for a minute.
-        self._socket.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
-        self._socket.bind((CLIENT_HOST, 0))
         self._socket.connect(self.address)
         if self.password:
             self._socket.sendall(_encode("AUTH", self.password))
@@ -80,27 +76,27 @@ class Connection:
         received = self._socket.recv(65536)
         if not received:
             raise ConnectionResetError("the server closed the connection")
-        self._input += received
+        self._input, self._position = self._input[self._position :] + received, 0
 
     def _read_reply(self) -> Reply:
-        while b"\r\n" not in self._input:
+        while (end := self._input.find(b"\r\n", self._position)) < 0:
             self._receive()
-        line, self._input = self._input.split(b"\r\n", 1)
-        kind, text = line[:1], line[1:].decode(errors="replace")
+        line, self._position = self._input[self._position : end], end + 2
+        kind = line[:1]
         if kind == b"+":
-            return text
+            return line[1:].decode(errors="replace")
         if kind == b"-":
-            raise ReplyError(text)
+            raise ReplyError(line[1:].decode(errors="replace"))
         if kind not in (b":", b"*", b"$"):
             raise ConnectionError(f"not a RESP2 reply: {line!r}")
-        number = int(text)
+        number = int(line[1:])
         if kind == b":":
             return number
         if number < 0:
             return None
         if kind == b"*":
             return [self._read_reply() for _ in range(number)]
-        while len(self._input) < number + 2:
+        while len(self._input) < self._position + number + 2:
             self._receive()
-        value, self._input = self._input[:number], self._input[number + 2 :]
-        return value.decode(errors="replace")
+        start, self._position = self._position, self._position + number + 2
+        return self._input[start : start + number].decode(errors="replace")

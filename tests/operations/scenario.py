@@ -1,17 +1,17 @@
 """What the runner needs to know about a kind of deployment."""
 
-import math
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
 
 from .features import Features
 from .load import Client, Load
 from .nodes import Fleet, Node
+from .outages import Outage
 
 
 class Deployment(Protocol):
-    """The servers of one side, with their load."""
+    """The servers of a seed, with their load."""
 
     load: Load
     # The seconds within which the deployment must recover.
@@ -20,6 +20,9 @@ class Deployment(Protocol):
 
     def data_servers(self) -> list[Node]:
         """Returns the masters and replicas. The first one is a master with data."""
+
+    def shards_of_servers(self) -> list[list[Node]]:
+        """Returns each master, followed by its replicas."""
 
     def new_clients(self) -> list[Client]:
         """Returns a client for the keys of each writer."""
@@ -39,7 +42,7 @@ D = TypeVar("D", bound=Deployment)
 
 @dataclass(frozen=True)
 class Action(Generic[D]):
-    """A routine operation. It addresses servers by role, and leaves the same logical topology on both sides."""
+    """A routine operation. It addresses servers by role, so a plan does not depend on who wins an election."""
 
     kind: str
     details: str
@@ -59,5 +62,5 @@ class Scenario(Generic[D]):
     features: Features
     deploy: Callable[[Fleet], D]
     actions: Sequence[Action[D]]
-    # The longest acceptable outage in seconds, for a run without a reference.
-    outage_limit: float = math.inf
+    # In seconds. An outage of a kind that is missing here only has to end within the deployment's `limit`.
+    outage_limits: Mapping[Outage, float] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""Queries a search index during and after each action. Redis 7.0 has none, so the answers are computed."""
+"""Queries a search index during and after each action. The expected answers are computed from the documents."""
 
 import itertools
 import random
@@ -87,7 +87,8 @@ class Search:
                     if not self._load.is_at_risk(server):
                         self._answers.record(server, query.difference(reply))
                 elif addresses := self._fleet.addresses():
-                    with closing(self._fleet.connect(random.choice(addresses), TIMEOUT_SECONDS)) as connection:
+                    address = self._rng.choice(addresses)
+                    with closing(self._fleet.connect(address, TIMEOUT_SECONDS)) as connection:
                         was_flushed = self._load.is_flushed
                         reply = connection.call(*query.command)
                         if not was_flushed and not self._load.is_flushed:

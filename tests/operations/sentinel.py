@@ -1,4 +1,4 @@
-"""One side's Sentinel group: its intended topology and the administrator's basic steps."""
+"""A Sentinel group: its intended topology and the administrator's basic steps."""
 
 import re
 import time
@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Literal
 
 from . import sentinel_view as view
+from .guarantees import Row
 from .load import Client, Load
 from .nodes import Fault, Fleet, Node
 from .resp import Address
@@ -38,7 +39,7 @@ class Group:
     def __init__(self, fleet: Fleet, settings: Settings, programs: Path | None = None) -> None:
         self.fleet = fleet
         self.settings = settings
-        # Leaves Redis the time to repeat an election twice.
+        # Leaves the time to repeat an election twice.
         self.limit: float = 60 if settings.default_periods else 35
         # The master comes first.
         self.servers: list[Node] = []
@@ -65,6 +66,9 @@ class Group:
 
     def data_servers(self) -> list[Node]:
         return self.servers
+
+    def shards_of_servers(self) -> list[list[Node]]:
+        return [self.servers]
 
     def new_clients(self) -> list[Client]:
         sentinels = self._sentinel_addresses
@@ -99,7 +103,8 @@ class Group:
     def start(self, node: Node) -> None:
         node.resume()
         if node in self.sentinels:
-            node.query("SENTINEL", "DEBUG", *self.settings.debug_options())
+            if options := self.settings.debug_options():
+                node.query("SENTINEL", "DEBUG", *options)
             self._ids[node] = str(node.query("SENTINEL", "MYID"))
 
     def interrupt(self, nodes: Sequence[Node], fault: Fault) -> None:
@@ -125,7 +130,7 @@ class Group:
             file.write_text(f"{file.read_text()}sentinel myid {self._ids[node]}\n")
         if node in self.replicas:
             # Its file may make it a second master, and a sentinel that returns with it may still name it.
-            self.load.at_risk(node.address)
+            self.load.at_risk(Row.SENTINEL_SPLIT_BRAIN if node.is_frozen else Row.TWO_MASTERS, node.address)
         self.start(node)
 
     def _can_use_original_file(self, node: Node) -> bool:
@@ -133,9 +138,9 @@ class Group:
         epochs = (view.master_entry(sentinel)["config-epoch"] for sentinel in self.running_sentinels)
         return node in self._original_files and (node in self.servers or any(epoch != "0" for epoch in epochs))
 
-    def checkpoint(self) -> None:
-        """Waits until the replicas have all writes so far. Later writes at this master are not judged."""
-        self.load.at_risk(self.master.address)
+    def checkpoint(self, row: Row = Row.SENTINEL_MASTER_FAILS) -> None:
+        """Waits until the replicas have all writes so far, and excuses the later writes of this master."""
+        self.load.at_risk(row, self.master.address)
         offset = int(view.info(self.master)["master_repl_offset"])
 
         def obstacle() -> str | None:

@@ -1,14 +1,17 @@
 """The routine operations on a Sentinel group.
 
-An action goes through the same phases on both sides. It calls `await_service` only where Redis serves, and
-`checkpoint` before each fault that lets asynchronous replication lose writes. The runner settles the group afterwards.
+An action starts a phase wherever the kind of outage that it allows changes. It calls `checkpoint` before each fault that
+lets asynchronous replication lose writes. The runner settles the group afterwards.
 Members are addressed by index: server 0 is the current master. A machine is a server together with a sentinel.
 """
 
+import math
 from collections.abc import Sequence
 from typing import Literal
 
+from .guarantees import Row
 from .nodes import Fault, Node
+from .outages import Outage
 from .sentinel import Comeback, Group
 from .sentinel_config import MASTER_NAME, QUORUM
 from .sentinel_view import entries
@@ -18,10 +21,11 @@ Absent = Literal["none", "master", "replica"]
 
 
 def prepare_restart(group: Group, fault: Fault, *, wiped: bool = False) -> None:
-    """Excludes the writes that Redis may lose when the master returns before a failover."""
-    group.checkpoint()
+    """Excuses the writes that are lost when the master returns before a failover."""
     if wiped or not group.settings.keeps_data(fault):
-        group.load.all_at_risk()
+        saved = -math.inf if wiped else group.master.snapshot_time()
+        group.load.excuse(Row.MASTER_RESTARTS_BEHIND, None, saved, math.inf)
+    group.checkpoint()
 
 
 def _may_be_fenced(group: Group, down: Sequence[Node]) -> bool:
@@ -35,7 +39,9 @@ def _may_be_fenced(group: Group, down: Sequence[Node]) -> bool:
 
 def _hand_over(group: Group, sentinel: Node) -> None:
     old = group.master
-    group.checkpoint()
+    group.load.phase("handover", Outage.HANDOVER)
+    if not sentinel.is_redstart:
+        group.checkpoint(Row.SENTINEL_OF_REDIS)
     group.load.burst()
     group.command_failover(sentinel)
     group.await_successor(old)
@@ -51,15 +57,14 @@ def _replace_master(group: Group, old: Node, sentinels: Sequence[Node], comeback
 
 
 def failover(group: Group, sentinel: int) -> None:
-    group.load.phase("failover")
     _hand_over(group, group.sentinels[sentinel])
 
 
 def stop_hook(group: Group, asked: int, stopped: int, comeback: Comeback) -> None:
     """A pod's stop hook sends SENTINEL FAILOVER and returns. The master and a sentinel get SIGTERM at once."""
     old, sentinel = group.master, group.sentinels[stopped]
-    group.load.phase("failover")
-    group.checkpoint()
+    group.load.phase("failover", Outage.FAILOVER)
+    group.checkpoint(Row.SENTINEL_FAILOVER_OF_DOWN_MASTER)
     group.load.burst()
     group.command_failover(group.sentinels[asked])
     group.interrupt([sentinel, old], "stop")
@@ -69,7 +74,7 @@ def stop_hook(group: Group, asked: int, stopped: int, comeback: Comeback) -> Non
 def lose_master(group: Group, fault: Fault, sentinels: list[int], asked: int | None, comeback: Comeback) -> None:
     """The master goes down with some sentinels. The failover is automatic unless a sentinel is asked for it."""
     old, lost = group.master, [group.sentinels[index] for index in sentinels]
-    group.load.phase("failover")
+    group.load.phase("failover", Outage.FAILOVER)
     # On SIGTERM a master waits for its replicas.
     if fault != "stop":
         group.checkpoint()
@@ -81,7 +86,7 @@ def lose_master(group: Group, fault: Fault, sentinels: list[int], asked: int | N
 
 def restart_master(group: Group, fault: Fault, comeback: Comeback) -> None:
     """The master is back before the sentinels count it as down."""
-    group.load.phase("restart")
+    group.load.phase("restart", Outage.RESTART)
     prepare_restart(group, fault, wiped=comeback.wiped)
     group.master.interrupt(fault)
     group.bring_back(group.master, comeback)
@@ -93,7 +98,7 @@ def restart_promoted_master(group: Group, fault: Fault, wiped: bool) -> None:
     failover(group, 0)
     group.settle()
     group.load.await_service()
-    group.load.phase("restart")
+    group.load.phase("restart", Outage.FAILOVER)
     promoted = group.master
     group.checkpoint()
     promoted.interrupt(fault)
@@ -113,7 +118,7 @@ def restart_others(
     group.interrupt(nodes, fault)
     if hold:
         group.hold(must_serve=not fenced)
-    group.load.phase("return")
+    group.load.phase("return", Outage.RESTART if fenced else Outage.NONE)
     for node in nodes:
         group.bring_back(node, comeback)
 
@@ -129,15 +134,15 @@ def roll_sentinels(group: Group, order: list[int], fault: Fault, comeback: Comeb
 
 def roll_machines(group: Group, order: list[int], comeback: Comeback, reboot: bool) -> None:
     """A rolling update of pods whose stop hook waits until the master has handed over."""
-    group.load.phase("rolling restart")
     for index, server in [(index, group.servers[index]) for index in order]:
         sentinel = group.sentinels[index % len(group.sentinels)]
         if server is group.master:
             _hand_over(group, sentinel)
+        group.load.phase(f"restart of {server} and {sentinel}")
         group.interrupt([sentinel, server], "stop")
         if reboot:
-            server.change_boot_id()
-            sentinel.change_boot_id()
+            server.reboot()
+            sentinel.reboot()
         group.bring_back(server, comeback)
         group.bring_back(sentinel, comeback)
         group.settle()
@@ -152,18 +157,25 @@ def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, come
     fenced = absent != "master" and _may_be_fenced(group, group.sentinels + late)
     must_serve = absent != "replica" or not _may_be_fenced(group, late)
     group.load.phase("off", outage_accepted=True)
-    prepare_restart(group, fault, wiped=comeback.wiped)
+    if absent == "master":
+        group.checkpoint()
+    else:
+        prepare_restart(group, fault, wiped=comeback.wiped)
+    if absent == "master" and not group.settings.keeps_data(fault):
+        # A replica takes over with what its own files have.
+        saved = min(replica.snapshot_time() for replica in group.replicas)
+        group.load.excuse(Row.NO_AOF if fault == "kill" else Row.NO_PERSISTENCE, None, saved, math.inf)
     group.interrupt(nodes, fault)
     for index in order:
-        nodes[index].change_boot_id()
+        nodes[index].reboot()
         if nodes[index] not in late:
             group.bring_back(nodes[index], comeback)
-    group.load.phase("start", outage_accepted=fenced)
+    group.load.phase("start", Outage.FAILOVER if absent == "master" else Outage.RESTART, outage_accepted=fenced)
     if absent == "master":
         group.await_successor(old)
     if must_serve:
         group.load.await_service()
-    group.load.phase("return")
+    group.load.phase("return", Outage.NONE if must_serve else Outage.RESTART)
     for node in late:
         group.bring_back(node, comeback)
 
@@ -213,7 +225,7 @@ def scale_to_one(group: Group) -> None:
     """Scales down to the master's machine, restarts that with new files, and scales up again."""
     replicas, sentinels = len(group.replicas), len(group.sentinels)
     scale(group, 0, 1, "stop")
-    group.load.phase("restart")
+    group.load.phase("restart", Outage.RESTART)
     prepare_restart(group, "stop")
     group.interrupt(group.servers + group.sentinels, "stop")
     group.bring_back(group.master, Comeback("generated"))

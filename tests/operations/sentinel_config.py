@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from . import simulator
 from .features import Features
 from .nodes import Fault, Node
 from .resp import Address
@@ -50,9 +51,10 @@ class Settings:
         return host_name(node.address) if self.host_names else node.address.host
 
     def debug_options(self) -> list[str | int]:
-        """Returns the arguments of SENTINEL DEBUG. A stall of the machine must not cause 30 s of TILT mode."""
+        """Returns the arguments of SENTINEL DEBUG."""
         periods: list[str | int] = [] if self.default_periods else ["info-period", 1000, "publish-period", 500]
-        return ["tilt-period", 1000, *periods]
+        # On the real clock, a stall of the machine must not cause 30 s of TILT mode.
+        return [] if self.default_periods and simulator.is_active() else ["tilt-period", 1000, *periods]
 
     def master_options(self, sentinel: Node, master: Node) -> dict[str, str | int]:
         """Returns the options of the monitored master, for the file and for SENTINEL SET."""

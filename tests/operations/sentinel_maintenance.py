@@ -1,6 +1,9 @@
 """The operations on a Sentinel group's disks, firewall and password. The rules of `sentinel_actions` apply."""
 
 from . import firewall, maintenance
+from .guarantees import Row
+from .nodes import PORT
+from .outages import Outage
 from .sentinel import Group
 from .sentinel_actions import prepare_restart
 from .sentinel_config import MASTER_NAME
@@ -9,11 +12,12 @@ from .sentinel_config import MASTER_NAME
 def fill_disk(group: Group, server: int) -> None:
     """A master with a full disk answers PING with an error, so the sentinels replace it."""
     node = group.servers[server]
-    group.load.phase("disk full")
-    with maintenance.full_disk(node, group.load, group.limit):
-        if node is group.master:
+    is_master = node is group.master
+    group.load.phase("disk full", Outage.FAILOVER if is_master else Outage.NONE)
+    with maintenance.full_disk(group.fleet, node, group.load, group.limit, Outage.HANDOVER if is_master else Outage.NONE):
+        if is_master:
             # With free space again, it accepts writes until a sentinel makes it a replica.
-            group.checkpoint()
+            group.checkpoint(Row.TWO_MASTERS)
             group.await_successor(node)
         else:
             group.hold()
@@ -21,7 +25,7 @@ def fill_disk(group: Group, server: int) -> None:
 
 def move_directory(group: Group, server: int) -> None:
     node = group.servers[server]
-    group.load.phase("moving")
+    group.load.phase("moving", Outage.RESTART if node is group.master else Outage.NONE)
     if node is group.master:
         prepare_restart(group, "stop")
     node.interrupt("stop")
@@ -31,9 +35,8 @@ def move_directory(group: Group, server: int) -> None:
 
 def forget_connections(group: Group, sentinel: int) -> None:
     """The clients and one sentinel lose their connections. One sentinel is below the quorum, so the master stays."""
-    host = group.sentinels[sentinel].address.host
-    group.load.phase("connections forgotten")
-    firewall.forget(group.fleet, lambda source, _: source.host == host)
+    group.load.phase("connections forgotten", Outage.HANDOVER)
+    firewall.forget(group.fleet, [group.sentinels[sentinel]], PORT)
     group.hold()
 
 

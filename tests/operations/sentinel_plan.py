@@ -9,8 +9,9 @@ from typing import Concatenate, ParamSpec
 from . import sentinel_actions as actions
 from . import sentinel_maintenance as maintenance
 from .features import draw_features
-from .maintenance import FULL_DISK
+from .maintenance import FORGET_CONNECTIONS, FULL_DISK
 from .nodes import Fault
+from .outages import sentinel_limits
 from .scenario import Action, Scenario
 from .sentinel import Comeback, Group
 from .sentinel_actions import Absent
@@ -37,7 +38,7 @@ def choose_settings(seed: int, rng: random.Random, lease_programs: Path | None) 
         sentinels=rng.choice((3, 3, 3, 5)),
         persistence=PERSISTENCE[seed % 3],
         host_names=seed % 2 == 0,
-        # With 4 s, a needless wait for that time exceeds the margin.
+        # With 4 s, a needless wait for that time exceeds the limits of an outage.
         down_after=4 if default_periods else rng.choice((2, 2, 4)),
         default_periods=default_periods,
         lease_programs=lease_programs,
@@ -47,7 +48,7 @@ def choose_settings(seed: int, rng: random.Random, lease_programs: Path | None) 
 
 
 class Planner:
-    """Each of the methods in `extend` appends one action if Redis is certain to recover from it."""
+    """Each of the methods in `extend` appends one action if the group can recover from it."""
 
     def __init__(self, rng: random.Random, settings: Settings) -> None:
         self.actions: list[Action[Group]] = []
@@ -247,7 +248,7 @@ class Planner:
 
     def _forget_connections(self) -> None:
         # A Redis sentinel does not replace a connection that is less than 15 s old.
-        self._append("forget connections", (3, 0.5), maintenance.forget_connections, sentinel=self._sentinel())
+        self._append(FORGET_CONNECTIONS, (3, 0.5), maintenance.forget_connections, sentinel=self._sentinel())
 
     def _change_password(self) -> None:
         if self._settings.features.password:
@@ -264,4 +265,5 @@ def plan(seed: int, seconds: float, lease_programs: Path | None, *, only_mainten
         (planner.extend_with_maintenance if only_maintenance else planner.extend)()
     deploy = partial(Group, settings=settings)
     # The last action has exceeded the time.
-    return Scenario(str(settings), settings.features, deploy, planner.actions[:-1] or planner.actions)
+    planned = planner.actions[:-1] or planner.actions
+    return Scenario(str(settings), settings.features, deploy, planned, sentinel_limits(settings.down_after))

@@ -5,6 +5,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from .outages import Outage, sentinel_limits
 from .scenario import Action, Scenario
 from .sentinel import Comeback, Group
 from .sentinel_actions import lose_master
@@ -14,8 +15,6 @@ from .sentinel_plan import choose_settings
 MACHINES = 3
 # Time for new sentinels to grant a lease, so that the upgrade meets its file.
 FIRST_REST_SECONDS = 5.0
-# What an outage may take in addition to down-after-milliseconds.
-ELECTION_SECONDS = 3.0
 
 
 def upgrade_machine(group: Group, choice: int, *, hand_over: bool, master_last: bool) -> None:
@@ -26,7 +25,8 @@ def upgrade_machine(group: Group, choice: int, *, hand_over: bool, master_last: 
         old = [server for server in old if server is not group.master] or old
     server = old[choice % len(old)]
     sentinel = next(sentinel for sentinel in group.sentinels if sentinel.programs != programs)
-    group.load.phase(f"upgrade of {server} and {sentinel}")
+    expected = Outage.NONE if server is not group.master else Outage.HANDOVER if hand_over else Outage.RESTART
+    group.load.phase(f"upgrade of {server} and {sentinel}", expected)
     group.load.burst()
     if hand_over and server is group.master:
         group.command_failover(group.sentinels[choice % MACHINES])
@@ -58,5 +58,4 @@ def plan(seed: int, old_programs: Path, lease_programs: Path | None) -> Scenario
         actions.insert(rng.randrange(1, MACHINES), Action("kill master, mixed versions", "", kill))
     actions.append(Action("kill master, upgraded", "", kill))
     deploy = partial(Group, settings=settings, programs=old_programs)
-    limit = settings.down_after + ELECTION_SECONDS
-    return Scenario(f"{settings}, {kind}", settings.features, deploy, actions, outage_limit=limit)
+    return Scenario(f"{settings}, {kind}", settings.features, deploy, actions, sentinel_limits(settings.down_after))

@@ -38,16 +38,18 @@ def record(key: str) -> str:
 
 def value_of(key: str, number: int) -> Value:
     """Consecutive numbers go through all types. A list also shows a write that was applied twice."""
+    kind = number % 7
+    if kind < 2:
+        text = record(key) if number % 3 else key
+        return Value(["SET", key, text, *(["EX", "86400"] if kind else [])], ["GET", key], [text])
     elements = [f"{key}.{index}" for index in range(LARGE if number % 11 == 0 else 2)]
+    if kind == 2:
+        return Value(["RPUSH", key, *elements], ["LRANGE", key, "0", "-1"], elements)
+    if kind == 3:
+        return Value(["SADD", key, *elements], ["SMEMBERS", key], elements)
     pairs = [text for index, element in enumerate(elements) for text in (str(index), element)]
-    text = record(key) if number % 3 else key
-    values = (
-        Value(["SET", key, text], ["GET", key], [text]),
-        Value(["SET", key, text, "EX", "86400"], ["GET", key], [text]),
-        Value(["RPUSH", key, *elements], ["LRANGE", key, "0", "-1"], elements),
-        Value(["SADD", key, *elements], ["SMEMBERS", key], elements),
-        Value(["HSET", key, *pairs], ["HGETALL", key], pairs),
-        Value(["ZADD", key, *pairs], ["ZRANGE", key, "0", "-1", "WITHSCORES"], pairs),
-        Value(["XADD", key, "1-1", *pairs], ["XRANGE", key, "-", "+"], ["1-1", *pairs]),
-    )
-    return values[number % len(values)]
+    if kind == 4:
+        return Value(["HSET", key, *pairs], ["HGETALL", key], pairs)
+    if kind == 5:
+        return Value(["ZADD", key, *pairs], ["ZRANGE", key, "0", "-1", "WITHSCORES"], pairs)
+    return Value(["XADD", key, "1-1", *pairs], ["XRANGE", key, "-", "+"], ["1-1", *pairs])
