@@ -299,14 +299,7 @@ class Cluster:
 
         def obstacle() -> str | None:
             for node in filter(slot_migration.is_supported, self.nodes):
-                try:
-                    jobs = slot_migration.jobs(node)
-                except Stuck as error:
-                    # A former master refuses the command while it loads a full sync, in Valkey too.
-                    if str(error.__cause__).startswith("LOADING"):
-                        return str(error)
-                    raise
-                for job in jobs.values():
+                for job in slot_migration.jobs(node).values():
                     if job["state"] not in slot_migration.FINAL_STATES:
                         return f"{node} has a job in the state {job['state']}"
             for slot, source, target in moves:

@@ -19,7 +19,7 @@ from .disk import Disk
 from .features import Features
 from .releases import Release
 from .resp import Address, Connection, Reply, ReplyError
-from .waiting import Stuck, poll, require
+from .waiting import POLL_SECONDS, Stuck, poll, require
 
 SUBNET = "127.64.1"
 PORT = 6477
@@ -124,6 +124,9 @@ class Node:
             lines.append(f"min-replicas-to-ack {features.acks}")
         if not self._is_sentinel:
             lines.append("enable-debug-command yes")
+        if not self.is_redstart:
+            # The simulator cannot control the threads of Redis' allocator.
+            lines.append("jemalloc-bg-thread no")
         if self._pid_file:
             lines += ["daemonize yes", f'pidfile "{self._pid_file}"', f'logfile "{self._log}"']
         self.config_file.write_text("\n".join(lines + directives) + "\n")
@@ -233,22 +236,25 @@ class Node:
         except (OSError, ReplyError) as error:
             raise Stuck(f"{' '.join(map(str, arguments[:5]))} at {self}: {error}") from error
 
+    def query_when_loaded(self, *arguments: str | int) -> Reply:
+        """Repeats a command while the server loads data, because it refuses most commands then."""
+        deadline = time.monotonic() + COMMAND_SECONDS
+        while True:
+            try:
+                return self.query(*arguments)
+            except Stuck as error:
+                if not str(error.__cause__).startswith("LOADING") or time.monotonic() > deadline:
+                    raise
+            time.sleep(POLL_SECONDS)
+
     def command(self, *arguments: str | int, tolerate: str | None = None) -> None:
         """Sends and logs an administrator's command. An error that contains `tolerate` counts as success."""
         self._fleet.log(f"{self}: {' '.join(map(str, arguments[:5]))}")
-
-        def obstacle() -> str | None:
-            try:
-                self.query(*arguments)
-            except Stuck as error:
-                # A replica refuses most commands while it loads a full sync, in Redis too.
-                if str(error.__cause__).startswith("LOADING"):
-                    return str(error)
-                if tolerate is None or tolerate not in str(error):
-                    raise
-            return None
-
-        require(COMMAND_SECONDS, obstacle)
+        try:
+            self.query_when_loaded(*arguments)
+        except Stuck as error:
+            if tolerate is None or tolerate not in str(error):
+                raise
 
     def fields(self, *arguments: str) -> dict[str, str]:
         """Returns the `name:value` lines of a reply such as that of INFO."""

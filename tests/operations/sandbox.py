@@ -86,7 +86,8 @@ class Sandbox:
 
     def _execute(self, command: list[str], directory: Path) -> tuple[int, float]:
         """Returns the exit status and the CPU time."""
-        with self._lock, (directory / OUTPUT_FILE).open("wb") as output:
+        # The simulator opens this file again to append its own message.
+        with self._lock, (directory / OUTPUT_FILE).open("ab") as output:
             process = subprocess.Popen(command, cwd=directory, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
             self._running.add(process.pid)
         watchdog = threading.Timer(LIMIT_SECONDS, self._kill, [process.pid])

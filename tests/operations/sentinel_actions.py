@@ -113,12 +113,12 @@ def restart_others(
 ) -> None:
     """Replicas and sentinels go down together while the master stays."""
     nodes = [group.servers[index] for index in replicas] + [group.sentinels[index] for index in sentinels]
-    fenced = _may_be_fenced(group, nodes)
-    group.load.phase("absence", outage_accepted=fenced)
+    is_blocked = _may_be_fenced(group, nodes) or len(group.replicas) - len(replicas) < group.fleet.features.acks
+    group.load.phase("absence", outage_accepted=is_blocked)
     group.interrupt(nodes, fault)
     if hold:
-        group.hold(must_serve=not fenced)
-    group.load.phase("return", Outage.RESTART if fenced else Outage.NONE)
+        group.hold(must_serve=not is_blocked)
+    group.load.phase("return", Outage.RESTART if is_blocked else Outage.NONE)
     for node in nodes:
         group.bring_back(node, comeback)
 
@@ -206,13 +206,18 @@ def monitor_again(group: Group, sentinels: list[int], hold: bool) -> None:
 def scale(group: Group, replicas: int, sentinels: int, fault: Fault) -> None:
     """Adds or removes members until the group has these numbers. The sentinels keep remembering removed members."""
     surplus = group.sentinels[sentinels:] + group.replicas[replicas:]
-    fenced = fault == "kill" and _may_be_fenced(group, surplus)
+    # A sentinel that is stopped releases the master from its lease. One that was killed, now or earlier, has not.
+    has_former = any(len(entries(node, "SENTINELS")) >= len(group.sentinels) for node in group.sentinels)
+    fenced = (fault == "kill" or has_former) and _may_be_fenced(group, surplus)
     group.load.phase("scaling", outage_accepted=fenced)
     for node in reversed(surplus):
         group.remove(node, fault)
     if fenced:
         for sentinel in group.sentinels:
             sentinel.command("SENTINEL", "RESET", MASTER_NAME)
+        if len(group.sentinels) == 1:
+            # A single sentinel renews no lease, so the administrator follows the advice in the master's log.
+            group.master.command("FAILOVER", "LEASE", "OFF")
     if surplus:
         group.hold()
     while len(group.replicas) < replicas:

@@ -13,7 +13,8 @@ Job = dict[str, str]
 
 def jobs(node: Node) -> dict[str, Job]:
     """Returns CLUSTER GETSLOTMIGRATIONS by job name."""
-    listed = node.query("CLUSTER", "GETSLOTMIGRATIONS")
+    # A master that has given away its last slot, or has been replaced, loads the data of its new master.
+    listed = node.query_when_loaded("CLUSTER", "GETSLOTMIGRATIONS")
     assert isinstance(listed, list)
     found = {}
     for fields in listed:
@@ -37,7 +38,7 @@ def start_job(source: Node, target_id: str, slots: Sequence[int]) -> str:
 
 
 def await_job(source: Node, name: str, seconds: float) -> Job:
-    """Returns the job once it has ended. Polls often, because callers measure how long a job takes."""
+    """Returns the job once it has ended."""
     deadline = time.monotonic() + seconds
     while (job := jobs(source)[name])["state"] not in FINAL_STATES:
         if time.monotonic() > deadline:
