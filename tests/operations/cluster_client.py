@@ -18,26 +18,26 @@ class ClusterClient:
         self.prefix = prefix
         self._fleet = fleet
         self._attempts = itertools.count()
-        self._connection: Connection | None = None
+        self.connection: Connection | None = None
 
     def close(self) -> None:
-        if self._connection:
-            self._connection.close()
-        self._connection = None
+        if self.connection:
+            self.connection.close()
+        self.connection = None
 
     def call(self, *arguments: str) -> tuple[Reply, Address]:
-        if not self._connection:
+        if not self.connection:
             addresses = self._fleet.addresses()
             if not addresses:
                 raise ConnectionRefusedError("no node is running")
-            self._connection = self._fleet.connect(addresses[next(self._attempts) % len(addresses)], TIMEOUT_SECONDS)
+            self.connection = self._fleet.connect(addresses[next(self._attempts) % len(addresses)], TIMEOUT_SECONDS)
         asking = False
         for _ in range(REDIRECTIONS):
-            address = self._connection.address
+            address = self.connection.address
             try:
                 if asking:
-                    self._connection.call("ASKING")
-                return self._connection.call(*arguments), address
+                    self.connection.call("ASKING")
+                return self.connection.call(*arguments), address
             except OSError as error:
                 self.close()
                 raise ConnectionError(f"{error} ({address})") from error
@@ -48,6 +48,6 @@ class ClusterClient:
                     raise ReplyError(f"{error} ({address})") from error
                 asking = words[0] == "ASK"
                 host, port = words[2].rsplit(":", 1)
-                self._connection = self._fleet.connect(Address(host or address.host, int(port)), TIMEOUT_SECONDS)
+                self.connection = self._fleet.connect(Address(host or address.host, int(port)), TIMEOUT_SECONDS)
         self.close()
         raise ReplyError("too many redirections")

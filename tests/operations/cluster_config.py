@@ -66,7 +66,10 @@ def choose_settings(seed: int, rng: random.Random, shapes: list[str]) -> Setting
     features = draw_features(seed)
     others = [shape for shape in shapes if shape != PRODUCTION]
     if PRODUCTION in shapes and (seed % 2 == 0 or not others):
-        return production_settings(replace(features, password=True, daemonize=True, search_language="chinese"))
+        # Each start of a server loads the Chinese dictionary, which costs as much as several simulated seconds.
+        if seed % 4 == 2:
+            features = replace(features, search_language="chinese")
+        return production_settings(replace(features, password=True, daemonize=True))
     turn, index = divmod(seed // 2 if PRODUCTION in shapes else seed, len(others))
     timeout = rng.choice(TIMEOUTS)
     persistence: Persistence = "AOF" if (turn + index) % 2 else rng.choice(("none", "none", "RDB"))

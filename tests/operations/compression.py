@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from .load import Client
+from .load import Client, call_all
 from .nodes import Fleet
 from .resp import ReplyError
 from .values import record
@@ -13,6 +13,10 @@ SAMPLES = 30
 RECORDS_PER_SAMPLE = 20
 
 
+def _sample(key: str) -> str:
+    return "".join(record(f"{key}.{part}") for part in range(RECORDS_PER_SAMPLE))
+
+
 def require_compressed_values(fleet: Fleet, clients: Sequence[Client], seconds: float) -> None:
     """Stores samples where they are missing, and waits until each Redstart master has compressed values."""
 
@@ -21,8 +25,8 @@ def require_compressed_values(fleet: Fleet, clients: Sequence[Client], seconds: 
             keys = [f"{client.prefix}sample{number}" for number in range(SAMPLES)]
             try:
                 count, address = client.call("EXISTS", *keys)
-                for key in keys if count != SAMPLES else ():
-                    client.call("SET", key, "".join(record(f"{key}.{part}") for part in range(RECORDS_PER_SAMPLE)))
+                if count != SAMPLES:
+                    call_all(client, [["SET", key, _sample(key)] for key in keys])
             except (OSError, ReplyError) as error:
                 return f"{client.prefix} is not writable: {error}"
             master = fleet.node_at(address)

@@ -45,7 +45,7 @@ class Result(TypedDict):
 
 def empty_result() -> Result:
     return Result(
-        description="no plan", planned_actions=0, steps=[], seconds=0, trace="", faults={}, allowed_losses={}, error=None
+        description="no result", planned_actions=0, steps=[], seconds=0, trace="", faults={}, allowed_losses={}, error=None
     )
 
 

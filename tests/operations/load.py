@@ -9,11 +9,11 @@ import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from .guarantees import Row
 from .outages import Outage
-from .resp import Address, Reply, ReplyError
+from .resp import Address, Connection, Reply, ReplyError
 from .values import Value, strings, value_of
 from .waiting import Stuck, require
 
@@ -38,6 +38,20 @@ class Client(Protocol):
         """Returns the reply and the server that gave it. Raises OSError or ReplyError."""
 
     def close(self) -> None: ...
+
+
+@runtime_checkable
+class PipeliningClient(Protocol):
+    # To the server that has answered the last call.
+    connection: Connection | None
+
+
+def call_all(client: Client, commands: Sequence[Sequence[str]]) -> list[tuple[Reply, Address]]:
+    """Sends commands for the client's keys, if possible in a pipeline. After an error, each may or may not have run."""
+    replies = [client.call(*command) for command in commands[:1]]
+    if commands[1:] and isinstance(client, PipeliningClient) and (connection := client.connection):
+        return replies + [(reply, connection.address) for reply in connection.pipeline(commands[1:])]
+    return replies + [client.call(*command) for command in commands[1:]]
 
 
 @dataclass(frozen=True)
@@ -126,9 +140,9 @@ class Writer:
             with self._lock:
                 # A failed DEL leaves its key in doubt. During an outage that would use up the keys to check.
                 if succeeded and self._random.random() < DELETE_SHARE and (keys := self._keys(exists=True)):
-                    succeeded = self._delete(self._random.choice(keys))
+                    succeeded = self._delete([self._random.choice(keys)])
                 else:
-                    succeeded = self._add_key()
+                    succeeded = self._add_keys(1)
             if not succeeded:
                 pause = RETRY_INTERVAL
             else:
@@ -139,25 +153,26 @@ class Writer:
     def _keys(self, *, exists: bool) -> list[str]:
         return [key for key, write in self._writes.items() if write.exists == exists]
 
-    def _add_key(self) -> bool:
-        number = next(self._numbers)
-        key = f"{self.name}{number}"
-        return self._write(key, value_of(key, number), exists=True)
+    def _add_keys(self, count: int) -> bool:
+        keys = {f"{self.name}{number}": number for number in itertools.islice(self._numbers, count)}
+        return self._write({key: value_of(key, number) for key, number in keys.items()}, exists=True)
 
-    def _delete(self, key: str) -> bool:
-        return self._write(key, self._writes[key].value, exists=False)
+    def _delete(self, keys: Sequence[str]) -> bool:
+        return self._write({key: self._writes[key].value for key in keys}, exists=False)
 
-    def _write(self, key: str, value: Value, *, exists: bool) -> bool:
+    def _write(self, values: dict[str, Value], *, exists: bool) -> bool:
         sent = time.monotonic()
         try:
-            _, server = self._client.call(*value.write) if exists else self._client.call("DEL", key)
+            replies = call_all(self._client, [value.write if exists else ["DEL", key] for key, value in values.items()])
         except (OSError, ReplyError) as error:
-            # The command may have run, or may still run: nothing is expected of this key any more.
-            self._writes.pop(key, None)
+            # The commands may have run, or may still run: nothing is expected of these keys any more.
+            for key in values:
+                self._writes.pop(key, None)
             self.last_error = str(error)
             return False
         now = time.monotonic()
-        self._writes[key] = Write(exists, value, server, now)
+        for (key, value), (_, server) in zip(values.items(), replies, strict=True):
+            self._writes[key] = Write(exists, value, server, now)
         self._acknowledged.append(now)
         self.last_success_sent = sent
         return True
@@ -166,9 +181,9 @@ class Writer:
         """Brings the numbers of keys back to KEYS and DELETED_KEYS. Returns the reason if a write fails."""
         with self._lock:
             missing = KEYS + DELETED_KEYS - len(self._keys(exists=True))
-            if all(self._add_key() for _ in range(missing)):
+            if missing <= 0 or self._add_keys(missing):
                 keys = self._keys(exists=True)
-                if all(self._delete(key) for key in self._random.sample(keys, len(keys) - KEYS)):
+                if self._delete(self._random.sample(keys, len(keys) - KEYS)):
                     for key in self._keys(exists=False)[: -4 * DELETED_KEYS]:
                         del self._writes[key]
                     self._restocked = time.monotonic()
@@ -188,10 +203,10 @@ class Writer:
     def audit(self, risks: Sequence[Risk]) -> Audit:
         """Reads all keys back. A key that differs is reported once and then no longer tracked."""
         with self._lock:
-            replies = [self._client.call(*write.value.read)[0] for write in self._writes.values()]
+            replies = call_all(self._client, [write.value.read for write in self._writes.values()])
             audit = Audit()
             risks = [risk for risk in risks if risk.writers is None or self.name in risk.writers]
-            for (key, write), reply in zip(list(self._writes.items()), replies, strict=True):
+            for (key, write), (reply, _) in zip(list(self._writes.items()), replies, strict=True):
                 row = next((risk.row for risk in risks if risk.covers(write.server, write.acknowledged)), None)
                 audit.checked += row is None
                 if not (write.value.matches(reply) if write.exists else not strings(reply)):

@@ -1,7 +1,9 @@
 """A minimal blocking RESP2 client."""
 
 import socket
+import struct
 import time
+from collections.abc import Sequence
 from typing import NamedTuple, TypeAlias
 
 Reply: TypeAlias = "str | int | list[Reply] | None"
@@ -47,22 +49,40 @@ class Connection:
         self._input, self._position = b"", 0
 
     def call(self, *arguments: str | int) -> Reply:
-        if time.monotonic() - self._last_call > IDLE_SECONDS:
+        return self._exchange(_encode(*arguments), 1)[0]
+
+    def pipeline(self, commands: Sequence[Sequence[str]]) -> list[Reply]:
+        """Sends all commands at once. After any error, each of them may or may not have run."""
+        try:
+            return self._exchange(b"".join(_encode(*command) for command in commands), len(commands))
+        except ReplyError:
             self.close()
-        self._last_call = time.monotonic()
+            raise
+
+    def _exchange(self, request: bytes, replies: int) -> list[Reply]:
+        now = time.monotonic()
+        if now - self._last_call > IDLE_SECONDS:
+            self.close()
+        self._last_call = now
         try:
             if not self._socket:
                 self._connect()
             assert self._socket
-            self._socket.sendall(_encode(*arguments))
-            return self._read_reply()
+            self._socket.sendall(request)
+            return [self._read_reply() for _ in range(replies)]
+        except BlockingIOError as error:
+            self.close()
+            raise TimeoutError("timed out") from error
         except OSError:
             self.close()
             raise
 
     def _connect(self) -> None:
         self._socket = socket.socket()
-        self._socket.settimeout(self._timeout)
+        # Python's own timeouts would double the system calls, which are what a simulation spends its time on.
+        timeout = struct.pack("ll", *divmod(round(self._timeout * 1e6), 10**6))
+        for option in (socket.SO_SNDTIMEO, socket.SO_RCVTIMEO):
+            self._socket.setsockopt(socket.SOL_SOCKET, option, timeout)
         self._socket.connect(self.address)
         if self.password:
             self._socket.sendall(_encode("AUTH", self.password))

@@ -9,13 +9,13 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 
 from . import catalogue
-from .load import Audit, Client, Load
+from .load import Audit, Client, Load, call_all
 from .nodes import Fleet, Node
 from .resp import Address, Reply, ReplyError
 from .values import strings
 from .waiting import Stuck, require
 
-QUERY_INTERVAL = 0.1
+QUERY_INTERVAL = 0.2
 TIMEOUT_SECONDS = 0.5
 # How long a node of a recovered deployment may still answer with errors.
 RECOVERY_SECONDS = 10
@@ -135,12 +135,13 @@ class Search:
         documents = catalogue.draw_documents(self._rng, self._keys)
 
         def obstacle() -> str | None:
-            for key in self._keys:
-                client = next(client for client in self._clients if key.startswith(client.prefix))
+            for client in self._clients:
+                keys = [key for key in self._keys if key.startswith(client.prefix)]
+                commands = [["HSET", key, *documents[key].fields()] if key in documents else ["DEL", key] for key in keys]
                 try:
-                    client.call(*(["HSET", key, *documents[key].fields()] if key in documents else ["DEL", key]))
+                    call_all(client, commands)
                 except (OSError, ReplyError) as error:
-                    return f"{key} is not writable: {error}"
+                    return f"{client.prefix} is not writable: {error}"
             return None
 
         require(self._limit, obstacle)

@@ -2,7 +2,6 @@
 
 import socket
 from collections.abc import Callable
-from contextlib import closing
 
 from .nodes import Fleet
 from .resp import Address, Connection, Reply, ReplyError
@@ -30,20 +29,28 @@ class SentinelClient:
         self._sentinels = sentinels
         self._follows_switches = follows_switches
         self._master: Address | None = None
-        self._connection: Connection | None = None
+        self._sentinel: Connection | None = None
+        self.connection: Connection | None = None
 
     def close(self) -> None:
-        if self._connection:
-            self._connection.close()
-        self._connection = None
+        for connection in (self.connection, self._sentinel):
+            if connection:
+                connection.close()
+        self.connection = None
+
+    def _ask(self, address: Address) -> Reply:
+        if self._sentinel and self._sentinel.address != address:
+            self._sentinel.close()
+            self._sentinel = None
+        self._sentinel = self._sentinel or self._connect(address, TIMEOUT_SECONDS)
+        return self._sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER_NAME)
 
     def _find_master(self) -> Address:
         """Returns the first answer of a sentinel. If none answers, returns the master that was named last."""
         sentinels = self._sentinels()
         for _ in sentinels:
             try:
-                with closing(self._connect(sentinels[self._choice % len(sentinels)], TIMEOUT_SECONDS)) as sentinel:
-                    answer = sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER_NAME)
+                answer = self._ask(sentinels[self._choice % len(sentinels)])
             except (OSError, ReplyError):
                 answer = None
             if isinstance(answer, list):
@@ -55,15 +62,15 @@ class SentinelClient:
         return self._master
 
     def call(self, *arguments: str) -> tuple[Reply, Address]:
-        master = self._connection.address if self._connection and not self._follows_switches else self._find_master()
+        master = self.connection.address if self.connection and not self._follows_switches else self._find_master()
         try:
-            if not self._connection or self._connection.address != master:
+            if not self.connection or self.connection.address != master:
                 self.close()
-                self._connection = self._connect(master, TIMEOUT_SECONDS)
-                role = self._connection.call("ROLE")
+                self.connection = self._connect(master, TIMEOUT_SECONDS)
+                role = self.connection.call("ROLE")
                 if not isinstance(role, list) or role[0] != "master":
                     raise ReplyError("the server that the sentinel names is not a master")
-            return self._connection.call(*arguments), master
+            return self.connection.call(*arguments), master
         except (OSError, ReplyError) as error:
             self.close()
             self._choice += 1
