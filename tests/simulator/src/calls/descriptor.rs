@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use super::call::{Call, Outcome, Stop};
 use crate::kernel;
 use crate::model::DescriptionId;
-use crate::model::descriptors::{Description, Kind};
+use crate::model::descriptors::{Description, Kind, PIPE_CAPACITY};
 use crate::model::world::World;
 
 const CHANGEABLE_FLAGS: i32 = libc::O_APPEND | libc::O_NONBLOCK;
@@ -59,6 +59,9 @@ pub fn control(world: &mut World, call: &Call) -> Outcome {
         libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => duplicate(world, call),
         libc::F_GETFL => lookup(world, call, 0).map(|id| world.description(id).flags.into()),
         libc::F_SETFL => set_flags(world, call, CHANGEABLE_FLAGS, call.int(2)),
+        // Linux gives this answer to a user who has reached the limit for pipes.
+        libc::F_SETPIPE_SZ => Err(libc::EPERM.into()),
+        libc::F_GETPIPE_SZ => Ok(PIPE_CAPACITY as i64),
         _ => Err(Stop::Unknown),
     }
 }
