@@ -88,6 +88,7 @@ def _await_successor(cluster: Cluster, shard: Shard, *, automatic: bool) -> None
     if not cluster.await_promotion(shard, shard.replicas, patience):
         if automatic:
             raise Stuck(f"after {patience:.0f} s no replica has replaced {shard.master}")
+        cluster.load.phase("takeover", Outage.HANDOVER)
         cluster.fail_over(shard, shard.replicas[0], "TAKEOVER")
     cluster.load.end_risks()
     cluster.load.await_service()
@@ -175,6 +176,7 @@ def _disturb(cluster: Cluster, shard: Shard, other: Node, disturbance: Disturban
             _await_successor(cluster, shard, automatic=automatic)
         elif disturbance != "restart":
             time.sleep(detection_time(cluster) + 0.5)
+            cluster.load.phase("return", Outage.RESTART)
         master.resume()
         return
     master.resume()
@@ -200,9 +202,9 @@ def migrate(
         cluster.checkpoint(shard)
     # A slot that is moving takes no writes while its target is away.
     ignored = PREFIXES[slot] if is_fault and shard is new else None
-    is_unreplaced = is_fault and not shard.replicas
-    expected = Outage.FAILOVER if is_fault else Outage.HANDOVER
-    cluster.load.phase("disturbance", expected, outage_accepted=is_unreplaced, ignored=ignored)
+    is_kept_away = disturbance in ("kill", "freeze") and not automatic
+    expected = Outage.RESTART if disturbance == "restart" else Outage.FAILOVER if is_fault else Outage.HANDOVER
+    cluster.load.phase("disturbance", expected, outage_accepted=is_kept_away, ignored=ignored)
     cluster.load.burst()
     if slot_migration.is_supported(old.master):
         _advance_migration(cluster, slot, old.master, new.master, turns)
@@ -285,7 +287,7 @@ def lose_master(cluster: Cluster, shard: int, fault: Fault, comeback: Comeback) 
     automatic = bool(affected.replicas) and (len(cluster.shards) >= 3 or _promises_failover(affected))
     if affected.replicas and fault != "stop":
         cluster.checkpoint(affected)
-    cluster.load.phase("master away", Outage.FAILOVER, outage_accepted=not affected.replicas)
+    cluster.load.phase("master away", Outage.FAILOVER, outage_accepted=not automatic)
     if fault == "stop":
         cluster.load.burst()
     master.interrupt(fault)
@@ -329,7 +331,7 @@ def replace_master_in_place(cluster: Cluster, shard: int) -> None:
     master = affected.master
     automatic = _promises_failover(affected)
     cluster.checkpoint(affected)
-    cluster.load.phase("new node at the address", Outage.FAILOVER)
+    cluster.load.phase("new node at the address", Outage.FAILOVER, outage_accepted=not automatic)
     master.interrupt("kill")
     cluster.reinstall(master)
     master.resume()

@@ -45,7 +45,7 @@ def forget_connections(cluster: Cluster) -> None:
     # A node may count as failed before its links are replaced.
     for shard in cluster.shards:
         cluster.checkpoint(shard, Row.CLUSTER_MASTER_CUT_OFF)
-    cluster.load.phase("connections forgotten", Outage.HANDOVER)
+    cluster.load.phase("connections forgotten", Outage.RECONNECTION)
     firewall.forget(cluster.fleet, cluster.nodes, BUS_PORT)
     time.sleep(detection_time(cluster))
 

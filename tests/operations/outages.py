@@ -11,25 +11,29 @@ class Outage(Enum):
     NONE = "none"
     # A running master passes its role or a slot to another server.
     HANDOVER = "handover"
+    # The clients must notice that their connections are dead.
+    RECONNECTION = "reconnection"
     # A master starts again at once, or has just come back.
     RESTART = "restart"
     # A master is away, and the others must notice that and replace it.
     FAILOVER = "failover"
 
 
+COMMON_LIMITS = {
+    Outage.NONE: 0.5,
+    Outage.HANDOVER: 1.0,
+    # A client waits in vain for a sentinel, and then for the master.
+    Outage.RECONNECTION: 1.5,
+    # A restarted master waits up to 2 s for the other nodes.
+    Outage.RESTART: 2.5,
+}
+
+
 def cluster_limits(node_timeout: float) -> dict[Outage, float]:
-    return {
-        Outage.NONE: 1.0,
-        Outage.HANDOVER: 2.0,
-        Outage.RESTART: 4.0,
-        Outage.FAILOVER: 1.5 * node_timeout + 3.0,
-    }
+    """A silent master is missed one node timeout after the next ping, which is due every half timeout."""
+    return COMMON_LIMITS | {Outage.FAILOVER: 1.5 * node_timeout + 1.0}
 
 
 def sentinel_limits(down_after: float) -> dict[Outage, float]:
-    return {
-        Outage.NONE: 1.0,
-        Outage.HANDOVER: 2.0,
-        Outage.RESTART: 4.0,
-        Outage.FAILOVER: down_after + 3.0,
-    }
+    """Sentinels ping once a second, and need up to another second to agree and to promote a replica."""
+    return COMMON_LIMITS | {Outage.FAILOVER: down_after + 2.0}

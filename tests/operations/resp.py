@@ -26,7 +26,7 @@ class ReplyError(Exception):
 
 def _encode(*arguments: str | int) -> bytes:
     encoded = [str(argument).encode() for argument in arguments]
-    return b"*%d\r\n" % len(encoded) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in encoded)
+    return b"*%d\r\n" % len(encoded) + b"".join([b"$%d\r\n%s\r\n" % (len(part), part) for part in encoded])
 
 
 class Connection:

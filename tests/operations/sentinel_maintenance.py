@@ -35,7 +35,7 @@ def move_directory(group: Group, server: int) -> None:
 
 def forget_connections(group: Group, sentinel: int) -> None:
     """The clients and one sentinel lose their connections. One sentinel is below the quorum, so the master stays."""
-    group.load.phase("connections forgotten", Outage.HANDOVER)
+    group.load.phase("connections forgotten", Outage.RECONNECTION)
     firewall.forget(group.fleet, [group.sentinels[sentinel]], PORT)
     group.hold()
 

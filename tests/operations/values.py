@@ -6,7 +6,9 @@ from dataclasses import dataclass
 from .resp import Reply
 
 # More elements than the compact encodings hold.
-LARGE = 150
+LARGE = 130
+# One collection in this many is large. Reading them back takes most of the test's own CPU time.
+LARGE_PERIOD = 31
 
 
 @dataclass(frozen=True)
@@ -22,9 +24,15 @@ class Value:
 
 def strings(reply: Reply) -> list[str]:
     """Flattens a reply. The result is empty for a key that does not exist."""
-    if isinstance(reply, list):
-        return [text for element in reply for text in strings(element)]
-    return [] if reply is None else [str(reply)]
+    if not isinstance(reply, list):
+        return [] if reply is None else [str(reply)]
+    found = []
+    for element in reply:
+        if isinstance(element, str):
+            found.append(element)
+        else:
+            found += strings(element)
+    return found
 
 
 def record(key: str) -> str:
@@ -42,7 +50,7 @@ def value_of(key: str, number: int) -> Value:
     if kind < 2:
         text = record(key) if number % 3 else key
         return Value(["SET", key, text, *(["EX", "86400"] if kind else [])], ["GET", key], [text])
-    elements = [f"{key}.{index}" for index in range(LARGE if number % 11 == 0 else 2)]
+    elements = [f"{key}.{index}" for index in range(LARGE if number % LARGE_PERIOD == 0 else 2)]
     if kind == 2:
         return Value(["RPUSH", key, *elements], ["LRANGE", key, "0", "-1"], elements)
     if kind == 3:
