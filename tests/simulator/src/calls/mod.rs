@@ -42,6 +42,7 @@ pub fn attempt(world: &mut World, call: &Call) -> Outcome {
         SYS_setitimer => clock::set_interval_timer(call),
 
         SYS_futex => process::futex(world, call),
+        SYS_prctl => process::control(world, call),
         SYS_wait4 | SYS_waitid => process::wait_for_child(call),
         SYS_getrandom | SYS_getrusage | SYS_sysinfo | SYS_sched_getaffinity => process::describe_host(world, call),
         // A process stays on its processor and its stack, and no alarm limits a crash report.
@@ -49,7 +50,7 @@ pub fn attempt(world: &mut World, call: &Call) -> Outcome {
         SYS_mmap if call.int(3) & MAP_ANONYMOUS == 0 => descriptor::require_real(world, call, 4),
         SYS_mmap | SYS_munmap | SYS_mremap | SYS_mprotect | SYS_madvise | SYS_brk | SYS_memfd_create => Err(Stop::Real),
         SYS_getpid | SYS_gettid | SYS_getppid | SYS_getuid | SYS_geteuid | SYS_getgid | SYS_getegid => Err(Stop::Real),
-        SYS_setsid | SYS_umask | SYS_uname | SYS_prlimit64 | SYS_prctl => Err(Stop::Real),
+        SYS_setsid | SYS_umask | SYS_uname | SYS_prlimit64 => Err(Stop::Real),
         SYS_set_robust_list | SYS_process_vm_readv => Err(Stop::Real),
 
         control::NUMBER => control::execute(world, call),

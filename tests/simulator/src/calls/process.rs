@@ -48,6 +48,14 @@ pub fn wait_for_child(call: &Call) -> Outcome {
     Ok(result)
 }
 
+pub fn control(world: &mut World, call: &Call) -> Outcome {
+    if call.int(0) != libc::PR_SET_PDEATHSIG {
+        return Err(Stop::Real);
+    }
+    world.scheduler.process(call.pid).parent_death_signal = Some(call.int(1)).filter(|&signal| signal != 0);
+    Ok(0)
+}
+
 /// Gives answers that depend neither on the real machine nor on its load.
 pub fn describe_host(world: &mut World, call: &Call) -> Outcome {
     match call.number {

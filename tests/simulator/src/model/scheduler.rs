@@ -39,6 +39,7 @@ pub const fn signal_bit(signal: i32) -> u64 {
 #[derive(Clone, Default)]
 pub struct Process {
     pub parent: Pid,
+    pub parent_death_signal: Option<i32>,
     pub machine: MachineId,
     /// The simulated descriptors. All others are the kernel's own.
     pub descriptors: BTreeMap<i32, DescriptionId>,
@@ -79,6 +80,19 @@ impl Scheduler {
             main_thread.pending_signals |= signal_bit(signal);
             main_thread.wake();
         }
+    }
+
+    /// Removes a process, and signals its parent and its children.
+    pub fn remove_process(&mut self, pid: Pid) {
+        let parent = self.processes.remove(&pid).expect("the process is alive").parent;
+        self.threads.retain(|thread| thread.pid != pid);
+        self.signal(parent, libc::SIGCHLD);
+        let children = self.processes.iter().filter(|(_, process)| process.parent == pid);
+        let signals: Vec<_> = children.filter_map(|(&child, it)| Some((child, it.parent_death_signal?))).collect();
+        for (child, signal) in signals {
+            self.signal(child, signal);
+        }
+        self.wake(Subject::ProcessExit);
     }
 
     /// Wakes up to `most` of the threads that wait for the subject, and returns their number.

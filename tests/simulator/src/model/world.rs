@@ -152,11 +152,7 @@ impl World {
             self.remove_descriptor(pid, descriptor);
         }
         self.set_directory(pid, None);
-        let parent = self.scheduler.process(pid).parent;
-        self.scheduler.signal(parent, libc::SIGCHLD);
-        self.scheduler.processes.remove(&pid);
-        self.scheduler.threads.retain(|thread| thread.pid != pid);
-        self.scheduler.wake(Subject::ProcessExit);
+        self.scheduler.remove_process(pid);
     }
 
     /// Turns a machine off, and returns the processes that have ended.
