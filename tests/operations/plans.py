@@ -59,6 +59,4 @@ def plan(options: Options, seed: int) -> Scenario[Any]:
     scenario = _full_plan(options, seed)
     # A simulated command takes no time, so nothing can overload a simulated server.
     omitted = (FULL_DISK, FORGET_CONNECTIONS) if options.real_clock else (OVERLOAD,)
-    scenario = replace(scenario, actions=[action for action in scenario.actions if action.kind not in omitted])
-    # On the real clock, an outage depends on the load of the machine.
-    return replace(scenario, outage_limits={}) if options.real_clock else scenario
+    return replace(scenario, actions=[action for action in scenario.actions if action.kind not in omitted])

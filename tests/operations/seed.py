@@ -45,13 +45,15 @@ def _play(request: Request, root: Path, result: Result) -> None:
     scenario = plan(request.options, request.seed)
     result["description"] = f"{scenario.description}; {scenario.features}"
     result["planned_actions"] = len(scenario.actions)
+    # On the real clock, an outage depends on the load of the machine. Redis runs only to show what it loses.
+    has_limits = not request.options.real_clock and request.releases[request.options.ours].is_redstart
     result["allowed_losses"] = allowed_losses = Counter[str]()
     with closing(Fleet(root / LOGS, request.options.ours, scenario.features, request.releases)) as fleet:
         result["faults"] = fleet.faults
         with closing(Runner(scenario, fleet)) as runner:
             for number, action in enumerate(runner.actions):
                 outcome = runner.play(number, action)
-                findings = judge(outcome, scenario.outage_limits)
+                findings = judge(outcome, scenario.outage_limits if has_limits else {})
                 texts = [str(finding) for finding in findings]
                 for text in texts:
                     fleet.log(f"FAILED: {text}")

@@ -51,7 +51,8 @@ def _replace_master(group: Group, old: Node, sentinels: Sequence[Node], comeback
     """Waits until a successor serves, then brings back the old master and the sentinels that went down with it."""
     group.await_successor(old)
     group.load.await_service()
-    group.load.phase("return")
+    # A returning sentinel names the old master until it receives a hello message.
+    group.load.phase("return", Outage.RESTART if sentinels else Outage.NONE)
     for node in [*sentinels, old]:
         group.bring_back(node, comeback)
 
@@ -113,12 +114,15 @@ def restart_others(
 ) -> None:
     """Replicas and sentinels go down together while the master stays."""
     nodes = [group.servers[index] for index in replicas] + [group.sentinels[index] for index in sentinels]
-    is_blocked = _may_be_fenced(group, nodes) or len(group.replicas) - len(replicas) < group.fleet.features.acks
+    lacks_acks = len(group.replicas) - len(replicas) < group.fleet.features.acks
+    is_blocked = lacks_acks or _may_be_fenced(group, nodes)
     group.load.phase("absence", outage_accepted=is_blocked)
     group.interrupt(nodes, fault)
     if hold:
         group.hold(must_serve=not is_blocked)
-    group.load.phase("return", Outage.RESTART if is_blocked else Outage.NONE)
+    # With their original files, the replicas may follow a former master until the sentinels correct them.
+    may_stray = is_blocked and comeback.file == "original"
+    group.load.phase("return", Outage.RESTART if is_blocked else Outage.NONE, outage_accepted=may_stray)
     for node in nodes:
         group.bring_back(node, comeback)
 
@@ -175,7 +179,7 @@ def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, come
         group.await_successor(old)
     if must_serve:
         group.load.await_service()
-    group.load.phase("return", Outage.NONE if must_serve else Outage.RESTART)
+    group.load.phase("return", Outage.RESTART if late else Outage.NONE)
     for node in late:
         group.bring_back(node, comeback)
 
