@@ -88,7 +88,7 @@ def _await_successor(cluster: Cluster, shard: Shard, *, automatic: bool) -> None
     if not cluster.await_promotion(shard, shard.replicas, patience):
         if automatic:
             raise Stuck(f"after {patience:.0f} s no replica has replaced {shard.master}")
-        cluster.load.phase("takeover", Outage.HANDOVER)
+        cluster.load.phase("takeover", Outage.RESTART)
         cluster.fail_over(shard, shard.replicas[0], "TAKEOVER")
     cluster.load.end_risks()
     cluster.load.await_service()

@@ -13,7 +13,7 @@ class Outage(Enum):
     HANDOVER = "handover"
     # The clients must notice that their connections are dead.
     RECONNECTION = "reconnection"
-    # A master starts again at once, or has just come back.
+    # A master starts again at once, has just come back, or has just been replaced by the administrator.
     RESTART = "restart"
     # A master is away, and the others must notice that and replace it.
     FAILOVER = "failover"
