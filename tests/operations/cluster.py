@@ -189,6 +189,14 @@ class Cluster:
     def shards_of_servers(self) -> list[list[Node]]:
         return [shard.members for shard in self.shards]
 
+    def tolerates_loss_of(self, node: Node) -> bool:
+        shard = self.shard_of(node)
+        if not shard:
+            return True
+        if len(shard.replicas) <= self.fleet.features.acks and (self.fleet.features.acks or node is shard.master):
+            return False
+        return node is not shard.master or shard.replicas[0].fields("CLUSTER", "INFO")["cluster_failover_possible"] == "1"
+
     def new_clients(self) -> list[Client]:
         return [ClusterClient(prefix, self.fleet) for prefix in PREFIXES]
 

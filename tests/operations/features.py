@@ -19,8 +19,10 @@ class Features:
     daemonize: bool = False
     # The directive `min-replicas-to-ack`.
     acks: int = 0
-    # The settings of conf/production.conf, for a cluster.
+    # The settings of conf/production.conf.
     production_conf: bool = False
+    # These override all others, on every server but the sentinels.
+    directives: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         parts = ["production.conf"] * self.production_conf + ["password"] * self.password

@@ -64,9 +64,17 @@ class Write:
     acknowledged: float
 
     def __str__(self) -> str:
-        seconds, fraction = divmod(self.acknowledged - time.monotonic() + time.time(), 1)
-        moment = time.strftime("%H:%M:%S", time.localtime(seconds))
-        return f"acknowledged by {self.server.host} at {moment}.{int(fraction * 1000):03}"
+        return _describe_acknowledgement(self.server, self.acknowledged)
+
+
+def _describe_acknowledgement(server: Address, acknowledged: float) -> str:
+    seconds, fraction = divmod(acknowledged - time.monotonic() + time.time(), 1)
+    moment = time.strftime("%H:%M:%S", time.localtime(seconds))
+    return f"acknowledged by {server.host} at {moment}.{int(fraction * 1000):03}"
+
+
+# Returns the row that allows the loss of a write of the named writer, or None.
+LossJudge = Callable[[str, Write], Row | None]
 
 
 @dataclass
@@ -126,6 +134,7 @@ class Writer:
         self.last_error = "no reply"
         self.last_success_sent = 0.0
         self.burst_until = 0.0
+        self.shortest_pause = 0.0
         self._client = client
         self._lock = threading.Lock()
         self._numbers = itertools.count()
@@ -136,7 +145,7 @@ class Writer:
 
     def run(self, stop: threading.Event) -> None:
         pause, succeeded = 0.0, True
-        while not stop.wait(pause):
+        while not stop.wait(max(pause, self.shortest_pause)):
             with self._lock:
                 # A failed DEL leaves its key in doubt. During an outage that would use up the keys to check.
                 if succeeded and self._random.random() < DELETE_SHARE and (keys := self._keys(exists=True)):
@@ -200,7 +209,7 @@ class Writer:
         inside = times[bisect.bisect(times, start) : bisect.bisect(times, end)]
         return max(later - earlier for earlier, later in itertools.pairwise([start, *inside, end]))
 
-    def audit(self, risks: Sequence[Risk]) -> Audit:
+    def audit(self, risks: Sequence[Risk], allowing_row: LossJudge | None) -> Audit:
         """Reads all keys back. A key that differs is reported once and then no longer tracked."""
         with self._lock:
             replies = call_all(self._client, [write.value.read for write in self._writes.values()])
@@ -212,7 +221,7 @@ class Writer:
                 if not (write.value.matches(reply) if write.exists else not strings(reply)):
                     del self._writes[key]
                     audit.rolled_back |= write.acknowledged <= self._restocked
-                    if row:
+                    if row := row or (allowing_row(self.name, write) if allowing_row else None):
                         audit.allowed.append(row)
                     else:
                         (audit.lost if write.exists else audit.resurrected).append(f"{key}, {write}")
@@ -227,6 +236,9 @@ class Load:
         self.excuses_risks = True
         # True from a FLUSHALL until the restore, while search answers are not judged.
         self.is_flushed = False
+        # Judges the losses of the current action that no risk covers.
+        self.allowing_row: LossJudge | None = None
+        self._other_losses = Audit()
         self._writers = [Writer(client) for client in clients]
         self._limit = limit
         self._log = log
@@ -260,6 +272,10 @@ class Load:
         writers = [writer for writer in self._writers if writer.name != ignored]
         self._marks.append((time.monotonic(), name, None if outage_accepted else expected, writers))
 
+    def set_shortest_pause(self, seconds: float) -> None:
+        for writer in self._writers:
+            writer.shortest_pause = seconds
+
     def burst(self) -> None:
         """Raises the write rate for a moment, so that a handover meets writes in flight."""
         for writer in self._writers:
@@ -272,6 +288,13 @@ class Load:
         """Allows the current action to lose the writes that this server, or any, has acknowledged in this period."""
         self._risks.append(Risk(row, server, start, end, writers))
         return self._risks[-1]
+
+    def record_loss(self, name: str, server: Address, acknowledged: float, row: Row | None) -> None:
+        """Adds the loss of another client's write to the next audit."""
+        if row:
+            self._other_losses.allowed.append(row)
+        else:
+            self._other_losses.lost.append(f"{name}, {_describe_acknowledgement(server, acknowledged)}")
 
     def at_risk(self, row: Row, server: Address) -> Risk:
         """Excuses the writes that this server acknowledges from now on, until the risk or the action ends."""
@@ -310,13 +333,15 @@ class Load:
             for writer in self._writers:
                 try:
                     if writer.name not in audits:
-                        audits[writer.name] = writer.audit(self._risks if self.excuses_risks else [])
+                        audits[writer.name] = writer.audit(self._risks if self.excuses_risks else [], self.allowing_row)
                 except (OSError, ReplyError) as error:
                     return f"{writer.name} is not readable: {error}"
             return None
 
         require(self._limit, obstacle)
-        self._risks = []
+        self._risks, self.allowing_row = [], None
+        if self._other_losses != Audit():
+            audits["other clients"], self._other_losses = self._other_losses, Audit()
         if not any(audit.checked or audit.allowed for audit in audits.values()):
             raise Stuck("no key could be checked")
         return audits

@@ -25,8 +25,8 @@ def require_metrics(fleet: Fleet, seconds: float) -> None:
     def obstacle() -> str | None:
         for node in (node for node in fleet.running() if node.includes_production_conf):
             try:
-                if b"\nredis_cluster_" not in _scrape(node.address.host):
-                    return f"{node} reports no cluster metrics"
+                if b"\nredis_" not in _scrape(node.address.host):
+                    return f"{node} reports no metrics"
             except OSError as error:
                 return f"{node} does not answer a scrape: {error}"
         return None

@@ -24,6 +24,8 @@ from .waiting import POLL_SECONDS, Stuck, poll, require
 SUBNET = "127.64.1"
 PORT = 6477
 BUS_PORT = PORT + 10000
+# Begins a line in a server's log that gives the error of the following times, in seconds.
+CLOCK_OFFSET_LINE = "clock offset: "
 COMMAND_SECONDS = 10
 START_SECONDS = 20
 # Together longer than the default shutdown-timeout, for which a master may wait for its replicas.
@@ -90,6 +92,10 @@ class Node:
         return self._process is not None and not self._frozen
 
     @property
+    def has_process(self) -> bool:
+        return self._process is not None
+
+    @property
     def is_frozen(self) -> bool:
         return self._frozen
 
@@ -99,13 +105,14 @@ class Node:
 
     @property
     def uses_cluster_secret(self) -> bool:
-        return self._fleet.features.production_conf and self._fleet.releases[self.programs].has_cluster_secret
+        is_production = self._fleet.features.production_conf and not self._is_sentinel
+        return is_production and self._fleet.releases[self.programs].has_cluster_secret
 
     def write_config(self, directives: list[str]) -> None:
         """Writes a new configuration file with these directives and those of the seed's features."""
         features = self._fleet.features
         lines = [f"timeout {features.idle_timeout}"]
-        if features.production_conf:
+        if features.production_conf and not self._is_sentinel:
             shipped = dict(self._fleet.releases[self.programs].production_directives)
             self.includes_production_conf = "include" in shipped
             if self.includes_production_conf:
@@ -129,7 +136,8 @@ class Node:
             lines.append("jemalloc-bg-thread no")
         if self._pid_file:
             lines += ["daemonize yes", f'pidfile "{self._pid_file}"', f'logfile "{self._log}"']
-        self.config_file.write_text("\n".join(lines + directives) + "\n")
+        lines += [*directives, *(() if self._is_sentinel else features.directives)]
+        self.config_file.write_text("\n".join(lines) + "\n")
 
     def launch(self) -> None:
         """Starts the process without waiting for it."""
@@ -169,8 +177,7 @@ class Node:
             raise Stuck(crash)
         self._fleet.faults[fault] += 1
         if fault == "freeze":
-            self._frozen = True
-            self._process.send_signal(signal.SIGSTOP)
+            self.set_frozen(is_frozen=True)
             return
         # Redis refuses to stop while it writes its first AOF after a full sync, and has to be asked again.
         for _ in range(STOP_ATTEMPTS):
@@ -188,11 +195,42 @@ class Node:
         """Thaws a frozen node, or starts one that is down."""
         if self._process:
             self._fleet.log(f"thaw {self}")
-            self._process.send_signal(signal.SIGCONT)
-            self._frozen = False
+            self.set_frozen(is_frozen=False)
         else:
             self.launch()
         self.await_ready()
+
+    def send_signal(self, number: int) -> None:
+        assert self._process
+        self._process.send_signal(number)
+
+    def set_frozen(self, *, is_frozen: bool) -> None:
+        self._frozen = is_frozen
+        self.send_signal(signal.SIGSTOP if is_frozen else signal.SIGCONT)
+
+    def exit_status(self) -> int | None:
+        """Returns the status of a process that has exited, until `reap` is called."""
+        return self._process.poll() if self._process else None
+
+    def reap(self) -> None:
+        """Waits for a process that has exited or was killed, and records that the server is down."""
+        if self._process:
+            self._process.wait()
+        self._process, self._frozen = None, False
+
+    def set_clock_offset(self, seconds: float) -> None:
+        simulator.set_clock_offset(self.machine, seconds)
+        with self._log.open("a") as log:
+            print(f"{CLOCK_OFFSET_LINE}{seconds}", file=log)
+
+    def repair_aof(self) -> bool:
+        """Truncates the AOF of a stopped server at its first corruption. Returns false if that is refused."""
+        manifest = self.disk.data / "appendonlydir/appendonly.aof.manifest"
+        command = [str(self.programs / "redis-check-aof"), "--fix", str(manifest)]
+        result = subprocess.run(command, input="y\n", capture_output=True, text=True, check=False)
+        self._fleet.log(f"repair the AOF of {self}: {result.stdout}{result.stderr}")
+        self._fleet.faults["repair of an AOF after a failed fsync"] += 1
+        return result.returncode == 0
 
     def erase_disk(self) -> None:
         self._fleet.log(f"erase the disk of {self}")
@@ -263,7 +301,7 @@ class Node:
 
     def crash(self) -> str | None:
         """Describes an exit that the test did not ask for, or a failed clean shutdown."""
-        status = self._process.poll() if self._process else None
+        status = self.exit_status()
         if status is None:
             status = self._bad_exit
         return None if status is None else f"{self} exited with status {status}"

@@ -7,11 +7,14 @@ import tempfile
 from pathlib import Path
 
 from .cluster_config import SHAPES
+from .fault_plan import SETUPS
 from .plans import DEFAULT_SECONDS, Options
 
 # The options that determine what a seed does, besides --ours and --seed.
 REPEATED = (
     "mode",
+    "faults",
+    "setup",
     "upgrade_from",
     "shape",
     "migrations",
@@ -57,6 +60,8 @@ def _parser(description: str | None) -> argparse.ArgumentParser:
     add("--seed", type=int, default=1, metavar="N", help="the first seed (%(default)s)")
     add("--count", type=int, default=1, metavar="K", help="the number of consecutive seeds (%(default)s)")
     add("--jobs", type=int, default=processors, metavar="J", help="seeds that run at once (%(default)s)")
+    add("--faults", action="store_true", help="overlap random faults of networks, disks, power and processes")
+    add("--setup", nargs="+", choices=SETUPS, help="with --faults, use only these setups")
     add("--shape", nargs="+", choices=SHAPES, help="use only these shapes of a cluster")
     add("--migrations", action="store_true", help="only move slots, with faults during atomic slot migration")
     add("--maintenance", action="store_true", help="only maintenance: reboots, disks, firewall, password, and so on")
@@ -78,6 +83,11 @@ def _parser(description: str | None) -> argparse.ArgumentParser:
 def parse(description: str | None) -> Options:
     parser = _parser(description)
     options = parser.parse_args(namespace=Options())
+    planning = (options.shape, options.migrations, options.maintenance, options.durable, options.lease, options.seconds)
+    if options.faults and (any(planning) or options.mode != "cluster"):
+        parser.error("--faults excludes --mode, --shape, --migrations, --maintenance, --durable, --lease and --seconds")
+    if options.setup and not options.faults:
+        parser.error("--setup needs --faults")
     if options.shape and options.mode != "cluster":
         parser.error("--shape needs --mode cluster")
     if options.migrations and (options.mode != "cluster" or options.upgrade_from):

@@ -4,7 +4,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from . import cluster_plan, cluster_upgrade, durable, sentinel_plan, sentinel_upgrade
+from . import (
+    cluster_plan,
+    cluster_upgrade,
+    durable,
+    fault_plan,
+    sentinel_plan,
+    sentinel_upgrade,
+)
 from .cluster_config import SHAPES
 from .maintenance import FORGET_CONNECTIONS, FULL_DISK, OVERLOAD
 from .scenario import Scenario
@@ -26,6 +33,8 @@ class Options:
     maintenance: bool
     durable: bool
     lease: bool
+    faults: bool
+    setup: list[fault_plan.Setup] | None
     seconds: float | None
     ignore_fsync: list[str] | None
     real_clock: bool
@@ -39,6 +48,8 @@ class Options:
 
 
 def _full_plan(options: Options, seed: int) -> Scenario[Any]:
+    if options.faults:
+        return fault_plan.plan(seed, options.setup or fault_plan.SETUPS, options.upgrade_from)
     seconds = options.seconds or DEFAULT_SECONDS[options.mode]
     if options.durable and options.mode == "sentinel":
         return durable.plan_group(seed, options.upgrade_from)

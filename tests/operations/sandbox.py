@@ -30,7 +30,7 @@ class Run(NamedTuple):
     cpu_seconds: float
 
 
-def _namespaces() -> list[str]:
+def namespaces() -> list[str]:
     """As process 1, the test adopts daemons, and no server outlives it."""
     user = ["--map-root-user"] if os.geteuid() else []
     return ["unshare", *user, "--pid", "--fork", "--kill-child", "--mount-proc", "--net"]
@@ -40,7 +40,7 @@ def missing_prerequisite() -> str | None:
     for tool in ("unshare", "taskset", "setarch"):
         if not shutil.which(tool):
             return f"{tool} is missing; install the package util-linux"
-    probe = subprocess.run([*_namespaces(), "true"], capture_output=True, text=True, check=False)
+    probe = subprocess.run([*namespaces(), "true"], capture_output=True, text=True, check=False)
     return f"the test needs root or user namespaces ({probe.stderr.strip()})" if probe.returncode else None
 
 
@@ -69,7 +69,7 @@ class Sandbox:
         (directory / REQUEST_FILE).write_bytes(pickle.dumps(request))
         processor = self._processors.get()
         try:
-            command = _namespaces()
+            command = namespaces()
             if self._library:
                 launcher = simulator.launcher(self._library, request.seed, directory / FILES)
                 command = ["taskset", "--cpu-list", str(processor), *command, *launcher]

@@ -13,6 +13,7 @@ from .outages import Outage
 class Deployment(Protocol):
     """The servers of a seed, with their load."""
 
+    fleet: Fleet
     load: Load
     # The seconds within which the deployment must recover.
     limit: float
@@ -23,6 +24,9 @@ class Deployment(Protocol):
 
     def shards_of_servers(self) -> list[list[Node]]:
         """Returns each master, followed by its replicas."""
+
+    def tolerates_loss_of(self, node: Node) -> bool:
+        """Returns true if writes must go on, or resume by themselves, while only this node is away."""
 
     def new_clients(self) -> list[Client]:
         """Returns a client for the keys of each writer."""

@@ -4,6 +4,7 @@ import re
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
@@ -69,6 +70,13 @@ class Group:
 
     def shards_of_servers(self) -> list[list[Node]]:
         return [self.servers]
+
+    def tolerates_loss_of(self, node: Node) -> bool:
+        if node is not self.master:
+            return True
+        with suppress(Stuck):
+            return str(self.sentinels[0].query("SENTINEL", "CKQUORUM", MASTER_NAME)).startswith("OK")
+        return False
 
     def new_clients(self) -> list[Client]:
         sentinels = self._sentinel_addresses

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 REPOSITORY = Path(__file__).resolve().parent.parent.parent
+TARGET = REPOSITORY / "target/simulator"
 ROOT = Path("/sim")
 TEST_MACHINE = 0
 # The number of the system call that the simulator takes for a command.
@@ -28,11 +29,10 @@ class Event(NamedTuple):
 
 def build() -> Path:
     """Builds the simulator's library, and returns its path."""
-    target = REPOSITORY / "target/simulator"
     manifest = REPOSITORY / "tests/simulator/Cargo.toml"
     command = ["cargo", "build", "--quiet", "--release", "--locked", "--manifest-path", str(manifest)]
-    subprocess.run([*command, "--target-dir", str(target)], check=True)
-    return target / "release/libredstart_simulator.so"
+    subprocess.run([*command, "--target-dir", str(TARGET)], check=True)
+    return TARGET / "release/libredstart_simulator.so"
 
 
 def launcher(library: Path, seed: int, output: Path) -> list[str]:

@@ -2,13 +2,12 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use super::call::{Call, OnSignal, Outcome, Stop, wait};
+use super::call::{Call, Outcome, Stop};
 use super::{descriptor, transfer};
 use crate::model::descriptors::Kind;
 use crate::model::network::{SocketId, State, WINDOW};
-use crate::model::scheduler::Subject;
 use crate::model::world::World;
-use crate::model::{MICROSECOND, NEVER, SECOND, Time};
+use crate::model::{MICROSECOND, SECOND, Time};
 
 const OPEN_FLAGS: i32 = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
 
@@ -65,16 +64,18 @@ pub fn connect(world: &mut World, call: &Call) -> Outcome {
         State::Connected if call.has_waited => return Ok(0),
         State::Connected | State::Listening => return Err(libc::EISCONN.into()),
         State::Broken => return Err(socket.error.take().unwrap_or(libc::ECONNABORTED).into()),
+        State::Connecting if call.has_waited => libc::EINPROGRESS,
         State::Connecting => libc::EALREADY,
         State::Unconnected => {
             world.network.connect(id, read_address(call)?, world.now)?;
             libc::EINPROGRESS
         }
     };
-    if world.description(id).flags & libc::O_NONBLOCK != 0 {
-        return Err(pending.into());
+    let timeout = world.network.socket(id).send_timeout;
+    match transfer::block_if_needed(world, call, id, libc::EAGAIN, timeout) {
+        Err(Stop::Error(libc::EAGAIN)) => Err(pending.into()),
+        waiting => waiting,
     }
-    wait(Subject::Description(id), NEVER, OnSignal::Restart)
 }
 
 pub fn accept(world: &mut World, call: &Call) -> Outcome {

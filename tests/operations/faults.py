@@ -1,0 +1,234 @@
+"""Injects faults into machines and the network, and records when each one was active. Faults may overlap."""
+
+import math
+import signal
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from enum import Enum
+
+from . import simulator
+from .nodes import Fleet, Node
+
+# A service manager waits this long after SIGTERM before it kills the server.
+STOP_SECONDS = 15
+
+
+class Kind(Enum):
+    DELAY = "network delay"
+    PARTITION = "partition"
+    ONE_WAY_PARTITION = "one-way partition"
+    RESET = "reset connections"
+    FORGET = "forgotten connections"
+    SLOW_FSYNC = "slow fsync"
+    HUNG_FSYNC = "hung fsync"
+    FAILING_FSYNC = "failing fsync"
+    FULL_DISK = "full disk"
+    POWER_CUT = "power cut"
+    TOTAL_POWER_CUT = "power cut of all machines"
+    KILL = "kill"
+    STOP = "stop"
+    PAUSE = "freeze"
+    CLOCK_JUMP = "clock jump"
+
+
+DISK_KINDS = (Kind.SLOW_FSYNC, Kind.HUNG_FSYNC, Kind.FAILING_FSYNC, Kind.FULL_DISK)
+POWER_KINDS = (Kind.POWER_CUT, Kind.TOTAL_POWER_CUT)
+# These end a process, and start it again afterwards.
+EXIT_KINDS = (*POWER_KINDS, Kind.KILL, Kind.STOP)
+
+
+@dataclass(eq=False)
+class Fault:
+    kind: Kind
+    nodes: Sequence[Node]
+    # For a fault of the network: the nodes at the other end.
+    peers: Sequence[Node] = ()
+    # The delay, the time of an fsync, or the clock's offset.
+    seconds: float = 0.0
+    start: float = math.inf
+    end: float = math.inf
+
+    def __str__(self) -> str:
+        peers = f" towards {' '.join(map(str, self.peers))}" if self.peers else ""
+        amount = f" by {self.seconds:g} s" if self.seconds else ""
+        return f"{self.kind.value} of {' '.join(map(str, self.nodes))}{peers}{amount}"
+
+    def overlaps(self, start: float, end: float) -> bool:
+        return self.start <= end and start <= self.end
+
+    def links(self) -> list[tuple[int, int]]:
+        """Returns the source and destination machine of each affected direction."""
+        outgoing = [(node.machine, peer.machine) for node in self.nodes for peer in self.peers]
+        incoming = [(destination, source) for source, destination in outgoing]
+        return outgoing if self.kind is Kind.ONE_WAY_PARTITION else outgoing + incoming
+
+
+@dataclass(frozen=True)
+class Exit:
+    """The end of a server's process, or a power cut while it was down. STOP stands only for a clean shutdown."""
+
+    node: Node
+    kind: Kind
+    time: float
+
+
+@dataclass
+class History:
+    faults: list[Fault] = field(default_factory=list)
+    exits: list[Exit] = field(default_factory=list)
+
+    def faults_of(self, node: Node, kinds: Sequence[Kind], start: float, end: float) -> list[Fault]:
+        return [it for it in self.faults if it.kind in kinds and node in it.nodes and it.overlaps(start, end)]
+
+    def exits_of(self, node: Node, start: float, end: float) -> list[Exit]:
+        return [it for it in self.exits if it.node is node and start <= it.time <= end]
+
+
+class Injector:
+    """Also acts as the service manager. It calls `before_start` with each node that it starts."""
+
+    def __init__(self, fleet: Fleet, before_start: Callable[[Node], None] = lambda _: None) -> None:
+        self.history = History()
+        # The exits and failed starts that no fault explains.
+        self.unexplained: list[str] = []
+        self._fleet = fleet
+        self._before_start = before_start
+        self._active: list[Fault] = []
+        self._holds: Counter[Node] = Counter()
+        self._without_power: set[Node] = set()
+        self._stopping: set[Node] = set()
+        self._started: dict[Node, float] = {}
+        # Other threads run while a process starts, and must not see it half started.
+        self._lock = threading.Condition()
+
+    @contextmanager
+    def active(self, fault: Fault) -> Iterator[None]:
+        """Injects a fault, and repairs it afterwards."""
+        self._fleet.log(f"FAULT {fault}")
+        self._fleet.faults[fault.kind.value] += 1
+        fault.start = time.monotonic()
+        self.history.faults.append(fault)
+        self._active.append(fault)
+        with self._lock:
+            self._update(fault, is_beginning=True)
+        try:
+            yield
+        finally:
+            self._fleet.log(f"end of {fault}")
+            fault.end = time.monotonic()
+            self._active.remove(fault)
+            with self._lock:
+                self._update(fault, is_beginning=False)
+
+    def _update(self, fault: Fault, *, is_beginning: bool) -> None:
+        if fault.kind in (Kind.RESET, Kind.FORGET):
+            for source, destination in fault.links() if is_beginning else ():
+                simulator.break_connections("reset" if fault.kind is Kind.RESET else "forget", source, destination)
+        elif fault.peers:
+            self._update_links(fault)
+        elif fault.kind not in EXIT_KINDS:
+            for node in fault.nodes:
+                self._update_machine(node, fault.kind)
+        else:
+            for node in fault.nodes:
+                self._holds[node] += 1 if is_beginning else -1
+                if is_beginning:
+                    self._end_process(node, fault.kind)
+                elif not self._holds[node]:
+                    self._start(node)
+
+    def _update_links(self, fault: Fault) -> None:
+        for link in fault.links():
+            on_link = [other for other in self._active if link in other.links()]
+            is_blocked = any(other.kind in (Kind.PARTITION, Kind.ONE_WAY_PARTITION) for other in on_link)
+            simulator.set_blocked(*link, is_blocked=is_blocked)
+            simulator.set_delay(*link, max((other.seconds for other in on_link), default=0))
+
+    def _update_machine(self, node: Node, kind: Kind) -> None:
+        """Gives one aspect of the machine the state that all active faults together demand."""
+        seconds = {fault.kind: fault.seconds for fault in self._active if node in fault.nodes}
+        if kind in (Kind.SLOW_FSYNC, Kind.HUNG_FSYNC):
+            fsync_seconds = math.inf if Kind.HUNG_FSYNC in seconds else seconds.get(Kind.SLOW_FSYNC, 0)
+            simulator.set_fsync_seconds(node.disk.path, fsync_seconds)
+        elif kind is Kind.FAILING_FSYNC:
+            simulator.set_fsync_failing(node.disk.path, is_failing=kind in seconds)
+        elif kind is Kind.FULL_DISK:
+            simulator.set_disk_full(node.disk.path, is_full=kind in seconds)
+        elif kind is Kind.CLOCK_JUMP:
+            node.set_clock_offset(seconds.get(kind, 0))
+        elif node.has_process:
+            node.set_frozen(is_frozen=kind in seconds)
+
+    def _end_process(self, node: Node, kind: Kind) -> None:
+        self.supervise([node])
+        if kind in POWER_KINDS:
+            simulator.cut_power(node.machine)
+            self._without_power.add(node)
+            self._reap(node, Kind.POWER_CUT)
+        elif kind is Kind.KILL and node.has_process:
+            node.send_signal(signal.SIGKILL)
+            self._reap(node, Kind.KILL)
+        elif node.has_process and node not in self._stopping:
+            self._stop(node)
+
+    def _stop(self, node: Node) -> None:
+        self._stopping.add(node)
+        node.send_signal(signal.SIGTERM)
+        deadline = time.monotonic() + STOP_SECONDS
+        # Another fault may end the process meanwhile.
+        while node.has_process and node.exit_status() is None and time.monotonic() < deadline:
+            self._lock.wait(0.05)
+        self._stopping.remove(node)
+        if not node.has_process:
+            return
+        status = node.exit_status()
+        if status is None:
+            self._fleet.log(f"{node} has not stopped, and is killed")
+            node.send_signal(signal.SIGKILL)
+        elif status not in (0, -signal.SIGTERM):
+            self._explain_exit(node, status)
+        self._reap(node, Kind.STOP if status == 0 else Kind.KILL)
+
+    def _reap(self, node: Node, kind: Kind) -> None:
+        self.history.exits.append(Exit(node, kind, time.monotonic()))
+        node.reap()
+
+    def _explain_exit(self, node: Node, status: int) -> None:
+        """A server may give up, with status 1, only if it cannot write to its disk, or as the row FSYNC_FAILED says."""
+        self._fleet.log(f"{node} has exited with status {status}")
+        last_line = node.log_since_start().rstrip().rpartition("\n")[2]
+        errors = (Kind.FULL_DISK, Kind.FAILING_FSYNC)
+        if status == 1 and self.history.faults_of(node, errors, self._started.get(node, 0), time.monotonic()):
+            return
+        if status == 1 and "redis-check-aof" in last_line and self._may_have_hole(node) and node.repair_aof():
+            return
+        self.unexplained.append(f"{node} exited with status {status}: {last_line}")
+
+    def _may_have_hole(self, node: Node) -> bool:
+        """The kernel drops the data of a failed fsync. A power cut before the next rewrite leaves zeros in its place."""
+        for fault in self.history.faults_of(node, [Kind.FAILING_FSYNC], 0, math.inf):
+            if any(it.kind is Kind.POWER_CUT for it in self.history.exits_of(node, fault.start, math.inf)):
+                return True
+        return False
+
+    def _start(self, node: Node) -> None:
+        if node in self._without_power:
+            self._without_power.remove(node)
+            simulator.boot(node.machine)
+        self._before_start(node)
+        self._started[node] = time.monotonic()
+        node.launch()
+
+    def supervise(self, nodes: Sequence[Node]) -> None:
+        """Starts the servers again that have exited by themselves."""
+        with self._lock:
+            for node in nodes:
+                if node not in self._stopping and (status := node.exit_status()) is not None:
+                    self._explain_exit(node, status)
+                    self._reap(node, Kind.KILL)
+                if not node.has_process and not self._holds[node]:
+                    self._start(node)

@@ -1,0 +1,180 @@
+"""Records which server had which write at what time, so that a loss under random faults can be judged.
+
+Each journal is a string in which a client marks one byte after the other. Observers read it from every server of its
+shard. A server that has a mark also has all earlier writes of the master that acknowledged the mark.
+"""
+
+import bisect
+import itertools
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from .load import Client
+from .nodes import Fleet, Node
+from .resp import Connection, Reply, ReplyError
+from .waiting import Stuck
+
+MARK_INTERVAL = 0.2
+OBSERVATION_INTERVAL = 0.3
+OBSERVATION_TIMEOUT = 0.5
+
+
+class Mark(NamedTuple):
+    """An acknowledged write to a journal."""
+
+    sent: float
+    acknowledged: float
+    server: Node
+    key: str
+    position: int
+
+
+class Observation(NamedTuple):
+    time: float
+    is_master: bool
+    # The journals that the server has let the observer read.
+    journals: dict[str, str]
+
+    def has(self, mark: Mark) -> bool:
+        return has_mark(self.journals.get(mark.key, ""), mark)
+
+
+def has_mark(journal: str, mark: Mark) -> bool:
+    return journal[mark.position : mark.position + 1] == "1"
+
+
+@dataclass
+class ShardLedger:
+    nodes: Sequence[Node]
+    # The clients of the journals by key.
+    clients: dict[str, Client] = field(default_factory=dict)
+    # The prefixes of all keys in this shard.
+    prefixes: list[str] = field(default_factory=list)
+    # In the order of their acknowledgements.
+    marks: list[Mark] = field(default_factory=list)
+    observations: dict[Node, list[Observation]] = field(default_factory=dict)
+    # The journals as they are after the recovery.
+    final: dict[str, str] = field(default_factory=dict)
+
+    def survives(self, mark: Mark) -> bool:
+        return has_mark(self.final[mark.key], mark)
+
+    def longest_outage(self, start: float, end: float) -> float:
+        first = bisect.bisect(self.marks, start, key=lambda mark: mark.acknowledged)
+        longest = 0.0
+        for key in self.clients:
+            times = [start, *(mark.acknowledged for mark in self.marks[first:] if mark.key == key), end]
+            longest = max(longest, *(later - earlier for earlier, later in itertools.pairwise(times)))
+        return longest
+
+
+class Ledger:
+    """The shards must keep their servers and their slots until `close`."""
+
+    def __init__(self, fleet: Fleet, shards: Sequence[Sequence[Node]], clients: Sequence[Client], name: str) -> None:
+        self.shards = [ShardLedger(list(nodes)) for nodes in shards]
+        self.last_error = "no error"
+        self._fleet = fleet
+        self._stop = threading.Event()
+        self._threads: list[threading.Thread] = []
+        for client in clients:
+            key = f"{client.prefix}{name}"
+            try:
+                server = fleet.node_at(client.call("EXISTS", key)[1])
+            except (OSError, ReplyError) as error:
+                raise Stuck(f"{client.prefix} is not readable: {error}") from error
+            shard = next(shard for shard in self.shards if server in shard.nodes)
+            shard.prefixes.append(client.prefix)
+            # The clients of a Sentinel group differ in how they find the master, so it has two journals.
+            if len(shard.clients) < (2 if len(shards) == 1 else 1):
+                shard.clients[key] = client
+            else:
+                client.close()
+        self.shards = [shard for shard in self.shards if shard.clients]
+
+    def start(self) -> None:
+        for shard in self.shards:
+            self._threads += [threading.Thread(target=self._write, args=(shard, key)) for key in shard.clients]
+            self._threads += [threading.Thread(target=self._observe, args=(shard, node)) for node in shard.nodes]
+        for thread in self._threads:
+            thread.start()
+
+    def _write(self, shard: ShardLedger, key: str) -> None:
+        for position in itertools.count():
+            sent = time.monotonic()
+            try:
+                server = self._fleet.node_at(shard.clients[key].call("SETRANGE", key, str(position), "1")[1])
+            except (OSError, ReplyError) as error:
+                self.last_error = f"{key}: {error}"
+            else:
+                assert server
+                shard.marks.append(Mark(sent, time.monotonic(), server, key, position))
+            time.sleep(MARK_INTERVAL)
+            if self._stop.is_set():
+                return
+
+    def _observe(self, shard: ShardLedger, node: Node) -> None:
+        observations = shard.observations[node] = []
+        with closing(self._fleet.connect(node.address, OBSERVATION_TIMEOUT)) as connection:
+            while not self._stop.is_set():
+                with suppress(OSError, ReplyError):
+                    if node.running:
+                        role = connection.call("ROLE")
+                        assert isinstance(role, list)
+                        journals = {key: str(text) for key in shard.clients if (text := _read(connection, key))}
+                        observations.append(Observation(time.monotonic(), role[0] == "master", journals))
+                time.sleep(OBSERVATION_INTERVAL)
+
+    def longest_outage(self, seconds: float) -> float:
+        """Returns the longest time without an acknowledged mark in any journal, within the last seconds."""
+        now = time.monotonic()
+        return max(shard.longest_outage(now - seconds, now) for shard in self.shards)
+
+    def lagging_server(self) -> str | None:
+        """Names a server that lacks the marks of a second ago. Its link may be dead although it reports none."""
+        for shard in self.shards:
+            mark = next(mark for mark in reversed(shard.marks) if mark.acknowledged < time.monotonic() - 1)
+            for node, observations in shard.observations.items():
+                if not observations[-1].has(mark):
+                    return f"{node} has not caught up"
+        return None
+
+    def stop(self) -> None:
+        self._stop.set()
+        for thread in self._threads:
+            thread.join()
+
+    def read_back(self) -> str | None:
+        """Reads the final journals and deletes them. Returns the reason if that fails."""
+        for shard in self.shards:
+            for key, client in shard.clients.items():
+                try:
+                    if key not in shard.final:
+                        shard.final[key] = str(client.call("GET", key)[0])
+                    client.call("DEL", key)
+                except (OSError, ReplyError) as error:
+                    return f"{key} is not writable: {error}"
+        return None
+
+    def close(self) -> None:
+        self.stop()
+        for shard in self.shards:
+            for client in shard.clients.values():
+                client.close()
+
+
+def _read(connection: Connection, key: str) -> Reply:
+    """Returns None if the server refuses, as it does while it loads or the cluster is down."""
+    try:
+        return connection.call("GET", key)
+    except ReplyError as error:
+        if not str(error).startswith("MOVED"):
+            return None
+    with suppress(ReplyError):
+        connection.call("READONLY")
+        return connection.call("GET", key)
+    return None

@@ -1,0 +1,150 @@
+"""Decides whether a row of guarantees.md allows the loss of a write under random faults.
+
+A write is lost when a master that lacks it goes on to serve. That is allowed in two cases only: the server was promoted
+before it had received the write, or it has restarted and its disk had not received the write.
+"""
+
+import math
+from dataclasses import dataclass
+from typing import Literal
+
+from .faults import DISK_KINDS, Exit, History, Kind
+from .guarantees import Row
+from .ledger import Mark, ShardLedger
+from .nodes import Node
+
+Durability = Literal["snapshots", "everysec", "always"]
+
+# With `appendfsync everysec`, concepts.md promises all but the last two seconds.
+EVERYSEC_SECONDS = 2.0
+# How long a replica with a healthy disk may take to store what it has received.
+STORE_SECONDS = 0.2
+# How long a server may take to repair its AOF after the disk's errors have ended.
+REPAIR_SECONDS = 5.0
+# A restarted cluster master waits 2 s for its replicas, and 3 s for their election.
+COMPARISON_SECONDS = 5.0
+
+DISK_ROWS = {
+    Kind.FULL_DISK: Row.KILLED_DISK_FULL,
+    Kind.FAILING_FSYNC: Row.FSYNC_FAILED,
+    Kind.SLOW_FSYNC: Row.POWER_EVERYSEC,
+    Kind.HUNG_FSYNC: Row.POWER_EVERYSEC,
+    Kind.PAUSE: Row.POWER_EVERYSEC,
+}
+
+
+@dataclass(frozen=True)
+class Promise:
+    """What the deployment's settings promise."""
+
+    durability: Durability
+    is_cluster: bool
+    has_durable_writes: bool
+
+
+class Loss:
+    """A missing write that `server` has acknowledged at the time `acknowledged`."""
+
+    def __init__(
+        self, promise: Promise, history: History, shard: ShardLedger, server: Node | None, acknowledged: float
+    ) -> None:
+        self._promise = promise
+        self._history = history
+        self._shard = shard
+        first = shard.marks[0]
+        # The first mark stands for all writes from before the ledger began.
+        self._server = first.server if acknowledged <= first.acknowledged else server
+        self._time = max(acknowledged, first.acknowledged)
+        self._evidence = self._next_mark()
+
+    def _next_mark(self) -> Mark | None:
+        """Returns a mark that no server can have without the write."""
+        for mark in self._shard.marks:
+            if mark.server is self._server and (mark.acknowledged == self._time or mark.sent >= self._time):
+                observations = self._shard.observations[mark.server]
+                was_demoted = any(not it.is_master for it in observations if self._time < it.time < mark.sent)
+                has_exited = self._history.exits_of(mark.server, self._time, mark.acknowledged)
+                return None if was_demoted or has_exited else mark
+        return None
+
+    def allowing_row(self) -> Row | None:
+        later = (mark for mark in self._shard.marks if mark.sent > self._time and self._shard.survives(mark))
+        resumed = next(later, None)
+        if self._promise.has_durable_writes or not resumed:
+            return None
+        # The server that resumed the writes may have copied its data from any earlier master.
+        last_reigns = {resumed.server: resumed.acknowledged}
+        for node, observations in self._shard.observations.items():
+            times = [it.time for it in observations if it.is_master and self._time < it.time < resumed.acknowledged]
+            if times:
+                last_reigns.setdefault(node, times[-1])
+        return next((row for node, time in last_reigns.items() if (row := self._why_master_lacks(node, time))), None)
+
+    def _held_since(self, node: Node) -> float:
+        """Returns the first time at which the server is known to have had the write."""
+        if node is self._server:
+            return self._time
+        times = (it.time for it in self._shard.observations[node] if self._evidence and it.has(self._evidence))
+        return next(times, math.inf)
+
+    def _why_master_lacks(self, node: Node, time: float) -> Row | None:
+        held_since = self._held_since(node)
+        if held_since > time:
+            return self._why_never_received(node, time)
+        for ending in self._history.exits_of(node, held_since, time):
+            row = self._why_disk_lacks(ending, held_since)
+            if row and not (self._promise.is_cluster and self._other_server_could_take_over(ending)):
+                return row
+        return None
+
+    def _why_never_received(self, node: Node, time: float) -> Row | None:
+        earlier = [it for it in self._shard.observations[node] if it.time <= time]
+        # The promotion may have happened at any time before the next observation.
+        last_as_replica = max((it.time for it in earlier if not it.is_master), default=math.inf)
+        first_as_master = min((it.time for it in earlier if it.time > last_as_replica), default=time)
+        is_promoted_later = last_as_replica < math.inf and first_as_master >= self._time
+        if self._promise.is_cluster:
+            return Row.CLUSTER_MASTER_FAILS if is_promoted_later else None
+        return Row.SENTINEL_MASTER_FAILS if is_promoted_later else Row.SENTINEL_SPLIT_BRAIN
+
+    def _why_disk_lacks(self, ending: Exit, held_since: float) -> Row | None:
+        durability, node = self._promise.durability, ending.node
+        if durability == "snapshots":
+            return None if ending.kind is Kind.STOP else Row.NO_AOF
+        loses_cache = ending.kind is Kind.POWER_CUT
+        if node is self._server and durability == "always":
+            return None
+        needed = EVERYSEC_SECONDS if loses_cache and durability == "everysec" else STORE_SECONDS
+        # A frozen server does not fsync.
+        kinds = [*DISK_KINDS, Kind.PAUSE]
+        if node is self._server and not loses_cache:
+            # A master passes a write to the kernel before it replies.
+            needed, kinds = 0.0, [Kind.FULL_DISK]
+        # The periods in which the write could not reach the disk, each with its start, its end and its row.
+        obstacles = []
+        for fault in self._history.faults_of(node, kinds, held_since - REPAIR_SECONDS, ending.time):
+            has_errors = fault.kind in (Kind.FULL_DISK, Kind.FAILING_FSYNC)
+            row = DISK_ROWS[fault.kind] if node is self._server else Row.REPLICA_CANNOT_WRITE
+            obstacles.append((fault.start, fault.end + REPAIR_SECONDS * has_errors, row))
+        for earlier in self._history.exits_of(node, held_since, ending.time) if loses_cache else ():
+            if earlier.kind is Kind.KILL:
+                obstacles.append((earlier.time, self._return_after(earlier), Row.POWER_EVERYSEC))
+        healthy_since, reason = held_since, Row.POWER_EVERYSEC if loses_cache else Row.REPLICA_CANNOT_WRITE
+        for start, end, row in sorted(obstacles, key=lambda obstacle: obstacle[0]):
+            if start - healthy_since > needed:
+                return None
+            healthy_since, reason = max(healthy_since, end), row
+        return reason if ending.time - healthy_since < needed else None
+
+    def _return_after(self, ending: Exit) -> float:
+        times = (it.time for it in self._shard.observations[ending.node] if it.time > ending.time)
+        return next(times, math.inf)
+
+    def _other_server_could_take_over(self, ending: Exit) -> bool:
+        """Returns true if another server kept running with the write, and no fault was active after the restart."""
+        returned = self._return_after(ending)
+        end = returned + COMPARISON_SECONDS
+        if any(fault.overlaps(returned, end) for fault in self._history.faults):
+            return False
+        running = (node for node in self._shard.nodes if not self._history.exits_of(node, self._time, end))
+        return any(self._held_since(node) < returned for node in running)

@@ -1,0 +1,103 @@
+"""A single server, or a master with a replica, and their routine operations. Nothing fails over by itself."""
+
+from contextlib import suppress
+from pathlib import Path
+
+from .load import Client, Load
+from .nodes import Fleet, Node
+from .outages import Outage
+from .resp import Address, Connection, Reply, ReplyError
+from .sentinel_view import info, replication_difference
+from .waiting import Stuck, require
+
+WRITERS = 3
+TIMEOUT_SECONDS = 0.5
+
+
+class DirectClient:
+    """Connects to the server that the administrator has made the master."""
+
+    def __init__(self, number: int, servers: "Standalone") -> None:
+        self.prefix = f"w{number}:"
+        self._servers = servers
+        self.connection: Connection | None = None
+
+    def close(self) -> None:
+        if self.connection:
+            self.connection.close()
+        self.connection = None
+
+    def call(self, *arguments: str) -> tuple[Reply, Address]:
+        self.connection = self.connection or self._servers.fleet.connect(self._servers.master.address, TIMEOUT_SECONDS)
+        try:
+            return self.connection.call(*arguments), self.connection.address
+        except (OSError, ReplyError):
+            self.close()
+            raise
+
+
+class Standalone:
+    is_cluster = False
+    # A replica gives up on a silent master after `repl-timeout`, which is 60 s.
+    limit = 75.0
+
+    def __init__(self, fleet: Fleet, replicas: int, programs: Path | None = None) -> None:
+        self.fleet = fleet
+        # The master comes first.
+        self.servers = [fleet.new_node(programs, "server") for _ in range(1 + replicas)]
+        self.load = Load(self.new_clients(), self.limit, fleet.log)
+
+    @property
+    def master(self) -> Node:
+        return self.servers[0]
+
+    def data_servers(self) -> list[Node]:
+        return self.servers
+
+    def shards_of_servers(self) -> list[list[Node]]:
+        return [self.servers]
+
+    def tolerates_loss_of(self, node: Node) -> bool:
+        return node is not self.master
+
+    def new_clients(self) -> list[Client]:
+        return [DirectClient(number, self) for number in range(WRITERS)]
+
+    def form(self) -> None:
+        for server in self.servers:
+            server.write_config([] if server is self.master else ["replicaof {} {}".format(*self.master.address)])
+            server.resume()
+        self.settle()
+
+    def settle(self) -> None:
+        require(self.limit, lambda: replication_difference(self.master, self.servers[1:]))
+
+    def describe(self) -> str:
+        parts = []
+        for server in self.servers:
+            with suppress(Stuck):
+                parts.append(f"view of {server}:\n{info(server)}")
+        return "\n".join(parts)
+
+
+def restart(servers: Standalone, index: int, *, moves_directory: bool) -> None:
+    node = servers.servers[index]
+    servers.load.phase("restart", Outage.RESTART)
+    node.interrupt("stop")
+    if moves_directory:
+        node.move_to_new_disk()
+    else:
+        node.reboot()
+    node.resume()
+
+
+def fail_over(servers: Standalone) -> None:
+    """The master hands its role to the replica, and both save their new roles."""
+    old, new = servers.servers
+    servers.load.phase("failover", Outage.HANDOVER)
+    servers.load.burst()
+    old.command("FAILOVER")
+    require(servers.limit, lambda: replication_difference(new, [old]))
+    servers.servers.reverse()
+    for node in servers.servers:
+        node.command("CONFIG", "REWRITE")
