@@ -16,6 +16,7 @@ mod status;
 mod writer;
 
 use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
 
 use redstart_base::ids::RunId;
 use redstart_base::millis::Millis;
@@ -37,7 +38,7 @@ use file::GroupFile;
 
 /// How long replies wait for replicas if `min-replicas-max-lag` is 0.
 const DEFAULT_WAIT_MS: i64 = 10_000;
-/// The interval at which the server checks whether the AOF has moved to a new file.
+/// The interval at which the server checks the identity of the AOF, and repeats a failed write of the `data` line.
 const AOF_CHECK_MS: i64 = 100;
 
 const NOT_COMMITTED: CmdError = CmdError::Fixed(
@@ -85,6 +86,8 @@ struct AofProgress {
     is_overstated: bool,
     /// The committed offset, which does not advance meanwhile.
     committed: Option<u64>,
+    /// The INCR file at the last check.
+    path: Option<PathBuf>,
     next_check: Millis,
     /// The replication offset up to which the writes are in the file.
     written: u64,
@@ -193,11 +196,14 @@ impl AckGroup {
             () => AofMode::Written,
         };
         self.aof.is_overstated |= mode < self.aof.mode;
-        if std::mem::replace(&mut self.aof.mode, mode) == mode && now < self.aof.next_check {
+        let path = aof.complete_file().filter(|_| mode != AofMode::Unusable);
+        // A short rewrite removes the previous file before the next check.
+        let is_same_file = path.map(Path::as_os_str) == self.aof.path.as_deref().map(Path::as_os_str);
+        if std::mem::replace(&mut self.aof.mode, mode) == mode && is_same_file && now < self.aof.next_check {
             return;
         }
         self.aof.next_check = now.plus(AOF_CHECK_MS);
-        let path = aof.complete_file().filter(|_| mode != AofMode::Unusable);
+        self.aof.path = path.map(Path::to_owned);
         self.file.set_data(path.and_then(|path| file::aof_identity(path, mode == AofMode::Fsynced)), core.record());
     }
 }

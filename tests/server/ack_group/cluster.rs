@@ -128,6 +128,24 @@ fn cluster_recovers_after_all_nodes_were_killed_at_the_start_of_a_rewrite() {
 
 #[test]
 #[ignore = "slow"]
+fn cluster_recovers_if_the_group_file_names_the_incr_file_from_before_a_rewrite() {
+    let mut cluster = cluster();
+    let group_file = cluster[0].dir().join(&format!("ack-group-{}", cluster[0].port));
+    let before = std::fs::read(&group_file).unwrap();
+    cluster[0].call_ok(&["CONFIG", "SET", "rdb-key-save-delay", "600000000"]);
+    cluster[0].call(&["BGREWRITEAOF"]);
+    wait_until("the rewrite", || cluster[0].client().info("aof_rewrite_in_progress") == "1");
+    cluster[0].call_ok(&["SET", "{b}later", "written"]);
+    cluster.0.iter().for_each(|node| node.signal(Signal::SIGSTOP));
+    cluster.0.iter_mut().for_each(Node::kill);
+    std::fs::write(&group_file, before).unwrap();
+    cluster.0.iter_mut().for_each(Node::start);
+    assert_eq!(wait_for_key(&cluster), 0);
+    assert_eq!(cluster[0].call(&["GET", "{b}later"]), bulk("written"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn takeover_without_a_quorum_serves_writes_and_logs_the_end_of_the_guarantee() {
     let mut cluster = cluster();
     [0, 2].into_iter().for_each(|node| cluster[node].kill());

@@ -241,10 +241,8 @@ impl Aof {
         self.journal.current_incr().filter(|_| is_complete).map(|file| file.path.as_path())
     }
 
-    /// Returns the INCR files after which no other one has data. A rewrite lists a new file before it writes to it.
-    pub fn final_incr_files(&self) -> Vec<PathBuf> {
-        let last_written = self.incr_sizes().iter().rposition(|size| size.bytes > 0).unwrap_or(0);
-        self.journal.manifest().incr[last_written..].iter().map(|file| self.file_path(&file.name)).collect()
+    pub fn incr_files(&self) -> impl Iterator<Item = PathBuf> {
+        self.journal.manifest().incr.iter().map(|file| self.file_path(&file.name))
     }
 
     pub fn buffer_len(&self) -> usize {

@@ -90,8 +90,9 @@ impl GroupFile {
         self.writer.sync_existing_file();
         let loaded = match persistence.aof.complete_file() {
             Some(_) => {
-                let files = persistence.aof.final_incr_files();
-                files.iter().flat_map(|path| [aof_identity(path, true), aof_identity(path, false)]).collect()
+                // The line names the previous INCR file for a moment after a rewrite has begun a new one.
+                let files = persistence.aof.incr_files();
+                files.flat_map(|path| [aof_identity(&path, true), aof_identity(&path, false)]).collect()
             }
             None if config.appendonly => Vec::new(),
             None => vec![snapshot_identity(&config.snapshot_path())],
