@@ -225,7 +225,7 @@ impl Cluster {
         let may_lack_writes = !is_foreign_aof && (self.data.had_keys || facts.has_keys);
         // For a member of an acknowledgement group, the group's election replaces this check.
         if may_lack_writes && !self.is_group_member() && self.nodes.me().owns_slots() && self.has_replicas() {
-            self.begin_restart_check(facts.now, facts.offset);
+            self.begin_restart_check(facts, facts.offset);
         }
     }
 

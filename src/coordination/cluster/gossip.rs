@@ -277,7 +277,7 @@ impl Cluster {
                     // A master that still sends data may have withheld its PONG on purpose, so ping it again. Use a new
                     // connection, so that its PONG cannot be the answer to an older ping. A firewall may also have
                     // dropped only the outgoing connection, which carries votes and lease requests.
-                    && (self.takes_part_in_failover(facts, node) || node.data_received.is_none_or(is_old))
+                    && (self.needs_working_link(facts, node) || node.data_received.is_none_or(is_old))
             };
             match node.link {
                 Link::Down => down.push((peer, false)),
@@ -290,13 +290,18 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the node votes in the cluster's or its group's elections, or is a replica that may stand in one.
-    /// Links to other nodes are kept while those send data, because a new link would lose queued Pub/Sub messages.
-    fn takes_part_in_failover(&self, facts: &Facts, node: &Node) -> bool {
+    /// Returns true if the node votes in the cluster's or its group's elections, is a replica that may stand in one, or
+    /// counts as failing until it answers a ping. Links to other nodes are kept while those send data, because a new
+    /// link would lose queued Pub/Sub messages.
+    fn needs_working_link(&self, facts: &Facts, node: &Node) -> bool {
         let has_failing_master = node.master.and_then(|master| self.nodes.get(master)).is_some_and(Node::is_failing);
         let has_asked = node.failover_requested_at.is_some_and(|at| facts.now.since(at) <= self.settings.node_timeout);
         let is_candidate = has_failing_master || has_asked;
-        node.owns_slots() || self.voters.config.has(node.id) || is_candidate || node.has_ack_group()
+        node.owns_slots()
+            || self.voters.config.has(node.id)
+            || is_candidate
+            || node.has_ack_group()
+            || node.is_failing()
     }
 
     /// Pings one randomly sampled node per second, and every node whose ping is due.
@@ -327,8 +332,12 @@ impl Cluster {
                 || age(node) > MASTER_PING_MS && own_master == Some(node.id)
         };
         let failover_replica = self.manual_failover.target_replica();
+        // A node that cannot write nodes.conf drops pings. If it is no voter, `maintain_links` keeps its link.
+        let is_lost = |node: &Node| {
+            Cluster::is_linked(node) && node.ping_sent.is_some() && age(node) > self.settings.node_timeout
+        };
         let due = self.nodes.iter().filter(|(peer, node)| {
-            *peer != MYSELF && (is_free(node) && is_due(node) || failover_replica == Some(*peer))
+            *peer != MYSELF && (is_free(node) && is_due(node) || is_lost(node) || failover_replica == Some(*peer))
         });
         for peer in due.map(|(peer, _)| peer).collect::<Vec<_>>() {
             self.ping(facts, peer);

@@ -83,8 +83,7 @@ impl Cluster {
         self.learn_role(facts, old_master, message);
         // This node is now a restarted master, whose files may be older than the data of its replicas.
         if facts.data_age.is_none() && !self.is_group_member() {
-            self.begin_restart_check(facts.now, self.data.files.offset);
-            self.update_state(facts);
+            self.begin_restart_check(facts, self.data.files.offset);
         }
     }
 }

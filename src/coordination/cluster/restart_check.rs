@@ -57,9 +57,12 @@ impl Cluster {
             && self.data.files.are_older_than(replica, self.data.files.offset)
     }
 
-    pub(super) fn begin_restart_check(&mut self, now: Millis, offset: u64) {
+    pub(super) fn begin_restart_check(&mut self, facts: &Facts, offset: u64) {
+        let now = facts.now;
         self.restart_check =
             Some(RestartCheck { offset, since: now, has_begun: false, successor: None, asked_at: now, epoch: 0 });
+        // A cluster's only master needs no other node, so its state may be `ok` already.
+        self.update_state(facts);
     }
 
     /// Returns true if the replica chosen to take over runs Redstart 0.1.0 (protocol revision 1). Such a replica takes

@@ -101,7 +101,7 @@ struct ClusterView<'a> {
 
 impl Topology for ClusterView<'_> {
     fn has_all_keys(&self, slot: Option<Slot>) -> bool {
-        self.has_data && self.cluster.has_all_keys(slot)
+        self.has_data && !self.cluster.may_have_old_data() && self.cluster.has_all_keys(slot)
     }
 
     fn has_other_master(&self) -> bool {

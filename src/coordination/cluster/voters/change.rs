@@ -362,6 +362,11 @@ impl Cluster {
         if !self.rule_disabled(Rule::ChangeClearsGrants) {
             self.nodes.iter_mut().for_each(|(_, node)| node.grant_received = None);
         }
+        // A change that began before a takeover may count on the replaced master, so it must confirm the takeover too.
+        let has_taken_over = self.voters.takeover_at.is_some_and(|at| facts.now.since(at) < self.settings.node_timeout);
+        if has_taken_over && !config.version.is_committed && config.version.epoch <= self.nodes.me().config_epoch {
+            self.record_takeover(facts);
+        }
         self.voters.config_sequence = self.storage.request_sync();
         if config.version.is_committed && (had_config || config.is_active()) {
             let name = |voter: &VoterId| match self.nodes.find(voter.node).map(|peer| self.nodes[peer].address) {

@@ -1,7 +1,9 @@
 //! Voter sets in which the masters are not a quorum by themselves, and voter state that is newer than nodes.conf.
 
+use redstart_base::slots::SlotSet;
+use redstart_coordination::cluster::core::Facts;
 use redstart_coordination::cluster::manual_failover::FailoverMode;
-use redstart_coordination::cluster::wire::Body;
+use redstart_coordination::cluster::wire::{Body, ReconfigMsg};
 
 use crate::scenarios::{seeds, voters_of};
 use crate::world::{MessageFilter, TIMEOUT, World};
@@ -148,4 +150,68 @@ fn chosen_voters_are_replaced_if_a_restore_has_discarded_them() {
     world.run(5 * TIMEOUT);
     world.kill(0);
     world.until("a replica takes over", 40 * TIMEOUT, |w| w.writes(1) || w.writes(2));
+}
+
+#[test]
+fn replica_that_has_dropped_pings_can_become_a_voter() {
+    for seed in seeds(3) {
+        let mut world = World::formed(2, 1, seed);
+        world.until("a voter set", 10 * TIMEOUT, |w| voters_of(w, 0).len() == 3);
+        let (tie_breaker, spare) = if voters_of(&world, 0).contains(&world.id(2)) { (2, 3) } else { (3, 2) };
+        let is_ping: MessageFilter = |message| matches!(message.body, Body::Ping(_));
+        world.hold_rules.extend([0, 1, tie_breaker].map(|node| (node, spare, is_ping)));
+        world.run(2 * TIMEOUT);
+        world.take_held();
+        world.run(2 * TIMEOUT);
+        let voters = [0, 1, spare].map(|node| world.id(node));
+        world.apply(0, |core, facts| core.set_voters(facts, &voters, false)).unwrap();
+    }
+}
+
+#[test]
+fn failed_replica_recovers_although_a_firewall_has_forgotten_the_link_to_it() {
+    for seed in seeds(3) {
+        let mut world = World::formed(3, 1, seed);
+        let has_failed = |w: &World| {
+            let nodes = w.nodes[0].core.nodes();
+            nodes[nodes.find(w.id(3)).unwrap()].has_failed()
+        };
+        world.pause(3, 3 * TIMEOUT);
+        world.until("the replica has failed", 3 * TIMEOUT, has_failed);
+        while world.is_paused(3) {
+            world.forget_connection(0, 3);
+            world.run(1);
+        }
+        world.until("the replica has recovered", 3 * TIMEOUT, |w| !has_failed(w));
+    }
+}
+
+#[test]
+fn takeover_resumes_writes_although_an_earlier_change_of_the_voters_arrives_afterwards() {
+    for seed in seeds(6) {
+        let mut world = World::new(3, seed, TIMEOUT);
+        let is_accept: MessageFilter = |message| matches!(message.body, Body::Voters(ReconfigMsg::Accept(..)));
+        world.hold_rules.extend([(0, 1), (0, 2), (1, 0), (1, 2)].map(|(from, to)| (from, to, is_accept)));
+        world.form(2);
+        world.until("the first change has begun", 10 * TIMEOUT, |w| w.held_count() > 0);
+        world.kill(0);
+        world.fail_over(2, FailoverMode::Takeover).unwrap();
+        world.run(200);
+        world.release_held(2);
+        world.run(3 * TIMEOUT);
+        world.until("both masters accept writes", TIMEOUT, |w| w.writes(1) && w.writes(2));
+    }
+}
+
+#[test]
+fn only_voter_accepts_no_write_between_its_load_and_the_comparison_with_its_replica() {
+    let mut world = World::formed(1, 1, 1);
+    world.kill(0);
+    world.start(0);
+    world.apply(0, |core, facts| {
+        core.tick(facts);
+        assert!(core.state().is_ok);
+        core.loaded(&Facts { has_keys: true, ..*facts }, &SlotSet::default());
+        assert!(core.may_have_old_data() && !core.state().is_ok);
+    });
 }
