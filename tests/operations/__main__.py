@@ -1,5 +1,4 @@
-"""Plays seeded sequences of routine operations on a cluster or a Sentinel group, under client load, in a deterministic
-simulator.
+"""Plays seeded sequences of routine operations and faults under client load, in a deterministic simulator.
 
 A seed fails if a server crashes, does not recover, refuses writes for longer than its settings allow, answers a search
 query wrongly or differs from its master, or if a key is lost or comes back and docs/reference/guarantees.md does not

@@ -236,6 +236,7 @@ class Cluster:
         self._identify(node)
         node.command("CLUSTER", "MEET", *next(other for other in self.running if other is not node).address)
         require(self.limit, self._unacquainted)
+        node.is_reset = False
         if (shard := self.shard_of(node)) and node is not shard.master:
             self._replicate(node, shard.master)
 

@@ -71,6 +71,7 @@ def _remove(cluster: Cluster, node: Node, removal: Removal) -> None:
     cluster.remove(node)
     if removal == "del-node":
         cluster.forget(cluster.ids[node])
+        node.is_reset = True
         node.command("CLUSTER", "RESET", "SOFT")
         node.interrupt("stop")
     else:
@@ -391,6 +392,7 @@ def reset(cluster: Cluster, role: Role, mode: Literal["SOFT", "HARD"]) -> None:
     node = cluster.node(role)
     old_id = cluster.ids[node]
     cluster.load.phase("reset")
+    node.is_reset = True
     node.command("CLUSTER", "RESET", mode)
     if mode == "HARD":
         cluster.forget(old_id)

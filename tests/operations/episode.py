@@ -56,6 +56,8 @@ class Settings:
     recovery_limit: float
     # Servers of the previous release start the current one at half of their restarts.
     upgrades: bool = False
+    # An episode of overlapping faults has one of these numbers of faults.
+    fault_counts: Sequence[int] = (2, 3, 5, 8, 12, 20)
 
 
 class Episode:
@@ -78,7 +80,7 @@ class Episode:
         """Any faults occur together. Writes must resume when all have ended."""
         with closing(self._ledger):
             self._begin()
-            count = self._rng.choice((2, 3, 5, 8, 12, 20))
+            count = self._rng.choice(self._settings.fault_counts)
             tasks = [self._inject_some_fault] * count + [self._administer] * self._rng.randint(0, 1 + count // 2)
             self._run_together(tasks, self._settings.timeout * self._rng.choice((0.2, 0.5, 1)) * count)
             self._await_stable_service(self._settings.recovery_limit)
@@ -139,7 +141,7 @@ class Episode:
 
     def _inject_some_fault(self) -> None:
         node = self._target()
-        if self._rng.random() < 0.4 and self._aiming.acquire(blocking=False):
+        if simulator.is_active() and self._rng.random() < 0.4 and self._aiming.acquire(blocking=False):
             node = self._await_aim() or node
             self._aiming.release()
         kind = self._rng.choice(self._settings.kinds)

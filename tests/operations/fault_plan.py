@@ -128,8 +128,9 @@ def _episode(settings: episode.Settings, seed: int, number: int, *, overlaps: bo
     return Action(kind, "", lambda deployment: play(Episode(deployment, settings, seed, number)))
 
 
-def plan(seed: int, setups: Sequence[Setup], old_programs: Path | None) -> Scenario[Any]:
-    """With `old_programs`, the servers begin with that release. Its known bugs on faulty disks are left out then."""
+def plan(seed: int, setups: Sequence[Setup], old_programs: Path | None, *, is_real: bool) -> Scenario[Any]:
+    """With `old_programs`, the servers begin with that release, and no disk fails, because its bugs there are known.
+    On the real clock, there is a single short episode with the faults that need no simulator."""
     rng, setup = random.Random(f"faults {seed}"), setups[seed % len(setups)]
     features, durability = _draw_features(seed, rng, setup)
     if setup == "sentinel":
@@ -154,6 +155,9 @@ def plan(seed: int, setups: Sequence[Setup], old_programs: Path | None) -> Scena
         recovery_limit=6 * base.timeout + 8 + REPLICATION_TIMEOUT,
         upgrades=bool(old_programs),
     )
+    if is_real:
+        settings = replace(settings, kinds=[Kind.KILL, Kind.STOP, Kind.PAUSE], fault_counts=[3])
+        return replace(base.scenario, actions=[_episode(settings, seed, 0, overlaps=True)])
     actions, routine = [], list(base.scenario.actions)
     for number in range(EPISODES):
         actions.append(_episode(settings, seed, number, overlaps=rng.random() < 0.8))

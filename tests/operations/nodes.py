@@ -31,7 +31,11 @@ START_SECONDS = 20
 # Together longer than the default shutdown-timeout, for which a master may wait for its replicas.
 STOP_SECONDS = 5
 STOP_ATTEMPTS = 3
-CRASH_REPORT = re.compile(r"^.*(panicked at|BUG REPORT START|ASSERTION FAILED).*$", re.MULTILINE)
+# A server also starts if it has lost its votes or its group file, but no fault of the test may cause that.
+CRASH_REPORT = re.compile(
+    r"^.*(panicked at|BUG REPORT START|ASSERTION FAILED|has lost its voter state|it is damaged\. This server joins).*$",
+    re.MULTILINE,
+)
 # The field of a snapshot's header that says when the snapshot was taken.
 SNAPSHOT_TIME = re.compile(rb"\xfa\x05ctime\xc2(.{4})", re.DOTALL)
 
@@ -73,6 +77,8 @@ class Node:
         self.config_file = self.disk.path / f"{self.name}.conf"
         # An upgrade keeps the configuration file, so this depends on the program for which the file was written.
         self.includes_production_conf = False
+        # True from CLUSTER RESET until the node joins again. It then answers for a cluster of its own.
+        self.is_reset = False
         self._fleet = fleet
         self._disks = 1
         self._pid_file = fleet.directory / f"{self.name}.pid" if fleet.features.daemonize else None
@@ -307,7 +313,7 @@ class Node:
         return None if status is None else f"{self} exited with status {status}"
 
     def crash_report(self) -> str | None:
-        """Describes a crash that the server has logged since the last call."""
+        """Describes a crash or a damaged state file that the server has logged since the last call."""
         unread = self._read_log(self._log_size_checked)
         # The last line may be incomplete.
         self._log_size_checked += unread.rfind(b"\n") + 1

@@ -49,7 +49,7 @@ class Options:
 
 def _full_plan(options: Options, seed: int) -> Scenario[Any]:
     if options.faults:
-        return fault_plan.plan(seed, options.setup or fault_plan.SETUPS, options.upgrade_from)
+        return fault_plan.plan(seed, options.setup or fault_plan.SETUPS, options.upgrade_from, is_real=options.real_clock)
     seconds = options.seconds or DEFAULT_SECONDS[options.mode]
     if options.durable and options.mode == "sentinel":
         return durable.plan_group(seed, options.upgrade_from)

@@ -86,7 +86,7 @@ class Search:
                     reply, server = self._clients[0].call(*query.command)
                     if not self._load.is_at_risk(server):
                         self._answers.record(server, query.difference(reply))
-                elif addresses := self._fleet.addresses():
+                elif addresses := [node.address for node in self._fleet.running() if not node.is_reset]:
                     address = self._rng.choice(addresses)
                     with closing(self._fleet.connect(address, TIMEOUT_SECONDS)) as connection:
                         was_flushed = self._load.is_flushed

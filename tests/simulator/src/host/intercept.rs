@@ -18,9 +18,10 @@ const PR_SET_SYSCALL_USER_DISPATCH: usize = 59;
 const PR_SYS_DISPATCH_ON: usize = 1;
 /// The C library's code that returns from a signal handler ends with a system call within this many bytes.
 const RESTORER_LENGTH: usize = 16;
-/// The length of the instructions SYSCALL and RDTSC.
-const INSTRUCTION_LENGTH: i64 = 2;
-const RDTSC: [u8; 2] = [0x0f, 0x31];
+/// The length of the instruction SYSCALL.
+const SYSCALL_LENGTH: i64 = 2;
+/// The instructions RDTSC and RDTSCP.
+const COUNTER_READS: [&[u8]; 2] = [&[0x0f, 0x31], &[0x0f, 0x01, 0xf9]];
 
 const CALL_TIME: Time = MICROSECOND;
 /// A server's thread is preempted after one in this many simulated calls, so that its threads interleave in many ways.
@@ -86,7 +87,7 @@ extern "C" fn on_system_call(_: i32, _: *mut siginfo_t, context: *mut c_void) {
     });
     match complete(call, blocked_signals) {
         Some(result) => registers[REG_RAX as usize] = result,
-        None => registers[REG_RIP as usize] -= INSTRUCTION_LENGTH,
+        None => registers[REG_RIP as usize] -= SYSCALL_LENGTH,
     }
     signals::deliver(*blocked_signals);
     // After a fork, this is another thread than at the start.
@@ -157,19 +158,21 @@ fn fail_unknown(call: &Call) -> ! {
     turn::fail(&format!("process {pid} of machine {machine} made the unknown system call {number} with {arguments:x?}"))
 }
 
-/// Emulates RDTSC, with a counter of 1 GHz. Any other fault ends the process.
+/// Emulates a timestamp counter of 1 GHz. Any other fault ends the process.
 extern "C" fn on_fault(_: i32, info: *mut siginfo_t, context: *mut c_void) {
     // SAFETY: as in `on_system_call`.
     let registers = unsafe { &mut (*context.cast::<ucontext_t>()).uc_mcontext.gregs };
-    // SAFETY: SI_KERNEL means that the processor has read the instruction and refused to execute it.
-    if unsafe { (*info).si_code != libc::SI_KERNEL || *(registers[REG_RIP as usize] as *const [u8; 2]) != RDTSC } {
+    // SAFETY: SI_KERNEL means that the processor has read the instruction and refused it. More code follows it.
+    let code =
+        unsafe { ((*info).si_code == libc::SI_KERNEL).then(|| *(registers[REG_RIP as usize] as *const [u8; 3])) };
+    let Some(instruction) = code.and_then(|code| COUNTER_READS.into_iter().find(|read| code.starts_with(read))) else {
         turn::current().is_intercepting.store(0, Relaxed);
         signals::terminate(libc::SIGSEGV);
-    }
+    };
     let ticks = read_clock(Clock::Monotonic);
     registers[REG_RAX as usize] = i64::from(ticks as u32);
     registers[REG_RDX as usize] = (ticks >> 32) as i64;
-    registers[REG_RIP as usize] += INSTRUCTION_LENGTH;
+    registers[REG_RIP as usize] += instruction.len() as i64;
 }
 
 /// Returns 0 to the constructors of libraries that run before this one.
