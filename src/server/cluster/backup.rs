@@ -13,6 +13,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use redstart_os::sys::files::{self, with_suffix};
+use redstart_os::sys::fsync;
 
 use super::file::MODE;
 
@@ -36,6 +37,11 @@ fn read(path: &Path) -> Option<(u64, String)> {
         Some((rest, number)) => Some((number.trim_end().parse().ok()?, format!("{rest}\n"))),
         None => text.contains("\nvars ").then_some((UNNUMBERED, text)),
     }
+}
+
+/// Fsyncs a new backup, and empties it after a failure. The next start would otherwise take it for a durable one.
+pub(super) fn fsync(file: &File) -> io::Result<()> {
+    fsync::all(file).inspect_err(|_| _ = file.set_len(0))
 }
 
 impl Backups {
@@ -69,6 +75,11 @@ impl Backups {
             // The file usually does not exist. Any other error also fails the next write, which reports it.
             let _ = std::fs::remove_file(path);
         }
+    }
+
+    pub fn remove_older(&self) -> io::Result<()> {
+        std::fs::remove_file(&self.older)?;
+        files::fsync_dir(files::parent_dir(&self.older))
     }
 
     /// Replaces the older backup. The caller fsyncs the returned file and its directory, and then calls `on_durable`.

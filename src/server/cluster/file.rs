@@ -28,7 +28,7 @@ use redstart_os::sys::files::{self, Replacement, with_suffix};
 use redstart_os::sys::fsync;
 use redstart_store::config::Config;
 
-use super::backup::Backups;
+use super::backup::{self, Backups};
 use super::settings;
 
 pub struct ConfigFile {
@@ -230,17 +230,19 @@ impl ConfigFile {
         if !is_good {
             self.replace(core, facts, true)?;
         }
-        // A backup may be the only durable version, so none can be removed yet.
+        // The newer backup may be the only durable version. An fsync of nodes.conf proves nothing, because it also
+        // succeeds if an earlier one has failed and the kernel has dropped the data.
         let newer = File::open(self.backups.newer_path()).ok().map(Ok);
         DiskTask::wait_for_all(begin_fsyncs(&self.path, newer.into_iter().chain([File::open(&self.path)])))?;
         if has_current_backup && self.votes.is_some() {
             return Ok(());
         }
-        self.backups.remove();
+        let was_numbered = self.backups.are_numbered();
         self.unsynced = Some(Version { file: File::open(&self.path)?, text: core.config_text(facts) });
         // A new voter stores its incarnation number now, or it would be another voter after its next start.
         self.begin_sync(Some(self.votes.clone().unwrap_or_else(|| core.voters_text())));
-        self.finish_sync()
+        self.finish_sync()?;
+        if was_numbered { Ok(()) } else { self.backups.remove_older() }
     }
 
     /// Checks that the node could start from its nodes.conf. A missing file is not an error.
@@ -260,7 +262,9 @@ impl ConfigFile {
     pub fn begin_sync(&mut self, votes: Option<String>) {
         debug_assert!(!self.is_syncing());
         let Some(Version { file, text }) = self.unsynced.take() else { return };
-        let tasks = begin_fsyncs(&self.path, [Ok(file), self.backups.write(&text)]);
+        let mut tasks = begin_fsyncs(&self.path, [Ok(file)]);
+        let backup = self.backups.write(&text);
+        tasks.push(DiskTask::start(move || backup::fsync(&backup?)));
         let Some(votes) = votes.filter(|votes| self.votes.as_ref() != Some(votes)) else {
             self.sync = Some(RunningSync { tasks, replaces_votes: false });
             return;

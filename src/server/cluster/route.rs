@@ -290,6 +290,7 @@ impl Server {
             () if is_up => Ok(()),
             () if route.is_channel && self.config.cluster_allow_pubsubshard_when_down => Ok(()),
             () if route.is_channel || !self.config.cluster_allow_reads_when_down => Err(Redirect::IsDown),
+            () if node.core.may_have_old_data() => Err(Redirect::IsDown),
             () if route.writes => Err(Redirect::ReadsOnly),
             () => Ok(()),
         }

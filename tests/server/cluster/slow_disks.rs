@@ -191,3 +191,31 @@ fn replica_acknowledges_nothing_until_its_group_file_is_durable() {
     repair(replica, "hang");
     assert_eq!([admin.reply(), writer.reply()], [status("OK"), status("OK")]);
 }
+
+/// After a failed fsync, a file stays readable and its next fsync succeeds, although the disk lacks its data.
+#[test]
+fn start_after_a_failed_fsync_keeps_the_last_durable_backup() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_controlled_fsync(&tools) else { return };
+    let node = &mut Node::new(program);
+    node.start();
+    node.call_ok(&["CLUSTER", "ADDSLOTSRANGE", "0", "100"]);
+    node.call_ok(&["CLUSTER", "SAVECONFIG"]);
+    let backups = |node: &Node| ["nodes.conf.before", "nodes.conf.before2"].map(|name| node.dir().read(name));
+    let before = backups(node);
+    node.dir().write("fail", "");
+    node.call(&["CLUSTER", "ADDSLOTS", "101"]);
+    wait_for_log(node, "Writing nodes.conf failed");
+    // Each retry has a complete backup until its fsync has failed.
+    wait_until("an empty backup", || backups(node).contains(&String::new()));
+    node.kill();
+    let durable = backups(node).into_iter().find(|text| !text.is_empty() && before.contains(text)).unwrap();
+    for name in ["nodes.conf.before", "nodes.conf.before2"].into_iter().filter(|name| node.dir().read(name) != durable)
+    {
+        node.dir().write(name, "");
+    }
+    repair(node, "fail");
+    node.dir().write("nodes.conf", &node.dir().read("nodes.conf").replace("0-101", "0-102"));
+    node.start();
+    assert!(backups(node).contains(&durable));
+}

@@ -389,6 +389,27 @@ fn master_keeps_its_role_against_a_replica_that_was_disconnected_for_longer_than
 }
 
 #[test]
+fn restarted_master_refuses_reads_of_its_old_snapshot_despite_allow_reads_when_down() {
+    let mut cluster = form_with(2, 2, LONG_TIMEOUT, "--cluster-allow-reads-when-down yes");
+    ["SET {b} old", "SAVE"].into_iter().for_each(|command| cluster[0].ok(command));
+    // Without a quorum, the master waits for its replica indefinitely.
+    (0..4).for_each(|node| cluster[node].kill());
+    cluster[0].start();
+    assert!(is_error(&cluster[0].call(&["GET", "{b}"]), "CLUSTERDOWN"));
+}
+
+#[test]
+fn restarted_only_master_refuses_queries_on_its_old_snapshot() {
+    let mut cluster = form(1, 2, LONG_TIMEOUT);
+    let has_voters = |node: &Node| node.dir().read("nodes.conf.voters").contains("settled");
+    wait_until("the voters", || cluster.0.iter().all(has_voters));
+    ["FT.CREATE index SCHEMA title TEXT", "SET {b} old", "SAVE"].into_iter().for_each(|command| cluster[0].ok(command));
+    (0..3).for_each(|node| cluster[node].kill());
+    cluster[0].start();
+    assert!(is_error(&cluster[0].call(&["FT.SEARCH", "index", "*"]), "CLUSTERDOWN"));
+}
+
+#[test]
 fn restarted_master_without_a_quorum_sends_its_snapshot_to_redis_cli() {
     let mut cluster = form(2, 2, LONG_TIMEOUT);
     ["SET {b} v", "SAVE"].into_iter().for_each(|command| cluster[0].ok(command));
