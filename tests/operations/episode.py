@@ -11,7 +11,7 @@ from typing import Literal
 
 from . import simulator
 from .faults import EXIT_KINDS, POWER_KINDS, Fault, Injector, Kind
-from .guarantees import Row
+from .guarantees import AllowedDamage, Row
 from .ledger import Ledger
 from .load import Write
 from .losses import EVERYSEC_SECONDS, Loss, Promise
@@ -25,15 +25,19 @@ Command = Literal["BGREWRITEAOF", "BGSAVE", "CONFIG REWRITE", "FAILOVER"]
 
 # The events at which a fault can be aimed, each with the commands that cause it. `simulator.await_event` has the syntax.
 AIMS: Sequence[tuple[Sequence[str], Sequence[Command]]] = (
-    (["create ", "rename ", "link ", "truncate "], ["BGREWRITEAOF", "BGSAVE", "CONFIG REWRITE", "FAILOVER"]),
+    (["create ", "link ", "truncate "], ["BGREWRITEAOF", "BGSAVE", "CONFIG REWRITE", "FAILOVER"]),
+    (["rename "], ["BGREWRITEAOF", "BGREWRITEAOF", "BGSAVE", "CONFIG REWRITE", "FAILOVER"]),
     (["fsync ", "fsynced "], ["BGREWRITEAOF", "FAILOVER"]),
     (["manifest"], ["BGREWRITEAOF"]),
     ([".conf", "ack-group", "sentinel-lease"], ["FAILOVER", "CONFIG REWRITE"]),
     (["Starting a failover election", "auth granted", "election won", "+vote-for-leader", "MASTER MODE"], ["FAILOVER"]),
     (["Full resync", "MASTER <-> REPLICA sync"], ["FAILOVER"]),
 )
+SKIPPED_EVENTS = (0, 0, 0, 1, 1, 2, 3, 4, 5, 7)
 NETWORK_KINDS = (Kind.DELAY, Kind.PARTITION, Kind.ONE_WAY_PARTITION, Kind.RESET, Kind.FORGET)
 DATA_LOSING_KINDS = (*POWER_KINDS, Kind.FULL_DISK, Kind.FAILING_FSYNC)
+# For these kinds, a millisecond earlier or later makes a difference.
+ABRUPT_KINDS = (*DATA_LOSING_KINDS, Kind.KILL, Kind.HUNG_FSYNC)
 # Writes count as resumed when no journal has had an outage of OUTAGE_SECONDS for STABLE_SECONDS.
 STABLE_SECONDS = 8.0
 OUTAGE_SECONDS = 1.5
@@ -140,16 +144,26 @@ class Episode:
             future.result()
 
     def _inject_some_fault(self) -> None:
-        node = self._target()
+        node, kinds = self._target(), self._settings.kinds
         if simulator.is_active() and self._rng.random() < 0.4 and self._aiming.acquire(blocking=False):
             node = self._await_aim() or node
             self._aiming.release()
-        kind = self._rng.choice(self._settings.kinds)
-        promise = self._settings.promise
+            kinds = [*kinds, *(kind for kind in ABRUPT_KINDS * 3 if kind in kinds)]
+        kind, promise = self._rng.choice(kinds), self._settings.promise
         if kind in DATA_LOSING_KINDS and promise.has_durable_writes and promise.durability != "always":
             # If several members lose writes, guarantees.md lets their group wait for an administrator.
             kind, node = Kind.POWER_CUT if kind in POWER_KINDS else kind, self._focus
-        self._hold(self._fault(kind, node))
+        if kind not in EXIT_KINDS and self._rng.random() < 0.3:
+            self._hold_until_restart(self._fault(kind, node), node)
+        else:
+            self._hold(self._fault(kind, node))
+
+    def _hold_until_restart(self, fault: Fault, node: Node) -> None:
+        """The node gets a command during the fault. An administrator then stops it, repairs the fault and starts it."""
+        with ExitStack() as stopped, self._injector.active(fault):
+            self._administer(node=node)
+            time.sleep(self._settings.timeout * self._rng.uniform(0.1, 3))
+            stopped.enter_context(self._injector.active(Fault(self._rng.choice((Kind.KILL, Kind.STOP)), [node])))
 
     def _await_aim(self) -> Node | None:
         """Waits for a file operation or a step of an election, and returns the node that should get the fault."""
@@ -159,7 +173,7 @@ class Episode:
         if cause and self._rng.random() < 0.7:
             cause.start()
         machines = {node.machine: node for node in self._nodes}
-        event = simulator.await_event(machines, patterns, self._rng.randrange(8), 2 * self._settings.timeout)
+        event = simulator.await_event(machines, patterns, self._rng.choice(SKIPPED_EVENTS), 2 * self._settings.timeout)
         if not event:
             return None
         self._fleet.log(f"the next fault is aimed at: {machines[event.machine]}: {event.text}")
@@ -198,9 +212,9 @@ class Episode:
     def _some(self, nodes: Sequence[Node]) -> list[Node]:
         return self._rng.sample(nodes, self._rng.randint(1, len(nodes)))
 
-    def _administer(self, command: Command | None = None) -> None:
+    def _administer(self, command: Command | None = None, node: Node | None = None) -> None:
         """Sends a command that is safe at any time, whether or not the server accepts it."""
-        command, node = command or self._rng.choice(self._settings.commands), self._target()
+        command, node = command or self._rng.choice(self._settings.commands), node or self._target()
         words = command.split()
         if command == "FAILOVER" and self._deployment.is_cluster:
             words = ["CLUSTER", "FAILOVER"]
@@ -229,6 +243,8 @@ class Episode:
             self._injector.supervise(self._nodes)
             if self._injector.unexplained:
                 raise Stuck(self._injector.unexplained[0])
+            if self._injector.needs_repair:
+                raise AllowedDamage(Row.FSYNC_FAILED)
             if time.monotonic() > start + limit + STABLE_SECONDS:
                 raise Stuck(f"writes have not resumed for good within {limit:g} s. {self._ledger.last_error}")
             time.sleep(1)

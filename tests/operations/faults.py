@@ -15,6 +15,12 @@ from .nodes import Fleet, Node
 
 # A service manager waits this long after SIGTERM before it kills the server.
 STOP_SECONDS = 15
+# After a fault has ended, the other nodes may still count a server as failed for this long.
+RECOVERY_SECONDS = 2
+# A delay or an fsync of this length must not change the result of a failover.
+HARMLESS_SECONDS = 0.1
+# The test notices an exit within this time.
+NOTICE_SECONDS = 1.5
 
 
 class Kind(Enum):
@@ -36,6 +42,7 @@ class Kind(Enum):
 
 
 DISK_KINDS = (Kind.SLOW_FSYNC, Kind.HUNG_FSYNC, Kind.FAILING_FSYNC, Kind.FULL_DISK)
+DISK_ERROR_KINDS = (Kind.FAILING_FSYNC, Kind.FULL_DISK)
 POWER_KINDS = (Kind.POWER_CUT, Kind.TOTAL_POWER_CUT)
 # These end a process, and start it again afterwards.
 EXIT_KINDS = (*POWER_KINDS, Kind.KILL, Kind.STOP)
@@ -60,6 +67,13 @@ class Fault:
     def overlaps(self, start: float, end: float) -> bool:
         return self.start <= end and start <= self.end
 
+    def may_disturb(self, start: float, end: float) -> bool:
+        """TCP's backoff can double a partition, and a forgotten connection lasts until a timeout ends it."""
+        aftermath = self.end - self.start if self.peers else 0
+        lasts_until = math.inf if self.kind is Kind.FORGET else self.end + aftermath + RECOVERY_SECONDS
+        is_harmless = self.kind is Kind.CLOCK_JUMP or 0 < self.seconds <= HARMLESS_SECONDS
+        return not is_harmless and self.start <= end and start <= lasts_until
+
     def links(self) -> list[tuple[int, int]]:
         """Returns the source and destination machine of each affected direction."""
         outgoing = [(node.machine, peer.machine) for node in self.nodes for peer in self.peers]
@@ -74,6 +88,8 @@ class Exit:
     node: Node
     kind: Kind
     time: float
+    # The power cut has removed bytes from the AOF that a failed fsync had dropped.
+    reveals_failed_fsync: bool = False
 
 
 @dataclass
@@ -95,13 +111,14 @@ class Injector:
         self.history = History()
         # The exits and failed starts that no fault explains.
         self.unexplained: list[str] = []
+        # A failed fsync and a power cut have left a hole in an AOF, and its server does not start.
+        self.needs_repair = False
         self._fleet = fleet
         self._before_start = before_start
         self._active: list[Fault] = []
         self._holds: Counter[Node] = Counter()
         self._without_power: set[Node] = set()
         self._stopping: set[Node] = set()
-        self._started: dict[Node, float] = {}
         # Other threads run while a process starts, and must not see it half started.
         self._lock = threading.Condition()
 
@@ -166,9 +183,10 @@ class Injector:
     def _end_process(self, node: Node, kind: Kind) -> None:
         self.supervise([node])
         if kind in POWER_KINDS:
+            dropped = simulator.files_with_dropped_bytes(node.disk.data / "appendonlydir")
             simulator.cut_power(node.machine)
             self._without_power.add(node)
-            self._reap(node, Kind.POWER_CUT)
+            self._reap(node, Kind.POWER_CUT, reveals_failed_fsync=any(name.endswith(".aof") for name in dropped))
         elif kind is Kind.KILL and node.has_process:
             node.send_signal(signal.SIGKILL)
             self._reap(node, Kind.KILL)
@@ -193,34 +211,26 @@ class Injector:
             self._explain_exit(node, status)
         self._reap(node, Kind.STOP if status == 0 else Kind.KILL)
 
-    def _reap(self, node: Node, kind: Kind) -> None:
-        self.history.exits.append(Exit(node, kind, time.monotonic()))
+    def _reap(self, node: Node, kind: Kind, *, reveals_failed_fsync: bool = False) -> None:
+        self.history.exits.append(Exit(node, kind, time.monotonic(), reveals_failed_fsync))
         node.reap()
 
     def _explain_exit(self, node: Node, status: int) -> None:
         """A server may give up, with status 1, only if it cannot write to its disk, or as the row FSYNC_FAILED says."""
         self._fleet.log(f"{node} has exited with status {status}")
-        last_line = node.log_since_start().rstrip().rpartition("\n")[2]
-        errors = (Kind.FULL_DISK, Kind.FAILING_FSYNC)
-        if status == 1 and self.history.faults_of(node, errors, self._started.get(node, 0), time.monotonic()):
-            return
-        if status == 1 and "redis-check-aof" in last_line and self._may_have_hole(node) and node.repair_aof():
-            return
-        self.unexplained.append(f"{node} exited with status {status}: {last_line}")
-
-    def _may_have_hole(self, node: Node) -> bool:
-        """The kernel drops the data of a failed fsync. A power cut before the next rewrite leaves zeros in its place."""
-        for fault in self.history.faults_of(node, [Kind.FAILING_FSYNC], 0, math.inf):
-            if any(it.kind is Kind.POWER_CUT for it in self.history.exits_of(node, fault.start, math.inf)):
-                return True
-        return False
+        now, log = time.monotonic(), node.log_since_start()
+        has_hole = any(it.reveals_failed_fsync for it in self.history.exits_of(node, 0, now))
+        if status == 1 and has_hole and "redis-check-aof" in log:
+            self.needs_repair = True
+        elif status != 1 or not self.history.faults_of(node, DISK_ERROR_KINDS, now - NOTICE_SECONDS, now):
+            last_warning = log.rpartition(" # ")[2].partition("\n")[0]
+            self.unexplained.append(f"{node} exited with status {status}: {last_warning}")
 
     def _start(self, node: Node) -> None:
         if node in self._without_power:
             self._without_power.remove(node)
             simulator.boot(node.machine)
         self._before_start(node)
-        self._started[node] = time.monotonic()
         node.launch()
 
     def supervise(self, nodes: Sequence[Node]) -> None:

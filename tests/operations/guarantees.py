@@ -32,6 +32,14 @@ class Row(Enum):
     CLUSTER_REPLICAS_RESTARTED = "The replicas have restarted too, and none has synced since"
 
 
+class AllowedDamage(Exception):
+    """A server needs a repair, as a row allows. The seed ends here without a failure."""
+
+    def __init__(self, row: Row) -> None:
+        super().__init__(row.value)
+        self.row = row
+
+
 def unmatched_rows() -> list[Row]:
     """Returns the members that match no row of the page, or several."""
     lines = PAGE.read_text().splitlines()

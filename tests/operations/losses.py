@@ -8,7 +8,7 @@ import math
 from dataclasses import dataclass
 from typing import Literal
 
-from .faults import DISK_KINDS, Exit, History, Kind
+from .faults import DISK_ERROR_KINDS, DISK_KINDS, EXIT_KINDS, Exit, History, Kind
 from .guarantees import Row
 from .ledger import Mark, ShardLedger
 from .nodes import Node
@@ -91,10 +91,16 @@ class Loss:
         held_since = self._held_since(node)
         if held_since > time:
             return self._why_never_received(node, time)
-        for ending in self._history.exits_of(node, held_since, time):
+        endings = self._history.exits_of(node, held_since, time)
+        if any(ending.reveals_failed_fsync for ending in endings):
+            return Row.FSYNC_FAILED
+        for ending in endings:
             row = self._why_disk_lacks(ending, held_since)
             if row and not (self._promise.is_cluster and self._other_server_could_take_over(ending)):
                 return row
+            if not row and ending.kind is Kind.STOP:
+                # The clean shutdown has stored the write for good.
+                break
         return None
 
     def _why_never_received(self, node: Node, time: float) -> Row | None:
@@ -104,7 +110,10 @@ class Loss:
         first_as_master = min((it.time for it in earlier if it.time > last_as_replica), default=time)
         is_promoted_later = last_as_replica < math.inf and first_as_master >= self._time
         if self._promise.is_cluster:
-            return Row.CLUSTER_MASTER_FAILS if is_promoted_later else None
+            # Only a planned failover replaces a healthy master, and that loses nothing.
+            faults = (it for it in self._history.faults if self._server in (*it.nodes, *it.peers))
+            has_failed = any(it.may_disturb(self._time, first_as_master) for it in faults)
+            return Row.CLUSTER_MASTER_FAILS if is_promoted_later and has_failed else None
         return Row.SENTINEL_MASTER_FAILS if is_promoted_later else Row.SENTINEL_SPLIT_BRAIN
 
     def _why_disk_lacks(self, ending: Exit, held_since: float) -> Row | None:
@@ -117,15 +126,17 @@ class Loss:
         needed = EVERYSEC_SECONDS if loses_cache and durability == "everysec" else STORE_SECONDS
         # A frozen server does not fsync.
         kinds = [*DISK_KINDS, Kind.PAUSE]
-        if node is self._server and not loses_cache:
+        if ending.kind is Kind.STOP:
+            needed, kinds = 0.0, list(DISK_ERROR_KINDS)
+        elif node is self._server and not loses_cache:
             # A master passes a write to the kernel before it replies.
             needed, kinds = 0.0, [Kind.FULL_DISK]
         # The periods in which the write could not reach the disk, each with its start, its end and its row.
         obstacles = []
         for fault in self._history.faults_of(node, kinds, held_since - REPAIR_SECONDS, ending.time):
-            has_errors = fault.kind in (Kind.FULL_DISK, Kind.FAILING_FSYNC)
+            end = fault.end + REPAIR_SECONDS * (fault.kind in DISK_ERROR_KINDS)
             row = DISK_ROWS[fault.kind] if node is self._server else Row.REPLICA_CANNOT_WRITE
-            obstacles.append((fault.start, fault.end + REPAIR_SECONDS * has_errors, row))
+            obstacles.append((fault.start, end, row))
         for earlier in self._history.exits_of(node, held_since, ending.time) if loses_cache else ():
             if earlier.kind is Kind.KILL:
                 obstacles.append((earlier.time, self._return_after(earlier), Row.POWER_EVERYSEC))
@@ -141,10 +152,11 @@ class Loss:
         return next(times, math.inf)
 
     def _other_server_could_take_over(self, ending: Exit) -> bool:
-        """Returns true if another server kept running with the write, and no fault was active after the restart."""
+        """Returns true if another server kept running with the write, and nothing has disturbed the election."""
         returned = self._return_after(ending)
         end = returned + COMPARISON_SECONDS
-        if any(fault.overlaps(returned, end) for fault in self._history.faults):
+        faults = (it for it in self._history.faults if it.kind not in EXIT_KINDS or list(it.nodes) != [ending.node])
+        if any(fault.may_disturb(returned, end) for fault in faults):
             return False
         running = (node for node in self._shard.nodes if not self._history.exits_of(node, self._time, end))
         return any(self._held_since(node) < returned for node in running)

@@ -229,15 +229,6 @@ class Node:
         with self._log.open("a") as log:
             print(f"{CLOCK_OFFSET_LINE}{seconds}", file=log)
 
-    def repair_aof(self) -> bool:
-        """Truncates the AOF of a stopped server at its first corruption. Returns false if that is refused."""
-        manifest = self.disk.data / "appendonlydir/appendonly.aof.manifest"
-        command = [str(self.programs / "redis-check-aof"), "--fix", str(manifest)]
-        result = subprocess.run(command, input="y\n", capture_output=True, text=True, check=False)
-        self._fleet.log(f"repair the AOF of {self}: {result.stdout}{result.stderr}")
-        self._fleet.faults["repair of an AOF after a failed fsync"] += 1
-        return result.returncode == 0
-
     def erase_disk(self) -> None:
         self._fleet.log(f"erase the disk of {self}")
         shutil.rmtree(self.disk.data)

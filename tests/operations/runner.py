@@ -6,6 +6,7 @@ from typing import Generic
 
 from . import replicas
 from .compression import require_compressed_values
+from .guarantees import AllowedDamage
 from .metrics import require_metrics
 from .nodes import Fleet
 from .scenario import Action, D, Scenario
@@ -54,10 +55,12 @@ class Runner(Generic[D]):
                 require_compressed_values(self._fleet, self._clients, deployment.limit)
             require_metrics(self._fleet, deployment.limit)
             load.restock()
+        except AllowedDamage as damage:
+            outcome.damage = damage.row
         except Stuck as error:
             outcome.stuck = str(error)
             outcome.phases += load.take_phases()
             self._fleet.log(deployment.describe())
-        outcome.crashes = self._fleet.crashes()
+        outcome.crashes = [] if outcome.damage else self._fleet.crashes()
         self._fleet.log(outcome.figures())
         return outcome

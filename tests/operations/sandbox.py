@@ -37,6 +37,8 @@ def namespaces() -> list[str]:
 
 
 def missing_prerequisite() -> str | None:
+    if os.uname().machine != "x86_64":
+        return "the test needs x86-64"
     for tool in ("unshare", "taskset", "setarch"):
         if not shutil.which(tool):
             return f"{tool} is missing; install the package util-linux"

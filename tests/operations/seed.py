@@ -60,7 +60,9 @@ def _play(request: Request, root: Path, result: Result) -> None:
                 step = Step(number=number, kind=action.kind, title=str(action), figures=outcome.figures(), findings=texts)
                 result["steps"].append(step)
                 allowed_losses.update(row.name for audit in outcome.audits.values() for row in audit.allowed)
-                if any(finding.is_fatal for finding in findings):
+                if outcome.damage:
+                    allowed_losses[outcome.damage.name] += 1
+                if outcome.damage or any(finding.is_fatal for finding in findings):
                     break
 
 

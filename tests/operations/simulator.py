@@ -110,6 +110,11 @@ def set_fsync_failing(disk: Path, *, is_failing: bool) -> None:
     _control("fsync-fails", disk, int(is_failing))
 
 
+def files_with_dropped_bytes(directory: Path) -> list[str]:
+    """Returns the names of the files from which a power cut would remove the bytes of a failed fsync."""
+    return _control("dropped", directory).split() if directory.exists() else []
+
+
 def ignore_fsyncs(pattern: str) -> None:
     """Makes fsync do nothing for files whose name contains the pattern. The name of a directory ends with a slash."""
     _control("ignore-fsync", pattern)

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 
+from .guarantees import Row
 from .load import Audit, Phase
 from .outages import Outage
 from .search import Answers
@@ -45,6 +46,8 @@ class Outcome:
     answers: Answers = field(default_factory=Answers)
     crashes: list[str] = field(default_factory=list)
     stuck: str | None = None
+    # The row that allows a server to need a repair, which ends the seed.
+    damage: Row | None = None
 
     def figures(self) -> str:
         parts = [f"longest outages: {', '.join(map(str, self.phases)) or 'not measured'}"]
@@ -54,6 +57,8 @@ class Outcome:
             parts.append(f"of {sum(audit.checked for audit in audits)} keys {lost} lost, {resurrected} came back")
             rows = [row for audit in audits for row in audit.allowed]
             parts += [f"{rows.count(row)} more differ as allowed by '{row.value}'" for row in dict.fromkeys(rows)]
+        if self.damage:
+            parts.append(f"a server needs a repair, as allowed by '{self.damage.value}'")
         if self.answers.checked:
             parts.append(f"of {self.answers.checked} search answers {len(self.answers.wrong)} wrong")
         return "; ".join(parts)

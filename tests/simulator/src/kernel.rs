@@ -75,6 +75,12 @@ pub fn kill(pid: Pid) {
     await_process_exit(pid);
 }
 
+/// Kills all other processes of the PID namespace. Only its first process may call this.
+pub fn kill_all_others() {
+    assert_eq!(process_id(), 1);
+    plain(libc::SYS_kill, &[usize::MAX, libc::SIGKILL as usize]);
+}
+
 /// Waits until the parent of a process has been notified of its exit.
 pub fn await_process_exit(pid: Pid) {
     let Ok(descriptor) = checked(plain(libc::SYS_pidfd_open, &[pid as usize])) else { return };

@@ -25,6 +25,10 @@ pub fn execute(world: &mut World, call: &Call) -> Outcome {
     let words: Vec<&str> = call.text(0)?.split('\t').collect();
     let reply = match words[..] {
         ["trace"] => format!("{:016x}", world.trace.0),
+        ["dropped", path] => {
+            let directory = world.files.lookup(&path::resolve_absolute(world, path)?)?;
+            world.files.files_with_dropped_bytes(directory)?.join("\t")
+        }
         ["await", timeout, skipped, machines, ref patterns @ ..] => {
             if !call.has_waited {
                 let machines = machines.split(',').map(machine).collect::<Outcome<_>>()?;

@@ -193,9 +193,11 @@ extern "C" fn clock_gettime(id: libc::clockid_t, time: &mut libc::timespec) -> i
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn gettimeofday(time: &mut libc::timeval, _zone: *mut c_void) -> i32 {
+extern "C" fn gettimeofday(time: Option<&mut libc::timeval>, _zone: *mut c_void) -> i32 {
     let now = to_timespec(read_clock(Clock::Wall));
-    *time = libc::timeval { tv_sec: now.tv_sec, tv_usec: now.tv_nsec / 1000 };
+    if let Some(time) = time {
+        *time = libc::timeval { tv_sec: now.tv_sec, tv_usec: now.tv_nsec / 1000 };
+    }
     0
 }
 

@@ -97,6 +97,8 @@ impl Turn {
             if kernel::futex_wait(&self.is_granted, timeout) == Err(libc::ETIMEDOUT)
                 && turns.load(Relaxed) == earlier_turns
             {
+                // The thread whose turn it is must not use the world any more.
+                kernel::kill_all_others();
                 let pid = with_thread(|thread| thread.pid);
                 fail(&format!(
                     "process {pid} has not yielded for {LONGEST_TURN_SECONDS} s. It loops, or has died unnoticed"

@@ -53,6 +53,8 @@ pub struct Content {
     durable: Vec<u8>,
     /// The changes that are not durable, each with its sequence number, oldest first.
     unsynced: VecDeque<(u64, Change)>,
+    /// A failed fsync has left bytes that are readable but not on the disk.
+    pub has_dropped_bytes: bool,
 }
 
 impl Content {
@@ -83,8 +85,9 @@ impl Content {
     /// Handles a failed fsync as Linux does: the written bytes stay readable, but no later fsync stores them.
     pub fn fail_sync(&mut self, last: u64) {
         while let Some(change) = self.take_unsynced(last) {
-            if matches!(change, Change::SetLength(_)) {
-                change.apply(&mut self.durable);
+            match change {
+                Change::SetLength(_) => change.apply(&mut self.durable),
+                Change::Write { .. } => self.has_dropped_bytes = true,
             }
         }
     }
@@ -108,6 +111,7 @@ impl Content {
             }
         }
         self.unsynced.clear();
+        self.has_dropped_bytes = false;
         self.current.clone_from(&self.durable);
     }
 

@@ -311,6 +311,13 @@ impl FileSystem {
         self.inodes.retain(|id, inode| inode.disk != disk || inode.is_in_use() || named.contains(id));
     }
 
+    /// Returns the names of the files in a directory from which a power cut would remove the bytes of a failed fsync.
+    pub fn files_with_dropped_bytes(&self, directory: InodeId) -> Result<Vec<&str>, Errno> {
+        let has_dropped_bytes = |id| matches!(&self.inode(id).body, Body::File(content) if content.has_dropped_bytes);
+        let damaged = self.entries(directory)?.iter().filter(|(_, id)| has_dropped_bytes(**id));
+        Ok(damaged.map(|(name, _)| name.as_str()).collect())
+    }
+
     pub fn cut_power(&mut self, machine: MachineId, random: &mut Random) {
         for disk in 0..self.disks.len() {
             if self.disks[disk].machine != machine {

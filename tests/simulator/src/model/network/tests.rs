@@ -1,3 +1,5 @@
+//! Tests of the network model.
+
 use super::*;
 
 const CLIENT: MachineId = 0;
