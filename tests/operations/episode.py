@@ -14,7 +14,7 @@ from .faults import EXIT_KINDS, POWER_KINDS, Fault, Injector, Kind
 from .guarantees import AllowedDamage, Row
 from .ledger import Ledger
 from .load import Write
-from .losses import EVERYSEC_SECONDS, Loss, Promise
+from .losses import EVERYSEC_SECONDS, Loss, Promise, group_awaits_administrator
 from .nodes import Fleet, Node
 from .resp import ReplyError
 from .scenario import Deployment
@@ -246,6 +246,10 @@ class Episode:
             if self._injector.needs_repair:
                 raise AllowedDamage(Row.FSYNC_FAILED)
             if time.monotonic() > start + limit + STABLE_SECONDS:
+                stopped = [shard for shard in self._ledger.shards if shard.marks[-1].acknowledged < start + limit]
+                promise, history = self._settings.promise, self._injector.history
+                if stopped and all(group_awaits_administrator(promise, history, shard) for shard in stopped):
+                    raise AllowedDamage(Row.GROUP_LOSES_WRITE)
                 raise Stuck(f"writes have not resumed for good within {limit:g} s. {self._ledger.last_error}")
             time.sleep(1)
 

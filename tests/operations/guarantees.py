@@ -26,6 +26,8 @@ class Row(Enum):
     SENTINEL_FAILOVER_OF_DOWN_MASTER = "You run `SENTINEL FAILOVER` while the master is down"
     SENTINEL_OF_REDIS = "A Redis sentinel runs the planned failover"
 
+    GROUP_LOSES_WRITE = "All K + 1 servers that have a write lose it"
+
     CLUSTER_MASTER_FAILS = "A master fails with writes that the promoted replica lacks"
     CLUSTER_MASTER_CUT_OFF = "A master is cut off by the network and replaced"
     CLUSTER_FORCED_FAILOVER = "You run `CLUSTER FAILOVER FORCE` or `TAKEOVER`"
@@ -33,7 +35,7 @@ class Row(Enum):
 
 
 class AllowedDamage(Exception):
-    """A server needs a repair, as a row allows. The seed ends here without a failure."""
+    """The deployment needs an administrator, as a row allows. The seed ends here without a failure."""
 
     def __init__(self, row: Row) -> None:
         super().__init__(row.value)

@@ -6,11 +6,13 @@ before it had received the write, or it has restarted and its disk had not recei
 
 import math
 from dataclasses import dataclass
+from time import monotonic
 from typing import Literal
 
 from .faults import DISK_ERROR_KINDS, DISK_KINDS, EXIT_KINDS, Exit, History, Kind
 from .guarantees import Row
 from .ledger import Mark, ShardLedger
+from .load import REPLY_SECONDS
 from .nodes import Node
 
 Durability = Literal["snapshots", "everysec", "always"]
@@ -40,6 +42,23 @@ class Promise:
     durability: Durability
     is_cluster: bool
     has_durable_writes: bool
+
+
+def group_awaits_administrator(promise: Promise, history: History, shard: ShardLedger) -> bool:
+    """With durable writes, only a running server or the intact AOF of the last master can show that it has all writes.
+    Returns true if the master has lost that proof since its last write, and another member has restarted."""
+    last = shard.marks[-1]
+    now = monotonic()
+
+    def loses_proof(ending: Exit) -> bool:
+        has_lost_cache = ending.kind is Kind.POWER_CUT and promise.durability != "always"
+        errors = history.faults_of(last.server, DISK_ERROR_KINDS, ending.time - REPAIR_SECONDS, ending.time)
+        return has_lost_cache or bool(errors)
+
+    endings = history.exits_of(last.server, last.sent, now)
+    others = (node for node in shard.nodes if node is not last.server)
+    has_other_restart = any(history.exits_of(node, 0, now) for node in others)
+    return promise.has_durable_writes and any(map(loses_proof, endings)) and has_other_restart
 
 
 class Loss:
@@ -90,12 +109,20 @@ class Loss:
     def _why_master_lacks(self, node: Node, time: float) -> Row | None:
         held_since = self._held_since(node)
         if held_since > time:
-            return self._why_never_received(node, time)
+            row = self._why_never_received(node, time)
+            if row or self._evidence:
+                return row
+            # No observation can show whether the server had the write.
+            held_since = self._time
         endings = self._history.exits_of(node, held_since, time)
+        if node is self._server:
+            # The reply may have been on its way when the server crashed.
+            just_before = self._history.exits_of(node, held_since - REPLY_SECONDS, held_since)
+            endings = [ending for ending in just_before if ending.kind is not Kind.STOP] + endings
         if any(ending.reveals_failed_fsync for ending in endings):
             return Row.FSYNC_FAILED
         for ending in endings:
-            row = self._why_disk_lacks(ending, held_since)
+            row = self._why_disk_lacks(ending, min(held_since, ending.time))
             if row and not (self._promise.is_cluster and self._other_server_could_take_over(ending)):
                 return row
             if not row and ending.kind is Kind.STOP:

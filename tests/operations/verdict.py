@@ -46,7 +46,7 @@ class Outcome:
     answers: Answers = field(default_factory=Answers)
     crashes: list[str] = field(default_factory=list)
     stuck: str | None = None
-    # The row that allows a server to need a repair, which ends the seed.
+    # The row that allows the deployment to need an administrator, which ends the seed.
     damage: Row | None = None
 
     def figures(self) -> str:
@@ -58,7 +58,7 @@ class Outcome:
             rows = [row for audit in audits for row in audit.allowed]
             parts += [f"{rows.count(row)} more differ as allowed by '{row.value}'" for row in dict.fromkeys(rows)]
         if self.damage:
-            parts.append(f"a server needs a repair, as allowed by '{self.damage.value}'")
+            parts.append(f"an administrator is needed, as allowed by '{self.damage.value}'")
         if self.answers.checked:
             parts.append(f"of {self.answers.checked} search answers {len(self.answers.wrong)} wrong")
         return "; ".join(parts)
