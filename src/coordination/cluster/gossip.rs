@@ -290,18 +290,16 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the node votes in the cluster's or its group's elections, is a replica that may stand in one, or
+    /// Returns true if the node may vote in the cluster's or its group's elections, is a replica that may stand in one, or
     /// counts as failing until it answers a ping. Links to other nodes are kept while those send data, because a new
     /// link would lose queued Pub/Sub messages.
     fn needs_working_link(&self, facts: &Facts, node: &Node) -> bool {
         let has_failing_master = node.master.and_then(|master| self.nodes.get(master)).is_some_and(Node::is_failing);
         let has_asked = node.failover_requested_at.is_some_and(|at| facts.now.since(at) <= self.settings.node_timeout);
         let is_candidate = has_failing_master || has_asked;
-        node.owns_slots()
-            || self.voters.config.has(node.id)
-            || is_candidate
-            || node.has_ack_group()
-            || node.is_failing()
+        // With fewer than three masters, each node may have to replace a tie-breaker.
+        let may_vote = node.owns_slots() || self.has_voter_config() || self.nodes.slot_owners().nth(2).is_none();
+        may_vote || is_candidate || node.has_ack_group() || node.is_failing()
     }
 
     /// Pings one randomly sampled node per second, and every node whose ping is due.
@@ -332,7 +330,7 @@ impl Cluster {
                 || age(node) > MASTER_PING_MS && own_master == Some(node.id)
         };
         let failover_replica = self.manual_failover.target_replica();
-        // A node that cannot write nodes.conf drops pings. If it is no voter, `maintain_links` keeps its link.
+        // A node that cannot write nodes.conf drops pings. If it is a replica, `maintain_links` may keep its link.
         let is_lost = |node: &Node| {
             Cluster::is_linked(node) && node.ping_sent.is_some() && age(node) > self.settings.node_timeout
         };

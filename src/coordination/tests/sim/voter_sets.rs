@@ -153,18 +153,25 @@ fn chosen_voters_are_replaced_if_a_restore_has_discarded_them() {
 }
 
 #[test]
-fn replica_that_has_dropped_pings_can_become_a_voter() {
+fn replica_is_pinged_again_after_it_has_dropped_a_ping() {
+    for seed in seeds(3) {
+        let mut world = World::formed(3, 1, seed);
+        world.hold_rules.push((0, 3, |message| matches!(message.body, Body::Ping(_))));
+        world.until("the first ping", 20 * TIMEOUT, |w| w.held_count() == 1);
+        world.until("the second ping", 2 * TIMEOUT, |w| w.held_count() == 2);
+    }
+}
+
+#[test]
+fn replica_can_become_a_voter_after_a_firewall_has_forgotten_the_links_to_it() {
     for seed in seeds(3) {
         let mut world = World::formed(2, 1, seed);
         world.until("a voter set", 10 * TIMEOUT, |w| voters_of(w, 0).len() == 3);
         let (tie_breaker, spare) = if voters_of(&world, 0).contains(&world.id(2)) { (2, 3) } else { (3, 2) };
-        let is_ping: MessageFilter = |message| matches!(message.body, Body::Ping(_));
-        world.hold_rules.extend([0, 1, tie_breaker].map(|node| (node, spare, is_ping)));
-        world.run(2 * TIMEOUT);
-        world.take_held();
-        world.run(2 * TIMEOUT);
-        let voters = [0, 1, spare].map(|node| world.id(node));
-        world.apply(0, |core, facts| core.set_voters(facts, &voters, false)).unwrap();
+        [0, 1, tie_breaker].into_iter().for_each(|node| world.forget_connection(node, spare));
+        world.run(3 * TIMEOUT);
+        world.kill(tie_breaker);
+        world.until("the replica votes", 10 * TIMEOUT, |w| voters_of(w, 0).contains(&w.id(spare)));
     }
 }
 
