@@ -426,7 +426,11 @@ class Cluster:
         if that node has restarted without the slot's data, which an AOF prevents, and it must log the slot."""
         if not node.is_redstart:
             return range(SLOTS)
-        return () if self._settings.persistence == "AOF" else _slots_with_kept_keys(node.log_since_start())
+        if self._settings.persistence == "AOF":
+            return ()
+        # A replica that takes over continues the import.
+        shard = self.shard_of(node)
+        return _slots_with_kept_keys("".join(member.whole_log() for member in (shard.members if shard else [node])))
 
     def _difference(self, view: dict[str, Entry]) -> str | None:
         if view.keys() != {self.ids[node] for node in self.nodes}:

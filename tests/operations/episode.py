@@ -4,9 +4,9 @@ import random
 import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Literal
 
 from . import simulator
@@ -19,7 +19,7 @@ from .nodes import Fleet, Node
 from .resp import ReplyError
 from .scenario import Deployment
 from .sentinel_config import MASTER_NAME
-from .waiting import Stuck, require
+from .waiting import Stuck, require, run_together
 
 Command = Literal["BGREWRITEAOF", "BGSAVE", "CONFIG REWRITE", "FAILOVER"]
 
@@ -86,7 +86,7 @@ class Episode:
             self._begin()
             count = self._rng.choice(self._settings.fault_counts)
             tasks = [self._inject_some_fault] * count + [self._administer] * self._rng.randint(0, 1 + count // 2)
-            self._run_together(tasks, self._settings.timeout * self._rng.choice((0.2, 0.5, 1)) * count)
+            self._run_at_random_times(tasks, self._settings.timeout * self._rng.choice((0.2, 0.5, 1)) * count)
             self._await_stable_service(self._settings.recovery_limit)
             self._finish()
 
@@ -130,18 +130,13 @@ class Episode:
         if not all(shard.marks for shard in self._ledger.shards):
             raise Stuck("a journal is not writable before the first fault")
 
-    def _run_together(self, tasks: Sequence[Callable[[], None]], spread: float) -> None:
+    def _run_at_random_times(self, tasks: Sequence[Callable[[], None]], spread: float) -> None:
         def run(task: Callable[[], None], delay: float) -> None:
             time.sleep(delay)
             task()
 
-        with ThreadPoolExecutor(len(tasks)) as pool:
-            futures = [pool.submit(run, task, self._rng.uniform(0, spread)) for task in tasks]
-            while not all(future.done() for future in futures):
-                time.sleep(0.5)
-                self._injector.supervise(self._nodes)
-        for future in futures:
-            future.result()
+        delayed = [partial(run, task, self._rng.uniform(0, spread)) for task in tasks]
+        run_together(delayed, meanwhile=lambda: self._injector.supervise(self._nodes))
 
     def _inject_some_fault(self) -> None:
         node, kinds = self._target(), self._settings.kinds

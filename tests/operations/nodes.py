@@ -314,6 +314,9 @@ class Node:
     def log_since_start(self) -> str:
         return self._read_log(self._log_size_at_start).decode(errors="replace")
 
+    def whole_log(self) -> str:
+        return self._read_log(0).decode(errors="replace")
+
     def _read_log(self, start: int) -> bytes:
         with suppress(FileNotFoundError), self._log.open("rb", buffering=0) as log:
             log.seek(start)

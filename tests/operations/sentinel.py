@@ -3,9 +3,9 @@
 import re
 import time
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Literal
 
@@ -16,7 +16,7 @@ from .nodes import Fault, Fleet, Node
 from .resp import Address
 from .sentinel_client import SentinelClient
 from .sentinel_config import MASTER_NAME, Settings
-from .waiting import Stuck, require
+from .waiting import Stuck, require, run_together
 
 WRITERS = 3
 
@@ -117,8 +117,7 @@ class Group:
 
     def interrupt(self, nodes: Sequence[Node], fault: Fault) -> None:
         """Signals all these processes at once."""
-        with ThreadPoolExecutor(len(nodes)) as pool:
-            list(pool.map(lambda node: node.interrupt(fault), nodes))
+        run_together(partial(node.interrupt, fault) for node in nodes)
 
     def bring_back(self, node: Node, comeback: Comeback) -> None:
         self.fleet.log(f"{node} returns with: {comeback}")
