@@ -12,7 +12,7 @@ from typing import Literal
 from . import simulator
 from .faults import EXIT_KINDS, POWER_KINDS, Fault, Injector, Kind
 from .guarantees import AllowedDamage, Row
-from .ledger import Ledger
+from .ledger import Ledger, ShardLedger
 from .load import Write
 from .losses import EVERYSEC_SECONDS, Loss, Promise, group_awaits_administrator
 from .nodes import Fleet, Node
@@ -272,11 +272,14 @@ class Episode:
         for shard in self._ledger.shards:
             for mark in shard.marks:
                 if not shard.survives(mark):
-                    loss = Loss(self._settings.promise, self._injector.history, shard, mark.server, mark.acknowledged)
+                    row = self._judge(shard, mark.server, mark.acknowledged)
                     name = f"mark {mark.position} of {mark.key}"
-                    deployment.load.record_loss(name, mark.server.address, mark.acknowledged, loss.allowing_row())
+                    deployment.load.record_loss(name, mark.server.address, mark.acknowledged, row)
 
     def _allowing_row(self, prefix: str, write: Write) -> Row | None:
         shard = next(shard for shard in self._ledger.shards if prefix in shard.prefixes)
-        server = self._fleet.node_at(write.server)
-        return Loss(self._settings.promise, self._injector.history, shard, server, write.acknowledged).allowing_row()
+        return self._judge(shard, self._fleet.node_at(write.server), write.acknowledged)
+
+    def _judge(self, shard: ShardLedger, server: Node | None, acknowledged: float) -> Row | None:
+        promise, history = self._settings.promise, self._injector.history
+        return Loss(promise, history, self._ledger.shards, shard, server, acknowledged).allowing_row()

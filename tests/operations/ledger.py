@@ -60,6 +60,11 @@ class ShardLedger:
     # The journals as they are after the recovery.
     final: dict[str, str] = field(default_factory=dict)
 
+    def has_failed_over(self, end: float) -> bool:
+        """Returns true if a replica of this shard was promoted before that time."""
+        pairs = (pair for observations in self.observations.values() for pair in itertools.pairwise(observations))
+        return any(not earlier.is_master and later.is_master and earlier.time < end for earlier, later in pairs)
+
     def survives(self, mark: Mark) -> bool:
         return has_mark(self.final[mark.key], mark)
 

@@ -5,6 +5,7 @@ before it had received the write, or it has restarted and its disk had not recei
 """
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from time import monotonic
 from typing import Literal
@@ -65,11 +66,18 @@ class Loss:
     """A missing write that `server` has acknowledged at the time `acknowledged`."""
 
     def __init__(
-        self, promise: Promise, history: History, shard: ShardLedger, server: Node | None, acknowledged: float
+        self,
+        promise: Promise,
+        history: History,
+        shards: Sequence[ShardLedger],
+        shard: ShardLedger,
+        server: Node | None,
+        acknowledged: float,
     ) -> None:
         self._promise = promise
         self._history = history
         self._shard = shard
+        self._other_shards = [other for other in shards if other is not shard]
         first = shard.marks[0]
         # The first mark stands for all writes from before the ledger began.
         self._server = first.server if acknowledged <= first.acknowledged else server
@@ -140,8 +148,17 @@ class Loss:
             # Only a planned failover replaces a healthy master, and that loses nothing.
             faults = (it for it in self._history.faults if self._server in (*it.nodes, *it.peers))
             has_failed = any(it.may_disturb(self._time, first_as_master) for it in faults)
-            return Row.CLUSTER_MASTER_FAILS if is_promoted_later and has_failed else None
+            if is_promoted_later:
+                return Row.CLUSTER_MASTER_FAILS if has_failed else None
+            return Row.CLUSTER_HIDDEN_FAILOVER if self._may_have_missed_a_failover() else None
         return Row.SENTINEL_MASTER_FAILS if is_promoted_later else Row.SENTINEL_SPLIT_BRAIN
+
+    def _may_have_missed_a_failover(self) -> bool:
+        """With three masters or more, two sides of a partition can each count a majority if they know different ones."""
+        partitions = (it for it in self._history.faults if it.kind in (Kind.PARTITION, Kind.ONE_WAY_PARTITION))
+        is_partitioned = any(fault.may_disturb(self._time, self._time) for fault in partitions)
+        has_other_failover = any(shard.has_failed_over(self._time) for shard in self._other_shards)
+        return len(self._other_shards) >= 2 and is_partitioned and has_other_failover
 
     def _why_disk_lacks(self, ending: Exit, held_since: float) -> Row | None:
         durability, node = self._promise.durability, ending.node
