@@ -201,7 +201,7 @@ def migrate(
     automatic = bool(shard.replicas) and (len(cluster.shards) >= 3 or _promises_failover(shard))
     if is_fault and shard.replicas:
         cluster.checkpoint(shard)
-    # A slot that is moving takes no writes while its target is away.
+    # A migrating slot rejects writes while its target is down.
     ignored = PREFIXES[slot] if is_fault and shard is new else None
     is_kept_away = disturbance in ("kill", "freeze") and not automatic
     expected = Outage.RESTART if disturbance == "restart" else Outage.FAILOVER if is_fault else Outage.HANDOVER

@@ -100,12 +100,13 @@ class Loss:
         if self._promise.has_durable_writes or not resumed:
             return None
         # The server that resumed the writes may have copied its data from any earlier master.
-        last_reigns = {resumed.server: resumed.acknowledged}
+        last_seen_as_master = {resumed.server: resumed.acknowledged}
         for node, observations in self._shard.observations.items():
             times = [it.time for it in observations if it.is_master and self._time < it.time < resumed.acknowledged]
             if times:
-                last_reigns.setdefault(node, times[-1])
-        return next((row for node, time in last_reigns.items() if (row := self._why_master_lacks(node, time))), None)
+                last_seen_as_master.setdefault(node, times[-1])
+        rows = (self._why_master_lacks(node, time) for node, time in last_seen_as_master.items())
+        return next((row for row in rows if row), None)
 
     def _held_since(self, node: Node) -> float:
         """Returns the first time at which the server is known to have had the write."""
@@ -134,7 +135,7 @@ class Loss:
             if row and not (self._promise.is_cluster and self._other_server_could_take_over(ending)):
                 return row
             if not row and ending.kind is Kind.STOP:
-                # The clean shutdown has stored the write for good.
+                # The clean shutdown has made the write durable.
                 break
         return None
 

@@ -61,7 +61,7 @@ impl Cluster {
         let now = facts.now;
         self.restart_check =
             Some(RestartCheck { offset, since: now, has_begun: false, successor: None, asked_at: now, epoch: 0 });
-        // A cluster's only master needs no other node, so its state may be `ok` already.
+        // A master that is the only voter needs no other node, so its state may be `ok` already.
         self.update_state(facts);
     }
 
