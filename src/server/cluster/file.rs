@@ -262,8 +262,9 @@ impl ConfigFile {
     pub fn begin_sync(&mut self, votes: Option<String>) {
         debug_assert!(!self.is_syncing());
         let Some(Version { file, text }) = self.unsynced.take() else { return };
-        let mut tasks = begin_fsyncs(&self.path, [Ok(file)]);
+        // The backup must exist before the fsync of its directory begins.
         let backup = self.backups.write(&text);
+        let mut tasks = begin_fsyncs(&self.path, [Ok(file)]);
         tasks.push(DiskTask::start(move || backup::fsync(&backup?)));
         let Some(votes) = votes.filter(|votes| self.votes.as_ref() != Some(votes)) else {
             self.sync = Some(RunningSync { tasks, replaces_votes: false });

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use crate::fixtures::disk::server_with_controlled_fsync;
+use crate::fixtures::disk::{server_with_controlled_fsync, server_with_preload};
 use crate::fixtures::nodes::{Cluster, Node, copy_of};
 use crate::harness::{Reply, TEST_TIMEOUT, TempDir, cluster_ports, poll_until, status, wait_until};
 
@@ -201,21 +201,58 @@ fn start_after_a_failed_fsync_keeps_the_last_durable_backup() {
     node.start();
     node.call_ok(&["CLUSTER", "ADDSLOTSRANGE", "0", "100"]);
     node.call_ok(&["CLUSTER", "SAVECONFIG"]);
-    let backups = |node: &Node| ["nodes.conf.before", "nodes.conf.before2"].map(|name| node.dir().read(name));
-    let before = backups(node);
     node.dir().write("fail", "");
     node.call(&["CLUSTER", "ADDSLOTS", "101"]);
     wait_for_log(node, "Writing nodes.conf failed");
     // Each retry has a complete backup until its fsync has failed.
-    wait_until("an empty backup", || backups(node).contains(&String::new()));
+    let (mut failed, mut durable) = ("nodes.conf.before", "nodes.conf.before2");
+    wait_until("an empty backup", || {
+        std::mem::swap(&mut failed, &mut durable);
+        fs::metadata(node.dir().join(failed)).is_ok_and(|file| file.len() == 0)
+    });
     node.kill();
-    let durable = backups(node).into_iter().find(|text| !text.is_empty() && before.contains(text)).unwrap();
-    for name in ["nodes.conf.before", "nodes.conf.before2"].into_iter().filter(|name| node.dir().read(name) != durable)
-    {
-        node.dir().write(name, "");
-    }
+    node.dir().write(failed, "");
+    let text = node.dir().read(durable);
+    assert!(text.contains(" 0-100\n"), "{text}");
+    // Once a new backup is durable, the next sync may replace the old one. All other fsyncs succeed again.
+    let fault = format!("{failed}.fail");
+    node.dir().write(&fault, "");
     repair(node, "fail");
-    node.dir().write("nodes.conf", &node.dir().read("nodes.conf").replace("0-101", "0-102"));
+    node.dir().write("nodes.conf", &node.dir().read("nodes.conf").replace(" 0-101\n", " 0-102\n"));
     node.start();
-    assert!(backups(node).contains(&durable));
+    assert_eq!(node.dir().read(durable), text);
+    repair(node, &fault);
+    node.call_ok(&["CLUSTER", "SAVECONFIG"]);
+    wait_until("a new backup", || node.dir().read(failed).contains(" 0-102\n"));
+}
+
+/// Delays the replacement of a backup, and marks it with the file `unsynced`. A directory's fsync renames that file.
+const MARKED_BACKUPS: &str = r#"#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+int unlink(const char *path) {
+    if (strstr(path, "nodes.conf.before")) {
+        usleep(100000);
+        close(creat("unsynced", 0600));
+    }
+    return unlinkat(AT_FDCWD, path, 0);
+}
+int fsync(int fd) {
+    struct stat file;
+    if (fstat(fd, &file) == 0 && S_ISDIR(file.st_mode)) rename("unsynced", "synced");
+    return 0;
+}
+"#;
+
+#[test]
+fn directory_is_fsynced_after_a_backup_was_replaced() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_preload(&tools, MARKED_BACKUPS) else { return };
+    let mut node = Node::new(program).with("--appendonly no");
+    node.start();
+    node.call_ok(&["CLUSTER", "SAVECONFIG"]);
+    wait_until("the fsync of the directory", || !node.dir().join("unsynced").exists());
+    assert!(node.dir().join("synced").exists());
 }
