@@ -297,9 +297,19 @@ impl Cluster {
         let has_failing_master = node.master.and_then(|master| self.nodes.get(master)).is_some_and(Node::is_failing);
         let has_asked = node.failover_requested_at.is_some_and(|at| facts.now.since(at) <= self.settings.node_timeout);
         let is_candidate = has_failing_master || has_asked;
-        // With fewer than three masters, each node may have to replace a tie-breaker.
-        let may_vote = node.owns_slots() || self.has_voter_config() || self.nodes.slot_owners().nth(2).is_none();
+        let may_vote = node.owns_slots() || self.voters.config.has(node.id) || self.needs_link_to_spare_voter(node);
         may_vote || is_candidate || node.has_ack_group() || node.is_failing()
+    }
+
+    /// With fewer than three masters, each node may have to replace a tie-breaker. If Pub/Sub messages may have delayed
+    /// its ping, it needs a new link only after a voter has failed.
+    fn needs_link_to_spare_voter(&self, node: &Node) -> bool {
+        let uses_tie_breakers = self.has_voter_config() || self.nodes.slot_owners().nth(2).is_none();
+        let may_have_backlog = node.published.is_some() && node.published >= node.acked_ping_sent;
+        // The voter configuration ends if no node can replace a failed voter.
+        let may_have_voted = |other: &Node| !self.has_voter_config() || self.voters.config.has(other.id);
+        let lacks_voter = || self.nodes.iter().any(|(_, other)| other.is_failing() && may_have_voted(other));
+        uses_tie_breakers && (!may_have_backlog || lacks_voter())
     }
 
     /// Pings one randomly sampled node per second, and every node whose ping is due.

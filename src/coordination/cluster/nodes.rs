@@ -174,6 +174,8 @@ pub struct Node {
     pub(crate) pinged: Option<Millis>,
     /// The send time of the latest ping that the node has answered.
     pub(crate) acked_ping_sent: Option<Millis>,
+    /// When the latest Pub/Sub message was sent to the node.
+    pub(crate) published: Option<Millis>,
     /// When any message was last received from the node.
     pub data_received: Option<Millis>,
     pub(crate) failed_at: Option<Millis>,
@@ -254,6 +256,7 @@ impl Node {
             pong_received: None,
             pinged: None,
             acked_ping_sent: None,
+            published: None,
             data_received: None,
             failed_at: None,
             voted_at: None,

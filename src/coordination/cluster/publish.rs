@@ -13,6 +13,9 @@ impl Cluster {
         let shard = self.shard_master();
         let mut peers = self.linked_peers(|_| true);
         peers.retain(|peer| !is_sharded || *peer == shard || self.nodes[*peer].master == Some(shard));
+        for peer in &peers {
+            self.nodes[*peer].published = Some(facts.now);
+        }
         if !peers.is_empty() {
             let body = Body::Publish { is_sharded, channel: channel.to_vec(), message: message.to_vec() };
             self.send(facts, To::Peers(peers), body);

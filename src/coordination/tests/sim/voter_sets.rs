@@ -176,6 +176,28 @@ fn replica_can_become_a_voter_after_a_firewall_has_forgotten_the_links_to_it() {
 }
 
 #[test]
+fn link_with_a_pubsub_backlog_is_kept_until_its_replica_must_vote() {
+    for seed in seeds(3) {
+        let mut world = World::formed(2, 1, seed);
+        world.until("a voter set", 10 * TIMEOUT, |w| voters_of(w, 0).len() == 3);
+        let (tie_breaker, spare) = if voters_of(&world, 0).contains(&world.id(2)) { (2, 3) } else { (3, 2) };
+        let links = |w: &World| {
+            let tables = [0, 1].map(|master| w.nodes[master].core.nodes());
+            tables.map(|nodes| nodes[nodes.find(w.id(spare)).unwrap()].link)
+        };
+        let before = links(&world);
+        for master in [0, 1] {
+            world.hold_rules.push((master, spare, |message| matches!(message.body, Body::Publish { .. })));
+            world.apply(master, |core, facts| core.publish(facts, false, b"channel", b"message"));
+        }
+        world.run(5 * TIMEOUT);
+        assert_eq!(links(&world), before);
+        world.kill(tie_breaker);
+        world.until("the replica votes", 10 * TIMEOUT, |w| voters_of(w, 0).contains(&w.id(spare)));
+    }
+}
+
+#[test]
 fn failed_replica_recovers_although_a_firewall_has_forgotten_the_link_to_it() {
     for seed in seeds(3) {
         let mut world = World::formed(3, 1, seed);
