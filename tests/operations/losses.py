@@ -26,6 +26,8 @@ STORE_SECONDS = 0.2
 REPAIR_SECONDS = 5.0
 # A restarted cluster master waits 2 s for its replicas, and 3 s for their election.
 COMPARISON_SECONDS = 5.0
+# Sentinels complete a failover although its cause has ended. Their election may take this long.
+SENTINEL_FAILOVER_SECONDS = 10.0
 
 DISK_ROWS = {
     Kind.FULL_DISK: Row.KILLED_DISK_FULL,
@@ -152,6 +154,10 @@ class Loss:
             if is_promoted_later:
                 return Row.CLUSTER_MASTER_FAILS if has_failed else None
             return Row.CLUSTER_HIDDEN_FAILOVER if self._may_have_missed_a_failover() else None
+        # A planned failover loses nothing either, but here a fault of a sentinel or a replica can interrupt it.
+        start = min(last_as_replica, self._time) - SENTINEL_FAILOVER_SECONDS if last_as_replica < math.inf else 0
+        if not any(fault.may_disturb(start, max(first_as_master, self._time)) for fault in self._history.faults):
+            return None
         return Row.SENTINEL_MASTER_FAILS if is_promoted_later else Row.SENTINEL_SPLIT_BRAIN
 
     def _may_have_missed_a_failover(self) -> bool:
