@@ -5,6 +5,7 @@
 //! Counterpart in C Redis: the command procedures of `networking.c`, `config.c`, `multi.c`, `pubsub.c`, `server.c`.
 
 pub(crate) mod acl;
+pub(crate) mod aof;
 pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod command_info;
@@ -47,6 +48,7 @@ pub(crate) type ServerCommand = Command<ServerHandler>;
 /// All server commands, grouped by family.
 pub(crate) const SERVER_FAMILIES: &[&[ServerCommand]] = &[
     acl::COMMANDS,
+    aof::COMMANDS,
     client::COMMANDS,
     cluster::COMMANDS,
     command_info::COMMANDS,

@@ -80,6 +80,10 @@ impl Client {
         self.blocked.as_ref().is_some_and(|blocked| blocked.wait_for == WaitFor::Nodes)
     }
 
+    pub fn waits_for_disk(&self) -> bool {
+        self.blocked.as_ref().is_some_and(|blocked| blocked.wait_for == WaitFor::Disk)
+    }
+
     /// Returns true if the client has closed its side of the connection while it waits for other nodes.
     pub fn has_deferred_eof(&self) -> bool {
         self.blocked.as_ref().is_some_and(|blocked| blocked.has_deferred_eof)
@@ -87,7 +91,7 @@ impl Client {
 
     /// Returns true if the end of the client's input must wait. A single server would have answered before it noticed.
     pub fn defer_eof(&mut self) -> bool {
-        let blocked = self.blocked.as_mut().filter(|blocked| blocked.wait_for == WaitFor::Nodes);
+        let blocked = self.blocked.as_mut().filter(|blocked| blocked.wait_for.is_result());
         blocked.map(|blocked| blocked.has_deferred_eof = true).is_some()
     }
 }
@@ -424,12 +428,12 @@ impl Server {
         let Some(blocked) = self.clients.find_any(client_ref).and_then(|client| client.blocked.as_mut()) else {
             return;
         };
-        let later = (self.pause.is_on() && blocked.wait_for != WaitFor::Nodes).then(|| now.plus(PAUSED_RETRY_MS));
+        let later = (self.pause.is_on() && !blocked.wait_for.is_result()).then(|| now.plus(PAUSED_RETRY_MS));
         self.blocking.set_retry_time(client_ref, blocked, later);
         if later.is_none() {
             let keys: Vec<Key> = blocked.keys.iter().map(|key| (blocked.db, key.clone())).collect();
             match blocked.wait_for {
-                WaitFor::Retry | WaitFor::Nodes => self.rerun_blocked(client_ref, b""),
+                WaitFor::Retry | WaitFor::Nodes | WaitFor::Disk => self.rerun_blocked(client_ref, b""),
                 _ => keys.iter().for_each(|key| self.serve_blocked_client(client_ref, key)),
             }
             self.serve_blocked();
@@ -440,11 +444,8 @@ impl Server {
     pub fn unblock(&mut self, client_ref: ClientRef, why: UnblockReason) -> bool {
         let Some(blocked) = self.release_blocked(client_ref) else { return self.end_ack_wait(client_ref, why) };
         // A null would read as an empty result of the query.
-        let why = if blocked.wait_for == WaitFor::Nodes && why == UnblockReason::Timeout {
-            UnblockReason::Error
-        } else {
-            why
-        };
+        let why =
+            if blocked.wait_for.is_result() && why == UnblockReason::Timeout { UnblockReason::Error } else { why };
         self.reply_to_blocked(client_ref.index, |_, reply| match why {
             UnblockReason::Timeout => reply.null_array(),
             UnblockReason::Error => reply.error(UNBLOCKED),

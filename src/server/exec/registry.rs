@@ -12,6 +12,7 @@ use redstart_base::resp::{Proto, ReplyBuf};
 use redstart_modules::CONTEXT_COMMANDS;
 use redstart_modules::context::{ContextCommand, ContextHandler};
 use redstart_os::sys::clock::ticks_to_ns;
+use redstart_store::aof::timeline::ResolveName;
 use redstart_store::call::args::word_of;
 use redstart_store::call::{Args, Call, Caller, CmdResult};
 use redstart_store::command::spec::names::{NameIndex, lower_case, lowercase_word, tails_match};
@@ -103,6 +104,8 @@ pub struct Registry {
     callable: usize,
     /// Cached COMMAND INFO and COMMAND DOCS replies of each entry. See `Registry::cached_description`.
     descriptions: Vec<[InBothProtocols; 2]>,
+    /// Lets the undo worker look up the commands that another server has renamed.
+    pub resolve_name: Option<ResolveName>,
 }
 
 type InBothProtocols = [OnceCell<Box<[u8]>>; 2];
@@ -159,6 +162,7 @@ impl Registry {
             names: NameIndex::new(std::iter::empty()),
             callable: 0,
             descriptions: Vec::new(),
+            resolve_name: None,
         };
         let data = specs::DATA.iter().zip(DATA_HANDLERS.map(Handler::Data));
         let server = specs::SERVER.iter().zip(SERVER_HANDLERS.map(Handler::Server));
@@ -259,8 +263,16 @@ impl Registry {
         match self.find_by_word(lower_case(args.name_word()), args.get(0)) {
             Some(id) if self.entry(id).subcommands.is_empty() => Ok(id),
             Some(id) => self.lookup_within(id, args.opt(1)),
-            None => Err(Unknown::Command),
+            None => self.lookup_renamed(args.get(0), args.opt(1)),
         }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn lookup_renamed(&self, name: &[u8], first: Option<&[u8]>) -> Result<CommandId, Unknown> {
+        let original = self.resolve_name.and_then(|resolve| resolve(name)).ok_or(Unknown::Command)?;
+        let (id, entry) = self.entries().find(|(_, entry)| entry.spec.name == original).ok_or(Unknown::Command)?;
+        self.lookup_within(id, first.filter(|_| !entry.subcommands.is_empty()))
     }
 
     /// Returns true if the first word of a request identifies this command: it has no subcommands and is not a

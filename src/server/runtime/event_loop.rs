@@ -250,6 +250,9 @@ impl Server {
         self.tick_cluster();
         self.tick_sentinel();
         self.poll_rdb_validator();
+        if !self.persistence.aof.readers.is_empty() {
+            self.serve_aof_readers();
+        }
         if self.clock.mono_us() >= self.event_loop.next_cron_us {
             self.cron();
         }

@@ -1,7 +1,8 @@
 //! `redis-server --recover --undo-worker`, the process that `redis-cli --undo` starts for its replay.
 //!
 //! Standard input is a socket to redis-cli. A request is a RESP array of strings. A response consists of such arrays, and
-//! an empty one ends it. Standard output is the user's.
+//! an empty one ends it. A row that begins with `AOF` is a command instead, which redis-cli answers with the server's
+//! reply (see `recover::remote`). Standard output is the user's.
 //!
 //! Counterpart in C Redis: none.
 
@@ -26,8 +27,10 @@ use redstart_store::config::{Config, Mode};
 use super::recover::{offline_config, parse_point};
 use super::{StartupError, open};
 use crate::exec::registry::Registry;
-use crate::persistence::aof::recover::Point;
-use crate::persistence::aof::recover::undo::{self, AofEnd, Filter, Request, Respond, Subject, Undo, UndoError};
+use crate::persistence::aof::recover::undo::{
+    self, AofEnd, Filter, Request, Respond, Source, Subject, Undo, UndoError,
+};
+use crate::persistence::aof::recover::{Listing, Point};
 
 const OTHER_RELEASE: &str = "redis-cli and redis-server must be of the same release.";
 
@@ -79,7 +82,11 @@ impl Fields<'_> {
         point.map_err(|error| error.lines().next().unwrap_or_default().to_owned())
     }
 
-    fn config(&self) -> Result<Config, String> {
+    fn source(&self) -> Source {
+        self.all("process_id").find_map(num::parse_i64).map_or(Source::Remote, |pid| Source::Local { pid })
+    }
+
+    fn local_config(&self) -> Result<Config, String> {
         let (file, settings) = (self.path("config_file"), self.text("settings").unwrap_or_default());
         let read = || offline_config(file.as_deref(), &settings);
         // A relative `include` depends on the directory in which the server was started. That is often the file's own.
@@ -142,7 +149,7 @@ impl Fields<'_> {
             subject: self.subject(end.now_ms / 1000)?,
             filter: Filter { commands, pattern: self.all("--pattern").next().map(<[u8]>::to_vec) },
             end,
-            pid: self.number("process_id"),
+            source: self.source(),
             presync_copy: self.path("presync_copy_path"),
             presync_time: self.number("presync_copy_time"),
             cli: self.text("cli").unwrap_or_default(),
@@ -157,8 +164,14 @@ fn serve(argv: &[OsString], respond: &mut Respond<'_>) -> Result<(), UndoError> 
     if fields.text("release").as_deref() != Some(env!("CARGO_PKG_VERSION")) {
         return Err(OTHER_RELEASE.to_owned().into());
     }
-    let config = fields.config()?;
-    let registry = open::build_registry(&config, Mode::Server)?;
+    let listing = (fields.source() == Source::Remote).then(Listing::read).transpose()?;
+    let config = match &listing {
+        Some(listing) => offline_config(None, &listing.settings)?,
+        None => fields.local_config()?,
+    };
+    let listing = listing.unwrap_or_default();
+    let mut registry = open::build_registry(&config, Mode::Server)?;
+    listing.apply_renames(&mut registry);
     let request = fields.to_request(&registry, end)?;
     if request.subject == Subject::List {
         return Ok(undo::list(&config, &registry, &request)?);
@@ -166,7 +179,8 @@ fn serve(argv: &[OsString], respond: &mut Respond<'_>) -> Result<(), UndoError> 
     server_log::init(LogOptions::default()).map_err(|error| reason(&error))?;
     let memory_limit = kernel::free_memory().ok_or("Can't determine the free memory.".to_owned())? / 4 * 3;
     let new_server = || open::build(argv, config.clone(), None, Clock::new(), Mode::Server);
-    let servers = [new_server()?, new_server()?];
+    let mut servers = [new_server()?, new_server()?];
+    servers.iter_mut().for_each(|server| listing.apply_renames(&mut server.registry));
     // If memory runs out despite the limit, the kernel should kill this process and not the server. This is optional.
     let _ = fork::set_oom_score_adj(1000);
     let mut undo = Undo::start(servers, &registry, &request, memory_limit, respond)?;

@@ -82,10 +82,15 @@ impl FlushScope {
     }
 }
 
+/// Returns the original name of a command that may have been renamed.
+pub type ResolveName = fn(&[u8]) -> Option<&'static str>;
+
 /// Collects the events in the files of one generation.
 pub struct Scanner {
     /// The new and the original name of each renamed command.
     renames: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Takes the place of `renames` if the new names are not known in advance.
+    pub resolve_name: Option<ResolveName>,
     pub events: Vec<(Position, Event)>,
     /// The end of the last complete command, transaction or annotation.
     pub end: Position,
@@ -100,6 +105,7 @@ impl Scanner {
     pub fn new(renames: Vec<(Vec<u8>, Vec<u8>)>) -> Scanner {
         Scanner {
             renames,
+            resolve_name: None,
             events: Vec::new(),
             end: Position::default(),
             has_timestamp: false,
@@ -161,6 +167,9 @@ impl Scanner {
     }
 
     fn original_name<'a>(&'a self, name: &'a [u8]) -> &'a [u8] {
+        if let Some(resolve) = self.resolve_name {
+            return resolve(name).map_or(name, str::as_bytes);
+        }
         self.renames.iter().find(|(new, _)| new.eq_ignore_ascii_case(name)).map_or(name, |(_, original)| original)
     }
 

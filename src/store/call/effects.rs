@@ -122,16 +122,23 @@ pub enum WaitFor {
     Retry,
     /// The answers of other cluster nodes. The command changes nothing on this node when it runs again.
     Nodes,
+    /// A thread that reads files. The command changes nothing.
+    Disk,
 }
 
 impl WaitFor {
+    /// Returns true if the command only collects a result when it runs again.
+    pub fn is_result(self) -> bool {
+        matches!(self, WaitFor::Nodes | WaitFor::Disk)
+    }
+
     /// Returns the type name as TYPE reports it.
     pub fn type_name(self) -> &'static str {
         match self {
             WaitFor::List => "list",
             WaitFor::Zset => "zset",
             WaitFor::Stream | WaitFor::Group => "stream",
-            WaitFor::Retry | WaitFor::Nodes => "none",
+            WaitFor::Retry | WaitFor::Nodes | WaitFor::Disk => "none",
         }
     }
 }

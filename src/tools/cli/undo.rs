@@ -9,6 +9,7 @@
 
 mod options;
 mod plan;
+mod relay;
 mod repair;
 mod shard;
 mod worker;
@@ -84,7 +85,7 @@ fn preview(options: &Options, shard: &mut Shard<'_>, worker: &mut Worker, summar
     if !shard.has_history() {
         output::warn("Warning: without aof-history-seconds, this undo cannot be reverted.");
     }
-    plan.check_space(options, &mut shard.master, summary.free_disk)?;
+    plan.check_space(options, &mut shard.master, summary)?;
     Ok(plan)
 }
 

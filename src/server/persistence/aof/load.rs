@@ -77,12 +77,16 @@ fn read_aof_checksums(config: &Config, path: &Path) -> Option<Checksums> {
 ///
 /// A power failure leaves such zeros if the file's length reached the disk but its last blocks did not. They are never
 /// part of a complete command, which ends with a newline.
-pub(super) fn zero_tail_start(file: &File, start: u64, mut end: u64) -> io::Result<u64> {
+pub(super) fn zero_tail_start(
+    read_exact_at: impl Fn(&mut [u8], u64) -> io::Result<()>,
+    start: u64,
+    mut end: u64,
+) -> io::Result<u64> {
     let mut buffer = vec![0; 64 * 1024];
     while end > start {
         let from = end.saturating_sub(buffer.len() as u64).max(start);
         let piece = &mut buffer[..(end - from) as usize];
-        file.read_exact_at(piece, from)?;
+        read_exact_at(piece, from)?;
         if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
             return Ok(from + last as u64 + 1);
         }
@@ -94,7 +98,7 @@ pub(super) fn zero_tail_start(file: &File, start: u64, mut end: u64) -> io::Resu
 /// Returns the offset at which the loader stops reading `file`, and whether zeros follow that offset.
 fn find_data_end(part: &Part<'_>, file: &File, begin: u64) -> io::Result<(u64, bool)> {
     let len = file.metadata()?.len();
-    let end = if part.is_last { zero_tail_start(file, begin, len)? } else { len };
+    let end = if part.is_last { zero_tail_start(|piece, at| file.read_exact_at(piece, at), begin, len)? } else { len };
     // A base file is fsynced before it is used, so a power failure cannot leave it with zeros only.
     if end == 0 && part.is_base {
         return Ok((len, false));

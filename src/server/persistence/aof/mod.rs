@@ -7,7 +7,7 @@
 //! `load` loads it, and `superseded` detects snapshots that are newer than a disabled AOF. `history` keeps replaced
 //! files, from which `recover` rebuilds earlier data. `presync` keeps what a full sync replaces, and `side_files`
 //! places both. `reclaim` deletes them when a write finds the disk full. `update` replaces the manifest in the
-//! background.
+//! background. `readers` and `export` serve the AOF command.
 //!
 //! Invariants: every file in the manifest exists on disk. The reply to a write is sent only after `Server::flush_aof`
 //! has met the guarantee of `appendfsync`. Write commands are rejected while writes or fsyncs fail, and accepted again
@@ -19,12 +19,14 @@ mod base;
 mod commit_delay;
 mod contact;
 mod dir;
+pub(crate) mod export;
 mod group_commit;
 mod history;
 mod incr_file;
 mod load;
 mod pending_acks;
 mod presync;
+mod readers;
 mod reclaim;
 pub(crate) mod recover;
 mod relocate;
@@ -107,6 +109,7 @@ pub struct Aof {
     pub history: history::History,
     contact: contact::Contact,
     pub presync: presync::Presync,
+    pub(crate) readers: readers::Readers,
     /// Microseconds to sleep before each write: DEBUG AOF-FLUSH-SLEEP.
     pub flush_sleep_us: u64,
 

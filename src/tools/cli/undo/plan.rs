@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use redstart_base::num;
 use redstart_base::progress::human;
 use redstart_base::slots::Slot;
-use redstart_os::sys::kernel;
 
 use super::shard::Shard;
-use super::worker::Worker;
+use super::worker::{Summary, Worker};
 use crate::cli::CliError;
 use crate::cli::cluster::output;
 use crate::cli::deployment::{BATCH_KEYS, Failure, Node};
@@ -160,7 +159,7 @@ impl Plan {
     }
 
     /// Fails if the keys could make the master evict keys or reject writes, or make this node remove its history.
-    pub fn check_space(&self, options: &Options, master: &mut Node, free_disk: u64) -> Result<(), Failure> {
+    pub fn check_space(&self, options: &Options, master: &mut Node, summary: &Summary) -> Result<(), Failure> {
         let size: u64 = self.changes.iter().map(|change| change.size).sum();
         let growth = size.saturating_sub(self.changes.iter().map(|change| change.old_size).sum());
         let info = master.info("memory")?;
@@ -176,8 +175,8 @@ impl Plan {
         if !options.source.allow_eviction {
             check("memory below the master's maxmemory", growth, below_limit)?;
         }
-        check("memory on this machine", growth, kernel::free_memory().unwrap_or(0))?;
-        check("disk space for the AOF and its history", DISK_FACTOR * size, free_disk)
+        check("memory on the node's machine", growth, summary.free_memory)?;
+        check("disk space for the AOF and its history", DISK_FACTOR * size, summary.free_disk)
     }
 
     /// Lists the keys that still differ after the repair, and fails if there are any.

@@ -2,7 +2,7 @@
 //!
 //! Invariants: a restart or a failover ends the undo. `Failure::Unsuitable` means that another node may succeed.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -53,17 +53,24 @@ fn endpoint_of_node(node: &NodeInfo) -> Endpoint {
 }
 
 /// Returns true if the node has an address of this machine. Only such an address can be bound.
-fn is_on_this_machine(node: &Node) -> bool {
+pub fn is_on_this_machine(node: &Node) -> bool {
     let ResolvedAddr::Tcp { address, .. } = node.session.resolved_addr() else { return true };
     UdpSocket::bind(SocketAddr::new(address.ip(), 0)).is_ok()
+}
+
+/// Returns the address of a replica's master. A loopback address refers to the replica's machine.
+fn master_endpoint(replica: &Node, info: &Info) -> Endpoint {
+    let (master, port) = (info.text("master_host"), info.text("master_port"));
+    let is_loopback = master == "localhost" || master.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    match &replica.endpoint {
+        Endpoint::Tcp { host, .. } if is_loopback && !is_on_this_machine(replica) => endpoint_of(host, port),
+        _ => endpoint_of(master, port),
+    }
 }
 
 impl<'a> Shard<'a> {
     pub fn open(options: &'a Options) -> Result<Shard<'a>, Failure> {
         let mut local = Node::open("server", &options.server, &options.server.endpoint())?;
-        if !is_on_this_machine(&local) {
-            return Err(Failure::Fatal(format!("--undo reads the files of {}. Run it on that machine.", local.name)));
-        }
         let info = read_info(&mut local)?;
         let mut nodes = Vec::new();
         if local.info("cluster")?.number("cluster_enabled") == 1 {
@@ -72,8 +79,7 @@ impl<'a> Shard<'a> {
         if !info.is_replica() || options.undo.is_listing() {
             return Ok(Shard { options, master: local, replica: None, info, nodes });
         }
-        let master =
-            Node::open("master", &options.server, &endpoint_of(info.text("master_host"), info.text("master_port")))?;
+        let master = Node::open("master", &options.server, &master_endpoint(&local, &info))?;
         Ok(Shard { options, master, replica: Some(local), info, nodes })
     }
 
@@ -135,6 +141,8 @@ impl<'a> Shard<'a> {
             let size = local.number("aof_current_file_size");
             let problem = if needs_aof && self.replica.is_some() && !has_caught_up {
                 "This replica has not caught up with its master."
+            } else if local.replication_id() != stream && local.text("master_link_status") == "up" {
+                "From this machine, the address of the replica's master leads to another server."
             } else if needs_aof && size == 0 {
                 "This node reports no AOF with exactly the shard's writes. It may be syncing, have a disk error, be a \
                  replica with writes of its own, or run an older release."
@@ -162,8 +170,7 @@ impl<'a> Shard<'a> {
             self.info.replicas().map(|replica| replica.endpoint).collect()
         };
         for endpoint in others {
-            text +=
-                &format!("\nTry {endpoint}, on its machine:\n    {} --undo", self.options.undo.command_for(&endpoint));
+            text += &format!("\nTry {endpoint}:\n    {} --undo", self.options.undo.command_for(&endpoint));
         }
         Failure::Fatal(text)
     }
@@ -185,9 +192,7 @@ impl<'a> Shard<'a> {
         for (endpoint, was_flushed) in others.iter().zip(were_flushed).filter(|(_, flushed)| *flushed != Some(false)) {
             let state = if was_flushed.is_some() { "was flushed too" } else { "may be affected too" };
             let cli = self.options.undo.command_for(endpoint);
-            output::line(format!(
-                "The shard of {endpoint} {state}. Run on that machine:\n    {cli} --undo {selection}"
-            ));
+            output::line(format!("The shard of {endpoint} {state}. Run:\n    {cli} --undo {selection}"));
         }
     }
 }

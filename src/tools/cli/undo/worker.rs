@@ -13,13 +13,14 @@ use redstart_base::resp::encode;
 use redstart_base::resp::reader::{self, Element};
 use redstart_store::rdb::{Item, ReadOptions, Reader};
 
-use super::shard::{AofEnd, Shard};
+use super::relay::Relay;
+use super::shard::{AofEnd, Shard, is_on_this_machine};
 use crate::cli::definitions::{Class, Definitions};
 use crate::cli::deployment::{Failure, Node, bytes_of, text_of};
 use crate::cli::options::Options;
 use crate::connection::elements;
 
-/// The directives that affect a replay. Their present values may differ from those in the configuration file.
+/// The directives that affect a replay of local files. Their values may differ from those in the configuration file.
 const SETTINGS: [&str; 7] = ["proto-max-bulk-len", "value-compression", "hll-*", "stream-*", "bf-*", "cf-*", "ts-*"];
 
 /// What the worker reports after its replay.
@@ -29,6 +30,8 @@ pub struct Summary {
     pub id: u64,
     /// The bytes that the AOF can grow before the server removes history.
     pub free_disk: u64,
+    /// The free memory of the node's machine after the replay.
+    pub free_memory: u64,
     /// The definitions from before a flush or a full sync.
     pub definitions: Definitions,
     /// The options that select the same mistake on another shard.
@@ -40,6 +43,7 @@ impl Summary {
     fn add(&mut self, row: &[&[u8]]) {
         match row {
             [b"free-disk", bytes] => self.free_disk = num::parse_u64(bytes).unwrap_or(0),
+            [b"free-memory", bytes] => self.free_memory = num::parse_u64(bytes).unwrap_or(0),
             [b"selection", text] => self.selection = Some(String::from_utf8_lossy(text).into_owned()),
             [b"flush-time", time] => self.flush_time = num::parse_u64(time),
             [b"definitions", snapshot] => {
@@ -69,22 +73,38 @@ fn read_settings(node: &mut Node) -> Result<String, Failure> {
 pub struct Worker {
     process: Child,
     socket: BufReader<UnixStream>,
+    /// `None` if the worker reads the files itself.
+    relay: Option<Relay>,
 }
 
 impl Worker {
     /// Starts the worker, and waits until it has printed the listing or replayed the files.
     pub fn start(options: &Options, shard: &mut Shard<'_>) -> Result<(Worker, Summary), Failure> {
-        let settings = read_settings(shard.local_node())?;
+        let run_id = shard.info.text("run_id").to_owned();
+        let node = shard.local_node();
+        let relay = Relay::open(&options.server, node, run_id)?;
+        let mut info_fields = vec!["presync_copy_path", "presync_copy_time"];
+        let mut settings = String::new();
+        if relay.is_none() {
+            if !is_on_this_machine(node) {
+                return Err(Failure::Fatal(format!(
+                    "Cannot read the files of {}, which lacks or refuses the AOF command. Run --undo on that machine.",
+                    node.name
+                )));
+            }
+            info_fields.extend(["process_id", "config_file"]);
+            settings = read_settings(node)?;
+        }
         let end = shard.aof_end()?;
         let cli = options.undo.command_for(&options.server.endpoint());
         let mut fields = vec!["release", env!("CARGO_PKG_VERSION"), "cli", &cli, "settings", &settings];
-        for name in ["process_id", "config_file", "presync_copy_path", "presync_copy_time"] {
+        for name in info_fields {
             fields.extend([name, shard.info.text(name)]);
         }
         let mut fields: Vec<&[u8]> = fields.into_iter().map(str::as_bytes).collect();
         fields.extend(options.undo.selection.iter().flat_map(|(name, value)| [name.as_bytes(), value]));
         fields.extend(options.pattern.iter().flat_map(|pattern| [b"--pattern", &pattern[..]]));
-        let mut worker = Worker::spawn().map_err(|error| {
+        let mut worker = Worker::spawn(relay).map_err(|error| {
             Failure::Fatal(format!("Cannot start redis-server, which replays the AOF: {}.", reason(&error)))
         })?;
         let mut summary = Summary { id: end.now_ms, ..Summary::default() };
@@ -94,14 +114,14 @@ impl Worker {
         Ok((worker, summary))
     }
 
-    fn spawn() -> io::Result<Worker> {
+    fn spawn(relay: Option<Relay>) -> io::Result<Worker> {
         // The path in INFO is not used, because a server must not choose what its administrator runs.
         let sibling =
             env::current_exe().ok().map(|cli| cli.with_file_name("redis-server")).filter(|path| path.exists());
         let (socket, other_end) = UnixStream::pair()?;
         let mut command = Command::new(sibling.unwrap_or("redis-server".into()));
         let process = command.args(["--recover", "--undo-worker"]).stdin(OwnedFd::from(other_end)).spawn()?;
-        Ok(Worker { process, socket: BufReader::new(socket) })
+        Ok(Worker { process, socket: BufReader::new(socket), relay })
     }
 
     /// Sends a request, and passes each row of the response to `visit`. The response includes all writes up to `end`.
@@ -126,6 +146,10 @@ impl Worker {
                 [] => return Ok(()),
                 [b"error", text] => return Err(Failure::Fatal(String::from_utf8_lossy(text).into_owned())),
                 [b"not-covered", text] => return Err(Failure::Unsuitable(String::from_utf8_lossy(text).into_owned())),
+                command @ [b"AOF", ..] => {
+                    let relay = self.relay.as_mut().expect("a worker that reads local files sends no command");
+                    self.socket.get_mut().write_all(&relay.forward(command)?).map_err(ended)?;
+                }
                 row => visit(row),
             }
         }

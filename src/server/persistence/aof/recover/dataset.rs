@@ -15,7 +15,8 @@ use redstart_store::keyspace::{Keyspace, Removal};
 use redstart_store::rdb;
 
 use super::super::replay::Replay;
-use super::generation::{AofFile, Generation};
+use super::file::AofFile;
+use super::generation::Generation;
 use super::{RecoveryPoint, print_line};
 use crate::Server;
 use crate::persistence::DataSource;
@@ -113,7 +114,7 @@ pub(super) fn load(
 ) -> Result<(), String> {
     let memory_limit = MemoryLimit { bytes: memory_limit, generation };
     srv.subscribers.modules.skip_indexing();
-    let mut lengths: Vec<u64> = generation.files.iter().take(position.file).map(|file| file.metadata.len()).collect();
+    let mut lengths: Vec<u64> = generation.files.iter().take(position.file).map(|file| file.len).collect();
     lengths.push(position.offset);
     srv.begin_loading(lengths.iter().sum());
     let mut loaded = 0;
@@ -179,15 +180,15 @@ fn load_file(
 ) -> Result<(), LoadAbort> {
     let mut start = 0;
     if file.is_snapshot() || file.is_rdb_base() {
-        let input = MemoryGuard { input: file.read_from(0).map_err(LoadAbort::Unloadable)?, limit };
-        let mut reader = rdb::Reader::new(input, read_options(&srv.ks, &srv.config, Some(file.metadata.len())));
+        let input = MemoryGuard { input: file.read_from(0), limit };
+        let mut reader = rdb::Reader::new(input, read_options(&srv.ks, &srv.config, Some(file.len)));
         srv.new_loader(LOAD_MODE).run(srv, &mut reader)?;
         start = reader.file_offset();
     }
-    let input = file.read_from(start).map_err(LoadAbort::Unloadable)?;
+    let input = file.read_from(start);
     let mut reader = Reader::new(input.take(length.saturating_sub(start)), start);
     let mut replay = Replay::new(srv, loaded, start, false);
-    if limit.generation.manifest.is_none() {
+    if limit.generation.is_single_file {
         replay.ignored_errors = ALREADY_EXISTS;
     }
     let name = file.path.file_name().unwrap_or_default().as_encoded_bytes();

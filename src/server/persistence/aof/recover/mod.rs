@@ -9,14 +9,17 @@
 
 mod changes;
 mod dataset;
-mod generation;
+mod file;
+pub(super) mod generation;
 mod printer;
+mod remote;
 mod scan;
 pub mod undo;
 mod units;
 
 pub use changes::ChangesOptions;
 pub use printer::ChangesFormat;
+pub use remote::Listing;
 pub use scan::AofFiles;
 
 use std::fmt::Display;
@@ -179,7 +182,7 @@ impl AofFiles {
         self.require_intact()?;
         let mut point = RecoveryPoint::new(self.end(), None);
         // A recovered snapshot with the later writes appended still undoes the same FLUSHDB.
-        if self.current.manifest.is_none() {
+        if self.current.is_single_file {
             point.flushed_dbs =
                 self.current.files[0].aux_values(FLUSHED_DB_FIELD).into_iter().map(|db| db as u64).collect();
         }

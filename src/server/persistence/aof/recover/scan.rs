@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use redstart_os::sys::clock;
-use redstart_store::aof::timeline::{Event, Position, Scanner, Timeline};
+use redstart_store::aof::timeline::{Event, Position, ResolveName, Scanner, Timeline};
 use redstart_store::config::Config;
 
-use super::generation::{Generation, Predecessor};
+use super::generation::{Generation, Location, Predecessor};
+use super::remote::{self, Listing, Role};
 
 /// The time between two progress lines.
 pub(super) const PROGRESS_NS: u64 = 3_000_000_000;
@@ -53,18 +54,34 @@ pub struct AofFiles {
     pub(super) timeline: Timeline,
     /// Prints a warning or a progress line.
     pub(super) report: fn(&str),
+    resolve_name: Option<ResolveName>,
 }
 
 impl AofFiles {
     pub fn open(input: &Path) -> Result<AofFiles, String> {
         let current = Generation::open_input(input)?;
-        Ok(AofFiles {
-            history: current.predecessors(),
+        Ok(AofFiles::new(current.predecessors(), current, None))
+    }
+
+    /// Opens the first generation of a server's listing, with the listed history.
+    pub(super) fn open_listed(listing: Listing) -> Result<AofFiles, String> {
+        let current = Generation::listed(listing.generations.first().ok_or("The server no longer has these files.")?)?;
+        let history = listing.generations.into_iter().filter_map(|listed| match listed.role {
+            Role::History { first, last } => Some(Predecessor { location: Location::Remote(listed), first, last }),
+            Role::Current { .. } | Role::PresyncCopy => None,
+        });
+        Ok(AofFiles::new(history.collect(), current, (!listing.renamed.is_empty()).then_some(remote::original_name)))
+    }
+
+    fn new(history: Vec<Predecessor>, current: Generation, resolve_name: Option<ResolveName>) -> AofFiles {
+        AofFiles {
+            history,
             current,
             scanned: BTreeMap::new(),
             timeline: Timeline::default(),
             report: |line| super::print_line(line),
-        })
+            resolve_name,
+        }
     }
 
     pub(super) fn with_generation<T, E: From<String>>(
@@ -72,8 +89,9 @@ impl AofFiles {
         number: usize,
         read: impl FnOnce(&Generation) -> Result<T, E>,
     ) -> Result<T, E> {
-        match self.history.get(number) {
-            Some(older) => read(&Generation::open(&older.manifest)?),
+        match self.history.get(number).map(|older| &older.location) {
+            Some(Location::Manifest(path)) => read(&Generation::open(path)?),
+            Some(Location::Remote(listed)) => read(&Generation::listed(listed)?),
             None => read(&self.current),
         }
     }
@@ -116,6 +134,7 @@ impl AofFiles {
     fn scan_generation(&self, number: usize, config: &Config) -> ScannedGeneration {
         let renames = config.rename_command.iter().filter_map(|line| line.words.first_chunk());
         let mut scanner = Scanner::new(renames.map(|[original, new]| (new.to_vec(), original.to_vec())).collect());
+        scanner.resolve_name = self.resolve_name;
         scanner.end.generation = number;
         let scanned = self.with_generation(number, |generation| generation.scan(number, &mut scanner, config));
         if let Err(error) = &scanned {

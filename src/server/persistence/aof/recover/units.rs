@@ -11,7 +11,7 @@ use redstart_store::aof::timeline::{GAP, Position, STOP, SYNC_PREFIX};
 use redstart_store::aof::{Chunk, ReadError, Reader};
 use redstart_store::call::Args;
 
-use super::generation::AofFile;
+use super::file::AofFile;
 use super::scan::AofFiles;
 use crate::exec::registry::Registry;
 
@@ -57,7 +57,7 @@ impl<'a> UnitReader<'a> {
                 let mut files = generation.files[..=end.file].iter().enumerate().filter(|(_, file)| !file.is_base());
                 files.try_for_each(|(index, file)| {
                     let start = Position { file: index, offset: file.commands_start()?, ..end };
-                    self.read_file(file, start..end.min(Position { offset: file.metadata.len(), ..start }), visit)
+                    self.read_file(file, start..end.min(Position { offset: file.len, ..start }), visit)
                 })
             })?;
         }
@@ -77,7 +77,7 @@ impl<'a> UnitReader<'a> {
         if start.offset == 0 {
             self.db = 0;
         }
-        let mut reader = Reader::new(file.read_from(start.offset)?.take(end.offset - start.offset), start.offset);
+        let mut reader = Reader::new(file.read_from(start.offset).take(end.offset - start.offset), start.offset);
         let mut is_in_transaction = false;
         let mut unit = Vec::new();
         loop {

@@ -134,7 +134,7 @@ impl AofFiles {
         let sync = sync.ok_or("This node's files have no such full sync. --undo alone lists them.")?;
         print_line(format_args!("The mistake: the full sync at {}.", local_time(sync.time)));
         let generation = sync.position.generation + 1;
-        let offset = self.with_generation(generation, |next| Ok::<_, String>(next.files[0].metadata.len()))?;
+        let offset = self.with_generation(generation, |next| Ok::<_, String>(next.files[0].len))?;
         Ok(Mistake::of_sync(request, sync.time, sync.position, Position { generation, file: 0, offset }))
     }
 

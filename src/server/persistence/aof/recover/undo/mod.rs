@@ -13,16 +13,17 @@ mod listing;
 mod mistake;
 mod replay;
 mod request;
+mod source;
 mod tail;
 
 pub use request::{Filter, Request, Subject};
+pub use source::Source;
 pub use tail::AofEnd;
 
 use redstart_base::escape::Charset;
 use redstart_base::millis::Millis;
 use redstart_base::progress::human;
-use redstart_os::sys::file_lock::{FileLock, LockError, LockMode};
-use redstart_os::sys::{alloc, clock, files};
+use redstart_os::sys::{alloc, clock};
 use redstart_store::aof::timeline::Position;
 use redstart_store::config::Config;
 use redstart_store::keyspace::{EntryRef, ValueBuf};
@@ -85,24 +86,9 @@ impl Progress {
     }
 }
 
-/// Opens the server's AOF. The same path may belong to another server if redis-cli runs in another container.
-fn open_aof(request: &Request) -> Result<AofFiles, String> {
-    let (end, name) = (&request.end, request.end.aof_name());
-    match FileLock::probe(&end.path.with_file_name(name), LockMode::Shared) {
-        Err(LockError::Held { holder: Some(holder), .. }) if i64::from(holder.pid) == request.pid => end.wait()?,
-        _ => {
-            return Err(format!(
-                "Cannot find the server's files in {}. Run --undo on its machine, as a user who can read them.",
-                files::parent_dir(&end.path).display()
-            ));
-        }
-    }
-    AofFiles::open(&end.path.with_file_name(format!("{name}.manifest")))
-}
-
 pub fn list(config: &Config, registry: &Registry, request: &Request) -> Result<(), String> {
     if request.end.size > 0 {
-        return listing::print(open_aof(request)?, config, registry, request);
+        return listing::print(request.source.open_aof(&request.end)?, config, registry, request);
     }
     listing::print_presync_copy(request);
     Ok(())
@@ -139,13 +125,13 @@ impl<'a> Undo<'a> {
         let (aof, mistake) = if is_copy {
             let path =
                 request.presync_copy.as_ref().ok_or(UndoError::NotCovered("This node has no pre-sync copy.".into()))?;
-            let mut aof = AofFiles::open(path)?;
+            let mut aof = request.source.open_presync_copy(path)?;
             aof.scan(&actual.0.config, Selection::None);
             aof.require_intact()?;
             let mistake = Mistake::of_sync(request, request.presync_time, aof.end(), aof.end());
             (aof, mistake)
         } else {
-            let mut aof = open_aof(request)?;
+            let mut aof = request.source.open_aof(&request.end)?;
             let mistake = aof.find_mistake(&actual.0.config, registry, request).map_err(UndoError::NotCovered)?;
             (aof, mistake)
         };
@@ -167,9 +153,7 @@ impl<'a> Undo<'a> {
             replay.apply(unit)
         })?;
         replay.notes.iter().for_each(|note| print_line(format_args!("Note: {note}")));
-        let path = &aof.current.files[0].path;
-        let free_disk = files::available_bytes(files::parent_dir(path)).unwrap_or(u64::MAX);
-        respond(&[b"free-disk", free_disk.saturating_sub(aof.current.reserved_bytes(path)).to_string().as_bytes()]);
+        request.source.report_free_space(&aof, respond)?;
         replay.definitions.iter().for_each(|snapshot| respond(&[b"definitions", snapshot]));
         let Mistake { kind, filter, attempt, .. } = &replay.mistake;
         match kind {
@@ -180,7 +164,7 @@ impl<'a> Undo<'a> {
             }
             Kind::Sync(_) | Kind::Revert => {}
         }
-        Ok(Undo { replay, tail: (!is_copy).then(|| Tail::new(aof, reader)) })
+        Ok(Undo { replay, tail: (!is_copy).then(|| Tail::new(request.source, aof, reader)) })
     }
 
     fn catch_up(&mut self, end: &AofEnd) -> Result<(), String> {

@@ -8,7 +8,7 @@ use redstart_base::glob::{self, Case};
 use redstart_store::config::fix::shell_word;
 
 use super::super::Point;
-use super::AofEnd;
+use super::{AofEnd, Source};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
@@ -32,8 +32,7 @@ pub struct Request {
     pub filter: Filter,
     /// Its size is 0 if the server has no history.
     pub end: AofEnd,
-    /// The server's process ID.
-    pub pid: i64,
+    pub source: Source,
     pub presync_copy: Option<PathBuf>,
     pub presync_time: i64,
     /// The start of a printed command, such as `redis-cli -p 6380`.
