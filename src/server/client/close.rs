@@ -56,6 +56,9 @@ impl Server {
         self.stop_monitor(client_index);
         self.drop_replica(client_index);
         self.unwatch(client_index);
+        if self.pause.exclusive_owner() == Some(client_index) {
+            self.end_exclusive_pause();
+        }
         if self.pause.replaying_clients.remove(&client_index) {
             self.refresh_hide_expired();
         }

@@ -428,7 +428,9 @@ impl Server {
         let Some(blocked) = self.clients.find_any(client_ref).and_then(|client| client.blocked.as_mut()) else {
             return;
         };
-        let later = (self.pause.is_on() && !blocked.wait_for.is_result()).then(|| now.plus(PAUSED_RETRY_MS));
+        let is_excluded = self.pause.exclusive_owner().is_some_and(|owner| owner != client_ref.index);
+        let is_paused = (self.pause.is_on() || is_excluded) && !blocked.wait_for.is_result();
+        let later = is_paused.then(|| now.plus(PAUSED_RETRY_MS));
         self.blocking.set_retry_time(client_ref, blocked, later);
         if later.is_none() {
             let keys: Vec<Key> = blocked.keys.iter().map(|key| (blocked.db, key.clone())).collect();

@@ -1,7 +1,8 @@
 //! Client pauses, used by CLIENT PAUSE, FAILOVER and SHUTDOWN.
 //!
 //! During a pause, affected commands are postponed and run when it ends. The dataset does not change: expired keys are
-//! hidden instead of deleted, and nothing is evicted.
+//! hidden instead of deleted, and nothing is evicted. An `ExclusivePause` is the exception: one client keeps writing, so it
+//! only postpones the commands of the others.
 //!
 //! Invariants: a paused client is `BLOCKED` and `POSTPONED` until its command is dispatched again, so its later input
 //! waits too. `SlowPathFlags::PAUSED` is set exactly while a pause is active, so the check costs nothing otherwise.
@@ -72,10 +73,18 @@ impl PausePurpose {
     }
 }
 
+/// The pause of CLIENT PAUSE with SKIPME. Expiry, eviction and replication continue, because its owner's writes need them.
+#[derive(Clone, Copy)]
+struct ExclusivePause {
+    owner: ClientIndex,
+    until: Millis,
+}
+
 #[derive(Default)]
 pub struct Pause {
     /// The scope and end time of each active pause, indexed by `PausePurpose`.
     current: [Option<(PauseScope, Millis)>; PausePurpose::ALL.len()],
+    exclusive: Option<ExclusivePause>,
     /// Clients with a postponed command, in arrival order.
     parked: VecDeque<ClientRef>,
     /// Clients whose pause has ended. Their commands are dispatched again before the event loop sleeps.
@@ -85,6 +94,16 @@ pub struct Pause {
 }
 
 impl Pause {
+    /// Returns true during any pause.
+    pub fn postpones_commands(&self) -> bool {
+        self.is_on() || self.exclusive.is_some()
+    }
+
+    pub fn exclusive_owner(&self) -> Option<ClientIndex> {
+        self.exclusive.map(|pause| pause.owner)
+    }
+
+    /// Returns true during any pause but an exclusive one.
     pub fn is_on(&self) -> bool {
         self.scope().is_some()
     }
@@ -112,12 +131,13 @@ impl Pause {
     pub fn dominant(&self) -> Option<(PausePurpose, (PauseScope, Millis))> {
         let active =
             PausePurpose::ALL.into_iter().filter_map(|purpose| Some((purpose, self.current[purpose as usize]?)));
-        active.max_by_key(|(_, scope_and_end)| *scope_and_end)
+        let exclusive = self.exclusive.map(|pause| (PausePurpose::Command, (PauseScope::Writes, pause.until)));
+        active.chain(exclusive).max_by_key(|(_, scope_and_end)| *scope_and_end)
     }
 
     /// Returns the earliest time at which an active pause ends.
     pub fn end(&self) -> Option<Millis> {
-        self.current.iter().flatten().map(|(_, until)| *until).min()
+        self.current.iter().flatten().map(|(_, until)| *until).chain(self.exclusive.map(|pause| pause.until)).min()
     }
 
     pub fn has_released(&self) -> bool {
@@ -190,8 +210,21 @@ impl Server {
         }
     }
 
+    /// Postpones the writes of all clients but `owner`, or sets a new end for that pause.
+    pub fn begin_exclusive_pause(&mut self, owner: ClientIndex, until: Millis) {
+        self.pause.exclusive = Some(ExclusivePause { owner, until });
+        self.pause_changed();
+    }
+
+    pub fn end_exclusive_pause(&mut self) {
+        if self.pause.exclusive.take().is_some() {
+            self.pause.release_postponed();
+            self.pause_changed();
+        }
+    }
+
     fn pause_changed(&mut self) {
-        let on = self.pause.is_on();
+        let on = self.pause.postpones_commands();
         self.exec.set_flag(SlowPathFlags::PAUSED, on);
         self.refresh_hide_expired();
     }
@@ -214,6 +247,9 @@ impl Server {
 
     pub fn end_elapsed_pauses(&mut self) {
         let now = self.clock.steady();
+        if self.pause.exclusive.is_some_and(|pause| pause.until <= now) {
+            self.end_exclusive_pause();
+        }
         for purpose in PausePurpose::ALL {
             if self.pause.current[purpose as usize].is_some_and(|(_, until)| until <= now) {
                 self.unpause_clients(purpose);
@@ -223,6 +259,9 @@ impl Server {
 
     /// Returns true if the command must be postponed until the pause ends.
     pub fn must_postpone(&self, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) -> bool {
+        if self.pause.exclusive.is_some() && self.waits_for_exclusive_pause(client_index, command_id, args) {
+            return true;
+        }
         let Some(scope) = self.pause.scope() else { return false };
         // Replicas and MONITOR clients are never paused, as in Redis 7.0. A monitor cannot change data, but may end the
         // pause.
@@ -230,7 +269,6 @@ impl Server {
             return false;
         }
         let spec = self.registry.entry(command_id).spec;
-        let changes = WRITE.or(MAY_REPLICATE);
         // While waiting for the sentinels to renew the write lease, do not postpone PUBLISH. Sentinels send their hello
         // messages with it, and the lease renewal that ends the pause may be pipelined after a hello.
         let is_for_lease =
@@ -246,8 +284,27 @@ impl Server {
             PauseScope::Writes if !self.pause.freezes_dataset() && !may_change_paused_slot(self, command_id, args) => {
                 false
             }
-            PauseScope::Writes if spec.name == "exec" => self.queued_flags(client_index).has(changes),
-            PauseScope::Writes => self.effective_flags(command_id, args).has(changes),
+            PauseScope::Writes => self.may_propagate(client_index, command_id, args),
+        }
+    }
+
+    #[cold]
+    fn waits_for_exclusive_pause(&self, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) -> bool {
+        // A master may need this replica's acknowledgements.
+        let is_exempt_client = self.pause.exclusive_owner() == Some(client_index)
+            || self.clients[client_index].flags.intersects(Flags::MASTER | Flags::REPLICA | Flags::MONITOR);
+        // Messages change no key, and a sentinel's PINGs would wait behind its hello. RESTORE-ASKING comes from a MIGRATE,
+        // which blocks its whole server.
+        let name = self.registry.entry(command_id).spec.name;
+        let is_exempt_command = matches!(name, "publish" | "spublish" | "restore-asking");
+        !is_exempt_client && !is_exempt_command && self.may_propagate(client_index, command_id, args)
+    }
+
+    fn may_propagate(&self, client_index: ClientIndex, command_id: CommandId, args: Args<'_>) -> bool {
+        let changes = WRITE.or(MAY_REPLICATE);
+        match self.registry.entry(command_id).spec.name {
+            "exec" => self.queued_flags(client_index).has(changes),
+            _ => self.effective_flags(command_id, args).has(changes),
         }
     }
 

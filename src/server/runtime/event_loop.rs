@@ -238,7 +238,7 @@ impl Server {
         if self.blocking.timer_count() > 0 {
             self.handle_blocked_timeouts(self.clock.steady());
         }
-        if self.pause.is_on() {
+        if self.pause.postpones_commands() {
             self.end_elapsed_pauses();
         }
         self.time_out_ack_waits();
