@@ -4,6 +4,7 @@ mod blocking;
 mod busy_poll;
 mod conditional_exec;
 mod connection;
+mod exclusive_pause;
 mod fairness;
 mod large_values;
 mod late_readers;

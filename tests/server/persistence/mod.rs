@@ -2,6 +2,7 @@
 
 pub mod aof;
 mod aof_changes;
+mod aof_command;
 mod aof_damage;
 mod aof_durability;
 pub mod aof_history;

@@ -355,6 +355,8 @@ fn undo_refuses_a_small_disk_and_files_that_it_cannot_see() {
     let server = disk.start_with(&dir.join("log"), &["--appendonly", "yes", "--aof-history-seconds", "600"]);
     send(Client::connect(server.port), &format!("SET big {};FLUSHALL", "x".repeat(400_000)));
     let cli = program("redis-cli");
+    assert_says(&run_undo(Command::new(&cli), server.port, "last-flush --yes"), 1, "Not enough disk space");
+    send(Client::connect(server.port), "ACL SETUSER default -aof");
     assert_says(&run_undo(disk.command(&cli), server.port, "last-flush --yes"), 1, "Not enough disk space");
     assert_says(&run_undo(Command::new(&cli), server.port, "last-flush --yes"), 1, "Cannot find the server's files");
 }
