@@ -100,18 +100,23 @@ fn exclusive_pause_keeps_acknowledgements_flowing() {
 fn exclusive_pause_does_not_hold_up_a_sentinel_or_its_lease() {
     let master = Server::start();
     let _replica = replica_of(&master, "");
-    let sentinel = redstart_sentinel(&format!("sentinel monitor main 127.0.0.1 {} 1\n", master.port));
-    send(sentinel.client(), "SENTINEL SET main down-after-milliseconds 3000 lease yes");
+    let sentinels =
+        [(); 3].map(|()| redstart_sentinel(&format!("sentinel monitor main 127.0.0.1 {} 2\n", master.port)));
+    for sentinel in &sentinels {
+        send(sentinel.client(), "SENTINEL SET main down-after-milliseconds 3000 lease yes");
+    }
     wait_until("a lease", || call(&mut master.client(), "INFO").text().contains("sentinel_lease:held"));
     let (mut owner, mut subscriber) = (pause(master.client()), master.client());
     call(&mut subscriber, "SUBSCRIBE __sentinel__:hello");
     // These hello messages span more than `down-after-milliseconds`.
-    for _ in 0..3 {
+    for _ in 0..3 * sentinels.len() {
         subscriber.reply();
         assert_eq!(call(&mut owner, "SET a 1"), status("OK"));
     }
-    assert_eq!(field(&call(&mut sentinel.client(), "SENTINEL MASTER main"), "flags"), "master");
-    assert_eq!(master_port(&sentinel), master.port);
+    for sentinel in &sentinels {
+        assert_eq!(field(&call(&mut sentinel.client(), "SENTINEL MASTER main"), "flags"), "master");
+        assert_eq!(master_port(sentinel), master.port);
+    }
 }
 
 #[test]
