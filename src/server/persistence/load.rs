@@ -245,7 +245,7 @@ impl Server {
 
     /// Loads and opens the AOF. If there is none, loads the snapshot and creates the AOF from it.
     fn load_aof_or_snapshot(&mut self) -> Result<(), String> {
-        self.persistence.aof.adopt_single_file(&self.bio, &self.config)?;
+        self.persistence.aof.find_single_file(&self.config)?;
         let began = clock::monotonic_ns();
         let checksums = match self.load_append_only_files(true)? {
             AofLoadOutcome::Interrupted => return Ok(()),
@@ -271,6 +271,7 @@ impl Server {
                 None
             }
         };
+        self.persistence.aof.adopt_single_file(&self.bio, &self.config)?;
         self.restore_position();
         self.open_aof(checksums)
     }

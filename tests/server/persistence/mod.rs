@@ -7,6 +7,7 @@ mod aof_damage;
 mod aof_durability;
 pub mod aof_history;
 mod aof_history_limits;
+mod aof_single_file;
 mod aof_zero_tail;
 mod backups;
 mod child_failures;

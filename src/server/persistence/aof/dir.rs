@@ -1,12 +1,11 @@
 //! The AOF directory and its manifest file.
 //!
-//! Reads the manifest, implements `AofDir` for the journal, migrates a single-file AOF into the directory, and deletes
-//! files that are no longer in the manifest.
+//! Reads the manifest, implements `AofDir` for the journal, and deletes files that are no longer in the manifest.
 //!
 //! Invariants: the on-disk manifest is replaced atomically, and only after the name of every file that it lists is
 //! durable. The exception is the adoption of a single file, which the next start completes.
 //!
-//! Counterpart in C Redis: `aofLoadManifestFromDisk`, `persistAofManifest`, `aofUpgradePrepare`, `aofDelHistoryFiles`.
+//! Counterpart in C Redis: `aofLoadManifestFromDisk`, `persistAofManifest`, `aofDelHistoryFiles`.
 
 use std::ffi::OsStr;
 use std::io::{self, Read};
@@ -204,30 +203,6 @@ impl Aof {
             // the files that could not be read.
             self.dir = PathBuf::new();
         }
-    }
-
-    /// Moves a single-file AOF from before Redis 7.0 into the AOF directory, where it becomes the base file.
-    pub(in crate::persistence) fn adopt_single_file(&mut self, bio: &Bio, config: &Config) -> Result<(), String> {
-        let name = config.appendfilename.clone();
-        let old = config.data_dir().join(&name);
-        let (known, aof_dir) = (self.journal.manifest(), &self.dir);
-        let unfinished = known.incr.is_empty()
-            && known.base.as_ref().is_some_and(|base| base.name == name.as_bytes())
-            && !aof_dir.join(&name).exists();
-        if !old.is_file() || !(known.is_empty() || unfinished) {
-            return Ok(());
-        }
-        self.create_dir(config)?;
-        let mut manifest = Manifest::default();
-        manifest.adopt_single_file(&name);
-        self.write_manifest_now(bio, config, manifest)?;
-        let dir = config.appenddirname.clone();
-        files::rename_durable(&old, &self.dir.join(&name)).map_err(|error| {
-            format!("Error trying to move the old AOF file {name} into dir {dir}: {}", reason(&error))
-        })?;
-        self.was_single_file = true;
-        log::info!("Successfully migrated an old-style AOF file ({name}) into the AOF directory ({dir}).");
-        Ok(())
     }
 
     /// Unlocks the previous AOF directory after a rewrite. That directory no longer shares a file with the live AOF, so

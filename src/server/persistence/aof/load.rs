@@ -164,7 +164,7 @@ impl Server {
         let names: Vec<Vec<u8>> = manifest.to_load().map(|file| file.name.clone()).collect();
         let mut sizes = Vec::new();
         for name in &names {
-            let path = self.persistence.aof.file_path(name);
+            let path = self.persistence.aof.path_to_load(name);
             let size = self.diagnostics.aof_file_size(&self.config, &path);
             sizes.push(size.map_err(|error| {
                 log::warn!("Unable to obtain the AOF file {} length. stat: {}", name.escape_ascii(), reason(&error));
@@ -210,7 +210,7 @@ impl Server {
 
     fn load_aof_file(&mut self, part: Part<'_>) -> Result<Option<LoadedChecksums>, LoadAbort> {
         let began = clock::monotonic_ns();
-        let path = self.persistence.aof.file_path(part.name);
+        let path = self.persistence.aof.path_to_load(part.name);
         let shown = part.name.escape_ascii().to_string();
         let fatal = |error: io::Error| {
             LoadAbort::Unloadable(format!(

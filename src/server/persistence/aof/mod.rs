@@ -33,6 +33,7 @@ mod relocate;
 mod replay;
 mod rewrite;
 mod side_files;
+mod single_file;
 mod superseded;
 mod switch;
 mod update;
@@ -84,6 +85,8 @@ pub struct Aof {
     pub differs_from_stream: bool,
     /// True if this process found the AOF as a single file, as Redis wrote it before 7.0.
     pub was_single_file: bool,
+    /// The single-file AOF that is being loaded, and is not in `dir` yet.
+    single_file: Option<single_file::SingleFile>,
     /// Directory of the AOF files, set when they are opened. After `CONFIG SET dir`, the next rewrite moves the files.
     dir: PathBuf,
     /// The directory that receives the base file of the current rewrite. It is chosen when the rewrite begins.

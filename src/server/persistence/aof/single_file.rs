@@ -1,0 +1,151 @@
+//! The single-file AOF of Redis before 7.0, which is in `dir` instead of the AOF directory.
+//!
+//! If the AOF directory has no files, the single file is loaded and becomes the base file. Otherwise it is either a
+//! leftover, or an old Redis has written to it since. Modification times alone cannot decide that, because a copy
+//! changes them. The AOF directory therefore records the fingerprints of the single files that earlier starts have seen.
+//!
+//! Invariants: the file moves only after it has loaded, so the old Redis still finds it after a failed start.
+//!
+//! Counterpart in C Redis: `aofUpgradePrepare`, which moves the file first and ignores one beside a manifest.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use redstart_base::crc64;
+use redstart_base::errors::reason;
+use redstart_os::sys::bio::Bio;
+use redstart_os::sys::{files, fsync};
+use redstart_store::aof::manifest::{self, Manifest};
+use redstart_store::config::Config;
+
+use super::Aof;
+
+/// Number of bytes from each end of a file that go into its fingerprint.
+const FINGERPRINT_BYTES: u64 = 1 << 20;
+
+#[derive(Debug)]
+pub(super) struct SingleFile {
+    path: PathBuf,
+    size: u64,
+    fingerprint: String,
+}
+
+impl SingleFile {
+    fn read(path: &Path) -> io::Result<SingleFile> {
+        let size = fs::metadata(path)?.len();
+        Ok(SingleFile { path: path.to_owned(), size, fingerprint: fingerprint(path, size)? })
+    }
+
+    fn starts_with(&self, other: &SingleFile) -> bool {
+        fingerprint(&self.path, other.size).is_ok_and(|start| start == other.fingerprint)
+    }
+}
+
+/// Returns the fingerprint of the first `size` bytes of a file.
+fn fingerprint(path: &Path, size: u64) -> io::Result<String> {
+    let file = File::open(path)?;
+    let length = size.min(FINGERPRINT_BYTES);
+    let mut bytes = vec![0; length as usize];
+    let mut checksum = 0;
+    for offset in [0, size - length] {
+        file.read_exact_at(&mut bytes, offset)?;
+        checksum = crc64::update(checksum, &bytes);
+    }
+    Ok(format!("{size} {checksum:016x}"))
+}
+
+/// Returns the path of the file that lists the fingerprints, one per line.
+fn seen_list_path(config: &Config) -> PathBuf {
+    config.aof_dir().join(format!(".{}.seen", config.appendfilename))
+}
+
+fn add_to_seen_list(config: &Config, single: &SingleFile) {
+    let path = seen_list_path(config);
+    let written = File::options().create(true).append(true).open(&path).and_then(|mut file| {
+        file.write_all(format!("{}\n", single.fingerprint).as_bytes())?;
+        fsync::all(&file)
+    });
+    if let Err(error) = written {
+        log::warn!("Can't write {}: {}", path.display(), reason(&error));
+    }
+}
+
+impl Aof {
+    /// Selects the single file for loading if there is no other AOF. Fails if it is newer than the other AOF.
+    pub(in crate::persistence) fn find_single_file(&mut self, config: &Config) -> Result<(), String> {
+        let name = &config.appendfilename;
+        let path = config.data_dir().join(name);
+        if !path.is_file() {
+            return Ok(());
+        }
+        let known = self.journal.manifest();
+        let is_move_unfinished = known.incr.is_empty()
+            && known.base.as_ref().is_some_and(|base| base.name == name.as_bytes())
+            && !self.dir.join(name).exists();
+        let single = SingleFile::read(&path);
+        if !known.is_empty() && !is_move_unfinished {
+            if let Ok(single) = single {
+                self.require_leftover(config, &single)?;
+            }
+            log::warn!("Ignoring the old-style AOF {}, because {} has an AOF.", path.display(), self.dir.display());
+            return Ok(());
+        }
+        self.single_file = Some(single.map_err(|error| {
+            format!("Fatal error: can't open the append log file {name} for reading: {}", reason(&error))
+        })?);
+        let mut manifest = Manifest::default();
+        manifest.adopt_single_file(name);
+        self.journal.set_manifest(manifest);
+        Ok(())
+    }
+
+    /// Fails if `single` has writes that are newer than the files of the manifest.
+    fn require_leftover(&self, config: &Config, single: &SingleFile) -> Result<(), String> {
+        let seen = fs::read_to_string(seen_list_path(config)).unwrap_or_default();
+        if single.size == 0 || seen.lines().any(|line| line == single.fingerprint) {
+            return Ok(());
+        }
+        let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
+        let is_later = self.file_paths().iter().all(|path| modified(path) <= modified(&single.path));
+        // Redis and earlier releases keep no list, so they may have been ignoring this file for a long time.
+        let is_new = !seen.is_empty();
+        let has_newer_writes = match SingleFile::read(&self.dir.join(&config.appendfilename)) {
+            Ok(adopted) if adopted.starts_with(single) => false,
+            Ok(adopted) if single.starts_with(&adopted) => is_new || is_later,
+            _ => is_new && is_later,
+        };
+        if !has_newer_writes {
+            add_to_seen_list(config, single);
+            return Ok(());
+        }
+        let (file, dir) = (single.path.display(), self.dir.display());
+        Err(format!(
+            "There are two AOFs: {file}, as Redis writes it before 7.0, has changed since this server last used \
+             {dir}/{}. Neither was modified. To load {file}, move {dir} elsewhere. To load {dir}, move {file} \
+             elsewhere.",
+            manifest::manifest_name(&config.appendfilename)
+        ))
+    }
+
+    /// Returns the present location of a file of the manifest.
+    pub(super) fn path_to_load(&self, name: &[u8]) -> PathBuf {
+        self.single_file.as_ref().map_or_else(|| self.file_path(name), |single| single.path.clone())
+    }
+
+    /// Moves the loaded single file, if any, into the AOF directory, where it becomes the base file.
+    pub(in crate::persistence) fn adopt_single_file(&mut self, bio: &Bio, config: &Config) -> Result<(), String> {
+        let Some(single) = self.single_file.take() else { return Ok(()) };
+        let (name, dir) = (&config.appendfilename, &config.appenddirname);
+        self.create_dir(config)?;
+        add_to_seen_list(config, &single);
+        self.write_manifest_now(bio, config, self.journal.manifest().clone())?;
+        files::rename_durable(&single.path, &self.dir.join(name)).map_err(|error| {
+            format!("Error trying to move the old AOF file {name} into dir {dir}: {}", reason(&error))
+        })?;
+        self.was_single_file = true;
+        log::info!("Successfully migrated an old-style AOF file ({name}) into the AOF directory ({dir}).");
+        Ok(())
+    }
+}

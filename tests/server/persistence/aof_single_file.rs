@@ -1,0 +1,111 @@
+//! The single-file AOF of Redis before 7.0: when it moves, and what happens if there is an AOF directory too.
+
+use std::fs::{self, File};
+use std::time::{Duration, SystemTime};
+
+use crate::harness::{Server, TempDir, bulk, encode_request, wait_until};
+
+const CONFIG: &str = "appendonly yes\nsave \"\"\n";
+const SINGLE: &str = "appendonly.aof";
+const SEEN_LIST: &str = "appendonlydir/.appendonly.aof.seen";
+const ADOPTED: &[&str] = &["1", "2"];
+
+fn later() -> SystemTime {
+    SystemTime::now() + Duration::from_secs(60)
+}
+
+fn write_single_file(dir: &TempDir, values: &[&str], modified: SystemTime) {
+    let requests: Vec<u8> = values.iter().flat_map(|value| encode_request(&["SET", "key", value])).collect();
+    fs::write(dir.join(SINGLE), requests).unwrap();
+    File::open(dir.join(SINGLE)).unwrap().set_modified(modified).unwrap();
+}
+
+/// Returns the directory of a server that has adopted a single file, and has then set the key to "current".
+fn after_adoption(is_rewritten: bool) -> TempDir {
+    let dir = TempDir::new();
+    write_single_file(&dir, ADOPTED, SystemTime::now());
+    let mut server = Server::in_dir(dir, CONFIG);
+    assert_eq!(server.client().call(&["GETSET", "key", "current"]), bulk("2"));
+    assert!(!server.dir.join(SINGLE).exists());
+    if is_rewritten {
+        server.client().call(&["BGREWRITEAOF"]);
+        wait_until("the rewrite", || !server.dir.join("appendonlydir/appendonly.aof").exists());
+    }
+    server.stop();
+    server.into_dir()
+}
+
+#[track_caller]
+fn assert_serves(dir: TempDir, value: &str) -> TempDir {
+    let mut server = Server::in_dir(dir, CONFIG);
+    assert_eq!(server.client().call(&["GET", "key"]), bulk(value));
+    server.stop();
+    server.into_dir()
+}
+
+#[track_caller]
+fn assert_refused(dir: TempDir, text: &str) -> TempDir {
+    let before = dir.read(SINGLE);
+    let Err((dir, exit)) = Server::try_start(dir, CONFIG, &[]) else { panic!("the server has started") };
+    assert!(exit.output.contains(text), "{}", exit.output);
+    assert_eq!(dir.read(SINGLE), before);
+    dir
+}
+
+#[test]
+fn single_file_stays_in_place_after_a_refused_start() {
+    let dir = TempDir::new();
+    fs::write(dir.join(SINGLE), encode_request(&["WIPE"])).unwrap();
+    let dir = assert_refused(dir, "Unknown command");
+    write_single_file(&dir, &["corrected"], later());
+    assert_serves(dir, "corrected");
+}
+
+#[test]
+fn single_file_stays_in_place_after_an_interrupted_start() {
+    let dir = TempDir::new();
+    write_single_file(&dir, &vec!["old"; 200_000], SystemTime::now());
+    let mut server = Server::start_loading(dir, &format!("{CONFIG}key-load-delay 500\n"));
+    server.stop();
+    assert!(server.dir.join(SINGLE).exists());
+    assert!(!server.dir.join("appendonlydir/appendonly.aof.manifest").exists());
+}
+
+#[test]
+fn single_file_with_newer_writes_stops_the_start_until_one_aof_is_moved() {
+    for is_rewritten in [false, true] {
+        for values in [&["1", "2", "3"][..], &["3"]] {
+            let dir = after_adoption(is_rewritten);
+            write_single_file(&dir, values, later());
+            let dir = assert_refused(dir, "appendonly.aof, as Redis writes it");
+            let dir = assert_refused(dir, "appendonlydir/appendonly.aof.manifest");
+            fs::rename(dir.join("appendonlydir"), dir.join("first-attempt")).unwrap();
+            assert_serves(dir, "3");
+        }
+    }
+}
+
+#[test]
+fn single_file_that_continues_the_adopted_one_is_refused_without_its_time_or_the_list() {
+    let dir = after_adoption(false);
+    write_single_file(&dir, &["1", "2", "3"], SystemTime::UNIX_EPOCH);
+    let dir = assert_refused(dir, "two AOFs");
+    fs::remove_file(dir.join(SEEN_LIST)).unwrap();
+    write_single_file(&dir, &["1", "2", "3"], later());
+    assert_refused(dir, "two AOFs");
+}
+
+#[test]
+fn leftover_single_file_is_ignored_even_if_a_copy_has_changed_its_time() {
+    for is_rewritten in [false, true] {
+        let mut dir = after_adoption(is_rewritten);
+        for (values, time) in [(ADOPTED, later()), (&[], later()), (&["0"], SystemTime::UNIX_EPOCH), (&["0"], later())]
+        {
+            write_single_file(&dir, values, time);
+            dir = assert_serves(dir, "current");
+        }
+        // The directory of Redis or of an earlier release has no list.
+        fs::remove_file(dir.join(SEEN_LIST)).unwrap();
+        assert_serves(dir, "current");
+    }
+}
