@@ -68,7 +68,7 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     let mut facts = machine_facts();
     if !finding::is_fatal(&findings) {
         findings.extend(dry_run_error(argv, &source, file, &mut facts));
-        findings.extend(conflicts::find(&source.loaded, file, absolute_path.as_deref()));
+        findings.extend(conflicts::find(&source.loaded, file, absolute_path.as_deref(), mode));
     }
     let check = if mode == Mode::Server { check::check } else { check::check_sentinel };
     findings.extend(check(&source.loaded, &facts));

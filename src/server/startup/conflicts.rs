@@ -20,7 +20,7 @@ use redstart_os::sys::file_lock::{FileLock, LockError, LockInfo};
 use redstart_os::sys::{process, procfs};
 use redstart_store::config::parse::LoadedConfig;
 use redstart_store::config::values::Origin;
-use redstart_store::config::{Config, Finding, Severity};
+use redstart_store::config::{Config, Finding, Mode, Severity};
 
 use super::files;
 use crate::cluster;
@@ -63,11 +63,14 @@ struct ConflictCheck<'a> {
 }
 
 /// Returns a finding for each port, socket, data file and pid file of the configuration that another process holds.
-pub fn find(loaded: &LoadedConfig, name: &str, path: Option<&Path>) -> Vec<Finding> {
+pub fn find(loaded: &LoadedConfig, name: &str, path: Option<&Path>, mode: Mode) -> Vec<Finding> {
     let config = &loaded.config;
     let mut check =
         ConflictCheck { loaded, config, name, path, own_pids: vec![], own_server_listens: false, findings: vec![] };
     check.endpoints();
+    if mode == Mode::Server {
+        check.data_directory();
+    }
     check.data_files();
     check.cluster_config_file();
     check.pid_file();
@@ -112,6 +115,21 @@ impl ConflictCheck<'_> {
                 Relation::Other => (Severity::Error, format!("Stop that process or change '{directive}'.")),
             };
             self.report(severity, directive, format!("{description} is already in use by {holder}. {advice}"));
+        }
+    }
+
+    /// Warns if a restart would look for the data in another directory, as it can with the `dir ./` of Redis.
+    fn data_directory(&mut self) {
+        let Some(pid) = self.own_pids.iter().copied().find(|pid| is_server(*pid)) else { return };
+        let Some(used) = procfs::working_directory(pid) else { return };
+        let configured = &self.config.dir;
+        if !is_same_file(&used, Path::new(configured)) {
+            let (holder, used) = (describe(pid), used.display());
+            let reason = format!(
+                "The running server, {holder}, keeps its data in {used}, but a server that is started from here with \
+                 this file would look in {configured}. Set 'dir' to {used}, unless you are moving the data."
+            );
+            self.report(Severity::Warning, "dir", reason);
         }
     }
 

@@ -70,15 +70,26 @@ fn check_config_reports_the_cluster_config_file_of_another_node() {
 fn check_config_passes_the_file_of_a_running_server_also_when_edited_or_copied() {
     for config in ["", "save \"\"\n", "appendonly yes\nrequirepass 0123456789abcdef\npidfile redis.pid\n"] {
         let server = started(config);
-        let (text, other_dir) = (server.dir.read("redis.conf"), TempDir::new());
+        let text = server.dir.read("redis.conf");
         // Configuration management tools validate a temporary copy of a running server's configuration file. It is
         // therefore not an error that the port is in use.
         assert_result(&check(&text), 0, "note: Port");
-        for edit in [String::new(), format!("port {}", free_port()), format!("dir {}", other_dir.path().display())] {
+        for edit in [String::new(), format!("port {}", free_port())] {
             server.dir.write("redis.conf", &format!("{text}{edit}\n"));
             let checked = run(&server.dir, &["--check-config", "redis.conf"]);
             assert_eq!((checked.code, checked.output.as_str()), (Some(0), "redis.conf: usable\n"), "{config}{edit}");
         }
+    }
+}
+
+#[test]
+fn check_config_warns_if_the_running_server_uses_another_directory() {
+    for config in ["", "save \"\"\n", "save \"\"\nrequirepass secret\n", "appendonly yes\npidfile redis.pid\n"] {
+        let server = started(config);
+        let file = server.dir.write("redis.conf", &format!("bind 127.0.0.1\nport {}\n{config}dir ./\n", server.port));
+        let warning = format!("keeps its data in {}", server.dir.path().display());
+        assert_result(&run(&TempDir::new(), &["--check-config", &file]), 0, &warning);
+        assert!(!run(&server.dir, &["--check-config", &file]).output.contains("warning"), "{config}");
     }
 }
 
