@@ -370,6 +370,27 @@ fn fix_closes_open_slot_and_resolves_duplicate_keys() {
     assert_eq!((nodes.call(&["get", "foo"]), nodes.keys()), ("newer".to_owned(), 5));
 }
 
+/// Redis 3.0 leaves a slot importing if a node has keys of another node's slot.
+#[test]
+#[ignore = "slow"]
+fn fix_prints_a_command_that_deletes_the_copy_on_the_importing_node() {
+    let nodes = Nodes::redstart(3, 3);
+    let (owner, other) = (&nodes.0[2], &nodes.0[0]);
+    assert_eq!(owner.call(&["set", "foo", "stale"]), "OK");
+    assert_eq!(other.call(&["cluster", "setslot", "12182", "importing", &owner.id()]), "OK");
+    assert_eq!(owner.call(&["migrate", "127.0.0.1", &other.port, "foo", "0", "5000", "copy", "auth", "pw"]), "OK");
+    assert_eq!(owner.call(&["set", "foo", "current"]), "OK");
+
+    let refusal = nodes.run(&["fix", &owner.address()], "").out;
+    assert!(refusal.contains(&format!("Clients see the values on {}", owner.address())), "{refusal}");
+    let advice = refusal.lines().find(|line| line.contains("| redis-cli")).unwrap();
+    let script = advice.replace("KEY", "foo").replace("redis-cli", CLI);
+    let deleted = Command::new("sh").args(["-c", &script]).env("REDISCLI_AUTH", "pw").output().unwrap();
+    assert_eq!(deleted.stdout, b"OK\n1\n");
+    nodes.run_ok(&["fix", &owner.address()]);
+    assert_eq!((nodes.call(&["get", "foo"]), nodes.keys()), ("current".to_owned(), 1));
+}
+
 #[test]
 #[ignore = "slow"]
 fn fix_closes_many_open_slots() {

@@ -312,6 +312,8 @@ impl Cluster<'_> {
                 if here == there { &mut same } else { &mut different }.push(*key);
             }
         }
+        let (owner, non_owner) =
+            if self.nodes[source].myself.slots.has(slot) { (source, target) } else { (target, source) };
         if !different.is_empty() {
             let (source, target) = (&self.nodes[source].addr, &self.nodes[target].addr);
             output::error(format!(
@@ -320,13 +322,17 @@ impl Cluster<'_> {
                 different.len()
             ));
             different.iter().for_each(|key| output::error(format!("    - {}", display_key(key))));
-            output::error(
-                "Delete the wrong copy of each key, or use --cluster-replace to keep the source node's values.",
-            );
+            let server = &self.nodes[non_owner].client.server;
+            output::error(format!(
+                "Clients see the values on {}, which owns the slot. Delete the wrong copy of each key and run fix \
+                 again, or use --cluster-replace to keep the source node's values.\n\
+                 The other node needs ASKING before each command. This deletes its copy of KEY:\n    \
+                 printf '%s\\n' ASKING 'DEL KEY' | redis-cli -h {} -p {}",
+                self.nodes[owner].addr, server.host, server.port
+            ));
             return Err("keys differ".to_owned());
         }
         output::warn("*** Both nodes have equal values. Deleting the keys from the node that does not own the slot...");
-        let non_owner = if self.nodes[source].myself.slots.has(slot) { target } else { source };
         for key in same {
             self.nodes[non_owner].call_with_asking(&[b"UNLINK".as_slice(), key])?;
         }
