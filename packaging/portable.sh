@@ -58,7 +58,7 @@ old_glibc_runner() {
 lay_out_tarball() {
     BIN_DIR=$1 scripts/install.sh --programs-only "$2" >/dev/null
     copy_manual "$2"
-    # The installer and the Dockerfile, with the files that they read.
-    cp --parents scripts/{install.sh,start-cluster.sh,redstart-backup} Dockerfile \
+    # The installers and the Dockerfile, with the files that they read.
+    cp --parents scripts/{install.sh,start-cluster.sh,redstart-backup,redstart-replace} Dockerfile \
         packaging/{programs,programs.sh,redis.service,docker-entrypoint.sh} "$2"
 }

@@ -33,6 +33,7 @@ stop_service() {
 for_enabled_services() {
     local unit
     for unit in "$MACHINE"/*.unit; do
+        [ -e "$unit" ] || continue
         "$@" "$(basename "$unit" .unit)" || return
     done
 }

@@ -250,8 +250,8 @@ class OldServers:
     The first half of the machines are the masters, which lack `masterauth`.
     """
 
-    def __init__(self, work: Path, programs: Path, numbers: Iterable[int]) -> None:
-        self.programs = programs
+    def __init__(self, work: Path, programs: Path, numbers: Iterable[int], config: str = OLD_CONFIG) -> None:
+        self.programs, self.config = programs, config
         self.machines = [Machine(work, number) for number in numbers]
 
     def _start(self, machine: Machine, settings: str) -> None:
@@ -259,11 +259,9 @@ class OldServers:
         shell.run(f"mkdir -p {OLD_PREFIX}/{{bin,etc,var}}")
         if machine in self.machines[len(self.machines) // 2 :]:
             settings += f"masterauth {SOURCE_PASSWORD}\n"
-        (prefix / "etc/redis.conf").write_text(OLD_CONFIG + settings)
-        # The machine's own mounts may hide the programs. Process 1 still sees them.
-        (prefix / "bin/redis-server").write_text(f'#!/bin/sh\nexec "/proc/1/root{self.programs}/redis-server" "$@"\n')
-        (prefix / "bin/redis-server").chmod(0o755)
-        shell.run(f"{OLD_PREFIX}/bin/redis-server {OLD_PREFIX}/etc/redis.conf")
+        (prefix / "etc/redis.conf").write_text(self.config + settings)
+        shutil.copy(self.programs / "redis-server", prefix / "bin")
+        shell.run(f"cd {OLD_PREFIX}/bin; setsid --fork ./redis-server ../etc/redis.conf </dev/null >/dev/null")
         wait_until("an old server", lambda: is_listening(machine.address, PORT))
 
     def start_pair(self) -> None:
@@ -294,10 +292,10 @@ class OldServers:
 class ProductionCluster(contextlib.ExitStack):
     """The cluster of the production guide. A method that is named after a heading takes that section's blocks."""
 
-    def __init__(self, work: Path, tarball: Path, source: Path) -> None:
+    def __init__(self, work: Path, tarball: Path, source: Path, machines: list[Machine] | None = None) -> None:
         super().__init__()
         self.work, self.tarball = work, tarball
-        self.machines = [Machine(work, number) for number in range(1, 5)]
+        self.machines = machines or [Machine(work, number) for number in range(1, 5)]
         self.first = self.machines[0]
         self.source = OldServers(work, source, range(11, 15))
         self.password_suffix = ""
