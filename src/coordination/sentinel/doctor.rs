@@ -183,8 +183,8 @@ impl Sentinel {
         })
     }
 
-    /// Returns the reply to SENTINEL DOCTOR: the diagnosis, and whether the old master would stop accepting writes
-    /// after a failover.
+    /// Returns the reply to SENTINEL DOCTOR: the diagnosis and, with fencing, whether the old master would stop
+    /// accepting writes after a failover.
     pub fn doctor_report(&self, facts: &Facts, name: &str) -> Result<String, Refusal> {
         let mut text = self.doctor(facts, name)?.text;
         let Some(master) = self.master(name).filter(|master| !master.server.info.is_cluster_node) else {
@@ -193,6 +193,7 @@ impl Sentinel {
         let guarantee = self.find_master(name).and_then(|key| self.guarantee_report(key));
         text += &match self.lease_status(master).strip_prefix("off: ") {
             _ if guarantee.is_some() => format!("\n{}", guarantee.unwrap_or_default()),
+            _ if !master.config.lease => String::new(),
             Some(why) => format!(
                 "\n\
                  The old master would accept writes until it learns of the failover, because it has no lease: \
@@ -214,7 +215,7 @@ impl Sentinel {
                  master has will be lost."
             );
         }
-        if let Some(best) = best.filter(|best| best.lacks_leases) {
+        if let Some(best) = best.filter(|best| master.config.lease && best.lacks_leases) {
             let best = self.display_address(&best.server.address);
             text += &format!(
                 "\n\

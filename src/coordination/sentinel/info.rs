@@ -52,7 +52,7 @@ pub struct Info {
     pub ack_rejects_writes: bool,
     /// The group that a master continues, after it has switched the directive off or restored a backup.
     pub ack_predecessor: Option<GroupId>,
-    /// The path at which the server keeps the data that a full sync has replaced.
+    /// The path at which the server keeps the data that a full sync has replaced, unless it reports no missing keys.
     pub presync_copy: Option<String>,
 }
 
@@ -124,6 +124,7 @@ impl Info {
                 b"ack_refused_replicas" => info.replicas.extend(addresses(&string())),
                 b"ack_guarantee_reason" => info.ack_problem = Some(string()),
                 b"presync_copy_path" => info.presync_copy = Some(string()),
+                b"presync_copy_keys_missing" if value == b"0" => info.presync_copy = None,
                 b"sentinel_lease" => info.uses_lease = true,
                 b"sentinel_lease_reason" => info.uses_lease = value != NOT_OFFERED.as_bytes(),
                 _ if name.starts_with(b"db") => info.keys = info.keys.saturating_add(keys(value).unwrap_or(0)),

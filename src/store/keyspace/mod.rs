@@ -23,6 +23,7 @@ mod db_list;
 pub(crate) mod entries;
 pub(crate) mod entry;
 pub mod evict;
+mod key_sample;
 mod links;
 mod overwrite;
 mod queries;
@@ -37,6 +38,7 @@ pub(crate) use db::{ExpireStep, FieldExpireStep, KeyEntry, LookupResult};
 pub use entries::Entries;
 pub(crate) use entries::EntryMut;
 pub use entry::{EntryRef, NewValue, RemovedValue, ValueBuf, View};
+pub use key_sample::KeySample;
 pub use value_guard::ValueGuard;
 
 use std::collections::BTreeMap;

@@ -252,7 +252,9 @@ fn disk(info: &Info, settings: &Settings) -> Vec<Verdict> {
         found.push(Verdict::new(Level::Warning, what, short_history::ADVICE));
     }
     found.extend(crate::recent_flush::describe(info).map(|(what, advice)| Verdict::new(Level::Note, what, advice)));
-    if let Some(path) = info.text("presync_copy_path") {
+    if let Some(path) = info.text("presync_copy_path")
+        && !info.is("presync_copy_keys_missing", "0")
+    {
         let age = (wall_us() as f64 / 1e6 - info.number("presync_copy_time").unwrap_or(0.0)).max(0.0);
         let what = format!(
             "a full sync {} ago replaced data that the master may lack: {} is kept in {path}",

@@ -153,7 +153,45 @@ fn presync_copy_restores_the_keys_under_sentinel_and_the_doctors_show_it() {
         assert!(metrics.contains(&format!("\nredis_presync_copy_size_bytes {size}\n")), "{metrics}");
         run_logged_commands(&replica.log());
         assert_has_all_keys(&master);
+        wait_until("no note", || !sentinel.client().call(&["SENTINEL", "DOCTOR", "main"]).text().contains(&path));
     }
+}
+
+fn doctor_names_the_copy(server: &Server) -> bool {
+    wait_until("the copy", || server.client().info("presync_copy_size") != "0");
+    let doctor = Command::new(program("redis-stat")).arg("doctor").arg(format!("127.0.0.1:{}", server.port)).output();
+    let report: String = String::from_utf8(doctor.unwrap().stdout).unwrap().split_whitespace().collect();
+    report.contains(".presync-")
+}
+
+#[test]
+fn presync_copy_is_not_reported_if_the_master_has_the_keys() {
+    for load in ["disabled", "swapdb"] {
+        let (server, master) = (Server::with_config(&format!("{AOF}repl-diskless-load {load}\n")), new_master());
+        fill(server.client(), 1000);
+        fill(master.client(), 990);
+        replace_data(server.port, &master);
+        assert!(!doctor_names_the_copy(&server));
+        send(server.client(), "SWAPDB 0 1");
+        assert!(!doctor_names_the_copy(&server), "the sync has not caused this change");
+        wait_for_rewrite(&mut server.client());
+        assert!(!doctor_names_the_copy(&Server::in_dir(server.into_dir(), AOF)));
+    }
+}
+
+#[test]
+fn presync_copy_is_reported_until_the_missing_keys_are_back() {
+    let (server, other) = (Server::with_config(AOF), new_master());
+    fill(server.client(), KEYS);
+    send(other.client(), &set_keys(2 * KEYS).replace("key:", "other:"));
+    replace_data(server.port, &other);
+    assert!(doctor_names_the_copy(&server));
+    run_logged_commands(&server.log());
+    assert!(!doctor_names_the_copy(&server));
+
+    replace_data(server.port, &new_master());
+    wait_for_rewrite(&mut server.client());
+    assert!(doctor_names_the_copy(&Server::in_dir(server.into_dir(), AOF)));
 }
 
 #[test]

@@ -135,6 +135,9 @@ fn presync_copy(srv: &Server, out: &mut InfoWriter) {
     out.line("presync_copy_time", copy.map_or(0, |copy| copy.data.time));
     if let Some(copy) = copy {
         out.line("presync_copy_path", copy.path.to_string_lossy().replace(['\r', '\n'], "_"));
+        let is_loaded = srv.persistence.loading.is_none();
+        let are_missing = is_loaded && srv.persistence.aof.presync.are_keys_missing(&srv.ks, srv.clock.now());
+        out.flag("presync_copy_keys_missing", are_missing);
     }
 }
 

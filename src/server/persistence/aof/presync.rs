@@ -15,6 +15,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
+use redstart_base::millis::Millis;
 use redstart_base::progress::human;
 use redstart_os::sys::bio::{Bio, JobKind};
 use redstart_os::sys::files;
@@ -22,6 +23,7 @@ use redstart_os::sys::lookup::BackgroundTask;
 use redstart_store::aof::manifest::{Manifest, manifest_name};
 use redstart_store::config::fix::shell_word;
 use redstart_store::config::{Config, MasterAddr};
+use redstart_store::keyspace::{KeySample, Keyspace};
 use redstart_store::rdb::{Item, ReadOptions, Reader};
 
 use super::super::rdb::create;
@@ -34,6 +36,8 @@ use super::{Aof, State, checksum_path};
 
 /// The memory of a dataset is known only to about this many bytes.
 const MEMORY_TOLERANCE: u64 = 1 << 20;
+/// Clients also delete keys while a replica is absent, so a smaller share of missing keys is no evidence of a loss.
+const LOSS_PERCENT: usize = 20;
 
 /// The dataset that a full sync is about to replace.
 #[derive(Clone, Copy, Debug)]
@@ -193,6 +197,8 @@ pub struct Presync {
     earlier: Option<PresyncCopy>,
     /// The next copy, while its files are still in use and cannot be linked.
     to_rename: Option<NewCopy>,
+    /// Some keys of the copy, or `None` if an earlier run has made it. The sample is emptied if the master has them.
+    sample: Option<KeySample>,
     /// True while the background thread may still be freeing the blocks of a removed copy.
     pub(super) is_freeing: bool,
 }
@@ -200,6 +206,21 @@ pub struct Presync {
 impl Presync {
     pub fn copy(&self) -> Option<&PresyncCopy> {
         self.copy.as_ref()
+    }
+
+    /// Returns true if the dataset evidently lacks keys that the copy has.
+    pub(crate) fn are_keys_missing(&self, ks: &Keyspace, now: Millis) -> bool {
+        match &self.sample {
+            Some(sample) => sample.missing_percent(ks, now) >= LOSS_PERCENT,
+            None => self.copy.as_ref().is_some_and(|copy| ks.total_keys() as u64 * 2 < copy.data.keys),
+        }
+    }
+
+    /// Compares the master's data with the sample, so that later deletions do not look like a loss.
+    pub(crate) fn on_sync_loaded(&mut self, ks: &Keyspace, now: Millis) {
+        if !self.are_keys_missing(ks, now) {
+            self.sample = Some(KeySample::default());
+        }
     }
 
     /// Returns the paths of the copies, oldest first.
@@ -340,7 +361,14 @@ impl Aof {
     }
 
     /// Keeps the files of a dataset that the master may lack. Call this before a full sync stops the AOF.
-    pub(crate) fn keep_presync_copy(&mut self, bio: &Bio, config: &Config, config_file: &Path, data: ReplacedData) {
+    pub(crate) fn keep_presync_copy(
+        &mut self,
+        bio: &Bio,
+        config: &Config,
+        config_file: &Path,
+        data: ReplacedData,
+        ks: &Keyspace,
+    ) {
         if config.presync_copy_seconds == 0 || !config.appendonly && config.save.is_empty() {
             return;
         }
@@ -359,6 +387,7 @@ impl Aof {
                 self.presync.remove(bio, log::Level::Info, "a full sync makes a newer one of the same name");
             }
         }
+        self.presync.sample = Some(KeySample::of(ks));
         if new.add_files(|from, to| fs::hard_link(from, to)).is_ok() {
             self.presync.to_rename = None;
             self.presync.install(bio, config, new, Ok(()));

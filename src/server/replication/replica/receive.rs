@@ -276,6 +276,7 @@ impl Server {
         if let Some(base) = copy.as_ref().and_then(BaseCopy::completed) {
             self.begin_aof_with(base);
         }
+        self.persistence.aof.presync.on_sync_loaded(&self.ks, self.clock.now());
         Ok(arrived.stream_db)
     }
 
@@ -292,7 +293,7 @@ impl Server {
         let keys = self.ks.total_keys() as u64;
         if keys > 0 && (self.persistence.aof.differs_from_stream || !self.replication.is_only_behind_master()) {
             let data = ReplacedData { time: self.clock.now().secs(), keys, memory: self.memory_report().dataset };
-            self.persistence.aof.keep_presync_copy(&self.bio, &self.config, &self.identity.config_file, data);
+            self.persistence.aof.keep_presync_copy(&self.bio, &self.config, &self.identity.config_file, data, &self.ks);
         }
         self.persistence.aof.record_master(&self.config);
         if self.persistence.aof.is_on() {
@@ -396,6 +397,7 @@ impl Server {
         if let Some(copy) = copy.filter(|copy| copy.len == len) {
             self.begin_aof_with(&copy.path);
         }
+        self.persistence.aof.presync.on_sync_loaded(&self.ks, self.clock.now());
         Some(Ok(stream_db))
     }
 

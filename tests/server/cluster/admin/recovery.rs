@@ -178,5 +178,8 @@ fn presync_copy_restores_the_keys_of_a_master_that_came_back_empty() {
         assert!(report.contains(&cluster[2].client().info("presync_copy_path")), "{report}");
         run_logged_commands(&cluster[2].log());
         assert_eq!(cluster.routed("MGET {b}1 {b}2").list(), [bulk("one"), bulk("two")]);
+        cluster.wait_replicated(0, 2);
+        let (_, report) = tool("redis-cli", &format!("--cluster doctor {}", cluster[1].address()));
+        assert!(!report.contains(".presync-"), "{report}");
     }
 }

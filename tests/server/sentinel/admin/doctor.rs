@@ -47,7 +47,17 @@ fn doctor_names_a_missing_or_wrong_auth_pass() {
     assert_eq!(set("wrong"), status("OK"));
     wait_for_diagnosis(&sentinel, "rejects the password: check 'auth-pass' and 'auth-user'.");
     assert_eq!(set("secret"), status("OK"));
-    wait_for_diagnosis(&sentinel, "no replica is known.\n");
+    wait_until("no rejection", || wait_for_diagnosis(&sentinel, "").ends_with("no replica is known."));
+}
+
+#[test]
+fn doctor_mentions_the_lease_only_with_fencing() {
+    let group = Group::servers(1, "");
+    let sentinel = start_sentinel(&binary(), TempDir::new(), &monitor(group.first), free_port());
+    let healthy = format!("A failover of 'main' would succeed: 127.0.0.1:{} would take over.", group.servers[1].port);
+    assert_eq!(wait_for_diagnosis(&sentinel, "would succeed"), healthy);
+    assert_eq!(sentinel.client().call(&["SENTINEL", "SET", "main", "lease", "yes"]), status("OK"));
+    wait_for_diagnosis(&sentinel, "lease");
 }
 
 #[test]
