@@ -68,9 +68,10 @@ impl Sentinel {
         Ok(key)
     }
 
-    /// Adds a replica. Returns `None` if the master or a known replica has its address.
+    /// Adds a replica. Returns `None` if the master or a known replica has its address, or if the port is 0. A master
+    /// lists a backup or another reader of its replication stream with that port.
     pub(super) fn add_replica(&mut self, facts: &Facts, master: Key, address: Address) -> Option<Key> {
-        if self.masters[&master].has_server(&address) {
+        if address.port == 0 || self.masters[&master].has_server(&address) {
             return None;
         }
         let key = Key(self.next_id());

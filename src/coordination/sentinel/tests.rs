@@ -58,6 +58,13 @@ fn events(sentinel: &mut Sentinel) -> Vec<String> {
 }
 
 #[test]
+fn replica_with_port_0_is_not_monitored() {
+    let sentinel = read(&format!("{FILE}\nsentinel known-replica mymaster 127.0.0.1 0")).unwrap();
+    let count = |sentinel: &Sentinel| sentinel.master("mymaster").unwrap().replicas.len();
+    assert_eq!(count(&sentinel), count(&read(FILE).unwrap()));
+}
+
+#[test]
 fn config_written_by_redis_round_trips() {
     let sentinel = read(FILE).unwrap();
     let expected = FILE.lines().map(|line| line.as_bytes().to_vec()).collect();

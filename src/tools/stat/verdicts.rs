@@ -296,6 +296,8 @@ fn replication(pair: &SamplePair<'_>) -> Vec<Verdict> {
                 ));
             }
             (Some("online") | None, _) => {}
+            // This is a backup that is receiving its snapshot.
+            _ if part(parts, "port") == Some("0") => {}
             (Some(_), _) => {
                 let what = format!("replica {name} is not up to date yet");
                 found.push(Verdict::new(
@@ -419,6 +421,8 @@ mod tests {
                     connected_clients:5 maxclients:10000 rejected_connections:7 slave0:ip=a,port=1,state=online,lag=1";
         assert_eq!(problems(text, text), []);
         assert_eq!(problems("", ""), []);
+        let backup = "role:master slave0:ip=a,port=0,state=wait_bgsave,lag=0";
+        assert_eq!(problems(backup, backup), []);
         // Reaching `maxmemory` is not a problem for a server that can evict keys.
         let full = "used_memory:99 maxmemory:100 maxmemory_policy:allkeys-lru db0:keys=1,expires=0";
         assert_eq!(problems(full, full), []);
