@@ -100,6 +100,24 @@ fn backup_job_copies_the_files_that_the_server_names() {
 }
 
 #[test]
+fn backup_job_finds_the_files_without_config_get() {
+    let dir = installation();
+    let users = dir.write("my accounts", "user default on >secret ~* &* +@all\n");
+    let included = dir.write("more.conf", &format!("cluster-config-file\tshard.conf\r\nACLFILE \"{users}\""));
+    let cluster = format!("cluster-enabled yes\ncluster-config-file unused.conf\ncluster-port {}", cluster_ports(1));
+    let server = Server::with_config(&format!("{CONFIG}{cluster}\ninclude {included}\nrename-command CONFIG \"\"\n"));
+    let saved = |output: &Output| names_in(Path::new(str::from_utf8(&output.stdout).unwrap().trim_end()));
+    let output = run_job(&dir, &server, "--password-file password");
+    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    assert_eq!(saved(&output), ["dump.rdb", "nodes.conf", "redis.conf", "users.acl"]);
+
+    fs::remove_file(users).unwrap();
+    let output = run_job(&dir, &server, "--password-file password --dir other");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("the backup lacks users.acl"), "{output:?}");
+    assert_eq!(saved(&output), ["dump.rdb", "nodes.conf", "redis.conf"]);
+}
+
+#[test]
 fn backup_job_that_fails_says_why_and_changes_nothing() {
     let dir = installation();
     let server = Server::with_config(CONFIG);
