@@ -66,6 +66,16 @@ fn fill(client: &mut Client, count: usize) {
 }
 
 #[test]
+fn search_wildcard_matches_a_character_of_a_text_and_a_byte_of_a_tag() {
+    let (_server, client) = &mut start("");
+    call(client, &format!("{CREATE}; HSET d:1 t 北京 g 北京; HSET d:2 t 北戴河 g 北戴河"));
+    for (query, key) in [("w'北?'", "d:1"), ("w'*???'", "d:2"), ("@g:{w'北???'}", "d:1")] {
+        let reply = call(client, &format!("FT.SEARCH i {query} NOCONTENT DIALECT 2"));
+        assert_eq!(reply.list(), [Reply::Int(1), bulk(key)], "{query}");
+    }
+}
+
+#[test]
 fn search_finds_a_write_inside_a_transaction_and_a_script() {
     let (_server, client) = &mut start("");
     let replies =

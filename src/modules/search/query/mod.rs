@@ -22,6 +22,7 @@ mod score;
 mod substring;
 mod terms;
 mod tree;
+mod wildcard;
 mod words;
 
 use std::collections::BTreeSet;

@@ -10,13 +10,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use redstart_base::codec::Codec;
-use redstart_base::glob::{self, Case};
 use redstart_store::call::{CmdError, CmdResult};
 use roaring::RoaringBitmap;
 
 use super::part::Expansion;
 use super::tree::{FieldMask, Pattern};
-use super::{QueryOptions, fuzzy};
+use super::{QueryOptions, fuzzy, wildcard};
 use crate::search::deadline::Deadline;
 use crate::search::index::dictionary::{Dictionary, Postings, TermId};
 use crate::search::index::record::{self, Occurrence, Record};
@@ -202,7 +201,7 @@ impl<'a, 'q> Resolver<'a, 'q> {
         for field in fields {
             let is_stem = |text: &[u8]| field.field.is_text() && text.first() == Some(&STEM_MARK);
             let continues = |text: &&[u8]| !is_stem(text) && !self.deadline.charge(1 + text.len() / 64);
-            let matches = |text: &&[u8]| matcher.matches(text);
+            let matches = |text: &&[u8]| matcher.matches(text, field.field.is_text());
             if let Matcher::Fuzzy(text, distance) = matcher {
                 let terms = fuzzy::candidates(field.dictionary, text, distance);
                 words.extend(terms.take_while(continues).filter(matches).take(limit + 1));
@@ -221,7 +220,7 @@ enum Matcher<'p> {
     Suffix(&'p [u8]),
     Infix(Box<memchr::memmem::Finder<'p>>),
     Fuzzy(&'p [u8], usize),
-    Glob(Vec<u8>),
+    Wildcard(&'p [u8]),
 }
 
 impl<'p> Matcher<'p> {
@@ -234,18 +233,7 @@ impl<'p> Matcher<'p> {
             Pattern::Affix { text, .. } => Matcher::Prefix(text),
             Pattern::Word(text) | Pattern::Exact(text) => Matcher::Fuzzy(text, 0),
             Pattern::Fuzzy(text, distance) => Matcher::Fuzzy(text, *distance),
-            Pattern::Wildcard(text) => {
-                // Unlike a glob pattern, a wildcard pattern has no character classes.
-                let (mut escaped, mut bytes) = (Vec::new(), text.iter().copied());
-                while let Some(byte) = bytes.next() {
-                    match byte {
-                        b'\\' => escaped.extend([byte, bytes.next().unwrap_or(byte)]),
-                        b'[' => escaped.extend(b"\\["),
-                        _ => escaped.push(byte),
-                    }
-                }
-                Matcher::Glob(escaped)
-            }
+            Pattern::Wildcard(text) => Matcher::Wildcard(text),
         }
     }
 
@@ -253,12 +241,12 @@ impl<'p> Matcher<'p> {
     fn prefix(&self) -> &[u8] {
         match self {
             Matcher::Prefix(text) => text,
-            Matcher::Glob(text) => text.split(|byte| b"*?\\".contains(byte)).next().unwrap_or_default(),
+            Matcher::Wildcard(text) => text.split(|byte| b"*?\\".contains(byte)).next().unwrap_or_default(),
             _ => b"",
         }
     }
 
-    fn matches(&self, term: &[u8]) -> bool {
+    fn matches(&self, term: &[u8], is_text: bool) -> bool {
         let characters = |text: &[u8]| String::from_utf8_lossy(text).chars().collect::<Vec<_>>();
         match *self {
             Matcher::Prefix(text) => term.starts_with(text),
@@ -269,7 +257,7 @@ impl<'p> Matcher<'p> {
                 is_within_edit_distance(text, term, distance)
             }
             Matcher::Fuzzy(text, distance) => is_within_edit_distance(&characters(text), &characters(term), distance),
-            Matcher::Glob(ref pattern) => pattern == b"*" || glob::matches(pattern, term, Case::Sensitive),
+            Matcher::Wildcard(pattern) => wildcard::matches(pattern, term, is_text),
         }
     }
 }
