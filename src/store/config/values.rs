@@ -379,7 +379,7 @@ impl NotifyFlags {
 
     /// The letters of the event classes, in the order in which CONFIG GET prints them. They are omitted when it prints
     /// `A`.
-    const MEMBERS: [(u8, NotifyFlags); 12] = [
+    const MEMBERS: [(u8, NotifyFlags); 11] = [
         (b'g', NotifyFlags::GENERIC),
         (b'$', NotifyFlags::STRING),
         (b'l', NotifyFlags::LIST),
@@ -391,9 +391,9 @@ impl NotifyFlags {
         (b't', NotifyFlags::STREAM),
         (b'd', NotifyFlags::MODULE),
         (b'a', NotifyFlags::ARRAY),
-        (b'n', NotifyFlags::NEW),
     ];
-    const OTHERS: [(u8, NotifyFlags); 9] = [
+    const OTHERS: [(u8, NotifyFlags); 10] = [
+        (b'n', NotifyFlags::NEW),
         (b'o', NotifyFlags::OVERWRITTEN),
         (b'c', NotifyFlags::TYPE_CHANGED),
         (b'K', NotifyFlags::KEYSPACE),
@@ -423,8 +423,6 @@ impl NotifyFlags {
     /// Returns the flag letters as CONFIG GET prints them.
     pub(crate) fn letters(self) -> String {
         let pick = |&(letter, flag): &(u8, NotifyFlags)| self.contains(flag).then_some(char::from(letter));
-        // Quirk: `n` is not printed together with `A`, although `A` does not include it (see
-        // `notify_flag_n_is_not_printed_with_flag_a`).
         let mut text: String = if self.contains(NotifyFlags::ALL) {
             "A".to_owned()
         } else {

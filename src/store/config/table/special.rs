@@ -359,10 +359,11 @@ mod tests {
     }
 
     #[test]
-    fn notify_flag_n_is_not_printed_with_flag_a() {
+    fn notify_flags_outside_of_a_are_printed_beside_it() {
         assert_eq!(set("notify-keyspace-events", "KEA"), "AKE");
         assert_eq!(set("notify-keyspace-events", "g$lshzxetdaK"), "AK");
-        assert_eq!(set("notify-keyspace-events", "AnmK"), "AKm");
+        assert_eq!(set("notify-keyspace-events", "AnmK"), "AnKm");
+        assert_eq!(set("notify-keyspace-events", "VITSmEKconA"), "AnocKEmSTIV");
         assert_eq!(set("notify-keyspace-events", "nxE"), "xnE");
         assert_eq!(set("notify-keyspace-events", "Q"), "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
     }
