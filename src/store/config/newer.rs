@@ -30,7 +30,17 @@ const fn entry(since: &'static str, name: &'static str, default: &'static str) -
 
 /// Returns a directive that is accepted only with its default value, which is the empty string.
 const fn refused(since: &'static str, name: &'static str, harm: &'static str) -> UnsupportedDirective {
-    UnsupportedDirective { name: Cow::Borrowed(name), since, default: Some(""), harm: Some(harm) }
+    refused_unless(since, name, "", harm)
+}
+
+/// Returns a directive that is accepted only with the value `default`.
+const fn refused_unless(
+    since: &'static str,
+    name: &'static str,
+    default: &'static str,
+    harm: &'static str,
+) -> UnsupportedDirective {
+    UnsupportedDirective { name: Cow::Borrowed(name), since, default: Some(default), harm: Some(harm) }
 }
 
 /// Directive names from newer Redis or Valkey releases, each paired with Redstart's name for the same directive.
@@ -108,6 +118,9 @@ static UNSUPPORTED_DIRECTIVES: &[UnsupportedDirective] = &[
     refused("Redis 8.10", "preload-file", "the server would not load this file"),
     refused("Redis 8.10", "tls-expected-peer-name", "the server would trust every certificate of the CA"),
     entry("Redis 8.12", "bitmap-default-roaring", "no"),
+    refused_unless("Redis 8.12", "json-auto-create-deep-paths", "no", "JSON.SET would not create missing parents"),
+    entry("Redis 8.12", "json-legacy-rdb-depth-limit", "no"),
+    entry("Redis 8.12", "off-cpu-tracking", "no"),
     entry("Redis 8.12", "stream-stats", "no"),
     refused("Redis 8.12", "tls-groups", "the server would accept other key exchange groups"),
     entry("Valkey", "cluster-blacklist-ttl", "60"),
@@ -255,7 +268,7 @@ impl UnsupportedDirective {
     }
 
     fn is_default(&self, value: &[u8]) -> bool {
-        self.default.is_some_and(|default| default.as_bytes() == value)
+        self.default.is_some_and(|default| default.as_bytes().eq_ignore_ascii_case(value))
     }
 
     /// Returns a warning that the directive has no effect, or `None` if `value` is the default.

@@ -130,6 +130,7 @@ fn obsolete_directives_are_accepted_with_one_warning_each() {
 fn default_lines_of_the_newest_releases_load_without_a_warning() {
     config("hash-min-template-entries 0\nhash-rdb-load-template-disassembly-threshold 0\npreload-file \"\"\n");
     config("backupdirname backupdir\nbitmap-default-roaring no\nstream-stats no\nrepl-compression no\n");
+    config("off-cpu-tracking no\njson-legacy-rdb-depth-limit no\njson-auto-create-deep-paths NO\n");
 }
 
 #[test]
@@ -137,6 +138,7 @@ fn newer_directives_that_protect_or_select_data_are_refused_with_their_release()
     for (line, release) in [
         ("preload-file rdb:/backup/dump.rdb", "Redis 8.10"),
         ("tls-expected-peer-name node.example", "Redis 8.10"),
+        ("json-auto-create-deep-paths yes", "Redis 8.12"),
         ("tls-groups X25519", "Redis 8.12"),
         ("role reader +@read ~*", "Valkey 9.2"),
         ("cluster-replica-no-failover if-empty", "Valkey 9.2"),
