@@ -114,6 +114,7 @@ pub const SETNAME: ServerCommand = command(
         since: "2.6.9",
         summary: "Sets the name of the connection.",
         syntax: "connection-name",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..USER_SPEC
     },
 );

@@ -495,6 +495,7 @@ pub const SYNCSLOTS: ServerCommand = Command::new(
         arity: -3,
         complexity: "O(1)",
         summary: "Internal: coordinates an atomic slot migration between the nodes.",
+        tips: &["nondeterministic_output"],
         syntax: "subcommand [argument [argument ...]]",
         since: "8.4.0",
         ..CHANGE_SPEC

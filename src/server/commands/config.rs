@@ -137,6 +137,7 @@ pub const CONFIG_REWRITE: ServerCommand = server_command(
         since: "2.8.0",
         complexity: "O(1)",
         summary: "Writes the current configuration to the configuration file.",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..Spec::BASE
     },
 );
@@ -156,6 +157,7 @@ pub const CONFIG_RESETSTAT: ServerCommand = server_command(
         since: "2.0.0",
         complexity: "O(1)",
         summary: "Resets the statistics reported by INFO.",
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..Spec::BASE
     },
 );

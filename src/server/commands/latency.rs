@@ -154,7 +154,7 @@ pub const LATENCY_RESET: ServerCommand = command(
         arity: -2,
         summary: "Clears the latency samples of the given events, or of all events.",
         syntax: "[event [event ...]]",
-        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
         ..BASE_SPEC
     },
 );

@@ -158,6 +158,25 @@ fn average_ttl_and_expired_keys() {
 }
 
 #[test]
+fn command_tips_route_as_in_redis_8() {
+    let server = Server::start();
+    let on_all_nodes = "request_policy:all_nodes response_policy:all_succeeded";
+    for (command, expected) in [
+        ("msetnx", ""),
+        ("randomkey", "request_policy:all_shards response_policy:special nondeterministic_output"),
+        ("scan", "nondeterministic_output request_policy:special response_policy:special"),
+        ("latency|reset", "request_policy:all_nodes response_policy:agg_sum"),
+        ("client|setname", on_all_nodes),
+        ("config|resetstat", on_all_nodes),
+        ("config|rewrite", on_all_nodes),
+    ] {
+        let info = server.client().call(&["COMMAND", "INFO", command]);
+        let tips: Vec<String> = info.list()[0].list()[7].list().iter().map(Reply::text).collect();
+        assert_eq!(tips.join(" "), expected, "{command}");
+    }
+}
+
+#[test]
 fn command_count_info_list_and_docs_describe_commands() {
     let server = Server::start();
     let mut client = server.client();

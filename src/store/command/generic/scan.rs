@@ -84,7 +84,7 @@ pub(crate) const SCAN: DataCommand = Command::new(
         complexity: "O(1) per call; O(N) for a full iteration over N keys.",
         summary: "Iterates incrementally over the keys of the selected database, using a cursor.",
         syntax: "cursor [MATCH pattern] [COUNT count] [TYPE type@6.0.0]",
-        tips: &["nondeterministic_output", "request_policy:special"],
+        tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
         history: &[("6.0.0", "Added the `TYPE` option to filter by type.")],
         ..Spec::BASE
     },
@@ -143,7 +143,7 @@ pub(crate) const RANDOMKEY: DataCommand = Command::new(
         since: "1.0.0",
         complexity: "O(1)",
         summary: "Returns the name of a randomly chosen key.",
-        tips: &["request_policy:all_shards", "nondeterministic_output"],
+        tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         ..Spec::BASE
     },
 );

@@ -73,7 +73,8 @@ pub(crate) const MSETNX: DataCommand = Command::new(
         name: "msetnx",
         keys: &[KeySpec::range(1, -1, 2, KeyFlags::OW.or(KeyFlags::INSERT))],
         summary: "Sets several keys to string values if none of the keys exists.",
-        tips: &["request_policy:multi_shard", "response_policy:agg_min"],
+        // A client that split the command among shards would set some keys although others exist.
+        tips: &[],
         ..MSET_SPEC
     },
 );
