@@ -9,7 +9,7 @@ use redstart_base::crc64;
 use redstart_base::resp::encode;
 
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Reply, Server, TempDir, bulk, encode_request, status, wait_until};
+use crate::harness::{Reply, Server, TempDir, bulk, cluster_ports, encode_request, status, wait_until};
 use crate::persistence::aof::start;
 
 const CONFIG: &str = "save \"\"\n";
@@ -302,6 +302,21 @@ fn with_file(name: &str, bytes: &[u8]) -> TempDir {
     let directory = TempDir::new();
     fs::write(directory.join(name), bytes).unwrap();
     directory
+}
+
+#[test]
+fn slot_import_record_with_a_slot_out_of_range_is_ignored() {
+    for (first, last, is_valid) in
+        [(0, 16_383, true), (0, 16_384, false), (65_536, 65_536, false), (0, u64::MAX, false)]
+    {
+        let range = [first, last].map(|slot| [&[0x81], &slot.to_be_bytes()[..]].concat()).concat();
+        // The job's name has one byte instead of Valkey's 40.
+        let file = [b"VALKEY080\xf3\x01j\x01", &range[..], b"\xff", &[0; 8]].concat();
+        let config = format!("{CONFIG}cluster-enabled yes\ncluster-port {}\n", cluster_ports(1));
+        let server = start(with_file("dump.rdb", &file), &config);
+        assert_eq!(server.client().call(&["DBSIZE"]), Reply::Int(0));
+        assert_eq!(server.log().contains("saved during an atomic slot migration"), is_valid, "{first}-{last}");
+    }
 }
 
 #[test]
