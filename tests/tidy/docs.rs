@@ -88,7 +88,7 @@ pub fn original_of(path: &str) -> Option<String> {
     match path.strip_prefix("docs/zh/")? {
         "README.md" => Some("README.md".to_owned()),
         // These pages exist only in Chinese. `scripts/check-task-guides` runs their commands.
-        "add-master.md" | "going-back.md" | "sentinel-setup.md" => None,
+        "add-master.md" | "errors-and-restore.md" | "going-back.md" | "sentinel-setup.md" => None,
         name => Some(format!("docs/{name}")),
     }
 }

@@ -126,6 +126,18 @@ fn example_users_cannot_erase_other_data_or_disturb_other_clients() {
         };
         let own_key = rules.iter().find_map(|rule| rule.strip_prefix('~')).unwrap().replace('*', "1");
         assert!(may_run(&format!("SET {own_key} 1")) && may_run(&format!("GET {own_key}")), "{rules:?}");
+        for command in [
+            "INFO",
+            "CLUSTER INFO",
+            "CLUSTER SLOTS",
+            "CLUSTER SHARDS",
+            "CLUSTER NODES",
+            "COMMAND",
+            "ASKING",
+            "READONLY",
+        ] {
+            assert!(may_run(command), "{rules:?} denies {command}, which cluster clients need");
+        }
         let on_data = ["DEL other", "FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "FUNCTION FLUSH", "FT.DROPINDEX other DD"];
         for command in on_data.into_iter().chain(["CLIENT KILL TYPE normal", "CLIENT PAUSE 1"]) {
             assert!(!may_run(command), "{rules:?} allows {command}");
