@@ -169,6 +169,14 @@ pub fn read(stream: &mut impl BufRead, max: usize) -> io::Result<Vec<u8>> {
             return Err(ErrorKind::UnexpectedEof.into());
         }
         let len = arrived.len();
+        // The buffer may hold many pipelined replies, so copy only the first.
+        if before == 0
+            && let Some(end) = scanner.find_end(arrived).map_err(|Malformed| ErrorKind::InvalidData)?
+        {
+            reply.extend_from_slice(&arrived[..end]);
+            stream.consume(end);
+            return Ok(reply);
+        }
         reply.extend_from_slice(arrived);
         match scanner.find_end(&reply).map_err(|Malformed| ErrorKind::InvalidData)? {
             Some(end) => {
