@@ -117,9 +117,11 @@ const ADD: Spec = Spec {
     complexity: "O(log N) per word, for a dictionary of N words.",
     summary: "Adds words to a dictionary.",
     syntax: "dict term [term ...]",
+    undo: Undo::Repeat,
     ..SPEC
 };
-const DELETE: Spec = Spec { name: "ft.dictdel", flags: WRITE, summary: "Deletes words from a dictionary.", ..ADD };
+const DELETE: Spec =
+    Spec { name: "ft.dictdel", flags: WRITE, summary: "Deletes words from a dictionary.", undo: Undo::Repeat, ..ADD };
 const DUMP: Spec = Spec {
     name: "ft.dictdump",
     arity: 2,

@@ -208,6 +208,7 @@ const SUGADD: DataCommand = Command::new(
         complexity: "O(log N) for N suggestions.",
         summary: "Adds an auto-complete suggestion, or changes its score.",
         syntax: "key string score [INCR] [PAYLOAD payload]",
+        undo: Undo::Repeat,
         ..SPEC
     },
 );
@@ -254,6 +255,7 @@ const SUGDEL: DataCommand = Command::new(
         complexity: "O(log N) for N suggestions.",
         summary: "Deletes an auto-complete suggestion. Deletes the key if no suggestion remains.",
         syntax: "key string",
+        undo: Undo::RemoveElements,
         ..SPEC
     },
 );

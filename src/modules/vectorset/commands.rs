@@ -81,6 +81,7 @@ const VREM: DataCommand = Command::new(
         complexity: LOGARITHMIC,
         summary: "Deletes an element and its vector from a vector set.",
         syntax: "key element",
+        undo: Undo::RemoveElements,
         ..WRITE_SPEC
     },
 );
@@ -98,6 +99,7 @@ const VSETATTR: DataCommand = Command::new(
         complexity: LOGARITHMIC,
         summary: "Sets or removes the JSON attributes of an element of a vector set.",
         syntax: "key element json",
+        undo: Undo::Repeat,
         ..WRITE_SPEC
     },
 );

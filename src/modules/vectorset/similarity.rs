@@ -66,6 +66,7 @@ pub(super) const VADD: DataCommand = Command::new(
         syntax: "key [REDUCE dim:integer] <FP32 vector|VALUES num:integer value [value ...]>:format element [CAS] \
                  [<NOQUANT|BIN|Q8>:quant-type] [EF build-exploration-factor:integer] [SETATTR attributes] \
                  [M numlinks:integer]",
+        undo: Undo::Repeat,
         ..WRITE_SPEC
     },
 );

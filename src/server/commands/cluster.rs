@@ -484,6 +484,7 @@ pub const FLUSHSLOT: ServerCommand = Command::new(
         summary: "Deletes all keys of a slot.",
         syntax: "slot [<ASYNC|SYNC>:flush-type]",
         since: "9.0.0",
+        undo: Undo::Repeat,
         ..QUERY_SPEC
     },
 );
@@ -514,6 +515,7 @@ pub const TRIMSLOTS: ServerCommand = Command::new(
         summary: "Deletes the keys of slots that this node does not serve.",
         syntax: "RANGES numranges start-slot end-slot [start-slot end-slot ...]",
         since: "8.4.0",
+        undo: Undo::Repeat,
         ..Spec::BASE
     },
 );

@@ -32,6 +32,7 @@ pub const EVAL: ServerCommand = command(
         since: "2.6.0",
         summary: "Runs a Lua script.",
         syntax: "script numkeys [key [key ...]] [arg [arg ...]]",
+        undo: Undo::Script,
         ..Spec::BASE
     },
 );
@@ -45,6 +46,7 @@ pub const EVALSHA: ServerCommand = command(
         since: "2.6.0",
         summary: "Runs a cached Lua script by its SHA-1 digest.",
         syntax: "sha1 numkeys [key [key ...]] [arg [arg ...]]",
+        undo: Undo::Script,
         ..Spec::BASE
     },
 );

@@ -44,6 +44,7 @@ pub const FCALL: ServerCommand = command(
         flags: COMMON_FLAGS,
         keys: &[KeySpec::numkeys(2, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
         summary: "Calls a function.",
+        undo: Undo::Script,
         ..CALL
     },
 );
@@ -93,6 +94,7 @@ pub const LOAD: ServerCommand = command(
         summary: "Loads a library.",
         syntax: "[REPLACE] function-code",
         tips: ALL_SHARDS,
+        undo: Undo::Repeat,
         ..Spec::BASE
     },
 );
@@ -128,6 +130,7 @@ pub const DELETE: ServerCommand = command(
         summary: "Removes a library, including all functions that it registered.",
         syntax: "library-name",
         tips: ALL_SHARDS,
+        undo: Undo::Repeat,
         ..Spec::BASE
     },
 );
@@ -151,6 +154,7 @@ pub const FLUSH: ServerCommand = command(
         summary: "Deletes all libraries.",
         syntax: "[<ASYNC|SYNC>:async]",
         tips: ALL_SHARDS,
+        undo: Undo::Repeat,
         ..Spec::BASE
     },
 );
@@ -325,6 +329,7 @@ pub const RESTORE: ServerCommand = command(
         summary: "Restores the libraries from a FUNCTION DUMP payload.",
         syntax: "serialized-value [<FLUSH|APPEND|REPLACE>:policy]",
         tips: ALL_SHARDS,
+        undo: Undo::Repeat,
         ..Spec::BASE
     },
 );

@@ -64,6 +64,7 @@ const SET: ServerCommand = Command::new(
         complexity: "O(N) for N fields.",
         summary: "Creates or replaces a hash, given a prepared fieldset and a value for each of its fields.",
         syntax: "key fieldset-name value [value ...]",
+        undo: Undo::RecordedAs(&["HSET"]),
         ..BASE
     },
 );

@@ -57,6 +57,7 @@ pub const MIGRATE: ServerCommand = Command::new(
             ("4.0.7", "New option: `AUTH`."),
             ("6.0.0", "New option: `AUTH2`."),
         ],
+        undo: Undo::RecordedAs(&["DEL"]),
         ..Spec::BASE
     },
 );

@@ -31,6 +31,7 @@ pub const REPLAY: ServerCommand = Command::new(
         complexity: "That of the given command.",
         summary: "Applies a command of another server's replication stream. Used by redis-cli --migrate-from.",
         syntax: "unix-time-milliseconds [arg [arg ...]]",
+        undo: Undo::Repeat,
         ..Spec::BASE
     },
 );

@@ -40,6 +40,7 @@ pub const FLUSHDB: ServerCommand = command(
         name: "flushdb",
         complexity: "O(N) for N removed keys.",
         summary: "Removes all keys of the selected database.",
+        undo: Undo::Flush { all_databases: false },
         ..FLUSH
     },
 );
@@ -60,6 +61,7 @@ pub const FLUSHALL: ServerCommand = command(
         name: "flushall",
         complexity: "O(N) for N removed keys.",
         summary: "Removes all keys of all databases.",
+        undo: Undo::Flush { all_databases: true },
         ..FLUSH
     },
 );

@@ -57,11 +57,18 @@ mod tests {
     use redstart_store::call::Args;
     use redstart_store::command::spec::syntax::{self, Argument, ArgumentType};
     use redstart_store::command::spec::table::LookupError;
-    use redstart_store::command::spec::{Begin, Group, KeyFlags, MOVABLEKEYS, extract_keys};
+    use redstart_store::command::spec::{Begin, Group, KeyFlags, MOVABLEKEYS, Undo, WRITE, extract_keys};
     use redstart_store::config::Mode;
 
     use super::*;
     use crate::exec::registry::{Handler, Registry};
+
+    #[test]
+    fn every_write_command_states_how_an_undo_replays_it() {
+        let lacking = all().filter(|spec| spec.flags.has(WRITE) && spec.undo == Undo::NoWrite);
+        let names: Vec<&str> = lacking.map(|spec| spec.name).collect();
+        assert!(names.is_empty(), "Set `undo` in the Spec of {names:?}. src/store/spec/undo.rs has the values.");
+    }
 
     #[test]
     fn tools_and_server_know_the_same_commands() {

@@ -151,7 +151,7 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
             srv.clients.iter_mut().for_each(|client| client.flags.remove(crate::client::Flags::IMPORT_SOURCE));
         }
     }),
-    rule(&["notify-keyspace-events", "maxmemory-policy"], Server::refresh_effect_mask),
+    rule(&["notify-keyspace-events", "maxmemory-policy", "aof-history-seconds"], Server::refresh_effect_mask),
     rule(
         &[
             "slowlog-log-slower-than",

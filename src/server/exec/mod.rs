@@ -222,8 +222,12 @@ impl Server {
         if self.exec.tracks_latency && !parked {
             entry.durations.get_or_insert_default().record(spent);
         }
-        if fx.mask.ops && fx.dirty > dirty && fx.replicate == Replicate::Verbatim {
-            fx.ops.push(caller.db, Targets::ALL, args.iter());
+        if fx.mask.ops && fx.replicate == Replicate::Verbatim {
+            // A writable replica lacks `mask.history`, but it needs the removals of its master.
+            let needs_removal = || fx.mask.history || caller.must_obey() && self.config.aof_history_seconds > 0;
+            if fx.dirty > dirty || entry.spec.undo.is_removal() && !failed && needs_removal() {
+                fx.ops.push(caller.db, Targets::ALL, args.iter());
+            }
         }
         if !parked && let Some(wait) = fx.block.take() {
             // The command cannot block here, so it replies with null.
@@ -377,6 +381,10 @@ impl Server {
     pub fn needed_effects(&self) -> EffectMask {
         EffectMask {
             ops: self.propagates(),
+            // On a replica, a client's removal that finds nothing must not count as a write of its own.
+            history: self.config.aof_history_seconds > 0
+                && self.persistence.aof.is_open()
+                && !self.replication.is_writable_replica(&self.config),
             touched: !self.watch.is_empty()
                 || !self.blocking.is_empty()
                 || self.tracking.is_active()

@@ -19,10 +19,12 @@ use redstart_base::errors::reason;
 use redstart_base::num;
 use redstart_base::resp::encode;
 use redstart_base::resp::reader::{self, Element};
+use redstart_base::slots::SlotSet;
 use redstart_os::sys::clock::Clock;
 use redstart_os::sys::log::{self as server_log, LogOptions};
 use redstart_os::sys::{files, fork, kernel};
 use redstart_store::config::{Config, Mode};
+use redstart_store::spec;
 
 use super::recover::{offline_config, parse_point};
 use super::{StartupError, open};
@@ -111,7 +113,8 @@ impl Fields<'_> {
             };
         }
         let (from, until) = match self.point("--from")?.zip(self.point("--until")?) {
-            None => return Ok(Subject::List),
+            None if self.text("list-last-flush").is_some() => return Ok(Subject::ListLastFlush),
+            None => return Ok(Subject::List { since: self.number("list-since") }),
             Some((first @ Point::Flush(_), last @ (Point::Flush(_) | Point::LastFlush)))
                 if self.text("--command").is_none() =>
             {
@@ -129,22 +132,25 @@ impl Fields<'_> {
         }
     }
 
-    fn to_request(&self, registry: &Registry, end: AofEnd) -> Result<Request, String> {
-        let find_command = |wanted: &[u8]| {
-            let mut names = registry.entries().map(|(_, entry)| entry.spec.name);
-            let name = names.find(|name| name.as_bytes().eq_ignore_ascii_case(wanted));
-            let name = name.ok_or(format!("Invalid value for --command: '{}'", wanted.escape_ascii()))?;
-            let recorded = match name {
-                "expire" | "pexpire" | "expireat" => "PEXPIREAT",
-                "hexpire" | "hpexpire" | "hexpireat" => "HPEXPIREAT",
-                "setex" | "psetex" | "getset" | "incrbyfloat" => "SET",
-                "getdel" => "DEL",
-                "eval" | "evalsha" | "fcall" => "the commands that the script runs",
-                _ => return Ok(name),
-            };
-            Err(format!("--command takes the names in the AOF, which has {} as {recorded}.", name.to_ascii_uppercase()))
+    /// Returns the name of a selected command. Fails if the selection would miss its writes.
+    fn command(&self, registry: &Registry, wanted: &[u8]) -> Result<&'static str, String> {
+        let mut specs = registry.entries().map(|(_, entry)| entry.spec);
+        let spec = specs.find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(wanted));
+        let spec = spec.ok_or(format!("Invalid value for --command: '{}'", wanted.escape_ascii()))?;
+        let is_selected = |name: &str| self.all("--command").any(|other| other.eq_ignore_ascii_case(name.as_bytes()));
+        let recorded = match spec.undo {
+            spec::Undo::RecordedAs(names) if !names.iter().copied().any(is_selected) => names.join(" or "),
+            spec::Undo::Script => "the commands that the script runs".to_owned(),
+            _ => return Ok(spec.name),
         };
-        let commands = self.all("--command").map(find_command).collect::<Result<_, _>>()?;
+        Err(format!(
+            "--command takes the names in the AOF, which has {} as {recorded}.",
+            spec.name.to_ascii_uppercase()
+        ))
+    }
+
+    fn to_request(&self, registry: &Registry, end: AofEnd) -> Result<Request, String> {
+        let commands = self.all("--command").map(|name| self.command(registry, name)).collect::<Result<_, _>>()?;
         Ok(Request {
             subject: self.subject(end.now_ms / 1000)?,
             filter: Filter { commands, pattern: self.all("--pattern").next().map(<[u8]>::to_vec) },
@@ -152,7 +158,7 @@ impl Fields<'_> {
             source: self.source(),
             presync_copy: self.path("presync_copy_path"),
             presync_time: self.number("presync_copy_time"),
-            cli: self.text("cli").unwrap_or_default(),
+            attempt: self.number("attempt"),
         })
     }
 }
@@ -173,10 +179,11 @@ fn serve(argv: &[OsString], respond: &mut Respond<'_>) -> Result<(), UndoError> 
     let mut registry = open::build_registry(&config, Mode::Server)?;
     listing.apply_renames(&mut registry);
     let request = fields.to_request(&registry, end)?;
-    if request.subject == Subject::List {
-        return Ok(undo::list(&config, &registry, &request)?);
+    if matches!(request.subject, Subject::List { .. } | Subject::ListLastFlush) {
+        return Ok(undo::list(&config, &registry, &request, respond)?);
     }
-    server_log::init(LogOptions::default()).map_err(|error| reason(&error))?;
+    server_log::init(LogOptions { level: server_log::Level::Warning, ..LogOptions::default() })
+        .map_err(|error| reason(&error))?;
     let memory_limit = kernel::free_memory().ok_or("Can't determine the free memory.".to_owned())? / 4 * 3;
     let new_server = || open::build(argv, config.clone(), None, Clock::new(), Mode::Server);
     let mut servers = [new_server()?, new_server()?];
@@ -187,11 +194,16 @@ fn serve(argv: &[OsString], respond: &mut Respond<'_>) -> Result<(), UndoError> 
     loop {
         respond(&[]);
         let Some(words) = read_request() else { return Ok(()) };
+        let number = |word: &[u8]| num::parse_u64(word).ok_or(OTHER_RELEASE.to_owned());
         match split_request(&words)? {
-            (b"plan", end, []) => undo.plan(&end, respond)?,
-            (b"repair", end, [db, keys @ ..]) => {
-                undo.repair(&end, num::parse_u64(db).ok_or(OTHER_RELEASE.to_owned())?, keys, respond)?
+            (b"plan", end, [slots]) => {
+                let slots = slots.first_chunk().map(SlotSet::from_bytes);
+                undo.plan(&end, slots.as_ref(), respond)?
             }
+            (b"restore", end, [db, cursor, limit]) => {
+                undo.restore(&end, number(db)?, number(cursor)?, number(limit)?, respond)?
+            }
+            (b"repair", end, [db, keys @ ..]) => undo.repair(&end, number(db)?, keys, respond)?,
             _ => return Err(OTHER_RELEASE.to_owned().into()),
         }
     }

@@ -159,6 +159,13 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Propagates the deletion of a key that was missing, if the AOF history needs it (`Undo::is_removal`).
+    pub(crate) fn replicate_deletion_of_missing(&mut self, key: &[u8]) {
+        if self.fx.mask.history {
+            self.replicate_as(&[b"DEL", key]);
+        }
+    }
+
     /// Propagates the command verbatim to replicas only, although it changed nothing. Used by PUBLISH.
     pub fn propagate_to_replicas(&mut self) {
         self.fx.replicate = Replicate::Rewritten;

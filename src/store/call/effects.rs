@@ -19,6 +19,8 @@ use crate::call::DbId;
 pub struct EffectMask {
     /// Record commands to propagate, because there is an AOF or a replica.
     pub ops: bool,
+    /// Also record what only `redis-cli --undo` needs, because the server keeps an AOF history.
+    pub history: bool,
     /// Record modified keys, because a client is watching, tracking or blocked on keys, or for an LRM policy.
     pub touched: bool,
     /// The keyspace event classes to record, from `notify-keyspace-events`.

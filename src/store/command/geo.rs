@@ -57,6 +57,7 @@ pub(crate) const GEOADD: DataCommand = Command::new(
         summary: "Adds members with their coordinates to a sorted set, creating the key if needed.",
         syntax: "key [<NX|XX>@6.2.0] [CH:change@6.2.0] longitude latitude member [longitude latitude member ...]",
         history: &[("6.2.0", "New options: `CH`, `NX` and `XX`.")],
+        undo: Undo::Repeat,
         ..BASE
     },
 );

@@ -48,6 +48,13 @@ impl Keyspace {
         self.dbs.swap(first.0 as usize, second.0 as usize);
     }
 
+    /// Swaps a database with the same database of another keyspace, without copying a key.
+    pub fn swap_with(&mut self, other: &mut Keyspace, db: DbId) {
+        std::mem::swap(self.db_for_loading(db), other.db_for_loading(db));
+        self.enable_changes_for_loaded_values();
+        other.enable_changes_for_loaded_values();
+    }
+
     /// Returns a database for the RDB loader to fill, and records it as loaded. Subscribers then scan all its keys, so
     /// this is no way to change a single key.
     #[inline]

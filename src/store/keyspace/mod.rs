@@ -153,6 +153,8 @@ pub struct Keyspace {
     pub compaction: compact::Compaction,
     /// The number of keys that RESTORE has stored without the protection from eviction that their payloads asked for.
     pub(crate) restored_protected_keys: u64,
+    /// The number of keys that RESTORE has stored since the last flush that removed keys.
+    pub restored_since_flush: u64,
     /// A reusable buffer into which `ValueGuard` copies a small collection from its entry in order to modify it.
     scratch: Vec<u8>,
 }
@@ -200,6 +202,7 @@ impl Keyspace {
             eviction_history: evict::History::default(),
             compaction: compact::Compaction::default(),
             restored_protected_keys: 0,
+            restored_since_flush: 0,
             scratch: Vec::new(),
         }
     }
@@ -639,6 +642,7 @@ impl Keyspace {
                 continue;
             }
             let gone = db.take();
+            self.restored_since_flush = 0;
             removed += gone.len() as u64;
             if !lazy && gone.len() <= SYNC_FREE_KEYS && !gone.entries.needs_walk() {
                 continue;

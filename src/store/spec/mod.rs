@@ -13,9 +13,11 @@ mod keys;
 pub mod names;
 pub mod syntax;
 pub mod table;
+mod undo;
 
 pub use keys::{Begin, Find, KeyFlags, KeySpec, extract_keys};
 pub use table::Table;
+pub use undo::Undo;
 
 /// Command flags. [`Flags::NAMES`] has the names that COMMAND reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -244,6 +246,8 @@ pub struct Spec {
     pub history: &'static [(&'static str, &'static str)],
     /// The release that deprecated the command, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
+    /// How `redis-cli --undo` replays the command. Every write command states it.
+    pub undo: Undo,
 }
 
 impl Spec {
@@ -261,6 +265,7 @@ impl Spec {
         tips: &[],
         history: &[],
         deprecated: None,
+        undo: Undo::NoWrite,
     };
 
     /// Template for the HELP subcommand of a container command. Each use sets `name` and `since`.

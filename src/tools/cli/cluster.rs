@@ -83,6 +83,12 @@ Cluster Manager Commands:
   backup         host:port backup_directory
                  --cluster-consistent
                  --max-pause <seconds>
+  undo           host:port [last-flush | undo-NUMBER]
+                 --from <time> --until <time>
+                 --command <name>
+                 --pattern <pattern>
+                 --dry-run
+                 --yes
   help
 
 The host and port may be those of any working node. The -a and --user credentials are used for all nodes.

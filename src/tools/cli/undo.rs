@@ -1,92 +1,222 @@
-//! `--undo`, which takes back a mistake while the application keeps writing (docs/internals/undo.md).
+//! `--undo` and `--cluster undo`, which take back a mistake while the application keeps writing (docs/internals/undo.md).
 //!
-//! A `worker` process replays the node's AOF without the mistake. `plan` shows the keys that differ, and `repair` writes
-//! them to the master of the `shard`.
+//! For each `shard` in the `scope`, a `worker` process replays the AOF without the mistake. `plan` has the keys that
+//! differ, `report` shows them, and `repair` writes them to the master.
 //!
-//! Invariants: nothing changes before the confirmation. No file is created, and no client is paused.
+//! Invariants: nothing changes before the confirmation. No file is created.
 //!
 //! Counterpart in C Redis: none.
 
+mod filter;
+mod listing;
 mod options;
+mod other_shards;
 mod plan;
 mod relay;
 mod repair;
+mod report;
+mod scope;
 mod shard;
 mod worker;
 
 pub use options::UndoOptions;
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
 use super::CliError;
 use super::cluster::output;
+use super::definitions::Class;
 use super::deployment::{Deployment, Failure};
 use super::options::Options;
+use filter::Filter;
 use plan::Plan;
-use shard::{NO_HISTORY, Shard};
-use worker::{Summary, Worker};
+use repair::{MAX_PAUSE, MAX_TOTAL_PAUSE, Repair};
+use report::Report;
+use shard::Shard;
+use worker::{Summary, Worker, field};
+
+/// A shard in which the selection has matched a write.
+struct Affected<'a> {
+    shard: Shard<'a>,
+    worker: Worker,
+    summary: Summary,
+    plan: Plan,
+}
+
+/// One run of the undo, after the replay.
+#[derive(Default)]
+struct Attempt<'a> {
+    /// The Unix time of its start in milliseconds.
+    id: u64,
+    affected: Vec<Affected<'a>>,
+    /// The reasons why the undo is incomplete.
+    problems: Vec<String>,
+    /// The lines about the shards that a plain `--undo` does not repair.
+    advice: Vec<String>,
+}
 
 fn unchanged(failure: Failure) -> CliError {
     CliError::new(format!("Error: {}\nNothing was changed.", failure.text()))
 }
 
 pub fn run(options: &Options) -> Result<i32, CliError> {
-    let mut shard = Shard::open(options).map_err(unchanged)?;
-    let (mut worker, summary) =
-        Worker::start(options, &mut shard).map_err(|failure| unchanged(shard.with_other_nodes(failure)))?;
-    if options.undo.is_listing() {
-        return if shard.has_history() { Ok(0) } else { Err(CliError::new(NO_HISTORY)) };
-    }
-    let outcome = preview_and_repair(options, &mut shard, &mut worker, &summary);
-    shard.print_other_shards(&summary);
-    outcome.map(|()| 0)
+    let problems = if options.undo.is_listing() {
+        listing::run(options).map_err(unchanged)?
+    } else {
+        let mut attempt = Attempt::replay(options).map_err(unchanged)?;
+        let outcome = attempt.preview_and_repair(options);
+        attempt.advice.iter().for_each(output::line);
+        outcome?;
+        attempt.problems
+    };
+    if problems.is_empty() { Ok(0) } else { Err(CliError::new(problems.join("\n"))) }
 }
 
-fn preview_and_repair(
-    options: &Options,
-    shard: &mut Shard<'_>,
-    worker: &mut Worker,
-    summary: &Summary,
-) -> Result<(), CliError> {
-    let mut plan = preview(options, shard, worker, summary).map_err(unchanged)?;
-    if options.source.dry_run {
-        output::line("Dry run, nothing was changed.");
-        return Ok(());
-    }
-    if !plan.changes.is_empty() {
-        confirm(options)?;
-        // This comes first, so that it is also known after an interruption.
-        if shard.has_history() {
-            let cli = options.undo.command_for(&options.server.endpoint());
-            output::line(format!("To revert this undo:\n    {cli} --undo undo-{}", summary.id));
+impl<'a> Attempt<'a> {
+    fn replay(options: &'a Options) -> Result<Attempt<'a>, Failure> {
+        let (mut filter, mut selection) = (Filter::of(options), options.undo.selection.clone());
+        // As a period, the flush is selected alike on all shards, and a shard whose files lack that time is noticed.
+        if options.undo.all_shards && options.undo.values("--undo").any(|event| event == b"last-flush") {
+            filter = Filter::of_flushes(options);
+            selection = filter.fields(&listing::find_last_flush(options)?);
         }
-        plan = apply(options, shard, worker, summary, plan).map_err(|failure| {
-            CliError::new(format!(
-                "Error: {}\nThe undo is incomplete. The same command can be run again.",
-                failure.text()
-            ))
+        let mut id = None;
+        let visited = scope::visit_shards(options, |shard| {
+            output::line(format!("Reading the files of {}.", shard.local_node().endpoint));
+            let id = *id.get_or_insert(shard.info.number("server_time_usec") / 1000);
+            let (fields, mut summary) = ([&selection[..], &[field("attempt", id)]].concat(), Summary::default());
+            let worker = Worker::start(options, shard, &fields, |row| summary.add(row))?;
+            // A time such as "5 minutes ago" must mean the same for the next shard.
+            if let Some(period) = &summary.period {
+                selection = filter.fields(period);
+            }
+            Ok((summary.has_match.then_some(worker), summary))
         })?;
+        let mut attempt = Attempt { id: id.unwrap_or(0), problems: visited.skipped, ..Attempt::default() };
+        let (first_shard, (_, first_summary)) = &visited.shards[0];
+        if first_summary.period.is_some() {
+            output::line(format!("The mistake: {} {}.", filter.describe(), first_summary.period_text));
+        }
+        if !options.undo.all_shards {
+            attempt.advice = other_shards::advice(options, first_shard, first_summary);
+        }
+        let mut notes = BTreeSet::new();
+        for (shard, (worker, mut summary)) in visited.shards {
+            notes.extend(summary.notes.drain(..));
+            // A flush removes no library, so a missing one was deleted on purpose.
+            summary.definitions.commands.retain(|(class, _), _| *class != Class::Library || options.undo.is_sync());
+            match worker {
+                Some(worker) => attempt.affected.push(Affected { shard, worker, summary, plan: Plan::default() }),
+                None => output::line(format!("No write matches on {}.", shard.master.endpoint)),
+            }
+        }
+        notes.iter().for_each(|note| output::line(format!("Note: {note}")));
+        attempt.problems.iter().for_each(output::warn);
+        Ok(attempt)
     }
-    plan.report_remaining(options)
+
+    fn preview_and_repair(&mut self, options: &Options) -> Result<(), CliError> {
+        let mut report = self.preview(options).map_err(unchanged)?;
+        if options.source.dry_run {
+            output::line("Dry run, nothing was changed.");
+            return Ok(());
+        }
+        if report.differing().count > 0 {
+            confirm(options)?;
+            // This comes first, so that it is also known after an interruption.
+            if self.affected[0].shard.has_history() {
+                output::line(format!("To revert this undo:\n    {} undo-{}", options.undo_command(), self.id));
+            }
+            report = self.repair(options);
+        }
+        self.problems.extend(report.problems(options));
+        Ok(())
+    }
+
+    fn preview(&mut self, options: &Options) -> Result<Report, Failure> {
+        if self.affected.is_empty() {
+            let list = options.undo_command();
+            return Err(Failure::Fatal(format!("The selection matches no write of a key. For a list, run: {list}")));
+        }
+        let mut report = Report::default();
+        for Affected { shard, worker, plan, .. } in &mut self.affected {
+            shard.reconnect()?;
+            *plan = Plan::read(options, shard, worker)?;
+            report.extend(&plan.report);
+        }
+        let masters: Vec<&str> = self.affected.iter().map(|affected| &affected.shard.master.name[..]).collect();
+        output::step(format!("On {}:", masters.join(", ")));
+        report.print_preview(options);
+        if report.differing().count > 0 {
+            self.affected[0].print_side_effects(options);
+        }
+        for Affected { shard, summary, plan, .. } in &mut self.affected {
+            shard.reconnect()?;
+            plan.check_space(options, &mut shard.master, summary)?;
+        }
+        Ok(report)
+    }
+
+    /// Repairs one shard after the other, and returns what is still wrong. A failure ends only that shard's repair.
+    fn repair(&mut self, options: &Options) -> Report {
+        let (mut remaining, mut written) = (Report::default(), 0);
+        // Each worker ends as soon as its shard is repaired, which frees its memory.
+        for affected in self.affected.drain(..) {
+            let master = affected.shard.master.endpoint.clone();
+            match affected.repair(options, &mut written, &mut self.problems) {
+                Ok(plan) => remaining.extend(&plan.report),
+                Err(failure) => self.problems.push(format!(
+                    "Error: {}\nThe undo is incomplete on {master}. The same command can be run again.",
+                    failure.text()
+                )),
+            }
+        }
+        output::success(format!("Keys repaired: {written}."));
+        remaining
+    }
 }
 
-fn preview(options: &Options, shard: &mut Shard<'_>, worker: &mut Worker, summary: &Summary) -> Result<Plan, Failure> {
-    shard.reconnect()?;
-    let plan = Plan::read(options, shard, worker)?;
-    plan.print(options, &shard.master.name);
-    if !summary.definitions.commands.is_empty() && options.pattern.is_none() && !plan.changes.is_empty() {
-        output::line("Missing search indexes and other definitions return with the keys.");
+impl Affected<'_> {
+    fn print_side_effects(&self, options: &Options) {
+        if !self.summary.definitions.commands.is_empty() && options.pattern.is_none() {
+            output::line("Missing search indexes and other definitions return with the keys.");
+        }
+        if !options.undo.is_presync_copy() {
+            let (each, total) = (MAX_PAUSE.as_secs(), MAX_TOTAL_PAUSE.as_secs());
+            output::line(format!(
+                "For keys that change too often, a master may pause writes: {each} s at a time, {total} s in all."
+            ));
+        }
+        if options.undo.is_sync() && self.shard.is_standalone_replica() {
+            output::warn(
+                "Warning: that is this node's present master. After a mistaken REPLICAOF, run REPLICAOF NO ONE first.",
+            );
+        }
+        if !self.shard.has_history() {
+            output::warn("Warning: without aof-history-seconds, this undo cannot be reverted.");
+        }
     }
-    if options.undo.is_sync() && shard.is_standalone_replica() {
-        output::warn(
-            "Warning: that is this node's present master. After a mistaken REPLICAOF, run REPLICAOF NO ONE first.",
-        );
+
+    /// Returns the keys that still differ, and adds the number of the others to `written`.
+    fn repair(mut self, options: &Options, written: &mut u64, problems: &mut Vec<String>) -> Result<Plan, Failure> {
+        self.shard.reconnect()?;
+        // The definitions come first, so that the master indexes each key as it arrives.
+        let definitions = &self.summary.definitions;
+        if !definitions.commands.is_empty() {
+            let server = self.shard.master_options();
+            let mut target = Deployment::open_alone("master", &server)?;
+            if options.pattern.is_some() {
+                definitions.warn_of_missing(options, &mut target)?;
+            } else if definitions.restore_missing(options, &mut target)? > 0 {
+                problems.push("The definitions that are listed as failed were not restored.".to_owned());
+            }
+        }
+        let mut repair = Repair::new(options, &mut self.shard, &mut self.worker, self.plan.len())?;
+        let remaining = repair.run(self.plan);
+        *written += repair.written;
+        remaining
     }
-    if !shard.has_history() {
-        output::warn("Warning: without aof-history-seconds, this undo cannot be reverted.");
-    }
-    plan.check_space(options, &mut shard.master, summary)?;
-    Ok(plan)
 }
 
 fn confirm(options: &Options) -> Result<(), CliError> {
@@ -99,26 +229,4 @@ fn confirm(options: &Options) -> Result<(), CliError> {
     } else {
         Err(CliError::new("Nothing was changed."))
     }
-}
-
-/// Returns the keys that still differ.
-fn apply(
-    options: &Options,
-    shard: &mut Shard<'_>,
-    worker: &mut Worker,
-    summary: &Summary,
-    plan: Plan,
-) -> Result<Plan, Failure> {
-    shard.reconnect()?;
-    let mut refused = 0;
-    // The definitions come first, so that the master indexes each key as it arrives.
-    if !summary.definitions.commands.is_empty() {
-        let server = shard.master_options();
-        let mut target = Deployment::open_alone("master", &server)?;
-        match options.pattern {
-            Some(_) => summary.definitions.warn_of_missing(options, &mut target)?,
-            None => refused = summary.definitions.restore_missing(options, &mut target)?,
-        }
-    }
-    Ok(Plan { lacks_definitions: refused > 0, ..repair::run(options, shard, worker, plan)? })
 }

@@ -1,4 +1,8 @@
-//! `redis-cli --undo`. `scripts/check-undo` runs it in a cluster.
+//! `redis-cli --undo`. `scripts/check-undo` runs it on the production settings.
+
+mod cluster;
+mod later_writes;
+mod random;
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -53,7 +57,8 @@ impl Incident {
     /// Sends the steps at the seconds 0, 10, 20 and so on.
     fn new(steps: &[&str]) -> Option<Incident> {
         let clock = TestClock::new()?;
-        let incident = Incident { server: clock.start(TempDir::new(), HISTORY), clock };
+        let incident =
+            Incident { server: clock.start(TempDir::new(), &format!("{HISTORY}enable-debug-command yes\n")), clock };
         (0..).zip(steps).for_each(|(step, commands)| incident.send_at(10 * step, commands));
         Some(incident)
     }
@@ -152,10 +157,10 @@ fn undo_keeps_the_keys_whose_later_writes_it_cannot_replay() {
         return;
     };
     let output = it.undo(10, 11, "--yes");
-    for part in ["Keys repaired: 2.", r#"elements: 1 ("jobs")"#, r#"value: 1 ("typed")"#, r#"series: 1 ("sums")"#] {
+    for part in ["Keys repaired: 3.", r#"value: 1 ("typed")"#, r#"series: 1 ("sums")"#] {
         assert_says(&output, 1, part);
     }
-    assert_eq!(it.server.client().call(&["LRANGE", "jobs", "0", "-1"]).list(), [bulk("2")]);
+    assert_eq!(it.server.client().call(&["LRANGE", "jobs", "0", "-1"]).list(), [bulk("old"), bulk("2")]);
 }
 
 #[test]
@@ -183,10 +188,9 @@ fn undo_neither_repeats_trimmed_jobs_nor_drops_conditional_writes() {
     send(server.client(), "RPUSH jobs done;LTRIM jobs 1 -1");
     send(server.client(), "SETNX a new;SET b new NX;SET c new GET");
     let output = undo(&server, "last-flush --yes");
-    assert_says(&output, 1, r#"elements: 1 ("jobs")"#);
     assert_says(&output, 1, r#"value: 2 ("a", "b")"#);
     assert_eq!(values(&server, "a b c"), "new new new");
-    assert_eq!(server.client().call(&["LLEN", "jobs"]), Reply::Int(0));
+    assert_eq!(server.client().call(&["LRANGE", "jobs", "0", "-1"]).list(), [bulk("old")]);
 }
 
 #[test]
@@ -234,37 +238,102 @@ fn undo_on_a_replica_loses_no_concurrent_write_during_rewrites() {
     assert_says(&undo(&master, "last-flush --yes"), 0, "nothing to undo");
 }
 
-/// Forwards a connection to the server on `port`, and changes the key `busy` just before each transaction.
-fn relay_with_writes(mut client: TcpStream, port: u16) {
-    let mut server = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    let (mut replies, mut back) = (server.try_clone().unwrap(), client.try_clone().unwrap());
-    thread::spawn(move || io::copy(&mut replies, &mut back));
-    let (mut writer, mut buffer) = (Client::connect(port), [0; 4096]);
-    while let Ok(len @ 1..) = client.read(&mut buffer) {
-        if buffer[..len].ends_with(b"EXEC\r\n") {
-            writer.call(&["INCR", "busy"]);
+/// Returns the port of a relay to `server`, which calls `on_request` before it forwards each piece of a client's input.
+fn start_relay(server: &Server, on_request: impl Fn(&str) + Clone + Send + 'static) -> u16 {
+    let (listener, port) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.port);
+    let relay_port = listener.local_addr().unwrap().port();
+    let forward = move |mut client: TcpStream| {
+        let mut server = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        let (mut replies, mut back) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+        thread::spawn(move || io::copy(&mut replies, &mut back));
+        let mut buffer = [0; 4096];
+        while let Ok(len @ 1..) = client.read(&mut buffer) {
+            on_request(&String::from_utf8_lossy(&buffer[..len]));
+            server.write_all(&buffer[..len]).unwrap();
         }
-        server.write_all(&buffer[..len]).unwrap();
-    }
-    let _ = server.shutdown(Shutdown::Both);
+        let _ = server.shutdown(Shutdown::Both);
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let forward = forward.clone();
+            thread::spawn(move || forward(client));
+        }
+    });
+    relay_port
+}
+
+/// Undoes the last flush while a client changes the key `busy` just before each transaction, except in a pause.
+fn undo_with_busy_key(server: &Server) -> ProcessOutput {
+    let port = server.port;
+    let relay_port = start_relay(server, move |request| {
+        if request.ends_with("EXEC\r\n") && Client::connect(port).info("paused_actions") == "none" {
+            send(Client::connect(port), "INCR busy;INCR writes");
+        }
+    });
+    run_undo(Command::new(program("redis-cli")), relay_port, "last-flush --yes")
 }
 
 #[test]
-fn undo_lists_a_key_that_stays_busy_and_repairs_the_others() {
+fn undo_lists_a_busy_key_unless_it_may_pause_the_writes() {
     let server = Server::with_config(HISTORY);
-    send(server.client(), "MSET busy 1000000 quiet 1;FLUSHALL");
-    let (relay, port) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.port);
-    let relay_port = relay.local_addr().unwrap().port();
-    thread::spawn(move || {
-        for client in relay.incoming().flatten() {
-            thread::spawn(move || relay_with_writes(client, port));
-        }
-    });
-    let output = run_undo(Command::new(program("redis-cli")), relay_port, "last-flush --yes");
-    assert_says(&output, 1, "1 (\"busy\")\nTheir writers must stop");
-    let writes: u64 = values(&server, "busy").parse().unwrap();
-    assert_says(&undo(&server, "last-flush --yes"), 0, "Keys repaired: 1.");
+    send(server.client(), "MSET busy 1000000 quiet 1;FLUSHALL;ACL SETUSER default -client|pause");
+    assert_says(&undo_with_busy_key(&server), 1, "1 (\"busy\")\nTheir writers must stop");
+    send(server.client(), "ACL SETUSER default +@all");
+    let output = undo_with_busy_key(&server);
+    for part in ["may pause writes", "were paused for", "Keys repaired: 1."] {
+        assert_says(&output, 0, part);
+    }
+    let writes: u64 = values(&server, "writes").parse().unwrap();
     assert_eq!(values(&server, "busy quiet"), format!("{} 1", 1_000_000 + writes));
+}
+
+#[test]
+fn undo_with_a_second_pattern_keeps_the_first_repair() {
+    let steps = ["MSET o:1 1 o:2 2 u:1 3 u:2 4 u:3 5", "DEL o:1 o:2 u:1 u:2", "INCR o:2;COPY o:2 u:copy;DEL u:2 u:3"];
+    let Some(it) = Incident::new(&steps) else { return };
+    assert_says(&it.undo(10, 11, "--pattern o:* --yes"), 0, "keys outside the pattern");
+    it.send_at(30, "INCR o:1");
+    assert_says(&it.undo(10, 11, "--pattern u:* --yes"), 0, "Keys repaired: 1.");
+    assert_eq!(values(&it.server, "o:1 o:2 u:1 u:2 u:3 u:copy"), "2 3 3 - - 3");
+}
+
+#[test]
+fn undo_fails_if_the_selection_matches_nothing() {
+    let Some(it) = Incident::new(&["MSET a 1 b 2", "DEL a", "FLUSHALL"]) else { return };
+    for options in ["--command UNLINK --yes", "--pattern b --yes", "--pattern b --dry-run"] {
+        assert_says(&it.undo(10, 11, options), 1, "matches no write");
+    }
+    assert_says(&undo(&it.server, "last-flush --pattern c --yes"), 1, "matches no write");
+}
+
+#[test]
+fn undo_restores_many_small_keys_that_had_fitted_and_can_revert_that() {
+    let server = Server::with_config(HISTORY);
+    send(server.client(), "DEBUG POPULATE 20000");
+    rewrite(server.client());
+    let used: u64 = server.client().info("used_memory").parse().unwrap();
+    send(server.client(), &format!("CONFIG SET maxmemory {};FLUSHALL", used * 3 / 2));
+    let output = undo(&server, "last-flush --yes");
+    assert_says(&output, 0, "Keys repaired: 20000.");
+    assert!(!server.client().call(&["INFO", "commandstats"]).text().contains("cmdstat_watch"));
+    assert_says(&run_printed(&server, &output), 0, "Keys repaired: 20000.");
+    assert_eq!(server.client().call(&["DBSIZE"]), Reply::Int(0));
+}
+
+#[test]
+fn undo_lists_a_deletion_first_with_a_pattern_only_if_that_covers_it() {
+    for (prefixes, expected) in
+        [(["订单:新:", "订单:旧:"], r#""订单:*""#), (["a[:x:", "a[:y:"], r#""a\\[:*""#), (["a:", "b:"], "any key")]
+    {
+        let each = |suffix| (0..60).map(|n| format!(" {}{n}{suffix}", prefixes[n % 2])).collect::<String>();
+        let later = format!("MSET{}", " other 1".repeat(100));
+        let Some(it) = Incident::new(&[&format!("MSET{}", each(" 1")), &format!("DEL{}", each("")), &later]) else {
+            return;
+        };
+        let listing = undo(it.tick(), "");
+        assert_says(&listing, 0, &format!("DEL on {expected}, 60 keys"));
+        assert_says(&run_printed(&it.server, &listing), 0, "Keys repaired: 60.");
+    }
 }
 
 #[test]
@@ -368,9 +437,15 @@ fn undo_command_is_in_the_log_and_in_the_doctor_even_after_a_restart() {
     assert!(server.log().contains(&format!("redis-cli -p {} --undo last-flush", server.port)));
     server.stop();
     let server = Server::in_dir(server.into_dir(), HISTORY);
-    let doctor = Command::new(program("redis-stat")).args(["doctor", "-p", &server.port.to_string()]).output().unwrap();
-    let report = String::from_utf8(doctor.stdout).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
+    let ask_doctor = || {
+        let doctor =
+            Command::new(program("redis-stat")).args(["doctor", "-p", &server.port.to_string()]).output().unwrap();
+        String::from_utf8(doctor.stdout).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
+    };
+    let report = ask_doctor();
     assert!(report.contains("a flush removed 2 keys") && report.contains("--undo last-flush"), "{report}");
+    assert_says(&undo(&server, "last-flush --yes"), 0, "Keys repaired: 2.");
+    assert!(!ask_doctor().contains("a flush removed"));
 }
 
 #[test]

@@ -46,6 +46,7 @@ pub(super) const ARRAPPEND: DataCommand = Command::new(
         arity: -3,
         summary: "Appends values to the arrays at a path.",
         syntax: "key path value [value ...]",
+        undo: Undo::Repeat,
         ..INSERT_SPEC
     },
 );
@@ -57,6 +58,7 @@ pub(super) const ARRINSERT: DataCommand = Command::new(
         arity: -5,
         summary: "Inserts values before an index of the arrays at a path.",
         syntax: "key path index value [value ...]",
+        undo: Undo::Repeat,
         ..INSERT_SPEC
     },
 );
@@ -99,6 +101,7 @@ pub(super) const ARRPOP: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
         summary: "Removes and returns one element of the arrays at a path, by default the last.",
         syntax: "key [path [index]]",
+        undo: Undo::SameReply,
         ..WRITE_SPEC
     },
 );
@@ -143,6 +146,7 @@ pub(super) const ARRTRIM: DataCommand = Command::new(
         complexity: "O(N) for N removed elements, plus the evaluation of the path.",
         summary: "Keeps only an inclusive range of the elements of the arrays at a path.",
         syntax: "key path start stop",
+        undo: Undo::Repeat,
         ..WRITE_SPEC
     },
 );

@@ -20,8 +20,10 @@ const DELETE_SPEC: Spec = Spec {
     ..WRITE_SPEC
 };
 
-pub(super) const DEL: DataCommand = Command::new(delete, Spec { name: "json.del", ..DELETE_SPEC });
-pub(super) const FORGET: DataCommand = Command::new(delete, Spec { name: "json.forget", ..DELETE_SPEC });
+pub(super) const DEL: DataCommand =
+    Command::new(delete, Spec { name: "json.del", undo: Undo::RemoveElements, ..DELETE_SPEC });
+pub(super) const FORGET: DataCommand =
+    Command::new(delete, Spec { name: "json.forget", undo: Undo::RemoveElements, ..DELETE_SPEC });
 
 fn delete(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (key, path) = (call.arg(1), optional_path(call, 2)?);
@@ -52,6 +54,7 @@ pub(super) const CLEAR: DataCommand = Command::new(
         name: "json.clear",
         since: "2.0.0",
         summary: "Empties the arrays and objects at a path, and sets the numbers there to 0.",
+        undo: Undo::Repeat,
         ..DELETE_SPEC
     },
 );

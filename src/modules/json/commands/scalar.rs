@@ -18,17 +18,32 @@ const NUMBER_SPEC: Spec = Spec { arity: 4, syntax: "key path value:double", ..WR
 
 pub(super) const NUMINCRBY: DataCommand = Command::new(
     |ks, call| calculate(ks, call, Operation::Add, event("json.numincrby")),
-    Spec { name: "json.numincrby", summary: "Adds a number to the numbers at a path.", ..NUMBER_SPEC },
+    Spec {
+        name: "json.numincrby",
+        summary: "Adds a number to the numbers at a path.",
+        undo: Undo::Repeat,
+        ..NUMBER_SPEC
+    },
 );
 
 pub(super) const NUMMULTBY: DataCommand = Command::new(
     |ks, call| calculate(ks, call, Operation::Multiply, event("json.nummultby")),
-    Spec { name: "json.nummultby", summary: "Multiplies the numbers at a path by a number.", ..NUMBER_SPEC },
+    Spec {
+        name: "json.nummultby",
+        summary: "Multiplies the numbers at a path by a number.",
+        undo: Undo::Repeat,
+        ..NUMBER_SPEC
+    },
 );
 
 pub(super) const NUMPOWBY: DataCommand = Command::new(
     |ks, call| calculate(ks, call, Operation::Power, event("json.numpowby")),
-    Spec { name: "json.numpowby", summary: "Raises the numbers at a path to a power.", ..NUMBER_SPEC },
+    Spec {
+        name: "json.numpowby",
+        summary: "Raises the numbers at a path to a power.",
+        undo: Undo::Repeat,
+        ..NUMBER_SPEC
+    },
 );
 
 fn calculate(ks: &mut Keyspace, call: &mut Call<'_>, operation: Operation, event: Event) -> CmdResult {
@@ -97,6 +112,7 @@ pub(super) const TOGGLE: DataCommand = Command::new(
         since: "2.0.0",
         summary: "Inverts the booleans at a path.",
         syntax: "key path",
+        undo: Undo::Repeat,
         ..WRITE_SPEC
     },
 );
@@ -127,6 +143,7 @@ pub(super) const STRAPPEND: DataCommand = Command::new(
         complexity: "Amortized O(M) for each match, for a value of M bytes, plus the evaluation of the path.",
         summary: "Appends a JSON string to the strings at a path.",
         syntax: "key [path] value",
+        undo: Undo::Repeat,
         ..WRITE_SPEC
     },
 );

@@ -44,6 +44,7 @@ pub(super) const SET: DataCommand = Command::new(
         name: "json.set",
         summary: "Creates a document, replaces the values at a path, or adds a member to an object.",
         syntax: "key path value [<NX | XX>:condition] [FPHA <FP16 | BF16 | FP32 | FP64>:type]",
+        undo: Undo::Repeat,
         ..STORE_SPEC
     },
 );
@@ -134,6 +135,7 @@ pub(super) const MERGE: DataCommand = Command::new(
         since: "2.6.0",
         summary: "Applies a JSON Merge Patch (RFC 7396) to the values at a path.",
         syntax: "key path value",
+        undo: Undo::Repeat,
         ..STORE_SPEC
     },
 );
@@ -176,6 +178,7 @@ pub(super) const MSET: DataCommand = Command::new(
         since: "2.6.0",
         summary: "Sets values in one or more documents, either all or none of them.",
         syntax: "(key path value):triplet [(key path value):triplet ...]",
+        undo: Undo::Repeat,
         ..STORE_SPEC
     },
 );

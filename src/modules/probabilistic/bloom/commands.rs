@@ -70,6 +70,7 @@ const RESERVE: DataCommand = Command::new(
         acl: ACL_FAST,
         summary: "Creates an empty Bloom filter with a given error rate and capacity.",
         syntax: "key error_rate:double capacity:integer [EXPANSION expansion:integer] [NONSCALING]",
+        undo: Undo::Create,
         ..BF_WRITE
     },
 );
@@ -124,6 +125,7 @@ const ADD: DataCommand = Command::new(
         complexity: ONE_ITEM,
         summary: "Adds an item to a Bloom filter. Creates the filter if the key does not exist.",
         syntax: "key item",
+        undo: Undo::Repeat,
         ..BF_WRITE
     },
 );
@@ -140,6 +142,7 @@ const MADD: DataCommand = Command::new(
         complexity: MANY_ITEMS,
         summary: "Adds items to a Bloom filter. Creates the filter if the key does not exist.",
         syntax: "key item [item ...]",
+        undo: Undo::Repeat,
         ..BF_WRITE
     },
 );
@@ -153,6 +156,7 @@ const INSERT: DataCommand = Command::new(
         summary: "Adds items to a Bloom filter. Can create the filter with given parameters.",
         syntax: "key [CAPACITY capacity:integer] [ERROR error:double] [EXPANSION expansion:integer] [NOCREATE] \
                  [NONSCALING] ITEMS item ...",
+        undo: Undo::Repeat,
         ..BF_WRITE
     },
 );
@@ -441,6 +445,7 @@ const LOADCHUNK: DataCommand = Command::new(
         complexity: "O(N) for a chunk of N bytes.",
         summary: "Restores a chunk of a Bloom filter that BF.SCANDUMP returned.",
         syntax: "key iterator:integer data",
+        undo: Undo::Repeat,
         ..BF_WRITE
     },
 );

@@ -30,6 +30,7 @@ const INITBYDIM: DataCommand = Command::new(
         name: "cms.initbydim",
         summary: "Creates a Count-min sketch with a given width and depth.",
         syntax: "key width:integer depth:integer",
+        undo: Undo::Create,
         ..INIT_SPEC
     },
 );
@@ -46,6 +47,7 @@ const INITBYPROB: DataCommand = Command::new(
         name: "cms.initbyprob",
         summary: "Creates a Count-min sketch with a given error and probability of exceeding that error.",
         syntax: "key error:double probability:double",
+        undo: Undo::Create,
         ..INIT_SPEC
     },
 );
@@ -74,6 +76,7 @@ const INCRBY: DataCommand = Command::new(
         complexity: PER_ITEM,
         summary: "Increases the counts of items in a Count-min sketch.",
         syntax: "key item increment [item increment ...]",
+        undo: Undo::Repeat,
         ..CMS_WRITE
     },
 );
@@ -132,6 +135,7 @@ const MERGE: DataCommand = Command::new(
         complexity: "O(N*W*D) for N sources of width W and depth D.",
         summary: "Replaces the counts of a Count-min sketch with the weighted sum of other sketches.",
         syntax: "destination numkeys source [source ...] [WEIGHTS weight ...]",
+        undo: Undo::Repeat,
         ..CMS_WRITE
     },
 );

@@ -73,6 +73,7 @@ const RESERVE: DataCommand = Command::new(
         summary: "Creates an empty Cuckoo filter with a given capacity.",
         syntax: "key capacity:integer [BUCKETSIZE bucketsize:integer] [MAXITERATIONS maxiterations:integer] \
                  [EXPANSION expansion:integer]",
+        undo: Undo::Create,
         ..CF_WRITE
     },
 );
@@ -115,13 +116,19 @@ const ADD: DataCommand = Command::new(
     Spec {
         name: "cf.add",
         summary: "Adds an item to a Cuckoo filter. Creates the filter if the key does not exist.",
+        undo: Undo::Repeat,
         ..ADD_SPEC
     },
 );
 
 const ADDNX: DataCommand = Command::new(
     |ks, call| insert_items(ks, call, InsertArgs { is_nx: true, ..InsertArgs::SINGLE }),
-    Spec { name: "cf.addnx", summary: "Adds an item to a Cuckoo filter, unless it seems to be there.", ..ADD_SPEC },
+    Spec {
+        name: "cf.addnx",
+        summary: "Adds an item to a Cuckoo filter, unless it seems to be there.",
+        undo: Undo::Repeat,
+        ..ADD_SPEC
+    },
 );
 
 const INSERT: DataCommand = Command::new(
@@ -129,6 +136,7 @@ const INSERT: DataCommand = Command::new(
     Spec {
         name: "cf.insert",
         summary: "Adds items to a Cuckoo filter. Can create the filter with a given capacity.",
+        undo: Undo::Repeat,
         ..INSERT_SPEC
     },
 );
@@ -138,6 +146,7 @@ const INSERTNX: DataCommand = Command::new(
     Spec {
         name: "cf.insertnx",
         summary: "Adds the items that do not seem to be in a Cuckoo filter. Can create the filter.",
+        undo: Undo::Repeat,
         ..INSERT_SPEC
     },
 );
@@ -260,6 +269,7 @@ const DEL: DataCommand = Command::new(
         complexity: LOOKUP,
         summary: "Removes one copy of an item from a Cuckoo filter.",
         syntax: "key item",
+        undo: Undo::Repeat,
         ..CF_WRITE
     },
 );
@@ -285,6 +295,7 @@ const COMPACT: DataCommand = Command::new(
         complexity: "O(N*F) for N items and F sub-filters.",
         summary: "Moves the items of a Cuckoo filter into earlier sub-filters, and frees the emptied ones.",
         syntax: "key",
+        undo: Undo::Repeat,
         ..CF_WRITE
     },
 );
@@ -439,6 +450,7 @@ const LOADCHUNK: DataCommand = Command::new(
         complexity: "O(N) for a chunk of N bytes.",
         summary: "Restores a chunk of a Cuckoo filter that CF.SCANDUMP returned.",
         syntax: "key iterator:integer data",
+        undo: Undo::Repeat,
         ..CF_WRITE
     },
 );

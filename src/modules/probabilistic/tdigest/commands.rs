@@ -66,6 +66,7 @@ const CREATE: DataCommand = Command::new(
         acl: ACL_FAST,
         summary: "Creates an empty t-digest.",
         syntax: "key [COMPRESSION compression:integer]",
+        undo: Undo::Create,
         ..TDIGEST_WRITE
     },
 );
@@ -93,6 +94,7 @@ const RESET: DataCommand = Command::new(
         acl: ACL_FAST,
         summary: "Removes all values from a t-digest.",
         syntax: "key",
+        undo: Undo::Repeat,
         ..TDIGEST_WRITE
     },
 );
@@ -113,6 +115,7 @@ const ADD: DataCommand = Command::new(
         complexity: "O(N*log(C)) amortized, for N values and compression C.",
         summary: "Adds values to a t-digest.",
         syntax: "key value:double ...",
+        undo: Undo::Repeat,
         ..TDIGEST_WRITE
     },
 );
@@ -139,6 +142,7 @@ const MERGE: DataCommand = Command::new(
         complexity: "O(N*C*log(C)) for N sources and compression C.",
         summary: "Adds the values of t-digests to another t-digest. Creates the destination if it does not exist.",
         syntax: "destination numkeys source [source ...] [COMPRESSION compression:integer] [OVERRIDE]",
+        undo: Undo::Repeat,
         ..TDIGEST_WRITE
     },
 );

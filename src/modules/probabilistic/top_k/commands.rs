@@ -40,6 +40,7 @@ const RESERVE: DataCommand = Command::new(
         complexity: "O(K) for K top items.",
         summary: "Creates a Top-K sketch, which tracks the most frequent items.",
         syntax: "key topk:integer [width:integer depth:integer decay:double]",
+        undo: Undo::Create,
         ..TOPK_WRITE
     },
 );
@@ -78,6 +79,7 @@ const ADD: DataCommand = Command::new(
         arity: -3,
         summary: "Counts items in a Top-K sketch. Returns the items that drop out of the top list.",
         syntax: "key item [item ...]",
+        undo: Undo::Repeat,
         ..TOPK_WRITE
     },
 );
@@ -99,6 +101,7 @@ const INCRBY: DataCommand = Command::new(
         arity: -4,
         summary: "Increases the counts of items in a Top-K sketch. Returns the items that drop out of the top list.",
         syntax: "key item increment [item increment ...]",
+        undo: Undo::Repeat,
         ..TOPK_WRITE
     },
 );

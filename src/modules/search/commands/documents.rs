@@ -32,6 +32,7 @@ const ADD: Spec = Spec {
     summary: "Writes a hash. Older clients use it instead of HSET.",
     syntax: "index:string key score [REPLACE [PARTIAL] [NOCREATE]] [LANGUAGE language] [PAYLOAD payload] \
              [IF expression] FIELDS field value [field value ...]",
+    undo: Undo::RecordedAs(&["HSET"]),
     ..SPEC
 };
 const GET: Spec = Spec {
@@ -59,6 +60,7 @@ const DELETE: Spec = Spec {
     keys: &[KeySpec::one(2, KeyFlags::RM.or(KeyFlags::DELETE))],
     summary: "Deletes a key. Older clients use it instead of DEL.",
     syntax: "index:string key [DD]",
+    undo: Undo::RecordedAs(&["DEL"]),
     ..SPEC
 };
 

@@ -47,6 +47,7 @@ const CREATE: Spec = Spec {
          [LANGUAGE_FIELD field] [SCORE score] [SCORE_FIELD field] [PAYLOAD_FIELD field] [STOPWORDS count [word ...]] \
          [MAXTEXTFIELDS] [NOOFFSETS] [NOHL] [NOFIELDS] [NOFREQS] [SKIPINITIALSCAN] SCHEMA"
     ),
+    undo: Undo::Repeat,
     ..SPEC
 };
 const ALTER: Spec = Spec {
@@ -61,6 +62,7 @@ const DROP_INDEX: Spec = Spec {
     complexity: "O(1), or O(N) for N documents with DD.",
     summary: "Drops an index, and optionally deletes its documents.",
     syntax: "index:string [DD]",
+    undo: Undo::Repeat,
     ..SPEC
 };
 const DROP: Spec = Spec {
@@ -73,15 +75,18 @@ const ALIAS_ADD: Spec = Spec {
     flags: WRITE.or(DENYOOM),
     summary: "Adds an alias for an index.",
     syntax: "alias index:string",
+    undo: Undo::Repeat,
     ..SPEC
 };
 const ALIAS_UPDATE: Spec = Spec { summary: "Adds an alias, or moves it to another index.", ..ALIAS_ADD };
-const ALIAS_DELETE: Spec = Spec { arity: 2, flags: WRITE, summary: "Removes an alias.", syntax: "alias", ..SPEC };
+const ALIAS_DELETE: Spec =
+    Spec { arity: 2, flags: WRITE, summary: "Removes an alias.", syntax: "alias", undo: Undo::Repeat, ..SPEC };
 const SYNONYM_UPDATE: Spec = Spec {
     arity: -4,
     flags: WRITE.or(DENYOOM),
     summary: "Adds words to a synonym group.",
     syntax: "index:string group [SKIPINITIALSCAN] word ...",
+    undo: Undo::Repeat,
     ..SPEC
 };
 

@@ -27,6 +27,7 @@ pub(super) const CREATE: DataCommand = Command::new(
         syntax: "key [RETENTION milliseconds] [ENCODING <COMPRESSED | UNCOMPRESSED>] [CHUNK_SIZE size:integer] \
                  [DUPLICATE_POLICY policy] [IGNORE max-time-diff:integer max-value-diff:double] \
                  [LABELS label value [label value ...]]",
+        undo: Undo::Create,
         ..WRITE_SPEC
     },
 );
@@ -51,6 +52,7 @@ pub(super) const ALTER: DataCommand = Command::new(
         summary: "Changes the options or replaces the labels of a time series.",
         syntax: "key [RETENTION milliseconds] [CHUNK_SIZE size:integer] [DUPLICATE_POLICY policy] \
                  [IGNORE max-time-diff:integer max-value-diff:double] [LABELS [label value [label value ...]]]",
+        undo: Undo::Repeat,
         ..WRITE_SPEC
     },
 );

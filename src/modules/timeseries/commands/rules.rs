@@ -61,6 +61,7 @@ pub(super) const CREATERULE: DataCommand = Command::new(
         keys: &[KeySpec::one(1, UPDATE_KEY.or(KeyFlags::ACCESS)), KeySpec::one(2, UPDATE_KEY)],
         summary: "Creates a rule that aggregates the new samples of a time series into another.",
         syntax: "source destination AGGREGATION aggregator bucket-duration:integer [align-timestamp:integer]",
+        undo: Undo::Repeat,
         ..WRITE_SPEC
     },
 );
@@ -111,6 +112,7 @@ pub(super) const DELETERULE: DataCommand = Command::new(
         acl: ACL_FAST,
         summary: "Deletes a compaction rule, and keeps both time series.",
         syntax: "source destination",
+        undo: Undo::Repeat,
         ..WRITE_SPEC
     },
 );

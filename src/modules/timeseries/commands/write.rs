@@ -90,6 +90,7 @@ pub(super) const ADD: DataCommand = Command::new(
         syntax: "key timestamp:string value:double [RETENTION milliseconds] [ENCODING <COMPRESSED | UNCOMPRESSED>] \
                  [CHUNK_SIZE size:integer] [DUPLICATE_POLICY policy] [ON_DUPLICATE override] \
                  [IGNORE max-time-diff:integer max-value-diff:double] [LABELS label value [label value ...]]",
+        undo: Undo::Repeat,
         ..WRITE_SPEC
     },
 );
@@ -119,6 +120,7 @@ pub(super) const MADD: DataCommand = Command::new(
         complexity: "That of TS.ADD for each sample",
         summary: "Adds samples to existing time series.",
         syntax: "key timestamp:string value:double [key timestamp value ...]",
+        undo: Undo::Repeat,
         ..WRITE_SPEC
     },
 );
@@ -173,6 +175,7 @@ pub(super) const INCRBY: DataCommand = Command::new(
     Spec {
         name: "ts.incrby",
         summary: "Adds a sample whose value is that of the newest sample plus an amount.",
+        undo: Undo::Repeat,
         ..INCREMENT_SPEC
     },
 );
@@ -182,6 +185,7 @@ pub(super) const DECRBY: DataCommand = Command::new(
     Spec {
         name: "ts.decrby",
         summary: "Adds a sample whose value is that of the newest sample minus an amount.",
+        undo: Undo::Repeat,
         ..INCREMENT_SPEC
     },
 );
@@ -223,6 +227,7 @@ pub(super) const DEL: DataCommand = Command::new(
         complexity: "O(N) for N chunks in the range.",
         summary: "Deletes the samples between two timestamps.",
         syntax: "key from-timestamp:string to-timestamp:string",
+        undo: Undo::Repeat,
         ..WRITE_SPEC
     },
 );

@@ -182,6 +182,7 @@ fn undo_fields(srv: &Server, out: &mut InfoWriter) {
     if let Some(flush) = aof.history.last_flush() {
         out.line("aof_last_flush_time", flush.time);
         out.line("aof_last_flush_keys", flush.keys);
+        out.line("aof_last_flush_restored_keys", srv.ks.restored_since_flush);
     }
 }
 

@@ -37,6 +37,7 @@ pub(super) const ARINSERT: DataCommand = Command::new(
         complexity: "O(log N) for each value, in an array of N elements.",
         summary: "Sets elements at the cursor of an array and advances it. Creates the key if it does not exist.",
         syntax: "key value [value ...]",
+        undo: Undo::Repeat,
         ..UPDATE
     },
 );
@@ -65,6 +66,7 @@ pub(super) const ARRING: DataCommand = Command::new(
         complexity: "O(log N) for each value, in an array of N elements; O(N) if the size of the ring changes.",
         summary: "Inserts elements into an array that is used as a ring buffer. Creates the key if it does not exist.",
         syntax: "key size:integer value [value ...]",
+        undo: Undo::Repeat,
         ..UPDATE
     },
 );
@@ -145,6 +147,7 @@ pub(super) const ARSEEK: DataCommand = Command::new(
         complexity: "O(1)",
         summary: "Sets the index of an array that ARINSERT and ARRING write next.",
         syntax: "key index",
+        undo: Undo::Repeat,
         ..UPDATE
     },
 );

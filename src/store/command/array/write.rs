@@ -19,6 +19,7 @@ pub(super) const ARSET: DataCommand = Command::new(
         complexity: "O(log N) for each value, in an array of N elements.",
         summary: "Sets elements at consecutive indexes of an array. Creates the key if it does not exist.",
         syntax: "key index value [value ...]",
+        undo: Undo::Repeat,
         ..UPDATE
     },
 );
@@ -42,6 +43,7 @@ pub(super) const ARMSET: DataCommand = Command::new(
         complexity: "O(log N) for each value, in an array of N elements.",
         summary: "Sets elements at several indexes of an array. Creates the key if it does not exist.",
         syntax: "key index value [index value ...]",
+        undo: Undo::Repeat,
         ..UPDATE
     },
 );
@@ -72,6 +74,7 @@ pub(super) const ARDEL: DataCommand = Command::new(
         complexity: "O(log N) for each index, in an array of N elements.",
         summary: "Deletes the elements at several indexes of an array. Deletes the key if no elements remain.",
         syntax: "key index [index ...]",
+        undo: Undo::RemoveElements,
         ..DELETE
     },
 );
@@ -84,6 +87,7 @@ pub(super) const ARDELRANGE: DataCommand = Command::new(
         complexity: "O(N) for N elements deleted.",
         summary: "Deletes the elements in ranges of an array. Deletes the key if no elements remain.",
         syntax: "key start end [start end ...]",
+        undo: Undo::Repeat,
         ..DELETE
     },
 );

@@ -24,6 +24,7 @@ pub(crate) const SETBIT: DataCommand = Command::new(
         summary: "Sets one bit of a string to 0 or 1, extending the string if needed, and returns the bit's previous \
                   value.",
         syntax: "key offset value:integer",
+        undo: Undo::Repeat,
         ..BITMAP_SPEC
     },
 );

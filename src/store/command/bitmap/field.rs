@@ -26,6 +26,7 @@ pub(crate) const BITFIELD: DataCommand = Command::new(
         summary: "Reads, sets or increments integer fields of a given width and bit offset in a string.",
         syntax: "key [<GET encoding offset|([OVERFLOW <WRAP|SAT|FAIL>] \
                  <SET encoding offset value:integer|INCRBY encoding offset increment>:write_operation):write>:operation ...]",
+        undo: Undo::Repeat,
         ..FIELD_SPEC
     },
 );

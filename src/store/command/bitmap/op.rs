@@ -28,6 +28,7 @@ pub(crate) const BITOP: DataCommand = Command::new(
         summary: "Combines strings with a bitwise operation and stores the result in a key.",
         history: &[("8.2.0", "Added `DIFF`, `DIFF1`, `ANDOR` and `ONE`.")],
         syntax: "operation destkey key [key ...]",
+        undo: Undo::Repeat,
         ..BITMAP_SPEC
     },
 );

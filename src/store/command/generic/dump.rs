@@ -71,6 +71,7 @@ pub(crate) const RESTORE: DataCommand = Command::new(
             ("5.0.0", "New option: `ABSTTL`."),
             ("5.0.0", "New options: `IDLETIME` and `FREQ`."),
         ],
+        undo: Undo::Restore { is_migration: false },
         ..RESTORE_SPEC
     },
 );
@@ -88,6 +89,7 @@ pub(crate) const RESTORE_ASKING: DataCommand = Command::new(
             ("5.0.0", "New option: `ABSTTL`."),
             ("5.0.0", "New options: `IDLETIME` and `FREQ`."),
         ],
+        undo: Undo::Restore { is_migration: true },
         ..RESTORE_SPEC
     },
 );
@@ -211,6 +213,7 @@ pub fn store(
             log::warn!("RESTORE: {}", RdbWarning::EvictionProtectionLost(ks.restored_protected_keys));
         }
     }
+    ks.restored_since_flush += 1;
     let access = options.access(ks);
     let is_repaired = was_repaired(&value);
     let value = match value {

@@ -33,6 +33,7 @@ pub(crate) const EXPIRE: DataCommand = Command::new(
         since: "1.0.0",
         summary: "Sets a key's TTL in seconds.",
         syntax: "key seconds [<NX|XX|GT|LT>@7.0.0]",
+        undo: Undo::RecordedAs(&["PEXPIREAT"]),
         ..EXPIRE_SPEC
     },
 );
@@ -44,6 +45,7 @@ pub(crate) const PEXPIRE: DataCommand = Command::new(
         since: "2.6.0",
         summary: "Sets a key's TTL in milliseconds.",
         syntax: "key milliseconds [<NX|XX|GT|LT>@7.0.0]",
+        undo: Undo::RecordedAs(&["PEXPIREAT"]),
         ..EXPIRE_SPEC
     },
 );
@@ -55,6 +57,7 @@ pub(crate) const EXPIREAT: DataCommand = Command::new(
         since: "1.2.0",
         summary: "Makes a key expire at a given Unix time in seconds.",
         syntax: "key unix-time-seconds [<NX|XX|GT|LT>@7.0.0]",
+        undo: Undo::RecordedAs(&["PEXPIREAT"]),
         ..EXPIRE_SPEC
     },
 );
@@ -66,6 +69,7 @@ pub(crate) const PEXPIREAT: DataCommand = Command::new(
         since: "2.6.0",
         summary: "Makes a key expire at a given Unix time in milliseconds.",
         syntax: "key unix-time-milliseconds [<NX|XX|GT|LT>@7.0.0]",
+        undo: Undo::Repeat,
         ..EXPIRE_SPEC
     },
 );
@@ -122,6 +126,10 @@ fn expire(ks: &mut Keyspace, call: &mut Call<'_>, unit: ExpireUnit, name: &'stat
     let allowed =
         |key_entry: &KeyEntry<'_>| condition.allows(key_entry.entry().and_then(EntryRef::expires_at), expire_at);
     let Some(mut key_entry) = ks.write_entry(key, call).filter(allowed) else {
+        let has_condition = call.args.len() > 3;
+        if passed && !has_condition {
+            call.replicate_deletion_of_missing(key);
+        }
         call.reply.int(0);
         return Ok(());
     };

@@ -36,6 +36,7 @@ pub(crate) const DEL: DataCommand = Command::new(
         since: "1.0.0",
         complexity: "O(N) for N keys that hold strings, plus O(M) for each key that holds a collection of M elements.",
         summary: "Deletes keys.",
+        undo: Undo::DeleteKeys,
         ..MULTI_KEY_SPEC
     },
 );
@@ -50,6 +51,7 @@ pub(crate) const UNLINK: DataCommand = Command::new(
         complexity: "O(1) per key, regardless of its size. A background thread then frees the memory, in O(N) for N \
                      allocations.",
         summary: "Deletes keys and frees their memory in a background thread.",
+        undo: Undo::DeleteKeys,
         ..MULTI_KEY_SPEC
     },
 );

@@ -42,6 +42,7 @@ pub(crate) const RENAME: DataCommand = Command::new(
         flags: WRITE,
         keys: &[SOURCE_KEY, KeySpec::one(2, KeyFlags::OW.or(KeyFlags::UPDATE))],
         summary: "Changes the name of a key, replacing any existing key with the new name.",
+        undo: Undo::Repeat,
         ..RENAME_SPEC
     },
 );
@@ -67,6 +68,7 @@ pub(crate) const RENAMENX: DataCommand = Command::new(
         keys: &[SOURCE_KEY, KeySpec::one(2, KeyFlags::OW.or(KeyFlags::INSERT))],
         summary: "Changes the name of a key if the new name is not in use.",
         history: &[("3.2.0", "Using the same name for the source and the destination is no longer an error.")],
+        undo: Undo::SameReply,
         ..RENAME_SPEC
     },
 );
@@ -106,6 +108,7 @@ pub(crate) const MOVE: DataCommand = Command::new(
         complexity: "O(1)",
         summary: "Moves a key to another database if that database has no key with the same name.",
         syntax: "key db",
+        undo: Undo::Move,
         ..Spec::BASE
     },
 );
@@ -170,6 +173,7 @@ pub(crate) const COPY: DataCommand = Command::new(
         complexity: "O(1) for a string, O(N) for a collection of N elements.",
         summary: "Copies a key's value to another key.",
         syntax: "source destination [DB destination-db] [REPLACE]",
+        undo: Undo::Copy,
         ..Spec::BASE
     },
 );
@@ -292,6 +296,7 @@ pub(crate) const SWAPDB: DataCommand = Command::new(
         complexity: "O(N) for N clients that are watching or blocked on keys in either database.",
         summary: "Exchanges the contents of two databases.",
         syntax: "index1 index2",
+        undo: Undo::SwapDatabases,
         ..Spec::BASE
     },
 );

@@ -47,6 +47,7 @@ pub(crate) const SORT: DataCommand = Command::new(
         keys: &[SOURCE, PATTERN_KEYS, KeySpec::unknown(KeyFlags::OW.or(KeyFlags::UPDATE))],
         summary: "Orders the elements of a list or of a plain or sorted set, and returns or stores them.",
         syntax: "key [BY pattern#1] [LIMIT offset count] [GET pattern#1 [GET pattern#1 ...]] [<ASC|DESC>:order] [ALPHA:sorting] [STORE destination:key#2]",
+        undo: Undo::Sort,
         ..SORT_SPEC
     },
 );

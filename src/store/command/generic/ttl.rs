@@ -91,6 +91,7 @@ pub(crate) const PERSIST: DataCommand = Command::new(
         complexity: "O(1)",
         summary: "Removes a key's TTL so that the key no longer expires.",
         syntax: "key",
+        undo: Undo::Repeat,
         ..Spec::BASE
     },
 );

@@ -46,6 +46,7 @@ pub(crate) const GEORADIUS: DataCommand = Command::new(
         syntax: "key longitude latitude radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count [ANY@6.2.0]):count] [<ASC|DESC>] [STORE key:key#1] [STOREDIST key:key#2]",
         history: &[("6.2.0", "New option: `ANY`."), ("7.0.0", "Unit names may be uppercase.")],
         deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE`, using `BYRADIUS`")),
+        undo: Undo::Repeat,
         ..BASE
     },
 );
@@ -77,6 +78,7 @@ pub(crate) const GEORADIUSBYMEMBER: DataCommand = Command::new(
         syntax: "key member radius <M|KM|FT|MI> [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count [ANY]):count] [<ASC|DESC>] [STORE key:key#1] [STOREDIST key:key#2]",
         history: &[("7.0.0", "Unit names may be uppercase.")],
         deprecated: Some(("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE`, using `BYRADIUS` and `FROMMEMBER`")),
+        undo: Undo::Repeat,
         ..BASE
     },
 );
@@ -135,6 +137,7 @@ pub(crate) const GEOSEARCHSTORE: DataCommand = Command::new(
                  `FROMLONLAT`.",
             ),
         ],
+        undo: Undo::Repeat,
         ..BASE
     },
 );

@@ -40,6 +40,7 @@ pub(crate) const HEXPIRE: DataCommand = Command::new(
         name: "hexpire",
         summary: "Sets the TTL of hash fields in seconds.",
         syntax: "key seconds [<NX|XX|GT|LT>] FIELDS numfields field [field ...]",
+        undo: Undo::RecordedAs(&["HPEXPIREAT"]),
         ..EXPIRE_SPEC
     },
 );
@@ -50,6 +51,7 @@ pub(crate) const HPEXPIRE: DataCommand = Command::new(
         name: "hpexpire",
         summary: "Sets the TTL of hash fields in milliseconds.",
         syntax: "key milliseconds [<NX|XX|GT|LT>] FIELDS numfields field [field ...]",
+        undo: Undo::RecordedAs(&["HPEXPIREAT"]),
         ..EXPIRE_SPEC
     },
 );
@@ -60,6 +62,7 @@ pub(crate) const HEXPIREAT: DataCommand = Command::new(
         name: "hexpireat",
         summary: "Makes hash fields expire at a given Unix time in seconds.",
         syntax: "key unix-time-seconds [<NX|XX|GT|LT>] FIELDS numfields field [field ...]",
+        undo: Undo::RecordedAs(&["HPEXPIREAT"]),
         ..EXPIRE_SPEC
     },
 );
@@ -70,6 +73,7 @@ pub(crate) const HPEXPIREAT: DataCommand = Command::new(
         name: "hpexpireat",
         summary: "Makes hash fields expire at a given Unix time in milliseconds.",
         syntax: "key unix-time-milliseconds [<NX|XX|GT|LT>] FIELDS numfields field [field ...]",
+        undo: Undo::Repeat,
         ..EXPIRE_SPEC
     },
 );

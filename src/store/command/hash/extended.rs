@@ -32,6 +32,7 @@ pub(crate) const HGETDEL: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
         summary: "Deletes hash fields and returns the values that they had.",
         syntax: "key FIELDS numfields field [field ...]",
+        undo: Undo::RecordedAs(&["HDEL"]),
         ..EXTENDED_SPEC
     },
 );
@@ -40,6 +41,10 @@ fn hgetdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     let hash = ks.write_typed::<Hash>(key, call)?;
     let fields = parse_fields(call, 2)?;
+    // The history needs the missing fields too.
+    if call.fx.mask.history {
+        replicate(call, &[b"HDEL", key], fields.clone());
+    }
     call.reply.array(fields.len());
     let Some(mut hash) = hash else {
         fields.for_each(|_| call.reply.null());
@@ -62,7 +67,9 @@ fn hgetdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     call.fx.replicate = Replicate::Rewritten;
     if !removed.is_empty() {
         call.modified_fields(key, REMOVED, removed.len() as u64, removed.iter().copied());
-        replicate(call, &[b"HDEL", key], removed);
+        if !call.fx.mask.history {
+            replicate(call, &[b"HDEL", key], removed);
+        }
     }
     if is_empty {
         call.notify(key, event::DEL);
@@ -77,6 +84,7 @@ pub(crate) const HGETEX: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
         summary: "Returns the values of hash fields and optionally sets or removes their TTL.",
         syntax: "key [<EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST>] FIELDS numfields field [field ...]",
+        undo: Undo::RecordedAs(&["HPEXPIREAT", "HPERSIST"]),
         ..EXTENDED_SPEC
     },
 );
@@ -145,6 +153,7 @@ pub(crate) const HSETEX: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
         summary: "Sets the values of hash fields, optionally with a TTL.",
         syntax: "key [<NX|XX>] [<FNX|FXX>] [<EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL>] FIELDS numfields field value [field value ...]",
+        undo: Undo::SetFields,
         ..EXTENDED_SPEC
     },
 );

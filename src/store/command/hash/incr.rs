@@ -31,6 +31,7 @@ pub(crate) const HINCRBY: DataCommand = Command::new(
         name: "hincrby",
         summary: "Adds an integer to the value of a hash field. A missing field counts as 0.",
         syntax: "key field increment",
+        undo: Undo::Repeat,
         ..COUNTER_SPEC
     },
 );
@@ -60,6 +61,7 @@ pub(crate) const HINCRBYFLOAT: DataCommand = Command::new(
         since: "2.6.0",
         summary: "Adds a floating-point number to the value of a hash field. A missing field counts as 0.",
         syntax: "key field increment:double",
+        undo: Undo::RecordedAs(&["HSET"]),
         ..COUNTER_SPEC
     },
 );
@@ -90,6 +92,9 @@ fn hincrbyfloat(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     call.reply.bulk(&text);
     if expires {
         call.replicate_as(&[b"HSETEX", key, b"KEEPTTL", b"FIELDS", b"1", field, &text]);
+    } else if call.fx.mask.history {
+        // By the repeated field, an undo recognizes a sum, which depends on the earlier value.
+        call.replicate_as(&[b"HSET", key, field, &text, field, &text]);
     } else {
         call.replicate_as(&[b"HSET", key, field, &text]);
     }

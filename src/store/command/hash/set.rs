@@ -26,6 +26,7 @@ pub(crate) const HSET: DataCommand = Command::new(
         name: "hset",
         summary: "Sets the values of hash fields and returns the number of new fields.",
         history: &[("4.0.0", "Several fields may be set at once.")],
+        undo: Undo::SetFields,
         ..SET_SPEC
     },
 );
@@ -42,6 +43,7 @@ pub const HMSET: DataCommand = Command::new(
         name: "hmset",
         summary: "Sets the values of hash fields.",
         deprecated: Some(("4.0.0", "`HSET` with multiple field-value pairs")),
+        undo: Undo::Repeat,
         ..SET_SPEC
     },
 );
@@ -79,6 +81,7 @@ pub(crate) const HSETNX: DataCommand = Command::new(
         complexity: "O(1)",
         summary: "Sets a hash field if it does not exist yet.",
         syntax: "key field value",
+        undo: Undo::Repeat,
         ..SET_SPEC
     },
 );
@@ -109,6 +112,7 @@ pub(crate) const HDEL: DataCommand = Command::new(
         summary: "Removes fields from a hash. The key is deleted when the hash becomes empty.",
         syntax: "key field [field ...]",
         history: &[("2.4.0", "Several fields may be given at once.")],
+        undo: Undo::RemoveElements,
         ..HASH_SPEC
     },
 );

@@ -86,6 +86,7 @@ pub(crate) const HPERSIST: DataCommand = Command::new(
         flags: WRITE.or(FAST),
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE))],
         summary: "Removes the TTL of hash fields so that they no longer expire.",
+        undo: Undo::Repeat,
         ..TTL_SPEC
     },
 );

@@ -21,6 +21,7 @@ pub(crate) const PFADD: DataCommand = Command::new(
         complexity: "O(N) for N given elements.",
         summary: "Records elements in a HyperLogLog, creating the key if needed.",
         syntax: "key [element [element ...]]",
+        undo: Undo::Repeat,
         ..HLL_SPEC
     },
 );
@@ -132,6 +133,7 @@ pub(crate) const PFMERGE: DataCommand = Command::new(
         complexity: "O(N) for N keys. All 16,384 registers of each key are read.",
         summary: "Merges HyperLogLogs into a destination key, including the destination's current contents.",
         syntax: "destkey sourcekey [sourcekey ...]",
+        undo: Undo::Repeat,
         ..HLL_SPEC
     },
 );

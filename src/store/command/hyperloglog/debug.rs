@@ -22,6 +22,7 @@ pub(crate) const PFDEBUG: DataCommand = Command::new(
         complexity: "O(1), because the number of registers is fixed.",
         summary: "Inspects or converts the internal encoding of a HyperLogLog.",
         syntax: "subcommand key",
+        undo: Undo::Repeat,
         ..HLL_SPEC
     },
 );

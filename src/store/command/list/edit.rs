@@ -26,6 +26,7 @@ pub(crate) const LSET: DataCommand = Command::new(
                      and last elements.",
         summary: "Replaces the element at a given index of a list.",
         syntax: "key index element",
+        undo: Undo::Repeat,
         ..EDIT
     },
 );
@@ -59,6 +60,7 @@ pub(crate) const LINSERT: DataCommand = Command::new(
         complexity: "O(N) for N elements before the pivot.",
         summary: "Inserts an element into a list next to the first occurrence of a pivot element.",
         syntax: "key <BEFORE|AFTER> pivot element",
+        undo: Undo::Repeat,
         ..EDIT
     },
 );
@@ -94,6 +96,7 @@ pub(crate) const LREM: DataCommand = Command::new(
         complexity: "O(N+M) for a list of N elements of which M are removed.",
         summary: "Removes occurrences of a given element from a list.",
         syntax: "key count element",
+        undo: Undo::RemoveElements,
         ..EDIT
     },
 );
@@ -124,6 +127,7 @@ pub(crate) const LTRIM: DataCommand = Command::new(
         complexity: "O(N) for N elements that are removed.",
         summary: "Trims a list to a range of indices, removing all other elements.",
         syntax: "key start stop",
+        undo: Undo::TrimList,
         ..EDIT
     },
 );

@@ -33,6 +33,7 @@ pub(crate) const BLPOP: DataCommand = Command::new(
     Spec {
         name: "blpop",
         summary: "Pops the head of the first non-empty list, blocking until an element is available.",
+        undo: Undo::RecordedAs(&["LPOP"]),
         ..BPOP_SPEC
     },
 );
@@ -42,6 +43,7 @@ pub(crate) const BRPOP: DataCommand = Command::new(
     Spec {
         name: "brpop",
         summary: "Pops the tail of the first non-empty list, blocking until an element is available.",
+        undo: Undo::RecordedAs(&["RPOP"]),
         ..BPOP_SPEC
     },
 );
@@ -86,6 +88,7 @@ pub(crate) const LMPOP: DataCommand = Command::new(
         keys: &[KeySpec::numkeys(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
         summary: "Pops elements from the first non-empty list.",
         syntax: "numkeys key [key ...] <LEFT|RIGHT> [COUNT count]",
+        undo: Undo::RecordedAs(&["LPOP", "RPOP"]),
         ..MPOP_SPEC
     },
 );
@@ -107,6 +110,7 @@ pub(crate) const BLMPOP: DataCommand = Command::new(
         keys: &[KeySpec::numkeys(2, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
         summary: "Pops elements from the first non-empty list, blocking until one is available.",
         syntax: "timeout numkeys key [key ...] <LEFT|RIGHT> [COUNT count]",
+        undo: Undo::RecordedAs(&["LPOP", "RPOP"]),
         ..MPOP_SPEC
     },
 );

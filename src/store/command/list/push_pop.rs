@@ -25,12 +25,22 @@ const PUSH_SPEC: Spec = Spec {
 
 pub(crate) const LPUSH: DataCommand = Command::new(
     |ks, call| push(ks, call, End::Left),
-    Spec { name: "lpush", summary: "Adds elements to the head of a list, creating the key if needed.", ..PUSH_SPEC },
+    Spec {
+        name: "lpush",
+        summary: "Adds elements to the head of a list, creating the key if needed.",
+        undo: Undo::Repeat,
+        ..PUSH_SPEC
+    },
 );
 
 pub(crate) const RPUSH: DataCommand = Command::new(
     |ks, call| push(ks, call, End::Right),
-    Spec { name: "rpush", summary: "Adds elements to the tail of a list, creating the key if needed.", ..PUSH_SPEC },
+    Spec {
+        name: "rpush",
+        summary: "Adds elements to the tail of a list, creating the key if needed.",
+        undo: Undo::Repeat,
+        ..PUSH_SPEC
+    },
 );
 
 fn push(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {
@@ -52,6 +62,7 @@ pub(crate) const LPUSHX: DataCommand = Command::new(
     Spec {
         name: "lpushx",
         summary: "Pushes elements onto the head of an existing list. Does nothing if the key is missing.",
+        undo: Undo::Repeat,
         ..PUSHX_SPEC
     },
 );
@@ -61,6 +72,7 @@ pub(crate) const RPUSHX: DataCommand = Command::new(
     Spec {
         name: "rpushx",
         summary: "Pushes elements onto the tail of an existing list. Does nothing if the key is missing.",
+        undo: Undo::Repeat,
         ..PUSHX_SPEC
     },
 );
@@ -92,12 +104,22 @@ const POP_SPEC: Spec = Spec {
 
 pub(crate) const LPOP: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Left),
-    Spec { name: "lpop", summary: "Removes and returns elements from the head of a list.", ..POP_SPEC },
+    Spec {
+        name: "lpop",
+        summary: "Removes and returns elements from the head of a list.",
+        undo: Undo::Pop { from_left: true },
+        ..POP_SPEC
+    },
 );
 
 pub(crate) const RPOP: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Right),
-    Spec { name: "rpop", summary: "Removes and returns elements from the tail of a list.", ..POP_SPEC },
+    Spec {
+        name: "rpop",
+        summary: "Removes and returns elements from the tail of a list.",
+        undo: Undo::Pop { from_left: false },
+        ..POP_SPEC
+    },
 );
 
 fn pop(ks: &mut Keyspace, call: &mut Call<'_>, end: End) -> CmdResult {

@@ -37,6 +37,7 @@ pub(crate) const LMOVE: DataCommand = Command::new(
         since: "6.2.0",
         summary: "Moves an element from either end of one list to either end of another.",
         syntax: "source destination <LEFT|RIGHT> <LEFT|RIGHT>",
+        undo: Undo::PopAndPush,
         ..TRANSFER
     },
 );
@@ -58,6 +59,7 @@ pub(crate) const RPOPLPUSH: DataCommand = Command::new(
         summary: "Moves the last element of a list to the head of another.",
         syntax: "source destination",
         deprecated: Some(("6.2.0", "`LMOVE`, using `RIGHT` and `LEFT`")),
+        undo: Undo::PopAndPush,
         ..TRANSFER
     },
 );
@@ -78,6 +80,7 @@ pub(crate) const BLMOVE: DataCommand = Command::new(
         summary: "Moves an element from either end of one list to either end of another, blocking until an element is \
                   available.",
         syntax: "source destination <LEFT|RIGHT> <LEFT|RIGHT> timeout",
+        undo: Undo::RecordedAs(&["LMOVE"]),
         ..BLOCKING_TRANSFER
     },
 );
@@ -103,6 +106,7 @@ pub(crate) const BRPOPLPUSH: DataCommand = Command::new(
         syntax: "source destination timeout",
         history: &[("6.0.0", "The timeout may be fractional.")],
         deprecated: Some(("6.2.0", "`BLMOVE`, using `RIGHT` and `LEFT`")),
+        undo: Undo::RecordedAs(&["RPOPLPUSH"]),
         ..BLOCKING_TRANSFER
     },
 );

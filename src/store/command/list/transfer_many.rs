@@ -30,6 +30,7 @@ pub(crate) const LMOVEM: DataCommand = Command::new(
         summary: "Moves several elements from either end of one list to either end of another.",
         syntax: "source destination <LEFT|RIGHT>:wherefrom <LEFT|RIGHT>:whereto \
                  [<COUNT count|EXACTLY exactly:integer>:selector <OBO|BULK>:ordering]:how-many",
+        undo: Undo::RecordedAs(&["LMOVE", "LPOP", "RPOP", "LPUSH", "RPUSH"]),
         ..TRANSFER
     },
 );
@@ -52,6 +53,7 @@ pub(crate) const BLMOVEM: DataCommand = Command::new(
                   are available.",
         syntax: "source destination <LEFT|RIGHT>:wherefrom <LEFT|RIGHT>:whereto timeout \
                  [<COUNT count|EXACTLY exactly:integer>:selector <OBO|BULK>:ordering]:how-many",
+        undo: Undo::RecordedAs(&["LMOVE", "LPOP", "RPOP", "LPUSH", "RPUSH"]),
         ..BLOCKING_TRANSFER
     },
 );

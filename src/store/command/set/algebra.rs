@@ -71,6 +71,7 @@ pub(crate) const SINTERSTORE: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::UPDATE)), STORE_SOURCES],
         complexity: INTERSECTION,
         summary: "Stores the members that several sets have in common.",
+        undo: Undo::Repeat,
         ..STORE_SPEC
     },
 );
@@ -266,6 +267,7 @@ pub(crate) const SUNIONSTORE: DataCommand = Command::new(
     Spec {
         name: "sunionstore",
         summary: "Stores the members that are in at least one of the given sets.",
+        undo: Undo::Repeat,
         ..STORE_SPEC
     },
 );
@@ -284,6 +286,7 @@ pub(crate) const SDIFFSTORE: DataCommand = Command::new(
     Spec {
         name: "sdiffstore",
         summary: "Stores the members of the first set that are in none of the other sets.",
+        undo: Undo::Repeat,
         ..STORE_SPEC
     },
 );

@@ -22,6 +22,7 @@ pub(crate) const SADD: DataCommand = Command::new(
         summary: "Adds members to a set, creating the key if needed.",
         syntax: "key member [member ...]",
         history: MEMBER_HISTORY,
+        undo: Undo::Repeat,
         ..SET_SPEC
     },
 );
@@ -50,6 +51,7 @@ pub(crate) const SREM: DataCommand = Command::new(
         summary: "Removes the given members from a set.",
         syntax: "key member [member ...]",
         history: MEMBER_HISTORY,
+        undo: Undo::RemoveElements,
         ..SET_SPEC
     },
 );
@@ -86,6 +88,7 @@ pub(crate) const SMOVE: DataCommand = Command::new(
         complexity: "O(1)",
         summary: "Removes a member from the source set and adds it to the destination set.",
         syntax: "source destination member",
+        undo: Undo::Repeat,
         ..SET_SPEC
     },
 );

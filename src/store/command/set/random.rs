@@ -28,6 +28,7 @@ pub(crate) const SPOP: DataCommand = Command::new(
         syntax: "key [count@3.2.0]",
         tips: &["nondeterministic_output"],
         history: &[("3.2.0", "New argument: `count`.")],
+        undo: Undo::RecordedAs(&["SREM"]),
         ..SET_SPEC
     },
 );
@@ -54,12 +55,18 @@ fn spop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     let len = set.len();
     if count >= len {
-        reply_set(call.reply, set.as_ref());
+        if call.fx.mask.history {
+            // In an undo, a DEL would also remove the members that return.
+            call.reply.set(len);
+            set.as_ref().iter().for_each(|member| reply_and_propagate_pop(member, key, call));
+        } else {
+            reply_set(call.reply, set.as_ref());
+            call.replicate_as(&[b"DEL", key]);
+        }
         drop(set);
         ks.delete(key, call);
         call.modified(key, POPPED, len as u64);
         call.notify(key, event::DEL);
-        call.replicate_as(&[b"DEL", key]);
         return Ok(());
     }
     call.reply.set(count);

@@ -40,6 +40,7 @@ pub(crate) const XADD: DataCommand = Command::new(
             ("8.2.0", "Added the options `KEEPREF`, `DELREF` and `ACKED`."),
             ("8.6.0", "Added the options `IDMP` and `IDMPAUTO`."),
         ],
+        undo: Undo::AddEntry,
         ..Spec::BASE
     },
 );
@@ -62,6 +63,7 @@ pub(crate) const XTRIM: DataCommand = Command::new(
             ("6.2.0", "Added the options `MINID` and `LIMIT`."),
             ("8.2.0", "Added the options `KEEPREF`, `DELREF` and `ACKED`."),
         ],
+        undo: Undo::Repeat,
         ..Spec::BASE
     },
 );

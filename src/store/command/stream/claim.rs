@@ -37,6 +37,7 @@ pub(crate) const XCLAIM: DataCommand = Command::new(
         summary: "Transfers pending entries to a consumer.",
         syntax: "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] \
                  [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
+        undo: Undo::MoveGroup { name_index: 2 },
         ..CLAIM
     },
 );
@@ -54,6 +55,7 @@ pub(crate) const XAUTOCLAIM: DataCommand = Command::new(
             "7.0.0",
             "The reply has a third element: the pending IDs whose entries were deleted from the stream.",
         )],
+        undo: Undo::RecordedAs(&["XCLAIM"]),
         ..CLAIM
     },
 );

@@ -35,6 +35,7 @@ pub(crate) const XDELEX: DataCommand = Command::new(
         arity: -5,
         summary: "Deletes stream entries, with a choice of how to handle consumer group references to them.",
         syntax: "key [<KEEPREF|DELREF|ACKED>] IDS numids id [id ...]",
+        undo: Undo::RecordedAs(&["XACK", "XDEL"]),
         ..DELETE_SPEC
     },
 );
@@ -46,6 +47,7 @@ pub(crate) const XACKDEL: DataCommand = Command::new(
         arity: -6,
         summary: "Acknowledges pending entries in a consumer group and deletes them from the stream.",
         syntax: "key group [<KEEPREF|DELREF|ACKED>] IDS numids id [id ...]",
+        undo: Undo::RecordedAs(&["XACK", "XDEL"]),
         ..DELETE_SPEC
     },
 );

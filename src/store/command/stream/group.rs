@@ -60,6 +60,7 @@ pub(crate) const CREATE: DataCommand = Command::new(
         summary: "Creates a consumer group on a stream.",
         syntax: "key group <id|$> [MKSTREAM] [ENTRIESREAD entries-read]",
         history: &[("7.0.0", "Added the option `ENTRIESREAD`.")],
+        undo: Undo::Create,
         ..SUBCOMMAND
     },
 );
@@ -73,6 +74,7 @@ pub(crate) const SETID: DataCommand = Command::new(
         summary: "Sets the ID of the last entry delivered to a consumer group.",
         syntax: "key group <id|$> [ENTRIESREAD entries-read]",
         history: &[("7.0.0", "Added the option `ENTRIESREAD`.")],
+        undo: Undo::MoveGroup { name_index: 3 },
         ..SUBCOMMAND
     },
 );
@@ -86,6 +88,7 @@ pub(crate) const DESTROY: DataCommand = Command::new(
         complexity: "O(N) for N pending entries. A large group is freed in the background.",
         summary: "Removes a consumer group.",
         syntax: "key group",
+        undo: Undo::Repeat,
         ..SUBCOMMAND
     },
 );
@@ -100,6 +103,7 @@ pub(crate) const CREATECONSUMER: DataCommand = Command::new(
         since: "6.2.0",
         summary: "Adds a consumer to a consumer group.",
         syntax: "key group consumer",
+        undo: Undo::Repeat,
         ..SUBCOMMAND
     },
 );
@@ -112,6 +116,7 @@ pub(crate) const DELCONSUMER: DataCommand = Command::new(
         keys: DELETES,
         summary: "Removes a consumer and its pending entries from a consumer group.",
         syntax: "key group consumer",
+        undo: Undo::Repeat,
         ..SUBCOMMAND
     },
 );
@@ -314,6 +319,7 @@ pub(crate) const XACK: DataCommand = Command::new(
         complexity: "O(log N) per ID.",
         summary: "Acknowledges entries, removing them from a consumer group's pending entries.",
         syntax: "key group id [id ...]",
+        undo: Undo::RemoveElements,
         ..Spec::BASE
     },
 );

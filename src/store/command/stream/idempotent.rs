@@ -34,6 +34,7 @@ pub(crate) const XCFGSET: DataCommand = Command::new(
         since: "8.6.0",
         summary: "Sets for how long, and how many, idempotent IDs a stream remembers for each producer.",
         syntax: "key [IDMP-DURATION idmp-duration:integer] [IDMP-MAXSIZE idmp-maxsize:integer]",
+        undo: Undo::Repeat,
         ..BASE_SPEC
     },
 );
@@ -47,6 +48,7 @@ pub(crate) const XIDMPRECORD: DataCommand = Command::new(
         since: "8.6.2",
         summary: "Records a producer's idempotent ID for an existing stream entry. Used by replication and the AOF.",
         syntax: "key pid iid stream-id",
+        undo: Undo::Create,
         ..BASE_SPEC
     },
 );

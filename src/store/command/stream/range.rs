@@ -112,6 +112,7 @@ pub(crate) const XDEL: DataCommand = Command::new(
         complexity: "O(log N) for each entry.",
         summary: "Deletes stream entries by ID.",
         syntax: "key id [id ...]",
+        undo: Undo::RemoveElements,
         ..Spec::BASE
     },
 );
@@ -146,6 +147,7 @@ pub(crate) const XSETID: DataCommand = Command::new(
         summary: "Sets a stream's last ID, which new IDs must exceed. Intended for the AOF and replication.",
         syntax: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
         history: &[("7.0.0", "Added the options `ENTRIESADDED` and `MAXDELETEDID`.")],
+        undo: Undo::Repeat,
         ..Spec::BASE
     },
 );

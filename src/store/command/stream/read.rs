@@ -67,6 +67,7 @@ pub(crate) const XREADGROUP: DataCommand = Command::new(
         syntax: "GROUP group consumer [COUNT count] [MAXCOUNT maxcount:integer] [MAXSIZE maxsize:integer] \
                  [BLOCK milliseconds] [CLAIM min-idle-time:integer] [NOACK] STREAMS key [key ...] id [id ...]",
         history: &[("8.4.0", "Added the `CLAIM` option."), REPLY_LIMITS],
+        undo: Undo::RecordedAs(&["XCLAIM"]),
         ..READ
     },
 );

@@ -27,6 +27,7 @@ pub(crate) const XNACK: DataCommand = Command::new(
         complexity: "O(log N) per ID.",
         summary: "Releases pending entries so that other consumers can claim them immediately.",
         syntax: "key group <SILENT|FAIL|FATAL>:mode IDS numids:integer id [id ...] [RETRYCOUNT count] [FORCE]",
+        undo: Undo::RecordedAs(&["XCLAIM"]),
         ..Spec::BASE
     },
 );

@@ -107,6 +107,7 @@ pub(crate) const DELEX: DataCommand = Command::new(
         complexity: "O(N) for a string of N bytes if its digest is compared (IFDEQ or IFDNE).",
         summary: "Deletes a key, optionally only if its string value or digest meets a condition.",
         syntax: "key [<IFEQ value|IFNE value|IFDEQ digest|IFDNE digest>:condition]",
+        undo: Undo::RecordedAs(&["DEL"]),
         ..STRING_SPEC
     },
 );
@@ -129,6 +130,9 @@ fn delex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         }
         Some(entry) => Comparison::new(call.arg(2), call.arg(3)).holds(Some(bytes_of(entry, &mut buf)?))?,
     };
+    if !met && !has_condition {
+        call.replicate_deletion_of_missing(call.arg(1));
+    }
     delete_if(met, ks, call);
     Ok(())
 }
@@ -143,6 +147,7 @@ pub(crate) const DELIFEQ: DataCommand = Command::new(
         since: "9.0.0",
         summary: "Deletes a key if its value equals the given string.",
         syntax: "key value",
+        undo: Undo::RecordedAs(&["DEL"]),
         ..STRING_SPEC
     },
 );

@@ -47,6 +47,7 @@ pub(crate) const GETDEL: DataCommand = Command::new(
         since: "6.2.0",
         summary: "Returns the string stored at a key and deletes the key.",
         syntax: "key",
+        undo: Undo::RecordedAs(&["DEL"]),
         ..STRING_SPEC
     },
 );
@@ -55,6 +56,7 @@ fn getdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key = call.arg(1);
     let Some(entry) = ks.read(key, call) else {
         call.reply.null();
+        call.replicate_deletion_of_missing(key);
         return Ok(());
     };
     reply_string(call.reply, entry)?;
@@ -75,6 +77,7 @@ pub(crate) const GETEX: DataCommand = Command::new(
         since: "6.2.0",
         summary: "Returns the string stored at a key and optionally sets or removes its TTL.",
         syntax: "key [<EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST>]",
+        undo: Undo::RecordedAs(&["PEXPIREAT", "PERSIST"]),
         ..STRING_SPEC
     },
 );

@@ -30,6 +30,7 @@ pub const INCR: DataCommand = Command::new(
         arity: 2,
         summary: "Adds one to the integer stored at a key. A missing key counts as 0.",
         syntax: "key",
+        undo: Undo::Repeat,
         ..COUNTER_SPEC
     },
 );
@@ -41,6 +42,7 @@ pub(crate) const DECR: DataCommand = Command::new(
         arity: 2,
         summary: "Subtracts one from the integer stored at a key. A missing key counts as 0.",
         syntax: "key",
+        undo: Undo::Repeat,
         ..COUNTER_SPEC
     },
 );
@@ -52,6 +54,7 @@ pub(crate) const INCRBY: DataCommand = Command::new(
         arity: 3,
         summary: "Adds a given amount to the integer stored at a key. A missing key counts as 0.",
         syntax: "key increment",
+        undo: Undo::Repeat,
         ..COUNTER_SPEC
     },
 );
@@ -63,6 +66,7 @@ pub(crate) const DECRBY: DataCommand = Command::new(
         arity: 3,
         summary: "Subtracts a given amount from the integer stored at a key. A missing key counts as 0.",
         syntax: "key decrement",
+        undo: Undo::Repeat,
         ..COUNTER_SPEC
     },
 );
@@ -129,6 +133,7 @@ pub(crate) const INCRBYFLOAT: DataCommand = Command::new(
         since: "2.6.0",
         summary: "Adds a floating-point amount to the number stored at a key. A missing key counts as 0.",
         syntax: "key increment:double",
+        undo: Undo::RecordedAs(&["SET"]),
         ..COUNTER_SPEC
     },
 );

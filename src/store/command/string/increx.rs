@@ -25,6 +25,7 @@ pub(crate) const INCREX: DataCommand = Command::new(
         since: "8.8.0",
         summary: "Increments a number within optional bounds and optionally sets its TTL. A missing key counts as 0.",
         syntax: "key [<BYFLOAT float:double|BYINT integer:integer>:increment] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [<EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST>] [ENX]",
+        undo: Undo::RecordedAs(&["SET"]),
         ..COUNTER_SPEC
     },
 );

@@ -56,6 +56,7 @@ pub(crate) const MSET: DataCommand = Command::new(
         keys: &[KeySpec::range(1, -1, 2, KeyFlags::OW.or(KeyFlags::UPDATE))],
         summary: "Sets several keys to string values.",
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        undo: Undo::SetKeys { if_all_missing: false },
         ..MSET_SPEC
     },
 );
@@ -75,6 +76,7 @@ pub(crate) const MSETNX: DataCommand = Command::new(
         summary: "Sets several keys to string values if none of the keys exists.",
         // A client that split the command among shards would set some keys although others exist.
         tips: &[],
+        undo: Undo::SetKeys { if_all_missing: true },
         ..MSET_SPEC
     },
 );
@@ -106,6 +108,7 @@ pub(crate) const MSETEX: DataCommand = Command::new(
                   meet.",
         syntax: "numkeys key value [key value ...] [<NX|XX>] [<EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL>]",
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        undo: Undo::RecordedAs(&["SET"]),
         ..MSET_SPEC
     },
 );

@@ -28,6 +28,7 @@ pub(crate) const APPEND: DataCommand = Command::new(
         complexity: "O(1) amortized for a short value, because a growing string preallocates space.",
         summary: "Adds bytes to the end of a string, creating the key if needed.",
         syntax: "key value",
+        undo: Undo::Repeat,
         ..STRING_SPEC
     },
 );
@@ -74,6 +75,7 @@ pub(crate) const SETRANGE: DataCommand = Command::new(
                      cost of any zero padding.",
         summary: "Overwrites part of a string starting at an offset, padding with zero bytes if needed.",
         syntax: "key offset value",
+        undo: Undo::Repeat,
         ..STRING_SPEC
     },
 );

@@ -32,6 +32,7 @@ pub(crate) const SET: DataCommand = Command::new(
             ("7.0.0", "`NX` and `GET` can be combined."),
             ("8.4.0", "New options: `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE`."),
         ],
+        undo: Undo::SetString,
         ..STRING_SPEC
     },
 );
@@ -212,6 +213,7 @@ pub(crate) const SETEX: DataCommand = Command::new(
         since: "2.0.0",
         summary: "Stores a string at a key with a TTL in seconds.",
         syntax: "key seconds value",
+        undo: Undo::RecordedAs(&["SET"]),
         ..SETEX_SPEC
     },
 );
@@ -223,6 +225,7 @@ pub(crate) const PSETEX: DataCommand = Command::new(
         since: "2.6.0",
         summary: "Stores a string at a key with a TTL in milliseconds.",
         syntax: "key milliseconds value",
+        undo: Undo::RecordedAs(&["SET"]),
         ..SETEX_SPEC
     },
 );
@@ -243,6 +246,7 @@ pub(crate) const SETNX: DataCommand = Command::new(
         keys: &[KeySpec::one(1, KeyFlags::OW.or(KeyFlags::INSERT))],
         summary: "Stores a string at a key if the key does not exist.",
         syntax: "key value",
+        undo: Undo::SameReply,
         ..STRING_SPEC
     },
 );
@@ -269,6 +273,7 @@ pub(crate) const GETSET: DataCommand = Command::new(
         summary: "Stores a string at a key and returns the previous value.",
         syntax: "key value",
         deprecated: Some(("6.2.0", "`SET`, using `!GET`")),
+        undo: Undo::RecordedAs(&["SET"]),
         ..STRING_SPEC
     },
 );

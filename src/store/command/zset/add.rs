@@ -24,6 +24,7 @@ pub(crate) const ZADD: DataCommand = Command::new(
             ("3.0.2", "New options: `XX`, `NX`, `CH` and `INCR`."),
             ("6.2.0", "New options: `GT` and `LT`."),
         ],
+        undo: Undo::Repeat,
         ..BASE
     },
 );
@@ -39,6 +40,7 @@ pub(crate) const ZINCRBY: DataCommand = Command::new(
         complexity: "O(log(N)) for a sorted set of N members.",
         summary: "Adds a given amount to the score of a sorted set member.",
         syntax: "key increment member",
+        undo: Undo::Repeat,
         ..BASE
     },
 );

@@ -74,6 +74,7 @@ pub(crate) const ZUNIONSTORE: DataCommand = Command::new(
         complexity: UNION_COMPLEXITY,
         summary: "Stores the members that are in at least one of the given sorted sets.",
         syntax: "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>]",
+        undo: Undo::Repeat,
         ..STORE_SPEC
     },
 );
@@ -85,6 +86,7 @@ pub(crate) const ZINTERSTORE: DataCommand = Command::new(
         complexity: INTER_COMPLEXITY,
         summary: "Stores the members that several sorted sets have in common.",
         syntax: "destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE <SUM|MIN|MAX|COUNT>]",
+        undo: Undo::Repeat,
         ..STORE_SPEC
     },
 );
@@ -97,6 +99,7 @@ pub(crate) const ZDIFFSTORE: DataCommand = Command::new(
         complexity: DIFF_COMPLEXITY,
         summary: "Stores the members of the first sorted set that are in none of the others.",
         syntax: "destination numkeys key [key ...]",
+        undo: Undo::Repeat,
         ..STORE_SPEC
     },
 );

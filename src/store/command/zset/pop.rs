@@ -30,12 +30,22 @@ const POP_SPEC: Spec = Spec {
 
 pub(crate) const ZPOPMIN: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Min),
-    Spec { name: "zpopmin", summary: "Pops one or more members from the low-score end of a sorted set.", ..POP_SPEC },
+    Spec {
+        name: "zpopmin",
+        summary: "Pops one or more members from the low-score end of a sorted set.",
+        undo: Undo::PopScored,
+        ..POP_SPEC
+    },
 );
 
 pub(crate) const ZPOPMAX: DataCommand = Command::new(
     |ks, call| pop(ks, call, End::Max),
-    Spec { name: "zpopmax", summary: "Pops one or more members from the high-score end of a sorted set.", ..POP_SPEC },
+    Spec {
+        name: "zpopmax",
+        summary: "Pops one or more members from the high-score end of a sorted set.",
+        undo: Undo::PopScored,
+        ..POP_SPEC
+    },
 );
 
 pub(crate) const ZMPOP: DataCommand = Command::new(
@@ -49,6 +59,7 @@ pub(crate) const ZMPOP: DataCommand = Command::new(
         complexity: "O(K)+O(M*log(N)) for K keys and M members popped from a sorted set of N members.",
         summary: "Pops the members with the lowest or highest scores from the first non-empty sorted set.",
         syntax: "numkeys key [key ...] <MIN|MAX> [COUNT count]",
+        undo: Undo::RecordedAs(&["ZPOPMIN", "ZPOPMAX"]),
         ..BASE
     },
 );
@@ -70,6 +81,7 @@ pub(crate) const BZPOPMIN: DataCommand = Command::new(
         name: "bzpopmin",
         summary: "Pops the member with the lowest score from the first non-empty sorted set, blocking until one is \
                   available.",
+        undo: Undo::RecordedAs(&["ZPOPMIN"]),
         ..BPOP_SPEC
     },
 );
@@ -80,6 +92,7 @@ pub(crate) const BZPOPMAX: DataCommand = Command::new(
         name: "bzpopmax",
         summary: "Pops the member with the highest score from the first non-empty sorted set, blocking until one is \
                   available.",
+        undo: Undo::RecordedAs(&["ZPOPMAX"]),
         ..BPOP_SPEC
     },
 );
@@ -96,6 +109,7 @@ pub(crate) const BZMPOP: DataCommand = Command::new(
         summary: "Pops the members with the lowest or highest scores from the first non-empty sorted set, blocking \
                   until one is available.",
         syntax: "timeout numkeys key [key ...] <MIN|MAX> [COUNT count]",
+        undo: Undo::RecordedAs(&["ZPOPMIN", "ZPOPMAX"]),
         ..BASE
     },
 );

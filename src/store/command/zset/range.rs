@@ -107,6 +107,7 @@ pub(crate) const ZRANGESTORE: DataCommand = Command::new(
         complexity: "O(log(N)+M) with N members in the set and M of them stored.",
         summary: "Stores the members within a rank, score or lexicographic range in a new sorted set.",
         syntax: "dst src min:string max:string [<BYSCORE|BYLEX>] [REV] [LIMIT offset count]",
+        undo: Undo::Repeat,
         ..BASE
     },
 );

@@ -29,6 +29,7 @@ pub(crate) const ZREM: DataCommand = Command::new(
         summary: "Removes the given members from a sorted set.",
         syntax: "key member [member ...]",
         history: &[("2.4.0", "Accepts multiple members.")],
+        undo: Undo::RemoveElements,
         ..REMOVE_SPEC
     },
 );
@@ -40,6 +41,7 @@ pub(crate) const ZREMRANGEBYLEX: DataCommand = Command::new(
         since: "2.8.9",
         summary: "Deletes the sorted set members whose names lie between two bounds in byte order.",
         syntax: "key min:string max:string",
+        undo: Undo::Repeat,
         ..REMOVE_SPEC
     },
 );
@@ -51,6 +53,7 @@ pub(crate) const ZREMRANGEBYRANK: DataCommand = Command::new(
         since: "2.0.0",
         summary: "Removes the members of a sorted set within a rank range.",
         syntax: "key start stop",
+        undo: Undo::Repeat,
         ..REMOVE_SPEC
     },
 );
@@ -61,6 +64,7 @@ pub(crate) const ZREMRANGEBYSCORE: DataCommand = Command::new(
         name: "zremrangebyscore",
         since: "1.2.0",
         summary: "Removes the members of a sorted set within a score range.",
+        undo: Undo::Repeat,
         ..REMOVE_SPEC
     },
 );

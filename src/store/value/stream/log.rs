@@ -145,7 +145,7 @@ impl Log {
         }
     }
 
-    pub(crate) fn contains(&self, id: StreamId) -> bool {
+    pub fn contains(&self, id: StreamId) -> bool {
         self.node_of(id).is_some_and(|node| node.find(id).is_some())
     }
 

@@ -145,6 +145,12 @@ impl Node {
         self.queued_commands += 1;
     }
 
+    /// Queues `count` commands that are already encoded.
+    pub fn queue_encoded(&mut self, commands: &[u8], count: usize) {
+        self.queued.extend_from_slice(commands);
+        self.queued_commands += count;
+    }
+
     /// Drops the queued commands, and makes `read` skip the replies to all commands that were sent.
     pub fn abandon_replies(&mut self) {
         self.queued.clear();

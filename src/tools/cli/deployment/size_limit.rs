@@ -30,14 +30,17 @@ impl SizeLimit {
 
     /// Fails if the target would close the connection because of the size of `payload`.
     pub fn check(&self, key: &[u8], payload: &[u8]) -> Result<(), Failure> {
+        self.check_size(key, payload.len() as u64)
+    }
+
+    pub fn check_size(&self, key: &[u8], size: u64) -> Result<(), Failure> {
         let SizeLimit { bytes, directive } = *self;
-        if payload.len() as u64 <= bytes {
+        if size <= bytes {
             return Ok(());
         }
         Err(Failure::Fatal(format!(
-            "The key {} takes {} bytes. Raise the target's {directive}, which is {bytes}.",
-            Charset::Ascii.quoted(key),
-            payload.len()
+            "The key {} takes {size} bytes. Raise the target's {directive}, which is {bytes}.",
+            Charset::Ascii.quoted(key)
         )))
     }
 }

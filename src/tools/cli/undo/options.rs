@@ -2,6 +2,7 @@
 
 use redstart_store::config::fix::shell_word;
 
+use crate::cli::cluster::nodes::split_addr;
 use crate::cli::options::{Mode, Options};
 use crate::connection::Endpoint;
 
@@ -10,12 +11,14 @@ pub struct UndoOptions {
     /// The names and values of `--undo`, `--from`, `--until` and `--command`. The worker interprets them.
     pub selection: Vec<(String, Vec<u8>)>,
     pub yes: bool,
+    /// True for `--cluster undo`.
+    pub(super) all_shards: bool,
     /// The options of this run for TLS and the login, each after a space.
     login_options: String,
 }
 
 impl UndoOptions {
-    fn values(&self, wanted: &str) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn values(&self, wanted: &str) -> impl Iterator<Item = &[u8]> {
         self.selection.iter().filter(move |(name, _)| name == wanted).map(|(_, value)| &value[..])
     }
 
@@ -31,20 +34,53 @@ impl UndoOptions {
         self.is_presync_copy() || self.values("--undo").any(|word| word.starts_with(b"sync-"))
     }
 
-    /// Returns the start of a command that connects to `endpoint` as this run does. It never contains the password.
+    /// Returns an undo without a selection that connects to `endpoint` as this run does. It never contains the password.
     pub(super) fn command_for(&self, endpoint: &Endpoint) -> String {
         let address = match endpoint {
             Endpoint::Tcp { host, port } if host == "127.0.0.1" => format!("-p {port}"),
             Endpoint::Tcp { host, port } => format!("-h {} -p {port}", shell_word(host)),
             Endpoint::Unix(path) => format!("-s {}", shell_word(&path.to_string_lossy())),
         };
-        format!("redis-cli {address}{}", self.login_options)
+        format!("redis-cli {address}{} --undo", self.login_options)
+    }
+
+    /// Like `command_for`, for all shards of the node's cluster.
+    pub(super) fn cluster_command_for(&self, endpoint: &Endpoint) -> String {
+        format!("redis-cli{} --cluster undo {}", self.login_options, shell_word(&endpoint.to_string()))
     }
 }
 
 impl Options {
+    /// Returns the command of this run without its selection.
+    pub(super) fn undo_command(&self) -> String {
+        let endpoint = self.server.endpoint();
+        if self.undo.all_shards { self.undo.cluster_command_for(&endpoint) } else { self.undo.command_for(&endpoint) }
+    }
+
+    /// Applies the arguments of `--cluster undo`.
+    fn parse_cluster_undo(&mut self, arguments: &[Vec<u8>]) -> Result<(), &'static str> {
+        let address = String::from_utf8_lossy(arguments.first().map_or(&[], |address| address));
+        let (host, port) = split_addr(&address).ok_or("--cluster undo needs the host:port of a node first.")?;
+        (self.server.host, self.server.port, self.server.socket) = (host.to_owned(), port.into(), None);
+        self.mode = Mode::Undo;
+        self.undo.all_shards = true;
+        self.undo.selection.extend(arguments[1..].iter().map(|event| ("--undo".to_owned(), event.clone())));
+        let names_flush = self.undo.selection.iter().any(|(_, value)| value.starts_with(b"flush-"));
+        if names_flush || self.undo.is_sync() {
+            return Err("flush-NUMBER, sync-NUMBER and presync belong to one node. Use --undo with that node.");
+        }
+        Ok(())
+    }
+
     /// Refuses options that would make `--undo` select other writes than the user expects.
     pub(in crate::cli) fn finish_undo(&mut self, argv: &[Vec<u8>]) -> Result<(), &'static str> {
+        if let Mode::Cluster(words) = &self.mode
+            && words[0] == b"undo"
+        {
+            let arguments = words[1..].to_vec();
+            self.parse_cluster_undo(&arguments)?;
+            self.undo.yes |= argv.iter().any(|arg| arg == b"--cluster-yes");
+        }
         if self.mode != Mode::Undo {
             let has_option = self.undo.yes || !self.undo.selection.is_empty();
             return if has_option {

@@ -8,21 +8,15 @@ use std::time::{Duration, Instant};
 
 use redstart_base::slots::Slot;
 
-use super::worker::Summary;
 use crate::cli::cluster::nodes::NodeInfo;
-use crate::cli::cluster::output;
 use crate::cli::deployment::{Failure, Info, Node, endpoint_of, text_of};
 use crate::cli::options::Options;
-use crate::collector;
 use crate::connection::{Endpoint, ResolvedAddr, Server};
 
 pub const NO_HISTORY: &str = "This node keeps no history, which needs appendonly yes and aof-history-seconds. If it has an \
     AOF, run CONFIG SET aof-history-seconds 86400 at once: a flush since the last rewrite can then be undone.";
 
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(10);
-const OTHER_SHARD_LIMIT: Duration = Duration::from_secs(2);
-/// A flush of another shard belongs to the same mistake unless it is more than this many seconds older.
-const SAME_FLUSH_SECONDS: u64 = 600;
 const INFO: [&[u8]; 4] = [b"INFO", b"server", b"persistence", b"replication"];
 
 /// The end of the local node's AOF, including the writes that are still in its buffer.
@@ -43,11 +37,19 @@ pub struct Shard<'a> {
     nodes: Vec<NodeInfo>,
 }
 
-fn read_info(node: &mut Node) -> Result<Info, Failure> {
+pub fn read_info(node: &mut Node) -> Result<Info, Failure> {
     node.call(&INFO).map(|reply| Info::parse(&reply))
 }
 
-fn endpoint_of_node(node: &NodeInfo) -> Endpoint {
+/// Returns the nodes of the cluster, or none if `node` is not in cluster mode.
+pub fn read_cluster_nodes(node: &mut Node) -> Result<Vec<NodeInfo>, Failure> {
+    if node.info("cluster")?.number("cluster_enabled") == 0 {
+        return Ok(Vec::new());
+    }
+    Ok(text_of(&node.call(&[b"CLUSTER", b"NODES"])?).lines().filter_map(NodeInfo::parse).collect())
+}
+
+pub fn endpoint_of_node(node: &NodeInfo) -> Endpoint {
     let (host, port) = node.addr.rsplit_once(':').unwrap_or_default();
     endpoint_of(host, port)
 }
@@ -69,13 +71,10 @@ fn master_endpoint(replica: &Node, info: &Info) -> Endpoint {
 }
 
 impl<'a> Shard<'a> {
-    pub fn open(options: &'a Options) -> Result<Shard<'a>, Failure> {
-        let mut local = Node::open("server", &options.server, &options.server.endpoint())?;
+    pub fn open(options: &'a Options, endpoint: &Endpoint) -> Result<Shard<'a>, Failure> {
+        let mut local = Node::open("server", &options.server, endpoint)?;
         let info = read_info(&mut local)?;
-        let mut nodes = Vec::new();
-        if local.info("cluster")?.number("cluster_enabled") == 1 {
-            nodes.extend(text_of(&local.call(&[b"CLUSTER", b"NODES"])?).lines().filter_map(NodeInfo::parse));
-        }
+        let nodes = read_cluster_nodes(&mut local)?;
         if !info.is_replica() || options.undo.is_listing() {
             return Ok(Shard { options, master: local, replica: None, info, nodes });
         }
@@ -85,7 +84,8 @@ impl<'a> Shard<'a> {
 
     /// Replaces the connections, which the servers may have closed as idle during the replay or the question.
     pub fn reconnect(&mut self) -> Result<(), Failure> {
-        let Shard { master, replica, nodes, .. } = Shard::open(self.options)?;
+        let endpoint = self.local_node().endpoint.clone();
+        let Shard { master, replica, nodes, .. } = Shard::open(self.options, &endpoint)?;
         (self.master, self.replica, self.nodes) = (master, replica, nodes);
         self.aof_end().map(drop)
     }
@@ -170,29 +170,14 @@ impl<'a> Shard<'a> {
             self.info.replicas().map(|replica| replica.endpoint).collect()
         };
         for endpoint in others {
-            text += &format!("\nTry {endpoint}:\n    {} --undo", self.options.undo.command_for(&endpoint));
+            text += &format!("\nTry {endpoint}:\n    {}", self.options.undo.command_for(&endpoint));
         }
         Failure::Fatal(text)
     }
 
-    /// Prints the command for each other shard, unless its master shows that it had no such flush.
-    pub fn print_other_shards(&self, summary: &Summary) {
-        let (Some(own), Some(selection)) = (self.cluster_master(), &summary.selection) else { return };
-        let others = self.nodes.iter().filter(|node| node.id != own.id && !node.slots.is_empty());
-        let others: Vec<Endpoint> = others.map(endpoint_of_node).collect();
-        let (server, flush_time) = (&self.options.server, summary.flush_time);
-        let were_flushed = collector::query_all(&others, |endpoint| {
-            let since = flush_time?.saturating_sub(SAME_FLUSH_SECONDS);
-            let info = read_info(&mut Node::open_within("master", server, endpoint, OTHER_SHARD_LIMIT).ok()?).ok()?;
-            let started =
-                (info.number("server_time_usec") / 1_000_000).saturating_sub(info.number("uptime_in_seconds"));
-            let would_know = started <= flush_time? && info.number("aof_current_file_size") > 0;
-            Some(info.number("aof_last_flush_time") > since).filter(|was_flushed| *was_flushed || would_know)
-        });
-        for (endpoint, was_flushed) in others.iter().zip(were_flushed).filter(|(_, flushed)| *flushed != Some(false)) {
-            let state = if was_flushed.is_some() { "was flushed too" } else { "may be affected too" };
-            let cli = self.options.undo.command_for(endpoint);
-            output::line(format!("The shard of {endpoint} {state}. Run:\n    {cli} --undo {selection}"));
-        }
+    /// Returns the masters of the cluster's other shards.
+    pub fn other_masters(&self) -> Vec<Endpoint> {
+        let Some(own) = self.cluster_master() else { return Vec::new() };
+        self.nodes.iter().filter(|node| node.id != own.id && !node.slots.is_empty()).map(endpoint_of_node).collect()
     }
 }

@@ -2,6 +2,7 @@
 
 use std::env;
 use std::io::{self, BufReader, Write};
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command};
@@ -15,7 +16,7 @@ use redstart_store::rdb::{Item, ReadOptions, Reader};
 
 use super::relay::Relay;
 use super::shard::{AofEnd, Shard, is_on_this_machine};
-use crate::cli::definitions::{Class, Definitions};
+use crate::cli::definitions::Definitions;
 use crate::cli::deployment::{Failure, Node, bytes_of, text_of};
 use crate::cli::options::Options;
 use crate::connection::elements;
@@ -23,28 +24,50 @@ use crate::connection::elements;
 /// The directives that affect a replay of local files. Their values may differ from those in the configuration file.
 const SETTINGS: [&str; 7] = ["proto-max-bulk-len", "value-compression", "hll-*", "stream-*", "bf-*", "cf-*", "ts-*"];
 
+/// A name and its value in the worker's first request.
+pub type Field = (String, Vec<u8>);
+
+pub fn field(name: &str, value: impl ToString) -> Field {
+    (name.to_owned(), value.to_string().into_bytes())
+}
+
+pub fn number_in(word: &[u8]) -> u64 {
+    num::parse_u64(word).unwrap_or(0)
+}
+
+pub fn text_in(word: &[u8]) -> String {
+    String::from_utf8_lossy(word).into_owned()
+}
+
 /// What the worker reports after its replay.
 #[derive(Default)]
 pub struct Summary {
-    /// The number of this attempt.
-    pub id: u64,
+    /// True if the selection has matched a write.
+    pub has_match: bool,
+    pub notes: Vec<String>,
     /// The bytes that the AOF can grow before the server removes history.
     pub free_disk: u64,
     /// The free memory of the node's machine after the replay.
     pub free_memory: u64,
     /// The definitions from before a flush or a full sync.
     pub definitions: Definitions,
-    /// The options that select the same mistake on another shard.
-    pub selection: Option<String>,
+    /// The selected seconds, if the mistake is a period.
+    pub period: Option<Range<u64>>,
+    pub period_text: String,
     pub flush_time: Option<u64>,
 }
 
 impl Summary {
-    fn add(&mut self, row: &[&[u8]]) {
+    pub fn add(&mut self, row: &[&[u8]]) {
         match row {
-            [b"free-disk", bytes] => self.free_disk = num::parse_u64(bytes).unwrap_or(0),
-            [b"free-memory", bytes] => self.free_memory = num::parse_u64(bytes).unwrap_or(0),
-            [b"selection", text] => self.selection = Some(String::from_utf8_lossy(text).into_owned()),
+            [b"free-disk", bytes] => self.free_disk = number_in(bytes),
+            [b"free-memory", bytes] => self.free_memory = number_in(bytes),
+            [b"match"] => self.has_match = true,
+            [b"note", text] => self.notes.push(text_in(text)),
+            [b"period", from, until, text] => {
+                self.period = Some(number_in(from)..number_in(until));
+                self.period_text = text_in(text);
+            }
             [b"flush-time", time] => self.flush_time = num::parse_u64(time),
             [b"definitions", snapshot] => {
                 let mut reader = Reader::new(*snapshot, ReadOptions::default());
@@ -78,8 +101,13 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Starts the worker, and waits until it has printed the listing or replayed the files.
-    pub fn start(options: &Options, shard: &mut Shard<'_>) -> Result<(Worker, Summary), Failure> {
+    /// Starts the worker, which lists the files or replays them. Passes each row of its response to `visit`.
+    pub fn start(
+        options: &Options,
+        shard: &mut Shard<'_>,
+        selection: &[Field],
+        visit: impl FnMut(&[&[u8]]),
+    ) -> Result<Worker, Failure> {
         let run_id = shard.info.text("run_id").to_owned();
         let node = shard.local_node();
         let relay = Relay::open(&options.server, node, run_id)?;
@@ -87,7 +115,7 @@ impl Worker {
         let mut settings = String::new();
         if relay.is_none() {
             if !is_on_this_machine(node) {
-                return Err(Failure::Fatal(format!(
+                return Err(Failure::Unsuitable(format!(
                     "Cannot read the files of {}, which lacks or refuses the AOF command. Run --undo on that machine.",
                     node.name
                 )));
@@ -96,22 +124,18 @@ impl Worker {
             settings = read_settings(node)?;
         }
         let end = shard.aof_end()?;
-        let cli = options.undo.command_for(&options.server.endpoint());
-        let mut fields = vec!["release", env!("CARGO_PKG_VERSION"), "cli", &cli, "settings", &settings];
+        let mut fields = vec!["release", env!("CARGO_PKG_VERSION"), "settings", &settings];
         for name in info_fields {
             fields.extend([name, shard.info.text(name)]);
         }
         let mut fields: Vec<&[u8]> = fields.into_iter().map(str::as_bytes).collect();
-        fields.extend(options.undo.selection.iter().flat_map(|(name, value)| [name.as_bytes(), value]));
+        fields.extend(selection.iter().flat_map(|(name, value)| [name.as_bytes(), value]));
         fields.extend(options.pattern.iter().flat_map(|pattern| [b"--pattern", &pattern[..]]));
         let mut worker = Worker::spawn(relay).map_err(|error| {
             Failure::Fatal(format!("Cannot start redis-server, which replays the AOF: {}.", reason(&error)))
         })?;
-        let mut summary = Summary { id: end.now_ms, ..Summary::default() };
-        worker.call("start", &end, &fields, |row| summary.add(row))?;
-        // A flush removes no library, so a missing one was deleted on purpose.
-        summary.definitions.commands.retain(|(class, _), _| *class != Class::Library || options.undo.is_sync());
-        Ok((worker, summary))
+        worker.call("start", &end, &fields, visit)?;
+        Ok(worker)
     }
 
     fn spawn(relay: Option<Relay>) -> io::Result<Worker> {
@@ -121,7 +145,7 @@ impl Worker {
         let (socket, other_end) = UnixStream::pair()?;
         let mut command = Command::new(sibling.unwrap_or("redis-server".into()));
         let process = command.args(["--recover", "--undo-worker"]).stdin(OwnedFd::from(other_end)).spawn()?;
-        Ok(Worker { process, socket: BufReader::new(socket), relay })
+        Ok(Worker { process, socket: BufReader::with_capacity(1 << 16, socket), relay })
     }
 
     /// Sends a request, and passes each row of the response to `visit`. The response includes all writes up to `end`.
@@ -144,8 +168,8 @@ impl Worker {
             let word_of = |element| if let Element::Bulk(word) = element { Some(word) } else { None };
             match &elements(&bytes).into_iter().filter_map(word_of).collect::<Vec<_>>()[..] {
                 [] => return Ok(()),
-                [b"error", text] => return Err(Failure::Fatal(String::from_utf8_lossy(text).into_owned())),
-                [b"not-covered", text] => return Err(Failure::Unsuitable(String::from_utf8_lossy(text).into_owned())),
+                [b"error", text] => return Err(Failure::Fatal(text_in(text))),
+                [b"not-covered", text] => return Err(Failure::Unsuitable(text_in(text))),
                 command @ [b"AOF", ..] => {
                     let relay = self.relay.as_mut().expect("a worker that reads local files sends no command");
                     self.socket.get_mut().write_all(&relay.forward(command)?).map_err(ended)?;

@@ -2,6 +2,7 @@
 //!
 //! RESTORE accepts IDLETIME repeatedly, and only the last value counts. The first RESTORE of each transaction carries the
 //! description of the attempt in the other values. The mark thus reaches every AOF of the shard, but no dataset.
+//! Once the AOF has that description, a RESTORE outside a transaction carries only the attempt's number.
 
 use std::ops::Range;
 
@@ -10,8 +11,47 @@ use redstart_store::call::Args;
 
 use super::super::units::ExecutionUnit;
 
-/// The number of arguments in `RESTORE key ttl payload REPLACE ABSTTL`.
-const PLAIN_ARGS: usize = 6;
+/// The number of arguments in `RESTORE key ttl payload`.
+const PLAIN_ARGS: usize = 4;
+
+pub(super) enum Mark {
+    Description(Attempt),
+    Number(i64),
+}
+
+impl Mark {
+    /// Returns the mark of `unit`, if an attempt has written it.
+    pub fn of(unit: &ExecutionUnit<'_>) -> Option<Mark> {
+        unit.commands.iter().find_map(|(_, argv)| Mark::parse(Args::of(argv)))
+    }
+
+    fn parse(args: Args<'_>) -> Option<Mark> {
+        if !args.is(0, "RESTORE") {
+            return None;
+        }
+        let first = (PLAIN_ARGS..args.len()).find(|at| args.is(*at, "IDLETIME"))?;
+        let value_at = |at| args.opt(at + 1).filter(|_| args.is(at, "IDLETIME")).and_then(num::parse_i64);
+        let values = (first..args.len()).step_by(2).map(value_at).collect::<Option<Vec<i64>>>()?;
+        match values[..] {
+            [id, 0] => Some(Mark::Number(id)),
+            [id, reverts, from, until, ref commands @ .., 0] => {
+                Some(Mark::Description(Attempt { id, reverts, seconds: from..until, commands: commands.to_vec() }))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the arguments to append to a RESTORE.
+    pub fn arguments(&self) -> Vec<Vec<u8>> {
+        let values = match self {
+            Mark::Number(id) => vec![*id, 0],
+            Mark::Description(Attempt { id, reverts, seconds, commands }) => {
+                [&[*id, *reverts, seconds.start, seconds.end], &commands[..], &[0]].concat()
+            }
+        };
+        values.iter().flat_map(|value| [b"IDLETIME".to_vec(), value.to_string().into_bytes()]).collect()
+    }
+}
 
 #[derive(Clone, Default)]
 pub(super) struct Attempt {
@@ -36,26 +76,9 @@ impl Attempt {
         Attempt { id, reverts: self.id, ..self }
     }
 
-    /// Returns the attempt that has written `unit`, if any.
-    pub fn of(unit: &ExecutionUnit<'_>) -> Option<Attempt> {
-        unit.commands.iter().find_map(|(_, argv)| Attempt::parse(Args::of(argv)))
-    }
-
-    fn parse(args: Args<'_>) -> Option<Attempt> {
-        if args.len() <= PLAIN_ARGS || !args.is(0, "RESTORE") {
-            return None;
-        }
-        let value_at = |at| args.opt(at + 1).filter(|_| args.is(at, "IDLETIME")).and_then(num::parse_i64);
-        let values = (PLAIN_ARGS..args.len()).step_by(2).map(value_at).collect::<Option<Vec<i64>>>()?;
-        let [id, reverts, from, until, ref commands @ .., 0] = values[..] else { return None };
-        Some(Attempt { id, reverts, seconds: from..until, commands: commands.to_vec() })
-    }
-
-    /// Returns the arguments to append to a RESTORE.
-    pub fn mark(&self) -> Vec<Vec<u8>> {
-        let values =
-            [&[self.id, self.reverts, self.seconds.start, self.seconds.end], &self.commands[..], &[0]].concat();
-        values.iter().flat_map(|value| [b"IDLETIME".to_vec(), value.to_string().into_bytes()]).collect()
+    /// Returns true if the two attempts differ at most in their patterns.
+    pub fn has_same_selection(&self, other: &Attempt) -> bool {
+        self.seconds == other.seconds && self.commands == other.commands
     }
 
     /// Returns true if both attempts have a second and a command in common.

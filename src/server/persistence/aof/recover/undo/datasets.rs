@@ -1,125 +1,99 @@
 //! `Datasets`: the data as it is, and as it would be without the mistake.
 //!
-//! Invariants: `repaired` holds only the diverged keys. Any other key has the same value in both datasets, and is stored
-//! only in `actual`, so the undo needs little more memory than one dataset.
+//! A key has *diverged* if its two values may differ. Any other key is stored only in `actual`, so the undo needs little
+//! more memory than one dataset.
+//!
+//! Invariants: a diverged key is in `tracked`, or else it is *untouched*: it exists in `repaired`, is missing in `actual`,
+//! and no write has named it since its deletion. The many keys of a flush thus need no record of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 
 use redstart_base::millis::Millis;
-use redstart_base::resp::{Argv, Proto, ReplyBuf};
-use redstart_store::call::{Args, Caller, DbId, Effects, Origin};
-use redstart_store::keyspace::{EntryRef, Removal, ValueBuf};
-use redstart_store::rdb;
-use redstart_store::value::ValueRef;
 
-use crate::Server;
+use super::dataset::{Dataset, Key, command_for};
 use crate::commands::debug::digest::of_whole_value;
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Key {
-    pub db: u64,
-    pub name: Box<[u8]>,
-}
-
-/// A server without clients or files, in which nothing expires by itself.
-pub(super) struct Dataset(pub Box<Server>);
-
-impl Dataset {
-    pub fn get(&self, key: &Key) -> Option<EntryRef<'_>> {
-        let entries = &self.0.ks.dbs().get(key.db as usize)?.entries;
-        entries.get(entries.hash(&key.name), &key.name)
-    }
-
-    pub fn get_unexpired(&self, key: &Key, now: Millis) -> Option<EntryRef<'_>> {
-        self.get(key).filter(|entry| !entry.is_expired(now))
-    }
-
-    pub fn expire_time(&self, key: &Key) -> Option<Millis> {
-        self.get(key)?.expires_at()
-    }
-
-    pub fn field_expire_time(&self, key: &Key, field: &[u8]) -> Option<Millis> {
-        match self.get(key)?.uncompressed_collection()? {
-            ValueRef::Hash(hash) => hash.expire_at(field),
-            _ => None,
-        }
-    }
-
-    pub fn stream_length(&self, key: &Key) -> u64 {
-        match self.get(key).and_then(EntryRef::uncompressed_collection) {
-            Some(ValueRef::Stream(stream)) => stream.log().len(),
-            _ => 0,
-        }
-    }
-
-    pub fn keys(&self) -> impl Iterator<Item = Key> {
-        let databases = (0..).zip(self.0.ks.dbs());
-        databases.flat_map(|(db, keys)| keys.entries.iter().map(move |entry| Key { db, name: entry.key().into() }))
-    }
-
-    pub fn remove(&mut self, key: &Key) {
-        if self.get(key).is_some() {
-            self.0.ks.remove(DbId(key.db as u32), &key.name, Removal::Deleted);
-            self.0.subscribers.deliver(&mut self.0.ks);
-        }
-    }
-
-    /// Runs a command as the AOF loader does, and returns its reply. Fails if that is an error.
-    pub fn run(&mut self, db: u64, args: Args<'_>) -> Result<Vec<u8>, String> {
-        let failed = |why: &[u8]| format!("{} fails in the replay: {}", args.get(0).escape_ascii(), why.escape_ascii());
-        let id = self.0.registry.lookup(args).map_err(|_| failed(b"unknown command"))?;
-        let db = self.0.ks.database(db).ok_or_else(|| failed(b"unknown database"))?;
-        let caller = Caller { db, origin: Origin::Aof, ..Caller::default() };
-        let mut reply = ReplyBuf::new(Proto::Resp2);
-        self.0.replay(id, args, &caller, &mut reply, &mut Effects::default());
-        match reply.bytes() {
-            [b'-', error @ ..] => Err(failed(error.trim_ascii_end())),
-            reply => Ok(reply.to_vec()),
-        }
-    }
-
-    pub fn run_words(&mut self, db: u64, words: &[impl AsRef<[u8]>]) -> Result<Vec<u8>, String> {
-        self.run(db, Args::of(&Argv::from_args(&words.iter().map(AsRef::as_ref).collect::<Vec<_>>())))
-    }
-}
-
-pub(super) fn restore_command(name: &[u8], expire_time: Option<Millis>, payload: Vec<u8>) -> Vec<Vec<u8>> {
-    let time = expire_time.map_or(0, |time| time.0.max(1)).to_string();
-    vec!["RESTORE".into(), name.into(), time.into(), payload, "REPLACE".into(), "ABSTTL".into()]
-}
-
-/// Returns the command that gives a key this value and TTL.
-pub(super) fn command_for(entry: EntryRef<'_>) -> Vec<Vec<u8>> {
-    restore_command(entry.key(), entry.expires_at(), rdb::dump_payload(entry.view(&mut ValueBuf::new()), true))
-}
-
 /// What the replay has found out about a diverged key.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq)]
 pub(super) struct Findings {
     /// Why the repaired value must not be written.
     pub obstacle: Option<&'static str>,
-    /// The attempts at other mistakes that have replaced the key. 0 stands for the RESTORE of another program.
+    /// The other attempts that have replaced the key. 0 stands for the RESTORE of another program.
     pub replaced_by: Vec<i64>,
     /// True if a client has created the key while only the mistake made it missing.
     pub was_recreated: bool,
+    /// True if a client has deleted the key after the mistake.
+    pub was_deleted: bool,
+    /// True if redis-cli has received the present repaired value.
+    pub is_sent: bool,
 }
 
 pub(super) struct Datasets {
     pub actual: Dataset,
     pub repaired: Dataset,
-    /// The keys whose two values may differ.
-    pub diverged: BTreeMap<Key, Findings>,
-    /// The keys that were diverged earlier.
-    pub converged: BTreeSet<Key>,
+    pub tracked: BTreeMap<Key, Findings>,
+    /// The affected keys to which an earlier attempt has given their repaired values.
+    pub repaired_earlier: BTreeSet<Key>,
+    /// The keys that are partly wrong even in `repaired`, each with the reason.
+    pub inexact: BTreeMap<Key, &'static str>,
 }
 
 impl Datasets {
-    /// Gives `repaired` its own copy of the key, unless it has one.
-    pub fn diverge(&mut self, key: &Key) -> Result<&mut Findings, String> {
-        if let Some(entry) = self.actual.get(key).filter(|_| !self.diverged.contains_key(key)) {
-            self.repaired.run_words(key.db, &command_for(entry))?;
+    pub fn new(actual: Dataset, repaired: Dataset) -> Datasets {
+        Datasets {
+            actual,
+            repaired,
+            tracked: BTreeMap::new(),
+            repaired_earlier: BTreeSet::new(),
+            inexact: BTreeMap::new(),
         }
-        Ok(self.diverged.entry(key.clone()).or_default())
+    }
+
+    pub fn has_diverged(&self, key: &Key) -> bool {
+        self.tracked.contains_key(key) || self.repaired.get(key).is_some()
+    }
+
+    /// Returns true if only the mistake makes the key missing.
+    pub fn is_missing(&self, key: &Key) -> bool {
+        self.actual.get(key).is_none() && self.repaired.get(key).is_some()
+    }
+
+    /// Prepares a key for a write: tracks it, and gives `repaired` its own copy unless it has one.
+    pub fn diverge(&mut self, key: &Key) -> Result<&mut Findings, String> {
+        if let Some(entry) = self.actual.get(key).filter(|_| !self.tracked.contains_key(key)) {
+            let command = command_for(entry);
+            self.repaired.run_words(key.db, &command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        }
+        let findings = self.tracked.entry(key.clone()).or_default();
+        findings.is_sent = false;
+        Ok(findings)
+    }
+
+    /// Stops tracking a key that is missing in `actual`, unless there are findings about it.
+    pub fn untrack_if_deleted(&mut self, key: &Key) {
+        if self.actual.get(key).is_none() && self.tracked.get(key) == Some(&Findings::default()) {
+            self.tracked.remove(key);
+        }
+    }
+
+    /// Takes the actual value of the key as its repaired value.
+    pub fn converge(&mut self, key: &Key) {
+        self.tracked.remove(key);
+        self.repaired.remove(key);
+    }
+
+    /// Returns true if the two values of the key differ at `now`. Otherwise the key converges.
+    pub fn compare(&mut self, key: &Key, now: Millis) -> bool {
+        let differs = self.has_diverged(key)
+            && match (self.actual.get_unexpired(key, now), self.repaired.get_unexpired(key, now)) {
+                (Some(a), Some(b)) => a.expires_at() != b.expires_at() || of_whole_value(a) != of_whole_value(b),
+                (actual, repaired) => actual.is_some() || repaired.is_some(),
+            };
+        if !differs {
+            self.converge(key);
+        }
+        differs
     }
 
     /// Removes the repaired key, or these hash fields, if they expire before `time` by a TTL that the
@@ -131,31 +105,35 @@ impl Datasets {
         }
         for &field in fields {
             if is_due(self.repaired.field_expire_time(key, field), self.actual.field_expire_time(key, field)) {
-                self.repaired.run_words(key.db, &[&b"HDEL"[..], &key.name, field])?;
+                self.repaired.run_words(key.db, &[b"HDEL", &key.name, field])?;
             }
         }
         Ok(())
     }
 
-    /// Takes the actual value of the key as its repaired value.
-    pub fn converge(&mut self, key: &Key) {
-        if let Some((key, _)) = self.diverged.remove_entry(key) {
-            self.repaired.remove(&key);
-            self.converged.insert(key);
+    /// Moves the keys of a database from `actual` to `repaired`, before a flush that is left out.
+    pub fn move_to_repaired(&mut self, db: u64) -> Result<(), String> {
+        if self.repaired.entries(db).next().is_none() && self.tracked.keys().all(|key| key.db != db) {
+            self.repaired.swap_with(&mut self.actual, db);
+            return Ok(());
         }
+        let keys: Vec<Key> = self.actual.entries(db).map(|entry| Key { db, name: entry.key().into() }).collect();
+        for key in keys {
+            self.diverge(&key)?;
+            self.actual.remove(&key);
+            self.untrack_if_deleted(&key);
+        }
+        Ok(())
     }
 
-    /// Returns true if the two values of the key differ at `now`. Otherwise the key converges.
-    pub fn compare(&mut self, key: &Key, now: Millis) -> bool {
-        let differs = self.diverged.contains_key(key)
-            && match (self.actual.get_unexpired(key, now), self.repaired.get_unexpired(key, now)) {
-                (Some(a), Some(b)) => a.expires_at() != b.expires_at() || of_whole_value(a) != of_whole_value(b),
-                (actual, repaired) => actual.is_some() || repaired.is_some(),
-            };
-        if !differs {
-            self.converge(key);
+    /// Keeps only those diverged keys and records that `keep` accepts, given the database and the name.
+    pub fn retain(&mut self, keep: impl Fn(u64, &[u8]) -> bool) {
+        for db in self.repaired.databases() {
+            self.repaired.retain(db, |name| keep(db, name));
         }
-        differs
+        self.tracked.retain(|key, _| keep(key.db, &key.name));
+        self.repaired_earlier.retain(|key| keep(key.db, &key.name));
+        self.inexact.retain(|key, _| keep(key.db, &key.name));
     }
 
     /// Renames the recorded keys after a SWAPDB.
@@ -165,7 +143,8 @@ impl Datasets {
             db if db == second => Key { db: first, ..key },
             _ => key,
         };
-        self.diverged = std::mem::take(&mut self.diverged).into_iter().map(|(key, found)| (swap(key), found)).collect();
-        self.converged = std::mem::take(&mut self.converged).into_iter().map(swap).collect();
+        self.tracked = mem::take(&mut self.tracked).into_iter().map(|(key, found)| (swap(key), found)).collect();
+        self.repaired_earlier = mem::take(&mut self.repaired_earlier).into_iter().map(swap).collect();
+        self.inexact = mem::take(&mut self.inexact).into_iter().map(|(key, why)| (swap(key), why)).collect();
     }
 }

@@ -6,15 +6,17 @@ use std::ops::Range;
 
 use redstart_store::aof::timeline::Position;
 use redstart_store::config::Config;
+use redstart_store::spec::{Spec, Undo};
 
 use super::super::scan::{AofFiles, Selection};
 use super::super::units::{ExecutionUnit, UnitReader};
 use super::super::{Point, describe_flush, local_time, print_line};
-use super::attempt::Attempt;
+use super::attempt::{Attempt, Mark};
 use super::{Filter, Request, Subject};
 use crate::exec::registry::Registry;
 
-pub(super) const FLUSHES: [&str; 2] = ["flushall", "flushdb"];
+/// The commands in the mark of an attempt at a flush.
+const FLUSHES: [&str; 2] = ["flushall", "flushdb"];
 pub(super) const SEVERAL_FLUSHES: &str = "--undo --from flush-NUMBER --until flush-NUMBER undoes several flushes.";
 /// The time of an attempt comes from the clock of another node, which may be this far ahead.
 const MAX_CLOCK_DIFFERENCE: i64 = 3600;
@@ -41,17 +43,17 @@ pub(super) struct Mistake {
 impl Mistake {
     /// Returns the mistake of a full sync at the Unix time `time`.
     pub fn of_sync(request: &Request, time: i64, before: Position, after: Position) -> Mistake {
-        let attempt = Attempt::new(request.end.now_ms, time..time + 1, &["sync"]);
+        let attempt = Attempt::new(request.attempt, time..time + 1, &["sync"]);
         Mistake { kind: Kind::Sync(before), range: after..after, filter: request.filter.clone(), attempt }
     }
 
-    /// Returns true if the command `name` in `unit` is left out for the matching keys.
-    pub fn includes(&self, unit: &ExecutionUnit<'_>, name: &str) -> bool {
+    /// Returns true if this command of `unit` is left out for the matching keys.
+    pub fn includes(&self, unit: &ExecutionUnit<'_>, spec: &Spec) -> bool {
         let is_selected = match self.kind {
             Kind::Period => {
-                self.filter.has_command(name) && unit.time.is_some_and(|time| self.attempt.seconds.contains(&time))
+                self.filter.has_command(spec.name) && unit.time.is_some_and(|time| self.attempt.seconds.contains(&time))
             }
-            Kind::Flushes => FLUSHES.contains(&name),
+            Kind::Flushes => matches!(spec.undo, Undo::Flush { .. }),
             Kind::Sync(_) | Kind::Revert => false,
         };
         is_selected && self.range.contains(&unit.position)
@@ -70,7 +72,9 @@ impl AofFiles {
             Subject::Flushes { first, last } => self.find_flushes(config, request, first, last)?,
             Subject::Sync(number) => self.find_sync(config, request, number)?,
             Subject::Attempt(id) => self.find_attempt(config, registry, request, id)?,
-            Subject::List | Subject::PresyncCopy => return Err("No mistake was selected.".to_owned()),
+            Subject::List { .. } | Subject::ListLastFlush | Subject::PresyncCopy => {
+                return Err("No mistake was selected.".to_owned());
+            }
         };
         match self.cause_of_missing_writes(&(mistake.range.start..self.end()), None, Point::End) {
             Some(cause) => Err(format!("This node's files may lack later writes, because {cause}.")),
@@ -78,7 +82,7 @@ impl AofFiles {
         }
     }
 
-    fn scan_since(&mut self, config: &Config, first: i64) {
+    pub(super) fn scan_since(&mut self, config: &Config, first: i64) {
         let later = Selection::Times { first, last: i64::MAX };
         self.scan(config, if self.has_unordered_names() { Selection::All } else { later });
     }
@@ -96,11 +100,10 @@ impl AofFiles {
                  after it separately."
             ));
         };
-        print_line(format_args!("The mistake: {} {times}.", request.filter.describe()));
         // In its last second, the mistake may continue beyond the present end of the files.
         let end = period.position_at(seconds.end).filter(|end| *end < self.end());
         let end = end.unwrap_or(Position { generation: usize::MAX, ..start });
-        let attempt = Attempt::new(request.end.now_ms, seconds, &request.filter.commands);
+        let attempt = Attempt::new(request.attempt, seconds, &request.filter.commands);
         Ok(Mistake { kind: Kind::Period, range: start..end, filter: request.filter.clone(), attempt })
     }
 
@@ -124,7 +127,7 @@ impl AofFiles {
         if let Some(earlier) = flushes[..first_index].last() {
             print_line(format_args!("This does not undo the earlier {}. {SEVERAL_FLUSHES}", describe_flush(earlier)));
         }
-        let attempt = Attempt::new(request.end.now_ms, first.time.unwrap_or(0)..last.time.unwrap_or(0) + 1, &FLUSHES);
+        let attempt = Attempt::new(request.attempt, first.time.unwrap_or(0)..last.time.unwrap_or(0) + 1, &FLUSHES);
         Ok(Mistake { kind: Kind::Flushes, range: first.position..last.end, filter: request.filter.clone(), attempt })
     }
 
@@ -148,15 +151,18 @@ impl AofFiles {
         self.scan_since(config, id / 1000 - MAX_CLOCK_DIFFERENCE);
         let mut found = None;
         UnitReader::new(registry, Position::default()).read::<String>(self, self.end(), &mut |unit| {
-            if found.is_none() {
-                found = Attempt::of(unit).filter(|attempt| attempt.id == id).map(|attempt| (attempt, unit.position));
+            if let Some(Mark::Description(attempt)) = Mark::of(unit)
+                && attempt.id == id
+            {
+                found.get_or_insert((attempt, Position { offset: 0, ..unit.position }));
             }
             Ok(())
         })?;
-        let (attempt, position) = found.ok_or(format!("This node's files have no write of undo-{id}."))?;
-        print_line(format_args!("The mistake: undo-{id} of {}.", local_time(id / 1000)));
-        let start = Position { offset: 0, ..position };
-        let attempt = attempt.reverted_by(request.end.now_ms);
+        // If the files cover the attempt's time and lack its writes, it has changed only other shards.
+        let at_its_time = self.timeline.covered().find_map(|period| period.position_at(id / 1000));
+        let found = found.or(at_its_time.map(|position| (Attempt::new(id, 0..0, &[]), position)));
+        let (attempt, start) = found.ok_or(format!("This node's files have no write of undo-{id}."))?;
+        let attempt = attempt.reverted_by(request.attempt);
         Ok(Mistake { kind: Kind::Revert, range: start..start, filter: request.filter.clone(), attempt })
     }
 }

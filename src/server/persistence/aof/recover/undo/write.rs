@@ -1,0 +1,73 @@
+//! `Write`: a command of the AOF, with its keys.
+
+use redstart_base::millis::Millis;
+use redstart_base::num;
+use redstart_store::call::Args;
+use redstart_store::spec::{Group, KeyFlags, Spec, Undo, extract_keys};
+
+use super::dataset::{Dataset, Key};
+
+pub(super) struct Write<'a> {
+    pub spec: &'static Spec,
+    pub db: u64,
+    pub args: Args<'a>,
+    /// The keys that it only reads, followed by those that it may change.
+    pub keys: Vec<Key>,
+    read_only_keys: usize,
+}
+
+impl<'a> Write<'a> {
+    pub fn new(spec: &'static Spec, db: u64, args: Args<'a>) -> Write<'a> {
+        let mut positions = extract_keys(spec, args);
+        positions.sort_by_key(|(_, flags)| !flags.has(KeyFlags::RO));
+        let read_only_keys = positions.iter().filter(|(_, flags)| flags.has(KeyFlags::RO)).count();
+        let mut keys: Vec<Key> = positions.iter().map(|(at, _)| Key { db, name: args.get(*at).into() }).collect();
+        let db_at = |at| args.opt(at).and_then(num::parse_u64).unwrap_or(db);
+        match spec.undo {
+            Undo::Move => keys.push(Key { db: db_at(2), name: args.get(1).into() }),
+            Undo::Copy => keys[1].db = (3..args.len()).rfind(|at| args.is(*at, "DB")).map_or(db, |at| db_at(at + 1)),
+            _ => {}
+        }
+        Write { spec, db, args, keys, read_only_keys }
+    }
+
+    pub fn changed_keys(&self) -> &[Key] {
+        &self.keys[self.read_only_keys..]
+    }
+
+    /// Returns true if the effect on each key does not depend on the other keys.
+    pub fn has_independent_keys(&self) -> bool {
+        matches!(self.spec.undo, Undo::DeleteKeys | Undo::SetKeys { .. })
+    }
+
+    /// Returns the arguments that may be hash fields.
+    pub fn fields(&self) -> Vec<&'a [u8]> {
+        if self.spec.group == Group::Hash { self.args.from(2).collect() } else { Vec::new() }
+    }
+
+    pub fn has_option(&self, first: usize, option: &str) -> bool {
+        (first..self.args.len()).any(|at| self.args.is(at, option))
+    }
+
+    /// Returns true if this write deletes a key or a hash field that is expired in `data` at `time`.
+    pub fn is_expiry(&self, data: &Dataset, time: Millis) -> bool {
+        let expire_time = match (self.spec.undo, self.args.len()) {
+            (Undo::DeleteKeys, 2) => data.expire_time(&self.keys[0]),
+            (Undo::RemoveElements, 3) => data.field_expire_time(&self.keys[0], self.args.get(2)),
+            _ => None,
+        };
+        expire_time.is_some_and(|at| at < time)
+    }
+
+    /// If this write has the form in which the AOF records a float sum, returns the command that reads that sum.
+    pub fn read_of_sum(&self) -> Option<Vec<&'a [u8]>> {
+        let words: Vec<&[u8]> = self.args.from(1).take(7).collect();
+        let (read, sum): (Vec<&[u8]>, _) = match (self.spec.undo, &words[..]) {
+            (Undo::SetString, &[key, sum, b"KEEPTTL"]) => (vec![b"GET", key], sum),
+            (Undo::SetFields, &[key, b"KEEPTTL", b"FIELDS", b"1", field, sum]) => (vec![b"HGET", key, field], sum),
+            (Undo::SetFields, &[key, field, sum, repeated, _]) if repeated == field => (vec![b"HGET", key, field], sum),
+            _ => return None,
+        };
+        str::from_utf8(sum).is_ok_and(|sum| sum.parse::<f64>().is_ok()).then_some(read)
+    }
+}

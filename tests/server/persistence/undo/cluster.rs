@@ -1,0 +1,91 @@
+//! `redis-cli --cluster undo`, and what a plain `--undo` says about the other shards.
+
+use std::process::Command;
+
+use super::{assert_says, send};
+use crate::fixtures::nodes::{Cluster, Node};
+use crate::harness::running::{ProcessOutput, RunningProcess};
+use crate::harness::{Reply, program, wait_until};
+
+fn cli(words: &str) -> ProcessOutput {
+    let words = words.replace('\'', "");
+    RunningProcess::new(Command::new(program("redis-cli")).args(words.split_whitespace()), b"").wait_for_exit()
+}
+
+/// Runs the command that follows the first line with `text`.
+fn run_printed(output: &ProcessOutput, text: &str) -> ProcessOutput {
+    let command = output.out.lines().skip_while(|line| !line.contains(text)).nth(1).expect(&output.out);
+    cli(&format!("{} --yes", command.strip_prefix("    redis-cli").unwrap()))
+}
+
+/// Two masters with 50 orders each, and their replicas.
+struct Shop(Cluster);
+
+impl Shop {
+    fn new() -> Shop {
+        let options = "--aof-history-seconds 600 --cluster-node-timeout 15000";
+        let shop =
+            Shop(Cluster::from_nodes((0..4).map(|_| Node::new(program("redis-server")).with(options)).collect(), 2));
+        for master in 0..2 {
+            wait_until("the replica's AOF", || {
+                let info = shop.0[master + 2].call(&["INFO"]).text();
+                info.contains("master_link_status:up") && info.contains("aof_current_file_size")
+            });
+            shop.send_in_own_second(master, &format!("MSET{}", shop.orders(master, " open")));
+        }
+        shop
+    }
+
+    fn orders(&self, master: usize, value: &str) -> String {
+        let tag = self.0.tag_of(master);
+        (0..50).map(|n| format!(" order:{n}:{{{tag}}}{value}")).collect()
+    }
+
+    fn send_in_own_second(&self, master: usize, commands: &str) {
+        self.0[master].client().wait_server_ms(1000);
+        send(self.0[master].client(), &format!("{commands};WAIT 1 0"));
+    }
+
+    fn undo(&self, options: &str) -> ProcessOutput {
+        cli(&format!("--cluster undo 127.0.0.1:{} {options}", self.0[3].port))
+    }
+
+    fn assert_sizes(&self, sizes: [i64; 2]) {
+        assert_eq!([0, 1].map(|master| self.0[master].call(&["DBSIZE"])), sizes.map(Reply::Int));
+    }
+}
+
+#[test]
+fn cluster_undo_repairs_and_reverts_a_deletion_that_reached_the_shards_in_turn() {
+    let shop = Shop::new();
+    (0..2).for_each(|master| shop.send_in_own_second(master, &format!("DEL{}", shop.orders(master, ""))));
+    let output = run_printed(&shop.undo(""), r#"DEL on "order:*", 100 keys"#);
+    assert_says(&output, 0, "Keys that return: 100");
+    shop.assert_sizes([50, 50]);
+    assert_says(&run_printed(&output, "To revert"), 0, "Keys repaired: 100.");
+    shop.assert_sizes([0, 0]);
+
+    let output = run_printed(&cli(&format!("-p {} --undo", shop.0[0].port)), "DEL on");
+    assert_says(&output, 0, "--cluster undo 127.0.0.1:");
+    shop.assert_sizes([50, 0]);
+    assert_says(&run_printed(&output, "had such writes too"), 0, "Keys repaired: 50.");
+    shop.assert_sizes([50, 50]);
+}
+
+#[test]
+fn cluster_undo_uses_a_replica_and_names_a_shard_that_it_cannot_check() {
+    let shop = Shop::new();
+    assert_says(&shop.undo("last-flush --yes"), 1, "no flush");
+    assert_says(&shop.undo("flush-1"), 1, "belong to one node");
+    shop.send_in_own_second(0, "FLUSHALL;CONFIG SET aof-history-seconds 0");
+    let output = shop.undo("last-flush --yes");
+    assert_says(&output, 0, &format!("No write matches on 127.0.0.1:{}", shop.0[1].port));
+    shop.assert_sizes([50, 50]);
+    assert_says(&run_printed(&output, "To revert"), 0, "Keys repaired: 50.");
+
+    for node in [1, 3] {
+        send(shop.0[node].client(), "CONFIG SET aof-history-seconds 0");
+    }
+    assert_says(&shop.undo("last-flush --yes"), 1, &format!("The shard of 127.0.0.1:{} is left out", shop.0[1].port));
+    shop.assert_sizes([50, 50]);
+}

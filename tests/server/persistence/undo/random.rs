@@ -1,0 +1,146 @@
+//! Sends random commands of every type to two servers, undoes a mistake that only one has had, and compares them.
+//!
+//! The control server receives each later command as docs/reference/undo.md describes its replay: a pop removes the
+//! elements that it took, and a command that did nothing has no effect unless it is a removal.
+
+use std::collections::BTreeSet;
+
+use redstart_base::rng::Rng;
+
+use super::{Incident, START, rewrite};
+use crate::harness::{Client, Reply, Server};
+
+/// `@NAME` is one of the keys of a type, `%` one of a few small numbers, and `#` a number that is never repeated.
+const WRITES: &str = "SET @str %;SET @str % EXAT 4000000000;SET @str % NX;SETNX @str %;MSET @str % @str %;\
+    MSETNX @str % @str %;GETSET @str %;INCR @str;DECRBY @str %;INCRBYFLOAT @float %.5;APPEND @text %;SETRANGE @text % x;\
+    SETBIT @text % 1;BITOP OR @text @text @text;BITFIELD @text INCRBY u8 0 %;RENAME @str @str;RENAMENX @set @set;\
+    COPY @hash @hash REPLACE;COPY @str @str;EXPIREAT @any 400000000%;PERSIST @any;\
+    HSET @hash % %;HSETNX @hash % %;HINCRBY @hash % %;HINCRBYFLOAT @sums % %.5;HSETEX @hash EXAT 4000000000 FIELDS 1 % %;\
+    RPUSH @list # #;LPUSH @list #;RPUSHX @list #;LSET @log 0 %;LPUSH @log % %;LTRIM @log 0 3;SORT @set STORE @log;\
+    LPOP @list 2;RPOP @list;LMOVE @list @list LEFT RIGHT;\
+    SADD @set % %;SMOVE @set @set %;SUNIONSTORE @set @set @set;SDIFFSTORE @set @set @set;SPOP @set 2;\
+    ZADD @zset % %;ZINCRBY @zset % %;ZUNIONSTORE @zset 2 @zset @zset;ZREMRANGEBYSCORE @zset % %;ZPOPMIN @zset;\
+    GEOADD @geo % % %;PFADD @hll #;PFMERGE @hll @hll;XADD @stream #-1 f %;XADD @stream MAXLEN 4 #-1 f %;\
+    XGROUP CREATE @stream g 0 MKSTREAM;XREADGROUP GROUP g c COUNT 1 STREAMS @stream >;\
+    JSON.SET @json $ {\"n\":%,\"a\":[]};JSON.NUMINCRBY @json $.n %;JSON.ARRAPPEND @json $.a %;\
+    ARSET @array % %;ARINSERT @array %;VADD @vectors VALUES 2 % 1 %;TS.ADD @series # %;FT.SUGADD @words % 1;\
+    BF.ADD @bloom #;CF.ADD @cuckoo #;CMS.INITBYDIM @cms 8 2;CMS.INCRBY @cms % 1;TOPK.RESERVE @top 3 500 2 0.9;\
+    TOPK.ADD @top %;TDIGEST.CREATE @digest;TDIGEST.ADD @digest %";
+const REMOVALS: &str = "DEL @any @any;UNLINK @any;GETDEL @str;EXPIRE @any 0;HDEL @hash %;HGETDEL @hash FIELDS 2 % %;\
+    SREM @set %;ZREM @zset %;LREM @log 1 %;JSON.DEL @json $.n;ARDEL @array %;VREM @vectors %;FT.SUGDEL @words %";
+const KEYS_PER_TYPE: u64 = 3;
+
+struct Generator {
+    rng: Rng,
+    last_number: u64,
+    keys: Vec<String>,
+}
+
+impl Generator {
+    fn new(seed: u64) -> Generator {
+        let types: BTreeSet<&str> = WRITES.split([' ', ';']).filter_map(|word| word.strip_prefix('@')).collect();
+        let keys = types.iter().flat_map(|name| (0..KEYS_PER_TYPE).map(move |n| format!("{name}{n}"))).collect();
+        Generator { rng: Rng::new(seed), last_number: 0, keys }
+    }
+
+    fn command(&mut self, templates: &str) -> String {
+        let templates: Vec<&str> = templates.split(';').collect();
+        let template = templates[self.rng.next_u64() as usize % templates.len()];
+        template.split(' ').map(|word| self.word(word)).collect::<Vec<_>>().join(" ")
+    }
+
+    fn word(&mut self, template: &str) -> String {
+        let random = self.rng.next_u64();
+        self.last_number += 1;
+        match template.strip_prefix('@') {
+            Some("any") => self.keys[random as usize % self.keys.len()].clone(),
+            Some(name) => format!("{name}{}", random % KEYS_PER_TYPE),
+            None => template.replace('%', &(random % 6).to_string()).replace('#', &self.last_number.to_string()),
+        }
+    }
+}
+
+fn call(client: &mut Client, command: &str) -> Reply {
+    client.call(&command.split(' ').collect::<Vec<_>>())
+}
+
+fn write_to_both(generator: &mut Generator, server: &mut Client, control: &mut Client) {
+    let is_removal = generator.rng.next_u64().is_multiple_of(8);
+    let command = generator.command(if is_removal { REMOVALS } else { WRITES });
+    let aof_size = |client: &mut Client| {
+        let info = call(client, "INFO persistence").text();
+        info.lines().find(|line| line.starts_with("aof_current_file_size")).unwrap().to_owned()
+    };
+    let old_size = aof_size(server);
+    let reply = call(server, &command);
+    if !is_removal && aof_size(server) == old_size {
+        return;
+    }
+    let take = |control: &mut Client, head: String, elements: &[Reply]| {
+        elements.iter().map(|element| call(control, &format!("{head} {}", element.text()))).collect::<Vec<_>>()
+    };
+    match command.split(' ').collect::<Vec<_>>()[..] {
+        ["LPOP", key, _] => _ = take(control, format!("LREM {key} 1"), reply.list()),
+        ["RPOP", key] => _ = take(control, format!("LREM {key} 1"), &[reply]),
+        ["SPOP", key, _] => _ = take(control, format!("SREM {key}"), reply.list()),
+        ["ZPOPMIN", key] => _ = take(control, format!("ZREM {key}"), &reply.list()[..1]),
+        ["LMOVE", from, to, ..] => {
+            if call(control, &format!("LREM {from} 1 {}", reply.text())) == Reply::Int(1) {
+                call(control, &format!("RPUSH {to} {}", reply.text()));
+            }
+        }
+        _ => _ = call(control, &command),
+    }
+}
+
+/// Returns the numbers of the keys that differ before and after the undo.
+fn check_seed(seed: u64) -> Option<[usize; 2]> {
+    let (it, control_server, mut generator) = (Incident::new(&["SET ticks 0"])?, Server::start(), Generator::new(seed));
+    let (mut server, mut control) = (it.server.client(), control_server.client());
+    (0..400).for_each(|_| write_to_both(&mut generator, &mut server, &mut control));
+    it.send_at(10, "PING");
+    let mistakes = ["FLUSHALL", "DEL @any", REMOVALS, WRITES];
+    for _ in 0..40 {
+        call(&mut server, &generator.command(mistakes[seed as usize % mistakes.len()]));
+    }
+    it.clock.set(START + 20, [it.server.client()]);
+    rewrite(it.server.client());
+    (0..150).for_each(|_| write_to_both(&mut generator, &mut server, &mut control));
+    let mut differing_keys = || {
+        let reads = |key| [format!("DEBUG DIGEST-VALUE {key}"), format!("EXPIRETIME {key}")];
+        let differs =
+            |key: &String| reads(key.clone()).iter().any(|read| call(&mut server, read) != call(&mut control, read));
+        generator.keys.iter().cloned().filter(differs).collect::<Vec<_>>()
+    };
+    let before = differing_keys();
+    let output = it.undo(10, 11, "--yes");
+    let after = differing_keys();
+    for key in &after {
+        assert!(
+            output.error.contains(&format!("\"{key}\"")),
+            "seed {seed}: {key} differs\n{}{}",
+            output.out,
+            output.error
+        );
+    }
+    assert_eq!(
+        output.code,
+        Some(i32::from(output.error.contains("repaired, because"))),
+        "seed {seed}: {}",
+        output.error
+    );
+    Some([before.len(), after.len()])
+}
+
+#[test]
+fn undo_after_random_commands_lists_every_key_that_differs_from_a_control_server() {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
+    let (mut damaged, mut remaining) = (0, 0);
+    for seed in (number("REDSTART_SEED", 0)..).take(number("REDSTART_SEEDS", 12) as usize) {
+        let Some([before, after]) = check_seed(seed) else { return };
+        damaged += before;
+        remaining += after;
+    }
+    println!("the mistakes changed {damaged} keys, of which {remaining} are listed as not repaired");
+    assert!(remaining * 3 < damaged);
+}
