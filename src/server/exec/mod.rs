@@ -222,12 +222,9 @@ impl Server {
         if self.exec.tracks_latency && !parked {
             entry.durations.get_or_insert_default().record(spent);
         }
-        if fx.mask.ops && fx.replicate == Replicate::Verbatim {
-            // A writable replica lacks `mask.history`, but it needs the removals of its master.
-            let needs_removal = || fx.mask.history || caller.must_obey() && self.config.aof_history_seconds > 0;
-            if fx.dirty > dirty || entry.spec.undo.is_removal() && !failed && needs_removal() {
-                fx.ops.push(caller.db, Targets::ALL, args.iter());
-            }
+        let is_needed = || fx.dirty > dirty || !failed && self.history_needs(command_id, caller);
+        if fx.mask.ops && fx.replicate == Replicate::Verbatim && is_needed() {
+            fx.ops.push(caller.db, Targets::ALL, args.iter());
         }
         if !parked && let Some(wait) = fx.block.take() {
             // The command cannot block here, so it replies with null.
@@ -248,6 +245,15 @@ impl Server {
                 parked,
             });
         }
+    }
+
+    /// Returns true if the command must be propagated for a later undo, although it has changed nothing.
+    #[inline]
+    fn history_needs(&self, command_id: CommandId, caller: &Caller) -> bool {
+        // A writable replica lacks `EffectMask::history`, but it needs the removals of its master.
+        self.config.aof_history_seconds > 0
+            && self.registry.entry(command_id).spec.undo.is_removal()
+            && (self.exec.effect_mask.history || caller.must_obey())
     }
 
     /// Runs a command from the AOF, without updating statistics or diagnostics.

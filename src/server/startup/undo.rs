@@ -182,12 +182,13 @@ fn serve(argv: &[OsString], respond: &mut Respond<'_>) -> Result<(), UndoError> 
     if matches!(request.subject, Subject::List { .. } | Subject::ListLastFlush) {
         return Ok(undo::list(&config, &registry, &request, respond)?);
     }
-    server_log::init(LogOptions { level: server_log::Level::Warning, ..LogOptions::default() })
-        .map_err(|error| reason(&error))?;
+    server_log::init(LogOptions::default()).map_err(|error| reason(&error))?;
     let memory_limit = kernel::free_memory().ok_or("Can't determine the free memory.".to_owned())? / 4 * 3;
     let new_server = || open::build(argv, config.clone(), None, Clock::new(), Mode::Server);
     let mut servers = [new_server()?, new_server()?];
     servers.iter_mut().for_each(|server| listing.apply_renames(&mut server.registry));
+    // The notices of the loader would distract from the preview.
+    server_log::set_level(server_log::Level::Warning);
     // If memory runs out despite the limit, the kernel should kill this process and not the server. This is optional.
     let _ = fork::set_oom_score_adj(1000);
     let mut undo = Undo::start(servers, &registry, &request, memory_limit, respond)?;
@@ -200,8 +201,8 @@ fn serve(argv: &[OsString], respond: &mut Respond<'_>) -> Result<(), UndoError> 
                 let slots = slots.first_chunk().map(SlotSet::from_bytes);
                 undo.plan(&end, slots.as_ref(), respond)?
             }
-            (b"restore", end, [db, cursor, limit]) => {
-                undo.restore(&end, number(db)?, number(cursor)?, number(limit)?, respond)?
+            (b"restore", end, [db, pass, cursor, limit]) => {
+                undo.restore(&end, number(db)?, number(pass)? as usize, number(cursor)?, number(limit)?, respond)?
             }
             (b"repair", end, [db, keys @ ..]) => undo.repair(&end, number(db)?, keys, respond)?,
             _ => return Err(OTHER_RELEASE.to_owned().into()),

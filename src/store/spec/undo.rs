@@ -37,6 +37,8 @@ pub enum Undo {
     PopAndPush,
     /// LTRIM, which either limits the length or takes a batch of elements.
     TrimList,
+    /// ZREMRANGEBYRANK, which has the same two uses.
+    TrimSortedSet,
     /// XADD, whose approximate limit reaches the AOF as an exact one.
     AddEntry,
     /// The command may move the position of the consumer group that this argument names.

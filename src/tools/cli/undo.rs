@@ -30,6 +30,7 @@ use super::definitions::Class;
 use super::deployment::{Deployment, Failure};
 use super::options::Options;
 use filter::Filter;
+use listing::SAME_FLUSH_SECONDS;
 use plan::Plan;
 use repair::{MAX_PAUSE, MAX_TOTAL_PAUSE, Repair};
 use report::Report;
@@ -104,6 +105,8 @@ impl<'a> Attempt<'a> {
         let mut notes = BTreeSet::new();
         for (shard, (worker, mut summary)) in visited.shards {
             notes.extend(summary.notes.drain(..));
+            attempt.problems.append(&mut summary.problems);
+            attempt.report_flushes(options, &shard, &summary);
             // A flush removes no library, so a missing one was deleted on purpose.
             summary.definitions.commands.retain(|(class, _), _| *class != Class::Library || options.undo.is_sync());
             match worker {
@@ -114,6 +117,22 @@ impl<'a> Attempt<'a> {
         notes.iter().for_each(|note| output::line(format!("Note: {note}")));
         attempt.problems.iter().for_each(output::warn);
         Ok(attempt)
+    }
+
+    /// Names the flushes of a shard in and near the selected period. If it has only others, the selection has missed it.
+    fn report_flushes(&mut self, options: &Options, shard: &Shard<'_>, summary: &Summary) {
+        let Some(period) = &summary.period else { return };
+        let near = period.start.saturating_sub(SAME_FLUSH_SECONDS)..period.end + SAME_FLUSH_SECONDS;
+        for (time, text) in summary.flushes.range(near) {
+            let flush = format!("The flush of {} at {text}", shard.master.endpoint);
+            if period.contains(time) {
+                output::line(format!("{flush} is selected."));
+                continue;
+            }
+            let wider = Filter::of_flushes(options).selection(&(period.start.min(*time)..period.end.max(time + 1)));
+            let message = format!("{flush} is not undone. To include it:\n    {} {wider}", options.undo_command());
+            if summary.has_match { output::warn(message) } else { self.problems.push(message) }
+        }
     }
 
     fn preview_and_repair(&mut self, options: &Options) -> Result<(), CliError> {
@@ -137,7 +156,9 @@ impl<'a> Attempt<'a> {
     fn preview(&mut self, options: &Options) -> Result<Report, Failure> {
         if self.affected.is_empty() {
             let list = options.undo_command();
-            return Err(Failure::Fatal(format!("The selection matches no write of a key. For a list, run: {list}")));
+            return Err(Failure::Fatal(format!(
+                "The selection matches no write that changed a key. For a list, run: {list}"
+            )));
         }
         let mut report = Report::default();
         for Affected { shard, worker, plan, .. } in &mut self.affected {

@@ -57,8 +57,7 @@ impl Incident {
     /// Sends the steps at the seconds 0, 10, 20 and so on.
     fn new(steps: &[&str]) -> Option<Incident> {
         let clock = TestClock::new()?;
-        let incident =
-            Incident { server: clock.start(TempDir::new(), &format!("{HISTORY}enable-debug-command yes\n")), clock };
+        let incident = Incident { server: clock.start(TempDir::new(), HISTORY), clock };
         (0..).zip(steps).for_each(|(step, commands)| incident.send_at(10 * step, commands));
         Some(incident)
     }
@@ -295,6 +294,16 @@ fn undo_with_a_second_pattern_keeps_the_first_repair() {
     it.send_at(30, "INCR o:1");
     assert_says(&it.undo(10, 11, "--pattern u:* --yes"), 0, "Keys repaired: 1.");
     assert_eq!(values(&it.server, "o:1 o:2 u:1 u:2 u:3 u:copy"), "2 3 3 - - 3");
+}
+
+#[test]
+fn undo_by_period_finds_a_flush_that_was_the_last_write_before_a_crash() {
+    let Some(Incident { server, clock }) = Incident::new(&["SET a 1", "FLUSHALL"]) else { return };
+    let incr_file = server.client().info("aof_current_file");
+    wait_until("the AOF has the flush", || std::fs::read_to_string(&incr_file).unwrap().contains("FLUSHALL"));
+    clock.set(START + 20, []);
+    let it = Incident { server: clock.start(server.into_dir(), HISTORY), clock };
+    assert_says(&it.undo(10, 11, "--command FLUSHALL --yes"), 0, "Keys repaired: 1.");
 }
 
 #[test]

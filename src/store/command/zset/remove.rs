@@ -53,7 +53,7 @@ pub(crate) const ZREMRANGEBYRANK: DataCommand = Command::new(
         since: "2.0.0",
         summary: "Removes the members of a sorted set within a rank range.",
         syntax: "key start stop",
-        undo: Undo::Repeat,
+        undo: Undo::TrimSortedSet,
         ..REMOVE_SPEC
     },
 );

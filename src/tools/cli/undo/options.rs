@@ -61,7 +61,7 @@ impl Options {
     fn parse_cluster_undo(&mut self, arguments: &[Vec<u8>]) -> Result<(), &'static str> {
         let address = String::from_utf8_lossy(arguments.first().map_or(&[], |address| address));
         let (host, port) = split_addr(&address).ok_or("--cluster undo needs the host:port of a node first.")?;
-        (self.server.host, self.server.port, self.server.socket) = (host.to_owned(), port.into(), None);
+        (self.server.host, self.server.port, self.server.socket) = (host.to_owned(), port, None);
         self.mode = Mode::Undo;
         self.undo.all_shards = true;
         self.undo.selection.extend(arguments[1..].iter().map(|event| ("--undo".to_owned(), event.clone())));

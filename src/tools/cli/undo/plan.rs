@@ -18,6 +18,8 @@ const DISK_FACTOR: u64 = 3;
 const COMMAND_OVERHEAD: u64 = 80;
 
 pub struct Change {
+    /// 1 for a key that may be a queue, which returns after the keys that describe its jobs. Otherwise 0.
+    pub pass: usize,
     pub db: u64,
     pub slot: Option<Slot>,
     pub key: Vec<u8>,
@@ -29,10 +31,10 @@ pub struct Change {
 
 #[derive(Default)]
 pub struct Plan {
-    /// The keys to write in transactions, ordered by database and slot.
+    /// The keys to write in transactions, ordered by pass, database and slot.
     pub changes: Vec<Change>,
-    /// The databases with deleted keys that no client has named since. Only the worker has the names of those keys.
-    pub untouched_dbs: Vec<u64>,
+    /// For each pass, the databases with deleted keys that no client has named since. Only the worker has their names.
+    pub untouched_dbs: [Vec<u64>; 2],
     /// The estimated memory of those keys.
     pub untouched_size: u64,
     pub report: Report,
@@ -44,7 +46,7 @@ impl Plan {
         let end = shard.aof_end()?;
         let slots = shard.cluster_master().map_or(&[][..], |master| master.slots.as_bytes());
         worker.call("plan", &end, &[slots], |row| plan.add(shard, row))?;
-        plan.changes.sort_by_key(|change| (change.db, change.slot));
+        plan.changes.sort_by_key(|change| (change.pass, change.db, change.slot));
         if options.undo.is_presync_copy() {
             plan.drop_existing_keys(&mut shard.master)?;
         }
@@ -63,14 +65,15 @@ impl Plan {
         let [kind, db, ref details @ ..] = *row else { return };
         let (db, report) = (number_in(db), &mut self.report);
         match (kind, details) {
-            (b"untouched", [count, size, examples @ ..]) => {
-                self.untouched_dbs.push(db);
+            (b"untouched", [pass, count, size, examples @ ..]) => {
+                self.untouched_dbs[number_in(pass) as usize].push(db);
                 self.untouched_size += number_in(size);
                 report.returning.add_many(db, number_in(count), examples);
             }
-            (b"differs", [key, old_size, size]) => {
+            (b"differs", [key, pass, old_size, size]) => {
+                let pass = number_in(pass) as usize;
                 let (old_size, size) = (number_in(old_size), number_in(size));
-                self.changes.push(Change { db, slot: shard.slot_of(key), key: key.to_vec(), old_size, size });
+                self.changes.push(Change { pass, db, slot: shard.slot_of(key), key: key.to_vec(), old_size, size });
             }
             (b"recreated", [key]) => report.recreated.add(db, key),
             (b"deleted", [key]) => report.deleted.add(db, key),

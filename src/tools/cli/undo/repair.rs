@@ -60,10 +60,11 @@ impl<'a, 'b> Repair<'a, 'b> {
     pub fn run(&mut self, mut plan: Plan) -> Result<Plan, Failure> {
         let (mut fewest, mut improved_at, mut round) = (u64::MAX, Instant::now(), 0);
         while plan.len() > 0 && (round <= ROUNDS_WITHOUT_PAUSE || improved_at.elapsed() < BUSY_LIMIT) {
-            for &db in &plan.untouched_dbs {
-                self.restore_untouched(db)?;
+            let (others, queues) = plan.changes.split_at(plan.changes.partition_point(|change| change.pass == 0));
+            for (pass, changes) in [others, queues].into_iter().enumerate() {
+                plan.untouched_dbs[pass].iter().try_for_each(|db| self.restore_untouched(*db, pass))?;
+                self.write_changes(changes, round >= ROUNDS_WITHOUT_PAUSE)?;
             }
-            self.write_changes(&plan.changes, round >= ROUNDS_WITHOUT_PAUSE)?;
             if self.options.undo.is_presync_copy() {
                 // Another round would bring back the keys that clients have deleted since the first one.
                 return Ok(Plan { report: plan.report.only_remaining(), ..Plan::default() });
@@ -90,25 +91,21 @@ impl<'a, 'b> Repair<'a, 'b> {
     }
 
     /// Restores the deleted keys that no client has named since. They need no transaction, so a pipeline spans all slots.
-    fn restore_untouched(&mut self, db: u64) -> Result<(), Failure> {
+    fn restore_untouched(&mut self, db: u64, pass: usize) -> Result<(), Failure> {
         let limit = if self.options.interval_us > 0 { TRANSACTION_KEYS } else { BATCH_KEYS };
-        let (db, limit, mut cursor) = (db.to_string(), limit.to_string(), 0);
-        self.shard.master.call(&[b"SELECT", db.as_bytes()])?;
+        self.shard.master.call(&[b"SELECT", db.to_string().as_bytes()])?;
+        let mut cursor = 0;
         loop {
             let end = self.shard.aof_end()?;
             let master = &mut self.shard.master;
+            let arguments = [db, pass as u64, cursor, limit as u64].map(|number| number.to_string());
             let (mut count, mut size_check) = (0, Ok(()));
-            self.worker.call(
-                "restore",
-                &end,
-                &[db.as_bytes(), cursor.to_string().as_bytes(), limit.as_bytes()],
-                |row| {
-                    let [next, commands, pipeline, largest_key, largest_size] = *row else { return };
-                    (cursor, count) = (number_in(next), number_in(commands) as usize);
-                    size_check = self.size_limit.check_size(largest_key, number_in(largest_size));
-                    master.queue_encoded(pipeline, count);
-                },
-            )?;
+            self.worker.call("restore", &end, &arguments.each_ref().map(String::as_bytes), |row| {
+                let [next, commands, pipeline, largest_key, largest_size] = *row else { return };
+                (cursor, count) = (number_in(next), number_in(commands) as usize);
+                size_check = self.size_limit.check_size(largest_key, number_in(largest_size));
+                master.queue_encoded(pipeline, count);
+            })?;
             size_check?;
             master.flush()?;
             for _ in 0..count {

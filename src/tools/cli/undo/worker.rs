@@ -1,5 +1,6 @@
 //! `Worker`, the redis-server process that replays the AOF. The server's `startup::undo` describes its protocol.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::io::{self, BufReader, Write};
 use std::ops::Range;
@@ -45,6 +46,10 @@ pub struct Summary {
     /// True if the selection has matched a write.
     pub has_match: bool,
     pub notes: Vec<String>,
+    /// The reasons why the selection is probably incomplete.
+    pub problems: Vec<String>,
+    /// If the selection is a period of flushes, the Unix times of the flushes in and around it, each also as text.
+    pub flushes: BTreeMap<u64, String>,
     /// The bytes that the AOF can grow before the server removes history.
     pub free_disk: u64,
     /// The free memory of the node's machine after the replay.
@@ -62,6 +67,8 @@ impl Summary {
         match row {
             [b"free-disk", bytes] => self.free_disk = number_in(bytes),
             [b"free-memory", bytes] => self.free_memory = number_in(bytes),
+            [b"problem", text] => self.problems.push(text_in(text)),
+            [b"flush", time, text] => _ = self.flushes.insert(number_in(time), text_in(text)),
             [b"match"] => self.has_match = true,
             [b"note", text] => self.notes.push(text_in(text)),
             [b"period", from, until, text] => {

@@ -66,7 +66,7 @@ fn cluster_undo_repairs_and_reverts_a_deletion_that_reached_the_shards_in_turn()
     shop.assert_sizes([0, 0]);
 
     let output = run_printed(&cli(&format!("-p {} --undo", shop.0[0].port)), "DEL on");
-    assert_says(&output, 0, "--cluster undo 127.0.0.1:");
+    assert_says(&output, 0, "redis-cli --cluster undo ");
     shop.assert_sizes([50, 0]);
     assert_says(&run_printed(&output, "had such writes too"), 0, "Keys repaired: 50.");
     shop.assert_sizes([50, 50]);
@@ -87,5 +87,15 @@ fn cluster_undo_uses_a_replica_and_names_a_shard_that_it_cannot_check() {
         send(shop.0[node].client(), "CONFIG SET aof-history-seconds 0");
     }
     assert_says(&shop.undo("last-flush --yes"), 1, &format!("The shard of 127.0.0.1:{} is left out", shop.0[1].port));
+    shop.assert_sizes([50, 50]);
+}
+
+#[test]
+fn cluster_undo_fails_if_it_has_missed_the_flush_of_a_shard() {
+    let shop = Shop::new();
+    [0, 1, 0].into_iter().for_each(|master| shop.send_in_own_second(master, "FLUSHALL"));
+    let output = shop.undo("last-flush --yes");
+    assert_says(&output, 1, "is not undone");
+    assert_says(&run_printed(&output, "To include it"), 0, "Keys repaired: 50.");
     shop.assert_sizes([50, 50]);
 }

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use super::{HISTORY, assert_says, follow, run_undo, send, start_relay, undo, values};
+use super::{HISTORY, Incident, START, assert_says, follow, run_undo, send, start_relay, undo, values};
 use crate::harness::{Client, Reply, Server, program, status};
 
 fn elements(server: &Server, command: &str) -> String {
@@ -72,7 +72,7 @@ fn undo_returns_exactly_the_jobs_that_have_not_run() {
     send(server.client(), "RPUSH jobs 1 2 3 4 5 6 7 8;BLPOP jobs 1;LPOP jobs 2;BLMOVE jobs active LEFT RIGHT 1");
     send(
         server.client(),
-        "RPOPLPUSH jobs active;LTRIM jobs 0 -3;ZADD due 2 b 3 c;BZPOPMIN due 1;SADD pool b;SPOP pool 9",
+        "RPOPLPUSH jobs active;LTRIM jobs 0 -3;ZADD due 2 b 2 bb 3 c;BZPOPMIN due 1;ZREMRANGEBYRANK due 0 0;SADD pool b;SPOP pool 9",
     );
     assert_says(&undo(&server, "last-flush --yes"), 0, "Keys repaired: 4.");
     let reads = ["LRANGE jobs 0 -1", "LRANGE active 0 -1", "ZRANGE due 0 -1", "SMEMBERS pool"];
@@ -102,4 +102,26 @@ fn undo_lists_wrong_sums_and_consumer_groups_in_every_run() {
     }
     assert_eq!(elements(&server, "HMGET hash name sum"), "Li 2");
     assert_eq!(server.client().call(&["XLEN", "unread"]), Reply::Int(2));
+}
+
+#[test]
+fn undo_restores_the_jobs_before_the_queues_that_hold_their_ids() {
+    let server = Server::with_config(&format!("{HISTORY}notify-keyspace-events Eg\n"));
+    (0..20).for_each(|n| send(server.client(), &format!("HSET job:{n} task mail;RPUSH ids:{n} {n}")));
+    send(server.client(), "FLUSHALL;HSET job:0 state late;RPUSH ids:1 20");
+    let mut subscriber = server.client();
+    subscriber.call(&["SUBSCRIBE", "__keyevent@0__:restore"]);
+    assert_says(&undo(&server, "last-flush --yes"), 0, "Keys repaired: 40.");
+    let first_keys: Vec<String> = (0..20).map(|_| subscriber.reply().list()[2].text()).collect();
+    assert!(first_keys.iter().all(|key| key.starts_with("job:")), "{first_keys:?}");
+}
+
+#[test]
+fn undo_fails_and_names_the_whole_period_if_a_deletion_has_run_twice() {
+    for (deletion, keys) in [("DEL a b", 2), ("HDEL h a b", 1)] {
+        let Some(it) = Incident::new(&["MSET a 1 b 1;HSET h a 1 b 1", deletion, deletion]) else { return };
+        assert_says(&it.undo(20, 21, "--yes"), 1, "matches no write");
+        assert_says(&it.undo(10, 11, "--yes"), 1, &format!("use --until {}.", START + 21));
+        assert_says(&it.undo(10, 21, "--yes"), 0, &format!("Keys repaired: {keys}."));
+    }
 }

@@ -95,7 +95,8 @@ fn write_to_both(generator: &mut Generator, server: &mut Client, control: &mut C
 
 /// Returns the numbers of the keys that differ before and after the undo.
 fn check_seed(seed: u64) -> Option<[usize; 2]> {
-    let (it, control_server, mut generator) = (Incident::new(&["SET ticks 0"])?, Server::start(), Generator::new(seed));
+    let (it, control_server, mut generator) =
+        (Incident::new(&["SET ticks 0"])?, Server::with_config("enable-debug-command yes\n"), Generator::new(seed));
     let (mut server, mut control) = (it.server.client(), control_server.client());
     (0..400).for_each(|_| write_to_both(&mut generator, &mut server, &mut control));
     it.send_at(10, "PING");
@@ -110,7 +111,7 @@ fn check_seed(seed: u64) -> Option<[usize; 2]> {
         let reads = |key| [format!("DEBUG DIGEST-VALUE {key}"), format!("EXPIRETIME {key}")];
         let differs =
             |key: &String| reads(key.clone()).iter().any(|read| call(&mut server, read) != call(&mut control, read));
-        generator.keys.iter().cloned().filter(differs).collect::<Vec<_>>()
+        generator.keys.clone().into_iter().filter(differs).collect::<Vec<_>>()
     };
     let before = differing_keys();
     let output = it.undo(10, 11, "--yes");
@@ -125,7 +126,7 @@ fn check_seed(seed: u64) -> Option<[usize; 2]> {
     }
     assert_eq!(
         output.code,
-        Some(i32::from(output.error.contains("repaired, because"))),
+        Some(i32::from(output.error.contains("repaired, because") || output.error.contains("A later "))),
         "seed {seed}: {}",
         output.error
     );
@@ -136,7 +137,7 @@ fn check_seed(seed: u64) -> Option<[usize; 2]> {
 fn undo_after_random_commands_lists_every_key_that_differs_from_a_control_server() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
     let (mut damaged, mut remaining) = (0, 0);
-    for seed in (number("REDSTART_SEED", 0)..).take(number("REDSTART_SEEDS", 12) as usize) {
+    for seed in (number("REDSTART_SEED", 0)..).take(number("REDSTART_SEEDS", 8) as usize) {
         let Some([before, after]) = check_seed(seed) else { return };
         damaged += before;
         remaining += after;

@@ -56,7 +56,6 @@ impl Counts {
                 periods.push(start..end);
             }
         }
-        periods.retain(|period| period.end - period.start <= MAX_BURST_SECONDS);
         periods
     }
 
@@ -99,16 +98,18 @@ impl Activity {
     }
 
     /// Returns the bursts. Each prefix is examined alone, so that the traffic of another cannot hide its burst. The sum of
-    /// all prefixes is examined too, for a burst that has few keys of each.
-    pub fn bursts(&self, history: &Range<i64>) -> Vec<Burst<'_>> {
-        let (mut total, mut parts) = (Counts::default(), Vec::new());
+    /// all prefixes is examined too, for a burst that has few keys of each. A burst may pause for `max_pause` seconds.
+    pub fn bursts(&self, history: &Range<i64>, max_pause: i64) -> Vec<Burst<'_>> {
+        let (mut total, mut starts, mut parts) = (Counts::default(), BTreeSet::new(), Vec::new());
         for (prefix, counts) in &self.by_prefix {
             counts.0.iter().for_each(|(second, count)| *total.0.entry(*second).or_default() += count);
-            parts.extend(counts.unusual_periods(history).into_iter().map(|seconds| (seconds, Some(&prefix[..]))));
+            let periods = counts.unusual_periods(history);
+            starts.extend(periods.iter().map(|seconds| seconds.start));
+            parts.extend(join_batches(periods, max_pause).map(|seconds| (seconds, Some(&prefix[..]))));
         }
-        let starts: BTreeSet<i64> = parts.iter().map(|(seconds, _)| seconds.start).collect();
-        let is_new = |seconds: &Range<i64>| starts.range(seconds.start - 1..=seconds.start + 1).next().is_none();
-        parts.extend(total.unusual_periods(history).into_iter().filter(is_new).map(|seconds| (seconds, None)));
+        let mut periods = total.unusual_periods(history);
+        periods.retain(|seconds| starts.range(seconds.start - 1..=seconds.start + 1).next().is_none());
+        parts.extend(join_batches(periods, max_pause).map(|seconds| (seconds, None)));
         parts.sort_by_key(|(seconds, _)| (seconds.start, Reverse(seconds.end)));
         let mut bursts: Vec<Burst<'_>> = Vec::new();
         for (seconds, prefix) in parts {
@@ -136,6 +137,18 @@ impl Activity {
         }
         burst.keys = burst.prefixes.iter().map(keys_of).sum();
     }
+}
+
+/// Joins the periods that follow each other within `max_pause` seconds, and drops those that last too long.
+fn join_batches(mut periods: Vec<Range<i64>>, max_pause: i64) -> impl Iterator<Item = Range<i64>> {
+    periods.dedup_by(|later, earlier| {
+        let follows = (earlier.end..=earlier.end + max_pause).contains(&later.start);
+        if follows {
+            earlier.end = later.end;
+        }
+        follows
+    });
+    periods.into_iter().filter(|period| period.end - period.start <= MAX_BURST_SECONDS)
 }
 
 /// Returns true if the two periods begin together, or if `later` begins as `earlier` ends. Otherwise `earlier` is either
@@ -169,7 +182,7 @@ mod tests {
             let prefixes: Vec<_> = burst.prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix)).collect();
             format!("{:?} {} {}", burst.seconds, burst.keys, prefixes.join(" "))
         };
-        activity.bursts(&(1..5000)).into_iter().map(describe).collect()
+        activity.bursts(&(1..5000), 5).into_iter().map(describe).collect()
     }
 
     #[test]
@@ -183,6 +196,7 @@ mod tests {
         let writes = [("a:1", 10..12, 100), ("b:1", 11..15, 100), ("c:1", 15..16, 100), ("a:1", 30..31, 50)];
         assert_eq!(bursts_of(&writes), ["10..16 700 a: b: c:", "30..31 50 a:"]);
         assert_eq!(bursts_of(&[("a:1", 10..11, 15), ("b:1", 10..11, 15)]), ["10..11 30 a: b:"]);
+        assert_eq!(bursts_of(&[("a:1", 10..11, 50), ("a:1", 13..14, 50), ("a:1", 16..17, 50)]), ["10..17 150 a:"]);
     }
 
     #[test]

@@ -125,6 +125,11 @@ pub(super) fn strings_of(mut reply: &[u8]) -> Vec<&[u8]> {
     strings
 }
 
+/// Returns the number in the reply of a removal.
+pub(super) fn count_in(reply: &[u8]) -> i64 {
+    if let Ok(Some((Element::Int(count), _))) = reader::next(reply) { count } else { 0 }
+}
+
 pub(super) fn payload_of(entry: EntryRef<'_>) -> Vec<u8> {
     rdb::dump_payload(entry.view(&mut ValueBuf::new()), true)
 }

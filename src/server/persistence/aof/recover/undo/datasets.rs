@@ -37,6 +37,8 @@ pub(super) struct Datasets {
     pub repaired_earlier: BTreeSet<Key>,
     /// The keys that are partly wrong even in `repaired`, each with the reason.
     pub inexact: BTreeMap<Key, &'static str>,
+    /// The number of keys and elements that later removals have found only in `repaired`.
+    pub removed_again: i64,
 }
 
 impl Datasets {
@@ -47,6 +49,7 @@ impl Datasets {
             tracked: BTreeMap::new(),
             repaired_earlier: BTreeSet::new(),
             inexact: BTreeMap::new(),
+            removed_again: 0,
         }
     }
 

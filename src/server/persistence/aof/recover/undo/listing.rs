@@ -17,6 +17,9 @@ use super::bursts::Activity;
 use super::{Progress, Request, Respond, Subject};
 use crate::exec::registry::Registry;
 
+/// A job that deletes in batches may wait this many seconds between them.
+const MAX_REMOVAL_PAUSE: i64 = 5;
+
 fn respond_with_event(respond: &mut Respond<'_>, kind: &str, time: i64, details: &[&[u8]]) {
     let (unix, text) = (time.to_string(), local_time(time).to_string());
     respond(&[&[kind.as_bytes(), unix.as_bytes(), text.as_bytes()], details].concat());
@@ -72,11 +75,11 @@ fn list_writes(
     let first = aof.timeline.covered().next().map_or(now, |period| period.first);
     respond_with_event(respond, "since", first, &[]);
     for (spec, activity) in commands.values() {
-        for burst in activity.bursts(&(first..now)) {
+        let (kind, max_pause) = if spec.undo.is_removal() { ("removals", MAX_REMOVAL_PAUSE) } else { ("writes", 0) };
+        for burst in activity.bursts(&(first..now), max_pause) {
             let (until, keys) = (burst.seconds.end.to_string(), burst.keys.to_string());
             let mut details = vec![until.as_bytes(), spec.name.as_bytes(), keys.as_bytes()];
             details.extend(burst.prefixes);
-            let kind = if spec.undo.is_removal() { "removals" } else { "writes" };
             respond_with_event(respond, kind, burst.seconds.start, &details);
         }
     }

@@ -15,11 +15,11 @@ use super::attempt::{Attempt, Mark};
 use super::{Filter, Request, Subject};
 use crate::exec::registry::Registry;
 
-/// The commands in the mark of an attempt at a flush.
-const FLUSHES: [&str; 2] = ["flushall", "flushdb"];
+pub(super) const FLUSHES: [&str; 2] = ["flushall", "flushdb"];
 pub(super) const SEVERAL_FLUSHES: &str = "--undo --from flush-NUMBER --until flush-NUMBER undoes several flushes.";
 /// The time of an attempt comes from the clock of another node, which may be this far ahead.
 const MAX_CLOCK_DIFFERENCE: i64 = 3600;
+const EARLIER_FLUSH_SECONDS: i64 = 600;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -88,8 +88,13 @@ impl AofFiles {
     }
 
     fn find_period(&mut self, config: &Config, request: &Request, seconds: Range<i64>) -> Result<Mistake, String> {
-        self.scan_since(config, seconds.start);
-        let last = seconds.end.min(request.end.now_ms / 1000);
+        // redis-cli looks for earlier flushes too. The last flush may be the last write before a crash.
+        let (first, last) = match request.filter.has_only_flushes() {
+            true => (seconds.start - EARLIER_FLUSH_SECONDS, seconds.end - 1),
+            false => (seconds.start, seconds.end),
+        };
+        let last = last.min(request.end.now_ms / 1000);
+        self.scan_since(config, first);
         let times = format!("from {} until {}", local_time(seconds.start), local_time(seconds.end));
         let mut periods = self.timeline.covered().filter(|period| period.first <= last && seconds.start <= period.last);
         let only = periods.next().filter(|period| last <= period.last && periods.next().is_none());

@@ -26,6 +26,7 @@ pub use request::{Filter, Request, Subject};
 pub use source::Source;
 pub use tail::AofEnd;
 
+use redstart_base::escape::Charset;
 use redstart_base::progress::human;
 use redstart_os::sys::{alloc, clock};
 use redstart_store::aof::timeline::Position;
@@ -142,6 +143,11 @@ impl<'a> Undo<'a> {
         })?;
         request.source.report_free_space(&aof, respond)?;
         summarize(&replay, respond);
+        for time in
+            aof.timeline.flushes.iter().filter_map(|flush| flush.time).filter(|_| request.filter.has_only_flushes())
+        {
+            respond(&[b"flush", time.to_string().as_bytes(), local_time(time).to_string().as_bytes()]);
+        }
         Ok(Undo { replay, tail: (!is_copy).then(|| Tail::new(request.source, aof, reader)) })
     }
 
@@ -153,6 +159,27 @@ impl<'a> Undo<'a> {
 fn summarize(replay: &Replay, respond: &mut Respond<'_>) {
     replay.notes.iter().for_each(|note| respond(&[b"note", note.as_bytes()]));
     replay.definitions.iter().for_each(|snapshot| respond(&[b"definitions", snapshot]));
+    if let Some((count, first)) = &replay.outside_pattern {
+        let first = Charset::Utf8.quoted(&first.name);
+        let note = format!(
+            "The selected commands also wrote keys outside the pattern, which stay as they are: {count} ({first}, ...)"
+        );
+        respond(&[b"note", note.as_bytes()]);
+    }
+    // An application removes a few of the lost keys on purpose. If most are removed again, the job has probably run twice.
+    for (command, removals) in &replay.removals {
+        if removals.by_mistake > 1 && 2 * removals.repeated > removals.by_mistake {
+            let problem = format!(
+                "A later {} names {} of the {} removed keys or elements again, so those do not return. If the mistake was \
+                 repeated, use --until {}.",
+                command.to_ascii_uppercase(),
+                removals.repeated,
+                removals.by_mistake,
+                removals.repeated_until
+            );
+            respond(&[b"problem", problem.as_bytes()]);
+        }
+    }
     if replay.has_match {
         respond(&[b"match"]);
     }

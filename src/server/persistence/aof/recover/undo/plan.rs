@@ -23,6 +23,20 @@ fn estimated_memory(entry: EntryRef<'_>) -> usize {
     KEY_OVERHEAD + entry.block_size() + entry.external_len()
 }
 
+/// Returns the pass in which a key is written. A queue may hold the IDs of jobs that other keys describe, and a worker
+/// takes them at once. The types of queues therefore return after all other keys.
+fn pass_of(entry: EntryRef<'_>) -> usize {
+    usize::from(!entry.is_string() && matches!(entry.type_name(), "list" | "set" | "zset" | "stream"))
+}
+
+/// The untouched keys of one database and pass.
+#[derive(Default)]
+struct Untouched<'a> {
+    count: usize,
+    size: usize,
+    examples: Vec<&'a [u8]>,
+}
+
 fn respond_with_key(respond: &mut Respond<'_>, effect: &str, key: &Key, details: &[&str]) {
     let db = key.db.to_string();
     let mut row = vec![effect.as_bytes(), db.as_bytes(), &key.name];
@@ -101,22 +115,26 @@ impl Undo<'_> {
         respond: &mut Respond<'_>,
     ) {
         let data = &mut self.replay.data;
-        let (mut count, mut size, mut examples) = (0, 0, Vec::new());
+        let mut passes = [Untouched::default(), Untouched::default()];
         for entry in data.repaired.entries(db).filter(|entry| !entry.is_expired(now)) {
             let key = Key { db, name: entry.key().into() };
             if needs_row(&key.name) {
                 data.tracked.entry(key).or_default();
             } else if !data.tracked.contains_key(&key) {
-                count += 1;
-                size += estimated_memory(entry);
-                if examples.len() < EXAMPLES {
-                    examples.push(entry.key());
+                let keys = &mut passes[pass_of(entry)];
+                keys.count += 1;
+                keys.size += estimated_memory(entry);
+                if keys.examples.len() < EXAMPLES {
+                    keys.examples.push(entry.key());
                 }
             }
         }
-        if count > 0 {
-            let [db, count, size] = [db as usize, count, size].map(|number| number.to_string());
-            respond(&[&[b"untouched", db.as_bytes(), count.as_bytes(), size.as_bytes()], &examples[..]].concat());
+        for (pass, keys) in passes.iter().enumerate().filter(|(_, keys)| keys.count > 0) {
+            let numbers = [db as usize, pass, keys.count, keys.size].map(|number| number.to_string());
+            let mut row: Vec<&[u8]> = vec![b"untouched"];
+            row.extend(numbers.iter().map(String::as_bytes));
+            row.extend(&keys.examples);
+            respond(&row);
         }
     }
 
@@ -136,7 +154,8 @@ impl Undo<'_> {
         }
         let entries = [&self.replay.data.actual, &self.replay.data.repaired].map(|data| data.get_unexpired(key, now));
         let [old_size, size] = entries.map(|entry| entry.map_or(0, estimated_memory).to_string());
-        respond_with_key(respond, "differs", key, &[&old_size, &size]);
+        let pass = entries[1].map_or(0, pass_of).to_string();
+        respond_with_key(respond, "differs", key, &[&pass, &old_size, &size]);
         Ok(())
     }
 
@@ -146,6 +165,7 @@ impl Undo<'_> {
         &mut self,
         end: &AofEnd,
         db: u64,
+        pass: usize,
         mut cursor: u64,
         limit: u64,
         respond: &mut Respond<'_>,
@@ -160,7 +180,7 @@ impl Undo<'_> {
         loop {
             cursor = keys.entries.scan(cursor, |entry| {
                 let key = Key { db, name: entry.key().into() };
-                if entry.is_expired(Millis(end.now_ms)) || data.tracked.contains_key(&key) {
+                if pass_of(entry) != pass || entry.is_expired(Millis(end.now_ms)) || data.tracked.contains_key(&key) {
                     return;
                 }
                 let payload = payload_of(entry);

@@ -12,15 +12,24 @@ use redstart_store::spec::{Group, Undo};
 use super::super::units::ExecutionUnit;
 use super::attempt::{Attempt, Mark};
 use super::check_memory;
-use super::dataset::{Dataset, Key};
+use super::dataset::{Dataset, Key, count_in};
 use super::datasets::{Datasets, Findings};
 use super::mistake::{Kind, Mistake, SEVERAL_FLUSHES};
 use super::write::Write;
 use crate::cluster::slot_records;
 use crate::persistence::rdb::Snapshot;
 
-const OUTSIDE_PATTERN: &str = "The selected commands have also written keys outside the pattern. Those writes stay.";
 const OTHER_VALUE: &str = "the master had another value at the full sync";
+
+/// What one command of the mistake has removed, in keys or elements.
+#[derive(Default)]
+pub(super) struct Removals {
+    pub by_mistake: i64,
+    /// Those that the same command has removed again after the mistake.
+    pub repeated: i64,
+    /// The Unix time of the second after the last repetition.
+    pub repeated_until: i64,
+}
 
 pub(super) struct Replay {
     pub data: Datasets,
@@ -28,10 +37,13 @@ pub(super) struct Replay {
     memory_limit: u64,
     /// The start of the second of the current write.
     time: Millis,
-    /// True if the selection has matched a write of a key.
+    /// True if the selection has matched a write that changed a key.
     pub has_match: bool,
     /// The attempts whose descriptions the replay has passed, by their numbers.
     pub attempts: BTreeMap<i64, Attempt>,
+    pub removals: BTreeMap<&'static str, Removals>,
+    /// The number of writes that the selected commands have made to keys outside the pattern, and the first such key.
+    pub outside_pattern: Option<(u64, Key)>,
     /// Sentences for the preview.
     pub notes: BTreeSet<String>,
     /// Snapshots without keys, which have the search indexes and libraries from before a flush or a full sync.
@@ -47,6 +59,8 @@ impl Replay {
             time: Millis(0),
             has_match: false,
             attempts: BTreeMap::new(),
+            removals: BTreeMap::new(),
+            outside_pattern: None,
             notes: BTreeSet::new(),
             definitions: Vec::new(),
         }
@@ -192,18 +206,30 @@ impl Replay {
                 self.data.compare(key, self.time);
             }
             _ => {
-                if is_selected {
-                    self.note(OUTSIDE_PATTERN);
-                }
-                self.data.follow_inexact_keys(write);
-                if write.keys.iter().any(|key| self.data.has_diverged(key)) {
-                    self.data.run_in_both(write, end_of_second)?;
-                } else {
-                    self.data.actual.run(db, args)?;
-                }
+                write.changed_keys().iter().filter(|_| is_selected).for_each(|key| self.record_outside_pattern(key));
+                self.apply_correct_write(write, end_of_second)?;
             }
         }
         Ok(false)
+    }
+
+    fn record_outside_pattern(&mut self, key: &Key) {
+        let (count, _) = self.outside_pattern.get_or_insert_with(|| (0, key.clone()));
+        *count += 1;
+    }
+
+    fn apply_correct_write(&mut self, write: &Write<'_>, end_of_second: Millis) -> Result<(), String> {
+        self.data.follow_inexact_keys(write);
+        if !write.keys.iter().any(|key| self.data.has_diverged(key)) {
+            return self.data.actual.run(write.db, write.args).map(drop);
+        }
+        let before = self.data.removed_again;
+        self.data.run_in_both(write, end_of_second)?;
+        if let Some(removals) = self.removals.get_mut(write.spec.name).filter(|_| self.data.removed_again > before) {
+            removals.repeated += self.data.removed_again - before;
+            removals.repeated_until = end_of_second.secs();
+        }
+        Ok(())
     }
 
     fn apply_without_keys(&mut self, write: &Write<'_>, is_selected: bool) -> Result<(), String> {
@@ -225,16 +251,24 @@ impl Replay {
         if is_migrating || write.spec.undo == (Undo::Restore { is_migration: true }) {
             return Err("The selected writes may be those of a slot migration. Select fewer of them.".to_owned());
         }
-        self.has_match = true;
+        let mut removed_outside_pattern = 0;
         for (index, key) in write.changed_keys().iter().enumerate() {
             if write.has_independent_keys() && !self.mistake.filter.has_key(&key.name) {
-                self.note(OUTSIDE_PATTERN);
+                removed_outside_pattern += i64::from(self.data.actual.get(key).is_some());
+                self.record_outside_pattern(key);
                 self.data.apply_to_repaired_key(write, index)?;
             } else {
                 self.data.diverge(key)?;
             }
         }
-        self.data.actual.run(write.db, write.args)?;
+        let reply = self.data.actual.run(write.db, write.args)?;
+        if write.spec.undo.is_removal() {
+            let removed = count_in(&reply) - removed_outside_pattern;
+            self.removals.entry(write.spec.name).or_default().by_mistake += removed;
+            self.has_match |= removed > 0;
+        } else {
+            self.has_match = true;
+        }
         write.changed_keys().iter().for_each(|key| self.data.untrack_if_deleted(key));
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use redstart_base::glob::{self, Case};
 
 use super::super::Point;
+use super::mistake::FLUSHES;
 use super::{AofEnd, Source};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,6 +53,10 @@ impl Filter {
     pub(super) fn has_command(&self, name: &str) -> bool {
         let container = name.split_once('|').map_or(name, |(container, _)| container);
         self.commands.is_empty() || self.commands.contains(&name) || self.commands.contains(&container)
+    }
+
+    pub(super) fn has_only_flushes(&self) -> bool {
+        !self.commands.is_empty() && self.commands.iter().all(|name| FLUSHES.contains(name))
     }
 
     pub(super) fn has_key(&self, key: &[u8]) -> bool {

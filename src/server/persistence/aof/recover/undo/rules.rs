@@ -7,7 +7,7 @@ use redstart_base::num;
 use redstart_store::keyspace::EntryRef;
 use redstart_store::spec::Undo;
 
-use super::dataset::{Dataset, Key, strings_of};
+use super::dataset::{Dataset, Key, count_in, strings_of};
 use super::datasets::{Datasets, Findings};
 use super::write::Write;
 
@@ -73,6 +73,7 @@ impl Datasets {
             self.repaired.run_words(key.db, &[b"SET", &key.name, write.args.get(2 * index + 2)])?;
         } else if self.repaired.get(key).is_some() {
             *self.diverge(key)? = Findings { was_deleted: true, ..Findings::default() };
+            self.removed_again += i64::from(self.is_missing(key));
             self.repaired.remove(key);
         }
         Ok(())
@@ -105,6 +106,7 @@ impl Datasets {
             }
             Undo::PopAndPush => self.pop_and_push(write),
             Undo::TrimList => self.trim_list(write),
+            Undo::TrimSortedSet => self.trim_sorted_set(write),
             Undo::AddEntry => self.add_entry(write),
             Undo::MoveGroup { name_index } => self.move_group(write, args.get(name_index.into())),
             Undo::SetString | Undo::SetFields => {
@@ -128,7 +130,13 @@ impl Datasets {
                 self.repeat(write)?;
                 require_fit(!write.has_option(2, "BY") && !write.has_option(2, "GET"))
             }
-            Undo::Repeat | Undo::RemoveElements | Undo::DeleteKeys | Undo::NoWrite => self.repeat(write).map(drop),
+            Undo::RemoveElements => {
+                let found = count_in(&self.actual.run(write.db, args)?);
+                let reply = self.repaired.run(write.db, args).map_err(|_| WriteError::Misfit)?;
+                self.removed_again += count_in(&reply) - found;
+                Ok(())
+            }
+            Undo::Repeat | Undo::DeleteKeys | Undo::NoWrite => self.repeat(write).map(drop),
             // An older master may propagate such a command unchanged.
             Undo::RecordedAs(_) => require_fit(self.repeat(write)?),
             Undo::Script | Undo::Flush { .. } | Undo::SwapDatabases => unreachable!("`Replay` handles these"),
@@ -188,6 +196,19 @@ impl Datasets {
             elements.reverse();
         }
         elements.iter().try_for_each(|element| self.take_element(key, element, from_left).map(drop))
+    }
+
+    /// `ZREMRANGEBYRANK jobs 0 9` takes ten members, whereas `ZREMRANGEBYRANK best 0 -101` limits the size.
+    fn trim_sorted_set(&mut self, write: &Write<'_>) -> Result<(), WriteError> {
+        let (key, start, stop) = (&write.keys[0], write.args.get(2), write.args.get(3));
+        if start.starts_with(b"-") != stop.starts_with(b"-") {
+            return self.repeat(write).map(drop);
+        }
+        let taken = self.actual.run_words(key.db, &[b"ZRANGE", &key.name, start, stop])?;
+        self.actual.run(write.db, write.args)?;
+        strings_of(&taken)
+            .iter()
+            .try_for_each(|member| self.run_repaired(key.db, &[b"ZREM", &key.name, member]).map(drop))
     }
 
     /// For a limit with `~`, the AOF has the resulting length or first ID, even if the stream was far below the limit.
