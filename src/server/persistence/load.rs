@@ -247,7 +247,8 @@ impl Server {
     fn load_aof_or_snapshot(&mut self) -> Result<(), String> {
         self.persistence.aof.find_single_file(&self.config)?;
         let began = clock::monotonic_ns();
-        let checksums = match self.load_append_only_files(true)? {
+        let outcome = self.load_append_only_files(true);
+        let checksums = match outcome.map_err(|error| self.persistence.aof.name_single_file(error))? {
             AofLoadOutcome::Interrupted => return Ok(()),
             AofLoadOutcome::Empty => None,
             AofLoadOutcome::Loaded(checksums) => {

@@ -1,6 +1,7 @@
 //! The single-file AOF of Redis before 7.0: when it moves, and what happens if there is an AOF directory too.
 
 use std::fs::{self, File};
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use crate::harness::{Server, TempDir, bulk, encode_request, wait_until};
@@ -23,7 +24,7 @@ fn write_single_file(dir: &TempDir, values: &[&str], modified: SystemTime) {
 /// Returns the directory of a server that has adopted a single file, and has then set the key to "current".
 fn after_adoption(is_rewritten: bool) -> TempDir {
     let dir = TempDir::new();
-    write_single_file(&dir, ADOPTED, SystemTime::now());
+    write_single_file(&dir, ADOPTED, SystemTime::now() - Duration::from_secs(60));
     let mut server = Server::in_dir(dir, CONFIG);
     assert_eq!(server.client().call(&["GETSET", "key", "current"]), bulk("2"));
     assert!(!server.dir.join(SINGLE).exists());
@@ -92,7 +93,34 @@ fn single_file_that_continues_the_adopted_one_is_refused_without_its_time_or_the
     let dir = assert_refused(dir, "two AOFs");
     fs::remove_file(dir.join(SEEN_LIST)).unwrap();
     write_single_file(&dir, &["1", "2", "3"], later());
-    assert_refused(dir, "two AOFs");
+    // Without a creation time, this directory cannot be told from a copy.
+    if fs::metadata(dir.path()).unwrap().created().is_ok() {
+        assert_refused(dir, "two AOFs");
+    }
+}
+
+#[test]
+fn single_file_that_an_earlier_release_ignored_does_not_stop_a_copy_of_the_directory() {
+    let (dir, copy) = (after_adoption(false), TempDir::new());
+    fs::remove_file(dir.join(SEEN_LIST)).unwrap();
+    assert!(Command::new("cp").arg("-r").arg(dir.join("appendonlydir")).arg(copy.path()).status().unwrap().success());
+    write_single_file(&copy, &["1", "2", "3"], later());
+    let copy = assert_serves(copy, "current");
+    assert_serves(copy, "current");
+}
+
+/// A release with other fingerprints would take a known leftover for a new file, and refuse to start.
+#[test]
+fn single_file_list_keeps_its_stored_format() {
+    assert_eq!(after_adoption(false).read(SEEN_LIST), "58 2372f18648aabdad\n");
+}
+
+#[test]
+fn single_file_is_named_in_the_advice_for_its_repair() {
+    let dir = TempDir::new();
+    dir.write(SINGLE, "not a command\r\n");
+    let advice = format!("--fix {}", dir.join(SINGLE).display());
+    assert_refused(dir, &advice);
 }
 
 #[test]

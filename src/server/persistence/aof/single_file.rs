@@ -41,6 +41,14 @@ impl SingleFile {
     fn starts_with(&self, other: &SingleFile) -> bool {
         fingerprint(&self.path, other.size).is_ok_and(|start| start == other.fingerprint)
     }
+
+    /// Returns true if the file was last written before `dir` was created. That holds for a file that was moved there,
+    /// until a copy changes the modification times.
+    fn predates(&self, dir: &Path) -> bool {
+        let modified = fs::metadata(&self.path).and_then(|file| file.modified());
+        let created = fs::metadata(dir).and_then(|dir| dir.created());
+        matches!((modified, created), (Ok(modified), Ok(created)) if modified < created)
+    }
 }
 
 /// Returns the fingerprint of the first `size` bytes of a file.
@@ -113,7 +121,7 @@ impl Aof {
         let is_new = !seen.is_empty();
         let has_newer_writes = match SingleFile::read(&self.dir.join(&config.appendfilename)) {
             Ok(adopted) if adopted.starts_with(single) => false,
-            Ok(adopted) if single.starts_with(&adopted) => is_new || is_later,
+            Ok(adopted) if single.starts_with(&adopted) => is_new || is_later && adopted.predates(&self.dir),
             _ => is_new && is_later,
         };
         if !has_newer_writes {
@@ -132,6 +140,12 @@ impl Aof {
     /// Returns the present location of a file of the manifest.
     pub(super) fn path_to_load(&self, name: &[u8]) -> PathBuf {
         self.single_file.as_ref().map_or_else(|| self.file_path(name), |single| single.path.clone())
+    }
+
+    /// Makes the repair advice of a load error name the single file, if any, which has no manifest yet.
+    pub(in crate::persistence) fn name_single_file(&self, error: String) -> String {
+        let Some(single) = &self.single_file else { return error };
+        error.replace("<filename.manifest>", &single.path.to_string_lossy())
     }
 
     /// Moves the loaded single file, if any, into the AOF directory, where it becomes the base file.
