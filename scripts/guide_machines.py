@@ -155,6 +155,12 @@ class Shell:
             lambda: self.succeeds(f"sleep 1; {block}") and all(text in self.output() for text in texts),
         )
 
+    def require_quiet_doctor(self, *topics: str) -> None:
+        """Fails if the doctor mentions a topic. Its exit status also depends on the kernel settings of the host."""
+        self.succeeds("redis-stat doctor")
+        report = " ".join(self.output().split())
+        require("redstart-" in report and not any(topic in report for topic in topics), f"the doctor says:\n{self.output()}")
+
 
 def run_on_each(shells: list[Shell], block: str) -> None:
     for shell in shells:
