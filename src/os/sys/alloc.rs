@@ -20,10 +20,12 @@ use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize, Ordering::Relaxed};
 
-use tikv_jemalloc_sys::{mallctl, malloc_stats_print};
+use tikv_jemalloc_sys::{MALLOCX_ZERO, mallctl, malloc_stats_print};
 use tikv_jemallocator::Jemalloc;
 
+mod large;
 pub mod paged;
+pub mod pools;
 pub mod slabs;
 pub mod unforked;
 
@@ -32,17 +34,18 @@ static GLOBAL: Counting = Counting;
 
 /// Options that jemalloc reads before `main`. The environment variable `_RJEM_MALLOC_CONF` overrides them.
 ///
-/// `narenas:1`: one thread allocates and the other only frees, so a second arena would only add half-empty slabs.
+/// `narenas:1`: one thread allocates and the other only frees, so an arena per thread would only add half-empty slabs.
 ///
 /// `background_thread:false`: the thread would not survive daemonizing, so `set_background_purge` starts it once the
-/// configuration is known.
+/// configuration is known. `max_background_threads:1` lets that thread also serve the arena of the `large` blocks.
 ///
 /// `dirty_decay_ms`, `muzzy_decay_ms`: unused pages return to the kernel within 5 s (the default is 10 s), without a
 /// "muzzy" stage that still counts towards RSS.
 ///
 /// `cache_oblivious:false`: the extra page per large block leaves gaps of 68 KiB per 512 KiB, which prevent the use of
 /// huge pages.
-const OPTIONS: &CStr = c"narenas:1,background_thread:false,dirty_decay_ms:5000,muzzy_decay_ms:0,cache_oblivious:false";
+const OPTIONS: &CStr = c"narenas:1,background_thread:false,max_background_threads:1,\
+    dirty_decay_ms:5000,muzzy_decay_ms:0,cache_oblivious:false";
 
 /// A C string pointer that can be stored in a static.
 #[repr(transparent)]
@@ -75,19 +78,27 @@ unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller keeps the contract of `GlobalAlloc::alloc`.
-        counted(layout, unsafe { Jemalloc.alloc(layout) })
+        counted(layout, unsafe {
+            if large::includes(layout) { large::alloc(layout.size(), 0) } else { Jemalloc.alloc(layout) }
+        })
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller keeps the contract of `GlobalAlloc::alloc_zeroed`.
-        counted(layout, unsafe { Jemalloc.alloc_zeroed(layout) })
+        counted(layout, unsafe {
+            if large::includes(layout) {
+                large::alloc(layout.size(), MALLOCX_ZERO)
+            } else {
+                Jemalloc.alloc_zeroed(layout)
+            }
+        })
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         count(-(class_of(layout) as isize));
-        paged::count(block, layout, -1);
+        count_kind(block, layout, -1);
         // SAFETY: the caller keeps the contract of `GlobalAlloc::dealloc`.
         unsafe { Jemalloc.dealloc(block, layout) }
     }
@@ -97,12 +108,19 @@ unsafe impl GlobalAlloc for Counting {
         // SAFETY: the caller keeps the contract of `GlobalAlloc::realloc`.
         let new = unsafe { Layout::from_size_align_unchecked(new_size, layout.align()) };
         let (before, after) = (class_of(layout), class_of(new));
-        // SAFETY: the caller keeps the contract of `GlobalAlloc::realloc`.
-        let moved = if before == after { block } else { unsafe { Jemalloc.realloc(block, layout, new_size) } };
+        let moved = if before == after {
+            block
+        } else if large::includes(new) {
+            // SAFETY: the caller keeps the contract of `GlobalAlloc::realloc`.
+            unsafe { large::realloc(block, new_size) }
+        } else {
+            // SAFETY: the caller keeps the contract of `GlobalAlloc::realloc`.
+            unsafe { Jemalloc.realloc(block, layout, new_size) }
+        };
         if !moved.is_null() {
             count(after as isize - before as isize);
-            paged::count(block, layout, -1);
-            paged::count(moved, new, 1);
+            count_kind(block, layout, -1);
+            count_kind(moved, new, 1);
         }
         moved
     }
@@ -113,9 +131,25 @@ unsafe impl GlobalAlloc for Counting {
 fn counted(layout: Layout, block: *mut u8) -> *mut u8 {
     if !block.is_null() {
         count(class_of(layout) as isize);
-        paged::count(block, layout, 1);
+        count_kind(block, layout, 1);
     }
     block
+}
+
+/// Records that a `large` or `paged` block has been allocated (`sign` is 1) or freed (-1). Most blocks are neither.
+#[inline(always)]
+fn count_kind(block: *mut u8, layout: Layout, sign: i32) {
+    #[cold]
+    fn count_uncommon(block: *mut u8, layout: Layout, sign: i32) {
+        if large::includes(layout) {
+            large::count(layout.size(), sign);
+        } else if paged::includes(layout) {
+            paged::count(block.addr(), layout.size(), sign);
+        }
+    }
+    if layout.size() >= *paged::MEDIUM.start() {
+        count_uncommon(block, layout, sign);
+    }
 }
 
 #[inline]
@@ -254,11 +288,18 @@ pub fn allocator_stats() -> AllocatorStats {
     }
 }
 
-/// Returns the total bytes that jemalloc has returned to the kernel since startup; costs some microseconds.
-pub fn purged_bytes() -> usize {
+/// What jemalloc has returned to the kernel since startup.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Purged {
+    pub bytes: usize,
+    pub calls: usize,
+}
+
+/// Returns the purges of the first arena, which holds the huge pages; costs some microseconds.
+pub fn purged() -> Purged {
     refresh_stats();
-    // In the `mallctl` name, arena 4096 stands for all arenas.
-    control::<u64>(c"stats.arenas.4096.dirty_purged").unwrap_or(0) as usize * page()
+    let read = |name| control::<u64>(name).unwrap_or(0) as usize;
+    Purged { bytes: read(c"stats.arenas.0.dirty_purged") * page(), calls: read(c"stats.arenas.0.dirty_nmadvise") }
 }
 
 /// Returns all unused pages to the kernel (MEMORY PURGE). Returns false if jemalloc reports an error.
@@ -464,7 +505,6 @@ mod tests {
             let is_on = || control_number(c"background_thread", None) == Ok(1);
             let threads = || std::fs::read_dir("/proc/self/task").map_or(0, Iterator::count);
             let before = (is_on(), threads());
-            // jemalloc may start several threads if other tests have used several arenas.
             let during = (set_background_purge(true), is_on(), threads() > 1);
             let after = (set_background_purge(false), is_on());
             i32::from((before, during, after) != ((false, 1), (true, true, true), (true, false)))

@@ -58,6 +58,10 @@ pub struct HugeRanges {
 }
 
 impl HugeRanges {
+    pub fn count(&self) -> usize {
+        self.starts.len()
+    }
+
     pub fn bytes(&self) -> usize {
         self.starts.len() * self.huge_page_size
     }

@@ -74,6 +74,7 @@ const LAZYFREE_POLL_INTERVAL: Duration = Duration::from_micros(50);
 pub struct Evict {
     eviction: Eviction,
     pub unread: UnreadOutput,
+    pub pool_peaks: alloc::pools::PoolPeaks,
     /// True if eviction ran out of time while memory was above `maxmemory`. It continues in the next event loop
     /// iterations.
     pub running: bool,

@@ -14,6 +14,7 @@ use std::time::Duration;
 use redstart_base::errors::reason;
 use redstart_os::net::stream::is_loopback;
 use redstart_os::net::{self, Listener, Stream};
+use redstart_os::sys::bio::Job;
 use redstart_os::sys::clock::{monotonic_ns, ns_since, ticks};
 use redstart_os::sys::fsync;
 use redstart_store::acl::UserId;
@@ -153,6 +154,9 @@ impl Server {
     /// Waits up to `timeout_us` for events, handles them, and then runs the timers that are due.
     pub fn run_iteration(&mut self, timeout_us: u64) {
         self.serve_events(timeout_us);
+        if self.evict.pool_peaks.needs_purge() {
+            self.bio.submit(Job::Purge);
+        }
         if self.event_loop.exit.is_none() {
             self.on_timers();
         }

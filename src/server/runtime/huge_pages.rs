@@ -36,6 +36,9 @@ const CHANGED_MIN: usize = 4 << 20;
 /// `PURGED_MIN` bytes. That bounds the memory that partly unmapped huge pages can hold.
 const PURGED_SHARE: usize = 256;
 const PURGED_MIN: usize = 1 << 20;
+/// A pass also starts after one purge for this many huge pages, because even the smallest purge makes the kernel map a
+/// whole huge page with ordinary page table entries.
+const PAGES_PER_PURGE: usize = 16;
 /// The minimum time between two readings of the allocator's statistics, in microseconds.
 const PURGE_CHECK_US: u64 = 500_000;
 
@@ -49,7 +52,7 @@ pub struct HugePageState {
     used_before: usize,
     used_at_pass: usize,
     forks_at_pass: u64,
-    purged_at_pass: usize,
+    purged_at_pass: alloc::Purged,
     next_purge_check_us: u64,
     given_up: bool,
     /// The huge pages as of the last pass.
@@ -73,8 +76,10 @@ impl HugePageState {
             return false;
         }
         self.next_purge_check_us = now_us + PURGE_CHECK_US;
-        let purged = alloc::purged_bytes().saturating_sub(self.purged_at_pass);
-        forks != self.forks_at_pass || purged >= PURGED_MIN.max(used / PURGED_SHARE)
+        let purged = alloc::purged();
+        forks != self.forks_at_pass
+            || purged.bytes >= self.purged_at_pass.bytes + PURGED_MIN.max(used / PURGED_SHARE)
+            || purged.calls > self.purged_at_pass.calls + self.ranges.count() / PAGES_PER_PURGE
     }
 
     /// Returns the bytes in huge pages.
@@ -122,7 +127,7 @@ impl Server {
             false => state.bytes() > 0,
         };
         if is_due {
-            (state.used_at_pass, state.forks_at_pass, state.purged_at_pass) = (used, forks, alloc::purged_bytes());
+            (state.used_at_pass, state.forks_at_pass, state.purged_at_pass) = (used, forks, alloc::purged());
             state.pass = huge_pages::start_pass(state.ranges.clone(), is_enabled).ok();
         }
     }

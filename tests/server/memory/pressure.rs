@@ -326,3 +326,72 @@ fn medium_values_move_into_huge_pages() {
         number(&mut client, "mem_huge_pages") > 44 * MB || is_refused()
     });
 }
+
+#[test]
+fn large_values_between_medium_ones_stay_out_of_huge_pages() {
+    let (server, mut client) = start("");
+    // The medium values take 40 MB, and the large ones 25 MB.
+    let script = "local medium, large = string.rep('m', 2000), string.rep('l', 100000) \
+        for i = 1, 20000 do redis.call('SET', i, i % 80 == 0 and large or medium) end";
+    assert_eq!(client.call(&["EVAL", script, "0"]), Reply::Nil);
+    let is_refused = || server.log().contains("Cannot collapse memory into huge pages");
+    wait_until("memory to be in huge pages", || number(&mut client, "mem_huge_pages") > 0 || is_refused());
+    assert!(number(&mut client, "mem_huge_pages") < 46 * MB);
+}
+
+/// Returns a cache of 48 MB that is full of large values. Its allocator returns memory only when it is purged.
+fn full_cache_without_decay() -> (Server, Client) {
+    let config = format!(
+        "{BASE_CONFIG}maxmemory 48mb\nmaxmemory-policy allkeys-lru\nrepl-backlog-size 32mb\nrepl-diskless-sync-delay 0\n"
+    );
+    let started = Server::try_start(TempDir::new(), &config, &[("_RJEM_MALLOC_CONF", "dirty_decay_ms:-1")]);
+    let server = started.ok().expect("the server starts");
+    let mut client = server.client();
+    write_values(&mut client, "old", 500, 100_000);
+    (server, client)
+}
+
+fn write_values(client: &mut Client, prefix: &str, count: usize, size: usize) {
+    let value = "v".repeat(size);
+    for i in 0..count {
+        assert_eq!(client.call(&["SET", &format!("{prefix}:{i}"), &value]), status("OK"));
+    }
+}
+
+#[test]
+fn memory_that_is_evicted_for_the_backlog_is_purged() {
+    let (server, mut client) = full_cache_without_decay();
+    let port = client.info("tcp_port");
+    let (_replica, mut replica_client) = start(&format!("replicaof 127.0.0.1 {port}\n"));
+    wait_until("the full sync", || replica_client.info("master_link_status") == "up");
+    let before = anonymous_bytes(server.pid());
+    write_values(&mut client, "new", 330, 100_000);
+    wait_until("the purge", || anonymous_bytes(server.pid()) < before + 12 * MB);
+}
+
+#[test]
+fn memory_that_is_evicted_for_smaller_values_is_purged() {
+    let (server, mut client) = full_cache_without_decay();
+    let before = anonymous_bytes(server.pid());
+    write_values(&mut client, "new", 8000, 4000);
+    wait_until("the purge", || anonymous_bytes(server.pid()) < before + 12 * MB);
+}
+
+#[test]
+fn huge_pages_are_rebuilt_after_small_purges() {
+    let (server, mut client) = start("");
+    client.call(&["DEBUG", "POPULATE", "15000", "key", "4000"]);
+    let is_refused = || server.log().contains("Cannot collapse memory into huge pages");
+    wait_until("memory to be in huge pages", || number(&mut client, "mem_huge_pages") > 0 || is_refused());
+    // This frees one ordinary page in each huge page.
+    for i in (0..15000).step_by(500) {
+        client.call(&["DEL", &format!("key:{i}")]);
+    }
+    assert_eq!(client.call(&["MEMORY", "PURGE"]), status("OK"));
+    wait_until("the kernel to map the huge pages that INFO reports", || {
+        let rollup = fs::read_to_string(format!("/proc/{}/smaps_rollup", server.pid())).unwrap();
+        let line = rollup.lines().find_map(|line| line.strip_prefix("AnonHugePages:")).unwrap();
+        let mapped = line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10;
+        mapped + 4 * MB >= number(&mut client, "mem_huge_pages")
+    });
+}

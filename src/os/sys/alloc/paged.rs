@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicI32, AtomicIsize, Ordering::Relaxed};
 
 const ALIGN: usize = 4096;
 /// The sizes of medium blocks. The largest holds a value of 4 KiB together with its key.
-const MEDIUM: std::ops::RangeInclusive<usize> = 513..=4096 + 256;
+pub(super) const MEDIUM: std::ops::RangeInclusive<usize> = 513..=4096 + 256;
 const RANGE_BYTES: usize = 2 << 20;
 const RANGES: usize = 1 << 19;
 
@@ -22,16 +22,12 @@ fn counter(address: usize) -> &'static AtomicI32 {
     &BYTES_IN_RANGE[address / RANGE_BYTES % RANGES]
 }
 
-/// Records that a block has been allocated (`sign` is 1) or freed (-1).
-#[inline(always)]
-pub(super) fn count(block: *mut u8, layout: Layout, sign: i32) {
-    if layout.align() >= ALIGN || MEDIUM.contains(&layout.size()) {
-        count_ranges(block.addr(), layout.size(), sign);
-    }
+pub(super) fn includes(layout: Layout) -> bool {
+    layout.align() >= ALIGN || MEDIUM.contains(&layout.size())
 }
 
-#[cold]
-fn count_ranges(mut address: usize, size: usize, sign: i32) {
+/// Records that a block has been allocated (`sign` is 1) or freed (-1).
+pub(super) fn count(mut address: usize, size: usize, sign: i32) {
     TOTAL.fetch_add(sign as isize * size as isize, Relaxed);
     let end = address + size;
     while address < end {

@@ -44,7 +44,9 @@ impl Default for Queue {
     }
 }
 
+/// The alignment tells the allocator that a segment is no large value, so that it can be in a huge page.
 #[derive(Clone, Copy)]
+#[repr(align(64))]
 struct Chunk {
     records: [u64; CHUNK_RECORDS],
     /// The number of the next chunk in the same queue or, if this chunk is free, in its segment's free list.
