@@ -93,7 +93,7 @@ fn single_file_that_continues_the_adopted_one_is_refused_without_its_time_or_the
     let dir = assert_refused(dir, "two AOFs");
     fs::remove_file(dir.join(SEEN_LIST)).unwrap();
     write_single_file(&dir, &["1", "2", "3"], later());
-    // Without a creation time, this directory cannot be told from a copy.
+    // Without a creation time, this directory cannot be distinguished from a copy.
     if fs::metadata(dir.path()).unwrap().created().is_ok() {
         assert_refused(dir, "two AOFs");
     }
