@@ -8,8 +8,6 @@
 //!
 //! Counterpart in C Redis: `module.c`, and the `RedisModule_OnLoad` function of each module.
 
-#![forbid(unsafe_code)]
-
 pub(crate) mod builtin;
 mod configured;
 pub mod context;
@@ -22,6 +20,7 @@ mod search;
 pub mod shards;
 pub mod state;
 pub(crate) mod timeseries;
+mod vector;
 pub mod vectorset;
 
 use redstart_store::command::spec::DataCommand;

@@ -22,4 +22,3 @@ mod samples;
 pub mod spec;
 pub mod tracking;
 pub mod value;
-pub mod vector;

@@ -6,7 +6,7 @@ use crate::source::{Finding, Source, Token, closing, follows, paths_at};
 const LAYERS: &[(&str, &str)] = &[
     ("os", "sys net"),
     ("coordination", "repl cluster sentinel"),
-    ("store", "ds vector config call spec value rdb aof keyspace command acl pubsub tracking metrics"),
+    ("store", "ds config call spec value rdb aof keyspace command acl pubsub tracking metrics"),
 ];
 
 /// The only part of the server that the tools may use. It refers to no handler, so the tools do not link the server.

@@ -18,10 +18,10 @@
 use std::ops::Bound;
 
 use redstart_store::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
-use redstart_store::vector::{Graph, HnswParams, Links, MAX_LEVEL, Rows};
 
 use super::quantization::{Projection, Quantization, split_range};
 use super::set::{DEFAULT_M, MIN_M, Member, Members, VectorSet, hnsw_params};
+use crate::vector::{Graph, HnswParams, Links, MAX_LEVEL, Rows};
 
 const HAS_PROJECTION: u64 = 1;
 const HAS_ATTRIBUTES: u64 = 2;

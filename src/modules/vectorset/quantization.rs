@@ -6,7 +6,8 @@
 
 use redstart_store::call::CmdError;
 use redstart_store::keyspace::MemoryBudget;
-use redstart_store::vector::{Element, MAX_DIMENSION, Metric, Space, Vector};
+
+use crate::vector::{Element, MAX_DIMENSION, Metric, Space, Vector};
 
 /// The discriminants are those in RDB files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

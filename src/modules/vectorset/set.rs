@@ -8,9 +8,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use redstart_store::vector::{Graph, HnswParams, Rows, Space};
-
 use super::quantization::{Projection, Quantization};
+use crate::vector::{Graph, HnswParams, Rows, Space};
 
 pub(super) const DEFAULT_M: usize = 16;
 pub(super) const MIN_M: usize = 4;

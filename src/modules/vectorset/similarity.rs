@@ -9,12 +9,12 @@ use redstart_base::resp::{Proto, ReplyBuf};
 use redstart_store::call::{Args, Call, CmdError, CmdResult, Event};
 use redstart_store::command::spec::*;
 use redstart_store::keyspace::{Expire, Keyspace, NewValue};
-use redstart_store::vector::{Hit, HnswParams, Limits, MAX_DIMENSION};
 
 use super::commands::{READ_SPEC, WRITE_SPEC, reply_optional, reply_score, wrong_arity};
 use super::filter::Filter;
 use super::quantization::{Projection, Quantization, floats};
 use super::set::{DEFAULT_M, MIN_M, VectorSet};
+use crate::vector::{Hit, HnswParams, Limits, MAX_DIMENSION};
 
 const INVALID_VECTOR: CmdError = CmdError::Fixed("ERR invalid vector specification");
 const EF_RANGE: RangeInclusive<usize> = 1..=1_000_000;

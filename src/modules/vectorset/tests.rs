@@ -6,11 +6,11 @@ use std::ops::Bound;
 use redstart_base::rng::Rng;
 use redstart_store::keyspace::MemoryBudget;
 use redstart_store::value::module::{Item, ItemBuffer, ModuleValue};
-use redstart_store::vector::Limits;
 
 use super::filter::Filter;
 use super::quantization::{Projection, Quantization};
 use super::set::VectorSet;
+use crate::vector::Limits;
 
 const QUANTIZATIONS: [Quantization; 3] = [Quantization::None, Quantization::Q8, Quantization::Binary];
 

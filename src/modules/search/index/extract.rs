@@ -12,7 +12,6 @@ use std::sync::LazyLock;
 
 use redstart_base::float;
 use redstart_base::hash::HashSeed;
-use redstart_store::vector::Vector;
 
 use super::record::{Location, Record, Role, SortString, Statistics};
 use crate::json::{Budget, Json, JsonRef};
@@ -21,6 +20,7 @@ use crate::search::document::{Document, FieldPath, bytes_of};
 use crate::search::geo::Point;
 use crate::search::schema::{Definition, Field, FieldKind, FieldOptions, VectorSpec};
 use crate::search::text::{self, Language, MIN_STEMMED_BYTES, STEM_MARK};
+use crate::vector::Vector;
 
 /// The distance between the positions of two strings of one TEXT field, which keeps a phrase within one string.
 const POSITION_GAP: u32 = 100;

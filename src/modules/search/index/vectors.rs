@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use redstart_store::vector::{self, Element, Found, HnswParams, Limits, Space, Vector, VectorIndex};
 use roaring::RoaringBitmap;
 
 use super::record::VectorEntry;
@@ -15,6 +14,7 @@ use super::slab::Slab;
 use super::{DocId, Index};
 use crate::search::deadline::Deadline;
 use crate::search::schema::{ElementType, MAX_EF_CONSTRUCTION, Metric, VectorSpec};
+use crate::vector::{self, Element, Found, HnswParams, Limits, Space, Vector, VectorIndex};
 
 /// A field with at most this many vectors is always searched exactly, which costs no more than using the graph.
 const MAX_EXACT_VECTORS: usize = 512;

@@ -16,12 +16,11 @@
 use std::collections::VecDeque;
 use std::io;
 
-use redstart_store::vector::Restore;
-
 use crate::search::deadline::Deadline;
 use crate::search::index::vectors::{params_of, space_of};
 use crate::search::index::{FieldContents, Index};
 use crate::search::schema::FieldKind;
+use crate::vector::Restore;
 
 pub(super) const START: &[u8] = b"search-hnsw";
 pub(super) const NODES: &[u8] = b"search-hnsw-nodes";
