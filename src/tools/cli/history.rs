@@ -13,6 +13,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use redstart_base::quote::split_args;
+use redstart_store::config;
 
 use super::dotfile_path;
 
@@ -59,22 +60,6 @@ impl History {
     }
 }
 
-/// The configuration directives whose values are user names or passwords. Lines that set them are not saved.
-const SECRETS: &[&str] = &[
-    "cluster-secret",
-    "masterauth",
-    "masteruser",
-    "primaryauth",
-    "primaryuser",
-    "requirepass",
-    "tls-key-file-pass",
-    "tls-client-key-file-pass",
-    "auth-pass",
-    "auth-user",
-    "sentinel-pass",
-    "sentinel-user",
-];
-
 /// Returns true if a line may contain a password. A line with unbalanced quotes is split at whitespace and quotes.
 fn is_secret(line: &str) -> bool {
     let rough =
@@ -87,7 +72,8 @@ fn is_secret(line: &str) -> bool {
     }
     match words.as_slice() {
         ["auth", ..] | ["acl", "setuser" | "deluser", ..] => true,
-        ["config" | "sentinel", rest @ ..] => rest.iter().any(|word| SECRETS.contains(word)),
+        ["config", rest @ ..] => rest.iter().any(|word| config::is_secret(word.as_bytes())),
+        ["sentinel", rest @ ..] => rest.iter().any(|word| word.ends_with("-pass") || word.ends_with("-user")),
         ["hello" | "migrate", rest @ ..] => rest.iter().any(|word| matches!(*word, "auth" | "auth2")),
         _ => false,
     }
@@ -105,6 +91,11 @@ mod tests {
             "2 auth pw",
             "acl setuser ann >pw",
             "config set maxmemory 1 requirepass pw",
+            "config set primaryauth pw",
+            "config set primaryuser ann",
+            "config set cluster-secret pw",
+            "config set tls-client-key-file-pass pw",
+            "sentinel set m auth-user ann",
             "hello 3 auth ann pw",
             "migrate h 1 k 0 9 AUTH2 ann pw",
             "sentinel set m auth-pass pw",
