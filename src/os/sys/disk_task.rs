@@ -11,18 +11,18 @@ use super::fsync::{self, Exemption};
 use super::lookup::BackgroundTask;
 
 #[derive(Debug)]
-pub enum DiskTask {
-    Running(BackgroundTask<io::Result<()>>),
-    Finished(io::Result<()>),
+pub enum DiskTask<T = ()> {
+    Running(BackgroundTask<io::Result<T>>),
+    Finished(io::Result<T>),
 }
 
-fn lost_thread() -> io::Result<()> {
+fn lost_thread<T>() -> io::Result<T> {
     Err(io::Error::other("the fsync thread has ended without a result"))
 }
 
-impl DiskTask {
+impl<T: Send + 'static> DiskTask<T> {
     /// Starts `work`, and wakes the event loop when it ends. Runs it on the calling thread if no other can be started.
-    pub fn start<W: FnOnce() -> io::Result<()> + Send + 'static>(work: W) -> DiskTask {
+    pub fn start<W: FnOnce() -> io::Result<T> + Send + 'static>(work: W) -> DiskTask<T> {
         // The channel returns `work` if the thread does not exist.
         let (sender, receiver) = channel::<W>();
         let task = BackgroundTask::spawn("fsync", move || receiver.recv().map_err(io::Error::other)?());
@@ -46,12 +46,12 @@ impl DiskTask {
     }
 
     /// Waits for every task, even after an error, and returns the first error.
-    pub fn wait_for_all(tasks: Vec<DiskTask>) -> io::Result<()> {
+    pub fn wait_for_all(tasks: Vec<DiskTask<T>>) -> io::Result<()> {
         let results: Vec<_> = tasks.into_iter().map(DiskTask::wait).collect();
-        results.into_iter().collect()
+        results.into_iter().try_for_each(|result| result.map(drop))
     }
 
-    pub fn wait(self) -> io::Result<()> {
+    pub fn wait(self) -> io::Result<T> {
         match self {
             DiskTask::Running(task) => {
                 fsync::assert_allowed();

@@ -18,8 +18,8 @@ use redstart_base::errors::reason;
 use redstart_base::millis::Millis;
 use redstart_base::progress::human;
 use redstart_os::sys::bio::{Bio, JobKind};
+use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::files;
-use redstart_os::sys::lookup::BackgroundTask;
 use redstart_store::aof::manifest::{Manifest, manifest_name};
 use redstart_store::config::fix::shell_word;
 use redstart_store::config::{Config, MasterAddr};
@@ -162,8 +162,9 @@ impl NewCopy {
         let inner = self.manifest.iter().flat_map(|(manifest, _)| [manifest.clone(), self.copy.path.clone()]);
         let paths: Vec<PathBuf> = inner.chain([files::parent_dir(&self.copy.path).to_owned()]).collect();
         let to_sync = paths.clone();
-        let task = BackgroundTask::spawn("presync-fsync", move || to_sync.iter().try_for_each(|path| sync_path(path)));
-        CopySync { paths, task: task.ok() }
+        let task =
+            DiskTask::start(move || to_sync.iter().try_for_each(|path| sync_path(path)).map_err(io::Error::other));
+        CopySync { paths, task }
     }
 }
 
@@ -171,8 +172,7 @@ impl NewCopy {
 #[derive(Debug)]
 struct CopySync {
     paths: Vec<PathBuf>,
-    /// `None` if the thread could not be started.
-    task: Option<BackgroundTask<Result<(), String>>>,
+    task: DiskTask,
 }
 
 /// Returns false if the snapshot is missing or has no keys. Reads only up to the first database.
@@ -247,12 +247,10 @@ impl Presync {
     /// Returns the paths that must be fsynced before the original files are removed. Removes the earlier copy if the new
     /// one has become durable.
     pub(super) fn poll_sync(&mut self, bio: &Bio) -> Vec<PathBuf> {
-        let Some(sync) = &self.sync else { return Vec::new() };
-        let Some(result) = sync.task.as_ref().and_then(|task| task.try_result().flatten()) else {
-            return sync.paths.clone();
+        let Some(sync) = self.sync.take_if(|sync| sync.task.is_finished()) else {
+            return self.sync.as_ref().map(|sync| sync.paths.clone()).unwrap_or_default();
         };
-        self.sync = None;
-        match result {
+        match sync.task.wait() {
             Ok(()) => _ = self.remove_earlier(bio),
             Err(error) => log::warn!("{error}. The pre-sync copy may not survive a power failure."),
         }

@@ -46,7 +46,7 @@ const RETRY_DELAY: u64 = 1;
 const REPLY_WAIT_US: u64 = 2_000_000;
 
 /// A function that performs a manifest update before it returns.
-type RunUpdate = fn(&mut Server, &UpdateJob) -> UpdateResult;
+type RunUpdate = fn(&mut Server, UpdateJob) -> UpdateResult;
 
 /// A rewrite in progress.
 #[derive(Debug)]
@@ -170,7 +170,7 @@ impl Server {
 
     fn start_rewrite(&mut self, no_open_unit: &NoOpenUnit) -> Result<(), RewriteError> {
         if let Some(job) = self.prepare_rewrite()? {
-            self.start_aof_update(&job, UpdatePurpose::BeginRewrite, self.clock.now().secs());
+            self.start_aof_update(job, UpdatePurpose::BeginRewrite, self.clock.now().secs());
             return Ok(());
         }
         self.begin_incr_file(None)?;
@@ -409,7 +409,7 @@ impl Server {
             return self.end_rewrite(&rewrite, Some(installed), started);
         }
         match self.prepare_base(&rewrite, false) {
-            Ok(job) => self.start_aof_update(&job, UpdatePurpose::EndRewrite(rewrite), started),
+            Ok(job) => self.start_aof_update(job, UpdatePurpose::EndRewrite(rewrite), started),
             Err(error) => self.end_rewrite(&rewrite, Some(Err(error)), started),
         }
     }
@@ -427,7 +427,7 @@ impl Server {
             self.persistence.aof.begin_period(now);
         }
         let installed = self.prepare_base(rewrite, old.is_some()).and_then(|job| {
-            let result = run(self, &job);
+            let result = run(self, job);
             self.apply_base(rewrite, result, old.clone())
         });
         if let Some(old) = old.filter(|_| installed.is_err()) {

@@ -153,7 +153,7 @@ impl Server {
         if before.is_replaced(&self.config)
             && let Some(job) = self.persistence.aof.prepare_snapshot_record(&self.bio, &self.config)
         {
-            self.start_aof_update(&job, UpdatePurpose::RecordSnapshot(saved_changes), started);
+            self.start_aof_update(job, UpdatePurpose::RecordSnapshot(saved_changes), started);
         } else {
             self.report_bgsave(saved_changes);
         }

@@ -19,7 +19,6 @@ use redstart_os::sys::bio::Bio;
 use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::files;
 use redstart_os::sys::fsync::{self, Exemption};
-use redstart_os::sys::lookup::BackgroundTask;
 use redstart_store::aof::journal::{FileOp, UpdateOutcome};
 use redstart_store::aof::manifest::{self, Manifest};
 use redstart_store::config::Config;
@@ -36,7 +35,7 @@ use crate::Server;
 const BUS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The blocking work of an update.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct UpdateJob {
     dir: PathBuf,
     /// The value of `appendfilename`.
@@ -89,17 +88,16 @@ pub(super) enum UpdatePurpose {
 
 #[derive(Debug)]
 pub(super) struct RunningUpdate {
-    task: BackgroundTask<UpdateResult>,
+    task: DiskTask<UpdateResult>,
     purpose: UpdatePurpose,
     /// The Unix time in seconds at which the rewrite or the save began.
     started: i64,
 }
 
 impl UpdateResult {
-    /// Returns the result of an update whose thread has ended. How far a lost update got is unknown, so the journal
-    /// could not continue.
-    fn of_thread(result: Option<UpdateResult>) -> UpdateResult {
-        result.expect("a panic in the thread ends the process")
+    /// Waits for an update. How far a lost update got is unknown, so the journal could not continue.
+    fn of(task: DiskTask<UpdateResult>) -> UpdateResult {
+        task.wait().expect("a panic in the thread ends the process")
     }
 }
 
@@ -130,11 +128,6 @@ impl UpdateJob {
             }
         }
         result
-    }
-
-    fn spawn(&self) -> io::Result<BackgroundTask<UpdateResult>> {
-        let job = self.clone();
-        BackgroundTask::spawn("aof-manifest", move || job.run())
     }
 
     fn perform(&self, op: &FileOp, result: &mut UpdateResult) -> Result<(), OpError> {
@@ -307,36 +300,31 @@ impl Aof {
 
 impl Server {
     /// Starts an update in the background. `started` is the Unix time at which its rewrite or save began.
-    pub(super) fn start_aof_update(&mut self, job: &UpdateJob, purpose: UpdatePurpose, started: i64) {
-        if let Ok(task) = job.spawn() {
-            self.persistence.aof.update = Some(RunningUpdate { task, purpose, started });
-        } else {
-            let _exempt = fsync::allow(Exemption::NoThread);
-            self.on_aof_updated(job.run(), purpose, started, true);
-        }
+    pub(super) fn start_aof_update(&mut self, job: UpdateJob, purpose: UpdatePurpose, started: i64) {
+        let task = DiskTask::start(move || Ok(job.run()));
+        self.persistence.aof.update = Some(RunningUpdate { task, purpose, started });
     }
 
     /// Performs an update before it returns, and serves the cluster bus meanwhile, so that this node is not considered
     /// failed.
-    pub(super) fn run_aof_update_serving_bus(&mut self, job: &UpdateJob) -> UpdateResult {
+    pub(super) fn run_aof_update_serving_bus(&mut self, job: UpdateJob) -> UpdateResult {
         fsync::assert_allowed();
-        let is_possible = self.cluster.is_some() && self.between_units().is_some();
-        let Some(Ok(task)) = is_possible.then(|| job.spawn()) else { return job.run() };
-        loop {
-            match task.try_result() {
-                Some(result) => return UpdateResult::of_thread(result),
-                None => self.serve_bus(BUS_POLL_INTERVAL),
-            }
+        if self.cluster.is_none() || self.between_units().is_none() {
+            return job.run();
         }
+        let mut task = DiskTask::start(move || Ok(job.run()));
+        while !task.is_finished() {
+            self.serve_bus(BUS_POLL_INTERVAL);
+        }
+        UpdateResult::of(task)
     }
 
     /// Applies the running update if it has ended. During a transaction, a script or a load, leaves this to cron.
     pub(in crate::persistence) fn poll_aof_update(&mut self) {
         if self.between_units().is_some()
-            && let Some(result) = self.persistence.aof.update.as_ref().and_then(|update| update.task.try_result())
-            && let Some(update) = self.persistence.aof.update.take()
+            && let Some(update) = self.persistence.aof.update.take_if(|update| update.task.is_finished())
         {
-            self.on_aof_updated(UpdateResult::of_thread(result), update.purpose, update.started, true);
+            self.on_aof_updated(UpdateResult::of(update.task), update.purpose, update.started, true);
             self.start_due_sync();
         }
     }
@@ -345,7 +333,7 @@ impl Server {
     pub(crate) fn wait_for_aof_update(&mut self) {
         fsync::assert_allowed();
         if let Some(update) = self.persistence.aof.update.take() {
-            self.on_aof_updated(UpdateResult::of_thread(update.task.wait()), update.purpose, update.started, false);
+            self.on_aof_updated(UpdateResult::of(update.task), update.purpose, update.started, false);
         }
     }
 
@@ -376,7 +364,7 @@ impl Server {
         if aof.is_on() && aof.journal.needs_dir_sync() && !aof.is_updating() {
             let ops = aof.journal.prepare_manifest(aof.journal.manifest().clone());
             let job = aof.new_job(&self.config, ops);
-            self.start_aof_update(&job, UpdatePurpose::RetryManifest, self.clock.now().secs());
+            self.start_aof_update(job, UpdatePurpose::RetryManifest, self.clock.now().secs());
         }
     }
 
