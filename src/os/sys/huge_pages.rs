@@ -239,6 +239,8 @@ mod tests {
         if crate::sys::fork::tests::passed_in_own_process() {
             return;
         }
+        let is_required = std::env::var_os("REDSTART_ALL_TESTS").is_some();
+        assert!(kernel_can_collapse() || !is_required, "this kernel cannot collapse memory into huge pages");
         let code = crate::sys::fork::tests::in_child(|| {
             crate::sys::kernel::disable_transparent_hugepages().unwrap();
             let data: Vec<Page> = (0..8 * HUGE / PAGE).map(|at| Page([at as u8; PAGE])).collect();

@@ -1,9 +1,9 @@
 //! Clients that read their replies late or never: ordinary ones are treated as on Redis, and the output of the others
 //! keeps the server near `maxmemory`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::harness::{Client, Reply, Server, bulk, encode_request, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, build_preload_library, bulk, encode_request, status, wait_until};
 
 const CACHE_KEYS: i64 = 60_000;
 const PAGE_BYTES: usize = 8000;
@@ -14,9 +14,27 @@ const TOLERATED_MEMORY: i64 = 130 << 20;
 /// How long the server waits before it closes a client or continues its pipeline.
 const GRACE: Duration = Duration::from_secs(10);
 
+/// Slows the monotonic clock down to a hundredth while the file named by `SLOW_CLOCK` exists.
+const SLOW_CLOCK: &str = r#"#include <stdlib.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+int clock_gettime(clockid_t clock, struct timespec *now) {
+    static long long began;
+    int result = syscall(SYS_clock_gettime, clock, now);
+    if (clock != CLOCK_BOOTTIME || access(getenv("SLOW_CLOCK"), F_OK) != 0) return result;
+    long long ns = now->tv_sec * 1000000000LL + now->tv_nsec;
+    if (!began) began = ns;
+    ns = began + (ns - began) / 100;
+    *now = (struct timespec){ns / 1000000000, ns % 1000000000};
+    return result;
+}
+"#;
+
 /// Starts a server with the key `page`, which is too short for a zero-copy reply.
-fn server_with_page(config: &str) -> (Server, Client) {
-    let server = Server::with_config(&format!("save \"\"\nenable-debug-command yes\n{config}"));
+fn server_with_page(config: &str, environment: &[(&str, &str)]) -> (Server, Client) {
+    let config = format!("save \"\"\nenable-debug-command yes\n{config}");
+    let server = Server::try_start(TempDir::new(), &config, environment).ok().expect("the server starts");
     let mut admin = server.client();
     assert_eq!(admin.call(&["SET", "page", &page()]), status("OK"));
     (server, admin)
@@ -28,14 +46,19 @@ fn page() -> String {
 
 /// Starts a cache whose keys take two thirds of its limit. Under LFU, the keys that a test reads are evicted last.
 fn cache(config: &str) -> (Server, Client) {
-    let (server, mut admin) = server_with_page(&format!("maxmemory 100mb\nmaxmemory-policy allkeys-lfu\n{config}"));
+    cache_with_environment(config, &[])
+}
+
+fn cache_with_environment(config: &str, environment: &[(&str, &str)]) -> (Server, Client) {
+    let (server, mut admin) =
+        server_with_page(&format!("maxmemory 100mb\nmaxmemory-policy allkeys-lfu\n{config}"), environment);
     assert_eq!(admin.call(&["DEBUG", "POPULATE", &CACHE_KEYS.to_string(), "key", "1000"]), status("OK"));
     (server, admin)
 }
 
 /// Starts a cache that is at its limit, with the list `export` of `megabytes` MB. Only its other keys can be evicted.
 fn full_cache(megabytes: usize) -> (Server, Client) {
-    let (server, mut admin) = server_with_page("maxmemory 100mb\nmaxmemory-policy volatile-lru\n");
+    let (server, mut admin) = server_with_page("maxmemory 100mb\nmaxmemory-policy volatile-lru\n", &[]);
     let element = "e".repeat(1 << 20);
     (0..megabytes).for_each(|_| _ = admin.call(&["RPUSH", "export", &element]));
     for n in 0..(101 - megabytes) * 16 {
@@ -88,17 +111,23 @@ fn assert_server_recovers_by_closing_clients(server: &Server, admin: &mut Client
 #[test]
 #[ignore = "slow"]
 fn late_readers_of_a_pipeline_evict_few_keys_and_get_every_reply() {
+    let tools = TempDir::new();
+    let Some(library) = build_preload_library(&tools, SLOW_CLOCK) else { return };
+    let slow_clock = tools.join("slow-clock");
+    let environment = [("LD_PRELOAD", library.as_str()), ("SLOW_CLOCK", slow_clock.to_str().unwrap())];
     let high_limits = "maxmemory-clients 1gb\nclient-output-buffer-limit normal 1gb 0 0\n";
     for (value, count, config) in [(page(), 3000, ""), (page(), 3000, high_limits), ("l".repeat(1 << 20), 30, "")] {
-        let (server, mut admin) = cache(config);
+        let (server, mut admin) = cache_with_environment(config, &environment);
         admin.call(&["SET", "value", &value]);
-        let started = Instant::now();
+        // The limits below hold only during the grace period, which must not end early on a slow machine.
+        std::fs::write(&slow_clock, "").unwrap();
         let mut readers = clients_after_sending(&server, 10, &repeated(&["GET", "value"], count));
         assert_eq!(admin.call(&["SET", "one-more", "v"]), status("OK"));
         let used = number(&mut admin, "used_memory");
         // Copied replies exceed the exempt quarter by what the pipelines add until they are suspended.
         let evicted = number(&mut admin, "evicted_keys");
-        assert!(used < 145 << 20 && evicted < CACHE_KEYS / 3 || started.elapsed() >= GRACE, "{used} {evicted}");
+        assert!(used < 145 << 20 && evicted < CACHE_KEYS / 3, "{used} {evicted}");
+        std::fs::remove_file(&slow_clock).unwrap();
         for _ in 0..count {
             readers.iter_mut().for_each(|reader| assert!(reader.reply() == bulk(&value)));
         }
@@ -253,7 +282,7 @@ fn blocking_command_in_a_suspended_pipeline_keeps_the_order() {
 
 #[test]
 fn output_buffer_limit_closes_a_late_reader_of_a_pipeline() {
-    let (server, mut admin) = server_with_page("client-output-buffer-limit normal 2mb 0 0\n");
+    let (server, mut admin) = server_with_page("client-output-buffer-limit normal 2mb 0 0\n", &[]);
     let mut client = server.client();
     client.send_raw(&repeated(&["GET", "page"], 2000));
     assert!(client.read_until_closed().len() < 2000 * PAGE_BYTES);
@@ -279,7 +308,7 @@ fn unread_transaction_replies_beyond_the_quarter_evict_keys_and_close_no_client(
 
 #[test]
 fn unread_messages_beyond_the_quarter_evict_keys_at_once() {
-    let (server, mut admin) = server_with_page("maxmemory 40mb\nmaxmemory-policy allkeys-lru\n");
+    let (server, mut admin) = server_with_page("maxmemory 40mb\nmaxmemory-policy allkeys-lru\n", &[]);
     admin.call(&["CONFIG", "SET", "maxmemory-eviction-tenacity", "100"]);
     admin.call(&["DEBUG", "POPULATE", "38", "key", "1000000"]);
     let _subscribers = clients_after_sending(&server, 2, &encode_request(&["SUBSCRIBE", "news"]));
@@ -294,7 +323,7 @@ fn unread_messages_beyond_the_quarter_evict_keys_at_once() {
 #[test]
 fn subscribers_of_every_kind_share_a_large_message() {
     const SUBSCRIBERS: usize = 10;
-    let (server, mut admin) = server_with_page("");
+    let (server, mut admin) = server_with_page("", &[]);
     let message = "m".repeat(500_000);
     for (subscribe, publish) in [("SUBSCRIBE", "PUBLISH"), ("PSUBSCRIBE", "PUBLISH"), ("SSUBSCRIBE", "SPUBLISH")] {
         let mut subscribers = clients_after_sending(&server, SUBSCRIBERS, &encode_request(&[subscribe, subscribe]));
@@ -317,7 +346,7 @@ fn subscribers_of_every_kind_share_a_large_message() {
 
 #[test]
 fn info_counts_unread_shared_messages_once_as_client_memory() {
-    let (server, mut admin) = server_with_page("");
+    let (server, mut admin) = server_with_page("", &[]);
     let _subscribers = clients_after_sending(&server, 4, &encode_request(&["SUBSCRIBE", "news"]));
     let message = "m".repeat(20 << 20);
     assert_eq!(admin.call(&["PUBLISH", "news", &message]), Reply::Int(4));
@@ -333,7 +362,7 @@ fn info_counts_unread_shared_messages_once_as_client_memory() {
 #[test]
 #[ignore = "slow"]
 fn paused_subscribers_are_closed_when_no_key_is_left_to_evict() {
-    let (server, mut admin) = server_with_page("maxmemory 100mb\nmaxmemory-policy allkeys-lru\n");
+    let (server, mut admin) = server_with_page("maxmemory 100mb\nmaxmemory-policy allkeys-lru\n", &[]);
     admin.call(&["DEBUG", "POPULATE", "60", "key", "1000000"]);
     let mut subscribers = clients_after_sending(&server, 10, &encode_request(&["SUBSCRIBE", "news"]));
     subscribers.iter_mut().for_each(|subscriber| _ = subscriber.reply());
@@ -428,7 +457,7 @@ fn idle_timeout_closes_a_suspended_client_after_its_quit() {
 
 #[test]
 fn eviction_of_values_that_unread_replies_refer_to_stops_at_the_allowance() {
-    let (server, mut admin) = server_with_page("maxmemory-policy allkeys-random\n");
+    let (server, mut admin) = server_with_page("maxmemory-policy allkeys-random\n", &[]);
     admin.call(&["DEBUG", "POPULATE", "100", "key", "1000000"]);
     let keys: Vec<String> = (0..100).map(|n| format!("key:{n}")).collect();
     let mget: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();

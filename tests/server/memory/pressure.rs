@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
+use crate::fixtures::huge_pages::wait_for_huge_pages;
 use crate::harness::{
     Client, Reply, Server, TempDir, build_preload_library, bulk, encode_request, skip_missing, status, wait_until,
 };
@@ -293,8 +294,9 @@ fn deleted_values_do_not_stay_allocated_in_huge_pages() {
     let Ok(flags) = File::open("/proc/kpageflags") else { return skip_missing("root, to read the page flags") };
     let (server, mut client) = start("");
     client.call(&["DEBUG", "POPULATE", "200000", "key", "450"]);
-    let is_refused = || server.log().contains("Cannot collapse memory into huge pages");
-    wait_until("memory to be in huge pages", || number(&mut client, "mem_huge_pages") > 0 || is_refused());
+    if !wait_for_huge_pages(&server, 0) {
+        return;
+    }
     let full = proc_bytes(&server, "VmRSS");
     // A huge page holds about 4,400 keys, so some keys of each remain.
     client.call(&["EVAL", "for i = 0, 199999 do if i % 4000 >= 400 then redis.call('DEL', 'key:' .. i) end end", "0"]);
@@ -309,8 +311,9 @@ fn large_values_stay_out_of_huge_pages() {
     let (server, mut client) = start("");
     client.call(&["DEBUG", "POPULATE", "3000", "large", "32000"]);
     client.call(&["DEBUG", "POPULATE", "60000", "small", "450"]);
-    let is_refused = || server.log().contains("Cannot collapse memory into huge pages");
-    wait_until("memory to be in huge pages", || number(&mut client, "mem_huge_pages") > 0 || is_refused());
+    if !wait_for_huge_pages(&server, 0) {
+        return;
+    }
     assert!(number(&mut client, "mem_huge_pages") < 40 * MB);
 }
 
@@ -320,11 +323,8 @@ fn medium_values_move_into_huge_pages() {
     for (count, size) in [("32000", "600"), ("10000", "2000"), ("4000", "4096")] {
         client.call(&["DEBUG", "POPULATE", count, size, size]);
     }
-    let is_refused = || server.log().contains("Cannot collapse memory into huge pages");
-    // Each size takes about 20 MB.
-    wait_until("all three sizes to be in huge pages", || {
-        number(&mut client, "mem_huge_pages") > 44 * MB || is_refused()
-    });
+    // Each size takes about 20 MB, so all three must be in huge pages.
+    _ = wait_for_huge_pages(&server, 44 * MB);
 }
 
 #[test]
@@ -334,8 +334,9 @@ fn large_values_between_medium_ones_stay_out_of_huge_pages() {
     let script = "local medium, large = string.rep('m', 2000), string.rep('l', 100000) \
         for i = 1, 20000 do redis.call('SET', i, i % 80 == 0 and large or medium) end";
     assert_eq!(client.call(&["EVAL", script, "0"]), Reply::Nil);
-    let is_refused = || server.log().contains("Cannot collapse memory into huge pages");
-    wait_until("memory to be in huge pages", || number(&mut client, "mem_huge_pages") > 0 || is_refused());
+    if !wait_for_huge_pages(&server, 0) {
+        return;
+    }
     assert!(number(&mut client, "mem_huge_pages") < 46 * MB);
 }
 
@@ -381,8 +382,9 @@ fn memory_that_is_evicted_for_smaller_values_is_purged() {
 fn huge_pages_are_rebuilt_after_small_purges() {
     let (server, mut client) = start("");
     client.call(&["DEBUG", "POPULATE", "15000", "key", "4000"]);
-    let is_refused = || server.log().contains("Cannot collapse memory into huge pages");
-    wait_until("memory to be in huge pages", || number(&mut client, "mem_huge_pages") > 0 || is_refused());
+    if !wait_for_huge_pages(&server, 0) {
+        return;
+    }
     // This frees one ordinary page in each huge page.
     for i in (0..15000).step_by(500) {
         client.call(&["DEL", &format!("key:{i}")]);

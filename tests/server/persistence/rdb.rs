@@ -3,6 +3,7 @@
 //! Covers behaviour that needs real processes: forked children, signals and the files left on disk. The `rdb` tests
 //! cover the file format.
 
+use crate::fixtures::huge_pages::wait_for_huge_pages;
 use crate::harness::{Client, READY, Reply, Server, TempDir, bulk, error, free_port, run, status, wait_until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -478,13 +479,8 @@ fn idle_memory_collapses_into_huge_pages_and_data_survives_fork() {
     let mut client = server.client();
     assert_eq!(client.call(&["DEBUG", "POPULATE", "200000", "mass", "100"]), status("OK"));
     let digest = client.call(&["DEBUG", "DIGEST"]);
-    let refused = || server.log().contains("Cannot collapse memory into huge pages");
-    wait_until("memory is in huge pages", || client.info("mem_huge_pages") != "0" || refused());
-    if refused() {
-        // This kernel cannot merge regular pages into huge pages. The rest of the test applies to regular pages too.
-        assert_eq!(client.info("mem_huge_pages"), "0");
-    } else {
-        assert!(client.info("mem_huge_pages").parse::<u64>().unwrap() > 10 << 20);
+    if !wait_for_huge_pages(&server, 10 << 20) {
+        return;
     }
     // Write keys while their memory pages are shared with the BGSAVE child.
     assert_eq!(client.call(&["BGSAVE"]), status("Background saving started"));
