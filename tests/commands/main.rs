@@ -12,6 +12,7 @@ mod seeds;
 
 mod executor;
 mod keys;
+mod newer;
 mod replay;
 mod reply;
 mod table;

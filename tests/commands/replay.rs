@@ -17,6 +17,7 @@ use redstart_store::command::FAMILIES;
 use redstart_store::command::spec::{DataCommand, WRITE};
 use redstart_store::keyspace::Keyspace;
 
+use crate::newer::is_newer_than;
 use crate::reply;
 use crate::seeds::{env_number, first_seed};
 
@@ -261,6 +262,14 @@ impl Instance {
         Some(if fx.block.take().is_some() { Vec::new() } else { reply::lines(reply.bytes()) })
     }
 
+    /// Runs a request in database 0, and leaves in `fx.ops` what a server would propagate.
+    fn run_and_propagate(&mut self, now: Millis, words: &[String], fx: &mut Effects) {
+        let argv = Argv::from_args(&words.iter().map(String::as_bytes).collect::<Vec<_>>());
+        if self.run(DbId(0), now, &argv, fx).is_some() && fx.dirty > 0 && fx.replicate == Replicate::Verbatim {
+            fx.ops.push(DbId(0), Targets::ALL, Args::of(&argv).iter());
+        }
+    }
+
     /// Returns a key's content as lines that do not depend on hash table order. Includes logically expired data.
     fn describe(&mut self, db: DbId, now: Millis, key: &str) -> Vec<String> {
         let origin = std::mem::replace(&mut self.origin, Origin::Master);
@@ -344,12 +353,8 @@ fn replaying_propagated_commands_gives_same_data() {
             log.push(format!("{}: expiry", now.0));
         } else {
             let words = fill(REQUESTS[rng.index(REQUESTS.len())], now, &mut rng);
-            let argv = Argv::from_args(&words.iter().map(String::as_bytes).collect::<Vec<_>>());
             log.push(format!("{}: {}", now.0, words.join(" ")));
-            let done = master.run(DbId(0), now, &argv, &mut fx);
-            if done.is_some() && fx.dirty > 0 && fx.replicate == Replicate::Verbatim {
-                fx.ops.push(DbId(0), Targets::ALL, Args::of(&argv).iter());
-            }
+            master.run_and_propagate(now, &words, &mut fx);
         }
         let later = now.plus(7_000);
         for op in fx.ops.iter() {
@@ -371,12 +376,40 @@ fn replaying_propagated_commands_gives_same_data() {
     }
 }
 
+#[test]
+fn every_write_command_propagates_commands_that_redis_7_0_knows() {
+    let name_of = |template: &'static str| template.split(' ').next().unwrap();
+    let mut silent: BTreeSet<&str> = REQUESTS.iter().copied().map(name_of).collect();
+    let (mut rng, mut master) = (Rng::new(1), Instance::new(1, Origin::Client));
+    for step in 0..20_000 {
+        if step % 1000 == 0 {
+            // RENAME and COPY leave more and more keys with a type that the templates do not expect.
+            master = Instance::new(1, Origin::Client);
+        }
+        // The clock is slow, so that the entry IDs of the templates often exist.
+        let (template, now) = (REQUESTS[rng.index(REQUESTS.len())], Millis(1_000_000 + step / 200));
+        let (words, mut fx) = (fill(template, now, &mut rng), propagating_effects());
+        master.run_and_propagate(now, &words, &mut fx);
+        for op in fx.ops.iter() {
+            assert!(
+                is_known_to_7_0(&op.args()),
+                "'{}' propagates '{}', which Redis 7.0 does not know. Pass an equivalent to `Call::replicate_as`.",
+                words.join(" "),
+                op.args().join(&b' ').escape_ascii()
+            );
+            if fx.dirty > 0 {
+                silent.remove(name_of(template));
+            }
+        }
+    }
+    assert!(silent.is_empty(), "{silent:?} never propagate a change. Call `Call::modified`, or correct the template.");
+}
+
 /// Returns true if the command may be propagated to a Redis 7.0 replica or to an AOF that 7.0 loads after a downgrade.
 fn is_known_to_7_0(args: &[&[u8]]) -> bool {
     let name = String::from_utf8_lossy(args[0]).to_ascii_lowercase();
-    let is_newer = |since: &str| since.split('.').take(2).map(|part| part.parse::<u32>().unwrap()).gt([7, 0]);
     let mut commands = FAMILIES.iter().copied().flatten();
-    let newer = commands.any(|command| command.spec.name == name && is_newer(command.spec.since));
+    let newer = commands.any(|command| command.spec.name == name && is_newer_than(&command.spec, [7, 0]));
     (!newer || WITHOUT_OLDER_FORM.contains(&&*name)) && !args.iter().any(|arg| NEWER_OPTIONS.contains(arg))
 }
 
@@ -387,7 +420,7 @@ fn every_write_command_has_a_replay_template() {
         let name = command.spec.name;
         assert!(
             tried.contains(name) != EXCLUDED_COMMANDS.contains(&name),
-            "{name} must be in exactly one of REQUESTS and EXCLUDED_COMMANDS"
+            "{name} must be in exactly one of REQUESTS and EXCLUDED_COMMANDS in tests/commands/replay.rs"
         );
     }
 }

@@ -27,7 +27,7 @@ pub fn assert_all_commands_covered(requests: &[String]) {
     let data = COMMANDS.into_iter().flatten().map(|command| &command.spec);
     let all = specs().chain(data).chain(CONTEXT_COMMANDS.into_iter().flatten().map(|command| &command.spec));
     let missing: Vec<&str> = all.map(|spec| spec.name).filter(|&name| !requested.contains(name)).collect();
-    assert!(missing.is_empty(), "these commands appear in no transcript: {}", missing.join(" "));
+    assert!(missing.is_empty(), "Add these commands to a transcript, tests/commands/*.txt: {}", missing.join(" "));
 }
 
 #[test]

@@ -250,7 +250,7 @@ fn every_write_command_that_the_replica_lacks_has_a_case() {
             ["ardel", "ardelrange", "arinsert", "armset", "arring", "arseek", "arset"].contains(&name.as_str());
         assert!(
             is_of_module || is_of_array || covered.contains(name) || NOT_FROM_CLIENTS.contains(&name.as_str()),
-            "{name} has no case"
+            "Add {name} to CASES in tests/server/replication/older_replicas.rs."
         );
     }
 }
