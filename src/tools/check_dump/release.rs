@@ -52,6 +52,7 @@ const RELEASES: &[(Product, Version, u32, u32)] = &[
     (Product::Redstart, (0, 3), 15, 81),
     (Product::Redstart, (0, 4), 15, 81),
     (Product::Redstart, (0, 5), 15, 81),
+    (Product::Redstart, (0, 6), 15, 81),
 ];
 
 /// A module that Redis or Valkey loads from a file.
