@@ -79,6 +79,7 @@ class Episode:
         journal = f"journal{number}"
         self._ledger = Ledger(self._fleet, deployment.shards_of_servers(), deployment.new_clients(), journal)
         self._aiming = threading.Lock()
+        self._began = time.monotonic()
 
     def overlap_faults(self) -> None:
         """Any faults occur together. Writes must resume when all have ended."""
@@ -266,6 +267,8 @@ class Episode:
             node.disconnect()
         require(self._settings.recovery_limit, obstacle)
         self._ledger.stop()
+        for node in self._servers:
+            node.limit_snapshot_time(self._began)
         deployment.load.set_shortest_pause(0)
         require(deployment.limit, self._ledger.read_back)
         deployment.load.allowing_row = self._allowing_row

@@ -71,6 +71,7 @@ class Node:
         self.programs = programs
         self.address = fleet.new_address()
         self._is_sentinel = kind == "sentinel"
+        self._snapshot_limits: dict[int, float] = {}
         self.password = fleet.sentinel_password if self._is_sentinel else fleet.password
         self.disk = fleet.new_disk(self.name, machine)
         # It is outside the data directory, and stays on this disk when the data moves.
@@ -249,13 +250,23 @@ class Node:
             self._fleet.faults["reboot"] += 1
             simulator.boot(self.machine)
 
-    def snapshot_time(self) -> float:
-        """Returns a time of `time.monotonic` before which all writes are in the server's snapshot."""
+    def _snapshot_second(self) -> int | None:
         with suppress(FileNotFoundError), (self.disk.data / "dump.rdb").open("rb") as file:
             if found := SNAPSHOT_TIME.search(file.read(256)):
-                # A replica that saves may lag a little.
-                return int.from_bytes(found[1], "little") - time.time() + time.monotonic() - 0.1
-        return -math.inf
+                return int.from_bytes(found[1], "little")
+        return None
+
+    def snapshot_time(self) -> float:
+        """Returns a time of `time.monotonic` before which all writes are in the server's snapshot."""
+        if (second := self._snapshot_second()) is None:
+            return -math.inf
+        # A replica that saves may lag a little.
+        return min(second - time.time() + time.monotonic() - 0.1, self._snapshot_limits.get(second, math.inf))
+
+    def limit_snapshot_time(self, limit: float) -> None:
+        """Records that the present snapshot may lack writes since `limit`, because the server may have been cut off."""
+        if (second := self._snapshot_second()) is not None:
+            self._snapshot_limits.setdefault(second, limit)
 
     def use_password(self, password: str) -> None:
         """Makes the test's new connections to this server log in with this password."""
