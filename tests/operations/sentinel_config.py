@@ -11,7 +11,6 @@ from .resp import Address
 
 MASTER_NAME = "mymaster"
 QUORUM = 2
-FAILOVER_TIMEOUT_SECONDS = 3
 
 Persistence = Literal["no persistence", "RDB", "AOF"]
 
@@ -36,6 +35,8 @@ class Settings:
     # With this, a server without persistence comes back empty, not with the file of an earlier full sync.
     deletes_sync_files: bool
     features: Features
+    # In seconds. The default of 180 would leave little time for other actions, and no overlapping elections.
+    failover_timeout: int = 3
 
     def __str__(self) -> str:
         parts = [f"1+{self.replicas}", f"{self.sentinels} sentinels", self.persistence]
@@ -60,7 +61,7 @@ class Settings:
         """Returns the options of the monitored master, for the file and for SENTINEL SET."""
         options: dict[str, str | int] = {
             "down-after-milliseconds": self.down_after * 1000,
-            "failover-timeout": FAILOVER_TIMEOUT_SECONDS * 1000,
+            "failover-timeout": self.failover_timeout * 1000,
         }
         if master.password:
             options["auth-pass"] = master.password

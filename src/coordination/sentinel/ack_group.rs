@@ -26,8 +26,9 @@ const REACHABLE_MS: i64 = 2_000;
 const GRACE_MS: i64 = 400;
 /// How long each step waits for the servers that have not replied, if the others are enough.
 const REPLY_MS: i64 = 500;
-/// How long the sentinel waits for enough servers to confirm the fence. Each of them must fsync a file.
-const FENCE_MS: i64 = 5_000;
+/// How long the sentinel waits for enough servers to confirm the fence. Each of them needs two fsyncs. Every failed
+/// attempt adds this time once more, so that an election also ends on slower disks.
+const FENCE_MS: i64 = 10_000;
 /// After the old master is elected again, the time for the other sentinels to see that it is no longer down.
 const RECOVERY_MS: i64 = 1_500;
 
@@ -215,11 +216,12 @@ impl Sentinel {
                 && (!own.is_leading || has_fenced_replica && self.predict_election(facts, key, false).is_ok())
         });
         let is_cut_off = self.is_master_cut_off(facts, key);
+        let is_reachable = self.is_reachable(facts, &master.server);
         let master = self.masters.get_mut(&key).expect("master exists");
         master.cut_off_since = is_cut_off.then(|| master.cut_off_since.unwrap_or(facts.now));
         if needs_election || master.is_foreign(&master.server) {
             master.needs_election_since.get_or_insert(facts.now);
-        } else if master.needs_election_since.take().is_some() && master.failover.is_none() {
+        } else if master.needs_election_since.take().is_some() && master.failover.is_none() && is_reachable {
             // The sentinel that this one has voted for announces nothing if it elects the same master again.
             master.backoff = None;
         }
@@ -242,7 +244,7 @@ impl Sentinel {
         let (instance, report) = match self.elect_among(facts, key, |_, server, it| self.is_up(server) && is_fenced(it))
         {
             Ok(_) if awaits && waited < REPLY_MS => return Step::Waiting,
-            Err(_) if awaits && waited < FENCE_MS => return Step::Waiting,
+            Err(_) if awaits && waited < FENCE_MS * (1 + i64::from(master.failures.min(5))) => return Step::Waiting,
             Err(why) => return Step::Impossible(why),
             Ok(elected) => elected,
         };

@@ -9,6 +9,7 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
+use crate::fixtures::disk::server_with_controlled_fsync;
 use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, encode_request, free_port, status, wait_until};
 use crate::sentinel::basics::{field, master_port, redstart_sentinel};
 
@@ -67,9 +68,15 @@ pub(super) fn report(server: &Server) -> Vec<String> {
     server.client().info("ack_group_report").split(' ').map(str::to_owned).collect()
 }
 
+/// Fences a server for `term`, and waits until that promise is durable.
+fn fence(server: &Server, term: &str) {
+    assert_eq!(call(server, &format!("REPLICAOF FENCE {term}")), status("OK"));
+    wait_until("the promise", || report(server)[1] == term);
+}
+
 /// Fences a server for `term` and promotes it, as a sentinel would.
 fn elect(server: &Server, term: &str) -> Reply {
-    assert_eq!(call(server, &format!("REPLICAOF FENCE {term}")), status("OK"));
+    fence(server, term);
     let report = report(server);
     server.client().call(&["REPLICAOF", "LEAD", &format!("{term} {} {}", report[2], report[5].replace('-', "0"))])
 }
@@ -289,7 +296,7 @@ fn election_ends_an_unfinished_handover() {
 fn fence_survives_a_restart_and_a_copied_group_file_is_ignored() {
     let (master, mut replicas) = group(1, "");
     let options = format!("--replicaof 127.0.0.1 {}", master.port);
-    assert_eq!(call(&replicas[0], "REPLICAOF FENCE 3.1.0"), status("OK"));
+    fence(&replicas[0], "3.1.0");
     assert_error(call(&replicas[0], "REPLICAOF FENCE 2.1.0"), "ERR min-replicas-to-ack: another election");
     let id = report(&replicas[0])[0].clone();
     let (dir, port) = kill(replicas.remove(0));
@@ -424,10 +431,35 @@ fn moved_directory_keeps_its_membership_and_offset() {
 }
 
 #[test]
+fn fenced_server_answers_during_its_fsync_and_reports_the_promise_afterwards() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_controlled_fsync(&tools) else { return };
+    let mut command = Command::new(program);
+    command.args([
+        "--bind",
+        "127.0.0.1",
+        "--save",
+        "",
+        "--repl-diskless-sync-delay",
+        "0",
+        "--min-replicas-to-ack",
+        "1",
+    ]);
+    let server = Server::on_port(TempDir::new(), &mut command, free_port()).ok().expect("the server starts");
+    let _replica = replica_of(&server, "");
+    wait_for(&server, "ack_guarantee", "1");
+    server.dir().write("hang", "");
+    assert_eq!(call(&server, "REPLICAOF FENCE 3.1.0"), status("OK"));
+    assert_ne!(report(&server)[1], "3.1.0");
+    fs::remove_file(server.dir().join("hang")).unwrap();
+    wait_until("the promise", || report(&server)[1] == "3.1.0");
+}
+
+#[test]
 fn fence_needs_no_new_file() {
     let (_master, replicas) = group(1, "");
     fs::create_dir(replicas[0].dir().join(&format!("ack-group-{}.tmp", replicas[0].port))).unwrap();
-    assert_eq!(call(&replicas[0], "REPLICAOF FENCE 3.1.0"), status("OK"));
+    fence(&replicas[0], "3.1.0");
 }
 
 #[test]

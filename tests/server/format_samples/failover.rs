@@ -117,6 +117,7 @@ fn group_file_and_election_are_unchanged() {
     for line in ["SLAVEOF FENCE 4.b.0", &format!("SLAVEOF LEAD \"4.b.0 3.a.0 {}\"", u64::MAX)] {
         lines.extend([info(&mut client, "ack_group_report"), format!("> {line}")]);
         run(&mut client, line);
+        wait_for("the promise", || client.info("ack_group_report").contains(" 4.b.0 ").then_some(()));
     }
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     for (fsync, suffix) in [("always", "fsynced"), ("everysec", boot.trim())] {

@@ -395,6 +395,7 @@ pub(crate) fn election_command(srv: &mut Server, call: &mut Call<'_>) -> CmdResu
     let term_at = |at: usize| word(at).and_then(parse::<Term>).ok_or(CmdError::Syntax);
     let term = term_at(0)?;
     if call.args.is(1, "fence") {
+        // The sentinel reads the promise from INFO, which reports it only once it is durable.
         if core.fence(term, last_write, file).map_err(refused)? {
             log::warn!("A sentinel has started an election for term {term}. This server ignores older masters now.");
         }
@@ -405,15 +406,15 @@ pub(crate) fn election_command(srv: &mut Server, call: &mut Call<'_>) -> CmdResu
         if !was_leading {
             log::info!("MASTER MODE enabled (elected for term {term})");
         }
+        // A server that forgot this step in a power failure could start the same term twice.
+        let _exempt = fsync::allow(Exemption::Command);
+        file.writer.flush();
+        if file.writer.is_pending() {
+            update(srv);
+            return Err(refused(Refusal::Unsaved));
+        }
     }
-    let _exempt = fsync::allow(Exemption::Command);
-    // A sentinel takes the reply as proof that the step is durable.
-    file.writer.flush();
-    let is_durable = !file.writer.is_pending();
     update(srv);
-    if !is_durable {
-        return Err(refused(Refusal::Unsaved));
-    }
     call.reply.ok();
     Ok(())
 }

@@ -612,6 +612,10 @@ impl World {
     /// Simulates one step of the data servers: client writes, replication, held replies and FAILOVER progress.
     fn copy_all(&mut self) {
         if let Some(nodes) = &mut self.ack_group {
+            for node in &mut nodes.all {
+                node.file.advance(STEP_MS);
+                node.core.poll_store(&node.file);
+            }
             nodes.step(
                 self.now,
                 &Network {

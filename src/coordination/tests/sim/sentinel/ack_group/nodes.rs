@@ -388,6 +388,7 @@ impl Nodes {
             ["LEAD", new, old, offset] => {
                 let elected = (term(old), offset.parse().unwrap());
                 node.core.lead(term(new), elected, node.applied(), &mut node.file).map_err(refused)?;
+                node.file.advance(node.file.delay_ms);
             }
             ["ABORT"] => {
                 node.handover.take().ok_or("ERR No failover in progress.")?;

@@ -80,6 +80,17 @@ fn isolated_master_is_replaced_without_loss() {
 }
 
 #[test]
+fn election_ends_although_each_promise_takes_seconds_to_store() {
+    for delay_ms in [6_000, 14_000] {
+        for mut world in groups(2) {
+            world.nodes_mut().all.iter_mut().for_each(|node| node.file.delay_ms = delay_ms);
+            isolate_master(&mut world);
+            world.until_writes_resume(OUTAGE_MS + 8 * delay_ms);
+        }
+    }
+}
+
+#[test]
 fn newest_replica_wins_over_lagging_replica_with_better_priority() {
     for mut world in groups(5) {
         isolate_master_while_preferred_replica_lags(&mut world);
