@@ -68,10 +68,6 @@ impl Graph {
         self.vectors.len()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.vectors.is_empty()
-    }
-
     /// Returns a vector in the stored form.
     #[inline]
     pub fn vector(&self, slot: u32) -> &[u8] {

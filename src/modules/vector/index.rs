@@ -41,10 +41,6 @@ impl VectorIndex {
         self.slots.len()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.slots.is_empty()
-    }
-
     pub(crate) fn contains(&self, id: u32) -> bool {
         self.slots.contains_key(&id)
     }
