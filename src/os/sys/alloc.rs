@@ -26,6 +26,7 @@ use tikv_jemallocator::Jemalloc;
 mod large;
 pub mod paged;
 pub mod pools;
+pub mod prefault;
 pub mod slabs;
 pub mod unforked;
 

@@ -9,6 +9,7 @@
 //! Counterpart in C Redis: `loadDataFromDisk`, `rdbLoadRioWithLoadingCtx`, `rdbLoadProgressCallback`.
 
 pub(crate) mod batch;
+mod strings;
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -21,6 +22,7 @@ use redstart_base::progress::{Amount, ProgressLog};
 use redstart_coordination::repl::RdbReplInfo;
 use redstart_coordination::repl::group;
 use redstart_modules::state::LoadedState;
+use redstart_os::sys::alloc::prefault::Prefault;
 use redstart_os::sys::log::{REDACTED, hides_user_data, user_data};
 use redstart_os::sys::{clock, notify, preload, temp_files};
 use redstart_store::call::DbId;
@@ -43,6 +45,9 @@ use crate::keys::expire::sweep_all_stale_expires;
 use crate::modules;
 use crate::persistence::{DataSource, Persistence};
 use crate::scripting::functions::Functions;
+
+/// A collection with at most this many bytes in the input has too few elements for an arena of its own.
+const SMALL_OBJECT_BYTES: u64 = 2 << 10;
 
 /// Progress of a load. The public fields hold the values of the INFO fields of the same name.
 #[derive(Clone, Copy, Debug)]
@@ -547,20 +552,18 @@ impl Loader {
     fn read_items<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
         reader.header()?;
         let mut migrations = SlotRecords::default();
-        let mut batch = Batch::default();
+        let (mut batch, mut prefault) = (Batch::default(), Prefault::new());
         loop {
+            let strings = if batch.is_empty() { self.load_strings(srv, reader)? } else { 0 };
+            let item_start = reader.offset();
             let item = self.next_item(srv, reader)?;
+            let is_object = matches!(item, Item::Entry(Entry { value: Loaded::Object(_), .. }));
             if !matches!(item, Item::Entry(_)) {
+                prefault.interrupt();
                 self.insert_batch(srv, &mut batch)?;
             }
             match item {
                 Item::Entry(entry) => {
-                    if entry.is_repaired {
-                        let key = user_data(entry.key.escape_ascii());
-                        log::warn!(
-                            "The stored length of the stream '{key}' is wrong. Using the actual number of entries."
-                        );
-                    }
                     self.add_entry(srv, entry, &mut batch);
                     batch.set_last_offset(reader.offset());
                     self.delay.pause();
@@ -585,14 +588,7 @@ impl Loader {
                     self.empty += 1;
                     log::warn!("Loading the RDB, skipping empty key: {}", user_data(key.escape_ascii()));
                 }
-                Item::Function(code) => {
-                    let merge = self.mode.merge;
-                    srv.load_saved_library(code, merge, self.temp_functions.as_mut()).map_err(|error| {
-                        let why = error.message();
-                        let why = why.strip_prefix(b"ERR ").unwrap_or(&why);
-                        LoadAbort::Unloadable(format!("Failed loading a function library: {}", why.escape_ascii()))
-                    })?;
-                }
+                Item::Function(code) => self.load_library(srv, code)?,
                 Item::Eof(checksum) => {
                     if checksum == Checksum::NotWritten {
                         log::warn!("RDB file was saved with checksum disabled: no check performed.");
@@ -609,8 +605,25 @@ impl Loader {
                     return Err(LoadAbort::Unloadable(reason.unwrap_or_default()));
                 }
             }
+            // Pages that are shared with a child process must not be copied.
+            if is_object && reader.offset() - item_start > SMALL_OBJECT_BYTES || srv.persistence.child.is_some() {
+                prefault.interrupt();
+            }
+            prefault.advance();
+            // After many strings, more are likely to follow. Mixed types load faster in full batches.
+            if strings >= batch::KEYS {
+                self.insert_batch(srv, &mut batch)?;
+            }
             self.after_item(srv, reader, &mut batch)?;
         }
+    }
+
+    fn load_library(&mut self, srv: &mut Server, code: &[u8]) -> Result<(), LoadAbort> {
+        srv.load_saved_library(code, self.mode.merge, self.temp_functions.as_mut()).map_err(|error| {
+            let why = error.message();
+            let why = why.strip_prefix(b"ERR ").unwrap_or(&why);
+            LoadAbort::Unloadable(format!("Failed loading a function library: {}", why.escape_ascii()))
+        })
     }
 
     /// Reads the next item, and serves clients meanwhile if the item is large.
@@ -657,6 +670,11 @@ impl Loader {
         }
     }
 
+    #[inline]
+    fn skips_as_expired(&self, expire: Option<Millis>) -> bool {
+        !self.mode.keep_expired && expire.is_some_and(|at| at < self.now)
+    }
+
     fn on_expired_key(&mut self, srv: &mut Server, key: &[u8]) {
         self.expired += 1;
         if self.mode.propagate_expired {
@@ -670,7 +688,11 @@ impl Loader {
     /// Adds an entry of the current database to `batch`, unless the entry has expired.
     #[inline]
     fn add_entry(&mut self, srv: &mut Server, entry: Entry<'_>, batch: &mut Batch) {
-        if !self.mode.keep_expired && entry.expire.is_some_and(|at| at < self.now) {
+        if entry.is_repaired {
+            let key = user_data(entry.key.escape_ascii());
+            log::warn!("The stored length of the stream '{key}' is wrong. Using the actual number of entries.");
+        }
+        if self.skips_as_expired(entry.expire) {
             return self.on_expired_key(srv, entry.key);
         }
         if let Loaded::Object(object) = &entry.value

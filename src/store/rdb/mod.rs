@@ -59,6 +59,7 @@
 //! compact encodings, `values` serializes each value type, `skip` skips module data, `payload` implements DUMP
 //! payloads, and `check` validates a whole file.
 
+mod buffered;
 mod check;
 mod error;
 mod format;
@@ -74,6 +75,7 @@ mod source;
 mod values;
 mod writer;
 
+pub use buffered::StringEntry;
 pub use check::{CheckEvent, CheckFailure, CheckNote, CheckStats, KeyInfo, check};
 pub use error::{RdbError, RdbErrorKind, RdbWarning};
 pub use format::{

@@ -13,6 +13,7 @@ use std::io::Read;
 use redstart_base::millis::Millis;
 use redstart_base::num;
 
+use super::buffered::BufferedStrings;
 use super::error::{RdbError, RdbErrorKind as Kind, RdbWarning};
 use super::format::{Dialect, FIRST_WITH_CHECKSUM, ReadPhase, TEMPLATE_VERSION, VALKEY_VERSION, kind, module, op};
 use super::input::{COMPRESSED_MAGIC, Input, LZ4_CHECKSUM_FLAGS, LZ4_FRAME_MAGIC, LZ4_HEADER, OnRead};
@@ -78,7 +79,7 @@ pub struct KeyCounts {
 }
 
 /// Metadata from the opcodes that precede an entry.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq)]
 struct Attributes {
     expire: Option<Millis>,
     idle: Option<u64>,
@@ -259,6 +260,21 @@ impl<R: Read> Reader<R> {
             Some(if flags & LZ4_CHECKSUM_FLAGS == 0 { Checksum::NotWritten } else { Checksum::Verified });
         self.source.start_frame(&head[LZ4_HEADER.len()..]);
         Ok(())
+    }
+
+    /// Returns the string entries that come next and are already in the buffer, without consuming them. Valid between
+    /// the header and `Item::Eof`.
+    pub fn peek_strings(&self) -> BufferedStrings<'_> {
+        // Another item can lie between an entry and its attributes.
+        let rest = if self.attributes == Attributes::default() { self.source.buffered() } else { &[] };
+        BufferedStrings { rest, end: self.offset() + rest.len() as u64 }
+    }
+
+    /// Consumes the first `count` entries of `peek_strings`, of which the last ends at the offset `end`.
+    pub fn consume_strings(&mut self, count: usize, end: u64) -> Result<()> {
+        self.keys.read += count as u64;
+        self.phase = ReadPhase::ReadValue;
+        self.source.skip(end - self.offset())
     }
 
     /// Returns the next item. After the end of the file, keeps returning `Item::Eof`.
@@ -485,7 +501,7 @@ fn number(digits: &[u8]) -> u32 {
 
 /// Converts a string to its keyspace representation, which is an integer if possible.
 #[inline]
-fn string(bytes: &[u8]) -> Loaded<'_> {
+pub(super) fn string(bytes: &[u8]) -> Loaded<'_> {
     if bytes.len() <= MAX_INT_LEN
         && let Some(value) = num::parse_i64(bytes)
     {

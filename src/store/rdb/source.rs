@@ -103,6 +103,11 @@ impl<R: Read> Source<R> {
         self.buf_offset + self.pos as u64
     }
 
+    /// Returns the bytes that have been read from the input but not consumed.
+    pub(crate) fn buffered(&self) -> &[u8] {
+        &self.buf[self.pos..self.end]
+    }
+
     /// Returns the number of remaining bytes, or `None` if the input size is unknown.
     pub(crate) fn left(&self) -> Option<u64> {
         self.limit.map(|limit| limit.saturating_sub(self.offset()))

@@ -116,8 +116,33 @@ fn read_from(input: impl Read, options: ReadOptions) -> Result<(Vec<TestItem>, C
     }
 }
 
+/// Reads a file, and checks that the fast path for strings gives the same items or the same error.
 fn read(bytes: &[u8]) -> Result<(Vec<TestItem>, Checksum), RdbError> {
-    read_from(bytes, strict_options(bytes))
+    let result = read_from(bytes, strict_options(bytes));
+    let comparable = |result: &Result<_, RdbError>| result.as_ref().map_err(RdbError::to_string).cloned();
+    assert_eq!(comparable(&result), comparable(&read_with_fast_path(bytes)));
+    result
+}
+
+/// Reads as the server's loader does.
+fn read_with_fast_path(bytes: &[u8]) -> Result<(Vec<TestItem>, Checksum), RdbError> {
+    let mut reader = Reader::new(bytes, strict_options(bytes));
+    let mut items = Vec::new();
+    reader.header()?;
+    loop {
+        let (before, mut end) = (items.len(), reader.offset());
+        for entry in reader.peek_strings() {
+            let access = entry.idle.map(Access::Idle).or(entry.frequency.map(Access::Frequency));
+            let value = TestValue::of(entry.value().into_owned());
+            items.push(TestItem::Entry(entry.key.to_vec(), value, entry.expire, access));
+            end = entry.end;
+        }
+        reader.consume_strings(items.len() - before, end)?;
+        match to_test_item(reader.next_item()?) {
+            Ok(item) => items.push(item),
+            Err(checksum) => return Ok((items, checksum)),
+        }
+    }
 }
 
 fn strict_options(bytes: &[u8]) -> ReadOptions {

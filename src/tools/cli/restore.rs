@@ -24,7 +24,7 @@ use keys::KeyWriter;
 
 const KEPT_KEYS_WARNING: &str = "\
 Warning: the keys that are listed as kept differ from the snapshot, and their earlier contents are NOT restored.
-To combine those contents with the later writes, run redis-cli --undo on the server's machine (docs/undo.md).
+To combine those contents with the later writes, run redis-cli --undo (docs/undo.md).
 To discard the later writes instead, add --replace, and limit it with --pattern.";
 
 pub fn run(options: &Options, names: &[Vec<u8>]) -> Result<i32, CliError> {

@@ -1,6 +1,8 @@
-//! Loading RDB data: progress in the log during a long load or full sync, and duplicate keys.
+//! Loading RDB data: progress in the log during a long load or full sync, duplicate keys, and the fast path.
 
-use crate::harness::{Server, TempDir, status, wait_until};
+use std::process::Command;
+
+use crate::harness::{Reply, Server, TempDir, binary, free_port, skip_missing, status, wait_until};
 
 /// With these delays, saving or loading the keys of `populated` takes at least 20 seconds.
 const SLOW_SAVE: &str = "rdb-key-save-delay 1000\n";
@@ -56,4 +58,49 @@ fn duplicate_key_fails_the_load_and_is_reported_with_its_offset() {
     let Err((_, exit)) = Server::try_start(dir, "", &[]) else { panic!("the server loaded a duplicate key") };
     assert!(exit.output.contains("[offset 26] duplicate key 'a' in DB 0"), "{}", exit.output);
     assert!(!exit.output.contains("Reading key"), "{}", exit.output);
+}
+
+#[test]
+fn reload_keeps_runs_of_strings_between_other_types() {
+    let server = Server::with_config("save \"\"\nenable-debug-command yes\nmaxmemory-policy allkeys-lfu\n");
+    let mut client = server.client();
+    let script = "for i = 1, 20000 do \
+            local values = {i, -i * 1e6, redis.sha1hex(i), string.rep(i, i % 900), ''} \
+            if i % 97 == 0 then redis.call('HSET', i, 'f', i) else redis.call('SET', 'k' .. i, values[i % 5 + 1]) end \
+            if i % 3 == 0 then redis.call('EXPIREAT', 'k' .. i, 4e9 + i) end \
+        end";
+    client.call(&["EVAL", script, "0"]);
+    let before = [client.call(&["DEBUG", "DIGEST"]), client.call(&["EXPIRETIME", "k3"])];
+    assert_eq!(client.call(&["DEBUG", "RELOAD"]), status("OK"));
+    assert_eq!(client.info("rdb_last_load_keys_loaded"), "20000");
+    assert_eq!([client.call(&["DEBUG", "DIGEST"]), client.call(&["EXPIRETIME", "k3"])], before);
+}
+
+/// On one core, no thread faults in memory ahead of the load.
+#[test]
+#[ignore = "slow"]
+fn second_core_adds_at_most_two_percent_to_the_memory_of_a_load() {
+    if std::thread::available_parallelism().unwrap().get() < 2 {
+        return skip_missing("a second CPU core");
+    }
+    let writes = [
+        "for i = 1, 40000 do redis.call('SET', i, string.rep('v', 4000)) end",
+        // The arena of each hash leaves a part of its last chunk untouched.
+        "for i = 1, 280000 do redis.call('HSET', i % 100, i, string.rep('v', 480)) end",
+    ];
+    for script in writes {
+        let mut server = Server::with_config("save \"\"\n");
+        assert_eq!(server.client().call(&["EVAL", script, "0"]), Reply::Nil);
+        assert_eq!(server.client().call(&["SAVE"]), status("OK"));
+        let all_cores = server.proc_status("Cpus_allowed_list");
+        let mut kilobytes = Vec::new();
+        for cores in [all_cores.split([',', '-']).next().unwrap(), &all_cores] {
+            let mut command = Command::new("taskset");
+            command.args(["-c", cores]).arg(binary()).args(["--bind", "127.0.0.1", "--save", "", "--huge-pages", "no"]);
+            server = Server::loading_on_port(server.into_dir(), &mut command, free_port());
+            wait_until("the load", || server.client().info("loading") == "0");
+            kilobytes.push(server.proc_status("RssAnon").parse::<usize>().unwrap());
+        }
+        assert!(kilobytes[1] <= kilobytes[0] * 102 / 100, "{kilobytes:?} after {script}");
+    }
 }

@@ -6,7 +6,7 @@
 //! Invariants: the counters are only a heuristic. Address ranges that are a terabyte apart share a counter.
 
 use std::alloc::Layout;
-use std::sync::atomic::{AtomicI32, AtomicIsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI32, AtomicIsize, AtomicUsize, Ordering::Relaxed};
 
 const ALIGN: usize = 4096;
 /// The sizes of medium blocks. The largest holds a value of 4 KiB together with its key.
@@ -17,6 +17,7 @@ const RANGES: usize = 1 << 19;
 /// The bytes of counted blocks in each address range. Only the counters in use take memory.
 static BYTES_IN_RANGE: [AtomicI32; RANGES] = [const { AtomicI32::new(0) }; RANGES];
 static TOTAL: AtomicIsize = AtomicIsize::new(0);
+static END_OF_NEWEST_BLOCK: AtomicUsize = AtomicUsize::new(0);
 
 fn counter(address: usize) -> &'static AtomicI32 {
     &BYTES_IN_RANGE[address / RANGE_BYTES % RANGES]
@@ -30,11 +31,18 @@ pub(super) fn includes(layout: Layout) -> bool {
 pub(super) fn count(mut address: usize, size: usize, sign: i32) {
     TOTAL.fetch_add(sign as isize * size as isize, Relaxed);
     let end = address + size;
+    if sign > 0 {
+        END_OF_NEWEST_BLOCK.store(end, Relaxed);
+    }
     while address < end {
         let part = (RANGE_BYTES - address % RANGE_BYTES).min(end - address);
         counter(address).fetch_add(sign * part as i32, Relaxed);
         address += part;
     }
+}
+
+pub(super) fn end_of_newest_block() -> usize {
+    END_OF_NEWEST_BLOCK.load(Relaxed)
 }
 
 /// Returns the total size of the counted blocks.

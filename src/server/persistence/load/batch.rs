@@ -13,7 +13,7 @@ use redstart_store::call::DbId;
 use redstart_store::keyspace::{AccessClock, Db, Expire, Keyspace, NewValue, RemovedValue, Replaced};
 use redstart_store::rdb::{Entry, Loaded};
 
-const KEYS: usize = 32;
+pub(super) const KEYS: usize = 32;
 
 #[derive(Default)]
 pub(crate) struct Batch {
@@ -41,7 +41,12 @@ enum PendingValue {
 /// Returns the LRU/LFU bits for a loaded entry. Its saved data is used only if it matches the eviction policy.
 #[inline]
 pub(crate) fn access_bits(clock: &AccessClock, entry: &Entry<'_>) -> u32 {
-    match (entry.frequency, entry.idle) {
+    saved_access_bits(clock, entry.frequency, entry.idle)
+}
+
+#[inline]
+pub(super) fn saved_access_bits(clock: &AccessClock, frequency: Option<u8>, idle: Option<u64>) -> u32 {
+    match (frequency, idle) {
         (Some(frequency), _) if clock.lfu => clock.bits_for_frequency(frequency),
         (_, Some(idle)) if !clock.lfu => clock.bits_for_idle(idle),
         _ => clock.initial_bits(),
