@@ -12,5 +12,4 @@ jobs:
   advisories:
     uses: ./.github/workflows/debian.yml
     with:
-      # If the advisory database cannot be reached, the exit status is 77, and the job fails.
-      command: .ci/run dependencies
+      command: scripts/check-dependencies advisories
