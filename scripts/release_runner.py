@@ -1,15 +1,16 @@
-"""Runs the checks of scripts/check-release, and keeps their results for the commit.
+"""Runs the checks of scripts/check-release, and keeps each result under a hash of the check's inputs.
 
 Invariant: a result is stored only if the work tree was the clean commit before and after the check. It is reused only
-for that commit and the same command, which includes the seed.
+for the same command, which includes the seed, and the same files, apart from manual pages that the check does not read.
 """
 
 import argparse
 import contextlib
 import fcntl
+import hashlib
 import json
 import os
-import secrets
+import re
 import signal
 import subprocess
 import sys
@@ -26,6 +27,8 @@ SKIPPED = 77
 GRACE_SECONDS = 30
 # These variables would make a check test other programs, or other cases, than its command says.
 OVERRIDES = ("BIN_DIR", "BLESS", "CARGO_BUILD_TARGET", "CARGO_PROFILE_", "CARGO_TARGET_DIR", "PROGRAMS", "REDSTART_")
+# The files of the manual. Every other file is an input of every check.
+MANUAL = re.compile(r"docs/.*\.(md|png|svg|1)|(README|BUILD|CHANGELOG|CONTRIBUTING|SECURITY|scripts/README)\.md")
 
 Status = Literal["passed", "failed", "skipped"]
 
@@ -47,12 +50,14 @@ class Check:
     needs: Sequence[Need] = ()
     # The check that builds what this one tests. It runs again in every run, because its files may have been replaced.
     build: "Check | None" = None
+    # The files of the manual that the check reads. None stands for all of them.
+    pages: Sequence[str] | None = None
 
 
 @dataclass(frozen=True)
 class Result:
     status: Status
-    command: str
+    commit: str
     reason: str = ""
     seconds: float = 0
 
@@ -94,18 +99,14 @@ def end_group(process: subprocess.Popen[bytes]) -> None:
 
 
 class Run:
-    def __init__(self, root: Path, directory: Path, seed: int | None) -> None:
+    def __init__(self, root: Path, directory: Path, seed: int) -> None:
         self._root = root
         self.commit, self.is_dirty = tree_state(root)
-        self.directory = directory / (f"{self.commit}-dirty" if self.is_dirty else self.commit)
-        self.directory.mkdir(exist_ok=True)
-        seed_file = self.directory / "seed"
-        if seed is None:
-            seed = int(seed_file.read_text()) if seed_file.exists() and not self.is_dirty else secrets.randbelow(10**9)
-        self.seed = seed
-        write_atomically(seed_file, f"{seed}\n")
+        self.directory, self.seed = directory, seed
+        # Each entry has a file's mode and hash, a tab, and its path.
+        self._files = git(root, "ls-tree", "-r", self.commit).splitlines()
         self._environment = {name: value for name, value in os.environ.items() if not name.startswith(OVERRIDES)}
-        self._environment |= {"PYTHONUNBUFFERED": "1", "REDSTART_ALL_TESTS": "1"}
+        self._environment |= {"PYTHONHASHSEED": "0", "PYTHONUNBUFFERED": "1", "REDSTART_ALL_TESTS": "1"}
         self._environment["PATH"] += ":/usr/sbin:/sbin"
         self.results: dict[str, Result] = {}
 
@@ -113,21 +114,26 @@ class Run:
         return check.command.replace("{seed}", str(self.seed))
 
     def _log(self, check: Check) -> Path:
-        return self.directory / f"{check.name}.log"
+        """Returns the path of the log, whose name identifies the inputs of the check."""
+
+        def is_input(entry: str) -> bool:
+            path = entry.partition("\t")[2]
+            return check.pages is None or path in check.pages or not MANUAL.fullmatch(path)
+
+        # The path of the programs influences the schedule of a simulation.
+        inputs = [str(self._root), self._command(check), *filter(is_input, self._files)]
+        key = "dirty" if self.is_dirty else hashlib.sha256(json.dumps(inputs).encode()).hexdigest()[:16]
+        return self.directory / f"{check.name}-{key}.log"
 
     def _failure_logs(self, check: Check) -> list[Path]:
-        return list(self.directory.glob(f"{check.name}.failure-*.log"))
+        return list(self.directory.glob(f"{self._log(check).stem}.failure-*.log"))
 
     def _stored(self, check: Check) -> Result | None:
+        """Returns the result of an earlier run. A skip is never stored, because its cause may be gone."""
         try:
             return Result(**json.loads(self._log(check).with_suffix(".json").read_text()))
         except (FileNotFoundError, ValueError, TypeError):
             return None
-
-    def reusable(self, check: Check) -> Result | None:
-        """Returns the result of an earlier run. A skip is never stored, because its cause may be gone."""
-        result = self._stored(check)
-        return result if result and result.command == self._command(check) else None
 
     def missing(self, check: Check) -> str | None:
         """Returns the reason of the first prerequisite that is missing."""
@@ -176,18 +182,18 @@ class Run:
             end_group(process)
         seconds = time.monotonic() - started
         if code == 0:
-            return Result("passed", command, seconds=seconds)
+            return Result("passed", self.commit, seconds=seconds)
         if code == SKIPPED:
             lines = log.read_text(errors="replace").strip().splitlines()[1:]
-            return Result("skipped", command, lines[-1] if lines else "the check gave no reason")
+            return Result("skipped", self.commit, lines[-1] if lines else "the check gave no reason")
         reason = f"no result after {check.limit_minutes:g} minutes" if code is None else f"exit status {code}"
-        return Result("failed", command, reason, seconds)
+        return Result("failed", self.commit, reason, seconds)
 
     def report(self, check: Check, result: Result, *, reused: bool = False) -> None:
         self.results[check.name] = result
         notes = [result.reason] if result.reason else []
         if result.status != "skipped":
-            notes.append(f"{result.seconds:.0f} s{' in an earlier run' * reused}")
+            notes.append(f"{result.seconds:.0f} s" + f" in an earlier run on {result.commit[:8]}" * reused)
         if failures := len(self._failure_logs(check)):
             notes.append(f"earlier failures: {failures}")
         if result.status == "failed":
@@ -195,11 +201,11 @@ class Run:
         print(f"{check.name:<32} {result.status:<8} {'; '.join(notes)}", flush=True)
 
     def skip(self, check: Check, reason: str) -> None:
-        self.report(check, Result("skipped", self._command(check), reason))
+        self.report(check, Result("skipped", self.commit, reason))
 
     def check(self, check: Check, *, again: bool) -> None:
         """Reports the result of a check, and runs it and its build if necessary."""
-        if not again and (result := self.reusable(check)):
+        if not again and (result := self._stored(check)):
             self.report(check, result, reused=True)
             return
         if reason := self.missing(check):
@@ -236,10 +242,10 @@ def main(root: Path, checks: Sequence[Check], description: str | None) -> int:
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME", help="run only this check, and those named NAME-...")
     parser.add_argument("--list", action="store_true", help="print the checks with their time limits and commands")
-    parser.add_argument("--again", action="store_true", help="also run the checks that have a result for this commit")
-    parser.add_argument("--seed", type=int, metavar="N", help="the first seed, instead of a random one for each commit")
+    parser.add_argument("--again", action="store_true", help="also run the checks that have a result")
+    parser.add_argument("--seed", type=int, default=1, metavar="N", help="the first seed (%(default)s)")
     options = parser.parse_args()
-    if options.seed is not None and options.seed < 0:
+    if options.seed < 0:
         parser.error("--seed must not be negative")
 
     def matches(check: Check, name: str) -> bool:

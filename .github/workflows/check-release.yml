@@ -33,7 +33,7 @@ jobs:
         group: ${{ fromJSON(needs.list.outputs.groups) }}
     uses: ./.github/workflows/debian.yml
     with:
-      # If a check is skipped, the exit status is 77, and the job fails.
-      command: .ci/install-packages release && scripts/check-release ${{ matrix.group }}
+      # Each job draws a fresh seed. If a check is skipped, the exit status is 77, and the job fails.
+      command: .ci/install-packages release && scripts/check-release --seed $((SRANDOM % 1000000000)) ${{ matrix.group }}
       artifact: logs-${{ matrix.group }}
       artifact-path: target/check-release
