@@ -52,6 +52,8 @@ class Check:
     build: "Check | None" = None
     # The files of the manual that the check reads. None stands for all of them.
     pages: Sequence[str] | None = None
+    # If false, the check runs only when it is selected by name.
+    is_default: bool = True
 
 
 @dataclass(frozen=True)
@@ -259,6 +261,8 @@ def main(root: Path, checks: Sequence[Check], description: str | None) -> int:
         for check in selected:
             print(f"{check.name:<32} {check.limit_minutes:3g} min  {check.command}")
         return 0
+    if not options.names:
+        checks = selected = [check for check in checks if check.is_default]
 
     signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
