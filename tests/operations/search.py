@@ -61,6 +61,8 @@ class Search:
         self._rng = random.Random(0)
         self._keys = catalogue.all_keys([client.prefix for client in clients])
         self._queries: list[catalogue.Query] = []
+        # By replication ID, an offset at which a server has the current catalogue.
+        self._offsets: dict[str, int] = {}
         self._answers = Answers()
 
     @contextmanager
@@ -90,9 +92,18 @@ class Search:
                     address = self._rng.choice(addresses)
                     with closing(self._fleet.connect(address, TIMEOUT_SECONDS)) as connection:
                         was_flushed = self._load.is_flushed
-                        reply = connection.call(*query.command)
-                        if not was_flushed and not self._load.is_flushed:
+                        *infos, reply = connection.pipeline([["INFO", "replication"], ["CLUSTER", "INFO"], query.command])
+                        if not was_flushed and not self._load.is_flushed and not self._may_lag(infos):
                             self._answers.record(connection.address, query.difference(reply))
+
+    def _may_lag(self, infos: Sequence[Reply]) -> bool:
+        """Returns true for a replica of the only shard, which answers from its own keys, if it may lack the catalogue."""
+        info = dict(line.split(":", 1) for reply in infos for line in str(reply).splitlines() if ":" in line)
+        needed = self._offsets.get(info["master_replid"], self._offsets.get(info["master_replid2"]))
+        has_catalogue = needed is not None and int(info["master_repl_offset"]) >= needed
+        # Until its first sync, a replica must ask its master.
+        has_synced = info.get("master_link_down_since_seconds") != "-1"
+        return info["role"] == "slave" and info["cluster_size"] == "1" and has_synced and not has_catalogue
 
     def check(self, servers: Sequence[Node], audits: Mapping[str, Audit]) -> Answers:
         """Queries every server after an action, before and after a change of the catalogue."""
@@ -149,12 +160,12 @@ class Search:
 
     def _await_replicas(self, servers: Sequence[Node]) -> None:
         infos = [server.fields("INFO", "replication") for server in servers]
-        offsets = {info["master_replid"]: int(info["master_repl_offset"]) for info in infos if info["role"] == "master"}
+        self._offsets = {info["master_replid"]: int(info["master_repl_offset"]) for info in infos if info["role"] == "master"}
 
         def obstacle() -> str | None:
             for server in servers:
                 info = server.fields("INFO", "replication")
-                if int(info["master_repl_offset"]) < offsets.get(info["master_replid"], 0):
+                if int(info["master_repl_offset"]) < self._offsets.get(info["master_replid"], 0):
                     return f"{server} has not caught up"
             return None
 
