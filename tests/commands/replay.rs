@@ -376,18 +376,30 @@ fn replaying_propagated_commands_gives_same_data() {
     }
 }
 
+/// Random requests rarely create a pending stream entry with one of the IDs that the templates use.
+fn master_with_pending_entries(now: Millis) -> Instance {
+    let mut master = Instance::new(1, Origin::Client);
+    let additions = [9, 3, 1].map(|age| format!("xadd x1 {}-0 f v", now.0 - age));
+    let reads = ["xgroup create x1 g 0", "xreadgroup GROUP g alice STREAMS x1 >"];
+    for line in additions.iter().map(String::as_str).chain(reads) {
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        master.run_and_propagate(now, &words, &mut Effects::default());
+    }
+    master
+}
+
 #[test]
 fn every_write_command_propagates_commands_that_redis_7_0_knows() {
     let name_of = |template: &'static str| template.split(' ').next().unwrap();
     let mut silent: BTreeSet<&str> = REQUESTS.iter().copied().map(name_of).collect();
-    let (mut rng, mut master) = (Rng::new(1), Instance::new(1, Origin::Client));
-    for step in 0..20_000 {
-        if step % 1000 == 0 {
+    let (mut rng, now) = (Rng::new(1), Millis(1_000_000));
+    let mut master = master_with_pending_entries(now);
+    for step in 1..12_000 {
+        if step % 400 == 0 {
             // RENAME and COPY leave more and more keys with a type that the templates do not expect.
-            master = Instance::new(1, Origin::Client);
+            master = master_with_pending_entries(now);
         }
-        // The clock is slow, so that the entry IDs of the templates often exist.
-        let (template, now) = (REQUESTS[rng.index(REQUESTS.len())], Millis(1_000_000 + step / 200));
+        let template = REQUESTS[rng.index(REQUESTS.len())];
         let (words, mut fx) = (fill(template, now, &mut rng), propagating_effects());
         master.run_and_propagate(now, &words, &mut fx);
         for op in fx.ops.iter() {
