@@ -115,7 +115,7 @@ fn sentinels_that_are_replaced_in_turn_grant_at_once() {
     assert!(accepts_write(group.first) && info_has_line(group.first, "sentinel_lease:off") == Some(false));
 }
 
-/// A backup client that sent SYNC appears to the sentinels as a replica with port 0. The real replica announces a name
+/// A backup client that sent SYNC is a replica with port 0, which the sentinels ignore. The real replica announces a name
 /// that resolves to 127.0.0.3, which is not the source address of its replication link.
 #[test]
 fn replicas_cover_an_expired_lease_despite_a_backup_client_and_announced_names() {
@@ -124,7 +124,7 @@ fn replicas_cover_an_expired_lease_despite_a_backup_client_and_announced_names()
     backup.send(&["SYNC"]);
     wait_for_info(group.first, "connected_slaves:2");
     let mut group = group.monitored(true, [3_000; 3]);
-    assert_eq!(group.sentinels[0].client().call(&["SENTINEL", "REPLICAS", "main"]).list().len(), 2);
+    assert_eq!(group.sentinels[0].client().call(&["SENTINEL", "REPLICAS", "main"]).list().len(), 1);
     drop(backup);
     group.sentinels.truncate(1);
     wait_for_info(group.first, "sentinel_lease:replicas");
