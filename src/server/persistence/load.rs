@@ -24,7 +24,7 @@ use redstart_coordination::repl::group;
 use redstart_modules::state::LoadedState;
 use redstart_os::sys::alloc::prefault::Prefault;
 use redstart_os::sys::log::{REDACTED, hides_user_data, user_data};
-use redstart_os::sys::{clock, notify, preload, temp_files};
+use redstart_os::sys::{alloc, clock, notify, preload, temp_files};
 use redstart_store::call::DbId;
 use redstart_store::call::effects::{PropagationBuffer, Targets};
 use redstart_store::config::Config;
@@ -478,6 +478,13 @@ pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<Str
     }
 }
 
+/// Pages that are shared with a child process must not be copied, and a server above `maxmemory` has none to spare.
+#[inline]
+fn may_prefault(srv: &Server) -> bool {
+    let limit = srv.config.maxmemory;
+    srv.persistence.child.is_none() && (limit == 0 || alloc::used_memory() as u64 <= limit)
+}
+
 impl Loader {
     pub(super) fn run<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
         self.run_with_keepalive(srv, reader, |_| {})
@@ -605,8 +612,7 @@ impl Loader {
                     return Err(LoadAbort::Unloadable(reason.unwrap_or_default()));
                 }
             }
-            // Pages that are shared with a child process must not be copied.
-            if is_object && reader.offset() - item_start > SMALL_OBJECT_BYTES || srv.persistence.child.is_some() {
+            if is_object && reader.offset() - item_start > SMALL_OBJECT_BYTES || !may_prefault(srv) {
                 prefault.interrupt();
             }
             prefault.advance();

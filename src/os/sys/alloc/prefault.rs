@@ -18,7 +18,7 @@ const AHEAD_BYTES: usize = 768 << 10;
 /// The thread learns the newest block whenever the used memory has grown by this much.
 const STEP_BYTES: usize = 128 << 10;
 /// The memory that a sequence must have taken. The pages that remain unused at its end are at most 2 % of this.
-const SEQUENCE_MIN_BYTES: usize = 64 << 20;
+const SEQUENCE_MIN_BYTES: usize = 80 << 20;
 
 /// The state for one load. The thread ends when it is dropped.
 pub struct Prefault {

@@ -45,6 +45,9 @@ impl Loader {
 
     /// Inserts at most `KEYS` entries, with the prefetches of a `Batch`.
     fn insert_strings(&mut self, srv: &mut Server, group: &[StringEntry<'_>]) -> Result<(), RdbError> {
+        if group.is_empty() {
+            return Ok(());
+        }
         self.loaded += group.len() as u64;
         let (now, db_number, merge, clock) = (self.now, self.db as u64, self.mode.merge, srv.ks.access);
         let db = self.target(srv);
