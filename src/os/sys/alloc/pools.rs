@@ -12,6 +12,9 @@ use super::{large, unforked, used_memory};
 /// least `TOLERATED_MIN` bytes.
 const TOLERATED_SHARE: usize = 256;
 const TOLERATED_MIN: usize = 2 << 20;
+/// Up to this many bytes are tolerated if they fit below `maxmemory`. A workload that alternates between two sizes of
+/// values would otherwise fault in its pages again after each change.
+const TOLERATED_BELOW_LIMIT: usize = 32 << 20;
 
 #[derive(Debug, Default)]
 pub struct PoolPeaks {
@@ -22,24 +25,27 @@ pub struct PoolPeaks {
 }
 
 impl PoolPeaks {
-    /// Returns true if the caller must purge the allocator.
+    /// Returns true if the caller must purge the allocator. `limit` is `maxmemory`, where 0 means none.
     #[inline]
-    pub fn needs_purge(&mut self) -> bool {
+    pub fn needs_purge(&mut self, limit: u64) -> bool {
         let (large, unforked) = (large::total_bytes(), unforked::USED_BYTES.load(Relaxed));
         let sizes = [used_memory().saturating_sub(large + unforked), large, unforked];
-        sizes.iter().zip(&self.peaks).any(|(size, peak)| size > peak) && self.record(sizes)
+        sizes.iter().zip(&self.peaks).any(|(size, peak)| size > peak) && self.record(sizes, limit)
     }
 
     /// Records the current sizes. Returns true if a purge is due.
     #[cold]
-    fn record(&mut self, sizes: [usize; 3]) -> bool {
+    fn record(&mut self, sizes: [usize; 3], limit: u64) -> bool {
         let (mut freed, mut grown) = (0, 0);
         for (peak, size) in self.peaks.iter_mut().zip(sizes) {
             freed += peak.saturating_sub(size);
             grown += size.saturating_sub(*peak);
             *peak = size.max(*peak);
         }
-        let tolerated = TOLERATED_MIN.max(sizes.iter().sum::<usize>() / TOLERATED_SHARE);
+        let used: usize = sizes.iter().sum();
+        let room = if limit == 0 { usize::MAX } else { (limit as usize).saturating_sub(used) };
+        // Both the freed memory and the growth must fit into the room.
+        let tolerated = (room / 2).clamp(TOLERATED_MIN, TOLERATED_BELOW_LIMIT).max(used / TOLERATED_SHARE);
         if freed >= tolerated {
             self.growth += grown;
         }
@@ -58,11 +64,21 @@ mod tests {
     #[test]
     fn purge_is_due_only_when_one_pool_grows_beside_freed_memory() {
         let mut peaks = PoolPeaks::default();
-        let mut is_due = |megabytes: [usize; 3]| peaks.record(megabytes.map(|size| size << 20));
+        let mut is_due = |megabytes: [usize; 3]| peaks.record(megabytes.map(|size| size << 20), 200 << 20);
         assert!(!is_due([50, 50, 0]) && !is_due([100, 100, 0]), "growth alone");
         assert!(!is_due([100, 50, 0]) && !is_due([100, 100, 0]), "a pool reuses its own memory");
         assert!(!is_due([100, 99, 1]) && is_due([100, 96, 4]), "the backlog replaces large values");
         assert!(!is_due([100, 96, 40]), "the freed memory was purged");
         assert!(is_due([90, 106, 40]), "large values replace small ones");
+    }
+
+    #[test]
+    fn alternating_sizes_cause_no_purge_far_below_the_limit() {
+        for limit in [0, 1 << 30] {
+            let mut peaks = PoolPeaks::default();
+            let mut is_due = |megabytes: [usize; 3]| peaks.record(megabytes.map(|size| size << 20), limit);
+            assert!((0..10).all(|_| !is_due([64, 0, 0]) && !is_due([60, 4, 0])));
+            assert!(is_due([0, 64, 0]), "large values replace all small ones");
+        }
     }
 }
