@@ -118,6 +118,10 @@ impl Ballot {
     }
 }
 
+fn cannot_promise(server: &Server) -> bool {
+    server.info.ack_problem.as_ref().is_some_and(|text| text.contains("can't write"))
+}
+
 impl Sentinel {
     fn is_reachable(&self, facts: &Facts, server: &Server) -> bool {
         self.is_up(server) && server.info_at.is_some_and(|at| facts.now.since(at) <= REACHABLE_MS)
@@ -192,8 +196,7 @@ impl Sentinel {
     /// and that a server that cannot write its group file does not recover.
     pub(super) fn predict_election(&self, facts: &Facts, key: Key, without_master: bool) -> Result<InstanceId, String> {
         let takes_part = |instance: InstanceId, server: &Server, _: &Report| {
-            let cannot_promise = server.info.ack_problem.as_ref().is_some_and(|text| text.contains("can't write"));
-            let is_left_out = without_master && (instance == InstanceId::Master(key) || cannot_promise);
+            let is_left_out = without_master && (instance == InstanceId::Master(key) || cannot_promise(server));
             self.is_reachable(facts, server) && !is_left_out
         };
         self.elect_among(facts, key, takes_part).map(|(instance, _)| instance)
@@ -233,14 +236,16 @@ impl Sentinel {
         let Some(ballot) = master.failover.as_ref().and_then(|failover| failover.ballot) else {
             return self.fence_servers(facts, key, started);
         };
+        let waited = facts.now.since(ballot.since);
         let is_fenced = |report: &Report| report.record.promised == ballot.term;
         let is_awaited = |server: &Server| {
             let is_behind = |report: &Report| report.record.promised < ballot.term && !server.info.is_loading;
             let is_alive = server.down_since.is_none() || server.info_at >= Some(started);
-            self.is_up(server) && is_alive && master.report_of(server).is_some_and(is_behind)
+            // At first, the error may be that of an earlier write.
+            let has_failed = cannot_promise(server) && waited > REACHABLE_MS;
+            self.is_up(server) && is_alive && !has_failed && master.report_of(server).is_some_and(is_behind)
         };
         let awaits = master.servers(key).any(|(_, it)| is_awaited(it));
-        let waited = facts.now.since(ballot.since);
         let (instance, report) = match self.elect_among(facts, key, |_, server, it| self.is_up(server) && is_fenced(it))
         {
             Ok(_) if awaits && waited < REPLY_MS => return Step::Waiting,

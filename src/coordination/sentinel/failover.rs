@@ -310,7 +310,10 @@ impl Sentinel {
         self.set_ballot(key, None);
         let master = &self.masters[&key];
         let name = &master.name;
+        // The election of another sentinel has replaced this one, and may still succeed.
+        let is_replaced = failover.ballot.is_some() && master.vote.epoch > failover.epoch;
         if failover.may_end_guarantee
+            && !is_replaced
             && let Some(replica) = self.replica_to_force(facts, key)
         {
             let text = format!("SENTINEL FAILOVER of '{name}' ends the guarantee of min-replicas-to-ack: {why}.");

@@ -453,6 +453,12 @@ fn fenced_server_answers_during_its_fsync_and_reports_the_promise_afterwards() {
     assert_ne!(report(&server)[1], "3.1.0");
     fs::remove_file(server.dir().join("hang")).unwrap();
     wait_until("the promise", || report(&server)[1] == "3.1.0");
+
+    server.dir().write("fail", "");
+    call(&server, "REPLICAOF FENCE 4.1.0");
+    wait_for_text(&server, "can't write");
+    assert_error(call(&server, "REPLICAOF FENCE 5.1.0"), "ERR min-replicas-to-ack: the group file cannot be written");
+    assert_eq!(report(&server)[1], "3.1.0");
 }
 
 #[test]

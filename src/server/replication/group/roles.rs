@@ -409,12 +409,12 @@ pub(crate) fn election_command(srv: &mut Server, call: &mut Call<'_>) -> CmdResu
         // A server that forgot this step in a power failure could start the same term twice.
         let _exempt = fsync::allow(Exemption::Command);
         file.writer.flush();
-        if file.writer.is_pending() {
-            update(srv);
-            return Err(refused(Refusal::Unsaved));
-        }
     }
+    let has_failed = file.writer.is_pending() && file.writer.error.is_some();
     update(srv);
+    if has_failed {
+        return Err(refused(Refusal::Unsaved));
+    }
     call.reply.ok();
     Ok(())
 }

@@ -91,6 +91,18 @@ fn election_ends_although_each_promise_takes_seconds_to_store() {
 }
 
 #[test]
+fn manual_failover_keeps_the_guarantee_if_an_automatic_one_replaces_it() {
+    for mut world in groups(3) {
+        world.nodes_mut().all[1].file.delay_ms = 6_000;
+        world.stop_server(0, Restart::Aof);
+        world.run(300);
+        world.apply(0, |core, facts| core.failover(facts, NAME)).unwrap();
+        world.until_writes_resume(OUTAGE_MS + 30_000);
+        assert_eq!(world.nodes().ledger.forced_promotions, 0);
+    }
+}
+
+#[test]
 fn newest_replica_wins_over_lagging_replica_with_better_priority() {
     for mut world in groups(5) {
         isolate_master_while_preferred_replica_lags(&mut world);
