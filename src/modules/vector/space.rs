@@ -142,7 +142,7 @@ impl Space {
     }
 
     /// Wraps bytes that are already in the stored form. Returns `None` unless there are `stored_len` bytes.
-    pub fn from_stored(&self, bytes: Vec<u8>) -> Option<Vector> {
+    pub fn decode_stored(&self, bytes: Vec<u8>) -> Option<Vector> {
         (bytes.len() == self.stored_len()).then_some(Vector(bytes))
     }
 

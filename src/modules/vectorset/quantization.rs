@@ -60,7 +60,7 @@ impl Quantization {
                 bytes.resize(space.stored_len(), 0);
             }
         }
-        (space.from_stored(bytes).expect("the caller has checked the dimension"), norm)
+        (space.decode_stored(bytes).expect("the caller has checked the dimension"), norm)
     }
 
     /// Returns the approximate original of a stored vector whose length was `norm`.
