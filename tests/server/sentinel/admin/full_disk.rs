@@ -19,8 +19,11 @@ fn move_to_small_disk(group: &mut Group) -> Option<SmallDisk> {
     Some(disk)
 }
 
+/// Takes the last free space in one step. A sentinel that can still write to a nearly full disk waits for a minute.
 fn fill(disk: &SmallDisk) {
-    disk.run("! cat /dev/zero > filler 2> /dev/null");
+    disk.run("head -c 512k /dev/zero > filler");
+    // The remount fails if a temporary file of the sentinel exists at that moment.
+    disk.run("for attempt in 1 2 3; do mount -o remount,size=$(du -ck filler *.conf | tail -n 1 | cut -f 1)k . && break; done");
 }
 
 #[test]
