@@ -81,8 +81,8 @@ def _sentinel(seed: int, rng: random.Random, features: Features, durability: Dur
         deletes_sync_files=False,
         features=features,
     )
-    if features.acks and durability == "everysec":
-        # These seeds fail over while fsyncs take up to 3 s, and a promotion needs four of them.
+    if durability != "always":
+        # These seeds fail over while fsyncs take up to 3 s, and a promotion needs two, or four with durable writes.
         settings = replace(settings, failover_timeout=15)
     planner = sentinel_plan.Planner(rng, settings)
     while not features.acks and len(planner.actions) < EPISODES:

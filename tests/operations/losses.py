@@ -98,7 +98,8 @@ class Loss:
 
     def allowing_row(self) -> Row | None:
         later = (mark for mark in self._shard.marks if mark.sent > self._time and self._shard.survives(mark))
-        resumed = next(later, None)
+        power_cut = self._power_cut_before_fsync()
+        resumed = next((mark for mark in later if mark.server is not self._server or mark.sent > power_cut), None)
         if self._promise.has_durable_writes or not resumed:
             return None
         # The server that resumed the writes may have copied its data from any earlier master.
@@ -109,6 +110,14 @@ class Loss:
                 last_seen_as_master.setdefault(node, times[-1])
         rows = (self._why_master_lacks(node, time) for node, time in last_seen_as_master.items())
         return next((row for row in rows if row), None)
+
+    def _power_cut_before_fsync(self) -> float:
+        """Returns when the server lost power while the write awaited its fsync, or 0. Until then, a later write proves
+        nothing about this one, because it may have survived in the next INCR file."""
+        for ending in self._history.exits_of(self._server, self._time, math.inf) if self._server else ():
+            if ending.kind is Kind.POWER_CUT and self._promise.durability == "everysec":
+                return ending.time if self._why_disk_lacks(ending, self._time) else 0
+        return 0
 
     def _held_since(self, node: Node) -> float:
         """Returns the first time at which the server is known to have had the write."""
