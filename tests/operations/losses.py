@@ -129,10 +129,9 @@ class Loss:
     def _why_master_lacks(self, node: Node, time: float) -> Row | None:
         held_since = self._held_since(node)
         if held_since > time:
-            row = self._why_never_received(node, time)
-            if row or self._evidence:
+            if row := self._why_never_received(node, time):
                 return row
-            # No observation can show whether the server had the write.
+            # The server may have had the write unobserved, for example while the cluster refused all reads.
             held_since = self._time
         endings = self._history.exits_of(node, held_since, time)
         if node is self._server:
