@@ -240,7 +240,7 @@ class Episode:
             if self._injector.unexplained:
                 raise Stuck(self._injector.unexplained[0])
             if self._injector.needs_repair:
-                raise AllowedDamage(Row.FSYNC_FAILED)
+                raise AllowedDamage(self._injector.needs_repair)
             if time.monotonic() > start + limit + STABLE_SECONDS:
                 stopped = [shard for shard in self._ledger.shards if shard.marks[-1].acknowledged < start + limit]
                 promise, history = self._settings.promise, self._injector.history

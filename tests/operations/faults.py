@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from . import simulator
+from .guarantees import Row
 from .nodes import Fleet, Node
 
 # A service manager waits this long after SIGTERM before it kills the server.
@@ -111,8 +112,8 @@ class Injector:
         self.history = History()
         # The exits and failed starts that no fault explains.
         self.unexplained: list[str] = []
-        # A failed fsync and a power cut have left a hole in an AOF, and its server does not start.
-        self.needs_repair = False
+        # Set if a power cut has left a hole in an AOF, as this row allows, and its server does not start.
+        self.needs_repair: Row | None = None
         self._fleet = fleet
         self._before_start = before_start
         self._active: list[Fault] = []
@@ -216,15 +217,26 @@ class Injector:
         node.reap()
 
     def _explain_exit(self, node: Node, status: int) -> None:
-        """A server may give up, with status 1, only if it cannot write to its disk, or as the row FSYNC_FAILED says."""
+        """A server may give up, with status 1, only if it cannot write to its disk, or as guarantees.md says."""
         self._fleet.log(f"{node} has exited with status {status}")
         now, log = time.monotonic(), node.log_since_start()
         has_hole = any(it.reveals_failed_fsync for it in self.history.exits_of(node, 0, now))
         if status == 1 and has_hole and "redis-check-aof" in log:
-            self.needs_repair = True
+            self.needs_repair = Row.FSYNC_FAILED
+        elif status == 1 and self._has_torn_previous_incr_file(node, log):
+            self.needs_repair = Row.POWER_DURING_REWRITE
         elif status != 1 or not self.history.faults_of(node, DISK_ERROR_KINDS, now - NOTICE_SECONDS, now):
             last_warning = log.rpartition(" # ")[2].partition("\n")[0]
             self.unexplained.append(f"{node} exited with status {status}: {last_warning}")
+
+    def _has_torn_previous_incr_file(self, node: Node, log: str) -> bool:
+        """Returns true if the load has failed in the INCR file before the last one, after a power cut."""
+        is_torn = "the truncated file is not the last file" in log or "Bad file format reading" in log
+        has_lost_power = any(it.kind is Kind.POWER_CUT for it in self.history.exits_of(node, 0, math.inf))
+        if not is_torn or not has_lost_power or "appendfsync always" in self._fleet.features.directives:
+            return False
+        manifest = (node.disk.data / "appendonlydir/appendonly.aof.manifest").read_text()
+        return "DB loaded from base file" in log and log.count("DB loaded from incr file") == manifest.count(" type i") - 2
 
     def _start(self, node: Node) -> None:
         if node in self._without_power:
