@@ -9,7 +9,8 @@ use std::path::Path;
 use nix::sys::signal::{Signal, kill as send};
 use nix::unistd::Pid;
 
-use crate::harness::{Client, Reply, Server, TempDir, bulk, error, run, status, wait_until};
+use crate::fixtures::disk::server_with_controlled_fsync;
+use crate::harness::{Client, Reply, Server, TempDir, bulk, error, free_port, run, status, wait_until};
 use crate::persistence::aof::{ON, kill, start};
 use crate::persistence::disk_errors::{SmallDisk, shim};
 
@@ -589,5 +590,29 @@ fn old_and_new_aof_directories_are_independent_after_a_move() {
         servers.iter_mut().for_each(|server| _ = server.stop());
         let [first, _] = servers;
         old = first.into_dir();
+    }
+}
+
+/// A second power failure could otherwise bring back checksums that contradict the later writes.
+#[test]
+fn start_fsyncs_the_removal_of_the_checksums_of_lost_writes() {
+    const INCR: &str = "appendonlydir/appendonly.aof.1.incr.aof";
+    let tools = TempDir::new();
+    let Some(program) = server_with_controlled_fsync(&tools) else { return };
+    let mut server = start(TempDir::new(), ON);
+    server.client().call(&["SET", "lost", "1"]);
+    server.stop();
+    let mut dir = server.into_dir();
+    let text = dir.read(INCR);
+    dir.write(INCR, &text[..text.len() - 5]);
+    // The failure makes the fsync visible in the log.
+    dir.write(&format!("{INCR}.sum.fail"), "");
+    for has_lost_writes in [true, false] {
+        dir.write("stdout", "");
+        let mut command = std::process::Command::new(&program);
+        command.args(["--bind", "127.0.0.1", "--appendonly", "yes"]);
+        let server = Server::on_port(dir, &mut command, free_port()).ok().expect("the server starts");
+        assert_eq!(server.log().contains(".sum: Input/output error"), has_lost_writes, "{}", server.log());
+        dir = kill(server);
     }
 }

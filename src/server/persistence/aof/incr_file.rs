@@ -5,7 +5,7 @@
 //! `aof::checksum`. The caller decides when to write and fsync.
 //!
 //! Invariants: the file ends with a complete group of commands, or the next write completes that group. Checksums are
-//! written after the data that they cover and are never fsynced; a missing record only leaves the tail unverified.
+//! written after the data that they cover and are not fsynced; a missing record only leaves the tail unverified.
 //!
 //! Counterpart in C Redis: `server.aof_fd`, `aofWrite`, the truncation in `flushAppendOnlyFile`.
 
@@ -17,11 +17,12 @@ use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
 use redstart_os::sys::appender::write_all_counted;
-use redstart_os::sys::fsync;
+use redstart_os::sys::{files, fsync};
 use redstart_store::aof::CHECKSUM_SUFFIX;
 use redstart_store::aof::checksum::{HEADER, RECORD_BYTES, RunningChecksum};
 
 use super::super::rdb::create;
+use super::update::sync_path;
 
 /// A checksum record is added each time this many bytes have been appended to the INCR file, and by `flush_checksums`.
 const CHECKSUM_INTERVAL: u64 = 64 << 10;
@@ -108,12 +109,18 @@ impl IncrFile {
             loaded.filter(|loaded| with_checksums && loaded.checksum.offset() == size)
         else {
             // Remove the checksum file: it will not be updated, so it would make new data look corrupt.
-            remove_if_exists(&checksum_path(&incr.path))?;
+            if checksum_path(&incr.path).try_exists()? {
+                remove_if_exists(&checksum_path(&incr.path))?;
+                sync_removal_of_checksums(files::parent_dir(&incr.path));
+            }
             return Ok(incr);
         };
         let file = open(&checksum_path(&incr.path))?;
-        // Cut off a partial checksum record, which would misalign all later records.
-        file.set_len(valid_len)?;
+        // Cut off the records of lost data, and a partial record, which would misalign all later ones.
+        if file.metadata()?.len() != valid_len {
+            file.set_len(valid_len)?;
+            sync_removal_of_checksums(&checksum_path(&incr.path));
+        }
         // A kill or power failure right after its creation may have left the checksum file without a header.
         let pending = if valid_len == 0 { HEADER.to_vec() } else { Vec::new() };
         incr.checksums = Some(ChecksumFile { file, checksum, pending, size: valid_len });
@@ -255,6 +262,13 @@ impl IncrFile {
             checksums,
             writer_handle: None,
         })
+    }
+}
+
+/// Records that came back in a power failure would contradict the data that has taken the place of theirs.
+fn sync_removal_of_checksums(path: &Path) {
+    if let Err(error) = sync_path(path) {
+        log::warn!("{error}");
     }
 }
 
