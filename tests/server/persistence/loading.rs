@@ -1,8 +1,8 @@
-//! Loading RDB data: progress in the log during a long load or full sync, duplicate keys, and the fast path.
+//! Loading data: progress and replies during a long load or full sync, duplicate keys, and the fast path.
 
 use std::process::Command;
 
-use crate::harness::{Reply, Server, TempDir, binary, free_port, skip_missing, status, wait_until};
+use crate::harness::{Reply, Server, TempDir, binary, encode_request, free_port, skip_missing, status, wait_until};
 
 /// With these delays, saving or loading the keys of `populated` takes at least 20 seconds.
 const SLOW_SAVE: &str = "rdb-key-save-delay 1000\n";
@@ -44,6 +44,16 @@ fn slow_full_sync_logs_progress_on_master_and_replica() {
     wait_for_estimate(&masters[0], "Writing the RDB for a full sync: ", " of 20000 keys");
     wait_for_estimate(&to_file, "Receiving the RDB: ", " of 20000 keys");
     wait_for_estimate(&diskless, "Loading the dataset: ", " of 20000 keys");
+}
+
+/// The file is smaller than `loading-process-events-interval-bytes`.
+#[test]
+fn small_aof_of_slow_commands_leaves_the_server_responsive() {
+    let dir = TempDir::new();
+    std::fs::write(dir.join("appendonly.aof"), encode_request(&["INCR", "n"]).repeat(90_000)).unwrap();
+    let mut server = Server::start_loading(dir, "appendonly yes\nkey-load-delay 300\n");
+    assert_eq!(server.client().info("loading"), "1");
+    assert_eq!(server.stop(), Some(0));
 }
 
 #[test]

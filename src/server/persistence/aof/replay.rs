@@ -10,6 +10,7 @@
 
 use redstart_base::num;
 use redstart_base::resp::{Argv, Proto, ReplyBuf};
+use redstart_os::sys::clock::monotonic_ns;
 use redstart_os::sys::log::user_data;
 use redstart_store::aof::Commands;
 use redstart_store::call::{Args, Caller, DbId, Effects, Origin};
@@ -36,6 +37,7 @@ pub(super) struct Replay {
     serve: bool,
     serve_every: u64,
     serve_at: u64,
+    serve_at_ns: u64,
     /// Number of commands that returned an error.
     errors: u64,
     /// The beginnings of the error replies that do not count as errors.
@@ -50,6 +52,8 @@ struct Transaction {
 
 /// Maximum number of command errors that are logged per file.
 const MAX_LOGGED_ERRORS: u64 = 10;
+/// Clients and signals are handled after this time, even if few bytes were read, because a short command can be slow.
+const SERVE_EVERY_NS: u64 = 100_000_000;
 
 impl Replay {
     pub fn new(srv: &Server, before: u64, begin: u64, serve: bool) -> Replay {
@@ -65,6 +69,7 @@ impl Replay {
             serve,
             serve_every,
             serve_at: begin + serve_every,
+            serve_at_ns: monotonic_ns() + SERVE_EVERY_NS,
             errors: 0,
             ignored_errors: &[],
         }
@@ -169,10 +174,12 @@ impl Replay {
     }
 
     fn serve_if_due(&mut self, srv: &mut Server, offset: u64) -> Result<(), LoadAbort> {
-        if offset < self.serve_at {
+        let now_ns = monotonic_ns();
+        if offset < self.serve_at && now_ns < self.serve_at_ns {
             return Ok(());
         }
         self.serve_at = offset + self.serve_every;
+        self.serve_at_ns = now_ns + SERVE_EVERY_NS;
         srv.loading_progress(self.before + offset, self.serve)
     }
 }
