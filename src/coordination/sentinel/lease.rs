@@ -79,7 +79,7 @@ struct Term {
     keeps_with_half: bool,
     /// When a sentinel began to report that there are fewer sentinels than `group_size`.
     smaller_since: Option<Millis>,
-    /// How many sentinels have stopped monitoring this master since all of them were last present.
+    /// How many sentinels have stopped monitoring this master, and have neither returned nor been replaced.
     departed: usize,
     /// If the master has not obtained a write lease by this time, it accepts writes without one.
     wait_until: Option<Millis>,
@@ -231,7 +231,7 @@ impl Lease {
     /// as soon as `reason` no longer applies.
     fn turn_off(&mut self, reason: OffReason) {
         self.off = Some(reason);
-        self.term = Term { since: self.term.since, ..Term::default() };
+        self.term = Term { since: self.term.since, departed: self.term.departed, ..Term::default() };
     }
 
     /// Handles a hello that a sentinel published on this master. Hellos reveal the sentinels that cannot send FAILOVER
@@ -340,9 +340,7 @@ impl Lease {
         if granting > term.group_size / 2 {
             term.keeps_with_half = largest <= term.group_size;
         }
-        if present >= term.group_size {
-            term.departed = 0;
-        }
+        term.departed = term.departed.min(term.group_size.saturating_sub(present));
     }
 
     fn grants_needed(&self) -> usize {

@@ -179,6 +179,27 @@ fn lease_ends_when_a_majority_of_the_sentinels_has_left() {
 }
 
 #[test]
+fn lease_ends_again_when_a_sentinel_that_returned_leaves() {
+    let mut lease = held_by_three();
+    leave(&mut lease, 1_000, "s3");
+    leave(&mut lease, 1_000, "s2");
+    assert!(grant(&mut lease, 1_100, &[("s1", 3), ("s2", 3)]));
+    leave(&mut lease, 1_200, "s2");
+    assert_eq!(lease.off_reason(), Some(&OffReason::NoMajority));
+}
+
+#[test]
+fn sentinel_that_returned_does_not_count_as_departed() {
+    let mut lease = Lease::default();
+    assert!(grant(&mut lease, 1_000, &["s1", "s2", "s3", "s4", "s5"].map(|id| (id, 5))));
+    leave(&mut lease, 1_000, "s5");
+    leave(&mut lease, 1_000, "s4");
+    assert!(grant(&mut lease, 1_100, &[("s4", 5)]));
+    leave(&mut lease, 1_200, "s4");
+    assert!(lease.is_on());
+}
+
+#[test]
 fn lease_file_matches_format_samples() {
     samples::check("lease.file", |bytes| {
         let lease = Lease::resume(Millis(0), str::from_utf8(bytes).ok()?, true);

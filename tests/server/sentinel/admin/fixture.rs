@@ -110,8 +110,27 @@ impl Group {
                 && client.call(&["SENTINEL", "SENTINELS", "main"]).list().len() == 2
         };
         wait_until("discovery", || self.sentinels.iter().all(knows_all));
+        if has_lease {
+            self.wait_for_renewals();
+        }
         wait_for_info(self.first, if has_lease { "sentinel_lease:held" } else { "sentinel_lease:off" });
         self
+    }
+
+    /// Waits until each sentinel has renewed the lease, and so has told the master how many sentinels it now knows.
+    /// A renewal precedes each hello message. The first message may have been sent before this call.
+    #[track_caller]
+    fn wait_for_renewals(&self) {
+        let mut subscriber = self.servers[0].client();
+        subscriber.call(&["SUBSCRIBE", "__sentinel__:hello"]);
+        let mut sender_ports: Vec<u16> = Vec::new();
+        wait_until("two hello messages of each sentinel", || {
+            let hello = subscriber.reply().list()[2].text();
+            sender_ports.push(hello.split(',').nth(1).unwrap().parse().unwrap());
+            self.sentinels
+                .iter()
+                .all(|sentinel| sender_ports.iter().filter(|port| **port == sentinel.port).count() >= 2)
+        });
     }
 
     /// Returns the lines of a new sentinel.conf.
