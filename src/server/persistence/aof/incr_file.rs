@@ -265,7 +265,7 @@ impl IncrFile {
     }
 }
 
-/// Records that came back in a power failure would contradict the data that has taken the place of theirs.
+/// Without this fsync, a power failure could restore the removed checksums. They would not match the later writes.
 fn sync_removal_of_checksums(path: &Path) {
     if let Err(error) = sync_path(path) {
         log::warn!("{error}");
