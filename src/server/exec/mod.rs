@@ -222,11 +222,13 @@ impl Server {
         if self.exec.tracks_latency && !parked {
             entry.durations.get_or_insert_default().record(spent);
         }
-        let is_needed = || fx.dirty > dirty || !failed && self.history_needs(command_id, caller);
-        if fx.mask.ops && fx.replicate == Replicate::Verbatim && is_needed() {
+        if fx.mask.ops
+            && (fx.dirty > dirty || entry.is_removal && self.history_needs_removals(caller) && !failed)
+            && fx.replicate == Replicate::Verbatim
+        {
             fx.ops.push(caller.db, Targets::ALL, args.iter());
         }
-        if !parked && let Some(wait) = fx.block.take() {
+        if let Some(wait) = fx.block.take_if(|_| !parked) {
             // The command cannot block here, so it replies with null.
             if wait.null_if_cannot_block { reply.null() } else { reply.null_array() }
         }
@@ -247,13 +249,11 @@ impl Server {
         }
     }
 
-    /// Returns true if the command must be propagated for a later undo, although it has changed nothing.
-    #[inline]
-    fn history_needs(&self, command_id: CommandId, caller: &Caller) -> bool {
+    /// Returns true if a removal must be propagated for a later undo, although it has changed nothing.
+    #[cold]
+    fn history_needs_removals(&self, caller: &Caller) -> bool {
         // A writable replica lacks `EffectMask::history`, but it needs the removals of its master.
-        self.config.aof_history_seconds > 0
-            && self.registry.entry(command_id).spec.undo.is_removal()
-            && (self.exec.effect_mask.history || caller.must_obey())
+        self.config.aof_history_seconds > 0 && (self.exec.effect_mask.history || caller.must_obey())
     }
 
     /// Runs a command from the AOF, without updating statistics or diagnostics.

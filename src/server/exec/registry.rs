@@ -53,6 +53,8 @@ pub struct CommandEntry {
     pub run: Handler,
     /// True for a data command, which needs only the keyspace and was registered with a `DataHandler`.
     is_data: bool,
+    /// Cached value of `Undo::is_removal`, which every call tests while commands are propagated.
+    pub is_removal: bool,
     /// The name that clients use, in lower case. For a subcommand it excludes the parent's name. Only `set_name` may
     /// change it.
     pub name: Vec<u8>,
@@ -200,6 +202,7 @@ impl Registry {
             run,
             changes: 0,
             is_data: matches!(run, Handler::Data(_)),
+            is_removal: spec.undo.is_removal(),
             name: spec.short_name().as_bytes().to_vec(),
             word: word_of(spec.short_name().as_bytes()),
             container: None,
