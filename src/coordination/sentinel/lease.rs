@@ -290,6 +290,10 @@ impl Lease {
 
     fn record(&mut self, now: Millis, renewal: &Renewal) {
         self.hellos.remove(&renewal.sentinel);
+        // A sentinel can return with another id. Counting too few departures is safe, because the lease stays on.
+        if !self.grantors.contains_key(&renewal.sentinel) {
+            self.term.departed = self.term.departed.saturating_sub(1);
+        }
         let new = || Grantor { seen_at: now, last: Renewal::default(), granted_until: None, on_time_until: None };
         let grantor = self.grantors.entry(renewal.sentinel.clone()).or_insert_with(new);
         (grantor.seen_at, grantor.last) = (now, renewal.clone());

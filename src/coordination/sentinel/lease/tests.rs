@@ -200,6 +200,21 @@ fn sentinel_that_returned_does_not_count_as_departed() {
 }
 
 #[test]
+fn unreachable_sentinel_does_not_count_as_departed() {
+    // s1 has sent nothing for so long that it is no longer present.
+    let now = 1_000 + PRESENT_MS;
+    for departed in [&["s2"][..], &["s2", "s3"]] {
+        for returned_id in ["s2", "new"] {
+            let mut lease = held_by_three();
+            departed.iter().for_each(|id| leave(&mut lease, 1_000, id));
+            assert!(grant(&mut lease, now, &[(returned_id, 3), ("s3", 3)]));
+            leave(&mut lease, now, returned_id);
+            assert!(lease.is_on(), "{departed:?} left, and s2 returned as {returned_id}");
+        }
+    }
+}
+
+#[test]
 fn lease_file_matches_format_samples() {
     samples::check("lease.file", |bytes| {
         let lease = Lease::resume(Millis(0), str::from_utf8(bytes).ok()?, true);
