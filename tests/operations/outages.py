@@ -9,6 +9,8 @@ from enum import Enum
 class Outage(Enum):
     # No master is away or hands over.
     NONE = "none"
+    # The Sentinel lease expires, and the master continues with the acknowledgements of its replicas.
+    LEASE_EXPIRY = "lease expiry"
     # A running master passes its role or a slot to another server.
     HANDOVER = "handover"
     # The clients must notice that their connections are dead.
@@ -21,6 +23,8 @@ class Outage(Enum):
 
 COMMON_LIMITS = {
     Outage.NONE: 0.5,
+    # The master pauses writes for up to 0.4 s before it asks its replicas.
+    Outage.LEASE_EXPIRY: 0.7,
     Outage.HANDOVER: 1.0,
     # A client waits in vain for a sentinel, and then for the master.
     Outage.RECONNECTION: 1.5,

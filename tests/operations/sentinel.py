@@ -45,6 +45,8 @@ class Group:
         # The master comes first.
         self.servers: list[Node] = []
         self.sentinels: list[Node] = []
+        # True if a sentinel was removed without a clean shutdown.
+        self.has_lost_sentinel = False
         self.load = Load(self.new_clients(), self.limit, fleet.log)
         self._programs = programs
         self._original_files: dict[Node, str] = {}
@@ -98,6 +100,7 @@ class Group:
 
     def remove(self, node: Node, fault: Fault) -> None:
         node.interrupt(fault)
+        self.has_lost_sentinel |= fault != "stop" and node in self.sentinels
         (self.sentinels if node in self.sentinels else self.servers).remove(node)
 
     def form(self) -> None:

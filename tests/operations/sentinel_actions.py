@@ -28,13 +28,29 @@ def prepare_restart(group: Group, fault: Fault, *, wiped: bool = False) -> None:
     group.checkpoint()
 
 
+def _known(group: Group, kind: str) -> int:
+    """Returns how many replicas or other sentinels a sentinel knows. Former members count until SENTINEL RESET."""
+    return max(len(entries(node, kind)) for node in group.sentinels)
+
+
+def _has_former_sentinels(group: Group) -> bool:
+    """The master counts a lost sentinel for at least 10 s after the other sentinels have forgotten it."""
+    return group.has_lost_sentinel or _known(group, "SENTINELS") >= len(group.sentinels)
+
+
+def _may_lose_lease(group: Group, down: Sequence[Node]) -> bool:
+    """Returns true if, without these members, a master with a lease misses half of the sentinels."""
+    remaining = len({*group.sentinels} - {*down})
+    return bool(group.settings.lease_programs) and 2 * remaining <= 1 + _known(group, "SENTINELS")
+
+
 def _may_be_fenced(group: Group, down: Sequence[Node]) -> bool:
-    """Returns true if, without these members, a master with a lease must assume that it was replaced in a partition.
-    That is so if it misses a replica and half of the sentinels. Former members count until SENTINEL RESET."""
-    if not group.settings.lease_programs:
-        return False
-    replicas, peers = (max(len(entries(node, kind)) for node in group.sentinels) for kind in ("REPLICAS", "SENTINELS"))
-    return len({*group.replicas} - {*down}) < replicas and 2 * len({*group.sentinels} - {*down}) <= 1 + peers
+    """Returns true if the master also misses a replica, and so must assume that it was replaced in a partition."""
+    return _may_lose_lease(group, down) and len({*group.replicas} - {*down}) < _known(group, "REPLICAS")
+
+
+def _outage_without(group: Group, down: Sequence[Node]) -> Outage:
+    return Outage.LEASE_EXPIRY if _may_lose_lease(group, down) else Outage.NONE
 
 
 def _hand_over(group: Group, sentinel: Node) -> None:
@@ -116,7 +132,7 @@ def restart_others(
     nodes = [group.servers[index] for index in replicas] + [group.sentinels[index] for index in sentinels]
     lacks_acks = len(group.replicas) - len(replicas) < group.fleet.features.acks
     is_blocked = lacks_acks or _may_be_fenced(group, nodes)
-    group.load.phase("absence", outage_accepted=is_blocked)
+    group.load.phase("absence", _outage_without(group, nodes), outage_accepted=is_blocked)
     group.interrupt(nodes, fault)
     if hold:
         group.hold(must_serve=not is_blocked)
@@ -195,12 +211,14 @@ def reset(group: Group, at_once: bool) -> None:
 def monitor_again(group: Group, sentinels: list[int], hold: bool) -> None:
     """SENTINEL REMOVE, MONITOR and SET, with which operators correct a sentinel."""
     chosen, master = [group.sentinels[index] for index in sentinels], group.master
-    group.load.phase("REMOVE")
+    # SENTINEL REMOVE releases the master from its lease, but a former sentinel may not have done so.
+    fenced = _has_former_sentinels(group) and _may_be_fenced(group, chosen)
+    group.load.phase("REMOVE", _outage_without(group, chosen), outage_accepted=fenced)
     for sentinel in chosen:
         sentinel.command("SENTINEL", "REMOVE", MASTER_NAME)
     if hold:
-        group.hold()
-    group.load.phase("MONITOR")
+        group.hold(must_serve=not fenced)
+    group.load.phase("MONITOR", Outage.RESTART if fenced else Outage.NONE)
     for sentinel in chosen:
         sentinel.command("SENTINEL", "MONITOR", MASTER_NAME, group.settings.host(master), master.address.port, QUORUM)
         for name, value in group.settings.master_options(sentinel, master).items():
@@ -211,9 +229,8 @@ def scale(group: Group, replicas: int, sentinels: int, fault: Fault) -> None:
     """Adds or removes members until the group has these numbers. The sentinels keep remembering removed members."""
     surplus = group.sentinels[sentinels:] + group.replicas[replicas:]
     # A sentinel that is stopped releases the master from its lease. One that was killed, now or earlier, has not.
-    has_former = any(len(entries(node, "SENTINELS")) >= len(group.sentinels) for node in group.sentinels)
-    fenced = (fault == "kill" or has_former) and _may_be_fenced(group, surplus)
-    group.load.phase("scaling", outage_accepted=fenced)
+    fenced = (fault == "kill" or _has_former_sentinels(group)) and _may_be_fenced(group, surplus)
+    group.load.phase("scaling", _outage_without(group, surplus), outage_accepted=fenced)
     for node in reversed(surplus):
         group.remove(node, fault)
     if fenced:
