@@ -22,8 +22,12 @@ def full_disk(fleet: Fleet, node: Node, load: Load, seconds: float, afterwards: 
     """Fills the disk and waits until the server reports an error. Afterwards it must recover without a restart."""
     has_aof = node.fields("INFO", "persistence")["aof_enabled"] == "1"
     status = "aof_last_write_status" if has_aof else "rdb_last_bgsave_status"
+    log_start = len(node.whole_log())
 
     def obstacle(wanted: str) -> str | None:
+        # A master that cannot write nodes.conf rejects all writes, so its AOF never reports an error.
+        if wanted == "err" and "sends no cluster bus messages" in node.whole_log()[log_start:]:
+            return None
         try:
             if node.fields("INFO", "persistence")[status] == wanted:
                 return None
