@@ -222,10 +222,8 @@ impl Server {
         if self.exec.tracks_latency && !parked {
             entry.durations.get_or_insert_default().record(spent);
         }
-        if fx.mask.ops
-            && (fx.dirty > dirty || entry.is_removal && self.history_needs_removals(caller) && !failed)
-            && fx.replicate == Replicate::Verbatim
-        {
+        let is_needed = fx.mask.ops && (fx.dirty > dirty || entry.is_removal && self.logs_removals(caller) && !failed);
+        if is_needed && fx.replicate == Replicate::Verbatim {
             fx.ops.push(caller.db, Targets::ALL, args.iter());
         }
         if let Some(wait) = fx.block.take_if(|_| !parked) {
@@ -251,7 +249,7 @@ impl Server {
 
     /// Returns true if a removal must be propagated for a later undo, although it has changed nothing.
     #[cold]
-    fn history_needs_removals(&self, caller: &Caller) -> bool {
+    fn logs_removals(&self, caller: &Caller) -> bool {
         // A writable replica lacks `EffectMask::history`, but it needs the removals of its master.
         self.config.aof_history_seconds > 0 && (self.exec.effect_mask.history || caller.must_obey())
     }
