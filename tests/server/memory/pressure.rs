@@ -379,6 +379,18 @@ fn memory_that_is_evicted_for_smaller_values_is_purged() {
 }
 
 #[test]
+fn memory_that_is_freed_for_smaller_values_is_purged_without_maxmemory() {
+    let (server, mut client) = full_cache_without_decay();
+    assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", "0"]), status("OK"));
+    let before = anonymous_bytes(server.pid());
+    for i in 0..300 {
+        client.call(&["DEL", &format!("old:{i}")]);
+        write_values(&mut client, &format!("new:{i}"), 24, 4000);
+    }
+    wait_until("the purge", || anonymous_bytes(server.pid()) < before + 12 * MB);
+}
+
+#[test]
 fn huge_pages_are_rebuilt_after_small_purges() {
     let (server, mut client) = start("");
     client.call(&["DEBUG", "POPULATE", "15000", "key", "4000"]);
