@@ -39,6 +39,8 @@ const PURGED_MIN: usize = 1 << 20;
 /// A pass also starts after one purge for this many huge pages, because even the smallest purge makes the kernel map a
 /// whole huge page with ordinary page table entries.
 const PAGES_PER_PURGE: usize = 16;
+/// This many purges start no pass. A pass frees its own buffers, and their purge must not start the next one.
+const IGNORED_PURGES: usize = 8;
 /// The minimum time between two readings of the allocator's statistics, in microseconds.
 const PURGE_CHECK_US: u64 = 500_000;
 
@@ -76,10 +78,13 @@ impl HugePageState {
             return false;
         }
         self.next_purge_check_us = now_us + PURGE_CHECK_US;
-        let purged = alloc::purged();
-        forks != self.forks_at_pass
-            || purged.bytes >= self.purged_at_pass.bytes + PURGED_MIN.max(used / PURGED_SHARE)
-            || purged.calls > self.purged_at_pass.calls + self.ranges.count() / PAGES_PER_PURGE
+        forks != self.forks_at_pass || self.has_purged_much(alloc::purged(), used)
+    }
+
+    /// Returns true if the purges since the last pass call for another pass.
+    fn has_purged_much(&self, purged: alloc::Purged, used: usize) -> bool {
+        purged.bytes >= self.purged_at_pass.bytes + PURGED_MIN.max(used / PURGED_SHARE)
+            || purged.calls > self.purged_at_pass.calls + IGNORED_PURGES.max(self.ranges.count() / PAGES_PER_PURGE)
     }
 
     /// Returns the bytes in huge pages.
@@ -138,6 +143,14 @@ mod tests {
     use super::*;
 
     const MB: usize = 1 << 20;
+
+    #[test]
+    fn purge_of_the_buffers_of_a_pass_starts_no_pass() {
+        let state = HugePageState::default();
+        assert!(!state.has_purged_much(alloc::Purged { bytes: 64 << 10, calls: 3 }, 20 * MB));
+        assert!(state.has_purged_much(alloc::Purged { bytes: 64 << 10, calls: 16 }, 20 * MB));
+        assert!(state.has_purged_much(alloc::Purged { bytes: MB, calls: 1 }, 20 * MB));
+    }
 
     #[test]
     fn huge_page_pass_needs_stable_and_changed_memory() {
