@@ -39,7 +39,7 @@ const PURGED_MIN: usize = 1 << 20;
 /// A pass also starts after one purge for this many huge pages, because even the smallest purge makes the kernel map a
 /// whole huge page with ordinary page table entries.
 const PAGES_PER_PURGE: usize = 16;
-/// This many purges start no pass. A pass frees its own buffers, and their purge must not start the next one.
+/// Up to this many purges start no pass. A pass frees its own buffers, and their purge must not start the next one.
 const IGNORED_PURGES: usize = 8;
 /// The minimum time between two readings of the allocator's statistics, in microseconds.
 const PURGE_CHECK_US: u64 = 500_000;
