@@ -49,19 +49,25 @@ class Promise:
 
 def group_awaits_administrator(promise: Promise, history: History, shard: ShardLedger) -> bool:
     """With durable writes, only a running server or the intact AOF of the last master can show that it has all writes.
-    Returns true if the master has lost that proof since its last write, and another member has restarted."""
+    Returns true if the master has lost that proof since the last mark, and another member has restarted."""
     last = shard.marks[-1]
     now = monotonic()
+    masters = [last.server]
+    # If that server has become a replica, its successor may have failed before it acknowledged a mark.
+    current = [node for node, seen in shard.observations.items() if seen and seen[-1].is_master]
+    if last.server not in current:
+        masters += current
 
     def loses_proof(ending: Exit) -> bool:
         has_lost_cache = ending.kind is Kind.POWER_CUT and promise.durability != "always"
-        errors = history.faults_of(last.server, DISK_ERROR_KINDS, ending.time - REPAIR_SECONDS, ending.time)
+        errors = history.faults_of(ending.node, DISK_ERROR_KINDS, ending.time - REPAIR_SECONDS, ending.time)
         return has_lost_cache or bool(errors)
 
-    endings = history.exits_of(last.server, last.sent, now)
-    others = (node for node in shard.nodes if node is not last.server)
-    has_other_restart = any(history.exits_of(node, 0, now) for node in others)
-    return promise.has_durable_writes and any(map(loses_proof, endings)) and has_other_restart
+    def blocks_election(master: Node) -> bool:
+        has_other_restart = any(history.exits_of(node, 0, now) for node in shard.nodes if node is not master)
+        return has_other_restart and any(map(loses_proof, history.exits_of(master, last.sent, now)))
+
+    return promise.has_durable_writes and any(map(blocks_election, masters))
 
 
 class Loss:
