@@ -56,6 +56,8 @@ pub(crate) struct Voters {
     released_at: Option<Millis>,
     /// The highest version of the voter configuration seen in other nodes' messages.
     newest_seen: ConfigVersion,
+    /// The highest version that this node has rejected because of a later vote or promise, and when it first did so.
+    rejected: Option<(ConfigVersion, Millis)>,
     candidate: vote::Candidate,
     change: Option<change::Change>,
     /// The number of attempts to change the voter configuration since the last committed change.

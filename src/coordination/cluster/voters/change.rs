@@ -228,10 +228,11 @@ impl Cluster {
     /// Handles a Prepare message, the first phase of a change of the voter configuration. A proposer that runs Redstart
     /// 0.1.0 lists in `failing` the unresponsive voters that it wants to remove.
     pub(super) fn on_prepare(&mut self, facts: &Facts, from: Peer, message: &Message, failing: &[VoterId]) {
-        let is_older = message.lease_header.is_none_or(|header| header.config_version < self.voters.config.version);
-        // Reply even if this node is still waiting for the newest voter configuration. This node may have rejected that
-        // configuration, and then only a further change can end its wait.
-        if self.is_bus_suspended(facts) || is_older || !self.is_valid_voter(MYSELF) {
+        let Some(version) = message.lease_header.map(|header| header.config_version) else { return };
+        // This node may be a voter only in the proposer's configuration. If it must reject that one, it replies all the
+        // same, because only a further change can give it the version of the other nodes.
+        let may_be_voter = self.is_valid_voter(MYSELF) || version > self.voters.config.version && self.is_late(version);
+        if self.is_bus_suspended(facts) || version < self.voters.config.version || !may_be_voter {
             return;
         }
         let answers = |peer: Peer| self.is_responsive(facts, peer);
@@ -290,14 +291,20 @@ impl Cluster {
         self.continue_change(facts);
     }
 
+    /// Returns true if this node must reject a joint configuration, because it has voted or promised in a later epoch.
+    fn is_late(&self, version: ConfigVersion) -> bool {
+        !version.is_committed && version.epoch < self.last_vote_epoch
+    }
+
     /// Handles an Accept message, which carries a voter configuration to persist. The sender is the elected proposer,
     /// or another node that has the configuration.
     pub(super) fn on_accept(&mut self, facts: &Facts, from: Peer, config: &VoterConfig, state: &VoterState) {
-        let is_late = !config.version.is_committed && config.version.epoch < self.last_vote_epoch;
-        if config.version > self.voters.config.version
-            && (!is_late || self.rule_disabled(Rule::ChangeRejectsStaleProposer))
-        {
-            self.store_voter_config(facts, config, state);
+        if config.version > self.voters.config.version {
+            if self.is_late(config.version) && !self.rule_disabled(Rule::ChangeRejectsStaleProposer) {
+                self.check_rejected_config(facts, config);
+            } else {
+                self.store_voter_config(facts, config, state);
+            }
         }
         // Do not acknowledge this voter configuration if this node already has one from a later epoch.
         let own = self.voters.config.version;

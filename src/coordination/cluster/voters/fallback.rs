@@ -7,7 +7,9 @@
 //! Invariant: unless an administrator has asked for it, no master falls back while the other voters could be a quorum
 //! without it. They may be electing other masters on the far side of a partition.
 
-use super::{Policy, VoterConfig, VoterId};
+use redstart_base::millis::Millis;
+
+use super::{ConfigVersion, Policy, VoterConfig, VoterId};
 use crate::cluster::core::{Cluster, Facts, Level};
 use crate::cluster::nodes::{Flags, MYSELF, Node, Peer};
 
@@ -30,7 +32,30 @@ impl Cluster {
         if self.is_awaiting_voter_config() {
             return self.check_lost_config(facts);
         }
-        if let Some(reason) = self.fallback_reason(facts) {
+        let known_since = self.voters.stored_at.unwrap_or(self.stall_detector.started);
+        self.fall_back_if_needed(facts, &self.voters.config.clone(), known_since);
+    }
+
+    /// Handles a newer configuration that this node has had to reject. The nodes that have stored it grant this node no
+    /// lease until its voters complete a change. If too many of them have left for that, only a fallback can help.
+    pub(super) fn check_rejected_config(&mut self, facts: &Facts, config: &VoterConfig) {
+        self.voters.rejected.take_if(|(version, _)| *version < config.version);
+        let (_, known_since) = *self.voters.rejected.get_or_insert((config.version, facts.now));
+        // The voters that do not have the newer version may still hold an election under this node's configuration.
+        let may_elect = |voter: &VoterId| {
+            let header = self.peer_of(voter).and_then(|peer| self.nodes[peer].lease_header);
+            voter.node != self.nodes.me().id
+                && !self.has_left(facts, voter, known_since)
+                && header.is_none_or(|header| header.config_version < config.version)
+        };
+        if !self.voters.config.has_quorum(may_elect) {
+            self.fall_back_if_needed(facts, config, known_since);
+        }
+    }
+
+    /// Falls back if the voters of `config` cannot form a quorum. This node has known `config` since `known_since`.
+    fn fall_back_if_needed(&mut self, facts: &Facts, config: &VoterConfig, known_since: Millis) {
+        if let Some(reason) = self.fallback_reason(facts, config, known_since) {
             let text = format!(
                 "{reason}. A majority of the masters decides until a new voter set can be created \
                                 to vote on failovers."
@@ -41,28 +66,26 @@ impl Cluster {
         }
     }
 
-    fn fallback_reason(&self, facts: &Facts) -> Option<&'static str> {
+    fn fallback_reason(&self, facts: &Facts, config: &VoterConfig, known_since: Millis) -> Option<&'static str> {
         let is_responsive = |peer| self.is_responsive(facts, peer);
-        if !self.has_voter_config()
+        if !config.is_active()
             || !self.nodes.me().owns_slots()
             || self.is_bus_suspended(facts)
             || !self.is_master_majority(is_responsive)
         {
             return None;
         }
-        let config = &self.voters.config;
+        let has_left = |voter: &VoterId| self.has_left(facts, voter, known_since);
         let responds = |voter: &VoterId| self.peer_of(voter).is_some_and(is_responsive);
         // A voter that responds now may be cut off before it learns of the fallback.
-        let may_elect = |voter: &VoterId| voter.node != self.nodes.me().id && !self.has_left(facts, voter);
+        let may_elect = |voter: &VoterId| voter.node != self.nodes.me().id && !has_left(voter);
         let takeover_at = self.voters.takeover_at.unwrap_or(self.stall_detector.started);
         let has_started = facts.now.since(self.stall_detector.started) > STARTUP_GRACE_MS;
         if self.voters.is_unconfirmed_takeover && facts.now.since(takeover_at) > TAKEOVER_GRACE_MS {
             Some("The voters have granted no lease after CLUSTER FAILOVER TAKEOVER")
-        } else if config.has_quorum(responds) || self.defers_to_voting_master(facts) {
+        } else if config.has_quorum(responds) || self.defers_to_voting_master(facts, config) {
             None
-        } else if config.has_quorum(|voter| responds(voter) || self.has_left(facts, voter))
-            && !config.has_quorum(may_elect)
-        {
+        } else if config.has_quorum(|voter| responds(voter) || has_left(voter)) && !config.has_quorum(may_elect) {
             has_started.then_some("Too many voters have left the cluster to form a quorum")
         } else {
             (has_started && self.settings.voters == Policy::Masters)
@@ -72,19 +95,18 @@ impl Cluster {
 
     /// Returns true if this master is not a voter and a responsive master is. That master then decides on a fallback.
     /// This one may have just joined, and may not know the other voters yet.
-    fn defers_to_voting_master(&self, facts: &Facts) -> bool {
-        let votes = |peer: Peer| self.is_current_voter(peer);
+    fn defers_to_voting_master(&self, facts: &Facts, config: &VoterConfig) -> bool {
+        let votes = |peer: Peer| config.members.iter().any(|voter| self.peer_of(voter) == Some(peer));
         let decides =
             |(peer, node): (Peer, &Node)| votes(peer) && node.is_revision_2() && self.is_responsive(facts, peer);
         self.settings.voters != Policy::Masters && !votes(MYSELF) && self.nodes.slot_owners().any(decides)
     }
 
     /// Returns true if there is evidence that this voter will never vote again.
-    fn has_left(&self, facts: &Facts, voter: &VoterId) -> bool {
+    fn has_left(&self, facts: &Facts, voter: &VoterId, known_since: Millis) -> bool {
         let Some(peer) = self.nodes.find(voter.node) else {
             // The voter is not in the node table. Unless CLUSTER FORGET removed it, wait one node timeout before
             // concluding that it has left. This node may have just joined, and may not know all the voters yet.
-            let known_since = self.voters.stored_at.unwrap_or(self.stall_detector.started);
             return self.nodes.was_forgotten(voter.node) || facts.now.since(known_since) > self.settings.node_timeout;
         };
         let node = &self.nodes[peer];
@@ -116,7 +138,7 @@ impl Cluster {
     /// with slots vote, as in Redis.
     pub(super) fn force_voter_config(&mut self, facts: &Facts, members: Vec<VoterId>) {
         self.voters.change = None;
-        let version = super::ConfigVersion { epoch: self.new_epoch(FORCED_EPOCH_STEP), is_committed: true };
+        let version = ConfigVersion { epoch: self.new_epoch(FORCED_EPOCH_STEP), is_committed: true };
         let state = self.voter_state();
         self.store_voter_config(facts, &VoterConfig { version, members, ..VoterConfig::default() }, &state);
         let peers = self.linked_peers(Node::supports_extensions);

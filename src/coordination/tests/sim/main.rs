@@ -11,6 +11,7 @@ mod cases;
 mod epochs;
 mod migrations;
 mod operations;
+mod repeated_changes;
 mod restarts;
 mod rule_mutations;
 mod scenarios;
