@@ -33,7 +33,9 @@ impl Cluster {
             return self.check_lost_config(facts);
         }
         let known_since = self.voters.stored_at.unwrap_or(self.stall_detector.started);
-        self.fall_back_if_needed(facts, &self.voters.config.clone(), known_since);
+        if let Some(reason) = self.fallback_reason(facts, &self.voters.config, known_since) {
+            self.fall_back(facts, reason);
+        }
     }
 
     /// Handles a newer configuration that this node has had to reject. The nodes that have stored it grant this node no
@@ -48,24 +50,23 @@ impl Cluster {
                 && !self.has_left(facts, voter, known_since)
                 && header.is_none_or(|header| header.config_version < config.version)
         };
-        if !self.voters.config.has_quorum(may_elect) {
-            self.fall_back_if_needed(facts, config, known_since);
+        if !self.voters.config.has_quorum(may_elect)
+            && let Some(reason) = self.fallback_reason(facts, config, known_since)
+        {
+            self.fall_back(facts, reason);
         }
     }
 
-    /// Falls back if the voters of `config` cannot form a quorum. This node has known `config` since `known_since`.
-    fn fall_back_if_needed(&mut self, facts: &Facts, config: &VoterConfig, known_since: Millis) {
-        if let Some(reason) = self.fallback_reason(facts, config, known_since) {
-            let text = format!(
-                "{reason}. A majority of the masters decides until a new voter set can be created \
-                                to vote on failovers."
-            );
-            self.log(Level::Warning, text);
-            self.voters.is_unconfirmed_takeover = false;
-            self.force_voter_config(facts, Vec::new());
-        }
+    fn fall_back(&mut self, facts: &Facts, reason: &str) {
+        let text = format!(
+            "{reason}. A majority of the masters decides until a new voter set can be created to vote on failovers."
+        );
+        self.log(Level::Warning, text);
+        self.voters.is_unconfirmed_takeover = false;
+        self.force_voter_config(facts, Vec::new());
     }
 
+    /// Returns a reason if the voters of `config` cannot form a quorum. This node has known `config` since `known_since`.
     fn fallback_reason(&self, facts: &Facts, config: &VoterConfig, known_since: Millis) -> Option<&'static str> {
         let is_responsive = |peer| self.is_responsive(facts, peer);
         if !config.is_active()
@@ -96,7 +97,7 @@ impl Cluster {
     /// Returns true if this master is not a voter and a responsive master is. That master then decides on a fallback.
     /// This one may have just joined, and may not know the other voters yet.
     fn defers_to_voting_master(&self, facts: &Facts, config: &VoterConfig) -> bool {
-        let votes = |peer: Peer| config.members.iter().any(|voter| self.peer_of(voter) == Some(peer));
+        let votes = |peer: Peer| self.is_voter_in(config, peer);
         let decides =
             |(peer, node): (Peer, &Node)| votes(peer) && node.is_revision_2() && self.is_responsive(facts, peer);
         self.settings.voters != Policy::Masters && !votes(MYSELF) && self.nodes.slot_owners().any(decides)

@@ -236,7 +236,11 @@ impl Cluster {
     }
 
     pub(super) fn is_current_voter(&self, peer: Peer) -> bool {
-        self.voters.config.members.iter().any(|voter| self.peer_of(voter) == Some(peer))
+        self.is_voter_in(&self.voters.config, peer)
+    }
+
+    pub(super) fn is_voter_in(&self, config: &VoterConfig, peer: Peer) -> bool {
+        config.members.iter().any(|voter| self.peer_of(voter) == Some(peer))
     }
 
     pub(super) fn voter_id_of(&self, peer: Peer) -> Option<VoterId> {

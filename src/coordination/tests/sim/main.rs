@@ -9,6 +9,7 @@ mod seeds;
 mod ack_groups;
 mod cases;
 mod epochs;
+mod message_filters;
 mod migrations;
 mod operations;
 mod repeated_changes;

@@ -1,32 +1,11 @@
 //! A second proposer repeats a change of the voters that node 0 has already committed. The repeated change has a higher
 //! version, but a node rejects it if that node has made a promise in a still later epoch.
 
-use redstart_coordination::cluster::Message;
 use redstart_coordination::cluster::voters::ConfigVersion;
-use redstart_coordination::cluster::wire::{Body, ReconfigMsg};
 
+use crate::message_filters::{accept, accepted, any, commit, promise};
 use crate::scenarios::seeds;
 use crate::world::{MessageFilter, TIMEOUT, World};
-
-fn any(_: &Message) -> bool {
-    true
-}
-
-fn promise(message: &Message) -> bool {
-    matches!(message.body, Body::Voters(ReconfigMsg::Promise(_)))
-}
-
-fn accept(message: &Message) -> bool {
-    matches!(message.body, Body::Voters(ReconfigMsg::Accept(..)))
-}
-
-fn accepted(message: &Message) -> bool {
-    matches!(message.body, Body::Voters(ReconfigMsg::Accepted(_)))
-}
-
-fn commit(message: &Message) -> bool {
-    matches!(&message.body, Body::Voters(ReconfigMsg::Accept(config, _)) if config.version.is_committed)
-}
 
 fn version(world: &World, node: usize) -> ConfigVersion {
     world.nodes[node].core.voter_config().version

@@ -7,12 +7,12 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use redstart_base::ids::RunId;
+use redstart_coordination::cluster::Slot;
 use redstart_coordination::cluster::admin::SetSlotAction;
 use redstart_coordination::cluster::manual_failover::FailoverMode;
 use redstart_coordination::cluster::voters::{Policy, Rule};
-use redstart_coordination::cluster::wire::{Body, ReconfigMsg};
-use redstart_coordination::cluster::{Message, Slot};
 
+use crate::message_filters::{accept, accepted, any, grant, pong, release, update};
 use crate::world::{MessageFilter, TIMEOUT, World};
 
 /// Node indexes: the masters M1 and M2, and their replicas S1 and S2.
@@ -35,30 +35,6 @@ struct Mutation {
 const TWO_WRITERS: &str = "write the same slots";
 const WRITES_LOST: &str = "ms of writes";
 const DISJOINT_QUORUMS: &str = "two voter configurations have disjoint quorums";
-
-fn any(_: &Message) -> bool {
-    true
-}
-
-fn pong(message: &Message) -> bool {
-    matches!(message.body, Body::Pong(_))
-}
-
-fn grant(message: &Message) -> bool {
-    pong(message) && message.lease_header.is_some_and(|header| header.is_granted)
-}
-
-fn release(message: &Message) -> bool {
-    message.lease_header.is_some_and(|header| header.is_released)
-}
-
-fn update(message: &Message) -> bool {
-    matches!(message.body, Body::Update { .. })
-}
-
-fn accept(message: &Message) -> bool {
-    matches!(message.body, Body::Voters(ReconfigMsg::Accept(..)))
-}
 
 impl World {
     /// Sets `cluster-voters` to these nodes everywhere, and waits until they are able to vote.
@@ -476,7 +452,7 @@ const MUTATIONS: &[Mutation] = &[
             w.choose_voters(M2, &[M2, R2, S1]);
             // S1 stands only when a quorum has the joint configuration. M1 keeps the lease that S2 has granted before.
             w.run(w.timeout() + 20);
-            w.delay(&[S2], &[M2], |message| matches!(message.body, Body::Voters(ReconfigMsg::Accepted(_))));
+            w.delay(&[S2], &[M2], accepted);
             w.release_held(S2);
             w.when("both vote", |w| w.has_voted(M2) && w.has_voted(R2));
             w.release_held(M2);
