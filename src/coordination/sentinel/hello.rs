@@ -18,6 +18,9 @@ use super::instance::{InstanceId, Key, Master, Peer, Vote};
 use super::instance_link::{HELLO_CHANNEL, InstanceLink, PendingRequest};
 use super::reconfirm::EpochConflict;
 
+/// A peer counts as sending no hellos after this many publish periods without one.
+const MISSED_HELLOS: i64 = 3;
+
 /// Returns the sender's id if this PUBLISH is the hello of a sentinel.
 pub fn hello_sender<'a>(channel: &[u8], message: &'a [u8]) -> Option<&'a str> {
     (channel == HELLO_CHANNEL).then(|| Hello::parse(message))?.map(|hello| hello.id)
@@ -123,7 +126,10 @@ impl Sentinel {
         let Some(hello) = Hello::parse(text) else { return };
         let Some(key) = self.find_master(hello.master) else { return };
         if hello.id == self.id {
-            return self.check_duplicate_id(facts, &hello);
+            return match self.has_own_address(&hello) {
+                true => self.drop_entry_for_self(key, &hello),
+                false => self.report_duplicate_id(facts, &hello),
+            };
         }
         let Some(peer) = self.learn_peer(facts, key, &hello) else { return };
         self.learn_epoch(key, hello.current_epoch);
@@ -135,19 +141,38 @@ impl Sentinel {
         }
     }
 
-    /// Logs a warning if a hello with this sentinel's id comes from another address. A copied configuration file gives
-    /// two sentinels the same id, and they then ignore each other.
-    fn check_duplicate_id(&mut self, facts: &Facts, hello: &Hello<'_>) {
+    fn has_own_address(&self, hello: &Hello<'_>) -> bool {
         let settings = &self.settings;
         let port = if settings.announce_port == 0 { settings.port } else { settings.announce_port };
         let is_local = |link: &InstanceLink| {
             let local = link.commands.as_ref().and_then(|conn| conn.local);
             local.is_some_and(|local| local.to_string() == hello.host)
         };
-        let is_own_host = settings.announce_ip == hello.host || self.instance_links.values().any(is_local);
-        if hello.port == port && is_own_host {
-            return;
-        }
+        hello.port == port && (settings.announce_ip == hello.host || self.instance_links.values().any(is_local))
+    }
+
+    /// Removes a peer that is this sentinel under another id, because the sentinel would count and vote twice. Such an
+    /// entry comes from a copied sentinel.conf, or from a delayed hello after the loss of that file.
+    ///
+    /// The address alone is no proof, because sentinels in containers can announce equal addresses. The entry must also
+    /// answer pings while no hello has its id.
+    fn drop_entry_for_self(&mut self, key: Key, own_hello: &Hello<'_>) {
+        let is_self = |peer: &Peer| {
+            let answered_at = self.instance_links[&peer.instance_link].available_at;
+            self.matches_address(own_hello.host, own_hello.port, &peer.address)
+                && answered_at.since(peer.hello_received_at) > MISSED_HELLOS * self.times.publish_period
+        };
+        let Some((&peer, _)) = self.masters[&key].peers.iter().find(|(_, peer)| is_self(peer)) else { return };
+        let instance = InstanceId::Peer(key, peer);
+        self.emit(Level::Notice, "-dup-sentinel", instance, " #duplicate of this sentinel");
+        let gone = self.masters.get_mut(&key).and_then(|master| master.peers.remove(&peer));
+        self.release_instance_link(gone.expect("peer was found above").instance_link, instance);
+        self.push_action(Action::Save { sync: true });
+    }
+
+    /// Warns of a hello with this sentinel's id from another address. A copied configuration file gives two sentinels the
+    /// same id, and they then ignore each other.
+    fn report_duplicate_id(&mut self, facts: &Facts, hello: &Hello<'_>) {
         let address = format!("{}:{}", hello.host, hello.port);
         if self.duplicate_id.as_ref().is_none_or(|(known, _)| *known != address) {
             let text = format!(

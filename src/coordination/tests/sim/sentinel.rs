@@ -5,6 +5,7 @@ pub mod ack_group;
 mod administration;
 mod checks;
 mod discovery;
+mod own_address;
 mod rule_mutations;
 mod server;
 mod slow_nodes;
