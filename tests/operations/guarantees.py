@@ -31,6 +31,7 @@ class Row(Enum):
 
     CLUSTER_MASTER_FAILS = "A master fails with writes that the promoted replica lacks"
     CLUSTER_MASTER_CUT_OFF = "A master is cut off by the network and replaced"
+    CLUSTER_UNANNOUNCED_WINNER = "With three or more masters, an elected replica crashes or is cut off"
     CLUSTER_FORCED_FAILOVER = "You run `CLUSTER FAILOVER FORCE` or `TAKEOVER`"
     CLUSTER_HIDDEN_FAILOVER = "Only the masters vote, and a third master has failed over"
     CLUSTER_REPLICAS_RESTARTED = "The replicas have restarted too, and none has synced since"

@@ -167,12 +167,25 @@ class Loss:
             has_failed = any(it.may_disturb(self._time, first_as_master) for it in faults)
             if is_promoted_later:
                 return Row.CLUSTER_MASTER_FAILS if has_failed else None
+            if self._could_not_announce_itself(node, last_as_replica, first_as_master):
+                return Row.CLUSTER_UNANNOUNCED_WINNER
             return Row.CLUSTER_HIDDEN_FAILOVER if self._may_have_missed_a_failover() else None
         # A planned failover loses nothing either, but here a fault of a sentinel or a replica can interrupt it.
         start = min(last_as_replica, self._time) - SENTINEL_FAILOVER_SECONDS if last_as_replica < math.inf else 0
         if not any(fault.may_disturb(start, max(first_as_master, self._time)) for fault in self._history.faults):
             return None
         return Row.SENTINEL_MASTER_FAILS if is_promoted_later else Row.SENTINEL_SPLIT_BRAIN
+
+    def _could_not_announce_itself(self, winner: Node, last_as_replica: float, first_as_master: float) -> bool:
+        """Returns true if the winner of an election was cut off both at its promotion and at the write. A winner that
+        has acknowledged a mark was known to the other nodes."""
+        if len(self._other_shards) < 2 or last_as_replica > self._time:
+            return False
+        faults = [it for it in self._history.faults if winner in (*it.nodes, *it.peers) and it.kind not in DISK_KINDS]
+        was_cut_off = any(fault.may_disturb(last_as_replica, first_as_master) for fault in faults)
+        is_cut_off = any(fault.may_disturb(self._time, self._time) for fault in faults)
+        marks = (mark for mark in self._shard.marks if last_as_replica < mark.acknowledged < self._time)
+        return was_cut_off and is_cut_off and not any(mark.server is winner for mark in marks)
 
     def _may_have_missed_a_failover(self) -> bool:
         """With three masters or more, two sides of a partition can each count a majority if they know different ones."""
