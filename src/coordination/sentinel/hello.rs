@@ -154,15 +154,20 @@ impl Sentinel {
     /// Removes a peer that is this sentinel under another id, because the sentinel would count and vote twice. Such an
     /// entry comes from a copied sentinel.conf, or from a delayed hello after the loss of that file.
     ///
-    /// The address alone is no proof, because sentinels in containers can announce equal addresses. The entry must also
-    /// answer pings while no hello has its id.
+    /// The announced address is no proof, because it can be wrong. The connection must also lead to this sentinel's own
+    /// host and port. Sentinels in containers can have equal addresses, so the entry stays while hellos with its id
+    /// arrive, and while the master that would relay them does not answer.
     fn drop_entry_for_self(&mut self, key: Key, own_hello: &Hello<'_>) {
+        let master = &self.masters[&key];
+        let master_available_at = self.instance_links[&master.server.instance_link].available_at;
         let is_self = |peer: &Peer| {
-            let answered_at = self.instance_links[&peer.instance_link].available_at;
-            self.matches_address(own_hello.host, own_hello.port, &peer.address)
-                && answered_at.since(peer.hello_received_at) > MISSED_HELLOS * self.times.publish_period
+            let local_ip = self.instance_links[&peer.instance_link].commands.as_ref().and_then(|conn| conn.local);
+            let is_local = local_ip == Some(peer.address.ip) && peer.address.port == self.settings.port;
+            let is_silent =
+                master_available_at.since(peer.hello_received_at) > MISSED_HELLOS * self.times.publish_period;
+            is_local && is_silent && self.matches_address(own_hello.host, own_hello.port, &peer.address)
         };
-        let Some((&peer, _)) = self.masters[&key].peers.iter().find(|(_, peer)| is_self(peer)) else { return };
+        let Some((&peer, _)) = master.peers.iter().find(|(_, peer)| is_self(peer)) else { return };
         let instance = InstanceId::Peer(key, peer);
         self.emit(Level::Notice, "-dup-sentinel", instance, " #duplicate of this sentinel");
         let gone = self.masters.get_mut(&key).and_then(|master| master.peers.remove(&peer));

@@ -73,10 +73,26 @@ fn sentinels_that_announce_equal_addresses_remove_no_peer() {
 }
 
 #[test]
-fn sentinel_keeps_a_stopped_peer_whose_address_it_announces_by_mistake() {
-    let mut world = World::formed(3, 3, 0);
-    announce(&mut world, 0, FIRST_SENTINEL + 1);
-    world.kill(FIRST_SENTINEL + 1);
+fn sentinel_with_an_equal_address_fails_over_alone_as_in_redis() {
+    let mut world = World::new(3, 2, 0, false);
+    for sentinel in 0..2 {
+        announce(&mut world, sentinel, FIRST_SENTINEL);
+        let down_after = [b"down-after-milliseconds".to_vec(), DETECTION_MS.to_string().into_bytes()];
+        world.apply(sentinel, |core, facts| core.set(facts, NAME, &down_after)).unwrap();
+    }
+    world.run(DETECTION_MS);
+    [0, FIRST_SENTINEL + 1].into_iter().for_each(|machine| world.kill(machine));
+    world.until("a failover", 2 * DETECTION_MS, |w| w.advertised_master(0) != Some(0));
+}
+
+#[test]
+fn sentinel_keeps_a_silent_peer_whose_address_it_announces_by_mistake() {
+    let mut world = World::formed(3, 2, 0);
+    let peer = FIRST_SENTINEL + 1;
+    announce(&mut world, 0, peer);
+    world.run(DETECTION_MS);
+    // The peer now sends its direct hellos to itself, so it can reach the first sentinel only through the servers.
+    world.cuts.extend((0..3).flat_map(|server| [(server, peer), (peer, server)]));
     world.run(3 * DETECTION_MS);
-    assert_eq!(peer_count(&world, 0), 2);
+    assert_eq!(peer_count(&world, 0), 1);
 }
