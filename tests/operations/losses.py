@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from time import monotonic
 from typing import Literal
 
-from .faults import DISK_ERROR_KINDS, DISK_KINDS, EXIT_KINDS, Exit, History, Kind
+from .faults import DISK_ERROR_KINDS, DISK_KINDS, EXIT_KINDS, Exit, Fault, History, Kind
 from .guarantees import Row
 from .ledger import Mark, ShardLedger
 from .load import REPLY_SECONDS
@@ -28,6 +28,8 @@ REPAIR_SECONDS = 5.0
 COMPARISON_SECONDS = 5.0
 # Sentinels complete a failover although its cause has ended. Their election may take this long.
 SENTINEL_FAILOVER_SECONDS = 10.0
+# A message with this delay can arrive after a manual failover has timed out.
+LONG_DELAY_SECONDS = 1.0
 
 DISK_ROWS = {
     Kind.FULL_DISK: Row.KILLED_DISK_FULL,
@@ -177,15 +179,23 @@ class Loss:
         return Row.SENTINEL_MASTER_FAILS if is_promoted_later else Row.SENTINEL_SPLIT_BRAIN
 
     def _could_not_announce_itself(self, winner: Node, last_as_replica: float, first_as_master: float) -> bool:
-        """Returns true if the winner of an election was cut off both at its promotion and at the write. A winner that
-        has acknowledged a mark was known to the other nodes."""
-        if len(self._other_shards) < 2 or last_as_replica > self._time:
-            return False
-        faults = [it for it in self._history.faults if winner in (*it.nodes, *it.peers) and it.kind not in DISK_KINDS]
-        was_cut_off = any(fault.may_disturb(last_as_replica, first_as_master) for fault in faults)
-        is_cut_off = any(fault.may_disturb(self._time, self._time) for fault in faults)
+        """Returns true if one fault has cut off the winner of an election from its promotion until the write. A winner
+        that has acknowledged a mark was known to the other nodes."""
         marks = (mark for mark in self._shard.marks if last_as_replica < mark.acknowledged < self._time)
-        return was_cut_off and is_cut_off and not any(mark.server is winner for mark in marks)
+        if len(self._other_shards) < 2 or any(mark.server is winner for mark in marks):
+            return False
+        faults = (it for it in self._history.faults if it.overlaps(last_as_replica, first_as_master))
+        return any(self._cuts_off(fault, winner) and fault.may_disturb(self._time, self._time) for fault in faults)
+
+    def _cuts_off(self, fault: Fault, node: Node) -> bool:
+        """Returns true if the fault keeps the node's messages from all other nodes."""
+        if fault.kind in (*EXIT_KINDS, Kind.PAUSE):
+            return node in fault.nodes
+        is_long_delay = fault.kind is Kind.DELAY and fault.seconds >= LONG_DELAY_SECONDS
+        if not is_long_delay and fault.kind not in (Kind.PARTITION, Kind.ONE_WAY_PARTITION):
+            return False
+        others = (other for shard in (self._shard, *self._other_shards) for other in shard.nodes if other is not node)
+        return all((node.machine, other.machine) in fault.links() for other in others)
 
     def _may_have_missed_a_failover(self) -> bool:
         """With three masters or more, two sides of a partition can each count a majority if they know different ones."""
