@@ -54,8 +54,6 @@ class Settings:
     promise: Promise
     kinds: Sequence[Kind]
     commands: Sequence[Command]
-    # After this many seconds, the servers count a silent one as failed.
-    timeout: float
     # The seconds within which writes must resume after the faults have ended.
     recovery_limit: float
     # Servers of the previous release start the current one at half of their restarts.
@@ -87,7 +85,7 @@ class Episode:
             self._begin()
             count = self._rng.choice(self._settings.fault_counts)
             tasks = [self._inject_some_fault] * count + [self._administer] * self._rng.randint(0, 1 + count // 2)
-            self._run_at_random_times(tasks, self._settings.timeout * self._rng.choice((0.2, 0.5, 1)) * count)
+            self._run_at_random_times(tasks, self._settings.promise.timeout * self._rng.choice((0.2, 0.5, 1)) * count)
             self._await_stable_service(self._settings.recovery_limit)
             self._finish()
 
@@ -158,7 +156,7 @@ class Episode:
         """The node gets a command during the fault. An administrator then stops it, repairs the fault and starts it."""
         with ExitStack() as stopped, self._injector.active(fault):
             self._administer(node=node)
-            time.sleep(self._settings.timeout * self._rng.uniform(0.1, 3))
+            time.sleep(self._settings.promise.timeout * self._rng.uniform(0.1, 3))
             stopped.enter_context(self._injector.active(Fault(self._rng.choice((Kind.KILL, Kind.STOP)), [node])))
 
     def _await_aim(self) -> Node | None:
@@ -169,7 +167,8 @@ class Episode:
         if cause and self._rng.random() < 0.7:
             cause.start()
         machines = {node.machine: node for node in self._nodes}
-        event = simulator.await_event(machines, patterns, self._rng.choice(SKIPPED_EVENTS), 2 * self._settings.timeout)
+        limit = 2 * self._settings.promise.timeout
+        event = simulator.await_event(machines, patterns, self._rng.choice(SKIPPED_EVENTS), limit)
         if not event:
             return None
         self._fleet.log(f"the next fault is aimed at: {machines[event.machine]}: {event.text}")
@@ -178,7 +177,7 @@ class Episode:
         return machines[event.machine] if self._rng.random() < 0.8 else None
 
     def _hold(self, fault: Fault) -> None:
-        timeout = self._settings.timeout
+        timeout = self._settings.promise.timeout
         durations = (0.0 if fault.kind in EXIT_KINDS else 0.5, 0.5 * timeout, 1.5 * timeout, 3 * timeout)
         with self._injector.active(fault):
             if fault.kind not in (Kind.RESET, Kind.FORGET):

@@ -147,14 +147,14 @@ def plan(seed: int, setups: Sequence[Setup], old_programs: Path | None, *, is_re
     commands: list[Command] = ["BGSAVE", "CONFIG REWRITE"]
     if durability != "snapshots":
         commands.append("BGREWRITEAOF")
+    is_cluster = setup in ("2+2", "3+3")
     # With durable writes, SENTINEL FAILOVER during a fault means that the administrator accepts a loss.
-    if setup in ("2+2", "3+3") or (setup == "sentinel" and not features.acks):
+    if is_cluster or (setup == "sentinel" and not features.acks):
         commands += ["FAILOVER"] * 3
     settings = episode.Settings(
-        Promise(durability, is_cluster=setup in ("2+2", "3+3"), has_durable_writes=bool(features.acks)),
+        Promise(durability, is_cluster=is_cluster, has_durable_writes=bool(features.acks), timeout=base.timeout),
         kinds=rng.sample(possible, min(len(possible), rng.choice((2, 3, 4, 6, len(possible))))),
         commands=commands,
-        timeout=base.timeout,
         recovery_limit=6 * base.timeout + 8 + REPLICATION_TIMEOUT,
         upgrades=bool(old_programs),
     )

@@ -28,8 +28,6 @@ REPAIR_SECONDS = 5.0
 COMPARISON_SECONDS = 5.0
 # Sentinels complete a failover although its cause has ended. Their election may take this long.
 SENTINEL_FAILOVER_SECONDS = 10.0
-# A message with this delay can arrive after a manual failover has timed out.
-LONG_DELAY_SECONDS = 1.0
 
 DISK_ROWS = {
     Kind.FULL_DISK: Row.KILLED_DISK_FULL,
@@ -47,6 +45,8 @@ class Promise:
     durability: Durability
     is_cluster: bool
     has_durable_writes: bool
+    # After this many seconds, the servers count a silent one as failed.
+    timeout: float
 
 
 def group_awaits_administrator(promise: Promise, history: History, shard: ShardLedger) -> bool:
@@ -191,7 +191,8 @@ class Loss:
         """Returns true if the fault keeps the node's messages from all other nodes."""
         if fault.kind in (*EXIT_KINDS, Kind.PAUSE):
             return node in fault.nodes
-        is_long_delay = fault.kind is Kind.DELAY and fault.seconds >= LONG_DELAY_SECONDS
+        # A node closes a connection whose round trip takes longer than the timeout.
+        is_long_delay = fault.kind is Kind.DELAY and 2 * fault.seconds > self._promise.timeout
         if not is_long_delay and fault.kind not in (Kind.PARTITION, Kind.ONE_WAY_PARTITION):
             return False
         others = (other for shard in (self._shard, *self._other_shards) for other in shard.nodes if other is not node)
