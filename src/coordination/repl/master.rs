@@ -572,7 +572,7 @@ impl Replicas {
 
     /// Returns true if every replica has acknowledged `offset`. SHUTDOWN waits for this.
     pub fn all_acked(&self, offset: u64) -> bool {
-        self.peers.iter().all(|peer| peer.ack_offset == offset)
+        self.peers.iter().all(|peer| peer.ack_offset >= offset)
     }
 
     /// Returns the log lines that SHUTDOWN writes about lagging replicas.
@@ -580,7 +580,7 @@ impl Replicas {
         if self.peers.is_empty() {
             return Vec::new();
         }
-        let lagging: Vec<&Peer> = self.peers.iter().filter(|peer| peer.ack_offset != offset).collect();
+        let lagging: Vec<&Peer> = self.peers.iter().filter(|peer| peer.ack_offset < offset).collect();
         let line = |peer: &&Peer| {
             LogLine::warning(format!(
                 "Lagging replica {} reported offset {} behind master, lag={}, state={}.",

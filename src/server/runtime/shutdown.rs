@@ -62,6 +62,8 @@ pub struct ShutdownOptions {
 pub struct PendingShutdown {
     options: ShutdownOptions,
     deadline: Millis,
+    /// The replication offset at the start of the wait.
+    start_offset: u64,
     /// Clients that sent SHUTDOWN.
     requesters: Vec<ClientRef>,
     /// True if a signal also requested the shutdown. Unlike a client, the sender of a signal cannot be sent an error.
@@ -114,10 +116,6 @@ impl Persistence {
 }
 
 impl Replication {
-    fn replicas_caught_up(&self) -> bool {
-        self.replicas.all_acked(self.backlog.offset())
-    }
-
     fn earlier_positions(&self) -> EarlierPositions {
         // In a group, a REPLCONF GETACK may be a marker, which a replica must not miss.
         let last_write = if self.group.is_on() { self.last_write_offset() } else { self.backlog.data_offset() };
@@ -153,18 +151,25 @@ impl Server {
             if options.now
                 || wait_secs == 0
                 || self.exec.has_flag(SlowPathFlags::BUSY)
-                || failover.is_none() && self.replication.replicas_caught_up()
+                || failover.is_none() && self.replicas_caught_up()
             {
                 return self.finish_shutdown(options, requester.is_some());
             }
+            let start_offset = self.replication.backlog.offset();
             if !self.pause.is_on() {
                 self.request_replica_acks();
             }
             self.pause_clients(PausePurpose::Shutdown, PauseScope::Writes, Millis(i64::MAX));
             log::info!("Waiting for replicas before shutting down.");
             let deadline = self.clock.steady().plus(wait_secs * 1000);
-            self.event_loop.pending_shutdown =
-                Some(PendingShutdown { options, deadline, requesters: Vec::new(), by_signal: false, failover });
+            self.event_loop.pending_shutdown = Some(PendingShutdown {
+                options,
+                deadline,
+                start_offset,
+                requesters: Vec::new(),
+                by_signal: false,
+                failover,
+            });
         }
         let Some(pending) = &mut self.event_loop.pending_shutdown else { return Ok(()) };
         pending.by_signal |= requester.is_none();
@@ -175,6 +180,19 @@ impl Server {
         Ok(())
     }
 
+    /// Returns the offset that the replicas should acknowledge before the exit. It excludes each PING and REPLCONF GETACK
+    /// that is sent during the wait, because a replica acknowledges those only a second later.
+    fn offset_to_replicate(&self) -> u64 {
+        match &self.event_loop.pending_shutdown {
+            Some(pending) => pending.start_offset.max(self.replication.last_write_offset()),
+            None => self.replication.backlog.offset(),
+        }
+    }
+
+    fn replicas_caught_up(&self) -> bool {
+        self.replication.replicas.all_acked(self.offset_to_replicate())
+    }
+
     /// Finishes a pending shutdown once the replicas have caught up, the failover has ended or `shutdown-timeout` has
     /// elapsed. Called from cron and on each replica ACK.
     pub fn continue_shutdown(&mut self) {
@@ -182,9 +200,9 @@ impl Server {
         let (may_wait, failover) = (pending.deadline > self.clock.steady(), pending.failover);
         let next =
             failover.filter(|_| may_wait && self.event_loop.exit.is_none()).and_then(|state| state.advance(self));
+        let waits = if failover.is_some() { next.is_some() } else { !self.replicas_caught_up() };
         let Some(pending) = &mut self.event_loop.pending_shutdown else { return };
         pending.failover = next;
-        let waits = if failover.is_some() { next.is_some() } else { !self.replication.replicas_caught_up() };
         if self.event_loop.exit.is_some() || may_wait && waits {
             // The wait for replicas is bounded by `shutdown-timeout`, so ask the service manager not to kill the
             // process meanwhile.
@@ -242,8 +260,8 @@ impl Server {
     /// Performs the final saves and sets the event loop's exit code. On error, the server keeps running.
     fn finish_shutdown(&mut self, options: ShutdownOptions, by_client: bool) -> Result<(), String> {
         let _exempt = fsync::allow(Exemption::Shutdown);
-        let (replication, begun) = (&self.replication, self.clock.steady());
-        replication.replicas.lag_report(replication.backlog.offset(), begun).into_iter().for_each(log_line);
+        let begun = self.clock.steady();
+        self.replication.replicas.lag_report(self.offset_to_replicate(), begun).into_iter().for_each(log_line);
         check_safe(self, options)?;
         if by_client {
             self.persistence.reject_during_initial_aof(options)?;

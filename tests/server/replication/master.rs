@@ -337,6 +337,24 @@ fn shutdown_waits_for_lagging_replicas() {
     assert!(server.log().contains("1 of 1 replicas are in sync when shutting down."));
 }
 
+/// A replica answers REPLCONF GETACK with the offset before that command. Its next ACK comes only a second later.
+#[test]
+fn shutdown_ends_with_the_answer_to_its_getack() {
+    let mut server = Server::with_config(&format!("{DISK}shutdown-timeout 60\nrepl-ping-replica-period 3600\n"));
+    let (mut peer, _) = connect_and_full_sync(&server);
+    let (mut client, mut other) = (server.client(), server.client());
+    client.call(&["SET", "a", "1"]);
+    let end = offset(&mut client);
+    client.send(&["SHUTDOWN"]);
+    wait_until("the server to wait", || server.log().contains("Waiting for replicas before shutting down."));
+    peer.send(&format!("REPLCONF ACK {}", end - 1));
+    wait_until("the ACK of a part of the write", || other.info("slave0").contains(&format!("offset={},", end - 1)));
+    assert!(!server.log().contains("when shutting down"));
+    peer.send(&format!("REPLCONF ACK {end}"));
+    assert_eq!(server.wait(), Some(0));
+    assert!(server.log().contains("1 of 1 replicas are in sync when shutting down."));
+}
+
 /// A Redis 7.0 replica process, killed on drop.
 struct RedisReplica {
     process: Child,
