@@ -65,6 +65,14 @@ class ShardLedger:
         pairs = (pair for observations in self.observations.values() for pair in itertools.pairwise(observations))
         return any(not earlier.is_master and later.is_master and earlier.time < end for earlier, later in pairs)
 
+    def latest_masters(self) -> list[Node]:
+        """Returns the servers that are masters. If there is none, returns the last one, which has restarted as a replica."""
+        current = [node for node, seen in self.observations.items() if seen and seen[-1].is_master]
+        last_seen = {node: it.time for node, seen in self.observations.items() for it in seen if it.is_master}
+        if current or not last_seen:
+            return current
+        return [max(last_seen, key=lambda node: last_seen[node])]
+
     def survives(self, mark: Mark) -> bool:
         return has_mark(self.final[mark.key], mark)
 

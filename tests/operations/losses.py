@@ -56,9 +56,9 @@ def group_awaits_administrator(promise: Promise, history: History, shard: ShardL
     now = monotonic()
     masters = [last.server]
     # If that server has become a replica, its successor may have failed before it acknowledged a mark.
-    current = [node for node, seen in shard.observations.items() if seen and seen[-1].is_master]
-    if last.server not in current:
-        masters += current
+    latest = shard.latest_masters()
+    if last.server not in latest:
+        masters += latest
 
     def loses_proof(ending: Exit) -> bool:
         has_lost_cache = ending.kind is Kind.POWER_CUT and promise.durability != "always"
