@@ -52,8 +52,15 @@ fn command_sequence_is_sent_in_order() {
 }
 
 #[test]
-fn mptcp_option_uses_multipath_tcp() {
+fn mptcp_option_uses_multipath_tcp_or_fails() {
     let server = Server::start();
+    // A kernel lists the protocol even while this setting disables it.
+    if !std::fs::read_to_string("/proc/sys/net/mptcp/enabled").is_ok_and(|value| value.trim() == "1") {
+        let result = run(server.port, "--mptcp -n 1 -q incr n");
+        let reason = "Multipath TCP is unsupported or disabled on this system";
+        assert!(result.code == Some(1) && result.error.contains(reason), "{result:?}");
+        return;
+    }
     let mut client = server.client();
     let sockets = || {
         let protocols = std::fs::read_to_string("/proc/net/protocols").unwrap();
