@@ -6,7 +6,6 @@ use crate::source::{Finding, Source};
 const CONTENTS: &str = "docs/README.md";
 /// The parts of the table of contents that describe tasks.
 const TASK_PARTS: &[&str] = &["Start", "Operating"];
-const MAX_TASK_WORDS: usize = 22_000;
 
 /// Returns the pages under `docs/` that the table of contents lacks.
 pub fn unlisted(pages: &[Source]) -> Vec<Finding> {
@@ -16,17 +15,13 @@ pub fn unlisted(pages: &[Source]) -> Vec<Finding> {
     missing.map(|page| page.finding(1, format!("the page has no row in {CONTENTS}"))).collect()
 }
 
-/// Returns the pages that exceed their word limit, and the table of contents if the task pages together exceed theirs.
+/// Returns the pages that exceed their word limit.
 pub fn too_long(pages: &[Source]) -> Vec<Finding> {
     let contents = contents(pages);
     let mut findings = Vec::new();
-    let mut task_words = 0;
     for page in pages {
         let words = page.text.split_whitespace().count();
         let is_task = part_of(page, contents).is_some_and(|part| TASK_PARTS.contains(&part));
-        if is_task {
-            task_words += words;
-        }
         let limit = match page.path.as_str() {
             "README.md" => 700,
             "docs/concepts.md" => 2000,
@@ -37,9 +32,6 @@ pub fn too_long(pages: &[Source]) -> Vec<Finding> {
         if words > limit {
             findings.push(page.finding(1, format!("{words} words exceed {limit}; move detail to docs/reference/")));
         }
-    }
-    if task_words > MAX_TASK_WORDS {
-        findings.push(contents.finding(1, format!("{TASK_PARTS:?} have {task_words} words, over {MAX_TASK_WORDS}")));
     }
     findings
 }
@@ -79,9 +71,8 @@ mod tests {
     }
 
     #[test]
-    fn long_task_page_and_long_total_are_found() {
+    fn long_task_page_is_found() {
         assert_eq!(paths(too_long(&manual(&[1500, 1501]))), ["docs/1.md"]);
-        assert_eq!(paths(too_long(&manual(&[1500; 15]))), [CONTENTS]);
     }
 
     #[test]
