@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 
-from . import guarantees, releases, simulator, timeline
+from . import comparison, guarantees, releases, simulator, timeline
 from .exchange import Request, Result, has_findings
 from .options import parse, repeat_command
 from .plans import Options
@@ -118,7 +118,8 @@ def prepare(options: Options) -> tuple[Sandbox, dict[Path, releases.Release]]:
     if reason := missing_prerequisite():
         raise OSError(reason)
     library = None if options.real_clock else options.library or simulator.build()
-    known = {programs: releases.inspect(programs) for programs in (options.ours, options.upgrade_from) if programs}
+    builds = (options.ours, options.upgrade_from, options.compare_with)
+    known = {programs: releases.inspect(programs) for programs in builds if programs}
     return Sandbox(library, options.jobs), known
 
 
@@ -147,6 +148,8 @@ def main() -> int:
 
     for number in SIGNALS:
         signal.signal(number, abort)
+    if options.compare_with:
+        return comparison.compare(options, sandbox, known)
     started = time.monotonic()
     seeds = []
     with ThreadPoolExecutor(options.jobs) as pool:

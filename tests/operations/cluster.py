@@ -16,6 +16,7 @@ from . import slot_migration
 from .cluster_client import SLOTS, ClusterClient
 from .cluster_config import Settings
 from .guarantees import Row
+from .history import Kind
 from .load import Client, Load, Risk
 from .nodes import Fault, Fleet, Node
 from .replicas import await_catch_up
@@ -92,16 +93,17 @@ class Entry:
     master: str
     slots: set[int]
     migrating: bool
+    awaits_pong: bool
 
 
 def read_view(node: Node) -> dict[str, Entry]:
     """Returns CLUSTER NODES by node id. Of the slots, only those of the writers are kept."""
     view = {}
     for line in str(node.query("CLUSTER", "NODES")).splitlines():
-        node_id, _, flags, master, _, _, _, link, *ranges = line.split()
+        node_id, _, flags, master, ping_sent, _, _, link, *ranges = line.split()
         bounds = [text.split("-") for text in ranges if not text.startswith("[")]
         slots = {slot for slot in WRITER_SLOTS for ends in bounds if int(ends[0]) <= slot <= int(ends[-1])}
-        view[node_id] = Entry({*flags.split(","), link}, master, slots, len(bounds) < len(ranges))
+        view[node_id] = Entry({*flags.split(","), link}, master, slots, len(bounds) < len(ranges), ping_sent != "0")
     return view
 
 
@@ -195,7 +197,23 @@ class Cluster:
             return True
         if len(shard.replicas) <= self.fleet.features.acks and (self.fleet.features.acks or node is shard.master):
             return False
-        return node is not shard.master or shard.replicas[0].fields("CLUSTER", "INFO")["cluster_failover_possible"] == "1"
+        # The other nodes must be a majority. A Redis replica does not vote.
+        return node is not shard.master or len(self.nodes if node.is_redstart else self.shards) >= 3
+
+    def failover_obstacle(self) -> str | None:
+        masters = [shard.master for shard in self.shards if shard.replicas]
+        if masters and all(map(self.tolerates_loss_of, masters)):
+            for node in self.nodes:
+                is_denied = node.fields("CLUSTER", "INFO").get("cluster_failover_possible") == "0"
+                if is_denied and not self._has_forgotten_link(node):
+                    return f"{node} says that no failover is possible"
+        return None
+
+    def _has_forgotten_link(self, node: Node) -> bool:
+        """As in Redis, a node keeps a silently dead link while the other node sends data on a link of its own. The node
+        then counts the other one as unresponsive."""
+        has_unanswered_ping = any(entry.awaits_pong for entry in read_view(node).values())
+        return has_unanswered_ping and self.fleet.faults[Kind.FORGET.value] > 0
 
     def new_clients(self) -> list[Client]:
         return [ClusterClient(prefix, self.fleet) for prefix in PREFIXES]
@@ -287,6 +305,9 @@ class Cluster:
             self._move_keys(slot, source, target)
         source.slots.remove(slot)
         target.slots.append(slot)
+        self.record_move(slot)
+
+    def record_move(self, slot: int) -> None:
         self._moved[slot] = time.monotonic()
 
     def _move_keys(self, slot: int, source: Shard, target: Shard) -> None:
@@ -317,7 +338,7 @@ class Cluster:
                     shard.slots = [other for other in shard.slots if other != slot]
                 (target if has_moved else source).slots.append(slot)
                 if has_moved:
-                    self._moved[slot] = time.monotonic()
+                    self.record_move(slot)
             return self._unsettled()
 
         require(self.limit, obstacle)

@@ -22,6 +22,8 @@ Disturbance = Literal["none", "cancel", "failover", "kill", "restart", "freeze"]
 
 # How long one master runs while the other is frozen, in `_advance_migration`.
 TURN_SECONDS = 0.03
+# After CLUSTER FORGET, the nodes ignore that ID for this long.
+FORGOTTEN_SECONDS = 60
 
 
 def detection_time(cluster: Cluster) -> float:
@@ -398,6 +400,35 @@ def reset(cluster: Cluster, role: Role, mode: Literal["SOFT", "HARD"]) -> None:
         cluster.forget(old_id)
     _hold(cluster)
     cluster.load.phase("joining")
+    cluster.join(node)
+
+
+def reuse_as_master(cluster: Cluster, shard: int, failovers: int, mode: Literal["SOFT", "HARD"], *, atomic: bool) -> None:
+    """After some failovers, a replica is removed as by `del-node`. Without a restart, it joins as a master and serves a
+    slot. It then gives the slot back, and becomes a replica again."""
+    home = cluster.shards[shard]
+    for _ in range(failovers):
+        failover(cluster, Role(shard, 1))
+        _recover(cluster)
+        # A voter refuses a second vote on one master for this long.
+        time.sleep(2 * cluster.timeout)
+    node, slot = home.replicas[0], home.slots[-1]
+    cluster.load.phase("removing")
+    cluster.remove(node)
+    cluster.forget(cluster.ids[node])
+    node.is_reset = True
+    node.command("CLUSTER", "RESET", mode)
+    if mode == "SOFT":
+        time.sleep(FORGOTTEN_SECONDS)
+    cluster.load.phase("resharding", Outage.HANDOVER)
+    cluster.shards.append(new := Shard([], [node]))
+    cluster.join(node)
+    cluster.settle()
+    cluster.move_slot(slot, home, new, atomic=atomic)
+    cluster.load.await_service()
+    cluster.move_slot(slot, new, home, atomic=atomic)
+    cluster.shards.remove(new)
+    home.members.append(node)
     cluster.join(node)
 
 

@@ -1,10 +1,17 @@
 """A file system of one machine, with the data directory of its server."""
 
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from . import simulator
+
+# The contents of the snapshot and of the AOF's files, by their paths within the data directory.
+Backup = dict[Path, bytes]
+
+SNAPSHOT = "dump.rdb"
+AOF_DIRECTORY = "appendonlydir"
 
 
 class Disk:
@@ -17,6 +24,19 @@ class Disk:
             self.path = path
             path.mkdir()
         self.data = self.path / "data"
+
+    def back_up(self) -> Backup:
+        """In the simulator, no server runs meanwhile, so the files are those of one instant."""
+        paths = [self.data / SNAPSHOT, *sorted((self.data / AOF_DIRECTORY).rglob("*"))]
+        return {path.relative_to(self.data): path.read_bytes() for path in paths if path.is_file()}
+
+    def restore(self, backup: Backup) -> None:
+        (self.data / SNAPSHOT).unlink(missing_ok=True)
+        if (self.data / AOF_DIRECTORY).exists():
+            shutil.rmtree(self.data / AOF_DIRECTORY)
+        for name, contents in backup.items():
+            (self.data / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.data / name).write_bytes(contents)
 
     def fill(self) -> None:
         simulator.set_disk_full(self.path, is_full=True)

@@ -3,25 +3,32 @@
 import random
 import threading
 import time
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Literal
 
 from . import simulator
-from .faults import EXIT_KINDS, POWER_KINDS, Fault, Injector, Kind
-from .guarantees import AllowedDamage, Row
-from .ledger import Ledger, ShardLedger
-from .load import Write
-from .losses import EVERYSEC_SECONDS, Loss, Promise, group_awaits_administrator
+from .cluster import Cluster
+from .experiment import Experiment
+from .history import (
+    EXIT_KINDS,
+    NETWORK_KINDS,
+    PARTITION_KINDS,
+    POWER_KINDS,
+    Fault,
+    Kind,
+)
+from .interventions import Intervention, ReplicaReset, SlotMove
 from .nodes import Fleet, Node
+from .promises import Promise
 from .resp import ReplyError
 from .scenario import Deployment
 from .sentinel_config import MASTER_NAME
-from .waiting import Stuck, require, run_together
+from .waiting import run_together
 
-Command = Literal["BGREWRITEAOF", "BGSAVE", "CONFIG REWRITE", "FAILOVER"]
+Command = Literal["BGREWRITEAOF", "BGSAVE", "CONFIG REWRITE", "FAILOVER", "SENTINEL RESET"]
 
 # The events at which a fault can be aimed, each with the commands that cause it. `simulator.await_event` has the syntax.
 AIMS: Sequence[tuple[Sequence[str], Sequence[Command]]] = (
@@ -34,17 +41,19 @@ AIMS: Sequence[tuple[Sequence[str], Sequence[Command]]] = (
     (["Full resync", "MASTER <-> REPLICA sync"], ["FAILOVER"]),
 )
 SKIPPED_EVENTS = (0, 0, 0, 1, 1, 2, 3, 4, 5, 7)
-NETWORK_KINDS = (Kind.DELAY, Kind.PARTITION, Kind.ONE_WAY_PARTITION, Kind.RESET, Kind.FORGET)
 DATA_LOSING_KINDS = (*POWER_KINDS, Kind.FULL_DISK, Kind.FAILING_FSYNC)
 # For these kinds, a millisecond earlier or later makes a difference.
 ABRUPT_KINDS = (*DATA_LOSING_KINDS, Kind.KILL, Kind.HUNG_FSYNC)
-# Writes count as resumed when no journal has had an outage of OUTAGE_SECONDS for STABLE_SECONDS.
-STABLE_SECONDS = 8.0
-OUTAGE_SECONDS = 1.5
-# The journals measure the outages, so the other clients can write less often, which saves CPU time.
-WRITER_PAUSE = 0.9
 # A failover or a start waits for at most this many consecutive fsyncs.
 FSYNCS_PER_RECOVERY = 12
+DISK_QUEUES: Sequence[Sequence[simulator.Waiter]] = ([], [], ["fsync"], ["fsync", "close"], ["fsync", "close", "create"])
+# The routine operations between the episodes use these settings.
+QUICK_SYNC = {"rdb-key-save-delay": "0", "key-load-delay": "0", "repl-diskless-sync-delay": "0"}
+# Each of these adds a few seconds to a full sync. The delays are microseconds for each key.
+SLOW_SYNC = {"rdb-key-save-delay": "10000", "key-load-delay": "10000", "repl-diskless-sync-delay": "5"}
+SECONDS_PER_SLOW_SETTING = 6
+# At a start, the delay applies to each command of the AOF.
+SLOW_START = {"key-load-delay": "200"}
 
 
 @dataclass(frozen=True)
@@ -54,10 +63,10 @@ class Settings:
     promise: Promise
     kinds: Sequence[Kind]
     commands: Sequence[Command]
-    # The seconds within which writes must resume after the faults have ended.
-    recovery_limit: float
     # Servers of the previous release start the current one at half of their restarts.
     upgrades: bool = False
+    # Slots move and replicas are reset during the episodes of a cluster.
+    intervenes: bool = True
     # An episode of overlapping faults has one of these numbers of faults.
     fault_counts: Sequence[int] = (2, 3, 5, 8, 12, 20)
 
@@ -72,45 +81,92 @@ class Episode:
         self._servers = deployment.data_servers()
         # Half of the faults concern this node, because many bugs need several faults at one place.
         self._focus = self._rng.choice(self._nodes)
-        self._injector = Injector(self._fleet, self._maybe_upgrade)
-        # The journal of an earlier episode may come back with an old snapshot, so each has a name of its own.
-        journal = f"journal{number}"
-        self._ledger = Ledger(self._fleet, deployment.shards_of_servers(), deployment.new_clients(), journal)
+        self._intervention = self._choose_intervention()
+        self._experiment = Experiment(deployment, settings.promise, number, self._maybe_upgrade, self._intervention)
+        self._injector = self._experiment.injector
+        self._ledger = self._experiment.ledger
+        self._kinds = list(settings.kinds)
+        if isinstance(self._intervention, SlotMove):
+            # A shard's backup from before a move lacks the keys that the shard has received.
+            self._kinds = [Kind.KILL if kind is Kind.RESTORE else kind for kind in self._kinds]
         self._aiming = threading.Lock()
-        self._began = time.monotonic()
+        self._sentinel_to_reset = self._rng.choice(self._others(self._servers) or self._nodes)
 
     def overlap_faults(self) -> None:
         """Any faults occur together. Writes must resume when all have ended."""
-        with closing(self._ledger):
-            self._begin()
+        with self._running():
             count = self._rng.choice(self._settings.fault_counts)
             tasks = [self._inject_some_fault] * count + [self._administer] * self._rng.randint(0, 1 + count // 2)
+            tasks.append(self._intervene)
             self._run_at_random_times(tasks, self._settings.promise.timeout * self._rng.choice((0.2, 0.5, 1)) * count)
-            self._await_stable_service(self._settings.recovery_limit)
-            self._finish()
+            self._experiment.await_stable_service()
+
+    def administer_during_one_fault(self) -> None:
+        """A planned failover, a shutdown or other administration meets a single fault of a master or its replica.
+        With so little else going wrong, the verdict allows almost no loss."""
+        master, *replicas = self._rng.choice(self._deployment.shards_of_servers())
+        kind = self._rng.choice(self._kinds)
+        if replicas and self._rng.random() < 0.5:
+            fault = Fault(self._rng.choice(PARTITION_KINDS), [master], self._some(replicas))
+        else:
+            fault = self._fault(kind, self._rng.choice([master, *replicas]))
+        commands = [partial(self._hold, Fault(Kind.STOP, [master])), partial(self._administer, node=master)]
+        if "FAILOVER" in self._settings.commands:
+            commands += [partial(self._administer, "FAILOVER", node) for node in replicas * 2]
+        command = self._intervene if self._intervention else self._rng.choice(commands)
+        with self._running():
+            if self._rng.random() < 0.3:
+                # The fault may hit any step of the command.
+                self._run_at_random_times([partial(self._hold, fault), command], 0.5)
+            else:
+                with self._injector.active(fault):
+                    seconds = self._settings.promise.timeout * self._rng.uniform(0.5, 3)
+                    self._run_at_random_times([command, partial(time.sleep, seconds)], 2)
+            self._experiment.await_stable_service()
 
     def fail_on_slow_machines(self) -> None:
         """One server fails while disks and the network are slow. Writes must resume although these faults go on."""
-        with closing(self._ledger):
-            self._begin()
+        with self._running():
             slow_faults = self._slow_faults()
             fsync_seconds = max((it.seconds for it in slow_faults if it.kind is Kind.SLOW_FSYNC), default=0)
-            failure = self._fault(self._rng.choice((Kind.KILL, Kind.STOP, Kind.PAUSE, Kind.POWER_CUT)), self._focus)
-            is_tolerated = self._deployment.tolerates_loss_of(self._focus)
+            failure = self._failure(self._focus)
             with ExitStack() as lasting:
                 for fault in slow_faults:
                     lasting.enter_context(self._injector.active(fault))
                 time.sleep(self._rng.uniform(0, 3))
                 choice = self._rng.random()
-                if choice < 0.25 or (self._settings.upgrades and failure.kind in POWER_KINDS):
+                if choice < 0.25:
                     self._administer()
-                elif choice < 0.6 and is_tolerated:
+                elif choice < 0.6 and self._deployment.tolerates_loss_of(self._focus):
                     lasting.enter_context(self._injector.active(failure))
                 else:
                     self._hold(failure)
-                self._await_stable_service(self._settings.recovery_limit + FSYNCS_PER_RECOVERY * fsync_seconds)
-            self._await_stable_service(self._settings.recovery_limit)
-            self._finish()
+                self._experiment.await_stable_service(FSYNCS_PER_RECOVERY * fsync_seconds)
+            self._experiment.await_stable_service()
+
+    def fail_beside_a_very_slow_disk(self) -> None:
+        """A master stays away while one other machine needs many seconds for an fsync. Writes must resume, at the latest
+        when that disk has recovered."""
+        master, *replicas = self._rng.choice(self._deployment.shards_of_servers())
+        if not self._deployment.tolerates_loss_of(master):
+            self.fail_on_slow_machines()
+            return
+        node = self._rng.choice([*replicas, *replicas, self._rng.choice(self._others([master]))])
+        slow_disk = Fault(Kind.SLOW_FSYNC, [node], seconds=self._rng.choice((6, 11)))
+        with self._running():
+            with ExitStack() as away:
+                with self._injector.active(slow_disk):
+                    away.enter_context(self._injector.active(self._failure(master)))
+                    start = time.monotonic()
+                    deadline = start + FSYNCS_PER_RECOVERY * slow_disk.seconds
+                    while time.monotonic() < deadline and not self._experiment.has_stable_service(start):
+                        time.sleep(1)
+                self._experiment.await_stable_service()
+            self._experiment.await_stable_service()
+
+    def _failure(self, node: Node) -> Fault:
+        kinds = [Kind.KILL, Kind.STOP, Kind.PAUSE] + [Kind.POWER_CUT] * (not self._settings.upgrades)
+        return Fault(self._rng.choice(kinds), [node])
 
     def _slow_faults(self) -> list[Fault]:
         # With `appendfsync always`, each write waits for the disks, and the clients would give up.
@@ -120,14 +176,45 @@ class Episode:
             faults.append(Fault(Kind.DELAY, [self._focus], self._others([self._focus]), 0.1))
         return faults
 
-    def _begin(self) -> None:
-        self._deployment.load.phase("faults", outage_accepted=True)
-        self._deployment.load.set_shortest_pause(WRITER_PAUSE)
-        self._ledger.start()
-        # All earlier writes are on all disks after this time.
-        time.sleep(EVERYSEC_SECONDS + 1)
-        if not all(shard.marks for shard in self._ledger.shards):
-            raise Stuck("a journal is not writable before the first fault")
+    def _choose_intervention(self) -> Intervention | None:
+        cluster, choice = self._deployment, self._rng.random()
+        if not isinstance(cluster, Cluster) or not self._settings.intervenes:
+            return None
+        if choice < 0.3 and SlotMove.is_possible(cluster):
+            return SlotMove(cluster, self._rng)
+        return ReplicaReset(cluster, self._rng) if choice > 0.8 and ReplicaReset.is_possible(cluster) else None
+
+    def _intervene(self) -> None:
+        if self._intervention:
+            self._ledger.burst()
+            self._intervention.begin(self._injector)
+
+    @contextmanager
+    def _running(self) -> Iterator[None]:
+        """Chooses how the disks and the full syncs behave during this episode."""
+        if simulator.is_active():
+            waiters = self._rng.choice(DISK_QUEUES)
+            for node in self._nodes:
+                simulator.set_disk_queue(node.disk.path, waiters)
+            slow = {name: value for name, value in SLOW_SYNC.items() if self._rng.random() < 0.4}
+            self._fleet.log(f"calls that wait for an fsync: {' '.join(waiters) or 'none'}; slow syncs: {slow}")
+            self._configure(QUICK_SYNC | slow)
+            self._experiment.sync_seconds = SECONDS_PER_SLOW_SETTING * len(slow)
+            self._injector.backups = {server: server.disk.back_up() for server in self._servers if Kind.RESTORE in self._kinds}
+        if self._rng.random() < 0.3:
+            has_aof = self._settings.promise.durability != "snapshots"
+            self._ledger.wait_commands = ("WAIT", "WAITAOF") if has_aof and self._fleet.is_redstart else ("WAIT",)
+        with self._experiment.running():
+            yield
+        self._configure(QUICK_SYNC)
+
+    def _configure(self, directives: dict[str, str]) -> None:
+        for server in self._servers:
+            server.query("CONFIG", "SET", *(word for pair in directives.items() for word in pair))
+            # A server answers clients during a load only after this many bytes.
+            server.overrides = directives | {"loading-process-events-interval-bytes": "1024"}
+            if directives["key-load-delay"] != "0":
+                server.overrides |= SLOW_START
 
     def _run_at_random_times(self, tasks: Sequence[Callable[[], None]], spread: float) -> None:
         def run(task: Callable[[], None], delay: float) -> None:
@@ -138,7 +225,7 @@ class Episode:
         run_together(delayed, meanwhile=lambda: self._injector.supervise(self._nodes))
 
     def _inject_some_fault(self) -> None:
-        node, kinds = self._target(), self._settings.kinds
+        node, kinds = self._target(), self._kinds
         if simulator.is_active() and self._rng.random() < 0.4 and self._aiming.acquire(blocking=False):
             node = self._await_aim() or node
             self._aiming.release()
@@ -179,6 +266,8 @@ class Episode:
     def _hold(self, fault: Fault) -> None:
         timeout = self._settings.promise.timeout
         durations = (0.0 if fault.kind in EXIT_KINDS else 0.5, 0.5 * timeout, 1.5 * timeout, 3 * timeout)
+        if fault.kind is Kind.STOP:
+            self._ledger.burst()
         with self._injector.active(fault):
             if fault.kind not in (Kind.RESET, Kind.FORGET):
                 time.sleep(self._rng.choice(durations) * self._rng.uniform(0.5, 1.3))
@@ -194,6 +283,8 @@ class Episode:
             return Fault(kind, side, peers, self._rng.choice((0.02, 0.2, 1, 3)) if kind is Kind.DELAY else 0)
         if kind is Kind.SLOW_FSYNC:
             return Fault(kind, self._rng.choice(([node], self._nodes)), seconds=self._rng.choice((0.05, 0.3, 1, 3)))
+        if kind is Kind.RESTORE and node not in self._servers:
+            return Fault(kind, [self._rng.choice(self._servers)])
         if kind is Kind.CLOCK_JUMP:
             return Fault(kind, [node], seconds=self._rng.choice((-3600, -60, -3, 3, 60, 3600)))
         return Fault(kind, [node])
@@ -217,8 +308,19 @@ class Episode:
                 node = self._rng.choice([it for it in self._servers if self._is_replica(it)] or [node])
         elif command == "FAILOVER":
             words, node = ["SENTINEL", "FAILOVER", MASTER_NAME], self._rng.choice(self._others(self._servers))
+        elif command == "SENTINEL RESET":
+            # If all sentinels forgot a former master that is down, it would stay a second master, as in Redis.
+            words, node = [*words, MASTER_NAME], self._sentinel_to_reset
+            with self._injector.active(Fault(Kind.NODE_RESET, [node])):
+                self._send(node, words)
+            return
         elif node not in self._servers:
             node = self._rng.choice(self._servers)
+        if command == "FAILOVER":
+            self._ledger.burst()
+        self._send(node, words)
+
+    def _send(self, node: Node, words: Sequence[str]) -> None:
         self._fleet.log(f"{node}: {' '.join(words)}")
         with closing(self._fleet.connect(node.address, 0.5)) as connection, suppress(OSError, ReplyError):
             connection.call(*words)
@@ -230,58 +332,3 @@ class Episode:
     def _maybe_upgrade(self, node: Node) -> None:
         if self._settings.upgrades and self._rng.random() < 0.5:
             node.programs = self._fleet.programs
-
-    def _await_stable_service(self, limit: float) -> None:
-        start = time.monotonic()
-        self._fleet.log(f"writes must resume within {limit:g} s")
-        while time.monotonic() < start + STABLE_SECONDS or self._ledger.longest_outage(STABLE_SECONDS) > OUTAGE_SECONDS:
-            self._injector.supervise(self._nodes)
-            if self._injector.unexplained:
-                raise Stuck(self._injector.unexplained[0])
-            if self._injector.needs_repair:
-                raise AllowedDamage(self._injector.needs_repair)
-            if time.monotonic() > start + limit + STABLE_SECONDS:
-                stopped = [shard for shard in self._ledger.shards if shard.marks[-1].acknowledged < start + limit]
-                promise, history = self._settings.promise, self._injector.history
-                if stopped and all(group_awaits_administrator(promise, history, shard) for shard in stopped):
-                    raise AllowedDamage(Row.GROUP_LOSES_WRITE)
-                raise Stuck(f"writes have not resumed for good within {limit:g} s. {self._ledger.last_error}")
-            time.sleep(1)
-
-    def _finish(self) -> None:
-        deployment = self._deployment
-        self._fleet.log("writes have resumed")
-
-        def obstacle() -> str | None:
-            if lag := self._ledger.lagging_server():
-                return lag
-            try:
-                deployment.settle()
-            except Stuck as error:
-                # A command to a server fails while that loads, or when a sentinel changes its role.
-                return str(error)
-            return self._ledger.lagging_server()
-
-        for node in self._nodes:
-            node.disconnect()
-        require(self._settings.recovery_limit, obstacle)
-        self._ledger.stop()
-        for node in self._servers:
-            node.limit_snapshot_time(self._began)
-        deployment.load.set_shortest_pause(0)
-        require(deployment.limit, self._ledger.read_back)
-        deployment.load.allowing_row = self._allowing_row
-        for shard in self._ledger.shards:
-            for mark in shard.marks:
-                if not shard.survives(mark):
-                    row = self._judge(shard, mark.server, mark.acknowledged)
-                    name = f"mark {mark.position} of {mark.key}"
-                    deployment.load.record_loss(name, mark.server.address, mark.acknowledged, row)
-
-    def _allowing_row(self, prefix: str, write: Write) -> Row | None:
-        shard = next(shard for shard in self._ledger.shards if prefix in shard.prefixes)
-        return self._judge(shard, self._fleet.node_at(write.server), write.acknowledged)
-
-    def _judge(self, shard: ShardLedger, server: Node | None, acknowledged: float) -> Row | None:
-        promise, history = self._settings.promise, self._injector.history
-        return Loss(promise, history, self._ledger.shards, shard, server, acknowledged).allowing_row()

@@ -39,13 +39,23 @@ class Result(TypedDict):
     faults: dict[str, int]
     # The number of lost or resurrected keys that each row of guarantees.md has allowed.
     allowed_losses: dict[str, int]
+    # The results of a scene, by the names of their `Measure`.
+    measures: dict[str, float]
     # Says why the test itself has failed.
     error: str | None
 
 
 def empty_result() -> Result:
     return Result(
-        description="no result", planned_actions=0, steps=[], seconds=0, trace="", faults={}, allowed_losses={}, error=None
+        description="no result",
+        planned_actions=0,
+        steps=[],
+        seconds=0,
+        trace="",
+        faults={},
+        allowed_losses={},
+        measures={},
+        error=None,
     )
 
 

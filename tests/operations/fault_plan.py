@@ -1,7 +1,7 @@
 """Turns a seed into a setup, the kinds of faults that it meets, and a sequence of episodes and routine operations."""
 
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from . import (
+    cluster_actions,
     cluster_config,
     cluster_plan,
     durable,
@@ -18,18 +19,24 @@ from . import (
     standalone,
 )
 from .cluster import WRITER_SLOTS, Cluster, Layout, ShardLayout
-from .episode import NETWORK_KINDS, Command, Episode
-from .faults import DISK_KINDS, POWER_KINDS, Fault, Injector, Kind
+from .episode import Command, Episode
+from .faults import Injector
 from .features import Features, draw_features
-from .losses import Durability, Promise
+from .history import DISK_KINDS, NETWORK_KINDS, POWER_KINDS, Fault, Kind
+from .promises import Durability, Promise
 from .scenario import Action, Deployment, Scenario
 from .sentinel import Group
 
 Setup = Literal["single", "pair", "sentinel", "2+2", "3+3"]
 SETUPS: Sequence[Setup] = ("single", "pair", "sentinel", "2+2", "3+3")
 EPISODES = 4
-# A server gives up on a silent replication link after this time, the default of `repl-timeout`.
-REPLICATION_TIMEOUT = 60.0
+# The kinds of episode, each with its weight.
+EPISODE_KINDS: dict[str, tuple[Callable[[Episode], None], int]] = {
+    "overlapping faults": (Episode.overlap_faults, 11),
+    "administration during one fault": (Episode.administer_during_one_fault, 5),
+    "a failure on slow machines": (Episode.fail_on_slow_machines, 3),
+    "a failure beside a very slow disk": (Episode.fail_beside_a_very_slow_disk, 1),
+}
 
 
 @dataclass(frozen=True)
@@ -39,6 +46,7 @@ class Base:
     scenario: Scenario[Any]
     # After this many seconds, the servers count a silent one as failed.
     timeout: float
+    failover_timeout: float = 0
 
 
 def _draw_features(seed: int, rng: random.Random, setup: Setup) -> tuple[Features, Durability]:
@@ -53,6 +61,8 @@ def _draw_features(seed: int, rng: random.Random, setup: Setup) -> tuple[Feature
         # The test writes little. With these values, that still leads to full syncs and automatic rewrites.
         directives += ["repl-backlog-size 16kb", "auto-aof-rewrite-min-size 64kb"]
     features = replace(draw_features(seed), search=False, idle_timeout=0, acks=int(has_acks))
+    if setup in ("single", "pair", "sentinel") and rng.random() < 0.4:
+        features = replace(features, database=3)
     return replace(features, production_conf=is_production, directives=tuple(directives)), durability
 
 
@@ -81,7 +91,10 @@ def _sentinel(seed: int, rng: random.Random, features: Features, durability: Dur
         deletes_sync_files=False,
         features=features,
     )
-    if durability != "always":
+    has_default_timeout = rng.random() < 0.2
+    if has_default_timeout:
+        settings = replace(settings, failover_timeout=sentinel_config.DEFAULT_FAILOVER_TIMEOUT)
+    elif durability != "always":
         # These seeds fail over while fsyncs take up to 3 s, and a promotion needs two, or four with durable writes.
         settings = replace(settings, failover_timeout=15)
     planner = sentinel_plan.Planner(rng, settings)
@@ -89,7 +102,10 @@ def _sentinel(seed: int, rng: random.Random, features: Features, durability: Dur
         planner.extend()
     actions = durable.plan_group(4 * seed, None).actions if features.acks else planner.actions
     deploy = partial(durable.DurableGroup if features.acks else Group, settings=settings, programs=old)
-    return Base(Scenario(str(settings), features, deploy, actions), settings.down_after)
+    description = f"{settings}, failover-timeout {settings.failover_timeout} s"
+    # The routine operations expect a failed election to be repeated within seconds.
+    scenario = Scenario(description, features, deploy, [] if has_default_timeout else actions)
+    return Base(scenario, settings.down_after, settings.failover_timeout)
 
 
 def _cluster(
@@ -107,6 +123,15 @@ def _cluster(
     while not features.acks and len(planner.actions) < EPISODES:
         planner.extend()
     actions = durable.plan_cluster(4 * seed, None).actions if (masters, replicas) == (2, 2) else planner.actions
+    if not features.acks and rng.random() < 0.4:
+        play = partial(
+            cluster_actions.reuse_as_master,
+            shard=rng.randrange(masters),
+            failovers=rng.randint(0, 4),
+            mode="SOFT" if rng.random() < 0.3 else "HARD",
+            atomic=rng.random() < 0.5,
+        )
+        actions = [Action("reuse of a replica as a master", str(play.keywords), play), *actions]
     deploy = partial(durable.DurableCluster if features.acks else Cluster, layout=layout, settings=settings, programs=old)
     description = f"{masters}+{masters * replicas}, node timeout {settings.timeout:g} s"
     return Base(Scenario(description, settings.features, deploy, actions), settings.timeout)
@@ -125,9 +150,8 @@ def _on_slow_machines(action: Action[Any], fsync_seconds: float, delay: float) -
     return replace(action, play=play)
 
 
-def _episode(settings: episode.Settings, seed: int, number: int, *, overlaps: bool) -> Action[Any]:
-    play = Episode.overlap_faults if overlaps else Episode.fail_on_slow_machines
-    kind = "overlapping faults" if overlaps else "a failure on slow machines"
+def _episode(settings: episode.Settings, seed: int, number: int, kind: str) -> Action[Any]:
+    play, _ = EPISODE_KINDS[kind]
     return Action(kind, "", lambda deployment: play(Episode(deployment, settings, seed, number)))
 
 
@@ -142,7 +166,12 @@ def plan(seed: int, setups: Sequence[Setup], old_programs: Path | None, *, is_re
         base = _standalone(rng, setup, features, old_programs)
     else:
         base = _cluster(seed, rng, setup, features, durability, old_programs)
-    excluded = [*NETWORK_KINDS] * (setup == "single") + [*DISK_KINDS, *POWER_KINDS] * bool(old_programs)
+    excluded = [Kind.NODE_RESET, *NETWORK_KINDS * (setup == "single")]
+    if old_programs:
+        excluded += [*DISK_KINDS, *POWER_KINDS]
+    # With durable writes, a restore needs the manual's steps on the whole group.
+    if old_programs or features.acks:
+        excluded.append(Kind.RESTORE)
     possible = [kind for kind in Kind if kind not in excluded]
     commands: list[Command] = ["BGSAVE", "CONFIG REWRITE"]
     if durability != "snapshots":
@@ -151,20 +180,23 @@ def plan(seed: int, setups: Sequence[Setup], old_programs: Path | None, *, is_re
     # With durable writes, SENTINEL FAILOVER during a fault means that the administrator accepts a loss.
     if is_cluster or (setup == "sentinel" and not features.acks):
         commands += ["FAILOVER"] * 3
+    if setup == "sentinel":
+        commands.append("SENTINEL RESET")
     settings = episode.Settings(
-        Promise(durability, is_cluster=is_cluster, has_durable_writes=bool(features.acks), timeout=base.timeout),
+        Promise(durability, is_cluster, bool(features.acks), base.timeout, base.failover_timeout),
         kinds=rng.sample(possible, min(len(possible), rng.choice((2, 3, 4, 6, len(possible))))),
         commands=commands,
-        recovery_limit=6 * base.timeout + 8 + REPLICATION_TIMEOUT,
         upgrades=bool(old_programs),
+        intervenes=not old_programs and not is_real,
     )
     if is_real:
         settings = replace(settings, kinds=[Kind.KILL, Kind.STOP, Kind.PAUSE], fault_counts=[3])
-        return replace(base.scenario, actions=[_episode(settings, seed, 0, overlaps=True)])
+        return replace(base.scenario, actions=[_episode(settings, seed, 0, "overlapping faults")])
     actions, routine = [], list(base.scenario.actions)
-    for number in range(EPISODES):
-        actions.append(_episode(settings, seed, number, overlaps=rng.random() < 0.8))
+    weights = [weight for _, weight in EPISODE_KINDS.values()]
+    for number, kind in enumerate(rng.choices(list(EPISODE_KINDS), weights, k=EPISODES)):
+        actions.append(_episode(settings, seed, number, kind))
         if routine and not old_programs and rng.random() < 0.3:
             actions.append(_on_slow_machines(routine.pop(0), rng.choice((0.005, 0.02)), rng.choice((0.002, 0.02))))
     description = f"{base.scenario.description}, {durability}; {', '.join(kind.value for kind in settings.kinds)}"
-    return replace(base.scenario, description=description, actions=actions)
+    return replace(base.scenario, description=description, actions=actions, checks_aofs=durability != "snapshots")

@@ -7,102 +7,26 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
-from enum import Enum
 
 from . import simulator
+from .disk import Backup
 from .guarantees import Row
+from .history import (
+    DISK_ERROR_KINDS,
+    EXIT_KINDS,
+    PARTITION_KINDS,
+    POWER_KINDS,
+    Exit,
+    Fault,
+    History,
+    Kind,
+)
 from .nodes import Fleet, Node
 
 # A service manager waits this long after SIGTERM before it kills the server.
 STOP_SECONDS = 15
-# After a fault has ended, the other nodes may still count a server as failed for this long.
-RECOVERY_SECONDS = 2
-# A delay or an fsync of this length must not change the result of a failover.
-HARMLESS_SECONDS = 0.1
 # The test notices an exit within this time.
 NOTICE_SECONDS = 1.5
-
-
-class Kind(Enum):
-    DELAY = "network delay"
-    PARTITION = "partition"
-    ONE_WAY_PARTITION = "one-way partition"
-    RESET = "reset connections"
-    FORGET = "forgotten connections"
-    SLOW_FSYNC = "slow fsync"
-    HUNG_FSYNC = "hung fsync"
-    FAILING_FSYNC = "failing fsync"
-    FULL_DISK = "full disk"
-    POWER_CUT = "power cut"
-    TOTAL_POWER_CUT = "power cut of all machines"
-    KILL = "kill"
-    STOP = "stop"
-    PAUSE = "freeze"
-    CLOCK_JUMP = "clock jump"
-
-
-DISK_KINDS = (Kind.SLOW_FSYNC, Kind.HUNG_FSYNC, Kind.FAILING_FSYNC, Kind.FULL_DISK)
-DISK_ERROR_KINDS = (Kind.FAILING_FSYNC, Kind.FULL_DISK)
-POWER_KINDS = (Kind.POWER_CUT, Kind.TOTAL_POWER_CUT)
-# These end a process, and start it again afterwards.
-EXIT_KINDS = (*POWER_KINDS, Kind.KILL, Kind.STOP)
-
-
-@dataclass(eq=False)
-class Fault:
-    kind: Kind
-    nodes: Sequence[Node]
-    # For a fault of the network: the nodes at the other end.
-    peers: Sequence[Node] = ()
-    # The delay, the time of an fsync, or the clock's offset.
-    seconds: float = 0.0
-    start: float = math.inf
-    end: float = math.inf
-
-    def __str__(self) -> str:
-        peers = f" towards {' '.join(map(str, self.peers))}" if self.peers else ""
-        amount = f" by {self.seconds:g} s" if self.seconds else ""
-        return f"{self.kind.value} of {' '.join(map(str, self.nodes))}{peers}{amount}"
-
-    def overlaps(self, start: float, end: float) -> bool:
-        return self.start <= end and start <= self.end
-
-    def may_disturb(self, start: float, end: float) -> bool:
-        """TCP's backoff can double a partition, and a forgotten connection lasts until a timeout ends it."""
-        aftermath = self.end - self.start if self.peers else 0
-        lasts_until = math.inf if self.kind is Kind.FORGET else self.end + aftermath + RECOVERY_SECONDS
-        is_harmless = self.kind is Kind.CLOCK_JUMP or 0 < self.seconds <= HARMLESS_SECONDS
-        return not is_harmless and self.start <= end and start <= lasts_until
-
-    def links(self) -> list[tuple[int, int]]:
-        """Returns the source and destination machine of each affected direction."""
-        outgoing = [(node.machine, peer.machine) for node in self.nodes for peer in self.peers]
-        incoming = [(destination, source) for source, destination in outgoing]
-        return outgoing if self.kind is Kind.ONE_WAY_PARTITION else outgoing + incoming
-
-
-@dataclass(frozen=True)
-class Exit:
-    """The end of a server's process, or a power cut while it was down. STOP stands only for a clean shutdown."""
-
-    node: Node
-    kind: Kind
-    time: float
-    # The power cut has removed bytes from the AOF that a failed fsync had dropped.
-    reveals_failed_fsync: bool = False
-
-
-@dataclass
-class History:
-    faults: list[Fault] = field(default_factory=list)
-    exits: list[Exit] = field(default_factory=list)
-
-    def faults_of(self, node: Node, kinds: Sequence[Kind], start: float, end: float) -> list[Fault]:
-        return [it for it in self.faults if it.kind in kinds and node in it.nodes and it.overlaps(start, end)]
-
-    def exits_of(self, node: Node, start: float, end: float) -> list[Exit]:
-        return [it for it in self.exits if it.node is node and start <= it.time <= end]
 
 
 class Injector:
@@ -114,6 +38,8 @@ class Injector:
         self.unexplained: list[str] = []
         # Set if a power cut has left a hole in an AOF, as this row allows, and its server does not start.
         self.needs_repair: Row | None = None
+        # What a fault of the kind RESTORE puts in place of each server's files.
+        self.backups: dict[Node, Backup] = {}
         self._fleet = fleet
         self._before_start = before_start
         self._active: list[Fault] = []
@@ -143,7 +69,10 @@ class Injector:
                 self._update(fault, is_beginning=False)
 
     def _update(self, fault: Fault, *, is_beginning: bool) -> None:
-        if fault.kind in (Kind.RESET, Kind.FORGET):
+        if fault.kind is Kind.NODE_RESET:
+            if is_beginning:
+                self.history.exits.append(Exit(fault.nodes[0], fault.kind, fault.start))
+        elif fault.kind in (Kind.RESET, Kind.FORGET):
             for source, destination in fault.links() if is_beginning else ():
                 simulator.break_connections("reset" if fault.kind is Kind.RESET else "forget", source, destination)
         elif fault.peers:
@@ -162,13 +91,15 @@ class Injector:
     def _update_links(self, fault: Fault) -> None:
         for link in fault.links():
             on_link = [other for other in self._active if link in other.links()]
-            is_blocked = any(other.kind in (Kind.PARTITION, Kind.ONE_WAY_PARTITION) for other in on_link)
+            is_blocked = any(other.kind in PARTITION_KINDS for other in on_link)
             simulator.set_blocked(*link, is_blocked=is_blocked)
             simulator.set_delay(*link, max((other.seconds for other in on_link), default=0))
 
     def _update_machine(self, node: Node, kind: Kind) -> None:
         """Gives one aspect of the machine the state that all active faults together demand."""
-        seconds = {fault.kind: fault.seconds for fault in self._active if node in fault.nodes}
+        # Of several faults of one kind, the one with the most seconds applies.
+        faults = sorted((fault for fault in self._active if node in fault.nodes), key=lambda fault: fault.seconds)
+        seconds = {fault.kind: fault.seconds for fault in faults}
         if kind in (Kind.SLOW_FSYNC, Kind.HUNG_FSYNC):
             fsync_seconds = math.inf if Kind.HUNG_FSYNC in seconds else seconds.get(Kind.SLOW_FSYNC, 0)
             simulator.set_fsync_seconds(node.disk.path, fsync_seconds)
@@ -188,11 +119,14 @@ class Injector:
             simulator.cut_power(node.machine)
             self._without_power.add(node)
             self._reap(node, Kind.POWER_CUT, reveals_failed_fsync=any(name.endswith(".aof") for name in dropped))
-        elif kind is Kind.KILL and node.has_process:
+        elif kind is not Kind.STOP and node.has_process:
             node.send_signal(signal.SIGKILL)
             self._reap(node, Kind.KILL)
         elif node.has_process and node not in self._stopping:
             self._stop(node)
+        if kind is Kind.RESTORE and not any(it.kind is Kind.FULL_DISK and node in it.nodes for it in self._active):
+            node.disk.restore(self.backups[node])
+            self._reap(node, Kind.RESTORE)
 
     def _stop(self, node: Node) -> None:
         self._stopping.add(node)

@@ -21,6 +21,8 @@ class Features:
     acks: int = 0
     # The settings of conf/production.conf.
     production_conf: bool = False
+    # The database that the clients use.
+    database: int = 0
     # These override all others, on every server but the sentinels.
     directives: tuple[str, ...] = ()
 
@@ -28,6 +30,7 @@ class Features:
         parts = ["production.conf"] * self.production_conf + ["password"] * self.password
         parts += [f"timeout {self.idle_timeout}"]
         parts += [f"min-replicas-to-ack {self.acks}"] * bool(self.acks)
+        parts += [f"database {self.database}"] * bool(self.database)
         return ", ".join(parts + ["compression"] * self.compression + ["search"] * self.search)
 
 

@@ -34,6 +34,7 @@ class Row(Enum):
     CLUSTER_UNANNOUNCED_WINNER = "With three or more masters, an elected replica crashes or is cut off"
     CLUSTER_FORCED_FAILOVER = "You run `CLUSTER FAILOVER FORCE` or `TAKEOVER`"
     CLUSTER_HIDDEN_FAILOVER = "Only the masters vote, and a third master has failed over"
+    CLUSTER_MIGRATE_INTERRUPTED = "`MIGRATE` fails after the target has stored a key"
     CLUSTER_REPLICAS_RESTARTED = "The replicas have restarted too, and none has synced since"
 
 

@@ -11,14 +11,16 @@ import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
-from .load import Client
+from .load import BURST_INTERVAL, BURST_SECONDS, Client, PipeliningClient
 from .nodes import Fleet, Node
 from .resp import Connection, Reply, ReplyError
 from .waiting import Stuck
 
 MARK_INTERVAL = 0.2
+MARKS_PER_WAIT = 3
+WAIT_MILLISECONDS = 150
 OBSERVATION_INTERVAL = 0.3
 OBSERVATION_TIMEOUT = 0.5
 
@@ -31,6 +33,20 @@ class Mark(NamedTuple):
     server: Node
     key: str
     position: int
+
+    def __str__(self) -> str:
+        return f"mark {self.position} of {self.key}"
+
+
+class Receipt(NamedTuple):
+    """What a master has confirmed about a mark, for example in its reply to WAIT or WAITAOF."""
+
+    mark: Mark
+    time: float
+    is_fsynced: bool
+    # The numbers of replicas that have the mark, and that have fsynced it.
+    copies: int
+    fsynced_copies: int
 
 
 class Observation(NamedTuple):
@@ -56,6 +72,7 @@ class ShardLedger:
     prefixes: list[str] = field(default_factory=list)
     # In the order of their acknowledgements.
     marks: list[Mark] = field(default_factory=list)
+    receipts: dict[Mark, Receipt] = field(default_factory=dict)
     observations: dict[Node, list[Observation]] = field(default_factory=dict)
     # The journals as they are after the recovery.
     final: dict[str, str] = field(default_factory=dict)
@@ -64,6 +81,11 @@ class ShardLedger:
         """Returns true if a replica of this shard was promoted before that time."""
         pairs = (pair for observations in self.observations.values() for pair in itertools.pairwise(observations))
         return any(not earlier.is_master and later.is_master and earlier.time < end for earlier, later in pairs)
+
+    def role_changes(self) -> list[tuple[float, float]]:
+        """Returns the times of the observations before and after each promotion and demotion."""
+        pairs = (pair for observations in self.observations.values() for pair in itertools.pairwise(observations))
+        return [(earlier.time, later.time) for earlier, later in pairs if earlier.is_master != later.is_master]
 
     def latest_masters(self) -> list[Node]:
         """Returns the servers that are masters. If there is none, returns the last one, which has restarted as a replica."""
@@ -86,11 +108,15 @@ class ShardLedger:
 
 
 class Ledger:
-    """The shards must keep their servers and their slots until `close`."""
+    """The shards must keep their servers, and the slots of their journals, until `close`. The first clients of each shard
+    write its journals."""
 
     def __init__(self, fleet: Fleet, shards: Sequence[Sequence[Node]], clients: Sequence[Client], name: str) -> None:
         self.shards = [ShardLedger(list(nodes)) for nodes in shards]
         self.last_error = "no error"
+        # The journals' clients send one of these commands after some of their marks.
+        self.wait_commands: Sequence[Literal["WAIT", "WAITAOF"]] = ()
+        self._burst_until = 0.0
         self._fleet = fleet
         self._stop = threading.Event()
         self._threads: list[threading.Thread] = []
@@ -125,10 +151,32 @@ class Ledger:
                 self.last_error = f"{key}: {error}"
             else:
                 assert server
-                shard.marks.append(Mark(sent, time.monotonic(), server, key, position))
-            time.sleep(MARK_INTERVAL)
+                mark = Mark(sent, time.monotonic(), server, key, position)
+                shard.marks.append(mark)
+                if self.wait_commands and position % MARKS_PER_WAIT == 0:
+                    with suppress(OSError, ReplyError):
+                        shard.receipts[mark] = self._wait_for_copies(shard, mark)
+            time.sleep(BURST_INTERVAL if time.monotonic() < self._burst_until else MARK_INTERVAL)
             if self._stop.is_set():
                 return
+
+    def _wait_for_copies(self, shard: ShardLedger, mark: Mark) -> Receipt:
+        # WAIT concerns the writes of its own connection, so the client must not follow a redirection.
+        client = shard.clients[mark.key]
+        assert isinstance(client, PipeliningClient) and client.connection
+        command = self.wait_commands[mark.position // MARKS_PER_WAIT % len(self.wait_commands)]
+        if command == "WAIT":
+            copies = client.connection.call("WAIT", len(shard.nodes) - 1, WAIT_MILLISECONDS)
+            return Receipt(mark, time.monotonic(), False, int(str(copies)), 0)
+        counts = client.connection.call("WAITAOF", 1, len(shard.nodes) - 1, WAIT_MILLISECONDS)
+        assert isinstance(counts, list)
+        local, copies = map(int, map(str, counts))
+        return Receipt(mark, time.monotonic(), bool(local), copies, copies)
+
+    def burst(self) -> None:
+        """Raises the rate of marks for a moment, so that a handover meets writes in flight."""
+        self._burst_until = time.monotonic() + MARK_INTERVAL + BURST_SECONDS
+        time.sleep(MARK_INTERVAL)
 
     def _observe(self, shard: ShardLedger, node: Node) -> None:
         observations = shard.observations[node] = []
@@ -136,10 +184,13 @@ class Ledger:
             while not self._stop.is_set():
                 with suppress(OSError, ReplyError):
                     if node.running:
+                        was_reset = node.is_reset
                         role = connection.call("ROLE")
                         assert isinstance(role, list)
                         journals = {key: str(text) for key in shard.clients if (text := _read(connection, key))}
-                        observations.append(Observation(time.monotonic(), role[0] == "master", journals))
+                        # After CLUSTER RESET, a node is the master of a cluster of its own.
+                        is_master = role[0] == "master" and not (was_reset or node.is_reset)
+                        observations.append(Observation(time.monotonic(), is_master, journals))
                 time.sleep(OBSERVATION_INTERVAL)
 
     def longest_outage(self, seconds: float) -> float:

@@ -238,6 +238,8 @@ class Load:
         self.is_flushed = False
         # Judges the losses of the current action that no risk covers.
         self.allowing_row: LossJudge | None = None
+        # What the servers have promised during the current action, and not kept.
+        self.broken_promises: list[str] = []
         self._other_losses = Audit()
         self._writers = [Writer(client) for client in clients]
         self._limit = limit

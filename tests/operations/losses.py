@@ -1,33 +1,40 @@
 """Decides whether a row of guarantees.md allows the loss of a write under random faults.
 
 A write is lost when a master that lacks it goes on to serve. That is allowed in two cases only: the server was promoted
-before it had received the write, or it has restarted and its disk had not received the write.
+before it could receive the write, or it has restarted and its disk had not received the write.
 """
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
 from time import monotonic
-from typing import Literal
 
-from .faults import DISK_ERROR_KINDS, DISK_KINDS, EXIT_KINDS, Exit, Fault, History, Kind
+from . import delivery
 from .guarantees import Row
+from .history import (
+    DISK_ERROR_KINDS,
+    DISK_KINDS,
+    EXIT_KINDS,
+    PARTITION_KINDS,
+    Exit,
+    Fault,
+    History,
+    Kind,
+)
 from .ledger import Mark, ShardLedger
 from .load import REPLY_SECONDS
 from .nodes import Node
-
-Durability = Literal["snapshots", "everysec", "always"]
+from .promises import STORE_SECONDS, Promise, has_outlived_lease
 
 # With `appendfsync everysec`, concepts.md promises all but the last two seconds.
 EVERYSEC_SECONDS = 2.0
-# How long a replica with a healthy disk may take to store what it has received.
-STORE_SECONDS = 0.2
 # How long a server may take to repair its AOF after the disk's errors have ended.
 REPAIR_SECONDS = 5.0
 # A restarted cluster master waits 2 s for its replicas, and 3 s for their election.
 COMPARISON_SECONDS = 5.0
 # Sentinels complete a failover although its cause has ended. Their election may take this long.
 SENTINEL_FAILOVER_SECONDS = 10.0
+# A sentinel sends INFO every 10 s, and demotes a second master 8 s after it has noticed it.
+DEMOTION_SECONDS = 20.0
 
 DISK_ROWS = {
     Kind.FULL_DISK: Row.KILLED_DISK_FULL,
@@ -36,17 +43,6 @@ DISK_ROWS = {
     Kind.HUNG_FSYNC: Row.POWER_EVERYSEC,
     Kind.PAUSE: Row.POWER_EVERYSEC,
 }
-
-
-@dataclass(frozen=True)
-class Promise:
-    """What the deployment's settings promise."""
-
-    durability: Durability
-    is_cluster: bool
-    has_durable_writes: bool
-    # After this many seconds, the servers count a silent one as failed.
-    timeout: float
 
 
 def group_awaits_administrator(promise: Promise, history: History, shard: ShardLedger) -> bool:
@@ -87,12 +83,14 @@ class Loss:
         self._promise = promise
         self._history = history
         self._shard = shard
+        self._shards = shards
         self._other_shards = [other for other in shards if other is not shard]
         first = shard.marks[0]
         # The first mark stands for all writes from before the ledger began.
         self._server = first.server if acknowledged <= first.acknowledged else server
         self._time = max(acknowledged, first.acknowledged)
         self._evidence = self._next_mark()
+        self._receipt = shard.receipts.get(self._evidence) if self._evidence else None
 
     def _next_mark(self) -> Mark | None:
         """Returns a mark that no server can have without the write."""
@@ -131,8 +129,19 @@ class Loss:
         """Returns the first time at which the server is known to have had the write."""
         if node is self._server:
             return self._time
-        times = (it.time for it in self._shard.observations[node] if self._evidence and it.has(self._evidence))
-        return next(times, math.inf)
+        times = [it.time for it in self._shard.observations[node] if self._evidence and it.has(self._evidence)]
+        if self._receipt and self._receipt.copies == len(self._shard.nodes) - 1:
+            times.append(self._receipt.time)
+        for handover in self._history.handovers:
+            is_to_node = handover.master is self._server and handover.replica is node
+            if is_to_node and self._time <= handover.time and self._has_kept_its_data(handover.master, handover.time):
+                times.append(handover.time)
+        return min(times, default=math.inf)
+
+    def _has_kept_its_data(self, master: Node, end: float) -> bool:
+        """Returns true if the master has neither restarted nor become a replica since the write."""
+        was_demoted = any(not it.is_master for it in self._shard.observations[master] if self._time < it.time < end)
+        return not was_demoted and not self._history.exits_of(master, self._time - REPLY_SECONDS, end)
 
     def _why_master_lacks(self, node: Node, time: float) -> Row | None:
         held_since = self._held_since(node)
@@ -148,13 +157,15 @@ class Loss:
             endings = [ending for ending in just_before if ending.kind is not Kind.STOP] + endings
         if any(ending.reveals_failed_fsync for ending in endings):
             return Row.FSYNC_FAILED
+        is_durable = False
         for ending in endings:
+            if is_durable and ending.kind is not Kind.RESTORE:
+                continue
             row = self._why_disk_lacks(ending, min(held_since, ending.time))
             if row and not (self._promise.is_cluster and self._other_server_could_take_over(ending)):
                 return row
-            if not row and ending.kind is Kind.STOP:
-                # The clean shutdown has made the write durable.
-                break
+            # A clean shutdown makes the write durable.
+            is_durable = is_durable or (not row and ending.kind is Kind.STOP)
         return None
 
     def _why_never_received(self, node: Node, time: float) -> Row | None:
@@ -163,20 +174,40 @@ class Loss:
         last_as_replica = max((it.time for it in earlier if not it.is_master), default=math.inf)
         first_as_master = min((it.time for it in earlier if it.time > last_as_replica), default=time)
         is_promoted_later = last_as_replica < math.inf and first_as_master >= self._time
+        if is_promoted_later:
+            return self._why_promoted_without(node, last_as_replica, first_as_master)
         if self._promise.is_cluster:
-            # Only a planned failover replaces a healthy master, and that loses nothing.
-            faults = (it for it in self._history.faults if self._server in (*it.nodes, *it.peers))
-            has_failed = any(it.may_disturb(self._time, first_as_master) for it in faults)
-            if is_promoted_later:
-                return Row.CLUSTER_MASTER_FAILS if has_failed else None
             if self._could_not_announce_itself(node, last_as_replica, first_as_master):
                 return Row.CLUSTER_UNANNOUNCED_WINNER
             return Row.CLUSTER_HIDDEN_FAILOVER if self._may_have_missed_a_failover() else None
-        # A planned failover loses nothing either, but here a fault of a sentinel or a replica can interrupt it.
-        start = min(last_as_replica, self._time) - SENTINEL_FAILOVER_SECONDS if last_as_replica < math.inf else 0
-        if not any(fault.may_disturb(start, max(first_as_master, self._time)) for fault in self._history.faults):
+        # The sentinels must demote the second master soon after the faults have ended.
+        is_disturbed = any(it.may_disturb(self._time - DEMOTION_SECONDS, self._time) for it in self._history.faults)
+        return Row.SENTINEL_SPLIT_BRAIN if is_disturbed else None
+
+    def _why_promoted_without(self, replica: Node, last_as_replica: float, first_as_master: float) -> Row | None:
+        """The master must have failed, because a planned failover loses nothing. The replica must have been unable to
+        receive the write."""
+        master, history = self._server, self._history
+        if not master or has_outlived_lease(self._promise, history, self._shards, master, self._time):
             return None
-        return Row.SENTINEL_MASTER_FAILS if is_promoted_later else Row.SENTINEL_SPLIT_BRAIN
+        if not self._has_failed(master, replica, last_as_replica, first_as_master):
+            return None
+        if not delivery.was_prevented(history, self._shard, master, replica, self._time, last_as_replica):
+            return None
+        return Row.CLUSTER_MASTER_FAILS if self._promise.is_cluster else Row.SENTINEL_MASTER_FAILS
+
+    def _has_failed(self, master: Node, replica: Node, last_as_replica: float, first_as_master: float) -> bool:
+        """Returns true if a fault can have made the master look failed. One of its link to the replica alone cannot."""
+        for fault in self._history.faults:
+            counterparts = fault.nodes if master in fault.peers else fault.peers
+            if master not in (*fault.nodes, *fault.peers) or list(counterparts) == [replica]:
+                continue
+            if fault.may_disturb(self._time, first_as_master):
+                return True
+            deadline = self._history.end_of_calm_period(fault.effects_end, SENTINEL_FAILOVER_SECONDS)
+            if not self._promise.is_cluster and fault.may_disturb(0, first_as_master) and last_as_replica <= deadline:
+                return True
+        return False
 
     def _could_not_announce_itself(self, winner: Node, last_as_replica: float, first_as_master: float) -> bool:
         """Returns true if one fault has cut off the winner of an election from its promotion until the write. A winner
@@ -193,20 +224,24 @@ class Loss:
             return node in fault.nodes
         # A node closes a connection whose round trip takes longer than the timeout.
         is_long_delay = fault.kind is Kind.DELAY and 2 * fault.seconds > self._promise.timeout
-        if not is_long_delay and fault.kind not in (Kind.PARTITION, Kind.ONE_WAY_PARTITION):
+        if not is_long_delay and fault.kind not in PARTITION_KINDS:
             return False
         others = (other for shard in (self._shard, *self._other_shards) for other in shard.nodes if other is not node)
         return all((node.machine, other.machine) in fault.links() for other in others)
 
     def _may_have_missed_a_failover(self) -> bool:
         """With three masters or more, two sides of a partition can each count a majority if they know different ones."""
-        partitions = (it for it in self._history.faults if it.kind in (Kind.PARTITION, Kind.ONE_WAY_PARTITION))
+        partitions = (it for it in self._history.faults if it.kind in PARTITION_KINDS)
         is_partitioned = any(fault.may_disturb(self._time, self._time) for fault in partitions)
         has_other_failover = any(shard.has_failed_over(self._time) for shard in self._other_shards)
         return len(self._other_shards) >= 2 and is_partitioned and has_other_failover
 
     def _why_disk_lacks(self, ending: Exit, held_since: float) -> Row | None:
         durability, node = self._promise.durability, ending.node
+        if ending.kind is Kind.RESTORE:
+            return Row.BACKUP_RESTORED
+        if ending.kind is Kind.NODE_RESET or self._is_confirmed_on_disk(ending):
+            return None
         if durability == "snapshots":
             return None if ending.kind is Kind.STOP else Row.NO_AOF
         loses_cache = ending.kind is Kind.POWER_CUT
@@ -235,6 +270,12 @@ class Loss:
                 return None
             healthy_since, reason = max(healthy_since, end), row
         return reason if ending.time - healthy_since < needed else None
+
+    def _is_confirmed_on_disk(self, ending: Exit) -> bool:
+        receipt = self._receipt
+        if not receipt or ending.time < receipt.time:
+            return False
+        return receipt.is_fsynced if ending.node is self._server else receipt.fsynced_copies == len(self._shard.nodes) - 1
 
     def _return_after(self, ending: Exit) -> float:
         times = (it.time for it in self._shard.observations[ending.node] if it.time > ending.time)

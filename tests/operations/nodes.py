@@ -8,7 +8,7 @@ import signal
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Literal
@@ -31,10 +31,16 @@ START_SECONDS = 20
 # Together longer than the default shutdown-timeout, for which a master may wait for its replicas.
 STOP_SECONDS = 5
 STOP_ATTEMPTS = 3
-# A server also starts if it has lost its votes or its group file, but no fault of the test may cause that.
-CRASH_REPORT = re.compile(
-    r"^.*(panicked at|BUG REPORT START|ASSERTION FAILED|has lost its voter state|it is damaged\. This server joins).*$",
-    re.MULTILINE,
+# Besides crashes, these are the lines of a lost vote or group file, and of a replication stream that a replica cannot
+# apply. A server goes on after them, but no fault of the test may cause them.
+FAILURE_TEXTS = (
+    "panicked at",
+    "BUG REPORT START",
+    "ASSERTION FAILED",
+    "has lost its voter state",
+    "it is damaged. This server joins",
+    "Invalid replication stream",
+    "== CRITICAL ==",
 )
 # The field of a snapshot's header that says when the snapshot was taken.
 SNAPSHOT_TIME = re.compile(rb"\xfa\x05ctime\xc2(.{4})", re.DOTALL)
@@ -70,9 +76,9 @@ class Node:
         self.machine = machine
         self.programs = programs
         self.address = fleet.new_address()
-        self._is_sentinel = kind == "sentinel"
+        self.is_sentinel = kind == "sentinel"
         self._snapshot_limits: dict[int, float] = {}
-        self.password = fleet.sentinel_password if self._is_sentinel else fleet.password
+        self.password = fleet.sentinel_password if self.is_sentinel else fleet.password
         self.disk = fleet.new_disk(self.name, machine)
         # It is outside the data directory, and stays on this disk when the data moves.
         self.config_file = self.disk.path / f"{self.name}.conf"
@@ -80,6 +86,8 @@ class Node:
         self.includes_production_conf = False
         # True from CLUSTER RESET until the node joins again. It then answers for a cluster of its own.
         self.is_reset = False
+        # Directives for the command line, where they override what CONFIG REWRITE has saved.
+        self.overrides: dict[str, str] = {}
         self._fleet = fleet
         self._disks = 1
         self._pid_file = fleet.directory / f"{self.name}.pid" if fleet.features.daemonize else None
@@ -112,14 +120,14 @@ class Node:
 
     @property
     def uses_cluster_secret(self) -> bool:
-        is_production = self._fleet.features.production_conf and not self._is_sentinel
+        is_production = self._fleet.features.production_conf and not self.is_sentinel
         return is_production and self._fleet.releases[self.programs].has_cluster_secret
 
     def write_config(self, directives: list[str]) -> None:
         """Writes a new configuration file with these directives and those of the seed's features."""
         features = self._fleet.features
         lines = [f"timeout {features.idle_timeout}"]
-        if features.production_conf and not self._is_sentinel:
+        if features.production_conf and not self.is_sentinel:
             shipped = dict(self._fleet.releases[self.programs].production_directives)
             self.includes_production_conf = "include" in shipped
             if self.includes_production_conf:
@@ -129,21 +137,21 @@ class Node:
                 shipped["include"] = str(copy)
             lines = [f'{name} "{value}"' for name, value in shipped.items()]
         if self.password:
-            lines += [f"requirepass {self.password}"] + [f"masterauth {self.password}"] * (not self._is_sentinel)
+            lines += [f"requirepass {self.password}"] + [f"masterauth {self.password}"] * (not self.is_sentinel)
         if self.uses_cluster_secret:
             lines += [f"cluster-secret {self._fleet.cluster_secret}", "cluster-bus-port-protected-mode yes"]
-        if features.compression and self.is_redstart and not self._is_sentinel:
+        if features.compression and self.is_redstart and not self.is_sentinel:
             lines.append("value-compression yes")
-        if features.acks and not self._is_sentinel:
+        if features.acks and not self.is_sentinel:
             lines.append(f"min-replicas-to-ack {features.acks}")
-        if not self._is_sentinel:
+        if not self.is_sentinel:
             lines.append("enable-debug-command yes")
         if not self.is_redstart:
             # The simulator cannot control the threads of Redis' allocator.
             lines.append("jemalloc-bg-thread no")
         if self._pid_file:
             lines += ["daemonize yes", f'pidfile "{self._pid_file}"', f'logfile "{self._log}"']
-        lines += [*directives, *(() if self._is_sentinel else features.directives)]
+        lines += [*directives, *(() if self.is_sentinel else features.directives)]
         self.config_file.write_text("\n".join(lines) + "\n")
 
     def launch(self) -> None:
@@ -156,8 +164,8 @@ class Node:
         network = {"bind": host, "bind-source-addr": host, "port": str(PORT), "protected-mode": "no"}
         if self.includes_production_conf:
             network["metrics-bind"] = host
-        command = [str(self.programs / "redis-server"), str(self.config_file)] + ["--sentinel"] * self._is_sentinel
-        for name, value in network.items():
+        command = [str(self.programs / "redis-server"), str(self.config_file)] + ["--sentinel"] * self.is_sentinel
+        for name, value in (network | self.overrides).items():
             command += [f"--{name}", value]
         self._connection.close()
         self._connection = Connection(self.address, COMMAND_SECONDS, self.password)
@@ -282,6 +290,13 @@ class Node:
         except (OSError, ReplyError) as error:
             raise Stuck(f"{' '.join(map(str, arguments[:5]))} at {self}: {error}") from error
 
+    def attempt(self, commands: Sequence[Sequence[str]]) -> list[Reply]:
+        """Sends a pipeline whose commands may fail, and returns all replies."""
+        try:
+            return self._connection.attempt(commands)
+        except OSError as error:
+            raise Stuck(f"{' '.join(commands[0])} at {self}: {error}") from error
+
     def query_when_loaded(self, *arguments: str | int) -> Reply:
         """Repeats a command while the server loads data, because it refuses most commands then."""
         deadline = time.monotonic() + COMMAND_SECONDS
@@ -315,12 +330,15 @@ class Node:
         return None if status is None else f"{self} exited with status {status}"
 
     def crash_report(self) -> str | None:
-        """Describes a crash or a damaged state file that the server has logged since the last call."""
+        """Returns a line with one of FAILURE_TEXTS that the server has logged since the last call."""
         unread = self._read_log(self._log_size_checked)
         # The last line may be incomplete.
         self._log_size_checked += unread.rfind(b"\n") + 1
-        found = CRASH_REPORT.search(unread.decode(errors="replace"))
-        return f"{self} logged: {found.group().strip()}" if found else None
+        text = unread.decode(errors="replace")
+        for failure in FAILURE_TEXTS:
+            if failure in text:
+                return f"{self} logged: {next(line for line in text.splitlines() if failure in line).strip()}"
+        return None
 
     def log_since_start(self) -> str:
         return self._read_log(self._log_size_at_start).decode(errors="replace")
@@ -348,11 +366,14 @@ class Fleet:
         self.features = features
         self.releases = releases
         self.has_search = features.search and releases[programs].is_redstart
+        self.is_redstart = releases[programs].is_redstart
         self.password = "server-secret" if features.password else None
         self.sentinel_password = "sentinel-secret" if features.password else None
         self.cluster_secret = "5e" * 32
         # The number of injected faults of each kind.
         self.faults: Counter[str] = Counter()
+        # The results of a scene, by the names of their `Measure`.
+        self.measures: dict[str, float] = {}
         self._nodes: list[Node] = []
         self._processes: list[Process] = []
         self._hosts = 0
@@ -390,13 +411,18 @@ class Fleet:
     def connect(self, address: Address, timeout: float) -> Connection:
         """Returns a connection that logs in with the current password of the server at this address."""
         node = self.node_at(address)
-        return Connection(address, timeout, node.password if node else None)
+        database = self.features.database if node and not node.is_sentinel else 0
+        return Connection(address, timeout, node.password if node else None, database)
 
     def addresses(self) -> list[Address]:
         return [node.address for node in self.running()]
 
     def crashes(self) -> list[str]:
         return [crash for node in self._nodes for crash in (node.crash(), node.crash_report()) if crash]
+
+    def crash_reports(self) -> list[str]:
+        """Like `crashes`, but accepts exits."""
+        return [report for node in self._nodes if (report := node.crash_report())]
 
     def log(self, message: str) -> None:
         """Appends to actions.log, with the time as in the servers' logs."""

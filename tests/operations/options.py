@@ -8,13 +8,16 @@ from pathlib import Path
 
 from .cluster_config import SHAPES
 from .fault_plan import SETUPS
+from .measures import FEWEST_RUNS
 from .plans import DEFAULT_SECONDS, Options
+from .scenes import SCENES
 
 # The options that determine what a seed does, besides --ours and --seed.
 REPEATED = (
     "mode",
     "faults",
     "setup",
+    "scene",
     "upgrade_from",
     "shape",
     "migrations",
@@ -57,6 +60,8 @@ def _parser(description: str | None) -> argparse.ArgumentParser:
     add("--mode", choices=DEFAULT_SECONDS, default="cluster", help="the kind of deployment (%(default)s)")
     add("--ours", type=_programs, required=True, metavar="DIR", help="directory of the redis-server under test")
     add("--upgrade-from", type=_programs, metavar="DIR", help="instead, upgrade from this release node by node")
+    add("--compare-with", type=_programs, metavar="DIR", help="instead, fail if --ours is clearly worse than this build")
+    add("--scene", nargs="+", choices=SCENES, metavar="NAME", help="play only these scenes of the comparison: %(choices)s")
     add("--seed", type=int, default=1, metavar="N", help="the first seed (%(default)s)")
     add("--count", type=int, default=1, metavar="K", help="the number of consecutive seeds (%(default)s)")
     add("--jobs", type=int, default=processors, metavar="J", help="seeds that run at once (%(default)s)")
@@ -86,6 +91,11 @@ def parse(description: str | None) -> Options:
     planning = (options.shape, options.migrations, options.maintenance, options.durable, options.lease, options.seconds)
     if options.faults and (any(planning) or options.mode != "cluster"):
         parser.error("--faults excludes --mode, --shape, --migrations, --maintenance, --durable, --lease and --seconds")
+    others = (*planning, options.faults, options.upgrade_from, options.real_clock, options.mode != "cluster")
+    if (options.compare_with or options.scene) and any(others):
+        parser.error("--compare-with and --scene exclude the options that choose other plans, and --real-clock")
+    if options.compare_with and (options.count < FEWEST_RUNS or options.twice):
+        parser.error(f"--compare-with needs a --count of at least {FEWEST_RUNS}, and excludes --twice")
     if options.setup and not options.faults:
         parser.error("--setup needs --faults")
     if options.shape and options.mode != "cluster":

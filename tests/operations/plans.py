@@ -9,6 +9,7 @@ from . import (
     cluster_upgrade,
     durable,
     fault_plan,
+    scenes,
     sentinel_plan,
     sentinel_upgrade,
 )
@@ -25,6 +26,8 @@ class Options:
     mode: str
     ours: Path
     upgrade_from: Path | None
+    compare_with: Path | None
+    scene: list[str] | None
     seed: int
     count: int
     jobs: int
@@ -48,6 +51,8 @@ class Options:
 
 
 def _full_plan(options: Options, seed: int) -> Scenario[Any]:
+    if options.scene:
+        return scenes.plan(options.scene[seed % len(options.scene)], seed)
     if options.faults:
         return fault_plan.plan(seed, options.setup or fault_plan.SETUPS, options.upgrade_from, is_real=options.real_clock)
     seconds = options.seconds or DEFAULT_SECONDS[options.mode]

@@ -3,13 +3,15 @@
 import socket
 import struct
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import NamedTuple, TypeAlias
 
 Reply: TypeAlias = "str | int | list[Reply] | None"
 
 # An idle connection is replaced before a server with `timeout` could close it.
 IDLE_SECONDS = 1.5
+ERROR_PREFIX = "(error) "
 
 
 class Address(NamedTuple):
@@ -24,6 +26,11 @@ class ReplyError(Exception):
     """The server answered with an error."""
 
 
+def is_error(reply: Reply) -> bool:
+    """Returns true for an error among the replies of `Connection.attempt` or `Connection.receive`."""
+    return isinstance(reply, str) and reply.startswith(ERROR_PREFIX)
+
+
 def _encode(*arguments: str | int) -> bytes:
     encoded = [str(argument).encode() for argument in arguments]
     return b"*%d\r\n" % len(encoded) + b"".join([b"$%d\r\n%s\r\n" % (len(part), part) for part in encoded])
@@ -32,9 +39,10 @@ def _encode(*arguments: str | int) -> bytes:
 class Connection:
     """Connects on demand. After an OSError the command may or may not have run, and the next call reconnects."""
 
-    def __init__(self, address: Address, timeout: float, password: str | None = None) -> None:
+    def __init__(self, address: Address, timeout: float, password: str | None = None, database: int = 0) -> None:
         self.address = address
         self.password = password
+        self._database = database
         self._last_call = 0.0
         self._timeout = timeout
         self._socket: socket.socket | None = None
@@ -49,33 +57,51 @@ class Connection:
         self._input, self._position = b"", 0
 
     def call(self, *arguments: str | int) -> Reply:
-        return self._exchange(_encode(*arguments), 1)[0]
+        with self._closing_on_failure():
+            self._send(_encode(*arguments))
+            return self._read_reply()
 
     def pipeline(self, commands: Sequence[Sequence[str]]) -> list[Reply]:
         """Sends all commands at once. After any error, each of them may or may not have run."""
-        try:
-            return self._exchange(b"".join(_encode(*command) for command in commands), len(commands))
-        except ReplyError:
+        replies = self.attempt(commands)
+        if error := next(filter(is_error, replies), None):
             self.close()
-            raise
+            raise ReplyError(str(error).removeprefix(ERROR_PREFIX))
+        return replies
 
-    def _exchange(self, request: bytes, replies: int) -> list[Reply]:
-        now = time.monotonic()
-        if now - self._last_call > IDLE_SECONDS:
-            self.close()
-        self._last_call = now
+    def attempt(self, commands: Sequence[Sequence[str]]) -> list[Reply]:
+        """Sends all commands at once, and returns their replies, including the errors."""
+        self.send(commands)
+        return self.receive(len(commands))
+
+    def send(self, commands: Sequence[Sequence[str]]) -> None:
+        with self._closing_on_failure():
+            self._send(b"".join(_encode(*command) for command in commands))
+
+    def receive(self, count: int) -> list[Reply]:
+        with self._closing_on_failure():
+            return [self._read_reply(returns_errors=True) for _ in range(count)]
+
+    @contextmanager
+    def _closing_on_failure(self) -> Iterator[None]:
         try:
-            if not self._socket:
-                self._connect()
-            assert self._socket
-            self._socket.sendall(request)
-            return [self._read_reply() for _ in range(replies)]
+            yield
         except BlockingIOError as error:
             self.close()
             raise TimeoutError("timed out") from error
         except OSError:
             self.close()
             raise
+
+    def _send(self, request: bytes) -> None:
+        now = time.monotonic()
+        if now - self._last_call > IDLE_SECONDS:
+            self.close()
+        self._last_call = now
+        if not self._socket:
+            self._connect()
+        assert self._socket
+        self._socket.sendall(request)
 
     def _connect(self) -> None:
         self._socket = socket.socket()
@@ -84,12 +110,11 @@ class Connection:
         for option in (socket.SO_SNDTIMEO, socket.SO_RCVTIMEO):
             self._socket.setsockopt(socket.SOL_SOCKET, option, timeout)
         self._socket.connect(self.address)
-        if self.password:
-            self._socket.sendall(_encode("AUTH", self.password))
-            try:
-                self._read_reply()
-            except ReplyError as error:
-                raise ConnectionError(f"AUTH failed: {error}") from error
+        for name, argument in (("AUTH", self.password), ("SELECT", self._database)):
+            if argument:
+                self._socket.sendall(_encode(name, argument))
+                if is_error(reply := self._read_reply(returns_errors=True)):
+                    raise ConnectionError(f"{name} failed: {str(reply).removeprefix(ERROR_PREFIX)}")
 
     def _receive(self) -> None:
         assert self._socket
@@ -98,13 +123,15 @@ class Connection:
             raise ConnectionResetError("the server closed the connection")
         self._input, self._position = self._input[self._position :] + received, 0
 
-    def _read_reply(self) -> Reply:
+    def _read_reply(self, *, returns_errors: bool = False) -> Reply:
         while (end := self._input.find(b"\r\n", self._position)) < 0:
             self._receive()
         line, self._position = self._input[self._position : end], end + 2
         kind = line[:1]
         if kind == b"+":
             return line[1:].decode(errors="replace")
+        if kind == b"-" and returns_errors:
+            return ERROR_PREFIX + line[1:].decode(errors="replace")
         if kind == b"-":
             raise ReplyError(line[1:].decode(errors="replace"))
         if kind not in (b":", b"*", b"$"):
@@ -115,7 +142,7 @@ class Connection:
         if number < 0:
             return None
         if kind == b"*":
-            return [self._read_reply() for _ in range(number)]
+            return [self._read_reply(returns_errors=returns_errors) for _ in range(number)]
         while len(self._input) < self._position + number + 2:
             self._receive()
         start, self._position = self._position, self._position + number + 2

@@ -1,10 +1,11 @@
 """Plays the actions of a scenario, and measures what each one has done."""
 
 import time
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import Generic
 
 from . import replicas
+from .aof_check import AofCheck
 from .compression import require_compressed_values
 from .guarantees import AllowedDamage
 from .metrics import require_metrics
@@ -28,6 +29,7 @@ class Runner(Generic[D]):
         self._deployment = deployment = scenario.deploy(fleet)
         self._clients = deployment.new_clients()
         search = Search(fleet, deployment.load, self._clients, deployment.limit, is_cluster=deployment.is_cluster)
+        self._aof_check = AofCheck(fleet) if scenario.checks_aofs else None
         self._search = search if fleet.has_search else None
 
     def close(self) -> None:
@@ -49,6 +51,8 @@ class Runner(Generic[D]):
             outcome.audits = load.audit()
             with load.paused():
                 outcome.differences = replicas.differences(deployment.shards_of_servers(), deployment.limit)
+                if self._aof_check and number > 0:
+                    outcome.differences += self._aof_check.differences(deployment.data_servers())
             if self._search:
                 outcome.answers = self._search.check(deployment.data_servers(), outcome.audits)
             if self._fleet.features.compression:
@@ -61,6 +65,19 @@ class Runner(Generic[D]):
             outcome.stuck = str(error)
             outcome.phases += load.take_phases()
             self._fleet.log(deployment.describe())
-        outcome.crashes = [] if outcome.damage else self._fleet.crashes()
+        if outcome.damage or outcome.stuck:
+            self._examine_remains(outcome)
+        outcome.broken_promises, load.broken_promises = load.broken_promises, []
+        # A server that needs an administrator has exited.
+        outcome.crashes = self._fleet.crash_reports() if outcome.damage else self._fleet.crashes()
         self._fleet.log(outcome.figures())
         return outcome
+
+    def _examine_remains(self, outcome: Outcome) -> None:
+        """Checks the data of the servers that still work, after an action that ends the seed."""
+        deployment, load = self._deployment, self._deployment.load
+        if load.allowing_row:
+            with suppress(Stuck):
+                outcome.audits = load.audit()
+        with load.paused():
+            outcome.differences += replicas.differences_of_connected(deployment.data_servers(), deployment.limit)

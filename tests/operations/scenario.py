@@ -26,7 +26,11 @@ class Deployment(Protocol):
         """Returns each master, followed by its replicas."""
 
     def tolerates_loss_of(self, node: Node) -> bool:
-        """Returns true if writes must go on, or resume by themselves, while only this node is away."""
+        """Returns true if writes must go on, or resume by themselves, while only this node is away. This depends on
+        the setup, and not on what the servers say."""
+
+    def failover_obstacle(self) -> str | None:
+        """Returns a server's reason against a failover, if the setup should be able to replace a master."""
 
     def new_clients(self) -> list[Client]:
         """Returns a client for the keys of each writer."""
@@ -68,3 +72,5 @@ class Scenario(Generic[D]):
     actions: Sequence[Action[D]]
     # In seconds. An outage of a kind that is missing here only has to end within the deployment's `limit`.
     outage_limits: Mapping[Outage, float] = field(default_factory=dict)
+    # After each action, a spare machine loads a copy of each AOF.
+    checks_aofs: bool = False

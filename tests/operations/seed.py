@@ -49,7 +49,7 @@ def _play(request: Request, root: Path, result: Result) -> None:
     has_limits = not request.options.real_clock and request.releases[request.options.ours].is_redstart
     result["allowed_losses"] = allowed_losses = Counter[str]()
     with closing(Fleet(root / LOGS, request.options.ours, scenario.features, request.releases)) as fleet:
-        result["faults"] = fleet.faults
+        result["faults"], result["measures"] = fleet.faults, fleet.measures
         with closing(Runner(scenario, fleet)) as runner:
             for number, action in enumerate(runner.actions):
                 outcome = runner.play(number, action)

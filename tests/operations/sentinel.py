@@ -3,7 +3,6 @@
 import re
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -15,7 +14,7 @@ from .load import Client, Load
 from .nodes import Fault, Fleet, Node
 from .resp import Address
 from .sentinel_client import SentinelClient
-from .sentinel_config import MASTER_NAME, Settings
+from .sentinel_config import MASTER_NAME, QUORUM, Settings
 from .waiting import Stuck, require, run_together
 
 WRITERS = 3
@@ -76,9 +75,18 @@ class Group:
     def tolerates_loss_of(self, node: Node) -> bool:
         if node is not self.master:
             return True
-        with suppress(Stuck):
-            return str(self.sentinels[0].query("SENTINEL", "CKQUORUM", MASTER_NAME)).startswith("OK")
-        return False
+        # Former sentinels count towards the majority until SENTINEL RESET.
+        known = 1 + max(len(view.entries(sentinel, "SENTINELS")) for sentinel in self.sentinels)
+        has_majority = len(self.sentinels) >= QUORUM and 2 * len(self.sentinels) > known
+        return has_majority and len(self.replicas) > self.fleet.features.acks
+
+    def failover_obstacle(self) -> str | None:
+        for sentinel in self.sentinels if self.tolerates_loss_of(self.master) else ():
+            subcommand, expected = ("DOCTOR", "would succeed") if sentinel.is_redstart else ("CKQUORUM", "OK")
+            reply = str(sentinel.attempt([["SENTINEL", subcommand, MASTER_NAME]])[0])
+            if expected not in reply:
+                return f"{sentinel} expects no failover: {reply}"
+        return None
 
     def new_clients(self) -> list[Client]:
         sentinels = self._sentinel_addresses

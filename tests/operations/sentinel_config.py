@@ -11,6 +11,7 @@ from .resp import Address
 
 MASTER_NAME = "mymaster"
 QUORUM = 2
+DEFAULT_FAILOVER_TIMEOUT = 180
 
 Persistence = Literal["no persistence", "RDB", "AOF"]
 

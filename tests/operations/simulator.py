@@ -19,12 +19,24 @@ TEST_MACHINE = 0
 # The number of the system call that the simulator takes for a command.
 CONTROL_CALL = 0x5349
 
+Waiter = Literal["fsync", "create", "close"]
+
 _libc = ctypes.CDLL(None)
 
 
 class Event(NamedTuple):
     machine: int
     text: str
+
+
+class Costs(NamedTuple):
+    """Totals of all servers since the start of the simulation."""
+
+    fsyncs: int
+    # The time in which an event loop has waited for its disk.
+    blocked_seconds: float
+    # The bytes written to the INCR files of AOFs.
+    aof_bytes: int
 
 
 def build() -> Path:
@@ -85,6 +97,16 @@ def trace() -> str:
     return _control("trace")
 
 
+def costs() -> Costs:
+    fsyncs, blocked_nanoseconds, aof_bytes = map(int, _control("costs").split())
+    return Costs(fsyncs, blocked_nanoseconds / 1e9, aof_bytes)
+
+
+def served_bytes(source: int, port: int, destination: int) -> int:
+    """Returns the bytes that `source` has sent on the connections that `destination` has opened to its port."""
+    return int(_control("served", source, port, destination))
+
+
 def export() -> None:
     """Copies all simulated files to the output directory."""
     _control("export")
@@ -104,6 +126,12 @@ def set_disk_full(disk: Path, *, is_full: bool) -> None:
 def set_fsync_seconds(disk: Path, seconds: float) -> None:
     """Sets how long each fsync takes, including those that have begun. With `math.inf`, none returns."""
     _control("fsync-time", disk, _nanoseconds(seconds))
+
+
+def set_disk_queue(disk: Path, waiters: Sequence[Waiter]) -> None:
+    """Lets these calls wait for the fsync that the disk is executing. `close` stands for the last one of a replaced or
+    removed file. Without `fsync`, the disk has no queue."""
+    _control("disk-queue", disk, *waiters)
 
 
 def set_fsync_failing(disk: Path, *, is_failing: bool) -> None:

@@ -60,6 +60,9 @@ class Standalone:
     def tolerates_loss_of(self, node: Node) -> bool:
         return node is not self.master
 
+    def failover_obstacle(self) -> str | None:
+        return None
+
     def new_clients(self) -> list[Client]:
         return [DirectClient(number, self) for number in range(WRITERS)]
 

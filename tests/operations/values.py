@@ -18,6 +18,10 @@ class Value:
     # The strings in the reply to `read`, in any order.
     contents: list[str]
 
+    @property
+    def key(self) -> str:
+        return self.read[1]
+
     def matches(self, reply: Reply) -> bool:
         return sorted(strings(reply)) == sorted(self.contents)
 

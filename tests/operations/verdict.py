@@ -16,7 +16,8 @@ class Kind(Enum):
     STUCK = "no recovery"
     LOST = "lost keys"
     RESURRECTED = "deleted keys came back"
-    DIVERGED = "a replica differs"
+    DIVERGED = "different data"
+    BROKEN_PROMISE = "broken promises"
     WRONG_ANSWER = "wrong search answers"
     SLOW = "long outage"
 
@@ -41,8 +42,9 @@ class Outcome:
 
     phases: list[Phase] = field(default_factory=list)
     audits: dict[str, Audit] = field(default_factory=dict)
-    # The replicas whose data differs from that of their master.
+    # The replicas that differ from their master, and the AOFs that differ from their server.
     differences: list[str] = field(default_factory=list)
+    broken_promises: list[str] = field(default_factory=list)
     answers: Answers = field(default_factory=Answers)
     crashes: list[str] = field(default_factory=list)
     stuck: str | None = None
@@ -71,6 +73,7 @@ def judge(outcome: Outcome, outage_limits: Mapping[Outage, float]) -> list[Findi
     for kind, cases in (
         (Kind.LOST, [key for audit in outcome.audits.values() for key in audit.lost]),
         (Kind.RESURRECTED, [key for audit in outcome.audits.values() for key in audit.resurrected]),
+        (Kind.BROKEN_PROMISE, outcome.broken_promises),
         (Kind.WRONG_ANSWER, outcome.answers.wrong),
     ):
         if cases:

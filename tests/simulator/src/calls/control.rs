@@ -10,6 +10,7 @@ use std::{fs, io};
 use super::call::{Call, OnSignal, Outcome, Stop, wait};
 use super::{file, path};
 use crate::kernel;
+use crate::model::disk_queue::Waiter;
 use crate::model::file_system::{Disk, FileSystem, InodeId, ROOT};
 use crate::model::machine::{MACHINES, MachineId, TEST_MACHINE};
 use crate::model::network::Link;
@@ -25,6 +26,11 @@ pub fn execute(world: &mut World, call: &Call) -> Outcome {
     let words: Vec<&str> = call.text(0)?.split('\t').collect();
     let reply = match words[..] {
         ["trace"] => format!("{:016x}", world.trace.0),
+        ["costs"] => format!("{}\t{}\t{}", world.costs.fsyncs, world.costs.blocked_time, world.costs.aof_bytes),
+        ["served", source, port, destination] => {
+            let route = (machine(source)?, number(port)?, machine(destination)?);
+            world.network.served_bytes.get(&route).unwrap_or(&0).to_string()
+        }
         ["dropped", path] => {
             let directory = world.files.lookup(&path::resolve_absolute(world, path)?)?;
             world.files.files_with_dropped_bytes(directory)?.join("\t")
@@ -70,8 +76,12 @@ fn change(world: &mut World, call: &Call, words: &[&str]) -> Outcome<()> {
             world.files.disks[id].block_limit = (is_full == "1").then(|| world.files.used_blocks(id));
         }
         ["fsync-time", path, time] => {
-            disk(world, path)?.extra_fsync_time = number(time)?;
+            let now = world.now;
+            disk(world, path)?.queue.set_extra_time(number(time)?, now);
             world.scheduler.wake(Subject::Disk(disk_id(world, path)?));
+        }
+        ["disk-queue", path, ref names @ ..] => {
+            disk(world, path)?.queue.waiters = names.iter().map(|name| waiter(name)).collect::<Outcome<_>>()?;
         }
         ["fsync-fails", path, is_failing] => disk(world, path)?.is_fsync_failing = is_failing == "1",
         ["ignore-fsync", pattern] => world.ignored_fsyncs.push(pattern.to_string()),
@@ -98,6 +108,15 @@ fn number<T: FromStr>(word: &str) -> Outcome<T> {
 
 fn machine(word: &str) -> Outcome<MachineId> {
     number(word).ok().filter(|&id| id < MACHINES).ok_or(Stop::Unknown)
+}
+
+fn waiter(word: &str) -> Outcome<Waiter> {
+    match word {
+        "fsync" => Ok(Waiter::Fsync),
+        "create" => Ok(Waiter::Create),
+        "close" => Ok(Waiter::Close),
+        _ => Err(Stop::Unknown),
+    }
 }
 
 fn link<'a>(world: &'a mut World, source: &str, destination: &str) -> Outcome<&'a mut Link> {

@@ -35,12 +35,15 @@ pub fn install(world: &mut World, call: &Call, id: DescriptionId, kind: Kind, fl
 }
 
 pub fn close(world: &mut World, call: &Call) -> Outcome {
+    super::file::await_release(world, call)?;
     let result = call.execute()?;
-    if call.number == libc::SYS_close {
-        world.remove_descriptor(call.pid, call.int(0));
-    } else {
-        super::process::drop_closed_descriptors(world, call.pid);
-    }
+    world.remove_descriptor(call.pid, call.int(0));
+    Ok(result)
+}
+
+pub fn close_range(world: &mut World, call: &Call) -> Outcome {
+    let result = call.execute()?;
+    super::process::drop_closed_descriptors(world, call.pid);
     Ok(result)
 }
 

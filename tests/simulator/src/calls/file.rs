@@ -5,16 +5,12 @@ use std::ops::Bound;
 use super::call::{Call, OnSignal, Outcome, Stop, wait};
 use super::descriptor;
 use crate::model::descriptors::Kind;
+use crate::model::disk_queue::Waiter;
 use crate::model::file_system::{InodeId, Writer};
 use crate::model::machine::{Clock, TEST_MACHINE};
-use crate::model::random::Random;
 use crate::model::scheduler::Subject;
 use crate::model::world::World;
-use crate::model::{DescriptionId, Errno, MICROSECOND, MILLISECOND, NEVER, Time};
-
-/// How long an fsync takes on a healthy disk.
-const FASTEST_FSYNC: Time = 100 * MICROSECOND;
-const SLOWEST_FSYNC: Time = 3 * MILLISECOND;
+use crate::model::{DescriptionId, Errno, NEVER};
 
 pub fn writer(world: &World, call: &Call) -> Writer {
     Writer { machine: call.machine, wall_clock: world.machines[call.machine].read_clock(Clock::Wall, world.now) }
@@ -64,6 +60,9 @@ pub fn write(
     if position.is_none() {
         *inode_and_offset(world, id).1 = start + count;
     }
+    if world.files.inode(inode).entry.name.ends_with(".incr.aof") && call.machine != TEST_MACHINE {
+        world.costs.aof_bytes += count;
+    }
     // A server writes only its log and its pid file outside its own disks.
     if world.files.disks[world.files.inode(inode).disk].machine == TEST_MACHINE {
         world.report_event(call.machine, str::from_utf8(bytes).unwrap_or_default());
@@ -105,12 +104,10 @@ pub fn sync(world: &mut World, call: &Call) -> Outcome {
     let inode = open_inode(world, call)?;
     let disk = world.files.inode(inode).disk;
     if !call.has_waited {
+        world.costs.fsyncs += 1;
         report(world, call, "fsync", inode);
     }
-    // Each attempt of the call must compute the same time.
-    let healthy_time = Random::new(call.started).between(FASTEST_FSYNC, SLOWEST_FSYNC);
-    let until = call.started + healthy_time + world.files.disks[disk].extra_fsync_time;
-    if world.now < until {
+    if let Some(until) = world.files.disks[disk].queue.fsync_waits_until(call.started, world.now) {
         return wait(Subject::Disk(disk), until, OnSignal::KeepWaiting);
     }
     let label = world.files.inode(inode).label();
@@ -120,6 +117,27 @@ pub fn sync(world: &mut World, call: &Call) -> Outcome {
         world.files.sync(inode, call.sequence)?;
     }
     Ok(0)
+}
+
+/// Lets a server's call wait for a flush of the disk that has the inode, if that disk delays such calls.
+pub fn await_flush(world: &mut World, call: &Call, waiter: Waiter, inode: InodeId) -> Outcome<()> {
+    let disk = world.files.inode(inode).disk;
+    match world.files.disks[disk].queue.waits_until(waiter, call.started, world.now) {
+        Some(until) if call.machine != TEST_MACHINE => wait(Subject::Disk(disk), until, OnSignal::KeepWaiting),
+        _ => Ok(()),
+    }
+}
+
+/// Lets the `close` that frees the blocks of a replaced or removed file wait for the disk.
+pub fn await_release(world: &mut World, call: &Call) -> Outcome<()> {
+    let Ok(id) = descriptor::lookup(world, call, 0) else { return Ok(()) };
+    let description = world.description(id);
+    let (Some(inode), 1) = (description.inode(), description.references) else { return Ok(()) };
+    let file = world.files.inode(inode);
+    if file.links == 0 && file.opens == 1 && file.blocks() > 0 {
+        await_flush(world, call, Waiter::Close, inode)?;
+    }
+    Ok(())
 }
 
 pub fn lock(world: &mut World, call: &Call) -> Outcome {

@@ -60,7 +60,8 @@ pub fn attempt(world: &mut World, call: &Call) -> Outcome {
 
 fn attempt_on_descriptor(world: &mut World, call: &Call) -> Outcome {
     match call.number {
-        SYS_close | SYS_close_range => descriptor::close(world, call),
+        SYS_close => descriptor::close(world, call),
+        SYS_close_range => descriptor::close_range(world, call),
         SYS_dup | SYS_dup2 | SYS_dup3 => descriptor::duplicate(world, call),
         SYS_fcntl => descriptor::control(world, call),
         SYS_ioctl => descriptor::device_control(world, call),

@@ -6,6 +6,7 @@ use super::call::{Call, Outcome, Stop};
 use super::{descriptor, file, process};
 use crate::model::content::Content;
 use crate::model::descriptors::Kind;
+use crate::model::disk_queue::Waiter;
 use crate::model::file_system::{Body, InodeId, ROOT};
 use crate::model::names::Entry;
 use crate::model::world::World;
@@ -89,6 +90,7 @@ pub fn open(world: &mut World, call: &Call) -> Outcome {
     let inode = match world.files.lookup(&entry) {
         Ok(_) if creates && flags & libc::O_EXCL != 0 => return Err(libc::EEXIST.into()),
         Err(libc::ENOENT) if creates => {
+            file::await_flush(world, call, Waiter::Create, entry.directory)?;
             let permissions = call.int(index + 2) as u32 & 0o777 & !UMASK;
             let inode = world.files.create(entry, Body::File(Content::default()), permissions, writer)?;
             file::report(world, call, "create", inode);
@@ -129,6 +131,7 @@ fn kernel_file(world: &World, call: &Call, path: &str) -> Outcome<Kind> {
 
 pub fn make_directory(world: &mut World, call: &Call) -> Outcome {
     let entry = locate(world, call, 0)?;
+    file::await_flush(world, call, Waiter::Create, entry.directory)?;
     let permissions = call.int(path_index(call, 0) + 1) as u32 & 0o777 & !UMASK;
     let inode = world.files.create(entry, Body::Directory(BTreeMap::new()), permissions, file::writer(world, call))?;
     file::report(world, call, "create", inode);

@@ -12,6 +12,7 @@ use crate::calls::call::{Call, OnSignal, Outcome, Stop, to_timespec};
 use crate::calls::{self, clock, control};
 use crate::kernel;
 use crate::model::machine::{Clock, TEST_MACHINE};
+use crate::model::scheduler::Subject;
 use crate::model::{MICROSECOND, SECOND, Time};
 
 const PR_SET_SYSCALL_USER_DISPATCH: usize = 59;
@@ -107,7 +108,7 @@ fn complete(mut call: Call, blocked_signals: &mut u64) -> Option<i64> {
                 match (on_signal, signals::deliverable(*blocked_signals) != 0) {
                     (OnSignal::Fail, true) => return Some(-i64::from(libc::EINTR)),
                     (OnSignal::Restart, true) => return None,
-                    _ => call.was_woken = turn::wait(subjects, until),
+                    _ => call.was_woken = wait_and_count(&call, subjects, until),
                 }
                 call.has_waited = true;
                 continue;
@@ -116,6 +117,22 @@ fn complete(mut call: Call, blocked_signals: &mut u64) -> Option<i64> {
         preempt_sometimes(&call);
         return Some(result);
     }
+}
+
+/// Waits like [`turn::wait`], and counts the time in which an event loop waits for its disk.
+fn wait_and_count(call: &Call, subjects: Vec<Subject>, until: Time) -> bool {
+    if !matches!(subjects[..], [Subject::Disk(_)]) {
+        return turn::wait(subjects, until);
+    }
+    let thread = with_thread(|thread| thread.id);
+    let start = with_world(|world| world.now);
+    let was_woken = turn::wait(subjects, until);
+    with_world(|world| {
+        if world.scheduler.is_event_loop(thread, call.pid) {
+            world.costs.blocked_time += world.now - start;
+        }
+    });
+    was_woken
 }
 
 fn attempt(call: &Call, blocked_signals: &mut u64) -> Outcome {

@@ -62,7 +62,7 @@ pub struct Description {
     pub flags: i32,
     /// The epoll instances that watch this description, each with the descriptor under which it does.
     pub watchers: Vec<(DescriptionId, i32)>,
-    references: usize,
+    pub references: usize,
 }
 
 impl Description {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::{Content, Outcome};
+use super::disk_queue::DiskQueue;
 use super::machine::{MachineId, TEST_MACHINE};
 use super::names::{DurableNames, Entry, Operation};
 use super::random::Random;
@@ -66,7 +67,7 @@ pub struct Disk {
     pub root: InodeId,
     /// The number of blocks to which a full disk is limited.
     pub block_limit: Option<u64>,
-    pub extra_fsync_time: Time,
+    pub queue: DiskQueue,
     pub is_fsync_failing: bool,
     names: DurableNames,
 }

@@ -5,6 +5,7 @@
 
 pub mod content;
 pub mod descriptors;
+pub mod disk_queue;
 pub mod file_system;
 pub mod machine;
 pub mod names;

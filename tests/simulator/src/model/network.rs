@@ -110,6 +110,8 @@ enum Timer {
 
 #[derive(Default)]
 pub struct Network {
+    /// The bytes sent on accepted connections, by the sender's machine and port, and the receiver's machine.
+    pub served_bytes: BTreeMap<(MachineId, u16, MachineId), usize>,
     pub links: BTreeMap<(MachineId, MachineId), Link>,
     pub random: Random,
     /// The sockets whose readiness has changed, with the poll events that have occurred.
@@ -199,6 +201,10 @@ impl Network {
             return if bytes.is_empty() { Ok(0) } else { Err(libc::EAGAIN) };
         }
         socket.sent_bytes += count;
+        if let Some(local) = socket.local.filter(|_| !socket.is_client) {
+            let route = (socket.machine, local.port(), socket.remote_machine);
+            *self.served_bytes.entry(route).or_default() += count;
+        }
         self.transmit(id, Segment::Data(bytes[..count].to_vec()), now);
         Ok(count)
     }

@@ -74,6 +74,13 @@ impl Scheduler {
         self.threads.iter_mut().filter(move |thread| thread.pid == pid)
     }
 
+    /// Returns true for the main thread of a server, but not for that of a child that the server has forked.
+    pub fn is_event_loop(&self, thread: ThreadId, pid: Pid) -> bool {
+        let process = &self.processes[&pid];
+        let is_child = self.processes.get(&process.parent).is_some_and(|parent| parent.machine == process.machine);
+        !is_child && self.threads.iter().find(|it| it.pid == pid).is_some_and(|main_thread| main_thread.id == thread)
+    }
+
     /// Records a signal for the main thread of a process, if that is alive.
     pub fn signal(&mut self, pid: Pid, signal: i32) {
         if let Some(main_thread) = self.threads_of(pid).next() {

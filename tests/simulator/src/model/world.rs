@@ -21,6 +21,16 @@ pub struct Watch {
     pub found: Option<(MachineId, String)>,
 }
 
+/// Totals of the work that the servers cause, by which two builds are compared.
+#[derive(Default)]
+pub struct Costs {
+    pub fsyncs: u64,
+    /// The time in which the main thread of a server has waited for its disk.
+    pub blocked_time: Time,
+    /// The bytes written to the INCR files of AOFs.
+    pub aof_bytes: usize,
+}
+
 pub struct World {
     pub seed: u64,
     pub now: Time,
@@ -37,6 +47,7 @@ pub struct World {
     pub watch: Option<Watch>,
     /// An fsync does nothing if the file's name contains one of these patterns.
     pub ignored_fsyncs: Vec<String>,
+    pub costs: Costs,
 }
 
 impl World {
@@ -54,6 +65,7 @@ impl World {
             timers: BTreeSet::new(),
             watch: None,
             ignored_fsyncs: Vec::new(),
+            costs: Costs::default(),
         };
         world.reseed();
         world

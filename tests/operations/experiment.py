@@ -1,0 +1,206 @@
+"""Runs the clients and observers that watch a period of faults, awaits the recovery, and judges what they have seen."""
+
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+
+from . import logs
+from .faults import Injector
+from .guarantees import AllowedDamage, Row
+from .interventions import Intervention, SlotMove
+from .ledger import Ledger, ShardLedger
+from .load import Write
+from .losses import EVERYSEC_SECONDS, Loss, group_awaits_administrator
+from .nodes import Node
+from .promises import Promise, broken_promises
+from .propagation import EXPIRY_SECONDS, PropagationClient
+from .recovery import recovery_limit
+from .scenario import Deployment
+from .waiting import Stuck, require
+
+# Writes count as resumed when no journal has had an outage of OUTAGE_SECONDS for STABLE_SECONDS.
+STABLE_SECONDS = 8.0
+OUTAGE_SECONDS = 1.5
+# The journals measure the outages, so the other clients can write less often, which saves CPU time.
+WRITER_PAUSE = 0.9
+
+
+class Experiment:
+    def __init__(
+        self,
+        deployment: Deployment,
+        promise: Promise,
+        number: int,
+        before_start: Callable[[Node], None] = lambda _: None,
+        intervention: Intervention | None = None,
+    ) -> None:
+        self.nodes = deployment.fleet.running()
+        self.injector = Injector(deployment.fleet, before_start)
+        # The time that the test's settings add to a full sync or a start.
+        self.sync_seconds = 0.0
+        self._deployment = deployment
+        self._fleet = deployment.fleet
+        self._promise = promise
+        self._intervention = intervention
+        self._move = intervention if isinstance(intervention, SlotMove) else None
+        self._shards = [list(nodes) for nodes in deployment.shards_of_servers()]
+        self._began = time.monotonic()
+        # A slot that moves must not get a journal.
+        clients = sorted(deployment.new_clients(), key=lambda it: bool(self._move and self._move.prefix == it.prefix))
+        # The journal of an earlier episode may come back with an old snapshot, so each has a name of its own.
+        self.ledger = Ledger(self._fleet, self._shards, clients, f"journal{number}")
+        prefixes = [shard.prefixes[0] for shard in self.ledger.shards]
+        self._writers = [
+            PropagationClient(self._fleet, client, is_cluster=promise.is_cluster)
+            for client in deployment.new_clients()
+            if client.prefix in prefixes
+        ]
+        self._stop = threading.Event()
+        self._threads = [threading.Thread(target=writer.run, args=(self._stop,)) for writer in self._writers]
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """The block injects the faults, and awaits the service. This function then judges the result."""
+        try:
+            self._begin()
+            try:
+                yield
+            except AllowedDamage:
+                with suppress(Stuck):
+                    self._judge_remaining_servers()
+                raise
+            self._finish()
+        finally:
+            self._stop_clients()
+            self.ledger.close()
+            for writer in self._writers:
+                writer.close()
+            self._read_logs()
+            found = broken_promises(self._promise, self.injector.history, self.ledger.shards)
+            self._deployment.load.broken_promises += found
+
+    def _begin(self) -> None:
+        self._deployment.load.phase("faults", outage_accepted=True)
+        self._deployment.load.set_shortest_pause(WRITER_PAUSE)
+        self.ledger.start()
+        for thread in self._threads:
+            thread.start()
+        # All earlier writes are on all disks after this time.
+        time.sleep(EVERYSEC_SECONDS + 1)
+        if not all(shard.marks for shard in self.ledger.shards):
+            raise Stuck("a journal is not writable before the first fault")
+
+    def _stop_clients(self) -> None:
+        self._stop.set()
+        for thread in self._threads:
+            if thread.is_alive():
+                thread.join()
+        self.ledger.stop()
+
+    def _read_logs(self) -> None:
+        history = self.injector.history
+        history.votes = logs.votes(self.nodes, self._began)
+        history.handovers = [it for shard in self._shards for it in logs.handovers(shard, self._began)]
+
+    def _recovery_limit(self, start: float) -> float:
+        self._read_logs()
+        return recovery_limit(self._promise, self.injector.history, self._shards, start) + self.sync_seconds
+
+    def has_stable_service(self, since: float) -> bool:
+        """Also does the work of the service manager and of the administrator, so call it about once a second."""
+        self.injector.supervise(self.nodes)
+        if self.injector.unexplained:
+            raise Stuck(self.injector.unexplained[0])
+        if self.injector.needs_repair:
+            raise AllowedDamage(self.injector.needs_repair)
+        if self._intervention:
+            self._intervention.complete()
+        return self._is_stable(since)
+
+    def _is_stable(self, since: float) -> bool:
+        has_lasted = time.monotonic() >= since + STABLE_SECONDS
+        return has_lasted and self.ledger.longest_outage(STABLE_SECONDS) <= OUTAGE_SECONDS
+
+    def await_stable_service(self, extra_seconds: float = 0) -> None:
+        start, history = time.monotonic(), self.injector.history
+        limit = self._recovery_limit(start) + extra_seconds
+        # Only an election that has begun during the faults may be repeated late.
+        self._fleet.log(f"writes must resume within {limit:.0f} s")
+        while not self.has_stable_service(start):
+            if time.monotonic() > start + limit + STABLE_SECONDS:
+                stopped = [shard for shard in self.ledger.shards if shard.marks[-1].acknowledged < start + limit]
+                if stopped and all(group_awaits_administrator(self._promise, history, shard) for shard in stopped):
+                    raise AllowedDamage(Row.GROUP_LOSES_WRITE)
+                raise Stuck(f"writes have not resumed for good within {limit:.0f} s. {self.ledger.last_error}")
+            time.sleep(1)
+
+    def _judge_remaining_servers(self) -> None:
+        """A server needs an administrator. If the others resume the writes without it, their losses are judged."""
+        start = time.monotonic()
+        require(self._recovery_limit(start) + STABLE_SECONDS, lambda: None if self._is_stable(start) else "no service")
+        self._judge_losses()
+
+    def _finish(self) -> None:
+        deployment = self._deployment
+        self._fleet.log("writes have resumed")
+
+        def obstacle() -> str | None:
+            if reason := (self._intervention and self._intervention.complete()) or self.ledger.lagging_server():
+                return reason
+            try:
+                deployment.settle()
+            except Stuck as error:
+                # A command to a server fails while that loads, or when a sentinel changes its role.
+                return str(error)
+            return self.ledger.lagging_server()
+
+        for node in self.nodes:
+            node.disconnect()
+        require(self._recovery_limit(time.monotonic()), obstacle)
+        for node in deployment.data_servers():
+            node.limit_snapshot_time(self._began)
+        self._judge_losses()
+        for writer in self._writers:
+            require(deployment.limit, writer.write_each_kind)
+        time.sleep(EXPIRY_SECONDS)
+        require(deployment.limit, deployment.failover_obstacle)
+
+    def _judge_losses(self) -> None:
+        load = self._deployment.load
+        self._stop_clients()
+        load.set_shortest_pause(0)
+        require(self._deployment.limit, self.ledger.read_back)
+        self._read_logs()
+        load.allowing_row = self._allowing_row
+        for shard in self.ledger.shards:
+            for mark in shard.marks:
+                if not shard.survives(mark):
+                    row = self._judge(shard, mark.server, mark.acknowledged)
+                    load.record_loss(str(mark), mark.server.address, mark.acknowledged, row)
+        for writer in self._writers:
+            load.broken_promises += writer.torn_writes()
+
+    def _allowing_row(self, prefix: str, write: Write) -> Row | None:
+        server = self._fleet.node_at(write.server)
+        if self._move and self._move.prefix == prefix:
+            return self._judge_moved(self._move, server, write)
+        shard = next(shard for shard in self.ledger.shards if prefix in shard.prefixes)
+        return self._judge(shard, server, write.acknowledged)
+
+    def _judge_moved(self, move: SlotMove, server: Node | None, write: Write) -> Row | None:
+        """A move deletes keys on one shard and creates them on another. Each shard may lose those writes like any other."""
+        if write.value.key in move.keys_in_doubt:
+            return Row.CLUSTER_MIGRATE_INTERRUPTED
+        writes = [(server, write.acknowledged), *move.steps]
+        for shard in self.ledger.shards:
+            if any(node in shard.nodes for node, _ in move.steps):
+                writes += [(it.server, it.acknowledged) for it in shard.marks if move.start <= it.sent <= move.end]
+        for node, moment in writes:
+            for shard in self.ledger.shards:
+                if node in shard.nodes and (row := self._judge(shard, node, moment)):
+                    return row
+        return None
+
+    def _judge(self, shard: ShardLedger, server: Node | None, acknowledged: float) -> Row | None:
+        return Loss(self._promise, self.injector.history, self.ledger.shards, shard, server, acknowledged).allowing_row()

@@ -1,0 +1,189 @@
+"""Administration of a cluster that takes several steps, and that faults can interrupt at any of them."""
+
+import math
+import random
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from typing import Protocol
+
+from . import slot_migration
+from .cluster import PREFIXES, Cluster, Shard, is_master, read_view
+from .faults import Injector
+from .history import Fault, Kind
+from .nodes import Node
+from .values import strings
+from .waiting import Stuck
+
+MIGRATE_MILLISECONDS = 2000
+
+
+class Intervention(Protocol):
+    def begin(self, injector: Injector) -> None:
+        """Does as many steps as the servers accept."""
+
+    def complete(self) -> str | None:
+        """Repeats the missing steps, as an administrator would after a failure. Returns the reason if one still fails."""
+
+
+def _master_of(shard: Shard) -> Node:
+    """Asks the running members, because the recorded roles are out of date during faults."""
+    masters = []
+    for node in shard.members:
+        with suppress(Stuck):
+            if node.running and not node.is_reset and is_master(node):
+                masters.append(node)
+    if len(masters) != 1:
+        raise Stuck(f"the shard of {shard.master} has {len(masters)} masters")
+    return masters[0]
+
+
+class SlotMove:
+    """Moves a slot to another shard at once, and back during the faults. So the later actions find their planned layout."""
+
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+        self._cluster = cluster
+        # With durable writes, the servers refuse a move key by key.
+        is_durable = bool(cluster.fleet.features.acks)
+        self._is_atomic = rng.random() < 0.5 or is_durable
+        self._target = rng.choice([shard for shard in cluster.shards if len(shard.slots) > 1])
+        self._source = rng.choice([shard for shard in cluster.shards if shard is not self._target])
+        self._slot = self._target.slots[-1]
+        self.prefix = PREFIXES[self._slot]
+        self.start, self.end = math.inf, math.inf
+        # The masters that the commands of the move have changed, each with the time.
+        self.steps: list[tuple[Node | None, float]] = []
+        # The keys of a MIGRATE that has failed, which the target may have stored nevertheless.
+        self.keys_in_doubt: set[str] = set()
+        cluster.move_slot(self._slot, self._target, self._source, atomic=rng.random() < 0.5 or is_durable)
+        cluster.settle()
+        cluster.await_cleanup(self._slot)
+
+    @staticmethod
+    def is_possible(cluster: Cluster) -> bool:
+        return 1 < len(cluster.shards) < len(PREFIXES)
+
+    def begin(self, injector: Injector) -> None:
+        self.start = time.monotonic()
+        self._source.slots.remove(self._slot)
+        self._target.slots.append(self._slot)
+        self._cluster.fleet.faults["atomic slot migration" if self._is_atomic else "slot move key by key"] += 1
+        self._cluster.record_move(self._slot)
+        self.complete()
+
+    def complete(self) -> str | None:
+        if self.start == math.inf:
+            return None
+        try:
+            if obstacle := self._advance(_master_of(self._source), _master_of(self._target)):
+                self.end = math.inf
+                return obstacle
+        except Stuck as error:
+            return str(error)
+        self.end = min(self.end, time.monotonic())
+        self._cluster.record_move(self._slot)
+        return None
+
+    def _advance(self, source: Node, target: Node) -> str | None:
+        ids, slot = self._cluster.ids, self._slot
+        own_entries = [read_view(node)[ids[node]] for node in (source, target)]
+        source_owns, target_owns = (slot in entry.slots for entry in own_entries)
+        if target_owns and not source_owns and not any(entry.migrating for entry in own_entries):
+            return None
+        self._record_step(source, target)
+        if not self._is_atomic or not slot_migration.is_supported(source):
+            if not target_owns:
+                self._move_keys(source, target, source_owns=source_owns)
+            self._assign(source, target)
+        elif any(job["state"] not in slot_migration.FINAL_STATES for job in self._jobs(source, target)):
+            return "an atomic slot migration is still running"
+        elif source_owns and not target_owns:
+            slot_migration.start_job(source, ids[target], [slot])
+        return f"slot {slot} has not moved from {source} to {target}"
+
+    @staticmethod
+    def _jobs(*nodes: Node) -> list[slot_migration.Job]:
+        return [job for node in nodes for job in slot_migration.jobs(node).values()]
+
+    def _record_step(self, *masters: Node) -> None:
+        self.steps += [(master, time.monotonic()) for master in masters]
+
+    def _move_keys(self, source: Node, target: Node, *, source_owns: bool) -> None:
+        ids, slot = self._cluster.ids, self._slot
+        target.command("CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
+        if source_owns:
+            source.command("CLUSTER", "SETSLOT", slot, "MIGRATING", ids[target])
+        login = ["AUTH", target.password] if target.password else []
+        while source_owns and (keys := strings(source.query("CLUSTER", "GETKEYSINSLOT", slot, 10))):
+            try:
+                # As long as the source has a key, the clients use that copy.
+                source.command("MIGRATE", *target.address, "", 0, MIGRATE_MILLISECONDS, "REPLACE", *login, "KEYS", *keys)
+            except Stuck:
+                self.keys_in_doubt.update(keys)
+                raise
+            finally:
+                self._record_step(source, target)
+            time.sleep(0.1)
+
+    def _assign(self, source: Node, target: Node) -> None:
+        for master in (target, source):
+            master.command("CLUSTER", "SETSLOT", self._slot, "NODE", self._cluster.ids[target])
+            self._record_step(master)
+
+
+class ReplicaReset:
+    """Resets a replica, and adds it to its shard again without a restart."""
+
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+        self._cluster = cluster
+        self._shard = rng.choice([shard for shard in cluster.shards if shard.replicas])
+        self._mode = rng.choice(("SOFT", "HARD"))
+        self._node: Node | None = None
+        self._old_id = ""
+        self._absence = ExitStack()
+
+    @staticmethod
+    def is_possible(cluster: Cluster) -> bool:
+        # With durable writes, the group would wait for the former member.
+        return not cluster.fleet.features.acks and any(shard.replicas for shard in cluster.shards)
+
+    def begin(self, injector: Injector) -> None:
+        with suppress(Stuck):
+            master = _master_of(self._shard)
+            node = next(node for node in self._shard.members if node is not master)
+            if node.fields("INFO", "replication").get("master_link_status") == "up":
+                self._node, self._old_id, node.is_reset = node, self._cluster.ids[node], True
+                self._absence.enter_context(injector.active(Fault(Kind.NODE_RESET, [node])))
+                node.command("CLUSTER", "RESET", self._mode)
+        self.complete()
+
+    def complete(self) -> str | None:
+        if not self._node:
+            return None
+        try:
+            return self._rejoin(self._node) or self._forget_old_id(self._node)
+        except Stuck as error:
+            return str(error)
+
+    def _rejoin(self, node: Node) -> str | None:
+        ids = self._cluster.ids
+        view = read_view(node)
+        ids[node], own = next((node_id, entry) for node_id, entry in view.items() if "myself" in entry.flags)
+        # The node has slots if it was promoted just before the command, which it has then refused.
+        if "master" not in own.flags or own.slots:
+            node.is_reset = False
+            self._absence.close()
+            return None
+        master = _master_of(self._shard)
+        if ids[master] in view:
+            node.command("CLUSTER", "REPLICATE", ids[master])
+        else:
+            node.command("CLUSTER", "MEET", *master.address)
+        return f"{node} has not joined its shard again"
+
+    def _forget_old_id(self, node: Node) -> str | None:
+        others: Sequence[Node] = () if self._cluster.ids[node] == self._old_id else self._cluster.nodes
+        for other in others:
+            if self._old_id in read_view(other):
+                other.command("CLUSTER", "FORGET", self._old_id, tolerate="Unknown node")
+        return None

@@ -1,0 +1,52 @@
+"""Reads the votes, the planned failovers and the full syncs from the logs of the servers."""
+
+import re
+import time
+from collections.abc import Iterator, Sequence
+
+from .history import Handover, Vote
+from .nodes import CLOCK_OFFSET_LINE, Node
+
+TIME = re.compile(r"\d+:\w (\d\d \w{3} \d{4} \d\d:\d\d:\d\d)\.(\d{3}) ")
+VOTE = r"Failover auth granted to (\w+) .*for epoch (\d+)|\+vote-for-leader (\w+) (\d+)"
+# A replica of a cluster gives up a manual failover after this time.
+MANUAL_FAILOVER_SECONDS = 5
+
+
+def _find(node: Node, pattern: str, since: float) -> Iterator[tuple[float, list[str]]]:
+    """Yields the time of each matching line, on the clock `time.monotonic`, and the groups that have matched."""
+    log, clock_offset = node.whole_log(), 0.0
+    for found in re.finditer(f"{CLOCK_OFFSET_LINE}.*|{pattern}", log):
+        if found.group().startswith(CLOCK_OFFSET_LINE):
+            clock_offset = float(found.group().removeprefix(CLOCK_OFFSET_LINE))
+        elif stamp := TIME.match(log, log.rfind("\n", 0, found.start()) + 1):
+            wall_time = time.mktime(time.strptime(stamp[1], "%d %b %Y %H:%M:%S")) + int(stamp[2]) / 1000
+            moment = wall_time - clock_offset - time.time() + time.monotonic()
+            if moment >= since:
+                yield moment, [group for group in found.groups() if group is not None]
+
+
+def votes(nodes: Sequence[Node], since: float) -> list[Vote]:
+    return [
+        Vote(moment, node, candidate, int(epoch))
+        for node in nodes
+        for moment, (candidate, epoch) in _find(node, VOTE, since)
+    ]
+
+
+def handovers(shard: Sequence[Node], since: float) -> list[Handover]:
+    by_host = {node.address.host: node for node in shard}
+    caught_up = [(moment, node) for node in shard for moment, _ in _find(node, "manual failover can start", since)]
+    found = []
+    for master in shard:
+        for moment, (host,) in _find(master, r"Failover target ([\d.]+):\d+ is synced", since):
+            if host in by_host:
+                found.append(Handover(moment, master, by_host[host]))
+        for paused, _ in _find(master, "Manual failover requested by replica", since):
+            replicas = (node for moment, node in caught_up if paused <= moment <= paused + MANUAL_FAILOVER_SECONDS)
+            found += [Handover(paused, master, replica) for replica in replicas]
+    return found
+
+
+def count_full_syncs(nodes: Sequence[Node], since: float) -> int:
+    return sum(1 for node in nodes for _ in _find(node, "Full resync from master", since))

@@ -1,0 +1,91 @@
+"""Finds the promises that servers have broken during an episode, whether or not a write was lost as a result."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+from .history import DISK_KINDS, POWER_KINDS, History, Kind
+from .ledger import Mark, Receipt, ShardLedger
+from .nodes import Node
+
+Durability = Literal["snapshots", "everysec", "always"]
+
+# How long a server with a healthy disk may take to store what it has received or decided.
+STORE_SECONDS = 0.2
+# A master notices the end of its lease within this time.
+LEASE_SLACK_SECONDS = 0.3
+
+
+@dataclass(frozen=True)
+class Promise:
+    """What the deployment's settings promise."""
+
+    durability: Durability
+    is_cluster: bool
+    has_durable_writes: bool
+    # After this many seconds, the servers count a silent one as failed.
+    timeout: float
+    # The sentinels' `failover-timeout` in seconds, or 0 if there are no sentinels.
+    failover_timeout: float = 0
+
+
+def broken_promises(promise: Promise, history: History, shards: Sequence[ShardLedger]) -> Iterator[str]:
+    for shard in shards:
+        for mark in shard.marks:
+            reply = Receipt(mark, mark.acknowledged, promise.durability == "always", int(promise.has_durable_writes), 0)
+            for receipt in filter(None, (reply, shard.receipts.get(mark))):
+                if reason := _why_impossible(history, shard, receipt):
+                    yield f"{mark.server} confirmed {mark}, although {reason}"
+            if has_outlived_lease(promise, history, shards, mark.server, mark.sent):
+                yield f"{mark.server} acknowledged {mark}, although it had been cut off for over {promise.timeout:g} s"
+    yield from _second_votes(history)
+
+
+def _why_impossible(history: History, shard: ShardLedger, receipt: Receipt) -> str | None:
+    master, start, end = receipt.mark.server, receipt.mark.sent, receipt.time
+    if receipt.is_fsynced and not _could_fsync(history, master, start, end):
+        return "its disk could not complete an fsync in that time"
+    reached = [node for node in shard.nodes if node is not master and _could_answer(history, receipt.mark, node, end)]
+    if len(reached) < max(receipt.copies, receipt.fsynced_copies):
+        return f"only {len(reached)} replicas could answer in that time"
+    fsynced = [node for node in reached if _could_fsync(history, node, start, end)]
+    if len(fsynced) < receipt.fsynced_copies:
+        return f"only {len(fsynced)} replicas could complete an fsync in that time"
+    return None
+
+
+def _could_fsync(history: History, node: Node, start: float, end: float) -> bool:
+    faults = history.faults_of(node, (Kind.SLOW_FSYNC, Kind.HUNG_FSYNC, Kind.FAILING_FSYNC), start, end)
+    lasting = (it for it in faults if it.covers(start, end))
+    return all(it.kind is Kind.SLOW_FSYNC and it.seconds <= end - start for it in lasting)
+
+
+def _could_answer(history: History, mark: Mark, replica: Node, end: float) -> bool:
+    kinds = [Kind.KILL, *POWER_KINDS]
+    # A process that starts during a freeze is not frozen.
+    if not history.exits_of(replica, 0, end):
+        kinds.append(Kind.PAUSE)
+    is_away = any(it.covers(mark.sent, end) for it in history.faults_of(replica, kinds, mark.sent, end))
+    return not is_away and not history.is_partitioned(mark.server, replica, mark.sent, end)
+
+
+def has_outlived_lease(
+    promise: Promise, history: History, shards: Sequence[ShardLedger], master: Node, time: float
+) -> bool:
+    """Returns true if one of several masters of a cluster has reached no other node for longer than the node timeout."""
+    start = time - promise.timeout - LEASE_SLACK_SECONDS
+    others = (node for shard in shards for node in shard.nodes if node is not master)
+    return len(shards) > 1 and all(history.is_partitioned(master, node, start, time) for node in others)
+
+
+def _second_votes(history: History) -> Iterator[str]:
+    """A node logs a vote before it stores it, and sends it only afterwards. So it may forget one that it had not stored."""
+    for index, first in enumerate(history.votes):
+        for second in history.votes[index + 1 :]:
+            if (second.voter, second.epoch) != (first.voter, first.epoch) or second.candidate == first.candidate:
+                continue
+            stored = first.time + STORE_SECONDS
+            is_delayed = history.faults_of(first.voter, (*DISK_KINDS, Kind.PAUSE), first.time, stored)
+            endings = history.exits_of(first.voter, first.time, second.time)
+            if not any(it.kind is Kind.NODE_RESET or is_delayed or it.time <= stored for it in endings):
+                yield f"{first.voter} voted for two candidates in epoch {first.epoch}"

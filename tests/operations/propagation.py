@@ -1,0 +1,139 @@
+"""A client that writes in each way in which a server propagates a write to its AOF and its replicas.
+
+The test does not predict the resulting data. It compares the master with its replicas and with the AOFs.
+"""
+
+import threading
+import time
+from collections.abc import Iterator, Sequence
+
+from .load import Client, PipeliningClient
+from .nodes import Fleet
+from .resp import Connection, Reply, ReplyError, is_error
+from .waiting import Stuck
+
+INTERVAL = 1.0
+TIMEOUT_SECONDS = 0.5
+# The blocking command has reached the server after this time.
+ARRIVAL_SECONDS = 0.005
+ROUNDS_PER_LIBRARY = 4
+OTHER_DATABASE = 5
+STREAM = "stream"
+GROUP = "group"
+# The keys with a short TTL have expired after this time.
+EXPIRY_SECONDS = 0.3
+SCRIPT = "redis.call('INCR', KEYS[1]); redis.call('SPOP', KEYS[3]); redis.call('APPEND', KEYS[2], 'x')"
+LIBRARY = """#!lua name={0}
+redis.register_function('{0}', function(keys) return redis.call('INCRBY', keys[1], {1}) end)"""
+# A transaction and a script each increment one key and append a byte to another.
+ATOMIC_PAIRS = (("multi:count", "multi:text"), ("script:count", "script:text"))
+
+
+def _commands(fleet: Fleet, prefix: str, number: int, *, is_cluster: bool) -> Iterator[Sequence[str]]:
+    """Yields one round of writes. Most of them add to a value, so that a missed write leaves a lasting difference."""
+    text = str(number)
+    multi_count, multi_text, script_count, script_text = (prefix + name for pair in ATOMIC_PAIRS for name in pair)
+    yield from (["MULTI"], ["INCR", multi_count], ["APPEND", multi_text, "x"], ["EXEC"])
+    yield ["SADD", f"{prefix}set", f"{text}a", f"{text}b", f"{text}c"]
+    yield ["SPOP", f"{prefix}set"]
+    yield ["EVAL", SCRIPT, "3", script_count, script_text, f"{prefix}set"]
+
+    library = f"library{number // ROUNDS_PER_LIBRARY % 8}"
+    if number % ROUNDS_PER_LIBRARY == 0:
+        yield ["FUNCTION", "LOAD", "REPLACE", LIBRARY.format(library, number)]
+    yield ["FCALL", library, "1", f"{prefix}function"]
+
+    # The server must expire the first key when it is accessed, and the second one by itself.
+    yield ["APPEND", f"{prefix}lazy", "x"]
+    if number % 2 == 0:
+        yield ["PEXPIRE", f"{prefix}lazy", "1"]
+    yield ["SET", f"{prefix}active{number}", text, "PX", "100"]
+    yield ["SET", f"{prefix}ttl{number % 4}", text, "EX", "86400"]
+    yield ["EXPIRE", f"{prefix}function", "86400"]
+
+    yield ["XADD", prefix + STREAM, "MAXLEN", "~", "100", "*", "number", text]
+    yield ["XAUTOCLAIM", prefix + STREAM, GROUP, "other", "0", "0", "COUNT", "1"]
+    yield ["RPUSH", f"{prefix}queue", text]
+    if fleet.is_redstart:
+        yield ["JSON.SET", f"{prefix}json", "$", "[]", "NX"]
+        yield ["JSON.ARRAPPEND", f"{prefix}json", "$", text]
+    if not is_cluster:
+        yield ["SELECT", str(OTHER_DATABASE)]
+        yield ["APPEND", f"{prefix}other", text]
+        yield ["SELECT", str(fleet.features.database)]
+
+
+def _blocking_commands(prefix: str, number: int) -> list[Sequence[str]]:
+    """Returns commands of which the last one blocks until a write of the round serves it."""
+    stream = prefix + STREAM
+    create_group = ["XGROUP", "CREATE", stream, GROUP, "$", "MKSTREAM"]
+    read = ["XREADGROUP", "GROUP", GROUP, "reader"]
+    if number % 2:
+        return [create_group, ["BLMOVE", f"{prefix}queue", f"{prefix}done", "LEFT", "RIGHT", "0.4"]]
+    return [create_group, [*read, "STREAMS", stream, ">"], [*read, "BLOCK", "400", "STREAMS", stream, ">"]]
+
+
+class PropagationClient:
+    def __init__(self, fleet: Fleet, client: Client, *, is_cluster: bool) -> None:
+        self._fleet = fleet
+        self._client = client
+        self._prefix = f"{client.prefix}p:"
+        self._is_cluster = is_cluster
+        self._number = 0
+        self._blocked: Connection | None = None
+
+    def run(self, stop: threading.Event) -> None:
+        while not stop.wait(INTERVAL):
+            self.write_round()
+
+    def write_each_kind(self) -> str | None:
+        """Writes the rounds that together have all commands. Returns the first error."""
+        self._number += -self._number % ROUNDS_PER_LIBRARY
+        return self.write_round() or self.write_round()
+
+    def write_round(self) -> str | None:
+        """Returns the first error."""
+        number, self._number = self._number, self._number + 1
+        try:
+            replies = self._exchange(number)
+        except (OSError, ReplyError) as error:
+            self.close()
+            return f"{self._prefix} is not writable: {error}"
+        errors = [reply for reply in replies if is_error(reply) and "BUSYGROUP" not in str(reply)]
+        return f"a write to {self._prefix} was answered with {errors[0]}" if errors else None
+
+    def _exchange(self, number: int) -> list[Reply]:
+        # This write finds the master, and empties the queue so that the next pop has to block.
+        _, master = self._client.call("DEL", f"{self._prefix}queue")
+        assert isinstance(self._client, PipeliningClient) and self._client.connection
+        connection = self._client.connection
+        if not self._blocked or self._blocked.address != master:
+            self._close_blocked()
+            self._blocked = self._fleet.connect(master, TIMEOUT_SECONDS)
+        blocking = _blocking_commands(self._prefix, number)
+        self._blocked.send(blocking)
+        time.sleep(ARRIVAL_SECONDS)
+        replies = connection.attempt(list(_commands(self._fleet, self._prefix, number, is_cluster=self._is_cluster)))
+        return replies + self._blocked.receive(len(blocking))
+
+    def torn_writes(self) -> list[str]:
+        """Describes each transaction or script of which only a part is present."""
+        found = []
+        for counter, text in ATOMIC_PAIRS:
+            try:
+                values, _ = self._client.call("MGET", self._prefix + counter, self._prefix + text)
+            except (OSError, ReplyError) as error:
+                raise Stuck(f"{self._prefix} is not readable: {error}") from error
+            assert isinstance(values, list)
+            count, length = int(str(values[0] or 0)), len(str(values[1] or ""))
+            if count != length:
+                found.append(f"{self._prefix}{counter} is {count}, but {text} has {length} bytes")
+        return found
+
+    def _close_blocked(self) -> None:
+        if self._blocked:
+            self._blocked.close()
+
+    def close(self) -> None:
+        self._close_blocked()
+        self._client.close()
