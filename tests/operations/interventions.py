@@ -169,6 +169,11 @@ class ReplicaReset:
         ids = self._cluster.ids
         view = read_view(node)
         ids[node], own = next((node_id, entry) for node_id, entry in view.items() if "myself" in entry.flags)
+        if own.slots and len(view) == 1:
+            # A power cut has undone the deletion of its keys. As in Redis, the node has then claimed their slots.
+            node.command("FLUSHALL")
+            node.command("CLUSTER", "RESET", "SOFT")
+            return f"{node} has been reset again"
         # The node has slots if it was promoted just before the command, which it has then refused.
         if "master" not in own.flags or own.slots:
             node.is_reset = False
