@@ -16,6 +16,7 @@ class ClusterClient:
 
     def __init__(self, prefix: str, fleet: Fleet) -> None:
         self.prefix = prefix
+        self.database = 0
         self._fleet = fleet
         self._attempts = itertools.count()
         self.connection: Connection | None = None

@@ -38,6 +38,10 @@ class Disk:
             (self.data / name).parent.mkdir(parents=True, exist_ok=True)
             (self.data / name).write_bytes(contents)
 
+    def unsynced_files(self) -> set[tuple[str, int]]:
+        directories = (self.path, self.data, self.data / AOF_DIRECTORY) if simulator.is_active() else ()
+        return {entry for directory in directories for entry in simulator.unsynced_files(directory)}
+
     def fill(self) -> None:
         simulator.set_disk_full(self.path, is_full=True)
 

@@ -85,7 +85,10 @@ class Episode:
         self._experiment = Experiment(deployment, settings.promise, number, self._maybe_upgrade, self._intervention)
         self._injector = self._experiment.injector
         self._ledger = self._experiment.ledger
-        self._kinds = list(settings.kinds)
+        # Some bugs show only if the other kinds of fault are absent.
+        count = min(len(settings.kinds), self._rng.choice((2, 3, 4, 6, len(settings.kinds))))
+        self._kinds = self._rng.sample(settings.kinds, count)
+        self._fleet.log(f"kinds of fault: {', '.join(kind.value for kind in self._kinds)}")
         if isinstance(self._intervention, SlotMove):
             # A shard's backup from before a move lacks the keys that the shard has received.
             self._kinds = [Kind.KILL if kind is Kind.RESTORE else kind for kind in self._kinds]
@@ -106,7 +109,11 @@ class Episode:
         With so little else going wrong, the verdict allows almost no loss."""
         master, *replicas = self._rng.choice(self._deployment.shards_of_servers())
         kind = self._rng.choice(self._kinds)
-        if replicas and self._rng.random() < 0.5:
+        if isinstance(self._intervention, SlotMove):
+            source, target = self._intervention.masters
+            fault = Fault(kind, [source], [target], float(kind is Kind.DELAY)) if kind in NETWORK_KINDS else None
+            fault = fault or self._fault(kind, self._rng.choice((source, target)))
+        elif replicas and self._rng.random() < 0.3:
             fault = Fault(self._rng.choice(PARTITION_KINDS), [master], self._some(replicas))
         else:
             fault = self._fault(kind, self._rng.choice([master, *replicas]))
@@ -115,7 +122,7 @@ class Episode:
             commands += [partial(self._administer, "FAILOVER", node) for node in replicas * 2]
         command = self._intervene if self._intervention else self._rng.choice(commands)
         with self._running():
-            if self._rng.random() < 0.3:
+            if self._rng.random() < (0.8 if self._intervention else 0.3):
                 # The fault may hit any step of the command.
                 self._run_at_random_times([partial(self._hold, fault), command], 0.5)
             else:
@@ -201,7 +208,7 @@ class Episode:
             self._configure(QUICK_SYNC | slow)
             self._experiment.sync_seconds = SECONDS_PER_SLOW_SETTING * len(slow)
             self._injector.backups = {server: server.disk.back_up() for server in self._servers if Kind.RESTORE in self._kinds}
-        if self._rng.random() < 0.3:
+        if self._rng.random() < 0.5:
             has_aof = self._settings.promise.durability != "snapshots"
             self._ledger.wait_commands = ("WAIT", "WAITAOF") if has_aof and self._fleet.is_redstart else ("WAIT",)
         with self._experiment.running():
@@ -318,6 +325,7 @@ class Episode:
             node = self._rng.choice(self._servers)
         if command == "FAILOVER":
             self._ledger.burst()
+            self._injector.history.requested_failovers.append(time.monotonic())
         self._send(node, words)
 
     def _send(self, node: Node, words: Sequence[str]) -> None:

@@ -1,9 +1,9 @@
 """Runs the clients and observers that watch a period of faults, awaits the recovery, and judges what they have seen."""
 
-import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 
 from . import logs
 from .faults import Injector
@@ -14,7 +14,7 @@ from .load import Write
 from .losses import EVERYSEC_SECONDS, Loss, group_awaits_administrator
 from .nodes import Node
 from .promises import Promise, broken_promises
-from .propagation import EXPIRY_SECONDS, PropagationClient
+from .propagation import Propagation
 from .recovery import recovery_limit
 from .scenario import Deployment
 from .waiting import Stuck, require
@@ -41,6 +41,9 @@ class Experiment:
         self.sync_seconds = 0.0
         self._deployment = deployment
         self._fleet = deployment.fleet
+        if promise.has_fencing:
+            lease = deployment.data_servers()[0].fields("INFO", "replication").get("sentinel_lease")
+            promise = replace(promise, has_fencing=lease == "held")
         self._promise = promise
         self._intervention = intervention
         self._move = intervention if isinstance(intervention, SlotMove) else None
@@ -50,14 +53,7 @@ class Experiment:
         clients = sorted(deployment.new_clients(), key=lambda it: bool(self._move and self._move.prefix == it.prefix))
         # The journal of an earlier episode may come back with an old snapshot, so each has a name of its own.
         self.ledger = Ledger(self._fleet, self._shards, clients, f"journal{number}")
-        prefixes = [shard.prefixes[0] for shard in self.ledger.shards]
-        self._writers = [
-            PropagationClient(self._fleet, client, is_cluster=promise.is_cluster)
-            for client in deployment.new_clients()
-            if client.prefix in prefixes
-        ]
-        self._stop = threading.Event()
-        self._threads = [threading.Thread(target=writer.run, args=(self._stop,)) for writer in self._writers]
+        self._propagation = Propagation(deployment, [shard.prefixes[0] for shard in self.ledger.shards])
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -72,10 +68,10 @@ class Experiment:
                 raise
             self._finish()
         finally:
-            self._stop_clients()
+            self._propagation.close()
             self.ledger.close()
-            for writer in self._writers:
-                writer.close()
+            for shard in self.ledger.shards:
+                shard.other_replies = self._propagation.clients[shard.prefixes[0]].replies
             self._read_logs()
             found = broken_promises(self._promise, self.injector.history, self.ledger.shards)
             self._deployment.load.broken_promises += found
@@ -84,19 +80,10 @@ class Experiment:
         self._deployment.load.phase("faults", outage_accepted=True)
         self._deployment.load.set_shortest_pause(WRITER_PAUSE)
         self.ledger.start()
-        for thread in self._threads:
-            thread.start()
         # All earlier writes are on all disks after this time.
         time.sleep(EVERYSEC_SECONDS + 1)
         if not all(shard.marks for shard in self.ledger.shards):
             raise Stuck("a journal is not writable before the first fault")
-
-    def _stop_clients(self) -> None:
-        self._stop.set()
-        for thread in self._threads:
-            if thread.is_alive():
-                thread.join()
-        self.ledger.stop()
 
     def _read_logs(self) -> None:
         history = self.injector.history
@@ -125,7 +112,6 @@ class Experiment:
     def await_stable_service(self, extra_seconds: float = 0) -> None:
         start, history = time.monotonic(), self.injector.history
         limit = self._recovery_limit(start) + extra_seconds
-        # Only an election that has begun during the faults may be repeated late.
         self._fleet.log(f"writes must resume within {limit:.0f} s")
         while not self.has_stable_service(start):
             if time.monotonic() > start + limit + STABLE_SECONDS:
@@ -161,14 +147,13 @@ class Experiment:
         for node in deployment.data_servers():
             node.limit_snapshot_time(self._began)
         self._judge_losses()
-        for writer in self._writers:
-            require(deployment.limit, writer.write_each_kind)
-        time.sleep(EXPIRY_SECONDS)
+        self._propagation.finish()
         require(deployment.limit, deployment.failover_obstacle)
 
     def _judge_losses(self) -> None:
         load = self._deployment.load
-        self._stop_clients()
+        self._propagation.stop()
+        self.ledger.stop()
         load.set_shortest_pause(0)
         require(self._deployment.limit, self.ledger.read_back)
         self._read_logs()
@@ -178,29 +163,15 @@ class Experiment:
                 if not shard.survives(mark):
                     row = self._judge(shard, mark.server, mark.acknowledged)
                     load.record_loss(str(mark), mark.server.address, mark.acknowledged, row)
-        for writer in self._writers:
-            load.broken_promises += writer.torn_writes()
+        for client in self._propagation.clients.values():
+            load.broken_promises += client.torn_writes()
 
     def _allowing_row(self, prefix: str, write: Write) -> Row | None:
         server = self._fleet.node_at(write.server)
         if self._move and self._move.prefix == prefix:
-            return self._judge_moved(self._move, server, write)
+            return self._move.record.allowing_row(self.ledger.shards, server, write, self._judge)
         shard = next(shard for shard in self.ledger.shards if prefix in shard.prefixes)
         return self._judge(shard, server, write.acknowledged)
-
-    def _judge_moved(self, move: SlotMove, server: Node | None, write: Write) -> Row | None:
-        """A move deletes keys on one shard and creates them on another. Each shard may lose those writes like any other."""
-        if write.value.key in move.keys_in_doubt:
-            return Row.CLUSTER_MIGRATE_INTERRUPTED
-        writes = [(server, write.acknowledged), *move.steps]
-        for shard in self.ledger.shards:
-            if any(node in shard.nodes for node, _ in move.steps):
-                writes += [(it.server, it.acknowledged) for it in shard.marks if move.start <= it.sent <= move.end]
-        for node, moment in writes:
-            for shard in self.ledger.shards:
-                if node in shard.nodes and (row := self._judge(shard, node, moment)):
-                    return row
-        return None
 
     def _judge(self, shard: ShardLedger, server: Node | None, acknowledged: float) -> Row | None:
         return Loss(self._promise, self.injector.history, self.ledger.shards, shard, server, acknowledged).allowing_row()

@@ -1,8 +1,9 @@
-"""Turns a seed into a setup, the kinds of faults that it meets, and a sequence of episodes and routine operations."""
+"""Turns a seed into a setup, its settings, and a sequence of episodes and routine operations."""
 
 import random
+import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -24,11 +25,13 @@ from .faults import Injector
 from .features import Features, draw_features
 from .history import DISK_KINDS, NETWORK_KINDS, POWER_KINDS, Fault, Kind
 from .promises import Durability, Promise
+from .propagation import Propagation
 from .scenario import Action, Deployment, Scenario
 from .sentinel import Group
 
 Setup = Literal["single", "pair", "sentinel", "2+2", "3+3"]
 SETUPS: Sequence[Setup] = ("single", "pair", "sentinel", "2+2", "3+3")
+# A single server and a pair get twice as many, because theirs take little CPU time.
 EPISODES = 4
 # The kinds of episode, each with its weight.
 EPISODE_KINDS: dict[str, tuple[Callable[[Episode], None], int]] = {
@@ -47,6 +50,7 @@ class Base:
     # After this many seconds, the servers count a silent one as failed.
     timeout: float
     failover_timeout: float = 0
+    has_fencing: bool = False
 
 
 def _draw_features(seed: int, rng: random.Random, setup: Setup) -> tuple[Features, Durability]:
@@ -62,7 +66,7 @@ def _draw_features(seed: int, rng: random.Random, setup: Setup) -> tuple[Feature
         directives += ["repl-backlog-size 16kb", "auto-aof-rewrite-min-size 64kb"]
     features = replace(draw_features(seed), search=False, idle_timeout=0, acks=int(has_acks))
     if setup in ("single", "pair", "sentinel") and rng.random() < 0.4:
-        features = replace(features, database=3)
+        features = replace(features, databases=True)
     return replace(features, production_conf=is_production, directives=tuple(directives)), durability
 
 
@@ -72,6 +76,9 @@ def _standalone(rng: random.Random, setup: Setup, features: Features, old: Path 
     for _ in range(EPISODES):
         if replicas and rng.random() < 0.5:
             actions.append(Action("planned failover", "", standalone.fail_over))
+        elif "appendonly yes" in features.directives and rng.random() < 0.6:
+            play = partial(standalone.switch_aof_off, index=rng.randint(0, replicas), restarts=rng.random() < 0.5)
+            actions.append(Action("AOF switched off", str(play.keywords), play))
         else:
             play = partial(standalone.restart, index=rng.randint(0, replicas), moves_directory=rng.random() < 0.3)
             actions.append(Action("restart", str(play.keywords), play))
@@ -79,7 +86,10 @@ def _standalone(rng: random.Random, setup: Setup, features: Features, old: Path 
     return Base(Scenario(setup, features, deploy, actions), 3.0)
 
 
-def _sentinel(seed: int, rng: random.Random, features: Features, durability: Durability, old: Path | None) -> Base:
+def _sentinel(
+    seed: int, rng: random.Random, features: Features, durability: Durability, ours: Path, old: Path | None
+) -> Base:
+    has_fencing = not features.acks and not old and rng.random() < 0.5
     settings = sentinel_config.Settings(
         replicas=2 if features.acks else rng.choice((1, 2)),
         sentinels=3,
@@ -87,7 +97,7 @@ def _sentinel(seed: int, rng: random.Random, features: Features, durability: Dur
         host_names=False,
         down_after=5,
         default_periods=True,
-        lease_programs=None,
+        lease_programs=ours if has_fencing else None,
         deletes_sync_files=False,
         features=features,
     )
@@ -102,10 +112,10 @@ def _sentinel(seed: int, rng: random.Random, features: Features, durability: Dur
         planner.extend()
     actions = durable.plan_group(4 * seed, None).actions if features.acks else planner.actions
     deploy = partial(durable.DurableGroup if features.acks else Group, settings=settings, programs=old)
-    description = f"{settings}, failover-timeout {settings.failover_timeout} s"
+    description = f"{settings}, failover-timeout {settings.failover_timeout} s{', fencing' * has_fencing}"
     # The routine operations expect a failed election to be repeated within seconds.
     scenario = Scenario(description, features, deploy, [] if has_default_timeout else actions)
-    return Base(scenario, settings.down_after, settings.failover_timeout)
+    return Base(scenario, settings.down_after, settings.failover_timeout, has_fencing)
 
 
 def _cluster(
@@ -145,7 +155,12 @@ def _on_slow_machines(action: Action[Any], fsync_seconds: float, delay: float) -
         with ExitStack() as stack:
             stack.enter_context(injector.active(Fault(Kind.SLOW_FSYNC, nodes, seconds=fsync_seconds)))
             stack.enter_context(injector.active(Fault(Kind.DELAY, nodes, nodes, delay)))
+            prefixes = [client.prefix for client in deployment.new_clients()[: len(deployment.shards_of_servers())]]
+            propagation = stack.enter_context(closing(Propagation(deployment, prefixes)))
+            time.sleep(0.5)
             action.play(deployment)
+            deployment.settle()
+            propagation.finish()
 
     return replace(action, play=play)
 
@@ -158,13 +173,15 @@ def _episode(settings: episode.Settings, seed: int, number: int, kind: str) -> A
     return Action(kind, "", lambda deployment: play(Episode(deployment, settings, seed, number)))
 
 
-def plan(seed: int, setups: Sequence[Setup], old_programs: Path | None, *, is_real: bool) -> Scenario[Any]:
+def plan(
+    seed: int, setups: Sequence[Setup], programs: Path, old_programs: Path | None, *, is_real: bool
+) -> Scenario[Any]:
     """With `old_programs`, the servers begin with that release, and no disk fails, because its bugs there are known.
     On the real clock, there is a single short episode with the faults that need no simulator."""
     rng, setup = random.Random(f"faults {seed}"), setups[seed % len(setups)]
     features, durability = _draw_features(seed, rng, setup)
     if setup == "sentinel":
-        base = _sentinel(seed, rng, features, durability, old_programs)
+        base = _sentinel(seed, rng, features, durability, programs, old_programs)
     elif setup in ("single", "pair"):
         base = _standalone(rng, setup, features, old_programs)
     else:
@@ -175,7 +192,6 @@ def plan(seed: int, setups: Sequence[Setup], old_programs: Path | None, *, is_re
     # With durable writes, a restore needs the manual's steps on the whole group.
     if old_programs or features.acks:
         excluded.append(Kind.RESTORE)
-    possible = [kind for kind in Kind if kind not in excluded]
     commands: list[Command] = ["BGSAVE", "CONFIG REWRITE"]
     if durability != "snapshots":
         commands.append("BGREWRITEAOF")
@@ -186,8 +202,8 @@ def plan(seed: int, setups: Sequence[Setup], old_programs: Path | None, *, is_re
     if setup == "sentinel":
         commands.append("SENTINEL RESET")
     settings = episode.Settings(
-        Promise(durability, is_cluster, bool(features.acks), base.timeout, base.failover_timeout),
-        kinds=rng.sample(possible, min(len(possible), rng.choice((2, 3, 4, 6, len(possible))))),
+        Promise(durability, is_cluster, bool(features.acks), base.timeout, base.failover_timeout, base.has_fencing),
+        kinds=[kind for kind in Kind if kind not in excluded],
         commands=commands,
         upgrades=bool(old_programs),
         intervenes=not old_programs and not is_real,
@@ -197,9 +213,9 @@ def plan(seed: int, setups: Sequence[Setup], old_programs: Path | None, *, is_re
         return replace(base.scenario, actions=[_episode(settings, seed, 0, "overlapping faults")])
     actions, routine = [], list(base.scenario.actions)
     weights = [weight for _, weight in EPISODE_KINDS.values()]
-    for number, kind in enumerate(rng.choices(list(EPISODE_KINDS), weights, k=EPISODES)):
+    for number, kind in enumerate(rng.choices(list(EPISODE_KINDS), weights, k=EPISODES * (2 if setup in ("single", "pair") else 1))):
         actions.append(_episode(settings, seed, number, kind))
         if routine and not old_programs and rng.random() < 0.3:
             actions.append(_on_slow_machines(routine.pop(0), rng.choice((0.005, 0.02)), rng.choice((0.002, 0.02))))
-    description = f"{base.scenario.description}, {durability}; {', '.join(kind.value for kind in settings.kinds)}"
-    return replace(base.scenario, description=description, actions=actions, checks_aofs=durability != "snapshots")
+    description = f"{base.scenario.description}, {durability}"
+    return replace(base.scenario, description=description, actions=actions, checks_files=True)

@@ -21,7 +21,7 @@ from .history import (
     History,
     Kind,
 )
-from .nodes import Fleet, Node
+from .nodes import PORT, Fleet, Node
 
 # A service manager waits this long after SIGTERM before it kills the server.
 STOP_SECONDS = 15
@@ -93,6 +93,7 @@ class Injector:
             on_link = [other for other in self._active if link in other.links()]
             is_blocked = any(other.kind in PARTITION_KINDS for other in on_link)
             simulator.set_blocked(*link, is_blocked=is_blocked)
+            simulator.set_tearing_port(*link, PORT if any(other.kind is Kind.TEAR for other in on_link) else 0)
             simulator.set_delay(*link, max((other.seconds for other in on_link), default=0))
 
     def _update_machine(self, node: Node, kind: Kind) -> None:

@@ -21,16 +21,19 @@ class Features:
     acks: int = 0
     # The settings of conf/production.conf.
     production_conf: bool = False
-    # The database that the clients use.
-    database: int = 0
+    # Each client uses another database, and none uses database 0.
+    databases: bool = False
     # These override all others, on every server but the sentinels.
     directives: tuple[str, ...] = ()
+
+    def database_of(self, client: int) -> int:
+        return client + 1 if self.databases else 0
 
     def __str__(self) -> str:
         parts = ["production.conf"] * self.production_conf + ["password"] * self.password
         parts += [f"timeout {self.idle_timeout}"]
         parts += [f"min-replicas-to-ack {self.acks}"] * bool(self.acks)
-        parts += [f"database {self.database}"] * bool(self.database)
+        parts += ["several databases"] * self.databases
         return ", ".join(parts + ["compression"] * self.compression + ["search"] * self.search)
 
 

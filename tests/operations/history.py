@@ -22,6 +22,7 @@ class Kind(Enum):
     ONE_WAY_PARTITION = "one-way partition"
     RESET = "reset connections"
     FORGET = "forgotten connections"
+    TEAR = "connections that end within a message"
     SLOW_FSYNC = "slow fsync"
     HUNG_FSYNC = "hung fsync"
     FAILING_FSYNC = "failing fsync"
@@ -38,7 +39,7 @@ class Kind(Enum):
 
 
 PARTITION_KINDS = (Kind.PARTITION, Kind.ONE_WAY_PARTITION)
-NETWORK_KINDS = (Kind.DELAY, *PARTITION_KINDS, Kind.RESET, Kind.FORGET)
+NETWORK_KINDS = (Kind.DELAY, *PARTITION_KINDS, Kind.RESET, Kind.FORGET, Kind.TEAR)
 DISK_KINDS = (Kind.SLOW_FSYNC, Kind.HUNG_FSYNC, Kind.FAILING_FSYNC, Kind.FULL_DISK)
 DISK_ERROR_KINDS = (Kind.FAILING_FSYNC, Kind.FULL_DISK)
 POWER_KINDS = (Kind.POWER_CUT, Kind.TOTAL_POWER_CUT)
@@ -126,6 +127,8 @@ class History:
     exits: list[Exit] = field(default_factory=list)
     votes: list[Vote] = field(default_factory=list)
     handovers: list[Handover] = field(default_factory=list)
+    # The times at which the administrator has sent SENTINEL FAILOVER or CLUSTER FAILOVER.
+    requested_failovers: list[float] = field(default_factory=list)
 
     def faults_of(self, node: Node, kinds: Sequence[Kind], start: float, end: float) -> list[Fault]:
         return [it for it in self.faults if it.kind in kinds and node in it.nodes and it.overlaps(start, end)]

@@ -11,6 +11,7 @@ from . import slot_migration
 from .cluster import PREFIXES, Cluster, Shard, is_master, read_view
 from .faults import Injector
 from .history import Fault, Kind
+from .losses import MoveRecord
 from .nodes import Node
 from .values import strings
 from .waiting import Stuck
@@ -50,21 +51,18 @@ class SlotMove:
         self._source = rng.choice([shard for shard in cluster.shards if shard is not self._target])
         self._slot = self._target.slots[-1]
         self.prefix = PREFIXES[self._slot]
-        self.start, self.end = math.inf, math.inf
-        # The masters that the commands of the move have changed, each with the time.
-        self.steps: list[tuple[Node | None, float]] = []
-        # The keys of a MIGRATE that has failed, which the target may have stored nevertheless.
-        self.keys_in_doubt: set[str] = set()
+        self.record = MoveRecord()
         cluster.move_slot(self._slot, self._target, self._source, atomic=rng.random() < 0.5 or is_durable)
         cluster.settle()
         cluster.await_cleanup(self._slot)
+        self.masters = self._source.master, self._target.master
 
     @staticmethod
     def is_possible(cluster: Cluster) -> bool:
         return 1 < len(cluster.shards) < len(PREFIXES)
 
     def begin(self, injector: Injector) -> None:
-        self.start = time.monotonic()
+        self.record.start = time.monotonic()
         self._source.slots.remove(self._slot)
         self._target.slots.append(self._slot)
         self._cluster.fleet.faults["atomic slot migration" if self._is_atomic else "slot move key by key"] += 1
@@ -72,15 +70,15 @@ class SlotMove:
         self.complete()
 
     def complete(self) -> str | None:
-        if self.start == math.inf:
+        if self.record.start == math.inf:
             return None
         try:
             if obstacle := self._advance(_master_of(self._source), _master_of(self._target)):
-                self.end = math.inf
+                self.record.end = math.inf
                 return obstacle
         except Stuck as error:
             return str(error)
-        self.end = min(self.end, time.monotonic())
+        self.record.end = min(self.record.end, time.monotonic())
         self._cluster.record_move(self._slot)
         return None
 
@@ -106,7 +104,7 @@ class SlotMove:
         return [job for node in nodes for job in slot_migration.jobs(node).values()]
 
     def _record_step(self, *masters: Node) -> None:
-        self.steps += [(master, time.monotonic()) for master in masters]
+        self.record.steps += [(master, time.monotonic()) for master in masters]
 
     def _move_keys(self, source: Node, target: Node, *, source_owns: bool) -> None:
         ids, slot = self._cluster.ids, self._slot
@@ -119,7 +117,7 @@ class SlotMove:
                 # As long as the source has a key, the clients use that copy.
                 source.command("MIGRATE", *target.address, "", 0, MIGRATE_MILLISECONDS, "REPLACE", *login, "KEYS", *keys)
             except Stuck:
-                self.keys_in_doubt.update(keys)
+                self.record.keys_in_doubt.update(keys)
                 raise
             finally:
                 self._record_step(source, target)

@@ -6,20 +6,22 @@ shard. A server that has a mark also has all earlier writes of the master that a
 
 import bisect
 import itertools
+import random
 import threading
 import time
 from collections.abc import Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from .load import BURST_INTERVAL, BURST_SECONDS, Client, PipeliningClient
 from .nodes import Fleet, Node
-from .resp import Connection, Reply, ReplyError
+from .resp import Address, Connection, Reply, ReplyError
 from .waiting import Stuck
 
 MARK_INTERVAL = 0.2
-MARKS_PER_WAIT = 3
+MARK_SCRIPT = "return redis.call('SETRANGE', KEYS[1], ARGV[1], '1')"
+OVERLAP_SECONDS = 0.015
 WAIT_MILLISECONDS = 150
 OBSERVATION_INTERVAL = 0.3
 OBSERVATION_TIMEOUT = 0.5
@@ -59,6 +61,10 @@ class Observation(NamedTuple):
         return has_mark(self.journals.get(mark.key, ""), mark)
 
 
+def _mark_command(key: str, position: int) -> list[str]:
+    return ["SETRANGE", key, str(position), "1"]
+
+
 def has_mark(journal: str, mark: Mark) -> bool:
     return journal[mark.position : mark.position + 1] == "1"
 
@@ -72,6 +78,8 @@ class ShardLedger:
     prefixes: list[str] = field(default_factory=list)
     # In the order of their acknowledgements.
     marks: list[Mark] = field(default_factory=list)
+    # The replies to served blocking commands. They are no marks, but have to keep the same promises.
+    other_replies: list[Mark] = field(default_factory=list)
     receipts: dict[Mark, Receipt] = field(default_factory=dict)
     observations: dict[Node, list[Observation]] = field(default_factory=dict)
     # The journals as they are after the recovery.
@@ -116,6 +124,7 @@ class Ledger:
         self.last_error = "no error"
         # The journals' clients send one of these commands after some of their marks.
         self.wait_commands: Sequence[Literal["WAIT", "WAITAOF"]] = ()
+        self._rng = random.Random(name)
         self._burst_until = 0.0
         self._fleet = fleet
         self._stop = threading.Event()
@@ -143,35 +152,61 @@ class Ledger:
             thread.start()
 
     def _write(self, shard: ShardLedger, key: str) -> None:
-        for position in itertools.count():
-            sent = time.monotonic()
+        """Varies how the marks are sent, because a server delays its replies in several ways."""
+        client, positions = shard.clients[key], itertools.count()
+        assert isinstance(client, PipeliningClient)
+        for step in itertools.cycle(range(4)):
             try:
-                server = self._fleet.node_at(shard.clients[key].call("SETRANGE", key, str(position), "1")[1])
+                if step == 1 and client.connection:
+                    self._write_overlapping(shard, client.connection, key, [next(positions), next(positions)])
+                elif step == 3 and client.connection and self.wait_commands:
+                    self._write_and_wait(shard, client.connection, key, next(positions))
+                else:
+                    self._write_one(shard, key, next(positions), uses_script=step == 2)
             except (OSError, ReplyError) as error:
                 self.last_error = f"{key}: {error}"
-            else:
-                assert server
-                mark = Mark(sent, time.monotonic(), server, key, position)
-                shard.marks.append(mark)
-                if self.wait_commands and position % MARKS_PER_WAIT == 0:
-                    with suppress(OSError, ReplyError):
-                        shard.receipts[mark] = self._wait_for_copies(shard, mark)
+                client.close()
             time.sleep(BURST_INTERVAL if time.monotonic() < self._burst_until else MARK_INTERVAL)
             if self._stop.is_set():
                 return
 
-    def _wait_for_copies(self, shard: ShardLedger, mark: Mark) -> Receipt:
-        # WAIT concerns the writes of its own connection, so the client must not follow a redirection.
-        client = shard.clients[mark.key]
-        assert isinstance(client, PipeliningClient) and client.connection
-        command = self.wait_commands[mark.position // MARKS_PER_WAIT % len(self.wait_commands)]
-        if command == "WAIT":
-            copies = client.connection.call("WAIT", len(shard.nodes) - 1, WAIT_MILLISECONDS)
-            return Receipt(mark, time.monotonic(), False, int(str(copies)), 0)
-        counts = client.connection.call("WAITAOF", 1, len(shard.nodes) - 1, WAIT_MILLISECONDS)
-        assert isinstance(counts, list)
-        local, copies = map(int, map(str, counts))
-        return Receipt(mark, time.monotonic(), bool(local), copies, copies)
+    def _record(self, shard: ShardLedger, address: Address, sent: float, key: str, position: int) -> Mark:
+        server = self._fleet.node_at(address)
+        assert server
+        shard.marks.append(Mark(sent, time.monotonic(), server, key, position))
+        return shard.marks[-1]
+
+    def _write_one(self, shard: ShardLedger, key: str, position: int, *, uses_script: bool) -> None:
+        sent = time.monotonic()
+        command = ["EVAL", MARK_SCRIPT, "1", key, str(position)] if uses_script else _mark_command(key, position)
+        _, address = shard.clients[key].call(*command)
+        self._record(shard, address, sent, key, position)
+
+    def _write_overlapping(self, shard: ShardLedger, connection: Connection, key: str, positions: Sequence[int]) -> None:
+        """Sends the next mark while the server may still hold the reply to the previous one."""
+        unanswered = []
+        for position in positions:
+            unanswered.append((time.monotonic(), position))
+            connection.send([_mark_command(key, position)])
+            if position == positions[-1] or connection.has_reply_within(OVERLAP_SECONDS):
+                for sent, earlier in unanswered:
+                    connection.receive_one()
+                    self._record(shard, connection.address, sent, key, earlier)
+                unanswered = []
+
+    def _write_and_wait(self, shard: ShardLedger, connection: Connection, key: str, position: int) -> None:
+        command, replicas = self._rng.choice(self.wait_commands), str(len(shard.nodes) - 1)
+        counts = [replicas] if command == "WAIT" else ["1", self._rng.choice(("0", replicas))]
+        sent = time.monotonic()
+        connection.send([_mark_command(key, position), [command, *counts, str(WAIT_MILLISECONDS)]])
+        connection.receive_one()
+        mark = self._record(shard, connection.address, sent, key, position)
+        reply = connection.receive_one()
+        if isinstance(reply, list):
+            local, copies = map(int, map(str, reply))
+            shard.receipts[mark] = Receipt(mark, time.monotonic(), bool(local), copies, copies)
+        else:
+            shard.receipts[mark] = Receipt(mark, time.monotonic(), False, int(str(reply)), 0)
 
     def burst(self) -> None:
         """Raises the rate of marks for a moment, so that a handover meets writes in flight."""
@@ -180,18 +215,20 @@ class Ledger:
 
     def _observe(self, shard: ShardLedger, node: Node) -> None:
         observations = shard.observations[node] = []
-        with closing(self._fleet.connect(node.address, OBSERVATION_TIMEOUT)) as connection:
-            while not self._stop.is_set():
-                with suppress(OSError, ReplyError):
-                    if node.running:
-                        was_reset = node.is_reset
-                        role = connection.call("ROLE")
-                        assert isinstance(role, list)
-                        journals = {key: str(text) for key in shard.clients if (text := _read(connection, key))}
-                        # After CLUSTER RESET, a node is the master of a cluster of its own.
-                        is_master = role[0] == "master" and not (was_reset or node.is_reset)
-                        observations.append(Observation(time.monotonic(), is_master, journals))
-                time.sleep(OBSERVATION_INTERVAL)
+        readers = {key: self._fleet.connect(node.address, OBSERVATION_TIMEOUT, it.database) for key, it in shard.clients.items()}
+        while not self._stop.is_set():
+            with suppress(OSError, ReplyError):
+                if node.running:
+                    was_reset = node.is_reset
+                    role = next(iter(readers.values())).call("ROLE")
+                    assert isinstance(role, list)
+                    journals = {key: str(text) for key, reader in readers.items() if (text := _read(reader, key))}
+                    # After CLUSTER RESET, a node is the master of a cluster of its own.
+                    is_master = role[0] == "master" and not (was_reset or node.is_reset)
+                    observations.append(Observation(time.monotonic(), is_master, journals))
+            time.sleep(OBSERVATION_INTERVAL)
+        for reader in readers.values():
+            reader.close()
 
     def longest_outage(self, seconds: float) -> float:
         """Returns the longest time without an acknowledged mark in any journal, within the last seconds."""

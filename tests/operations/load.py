@@ -33,6 +33,7 @@ class Client(Protocol):
     """Finds the server for one group of keys, as a client library does."""
 
     prefix: str
+    database: int
 
     def call(self, *arguments: str) -> tuple[Reply, Address]:
         """Returns the reply and the server that gave it. Raises OSError or ReplyError."""

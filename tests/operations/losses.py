@@ -5,7 +5,8 @@ before it could receive the write, or it has restarted and its disk had not rece
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from time import monotonic
 
 from . import delivery
@@ -21,7 +22,7 @@ from .history import (
     Kind,
 )
 from .ledger import Mark, ShardLedger
-from .load import REPLY_SECONDS
+from .load import REPLY_SECONDS, Write
 from .nodes import Node
 from .promises import STORE_SECONDS, Promise, has_outlived_lease
 
@@ -66,6 +67,35 @@ def group_awaits_administrator(promise: Promise, history: History, shard: ShardL
         return has_other_restart and any(map(loses_proof, history.exits_of(master, last.sent, now)))
 
     return promise.has_durable_writes and any(map(blocks_election, masters))
+
+
+@dataclass
+class MoveRecord:
+    """What a slot's move has done during an episode."""
+
+    start: float = math.inf
+    end: float = math.inf
+    # The masters that its commands have changed, each with the time.
+    steps: list[tuple[Node | None, float]] = field(default_factory=list)
+    # The keys of a MIGRATE that has failed, which the target may have stored nevertheless.
+    keys_in_doubt: set[str] = field(default_factory=set)
+
+    def allowing_row(
+        self,
+        shards: Sequence[ShardLedger],
+        server: Node | None,
+        write: Write,
+        judge: Callable[[ShardLedger, Node | None, float], Row | None],
+    ) -> Row | None:
+        """A move deletes keys on one shard and creates them on another. Each shard may lose those writes like any other."""
+        if not write.exists and write.value.key in self.keys_in_doubt:
+            return Row.CLUSTER_MIGRATE_INTERRUPTED
+        writes = [(server, write.acknowledged), *self.steps]
+        for shard in shards:
+            if any(node in shard.nodes for node, _ in self.steps):
+                writes += [(it.server, it.acknowledged) for it in shard.marks if self.start <= it.sent <= self.end]
+        rows = (judge(shard, node, time) for node, time in writes for shard in shards if node in shard.nodes)
+        return next(filter(None, rows), None)
 
 
 class Loss:
@@ -180,9 +210,18 @@ class Loss:
             if self._could_not_announce_itself(node, last_as_replica, first_as_master):
                 return Row.CLUSTER_UNANNOUNCED_WINNER
             return Row.CLUSTER_HIDDEN_FAILOVER if self._may_have_missed_a_failover() else None
+        if self._is_fenced():
+            return None
         # The sentinels must demote the second master soon after the faults have ended.
         is_disturbed = any(it.may_disturb(self._time - DEMOTION_SECONDS, self._time) for it in self._history.faults)
         return Row.SENTINEL_SPLIT_BRAIN if is_disturbed else None
+
+    def _is_fenced(self) -> bool:
+        """A manual failover, a reset of a sentinel and the clean shutdown of several ones each end the fencing."""
+        endings = [it for it in self._history.exits if it.node.is_sentinel and it.time <= self._time]
+        is_lifted = any(it.kind is Kind.NODE_RESET for it in endings) or sum(it.kind is Kind.STOP for it in endings) > 1
+        is_manual = any(time <= self._time for time in self._history.requested_failovers)
+        return self._promise.has_fencing and not is_lifted and not is_manual
 
     def _why_promoted_without(self, replica: Node, last_as_replica: float, first_as_master: float) -> Row | None:
         """The master must have failed, because a planned failover loses nothing. The replica must have been unable to

@@ -88,6 +88,7 @@ class Node:
         self.is_reset = False
         # Directives for the command line, where they override what CONFIG REWRITE has saved.
         self.overrides: dict[str, str] = {}
+        self.unsynced_at_start: set[tuple[str, int]] = set()
         self._fleet = fleet
         self._disks = 1
         self._pid_file = fleet.directory / f"{self.name}.pid" if fleet.features.daemonize else None
@@ -159,6 +160,7 @@ class Node:
         release = "" if self.programs == self._fleet.programs else " with the old release"
         self._fleet.log(f"start {self} at {self.address}{release}")
         self.disk.data.mkdir(exist_ok=True)
+        self.unsynced_at_start = self.disk.unsynced_files()
         host = self.address.host
         # Redis takes only 127.0.0.1 for loopback in protected mode.
         network = {"bind": host, "bind-source-addr": host, "port": str(PORT), "protected-mode": "no"}
@@ -408,10 +410,9 @@ class Fleet:
     def node_at(self, address: Address) -> Node | None:
         return next((node for node in self._nodes if node.address == address), None)
 
-    def connect(self, address: Address, timeout: float) -> Connection:
+    def connect(self, address: Address, timeout: float, database: int = 0) -> Connection:
         """Returns a connection that logs in with the current password of the server at this address."""
         node = self.node_at(address)
-        database = self.features.database if node and not node.is_sentinel else 0
         return Connection(address, timeout, node.password if node else None, database)
 
     def addresses(self) -> list[Address]:

@@ -54,7 +54,8 @@ def _full_plan(options: Options, seed: int) -> Scenario[Any]:
     if options.scene:
         return scenes.plan(options.scene[seed % len(options.scene)], seed)
     if options.faults:
-        return fault_plan.plan(seed, options.setup or fault_plan.SETUPS, options.upgrade_from, is_real=options.real_clock)
+        setups = options.setup or fault_plan.SETUPS
+        return fault_plan.plan(seed, setups, options.ours, options.upgrade_from, is_real=options.real_clock)
     seconds = options.seconds or DEFAULT_SECONDS[options.mode]
     if options.durable and options.mode == "sentinel":
         return durable.plan_group(seed, options.upgrade_from)

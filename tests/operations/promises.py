@@ -27,11 +27,13 @@ class Promise:
     timeout: float
     # The sentinels' `failover-timeout` in seconds, or 0 if there are no sentinels.
     failover_timeout: float = 0
+    # The master holds a lease of the sentinels.
+    has_fencing: bool = False
 
 
 def broken_promises(promise: Promise, history: History, shards: Sequence[ShardLedger]) -> Iterator[str]:
     for shard in shards:
-        for mark in shard.marks:
+        for mark in (*shard.marks, *shard.other_replies):
             reply = Receipt(mark, mark.acknowledged, promise.durability == "always", int(promise.has_durable_writes), 0)
             for receipt in filter(None, (reply, shard.receipts.get(mark))):
                 if reason := _why_impossible(history, shard, receipt):
@@ -66,7 +68,9 @@ def _could_answer(history: History, mark: Mark, replica: Node, end: float) -> bo
     if not history.exits_of(replica, 0, end):
         kinds.append(Kind.PAUSE)
     is_away = any(it.covers(mark.sent, end) for it in history.faults_of(replica, kinds, mark.sent, end))
-    return not is_away and not history.is_partitioned(mark.server, replica, mark.sent, end)
+    delays = (it for it in history.faults if it.kind is Kind.DELAY and it.is_between(mark.server, replica))
+    is_too_far = any(it.covers(mark.sent, end) and it.seconds > end - mark.sent for it in delays)
+    return not is_away and not is_too_far and not history.is_partitioned(mark.server, replica, mark.sent, end)
 
 
 def has_outlived_lease(

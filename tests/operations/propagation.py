@@ -7,10 +7,12 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 
+from .ledger import Mark
 from .load import Client, PipeliningClient
 from .nodes import Fleet
-from .resp import Connection, Reply, ReplyError, is_error
-from .waiting import Stuck
+from .resp import Address, Connection, Reply, ReplyError, is_error
+from .scenario import Deployment
+from .waiting import Stuck, require
 
 INTERVAL = 1.0
 TIMEOUT_SECONDS = 0.5
@@ -29,7 +31,7 @@ redis.register_function('{0}', function(keys) return redis.call('INCRBY', keys[1
 ATOMIC_PAIRS = (("multi:count", "multi:text"), ("script:count", "script:text"))
 
 
-def _commands(fleet: Fleet, prefix: str, number: int, *, is_cluster: bool) -> Iterator[Sequence[str]]:
+def _commands(fleet: Fleet, prefix: str, database: int, number: int, *, is_cluster: bool) -> Iterator[Sequence[str]]:
     """Yields one round of writes. Most of them add to a value, so that a missed write leaves a lasting difference."""
     text = str(number)
     multi_count, multi_text, script_count, script_text = (prefix + name for pair in ATOMIC_PAIRS for name in pair)
@@ -60,7 +62,7 @@ def _commands(fleet: Fleet, prefix: str, number: int, *, is_cluster: bool) -> It
     if not is_cluster:
         yield ["SELECT", str(OTHER_DATABASE)]
         yield ["APPEND", f"{prefix}other", text]
-        yield ["SELECT", str(fleet.features.database)]
+        yield ["SELECT", str(database)]
 
 
 def _blocking_commands(prefix: str, number: int) -> list[Sequence[str]]:
@@ -81,8 +83,12 @@ class PropagationClient:
         self._is_cluster = is_cluster
         self._number = 0
         self._blocked: Connection | None = None
+        # This connection stays blocked on its key for as long as its server is the master.
+        self._parked: tuple[Connection, str] | None = None
+        self.replies: list[Mark] = []
 
     def run(self, stop: threading.Event) -> None:
+        self.write_round()
         while not stop.wait(INTERVAL):
             self.write_round()
 
@@ -105,16 +111,34 @@ class PropagationClient:
     def _exchange(self, number: int) -> list[Reply]:
         # This write finds the master, and empties the queue so that the next pop has to block.
         _, master = self._client.call("DEL", f"{self._prefix}queue")
-        assert isinstance(self._client, PipeliningClient) and self._client.connection
-        connection = self._client.connection
         if not self._blocked or self._blocked.address != master:
             self._close_blocked()
-            self._blocked = self._fleet.connect(master, TIMEOUT_SECONDS)
-        blocking = _blocking_commands(self._prefix, number)
+            self._blocked = self._fleet.connect(master, TIMEOUT_SECONDS, self._client.database)
+        self._park(master, number)
+        sent, blocking = time.monotonic(), _blocking_commands(self._prefix, number)
         self._blocked.send(blocking)
         time.sleep(ARRIVAL_SECONDS)
-        replies = connection.attempt(list(_commands(self._fleet, self._prefix, number, is_cluster=self._is_cluster)))
-        return replies + self._blocked.receive(len(blocking))
+        commands = list(_commands(self._fleet, self._prefix, self._client.database, number, is_cluster=self._is_cluster))
+        assert isinstance(self._client, PipeliningClient) and self._client.connection
+        connection = self._client.connection
+        connection.send(commands)
+        replies = self._blocked.receive(len(blocking))
+        if replies[-1] and not is_error(replies[-1]) and (server := self._fleet.node_at(master)):
+            self.replies.append(Mark(sent, time.monotonic(), server, f"{self._prefix}{blocking[-1][0]}", number))
+        return replies + connection.receive(len(commands))
+
+    def _park(self, master: Address, number: int) -> None:
+        """After a failover, pushes to the key on which the old master must no longer serve its blocked client."""
+        if self._parked and self._parked[0].address == master:
+            return
+        if self._parked:
+            self._client.call("RPUSH", self._parked[1], "x")
+            # The old connection stays open until the push has reached its server.
+            time.sleep(10 * ARRIVAL_SECONDS)
+            self.unpark()
+        key = f"{self._prefix}parked{number}"
+        self._parked = self._fleet.connect(master, TIMEOUT_SECONDS, self._client.database), key
+        self._parked[0].send([["BLMOVE", key, f"{self._prefix}done", "LEFT", "RIGHT", "0"]])
 
     def torn_writes(self) -> list[str]:
         """Describes each transaction or script of which only a part is present."""
@@ -137,3 +161,38 @@ class PropagationClient:
     def close(self) -> None:
         self._close_blocked()
         self._client.close()
+
+    def unpark(self) -> None:
+        if self._parked:
+            self._parked[0].close()
+
+
+class Propagation:
+    """Runs a PropagationClient for each of these prefixes."""
+
+    def __init__(self, deployment: Deployment, prefixes: Sequence[str]) -> None:
+        clients = [client for client in deployment.new_clients() if client.prefix in prefixes]
+        self.clients = {it.prefix: PropagationClient(deployment.fleet, it, is_cluster=deployment.is_cluster) for it in clients}
+        self._limit = deployment.limit
+        self._stop = threading.Event()
+        self._threads = [threading.Thread(target=client.run, args=(self._stop,)) for client in self.clients.values()]
+        for thread in self._threads:
+            thread.start()
+
+    def stop(self) -> None:
+        self._stop.set()
+        for thread in self._threads:
+            thread.join()
+
+    def finish(self) -> None:
+        """Requires that each kind of write succeeds, and waits until the data no longer changes by itself."""
+        self.stop()
+        for client in self.clients.values():
+            require(self._limit, client.write_each_kind)
+        time.sleep(EXPIRY_SECONDS)
+
+    def close(self) -> None:
+        self.stop()
+        for client in self.clients.values():
+            client.close()
+            client.unpark()

@@ -1,5 +1,6 @@
 """A minimal blocking RESP2 client."""
 
+import select
 import socket
 import struct
 import time
@@ -59,6 +60,16 @@ class Connection:
     def call(self, *arguments: str | int) -> Reply:
         with self._closing_on_failure():
             self._send(_encode(*arguments))
+            return self._read_reply()
+
+    def has_reply_within(self, seconds: float) -> bool:
+        assert self._socket
+        poller = select.poll()
+        poller.register(self._socket, select.POLLIN)
+        return self._position < len(self._input) or bool(poller.poll(1000 * seconds))
+
+    def receive_one(self) -> Reply:
+        with self._closing_on_failure():
             return self._read_reply()
 
     def pipeline(self, commands: Sequence[Sequence[str]]) -> list[Reply]:

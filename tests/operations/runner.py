@@ -5,13 +5,13 @@ from contextlib import nullcontext, suppress
 from typing import Generic
 
 from . import replicas
-from .aof_check import AofCheck
 from .compression import require_compressed_values
 from .guarantees import AllowedDamage
 from .metrics import require_metrics
 from .nodes import Fleet
 from .scenario import Action, D, Scenario
 from .search import Search
+from .stored_files import StoredFiles
 from .verdict import Outcome
 from .waiting import Stuck
 
@@ -29,7 +29,7 @@ class Runner(Generic[D]):
         self._deployment = deployment = scenario.deploy(fleet)
         self._clients = deployment.new_clients()
         search = Search(fleet, deployment.load, self._clients, deployment.limit, is_cluster=deployment.is_cluster)
-        self._aof_check = AofCheck(fleet) if scenario.checks_aofs else None
+        self._files = StoredFiles(fleet, is_cluster=deployment.is_cluster) if scenario.checks_files else None
         self._search = search if fleet.has_search else None
 
     def close(self) -> None:
@@ -51,8 +51,8 @@ class Runner(Generic[D]):
             outcome.audits = load.audit()
             with load.paused():
                 outcome.differences = replicas.differences(deployment.shards_of_servers(), deployment.limit)
-                if self._aof_check and number > 0:
-                    outcome.differences += self._aof_check.differences(deployment.data_servers())
+                if self._files and number > 0:
+                    outcome.differences += self._files.differences(deployment.data_servers())
             if self._search:
                 outcome.answers = self._search.check(deployment.data_servers(), outcome.audits)
             if self._fleet.features.compression:

@@ -72,5 +72,5 @@ class Scenario(Generic[D]):
     actions: Sequence[Action[D]]
     # In seconds. An outage of a kind that is missing here only has to end within the deployment's `limit`.
     outage_limits: Mapping[Outage, float] = field(default_factory=dict)
-    # After each action, a spare machine loads a copy of each AOF.
-    checks_aofs: bool = False
+    # After each action, the files of each node must be current and fsynced.
+    checks_files: bool = False

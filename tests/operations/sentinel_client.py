@@ -24,6 +24,7 @@ class SentinelClient:
         self, number: int, fleet: Fleet, sentinels: Callable[[], list[Address]], *, follows_switches: bool
     ) -> None:
         self.prefix = f"w{number}:"
+        self.database = fleet.features.database_of(number)
         self._connect = fleet.connect
         self._choice = number
         self._sentinels = sentinels
@@ -66,7 +67,7 @@ class SentinelClient:
         try:
             if not self.connection or self.connection.address != master:
                 self.close()
-                self.connection = self._connect(master, TIMEOUT_SECONDS)
+                self.connection = self._connect(master, TIMEOUT_SECONDS, self.database)
                 role = self.connection.call("ROLE")
                 if not isinstance(role, list) or role[0] != "master":
                     raise ReplyError("the server that the sentinel names is not a master")

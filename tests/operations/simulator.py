@@ -76,7 +76,7 @@ def environment(machine: int) -> dict[str, str]:
 
 
 def _control(*words: str | int | Path) -> str:
-    reply = ctypes.create_string_buffer(1024)
+    reply = ctypes.create_string_buffer(8192)
     request = "\t".join(map(str, words)).encode()
     if _libc.syscall(CONTROL_CALL, request, reply, ctypes.c_size_t(len(reply))) < 0:
         raise RuntimeError(f"{words[0]} needs the simulator")
@@ -143,6 +143,17 @@ def files_with_dropped_bytes(directory: Path) -> list[str]:
     return _control("dropped", directory).split() if directory.exists() else []
 
 
+def unsynced_files(directory: Path) -> list[tuple[str, int]]:
+    """Returns the name and the inode of each entry that a power cut could remove, or whose contents it could change."""
+    entries = _control("unsynced", directory).split() if directory.exists() else []
+    return [(name, int(inode)) for name, inode in (entry.split("/") for entry in entries)]
+
+
+def durable_text(file: Path) -> str:
+    """Returns what a short file would contain after a power cut that discards everything unsynced."""
+    return _control("durable", file)
+
+
 def ignore_fsyncs(pattern: str) -> None:
     """Makes fsync do nothing for files whose name contains the pattern. The name of a directory ends with a slash."""
     _control("ignore-fsync", pattern)
@@ -171,6 +182,11 @@ def set_delay(source: int, destination: int, seconds: float) -> None:
 def set_blocked(source: int, destination: int, *, is_blocked: bool) -> None:
     """Drops the packets in one direction. TCP retransmits them with exponential backoff."""
     _control("block", source, destination, int(is_blocked))
+
+
+def set_tearing_port(source: int, destination: int, port: int) -> None:
+    """Ends the connections that this port of `source` has accepted at random bytes of their output. 0 turns that off."""
+    _control("tear", source, destination, port)
 
 
 def break_connections(how: Literal["reset", "forget"], source: int, destination: int, port: int = 0) -> int:

@@ -19,6 +19,7 @@ class DirectClient:
 
     def __init__(self, number: int, servers: "Standalone") -> None:
         self.prefix = f"w{number}:"
+        self.database = servers.fleet.features.database_of(number)
         self._servers = servers
         self.connection: Connection | None = None
 
@@ -28,7 +29,8 @@ class DirectClient:
         self.connection = None
 
     def call(self, *arguments: str) -> tuple[Reply, Address]:
-        self.connection = self.connection or self._servers.fleet.connect(self._servers.master.address, TIMEOUT_SECONDS)
+        if not self.connection:
+            self.connection = self._servers.fleet.connect(self._servers.master.address, TIMEOUT_SECONDS, self.database)
         try:
             return self.connection.call(*arguments), self.connection.address
         except (OSError, ReplyError):
@@ -92,6 +94,26 @@ def restart(servers: Standalone, index: int, *, moves_directory: bool) -> None:
     else:
         node.reboot()
     node.resume()
+
+
+def switch_aof_off(servers: Standalone, index: int, *, restarts: bool) -> None:
+    """The AOF misses some writes. The configuration file, or a command, then switches it on again."""
+    node = servers.servers[index]
+    servers.load.phase("AOF off", Outage.RESTART)
+    node.command("CONFIG", "SET", "appendonly", "no")
+    servers.load.await_service()
+    if restarts:
+        node.interrupt("stop")
+        node.resume()
+    else:
+        node.command("CONFIG", "SET", "appendonly", "yes")
+
+    def obstacle() -> str | None:
+        fields = info(node)
+        is_writing = "1" in (fields["aof_rewrite_in_progress"], fields["aof_rewrite_scheduled"])
+        return f"{node} is still writing its AOF" if is_writing else None
+
+    require(servers.limit, obstacle)
 
 
 def fail_over(servers: Standalone) -> None:

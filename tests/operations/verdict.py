@@ -42,7 +42,7 @@ class Outcome:
 
     phases: list[Phase] = field(default_factory=list)
     audits: dict[str, Audit] = field(default_factory=dict)
-    # The replicas that differ from their master, and the AOFs that differ from their server.
+    # The replicas that differ from their master, and the files that differ from their server.
     differences: list[str] = field(default_factory=list)
     broken_promises: list[str] = field(default_factory=list)
     answers: Answers = field(default_factory=Answers)

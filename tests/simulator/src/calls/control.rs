@@ -35,6 +35,14 @@ pub fn execute(world: &mut World, call: &Call) -> Outcome {
             let directory = world.files.lookup(&path::resolve_absolute(world, path)?)?;
             world.files.files_with_dropped_bytes(directory)?.join("\t")
         }
+        ["unsynced", path] => {
+            let directory = world.files.lookup(&path::resolve_absolute(world, path)?)?;
+            let entries = world.files.unsynced_entries(directory)?;
+            entries.iter().map(|(name, inode)| format!("{name}/{inode}")).collect::<Vec<_>>().join("\t")
+        }
+        ["durable", path] => {
+            String::from_utf8_lossy(world.files.durable_contents(&path::resolve_absolute(world, path)?)).into_owned()
+        }
         ["await", timeout, skipped, machines, ref patterns @ ..] => {
             if !call.has_waited {
                 let machines = machines.split(',').map(machine).collect::<Outcome<_>>()?;
@@ -96,6 +104,7 @@ fn change(world: &mut World, call: &Call, words: &[&str]) -> Outcome<()> {
         }
         ["clock-offset", id, offset] => world.machines[machine(id)?].clock_offset = number(offset)?,
         ["delay", source, destination, time] => link(world, source, destination)?.extra_delay = number(time)?,
+        ["tear", source, destination, port] => link(world, source, destination)?.tearing_port = number(port)?,
         ["block", source, destination, is_blocked] => link(world, source, destination)?.is_blocked = is_blocked == "1",
         _ => return Err(Stop::Unknown),
     }

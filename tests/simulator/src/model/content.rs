@@ -62,6 +62,10 @@ impl Content {
         &self.current
     }
 
+    pub fn durable_bytes(&self) -> &[u8] {
+        &self.durable
+    }
+
     pub fn write(&mut self, sequence: u64, offset: usize, bytes: &[u8]) {
         self.change(sequence, Change::Write { offset, bytes: bytes.to_vec() });
     }

@@ -47,6 +47,13 @@ impl Inode {
         }
     }
 
+    fn durable_bytes(&self) -> &[u8] {
+        match &self.body {
+            Body::File(content) => content.durable_bytes(),
+            Body::Directory(_) => &[],
+        }
+    }
+
     pub fn blocks(&self) -> u64 {
         (self.bytes().len() as u64).div_ceil(BLOCK)
     }
@@ -319,6 +326,20 @@ impl FileSystem {
         Ok(damaged.map(|(name, _)| name.as_str()).collect())
     }
 
+    /// Returns the entries of a directory that a power cut could remove, or whose contents it could change.
+    pub fn unsynced_entries(&self, directory: InodeId) -> Result<Vec<(&String, &InodeId)>, Errno> {
+        let stored = self.disks[self.inode(directory).disk].names.entries_of(directory);
+        let has_unsynced_bytes = |id| self.inode(id).bytes() != self.inode(id).durable_bytes();
+        let entries = self.entries(directory)?.iter();
+        Ok(entries.filter(|(name, id)| stored.get(*name) != Some(id) || has_unsynced_bytes(**id)).collect())
+    }
+
+    /// Returns what the entry would contain after a power cut that discards everything unsynced.
+    pub fn durable_contents(&self, entry: &Entry) -> &[u8] {
+        let stored = self.disks[self.inode(entry.directory).disk].names.entries_of(entry.directory);
+        stored.get(&entry.name).map_or(&[], |&id| self.inode(id).durable_bytes())
+    }
+
     pub fn cut_power(&mut self, machine: MachineId, random: &mut Random) {
         for disk in 0..self.disks.len() {
             if self.disks[disk].machine != machine {
@@ -389,6 +410,18 @@ mod tests {
         assert_eq!(survivals(SERVER, true, true), 40);
         assert!((1..40).contains(&survivals(SERVER, true, false)));
         assert!((1..40).contains(&survivals(SERVER, false, true)));
+    }
+
+    #[test]
+    fn entry_is_unsynced_until_its_contents_and_its_name_are_stored() {
+        for is_directory_first in [true, false] {
+            let (mut files, entry, id) = with_file(SERVER);
+            for target in if is_directory_first { [entry.directory, id] } else { [id, entry.directory] } {
+                assert_eq!(files.unsynced_entries(entry.directory), Ok(vec![(&entry.name, &id)]));
+                files.sync(target, files.sequence).unwrap();
+            }
+            assert_eq!(files.unsynced_entries(entry.directory), Ok(vec![]));
+        }
     }
 
     #[test]

@@ -25,6 +25,9 @@ const DATA_RETRIES: u32 = 15;
 const LONGEST_TIMEOUT: Time = 120 * SECOND;
 const EPHEMERAL_PORTS: std::ops::Range<u16> = 32768..61000;
 
+/// On a link that tears connections, one ends after this many bytes on average.
+const BYTES_PER_TEAR: usize = 2048;
+
 const READABLE: u32 = libc::EPOLLIN as u32;
 const WRITABLE: u32 = libc::EPOLLOUT as u32;
 const PEER_CLOSED: u32 = libc::EPOLLRDHUP as u32;
@@ -35,6 +38,8 @@ const ANY_EVENT: u32 = u32::MAX;
 pub struct Link {
     pub extra_delay: Time,
     pub is_blocked: bool,
+    /// The connections that this port has accepted end at random bytes of their output. 0 stands for no port.
+    pub tearing_port: u16,
 }
 
 enum Segment {
@@ -200,13 +205,29 @@ impl Network {
         if count == 0 {
             return if bytes.is_empty() { Ok(0) } else { Err(libc::EAGAIN) };
         }
+        let tear = self.choose_tear(id, count);
+        let count = tear.unwrap_or(count);
+        let socket = self.socket(id);
         socket.sent_bytes += count;
         if let Some(local) = socket.local.filter(|_| !socket.is_client) {
             let route = (socket.machine, local.port(), socket.remote_machine);
             *self.served_bytes.entry(route).or_default() += count;
         }
         self.transmit(id, Segment::Data(bytes[..count].to_vec()), now);
+        if tear.is_some() {
+            self.shut_down(id, now)?;
+        }
         Ok(count)
+    }
+
+    /// Returns the number of bytes after which the connection ends, if that happens within the next `count` bytes.
+    fn choose_tear(&mut self, id: SocketId, count: usize) -> Option<usize> {
+        let Socket { machine, remote_machine, local, .. } = *self.socket(id);
+        let link = self.links.get(&(machine, remote_machine))?;
+        if local?.port() != link.tearing_port {
+            return None;
+        }
+        Some(1 + self.random.index(BYTES_PER_TEAR)).filter(|&length| length < count)
     }
 
     fn room(&self, id: SocketId) -> usize {

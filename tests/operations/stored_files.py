@@ -1,0 +1,96 @@
+"""Checks that a server would come back with its data and its role, without stopping it. The writers must be paused."""
+
+import re
+import signal
+import time
+from collections.abc import Sequence
+
+from . import sentinel_view, simulator, state
+from .disk import AOF_DIRECTORY
+from .nodes import Fleet, Node
+from .propagation import EXPIRY_SECONDS
+from .sentinel_config import MASTER_NAME
+from .waiting import poll
+
+# A server stores a change that nothing waits for within this time.
+STORE_SECONDS = 6
+# The other files, such as checksums, may lag behind.
+ESSENTIAL_FILE = re.compile(r"(?!temp-).*\.(conf|voters|rdb|aof)|appendonlydir|(ack-group|sentinel-lease)-\d+")
+
+
+class StoredFiles:
+    def __init__(self, fleet: Fleet, *, is_cluster: bool) -> None:
+        self._fleet = fleet
+        self._is_cluster = is_cluster
+        self._spare = fleet.new_node(kind="spare")
+
+    def differences(self, servers: Sequence[Node]) -> list[str]:
+        found = [self._lasting_lag(node) for node in self._fleet.running()]
+        for server in servers:
+            if server.fields("INFO", "persistence")["aof_enabled"] == "1":
+                # A write that its client has given up on may arrive during the first comparison, or a key may expire.
+                found.append(self._aof_difference(server) and self._aof_difference(server))
+        return [difference for difference in found if difference]
+
+    def _lasting_lag(self, node: Node) -> str | None:
+        return None if poll(STORE_SECONDS, lambda: not self._lag(node)) else self._lag(node)
+
+    def _lag(self, node: Node) -> str | None:
+        # A process does not fsync what its predecessor has left, and the simulator has no writeback.
+        for name, _ in sorted(node.disk.unsynced_files() - node.unsynced_at_start):
+            if ESSENTIAL_FILE.fullmatch(name):
+                return f"{node} has not fsynced {name}, or its directory"
+        if _has_unsynced_manifest(node):
+            return f"{node} has not fsynced its manifest, or the directory of the AOF"
+        if node.is_sentinel:
+            return _outdated_sentinel_file(node)
+        return _outdated_cluster_file(node) if self._is_cluster else None
+
+    def _aof_difference(self, server: Node) -> str | None:
+        """Lets a spare machine load a copy of the AOF."""
+        spare = self._spare
+        lines = ["appendonly yes", "enable-debug-command yes"]
+        if spare.password:
+            lines.append(f"requirepass {spare.password}")
+        if not spare.is_redstart:
+            lines.append("jemalloc-bg-thread no")
+        spare.config_file.write_text("\n".join(lines) + "\n")
+        spare.disk.restore(server.disk.back_up())
+        spare.resume()
+        try:
+            time.sleep(EXPIRY_SECONDS)
+            difference = state.difference(state.read(spare), state.read(server))
+        finally:
+            spare.send_signal(signal.SIGKILL)
+            spare.reap()
+        return f"the AOF of {server} differs from its memory in {difference}" if difference else None
+
+
+def _has_unsynced_manifest(node: Node) -> bool:
+    """A server need not fsync the removal of the lines of obsolete files."""
+
+    def needed_files(text: str) -> list[str]:
+        return [line for line in text.splitlines() if " type h" not in line]
+
+    manifest = node.disk.data / AOF_DIRECTORY / "appendonly.aof.manifest"
+    if not any(name == manifest.name for name, _ in node.disk.unsynced_files() - node.unsynced_at_start):
+        return False
+    return needed_files(simulator.durable_text(manifest)) != needed_files(manifest.read_text())
+
+
+def _outdated_sentinel_file(sentinel: Node) -> str | None:
+    master, saved = sentinel_view.master_entry(sentinel), sentinel.config_file.read_text()
+    lines = [f"sentinel monitor {MASTER_NAME} {master['ip']} {master['port']} "]
+    lines.append(f"sentinel config-epoch {MASTER_NAME} {master['config-epoch']}\n")
+    missing = next((line for line in lines if line not in saved), None)
+    return f"the file of {sentinel} lacks '{missing.strip()}'" if missing else None
+
+
+def _outdated_cluster_file(node: Node) -> str | None:
+    def roles_and_slots(text: str) -> list[list[str]]:
+        lines = (line.split() for line in text.splitlines() if "connected" in line)
+        return sorted([node_id, master, *slots] for node_id, _, _, master, _, _, _, _, *slots in lines)
+
+    saved = roles_and_slots((node.disk.data / "nodes.conf").read_text())
+    is_current = saved == roles_and_slots(str(node.query("CLUSTER", "NODES")))
+    return None if is_current else f"the nodes.conf of {node} has other roles or slots than its memory"
