@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from . import simulator
-from .disk import Backup
+from .disk import SNAPSHOT, Backup
 from .guarantees import Row
 from .history import (
     DISK_ERROR_KINDS,
@@ -106,6 +106,8 @@ class Injector:
             simulator.set_fsync_seconds(node.disk.path, fsync_seconds)
         elif kind is Kind.FAILING_FSYNC:
             simulator.set_fsync_failing(node.disk.path, is_failing=kind in seconds)
+            # BGSAVE and CONFIG REWRITE report a failed fsync of the directory, and do not repeat it.
+            node.excused_files |= {it for it in node.disk.unsynced_files() if it[0] in (SNAPSHOT, node.config_file.name)}
         elif kind is Kind.FULL_DISK:
             simulator.set_disk_full(node.disk.path, is_full=kind in seconds)
         elif kind is Kind.CLOCK_JUMP:

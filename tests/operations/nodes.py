@@ -88,7 +88,8 @@ class Node:
         self.is_reset = False
         # Directives for the command line, where they override what CONFIG REWRITE has saved.
         self.overrides: dict[str, str] = {}
-        self.unsynced_at_start: set[tuple[str, int]] = set()
+        # The files that the server need not fsync, such as those of an earlier process. The simulator has no writeback.
+        self.excused_files: set[tuple[str, int]] = set()
         self._fleet = fleet
         self._disks = 1
         self._pid_file = fleet.directory / f"{self.name}.pid" if fleet.features.daemonize else None
@@ -160,7 +161,7 @@ class Node:
         release = "" if self.programs == self._fleet.programs else " with the old release"
         self._fleet.log(f"start {self} at {self.address}{release}")
         self.disk.data.mkdir(exist_ok=True)
-        self.unsynced_at_start = self.disk.unsynced_files()
+        self.excused_files = self.disk.unsynced_files()
         host = self.address.host
         # Redis takes only 127.0.0.1 for loopback in protected mode.
         network = {"bind": host, "bind-source-addr": host, "port": str(PORT), "protected-mode": "no"}

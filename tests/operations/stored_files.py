@@ -14,8 +14,8 @@ from .waiting import poll
 
 # A server stores a change that nothing waits for within this time.
 STORE_SECONDS = 6
-# The other files, such as checksums, may lag behind.
-ESSENTIAL_FILE = re.compile(r"(?!temp-).*\.(conf|voters|rdb|aof)|appendonlydir|(ack-group|sentinel-lease)-\d+")
+# Besides these and the files of the AOF, a file may lag behind, as the checksums do.
+ESSENTIAL_FILE = re.compile(r".*\.(conf|voters)|dump\.rdb|appendonlydir|(ack-group|sentinel-lease)-\d+")
 
 
 class StoredFiles:
@@ -36,12 +36,8 @@ class StoredFiles:
         return None if poll(STORE_SECONDS, lambda: not self._lag(node)) else self._lag(node)
 
     def _lag(self, node: Node) -> str | None:
-        # A process does not fsync what its predecessor has left, and the simulator has no writeback.
-        for name, _ in sorted(node.disk.unsynced_files() - node.unsynced_at_start):
-            if ESSENTIAL_FILE.fullmatch(name):
-                return f"{node} has not fsynced {name}, or its directory"
-        if _has_unsynced_manifest(node):
-            return f"{node} has not fsynced its manifest, or the directory of the AOF"
+        if name := _unsynced_file(node):
+            return f"{node} has not fsynced {name}, or its directory"
         if node.is_sentinel:
             return _outdated_sentinel_file(node)
         return _outdated_cluster_file(node) if self._is_cluster else None
@@ -66,16 +62,19 @@ class StoredFiles:
         return f"the AOF of {server} differs from its memory in {difference}" if difference else None
 
 
-def _has_unsynced_manifest(node: Node) -> bool:
-    """A server need not fsync the removal of the lines of obsolete files."""
-
-    def needed_files(text: str) -> list[str]:
-        return [line for line in text.splitlines() if " type h" not in line]
-
+def _unsynced_file(node: Node) -> str | None:
     manifest = node.disk.data / AOF_DIRECTORY / "appendonly.aof.manifest"
-    if not any(name == manifest.name for name, _ in node.disk.unsynced_files() - node.unsynced_at_start):
-        return False
-    return needed_files(simulator.durable_text(manifest)) != needed_files(manifest.read_text())
+    aof_files = _needed_files(manifest.read_text()) if manifest.exists() else []
+    for name, _ in sorted(node.disk.unsynced_files() - node.excused_files):
+        is_outdated_manifest = name == manifest.name and _needed_files(simulator.durable_text(manifest)) != aof_files
+        if is_outdated_manifest or name in aof_files or ESSENTIAL_FILE.fullmatch(name):
+            return name
+    return None
+
+
+def _needed_files(manifest: str) -> list[str]:
+    """Returns the names in a manifest, without those of obsolete files."""
+    return [line.split()[1] for line in manifest.splitlines() if line.startswith("file ") and " type h" not in line]
 
 
 def _outdated_sentinel_file(sentinel: Node) -> str | None:
