@@ -92,6 +92,7 @@ class Episode:
         if isinstance(self._intervention, SlotMove):
             # A shard's backup from before a move lacks the keys that the shard has received.
             self._kinds = [Kind.KILL if kind is Kind.RESTORE else kind for kind in self._kinds]
+        self._disk_waiters = self._rng.choice(DISK_QUEUES)
         self._aiming = threading.Lock()
         self._sentinel_to_reset = self._rng.choice(self._others(self._servers) or self._nodes)
 
@@ -159,17 +160,23 @@ class Episode:
             self.fail_on_slow_machines()
             return
         node = self._rng.choice([*replicas, *replicas, self._rng.choice(self._others([master]))])
-        slow_disk = Fault(Kind.SLOW_FSYNC, [node], seconds=self._rng.choice((6, 11)))
+        slow_disk = Fault(Kind.SLOW_FSYNC, [node], seconds=self._rng.choice((6, 6, 11)))
         with self._running():
             with ExitStack() as away:
                 with self._injector.active(slow_disk):
                     away.enter_context(self._injector.active(self._failure(master)))
                     start = time.monotonic()
-                    deadline = start + FSYNCS_PER_RECOVERY * slow_disk.seconds
+                    deadline = start + self._duration_of(slow_disk)
                     while time.monotonic() < deadline and not self._experiment.has_stable_service(start):
                         time.sleep(1)
                 self._experiment.await_stable_service()
             self._experiment.await_stable_service()
+
+    def _duration_of(self, slow_disk: Fault) -> float:
+        """As in Redis, a replica gives up ten timeouts after its master's failure. If the disk is too slow for an election
+        in that time, it must recover earlier."""
+        is_too_slow = slow_disk.seconds > 10 or bool(self._disk_waiters)
+        return 6 * self._settings.promise.timeout if is_too_slow else FSYNCS_PER_RECOVERY * slow_disk.seconds
 
     def _failure(self, node: Node) -> Fault:
         kinds = [Kind.KILL, Kind.STOP, Kind.PAUSE] + [Kind.POWER_CUT] * (not self._settings.upgrades)
@@ -200,7 +207,7 @@ class Episode:
     def _running(self) -> Iterator[None]:
         """Chooses how the disks and the full syncs behave during this episode."""
         if simulator.is_active():
-            waiters = self._rng.choice(DISK_QUEUES)
+            waiters = self._disk_waiters
             for node in self._nodes:
                 simulator.set_disk_queue(node.disk.path, waiters)
             slow = {name: value for name, value in SLOW_SYNC.items() if self._rng.random() < 0.4}
