@@ -171,7 +171,13 @@ impl Clients {
 impl Registry {
     /// Builds the input of the permission check. Databases, keys and channels are extracted only if the user has
     /// restrictions on them.
-    fn acl_request<'a>(&self, user: &User, dbs: DbContext, command_id: CommandId, args: Args<'a>) -> Request<'a> {
+    pub(crate) fn acl_request<'a>(
+        &self,
+        user: &User,
+        dbs: DbContext,
+        command_id: CommandId,
+        args: Args<'a>,
+    ) -> Request<'a> {
         let command = self.entry(command_id);
         let spec = command.spec;
         let first_arg = args.opt(if command.container.is_some() { 2 } else { 1 });

@@ -5,6 +5,7 @@
 //! Counterpart in C Redis: none.
 
 use redstart_base::shared_bytes::SharedBytes;
+use redstart_store::acl::User;
 use redstart_store::call::{BlockOn, Call, CmdError, CmdResult, Origin, WaitFor};
 use redstart_store::command::help;
 use redstart_store::command::spec::*;
@@ -12,6 +13,7 @@ use redstart_store::config::{ClientClass, get_many};
 
 use super::ServerCommand;
 use crate::Server;
+use crate::client::acl::db_context;
 use crate::persistence::aof::export::{Answer, MAX_READ_BYTES, Query, REPLAY_SETTINGS, Row};
 
 pub const COMMANDS: &[ServerCommand] = &[AOF, HELP, LIST, READ, RESOLVE];
@@ -121,7 +123,12 @@ fn check_caller(srv: &Server, call: &Call<'_>) -> CmdResult {
     }
     // An existing user with +@all and a key pattern must not gain access to the other keys.
     let user = srv.clients[call.caller.client.index].user;
-    if !user.is_none_or(|id| srv.acl.users.get(id).is_some_and(|user| user.reads_everything())) {
+    let command_id = srv.registry.lookup(call.args).map_err(|_| CmdError::Syntax)?;
+    let is_allowed = |user: &User| {
+        let request = srv.registry.acl_request(user, db_context(&srv.ks, call.db()), command_id, call.args);
+        user.reads_everything_with(&srv.acl.commands, &request)
+    };
+    if !user.is_none_or(|id| srv.acl.users.get(id).is_some_and(is_allowed)) {
         return Err(CmdError::Fixed("NOPERM AOF also needs read access to all keys of all databases"));
     }
     Ok(())

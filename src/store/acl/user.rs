@@ -192,6 +192,12 @@ impl User {
         self.selectors.iter().any(|s| s.databases == Databases::All && s.reads_all_keys())
     }
 
+    /// Like `reads_everything`, for a selector that also allows the request.
+    pub fn reads_everything_with(&self, commands: &Commands, request: &Request<'_>) -> bool {
+        let mut allowing = self.selectors.iter().filter(|s| s.check(commands, request).is_ok());
+        allowing.any(|s| s.databases == Databases::All && s.reads_all_keys())
+    }
+
     /// Compares a user before and after a change. If the user may have lost access to a channel, returns the channel
     /// patterns that are still allowed. Otherwise returns `None`.
     pub fn channels_after_revocation(before: &User, after: &User) -> Option<Vec<Box<[u8]>>> {

@@ -71,12 +71,20 @@ fn aof_command_holds_removed_files_until_the_connection_closes() {
 fn aof_command_needs_an_administrator_with_all_keys() {
     let server = Server::with_config(HISTORY);
     let id = incr_id(&mut server.client(), &["AOF", "LIST"]);
-    for rules in ["~* +@all -@admin", "~* +@all -@dangerous", "~app:* +@all"] {
+    for rules in ["~* +@all -@admin", "~* +@all -@dangerous", "~app:* +@all", "~app:* +@all (+exists ~*)"] {
+        let (rules, selector) = rules.split_at(rules.find(" (").unwrap_or(rules.len()));
         send(server.client(), &format!("ACL SETUSER app reset on nopass {rules}"));
+        if !selector.is_empty() {
+            assert_eq!(server.client().call(&["ACL", "SETUSER", "app", selector.trim()]), status("OK"));
+        }
         let mut client = server.client();
         client.call(&["AUTH", "app", "any"]);
         assert!(read(&mut client, &id).starts_with("NOPERM"), "{rules}");
     }
+    assert_eq!(server.client().call(&["ACL", "SETUSER", "app", "(+aof ~*)"]), status("OK"));
+    let mut client = server.client();
+    client.call(&["AUTH", "app", "any"]);
+    assert!(!read(&mut client, &id).starts_with("NOPERM"));
 }
 
 #[test]
