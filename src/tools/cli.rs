@@ -7,6 +7,7 @@
 //! Counterpart in C Redis: `redis-cli.c`, whose messages and exit codes are reproduced.
 
 mod client;
+mod clocks;
 mod cluster;
 mod compare;
 mod completion;

@@ -20,7 +20,9 @@ use redstart_base::resp::ReplyBuf;
 use redstart_os::sys::bio::Job;
 use redstart_os::sys::clock::{Clock, ns_since, ticks};
 use redstart_store::call::effects::{Counts, Replicate, Targets, Touched};
-use redstart_store::call::{Args, Call, Caller, ClientRef, CmdError, CmdResult, EffectMask, Effects, Garbage, Origin};
+use redstart_store::call::{
+    Args, Call, Caller, ClientRef, CmdError, CmdResult, EffectMask, Effects, Garbage, Origin, RemovalMark,
+};
 use redstart_store::command::spec::{READONLY, TOUCHES_ARBITRARY_KEYS};
 use redstart_store::config::Config;
 
@@ -224,7 +226,7 @@ impl Server {
         }
         let is_needed = fx.mask.ops && (fx.dirty > dirty || entry.is_removal && self.logs_removals(caller) && !failed);
         if is_needed && fx.replicate == Replicate::Verbatim {
-            fx.ops.push(caller.db, Targets::ALL, args.iter());
+            self.record_verbatim(command_id, args, caller, dirty, fx);
         }
         if let Some(wait) = fx.block.take_if(|_| !parked) {
             // The command cannot block here, so it replies with null.
@@ -244,6 +246,16 @@ impl Server {
                 first_run,
                 parked,
             });
+        }
+    }
+
+    /// Records a command for propagation. `old_dirty` is the number of changes before it ran.
+    #[inline(always)]
+    fn record_verbatim(&self, id: CommandId, args: Args<'_>, caller: &Caller, old_dirty: u64, fx: &mut Effects) {
+        fx.ops.push(caller.db, Targets::ALL, args.iter());
+        // A master's command keeps the mark that it has.
+        if self.registry.entry(id).is_removal && !caller.must_obey() {
+            fx.mark_removal(if fx.dirty > old_dirty { RemovalMark::Explicit } else { RemovalMark::NothingFound });
         }
     }
 

@@ -74,8 +74,10 @@ impl Fields<'_> {
         self.text(name).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
-    fn number(&self, name: &str) -> i64 {
-        self.all(name).find_map(num::parse_i64).unwrap_or(0)
+    /// Returns 0 for a field that is missing or empty.
+    fn number(&self, name: &str) -> Result<i64, String> {
+        let Some(value) = self.all(name).find(|value| !value.is_empty()) else { return Ok(0) };
+        num::parse_i64(value).ok_or(format!("Invalid value for {name}: '{}'", value.escape_ascii()))
     }
 
     fn point(&self, name: &str) -> Result<Option<Point>, String> {
@@ -84,8 +86,9 @@ impl Fields<'_> {
         point.map_err(|error| error.lines().next().unwrap_or_default().to_owned())
     }
 
-    fn source(&self) -> Source {
-        self.all("process_id").find_map(num::parse_i64).map_or(Source::Remote, |pid| Source::Local { pid })
+    fn source(&self) -> Result<Source, String> {
+        let pid = self.number("process_id")?;
+        Ok(if self.text("process_id").is_some() { Source::Local { pid } } else { Source::Remote })
     }
 
     fn local_config(&self) -> Result<Config, String> {
@@ -114,7 +117,7 @@ impl Fields<'_> {
         }
         let (from, until) = match self.point("--from")?.zip(self.point("--until")?) {
             None if self.text("list-last-flush").is_some() => return Ok(Subject::ListLastFlush),
-            None => return Ok(Subject::List { since: self.number("list-since") }),
+            None => return Ok(Subject::List { since: self.number("list-since")?, until: self.number("list-until")? }),
             Some((first @ Point::Flush(_), last @ (Point::Flush(_) | Point::LastFlush)))
                 if self.text("--command").is_none() =>
             {
@@ -155,10 +158,10 @@ impl Fields<'_> {
             subject: self.subject(end.now_ms / 1000)?,
             filter: Filter { commands, pattern: self.all("--pattern").next().map(<[u8]>::to_vec) },
             end,
-            source: self.source(),
+            source: self.source()?,
             presync_copy: self.path("presync_copy_path"),
-            presync_time: self.number("presync_copy_time"),
-            attempt: self.number("attempt"),
+            presync_time: self.number("presync_copy_time")?,
+            attempt: self.number("attempt")?,
         })
     }
 }
@@ -170,7 +173,7 @@ fn serve(argv: &[OsString], respond: &mut Respond<'_>) -> Result<(), UndoError> 
     if fields.text("release").as_deref() != Some(env!("CARGO_PKG_VERSION")) {
         return Err(OTHER_RELEASE.to_owned().into());
     }
-    let listing = (fields.source() == Source::Remote).then(Listing::read).transpose()?;
+    let listing = (fields.source()? == Source::Remote).then(Listing::read).transpose()?;
     let config = match &listing {
         Some(listing) => offline_config(None, &listing.settings)?,
         None => fields.local_config()?,

@@ -9,7 +9,7 @@ use redstart_base::millis::Millis;
 use redstart_base::resp::{Argv, ReplyBuf};
 
 use crate::call::effects::{Replicate, Targets};
-use crate::call::{Args, BlockOn, CmdError, Effects, Event};
+use crate::call::{Args, BlockOn, CmdError, Effects, Event, RemovalMark};
 
 pub type CmdResult = Result<(), CmdError>;
 
@@ -156,6 +156,7 @@ impl<'a> Call<'a> {
         self.fx.replicate = Replicate::Rewritten;
         if self.fx.mask.ops {
             self.fx.ops.push(self.caller.db, Targets::ALL, Args::of(&argv).iter());
+            self.fx.mark_if_ambiguous(Args::of(&argv).get(0));
         }
     }
 
@@ -163,6 +164,7 @@ impl<'a> Call<'a> {
     pub(crate) fn replicate_deletion_of_missing(&mut self, key: &[u8]) {
         if self.fx.mask.history {
             self.replicate_as(&[b"DEL", key]);
+            self.fx.mark_removal(RemovalMark::NothingFound);
         }
     }
 

@@ -12,7 +12,7 @@ use redstart_base::millis::Millis;
 use redstart_base::num;
 use redstart_base::resp::{Argv, encode};
 
-use crate::call::DbId;
+use crate::call::{DbId, RemovalMark};
 
 /// The kinds of command effects that must be recorded, because the AOF, a replica or another client needs them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -254,6 +254,13 @@ impl PropagationBuffer {
         self.marks.push(Mark { db, to, end: self.bytes.len() });
     }
 
+    /// Returns the name of the last command, which is the third line of its encoding.
+    fn last_name_mut(&mut self) -> &mut [u8] {
+        let start = self.marks.iter().nth_back(1).map_or(0, |previous| previous.end);
+        let line = self.bytes[start..].split_mut(|byte| *byte == b'\r').nth(2).expect("an encoded request");
+        &mut line[1..]
+    }
+
     /// Appends commands that are already encoded and independent of each other. They count as one command.
     pub fn push_encoded(&mut self, db: DbId, commands: &[u8]) {
         self.bytes.extend_from_slice(commands);
@@ -406,6 +413,23 @@ impl Effects {
     pub fn also_propagate(&mut self, db: DbId, args: &[&[u8]]) {
         if self.mask.ops {
             self.ops.push(db, Targets::ALL, args.iter().copied());
+            self.mark_if_ambiguous(args[0]);
+        }
+    }
+
+    /// Marks the removal that was recorded last, if the server keeps an AOF history.
+    #[inline]
+    pub fn mark_removal(&mut self, mark: RemovalMark) {
+        if self.mask.history && self.mask.ops {
+            mark.apply(self.ops.last_name_mut());
+        }
+    }
+
+    /// Marks the command that was recorded last, if it could be taken for an expiry.
+    #[inline]
+    pub(crate) fn mark_if_ambiguous(&mut self, name: &[u8]) {
+        if RemovalMark::is_ambiguous(name) {
+            self.mark_removal(RemovalMark::Explicit);
         }
     }
 
@@ -414,6 +438,7 @@ impl Effects {
     pub(crate) fn propagate_deletion(&mut self, db: DbId, args: &[&[u8]]) {
         if self.mask.ops {
             self.ops.push(db, Targets::FORCED, args.iter().copied());
+            self.mark_removal(RemovalMark::Expiry);
         }
     }
 

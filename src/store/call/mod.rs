@@ -11,8 +11,10 @@ pub mod client_queue;
 pub mod effects;
 pub(crate) mod error;
 pub mod options;
+mod removal_mark;
 
 pub use args::Args;
 pub use call::{Call, Caller, ClientId, ClientIndex, ClientRef, CmdResult, DbId, Origin};
 pub use effects::{BlockOn, Class, EffectMask, Effects, Event, Garbage, KeyspaceEvent, Touched, WaitFor};
 pub use error::CmdError;
+pub use removal_mark::RemovalMark;

@@ -7,6 +7,7 @@
 //!
 //! Counterpart in C Redis: none.
 
+mod coverage;
 mod filter;
 mod listing;
 mod options;
@@ -83,7 +84,7 @@ impl<'a> Attempt<'a> {
             selection = filter.fields(&listing::find_last_flush(options)?);
         }
         let mut id = None;
-        let visited = scope::visit_shards(options, |shard| {
+        let mut visited = scope::visit_shards(options, |shard| {
             output::line(format!("Reading the files of {}.", shard.local_node().endpoint));
             let id = *id.get_or_insert(shard.info.number("server_time_usec") / 1000);
             let (fields, mut summary) = ([&selection[..], &[field("attempt", id)]].concat(), Summary::default());
@@ -95,6 +96,18 @@ impl<'a> Attempt<'a> {
             Ok((summary.has_match.then_some(worker), summary))
         })?;
         let mut attempt = Attempt { id: id.unwrap_or(0), problems: visited.skipped, ..Attempt::default() };
+        if options.undo.all_shards
+            && let (_, (_, Summary { period: Some(period), .. })) = &visited.shards[0]
+        {
+            let period = period.clone();
+            let summaries = visited.shards.iter().map(|(shard, (_, summary))| (shard, summary));
+            attempt.problems.extend(coverage::check_slots(summaries));
+            // The period of `last-flush` comes from the clocks of the shards themselves.
+            if options.undo.values("--from").next().is_some() {
+                let shards = visited.shards.iter_mut().map(|(shard, _)| shard).collect();
+                attempt.problems.extend(coverage::check_clocks(options, shards, &period)?);
+            }
+        }
         let (first_shard, (_, first_summary)) = &visited.shards[0];
         if first_summary.period.is_some() {
             output::line(format!("The mistake: {} {}.", filter.describe(), first_summary.period_text));

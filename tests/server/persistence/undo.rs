@@ -2,6 +2,7 @@
 
 mod cluster;
 mod later_writes;
+mod marks;
 mod random;
 
 use std::io::{self, Read, Write};
@@ -13,7 +14,7 @@ use std::thread;
 use super::aof_history::{HISTORY, START, TestClock, aof_of, rewrite, send};
 use super::disk_errors::SmallDisk;
 use crate::harness::running::{ProcessOutput, RunningProcess};
-use crate::harness::{Client, Reply, Server, TempDir, bulk, program, run, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, program, run, wait_until};
 use crate::moving::migration_tool::assert_says;
 
 fn run_undo(mut cli: Command, port: u16, options: &str) -> ProcessOutput {
@@ -65,6 +66,13 @@ impl Incident {
     fn send_at(&self, second: u64, commands: &str) {
         self.clock.set(START + second, [self.server.client()]);
         send(self.server.client(), commands);
+    }
+
+    /// Stops the server, and starts it again at `second`.
+    fn restart_at(mut self, second: u64, config: &str) -> Incident {
+        self.server.stop();
+        self.clock.set(START + second, []);
+        Incident { server: self.clock.start(self.server.into_dir(), config), clock: self.clock }
     }
 
     /// Lets a second pass, because the time identifies an attempt.
@@ -124,6 +132,66 @@ fn undo_keeps_the_repair_of_another_mistake_and_stops_at_a_shared_key() {
     assert_says(&run_printed(it.tick(), &other), 0, "Keys repaired: 2.");
     assert_says(&it.undo(10, 11, "--yes"), 0, "Keys repaired: 1.");
     assert_eq!(values(&it.server, "a b c"), "1 - 13");
+}
+
+#[test]
+fn undo_of_the_first_run_of_a_job_stops_after_the_undo_of_the_second() {
+    for second_run in ["SET a 1", "MSET a 1", "DEL a"] {
+        let Some(it) = Incident::new(&["SET a 100", "SET a 10", second_run]) else { return };
+        let second = it.undo(20, 21, "--yes");
+        assert_says(&it.undo(10, 11, "--yes"), 1, "select both mistakes in one command");
+        assert_says(&run_printed(it.tick(), &second), 0, "Keys repaired: 1.");
+        assert_says(&it.undo(20, 21, "--yes"), 0, "Keys repaired: 1.");
+        assert_says(&it.undo(10, 11, "--yes"), 1, "select both mistakes in one command");
+        assert_says(&it.undo(10, 21, "--yes"), 0, "Keys repaired: 1.");
+        assert_eq!(values(&it.server, "a"), "100");
+    }
+}
+
+#[test]
+fn undo_accepts_the_undo_of_a_later_mistake_on_a_key_that_was_corrected_in_between() {
+    let Some(it) = Incident::new(&["MSET a 1 b 1 c 1", "MSET a 0 b 0 c 0", "SET a 2;MSET b 2", "DEL a b"]) else {
+        return;
+    };
+    assert_says(&it.undo(30, 31, "--yes"), 0, "Keys repaired: 2.");
+    assert_says(&it.undo(10, 11, "--yes"), 0, "Keys repaired: 1.");
+    assert_eq!(values(&it.server, "a b c"), "2 2 1");
+}
+
+#[test]
+fn undo_spans_a_restart_unless_writes_in_the_period_have_no_time() {
+    let Some(it) = Incident::new(&["MSET a 1 b 1 c 1", "MSET a 0 b 0"]) else { return };
+    let it = it.restart_at(15, HISTORY);
+    it.send_at(15, "INCR ticks");
+    it.send_at(20, "MSET b 0 c 0");
+    assert_says(&it.undo(10, 13, "--yes"), 1, "down or out of contact at one of these times");
+    assert_says(&it.undo(10, 21, "--command MSET --yes"), 0, "Keys repaired: 3.");
+    assert_eq!(values(&it.server, "a b c"), "1 1 1");
+
+    let it = it.restart_at(30, "appendonly yes\n");
+    it.send_at(30, "SET a 0;CONFIG SET aof-history-seconds 86400;INCR ticks");
+    it.send_at(40, "SET b 0");
+    assert_says(&it.undo(20, 41, "--command SET --yes"), 1, "no history during a part of the period");
+}
+
+#[test]
+fn undo_refuses_a_period_in_which_the_clock_was_set_back() {
+    let Some(it) = Incident::new(&["SET a 1", "SET a 2", "SET a 3"]) else { return };
+    [12, 30].into_iter().for_each(|second| it.send_at(second, "SET a 4"));
+    assert_says(&it.undo(10, 31, "--yes"), 1, "may lack writes");
+}
+
+#[test]
+fn undo_fails_at_an_unknown_row_or_a_bad_number_from_its_worker() {
+    let (server, dir) = (Server::with_config(HISTORY), TempDir::new());
+    let cli = dir.copy_program(&program("redis-cli"));
+    for (options, row) in [("last-flush", "novel"), ("last-flush", "free-disk x"), ("", "since x y"), ("", "novel 1 y")]
+    {
+        let bytes = String::from_utf8(encode_request(&row.split(' ').collect::<Vec<_>>())).unwrap();
+        dir.write("response", &format!("{bytes}*0\r\n"));
+        dir.write_executable("redis-server", "#!/bin/sh\ncat \"${0%/*}/response\" >&0\nexec cat >/dev/null\n");
+        assert_says(&run_undo(Command::new(&cli), server.port, options), 1, "has sent an invalid row");
+    }
 }
 
 #[test]
@@ -418,7 +486,7 @@ fn undo_refuses_bad_input_and_a_lack_of_memory() {
         ("--from 2 --until 2", "later than --from"),
         ("--from 1 --until 9000000000", "in the future"),
         ("--from 1 --until 2", "may lack writes"),
-        ("--from 1 --until 2", "undo the parts before and after it separately"),
+        ("--from 1 --until 2", "A period may span a restart"),
     ] {
         assert_says(&undo(&server, options), 1, message);
     }

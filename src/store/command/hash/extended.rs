@@ -17,7 +17,7 @@ use super::fields::{FieldCommand, parse_expire_time, parse_fields, parse_fields_
 use super::{EXPIRES, HASH_SPEC, PERSISTED, REMOVED, SET_EVENT, delete_expired_fields, reply_elem};
 use crate::call::effects::Replicate;
 use crate::call::options::ExpireUnit;
-use crate::call::{Call, CmdError, CmdResult};
+use crate::call::{Call, CmdError, CmdResult, RemovalMark};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};
 use crate::value::Hash;
@@ -44,6 +44,9 @@ fn hgetdel(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     // The history needs the missing fields too.
     if call.fx.mask.history {
         replicate(call, &[b"HDEL", key], fields.clone());
+        if hash.as_ref().is_none_or(|hash| fields.clone().all(|field| hash.as_ref().get(field).is_none())) {
+            call.fx.mark_removal(RemovalMark::NothingFound);
+        }
     }
     call.reply.array(fields.len());
     let Some(mut hash) = hash else {

@@ -9,7 +9,7 @@ use redstart_base::num;
 use redstart_base::rng::Rng;
 
 use super::{POPPED, READ_KEY, SET_SPEC, drop_set, reply_member, reply_set};
-use crate::call::{Call, CmdError, CmdResult};
+use crate::call::{Call, CmdError, CmdResult, RemovalMark};
 use crate::command::repeats::reply_with_repeats;
 use crate::command::spec::*;
 use crate::ds::element::Elem;
@@ -55,14 +55,10 @@ fn spop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     let len = set.len();
     if count >= len {
-        if call.fx.mask.history {
-            // In an undo, a DEL would also remove the members that return.
-            call.reply.set(len);
-            set.as_ref().iter().for_each(|member| reply_and_propagate_pop(member, key, call));
-        } else {
-            reply_set(call.reply, set.as_ref());
-            call.replicate_as(&[b"DEL", key]);
-        }
+        reply_set(call.reply, set.as_ref());
+        call.replicate_as(&[b"DEL", key]);
+        // In an undo, a plain DEL would also remove the members that return.
+        call.fx.mark_removal(RemovalMark::EmptiedSet);
         drop(set);
         ks.delete(key, call);
         call.modified(key, POPPED, len as u64);

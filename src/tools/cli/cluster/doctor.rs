@@ -93,7 +93,7 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
             Err(reason) => unreachable.push((line, reason)),
         }
     }
-    let mut notes = missing_permissions(&mut nodes, &facts);
+    let mut notes = [missing_permissions(&mut nodes, &facts), crate::cli::clocks::notes(&mut nodes)].concat();
     notes.extend(nodes.iter().zip(&facts).filter_map(|(node, facts)| recent_flush::note(&node.addr, &facts.info)));
     for (node, node_facts) in nodes.iter().zip(&facts) {
         if let Some(what) = node_facts.settings.default_user.and_then(DefaultUser::ignored_password) {

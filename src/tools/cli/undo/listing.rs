@@ -3,11 +3,13 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
+use redstart_base::num::parse_u64;
+
 use super::filter::Filter;
 use super::other_shards;
 use super::scope::visit_shards;
 use super::shard::{NO_HISTORY, Shard};
-use super::worker::{Field, Worker, field, number_in, text_in};
+use super::worker::{Field, Worker, field, text_in};
 use crate::cli::cluster::output;
 use crate::cli::deployment::Failure;
 use crate::cli::options::Options;
@@ -84,6 +86,8 @@ pub struct Listing {
     syncs: Vec<Event>,
     presync_copies: Vec<Event>,
     attempts: Vec<Event>,
+    /// The seconds from `list-since` up to `list-until` that have selected writes.
+    pub seconds: Vec<u64>,
 }
 
 impl Listing {
@@ -96,29 +100,31 @@ impl Listing {
         Worker::start(options, shard, fields, |row| self.add(&node, row)).map(drop)
     }
 
-    fn add(&mut self, node: &Endpoint, row: &[&[u8]]) {
-        let [kind, time, text, ref details @ ..] = *row else { return };
-        let time = number_in(time);
+    fn add(&mut self, node: &Endpoint, row: &[&[u8]]) -> Option<()> {
+        let [kind, time, text, ref details @ ..] = *row else { return None };
+        let time = parse_u64(time)?;
         let event =
             Event { seconds: time..time + 1, text: text_in(text), nodes: vec![node.clone()], ..Event::default() };
         match (kind, details) {
             (b"since", []) => self.starts.push(event),
+            (b"second", []) => self.seconds.push(time),
             (b"sync", []) => self.syncs.push(event),
             (b"presync", []) => self.presync_copies.push(event),
             (b"flush", [text]) => self.flushes.push(Event { text: text_in(text), ..event }),
             (b"undo", [id]) => self.attempts.push(Event { name: text_in(id), ..event }),
-            (_, [until, command, keys, prefixes @ ..]) => {
+            (b"removals" | b"writes", [until, command, keys, prefixes @ ..]) => {
                 let bursts = if kind == b"removals" { &mut self.removals } else { &mut self.writes };
                 bursts.push(Event {
-                    seconds: time..number_in(until),
+                    seconds: time..parse_u64(until)?,
                     name: text_in(command).to_ascii_uppercase(),
-                    keys: number_in(keys),
+                    keys: parse_u64(keys)?,
                     prefixes: prefixes.iter().map(|prefix| prefix.to_vec()).collect(),
                     ..event
                 });
             }
-            _ => {}
+            _ => return None,
         }
+        Some(())
     }
 
     fn print(&self, options: &Options) {

@@ -1,11 +1,12 @@
 //! `Plan`: the keys of one shard that differ from the replay, and the space that they need.
 
+use redstart_base::num::parse_u64;
 use redstart_base::progress::human;
 use redstart_base::slots::Slot;
 
 use super::report::Report;
 use super::shard::Shard;
-use super::worker::{Summary, Worker, number_in, text_in};
+use super::worker::{Summary, Worker, text_in};
 use crate::cli::cluster::output;
 use crate::cli::deployment::{BATCH_KEYS, Failure, Node};
 use crate::cli::options::Options;
@@ -61,26 +62,27 @@ impl Plan {
         Ok(plan)
     }
 
-    fn add(&mut self, shard: &Shard<'_>, row: &[&[u8]]) {
-        let [kind, db, ref details @ ..] = *row else { return };
-        let (db, report) = (number_in(db), &mut self.report);
+    fn add(&mut self, shard: &Shard<'_>, row: &[&[u8]]) -> Option<()> {
+        let [kind, db, ref details @ ..] = *row else { return None };
+        let (db, report) = (parse_u64(db)?, &mut self.report);
         match (kind, details) {
             (b"untouched", [pass, count, size, examples @ ..]) => {
-                self.untouched_dbs[number_in(pass) as usize].push(db);
-                self.untouched_size += number_in(size);
-                report.returning.add_many(db, number_in(count), examples);
+                self.untouched_dbs.get_mut(parse_u64(pass)? as usize)?.push(db);
+                self.untouched_size += parse_u64(size)?;
+                report.returning.add_many(db, parse_u64(count)?, examples);
             }
             (b"differs", [key, pass, old_size, size]) => {
-                let pass = number_in(pass) as usize;
-                let (old_size, size) = (number_in(old_size), number_in(size));
+                let pass = parse_u64(pass)? as usize;
+                let (old_size, size) = (parse_u64(old_size)?, parse_u64(size)?);
                 self.changes.push(Change { pass, db, slot: shard.slot_of(key), key: key.to_vec(), old_size, size });
             }
             (b"recreated", [key]) => report.recreated.add(db, key),
             (b"deleted", [key]) => report.deleted.add(db, key),
             (b"kept", [key, reason]) => report.kept.entry(text_in(reason)).or_default().add(db, key),
             (b"inexact", [key, reason]) => report.inexact.entry(text_in(reason)).or_default().add(db, key),
-            _ => {}
+            _ => return None,
         }
+        Some(())
     }
 
     /// Returns the number of keys to write.

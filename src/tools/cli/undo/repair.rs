@@ -6,9 +6,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use redstart_base::num::parse_u64;
+
 use super::plan::{Change, Plan};
 use super::shard::Shard;
-use super::worker::{Worker, number_in};
+use super::worker::Worker;
 use crate::cli::cluster::output;
 use crate::cli::deployment::{BATCH_KEYS, Failure, SizeLimit, pipelines};
 use crate::cli::options::Options;
@@ -101,10 +103,11 @@ impl<'a, 'b> Repair<'a, 'b> {
             let arguments = [db, pass as u64, cursor, limit as u64].map(|number| number.to_string());
             let (mut count, mut size_check) = (0, Ok(()));
             self.worker.call("restore", &end, &arguments.each_ref().map(String::as_bytes), |row| {
-                let [next, commands, pipeline, largest_key, largest_size] = *row else { return };
-                (cursor, count) = (number_in(next), number_in(commands) as usize);
-                size_check = self.size_limit.check_size(largest_key, number_in(largest_size));
+                let [next, commands, pipeline, largest_key, largest_size] = *row else { return None };
+                (cursor, count) = (parse_u64(next)?, parse_u64(commands)? as usize);
+                size_check = self.size_limit.check_size(largest_key, parse_u64(largest_size)?);
                 master.queue_encoded(pipeline, count);
+                Some(())
             })?;
             size_check?;
             master.flush()?;
@@ -182,8 +185,9 @@ impl<'a, 'b> Repair<'a, 'b> {
             if let [_, key, _, payload, ..] = command {
                 too_large = too_large.take().or(self.size_limit.check(key, payload).err());
             }
-            keys.push(command[1].to_vec());
+            keys.push(command.get(1)?.to_vec());
             master.queue(command);
+            Some(())
         })?;
         too_large.map_or(Ok(()), Err)?;
         master.queue(&[b"EXEC"]);

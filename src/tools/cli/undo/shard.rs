@@ -7,7 +7,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use redstart_base::slots::Slot;
+use redstart_os::sys::clock::wall_us;
 
+use crate::cli::clocks::ClockOffset;
 use crate::cli::cluster::nodes::NodeInfo;
 use crate::cli::deployment::{Failure, Info, Node, endpoint_of, text_of};
 use crate::cli::options::Options;
@@ -33,6 +35,7 @@ pub struct Shard<'a> {
     replica: Option<Node>,
     /// The local node's INFO at the start.
     pub info: Info,
+    pub clock: ClockOffset,
     /// The nodes of the cluster, if there is one.
     nodes: Vec<NodeInfo>,
 }
@@ -73,13 +76,15 @@ fn master_endpoint(replica: &Node, info: &Info) -> Endpoint {
 impl<'a> Shard<'a> {
     pub fn open(options: &'a Options, endpoint: &Endpoint) -> Result<Shard<'a>, Failure> {
         let mut local = Node::open("server", &options.server, endpoint)?;
+        let sent_us = wall_us();
         let info = read_info(&mut local)?;
+        let clock = ClockOffset::new(sent_us, info.number("server_time_usec") as i64);
         let nodes = read_cluster_nodes(&mut local)?;
         if !info.is_replica() || options.undo.is_listing() {
-            return Ok(Shard { options, master: local, replica: None, info, nodes });
+            return Ok(Shard { options, master: local, replica: None, info, clock, nodes });
         }
         let master = Node::open("master", &options.server, &master_endpoint(&local, &info))?;
-        Ok(Shard { options, master, replica: Some(local), info, nodes })
+        Ok(Shard { options, master, replica: Some(local), info, clock, nodes })
     }
 
     /// Replaces the connections, which the servers may have closed as idle during the replay or the question.

@@ -10,9 +10,10 @@ use std::process::{Child, Command};
 
 use redstart_base::errors::reason;
 use redstart_base::escape::Charset;
-use redstart_base::num;
+use redstart_base::num::parse_u64;
 use redstart_base::resp::encode;
 use redstart_base::resp::reader::{self, Element};
+use redstart_base::slots::SlotSet;
 use redstart_store::rdb::{Item, ReadOptions, Reader};
 
 use super::relay::Relay;
@@ -30,10 +31,6 @@ pub type Field = (String, Vec<u8>);
 
 pub fn field(name: &str, value: impl ToString) -> Field {
     (name.to_owned(), value.to_string().into_bytes())
-}
-
-pub fn number_in(word: &[u8]) -> u64 {
-    num::parse_u64(word).unwrap_or(0)
 }
 
 pub fn text_in(word: &[u8]) -> String {
@@ -60,22 +57,30 @@ pub struct Summary {
     pub period: Option<Range<u64>>,
     pub period_text: String,
     pub flush_time: Option<u64>,
+    /// The slots that the shard has begun to import since the start of the mistake.
+    pub imported_slots: SlotSet,
+    /// Slots that it has owned before any import, including all that it has exported with keys.
+    pub owned_slots: SlotSet,
 }
 
 impl Summary {
-    pub fn add(&mut self, row: &[&[u8]]) {
+    pub fn add(&mut self, row: &[&[u8]]) -> Option<()> {
         match row {
-            [b"free-disk", bytes] => self.free_disk = number_in(bytes),
-            [b"free-memory", bytes] => self.free_memory = number_in(bytes),
+            [b"free-disk", bytes] => self.free_disk = parse_u64(bytes)?,
+            [b"free-memory", bytes] => self.free_memory = parse_u64(bytes)?,
             [b"problem", text] => self.problems.push(text_in(text)),
-            [b"flush", time, text] => _ = self.flushes.insert(number_in(time), text_in(text)),
+            [b"flush", time, text] => _ = self.flushes.insert(parse_u64(time)?, text_in(text)),
             [b"match"] => self.has_match = true,
             [b"note", text] => self.notes.push(text_in(text)),
             [b"period", from, until, text] => {
-                self.period = Some(number_in(from)..number_in(until));
+                self.period = Some(parse_u64(from)?..parse_u64(until)?);
                 self.period_text = text_in(text);
             }
-            [b"flush-time", time] => self.flush_time = num::parse_u64(time),
+            [b"flush-time", time] => self.flush_time = Some(parse_u64(time)?),
+            [b"slots", imported, owned] => {
+                self.imported_slots = SlotSet::from_bytes((*imported).try_into().ok()?);
+                self.owned_slots = SlotSet::from_bytes((*owned).try_into().ok()?);
+            }
             [b"definitions", snapshot] => {
                 let mut reader = Reader::new(*snapshot, ReadOptions::default());
                 loop {
@@ -87,8 +92,9 @@ impl Summary {
                     }
                 }
             }
-            _ => {}
+            _ => return None,
         }
+        Some(())
     }
 }
 
@@ -113,7 +119,7 @@ impl Worker {
         options: &Options,
         shard: &mut Shard<'_>,
         selection: &[Field],
-        visit: impl FnMut(&[&[u8]]),
+        visit: impl FnMut(&[&[u8]]) -> Option<()>,
     ) -> Result<Worker, Failure> {
         let run_id = shard.info.text("run_id").to_owned();
         let node = shard.local_node();
@@ -156,12 +162,13 @@ impl Worker {
     }
 
     /// Sends a request, and passes each row of the response to `visit`. The response includes all writes up to `end`.
+    /// `visit` returns `None` for a row that is unknown or invalid.
     pub fn call(
         &mut self,
         name: &str,
         end: &AofEnd,
         arguments: &[&[u8]],
-        mut visit: impl FnMut(&[&[u8]]),
+        mut visit: impl FnMut(&[&[u8]]) -> Option<()>,
     ) -> Result<(), Failure> {
         let ended = |_| Failure::Fatal("The redis-server process that replays the AOF has ended.".to_owned());
         let (size, now_ms, mut request) = (end.size.to_string(), end.now_ms.to_string(), Vec::new());
@@ -181,7 +188,13 @@ impl Worker {
                     let relay = self.relay.as_mut().expect("a worker that reads local files sends no command");
                     self.socket.get_mut().write_all(&relay.forward(command)?).map_err(ended)?;
                 }
-                row => visit(row),
+                row => visit(row).ok_or_else(|| {
+                    Failure::Fatal(format!(
+                        "The redis-server process that replays the AOF has sent an invalid row, {}. It must be of the \
+                         same release as redis-cli.",
+                        Charset::Ascii.quoted(row[0])
+                    ))
+                })?,
             }
         }
     }

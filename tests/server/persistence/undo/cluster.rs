@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use super::{assert_says, send};
+use super::{START, TestClock, assert_says, send};
 use crate::fixtures::nodes::{Cluster, Node};
 use crate::harness::running::{ProcessOutput, RunningProcess};
-use crate::harness::{Reply, program, wait_until};
+use crate::harness::{Reply, bulk, program, wait_until};
 
 fn cli(words: &str) -> ProcessOutput {
     let words = words.replace('\'', "");
@@ -98,4 +98,68 @@ fn cluster_undo_fails_if_it_has_missed_the_flush_of_a_shard() {
     assert_says(&output, 1, "is not undone");
     assert_says(&run_printed(&output, "To include it"), 0, "Keys repaired: 50.");
     shop.assert_sizes([50, 50]);
+}
+
+#[test]
+fn cluster_undo_and_the_doctor_report_clocks_that_differ() {
+    let (Some(first), Some(second)) = (TestClock::new(), TestClock::new()) else { return };
+    let clocks = [first, second];
+    let nodes = clocks.iter().map(|clock| Node::new(clock.program()).with("--aof-history-seconds 600"));
+    let shop = Shop(Cluster::from_nodes(nodes.collect(), 2));
+    let set_time = |second: u64| {
+        for (master, lead) in [(0, 0), (1, 4)] {
+            clocks[master].set(START + second + lead, [shop.0[master].client()]);
+        }
+    };
+    for (second, command, value) in [(0, "MSET", " open"), (10, "DEL", "")] {
+        set_time(second);
+        (0..2).for_each(|master| send(shop.0[master].client(), &format!("{command}{}", shop.orders(master, value))));
+    }
+    set_time(20);
+    // The files cover a period once a later write follows it.
+    (0..2).for_each(|master| send(shop.0[master].client(), &format!("DEL {{{}}}", shop.0.tag_of(master))));
+    let (address, ahead) =
+        (format!("127.0.0.1:{}", shop.0[0].port), format!("clock of 127.0.0.1:{} is", shop.0[1].port));
+    let output = cli(&format!("--cluster undo {address} --from {} --until {} --yes", START + 10, START + 11));
+    assert_says(&output, 1, &ahead);
+    set_time(21);
+    assert_says(&run_printed(&output, "If they belong to the mistake"), 0, "Keys repaired: 50.");
+    shop.assert_sizes([50, 50]);
+    assert!(cli(&format!("--cluster doctor {address}")).out.contains(&ahead));
+}
+
+#[test]
+fn cluster_undo_fails_if_slots_have_moved_from_a_master_that_is_now_a_replica() {
+    let nodes = (0..3).map(|_| Node::new(program("redis-server")).with("--aof-history-seconds 600"));
+    let shop = Shop(Cluster::from_nodes(nodes.collect(), 3));
+    let address = format!("127.0.0.1:{}", shop.0[0].port);
+    let next_second = || {
+        shop.0[0].client().wait_server_ms(1000);
+        shop.0[0].call(&["TIME"]).list()[0].text()
+    };
+    let send_to = |master: usize, command, value| {
+        send(shop.0[master].client(), &format!("{command}{}", shop.orders(master, value)));
+    };
+    [0, 2].into_iter().for_each(|master| send_to(master, "MSET", " open"));
+    let from = next_second();
+    [0, 2].into_iter().for_each(|master| send_to(master, "DEL", ""));
+    let undo = format!("--cluster undo {address} --from {from} --until {} --command DEL --yes", next_second());
+    let move_slots = |source: usize, first: &str, last: &str| {
+        shop.0[source].call_ok(&["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", first, last, "NODE", &shop.0[0].id()]);
+        wait_until("the migration", || {
+            shop.0[source].call(&["CLUSTER", "GETSLOTMIGRATIONS"]).list().iter().any(is_success)
+        });
+    };
+    move_slots(1, "6000", "6100");
+    assert_says(&cli(&undo.replace("--yes", "--dry-run")), 0, "Keys that return: 100");
+    move_slots(2, "10922", "16383");
+    wait_until("the full sync", || shop.0[2].call(&["INFO"]).text().contains("master_link_status:up"));
+    shop.0.wait_until_healthy();
+    assert_says(&cli(&undo), 1, "Slots [10922-16383] have since moved");
+    shop.assert_sizes([50, 0]);
+    assert!(!cli(&format!("--cluster doctor {address}")).out.contains("clock"));
+}
+
+fn is_success(job: &Reply) -> bool {
+    job.list().contains(&bulk("success"))
 }

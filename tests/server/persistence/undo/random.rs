@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use redstart_base::rng::Rng;
 
-use super::{Incident, START, rewrite};
-use crate::harness::{Client, Reply, Server};
+use super::{HISTORY, Incident, START, follow, rewrite, send};
+use crate::harness::{Client, Reply, Server, encode_request, wait_until};
 
 /// `@NAME` is one of the keys of a type, `%` one of a few small numbers, and `#` a number that is never repeated.
 const WRITES: &str = "SET @str %;SET @str % EXAT 4000000000;SET @str % NX;SETNX @str %;MSET @str % @str %;\
@@ -93,20 +93,76 @@ fn write_to_both(generator: &mut Generator, server: &mut Client, control: &mut C
     }
 }
 
-/// Returns the numbers of the keys that differ before and after the undo.
-fn check_seed(seed: u64) -> Option<[usize; 2]> {
-    let (it, control_server, mut generator) =
-        (Incident::new(&["SET ticks 0"])?, Server::with_config("enable-debug-command yes\n"), Generator::new(seed));
-    let (mut server, mut control) = (it.server.client(), control_server.client());
-    (0..400).for_each(|_| write_to_both(&mut generator, &mut server, &mut control));
-    it.send_at(10, "PING");
-    let mistakes = ["FLUSHALL", "DEL @any", REMOVALS, WRITES];
-    for _ in 0..40 {
-        call(&mut server, &generator.command(mistakes[seed as usize % mistakes.len()]));
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Scenario {
+    Plain,
+    /// A job writes wrong values twice, and its runs are undone separately, the later one first.
+    TwoParts,
+    /// The server restarts during the mistake.
+    Restart,
+    /// The mistake sets TTLs, and clients write in the second in which those end.
+    Expiry,
+    /// The same on a master whose clock is ahead. The undo runs on its promoted replica.
+    ExpiryWithOtherClock,
+}
+
+/// The seconds by which the master's clock is ahead in `Scenario::ExpiryWithOtherClock`.
+const CLOCK_LEAD: u64 = 3;
+
+/// Sends correct writes to the master and to `control`, and the mistake from second 10 to 15 only to the master.
+/// Returns the node to repair.
+fn run_incident(scenario: Scenario, seed: u64, generator: &mut Generator, control: &mut Client) -> Option<Incident> {
+    let mut it = Incident::new(&["SET ticks 0"])?;
+    let mut master = None;
+    if scenario == Scenario::ExpiryWithOtherClock {
+        follow(&it.server, &master.insert(Incident::new(&["SET ticks 0"])?).server);
+        wait_until("the AOF", || it.server.client().call(&["INFO"]).text().contains("aof_current_file_size"));
     }
-    it.clock.set(START + 20, [it.server.client()]);
+    // Returns a client of the master.
+    let go_to = |it: &Incident, second| {
+        if let Some(master) = &master {
+            master.server.client().wait_until_replicas_have_read();
+            master.send_at(second + CLOCK_LEAD, "PING");
+        }
+        it.send_at(second, "PING");
+        master.as_ref().unwrap_or(it).server.client()
+    };
+    let expire_ms = (START + 18 + master.as_ref().map_or(0, |_| CLOCK_LEAD)) * 1000 + 500;
+    let mistake = match scenario {
+        Scenario::Plain | Scenario::Restart => ["FLUSHALL", "DEL @any", REMOVALS, WRITES][seed as usize % 4].to_owned(),
+        Scenario::TwoParts => "SET @str #;MSET @str # @text #;HSET @hash % #".to_owned(),
+        Scenario::Expiry | Scenario::ExpiryWithOtherClock => format!("PEXPIREAT @any {expire_ms}"),
+    };
+    let mut server = go_to(&it, 0);
+    (0..400).for_each(|_| write_to_both(generator, &mut server, control));
+    for second in [10, 15] {
+        if (scenario, second) == (Scenario::Restart, 15) {
+            it = it.restart_at(13, HISTORY);
+        }
+        let mut server = go_to(&it, second);
+        (0..20).for_each(|_| _ = call(&mut server, &generator.command(&mistake)));
+    }
+    let mut server = go_to(&it, 18);
+    for _ in 0..10 {
+        let removal = generator.command("DEL @any;UNLINK @any");
+        [&mut server, &mut *control].into_iter().for_each(|client| _ = call(client, &removal));
+    }
+    let mut server = go_to(&it, 20);
+    // This deletes the expired keys, which `write_to_both` would take for the effect of a command.
+    call(&mut server, &format!("EXISTS {}", generator.keys.join(" ")));
     rewrite(it.server.client());
-    (0..150).for_each(|_| write_to_both(&mut generator, &mut server, &mut control));
+    (0..150).for_each(|_| write_to_both(generator, &mut server, control));
+    go_to(&it, 21);
+    call(&mut it.server.client(), "REPLICAOF NO ONE");
+    Some(it)
+}
+
+/// Returns the numbers of the keys that differ before and after the undo.
+fn check_seed(scenario: Scenario, seed: u64) -> Option<[usize; 2]> {
+    let (control_server, mut generator) = (Server::with_config("enable-debug-command yes\n"), Generator::new(seed));
+    let mut control = control_server.client();
+    let it = run_incident(scenario, seed, &mut generator, &mut control)?;
+    let mut server = it.server.client();
     let mut differing_keys = || {
         let reads = |key| [format!("DEBUG DIGEST-VALUE {key}"), format!("EXPIRETIME {key}")];
         let differs =
@@ -114,11 +170,18 @@ fn check_seed(seed: u64) -> Option<[usize; 2]> {
         generator.keys.clone().into_iter().filter(differs).collect::<Vec<_>>()
     };
     let before = differing_keys();
-    let output = it.undo(10, 11, "--yes");
+    let (mut output, mut earlier_errors) =
+        (it.undo(if scenario == Scenario::TwoParts { 15 } else { 10 }, 16, "--yes"), String::new());
+    if scenario == Scenario::TwoParts {
+        earlier_errors = std::mem::replace(&mut output, it.undo(10, 11, "--yes")).error;
+        if output.error.contains("select both mistakes in one command") {
+            (output, earlier_errors) = (it.undo(10, 16, "--yes"), String::new());
+        }
+    }
     let after = differing_keys();
     for key in &after {
         assert!(
-            output.error.contains(&format!("\"{key}\"")),
+            [&output.error, &earlier_errors].iter().any(|error| error.contains(&format!("\"{key}\""))),
             "seed {seed}: {key} differs\n{}{}",
             output.out,
             output.error
@@ -133,15 +196,63 @@ fn check_seed(seed: u64) -> Option<[usize; 2]> {
     Some([before.len(), after.len()])
 }
 
-#[test]
-fn undo_after_random_commands_lists_every_key_that_differs_from_a_control_server() {
+fn check_seeds(scenario: Scenario, default_count: u64) {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
     let (mut damaged, mut remaining) = (0, 0);
-    for seed in (number("REDSTART_SEED", 0)..).take(number("REDSTART_SEEDS", 8) as usize) {
-        let Some([before, after]) = check_seed(seed) else { return };
+    for seed in (number("REDSTART_SEED", 0)..).take(number("REDSTART_SEEDS", default_count) as usize) {
+        let Some([before, after]) = check_seed(scenario, seed) else { return };
         damaged += before;
         remaining += after;
     }
     println!("the mistakes changed {damaged} keys, of which {remaining} are listed as not repaired");
     assert!(remaining * 3 < damaged);
+}
+
+#[test]
+fn undo_after_random_commands_lists_every_key_that_differs_from_a_control_server() {
+    check_seeds(Scenario::Plain, 8);
+}
+
+#[test]
+fn undo_after_random_commands_handles_a_mistake_in_two_parts() {
+    check_seeds(Scenario::TwoParts, 4);
+}
+
+#[test]
+fn undo_after_random_commands_spans_a_restart() {
+    check_seeds(Scenario::Restart, 4);
+}
+
+#[test]
+fn undo_after_random_commands_distinguishes_expiries_from_removals() {
+    check_seeds(Scenario::Expiry, 4);
+}
+
+#[test]
+fn undo_after_random_commands_recognizes_the_expiries_of_another_clock() {
+    check_seeds(Scenario::ExpiryWithOtherClock, 4);
+}
+
+#[test]
+fn undo_history_adds_at_most_the_request_to_what_a_command_propagates() {
+    let (servers, mut generator) = ([HISTORY, "appendonly yes\n"].map(Server::with_config), Generator::new(0));
+    let replicas = [(); 2].map(|()| Server::start());
+    replicas.iter().zip(&servers).for_each(|(replica, server)| follow(replica, server));
+    let mut clients = servers.each_ref().map(Server::client);
+    let members: String = (0..100).map(|n| format!(" {n}")).collect();
+    // After a partial SPOP, the two servers would have different members.
+    let templates = format!("{};{REMOVALS};SADD @set{members}", WRITES.replace("SPOP @set 2", "SPOP @set 999"));
+    // Neither a PING nor the first SELECT must count for a command.
+    servers.iter().for_each(|server| send(server.client(), "CONFIG SET repl-ping-replica-period 3600;SET first 1"));
+    for _ in 0..1000 {
+        let command = generator.command(&templates);
+        let [with_history, without] = clients.each_mut().map(|client| {
+            let offset = |client: &mut Client| client.info("master_repl_offset").parse::<usize>().unwrap();
+            let before = offset(client);
+            call(client, &command);
+            offset(client) - before
+        });
+        let request = encode_request(&command.split(' ').collect::<Vec<_>>());
+        assert!(with_history <= without + request.len(), "{command}: {with_history} bytes instead of {without}");
+    }
 }

@@ -2,18 +2,20 @@
 //!
 //! Each row begins with its kind, a Unix time, and that time as text.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use redstart_store::aof::timeline::Position;
-use redstart_store::call::Args;
+use redstart_store::call::{Args, RemovalMark};
 use redstart_store::config::Config;
-use redstart_store::spec::{Spec, extract_keys};
+use redstart_store::spec::{Spec, Undo, extract_keys};
 
 use super::super::scan::{AofFiles, Selection};
 use super::super::units::UnitReader;
 use super::super::{describe_flush, local_time};
 use super::attempt::Mark;
 use super::bursts::Activity;
+use super::write::{mark_of, srem_spec};
 use super::{Progress, Request, Respond, Subject};
 use crate::exec::registry::Registry;
 
@@ -28,9 +30,9 @@ fn respond_with_event(respond: &mut Respond<'_>, kind: &str, time: i64, details:
 pub fn list(config: &Config, registry: &Registry, request: &Request, respond: &mut Respond<'_>) -> Result<(), String> {
     if request.end.size > 0 {
         let mut aof = request.source.open_aof(&request.end)?;
-        if let Subject::List { since } = request.subject {
+        if let Subject::List { since, until } = request.subject {
             aof.scan_since(config, since);
-            list_writes(&aof, registry, request, respond)?;
+            list_writes(&aof, registry, request, since..until, respond)?;
         } else {
             aof.scan(config, Selection::BackToLastFlush);
         }
@@ -45,15 +47,27 @@ pub fn list(config: &Config, registry: &Registry, request: &Request, respond: &m
     Ok(())
 }
 
-/// Responds with the start of the history, the bursts and the last attempt.
+/// Returns the command for which a write counts. Expiries and removals that found nothing are no mistakes.
+fn counted_spec(registry: &Registry, args: Args<'_>) -> Option<&'static Spec> {
+    let spec = Some(registry.entry(registry.lookup(args).ok()?).spec).filter(|spec| spec.arity_fits(args.len()))?;
+    match mark_of(spec, args) {
+        Some(RemovalMark::Expiry | RemovalMark::NothingFound) => None,
+        Some(RemovalMark::EmptiedSet) => Some(srem_spec()),
+        Some(RemovalMark::Explicit) | None => Some(spec),
+    }
+}
+
+/// Responds with the start of the history, the bursts, the last attempt, and those of `seconds` that have selected writes.
 fn list_writes(
     aof: &AofFiles,
     registry: &Registry,
     request: &Request,
+    seconds: Range<i64>,
     respond: &mut Respond<'_>,
 ) -> Result<(), String> {
     let mut commands: BTreeMap<&str, (&Spec, Activity)> = BTreeMap::new();
     let (mut last_attempt, mut progress, filter) = (None, Progress::new(), &request.filter);
+    let mut busy_seconds = BTreeSet::new();
     UnitReader::new(registry, Position::default()).read::<String>(aof, aof.end(), &mut |unit| {
         progress.show(unit);
         let mark = Mark::of(unit);
@@ -62,15 +76,19 @@ fn list_writes(
         }
         let Some(time) = unit.time.filter(|_| mark.is_none()) else { return Ok(()) };
         for args in unit.commands.iter().map(|(_, argv)| Args::of(argv)) {
-            let spec = registry.lookup(args).ok().map(|id| registry.entry(id).spec);
-            if let Some(spec) = spec.filter(|spec| spec.arity_fits(args.len()) && filter.has_command(spec.name)) {
+            if let Some(spec) = counted_spec(registry, args).filter(|spec| filter.has_command(spec.name)) {
                 let (_, activity) = commands.entry(spec.name).or_insert((spec, Activity::default()));
                 let keys = extract_keys(spec, args).into_iter().map(|(at, _)| args.get(at));
-                keys.filter(|key| filter.has_key(key)).for_each(|key| activity.add(key, time));
+                let mut keys = keys.filter(|key| filter.has_key(key)).peekable();
+                if seconds.contains(&time) && (keys.peek().is_some() || matches!(spec.undo, Undo::Flush { .. })) {
+                    busy_seconds.insert(time);
+                }
+                keys.for_each(|key| activity.add(key, time));
             }
         }
         Ok(())
     })?;
+    busy_seconds.into_iter().for_each(|second| respond_with_event(respond, "second", second, &[]));
     let now = request.end.now_ms / 1000;
     let first = aof.timeline.covered().next().map_or(now, |period| period.first);
     respond_with_event(respond, "since", first, &[]);

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use redstart_store::aof::timeline::Position;
+use redstart_store::aof::timeline::{Period, Position};
 use redstart_store::config::Config;
 use redstart_store::spec::{Spec, Undo};
 
@@ -58,6 +58,14 @@ impl Mistake {
         };
         is_selected && self.range.contains(&unit.position)
     }
+
+    /// Fails if `unit` lies in the period but has no time, so that `includes` would miss it.
+    pub fn check_time(&self, unit: &ExecutionUnit<'_>) -> Result<(), String> {
+        if self.kind == Kind::Period && unit.time.is_none() && self.range.contains(&unit.position) {
+            return Err("This node has kept no history during a part of the period.".to_owned());
+        }
+        Ok(())
+    }
 }
 
 impl AofFiles {
@@ -96,13 +104,10 @@ impl AofFiles {
         let last = last.min(request.end.now_ms / 1000);
         self.scan_since(config, first);
         let times = format!("from {} until {}", local_time(seconds.start), local_time(seconds.end));
-        let mut periods = self.timeline.covered().filter(|period| period.first <= last && seconds.start <= period.last);
-        let only = periods.next().filter(|period| last <= period.last && periods.next().is_none());
-        let Some((period, start)) = only.and_then(|period| Some((period, period.position_at(seconds.start)?))) else {
+        let Some((start, period)) = self.locate_period(seconds.start, last) else {
             return Err(format!(
-                "This node's files may lack writes {times}: its history begins later, it was down or out of contact, \
-                 or its clock was set back. If a restart or a failover lies in that period, undo the parts before and \
-                 after it separately."
+                "This node's files may lack writes {times}: its history begins later, it was down or out of contact at \
+                 one of these times, or its clock was set back. A period may span a restart or a failover."
             ));
         };
         // In its last second, the mistake may continue beyond the present end of the files.
@@ -110,6 +115,17 @@ impl AofFiles {
         let end = end.unwrap_or(Position { generation: usize::MAX, ..start });
         let attempt = Attempt::new(request.attempt, seconds, &request.filter.commands);
         Ok(Mistake { kind: Kind::Period, range: start..end, filter: request.filter.clone(), attempt })
+    }
+
+    /// Returns the position of the second `first`, and the covered period that has the second `last`. Gaps may lie between
+    /// them: a node loses no write in a gap unless a full sync follows, which `find_mistake` checks.
+    fn locate_period(&self, first: i64, last: i64) -> Option<(Position, &Period)> {
+        let periods: Vec<&Period> = self.timeline.covered().collect();
+        let overlaps = |period: &&Period| period.first <= last && first <= period.last;
+        let periods = &periods[periods.iter().position(overlaps)?..=periods.iter().rposition(overlaps)?];
+        let is_ascending = periods.is_sorted_by(|earlier, later| earlier.last < later.first);
+        let final_period = periods.last().filter(|period| is_ascending && last <= period.last)?;
+        Some((periods[0].position_at(first)?, final_period))
     }
 
     fn find_flushes(

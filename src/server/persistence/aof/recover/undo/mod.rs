@@ -13,6 +13,7 @@ mod dataset;
 mod datasets;
 mod listing;
 mod mistake;
+mod moves;
 mod plan;
 mod replay;
 mod request;
@@ -137,9 +138,11 @@ impl<'a> Undo<'a> {
             replay.compare_with_synced_data()?;
         }
         let (mut reader, mut progress) = (UnitReader::new(registry, start), Progress::new());
+        replay.moves.add_migrations(&replay.data.actual);
         reader.read(&aof, aof.end(), &mut |unit| {
             progress.show(unit);
-            replay.apply(unit)
+            replay.mistake.check_time(unit).map_err(UndoError::NotCovered)?;
+            replay.apply(unit).map_err(UndoError::Other)
         })?;
         request.source.report_free_space(&aof, respond)?;
         summarize(&replay, respond);
@@ -180,6 +183,7 @@ fn summarize(replay: &Replay, respond: &mut Respond<'_>) {
             respond(&[b"problem", problem.as_bytes()]);
         }
     }
+    respond(&[b"slots", replay.moves.imported.as_bytes(), replay.moves.owned.as_bytes()]);
     if replay.has_match {
         respond(&[b"match"]);
     }

@@ -15,7 +15,8 @@ use super::check_memory;
 use super::dataset::{Dataset, Key, count_in};
 use super::datasets::{Datasets, Findings};
 use super::mistake::{Kind, Mistake, SEVERAL_FLUSHES};
-use super::write::Write;
+use super::moves::SlotMoves;
+use super::write::{Write, srem_spec};
 use crate::cluster::slot_records;
 use crate::persistence::rdb::Snapshot;
 
@@ -48,6 +49,7 @@ pub(super) struct Replay {
     pub notes: BTreeSet<String>,
     /// Snapshots without keys, which have the search indexes and libraries from before a flush or a full sync.
     pub definitions: Vec<Vec<u8>>,
+    pub moves: SlotMoves,
 }
 
 impl Replay {
@@ -63,6 +65,7 @@ impl Replay {
             outside_pattern: None,
             notes: BTreeSet::new(),
             definitions: Vec::new(),
+            moves: SlotMoves::default(),
         }
     }
 
@@ -107,7 +110,9 @@ impl Replay {
         // Without a description, the attempt has begun before this mistake, so it concerns another one.
         let attempt = self.attempts.get(&id).cloned().unwrap_or(Attempt::new(id, 0..0, &[]));
         keys.iter().try_for_each(|key| self.prepare_for_attempt(&attempt, key))?;
-        keys.retain(|key| self.data.has_diverged(key));
+        // After its revert, the other mistake may be undone again, so the keys must stay diverged.
+        let reverts_other_mistake = attempt.reverts != 0 && !self.mistake.attempt.has_same_mistake(&attempt);
+        keys.retain(|key| self.data.has_diverged(key) && !reverts_other_mistake);
         self.run_in_actual(writes)?;
         for key in keys {
             if !self.data.compare(key, self.time) {
@@ -152,7 +157,7 @@ impl Replay {
             }
         } else if was_repaired && other.reverts != 0 {
             self.data.diverge(key)?.replaced_by.retain(|id| *id != other.reverts);
-        } else if self.data.compare(key, self.time) {
+        } else if self.may_return_wrong_value(other, key) || self.data.compare(key, self.time) {
             let replaced_by = &mut self.data.diverge(key)?.replaced_by;
             if replaced_by.pop_if(|id| *id != 0 && *id == other.reverts).is_none() {
                 replaced_by.push(other.id);
@@ -161,9 +166,20 @@ impl Replay {
         Ok(())
     }
 
+    /// Returns true if only the writes that `other` takes back may have made the two values of a diverged key equal.
+    fn may_return_wrong_value(&self, other: &Attempt, key: &Key) -> bool {
+        let Some(found) = self.data.tracked.get(key) else { return false };
+        let was_equal_before = found.equal_since.is_some_and(|time| time.secs() <= other.seconds.start);
+        other.seconds.end > self.mistake.attempt.seconds.start && !was_equal_before
+    }
+
     fn apply_writes_of_client(&mut self, unit: &ExecutionUnit<'_>, writes: &[Write<'_>]) -> Result<(), String> {
         let (mut has_mistake, mut has_other_write) = (false, false);
         for write in writes {
+            self.moves.add_write(write);
+            let argv = write.as_srem(&self.data.actual);
+            let srem = argv.as_ref().map(|argv| Write::new(srem_spec(), write.db, Args::of(argv)));
+            let write = srem.as_ref().unwrap_or(write);
             let is_left_out = self.apply_write(write, self.mistake.includes(unit, write.spec))?;
             has_mistake |= is_left_out;
             has_other_write |= !is_left_out && !write.keys.is_empty();
@@ -180,7 +196,8 @@ impl Replay {
         let end_of_second = self.time.plus(1000);
         match write.spec.undo {
             Undo::NoWrite if slot_records::is_marker(args) => {
-                slot_records::apply_marker(&mut self.data.actual.0, args.get(1))
+                slot_records::apply_marker(&mut self.data.actual.0, args.get(1));
+                self.moves.add_migrations(&self.data.actual);
             }
             Undo::Flush { all_databases } => {
                 self.apply_flush(|flushed| all_databases || flushed == db, is_selected)?;
@@ -189,8 +206,11 @@ impl Replay {
             _ if write.keys.is_empty() => self.apply_without_keys(write, is_selected)?,
             // The mistake may have set the TTL, so each dataset goes by its own.
             _ if write.is_expiry(&self.data.actual, end_of_second) => {
+                // The master's clock has passed the expire time, even if that of this node has not.
+                let now =
+                    write.expire_time(&self.data.actual).map_or(end_of_second, |at| at.plus(1).max(end_of_second));
                 self.data.actual.run(db, args)?;
-                if write.is_expiry(&self.data.repaired, end_of_second) {
+                if write.expire_time(&self.data.repaired).is_some_and(|at| at < now) {
                     self.data.repaired.run(db, args)?;
                 }
             }
@@ -225,6 +245,7 @@ impl Replay {
         }
         let before = self.data.removed_again;
         self.data.run_in_both(write, end_of_second)?;
+        self.data.follow_equal_keys(write, end_of_second);
         if let Some(removals) = self.removals.get_mut(write.spec.name).filter(|_| self.data.removed_again > before) {
             removals.repeated += self.data.removed_again - before;
             removals.repeated_until = end_of_second.secs();
@@ -258,7 +279,7 @@ impl Replay {
                 self.record_outside_pattern(key);
                 self.data.apply_to_repaired_key(write, index)?;
             } else {
-                self.data.diverge(key)?;
+                self.data.diverge(key)?.equal_since = None;
             }
         }
         let reply = self.data.actual.run(write.db, write.args)?;

@@ -10,9 +10,11 @@ use super::{AofEnd, Source};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
-    /// A list of the likely mistakes, at least those since this Unix time.
+    /// A list of the likely mistakes, at least those since the Unix time `since`. It also has each second from then up to
+    /// `until` in which there are selected writes.
     List {
         since: i64,
+        until: i64,
     },
     /// A list of the flushes, at least the last one.
     ListLastFlush,

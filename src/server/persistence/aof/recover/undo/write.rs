@@ -2,10 +2,23 @@
 
 use redstart_base::millis::Millis;
 use redstart_base::num;
-use redstart_store::call::Args;
+use redstart_base::resp::Argv;
+use redstart_store::call::{Args, RemovalMark};
+use redstart_store::keyspace::ValueBuf;
 use redstart_store::spec::{Group, KeyFlags, Spec, Undo, extract_keys};
+use redstart_store::value::{ValueRef, View};
 
 use super::dataset::{Dataset, Key};
+use crate::commands::specs;
+
+/// Returns the mark of a removal. Any other command has none.
+pub(super) fn mark_of(spec: &Spec, args: Args<'_>) -> Option<RemovalMark> {
+    spec.undo.is_removal().then(|| RemovalMark::of(args.get(0)))?
+}
+
+pub(super) fn srem_spec() -> &'static Spec {
+    specs::all().find(|spec| spec.name == "srem").expect("SREM is a command")
+}
 
 pub(super) struct Write<'a> {
     pub spec: &'static Spec,
@@ -49,14 +62,31 @@ impl<'a> Write<'a> {
         (first..self.args.len()).any(|at| self.args.is(at, option))
     }
 
-    /// Returns true if this write deletes a key or a hash field that is expired in `data` at `time`.
-    pub fn is_expiry(&self, data: &Dataset, time: Millis) -> bool {
-        let expire_time = match (self.spec.undo, self.args.len()) {
+    /// Returns the expire time in `data` of the one key or hash field that this write deletes.
+    pub fn expire_time(&self, data: &Dataset) -> Option<Millis> {
+        match (self.spec.undo, self.args.len()) {
             (Undo::DeleteKeys, 2) => data.expire_time(&self.keys[0]),
             (Undo::RemoveElements, 3) => data.field_expire_time(&self.keys[0], self.args.get(2)),
             _ => None,
-        };
-        expire_time.is_some_and(|at| at < time)
+        }
+    }
+
+    /// Returns true if an expiry has caused this write. Without a mark, that is assumed if the TTL ends before `time`.
+    pub fn is_expiry(&self, actual: &Dataset, time: Millis) -> bool {
+        match mark_of(self.spec, self.args) {
+            Some(mark) => mark == RemovalMark::Expiry,
+            None => self.expire_time(actual).is_some_and(|at| at < time),
+        }
+    }
+
+    /// If this write stands for an SPOP of a whole set, returns the SREM of the members that the set has in `actual`.
+    pub fn as_srem(&self, actual: &Dataset) -> Option<Argv> {
+        mark_of(self.spec, self.args).filter(|mark| *mark == RemovalMark::EmptiedSet && self.args.len() == 2)?;
+        let mut buffer = ValueBuf::new();
+        let View::Object(ValueRef::Set(set)) = actual.get(&self.keys[0])?.view(&mut buffer) else { return None };
+        let mut argv = Argv::from_args(&[b"SREM", self.args.get(1)]);
+        set.iter().for_each(|member| argv.push(member.to_bytes(&mut Default::default())));
+        Some(argv)
     }
 
     /// If this write has the form in which the AOF records a float sum, returns the command that reads that sum.
