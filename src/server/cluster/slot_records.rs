@@ -54,6 +54,8 @@ struct Record {
     /// True if the migration has ended, but the master's TRIMSLOTS, which deletes the leftover keys, has not arrived
     /// yet.
     awaits_trim: bool,
+    /// True if a Redis master is moving the slots to another node.
+    is_export: bool,
     /// True if this node made the record and has been a master since. It then deletes the keys without the record.
     is_own: bool,
 }
@@ -131,27 +133,33 @@ impl SlotRecords {
     }
 
     fn start(&mut self, name: &[u8], slots: SlotSet) {
-        self.by_name.insert(name.to_vec(), Record { slots, awaits_trim: false, is_own: false });
+        self.by_name.insert(name.to_vec(), Record { slots, awaits_trim: false, is_export: false, is_own: false });
     }
 
     /// Applies a Redis migration task, given as `id:source:target:operation:state:ranges`. `filled` holds the slots
-    /// that have keys, if that is known.
-    fn update_redis_task(&mut self, task: &[u8], filled: Option<&SlotSet>) {
+    /// that have keys, if that is known. Returns the name and the outcome of a task that has ended.
+    fn update_redis_task(&mut self, task: &[u8], filled: Option<&SlotSet>) -> Option<(JobName, Outcome)> {
         let fields: Vec<&[u8]> = task.split(|byte| *byte == b':').collect();
-        let [id, _, _, operation, state, ranges, ..] = fields[..] else { return };
+        let [id, _, _, operation, state, ranges, ..] = fields[..] else { return None };
         let ranges: Vec<&[u8]> = ranges.split(|byte| *byte == b' ').collect();
-        let Some(slots) = SlotSet::parse(&ranges).filter(|_| id.iter().all(u8::is_ascii_graphic)) else { return };
-        let keeps_slots = match state {
-            b"completed" => operation == b"import",
-            b"failed" | b"canceled" => operation != b"import",
-            _ => return self.start(id, slots),
+        let slots = SlotSet::parse(&ranges).filter(|_| id.iter().all(u8::is_ascii_graphic))?;
+        let is_export = operation != b"import";
+        let (outcome, keeps_slots) = match state {
+            b"completed" => (Outcome::Success, !is_export),
+            b"failed" => (Outcome::Failed, is_export),
+            b"canceled" => (Outcome::Cancelled, is_export),
+            _ => {
+                self.by_name.insert(id.to_vec(), Record { slots, awaits_trim: false, is_export, is_own: false });
+                return None;
+            }
         };
         self.by_name.remove(id);
         // Wait for TRIMSLOTS only for slots that have keys, because the master may send none for empty slots.
         let slots: SlotSet = slots.iter().filter(|slot| filled.is_some_and(|filled| filled.has(*slot))).collect();
         if !keeps_slots && !slots.is_empty() {
-            self.by_name.insert(id.to_vec(), Record { slots, awaits_trim: true, is_own: false });
+            self.by_name.insert(id.to_vec(), Record { slots, awaits_trim: true, is_export, is_own: false });
         }
+        Some((JobName::parse(id)?, outcome))
     }
 
     fn on_trim(&mut self, trimmed: &SlotSet) {
@@ -192,7 +200,11 @@ pub(super) fn sync_slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let text = |word: &str| after(word).map(|at| String::from_utf8_lossy(args.get(at))).unwrap_or_default();
     let mut change = None;
     if let (true, Some(task)) = (args.is(2, "CONF"), after("ASM-TASK")) {
-        srv.replication.slot_records.update_redis_task(args.get(task), Some(&filled_slots(&srv.ks)));
+        let ended = srv.replication.slot_records.update_redis_task(args.get(task), Some(&filled_slots(&srv.ks)));
+        if let Some((name, outcome)) = ended {
+            let message = if outcome == Outcome::Failed { "The master's log has the reason" } else { "" };
+            update(srv, |core, facts| core.finish_followed_import(facts, name, outcome, message));
+        }
         on_change(srv);
     } else if let (true, Some(first)) = (args.is(2, "ESTABLISH"), after("SLOTSRANGE")) {
         let end = (first..args.len()).find(|at| args.int(*at).is_err()).unwrap_or(args.len());
@@ -257,7 +269,8 @@ pub(crate) fn install(srv: &mut Server, records: SlotRecords) {
 /// Updates the hidden slots and the list of imports that this node's master runs.
 fn on_change(srv: &mut Server) {
     hide_foreign_keys(srv);
-    let inherited = srv.replication.slot_records.by_name.iter().filter(|(_, record)| !record.is_own);
+    let is_running_import = |record: &Record| !record.is_own && !record.is_export && !record.awaits_trim;
+    let inherited = srv.replication.slot_records.by_name.iter().filter(|(_, record)| is_running_import(record));
     let imports: Vec<_> =
         inherited.filter_map(|(name, record)| Some((JobName::parse(name)?, record.slots.clone()))).collect();
     update(srv, |core, facts| core.follow_imports(facts, &imports));
