@@ -77,6 +77,7 @@ fn target_verdict_depends_on_the_features_in_the_snapshot() {
         ("TS.ADD k 1 1", "------yy-"),
         ("TS.ADD k 1 nan", "-------y-"),
         ("FT.CREATE k SCHEMA a TEXT", "------yy-"),
+        ("FT.CREATE k INDEXALL ENABLE SCHEMA a TEXT", "-------y-"),
         ("FT.SUGADD k a 1", "------yy-"),
         ("FT.DICTADD k a", "------yy-"),
         (&library("server"), "----yy--y"),

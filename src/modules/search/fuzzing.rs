@@ -72,13 +72,14 @@ pub fn check_query(text: &[u8]) {
 pub fn check_definitions(input: &mut dyn ItemReader, version: u16) {
     let save = |loaded: &[Definition]| {
         let mut items = ItemBuffer::default();
-        definitions::save(loaded.iter(), &mut items);
-        items
+        let version = definitions::version_for(loaded.iter());
+        definitions::save(loaded.iter(), version, &mut items);
+        (items, version)
     };
-    let Ok(loaded) = definitions::load(input, version) else { return };
+    let Ok(loaded) = definitions::load(input, version).map(|loaded| loaded.definitions) else { return };
     let saved = save(&loaded);
-    let reloaded = definitions::load(&mut saved.clone(), definitions::VERSION).expect("saved definitions load");
-    assert_eq!(save(&reloaded), saved);
+    let reloaded = definitions::load(&mut saved.0.clone(), saved.1).expect("saved definitions load");
+    assert_eq!(save(&reloaded.definitions), saved);
     for definition in loaded {
         definition.to_commands();
         build(definition, &mut Keyspace::new(1, 1));

@@ -160,7 +160,7 @@ impl ModuleValue for Suggestions {
     type Ref<'a> = &'a Suggestions;
 
     fn load(input: &mut dyn ItemReader, version: u16) -> Result<Suggestions, LoadError> {
-        if version > 1 {
+        if version > 2 {
             return Err(LoadError::unknown_version(version));
         }
         let mut suggestions = Suggestions::default();
@@ -168,6 +168,10 @@ impl ModuleValue for Suggestions {
             // Both strings are saved with one more byte. Version 0 has no payloads.
             let (mut string, score) = (input.string()?, input.double()? as f32);
             let mut payload = if version > 0 { input.string()? } else { Vec::new() };
+            if version > 1 {
+                // The number of documents, which RediSearch uses only for the terms of an index.
+                input.unsigned()?;
+            }
             string.pop();
             payload.pop();
             if string.is_empty() || score.is_nan() {

@@ -84,7 +84,7 @@ pub(super) fn for_each_word(text: &[u8], mut visit: impl FnMut(&[u8])) {
 pub(crate) struct Language(u8);
 
 /// The languages of RediSearch by number, each with its stemmer if there is one.
-const LANGUAGES: [(&str, Option<Algorithm>); 29] = [
+const LANGUAGES: [(&str, Option<Algorithm>); 31] = [
     ("english", Some(Algorithm::English)),
     ("arabic", Some(Algorithm::Arabic)),
     ("basque", None),
@@ -114,6 +114,8 @@ const LANGUAGES: [(&str, Option<Algorithm>); 29] = [
     ("armenian", None),
     ("serbian", None),
     ("yiddish", None),
+    ("tagalog", None),
+    ("malay", None),
 ];
 
 impl Language {
@@ -142,8 +144,11 @@ impl Language {
     /// Returns the stem of a lower-case word, preceded by [`STEM_MARK`], or `None` if the word cannot be stemmed.
     pub(super) fn marked_stem(self, word: &[u8]) -> Option<Vec<u8>> {
         let word = std::str::from_utf8(word).ok().filter(|word| (1..=MAX_STEMMED_BYTES).contains(&word.len()))?;
-        let stemmer = Stemmer::create(LANGUAGES[usize::from(self.0)].1?);
-        Some([&[STEM_MARK], stemmer.stem(word).as_bytes()].concat())
+        let algorithm = LANGUAGES[usize::from(self.0)].1?;
+        // The crate's Russian stemmer predates the Snowball rule that treats both letters alike.
+        let respelled = (algorithm == Algorithm::Russian && word.contains('ё')).then(|| word.replace('ё', "е"));
+        let stem = Stemmer::create(algorithm).stem(respelled.as_deref().unwrap_or(word));
+        Some([&[STEM_MARK], stem.as_bytes()].concat())
     }
 }
 

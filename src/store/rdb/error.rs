@@ -208,7 +208,7 @@ impl fmt::Display for RdbWarning {
                  keep them, set maxmemory-policy to noeviction, or to a volatile policy if they have no TTL."
             ),
             RdbWarning::SearchIndexesSkipped => f.write_str(
-                "Redstart skips the file's search indexes, because it does not know their format. Their keys are \
+                "Redstart skips the file's search indexes whose format it does not know. Their keys are \
                  kept; run FT.CREATE to index them.",
             ),
         }

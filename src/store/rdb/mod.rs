@@ -82,6 +82,7 @@ pub use format::{
     ARRAY_VERSION, EXPIRING_VERSION, PRODUCERS_VERSION, TEMPLATE_VERSION, VALKEY_VERSION, VERSION,
     is_redis7_compatible, is_snapshot, type_name,
 };
+pub use module::parse_module_items;
 pub(crate) use payload::{DowngradedPayload, downgrade_payload, dump_without_field_expiry, lacks_checksum};
 pub use payload::{
     FunctionsError, PayloadError, downgrade_functions, dump_for_valkey, dump_functions, dump_payload,

@@ -62,14 +62,22 @@ fn read_items<R: Read, T>(
     name: &'static str,
     load: impl FnOnce(&mut dyn ItemReader) -> Result<T, LoadError>,
 ) -> source::Result<T> {
-    let mut items = Items { source, error: None };
-    let loaded = load(&mut items);
-    let loaded = loaded.and_then(|value| items.kind(&[module::EOF], "the end of the value").map(|()| value));
+    let mut items = Items { source, error: None, skips_rest: false };
+    let loaded = load(&mut items).and_then(|value| items.end().map(|()| value));
     match (items.error, loaded) {
         (Some(error), _) => Err(error),
         (None, Ok(value)) => Ok(value),
         (None, Err(reason)) => source.fail(Kind::BadModuleValue { name, reason }),
     }
+}
+
+/// Runs `load` on items that have no type id and no end marker, as `RedisModule_SaveDataTypeToString` writes them.
+pub fn parse_module_items<T>(
+    bytes: &[u8],
+    load: impl FnOnce(&mut dyn ItemReader) -> Result<T, LoadError>,
+) -> Result<T, LoadError> {
+    let source = &mut Source::new(bytes, bytes.len().min(source::BUFFER_BYTES), false, Some(bytes.len() as u64));
+    load(&mut Items { source, error: None, skips_rest: false })
 }
 
 /// Reads items for a type's loader.
@@ -78,6 +86,7 @@ struct Items<'a, R: Read> {
     /// The first error of the source. It takes precedence over the loader's result, so that the caller can distinguish
     /// a truncated input from an invalid value.
     error: Option<RdbError>,
+    skips_rest: bool,
 }
 
 impl<R: Read> Items<'_, R> {
@@ -94,6 +103,13 @@ impl<R: Read> Items<'_, R> {
     /// Reads the kind of the next item, which must be one of `kinds`.
     fn kind(&mut self, kinds: &[u64], expected: &str) -> Result<(), LoadError> {
         if kinds.contains(&self.read(Source::length)?) { Ok(()) } else { Err(LoadError::expected(expected)) }
+    }
+
+    fn end(&mut self) -> Result<(), LoadError> {
+        match self.skips_rest {
+            true => self.read(super::skip::skip_module_data).map(drop),
+            false => self.kind(&[module::EOF], "the end of the value"),
+        }
     }
 }
 
@@ -118,6 +134,10 @@ impl<R: Read> ItemReader for Items<'_, R> {
         let mut bytes = Vec::new();
         self.read(|source| source.string().map(|string| string.store(&mut bytes)))?;
         Ok(bytes)
+    }
+
+    fn skip_rest(&mut self) {
+        self.skips_rest = true;
     }
 }
 

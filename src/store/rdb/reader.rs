@@ -21,7 +21,7 @@ use super::object::{self, Decoded, Templates};
 use super::skip;
 use super::source::{BUFFER_BYTES, RdbString, Result, Source};
 use super::{Loaded, OWNED_FROM, ReadOptions, Trailing, Unsupported};
-use crate::value::module::AuxRecord;
+use crate::value::module::{AuxRecord, AuxType};
 
 /// Maximum length of a string that can represent a 64-bit integer.
 const MAX_INT_LEN: usize = num::MAX_DECIMAL_LEN;
@@ -459,6 +459,7 @@ impl<R: Read> Reader<R> {
         }
         let (when, module) = (self.source.length()?, super::module::type_name(id));
         if let Some(record) = super::module::decode_aux(&mut self.source, id, when)? {
+            self.has_skipped_indexes |= AuxType::find(&module).is_some_and(|kind| (kind.has_skipped_indexes)(&record));
             return Ok(Item::ModuleRecord { module, record });
         }
         let is_empty = skip::skip_module_data(&mut self.source)?;

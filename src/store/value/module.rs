@@ -205,6 +205,8 @@ pub struct AuxType {
     pub skips_version: fn(u16) -> bool,
     /// Reads a record of the given encoding version, under the same rules as [`ModuleValue::load`].
     pub load: fn(&mut dyn ItemReader, u16, AuxPosition) -> Result<AuxRecord, LoadError>,
+    /// Returns true if `load` has left search indexes out of the record.
+    pub has_skipped_indexes: fn(&AuxRecord) -> bool,
     /// Returns the names of the things in a loaded record, such as search indexes.
     pub names: fn(&AuxRecord) -> Vec<&[u8]>,
     /// Returns the commands with which a client creates the thing of this name, on a server that may have keys.

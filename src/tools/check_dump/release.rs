@@ -95,6 +95,8 @@ pub enum Feature {
     NanTimeSeries,
     Suggestions,
     Index,
+    /// An index with INDEXALL, which makes the record of all indexes use a newer version.
+    IndexAll,
     WordList,
     /// A function library that uses the global `server` while it loads.
     ServerAlias,
@@ -133,6 +135,9 @@ impl Feature {
             ],
             Feature::Suggestions => ["Suggestion keys", SEARCH, DELETE],
             Feature::Index => ["Search indexes", SEARCH, "Remove them with FT.DROPINDEX"],
+            Feature::IndexAll => {
+                ["Indexes with INDEXALL", "Redis 8.0 or later with the module search", "Create them without it"]
+            }
             Feature::WordList => ["Word lists", SEARCH, "Remove their words with FT.DICTDEL"],
             Feature::ServerAlias => [
                 "Function libraries that use the name 'server' while they load",
@@ -219,6 +224,7 @@ impl Release {
             Feature::TimeSeries => redis((7, 4)) && has(Module::TimeSeries),
             Feature::NanTimeSeries => redis((8, 6)) && has(Module::TimeSeries),
             Feature::Suggestions | Feature::Index | Feature::WordList => redis((7, 2)) && has(Module::Search),
+            Feature::IndexAll => redis((8, 0)) && has(Module::Search),
             Feature::ServerAlias => self.product != Product::Redis,
             Feature::OtherModule => false,
         };

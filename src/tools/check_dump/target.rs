@@ -70,7 +70,17 @@ pub fn check(
                 findings.add(Feature::ServerAlias, None, library_name(code))?;
             }
             Item::ModuleRecord { module, record } => {
-                let mut names = AuxType::find(&module).map_or(Vec::new(), |kind| (kind.names)(&record));
+                let kind = AuxType::find(&module);
+                let mut names = kind.map_or(Vec::new(), |kind| (kind.names)(&record));
+                for name in names.iter().filter(|_| module == *b"ft_index0") {
+                    let commands = kind.map_or(Vec::new(), |kind| (kind.commands)(&record, name));
+                    if commands
+                        .first()
+                        .is_some_and(|create| create.windows(2).any(|it| it == [&b"INDEXALL"[..], b"ENABLE"]))
+                    {
+                        findings.add(Feature::IndexAll, None, name)?;
+                    }
+                }
                 // Even an empty record, which Redis Stack writes, needs its module.
                 if names.is_empty() {
                     names.push(b"(empty record)");

@@ -197,6 +197,55 @@ fn time_series_of_an_unfinished_import_are_not_found_by_label() {
 }
 
 #[test]
+fn replica_creates_the_search_index_of_a_slot_import_unless_it_has_one() {
+    // The index `i` in version 26, with a NUMERIC field `n`, the prefix `d` and the alias `a`.
+    let definition =
+        b"\x05\x02i\0\x02\x40\x53\x02\x01\x05\x02n\0\x02\0\x02\x02\x02\0\x02\0\x05\x05HASH\0\x02\x01\x05\x02d\0\
+        \x02\0\x02\0\x02\0\x02\0\x04\0\0\0\0\0\0\xf0\x3f\x02\0\x02\0\x02\0\x02\x01\x05\x02a\0";
+    let (mut master, server) = Master::with_replica(false, "appendonly yes\n", REDIS_HEADER);
+    let mut replica = server.client();
+    wait_until("the AOF is on", || {
+        ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].iter().all(|field| replica.info(field) == "0")
+    });
+    master.send(&[b"_FT._RESTOREIFNX", b"SCHEMA", b"26", definition]);
+    master.run(&mut replica, &["FT.ALTER i SCHEMA ADD g TAG", "HSET d n 1 g x"]);
+    master.send(&[b"FT._RESTOREIFNX", b"SCHEMA", b"26", definition]);
+    master.run(&mut replica, &["HSET other n 1 g x"]);
+    for command in [&["PING"][..], &["DEBUG", "LOADAOF"]] {
+        assert!(matches!(replica.call(command), Reply::Status(_)));
+        let reply = replica.call(&["FT.SEARCH", "a", "@n:[1 1] @g:{x}", "NOCONTENT"]);
+        assert_eq!(reply.list(), [Reply::Int(1), bulk("d")]);
+    }
+    let files = std::fs::read_dir(server.dir().join("appendonlydir")).unwrap();
+    let aof: Vec<u8> = files.flat_map(|file| std::fs::read(file.unwrap().path()).unwrap()).collect();
+    assert!(!String::from_utf8_lossy(&aof).contains("RESTOREIFNX"), "older releases do not know the command");
+
+    master.send(&[b"_FT._RESTOREIFNX", b"SCHEMA", b"26", &definition[..20]]);
+    master.send(&[b"_FT._RESTOREIFNX", b"SCHEMA", b"99", definition]);
+    wait_until("both are rejected", || replica.info("unexpected_error_replies") == "2");
+    let refusal = Server::start().client().call(&["_FT._RESTOREIFNX", "SCHEMA", "26", ""]);
+    assert!(refusal.text().contains("only from a master"), "{refusal:?}");
+}
+
+#[test]
+fn replica_logs_the_true_outcome_of_a_redis_migration() {
+    let (mut master, server) = Master::with_replica(true, "", REDIS_HEADER);
+    let mut replica = server.client();
+    let mut migrate = |id: &str, operation: &str, end: &str| {
+        let [first, last] = ["none", end].map(|state| redis_update(&format!("{operation}:{state}"), 15495));
+        let name = format!("{}:", id.repeat(40));
+        master.run(&mut replica, &[&first.replace("task:", &name), "SET {a} v", &last.replace("task:", &name)]);
+        master.run(&mut replica, &["TRIMSLOTS RANGES 1 15495 15495"]);
+    };
+    migrate("1", "import", "completed");
+    migrate("2", "migrate", "completed");
+    migrate("3", "import", "failed");
+    wait_until("the failure is logged", || server.log().contains("failed: The master's log"));
+    let log = server.log();
+    assert_eq!([" succeeded after ", " failed: "].map(|text| log.matches(text).count()), [1, 1], "{log}");
+}
+
+#[test]
 fn aof_with_migration_commands_loads() {
     let dir = TempDir::new();
     let lines = [

@@ -5,6 +5,7 @@ mod hybrid;
 mod model;
 mod options;
 mod permissions;
+mod redisearch;
 mod shortcuts;
 
 use std::process::Command;

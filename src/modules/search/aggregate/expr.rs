@@ -66,6 +66,8 @@ enum Node {
         slot: usize,
         name: Box<[u8]>,
     },
+    /// A property that evaluates to [`Value::Missing`] instead of failing.
+    OptionalProperty(usize),
     Not(Box<Node>),
     /// An operand and the operators that are applied to it, from left to right.
     Chain(Box<Node>, Vec<(Operator, Node)>),
@@ -106,6 +108,11 @@ impl Expression {
         Ok(value.into_owned())
     }
 
+    /// Makes a missing property false as an operand of `&&` and `||`, and makes every comparison with it false.
+    pub(crate) fn allow_missing_operands(&mut self) {
+        self.root.allow_missing_operands(false);
+    }
+
     /// Returns an upper bound of the tree's memory usage in bytes.
     pub(super) fn memory(&self) -> usize {
         self.memory
@@ -113,6 +120,24 @@ impl Expression {
 }
 
 impl Node {
+    /// `is_operand` is true if a binary operator receives the value of this node.
+    fn allow_missing_operands(&mut self, is_operand: bool) {
+        match self {
+            Node::Property { slot, .. } if is_operand => *self = Node::OptionalProperty(*slot),
+            Node::Literal(_) | Node::Property { .. } | Node::OptionalProperty(_) => {}
+            Node::Not(operand) => operand.allow_missing_operands(false),
+            Node::Chain(first, rest) => {
+                first.allow_missing_operands(true);
+                rest.iter_mut().for_each(|(_, operand)| operand.allow_missing_operands(true));
+            }
+            Node::Call(function, arguments) => {
+                for (position, argument) in arguments.iter_mut().enumerate() {
+                    argument.allow_missing_operands(is_operand && function.may_return_argument(position));
+                }
+            }
+        }
+    }
+
     fn evaluate<'a>(&'a self, row: &'a [Value], meter: &mut Meter) -> Evaluated<'a> {
         let value = match self {
             Node::Literal(value) => Cow::Borrowed(value),
@@ -120,6 +145,7 @@ impl Node {
                 None | Some(Value::Missing) => return Err(missing_value(name)),
                 Some(value) => Cow::Borrowed(value),
             },
+            Node::OptionalProperty(slot) => row.get(*slot).map_or(Cow::Owned(Value::Missing), Cow::Borrowed),
             Node::Not(operand) => Cow::Owned((!operand.evaluate(row, meter)?.is_true()).into()),
             Node::Chain(first, rest) => {
                 let mut left = first.evaluate(row, meter)?;
@@ -127,6 +153,7 @@ impl Node {
                     left = Cow::Owned(match operator {
                         Operator::Or if left.is_true() => true.into(),
                         Operator::And if !left.is_true() => false.into(),
+                        _ if matches!(*left, Value::Missing) && operator.is_comparison() => false.into(),
                         _ => operator.apply(&left, &*right.evaluate(row, meter)?)?,
                     });
                 }
@@ -148,6 +175,11 @@ fn missing_value(name: &[u8]) -> CmdError {
 }
 
 impl Operator {
+    fn is_comparison(self) -> bool {
+        use Operator::*;
+        matches!(self, Equal | NotEqual | Less | LessOrEqual | Greater | GreaterOrEqual)
+    }
+
     fn apply(self, left: &Value, right: &Value) -> Result<Value, CmdError> {
         let arithmetic = |operation: fn(f64, f64) -> f64| match (left.to_number(), right.to_number()) {
             (Some(left), Some(right)) => Ok(Value::Number(operation(left, right))),
@@ -156,6 +188,7 @@ impl Operator {
         let ordered = |holds: fn(Ordering) -> bool| Ok(compare(left, right)?.is_some_and(holds).into());
         let is_equal = || compare(left, right) == Ok(Some(Ordering::Equal));
         match self {
+            _ if matches!(right, Value::Missing) && self.is_comparison() => Ok(false.into()),
             Operator::Or => Ok((left.is_true() || right.is_true()).into()),
             Operator::And => Ok((left.is_true() && right.is_true()).into()),
             Operator::Equal => Ok(is_equal().into()),

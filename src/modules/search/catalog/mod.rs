@@ -22,7 +22,7 @@ use redstart_store::call::{CmdError, CmdResult, Effects};
 pub(super) use self::change::{Subject, change};
 pub(super) use self::flush::LastFlush;
 pub(super) use self::repeats::RecentChanges;
-pub(crate) use self::sync::{creation_commands, on_notice};
+pub(crate) use self::sync::{creation_commands, on_notice, restore_index};
 use super::{INDEXED_DB, Search};
 use crate::context::Context;
 

@@ -136,6 +136,14 @@ fn replay(context: &mut Context<'_>, call: &mut Call<'_>, words: &Words) -> CmdR
     (command.run)(&mut Context { ks: context.ks, search: context.search, labels: context.labels, env }, &mut call)
 }
 
+/// Creates an index unless it exists. The AOF gets ordinary commands, which older releases know too.
+pub(crate) fn restore_index(context: &mut Context<'_>, call: &mut Call<'_>, definition: &Definition) -> CmdResult {
+    if context.search.indexes.contains_key(&definition.name) {
+        return Ok(());
+    }
+    creation_commands(definition).iter().try_for_each(|words| replay(context, call, words))
+}
+
 /// Returns the commands that create an index and make it scan the existing keys.
 pub(crate) fn creation_commands(definition: &Definition) -> Vec<Words> {
     Edit::of_index(&definition.name, &[], &definition.to_commands()).additions

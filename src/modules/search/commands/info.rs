@@ -233,7 +233,7 @@ fn describe_keys(definition: &Definition) -> Item<'_> {
         ("default_score", Some(Item::Number(definition.default_score))),
         ("score_field", definition.score_field.as_deref().map(Item::Word)),
         ("payload_field", definition.payload_field.as_deref().map(Item::Word)),
-        ("indexes_all", Some(word("false"))),
+        ("indexes_all", Some(word(if definition.indexes_all { "true" } else { "false" }))),
     ];
     Item::Map(pairs.into_iter().filter_map(|(name, item)| Some((name, item?))).collect())
 }

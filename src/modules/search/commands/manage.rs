@@ -9,14 +9,16 @@ use redstart_store::call::effects::Replicate;
 use redstart_store::call::{BlockOn, Call, CmdError, CmdResult, Origin, WaitFor};
 use redstart_store::command::spec::*;
 use redstart_store::keyspace::event;
+use redstart_store::rdb;
 
 use super::{SPEC, no_such_index};
 use crate::context::{Context, ContextCommand, ContextHandler, KeyAccess};
 use crate::search::INDEXED_DB;
 use crate::search::args::{self, ArgCursor, unsupported};
-use crate::search::catalog::{Subject, change};
+use crate::search::catalog::{Subject, change, restore_index};
 use crate::search::deadline::Deadline;
 use crate::search::index::Index;
+use crate::search::persistence::definitions;
 use crate::search::schema::{self, Definition, Field, IndexOptions};
 use crate::search::text::folded;
 
@@ -89,6 +91,12 @@ const SYNONYM_UPDATE: Spec = Spec {
     undo: Undo::Repeat,
     ..SPEC
 };
+const RESTORE: Spec = Spec {
+    arity: 4,
+    summary: "Internal: creates an index that a Redis master sends during an atomic slot migration.",
+    syntax: "SCHEMA version:integer definition",
+    ..CREATE
+};
 
 const fn named(name: &'static str, run: ContextHandler, spec: Spec) -> ContextCommand {
     Command::new(run, Spec { name, ..spec })
@@ -109,6 +117,8 @@ pub(super) const COMMANDS: &[ContextCommand] = &[
     named("ft.create", changing!(Subject::NewIndex, create::<false>), CREATE),
     named("ft._createifnx", changing!(Subject::NewIndex, create::<true>), CREATE),
     named("_ft._createifnx", changing!(Subject::NewIndex, create::<true>), CREATE),
+    named("ft._restoreifnx", restore, RESTORE),
+    named("_ft._restoreifnx", restore, RESTORE),
     named("ft.alter", changing!(Subject::Index, alter::<false>), ALTER),
     named("ft._alterifnx", changing!(Subject::Index, alter::<true>), ALTER),
     named("_ft._alterifnx", changing!(Subject::Index, alter::<true>), ALTER),
@@ -199,6 +209,26 @@ fn create<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>
         scan(context, name, call);
     }
     succeed_as("FT._CREATEIFNX", call)
+}
+
+fn restore(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
+    if !call.caller.must_obey() {
+        return Err(CmdError::Fixed("ERR this command is accepted only from a master or the AOF"));
+    } else if !call.args.is(1, "SCHEMA") {
+        return Err(CmdError::Syntax);
+    }
+    let version = u16::try_from(call.args.int(2)?).ok().filter(|it| definitions::READABLE_VERSIONS.contains(it));
+    let version = version.ok_or(CmdError::Fixed("ERR the index has an unknown encoding version"))?;
+    let loaded = rdb::parse_module_items(call.arg(3), |input| definitions::load_indexes(input, version, 1));
+    let loaded = loaded.map_err(|reason| CmdError::text(format!("ERR the index cannot be read: {reason}")))?;
+    let definition = loaded.definitions.first();
+    restore_index(
+        context,
+        call,
+        definition.ok_or_else(|| CmdError::text(format!("ERR {}", loaded.skipped.concat())))?,
+    )?;
+    call.reply.ok();
+    Ok(())
 }
 
 fn alter<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {

@@ -1,6 +1,7 @@
 //! The `ft_index0` record of an RDB file, which holds the definitions of all indexes.
 //!
-//! Version 23 is written, which Redis Stack 7.2 and every later Redis can load. Versions 17 to 27 are read.
+//! Version 23 is written, which Redis Stack 7.2 and every later Redis can load, or 24 if an index has INDEXALL. Versions 17
+//! to 27 are read. An index that this server cannot represent is skipped, because FT.CREATE can rebuild it from the keys.
 //!
 //! Invariants: the input is untrusted, and every loaded definition has passed `Definition::validate`.
 //!
@@ -16,8 +17,9 @@ use crate::search::schema::{
 use crate::search::text::Language;
 
 pub(super) const NAME: &str = "ft_index0";
-pub(crate) const VERSION: u16 = 23;
-pub(super) const READABLE_VERSIONS: std::ops::RangeInclusive<u16> = 17..=27;
+const VERSION: u16 = 23;
+const INDEX_ALL_VERSION: u16 = 24;
+pub(crate) const READABLE_VERSIONS: std::ops::RangeInclusive<u16> = 17..=27;
 
 /// The bits of an index's flags that follow from other parts of its definition.
 const HAS_STOP_WORDS: u64 = 8;
@@ -63,9 +65,18 @@ fn write_optional(out: &mut dyn ItemWriter, text: Option<&Vec<u8>>) {
     write_texts(out, text.into_iter());
 }
 
-pub(crate) fn save<'a>(definitions: impl ExactSizeIterator<Item = &'a Definition>, out: &mut dyn ItemWriter) {
+/// Returns the oldest version that can hold `definitions`.
+pub(crate) fn version_for<'a>(mut definitions: impl Iterator<Item = &'a Definition>) -> u16 {
+    if definitions.any(|definition| definition.indexes_all) { INDEX_ALL_VERSION } else { VERSION }
+}
+
+pub(crate) fn save<'a>(
+    definitions: impl ExactSizeIterator<Item = &'a Definition>,
+    version: u16,
+    out: &mut dyn ItemWriter,
+) {
     out.unsigned(definitions.len() as u64);
-    definitions.for_each(|definition| save_definition(definition, out));
+    definitions.for_each(|definition| save_definition(definition, version, out));
 }
 
 fn flags_of(definition: &Definition) -> u64 {
@@ -86,7 +97,7 @@ fn flags_of(definition: &Definition) -> u64 {
     derived.iter().filter(|(_, is_set)| *is_set).fold(definition.options.bits(), |flags, (bit, _)| flags | bit)
 }
 
-fn save_definition(definition: &Definition, out: &mut dyn ItemWriter) {
+fn save_definition(definition: &Definition, version: u16, out: &mut dyn ItemWriter) {
     write_text(out, &definition.name);
     out.unsigned(flags_of(definition));
     out.unsigned(definition.fields.len() as u64);
@@ -104,6 +115,9 @@ fn save_definition(definition: &Definition, out: &mut dyn ItemWriter) {
     }
     out.double(definition.default_score);
     out.unsigned(definition.language.number());
+    if version >= INDEX_ALL_VERSION {
+        out.unsigned(definition.indexes_all.into());
+    }
     if let Some(words) = &definition.stop_words {
         out.unsigned(words.len() as u64);
         words.iter().for_each(|word| out.string(word));
@@ -163,16 +177,70 @@ fn may_match_several(path: &[u8]) -> bool {
     path.contains(&b'*') || path.windows(2).any(|pair| pair == b"..") || brackets.any(is_list)
 }
 
+#[derive(Debug, Default)]
+pub(crate) struct LoadedDefinitions {
+    pub definitions: Vec<Definition>,
+    /// A message for each index that was skipped.
+    pub skipped: Vec<String>,
+    /// A message for each index that was changed.
+    pub changed: Vec<String>,
+}
+
 struct Loader<'a> {
     input: &'a mut dyn ItemReader,
     version: u16,
+    loaded: LoadedDefinitions,
+    /// Why the current index must be skipped.
+    obstacle: Option<String>,
+    /// True if the meaning of the remaining items is unknown.
+    is_layout_unknown: bool,
 }
 
-pub(crate) fn load(input: &mut dyn ItemReader, version: u16) -> Result<Vec<Definition>, LoadError> {
-    Loader { input, version }.list(Loader::definition)
+pub(crate) fn load(input: &mut dyn ItemReader, version: u16) -> Result<LoadedDefinitions, LoadError> {
+    let count = input.unsigned()?;
+    load_indexes(input, version, count)
+}
+
+/// Reads `count` definitions that no count precedes.
+pub(crate) fn load_indexes(
+    input: &mut dyn ItemReader,
+    version: u16,
+    count: u64,
+) -> Result<LoadedDefinitions, LoadError> {
+    let loaded = LoadedDefinitions::default();
+    let mut loader = Loader { input, version, loaded, obstacle: None, is_layout_unknown: false };
+    for later in (0..count).rev() {
+        let name = loader.text()?;
+        let skipped = format!("Skipping the search index '{}'", shown(&name));
+        match (loader.definition(&name), loader.obstacle.take()) {
+            (Ok(definition), None) => loader.loaded.definitions.push(definition),
+            (Ok(_), Some(reason)) => loader.loaded.skipped.push(format!("{skipped}: {reason}.")),
+            (Err(reason), _) if loader.is_layout_unknown => {
+                loader.loaded.skipped.push(format!("{skipped}, and the {later} that follow it: {reason}."));
+                loader.input.skip_rest();
+                break;
+            }
+            (Err(error), _) => return Err(error),
+        }
+    }
+    Ok(loader.loaded)
 }
 
 impl Loader<'_> {
+    /// Returns `value`. If there is none, marks the index as skipped and returns `placeholder`, so that reading continues.
+    fn known<T>(&mut self, what: &str, value: Option<T>, placeholder: T) -> T {
+        if value.is_none() {
+            self.obstacle = Some(format!("it has an unknown {what}"));
+        }
+        value.unwrap_or(placeholder)
+    }
+
+    /// Returns the error for an unknown value that decides which items follow.
+    fn unknown_layout(&mut self, what: &str) -> LoadError {
+        self.is_layout_unknown = true;
+        format!("it has an unknown {what}").into()
+    }
+
     fn unsigned(&mut self) -> Result<u64, LoadError> {
         self.input.unsigned()
     }
@@ -204,20 +272,29 @@ impl Loader<'_> {
         (0..self.unsigned()?).map(|_| read(self)).collect()
     }
 
-    fn definition(&mut self) -> Result<Definition, LoadError> {
-        let mut definition = Definition::new(&self.text()?);
+    fn definition(&mut self, name: &[u8]) -> Result<Definition, LoadError> {
+        let mut definition = Definition::new(name);
         let flags = self.unsigned()?;
         definition.options = IndexOptions::from_bits_truncate(flags);
         definition.fields = self.list(Loader::field)?;
-        definition.key_type = find_keyword(&KeyType::NAMES, &self.text()?).ok_or("an index has an unknown key type")?;
+        let key_type = find_keyword(&KeyType::NAMES, &self.text()?);
+        definition.key_type = self.known("key type", key_type, KeyType::Hash);
         definition.prefixes = self.list(Loader::text)?;
         definition.filter = self.optional_text()?;
         definition.language_field = self.optional_text()?;
         definition.score_field = self.optional_text()?;
         definition.payload_field = self.optional_text()?;
         definition.default_score = self.input.double()?;
-        definition.language = Language::from_number(self.unsigned()?).ok_or("an index has an unknown language")?;
-        self.skip(usize::from(self.version >= 24))?;
+        if let Some(language) = Language::from_number(self.unsigned()?) {
+            definition.language = language;
+        } else {
+            definition.disable_stemming();
+            let name = shown(name);
+            self.loaded
+                .changed
+                .push(format!("The search index '{name}' has an unknown language, and gets NOSTEM instead."));
+        }
+        definition.indexes_all = self.version >= INDEX_ALL_VERSION && self.unsigned()? != 0;
         if flags & HAS_STOP_WORDS != 0 {
             definition.stop_words = Some(self.list(|loader| loader.input.string())?);
         }
@@ -229,9 +306,7 @@ impl Loader<'_> {
         if definition.prefixes.is_empty() {
             definition.prefixes.push(Vec::new());
         }
-        definition
-            .validate()
-            .map_err(|reason| format!("the index '{}' is invalid: {reason}", shown(&definition.name)))?;
+        self.obstacle = self.obstacle.take().or_else(|| definition.validate().err());
         Ok(definition)
     }
 
@@ -250,7 +325,7 @@ impl Loader<'_> {
             },
             VECTOR => FieldKind::Vector(self.vector()?),
             GEO_SHAPE => FieldKind::GeoShape { is_spherical: self.version >= 23 && self.unsigned()? != 0 },
-            _ => return Err("a field has an unknown type".into()),
+            _ => return Err(self.unknown_layout("field type")),
         };
         Ok(Field { path: path.unwrap_or_else(|| name.clone()), name, kind, options })
     }
@@ -263,9 +338,14 @@ impl Loader<'_> {
             algorithm = self.unsigned()?;
             self.skip(1)?;
         }
-        let element = ElementType::NAMES.get(self.size()?).ok_or("a vector field has an unknown element type")?.1;
+        if ![FLAT, HNSW, VAMANA].contains(&algorithm) {
+            return Err(self.unknown_layout("vector algorithm"));
+        }
+        let element = ElementType::NAMES.get(self.size()?).map(|(_, element)| *element);
+        let element = self.known("vector type", element, ElementType::Float32);
         let dimension = self.size()?;
-        let metric = Metric::NAMES.get(self.size()?).ok_or("a vector field has an unknown metric")?.1;
+        let metric = Metric::NAMES.get(self.size()?).map(|(_, metric)| *metric);
+        let metric = self.known("distance metric", metric, Metric::L2);
         // Whether a document can have several vectors, and the initial capacity.
         self.skip(usize::from(version >= 21) + usize::from(version < 25))?;
         let mut hnsw = HnswSpec::DEFAULT;
@@ -276,9 +356,8 @@ impl Loader<'_> {
                 hnsw.epsilon = if version >= 25 { self.input.double()? } else { hnsw.epsilon };
                 self.skip(usize::from(version >= 27))?;
             }
-            // An HNSW graph with the default parameters answers the same queries.
-            VAMANA => hnsw.epsilon = self.skip(5).and_then(|()| self.input.double())?,
-            _ => return Err("a vector field has an unknown algorithm".into()),
+            // An HNSW graph with the default parameters answers the same queries as SVS-VAMANA.
+            _ => hnsw.epsilon = self.skip(5).and_then(|()| self.input.double())?,
         }
         hnsw.links = hnsw.links.clamp(2, MAX_LINKS);
         Ok(VectorSpec { element, dimension, metric, hnsw: (algorithm != FLAT).then_some(hnsw) })

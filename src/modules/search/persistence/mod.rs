@@ -17,8 +17,9 @@ use std::io::{self, Write};
 use redstart_base::progress::Amount;
 use redstart_store::keyspace::Db;
 use redstart_store::rdb::Writer;
-use redstart_store::value::module::{AuxPosition, AuxType, LoadError};
+use redstart_store::value::module::{AuxPosition, AuxRecord, AuxType, LoadError};
 
+use self::definitions::LoadedDefinitions;
 use self::graphs::SavedGraph;
 use super::Search;
 use super::args::shown;
@@ -37,13 +38,13 @@ pub(crate) const AUX_TYPES: &[AuxType] = &[
             AuxPosition::BeforeKeys => Ok(Box::new(definitions::load(input, version)?)),
             AuxPosition::AfterKeys => Ok(Box::new(())),
         },
-        names: |record| {
-            let definitions = record.downcast_ref::<Vec<Definition>>().into_iter().flatten();
-            definitions.map(|definition| &definition.name[..]).collect()
+        has_skipped_indexes: |record| {
+            record.downcast_ref::<LoadedDefinitions>().is_some_and(|it| !it.skipped.is_empty())
         },
+        names: |record| definitions_of(record).map(|definition| &definition.name[..]).collect(),
         commands: |record, name| {
-            let definitions = record.downcast_ref::<Vec<Definition>>().into_iter().flatten();
-            definitions.filter(|definition| definition.name == name).flat_map(catalog::creation_commands).collect()
+            let definitions = definitions_of(record).filter(|definition| definition.name == name);
+            definitions.flat_map(catalog::creation_commands).collect()
         },
     },
     AuxType {
@@ -55,6 +56,7 @@ pub(crate) const AUX_TYPES: &[AuxType] = &[
             AuxPosition::BeforeKeys => Ok(Box::new(())),
             AuxPosition::AfterKeys => Ok(Box::new(Dictionaries::load(input)?)),
         },
+        has_skipped_indexes: |_| false,
         names: |record| record.downcast_ref().into_iter().flat_map(Dictionaries::names).collect(),
         commands: |record, name| {
             let commands = record.downcast_ref().into_iter().flat_map(Dictionaries::to_commands);
@@ -63,13 +65,17 @@ pub(crate) const AUX_TYPES: &[AuxType] = &[
     },
 ];
 
+fn definitions_of(record: &AuxRecord) -> impl Iterator<Item = &Definition> {
+    record.downcast_ref::<LoadedDefinitions>().into_iter().flat_map(|loaded| &loaded.definitions)
+}
+
 impl Search {
     /// Writes the records that belong at `position` of an RDB file.
     pub(crate) fn save<W: Write>(&self, position: AuxPosition, writer: &mut Writer<W>) -> io::Result<()> {
         if position == AuxPosition::BeforeKeys && !self.indexes.is_empty() {
-            writer.module_aux(definitions::NAME, definitions::VERSION, position, |out| {
-                definitions::save(self.indexes.values().map(|index| &index.definition), out);
-            })?;
+            let all = || self.indexes.values().map(|index| &index.definition);
+            let version = definitions::version_for(all());
+            writer.module_aux(definitions::NAME, version, position, |out| definitions::save(all(), version, out))?;
             self.indexes
                 .values()
                 .try_for_each(|index| graphs::save(index, &mut |name, value| writer.aux(name, value)))?;
@@ -119,8 +125,11 @@ pub struct LoadedSearch {
 impl LoadedSearch {
     /// Accepts a record that one of [`AUX_TYPES`] has loaded.
     pub(crate) fn add_record(&mut self, record: Box<dyn Any + Send>) {
-        match record.downcast::<Vec<Definition>>() {
-            Ok(definitions) => definitions.into_iter().for_each(|definition| self.add_index(definition)),
+        match record.downcast::<LoadedDefinitions>() {
+            Ok(loaded) => {
+                self.warnings.extend(loaded.skipped.into_iter().chain(loaded.changed));
+                loaded.definitions.into_iter().for_each(|definition| self.add_index(definition));
+            }
             Err(other) => other.downcast().into_iter().for_each(|loaded| self.search.dictionaries.merge(*loaded)),
         }
     }

@@ -214,7 +214,7 @@ impl<'a> Parser<'a> {
                 let pattern = self.text_pattern(token)?;
                 let segmented = self.chinese_pattern(&pattern, mask)?;
                 let substring = self.affix_substring(&pattern, mask)?;
-                let node = combine([self.text(mask, pattern)?].into_iter().chain(segmented).collect(), Kind::Or);
+                let node = combine([Kind::Text(mask, pattern).into()].into_iter().chain(segmented).collect(), Kind::Or);
                 Ok(chinese::with_fallback(node, Vec::from_iter(substring)))
             }
         }
@@ -242,7 +242,7 @@ impl<'a> Parser<'a> {
         if !text.is_empty() && self.is_chinese(text) {
             return self.chinese_words(text, word, mask);
         }
-        self.text(mask, Pattern::Word(word)).map(Some)
+        Ok(Some(Kind::Text(mask, Pattern::Word(word)).into()))
     }
 
     fn phrase(&mut self, text: &[u8], mask: FieldMask) -> Parsed {
@@ -271,14 +271,6 @@ impl<'a> Parser<'a> {
     fn text_fields(&self, mask: FieldMask) -> impl Iterator<Item = &'a Field> {
         let fields = self.definition.fields.iter().filter(|field| field.is_text());
         fields.enumerate().filter(move |(bit, _)| mask >> bit & 1 == 1).map(|(_, field)| field)
-    }
-
-    fn text(&self, mask: FieldMask, pattern: Pattern) -> Result<Node, CmdError> {
-        let is_expanded = matches!(pattern, Pattern::Word(_)) && !self.options.is_verbatim;
-        if is_expanded && self.text_fields(mask).any(|field| field.has(FieldOptions::PHONETIC)) {
-            return Err(unsupported("Matching a PHONETIC field without VERBATIM"));
-        }
-        Ok(Kind::Text(mask, pattern).into())
     }
 
     /// Parses the pattern that starts with `token` and is not a word or a parameter.

@@ -70,6 +70,10 @@ impl Scoring {
         Scoring { scorer, documents: index.documents as f64, average_length, scratch: Vec::new() }
     }
 
+    pub(super) fn is_standard_bm25(&self) -> bool {
+        self.scorer.is_standard_bm25()
+    }
+
     /// Returns the score of a document that matches `plan`.
     pub(super) fn score<'a>(
         &mut self,
@@ -164,11 +168,17 @@ impl Scoring {
         });
         self.scratch.sort_unstable_by_key(|(word, ..)| *word);
         let words = self.scratch.chunk_by(|a, b| a.0 == b.0).filter(|fields| fields.iter().any(|field| field.2));
-        let scores = words.map(|fields| {
-            let frequency = fields.iter().map(|(_, frequency, _)| frequency).sum();
-            self.term_score(frequency, self.inverse_frequency(terms.words[fields[0].0].documents), record.statistics())
-        });
-        scores.reduce(if terms.are_alternatives || self.scorer == Scorer::DisMax { f64::max } else { |a, b| a + b })
+        let (mut sum, mut best): (Option<f64>, Option<f64>) = (None, None);
+        for fields in words {
+            let (word, frequency) = (&terms.words[fields[0].0], fields.iter().map(|(_, frequency, _)| frequency).sum());
+            let score = self.term_score(frequency, self.inverse_frequency(word.documents), record.statistics());
+            if word.is_expansion || self.scorer == Scorer::DisMax {
+                best = Some(best.map_or(score, |best| best.max(score)));
+            } else {
+                sum = Some(sum.unwrap_or(0.0) + score);
+            }
+        }
+        sum.into_iter().chain(best).reduce(|sum, best| sum + best)
     }
 
     /// Returns the inverse document frequency of a word that occurs in `count` documents.

@@ -71,6 +71,8 @@ pub(super) struct Word {
     pub text: Vec<u8>,
     /// The number of documents that contain the word. Set by [`TermSet::count_documents`].
     pub documents: u64,
+    /// True if only a pattern for several words has found it. Only the best such word of a document adds to its score.
+    pub is_expansion: bool,
 }
 
 /// The terms that one operand of a query matches.
@@ -78,8 +80,6 @@ pub(super) struct Word {
 pub(super) struct TermSet<'a> {
     pub words: Vec<Word>,
     fields: Vec<FieldTerms<'a>>,
-    /// True if only the best word of a document counts for its score, and false if all do.
-    pub are_alternatives: bool,
     /// The most steps that [`TermSet::for_each_in`] takes.
     pub cost: usize,
 }
@@ -143,12 +143,15 @@ impl<'a, 'q> Resolver<'a, 'q> {
         patterns: &[Pattern],
     ) -> Result<TermSet<'a>, CmdError> {
         let is_in_mask = |bit: usize| mask >> bit & 1 == 1;
-        let mut words = BTreeMap::new();
+        let (mut words, mut exact) = (BTreeMap::new(), BTreeSet::new());
         for pattern in patterns {
             match pattern {
                 _ if self.deadline.charge(fields.len()) => break,
                 Pattern::Word(word) => words = self.expand_word(word),
-                Pattern::Exact(word) => _ = words.insert(word.clone(), false),
+                Pattern::Exact(word) => {
+                    words.insert(word.clone(), false);
+                    exact.insert(word);
+                }
                 _ => {
                     let selected = fields.iter().enumerate().filter(|(bit, _)| is_in_mask(*bit));
                     let found = self.expand(pattern, &selected.map(|(_, field)| field).collect::<Vec<_>>())?;
@@ -173,8 +176,9 @@ impl<'a, 'q> Resolver<'a, 'q> {
         }
         fields.retain(|field| !field.terms.is_empty());
         fields.shrink_to_fit();
-        let words = words.into_keys().map(|text| Word { text, documents: 0 }).collect();
-        Ok(TermSet { words, fields, are_alternatives: !matches!(patterns, [Pattern::Word(_)]), cost })
+        let is_expansion = |text: &Vec<u8>| !matches!(patterns, [Pattern::Word(_)]) && !exact.contains(text);
+        let words = words.into_keys().map(|text| Word { is_expansion: is_expansion(&text), text, documents: 0 });
+        Ok(TermSet { words: words.collect(), fields, cost })
     }
 
     /// Like [`Resolver::find_words`], but for the whole index if this server has only a part of it.

@@ -96,6 +96,9 @@ impl Definition {
         if self.options.contains(IndexOptions::SKIP_INITIAL_SCAN) {
             words.push("SKIPINITIALSCAN");
         }
+        if self.indexes_all {
+            words.push("INDEXALL").push("ENABLE");
+        }
         self.temporary_ms.iter().for_each(|ms| _ = words.number("TEMPORARY", ms / 1000));
         self.stop_words.iter().for_each(|stop_words| words.list("STOPWORDS", stop_words.iter()));
         words.push("SCHEMA");

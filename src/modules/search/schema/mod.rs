@@ -106,6 +106,8 @@ pub(crate) struct Definition {
     pub score_field: Option<Vec<u8>>,
     pub payload_field: Option<Vec<u8>>,
     pub options: IndexOptions,
+    /// INDEXALL, which is kept only for RediSearch. An index here always has the set of its documents.
+    pub indexes_all: bool,
     /// The idle time in milliseconds after which RediSearch would drop the index.
     pub temporary_ms: Option<u64>,
     /// `None` selects the default stop words.
@@ -298,6 +300,7 @@ impl Definition {
             score_field: None,
             payload_field: None,
             options: IndexOptions::DEFAULT,
+            indexes_all: false,
             temporary_ms: None,
             stop_words: None,
             synonyms: BTreeMap::new(),
@@ -382,6 +385,12 @@ impl Definition {
             (None, KeyType::Hash) => Some(b"__payload"),
             (field, _) => field.as_deref(),
         }
+    }
+
+    /// Gives the index NOSTEM in all its TEXT fields. This replaces a language whose name or number is unknown.
+    pub(super) fn disable_stemming(&mut self) {
+        let fields = self.fields.iter_mut().filter(|field| field.is_text());
+        fields.for_each(|field| field.options.insert(FieldOptions::NO_STEM));
     }
 
     pub(super) fn can_hold_chinese(&self) -> bool {

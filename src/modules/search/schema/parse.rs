@@ -15,10 +15,20 @@ use crate::search::text::{Language, folded};
 /// whose definition is accepted even if it uses missing features.
 pub(crate) fn parse_definition(name: &[u8], args: &[&[u8]], must_obey: bool) -> Result<Definition, CmdError> {
     let (mut definition, mut args) = (Definition::new(name), ArgCursor::new(args));
+    let mut language = Some(Language::default());
     while !args.accept("SCHEMA") {
-        parse_index_option(&mut definition, &mut args)?;
+        if args.accept("LANGUAGE") {
+            language = Language::from_name(args.value("LANGUAGE")?);
+        } else {
+            parse_index_option(&mut definition, &mut args)?;
+        }
     }
     definition.fields = parse_fields(definition.key_type, args, must_obey)?;
+    match language {
+        Some(language) => definition.language = language,
+        None if must_obey => definition.disable_stemming(),
+        None => return Err(CmdError::Fixed("Invalid language")),
+    }
     definition.validate().map_err(CmdError::text)?;
     match definition.missing_feature() {
         Some(feature) if !must_obey => Err(unsupported(feature)),
@@ -44,10 +54,6 @@ fn parse_index_option(definition: &mut Definition, args: &mut ArgCursor<'_, '_>)
             }
         }
         b"FILTER" => definition.filter = Some(args.value("FILTER")?.to_vec()),
-        b"LANGUAGE" => {
-            let language = Language::from_name(args.value("LANGUAGE")?);
-            definition.language = language.ok_or(CmdError::Fixed("Invalid language"))?;
-        }
         b"LANGUAGE_FIELD" => definition.language_field = Some(args.value("LANGUAGE_FIELD")?.to_vec()),
         b"SCORE" => definition.default_score = args.number("SCORE")?,
         b"SCORE_FIELD" => definition.score_field = Some(args.value("SCORE_FIELD")?.to_vec()),
@@ -56,8 +62,7 @@ fn parse_index_option(definition: &mut Definition, args: &mut ArgCursor<'_, '_>)
         b"TEMPORARY" => definition.temporary_ms = Some((args.count("TEMPORARY")? as u64).saturating_mul(1000)),
         b"MAXTEXTFIELDS" => definition.options.insert(IndexOptions::MAX_TEXT_FIELDS),
         b"SKIPINITIALSCAN" => definition.options.insert(IndexOptions::SKIP_INITIAL_SCAN),
-        // INDEXALL speeds up wildcard queries in RediSearch. An index here always has the set of its documents.
-        b"INDEXALL" => _ = args.value("INDEXALL")?,
+        b"INDEXALL" => definition.indexes_all = is_keyword(args.value("INDEXALL")?, "ENABLE"),
         b"ASYNC" => {}
         _ => return Err(CmdError::text(format!("Unknown argument `{}`", shown(option)))),
     }

@@ -30,6 +30,9 @@ pub trait ItemReader {
     fn double(&mut self) -> Result<f64, LoadError>;
     /// Reads a string. The allocation is bounded by the input that has actually arrived.
     fn string(&mut self) -> Result<Vec<u8>, LoadError>;
+
+    /// Declares that the loader reads no further items, and that the remaining ones are no error.
+    fn skip_rest(&mut self) {}
 }
 
 /// The reason why a saved value is invalid. The caller of the loader adds the type's name and the offset.

@@ -103,6 +103,11 @@ impl Function {
         self.name == "matched_terms"
     }
 
+    /// Returns true if the result can be the argument at `position` itself.
+    pub(super) fn may_return_argument(&self, position: usize) -> bool {
+        matches!(self.body, Body::Case) && position > 0
+    }
+
     /// Calls the function with arguments that have passed `check_arity`.
     pub(super) fn call<'a>(&self, arguments: &'a [Node], row: &'a [Value], meter: &mut Meter) -> Evaluated<'a> {
         Ok(Cow::Owned(match self.body {

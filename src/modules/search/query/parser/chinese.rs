@@ -76,7 +76,7 @@ impl Parser<'_> {
         let Some(all) = self.intersection(operands) else { return Ok(None) };
         let (mut forms, mut substrings) = (vec![all], Vec::new());
         if !words.contains(&written) {
-            forms.insert(0, self.text(mask, Pattern::Word(written.clone()))?);
+            forms.insert(0, Kind::Text(mask, Pattern::Word(written.clone())).into());
         }
         if words.len() > 1 {
             substrings = self.synonyms(&written, false, mask)?;
@@ -96,7 +96,7 @@ impl Parser<'_> {
     /// Returns the operand that matches a word or the phrase of its parts.
     fn chinese_word(&mut self, word: &[u8], mask: FieldMask) -> Parsed {
         let parts = chinese::parts(word);
-        let mut forms = vec![self.text(mask, Pattern::Word(word.to_vec()))?];
+        let mut forms = vec![Kind::Text(mask, Pattern::Word(word.to_vec())).into()];
         if parts.len() > 1 {
             parts.iter().try_for_each(|_| self.count_operand())?;
             forms.extend(phrase_of(mask, parts.into_iter().map(Pattern::Exact)));

@@ -84,6 +84,11 @@ impl VectorClause {
             (b"EF_RUNTIME", VectorLimit::Count(_)) => self.ef_runtime = Some(positive()? as usize),
             // The search chooses its own batches.
             (b"BATCH_SIZE", VectorLimit::Count(_)) => _ = positive()?,
+            // Each master of a cluster always returns its K nearest documents.
+            (b"SHARD_K_RATIO", _) => {
+                let ratio = float::parse_f64(value).filter(|ratio| *ratio > 0.0 && *ratio <= 1.0);
+                ratio.ok_or_else(|| invalid_attribute(attribute))?;
+            }
             (b"HYBRID_POLICY", VectorLimit::Count(_)) => {
                 let is_exact = find_keyword(&[("ADHOC_BF", true), ("BATCHES", false)], value);
                 self.is_exact = is_exact.ok_or_else(|| invalid("invalid hybrid policy was given"))?;
