@@ -40,6 +40,9 @@ pub type Command = Vec<Vec<u8>>;
 pub struct Definitions {
     /// The commands that create each definition, by class and name.
     pub commands: BTreeMap<(Class, Vec<u8>), Vec<Command>>,
+    /// The commands for each index of a server, with the options that only some servers show in FT.INFO. A copy needs
+    /// those options, but a comparison must ignore them.
+    pub full_commands: BTreeMap<(Class, Vec<u8>), Vec<Command>>,
     /// The classes that the server refuses to list, each with its error.
     pub unreadable: BTreeMap<Class, String>,
 }
@@ -55,6 +58,7 @@ impl Definitions {
     pub fn union(masters: &[Definitions]) -> Definitions {
         Definitions {
             commands: masters.iter().flat_map(|master| master.commands.clone()).collect(),
+            full_commands: masters.iter().flat_map(|master| master.full_commands.clone()).collect(),
             unreadable: masters.iter().flat_map(|master| master.unreadable.clone()).collect(),
         }
     }
@@ -68,9 +72,10 @@ impl Definitions {
         for name in found.list(node, Class::Index, &[b"FT._LIST"])?.elements().iter().map(bytes_of) {
             let info = found.list(node, Class::Index, &[b"FT.INFO", &name])?;
             if info.error().is_none() {
-                let mut commands = vec![create_command(&name, &info)];
-                commands.extend(synonym_commands(&name, &found.list(node, Class::Index, &[b"FT.SYNDUMP", &name])?));
-                found.add(Class::Index, &name, commands);
+                let synonyms = synonym_commands(&name, &found.list(node, Class::Index, &[b"FT.SYNDUMP", &name])?);
+                let commands = |is_full| [&[create_command(&name, &info, is_full)], &synonyms[..]].concat();
+                found.add(Class::Index, &name, commands(false));
+                found.full_commands.insert((Class::Index, name.clone()), commands(true));
             }
         }
         Ok(found)
@@ -153,8 +158,9 @@ fn counted(keyword: &[u8], items: Command) -> Command {
     [words(&[keyword, items.len().to_string().as_bytes()]), items].concat()
 }
 
-/// Returns the FT.CREATE command for the index that `info`, a reply of FT.INFO, describes.
-fn create_command(name: &[u8], info: &Reply) -> Command {
+/// Returns the FT.CREATE command for the index that `info`, a reply of FT.INFO, describes. `is_full` selects the form
+/// for [`Definitions::full_commands`].
+fn create_command(name: &[u8], info: &Reply, is_full: bool) -> Command {
     let list = |reply: &Reply| reply.elements().iter().map(bytes_of).collect::<Command>();
     let keys = info.field("index_definition").unwrap_or(&Reply::Nil);
     let mut command = words(&[b"FT.CREATE", name, b"ON", &field(keys, "key_type")]);
@@ -182,13 +188,17 @@ fn create_command(name: &[u8], info: &Reply) -> Command {
         stop_words.sort();
         command.extend(counted(b"STOPWORDS", stop_words));
     }
+    if is_full && field(keys, "indexes_all") == b"true" {
+        command.extend(words(&[b"INDEXALL", b"ENABLE"]));
+    }
     command.push(b"SCHEMA".to_vec());
-    command.extend(info.field("attributes").map_or(&[][..], Reply::elements).iter().flat_map(schema_field));
+    let attributes = info.field("attributes").map_or(&[][..], Reply::elements);
+    command.extend(attributes.iter().flat_map(|attribute| schema_field(attribute, is_full)));
     command
 }
 
 /// Returns the arguments of FT.CREATE for one element of the `attributes` of FT.INFO.
-fn schema_field(attribute: &Reply) -> Command {
+fn schema_field(attribute: &Reply, is_full: bool) -> Command {
     let mut args = words(&[&field(attribute, "identifier"), b"AS", &field(attribute, "attribute")]);
     let (mut algorithm, mut vector) = (None, Vec::new());
     let mut rest = attribute.elements().iter();
@@ -212,6 +222,9 @@ fn schema_field(attribute: &Reply) -> Command {
             b"dim" | b"distance_metric" | b"M" | b"ef_construction" => {
                 vector.extend([name.to_ascii_uppercase(), bytes_of(value())]);
             }
+            b"ef_runtime" if is_full => vector.extend([name.to_ascii_uppercase(), bytes_of(value())]),
+            // Any other parameter of a vector field has a value too. Flags are in upper case.
+            [b'a'..=b'z', ..] if algorithm.is_some() => _ = value(),
             _ => args.push(name),
         }
     }
@@ -238,4 +251,18 @@ fn synonym_commands(name: &[u8], dump: &Reply) -> Vec<Command> {
         [words(&[b"FT.SYNUPDATE", name, &group]), terms].concat()
     };
     groups.into_iter().map(command).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ef_runtime_is_copied_but_not_compared_and_unknown_vector_parameters_are_ignored() {
+        let info = "identifier v attribute v type VECTOR algorithm HNSW dim 2 ef_runtime 50 rerank TRUE INDEXMISSING";
+        let attribute = Reply::Array(info.split(' ').map(|word| Reply::Bulk(word.into())).collect());
+        let field = |is_full| String::from_utf8(schema_field(&attribute, is_full).join(&b' ')).unwrap();
+        assert_eq!(field(true), "v AS v VECTOR HNSW 4 DIM 2 EF_RUNTIME 50 INDEXMISSING");
+        assert_eq!(field(false), "v AS v VECTOR HNSW 2 DIM 2 INDEXMISSING");
+    }
 }

@@ -123,6 +123,16 @@ fn migration_finds_the_master_of_a_sentinel_group_and_keeps_its_role() {
 }
 
 #[test]
+fn migration_copies_indexall() {
+    let (source, target) = (start(), start());
+    run(&mut source.client(), "HSET d n 1; FT.CREATE i INDEXALL ENABLE SCHEMA n NUMERIC", "");
+    let output = migrate(target.port, source.port, &["--no-psync", "--cutover"]);
+    assert_says(&output, 0, "");
+    let info = target.client().call(&["FT.INFO", "i"]);
+    assert!(info.list()[5].list().ends_with(&[status("indexes_all"), status("true")]), "{info:?}");
+}
+
+#[test]
 fn migration_leaves_a_source_paused_that_allows_nothing_else() {
     let (source, target) = (start_source("-psync -config -replicaof"), start());
     assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "stay paused for 24 hours");

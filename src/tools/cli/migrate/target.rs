@@ -176,6 +176,7 @@ pub fn copy_definitions(pair: &mut Pair<'_>) -> Result<(), Failure> {
             }
         }
         for (id, commands) in source.commands.iter().filter(|(id, new)| target.commands.get(*id) != Some(*new)) {
+            let commands = source.full_commands.get(id).unwrap_or(commands);
             if let Some(Reply::Error(text)) = definitions::create(node, commands)? {
                 let (class, name) = (id.0.name(), Charset::Ascii.quoted(&id.1));
                 return Err(Failure::Fatal(format!("Cannot create the {class} {name}: {}", printable(&text))));
