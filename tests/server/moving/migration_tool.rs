@@ -127,7 +127,7 @@ fn migration_copies_indexall() {
     let (source, target) = (start(), start());
     run(&mut source.client(), "HSET d n 1; FT.CREATE i INDEXALL ENABLE SCHEMA n NUMERIC", "");
     let output = migrate(target.port, source.port, &["--no-psync", "--cutover"]);
-    assert_says(&output, 0, "");
+    assert_says(&output, 0, "The migration is complete");
     let info = target.client().call(&["FT.INFO", "i"]);
     assert!(info.list()[5].list().ends_with(&[status("indexes_all"), status("true")]), "{info:?}");
 }
