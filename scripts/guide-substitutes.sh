@@ -46,6 +46,7 @@ systemctl() {
         'start redstart') start_service ;;
         'stop redstart') stop_service TERM ;;
         'restart redstart') stop_service TERM && start_service ;;
+        'restart haproxy') haproxy -D -f /etc/haproxy/haproxy.cfg ;;
         'reload prometheus') kill -HUP "$(cat "$MACHINE/prometheus.pid")" ;;
         *)
             echo "there is no substitute for: systemctl $*" >&2

@@ -178,6 +178,12 @@ for name in redstart redstart-sentinel; do
 done
 
 echo
+# A server that has replaced Redis keeps the files of Redis, and would be empty with the ones above.
+if grep -qsx phase=switched "$prefix"/replace-*/state; then
+    echo "Redstart has replaced Redis on this machine, and uses neither $conf nor the units."
+    echo "restart it with:  $root/scripts/redstart-replace stop, and then start; see docs/replaced-node.md"
+    exit 0
+fi
 echo "start by hand:    $prefix/bin/redis-server $conf"
 # The unit is copied, because systemd reads its units before it mounts a volume such as /opt.
 units=$prefix/lib/systemd/system system_units=/etc/systemd/system
