@@ -29,6 +29,7 @@ use crate::cli::reply::Reply;
 use crate::collector::{self, Settings};
 use crate::connection::{Endpoint, Server};
 use crate::default_user::{self, DefaultUser};
+use crate::profile::{self, Profile};
 use crate::{bus_secret, printable, replication_user, short_history};
 
 /// The areas that `redis-stat doctor` checks on each server. The report's last line lists those without problems.
@@ -61,10 +62,14 @@ fn diagnose(options: &Options, out: &mut dyn Write) -> io::Result<Status> {
         let (settings, is_local) = settings.as_ref()?;
         Some(diagnose_server(member, &pair, settings, *is_local, &users))
     });
-    for (member, diagnosis) in fleet.members.iter().zip(diagnoses) {
+    let profiles = collector::query_all(&servers, |(member, settings)| query_profile(member, &settings.as_ref()?.0));
+    for (at, (member, diagnosis)) in fleet.members.iter().zip(diagnoses).enumerate() {
         let name = printable(member.name.as_bytes());
         let found = match member.current().zip(diagnosis) {
-            Some((now, (found, healthy))) => {
+            Some((now, (mut found, mut healthy))) => {
+                let differences = profile_verdicts(&fleet.members, &profiles, at);
+                healthy.retain(|subject| differences.is_empty() || *subject != "replication");
+                found.extend(differences);
                 writeln!(out, "{name} {}", server_summary(&now.info))?;
                 good.retain(|subject| healthy.contains(subject));
                 status = found.iter().map(Verdict::status).fold(status, Status::max);
@@ -149,6 +154,37 @@ fn paragraph(word: &str, colour: &str, text: &str, screen: Screen, out: &mut dyn
 fn call(conn: &mut Connection, words: &[&str]) -> Result<Reply, String> {
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     Reply::parse(&conn.call(&words)?).ok_or_else(|| "the reply is malformed".to_owned())
+}
+
+fn query_profile(member: &Member, settings: &Result<Settings, String>) -> Option<Profile> {
+    let info = &member.current().filter(|_| !member.is_sentinel())?.info;
+    let mut conn = member.new_connection();
+    Some(Profile::query(info, settings.as_ref().unwrap_or(&Settings::default()), |words| {
+        let reply = call(&mut conn, words)?;
+        reply.error().map(printable).map_or(Ok(reply), Err)
+    }))
+}
+
+/// Returns the index of the master of `replica`, if the doctor examines that server too.
+fn master_of(members: &[Member], replica: &Member) -> Option<usize> {
+    let info = &replica.current()?.info;
+    let address = format!("{}:{}", info.text("master_host")?, info.text("master_port")?);
+    // The command line may have another name for the master than the replica does.
+    let has_same_history = |member: &Member| {
+        let id = member.current().and_then(|sample| sample.info.text("master_replid"));
+        member.is_master() && id.is_some() && id == info.text("master_replid")
+    };
+    members.iter().position(|member| member.name == address).or_else(|| members.iter().position(has_same_history))
+}
+
+/// Compares the users and settings of the server at index `at` with those of its master, and with its own files.
+fn profile_verdicts(members: &[Member], profiles: &[Option<Profile>], at: usize) -> Vec<Verdict> {
+    let Some(own) = &profiles[at] else { return Vec::new() };
+    let master = master_of(members, &members[at]);
+    let differences = master.and_then(|at| Some(own.compare_with_master(profiles[at].as_ref()?, &members[at].name)));
+    let level = |is_failure| if is_failure { Level::Error } else { Level::Note };
+    let found = differences.iter().flatten().chain(&own.unsaved);
+    found.map(|finding| Verdict::new(level(finding.is_failure), &finding.what, &finding.advice)).collect()
 }
 
 /// Returns the permissions that SENTINEL DOCTOR reports as missing for the master `name`.
@@ -248,6 +284,7 @@ fn disk(info: &Info, settings: &Settings) -> Vec<Verdict> {
         let what = "the AOF is not fsynced: the kernel may take about 30 s to write it to disk";
         found.push(Verdict::new(Level::Note, what, "CONFIG SET appendfsync everysec"));
     }
+    found.extend(profile::power_cut_warning(settings).map(|(what, advice)| Verdict::new(Level::Warning, what, advice)));
     if let Some(what) = short_history::describe(info) {
         found.push(Verdict::new(Level::Warning, what, short_history::ADVICE));
     }

@@ -2,6 +2,7 @@
 
 mod debug;
 mod diagnostics;
+mod doctor_comparison;
 mod hotkeys;
 mod info;
 mod metrics;

@@ -19,16 +19,17 @@ use crate::cli::keys::field;
 use crate::cli::options::Options;
 use crate::collector::{self, Settings};
 use crate::default_user::{self, DefaultUser};
+use crate::profile::{self, Profile};
 use crate::{bus_secret, recent_flush, replication_user, short_history};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The INFO, CLUSTER INFO and settings of one node.
-#[derive(Default)]
 struct Facts {
     info: String,
     state: String,
     settings: Settings,
+    profile: Profile,
 }
 
 impl Facts {
@@ -43,7 +44,8 @@ impl Facts {
             Err(_) if node.client.is_open() => Settings::default(),
             Err(text) => return Err(text),
         };
-        Ok(Facts { info, state, settings })
+        let profile = Profile::query(&Info::parse(info.as_bytes()), &settings, |words| node.call(words));
+        Ok(Facts { info, state, settings, profile })
     }
 
     /// Returns `cluster-databases`, which is 1 for a server without that directive, or `None` if it is unknown.
@@ -129,8 +131,9 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     let cluster = Cluster::new(options, nodes);
     let mut problems = 0;
     for (node, node_facts) in cluster.nodes.iter().zip(&facts) {
-        problems +=
-            print_verdict(&heading(&cluster, node, node_facts), &node_problems(&cluster, node, node_facts, &facts));
+        let mut found = node_problems(&cluster, node, node_facts, &facts);
+        check_profile(&cluster, node, node_facts, &facts, &mut found, &mut notes);
+        problems += print_verdict(&heading(&cluster, node, node_facts), &found);
     }
     for (line, reason) in unreachable {
         let role = if line.has("slave") { "replica" } else { "master" };
@@ -277,6 +280,25 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
         }
     }
     problems
+}
+
+/// Compares the node's users and settings with those of its master, and with its own files.
+fn check_profile(
+    cluster: &Cluster<'_>,
+    node: &Node,
+    facts: &Facts,
+    all: &[Facts],
+    problems: &mut Vec<String>,
+    notes: &mut Vec<String>,
+) {
+    let master = node.myself.master.as_ref().and_then(|id| cluster.find(id));
+    let differences = master.map(|at| facts.profile.compare_with_master(&all[at].profile, &cluster.nodes[at].addr));
+    for finding in differences.iter().flatten().chain(&facts.profile.unsaved) {
+        match finding.is_failure {
+            true => problems.push(format!("A failover would affect clients: {}; {}", finding.what, finding.advice)),
+            false => notes.push(format!("{}: {}; {}", node.addr, finding.what, finding.advice)),
+        }
+    }
 }
 
 /// Checks that the node has as many databases as any other, since it may receive the keys of any of them.
@@ -493,6 +515,8 @@ fn check_cluster(
         problems.push("The nodes disagree about slot ownership".to_owned());
     }
     check_secrets(cluster, facts, &mut problems, notes);
+    let power_cut = facts.iter().find_map(|facts| profile::power_cut_warning(&facts.settings));
+    notes.extend(power_cut.map(|(what, advice)| format!("Durable writes: {what}; {advice}")));
     let mut versions = BTreeMap::<String, Vec<&str>>::new();
     for (node, facts) in cluster.nodes.iter().zip(facts) {
         versions.entry(facts.version()).or_default().push(&node.addr);

@@ -1,0 +1,202 @@
+//! [`Profile`]: the users and settings of a server that matter to an application, for the doctors.
+//!
+//! Neither is replicated, so a failover changes them if the replica has others than its master.
+//!
+//! Invariants: no finding contains a password, a hash or an ACL rule. What could not be compared is reported.
+
+mod unsaved;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use redstart_store::metrics::info::Info;
+
+use super::cli::reply::Reply;
+use super::collector::Settings;
+use super::printable;
+
+const SETTINGS: [&str; 8] = [
+    "maxmemory-policy",
+    "notify-keyspace-events",
+    "maxmemory",
+    "appendonly",
+    "appendfsync",
+    "save",
+    "databases",
+    "min-replicas-to-write",
+];
+const SAVE_USERS: &str = "CONFIG REWRITE, or ACL SAVE with an aclfile";
+
+pub struct Finding {
+    pub what: String,
+    pub advice: String,
+    /// True if a failover would break an application. Other findings are notes.
+    pub is_failure: bool,
+}
+
+impl Finding {
+    fn note(what: String, advice: impl Into<String>) -> Finding {
+        Finding { what, advice: advice.into(), is_failure: false }
+    }
+}
+
+#[derive(PartialEq, Eq)]
+struct User {
+    is_enabled: bool,
+    /// The hashes, or `nopass`.
+    passwords: BTreeSet<String>,
+    rules: Vec<String>,
+}
+
+type Users = BTreeMap<String, User>;
+
+/// Parses a line of ACL LIST.
+fn parse_user(line: &[u8]) -> Option<(String, User)> {
+    let line = printable(line);
+    let mut words = line.split(' ').skip(1).map(str::to_owned);
+    let name = words.next()?;
+    let mut user = User { is_enabled: false, passwords: BTreeSet::new(), rules: Vec::new() };
+    for word in words {
+        match word.as_str() {
+            "on" => user.is_enabled = true,
+            "off" | "resetchannels" | "sanitize-payload" | "skip-sanitize-payload" => {}
+            _ if word == "nopass" || word.starts_with('#') => _ = user.passwords.insert(word),
+            _ => user.rules.push(word),
+        }
+    }
+    // The order of adjacent rules of one kind has no effect.
+    let kind = |rule: &str| rule.chars().next().map(|first| if first == '%' { '~' } else { first });
+    user.rules.chunk_by_mut(|a, b| kind(a) == kind(b)).for_each(<[String]>::sort);
+    Some((name, user))
+}
+
+pub struct Profile {
+    version: Option<String>,
+    /// The values of `SETTINGS`. Empty if CONFIG GET fails.
+    settings: BTreeMap<&'static str, String>,
+    /// `None` if ACL LIST fails.
+    users: Option<Users>,
+    /// False before Redis 6.
+    has_acl: bool,
+    can_be_promoted: bool,
+    /// The notes about what a restart of this server would lose.
+    pub unsaved: Vec<Finding>,
+}
+
+impl Profile {
+    /// Queries a server through `call`, which returns an error reply as `Err`.
+    pub fn query(info: &Info, settings: &Settings, mut call: impl FnMut(&[&str]) -> Result<Reply, String>) -> Profile {
+        let major = info.text("redis_version").and_then(|version| version.split('.').next()?.parse::<u32>().ok());
+        let has_acl = major.is_none_or(|major| major >= 6);
+        let list = has_acl.then(|| call(&["ACL", "LIST"]).ok()).flatten();
+        let never_promoted =
+            [("replica-priority", "0"), ("slave-priority", "0"), ("cluster-replica-no-failover", "yes")];
+        // A cluster ignores the priority.
+        let never_promoted = if info.is("cluster_enabled", "1") { &never_promoted[2..] } else { &never_promoted[..2] };
+        let mut profile = Profile {
+            version: info.version(),
+            settings: SETTINGS.iter().filter_map(|name| Some((*name, settings.text(name)?.to_owned()))).collect(),
+            users: list.map(|list| list.elements().iter().filter_map(|line| parse_user(line.text()?)).collect()),
+            has_acl,
+            can_be_promoted: !never_promoted.iter().any(|(name, value)| settings.is(name, value)),
+            unsaved: Vec::new(),
+        };
+        profile.unsaved = unsaved::find(&profile, info, settings, call).unwrap_or_default();
+        profile
+    }
+
+    /// Returns what would change for an application if this replica replaced `master`, whose address is `name`.
+    pub fn compare_with_master(&self, master: &Profile, name: &str) -> Vec<Finding> {
+        let mut found = self.compare_users(master, name);
+        found.extend(self.compare_settings(master, name));
+        found.iter_mut().for_each(|finding| finding.is_failure &= self.can_be_promoted);
+        found
+    }
+
+    fn compare_users(&self, master: &Profile, name: &str) -> Vec<Finding> {
+        let (Some(own_users), Some(master_users)) = (&self.users, &master.users) else {
+            let what = format!("the users were not compared with those of the master {name}");
+            let advice = "both servers must have ACL LIST, and the doctor needs +acl|list";
+            return Vec::from_iter((self.has_acl || master.has_acl).then(|| Finding::note(what, advice)));
+        };
+        let mut found = Vec::new();
+        for user in own_users.keys().chain(master_users.keys()).collect::<BTreeSet<_>>() {
+            let [own, theirs] = [own_users, master_users].map(|users| users.get(user).filter(|it| it.is_enabled));
+            let (difference, is_failure) = match (own, theirs) {
+                (None, Some(_)) => ("is missing or disabled on this replica, but enabled on", true),
+                (Some(_), None) => ("is enabled on this replica, but missing or disabled on", false),
+                (Some(own), Some(theirs)) if !own.accepts_passwords_of(theirs) => {
+                    ("rejects a login on this replica that succeeds on", true)
+                }
+                // Releases print the same permissions in different ways.
+                (Some(own), Some(theirs)) if own.rules != theirs.rules => {
+                    ("has other ACL rules on this replica than on", self.version == master.version)
+                }
+                _ if own != theirs => ("accepts more passwords on this replica than on", false),
+                _ => continue,
+            };
+            let what = format!("the user '{user}' {difference} the master {name}");
+            let advice = format!("users are not replicated, so run the same ACL SETUSER on both, then {SAVE_USERS}");
+            found.push(Finding { what, advice, is_failure });
+        }
+        found
+    }
+
+    fn compare_settings(&self, master: &Profile, name: &str) -> Vec<Finding> {
+        if self.settings.is_empty() || master.settings.is_empty() {
+            let what = format!("the settings were not compared with those of the master {name}");
+            return vec![Finding::note(what, "the doctor needs CONFIG GET on both servers")];
+        }
+        let either_differs_from = |setting, value| {
+            [self, master].iter().any(|server| server.settings.get(setting).is_some_and(|own| own != value))
+        };
+        let mut found = Vec::new();
+        for (setting, own) in &self.settings {
+            let Some(theirs) = master.settings.get(setting).filter(|theirs| !is_similar(setting, own, theirs)) else {
+                continue;
+            };
+            let is_failure = match *setting {
+                "maxmemory-policy" => either_differs_from("maxmemory", "0"),
+                "notify-keyspace-events" => !includes_events(own, theirs),
+                "appendfsync" if either_differs_from("appendonly", "yes") => continue,
+                _ => false,
+            };
+            let what = format!("{setting} is '{own}' on this replica, but '{theirs}' on the master {name}");
+            let advice = "a failover changes it, so use the same value on both unless that is intended".to_owned();
+            found.push(Finding { what, advice, is_failure });
+        }
+        found
+    }
+}
+
+impl User {
+    fn accepts_passwords_of(&self, other: &User) -> bool {
+        self.passwords.contains("nopass") || self.passwords.is_superset(&other.passwords)
+    }
+}
+
+/// Returns true if two values of a setting have about the same effect.
+fn is_similar(setting: &str, a: &str, b: &str) -> bool {
+    match (setting, a.parse::<u64>(), b.parse::<u64>()) {
+        // A percentage gives slightly different sizes on machines of the same type.
+        ("maxmemory", Ok(a), Ok(b)) => a.abs_diff(b) <= a.max(b) / 10,
+        ("notify-keyspace-events", ..) => includes_events(a, b) && includes_events(b, a),
+        _ => a == b,
+    }
+}
+
+/// Returns true if `flags` of `notify-keyspace-events` enable all that `wanted` does.
+fn includes_events(flags: &str, wanted: &str) -> bool {
+    let is_in_alias = |flag| flags.contains('A') && "g$lshzxetda".contains(flag);
+    !wanted.contains(['K', 'E']) || wanted.chars().all(|flag| flags.contains(flag) || is_in_alias(flag))
+}
+
+/// Returns the problem and the advice if `min-replicas-to-ack` is on, and the AOF may lack acknowledged writes.
+pub fn power_cut_warning(settings: &Settings) -> Option<(String, &'static str)> {
+    let policy = settings.text("appendfsync").filter(|policy| *policy != "always")?;
+    let what = format!(
+        "with min-replicas-to-ack and appendfsync {policy}, a power cut of all machines can lose the last writes, and \
+         the group then waits for an administrator"
+    );
+    let is_affected = settings.is("appendonly", "yes") && settings.values.number("min-replicas-to-ack")? > 0.0;
+    is_affected.then_some((what, "set appendfsync always if the machines can lose power together"))
+}

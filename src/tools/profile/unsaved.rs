@@ -1,0 +1,110 @@
+//! Finds the users and settings that a restart of a Redstart server would lose, by reading the server's files.
+//!
+//! Invariants: a server on another machine, or one whose files cannot be read, gets no finding. The findings are notes,
+//! because the server's command line is unknown and may set the same values.
+
+use std::fs;
+use std::path::Path;
+
+use redstart_server::commands::specs;
+use redstart_store::acl::user::merge_selectors;
+use redstart_store::acl::{self, Commands, RuleContext};
+use redstart_store::config::parse::Include;
+use redstart_store::config::{AclPubsubDefault, Config, Loader, Mode, lookup, parse_lines};
+use redstart_store::metrics::info::Info;
+
+use super::{Finding, Profile, SAVE_USERS, Users, is_similar, parse_user};
+use crate::cli::reply::Reply;
+use crate::collector::Settings;
+
+/// Returns the notes for a server, or `None` if it is unknown what a restart would load.
+pub fn find(
+    profile: &Profile,
+    info: &Info,
+    settings: &Settings,
+    mut call: impl FnMut(&[&str]) -> Result<Reply, String>,
+) -> Option<Vec<Finding>> {
+    let (_, dir) = (info.text("redstart_version")?, settings.text("dir")?);
+    let stats = Info::parse(call(&["INFO", "commandstats"]).ok()?.text()?);
+    let has_run = |command| stats.text(&format!("cmdstat_{command}")).is_some();
+    let lost = |what: String, advice: &str| {
+        Finding::note(format!("a restart would lose {what}, unless the command line sets it"), advice)
+    };
+    let users = profile.users.iter().flatten();
+    let path = info.text("config_file")?;
+    if path.is_empty() {
+        let is_lost = |name: &str| has_run("acl|setuser") && !settings.has("aclfile") && name != "default";
+        let advice = "start the server with a configuration file, and save the user there";
+        let names = users.map(|(name, _)| name).filter(|name| is_lost(name));
+        return Some(names.map(|name| lost(format!("the user '{name}'"), advice)).collect());
+    }
+    // Without a change at run time, any difference from the files is deliberate.
+    if !has_run("config|set") && !has_run("acl|setuser") {
+        return None;
+    }
+    // A container or a tunnel can make a server appear local, although its paths mean other files here.
+    let cwd = fs::read_link(format!("/proc/{}/cwd", info.text("process_id")?)).ok()?;
+    if cwd != Path::new(dir) || !is_local_client(call(&["CLIENT", "INFO"]).ok()?.text()?) {
+        return None;
+    }
+    let config = read_config(path, &cwd)?;
+    let mut found = Vec::new();
+    // `maxmemory` may be a percentage of the memory that is available to the server.
+    for (name, value) in profile.settings.iter().filter(|(name, _)| **name != "maxmemory") {
+        let saved = String::from_utf8(lookup(name.as_bytes())?.get(&config)).ok()?;
+        if !is_similar(name, value, &saved) {
+            found.push(lost(format!("{name} '{value}'"), "run CONFIG REWRITE"));
+        }
+    }
+    if let Some(saved) = read_users(&config, &cwd) {
+        for (name, _) in users.filter(|(name, user)| saved.get(*name) != Some(user)) {
+            found.push(lost(format!("the present definition of the user '{name}'"), &format!("run {SAVE_USERS}")));
+        }
+    }
+    Some(found)
+}
+
+/// Returns true if both ends of the connection that CLIENT INFO describes are on one machine.
+fn is_local_client(reply: &[u8]) -> bool {
+    let reply = String::from_utf8_lossy(reply);
+    let host = |field| Some(reply.split(' ').find_map(|word| word.strip_prefix(field))?.rsplit_once(':')?.0);
+    host("addr=").is_some_and(|client| client == "127.0.0.1" || Some(client) == host("laddr="))
+}
+
+/// Returns `None` if a file cannot be read. An `include` of a pattern counts as such a file.
+fn read_config(path: &str, cwd: &Path) -> Option<Config> {
+    let mut loader = Loader::new(Mode::Server).with_available_memory(u64::from(u32::MAX));
+    let mut is_complete = true;
+    let mut read = |include: Include<'_>| {
+        let text = fs::read(cwd.join(include.pattern));
+        is_complete &= text.is_ok();
+        Ok(vec![(include.pattern.to_owned(), text.unwrap_or_default())])
+    };
+    parse_lines(&fs::read(path).ok()?, path, &mut loader, &mut read);
+    is_complete.then(|| loader.finish().config)
+}
+
+/// Returns the users that the server would have after a restart.
+fn read_users(config: &Config, cwd: &Path) -> Option<Users> {
+    let commands = Commands::new(specs::all());
+    let all_channels = config.acl_pubsub_default == AclPubsubDefault::Allchannels;
+    let context = RuleContext { commands: &commands, all_channels };
+    let mut users = vec![acl::User::default_user(context)];
+    if !config.aclfile.is_empty() {
+        users.extend(acl::users::read_file(&fs::read(cwd.join(&config.aclfile)).ok()?, "", context).ok()?);
+    } else if !config.requirepass.is_empty() {
+        users[0].set_only_password(&config.requirepass);
+    }
+    for line in &config.user {
+        let (name, rules) = line.words.split_first()?;
+        let mut user = acl::User::new(name, context);
+        merge_selectors(rules).ok()?.iter().try_for_each(|rule| user.apply(context, rule)).ok()?;
+        users.push(user);
+    }
+    let describe = |user: &acl::User| {
+        let mut line = Vec::new();
+        user.describe(&mut line);
+        parse_user(&line)
+    };
+    users.iter().map(describe).collect()
+}
