@@ -131,8 +131,7 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     let cluster = Cluster::new(options, nodes);
     let mut problems = 0;
     for (node, node_facts) in cluster.nodes.iter().zip(&facts) {
-        let mut found = node_problems(&cluster, node, node_facts, &facts);
-        check_profile(&cluster, node, node_facts, &facts, &mut found, &mut notes);
+        let found = node_problems(&cluster, node, node_facts, &facts, &mut notes);
         problems += print_verdict(&heading(&cluster, node, node_facts), &found);
     }
     for (line, reason) in unreachable {
@@ -223,7 +222,13 @@ fn heading(cluster: &Cluster<'_>, node: &Node, facts: &Facts) -> String {
     }
 }
 
-fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[Facts]) -> Vec<String> {
+fn node_problems(
+    cluster: &Cluster<'_>,
+    node: &Node,
+    node_facts: &Facts,
+    all: &[Facts],
+    notes: &mut Vec<String>,
+) -> Vec<String> {
     let mut problems = Vec::new();
     if node_facts.info_field("cluster_state") != Some("ok") {
         let reason = node_facts.info_field("cluster_fault").map_or(String::new(), |reason| format!(": {reason}"));
@@ -249,6 +254,7 @@ fn node_problems(cluster: &Cluster<'_>, node: &Node, node_facts: &Facts, all: &[
     problems.extend(masterauth_problem(node_facts, all).map(str::to_owned));
     problems.extend(databases_problem(node_facts, all));
     problems.extend(guarantee_problem(node_facts, all));
+    check_profile(cluster, node, node_facts, all, &mut problems, notes);
     let is_this_node = |line: &&NodeInfo| line.id == node.myself.id;
     let disconnected_peers: Vec<&str> = cluster
         .nodes
