@@ -14,7 +14,6 @@ use redstart_base::slots::{Slot, SlotSet};
 use super::NodeId;
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{Address, Flags, MYSELF, Node, Peer};
-use super::storage::Storage;
 use super::voters::Voters;
 use super::wire::Body;
 
@@ -330,7 +329,8 @@ impl Cluster {
     pub fn reset(&mut self, facts: &Facts, hard: bool) {
         self.leave_shard(facts);
         self.voters = Voters::new(self.rng.next_u64());
-        self.storage = Storage::default();
+        self.storage.reset();
+        self.reserved_epochs = None;
         self.restart_check = None;
         let all: Vec<Peer> = self.nodes.iter().map(|(peer, _)| peer).filter(|peer| *peer != MYSELF).collect();
         all.into_iter().for_each(|peer| self.drop_node(peer));

@@ -57,6 +57,12 @@ impl Storage {
         self.newest
     }
 
+    /// Drops the running sync and the held answers, for a caller that saves the state itself. The numbering continues,
+    /// because a sequence number from before would otherwise look like a change that is not durable yet.
+    pub fn reset(&mut self) {
+        *self = Storage { newest: self.newest, durable: self.newest, ..Storage::default() };
+    }
+
     pub fn is_durable(&self, sequence: Sequence) -> bool {
         sequence <= self.durable
     }

@@ -13,6 +13,7 @@ mod message_filters;
 mod migrations;
 mod operations;
 mod repeated_changes;
+mod resets;
 mod restarts;
 mod rule_mutations;
 mod scenarios;
