@@ -79,8 +79,11 @@ impl Cluster {
     }
 
     /// Gives up the unused epochs. The next election must show again that the disk works.
+    ///
+    /// A sync that has timed out only interrupts the election. A new reservation would time out on that disk as well.
     pub(super) fn release_epochs(&mut self) {
-        if !self.manual_failover.is_preparing() && self.reserved_epochs.take().is_some() {
+        let is_needed = self.manual_failover.is_preparing() || self.storage.has_timed_out();
+        if !is_needed && self.reserved_epochs.take().is_some() {
             self.save_later();
         }
     }

@@ -177,6 +177,19 @@ fn replica_whose_disk_hangs_leaves_the_votes_to_another_replica() {
     }
 }
 
+#[test]
+fn only_replica_replaces_its_dead_master_although_each_of_its_syncs_times_out() {
+    for shape in BOTH_RULES {
+        for master in [0, 1] {
+            let (mut world, replica) = (cluster(shape, 1), shape.0 + master);
+            hang_disk(&mut world, replica);
+            world.disk_ms = 22_000;
+            world.kill(master);
+            world.until("the replica takes over", 20 * NODE_TIMEOUT, |w| w.writes(replica));
+        }
+    }
+}
+
 /// Stops a replica in each way at each stage of a manual failover, and starts it again sooner or later. If the master has
 /// accepted writes meanwhile, it must keep the shard.
 #[test]
