@@ -170,8 +170,10 @@ impl Failover {
         }
         match &options.target {
             Some(target) => {
-                let replica = find(facts.replicas, target).ok_or("FAILOVER target HOST and PORT is not a replica.")?;
-                if !replica.online {
+                if connections(facts.replicas, target).next().is_none() {
+                    return Err("FAILOVER target HOST and PORT is not a replica.");
+                }
+                if !connections(facts.replicas, target).any(|replica| replica.online) {
                     return Err("FAILOVER target replica is not online.");
                 }
                 self.notice(format!("FAILOVER requested to {}:{}.", target.0, target.1));
@@ -218,7 +220,7 @@ impl Failover {
         }
         let is_caught_up = |replica: &&Candidate| replica.online && replica.ack_offset >= facts.offset;
         let chosen = match &target {
-            Some(target) => find(facts.replicas, target).filter(is_caught_up),
+            Some(target) => connections(facts.replicas, target).find(is_caught_up),
             // A program that only reads the stream, such as `redis-cli --migrate-from`, announces no port.
             None => facts.replicas.iter().filter(|replica| replica.port != 0).find(is_caught_up),
         };
@@ -256,8 +258,9 @@ impl Failover {
     }
 }
 
-fn find<'a>(replicas: &'a [Candidate], target: &(String, i64)) -> Option<&'a Candidate> {
-    replicas.iter().find(|replica| replica.host.eq_ignore_ascii_case(&target.0) && replica.port == target.1)
+/// Returns the connections of the replica at `target`. After a reconnect, its old one remains until it times out.
+fn connections<'a>(replicas: &'a [Candidate], target: &(String, i64)) -> impl Iterator<Item = &'a Candidate> {
+    replicas.iter().filter(|replica| replica.host.eq_ignore_ascii_case(&target.0) && replica.port == target.1)
 }
 
 /// Converts a host and port to an address. Returns `None` if the port is out of range.

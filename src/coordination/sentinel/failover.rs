@@ -3,8 +3,8 @@
 //! Each state has one function, which advances to the next state when its condition is met.
 //!
 //! SENTINEL FAILOVER needs no election, as in Redis. It loses no writes if the master is healthy: the master is asked
-//! to hand over its role (FAILOVER TO), which pauses writes until the replica has caught up. Otherwise the replica is
-//! promoted as after a failure.
+//! to hand over its role (FAILOVER TO), which pauses writes until the replica has caught up. If the replica lags for
+//! too long, the failover is aborted. If the master cannot hand over, the replica is promoted as after a failure.
 //!
 //! Invariants: a new master is announced to clients only after its promotion, and at most one is announced per epoch.
 //!
@@ -77,6 +77,8 @@ pub struct Failover {
     pub(super) since: Millis,
     /// True if the master promotes the replica itself, through FAILOVER TO.
     pub(super) is_handed_over: bool,
+    /// The master's replication id when the replica was selected.
+    master_replid: String,
     /// True once the promoted replica has acknowledged REPLICAOF NO ONE.
     pub(super) is_promotion_acked: bool,
     /// The election among the servers, once they have been asked for a fence (`min-replicas-to-ack`).
@@ -177,6 +179,7 @@ impl Sentinel {
             started: now,
             since: now,
             is_handed_over: false,
+            master_replid: String::new(),
             is_promotion_acked: false,
             ballot: None,
             may_hand_over: true,
@@ -292,6 +295,13 @@ impl Sentinel {
         self.replaces_healthy_master(master) && has_lost_link(replica) && !is_ahead(&replica.info, &master.server.info)
     }
 
+    /// Returns true if a healthy master has accepted FAILOVER TO, but has never stepped down. A master that has stepped
+    /// down and was refused by the replica has a new replication id.
+    fn has_waited_for_lagging_replica(&self, master: &Master) -> bool {
+        let has_waited = |it: &Failover| it.is_handed_over && it.master_replid == master.server.info.replid;
+        self.replaces_healthy_master(master) && master.failover.as_ref().is_some_and(has_waited)
+    }
+
     /// Returns true if the failover must hold an election among the servers. A healthy master hands over instead.
     fn needs_election(&self, master: &Master) -> bool {
         let has_begun = master.failover.as_ref().is_some_and(|failover| !failover.may_hand_over);
@@ -358,7 +368,10 @@ impl Sentinel {
         let instance = InstanceId::Replica(key, replica);
         self.emit(Level::Warning, "+selected-slave", instance, "");
         let master = self.masters.get_mut(&key).expect("master exists");
-        master.failover.iter_mut().for_each(|failover| failover.promoted = Some(replica));
+        if let Some(failover) = &mut master.failover {
+            failover.promoted = Some(replica);
+            failover.master_replid.clone_from(&master.server.info.replid);
+        }
         self.emit(Level::Notice, "+failover-state-send-slaveof-noone", instance, "");
         self.announce_promotion(instance);
         let state = if self.request_handover(key, replica) { State::HandOver } else { State::SendReplicaofNoOne };
@@ -440,8 +453,8 @@ impl Sentinel {
 
     fn abort_to_keep_writes(&mut self, facts: &Facts, key: Key) {
         let text = format!(
-            "SENTINEL FAILOVER of '{}' is aborted: the master is healthy and no suitable replica is connected to it, so \
-             writes would be lost. Repair the replication link, or stop the master.",
+            "SENTINEL FAILOVER of '{}' is aborted: the master is healthy and no suitable replica is connected to it \
+             and has caught up, so writes would be lost. Repair the replication link, or stop the master.",
             self.masters[&key].name
         );
         self.log(Level::Warning, text);
@@ -463,14 +476,15 @@ impl Sentinel {
     }
 
     /// Promotes the selected replica directly, as the fallback when FAILOVER TO is not possible. Pauses the master's
-    /// writes first.
+    /// writes first. Aborts instead if the replica is known to lack writes of a healthy master.
     fn skip_handover(&mut self, facts: &Facts, key: Key) {
         if self.elect_instead_of_handover(facts, key) {
             return;
         }
         let master = &self.masters[&key];
         let selected = master.failover.as_ref().and_then(|failover| master.replicas.get(&failover.promoted?));
-        if selected.is_some_and(|it| self.would_lose_writes(master, &it.server)) {
+        let is_disconnected = selected.is_some_and(|it| self.would_lose_writes(master, &it.server));
+        if is_disconnected || self.has_waited_for_lagging_replica(master) {
             return self.abort_to_keep_writes(facts, key);
         }
         let ms = handover_ms(master).to_string().into_bytes();
@@ -510,7 +524,7 @@ impl Sentinel {
         let is_stuck = master.server.role == Role::Replica && facts.now.since(master.server.role_since) > TAKEOVER_MS;
         let is_late = waited > handover_ms(master) + REPLY_MS || !self.is_up(&master.server);
         if failover.is_handed_over && (is_stuck || is_late) {
-            self.log(Level::Notice, "The master has not completed the handover (FAILOVER TO). Continuing without it.");
+            self.log(Level::Notice, "The master has not completed the handover (FAILOVER TO).");
             self.send_request(
                 InstanceId::Master(key),
                 PendingRequest::Ignored,

@@ -105,6 +105,16 @@ fn failover_picks_the_first_replica_that_catches_up() {
 }
 
 #[test]
+fn failover_to_accepts_any_connection_of_the_named_replica() {
+    for stale in [replica(1, 50), Candidate { online: false, ..replica(1, 0) }] {
+        let connections = [stale, replica(1, 100)];
+        let mut failover = started("to 10.0.0.2 1", &connections);
+        failover.tick(&facts(10, &connections));
+        assert_eq!(actions(&mut failover).0, [replicate_from(1)]);
+    }
+}
+
+#[test]
 fn failover_to_waits_for_the_named_replica() {
     let mut failover = started("to 10.0.0.2 1", &[replica(1, 0)]);
     failover.tick(&facts(10, &[replica(1, 99), replica(2, 100)]));

@@ -135,6 +135,20 @@ fn manual_failover_completes_when_the_master_cannot_log_in_to_the_replica() {
     wait_for_master_with_data(&group.sentinels[0]);
 }
 
+/// The master steps down, is refused, and is a master again before the sentinel notices.
+#[test]
+#[ignore = "slow"]
+fn manual_failover_completes_when_the_replica_refuses_the_handover() {
+    let group = Group::start(false, NEVER);
+    for replica in &group.servers[1..] {
+        assert_eq!(replica.client().call(&["ACL", "SETUSER", "default", "-psync"]), status("OK"));
+    }
+    write_replicated(group.first);
+    manual_failover(&group.sentinels[0]);
+    wait_for_new_master(&group.sentinels[0], group.first);
+    wait_for_master_with_data(&group.sentinels[0]);
+}
+
 #[test]
 fn reset_follows_the_host_name_that_a_monitored_replica_reports() {
     let master = data_server(TempDir::new(), free_port(), "");

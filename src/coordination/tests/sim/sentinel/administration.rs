@@ -349,6 +349,23 @@ fn reset_moves_a_sentinel_from_a_replica_to_its_master() {
 }
 
 #[test]
+fn manual_failover_is_aborted_while_the_replicas_lag() {
+    for seed in seeds(2) {
+        let mut world = group(seed, "5000");
+        (1..3).for_each(|replica| world.servers[replica].is_lagging = true);
+        world.run(1_000);
+        failover(&mut world, 0);
+        world.run(7_000);
+        assert!(world.advertised_master(0) == Some(0) && world.sentinels[0].has_logged("is aborted"));
+        assert!(recent_writes(&world) > 3);
+        (1..3).for_each(|replica| world.servers[replica].is_lagging = false);
+        failover(&mut world, 0);
+        world.until("a new master", 10_000, |world| world.advertised_master(0) != Some(0) && world.is_converged());
+        assert_no_lost_writes(&world, 0);
+    }
+}
+
+#[test]
 fn manual_failover_skips_a_frozen_replica() {
     let mut world = group(0, LONG);
     world.servers[1].priority = 1;

@@ -26,6 +26,8 @@ pub struct Server {
     pub priority: i64,
     /// Supports the FAILOVER command, which Redis added in 6.2.
     pub supports_failover: bool,
+    /// If true, this replica receives nothing, although its link stays up.
+    pub is_lagging: bool,
     /// If true, a restart restores the data and the replication id.
     pub is_persistent: bool,
     /// If true, a restart restores a snapshot from before the last failover.
@@ -76,6 +78,7 @@ impl Server {
             rewrite_ms: 0,
             priority: 100,
             supports_failover: true,
+            is_lagging: false,
             is_persistent: true,
             has_old_snapshot: false,
             restores_offset: true,

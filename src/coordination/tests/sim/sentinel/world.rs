@@ -633,6 +633,9 @@ impl World {
         for number in 0..self.servers.len() {
             let is_paused = |machine: usize| self.paused_until[machine] > self.now;
             let Some(master) = self.servers[number].master.filter(|_| self.servers[number].is_up) else { continue };
+            if self.servers[number].is_lagging {
+                continue;
+            }
             let source = &self.servers[master];
             let is_there = source.is_up && self.now >= source.loads_until && !is_paused(master) && !is_paused(number);
             let is_reached = !self.is_cut(master, number) && !self.is_cut(number, master);
