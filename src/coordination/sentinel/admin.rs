@@ -66,7 +66,7 @@ impl Sentinel {
     }
 
     /// Handles SENTINEL RESET: discards the discovered state of the masters whose names match `pattern`. A master
-    /// that has become a replica is replaced by its own master. Returns the number of masters reset.
+    /// that has become a replica of a known server is replaced by that server. Returns the number of masters reset.
     pub fn reset(&mut self, facts: &Facts, pattern: &[u8]) -> usize {
         let matches = |master: &Master| glob::matches(pattern, master.name.as_bytes(), Case::Sensitive);
         let found: Vec<_> = self.masters.iter().filter(|(_, master)| matches(master)).map(|(key, _)| *key).collect();

@@ -205,7 +205,8 @@ impl Sentinel {
         text.extend(instances.filter_map(|instance| self.denial_report(instance)).map(|it| format!("\n{it}")));
         let best = self.select_replica(facts, master).map(|replica| &master.replicas[&replica]);
         if let Some(message) = self.master_is_replica_message(master).filter(|_| best.is_some()) {
-            text += &format!("\n{message}: monitor that server instead.");
+            let advice = if self.upstream_address(master).is_some() { ": monitor that server instead" } else { "" };
+            text += &format!("\n{message}{advice}.");
         }
         if self.is_tied(facts, master) {
             text += &format!(

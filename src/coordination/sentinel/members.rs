@@ -165,16 +165,16 @@ impl Sentinel {
         self.push_action(Action::Save { sync: true });
     }
 
-    /// Returns the address of the server from which the monitored master replicates, if this sentinel can determine it.
+    /// Returns the address of the known server that is a master and from which the monitored master replicates. An
+    /// unknown source may belong to another group, whose data the monitored master only copies for a while.
     pub(super) fn upstream_address(&self, master: &Master) -> Option<Address> {
         let monitored = &master.server;
-        let (host, port) = monitored.upstream().filter(|_| self.is_up(monitored) && monitored.is_info_current)?;
-        // Prefer a known address, because the reported one may be valid only on the server's machine.
+        monitored.upstream().filter(|_| self.is_up(monitored) && monitored.is_info_current)?;
         let is_source = |it: &&Server| {
             it.info.role == Some(Role::Master) && it.info.replid == monitored.info.replid && self.is_up(it)
         };
         let known = master.replicas.values().map(|replica| &replica.server).find(is_source);
-        known.map(|server| server.address.clone()).or_else(|| self.cached_address(host, *port))
+        known.map(|server| server.address.clone())
     }
 
     /// Returns the host and port under which the master lists a replica. The sentinel may know the same process under

@@ -85,11 +85,16 @@ impl Sentinel {
             && self.is_reachable(facts, &master.server)
             && !master.is_foreign(&master.server)
         {
-            let commands = match self.upstream_address(master) {
-                Some(_) => format!("'SENTINEL RESET {name}'"),
-                None => format!("'SENTINEL CONFIG SET resolve-hostnames yes' and then 'SENTINEL RESET {name}'"),
+            return match self.upstream_address(master) {
+                Some(_) => format!(
+                    "The master is now {host}:{port}. To monitor it, run 'SENTINEL RESET {name}' on each sentinel."
+                ),
+                None => format!(
+                    "The monitored server replicates {host}:{port}, which is not known as a master of this group. If it \
+                     is the intended master, run 'SENTINEL REMOVE {name}' on each sentinel, and then SENTINEL MONITOR \
+                     with that address and SENTINEL SET with your settings."
+                ),
             };
-            return format!("The master is now {host}:{port}. To monitor it, run {commands} on each sentinel.");
         }
         let (instance, server) = match &self.newest_servers(facts, key)[..] {
             [] if master.is_foreign(&master.server) => return "Start the old members, if they exist.".to_owned(),

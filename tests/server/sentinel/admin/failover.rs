@@ -150,16 +150,13 @@ fn manual_failover_completes_when_the_replica_refuses_the_handover() {
 }
 
 #[test]
-fn reset_follows_the_host_name_that_a_monitored_replica_reports() {
-    let master = data_server(TempDir::new(), free_port(), "");
-    let replica = data_server(TempDir::new(), free_port(), &format!("--replicaof localhost {}", master.port));
-    let lines = format!("sentinel resolve-hostnames yes\nsentinel monitor main 127.0.0.1 {} 2\n", replica.port);
+fn reset_keeps_a_monitored_server_that_copies_an_unknown_one() {
+    let source = data_server(TempDir::new(), free_port(), "");
+    let copy = data_server(TempDir::new(), free_port(), &replicaof(source.port));
+    wait_for_info(copy.port, "master_link_status:up");
+    let lines = format!("sentinel monitor main 127.0.0.1 {} 2\n", copy.port);
     let sentinel = start_sentinel(&binary(), TempDir::new(), &lines, free_port());
-    wait_for_info(replica.port, "master_link_status:up");
-    wait_until("the switch", || {
-        wait_for_diagnosis(&sentinel, "is itself a replica of localhost");
-        sentinel.client().call(&["SENTINEL", "RESET", "main"]);
-        master_port(&sentinel) == master.port
-    });
-    wait_until("the replica", || sentinel.client().call(&["SENTINEL", "REPLICAS", "main"]).list().len() == 1);
+    wait_for_diagnosis(&sentinel, "is itself a replica of");
+    assert_eq!(sentinel.client().call(&["SENTINEL", "RESET", "main"]), Reply::Int(1));
+    assert_eq!(master_port(&sentinel), copy.port);
 }

@@ -334,18 +334,22 @@ fn reset_during_a_failover_keeps_the_promoted_replica() {
     assert_eq!(world.advertised_master(0), promoted);
 }
 
+/// Server 1 copies the data of server 0, which belongs to another group, and is then promoted.
 #[test]
-fn reset_moves_a_sentinel_from_a_replica_to_its_master() {
+fn reset_does_not_adopt_the_unknown_source_of_a_monitored_replica() {
     let mut world = World::new(3, 3, 0, false);
     world.ledger.shared.insert(0);
+    world.servers[2].master = Some(1);
     (0..3).for_each(|sentinel| world.sentinels[sentinel].core = world.new_sentinel(3 + sentinel, 1));
+    world.run(3_000);
+    let report = world.apply(0, |core, facts| core.doctor_report(facts, NAME)).unwrap();
+    assert!(report.contains("is itself a replica") && !report.contains("monitor that server"), "{report}");
+    (0..3).for_each(|sentinel| _ = world.apply(sentinel, |core, facts| core.reset(facts, b"*")));
+    let clock = world.clock(1);
+    world.servers[1].promote(clock, &mut world.rng);
     world.run(15_000);
-    for sentinel in 0..3 {
-        world.apply(sentinel, |core, facts| core.reset(facts, b"*"));
-        assert!(world.sentinels[sentinel].has_logged("+switch-master"));
-    }
-    world.run(5_000);
-    assert!(world.is_converged() && world.advertised_master(0) == Some(0));
+    assert!((0..3).all(|sentinel| world.advertised_master(sentinel) == Some(1)));
+    assert_eq!(world.servers[1].master, None);
 }
 
 #[test]
