@@ -266,8 +266,8 @@ impl Cluster {
         let known = self.nodes.find(message.sender).filter(|peer| !self.nodes[*peer].is_in_handshake());
         if let Some(sender) = known.filter(|sender| *sender != MYSELF) {
             if self.shows_forgotten_promotion(sender, message) {
-                // A node cannot take over before its data is loaded. The sender's next ping repeats the information.
-                if facts.is_loading {
+                // The sender's next ping repeats the information.
+                if !self.can_compare_data(facts, message) {
                     return;
                 }
                 self.repeat_promotion(facts, sender, message);

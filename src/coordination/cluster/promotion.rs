@@ -74,6 +74,13 @@ impl Cluster {
         is_own_master && message.master == Some(me.id) && message.config_epoch > node.config_epoch
     }
 
+    /// Returns true if this node can compare its data with that of the sender. Neither may be loading its files.
+    pub(super) fn can_compare_data(&self, facts: &Facts, message: &Message) -> bool {
+        // A replica that loads its files advertises the offset 1.
+        let is_sender_loading = message.offset == 1 && message.lease_header.is_some_and(|header| !header.has_synced);
+        !facts.is_loading && !is_sender_loading
+    }
+
     /// Repeats a forgotten promotion, because the shard would otherwise have no master.
     pub(super) fn repeat_promotion(&mut self, facts: &Facts, old_master: Peer, message: &Message) {
         let text =
@@ -84,6 +91,7 @@ impl Cluster {
         // This node is now a restarted master, whose files may be older than the data of its replicas.
         if facts.data_age.is_none() && !self.is_group_member() {
             self.begin_restart_check(facts, self.data.files.offset);
+            self.restart_check.iter_mut().for_each(|check| check.has_files_of_a_replica = true);
         }
     }
 }

@@ -8,6 +8,8 @@
 //! Only a replica that has synchronized since its own start counts. After a full restart or a restore from a backup,
 //! the master's files therefore prevail. An AOF with keys also prevails over an empty replica, because removing a
 //! FLUSHALL from the AOF is the usual way to undo that command.
+//!
+//! The exception is a master whose files are from before its promotion. Any replica with a higher offset then counts.
 
 use redstart_base::millis::Millis;
 
@@ -43,6 +45,8 @@ pub struct RestartCheck {
     asked_at: Millis,
     /// The current epoch halfway through the usual wait for the election.
     epoch: u64,
+    /// This master has repeated a promotion that its files do not record.
+    pub(super) has_files_of_a_replica: bool,
 }
 
 impl Cluster {
@@ -59,8 +63,15 @@ impl Cluster {
 
     pub(super) fn begin_restart_check(&mut self, facts: &Facts, offset: u64) {
         let now = facts.now;
-        self.restart_check =
-            Some(RestartCheck { offset, since: now, has_begun: false, successor: None, asked_at: now, epoch: 0 });
+        self.restart_check = Some(RestartCheck {
+            offset,
+            since: now,
+            has_begun: false,
+            successor: None,
+            asked_at: now,
+            epoch: 0,
+            has_files_of_a_replica: false,
+        });
         // A master that is the only voter needs no other node, so its state may be `ok` already.
         self.update_state(facts);
     }
@@ -89,8 +100,12 @@ impl Cluster {
         let has_last_history = |node: &Node| {
             node.lease_header.is_some_and(|header| header.history.is_none() || header.history == files.last_history)
         };
+        let is_successor = |node: &Node| {
+            restart.has_files_of_a_replica && has_only_its_files(node) && node.offset > restart.offset
+                || files.are_older_than(node, restart.offset) && can_take_over(node, can_fail_over)
+        };
         let best = replicas()
-            .filter(|(_, node)| files.are_older_than(node, restart.offset) && can_take_over(node, can_fail_over))
+            .filter(|(_, node)| is_successor(node))
             .filter(|(peer, _)| self.is_responsive(facts, *peer))
             .max_by_key(|(_, node)| (has_last_history(node), node.offset, node.is_revision_2()));
         let is_useless = all_respond && best.is_none();
@@ -192,4 +207,9 @@ impl LoadedFiles {
 fn can_take_over(replica: &Node, can_fail_over: bool) -> bool {
     let is_able = |header: LeaseHeader| if header.is_revision_2 { header.has_synced } else { can_fail_over };
     replica.lease_header.is_some_and(is_able) && !replica.flags.has(Flags::NO_FAILOVER)
+}
+
+/// Returns true if this replica has not synchronized since it started or became a replica.
+fn has_only_its_files(replica: &Node) -> bool {
+    replica.lease_header.is_some_and(|header| header.is_revision_2 && !header.has_synced)
 }

@@ -3,9 +3,11 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
+use nix::sys::signal::Signal;
+
 use crate::fixtures::disk::{server_with_controlled_fsync, server_with_preload};
 use crate::fixtures::nodes::{Cluster, Node, copy_of};
-use crate::harness::{Reply, TEST_TIMEOUT, TempDir, cluster_ports, poll_until, status, wait_until};
+use crate::harness::{Reply, TEST_TIMEOUT, TempDir, binary, bulk, cluster_ports, poll_until, status, wait_until};
 
 /// Returns the masters, followed by one replica for each.
 fn cluster_of(tools: &TempDir, masters: usize) -> Option<Cluster> {
@@ -98,6 +100,36 @@ fn winner_that_has_lost_its_role_in_a_power_failure_loses_no_data() {
     cluster[3].dir().write("nodes.conf", &before);
     cluster[3].start();
     wait_until("a master has the key", || [0, 3].iter().any(|node| cluster[*node].call(&["GET", &key]).text() == "1"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn master_that_is_restored_from_its_time_as_a_replica_erases_no_restarted_replica() {
+    for (masters, loads_slowly) in [(2, false), (3, true)] {
+        let nodes = (0..2 * masters).map(|_| Node::new(binary()).with("--appendonly yes"));
+        let mut cluster = Cluster::from_nodes(nodes.collect(), masters);
+        let (key, restored) = (cluster.tag_of(0), masters);
+        let write = |node: &Node, value| {
+            let mut client = node.client();
+            wait_until("a write", || client.call(&["SET", &key, value]) == status("OK"));
+            assert_eq!(client.call(&["WAITAOF", "1", "1", "0"]), Reply::Array(vec![Reply::Int(1), Reply::Int(1)]));
+        };
+        write(&cluster[0], "old");
+        cluster[restored].signal(Signal::SIGSTOP);
+        let backup = copy_of(cluster[restored].dir());
+        cluster[restored].signal(Signal::SIGCONT);
+        cluster[restored].call_ok(&["CLUSTER", "FAILOVER"]);
+        wait_until("the master follows the winner", || cluster[0].is_replica_of(&cluster[restored]));
+        (0..5).for_each(|_| write(&cluster[restored], "new"));
+        [restored, 0].into_iter().for_each(|node| cluster[node].kill());
+        cluster[restored].restore(&backup);
+        cluster[restored].start();
+        cluster[0].add_options(if loads_slowly { "--key-load-delay 500000" } else { "--key-load-delay 0" });
+        cluster[0].start();
+        let value = || [0, restored].map(|node| cluster[node].call(&["GET", &key]));
+        wait_until("a master serves", || value().iter().any(|reply| [bulk("old"), bulk("new")].contains(reply)));
+        assert!(value().contains(&bulk("new")), "{:?}", value());
+    }
 }
 
 #[test]
