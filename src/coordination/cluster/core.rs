@@ -275,7 +275,7 @@ impl Cluster {
             self.update_sender(facts, sender, message);
         }
         let Some(payload) = message.body.ping_payload() else {
-            return self.on_control_message(facts, known, message);
+            return self.on_control_message(facts, via, known, message);
         };
         if let Via::Incoming { remote, local, .. } = via {
             let is_meet = matches!(message.body, Body::Meet(_));
@@ -367,7 +367,7 @@ impl Cluster {
     }
 
     /// Handles every message other than PING, PONG and MEET. Messages from unknown nodes are ignored.
-    fn on_control_message(&mut self, facts: &Facts, sender: Option<Peer>, message: &Message) {
+    fn on_control_message(&mut self, facts: &Facts, via: Via, sender: Option<Peer>, message: &Message) {
         let Some(sender) = sender.filter(|sender| *sender != MYSELF) else { return };
         if matches!(message.body, Body::VoteRequest | Body::ManualFailover) {
             self.nodes[sender].failover_requested_at = Some(facts.now);
@@ -393,7 +393,7 @@ impl Cluster {
             Body::Update { node, slots, .. } if *node == self.nodes.me().id => self.on_handoff(facts, sender, slots),
             Body::Update { node, config_epoch, slots } => self.on_update(facts, *node, *config_epoch, slots),
             Body::AckGroup(report) => self.on_group_message(facts, sender, message, report),
-            Body::ManualFailover => self.on_manual_failover_request(facts, sender, message),
+            Body::ManualFailover => self.on_manual_failover_request(facts, via, sender, message),
             Body::Module | Body::Ping(_) | Body::Pong(_) | Body::Meet(_) => {}
         }
     }
@@ -448,6 +448,7 @@ impl Cluster {
         if matches!(message.body, Body::Pong(_)) {
             if let Some(header) = &message.lease_header {
                 self.record_grant(peer, header, message.current_epoch);
+                self.nodes[peer].has_replied_without_lease = header.is_released;
             }
             self.on_pong(facts, peer);
             self.learn_announced_address(peer, message);

@@ -231,6 +231,8 @@ pub struct Node {
     /// A different address from which the node has connected, and when. It is adopted unless the recorded address still
     /// responds.
     pub(crate) pending_address: Option<(Address, Millis)>,
+    /// The last PONG from the recorded address said that the node has given up its write lease.
+    pub(crate) has_replied_without_lease: bool,
     /// The last address that the node itself has given over a link that `cluster-secret` protects.
     pub(super) confirmed_address: Option<Address>,
 }
@@ -283,6 +285,7 @@ impl Node {
             had_no_address: flags.has(Flags::NO_ADDRESS),
             round_trip: 0,
             pending_address: None,
+            has_replied_without_lease: false,
             confirmed_address: None,
         }
     }

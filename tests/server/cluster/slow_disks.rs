@@ -133,6 +133,25 @@ fn master_that_is_restored_from_its_time_as_a_replica_erases_no_restarted_replic
 }
 
 #[test]
+#[ignore = "slow"]
+fn copy_of_a_master_at_another_address_causes_no_failover() {
+    let cluster = Cluster::form(vec![binary(); 6], 3);
+    let (master, key) = (&cluster[0], cluster.tag_of(0));
+    master.call_ok(&["SET", &key, "old"]);
+    master.call_ok(&["SAVE"]);
+    let mut client = master.client();
+    assert_eq!([client.call(&["SET", &key, "new"]), client.call(&["WAIT", "1", "0"])], [status("OK"), Reply::Int(1)]);
+    let mut copy = Node::new(binary()).with("--appendonly no");
+    for name in ["dump.rdb", "nodes.conf"] {
+        fs::copy(master.dir().join(name), copy.dir().join(name)).unwrap();
+    }
+    copy.start();
+    wait_for_log(&copy, "Asking it to take over");
+    wait_until("the end of the requests", || copy.log().contains("No replica has taken over") || !master.is_master());
+    assert!(master.is_master() && !cluster[3].log().contains("Starting a forced failover"));
+}
+
+#[test]
 fn node_keeps_its_identity_and_slots_if_all_files_since_the_last_fsync_are_damaged() {
     let tools = TempDir::new();
     let Some(program) = server_with_controlled_fsync(&tools) else { return };
