@@ -40,6 +40,8 @@ pub struct ConfigFile {
     votes: Option<String>,
     /// The version that was written last, until its sync begins.
     unsynced: Option<Version>,
+    /// The times of the first and the last write since a sync began.
+    unsynced_writes: Option<(Millis, Millis)>,
     sync: Option<RunningSync>,
     /// The contents that this process last read from nodes.conf or wrote to it. `None` after the file was found
     /// missing.
@@ -60,6 +62,11 @@ struct RunningSync {
 }
 
 pub(super) const MODE: u32 = 0o644;
+
+/// A sync that nothing waits for begins after `QUIET_MS` without a write, or `MAX_UNSYNCED_MS` after the first write. On
+/// ext4, the event loop blocks when it replaces a file that is being fsynced.
+const QUIET_MS: i64 = 1_000;
+const MAX_UNSYNCED_MS: i64 = 5_000;
 
 /// Loads the cluster state from `text`, or from `backup` if `text` is incomplete. The returned boolean is false if the
 /// backup was used.
@@ -211,7 +218,17 @@ impl ConfigFile {
             is_good && backups.are_numbered() && backup.is_some_and(|backup| backup.as_bytes() == text);
         let contents = Some(text);
         let added_slots = SlotSet::default();
-        let mut file = ConfigFile { path, lock, backups, votes, unsynced: None, sync: None, contents, added_slots };
+        let mut file = ConfigFile {
+            path,
+            lock,
+            backups,
+            votes,
+            unsynced: None,
+            unsynced_writes: None,
+            sync: None,
+            contents,
+            added_slots,
+        };
         if let Err(error) = file.store_loaded_state(&core, facts, is_good, has_current_backup) {
             log::warn!("Can't write {} or its voter state file: {}", file.path.display(), reason(&error));
         }
@@ -262,6 +279,7 @@ impl ConfigFile {
     pub fn begin_sync(&mut self, votes: Option<String>) {
         debug_assert!(!self.is_syncing());
         let Some(Version { file, text }) = self.unsynced.take() else { return };
+        self.unsynced_writes = None;
         // The backup must exist before the fsync of its directory begins.
         let backup = self.backups.write(&text);
         let mut tasks = begin_fsyncs(&self.path, [Ok(file)]);
@@ -277,6 +295,12 @@ impl ConfigFile {
             Replacement::with_text(&path, votes.as_bytes(), MODE)?.commit_after(|| DiskTask::wait_for_all(tasks))
         };
         self.sync = Some(RunningSync { tasks: vec![DiskTask::start(replace)], replaces_votes: true });
+    }
+
+    /// Returns true if the last write should be synced now, although nothing waits for that.
+    pub fn is_sync_due(&self, now: Millis) -> bool {
+        let is_due = |(first, last)| now.since(last) >= QUIET_MS || now.since(first) >= MAX_UNSYNCED_MS;
+        self.unsynced_writes.is_some_and(is_due)
     }
 
     pub fn is_syncing(&self) -> bool {
@@ -413,6 +437,7 @@ impl ConfigFile {
         std::fs::rename(temp_path, &self.path)?;
         self.contents = Some(version.text.clone().into());
         self.unsynced = Some(version);
+        self.unsynced_writes = Some((self.unsynced_writes.map_or(facts.now, |(first, _)| first), facts.now));
         self.lock = lock;
         Ok(())
     }

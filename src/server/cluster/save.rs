@@ -2,7 +2,7 @@
 //!
 //! The event loop writes nodes.conf itself, so that a killed process loses no change and an admin command can report a
 //! disk error. A background sync makes each write durable: at once if the cluster state machine waits for it, and
-//! otherwise from the next tick.
+//! otherwise once the writes have paused.
 //!
 //! Invariant: after a required write or sync has failed, the cluster state machine is suspended until a later state is
 //! durable.
@@ -111,6 +111,9 @@ impl Server {
         }
         // After a failed fsync, only a new file can become durable.
         let is_retry = node.save_error.is_some();
+        if !is_retry && !node.file.is_sync_due(self.cluster_facts().now) {
+            return;
+        }
         if (!is_retry || self.write_cluster_config(SaveMode::BestEffort).is_ok())
             && let Some(node) = &mut self.cluster
         {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
@@ -275,6 +276,26 @@ fn start_after_a_failed_fsync_keeps_the_last_durable_backup() {
     repair(node, &fault);
     node.call_ok(&["CLUSTER", "SAVECONFIG"]);
     wait_until("a new backup", || node.dir().read(failed).contains(" 0-102\n"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn series_of_slot_commands_is_synced_rarely_but_within_a_bound() {
+    let mut node = Node::new(binary());
+    node.start();
+    let modified = |name: &str| fs::metadata(node.dir().join(name)).and_then(|file| file.modified()).ok();
+    let backups = || ["nodes.conf.before", "nodes.conf.before2"].map(modified);
+    let (mut client, mut seen, mut syncs) = (node.client(), backups(), Vec::new());
+    wait_until("three syncs", || {
+        for command in ["ADDSLOTS", "DELSLOTS"] {
+            assert_eq!(client.call(&["CLUSTER", command, "0"]), status("OK"));
+        }
+        if std::mem::replace(&mut seen, backups()) != seen {
+            syncs.push(Instant::now());
+        }
+        syncs.len() == 3
+    });
+    assert!(syncs[2] - syncs[0] > Duration::from_millis(900), "{syncs:?}");
 }
 
 /// Delays the replacement of a backup, and marks it with the file `unsynced`. A directory's fsync renames that file.
