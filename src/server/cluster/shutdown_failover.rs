@@ -2,6 +2,7 @@
 //!
 //! With writes paused, the master picks a replica that has acknowledged all writes, and sends it `CLUSTER FAILOVER
 //! REPLICAID <id>` in the replication stream. That starts an ordinary manual failover, in which the master still votes.
+//! Writes continue while the replica makes its epoch durable.
 //! A master that exits with its slots, because it may not wait or the failover did not finish, requests a forced
 //! failover as the last command of the stream.
 //!
@@ -29,7 +30,9 @@ const REDIRECT_MS: i64 = 100;
 pub enum ShutdownFailover {
     /// The master waits for a replica to acknowledge all writes.
     Choosing { since: Millis },
-    /// The master has asked `replica` to take over.
+    /// The master has asked `replica` to take over, and accepts writes until that replica asks for a pause.
+    Preparing { since: Millis, replica: NodeId },
+    /// The master has paused writes again, and waits for `replica` to win.
     Requested { at: Millis, replica: NodeId },
     /// A replica has taken over. The time for redirects starts only in a later event loop iteration, because this one
     /// writes nodes.conf, and once the cluster's own pauses have ended.
@@ -104,6 +107,20 @@ impl ShutdownFailover {
                 srv.unpause_clients(PausePurpose::Shutdown);
                 Some(ShutdownFailover::TakenOver)
             }
+            ShutdownFailover::Preparing { replica, .. } if !is_connected(srv, replica) => {
+                log::warn!("Replica {replica} has disconnected without taking over.");
+                srv.pause_writes_for_shutdown();
+                Some(ShutdownFailover::Choosing { since: now })
+            }
+            ShutdownFailover::Preparing { since, replica } => {
+                // Half of `shutdown-timeout` remains for the replicas to catch up if the failover does not begin.
+                let limit = srv.event_loop.shutdown_in_ms(&srv.clock).unwrap_or(0).min(TIMEOUT_MS);
+                if now.since(since) < limit && !srv.pause.is_on_for(PausePurpose::Failover) {
+                    return Some(self);
+                }
+                srv.pause_writes_for_shutdown();
+                Some(ShutdownFailover::Requested { at: now, replica })
+            }
             ShutdownFailover::Requested { replica, .. } if !is_connected(srv, replica) => {
                 log::warn!("Replica {replica} has disconnected without taking over.");
                 None
@@ -123,7 +140,8 @@ impl ShutdownFailover {
                 };
                 log::info!("Asking replica {} to take over before shutting down.", chosen.id);
                 srv.feed_control_command(&[b"CLUSTER", b"FAILOVER", b"REPLICAID", chosen.id.as_bytes()]);
-                Some(ShutdownFailover::Requested { at: now, replica: chosen.id })
+                srv.unpause_clients(PausePurpose::Shutdown);
+                Some(ShutdownFailover::Preparing { since: now, replica: chosen.id })
             }
         }
     }

@@ -89,6 +89,22 @@ fn replica_whose_fsync_hangs_does_not_replace_its_master_at_the_next_start() {
 }
 
 #[test]
+fn shutdown_failover_accepts_writes_while_the_replica_fsyncs_its_epoch() {
+    let tools = TempDir::new();
+    let Some(mut cluster) = cluster_of(&tools, 3) else { return };
+    let key = cluster.tag_of(0);
+    wait_until("the replica is online", || cluster[0].call(&["INFO", "replication"]).text().contains("state=online"));
+    cluster[3].dir().write("hang", "");
+    let mut admin = cluster[0].client();
+    admin.send(&["SHUTDOWN", "FAILOVER", "SAFE"]);
+    wait_for_log(&cluster[3], "primary request accepted");
+    cluster[0].call_ok(&["SET", &key, "1"]);
+    repair(&cluster[3], "hang");
+    cluster[0].wait_for_exit();
+    wait_until("the replica serves the write", || cluster[3].call(&["GET", &key]) == bulk("1"));
+}
+
+#[test]
 fn winner_that_has_lost_its_role_in_a_power_failure_loses_no_data() {
     let tools = TempDir::new();
     let Some(mut cluster) = cluster_of(&tools, 3) else { return };
