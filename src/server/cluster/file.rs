@@ -97,8 +97,9 @@ fn load_or_recover(
         _ => "it contains zero bytes".to_owned(),
     };
     let recovered = backup.and_then(|backup| Cluster::load(backup.as_bytes(), settings, seed, now).ok());
-    let mut core = recovered.ok_or_else(|| corruption(path, &error))?;
-    log::warn!("{shown} is damaged ({error}). Starting from the backup of its last durable version.");
+    let remedy = if text.is_empty() { " To start as a new node, remove the file instead of emptying it." } else { "" };
+    let mut core = recovered.ok_or_else(|| corruption(path, &format!("{error}.{remedy}")))?;
+    log::warn!("{shown} is damaged ({error}). Starting from the backup of its last durable version.{remedy}");
     // The backup of an older release may lack this node's last vote. Suspend voting, so as not to vote twice in an epoch.
     core.suspend_voting(now);
     Ok((core, false))

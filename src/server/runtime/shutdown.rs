@@ -283,6 +283,7 @@ impl Server {
                 ShutdownOptions { force: options.force || options.saving == ShutdownSave::No, ..options },
             )?;
         }
+        self.persistence.aof.record_leftover_at_exit(&self.config);
         let save = match options.saving {
             ShutdownSave::ByConfig => !self.config.save.is_empty(),
             ShutdownSave::Yes => true,

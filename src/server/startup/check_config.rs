@@ -22,6 +22,7 @@ use redstart_store::config::{Finding, Severity, check, finding, fix};
 
 use super::{StartupConfig, conflicts, files, open, prepare, users};
 use crate::cluster::check_cluster_config;
+use crate::persistence::aof::Aof;
 
 /// The permissions for the corrected configuration file, used only if the original has disappeared since it was read.
 const FIXED_MODE: u32 = 0o640;
@@ -101,6 +102,7 @@ fn dry_run_error(argv: &[OsString], source: &StartupConfig, file: &str, facts: &
     // use.
     let prepared = prepared.and_then(|srv| check_cluster_config(&srv.config).map(|()| srv));
     let tried = prepared.and_then(|srv| {
+        Aof::check_single_file(&srv.config)?;
         open::check_has_endpoint(&srv.config)?;
         open::open_on_each_address(&srv.config.bind, srv.config.port, listener::try_address)?;
         open::open_on_each_address(&srv.config.bind, srv.config.tls_port, listener::try_address)?;

@@ -204,6 +204,10 @@ fn node_keeps_its_identity_and_slots_if_all_files_since_the_last_fsync_are_damag
         node.start();
         assert_eq!((node.id(), own_slots(node)), (id.clone(), slots));
     }
+    node.kill();
+    node.dir().write("nodes.conf", "");
+    node.start();
+    assert!(node.log().contains("To start as a new node, remove the file"));
 }
 
 fn own_slots(node: &Node) -> String {

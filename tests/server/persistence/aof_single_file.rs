@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use crate::harness::{Server, TempDir, bulk, encode_request, wait_until};
+use crate::harness::{Server, TempDir, binary, bulk, encode_request, free_port, wait_until};
 
 const CONFIG: &str = "appendonly yes\nsave \"\"\n";
 const SINGLE: &str = "appendonly.aof";
@@ -136,4 +136,59 @@ fn leftover_single_file_is_ignored_even_if_a_copy_has_changed_its_time() {
         fs::remove_file(dir.join(SEEN_LIST)).unwrap();
         assert_serves(dir, "current");
     }
+}
+
+#[test]
+fn check_config_foresees_the_refusal_of_two_aofs_and_records_nothing() {
+    for (time, is_usable) in [(later(), false), (SystemTime::UNIX_EPOCH, true)] {
+        let dir = after_adoption(true);
+        write_single_file(&dir, &["3"], time);
+        let (seen, file) = (dir.read(SEEN_LIST), dir.write("checked.conf", &format!("{CONFIG}port {}\n", free_port())));
+        let output = Command::new(binary()).args(["--check-config", &file]).current_dir(dir.path()).output().unwrap();
+        let is_refused = String::from_utf8_lossy(&output.stdout).contains("two AOFs");
+        assert_eq!((output.status.success(), is_refused), (is_usable, !is_usable), "{output:?}");
+        assert_eq!(dir.read(SEEN_LIST), seen);
+    }
+}
+
+#[test]
+fn older_single_file_that_appears_while_the_server_runs_does_not_stop_a_copy() {
+    let mut server = Server::in_dir(after_adoption(true), CONFIG);
+    write_single_file(&server.dir, &["0"], SystemTime::UNIX_EPOCH);
+    server.stop();
+    write_single_file(&server.dir, &["0"], later());
+    assert_serves(server.into_dir(), "current");
+}
+
+#[test]
+fn single_files_of_equal_size_with_only_an_rdb_preamble_are_distinguished() {
+    let (source, dir) = (Server::with_config(""), TempDir::new());
+    let write_snapshot = |dir: &TempDir, value| {
+        source.client().call(&["SET", "key", value]);
+        source.client().call(&["SAVE"]);
+        fs::copy(source.dir.join("dump.rdb"), dir.join(SINGLE)).unwrap();
+        File::open(dir.join(SINGLE)).unwrap().set_modified(later()).unwrap();
+    };
+    write_snapshot(&dir, "open");
+    let dir = assert_serves(dir, "open");
+    write_snapshot(&dir, "paid");
+    File::open(dir.join("appendonlydir").join(SINGLE)).unwrap().set_modified(SystemTime::now()).unwrap();
+    let Err((_, exit)) = Server::try_start(dir, CONFIG, &[]) else { panic!("the server has started") };
+    assert!(exit.output.contains("two AOFs"), "{}", exit.output);
+}
+
+#[test]
+fn torn_incr_file_before_the_last_one_is_reported_with_a_remedy_that_works() {
+    let dir = TempDir::new();
+    fs::create_dir(dir.join("appendonlydir")).unwrap();
+    let incr = |number| dir.join(&format!("appendonlydir/appendonly.aof.{number}.incr.aof"));
+    let line = |number| format!("file appendonly.aof.{number}.incr.aof seq {number} type i\n");
+    let (manifest, later_file) = ("appendonlydir/appendonly.aof.manifest", incr(2));
+    fs::write(incr(1), [encode_request(&["SET", "key", "kept"]), b"*3\r\n$3".to_vec()].concat()).unwrap();
+    fs::write(&later_file, encode_request(&["SET", "key", "dropped"])).unwrap();
+    dir.write(manifest, &(line(1) + &line(2)));
+    let dir = assert_refused(dir, "delete their lines in the manifest");
+    fs::remove_file(later_file).unwrap();
+    dir.write(manifest, &line(1));
+    assert_serves(dir, "kept");
 }

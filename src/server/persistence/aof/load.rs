@@ -115,7 +115,15 @@ fn find_data_end(part: &Part<'_>, file: &File, begin: u64) -> io::Result<(u64, b
 fn truncate_aof_tail(config: &Config, part: &Part<'_>, path: &Path, valid: u64) -> Result<(), LoadAbort> {
     let name = part.name.escape_ascii();
     if !part.is_last {
-        return Err(LoadAbort::Unloadable("Fatal error: the truncated file is not the last file".to_owned()));
+        let mut text = format!(
+            "Fatal error: the truncated file is not the last file. To replace {name}, restore a backup, or move the AOF \
+             directory away and sync from another server."
+        );
+        if !part.is_base {
+            text += " To keep only the writes before the damage, copy the AOF directory, and move the later INCR files \
+                     out of it and delete their lines in the manifest.";
+        }
+        return Err(LoadAbort::Unloadable(text));
     }
     if !config.aof_load_truncated {
         return Err(LoadAbort::Unloadable(format!(

@@ -2,7 +2,7 @@
 //!
 //! If the AOF directory has no files, the single file is loaded and becomes the base file. Otherwise it is either a
 //! leftover, or an old Redis has written to it since. Modification times alone cannot decide that, because a copy
-//! changes them. The AOF directory therefore records the fingerprints of the single files that earlier starts have seen.
+//! changes them. The AOF directory therefore records the fingerprints of the single files that earlier runs have seen.
 //!
 //! Invariants: the file moves only after it has loaded, so the old Redis still finds it after a failed start.
 //!
@@ -61,6 +61,10 @@ fn fingerprint(path: &Path, size: u64) -> io::Result<String> {
         file.read_exact_at(&mut bytes, offset)?;
         checksum = crc64::update(checksum, &bytes);
     }
+    // The CRC of a whole RDB file is always 0, because the file ends with its own CRC. That one identifies it.
+    if checksum == 0 {
+        checksum = bytes.last_chunk().map_or(0, |stored| u64::from_le_bytes(*stored));
+    }
     Ok(format!("{size} {checksum:016x}"))
 }
 
@@ -88,19 +92,12 @@ impl Aof {
         if !path.is_file() {
             return Ok(());
         }
-        let known = self.journal.manifest();
-        let is_move_unfinished = known.incr.is_empty()
-            && known.base.as_ref().is_some_and(|base| base.name == name.as_bytes())
-            && !self.dir.join(name).exists();
-        let single = SingleFile::read(&path);
-        if !known.is_empty() && !is_move_unfinished {
-            if let Ok(single) = single {
-                self.require_leftover(config, &single)?;
-            }
+        if self.has_own_files(config) {
+            self.record_leftover(config)?;
             log::warn!("Ignoring the old-style AOF {}, because {} has an AOF.", path.display(), self.dir.display());
             return Ok(());
         }
-        self.single_file = Some(single.map_err(|error| {
+        self.single_file = Some(SingleFile::read(&path).map_err(|error| {
             format!("Fatal error: can't open the append log file {name} for reading: {}", reason(&error))
         })?);
         let mut manifest = Manifest::default();
@@ -109,24 +106,58 @@ impl Aof {
         Ok(())
     }
 
-    /// Fails if `single` has writes that are newer than the files of the manifest.
-    fn require_leftover(&self, config: &Config, single: &SingleFile) -> Result<(), String> {
+    /// Returns true if the manifest lists files, and is not left from an unfinished move of the single file.
+    fn has_own_files(&self, config: &Config) -> bool {
+        let (name, known) = (&config.appendfilename, self.journal.manifest());
+        let is_move_unfinished = known.incr.is_empty()
+            && known.base.as_ref().is_some_and(|base| base.name == name.as_bytes())
+            && !self.dir.join(name).exists();
+        !known.is_empty() && !is_move_unfinished
+    }
+
+    /// Fails if a start would refuse the single file. Changes nothing, and leaves other faults to the start.
+    pub(crate) fn check_single_file(config: &Config) -> Result<(), String> {
+        let mut aof = Aof { dir: config.aof_dir(), ..Aof::default() };
+        let text = fs::read(aof.dir.join(manifest::manifest_name(&config.appendfilename))).unwrap_or_default();
+        aof.journal.set_manifest(Manifest::parse(&text).unwrap_or_default());
+        if config.appendonly && aof.has_own_files(config) { aof.find_leftover(config).map(drop) } else { Ok(()) }
+    }
+
+    /// Records a leftover that has appeared since the start, before a copy of the directory can change its time.
+    pub(crate) fn record_leftover_at_exit(&self, config: &Config) {
+        if self.is_open() && self.dir == config.aof_dir() {
+            // The next start reports a newer file.
+            let _ = self.record_leftover(config);
+        }
+    }
+
+    fn record_leftover(&self, config: &Config) -> Result<(), String> {
+        if let Some(single) = self.find_leftover(config)? {
+            add_to_seen_list(config, &single);
+        }
+        Ok(())
+    }
+
+    /// Returns the single file if it is a leftover that is not in the list yet. Fails if it has writes that are newer
+    /// than the files of the manifest.
+    fn find_leftover(&self, config: &Config) -> Result<Option<SingleFile>, String> {
+        let path = config.data_dir().join(&config.appendfilename);
+        let Some(Ok(single)) = path.is_file().then(|| SingleFile::read(&path)) else { return Ok(None) };
         let seen = fs::read_to_string(seen_list_path(config)).unwrap_or_default();
         if single.size == 0 || seen.lines().any(|line| line == single.fingerprint) {
-            return Ok(());
+            return Ok(None);
         }
         let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
         let is_later = self.file_paths().iter().all(|path| modified(path) <= modified(&single.path));
         // Redis and earlier releases keep no list, so they may have been ignoring this file for a long time.
         let is_new = !seen.is_empty();
         let has_newer_writes = match SingleFile::read(&self.dir.join(&config.appendfilename)) {
-            Ok(adopted) if adopted.starts_with(single) => false,
+            Ok(adopted) if adopted.starts_with(&single) => false,
             Ok(adopted) if single.starts_with(&adopted) => is_new || is_later && adopted.predates(&self.dir),
             _ => is_new && is_later,
         };
         if !has_newer_writes {
-            add_to_seen_list(config, single);
-            return Ok(());
+            return Ok(Some(single));
         }
         let (file, dir) = (single.path.display(), self.dir.display());
         Err(format!(
