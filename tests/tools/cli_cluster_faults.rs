@@ -126,6 +126,36 @@ fn reshard_keeps_slot_if_final_key_check_fails() {
 }
 
 #[test]
+fn reshard_waits_for_the_replica_of_the_target_before_each_step() {
+    let nodes = Nodes::redstart(4, 3);
+    let (source, target, replica) = (&nodes.0[0], &nodes.0[1], &nodes.0[3]);
+    let (from, to) = (source.id(), target.id());
+    nodes.run_ok(&["add-node", &replica.address(), &source.address(), "--cluster-slave", "--cluster-master-id", &to]);
+    wait_until("the sync", || replica.call(&["info", "replication"]).contains("master_link_status:up"));
+    fill(&nodes, 1);
+    // The replica reports a lag twice at each step.
+    let queries = Arc::new(Mutex::new(0));
+    let address = start_proxy(&replica.address(), {
+        let queries = Arc::clone(&queries);
+        move |requests| {
+            if !requests.contains("replication") {
+                return ProxyAction::Forward;
+            }
+            let mut queries = queries.lock().unwrap();
+            *queries += 1;
+            if *queries % 3 == 0 {
+                ProxyAction::Forward
+            } else {
+                ProxyAction::Reply("$23\r\nmaster_link_status:down\r\n")
+            }
+        }
+    });
+    nodes.run_ok(&reshard(&address, &from, &to));
+    assert!(*queries.lock().unwrap() >= 9);
+    assert_eq!(replica.call(&["dbsize"]), "1");
+}
+
+#[test]
 fn reshard_unblocks_node_that_stalls_pipelined_requests() {
     let nodes = Nodes::redstart(3, 3);
     // The proxy imitates Valkey 9.1: while CLUSTER SETSLOT waits for replicas, pipelined requests stall until more

@@ -39,6 +39,8 @@ pub const MAX_BATCH_SLOTS: usize = 64;
 const MAX_BATCH_KEYS: i64 = 1000;
 /// The number of moved slots after which the new owners are broadcast to all masters.
 const BROADCAST_THRESHOLD: usize = 1000;
+/// How long a step of the migration waits for the replicas of the target.
+const REPLICA_WAIT: Duration = Duration::from_secs(15);
 
 /// The first keys of a slot in each database that has any: the database and the reply to CLUSTER GETKEYSINSLOT.
 pub type SlotKeys = Vec<(i64, Reply)>;
@@ -71,6 +73,7 @@ impl Cluster<'_> {
     ) -> Result<(), String> {
         let (from, to) = (self.nodes[source].myself.id.clone(), self.nodes[target].myself.id.clone());
         self.check_target_databases(source, target)?;
+        self.wait_for_replicas(target, &[]);
         // The target must be importing first, because the source starts to redirect clients to it.
         self.nodes[target].set_slots(slots, &["IMPORTING", &from])?;
         // If this fails, leave the target in the importing state for `--cluster fix` to find, because the target may
@@ -123,7 +126,9 @@ impl Cluster<'_> {
         }
         // Update the target first. Otherwise a failure at this point would leave the slots without an owner.
         let to = self.nodes[target].myself.id.clone();
+        self.wait_for_replicas(target, &[]);
         self.nodes[target].set_slots(slots, &["NODE", &to])?;
+        self.wait_for_replicas(target, slots);
         for slot in slots {
             self.nodes[source].myself.slots.remove(*slot);
             self.nodes[target].myself.slots.insert(*slot);
@@ -131,6 +136,39 @@ impl Cluster<'_> {
         }
         self.nodes[source].set_slots_if_master(slots, &["NODE", &to])?;
         if self.unannounced.len() < BROADCAST_THRESHOLD { Ok(()) } else { self.broadcast_owners() }
+    }
+
+    /// Waits until the replicas of `target` have its writes, and know that it owns `slots`. A replica that took over
+    /// earlier would lack the moved keys or slots. One that is late causes a warning, and is not waited for again.
+    fn wait_for_replicas(&mut self, target: usize, slots: &[Slot]) {
+        let id = self.nodes[target].myself.id.clone();
+        let is_awaited = |node: &Node| node.myself.master.as_ref() == Some(&id) && !node.is_lagging;
+        let replicas: Vec<usize> = (0..self.nodes.len()).filter(|at| is_awaited(&self.nodes[*at])).collect();
+        if replicas.is_empty() {
+            return;
+        }
+        // The next step reports a target that has failed.
+        let Ok(Some(offset)) = self.nodes[target].replication_offset() else { return };
+        let deadline = Instant::now() + REPLICA_WAIT;
+        let owns_slots = |line: &NodeInfo| slots.iter().all(|slot| line.slots.has(*slot));
+        for at in replicas {
+            let replica = &mut self.nodes[at];
+            loop {
+                match replica.replication_offset() {
+                    Ok(Some(own)) if own >= offset && (slots.is_empty() || replica.sees(&id, owns_slots)) => break,
+                    Ok(_) if Instant::now() < deadline => thread::sleep(Duration::from_millis(2)),
+                    _ => {
+                        replica.is_lagging = true;
+                        output::warn(format!(
+                            "\n*** WARNING: Continuing although the replica {} has not caught up. If it replaces the \
+                             target now, the moved slots are lost.",
+                            replica.addr
+                        ));
+                        break;
+                    }
+                }
+            }
+        }
     }
 
     /// Returns true if any other master reports that `master` no longer owns all of `slots`.
@@ -234,7 +272,7 @@ impl Cluster<'_> {
         mut keys: Reply,
         progress: Progress,
     ) -> Result<(), String> {
-        let mut failing_since = None;
+        let (mut failing_since, mut unreplicated) = (None, 0);
         loop {
             let names: Vec<&[u8]> = keys.elements().iter().filter_map(Reply::text).collect();
             if names.is_empty() {
@@ -260,6 +298,11 @@ impl Cluster<'_> {
             }
             if is_last {
                 return Ok(());
+            }
+            unreplicated += names.len() as i64;
+            if unreplicated >= MAX_BATCH_KEYS {
+                self.wait_for_replicas(target, &[]);
+                unreplicated = 0;
             }
             keys = self.keys_in_selected_database(source, &[slot])?.remove(0);
         }
@@ -408,6 +451,14 @@ impl Node {
     /// Redis 7.0.15 ignores ownership changes of a slot that it is importing.
     fn sees(&mut self, id: &str, predicate: impl Fn(&NodeInfo) -> bool) -> bool {
         self.refresh().is_ok() && self.others.iter().any(|line| line.id == id && predicate(line))
+    }
+
+    /// Returns the replication offset, or `None` for a replica whose link is down.
+    fn replication_offset(&mut self) -> Result<Option<u64>, String> {
+        let info = self.call_for_string(&["INFO", "replication"])?;
+        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
+        let offset = field("slave_repl_offset:").or(field("master_repl_offset:")).and_then(|text| text.parse().ok());
+        Ok(offset.filter(|_| field("master_link_status:") != Some("down")))
     }
 
     pub fn set_slots(&mut self, slots: &[Slot], args: &[&str]) -> Result<(), String> {

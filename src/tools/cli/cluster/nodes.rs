@@ -111,6 +111,8 @@ pub struct Node {
     /// The node's own line in CLUSTER NODES.
     pub myself: NodeInfo,
     pub others: Vec<NodeInfo>,
+    /// Whether a key-by-key migration has given up waiting for this replica.
+    pub is_lagging: bool,
     /// Whether `call_slow` has given up waiting for the node. It then gets no more requests.
     is_abandoned: bool,
     /// The timeout of a request, which also limits its retries.
@@ -144,7 +146,15 @@ impl Node {
         client.timeout = Some(timeout);
         client.open()?;
         let addr = addr.split('@').next().unwrap_or(addr).to_owned();
-        Ok(Node { client, addr, myself: NodeInfo::default(), others: Vec::new(), is_abandoned: false, timeout })
+        Ok(Node {
+            client,
+            addr,
+            myself: NodeInfo::default(),
+            others: Vec::new(),
+            is_lagging: false,
+            is_abandoned: false,
+            timeout,
+        })
     }
 
     /// Reloads the node's view of the cluster with CLUSTER NODES.
