@@ -559,7 +559,7 @@ impl Loader {
     fn read_items<R: Read>(&mut self, srv: &mut Server, reader: &mut Reader<R>) -> Result<(), LoadAbort> {
         reader.header()?;
         let mut migrations = SlotRecords::default();
-        let (mut batch, mut prefault) = (Batch::default(), Prefault::new());
+        let (mut batch, mut prefault) = (Batch::default(), Prefault::new(srv.stats.peak_memory));
         loop {
             let strings = if batch.is_empty() { self.load_strings(srv, reader)? } else { 0 };
             let item_start = reader.offset();

@@ -4,7 +4,8 @@
 //! temporary thread faults in the pages that follow the newest block.
 //!
 //! Invariants: no content changes, so a wrong guess costs only memory. Pages are added only after a long sequence of
-//! strings and small collections, which leave no page unused. The thread never logs.
+//! strings and small collections, which leave no page unused, and only above the earlier peak of the process. Below that
+//! peak, the allocator fills holes between pages that it has returned to the kernel. The thread never logs.
 
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -24,17 +25,19 @@ const SEQUENCE_MIN_BYTES: usize = 80 << 20;
 pub struct Prefault {
     /// The used memory at which the next step is due.
     due_at: usize,
+    /// The highest used memory before this load.
+    earlier_peak: usize,
     addresses: Option<SyncSender<usize>>,
 }
 
 impl Prefault {
-    pub fn new() -> Prefault {
-        Prefault { due_at: used_memory() + SEQUENCE_MIN_BYTES, addresses: None }
+    pub fn new(earlier_peak: usize) -> Prefault {
+        Prefault { due_at: used_memory().max(earlier_peak) + SEQUENCE_MIN_BYTES, earlier_peak, addresses: None }
     }
 
     /// Ends the sequence. A large collection reserves pages that it may never write.
     pub fn interrupt(&mut self) {
-        self.due_at = used_memory() + SEQUENCE_MIN_BYTES;
+        self.due_at = used_memory().max(self.earlier_peak) + SEQUENCE_MIN_BYTES;
     }
 
     /// Continues the sequence.
@@ -70,4 +73,18 @@ fn fault_in_after(addresses: Receiver<usize>) {
 fn populate(range: Range<usize>) {
     // SAFETY: this advice changes neither addresses nor contents, whatever is mapped there.
     unsafe { libc::madvise(range.start as *mut libc::c_void, range.len(), libc::MADV_POPULATE_WRITE) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefault_begins_only_above_the_earlier_peak() {
+        let peak = used_memory() + (1 << 30);
+        let mut prefault = Prefault::new(peak);
+        assert!(prefault.due_at > peak);
+        prefault.interrupt();
+        assert!(prefault.due_at > peak);
+    }
 }
