@@ -154,7 +154,7 @@ impl Server {
     /// Waits up to `timeout_us` for events, handles them, and then runs the timers that are due.
     pub fn run_iteration(&mut self, timeout_us: u64) {
         self.serve_events(timeout_us);
-        if self.evict.pool_peaks.needs_purge() {
+        if self.evict.pool_peaks.needs_purge(self.clock.steady()) {
             self.bio.submit(Job::Purge);
         }
         if self.event_loop.exit.is_none() {

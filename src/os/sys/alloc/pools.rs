@@ -5,16 +5,32 @@
 //! of a full cache fills, or when the size of the values changes.
 //!
 //! Each pool may still hold the pages of its highest size, whereas one shared pool would hold only those of the highest
-//! total. A purge is due when the difference is large.
+//! total. A purge is due when the difference is large. The tolerance doubles whenever a pool needs its purged memory
+//! again at once, because each of those pages costs a fault.
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use redstart_base::millis::Millis;
+
 use super::{large, unforked, used_memory};
 
-/// The tolerated difference is `1 / TOLERATED_SHARE` of the used memory, but at least `TOLERATED_MIN` bytes. A workload
-/// that moves more than this back and forth between two pools faults in its pages again after each change.
+/// The tolerated difference is `1 / TOLERATED_SHARE` of the used memory, but at least `TOLERATED_MIN` bytes.
 const TOLERATED_SHARE: usize = 128;
 const TOLERATED_MIN: usize = 4 << 20;
+/// After this time, the allocator would have returned the memory without a purge.
+const REUSE_MS: i64 = 5_000;
+/// The tolerance returns to its first value this long after the last purge.
+const BACKOFF_MS: i64 = 60_000;
+
+#[derive(Clone, Copy, Debug)]
+struct Purge {
+    at: Millis,
+    /// The pool that had freed the most memory, and its size then.
+    pool: usize,
+    size: usize,
+    /// How often the tolerance has been doubled.
+    doublings: u32,
+}
 
 #[derive(Debug, Default)]
 pub struct PoolPeaks {
@@ -22,31 +38,40 @@ pub struct PoolPeaks {
     peaks: [usize; 3],
     /// The highest total size that was recorded since the last purge.
     total_peak: usize,
+    last_purge: Option<Purge>,
 }
 
 impl PoolPeaks {
     /// Returns true if the caller must purge the allocator.
     #[inline]
-    pub fn needs_purge(&mut self) -> bool {
+    pub fn needs_purge(&mut self, now: Millis) -> bool {
         let (large, unforked) = (large::total_bytes(), unforked::USED_BYTES.load(Relaxed));
         let sizes = [used_memory().saturating_sub(large + unforked), large, unforked];
-        sizes.iter().zip(&self.peaks).any(|(size, peak)| size > peak) && self.record(sizes)
+        sizes.iter().zip(&self.peaks).any(|(size, peak)| size > peak) && self.record(sizes, now)
     }
 
     /// Records the current sizes. Returns true if a purge is due.
     #[cold]
-    fn record(&mut self, sizes: [usize; 3]) -> bool {
+    fn record(&mut self, sizes: [usize; 3], now: Millis) -> bool {
         for (peak, size) in self.peaks.iter_mut().zip(sizes) {
             *peak = size.max(*peak);
         }
         let used: usize = sizes.iter().sum();
         self.total_peak = used.max(self.total_peak);
         let excess = self.peaks.iter().sum::<usize>() - self.total_peak;
-        let is_due = excess > TOLERATED_MIN.max(used / TOLERATED_SHARE);
-        if is_due {
-            *self = PoolPeaks { peaks: sizes, total_peak: used };
+        let last = self.last_purge.filter(|purge| now.since(purge.at) < BACKOFF_MS);
+        let doublings = last.map_or(0, |purge| purge.doublings);
+        let tolerated = TOLERATED_MIN.max(used / TOLERATED_SHARE) << doublings;
+        if excess <= tolerated {
+            return false;
         }
-        is_due
+        let was_reused =
+            |purge: Purge| now.since(purge.at) < REUSE_MS && self.peaks[purge.pool] > purge.size + tolerated / 2;
+        let doublings = doublings + u32::from(last.is_some_and(was_reused));
+        let pool = (0..sizes.len()).max_by_key(|pool| self.peaks[*pool] - sizes[*pool]).unwrap_or(0);
+        let last_purge = Some(Purge { at: now, pool, size: sizes[pool], doublings });
+        *self = PoolPeaks { peaks: sizes, total_peak: used, last_purge };
+        true
     }
 }
 
@@ -57,7 +82,7 @@ mod tests {
     #[test]
     fn purge_is_due_only_when_one_pool_grows_beside_freed_memory() {
         let mut peaks = PoolPeaks::default();
-        let mut is_due = |megabytes: [usize; 3]| peaks.record(megabytes.map(|size| size << 20));
+        let mut is_due = |megabytes: [usize; 3]| peaks.record(megabytes.map(|size| size << 20), Millis(0));
         assert!(!is_due([50, 50, 0]) && !is_due([100, 100, 0]), "growth alone");
         assert!(!is_due([100, 50, 0]) && !is_due([100, 100, 0]), "a pool reuses its own memory");
         assert!(!is_due([100, 99, 1]) && is_due([100, 95, 5]), "the backlog replaces large values");
@@ -68,8 +93,22 @@ mod tests {
     #[test]
     fn small_alternating_changes_cause_no_purge() {
         let mut peaks = PoolPeaks::default();
-        let mut is_due = |megabytes: [usize; 3]| peaks.record(megabytes.map(|size| size << 20));
+        let mut is_due = |megabytes: [usize; 3]| peaks.record(megabytes.map(|size| size << 20), Millis(0));
         assert!((0..10).all(|_| !is_due([64, 0, 0]) && !is_due([60, 4, 0])));
         assert!(is_due([0, 64, 0]), "large values replace all small ones");
+    }
+
+    /// Fills a queue with large jobs, and replaces them with small results. Returns the number of purges.
+    fn run_batch(peaks: &mut PoolPeaks, now: Millis) -> usize {
+        let sizes = (0..=30).map(|step| [0, step, 0]).chain((0..=30).map(|step| [step / 3, 30 - step, 0]));
+        sizes.filter(|megabytes| peaks.record(megabytes.map(|size| size << 20), now)).count()
+    }
+
+    #[test]
+    fn purges_back_off_while_their_memory_is_needed_again_at_once() {
+        let mut peaks = PoolPeaks::default();
+        let purges: Vec<usize> = (0..8).map(|batch| run_batch(&mut peaks, Millis(batch * 100))).collect();
+        assert!(purges[0] > 0 && purges[4..] == [0; 4], "{purges:?}");
+        assert!(run_batch(&mut peaks, Millis(2 * BACKOFF_MS)) > 0);
     }
 }
