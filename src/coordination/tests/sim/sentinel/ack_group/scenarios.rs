@@ -2,6 +2,7 @@
 
 use redstart_base::millis::Millis;
 use redstart_coordination::repl::group::Files;
+use redstart_coordination::sentinel::Address;
 
 use super::super::seeds;
 use super::super::server::PORT;
@@ -287,8 +288,14 @@ fn doctor_advises_no_promotion_of_a_monitored_server_that_has_a_master() {
         (0..3).for_each(|server| world.start_server(server));
         world.run(10_000);
         let advice = world.apply(0, |core, facts| core.doctor_report(facts, NAME)).unwrap();
-        assert!(advice.contains("run 'SENTINEL RESET m' on each") && !advice.contains("NO ONE"), "{advice}");
-        reset_sentinels(&mut world, 1_000);
+        assert!(advice.contains("run 'SENTINEL REMOVE m' on each") && !advice.contains("NO ONE"), "{advice}");
+        world.ledger.shared.insert(0);
+        for sentinel in 0..SENTINELS {
+            world.apply(sentinel, |core, facts| {
+                core.remove(NAME).unwrap();
+                core.monitor(facts, NAME, Address { host: ip(0).to_string(), ip: ip(0), port: PORT }, 2).unwrap();
+            });
+        }
         world.check_recovery(10_000);
     }
 }
