@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
 
 use crate::fixtures::disk::{server_with_controlled_fsync, server_with_preload};
 use crate::fixtures::nodes::{Cluster, Node, copy_of};
-use crate::harness::{Reply, TEST_TIMEOUT, TempDir, cluster_ports, poll_until, status, wait_until};
+use crate::harness::{Reply, TEST_TIMEOUT, TempDir, binary, bulk, cluster_ports, poll_until, status, wait_until};
 
 /// Returns the masters, followed by one replica for each.
 fn cluster_of(tools: &TempDir, masters: usize) -> Option<Cluster> {
@@ -86,6 +89,22 @@ fn replica_whose_fsync_hangs_does_not_replace_its_master_at_the_next_start() {
 }
 
 #[test]
+fn shutdown_failover_accepts_writes_while_the_replica_fsyncs_its_epoch() {
+    let tools = TempDir::new();
+    let Some(mut cluster) = cluster_of(&tools, 3) else { return };
+    let key = cluster.tag_of(0);
+    wait_until("the replica is online", || cluster[0].call(&["INFO", "replication"]).text().contains("state=online"));
+    cluster[3].dir().write("hang", "");
+    let mut admin = cluster[0].client();
+    admin.send(&["SHUTDOWN", "FAILOVER", "SAFE"]);
+    wait_for_log(&cluster[3], "primary request accepted");
+    cluster[0].call_ok(&["SET", &key, "1"]);
+    repair(&cluster[3], "hang");
+    cluster[0].wait_for_exit();
+    wait_until("the replica serves the write", || cluster[3].call(&["GET", &key]) == bulk("1"));
+}
+
+#[test]
 fn winner_that_has_lost_its_role_in_a_power_failure_loses_no_data() {
     let tools = TempDir::new();
     let Some(mut cluster) = cluster_of(&tools, 3) else { return };
@@ -98,6 +117,55 @@ fn winner_that_has_lost_its_role_in_a_power_failure_loses_no_data() {
     cluster[3].dir().write("nodes.conf", &before);
     cluster[3].start();
     wait_until("a master has the key", || [0, 3].iter().any(|node| cluster[*node].call(&["GET", &key]).text() == "1"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn master_that_is_restored_from_its_time_as_a_replica_erases_no_restarted_replica() {
+    for (masters, loads_slowly) in [(2, false), (3, true)] {
+        let nodes = (0..2 * masters).map(|_| Node::new(binary()).with("--appendonly yes"));
+        let mut cluster = Cluster::from_nodes(nodes.collect(), masters);
+        let (key, restored) = (cluster.tag_of(0), masters);
+        let write = |node: &Node, value| {
+            let mut client = node.client();
+            wait_until("a write", || client.call(&["SET", &key, value]) == status("OK"));
+            assert_eq!(client.call(&["WAITAOF", "1", "1", "0"]), Reply::Array(vec![Reply::Int(1), Reply::Int(1)]));
+        };
+        write(&cluster[0], "old");
+        cluster[restored].signal(Signal::SIGSTOP);
+        let backup = copy_of(cluster[restored].dir());
+        cluster[restored].signal(Signal::SIGCONT);
+        cluster[restored].call_ok(&["CLUSTER", "FAILOVER"]);
+        wait_until("the master follows the winner", || cluster[0].is_replica_of(&cluster[restored]));
+        (0..5).for_each(|_| write(&cluster[restored], "new"));
+        [restored, 0].into_iter().for_each(|node| cluster[node].kill());
+        cluster[restored].restore(&backup);
+        cluster[restored].start();
+        cluster[0].add_options(if loads_slowly { "--key-load-delay 500000" } else { "--key-load-delay 0" });
+        cluster[0].start();
+        let value = || [0, restored].map(|node| cluster[node].call(&["GET", &key]));
+        wait_until("a master serves", || value().iter().any(|reply| [bulk("old"), bulk("new")].contains(reply)));
+        assert!(value().contains(&bulk("new")), "{:?}", value());
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn copy_of_a_master_at_another_address_causes_no_failover() {
+    let cluster = Cluster::form(vec![binary(); 6], 3);
+    let (master, key) = (&cluster[0], cluster.tag_of(0));
+    master.call_ok(&["SET", &key, "old"]);
+    master.call_ok(&["SAVE"]);
+    let mut client = master.client();
+    assert_eq!([client.call(&["SET", &key, "new"]), client.call(&["WAIT", "1", "0"])], [status("OK"), Reply::Int(1)]);
+    let mut copy = Node::new(binary()).with("--appendonly no");
+    for name in ["dump.rdb", "nodes.conf"] {
+        fs::copy(master.dir().join(name), copy.dir().join(name)).unwrap();
+    }
+    copy.start();
+    wait_for_log(&copy, "Asking it to take over");
+    wait_until("the end of the requests", || copy.log().contains("No replica has taken over") || !master.is_master());
+    assert!(master.is_master() && !cluster[3].log().contains("Starting a forced failover"));
 }
 
 #[test]
@@ -136,6 +204,10 @@ fn node_keeps_its_identity_and_slots_if_all_files_since_the_last_fsync_are_damag
         node.start();
         assert_eq!((node.id(), own_slots(node)), (id.clone(), slots));
     }
+    node.kill();
+    node.dir().write("nodes.conf", "");
+    node.start();
+    assert!(node.log().contains("To start as a new node, remove the file"));
 }
 
 fn own_slots(node: &Node) -> String {
@@ -224,6 +296,26 @@ fn start_after_a_failed_fsync_keeps_the_last_durable_backup() {
     repair(node, &fault);
     node.call_ok(&["CLUSTER", "SAVECONFIG"]);
     wait_until("a new backup", || node.dir().read(failed).contains(" 0-102\n"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn series_of_slot_commands_is_synced_rarely_but_within_a_bound() {
+    let mut node = Node::new(binary());
+    node.start();
+    let modified = |name: &str| fs::metadata(node.dir().join(name)).and_then(|file| file.modified()).ok();
+    let backups = || ["nodes.conf.before", "nodes.conf.before2"].map(modified);
+    let (mut client, mut seen, mut syncs) = (node.client(), backups(), Vec::new());
+    wait_until("three syncs", || {
+        for command in ["ADDSLOTS", "DELSLOTS"] {
+            assert_eq!(client.call(&["CLUSTER", command, "0"]), status("OK"));
+        }
+        if std::mem::replace(&mut seen, backups()) != seen {
+            syncs.push(Instant::now());
+        }
+        syncs.len() == 3
+    });
+    assert!(syncs[2] - syncs[0] > Duration::from_millis(900), "{syncs:?}");
 }
 
 /// Delays the replacement of a backup, and marks it with the file `unsynced`. A directory's fsync renames that file.

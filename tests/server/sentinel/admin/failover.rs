@@ -135,17 +135,28 @@ fn manual_failover_completes_when_the_master_cannot_log_in_to_the_replica() {
     wait_for_master_with_data(&group.sentinels[0]);
 }
 
+/// The master steps down, is refused, and is a master again before the sentinel notices.
 #[test]
-fn reset_follows_the_host_name_that_a_monitored_replica_reports() {
-    let master = data_server(TempDir::new(), free_port(), "");
-    let replica = data_server(TempDir::new(), free_port(), &format!("--replicaof localhost {}", master.port));
-    let lines = format!("sentinel resolve-hostnames yes\nsentinel monitor main 127.0.0.1 {} 2\n", replica.port);
+#[ignore = "slow"]
+fn manual_failover_completes_when_the_replica_refuses_the_handover() {
+    let group = Group::start(false, NEVER);
+    for replica in &group.servers[1..] {
+        assert_eq!(replica.client().call(&["ACL", "SETUSER", "default", "-psync"]), status("OK"));
+    }
+    write_replicated(group.first);
+    manual_failover(&group.sentinels[0]);
+    wait_for_new_master(&group.sentinels[0], group.first);
+    wait_for_master_with_data(&group.sentinels[0]);
+}
+
+#[test]
+fn reset_keeps_a_monitored_server_that_copies_an_unknown_one() {
+    let source = data_server(TempDir::new(), free_port(), "");
+    let copy = data_server(TempDir::new(), free_port(), &replicaof(source.port));
+    wait_for_info(copy.port, "master_link_status:up");
+    let lines = format!("sentinel monitor main 127.0.0.1 {} 2\n", copy.port);
     let sentinel = start_sentinel(&binary(), TempDir::new(), &lines, free_port());
-    wait_for_info(replica.port, "master_link_status:up");
-    wait_until("the switch", || {
-        wait_for_diagnosis(&sentinel, "is itself a replica of localhost");
-        sentinel.client().call(&["SENTINEL", "RESET", "main"]);
-        master_port(&sentinel) == master.port
-    });
-    wait_until("the replica", || sentinel.client().call(&["SENTINEL", "REPLICAS", "main"]).list().len() == 1);
+    wait_for_diagnosis(&sentinel, "is itself a replica of");
+    assert_eq!(sentinel.client().call(&["SENTINEL", "RESET", "main"]), Reply::Int(1));
+    assert_eq!(master_port(&sentinel), copy.port);
 }
