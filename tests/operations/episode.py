@@ -46,6 +46,7 @@ DATA_LOSING_KINDS = (*POWER_KINDS, Kind.FULL_DISK, Kind.FAILING_FSYNC)
 ABRUPT_KINDS = (*DATA_LOSING_KINDS, Kind.KILL, Kind.HUNG_FSYNC)
 # A failover or a start waits for at most this many consecutive fsyncs.
 FSYNCS_PER_RECOVERY = 12
+SEPARATE_FAULTS = 4
 DISK_QUEUES: Sequence[Sequence[simulator.Waiter]] = ([], [], ["fsync"], ["fsync", "close"], ["fsync", "close", "create"])
 # The routine operations between the episodes use these settings.
 QUICK_SYNC = {"rdb-key-save-delay": "0", "key-load-delay": "0", "repl-diskless-sync-delay": "0"}
@@ -85,13 +86,12 @@ class Episode:
         self._experiment = Experiment(deployment, settings.promise, number, self._maybe_upgrade, self._intervention)
         self._injector = self._experiment.injector
         self._ledger = self._experiment.ledger
+        # A shard's backup from before a move lacks the keys that the shard has received.
+        moves_slot = isinstance(self._intervention, SlotMove)
+        self._possible_kinds = [kind for kind in settings.kinds if not (moves_slot and kind is Kind.RESTORE)]
         # Some bugs show only if the other kinds of fault are absent.
-        count = min(len(settings.kinds), self._rng.choice((2, 3, 4, 6, len(settings.kinds))))
-        self._kinds = self._rng.sample(settings.kinds, count)
-        self._fleet.log(f"kinds of fault: {', '.join(kind.value for kind in self._kinds)}")
-        if isinstance(self._intervention, SlotMove):
-            # A shard's backup from before a move lacks the keys that the shard has received.
-            self._kinds = [Kind.KILL if kind is Kind.RESTORE else kind for kind in self._kinds]
+        count = min(len(self._possible_kinds), self._rng.choice((2, 3, 4, 6, len(Kind))))
+        self._kinds = self._rng.sample(self._possible_kinds, count)
         self._disk_waiters = self._rng.choice(DISK_QUEUES)
         self._aiming = threading.Lock()
         self._sentinel_to_reset = self._rng.choice(self._others(self._servers) or self._nodes)
@@ -105,32 +105,61 @@ class Episode:
             self._run_at_random_times(tasks, self._settings.promise.timeout * self._rng.choice((0.2, 0.5, 1)) * count)
             self._experiment.await_stable_service()
 
-    def administer_during_one_fault(self) -> None:
-        """A planned failover, a shutdown or other administration meets a single fault of a master or its replica.
-        With so little else going wrong, the verdict allows almost no loss."""
-        master, *replicas = self._rng.choice(self._deployment.shards_of_servers())
-        kind = self._rng.choice(self._kinds)
-        if isinstance(self._intervention, SlotMove):
-            source, target = self._intervention.masters
-            fault = Fault(kind, [source], [target], float(kind is Kind.DELAY)) if kind in NETWORK_KINDS else None
-            fault = fault or self._fault(kind, self._rng.choice((source, target)))
-        elif replicas and self._rng.random() < 0.3:
-            fault = Fault(self._rng.choice(PARTITION_KINDS), [master], self._some(replicas))
-        else:
-            fault = self._fault(kind, self._rng.choice([master, *replicas]))
-        commands = [partial(self._hold, Fault(Kind.STOP, [master])), partial(self._administer, node=master)]
-        if "FAILOVER" in self._settings.commands:
-            commands += [partial(self._administer, "FAILOVER", node) for node in replicas * 2]
-        command = self._intervene if self._intervention else self._rng.choice(commands)
+    def separate_faults(self) -> None:
+        """A few faults follow each other, and the deployment recovers after each. With so little else going wrong, the
+        verdict allows almost no loss."""
         with self._running():
-            if self._rng.random() < (0.8 if self._intervention else 0.3):
-                # The fault may hit any step of the command.
-                self._run_at_random_times([partial(self._hold, fault), command], 0.5)
-            else:
-                with self._injector.active(fault):
-                    seconds = self._settings.promise.timeout * self._rng.uniform(0.5, 3)
-                    self._run_at_random_times([command, partial(time.sleep, seconds)], 2)
+            for step in range(SEPARATE_FAULTS):
+                if step:
+                    self._experiment.await_calm()
+                shard = self._rng.choice(self._ledger.shards)
+                master = self._rng.choice(shard.latest_masters())
+                replicas = [node for node in shard.nodes if node is not master]
+                if step == 0 and self._intervention:
+                    self._run_during(self._fault_of_intervention(master, replicas), self._intervene, 0.8)
+                elif self._rng.random() < 0.3:
+                    self._restart_at_once(master)
+                else:
+                    self._run_during(self._fault_of_shard(master, replicas), self._command_for(master, replicas), 0.3)
             self._experiment.await_stable_service()
+
+    def _run_during(self, fault: Fault, command: Callable[[], None], share_of_races: float) -> None:
+        if self._rng.random() < share_of_races:
+            # The fault may hit any step of the command.
+            self._run_at_random_times([partial(self._hold, fault), command], 0.5)
+            return
+        with self._injector.active(fault):
+            seconds = self._settings.promise.timeout * self._rng.uniform(0.3, 2.5)
+            self._run_at_random_times([command, partial(time.sleep, seconds)], 2)
+
+    def _restart_at_once(self, master: Node) -> None:
+        kinds = [kind for kind in (Kind.KILL, Kind.POWER_CUT, Kind.RESTORE) if kind in self._possible_kinds]
+        self._ledger.burst()
+        with self._injector.active(Fault(self._rng.choice(kinds), [master])):
+            time.sleep(0.1)
+
+    def _fault_of_shard(self, master: Node, replicas: Sequence[Node]) -> Fault:
+        if replicas and self._rng.random() < 0.25:
+            return Fault(self._rng.choice(PARTITION_KINDS), [master], self._some(replicas))
+        return self._fault(self._rng.choice(self._possible_kinds), self._rng.choice([master, master, *replicas]))
+
+    def _fault_of_intervention(self, master: Node, replicas: Sequence[Node]) -> Fault:
+        if not isinstance(self._intervention, SlotMove):
+            return self._fault_of_shard(master, replicas)
+        kind, (source, target) = self._rng.choice(self._possible_kinds), self._intervention.masters
+        if kind in NETWORK_KINDS:
+            return Fault(kind, [source], [target], float(kind is Kind.DELAY))
+        return self._fault(kind, self._rng.choice((source, target)))
+
+    def _command_for(self, master: Node, replicas: Sequence[Node]) -> Callable[[], None]:
+        commands: list[Callable[[], None]] = [
+            partial(self._hold, Fault(Kind.STOP, [master])),
+            partial(self._administer, node=master),
+            lambda: None,
+        ]
+        if "FAILOVER" in self._settings.commands:
+            commands += [partial(self._administer, "FAILOVER", self._rng.choice(replicas))] * 2 if replicas else []
+        return self._rng.choice(commands)
 
     def fail_on_slow_machines(self) -> None:
         """One server fails while disks and the network are slow. Writes must resume although these faults go on."""
@@ -214,7 +243,7 @@ class Episode:
             self._fleet.log(f"calls that wait for an fsync: {' '.join(waiters) or 'none'}; slow syncs: {slow}")
             self._configure(QUICK_SYNC | slow)
             self._experiment.sync_seconds = SECONDS_PER_SLOW_SETTING * len(slow)
-            self._injector.backups = {server: server.disk.back_up() for server in self._servers if Kind.RESTORE in self._kinds}
+            self._injector.backups = {server: server.disk.back_up() for server in self._servers}
         if self._rng.random() < 0.5:
             has_aof = self._settings.promise.durability != "snapshots"
             self._ledger.wait_commands = ("WAIT", "WAITAOF") if has_aof and self._fleet.is_redstart else ("WAIT",)

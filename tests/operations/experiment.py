@@ -22,6 +22,7 @@ from .waiting import Stuck, require
 # Writes count as resumed when no journal has had an outage of OUTAGE_SECONDS for STABLE_SECONDS.
 STABLE_SECONDS = 8.0
 OUTAGE_SECONDS = 1.5
+CALM_SECONDS = 2.5
 # The journals measure the outages, so the other clients can write less often, which saves CPU time.
 WRITER_PAUSE = 0.9
 
@@ -120,6 +121,16 @@ class Experiment:
                     raise AllowedDamage(Row.GROUP_LOSES_WRITE)
                 raise Stuck(f"writes have not resumed for good within {limit:.0f} s. {self.ledger.last_error}")
             time.sleep(1)
+
+    def await_calm(self) -> None:
+        """Waits until all servers follow the journals again. Unlike `await_stable_service`, it requires nothing."""
+        start = time.monotonic()
+        for _ in range(round(self._recovery_limit(start))):
+            self.has_stable_service(start)
+            time.sleep(1)
+            has_resumed = all(shard.marks[-1].sent > start + CALM_SECONDS for shard in self.ledger.shards)
+            if has_resumed and self.ledger.longest_outage(CALM_SECONDS) < 1 and not self.ledger.lagging_server():
+                return
 
     def _judge_remaining_servers(self) -> None:
         """A server needs an administrator. If the others resume the writes without it, their losses are judged."""

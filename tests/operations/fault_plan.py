@@ -34,11 +34,11 @@ SETUPS: Sequence[Setup] = ("single", "pair", "sentinel", "2+2", "3+3")
 # A single server and a pair get twice as many, because theirs take little CPU time.
 EPISODES = 4
 # The kinds of episode, each with its weight.
-EPISODE_KINDS: dict[str, tuple[Callable[[Episode], None], int]] = {
-    "overlapping faults": (Episode.overlap_faults, 10),
-    "administration during one fault": (Episode.administer_during_one_fault, 6),
-    "a failure on slow machines": (Episode.fail_on_slow_machines, 2),
-    "a failure beside a very slow disk": (Episode.fail_beside_a_very_slow_disk, 2),
+EPISODE_KINDS: dict[str, tuple[Callable[[Episode], None], float]] = {
+    "overlapping faults": (Episode.overlap_faults, 9),
+    "separate faults": (Episode.separate_faults, 8),
+    "a failure on slow machines": (Episode.fail_on_slow_machines, 1.5),
+    "a failure beside a very slow disk": (Episode.fail_beside_a_very_slow_disk, 1.5),
 }
 
 
@@ -168,7 +168,7 @@ def _on_slow_machines(action: Action[Any], fsync_seconds: float, delay: float) -
 def _episode(settings: episode.Settings, seed: int, number: int, kind: str) -> Action[Any]:
     play, _ = EPISODE_KINDS[kind]
     # In the other episodes a node may stay away, so an administrator could not finish.
-    if play not in (Episode.overlap_faults, Episode.administer_during_one_fault):
+    if play not in (Episode.overlap_faults, Episode.separate_faults):
         settings = replace(settings, intervenes=False)
     return Action(kind, "", lambda deployment: play(Episode(deployment, settings, seed, number)))
 
