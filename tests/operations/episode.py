@@ -118,7 +118,7 @@ class Episode:
                 if step == 0 and self._intervention:
                     self._run_during(self._fault_of_intervention(master, replicas), self._intervene, 0.8)
                 elif self._rng.random() < 0.3:
-                    self._restart_at_once(master)
+                    self._restart_at_once(master, replicas)
                 else:
                     self._run_during(self._fault_of_shard(master, replicas), self._command_for(master, replicas), 0.3)
             self._experiment.await_stable_service()
@@ -132,11 +132,16 @@ class Episode:
             seconds = self._settings.promise.timeout * self._rng.uniform(0.3, 2.5)
             self._run_at_random_times([command, partial(time.sleep, seconds)], 2)
 
-    def _restart_at_once(self, master: Node) -> None:
+    def _restart_at_once(self, master: Node, replicas: Sequence[Node]) -> None:
         kinds = [kind for kind in (Kind.KILL, Kind.POWER_CUT, Kind.RESTORE) if kind in self._possible_kinds]
         self._ledger.burst()
-        with self._injector.active(Fault(self._rng.choice(kinds), [master])):
-            time.sleep(0.1)
+        with ExitStack() as lasting:
+            if replicas and self._rng.random() < 0.7:
+                # This lengthens the time in which a restarted cluster master must wait for its successor.
+                lasting.enter_context(self._injector.active(Fault(Kind.SLOW_FSYNC, replicas, seconds=0.3)))
+            with self._injector.active(Fault(self._rng.choice(kinds), [master])):
+                time.sleep(0.1)
+            time.sleep(2)
 
     def _fault_of_shard(self, master: Node, replicas: Sequence[Node]) -> Fault:
         if replicas and self._rng.random() < 0.25:

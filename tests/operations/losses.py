@@ -32,6 +32,7 @@ EVERYSEC_SECONDS = 2.0
 REPAIR_SECONDS = 5.0
 # A restarted cluster master waits 2 s for its replicas, and 3 s for their election.
 COMPARISON_SECONDS = 5.0
+TOLERATED_FSYNC_SECONDS = 0.3
 # Sentinels complete a failover although its cause has ended. Their election may take this long.
 SENTINEL_FAILOVER_SECONDS = 10.0
 # A sentinel sends INFO every 10 s, and demotes a second master 8 s after it has noticed it.
@@ -325,6 +326,8 @@ class Loss:
         returned = self._return_after(ending)
         end = returned + COMPARISON_SECONDS
         faults = (it for it in self._history.faults if it.kind not in EXIT_KINDS or list(it.nodes) != [ending.node])
+        # The master waits longer for an election that waits for a disk.
+        faults = (it for it in faults if it.kind is not Kind.SLOW_FSYNC or it.seconds > TOLERATED_FSYNC_SECONDS)
         if any(fault.may_disturb(returned, end) for fault in faults):
             return False
         running = (node for node in self._shard.nodes if not self._history.exits_of(node, self._time, end))
