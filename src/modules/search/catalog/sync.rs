@@ -182,7 +182,8 @@ impl Edit {
         let (in_old, in_new) = (BTreeSet::from_iter(old), BTreeSet::from_iter(new));
         let lost_aliases = named(old, &[ADD_ALIAS]).filter(|words| !in_new.contains(words));
         edit.removals.extend(lost_aliases.map(|words| command(b"FT._ALIASDELIFX", &words[1])));
-        edit.additions = new.iter().filter(|words| !in_old.contains(words)).cloned().collect();
+        let is_missing = |words: &&Words| !in_old.contains(*words) && (old.is_empty() || words[0] != CREATE);
+        edit.additions = new.iter().filter(is_missing).cloned().collect();
 
         // The commands that add fields skip the existing keys. Let the last of them index those keys.
         let has_option =
@@ -214,8 +215,14 @@ fn is_extension(old: &[Words], new: &[Words]) -> bool {
         let groups = named(commands, &[ADD_SYNONYMS]);
         groups.flat_map(|words| words[3..].iter().map(|word| (&words[2], word))).collect::<BTreeSet<_>>()
     };
-    named(old, &[CREATE, ADD_FIELD]).all(|words| schema.next() == Some(words))
+    named(old, &[CREATE, ADD_FIELD]).all(|words| schema.next().map(without_index_all) == Some(without_index_all(words)))
         && synonyms(old).is_subset(&synonyms(new))
+}
+
+/// Masters can disagree on INDEXALL, because releases up to 0.6.0 do not store it. That is no reason to rebuild an index.
+fn without_index_all(words: &Words) -> Words {
+    let position = words.windows(2).position(|pair| pair[0] == b"INDEXALL" && pair[1] == b"ENABLE");
+    position.map_or_else(|| words.clone(), |at| [&words[..at], &words[at + 2..]].concat())
 }
 
 #[cfg(test)]
@@ -243,6 +250,15 @@ mod tests {
         for lost in [SECOND, "FT.SYNUPDATE i g SKIPINITIALSCAN x"] {
             let expected = Edit { removals: commands(&["FT._DROPINDEXIFX i"]), additions: commands(&[FIRST]) };
             assert_eq!(Edit::of_index(b"i", &commands(&[FIRST, lost]), &commands(&[FIRST])), expected);
+        }
+    }
+
+    #[test]
+    fn index_that_differs_only_in_indexall_is_kept() {
+        let (with_option, alias) = ("FT._CREATEIFNX i INDEXALL ENABLE SCHEMA a TEXT", "FT._ALIASADDIFNX a i");
+        for (old, new) in [(FIRST, with_option), (with_option, FIRST)] {
+            let expected = Edit { removals: Vec::new(), additions: commands(&[alias]) };
+            assert_eq!(Edit::of_index(b"i", &commands(&[old]), &commands(&[new, alias])), expected);
         }
     }
 
