@@ -210,6 +210,9 @@ fn replica_creates_the_search_index_of_a_slot_import_unless_it_has_one() {
     master.send(&[b"_FT._RESTOREIFNX", b"SCHEMA", b"26", definition]);
     master.run(&mut replica, &["FT.ALTER i SCHEMA ADD g TAG", "HSET d n 1 g x"]);
     master.send(&[b"FT._RESTOREIFNX", b"SCHEMA", b"26", definition]);
+    // The alias of this index is taken.
+    let renamed = [&definition[..2], &b"j"[..], &definition[3..]].concat();
+    master.send(&[b"_FT._RESTOREIFNX", b"SCHEMA", b"26", &renamed[..]]);
     master.run(&mut replica, &["HSET other n 1 g x"]);
     for command in [&["PING"][..], &["DEBUG", "LOADAOF"]] {
         assert!(matches!(replica.call(command), Reply::Status(_)));

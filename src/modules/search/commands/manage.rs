@@ -227,6 +227,8 @@ fn restore(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
         call,
         definition.ok_or_else(|| CmdError::text(format!("ERR {}", loaded.skipped.concat())))?,
     )?;
+    // The last of the ordinary commands leaves this at `Verbatim` if it changes nothing.
+    call.fx.replicate = Replicate::Rewritten;
     call.reply.ok();
     Ok(())
 }
