@@ -143,14 +143,15 @@ impl<'a, 'q> Resolver<'a, 'q> {
         patterns: &[Pattern],
     ) -> Result<TermSet<'a>, CmdError> {
         let is_in_mask = |bit: usize| mask >> bit & 1 == 1;
-        let (mut words, mut exact) = (BTreeMap::new(), BTreeSet::new());
+        let expands = patterns.iter().any(|pattern| !matches!(pattern, Pattern::Word(_) | Pattern::Exact(_)));
+        let (mut words, mut exact) = (BTreeMap::new(), BTreeSet::<&Vec<u8>>::new());
         for pattern in patterns {
             match pattern {
                 _ if self.deadline.charge(fields.len()) => break,
                 Pattern::Word(word) => words = self.expand_word(word),
                 Pattern::Exact(word) => {
                     words.insert(word.clone(), false);
-                    exact.insert(word);
+                    exact.extend(expands.then_some(word));
                 }
                 _ => {
                     let selected = fields.iter().enumerate().filter(|(bit, _)| is_in_mask(*bit));
@@ -176,7 +177,7 @@ impl<'a, 'q> Resolver<'a, 'q> {
         }
         fields.retain(|field| !field.terms.is_empty());
         fields.shrink_to_fit();
-        let is_expansion = |text: &Vec<u8>| !matches!(patterns, [Pattern::Word(_)]) && !exact.contains(text);
+        let is_expansion = |text: &Vec<u8>| expands && !exact.contains(text);
         let words = words.into_keys().map(|text| Word { is_expansion: is_expansion(&text), text, documents: 0 });
         Ok(TermSet { words: words.collect(), fields, cost })
     }
