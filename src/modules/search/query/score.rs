@@ -70,10 +70,6 @@ impl Scoring {
         Scoring { scorer, documents: index.documents as f64, average_length, scratch: Vec::new() }
     }
 
-    pub(super) fn is_standard_bm25(&self) -> bool {
-        self.scorer.is_standard_bm25()
-    }
-
     /// Returns the score of a document that matches `plan`.
     pub(super) fn score<'a>(
         &mut self,
