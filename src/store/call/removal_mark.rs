@@ -3,7 +3,8 @@
 //! A master with an AOF history puts the mark into the letter case of the command's name. Every server ignores that case
 //! and passes it on, so the mark reaches the AOF of each replica and adds no byte.
 //!
-//! Invariants: the master replaces the letter case of a client's removal, so a client cannot choose the mark.
+//! Invariants: the master replaces the letter case of a client's removal, so a client cannot choose the mark. Other
+//! masters pass that case on, so no mark is a spelling that programs use, such as `Del` or `hDel`.
 //!
 //! Counterpart in C Redis: none.
 
@@ -46,7 +47,7 @@ impl RemovalMark {
         let mut letters = name.iter_mut().filter(|byte| byte.is_ascii_alphabetic());
         let capitals = match self {
             RemovalMark::Explicit => [None, None],
-            RemovalMark::Expiry => [letters.nth(1), None],
+            RemovalMark::Expiry => [letters.nth_back(1), None],
             RemovalMark::NothingFound => [letters.next_back(), None],
             RemovalMark::EmptiedSet => [letters.next(), letters.next_back()],
         };

@@ -27,7 +27,7 @@ fn undo_marks_are_written_only_with_a_history_and_replace_those_of_a_client() {
     assert_eq!(logged("appendonly yes\n", before, commands), "DEL a dEl b DEL c DEL old DEL s HDEL h g HDEL h f");
     assert_eq!(
         logged(HISTORY, before, commands),
-        "del a del b del c dEl old DeL s hdel h g hDel h f deL a deL a sreM s x hdeL h g"
+        "del a del b del c dEl old DeL s hdel h g hdEl h f deL a deL a sreM s x hdeL h g"
     );
 }
 
@@ -85,4 +85,21 @@ fn undo_recognizes_by_its_time_the_expiry_of_a_master_without_marks() {
     send(it.server.client(), "REPLICAOF NO ONE");
     assert_says(&it.undo(10, 11, "--yes"), 0, "Keys repaired: 1.");
     assert_eq!(values(&it.server, "a"), "1");
+}
+
+#[test]
+fn undo_takes_no_camel_case_removal_of_a_master_without_marks_for_an_expiry() {
+    let Some(it) = Incident::new(&["PING"]) else { return };
+    let master = it.clock.start(TempDir::new(), "");
+    follow(&it.server, &master);
+    wait_until("the AOF", || it.server.client().call(&["INFO"]).text().contains("aof_current_file_size"));
+    for (second, commands) in [(0, "HSET h a 1 b 1 c 1"), (10, "hDel h a"), (20, "hDel h b")] {
+        it.clock.set(START + second, [master.client(), it.server.client()]);
+        send(master.client(), commands);
+        master.client().wait_until_replicas_have_read();
+    }
+    send(it.server.client(), "REPLICAOF NO ONE");
+    assert_says(&it.undo(10, 11, "--yes"), 0, "Keys repaired: 1.");
+    let has = |field| it.server.client().call(&["HEXISTS", "h", field]);
+    assert_eq!(["a", "b", "c"].map(has), [1, 0, 1].map(Reply::Int));
 }
