@@ -46,6 +46,7 @@ impl Feed {
     }
 
     /// Passes to `out` the encoded commands in `ops` whose targets include `to`.
+    #[inline(always)]
     pub fn write(&mut self, ops: &PropagationBuffer, wrap: Wrap, to: Targets, mut out: impl FnMut(&[u8])) {
         let mut mine = ops.iter().filter(|op| op.to.has(to)).peekable();
         let Some(first) = mine.peek() else { return };
