@@ -135,7 +135,11 @@ impl Profile {
                 _ => continue,
             };
             let what = format!("the user '{user}' {difference} the master {name}");
-            let advice = format!("users are not replicated, so run the same ACL SETUSER on both, then {SAVE_USERS}");
+            // Without `reset`, ACL SETUSER keeps the rules and passwords that differ.
+            let advice = format!(
+                "users are not replicated, so on both run ACL SETUSER with reset and all rules and passwords, then \
+                 {SAVE_USERS}"
+            );
             found.push(Finding { what, advice, is_failure });
         }
         found

@@ -39,6 +39,7 @@ fn doctor_compares_a_replica_with_its_master() {
         (app, "user app off >secret ~a ~b +get +set", 1, "'app' is missing or disabled on this replica"),
         (app, "user app on >other ~a ~b +get +set", 1, "'app' rejects a login"),
         (app, "user app on >secret ~a +get +set", 1, "'app' has other ACL rules"),
+        (app, "user app on >secret ~a ~b +get +set +del", 1, "ACL SETUSER with reset"),
         (app, "user app on >secret >other ~a ~b +get +set", 0, "'app' accepts more passwords"),
         (app, "replica-priority 0", 0, "'app' is missing"),
         ("", app, 0, "'app' is enabled on this replica"),
