@@ -30,7 +30,7 @@ def _cell(measure: Measure, new: Sequence[float], old: Sequence[float]) -> str:
     if not new or not old:
         return "not measured"
     old_text, new_text = (f"{value:.{0 if value >= 100 else 2}f}" for value in map(statistics.median, (old, new)))
-    return f"{old_text} > {new_text}{' WORSE' * measure.is_clearly_worse(new, old)}"
+    return f"{old_text} -> {new_text}{' WORSE' * measure.is_clearly_worse(new, old)}"
 
 
 def _print_table(rows: Sequence[Sequence[str]]) -> None:
@@ -66,7 +66,7 @@ def compare(options: Options, sandbox: Sandbox, releases: dict[Path, Release]) -
         for seed, result in zip(seeds, new, strict=True):
             findings = [finding for step in result["steps"] for finding in step["findings"]]
             failures += [f"{scene}: {finding}; repeat with {repeat_command(ours, seed)}" for finding in findings[:1]]
-    print(f"Medians of {len(seeds)} runs: {options.compare_with} > {options.ours}")
+    print(f"Medians of {len(seeds)} runs: {options.compare_with} -> {options.ours}")
     _print_table(rows)
     for line in [*failures, *errors]:
         print(f"FAILED: {line}")

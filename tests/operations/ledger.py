@@ -25,6 +25,7 @@ OVERLAP_SECONDS = 0.015
 WAIT_MILLISECONDS = 150
 OBSERVATION_INTERVAL = 0.3
 OBSERVATION_TIMEOUT = 0.5
+PROBE_TIMEOUT = 0.01
 
 
 class Mark(NamedTuple):
@@ -49,6 +50,8 @@ class Receipt(NamedTuple):
     # The numbers of replicas that have the mark, and that have fsynced it.
     copies: int
     fsynced_copies: int
+    # The servers that have answered without the mark just afterwards.
+    lacking: tuple[Node, ...] = ()
 
 
 class Observation(NamedTuple):
@@ -125,6 +128,7 @@ class Ledger:
         # The journals' clients send one of these commands after some of their marks.
         self.wait_commands: Sequence[Literal["WAIT", "WAITAOF"]] = ()
         self._rng = random.Random(name)
+        self._probes: dict[tuple[Node, str], Connection] = {}
         self._burst_until = 0.0
         self._fleet = fleet
         self._stop = threading.Event()
@@ -191,8 +195,10 @@ class Ledger:
             if position == positions[-1] or connection.has_reply_within(OVERLAP_SECONDS):
                 for sent, earlier in unanswered:
                     connection.receive_one()
-                    self._record(shard, connection.address, sent, key, earlier)
+                    mark = self._record(shard, connection.address, sent, key, earlier)
                 unanswered = []
+        if copies := self._fleet.features.acks:
+            self._add_receipt(shard, Receipt(mark, mark.acknowledged, False, copies, 0))
 
     def _write_and_wait(self, shard: ShardLedger, connection: Connection, key: str, position: int) -> None:
         command, replicas = self._rng.choice(self.wait_commands), str(len(shard.nodes) - 1)
@@ -204,9 +210,22 @@ class Ledger:
         reply = connection.receive_one()
         if isinstance(reply, list):
             local, copies = map(int, map(str, reply))
-            shard.receipts[mark] = Receipt(mark, time.monotonic(), bool(local), copies, copies)
+            self._add_receipt(shard, Receipt(mark, time.monotonic(), bool(local), copies, copies))
         else:
-            shard.receipts[mark] = Receipt(mark, time.monotonic(), False, int(str(reply)), 0)
+            self._add_receipt(shard, Receipt(mark, time.monotonic(), False, int(str(reply)), 0))
+
+    def _add_receipt(self, shard: ShardLedger, receipt: Receipt) -> None:
+        """Asks the replicas at once whether they have the mark. No fault delays the test's own connections."""
+        mark, lacking = receipt.mark, []
+        for node in shard.nodes if receipt.copies else ():
+            if node is not mark.server and node.running:
+                probe = self._probes.setdefault(
+                    (node, mark.key), self._fleet.connect(node.address, PROBE_TIMEOUT, shard.clients[mark.key].database)
+                )
+                with suppress(OSError):
+                    if (journal := _read(probe, mark.key)) and not has_mark(str(journal), mark):
+                        lacking.append(node)
+        shard.receipts[mark] = receipt._replace(lacking=tuple(lacking))
 
     def burst(self) -> None:
         """Raises the rate of marks for a moment, so that a handover meets writes in flight."""
@@ -263,6 +282,8 @@ class Ledger:
 
     def close(self) -> None:
         self.stop()
+        for probe in self._probes.values():
+            probe.close()
         for shard in self.shards:
             for client in shard.clients.values():
                 client.close()

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from .history import DISK_KINDS, POWER_KINDS, History, Kind
+from .history import DISK_ERROR_KINDS, DISK_KINDS, POWER_KINDS, History, Kind
 from .ledger import Mark, Receipt, ShardLedger
 from .nodes import Node
 
@@ -40,6 +40,8 @@ def broken_promises(promise: Promise, history: History, shards: Sequence[ShardLe
                     yield f"{mark.server} confirmed {mark}, although {reason}"
             if has_outlived_lease(promise, history, shards, mark.server, mark.sent):
                 yield f"{mark.server} acknowledged {mark}, although it had been cut off for over {promise.timeout:g} s"
+        if promise.durability == "snapshots":
+            yield from _shutdowns_without_snapshot(history, shard)
     yield from _second_votes(history)
 
 
@@ -48,8 +50,10 @@ def _why_impossible(history: History, shard: ShardLedger, receipt: Receipt) -> s
     if receipt.is_fsynced and not _could_fsync(history, master, start, end):
         return "its disk could not complete an fsync in that time"
     reached = [node for node in shard.nodes if node is not master and _could_answer(history, receipt.mark, node, end)]
+    # A replica may have restarted between its acknowledgement and the test's question.
+    reached = [node for node in reached if node not in receipt.lacking or history.exits_of(node, start, end + 1)]
     if len(reached) < max(receipt.copies, receipt.fsynced_copies):
-        return f"only {len(reached)} replicas could answer in that time"
+        return f"only {len(reached)} replicas could have received it"
     fsynced = [node for node in reached if _could_fsync(history, node, start, end)]
     if len(fsynced) < receipt.fsynced_copies:
         return f"only {len(fsynced)} replicas could complete an fsync in that time"
@@ -80,6 +84,19 @@ def has_outlived_lease(
     start = time - promise.timeout - LEASE_SLACK_SECONDS
     others = (node for shard in shards for node in shard.nodes if node is not master)
     return len(shards) > 1 and all(history.is_partitioned(master, node, start, time) for node in others)
+
+
+def _shutdowns_without_snapshot(history: History, shard: ShardLedger) -> Iterator[str]:
+    for ending in history.exits:
+        # A server that is still loading stops without a snapshot.
+        observations = shard.observations.get(ending.node, ())
+        was_serving = any(it.journals and ending.time - 1 < it.time <= ending.time for it in observations)
+        for stop in history.faults_of(ending.node, [Kind.STOP], ending.time, ending.time)[:1]:
+            errors = history.faults_of(ending.node, DISK_ERROR_KINDS, stop.start, ending.time)
+            has_failed = any(it.covers(stop.start, ending.time) for it in errors)
+            is_first_exit = history.exits_of(ending.node, ending.time - 1, ending.time) == [ending]
+            if ending.kind is Kind.STOP and was_serving and is_first_exit and has_failed:
+                yield f"{ending.node} exited with status 0, although its disk could not store a snapshot"
 
 
 def _second_votes(history: History) -> Iterator[str]:

@@ -3,6 +3,7 @@
 The test does not predict the resulting data. It compares the master with its replicas and with the AOFs.
 """
 
+import re
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -73,6 +74,16 @@ def _blocking_commands(prefix: str, number: int) -> list[Sequence[str]]:
     if number % 2:
         return [create_group, ["BLMOVE", f"{prefix}queue", f"{prefix}done", "LEFT", "RIGHT", "0.4"]]
     return [create_group, [*read, "STREAMS", stream, ">"], [*read, "BLOCK", "400", "STREAMS", stream, ">"]]
+
+
+def is_outside_transaction(incr_file: bytes) -> bool:
+    """Returns true if a write of a transaction or a script lacks its MULTI, so that a crash could tear it."""
+    for found in re.finditer(b"|".join(counter.encode() for counter, _ in ATOMIC_PAIRS), incr_file):
+        last_multi, last_exec = (incr_file.rfind(name, 0, found.start()) for name in (b"\nMULTI\r", b"\nEXEC\r"))
+        is_increment = b"\nINCR\r" in incr_file[max(0, found.start() - 40) : found.start()]
+        if is_increment and last_multi <= last_exec:
+            return True
+    return False
 
 
 class PropagationClient:

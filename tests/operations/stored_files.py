@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from . import sentinel_view, simulator, state
 from .disk import AOF_DIRECTORY
 from .nodes import Fleet, Node
-from .propagation import EXPIRY_SECONDS
+from .propagation import EXPIRY_SECONDS, is_outside_transaction
 from .sentinel_config import MASTER_NAME
 from .waiting import poll
 
@@ -51,7 +51,11 @@ class StoredFiles:
         if not spare.is_redstart:
             lines.append("jemalloc-bg-thread no")
         spare.config_file.write_text("\n".join(lines) + "\n")
-        spare.disk.restore(server.disk.back_up())
+        backup = server.disk.back_up()
+        for name, contents in backup.items():
+            if name.name.endswith(".incr.aof") and is_outside_transaction(contents):
+                return f"{name} of {server} has a part of a transaction or script outside MULTI"
+        spare.disk.restore(backup)
         spare.resume()
         try:
             time.sleep(EXPIRY_SECONDS)
