@@ -156,6 +156,27 @@ fn reshard_waits_for_the_replica_of_the_target_before_each_step() {
 }
 
 #[test]
+fn reshard_does_not_wait_for_the_gossip_of_an_old_redis() {
+    let nodes = Nodes::redstart(4, 3);
+    let (source, target, replica) = (&nodes.0[0], &nodes.0[1], &nodes.0[3]);
+    let (from, to) = (source.id(), target.id());
+    nodes.run_ok(&["add-node", &replica.address(), &source.address(), "--cluster-slave", "--cluster-master-id", &to]);
+    wait_until("the sync", || replica.call(&["info", "replication"]).contains("master_link_status:up"));
+    nodes.wait_until_agreed();
+    let address = start_proxy(&target.address(), |requests| match requests.contains("replication") {
+        true => ProxyAction::Reply("$20\r\nmaster_repl_offset:0\r\n"),
+        false => ProxyAction::Forward,
+    });
+    nodes.0.iter().for_each(|node| assert_eq!(node.call(&["config", "resetstat"]), "OK"));
+    nodes.run_ok(&reshard(&address, &from, &to));
+    let queries = |at: usize| -> u32 {
+        let stats = nodes.0[at].call(&["info", "commandstats"]);
+        stats.split_once("cluster|nodes:calls=").unwrap().1.split(',').next().unwrap().parse().unwrap()
+    };
+    assert!(queries(3) <= queries(2), "the replica was asked more often than an uninvolved master");
+}
+
+#[test]
 fn reshard_unblocks_node_that_stalls_pipelined_requests() {
     let nodes = Nodes::redstart(3, 3);
     // The proxy imitates Valkey 9.1: while CLUSTER SETSLOT waits for replicas, pipelined requests stall until more

@@ -128,7 +128,9 @@ impl Cluster<'_> {
         let to = self.nodes[target].myself.id.clone();
         self.wait_for_replicas(target, &[]);
         self.nodes[target].set_slots(slots, &["NODE", &to])?;
-        self.wait_for_replicas(target, slots);
+        if self.nodes[target].announces_new_slots() {
+            self.wait_for_replicas(target, slots);
+        }
         for slot in slots {
             self.nodes[source].myself.slots.remove(*slot);
             self.nodes[target].myself.slots.insert(*slot);
@@ -451,6 +453,11 @@ impl Node {
     /// Redis 7.0.15 ignores ownership changes of a slot that it is importing.
     fn sees(&mut self, id: &str, predicate: impl Fn(&NodeInfo) -> bool) -> bool {
         self.refresh().is_ok() && self.others.iter().any(|line| line.id == id && predicate(line))
+    }
+
+    /// Returns false before Redis 6.2, which added this field. Replicas then learn of a new slot seconds later.
+    fn announces_new_slots(&mut self) -> bool {
+        self.call_for_string(&["INFO", "replication"]).is_ok_and(|info| info.contains("master_failover_state:"))
     }
 
     /// Returns the replication offset, or `None` for a replica whose link is down.
