@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from .history import DISK_ERROR_KINDS, DISK_KINDS, POWER_KINDS, History, Kind
+from .history import DISK_KINDS, POWER_KINDS, History, Kind
 from .ledger import Mark, Receipt, ShardLedger
 from .nodes import Node
 
@@ -92,7 +92,8 @@ def _shutdowns_without_snapshot(history: History, shard: ShardLedger) -> Iterato
         observations = shard.observations.get(ending.node, ())
         was_serving = any(it.journals and ending.time - 1 < it.time <= ending.time for it in observations)
         for stop in history.faults_of(ending.node, [Kind.STOP], ending.time, ending.time)[:1]:
-            errors = history.faults_of(ending.node, DISK_ERROR_KINDS, stop.start, ending.time)
+            # A full disk is not judged, because the server may free enough space.
+            errors = history.faults_of(ending.node, [Kind.FAILING_FSYNC], stop.start, ending.time)
             has_failed = any(it.covers(stop.start, ending.time) for it in errors)
             is_first_exit = history.exits_of(ending.node, ending.time - 1, ending.time) == [ending]
             if ending.kind is Kind.STOP and was_serving and is_first_exit and has_failed:
