@@ -3,12 +3,14 @@
 import math
 from collections.abc import Iterator
 
-from .history import History, Kind
+from .history import DISK_KINDS, History, Kind
 from .ledger import ShardLedger
 from .nodes import Node
 
 # A write reaches a replica within this time on an undisturbed link.
 DELIVERY_SECONDS = 0.25
+# A replica that is not blocked answers its observer within this time.
+ANSWER_SECONDS = 1.0
 # Without faults, a replica finds its master and syncs within this time. Sentinels may need 20 s to redirect it.
 RESYNC_SECONDS = 30.0
 
@@ -19,7 +21,8 @@ def was_prevented(
     """Returns true if the replica could not receive the write at any time from `written` to `promoted`."""
     delays = (it for it in history.faults if it.kind is Kind.DELAY and it.is_between(master, replica))
     due = written + DELIVERY_SECONDS + max((it.seconds for it in delays if it.start <= written <= it.effects_end), default=0)
-    if promoted <= due:
+    is_handover = any(it.kind is Kind.STOP for it in history.exits_of(master, written - DELIVERY_SECONDS, math.inf)[:1])
+    if promoted <= due and not is_handover:
         return True
     for start, end, effects_end in _interruptions(history, shard, master, replica, written):
         has_recovered = _caught_up_at(shard, replica, end) < written
@@ -37,6 +40,10 @@ def _interruptions(
             interrupts = fault.kind is not Kind.DELAY and fault.is_between(master, replica)
         else:
             interrupts = replica in fault.nodes or (master in fault.nodes and fault.kind is Kind.PAUSE)
+        if interrupts and fault.kind in DISK_KINDS:
+            # A disk fault can block the event loop, or keep a full sync from completing.
+            has_answered = any(written < it.time < written + ANSWER_SECONDS for it in shard.observations[replica])
+            interrupts = not has_answered or _caught_up_at(shard, replica, fault.start) > written + ANSWER_SECONDS
         if interrupts and not fault.is_harmless:
             yield fault.start, fault.end, fault.effects_end
     for ending in history.exits:

@@ -139,7 +139,7 @@ class Episode:
             if replicas and self._rng.random() < 0.7:
                 # This lengthens the time in which a restarted cluster master must wait for its successor.
                 lasting.enter_context(self._injector.active(Fault(Kind.SLOW_FSYNC, replicas, seconds=0.3)))
-            with self._injector.active(Fault(self._rng.choice(kinds), [master])):
+            with self._injector.active(self._fault(self._rng.choice(kinds), master)):
                 time.sleep(0.1)
             time.sleep(2)
 
@@ -249,6 +249,7 @@ class Episode:
             self._configure(QUICK_SYNC | slow)
             self._experiment.sync_seconds = SECONDS_PER_SLOW_SETTING * len(slow)
             self._injector.backups = {server: server.disk.back_up() for server in self._servers}
+            self._injector.history.backup_time = time.monotonic()
         if self._rng.random() < 0.5:
             has_aof = self._settings.promise.durability != "snapshots"
             self._ledger.wait_commands = ("WAIT", "WAITAOF") if has_aof and self._fleet.is_redstart else ("WAIT",)
@@ -278,14 +279,11 @@ class Episode:
             node = self._await_aim() or node
             self._aiming.release()
             kinds = [*kinds, *(kind for kind in ABRUPT_KINDS * 3 if kind in kinds)]
-        kind, promise = self._rng.choice(kinds), self._settings.promise
-        if kind in DATA_LOSING_KINDS and promise.has_durable_writes and promise.durability != "always":
-            # If several members lose writes, guarantees.md lets their group wait for an administrator.
-            kind, node = Kind.POWER_CUT if kind in POWER_KINDS else kind, self._focus
-        if kind not in EXIT_KINDS and self._rng.random() < 0.3:
-            self._hold_until_restart(self._fault(kind, node), node)
+        fault = self._fault(self._rng.choice(kinds), node)
+        if fault.kind not in EXIT_KINDS and self._rng.random() < 0.3:
+            self._hold_until_restart(fault, fault.nodes[0] if fault.kind in DATA_LOSING_KINDS else node)
         else:
-            self._hold(self._fault(kind, node))
+            self._hold(fault)
 
     def _hold_until_restart(self, fault: Fault, node: Node) -> None:
         """The node gets a command during the fault. An administrator then stops it, repairs the fault and starts it."""
@@ -321,6 +319,10 @@ class Episode:
                 time.sleep(self._rng.choice(durations) * self._rng.uniform(0.5, 1.3))
 
     def _fault(self, kind: Kind, node: Node) -> Fault:
+        promise = self._settings.promise
+        if kind in DATA_LOSING_KINDS and promise.has_durable_writes and promise.durability != "always":
+            # If several members lose writes, guarantees.md lets their group wait for an administrator.
+            kind, node = Kind.POWER_CUT if kind in POWER_KINDS else kind, self._focus
         if kind is Kind.TOTAL_POWER_CUT:
             return Fault(kind, self._nodes)
         if kind in NETWORK_KINDS:

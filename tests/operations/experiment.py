@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
-from . import logs
+from . import logs, simulator
 from .faults import Injector
 from .guarantees import AllowedDamage, Row
 from .interventions import Intervention, SlotMove
@@ -23,8 +23,25 @@ from .waiting import Stuck, require
 STABLE_SECONDS = 8.0
 OUTAGE_SECONDS = 1.5
 CALM_SECONDS = 2.5
+# On the real clock, a recovery also depends on the load of the machine.
+REAL_CLOCK_SECONDS = 60
 # The journals measure the outages, so the other clients can write less often, which saves CPU time.
 WRITER_PAUSE = 0.9
+
+
+def _with_fencing_state(promise: Promise, deployment: Deployment) -> Promise:
+    """Fencing needs a majority of at least three sentinels, which a routine operation may have removed."""
+    master = deployment.data_servers()[0]
+    sentinels = sum(node.is_sentinel for node in deployment.fleet.running())
+    if not promise.has_fencing or sentinels < 3 or not deployment.tolerates_loss_of(master):
+        return replace(promise, has_fencing=False)
+
+    def obstacle() -> str | None:
+        lease = master.fields("INFO", "replication").get("sentinel_lease")
+        return None if lease == "held" else f"the lease of {master} is {lease}"
+
+    require(deployment.limit, obstacle)
+    return replace(promise, sentinels=sentinels)
 
 
 class Experiment:
@@ -42,10 +59,7 @@ class Experiment:
         self.sync_seconds = 0.0
         self._deployment = deployment
         self._fleet = deployment.fleet
-        if promise.has_fencing:
-            lease = deployment.data_servers()[0].fields("INFO", "replication").get("sentinel_lease")
-            promise = replace(promise, has_fencing=lease == "held")
-        self._promise = promise
+        self._promise = _with_fencing_state(promise, deployment)
         self._intervention = intervention
         self._move = intervention if isinstance(intervention, SlotMove) else None
         self._shards = [list(nodes) for nodes in deployment.shards_of_servers()]
@@ -93,7 +107,8 @@ class Experiment:
 
     def _recovery_limit(self, start: float) -> float:
         self._read_logs()
-        return recovery_limit(self._promise, self.injector.history, self._shards, start) + self.sync_seconds
+        limit = recovery_limit(self._promise, self.injector.history, self._shards, start) + self.sync_seconds
+        return limit if simulator.is_active() else limit + REAL_CLOCK_SECONDS
 
     def has_stable_service(self, since: float) -> bool:
         """Also does the work of the service manager and of the administrator, so call it about once a second."""
@@ -110,20 +125,24 @@ class Experiment:
         has_lasted = time.monotonic() >= since + STABLE_SECONDS
         return has_lasted and self.ledger.longest_outage(STABLE_SECONDS) <= OUTAGE_SECONDS
 
-    def await_stable_service(self, extra_seconds: float = 0) -> None:
-        start, history = time.monotonic(), self.injector.history
-        limit = self._recovery_limit(start) + extra_seconds
-        self._fleet.log(f"writes must resume within {limit:.0f} s")
-        while not self.has_stable_service(start):
-            if time.monotonic() > start + limit + STABLE_SECONDS:
-                stopped = [shard for shard in self.ledger.shards if shard.marks[-1].acknowledged < start + limit]
-                if stopped and all(group_awaits_administrator(self._promise, history, shard) for shard in stopped):
-                    raise AllowedDamage(Row.GROUP_LOSES_WRITE)
-                raise Stuck(f"writes have not resumed for good within {limit:.0f} s. {self.ledger.last_error}")
-            time.sleep(1)
+    def await_stable_service(self, extra_seconds: float = 0, start: float | None = None) -> None:
+        """`start` is the end of the faults, if that has passed."""
+        start = start or time.monotonic()
+        # The second round has the limit for a vote of the sentinels that has been split during the first.
+        for _ in range(2):
+            limit = self._recovery_limit(start) + extra_seconds
+            self._fleet.log(f"writes must resume within {limit:.0f} s")
+            while time.monotonic() <= start + limit + STABLE_SECONDS:
+                if self.has_stable_service(start):
+                    return
+                time.sleep(1)
+        stopped = [shard for shard in self.ledger.shards if shard.marks[-1].acknowledged < start + limit]
+        if stopped and all(group_awaits_administrator(self._promise, self.injector.history, shard) for shard in stopped):
+            raise AllowedDamage(Row.GROUP_LOSES_WRITE)
+        raise Stuck(f"writes have not resumed for good within {limit:.0f} s. {self.ledger.last_error}")
 
     def await_calm(self) -> None:
-        """Waits until all servers follow the journals again. Unlike `await_stable_service`, it requires nothing."""
+        """Waits until all servers follow the journals again. This usually ends sooner than `await_stable_service`."""
         start = time.monotonic()
         for _ in range(round(self._recovery_limit(start))):
             self.has_stable_service(start)
@@ -131,6 +150,8 @@ class Experiment:
             has_resumed = all(shard.marks[-1].sent > start + CALM_SECONDS for shard in self.ledger.shards)
             if has_resumed and self.ledger.longest_outage(CALM_SECONDS) < 1 and not self.ledger.lagging_server():
                 return
+        if not self.has_stable_service(start):
+            self.await_stable_service(start=start)
 
     def _judge_remaining_servers(self) -> None:
         """A server needs an administrator. If the others resume the writes without it, their losses are judged."""

@@ -110,6 +110,8 @@ class Vote(NamedTuple):
     voter: Node
     candidate: str
     epoch: int
+    # The sentinel has switched to a new master since.
+    is_settled: bool = False
 
 
 class Handover(NamedTuple):
@@ -129,6 +131,8 @@ class History:
     handovers: list[Handover] = field(default_factory=list)
     # The times at which the administrator has sent SENTINEL FAILOVER or CLUSTER FAILOVER.
     requested_failovers: list[float] = field(default_factory=list)
+    # When the backups were made that a fault of the kind RESTORE uses.
+    backup_time: float = -math.inf
 
     def faults_of(self, node: Node, kinds: Sequence[Kind], start: float, end: float) -> list[Fault]:
         return [it for it in self.faults if it.kind in kinds and node in it.nodes and it.overlaps(start, end)]

@@ -10,7 +10,7 @@ from typing import Protocol
 from . import slot_migration
 from .cluster import PREFIXES, Cluster, Shard, is_master, read_view
 from .faults import Injector
-from .history import Fault, Kind
+from .history import Fault, History, Kind
 from .losses import MoveRecord
 from .nodes import Node
 from .values import strings
@@ -139,6 +139,7 @@ class ReplicaReset:
         self._node: Node | None = None
         self._old_id = ""
         self._absence = ExitStack()
+        self._history = History()
 
     @staticmethod
     def is_possible(cluster: Cluster) -> bool:
@@ -146,6 +147,7 @@ class ReplicaReset:
         return not cluster.fleet.features.acks and any(shard.replicas for shard in cluster.shards)
 
     def begin(self, injector: Injector) -> None:
+        self._history = injector.history
         with suppress(Stuck):
             master = _master_of(self._shard)
             node = next(node for node in self._shard.members if node is not master)
@@ -167,8 +169,9 @@ class ReplicaReset:
         ids = self._cluster.ids
         view = read_view(node)
         ids[node], own = next((node_id, entry) for node_id, entry in view.items() if "myself" in entry.flags)
-        if own.slots and len(view) == 1:
-            # A power cut has undone the deletion of its keys. As in Redis, the node has then claimed their slots.
+        endings = self._history.exits_of(node, 0, math.inf)
+        if own.slots and len(view) == 1 and any(it.kind is not Kind.NODE_RESET for it in endings):
+            # A crash or a restore has undone the deletion of its keys. As in Redis, the node has then claimed their slots.
             node.command("FLUSHALL")
             node.command("CLUSTER", "RESET", "SOFT")
             return f"{node} has been reset again"

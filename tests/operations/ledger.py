@@ -93,6 +93,10 @@ class ShardLedger:
         pairs = (pair for observations in self.observations.values() for pair in itertools.pairwise(observations))
         return any(not earlier.is_master and later.is_master and earlier.time < end for earlier, later in pairs)
 
+    def has_only_been_replica(self, node: Node) -> bool:
+        observations = self.observations.get(node)
+        return bool(observations) and not any(it.is_master for it in observations or ())
+
     def role_changes(self) -> list[tuple[float, float]]:
         """Returns the times of the observations before and after each promotion and demotion."""
         pairs = (pair for observations in self.observations.values() for pair in itertools.pairwise(observations))

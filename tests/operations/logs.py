@@ -27,11 +27,12 @@ def _find(node: Node, pattern: str, since: float) -> Iterator[tuple[float, list[
 
 
 def votes(nodes: Sequence[Node], since: float) -> list[Vote]:
-    return [
-        Vote(moment, node, candidate, int(epoch))
-        for node in nodes
-        for moment, (candidate, epoch) in _find(node, VOTE, since)
-    ]
+    found = []
+    for node in nodes:
+        switches = [moment for moment, _ in _find(node, r"\+switch-master", since)] if node.is_sentinel else []
+        for moment, (candidate, epoch) in _find(node, VOTE, since):
+            found.append(Vote(moment, node, candidate, int(epoch), any(switch > moment for switch in switches)))
+    return found
 
 
 def handovers(shard: Sequence[Node], since: float) -> list[Handover]:

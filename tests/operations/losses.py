@@ -24,7 +24,12 @@ from .history import (
 from .ledger import Mark, ShardLedger
 from .load import REPLY_SECONDS, Write
 from .nodes import Node
-from .promises import STORE_SECONDS, Promise, has_outlived_lease
+from .promises import (
+    STORE_SECONDS,
+    Promise,
+    has_outlived_lease,
+    has_outlived_sentinel_lease,
+)
 
 # With `appendfsync everysec`, concepts.md promises all but the last two seconds.
 EVERYSEC_SECONDS = 2.0
@@ -119,6 +124,7 @@ class Loss:
         first = shard.marks[0]
         # The first mark stands for all writes from before the ledger began.
         self._server = first.server if acknowledged <= first.acknowledged else server
+        self._acknowledged = acknowledged
         self._time = max(acknowledged, first.acknowledged)
         self._evidence = self._next_mark()
         self._receipt = shard.receipts.get(self._evidence) if self._evidence else None
@@ -214,7 +220,11 @@ class Loss:
         if self._is_fenced():
             return None
         # The sentinels must demote the second master soon after the faults have ended.
-        is_disturbed = any(it.may_disturb(self._time - DEMOTION_SECONDS, self._time) for it in self._history.faults)
+        faults = [it for it in self._history.faults if it.kind is not Kind.NODE_RESET]
+        if any(it.master is self._server and it.time < self._time for it in self._history.handovers):
+            # A master that hands over steps down by itself, so it needs no sentinel for that.
+            faults = [it for it in faults if any(node in self._shard.nodes for node in (*it.nodes, *it.peers))]
+        is_disturbed = any(it.may_disturb(self._time - DEMOTION_SECONDS, self._time) for it in faults)
         return Row.SENTINEL_SPLIT_BRAIN if is_disturbed else None
 
     def _is_fenced(self) -> bool:
@@ -229,6 +239,8 @@ class Loss:
         receive the write."""
         master, history = self._server, self._history
         if not master or has_outlived_lease(self._promise, history, self._shards, master, self._time):
+            return None
+        if self._is_fenced() and has_outlived_sentinel_lease(self._promise, history, self._shard, master, self._time):
             return None
         if not self._has_failed(master, replica, last_as_replica, first_as_master):
             return None
@@ -279,7 +291,8 @@ class Loss:
     def _why_disk_lacks(self, ending: Exit, held_since: float) -> Row | None:
         durability, node = self._promise.durability, ending.node
         if ending.kind is Kind.RESTORE:
-            return Row.BACKUP_RESTORED
+            is_in_backup = durability != "snapshots" and self._acknowledged < self._history.backup_time - STORE_SECONDS
+            return None if is_in_backup else Row.BACKUP_RESTORED
         if ending.kind is Kind.NODE_RESET or self._is_confirmed_on_disk(ending):
             return None
         if durability == "snapshots":

@@ -29,6 +29,7 @@ class Promise:
     failover_timeout: float = 0
     # The master holds a lease of the sentinels.
     has_fencing: bool = False
+    sentinels: int = 3
 
 
 def broken_promises(promise: Promise, history: History, shards: Sequence[ShardLedger]) -> Iterator[str]:
@@ -80,10 +81,23 @@ def _could_answer(history: History, mark: Mark, replica: Node, end: float) -> bo
 def has_outlived_lease(
     promise: Promise, history: History, shards: Sequence[ShardLedger], master: Node, time: float
 ) -> bool:
-    """Returns true if one of several masters of a cluster has reached no other node for longer than the node timeout."""
+    """Returns true if one of several masters of a cluster has reached no other voter for longer than the node timeout."""
     start = time - promise.timeout - LEASE_SLACK_SECONDS
-    others = (node for shard in shards for node in shard.nodes if node is not master)
-    return len(shards) > 1 and all(history.is_partitioned(master, node, start, time) for node in others)
+    voters = [node for shard in shards for node in shard.nodes if node is not master]
+    if len(shards) >= 3:
+        # Only the masters vote.
+        replicas = [node for shard in shards for node in shard.nodes if shard.has_only_been_replica(node)]
+        voters = [node for node in voters if node not in replicas]
+    return len(shards) > 1 and all(history.is_partitioned(master, node, start, time) for node in voters)
+
+
+def has_outlived_sentinel_lease(promise: Promise, history: History, shard: ShardLedger, master: Node, time: float) -> bool:
+    """Returns true if a master has reached neither a replica nor a majority of the sentinels for longer than its lease."""
+    start = time - promise.timeout - LEASE_SLACK_SECONDS
+    involved = {node for fault in history.faults for node in (*fault.nodes, *fault.peers)}
+    unreachable = [node for node in involved if history.is_partitioned(master, node, start, time)]
+    lacks_replicas = all(node in unreachable for node in shard.nodes if node is not master)
+    return lacks_replicas and 2 * sum(node.is_sentinel for node in unreachable) > promise.sentinels
 
 
 def _shutdowns_without_snapshot(history: History, shard: ShardLedger) -> Iterator[str]:

@@ -140,7 +140,8 @@ class PropagationClient:
 
     def _park(self, master: Address, number: int) -> None:
         """After a failover, pushes to the key on which the old master must no longer serve its blocked client."""
-        if self._parked and self._parked[0].address == master:
+        # A restart at the same address closes the connection, which makes it readable.
+        if self._parked and self._parked[0].address == master and not self._parked[0].has_reply_within(0):
             return
         if self._parked:
             self._client.call("RPUSH", self._parked[1], "x")
@@ -148,8 +149,9 @@ class PropagationClient:
             time.sleep(10 * ARRIVAL_SECONDS)
             self.unpark()
         key = f"{self._prefix}parked{number}"
-        self._parked = self._fleet.connect(master, TIMEOUT_SECONDS, self._client.database), key
-        self._parked[0].send([["BLMOVE", key, f"{self._prefix}done", "LEFT", "RIGHT", "0"]])
+        connection, self._parked = self._fleet.connect(master, TIMEOUT_SECONDS, self._client.database), None
+        connection.send([["BLMOVE", key, f"{self._prefix}done", "LEFT", "RIGHT", "0"]])
+        self._parked = connection, key
 
     def torn_writes(self) -> list[str]:
         """Describes each transaction or script of which only a part is present."""

@@ -43,6 +43,6 @@ def _time_until_sentinels_act(promise: Promise, history: History, servers: Seque
         concerns_sentinel = any(node not in servers for node in fault.nodes)
         if concerns_sentinel and fault.kind in (Kind.PAUSE, Kind.CLOCK_JUMP, *DISK_KINDS):
             ends.append(min(fault.end, now) + TILT_SECONDS)
-    # A sentinel that has voted starts no failover of its own for twice `failover-timeout`.
-    ends += [vote.time + 2 * promise.failover_timeout for vote in history.votes]
+    # A sentinel that has voted starts no failover of its own for twice `failover-timeout`, unless the master changes.
+    ends += [vote.time + 2 * promise.failover_timeout for vote in history.votes if not vote.is_settled]
     return max(ends) - now

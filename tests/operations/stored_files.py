@@ -10,7 +10,7 @@ from .disk import AOF_DIRECTORY
 from .nodes import Fleet, Node
 from .propagation import EXPIRY_SECONDS, is_outside_transaction
 from .sentinel_config import MASTER_NAME
-from .waiting import poll
+from .waiting import Stuck, poll
 
 # A server stores a change that nothing waits for within this time.
 STORE_SECONDS = 6
@@ -27,7 +27,11 @@ class StoredFiles:
     def differences(self, servers: Sequence[Node]) -> list[str]:
         found = [self._lasting_lag(node) for node in self._fleet.running()]
         for server in servers:
-            if server.fields("INFO", "persistence")["aof_enabled"] == "1":
+            if "appendonly yes" not in self._fleet.features.directives:
+                break
+            if server.fields("INFO", "persistence")["aof_enabled"] != "1":
+                found.append(f"the AOF of {server} is off")
+            else:
                 # A write that its client has given up on may arrive during the first comparison, or a key may expire.
                 found.append(self._aof_difference(server) and self._aof_difference(server))
         return [difference for difference in found if difference]
@@ -56,7 +60,12 @@ class StoredFiles:
             if name.name.endswith(".incr.aof") and is_outside_transaction(contents):
                 return f"{name} of {server} has a part of a transaction or script outside MULTI"
         spare.disk.restore(backup)
-        spare.resume()
+        try:
+            spare.resume()
+        except Stuck as error:
+            spare.send_signal(signal.SIGKILL)
+            spare.reap()
+            return f"a copy of the AOF of {server} does not load: {error}"
         try:
             time.sleep(EXPIRY_SECONDS)
             difference = state.difference(state.read(spare), state.read(server))
