@@ -167,7 +167,10 @@ class Node:
         network = {"bind": host, "bind-source-addr": host, "port": str(PORT), "protected-mode": "no"}
         if self.includes_production_conf:
             network["metrics-bind"] = host
-        command = [str(self.programs / "redis-server"), str(self.config_file)] + ["--sentinel"] * self.is_sentinel
+        programs = self.programs
+        if simulator.is_active():
+            programs = simulator.mounted_programs(list(self._fleet.releases))[programs]
+        command = [str(programs / "redis-server"), str(self.config_file)] + ["--sentinel"] * self.is_sentinel
         for name, value in (network | self.overrides).items():
             command += [f"--{name}", value]
         self._connection.close()

@@ -39,7 +39,7 @@ def namespaces() -> list[str]:
 def missing_prerequisite() -> str | None:
     if os.uname().machine != "x86_64":
         return "the test needs x86-64"
-    for tool in ("unshare", "taskset", "setarch"):
+    for tool in ("unshare", "taskset", "setarch", "mount"):
         if not shutil.which(tool):
             return f"{tool} is missing; install the package util-linux"
     probe = subprocess.run([*namespaces(), "true"], capture_output=True, text=True, check=False)
@@ -73,8 +73,9 @@ class Sandbox:
         try:
             command = namespaces()
             if self._library:
+                mounter = simulator.mounter(list(request.releases))
                 launcher = simulator.launcher(self._library, request.seed, directory / FILES)
-                command = ["taskset", "--cpu-list", str(processor), *command, *launcher]
+                command = ["taskset", "--cpu-list", str(processor), *command, *mounter, *launcher]
             status, cpu_seconds = self._execute([*command, sys.executable, "-S", "-c", PROGRAM], directory)
         finally:
             self._processors.put(processor)

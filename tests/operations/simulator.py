@@ -7,6 +7,7 @@ are all files under ROOT. Whatever it writes to a disk is durable at once.
 import ctypes
 import math
 import os
+import shlex
 import subprocess
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -15,6 +16,8 @@ from typing import Literal, NamedTuple
 REPOSITORY = Path(__file__).resolve().parent.parent.parent
 TARGET = REPOSITORY / "target/simulator"
 ROOT = Path("/sim")
+# Every Linux has this directory, and the simulator hides its contents anyway.
+MOUNT_ROOT = Path("/sys")
 TEST_MACHINE = 0
 # The number of the system call that the simulator takes for a command.
 CONTROL_CALL = 0x5349
@@ -64,6 +67,21 @@ def launcher(library: Path, seed: int, output: Path) -> list[str]:
         "OPENSSL_ia32cap": "~0x4000000000000000:~0x40000",
     }
     return ["setarch", "--addr-no-randomize", "env", "-i", *(f"{name}={value}" for name, value in variables.items())]
+
+
+def mounted_programs(builds: Sequence[Path]) -> dict[Path, Path]:
+    """Returns the path at which the simulation sees each directory of programs. A server reports its path in INFO, and the
+    length of that reply changes the schedule. With fixed paths, a seed repeats in another clone."""
+    return {build: MOUNT_ROOT / str(index) / build.name for index, build in enumerate(builds)}
+
+
+def mounter(builds: Sequence[Path]) -> list[str]:
+    """Returns the words that mount the programs, and then run a command. That needs a mount namespace."""
+    steps = [f"mount -n -t tmpfs programs {MOUNT_ROOT}"]
+    for build, target in mounted_programs(builds).items():
+        source, mount_point = shlex.quote(str(build)), shlex.quote(str(target))
+        steps += [f"mkdir -p {mount_point}", f"mount -n --bind {source} {mount_point}"]
+    return ["sh", "-c", " && ".join([*steps, 'exec "$@"']), "sh"]
 
 
 def is_active() -> bool:
