@@ -2,7 +2,6 @@
 //!
 //! With writes paused, the master picks a replica that has acknowledged all writes, and sends it `CLUSTER FAILOVER
 //! REPLICAID <id>` in the replication stream. That starts an ordinary manual failover, in which the master still votes.
-//! Writes continue while the replica makes its epoch durable.
 //! A master that exits with its slots, because it may not wait or the failover did not finish, requests a forced
 //! failover as the last command of the stream.
 //!
@@ -30,10 +29,7 @@ const REDIRECT_MS: i64 = 100;
 pub enum ShutdownFailover {
     /// The master waits for a replica to acknowledge all writes.
     Choosing { since: Millis },
-    /// The master has asked `replica` to take over, with the command that ends at `offset`. It accepts writes from the
-    /// acknowledgement of that command until the replica asks for a pause.
-    Preparing { since: Millis, replica: NodeId, offset: u64 },
-    /// The master has paused writes again, and waits for `replica` to win.
+    /// The master has asked `replica` to take over.
     Requested { at: Millis, replica: NodeId },
     /// A replica has taken over. The time for redirects starts only in a later event loop iteration, because this one
     /// writes nodes.conf, and once the cluster's own pauses have ended.
@@ -86,10 +82,6 @@ fn is_connected(srv: &Server, replica: NodeId) -> bool {
         || candidates(srv).is_ok_and(|found| found.iter().any(|it| it.id == replica))
 }
 
-fn has_acked(srv: &Server, replica: NodeId, offset: u64) -> bool {
-    candidates(srv).is_ok_and(|found| found.iter().any(|it| it.id == replica && it.ack_offset >= offset))
-}
-
 impl ShutdownFailover {
     /// Returns the first state, or `None` if this server has no slots or no replica that can take them.
     pub fn start(srv: &Server) -> Option<ShutdownFailover> {
@@ -112,33 +104,11 @@ impl ShutdownFailover {
                 srv.unpause_clients(PausePurpose::Shutdown);
                 Some(ShutdownFailover::TakenOver)
             }
-            ShutdownFailover::Preparing { replica, .. } if !is_connected(srv, replica) => {
-                log::warn!("Replica {replica} has disconnected without taking over.");
-                srv.pause_writes_for_shutdown();
-                Some(ShutdownFailover::Choosing { since: now })
-            }
-            ShutdownFailover::Preparing { since, replica, offset } => {
-                // Half of `shutdown-timeout` remains for the replicas to catch up if the failover does not begin.
-                let limit = srv.event_loop.shutdown_in_ms(&srv.clock).unwrap_or(0).min(TIMEOUT_MS);
-                let has_begun = srv.pause.is_on_for(PausePurpose::Failover);
-                if now.since(since) < limit && !has_begun {
-                    // The request makes the replica write nodes.conf. If that blocks, it would miss all further writes.
-                    if has_acked(srv, replica, offset) {
-                        srv.unpause_clients(PausePurpose::Shutdown);
-                    }
-                    return Some(self);
-                }
-                srv.pause_writes_for_shutdown();
-                Some(ShutdownFailover::Requested { at: if has_begun { now } else { since }, replica })
-            }
             ShutdownFailover::Requested { replica, .. } if !is_connected(srv, replica) => {
                 log::warn!("Replica {replica} has disconnected without taking over.");
                 None
             }
-            ShutdownFailover::Requested { at, replica } => {
-                let is_behind = !has_acked(srv, replica, srv.replication.last_write_offset());
-                (now.since(at) < TIMEOUT_MS || is_behind).then_some(self)
-            }
+            ShutdownFailover::Requested { at, .. } => (now.since(at) < TIMEOUT_MS).then_some(self),
             // Another manual failover is running, and its replica waits for exactly the current offset.
             ShutdownFailover::Choosing { .. } if srv.pause.is_on_for(PausePurpose::Failover) => Some(self),
             ShutdownFailover::Choosing { .. } if is_handing_over_slots(srv) => Some(self),
@@ -153,9 +123,7 @@ impl ShutdownFailover {
                 };
                 log::info!("Asking replica {} to take over before shutting down.", chosen.id);
                 srv.feed_control_command(&[b"CLUSTER", b"FAILOVER", b"REPLICAID", chosen.id.as_bytes()]);
-                let offset = srv.replication.backlog.offset();
-                srv.request_replica_acks();
-                Some(ShutdownFailover::Preparing { since: now, replica: chosen.id, offset })
+                Some(ShutdownFailover::Requested { at: now, replica: chosen.id })
             }
         }
     }

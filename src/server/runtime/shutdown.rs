@@ -156,7 +156,10 @@ impl Server {
                 return self.finish_shutdown(options, requester.is_some());
             }
             let start_offset = self.replication.backlog.offset();
-            self.pause_writes_for_shutdown();
+            if !self.pause.is_on() {
+                self.request_replica_acks();
+            }
+            self.pause_clients(PausePurpose::Shutdown, PauseScope::Writes, Millis(i64::MAX));
             log::info!("Waiting for replicas before shutting down.");
             let deadline = self.clock.steady().plus(wait_secs * 1000);
             self.event_loop.pending_shutdown = Some(PendingShutdown {
@@ -175,13 +178,6 @@ impl Server {
             self.clients.park(client_ref.index);
         }
         Ok(())
-    }
-
-    pub(crate) fn pause_writes_for_shutdown(&mut self) {
-        if !self.pause.is_on() {
-            self.request_replica_acks();
-        }
-        self.pause_clients(PausePurpose::Shutdown, PauseScope::Writes, Millis(i64::MAX));
     }
 
     /// Returns the offset that the replicas should acknowledge before the exit. It excludes each PING and REPLCONF GETACK

@@ -89,52 +89,6 @@ fn replica_whose_fsync_hangs_does_not_replace_its_master_at_the_next_start() {
 }
 
 #[test]
-fn shutdown_failover_accepts_writes_while_the_replica_fsyncs_its_epoch() {
-    let tools = TempDir::new();
-    let Some(mut cluster) = cluster_of(&tools, 3) else { return };
-    let key = cluster.tag_of(0);
-    wait_until("the replica is online", || cluster[0].call(&["INFO", "replication"]).text().contains("state=online"));
-    cluster[3].dir().write("hang", "");
-    let mut admin = cluster[0].client();
-    admin.send(&["SHUTDOWN", "FAILOVER", "SAFE"]);
-    wait_for_log(&cluster[3], "primary request accepted");
-    cluster[0].call_ok(&["SET", &key, "1"]);
-    repair(&cluster[3], "hang");
-    cluster[0].wait_for_exit();
-    wait_until("the replica serves the write", || cluster[3].call(&["GET", &key]) == bulk("1"));
-}
-
-/// Blocks each rename while the node's directory has the file `hang`.
-const HUNG_RENAME: &str = r#"#include <fcntl.h>
-#include <stdio.h>
-#include <unistd.h>
-int rename(const char *from, const char *to) {
-    while (access("hang", F_OK) == 0) usleep(5000);
-    return renameat(AT_FDCWD, from, AT_FDCWD, to);
-}
-"#;
-
-#[test]
-#[ignore = "slow"]
-fn shutdown_failover_accepts_no_write_and_exits_in_time_if_the_request_blocks_the_replica() {
-    let tools = TempDir::new();
-    let Some(program) = server_with_preload(&tools, HUNG_RENAME) else { return };
-    let nodes = (0..6).map(|_| Node::new(program.clone()).with("--shutdown-timeout 30"));
-    let mut cluster = Cluster::from_nodes(nodes.collect(), 3);
-    let key = cluster.tag_of(0);
-    wait_until("the replica is online", || cluster[0].call(&["INFO", "replication"]).text().contains("state=online"));
-    let has_voters = |node: usize| cluster[node].dir().read("nodes.conf.voters").contains("settled");
-    wait_until("all nodes have stored the voters", || (0..6).all(has_voters));
-    let (mut admin, mut writer, began) = (cluster[0].client(), cluster[0].client(), Instant::now());
-    cluster[3].dir().write("hang", "");
-    admin.send(&["SHUTDOWN", "FAILOVER"]);
-    wait_for_log(&cluster[0], "to take over before shutting down");
-    assert_ne!(writer.try_call(&[&["SET", &key, "1"]]), Some(status("OK")));
-    cluster[0].wait_for_exit();
-    assert!(began.elapsed() < Duration::from_millis(9_500), "{:?}", began.elapsed());
-}
-
-#[test]
 fn winner_that_has_lost_its_role_in_a_power_failure_loses_no_data() {
     let tools = TempDir::new();
     let Some(mut cluster) = cluster_of(&tools, 3) else { return };
