@@ -407,10 +407,6 @@ impl Sentinel {
         let Some(failover) = failover.filter(|it| it.epoch == epoch && it.state == State::HandOver) else { return };
         let promoted = failover.promoted;
         if let Element::Error(text) = reply {
-            // The master is waiting for a replica to catch up, for example at the request of another sentinel.
-            if text.ends_with(b"already in progress.") {
-                return self.abort_to_keep_writes(facts, key);
-            }
             let text = format!(
                 "The master rejected FAILOVER TO, so writes may be lost during this failover: {}",
                 String::from_utf8_lossy(text)

@@ -370,18 +370,6 @@ fn manual_failover_is_aborted_while_the_replicas_lag() {
 }
 
 #[test]
-fn manual_failover_is_aborted_while_the_master_waits_for_another_one() {
-    let mut world = group(0, "5000");
-    (1..3).for_each(|replica| world.servers[replica].is_lagging = true);
-    world.run(1_000);
-    failover(&mut world, 0);
-    world.until("the handover", 1_000, |world| world.servers[0].failover.is_some());
-    failover(&mut world, 1);
-    world.run(7_000);
-    assert!(world.advertised_master(1) == Some(0) && world.sentinels[1].has_logged("is aborted"));
-}
-
-#[test]
 fn manual_failover_skips_a_frozen_replica() {
     let mut world = group(0, LONG);
     world.servers[1].priority = 1;

@@ -551,7 +551,6 @@ impl World {
                 self.servers[number].failover = None;
                 reply.ok();
             }
-            b"FAILOVER" if self.servers[number].failover.is_some() => reply.error(b"ERR FAILOVER already in progress."),
             b"FAILOVER" => {
                 let pause: i64 = text(5).parse().unwrap();
                 match machine(&text(2)).filter(|to| self.servers[*to].master == Some(number)) {
