@@ -49,7 +49,7 @@ impl Pair {
 #[test]
 fn blocked_direction_delivers_in_order_at_the_next_retransmission() {
     let mut pair = Pair::new();
-    pair.network.links.insert((CLIENT, SERVER), Link { is_blocked: true, extra_delay: 0 });
+    pair.network.links.insert((CLIENT, SERVER), Link { is_blocked: true, ..Link::default() });
     pair.send(pair.client, "a");
     pair.send(pair.client, "b");
     pair.send(pair.server, "c");
@@ -99,4 +99,17 @@ fn reading_opens_a_full_window() {
     pair.receive(pair.server).unwrap();
     assert_eq!(pair.network.changes.last(), Some(&(pair.client, WRITABLE)));
     assert_eq!(pair.network.readiness(pair.client), WRITABLE);
+}
+
+#[test]
+fn tearing_link_delivers_a_part_of_the_output_and_then_ends() {
+    let mut pair = Pair::new();
+    pair.network.links.insert((SERVER, CLIENT), Link { tearing_port: ADDRESS.port(), ..Link::default() });
+    let sent = pair.network.send(pair.server, &[b'x'; 2 * BYTES_PER_TEAR], pair.now).unwrap();
+    assert!((1..=BYTES_PER_TEAR).contains(&sent));
+    assert_eq!(pair.network.send(pair.server, b"x", pair.now), Err(libc::EPIPE));
+    pair.run(SECOND);
+    let mut buffer = [0; 2 * BYTES_PER_TEAR];
+    assert_eq!(pair.network.receive(pair.client, &mut buffer, false), Ok(sent));
+    assert_eq!(pair.network.receive(pair.client, &mut buffer, false), Ok(0));
 }
