@@ -56,6 +56,8 @@ class SlotMove:
         cluster.settle()
         cluster.await_cleanup(self._slot)
         self.masters = self._source.master, self._target.master
+        # The first move has written the keys to this master.
+        self._record_step(self._source.master)
 
     @staticmethod
     def is_possible(cluster: Cluster) -> bool:
