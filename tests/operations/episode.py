@@ -193,24 +193,28 @@ class Episode:
         if not self._deployment.tolerates_loss_of(master):
             self.fail_on_slow_machines()
             return
-        node = self._rng.choice([*replicas, *replicas, self._rng.choice(self._others([master]))])
-        slow_disk = Fault(Kind.SLOW_FSYNC, [node], seconds=self._rng.choice((6, 6, 11)))
+        node = self._rng.choice([*replicas * 3, self._rng.choice(self._others([master]))])
+        slow_disk = Fault(Kind.SLOW_FSYNC, [node], seconds=self._rng.choice((6, 11, 11)))
+        if self._rng.random() < 0.7:
+            # Without a queue, an election must succeed while the disk is slow.
+            self._disk_waiters = []
         with self._running():
             with ExitStack() as away:
                 with self._injector.active(slow_disk):
                     away.enter_context(self._injector.active(self._failure(master)))
                     start = time.monotonic()
-                    deadline = start + self._duration_of(slow_disk)
+                    deadline = start + self._duration_of(slow_disk, is_candidate=node in replicas)
                     while time.monotonic() < deadline and not self._experiment.has_stable_service(start):
                         time.sleep(1)
                 self._experiment.await_stable_service()
             self._experiment.await_stable_service()
 
-    def _duration_of(self, slow_disk: Fault) -> float:
-        """As in Redis, a replica gives up ten timeouts after its master's failure. If the disk is too slow for an election
-        in that time, it must recover earlier."""
-        is_too_slow = slow_disk.seconds > 10 or bool(self._disk_waiters)
-        return 6 * self._settings.promise.timeout if is_too_slow else FSYNCS_PER_RECOVERY * slow_disk.seconds
+    def _duration_of(self, slow_disk: Fault, *, is_candidate: bool) -> float:
+        """As in Redis, a replica gives up ten timeouts after its master's failure. The disk must recover earlier if it can
+        prevent an election in that time, by delaying a vote or by blocking an event loop."""
+        promise = self._settings.promise
+        blocks_event_loop = bool(self._disk_waiters) or promise.durability == "always"
+        return FSYNCS_PER_RECOVERY * slow_disk.seconds if is_candidate and not blocks_event_loop else 6 * promise.timeout
 
     def _failure(self, node: Node) -> Fault:
         kinds = [Kind.KILL, Kind.STOP, Kind.PAUSE] + [Kind.POWER_CUT] * (not self._settings.upgrades)

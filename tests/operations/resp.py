@@ -111,8 +111,13 @@ class Connection:
         self._last_call = now
         if not self._socket:
             self._connect()
-        assert self._socket
-        self._socket.sendall(request)
+        self._open_socket().sendall(request)
+
+    def _open_socket(self) -> socket.socket:
+        """The restart of a node closes its connection, which another thread may be using."""
+        if not self._socket:
+            raise ConnectionAbortedError("the test has closed the connection")
+        return self._socket
 
     def _connect(self) -> None:
         self._socket = socket.socket()
@@ -123,13 +128,12 @@ class Connection:
         self._socket.connect(self.address)
         for name, argument in (("AUTH", self.password), ("SELECT", self._database)):
             if argument:
-                self._socket.sendall(_encode(name, argument))
+                self._open_socket().sendall(_encode(name, argument))
                 if is_error(reply := self._read_reply(returns_errors=True)):
                     raise ConnectionError(f"{name} failed: {str(reply).removeprefix(ERROR_PREFIX)}")
 
     def _receive(self) -> None:
-        assert self._socket
-        received = self._socket.recv(65536)
+        received = self._open_socket().recv(65536)
         if not received:
             raise ConnectionResetError("the server closed the connection")
         self._input, self._position = self._input[self._position :] + received, 0
