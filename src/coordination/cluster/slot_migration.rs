@@ -289,8 +289,6 @@ pub struct Migrations {
     pub lost_by_master: SlotSet,
     /// The replication offset of the latest such report.
     lost_at_offset: u64,
-    /// How often this node has claimed the slots of an import.
-    pub claims: u64,
 }
 
 impl Migrations {

@@ -12,7 +12,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fc
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::sys::statfs::{BTRFS_SUPER_MAGIC, fstatfs};
+use nix::fcntl::{FallocateFlags, fallocate};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, fstatfs};
 use nix::unistd::{AccessFlags, access};
 
 use super::{fsync, kernel};
@@ -25,6 +26,16 @@ pub fn create_new(path: &Path, mode: u32) -> io::Result<File> {
 /// Like `create_new`, but the file is readable and writable only by its owner.
 pub fn create_new_private(path: &Path) -> io::Result<File> {
     create_new(path, 0o600)
+}
+
+/// Keeps ext4 from writing a new file to the disk when a rename makes it replace another file (`auto_da_alloc`). ext4
+/// does that only for data without blocks, so call this before writing the `len` bytes. A power failure before the next
+/// fsync can then leave the file empty or zeroed, as on XFS.
+pub fn avoid_writeback_at_rename(file: &File, len: usize) {
+    // On XFS, the allocation itself can wait for the disk.
+    if fstatfs(file).is_ok_and(|stats| stats.filesystem_type() == EXT4_SUPER_MAGIC) {
+        let _ = fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, len as libc::off_t);
+    }
 }
 
 /// Returns the space that unprivileged users may still use on the file system that holds `path`.

@@ -21,7 +21,7 @@ use redstart_base::ids::RunId;
 use redstart_base::millis::Millis;
 use redstart_base::rng::Rng;
 use redstart_coordination::cluster::voters::VoterFileError;
-use redstart_coordination::cluster::{Cluster, Facts, MYSELF, Peer, SlotSet};
+use redstart_coordination::cluster::{Cluster, Facts, SlotSet};
 use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::file_lock::{FlockGuard, LockMode};
 use redstart_os::sys::files::{self, Replacement, with_suffix};
@@ -40,12 +40,6 @@ pub struct ConfigFile {
     votes: Option<String>,
     /// The version that was written last, until its sync begins.
     unsynced: Option<Version>,
-    /// The times of the first and the last write since a sync began.
-    unsynced_writes: Option<(Millis, Millis)>,
-    /// The essentials at the last write.
-    essentials: Option<Essentials>,
-    /// The sync of the last write must not wait for a pause of the writes.
-    is_urgent: bool,
     sync: Option<RunningSync>,
     /// The contents that this process last read from nodes.conf or wrote to it. `None` after the file was found
     /// missing.
@@ -60,40 +54,12 @@ struct Version {
     text: String,
 }
 
-/// The parts of nodes.conf whose change is synced at the next tick, because a restarted node could lose keys without it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Essentials {
-    master: Option<Peer>,
-    replicas: usize,
-    has_keys: bool,
-    has_slots: bool,
-    /// A restarted node deletes imported keys unless nodes.conf has their slots.
-    imports: u64,
-}
-
-impl Essentials {
-    fn of(core: &Cluster) -> Essentials {
-        Essentials {
-            master: core.nodes().me().master,
-            replicas: core.nodes().replicas_of(MYSELF).count(),
-            has_keys: core.had_keys(),
-            has_slots: core.nodes().me().owns_slots(),
-            imports: core.migrations.claims,
-        }
-    }
-}
-
 struct RunningSync {
     tasks: Vec<DiskTask>,
     replaces_votes: bool,
 }
 
 pub(super) const MODE: u32 = 0o644;
-
-/// A sync that nothing waits for begins after `QUIET_MS` without a write, or `MAX_UNSYNCED_MS` after the first write. On
-/// ext4, the event loop blocks when it replaces a file that is being fsynced.
-const QUIET_MS: i64 = 1_000;
-const MAX_UNSYNCED_MS: i64 = 5_000;
 
 /// Loads the cluster state from `text`, or from `backup` if `text` is incomplete. The returned boolean is false if the
 /// backup was used.
@@ -246,19 +212,7 @@ impl ConfigFile {
             is_good && backups.are_numbered() && backup.is_some_and(|backup| backup.as_bytes() == text);
         let contents = Some(text);
         let added_slots = SlotSet::default();
-        let mut file = ConfigFile {
-            path,
-            lock,
-            backups,
-            votes,
-            unsynced: None,
-            unsynced_writes: None,
-            essentials: None,
-            is_urgent: false,
-            sync: None,
-            contents,
-            added_slots,
-        };
+        let mut file = ConfigFile { path, lock, backups, votes, unsynced: None, sync: None, contents, added_slots };
         if let Err(error) = file.store_loaded_state(&core, facts, is_good, has_current_backup) {
             log::warn!("Can't write {} or its voter state file: {}", file.path.display(), reason(&error));
         }
@@ -309,7 +263,6 @@ impl ConfigFile {
     pub fn begin_sync(&mut self, votes: Option<String>) {
         debug_assert!(!self.is_syncing());
         let Some(Version { file, text }) = self.unsynced.take() else { return };
-        (self.unsynced_writes, self.is_urgent) = (None, false);
         // The backup must exist before the fsync of its directory begins.
         let backup = self.backups.write(&text);
         let mut tasks = begin_fsyncs(&self.path, [Ok(file)]);
@@ -325,16 +278,6 @@ impl ConfigFile {
             Replacement::with_text(&path, votes.as_bytes(), MODE)?.commit_after(|| DiskTask::wait_for_all(tasks))
         };
         self.sync = Some(RunningSync { tasks: vec![DiskTask::start(replace)], replaces_votes: true });
-    }
-
-    /// Returns true if the last write should be synced now, although nothing waits for that.
-    pub fn is_sync_due(&self, now: Millis) -> bool {
-        let is_due = |(first, last)| now.since(last) >= QUIET_MS || now.since(first) >= MAX_UNSYNCED_MS;
-        self.is_urgent || self.unsynced_writes.is_some_and(is_due)
-    }
-
-    pub fn make_sync_urgent(&mut self) {
-        self.is_urgent = self.unsynced.is_some();
     }
 
     pub fn is_syncing(&self) -> bool {
@@ -439,6 +382,10 @@ impl ConfigFile {
         self.drop_unavailable_slots(core);
         let text = core.config_text_with_slots(facts, &self.added_slots);
         let mut file = File::options().write(true).create(true).truncate(true).mode(MODE).open(temp_path)?;
+        // The writeback would wait for the running sync, and block the event loop when the next version replaces this one.
+        if self.is_syncing() {
+            files::avoid_writeback_at_rename(&file, text.len());
+        }
         file.write_all(text.as_bytes())?;
         Ok(Version { file, text })
     }
@@ -471,9 +418,6 @@ impl ConfigFile {
         std::fs::rename(temp_path, &self.path)?;
         self.contents = Some(version.text.clone().into());
         self.unsynced = Some(version);
-        self.unsynced_writes = Some((self.unsynced_writes.map_or(facts.now, |(first, _)| first), facts.now));
-        let essentials = Essentials::of(core);
-        self.is_urgent |= self.essentials.replace(essentials) != Some(essentials);
         self.lock = lock;
         Ok(())
     }

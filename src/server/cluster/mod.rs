@@ -312,7 +312,6 @@ impl Server {
             self.run_cluster_actions();
             self.flush_cluster_config();
             self.links.flush_all();
-            self.begin_deferred_cluster_sync();
         }
     }
 

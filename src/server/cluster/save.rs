@@ -1,8 +1,8 @@
 //! When the cluster state is written and fsynced, and what a node does if that fails. `file` has the file operations.
 //!
 //! The event loop writes nodes.conf itself, so that a killed process loses no change and an admin command can report a
-//! disk error. A background sync makes each write durable: at once if the cluster state machine waits for it, at the
-//! next tick after a change of `file::Essentials`, and otherwise once the writes have paused or the data is saved.
+//! disk error. A background sync makes each write durable: at once if the cluster state machine waits for it, and
+//! otherwise from the next tick.
 //!
 //! Invariant: after a required write or sync has failed, the cluster state machine is suspended until a later state is
 //! durable.
@@ -111,22 +111,12 @@ impl Server {
         }
         // After a failed fsync, only a new file can become durable.
         let is_retry = node.save_error.is_some();
-        if !is_retry && !node.file.is_sync_due(self.cluster_facts().now) {
-            return;
-        }
         if (!is_retry || self.write_cluster_config(SaveMode::BestEffort).is_ok())
             && let Some(node) = &mut self.cluster
         {
             node.is_retrying = is_retry;
             node.file.begin_sync(None);
         }
-    }
-
-    /// Begins the sync that waits for a pause of the writes. Called before a save and at a shutdown, because a restarted
-    /// node deletes the keys of the slots that its snapshot has and its nodes.conf assigns to another node.
-    pub(crate) fn begin_deferred_cluster_sync(&mut self) {
-        let Some(node) = self.cluster.as_mut().filter(|node| node.save_error.is_none()) else { return };
-        if node.file.is_syncing() { node.file.make_sync_urgent() } else { node.file.begin_sync(None) }
     }
 
     /// Handles the result of the background sync if it has finished.

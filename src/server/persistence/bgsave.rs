@@ -54,7 +54,6 @@ impl Server {
         self.persistence.rdb_saves += 1;
         self.persistence.last_bgsave_try = super::monotonic_secs();
         let replaces = self.persistence.aof.previous_rdb(&self.config);
-        self.begin_deferred_cluster_sync();
         match self.fork_child(&no_open_unit, CHILD_LABELS, save) {
             Ok((pid, reports)) => {
                 log::info!("Background saving started by pid {pid}");

@@ -480,7 +480,6 @@ impl Server {
     /// Saves in the foreground, for SAVE, shutdown, FLUSHALL and DEBUG RELOAD. Logs the outcome, and also returns any
     /// error to the caller.
     pub fn save_now(&mut self) -> Result<(), String> {
-        self.begin_deferred_cluster_sync();
         let _exempt = fsync::allow(Exemption::Command);
         self.persistence.aof.finish_history_removal(&self.bio);
         let temp = self.identity.temp_file(&self.config, std::process::id());

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
@@ -282,77 +281,46 @@ fn start_after_a_failed_fsync_keeps_the_last_durable_backup() {
     wait_until("a new backup", || node.dir().read(failed).contains(" 0-102\n"));
 }
 
-#[test]
-#[ignore = "slow"]
-fn series_of_slot_commands_is_synced_rarely_but_within_a_bound() {
-    let mut node = Node::new(binary());
-    node.start();
-    let modified = |name: &str| fs::metadata(node.dir().join(name)).and_then(|file| file.modified()).ok();
-    let backups = || ["nodes.conf.before", "nodes.conf.before2"].map(modified);
-    node.call_ok(&["CLUSTER", "ADDSLOTS", "1"]);
-    let (mut client, mut seen, mut syncs) = (node.client(), backups(), Vec::new());
-    wait_until("three syncs", || {
-        for command in ["ADDSLOTS", "DELSLOTS"] {
-            assert_eq!(client.call(&["CLUSTER", command, "0"]), status("OK"));
-        }
-        if std::mem::replace(&mut seen, backups()) != seen {
-            syncs.push(Instant::now());
-        }
-        syncs.len() == 3
-    });
-    assert!(syncs[2] - syncs[0] > Duration::from_millis(900), "{syncs:?}");
+/// Reports ext4 while the node's directory has the file `ext4`, and XFS otherwise. `fallocate` creates the file
+/// `allocated`. An fsync that finds the file `hang` creates `hanging`, and waits.
+const MARKED_ALLOCATIONS: &str = r#"#include <fcntl.h>
+#include <linux/magic.h>
+#include <unistd.h>
+int fstatfs64(int fd, long *type) {
+    *type = access("ext4", F_OK) == 0 ? EXT4_SUPER_MAGIC : XFS_SUPER_MAGIC;
+    return 0;
 }
-
-/// The slot commands would postpone any other sync by five seconds.
-#[test]
-#[ignore = "slow"]
-fn new_replica_first_key_and_import_are_synced_during_a_series_of_slot_commands() {
-    let cluster = Cluster::form(vec![binary(); 4], 3);
-    let (master, replica) = (&cluster[1], &cluster[3]);
-    let [master_id, replica_id] = [master, replica].map(|node| node.call(&["CLUSTER", "MYID"]).text());
-    let read = |name| fs::read_to_string(master.dir().join(name)).unwrap_or_default();
-    let backups = || ["nodes.conf.before", "nodes.conf.before2"].map(read).concat();
-    let other_id = cluster[2].call(&["CLUSTER", "MYID"]).text();
-    let write_until = |what, is_done: &dyn Fn(&str) -> bool| {
-        wait_until(what, || {
-            // The master refuses these commands during the import.
-            master.call(&["CLUSTER", "SETSLOT", "8000", "MIGRATING", &other_id]);
-            master.call(&["CLUSTER", "SETSLOT", "8000", "STABLE"]);
-            is_done(&backups())
-        });
-    };
-    let assert_prompt = |node: &Node, command: &[&str], is_stored: &dyn Fn(&str) -> bool| {
-        let before = backups();
-        write_until("a sync", &|text| text != before);
-        let began = Instant::now();
-        node.call_ok(command);
-        write_until("a backup has the change", &|text| text.lines().any(is_stored));
-        assert!(began.elapsed() < Duration::from_secs(4), "{command:?}: {:?}", began.elapsed());
-    };
-    let is_replica = |line: &str| line.starts_with(&replica_id) && line.contains(&master_id);
-    assert_prompt(replica, &["CLUSTER", "REPLICATE", &master_id], &is_replica);
-    assert_prompt(master, &["SET", &cluster.tag_of(1), "1"], &|line| line.contains("hadKeys"));
-    let has_slot = |line: &str| line.starts_with(&master_id) && line.contains("connected 0 ");
-    assert_prompt(&cluster[0], &["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", "0", "NODE", &master_id], &has_slot);
+int fallocate(int fd, int mode, off_t offset, off_t length) { return close(creat("allocated", 0600)); }
+int fsync(int fd) {
+    if (access("hang", F_OK) == 0) close(creat("hanging", 0600));
+    while (access("hang", F_OK) == 0) usleep(5000);
+    return 0;
 }
+"#;
 
+/// The allocation keeps slot commands from blocking the event loop on ext4, but would block it on XFS.
 #[test]
-fn deferred_sync_begins_before_a_save_and_at_a_shutdown() {
-    let mut node = Node::new(binary());
+fn nodes_conf_is_preallocated_only_on_ext4_during_a_sync() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_preload(&tools, MARKED_ALLOCATIONS) else { return };
+    let mut node = Node::new(program).with("--appendonly no");
     node.start();
-    let has_backup_of = |node: &Node, slots: &str| {
-        let read = |name| fs::read_to_string(node.dir().join(name)).unwrap_or_default();
-        ["nodes.conf.before", "nodes.conf.before2"].map(read).concat().contains(&format!("connected {slots}\n"))
-    };
+    let has = |name| node.dir().join(name).exists();
+    node.dir().write("ext4", "");
+    node.call_ok(&["CLUSTER", "SAVECONFIG"]);
+    assert!(!has("allocated"), "SAVECONFIG begins its own sync");
+
+    fs::remove_file(node.dir().join("ext4")).unwrap();
+    node.dir().write("hang", "");
     node.call_ok(&["CLUSTER", "ADDSLOTS", "0"]);
-    for (slot, command) in [(1, &["SAVE"][..]), (2, &["BGSAVE"]), (3, &["BGREWRITEAOF"]), (4, &["SHUTDOWN", "NOSAVE"])]
-    {
-        wait_until("the save has ended", || node.call(&["INFO"]).text().contains("rdb_bgsave_in_progress:0"));
-        node.call_ok(&["CLUSTER", "SAVECONFIG"]);
-        node.call_ok(&["CLUSTER", "ADDSLOTS", &slot.to_string()]);
-        node.client().try_call(&[command]);
-        assert!(has_backup_of(&node, &format!("0-{slot}")), "{command:?}");
-    }
+    wait_until("a sync that nothing waits for", || has("hanging"));
+    node.call_ok(&["CLUSTER", "ADDSLOTS", "1"]);
+    assert!(!has("allocated"));
+
+    node.dir().write("ext4", "");
+    node.call_ok(&["CLUSTER", "ADDSLOTS", "2"]);
+    assert!(has("allocated"));
+    assert!(node.dir().read("nodes.conf").contains(" 0-2\n"));
 }
 
 /// Delays the replacement of a backup, and marks it with the file `unsynced`. A directory's fsync renames that file.

@@ -144,7 +144,6 @@ impl Cluster {
         for slot in slots.iter() {
             self.owners.assign(&mut self.nodes, slot, Some(MYSELF));
         }
-        self.migrations.claims += 1;
         // Write nodes.conf before the claim is sent, so that this node still owns the slots if the process is killed.
         self.push_action(Action::SaveConfig { sync: false });
         // Tell the replicas first. One that took over without knowing of the claim would not serve the slots.

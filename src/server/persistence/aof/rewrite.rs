@@ -215,7 +215,6 @@ impl Server {
     }
 
     fn fork_rewrite_child(&mut self, no_open_unit: &NoOpenUnit) -> Result<(), RewriteError> {
-        self.begin_deferred_cluster_sync();
         let forked = self.fork_child(no_open_unit, CHILD_LABELS, write_base);
         let (pid, reports) = forked.map_err(|error| {
             RewriteError::new(format!("Can't rewrite append only file in background: fork: {}", reason(&error)), &error)
