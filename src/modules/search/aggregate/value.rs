@@ -108,6 +108,7 @@ impl Value {
     }
 
     /// Returns the approximate memory usage in bytes, including the value itself.
+    #[inline]
     pub(super) fn memory(&self) -> usize {
         size_of::<Value>()
             + match self {

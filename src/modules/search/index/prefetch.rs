@@ -31,6 +31,8 @@ impl<'a, I: Iterator<Item = DocId>> Prefetching<'a, I> {
         Prefetching { index, docs, part, batch: [0; BATCH], unread: 0..0 }
     }
 
+    // If this is inlined, `next` grows too large to be inlined into the loops that call it.
+    #[inline(never)]
     fn refill(&mut self) {
         let (records, mut len) = (&self.index.records, 0);
         while len < BATCH

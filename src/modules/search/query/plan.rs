@@ -235,7 +235,8 @@ fn collect(docs: impl Iterator<Item = DocId>, deadline: &mut Deadline) -> Roarin
             RoaringBitmap::from_lsb0_bytes(0, &bits)
         } else {
             batch.sort_unstable();
-            batch.into_iter().collect()
+            batch.dedup();
+            RoaringBitmap::from_sorted_iter(batch).expect("the batch is sorted")
         };
     }
     all
