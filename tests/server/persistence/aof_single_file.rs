@@ -116,6 +116,16 @@ fn single_file_list_keeps_its_stored_format() {
 }
 
 #[test]
+fn single_file_that_release_0_6_0_has_listed_with_the_checksum_zero_stays_a_leftover() {
+    let (source, dir) = (Server::with_config(""), after_adoption(true));
+    source.client().call(&["SAVE"]);
+    let size = fs::copy(source.dir.join("dump.rdb"), dir.join(SINGLE)).unwrap();
+    File::open(dir.join(SINGLE)).unwrap().set_modified(later()).unwrap();
+    dir.write(SEEN_LIST, &format!("{size} 0000000000000000\n"));
+    assert_serves(dir, "current");
+}
+
+#[test]
 fn single_file_is_named_in_the_advice_for_its_repair() {
     let dir = TempDir::new();
     dir.write(SINGLE, "not a command\r\n");

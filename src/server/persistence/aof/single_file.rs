@@ -144,7 +144,9 @@ impl Aof {
         let path = config.data_dir().join(&config.appendfilename);
         let Some(Ok(single)) = path.is_file().then(|| SingleFile::read(&path)) else { return Ok(None) };
         let seen = fs::read_to_string(seen_list_path(config)).unwrap_or_default();
-        if single.size == 0 || seen.lines().any(|line| line == single.fingerprint) {
+        // Release 0.6.0 stored the checksum 0 for a file that is a whole RDB file.
+        let old_fingerprint = format!("{} {:016x}", single.size, 0);
+        if single.size == 0 || seen.lines().any(|line| line == single.fingerprint || line == old_fingerprint) {
             return Ok(None);
         }
         let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
