@@ -53,6 +53,7 @@ const RELEASES: &[(Product, Version, u32, u32)] = &[
     (Product::Redstart, (0, 4), 15, 81),
     (Product::Redstart, (0, 5), 15, 81),
     (Product::Redstart, (0, 6), 15, 81),
+    (Product::Redstart, (0, 7), 15, 81),
 ];
 
 /// A module that Redis or Valkey loads from a file.
@@ -141,8 +142,10 @@ impl Feature {
             Feature::IndexAll => {
                 ["Indexes with INDEXALL", "Redis 8.0 or later with the module search", "Create them without it"]
             }
-            Feature::Tagalog => ["Indexes in Tagalog", "Redstart after 0.6, or Redis 8.8 or later with search", DROP],
-            Feature::Malay => ["Indexes in Malay", "Redstart after 0.6, or Redis 8.10 or later with search", DROP],
+            Feature::Tagalog => {
+                ["Indexes in Tagalog", "Redstart 0.7 or later, or Redis 8.8 or later with search", DROP]
+            }
+            Feature::Malay => ["Indexes in Malay", "Redstart 0.7 or later, or Redis 8.10 or later with search", DROP],
             Feature::WordList => ["Word lists", SEARCH, "Remove their words with FT.DICTDEL"],
             Feature::ServerAlias => [
                 "Function libraries that use the name 'server' while they load",
