@@ -17,10 +17,10 @@ use super::{large, unforked, used_memory};
 /// The tolerated difference is `1 / TOLERATED_SHARE` of the used memory, but at least `TOLERATED_MIN` bytes.
 const TOLERATED_SHARE: usize = 128;
 const TOLERATED_MIN: usize = 4 << 20;
-/// After this time, the allocator would have returned the memory without a purge.
+/// A purge affects the tolerance for this long. By then, the allocator would have returned the memory without a purge.
 const REUSE_MS: i64 = 5_000;
-/// The tolerance returns to its first value this long after the last purge.
-const BACKOFF_MS: i64 = 60_000;
+/// This limits the resident memory that the back-off can add.
+const MAX_DOUBLINGS: u32 = 3;
 
 #[derive(Clone, Copy, Debug)]
 struct Purge {
@@ -59,15 +59,14 @@ impl PoolPeaks {
         let used: usize = sizes.iter().sum();
         self.total_peak = used.max(self.total_peak);
         let excess = self.peaks.iter().sum::<usize>() - self.total_peak;
-        let last = self.last_purge.filter(|purge| now.since(purge.at) < BACKOFF_MS);
+        let last = self.last_purge.filter(|purge| now.since(purge.at) < REUSE_MS);
         let doublings = last.map_or(0, |purge| purge.doublings);
         let tolerated = TOLERATED_MIN.max(used / TOLERATED_SHARE) << doublings;
         if excess <= tolerated {
             return false;
         }
-        let was_reused =
-            |purge: Purge| now.since(purge.at) < REUSE_MS && self.peaks[purge.pool] > purge.size + tolerated / 2;
-        let doublings = doublings + u32::from(last.is_some_and(was_reused));
+        let was_reused = last.is_some_and(|purge| self.peaks[purge.pool] > purge.size + tolerated / 2);
+        let doublings = MAX_DOUBLINGS.min(doublings + u32::from(was_reused));
         let pool = (0..sizes.len()).max_by_key(|pool| self.peaks[*pool] - sizes[*pool]).unwrap_or(0);
         let last_purge = Some(Purge { at: now, pool, size: sizes[pool], doublings });
         *self = PoolPeaks { peaks: sizes, total_peak: used, last_purge };
@@ -99,16 +98,27 @@ mod tests {
     }
 
     /// Fills a queue with large jobs, and replaces them with small results. Returns the number of purges.
-    fn run_batch(peaks: &mut PoolPeaks, now: Millis) -> usize {
-        let sizes = (0..=30).map(|step| [0, step, 0]).chain((0..=30).map(|step| [step / 3, 30 - step, 0]));
-        sizes.filter(|megabytes| peaks.record(megabytes.map(|size| size << 20), now)).count()
+    fn run_batch(peaks: &mut PoolPeaks, jobs: usize, results: usize, now: Millis) -> usize {
+        let filling = (0..=jobs).map(|step| [0, step, 0]);
+        let working = (0..=jobs).map(|step| [step * results / jobs, jobs - step, 0]);
+        filling.chain(working).filter(|megabytes| peaks.record(megabytes.map(|size| size << 20), now)).count()
     }
 
     #[test]
     fn purges_back_off_while_their_memory_is_needed_again_at_once() {
         let mut peaks = PoolPeaks::default();
-        let purges: Vec<usize> = (0..8).map(|batch| run_batch(&mut peaks, Millis(batch * 100))).collect();
+        let purges: Vec<usize> = (0..8).map(|batch| run_batch(&mut peaks, 30, 10, Millis(batch * 100))).collect();
         assert!(purges[0] > 0 && purges[4..] == [0; 4], "{purges:?}");
-        assert!(run_batch(&mut peaks, Millis(2 * BACKOFF_MS)) > 0);
+        assert!(run_batch(&mut peaks, 30, 10, Millis(2 * REUSE_MS)) > 0);
+    }
+
+    #[test]
+    fn back_off_is_limited_and_does_not_add_up_over_pauses() {
+        for (pause, least) in [(100, 3), (20_000, 10)] {
+            let mut peaks = PoolPeaks::default();
+            let purges: Vec<usize> =
+                (0..20).map(|batch| run_batch(&mut peaks, 120, 120, Millis(batch * pause))).collect();
+            assert!(purges.iter().all(|count| *count >= least), "{purges:?}");
+        }
     }
 }
