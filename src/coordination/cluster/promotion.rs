@@ -75,10 +75,11 @@ impl Cluster {
         is_own_master && message.master == Some(me.id) && message.config_epoch > node.config_epoch
     }
 
-    /// Returns true if this node can compare its data with that of the sender. Neither may be loading its files.
+    /// Returns true if this node can compare its data with that of the sender. Neither may be loading its files. A
+    /// sender without a lease header, such as Redis, would not take over if it had the newer data.
     pub(super) fn can_compare_data(&self, facts: &Facts, message: &Message) -> bool {
-        let is_unsynced = message.lease_header.is_some_and(|header| !header.has_synced);
-        !(facts.is_loading || is_unsynced && message.offset == UNKNOWN_OFFSET)
+        let Some(header) = message.lease_header else { return false };
+        !facts.is_loading && (header.has_synced || message.offset != UNKNOWN_OFFSET)
     }
 
     /// Repeats a forgotten promotion, because the shard would otherwise have no master.

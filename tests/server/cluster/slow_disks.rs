@@ -2,11 +2,13 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
 use crate::fixtures::disk::{server_with_controlled_fsync, server_with_preload};
 use crate::fixtures::nodes::{Cluster, Node, copy_of};
+use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Reply, TEST_TIMEOUT, TempDir, binary, bulk, cluster_ports, poll_until, status, wait_until};
 
 /// Returns the masters, followed by one replica for each.
@@ -134,6 +136,28 @@ fn master_that_is_restored_from_its_time_as_a_replica_erases_no_restarted_replic
 
 #[test]
 #[ignore = "slow"]
+fn master_that_is_restored_from_its_time_as_a_replica_erases_no_redis_replica() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    let mut cluster = Cluster::form(vec![redis, binary(), binary(), binary()], 3);
+    let key = cluster.tag_of(0);
+    cluster[3].stop();
+    let backup = copy_of(cluster[3].dir());
+    cluster[3].start();
+    cluster.wait_until_healthy();
+    cluster[3].call_ok(&["CLUSTER", "FAILOVER"]);
+    wait_until("the master follows the winner", || cluster[0].is_replica_of(&cluster[3]));
+    wait_until("a write", || cluster[3].call(&["SET", &key, "new"]) == status("OK"));
+    wait_until("the replica has the key", || cluster[0].call(&["DBSIZE"]) == Reply::Int(1));
+    cluster[3].kill();
+    cluster[3].restore(&backup);
+    cluster[3].start();
+    let is_down = || cluster[1].call(&["CLUSTER", "INFO"]).text().contains("cluster_state:fail");
+    wait_until("an outage or a promotion", || is_down() || cluster[3].log().contains("does not record"));
+    assert!(!cluster[3].is_master() && cluster[0].call(&["DBSIZE"]) == Reply::Int(1));
+}
+
+#[test]
+#[ignore = "slow"]
 fn copy_of_a_master_at_another_address_causes_no_failover() {
     let cluster = Cluster::form(vec![binary(); 6], 3);
     let (master, key) = (&cluster[0], cluster.tag_of(0));
@@ -149,6 +173,32 @@ fn copy_of_a_master_at_another_address_causes_no_failover() {
     wait_for_log(&copy, "Asking it to take over");
     wait_until("the end of the requests", || copy.log().contains("No replica has taken over") || !master.is_master());
     assert!(master.is_master() && !cluster[3].log().contains("Starting a forced failover"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn busy_replica_takes_over_from_a_master_that_has_restarted_at_another_address() {
+    let cluster = Cluster::with_timeout(vec![binary(); 6], 3, Duration::from_secs(60));
+    let (master, replica, key) = (&cluster[0], &cluster[3], cluster.tag_of(0));
+    let knows_roles = |node: &Node| node.call(&["CLUSTER", "NODES"]).text().matches("slave").count() == 3;
+    wait_until("all nodes to know the replicas", || cluster.0.iter().all(knows_roles));
+    master.call_ok(&["SET", &key, "old"]);
+    master.call_ok(&["SAVE"]);
+    let mut client = master.client();
+    assert_eq!([client.call(&["SET", &key, "new"]), client.call(&["WAIT", "1", "0"])], [status("OK"), Reply::Int(1)]);
+    // The connections of a frozen process stay open, like those of a machine that has lost power.
+    master.signal(Signal::SIGSTOP);
+    let mut moved = Node::new(binary()).with("--appendonly no");
+    for name in ["dump.rdb", "nodes.conf"] {
+        fs::copy(master.dir().join(name), moved.dir().join(name)).unwrap();
+    }
+    moved.start();
+    wait_until("the end of the requests", || {
+        replica.call_ok(&["DEBUG", "SLEEP", "0.35"]);
+        replica.client().wait_server_ms(300);
+        replica.is_master() || moved.log().contains("No replica has taken over")
+    });
+    wait_until("the replica serves the newer value", || replica.call(&["GET", &key]) == bulk("new"));
 }
 
 #[test]
