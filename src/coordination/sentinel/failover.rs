@@ -42,7 +42,7 @@ const CATCH_UP_MS: i64 = 200;
 /// REPLICAOF NO ONE is resent this long after its reply if the replica has not become a master.
 const REPEAT_MS: i64 = 2_000;
 const REPLICAS_LAG: &str = "the master is healthy and no suitable replica is connected to it and has caught up, so writes \
-                            would be lost. Repair the replication link, or stop the master.";
+                            would be lost. Try again, repair the replication link, or stop the master.";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
@@ -299,9 +299,15 @@ impl Sentinel {
 
     /// Returns true if a healthy master has accepted FAILOVER TO, but has never stepped down. A master that has stepped
     /// down and was refused by the replica has a new replication id.
-    fn has_waited_for_lagging_replica(&self, master: &Master) -> bool {
+    fn has_waited_for_lagging_replica(&self, facts: &Facts, master: &Master) -> bool {
         let has_waited = |it: &Failover| it.is_handed_over && it.master_replid == master.server.info.replid;
-        self.replaces_healthy_master(master) && master.failover.as_ref().is_some_and(has_waited)
+        // A master that answers is healthy, although the Pub/Sub connection that the handover has left idle is closed.
+        let server = &master.server;
+        let is_connected = self.instance_links.get(&server.instance_link).is_some_and(|link| link.commands.is_some());
+        let has_answered = server.info_at.is_some_and(|at| facts.now.since(at) <= REPLY_MS);
+        let is_healthy =
+            self.replaces_healthy_master(master) || is_connected && has_answered && server.role == Role::Master;
+        is_healthy && master.failover.as_ref().is_some_and(has_waited)
     }
 
     /// Returns true if the failover must hold an election among the servers. A healthy master hands over instead.
@@ -486,7 +492,7 @@ impl Sentinel {
         let master = &self.masters[&key];
         let selected = master.failover.as_ref().and_then(|failover| master.replicas.get(&failover.promoted?));
         let is_disconnected = selected.is_some_and(|it| self.would_lose_writes(master, &it.server));
-        if is_disconnected || self.has_waited_for_lagging_replica(master) {
+        if is_disconnected || self.has_waited_for_lagging_replica(facts, master) {
             return self.abort_to_keep_writes(key, REPLICAS_LAG);
         }
         let ms = handover_ms(master).to_string().into_bytes();

@@ -58,7 +58,7 @@ impl Sentinel {
                 master.rebooted_at = Some(facts.now);
             }
             if let Some((host, port)) = master.server.upstream().cloned() {
-                // SENTINEL RESET needs this address, and cannot wait for a lookup.
+                // A later comparison with this address cannot wait for a lookup.
                 self.resolve_cached(&host, port);
             }
             if is_trusted {

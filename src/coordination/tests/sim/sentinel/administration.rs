@@ -369,6 +369,21 @@ fn manual_failover_is_aborted_while_the_replicas_lag() {
     }
 }
 
+/// Without the hellos of other sentinels, the Pub/Sub connection to the master is idle during the handover.
+#[test]
+fn manual_failover_of_an_only_sentinel_is_aborted_while_the_replicas_lag() {
+    for seed in seeds(4) {
+        let mut world = group(seed, "30000");
+        (4..6).for_each(|sentinel| world.kill(sentinel));
+        world.run(16_000 + 500 * (seed as i64 % 4));
+        (1..3).for_each(|replica| world.servers[replica].is_lagging = true);
+        world.run(1_000);
+        failover(&mut world, 0);
+        world.run(10_000);
+        assert!(world.advertised_master(0) == Some(0) && world.sentinels[0].has_logged("is aborted"));
+    }
+}
+
 #[test]
 fn manual_failover_is_aborted_while_the_master_waits_for_another_one() {
     let mut world = group(0, "5000");
