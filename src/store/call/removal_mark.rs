@@ -54,3 +54,20 @@ impl RemovalMark {
         capitals.into_iter().flatten().for_each(u8::make_ascii_uppercase);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::RemovalMark::{self, EmptiedSet, Expiry, Explicit, NothingFound};
+
+    /// Later releases must read these spellings in the AOF.
+    #[test]
+    fn marks_keep_their_stored_format() {
+        let marks =
+            [(Explicit, "del"), (Expiry, "dEl"), (NothingFound, "deL"), (EmptiedSet, "DeL"), (Expiry, "unliNk")];
+        for (mark, stored) in marks {
+            let mut name = stored.to_ascii_uppercase().into_bytes();
+            mark.apply(&mut name);
+            assert_eq!((name.as_slice(), RemovalMark::of(&name)), (stored.as_bytes(), Some(mark)));
+        }
+    }
+}
