@@ -162,6 +162,7 @@ impl Fields<'_> {
             presync_copy: self.path("presync_copy_path"),
             presync_time: self.number("presync_copy_time")?,
             attempt: self.number("attempt")?,
+            refuses_gaps: self.number("refuses_gaps")? != 0,
         })
     }
 }

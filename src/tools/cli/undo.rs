@@ -90,7 +90,8 @@ impl<'a> Attempt<'a> {
         let mut visited = scope::visit_shards(options, |shard| {
             output::line(format!("Reading the files of {}.", shard.local_node().endpoint));
             let id = *id.get_or_insert(shard.info.number("server_time_usec") / 1000);
-            let (fields, mut summary) = ([&selection[..], &[field("attempt", id)]].concat(), Summary::default());
+            let more_fields = [field("attempt", id), field("refuses_gaps", u8::from(shard.refuses_gaps))];
+            let (fields, mut summary) = ([&selection[..], &more_fields].concat(), Summary::default());
             let worker = Worker::start(options, shard, &fields, |row| summary.add(row))?;
             // A time such as "5 minutes ago" must mean the same for the next shard.
             if let Some(period) = &summary.period {

@@ -26,8 +26,9 @@ pub fn check_slots<'a>(shards: impl Iterator<Item = (&'a Shard<'a>, &'a Summary)
     unknown.subtract(&owned);
     (!unknown.is_empty()).then(|| {
         format!(
-            "Slots {} have since moved from a node whose files were not read, such as a master that is now a replica. \
-             The undo misses its writes. On that node, redis-server --recover writes the earlier keys to a snapshot.",
+            "Slots {} have since moved, at least in part, from a node whose files were not read, such as a master that is \
+             now a replica. The undo may miss its writes. On that node, redis-server --recover writes the earlier keys to \
+             a snapshot.",
             ranges(&unknown)
         )
     })

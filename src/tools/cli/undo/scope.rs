@@ -34,7 +34,13 @@ pub fn visit_shards<'a, T>(
     for master in nodes.iter().filter(|node| !node.slots.is_empty() || node.is_master() && is_up(node)) {
         let replicas = nodes.iter().filter(|node| node.master.as_ref() == Some(&master.id) && is_up(node));
         let members: Vec<Endpoint> = [master].into_iter().chain(replicas).map(endpoint_of).collect();
-        match visit_any(options, &members, &mut visit) {
+        // A replica that catches up after a gap records the writes later than they ran, so other nodes come first.
+        let refuses_gaps = members.len() > 1 && options.undo.values("--from").next().is_some();
+        let found = match visit_any(options, &members, refuses_gaps, &mut visit) {
+            Err(Failure::Unsuitable(_)) if refuses_gaps => visit_any(options, &members, false, &mut visit),
+            found => found,
+        };
+        match found {
             Ok(shard) => visited.shards.push(shard),
             Err(Failure::Unsuitable(_)) if master.slots.is_empty() => {}
             Err(Failure::Unsuitable(text)) => visited.skipped.push(text),
@@ -52,11 +58,16 @@ pub fn visit_shards<'a, T>(
 fn visit_any<'a, T>(
     options: &'a Options,
     members: &[Endpoint],
+    refuses_gaps: bool,
     visit: &mut impl FnMut(&mut Shard<'a>) -> Result<T, Failure>,
 ) -> Result<(Shard<'a>, T), Failure> {
     let mut message = format!("The shard of {} is left out, because none of its nodes is usable:", members[0]);
     for endpoint in members {
-        let failure = match Shard::open(options, endpoint) {
+        let opened = Shard::open(options, endpoint).map(|mut shard| {
+            shard.refuses_gaps = refuses_gaps;
+            shard
+        });
+        let failure = match opened {
             Ok(mut shard) => match visit(&mut shard) {
                 Ok(result) => return Ok((shard, result)),
                 Err(failure @ Failure::Fatal(_)) => return Err(failure),

@@ -36,6 +36,8 @@ pub struct Shard<'a> {
     /// The local node's INFO at the start.
     pub info: Info,
     pub clock: ClockOffset,
+    /// Whether the local node is unsuitable if it was down or out of contact during the period.
+    pub refuses_gaps: bool,
     /// The nodes of the cluster, if there is one.
     nodes: Vec<NodeInfo>,
 }
@@ -81,10 +83,10 @@ impl<'a> Shard<'a> {
         let clock = ClockOffset::new(sent_us, info.number("server_time_usec") as i64);
         let nodes = read_cluster_nodes(&mut local)?;
         if !info.is_replica() || options.undo.is_listing() {
-            return Ok(Shard { options, master: local, replica: None, info, clock, nodes });
+            return Ok(Shard { options, master: local, replica: None, info, clock, refuses_gaps: false, nodes });
         }
         let master = Node::open("master", &options.server, &master_endpoint(&local, &info))?;
-        Ok(Shard { options, master, replica: Some(local), info, clock, nodes })
+        Ok(Shard { options, master, replica: Some(local), info, clock, refuses_gaps: false, nodes })
     }
 
     /// Replaces the connections, which the servers may have closed as idle during the replay or the question.

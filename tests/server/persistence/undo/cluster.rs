@@ -91,6 +91,35 @@ fn cluster_undo_uses_a_replica_and_names_a_shard_that_it_cannot_check() {
 }
 
 #[test]
+fn cluster_undo_prefers_a_node_that_was_up_during_the_whole_period() {
+    let mut shop = Shop::new();
+    let next_second = |node: &Node| {
+        node.client().wait_server_ms(1000);
+        node.call(&["TIME"]).list()[0].text()
+    };
+    let from = next_second(&shop.0[0]);
+    shop.send_in_own_second(0, &format!("DEL{}", shop.orders(0, "")));
+    next_second(&shop.0[0]);
+    shop.0[2].stop();
+    shop.0[0].client().wait_server_ms(3000);
+    shop.0[2].start();
+    wait_until("the partial sync", || shop.0[2].call(&["INFO"]).text().contains("master_link_status:up"));
+    next_second(&shop.0[0]);
+    let period = format!("--from {from} --until {} --command DEL --dry-run", next_second(&shop.0[0]));
+    next_second(&shop.0[0]);
+    shop.0[2].call_ok(&["CLUSTER", "FAILOVER"]);
+    wait_until("the failover", || shop.0[0].is_replica_of(&shop.0[2]));
+    shop.0.wait_until_healthy();
+
+    let note = "was down or out of contact during the period";
+    let output = shop.undo(&period);
+    assert_says(&output, 0, &format!("Reading the files of 127.0.0.1:{}", shop.0[0].port));
+    assert!(output.out.contains("Keys that return: 50") && !output.out.contains(note), "{}", output.out);
+    shop.0[0].call_ok(&["CONFIG", "SET", "aof-history-seconds", "0"]);
+    assert_says(&shop.undo(&period), 0, note);
+}
+
+#[test]
 fn cluster_undo_fails_if_it_has_missed_the_flush_of_a_shard() {
     let shop = Shop::new();
     [0, 1, 0].into_iter().for_each(|master| shop.send_in_own_second(master, "FLUSHALL"));

@@ -129,6 +129,11 @@ impl AofFiles {
         Some((periods[0].position_at(first)?, final_period))
     }
 
+    /// Returns true if the node was down or out of contact between the start and the end of `seconds`.
+    pub(super) fn has_gap(&self, seconds: &Range<i64>) -> bool {
+        self.timeline.covered().filter(|period| period.first <= seconds.end && seconds.start <= period.last).count() > 1
+    }
+
     fn find_flushes(
         &mut self,
         config: &Config,

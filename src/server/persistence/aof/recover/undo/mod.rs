@@ -104,6 +104,9 @@ pub struct Undo<'a> {
     tail: Option<Tail<'a>>,
 }
 
+const GAP: &str = "A node whose files were read was down or out of contact during the period. If it was a replica and has \
+    caught up only after --until, the undo misses the writes that arrived late. Select a later --until then.";
+
 impl<'a> Undo<'a> {
     /// Replays the files to their present end. Both servers must be empty, and have no persistence of their own.
     pub fn start(
@@ -126,6 +129,12 @@ impl<'a> Undo<'a> {
         } else {
             let mut aof = request.source.open_aof(&request.end)?;
             let mistake = aof.find_mistake(&actual.0.config, registry, request).map_err(UndoError::NotCovered)?;
+            if matches!(request.subject, Subject::Period { .. }) && aof.has_gap(&mistake.attempt.seconds) {
+                if request.refuses_gaps {
+                    return Err(UndoError::NotCovered(GAP.to_owned()));
+                }
+                respond(&[b"note", GAP.as_bytes()]);
+            }
             (aof, mistake)
         };
         let start = mistake.range.start;

@@ -42,6 +42,8 @@ pub struct Request {
     pub presync_time: i64,
     /// The number of this attempt, which all shards share.
     pub attempt: i64,
+    /// Whether a period must not span a time in which the node was down or out of contact.
+    pub refuses_gaps: bool,
 }
 
 /// The values of `--command` and `--pattern`. A missing option selects everything.
