@@ -105,7 +105,8 @@ pub struct Undo<'a> {
 }
 
 const GAP: &str = "A node whose files were read was down or out of contact during the period. If it was a replica and has \
-    caught up only after --until, the undo misses the writes that arrived late. Select a later --until then.";
+    caught up only after --until, the undo misses the writes that arrived late. Then run --undo on another node of \
+    the shard, or select a later --until.";
 
 impl<'a> Undo<'a> {
     /// Replays the files to their present end. Both servers must be empty, and have no persistence of their own.
