@@ -220,12 +220,13 @@ impl Sentinel {
         match failover.state {
             State::WaitStart if failover.is_forced => self.on_elected(facts, key),
             State::WaitStart => self.wait_for_votes(facts, key, failover.clone()),
-            State::SelectReplica if self.needs_election(&self.masters[&key]) => {
+            State::SelectReplica if self.needs_election(facts, &self.masters[&key]) => {
                 self.elect_candidate(facts, key, failover.clone());
             }
             State::SelectReplica => self.select_candidate(facts, key, failover.clone()),
             State::HandOver
-                if facts.now.since(failover.since) > REPLY_MS || !self.is_up(&self.masters[&key].server) =>
+                if facts.now.since(failover.since) > REPLY_MS
+                    || !self.is_answering(facts, &self.masters[&key].server) =>
             {
                 self.log(Level::Warning, "The master has not replied to FAILOVER TO. Continuing without it.");
                 self.skip_handover(facts, key);
@@ -284,36 +285,40 @@ impl Sentinel {
         self.advance_failover(facts, key);
     }
 
+    /// Like `is_up`, but a recent INFO reply makes up for the Pub/Sub connection. A handover leaves that connection idle, so
+    /// the sentinel may just be reopening it.
+    fn is_answering(&self, facts: &Facts, server: &Server) -> bool {
+        let Some(link) = self.instance_links.get(&server.instance_link) else { return false };
+        let has_answered = server.info_at.is_some_and(|at| facts.now.since(at) <= REPLY_MS);
+        link.is_up() || link.connected_at().is_some() && has_answered
+    }
+
     /// Returns true if SENTINEL FAILOVER is replacing a master that still accepts writes.
-    fn replaces_healthy_master(&self, master: &Master) -> bool {
+    fn replaces_healthy_master(&self, facts: &Facts, master: &Master) -> bool {
         let server = &master.server;
-        let is_healthy = server.down_since.is_none() && server.role == Role::Master && self.is_up(server);
+        let is_healthy = server.down_since.is_none() && server.role == Role::Master && self.is_answering(facts, server);
         is_healthy && !server.info.is_loading && master.failover.as_ref().is_some_and(|failover| failover.is_forced)
     }
 
     /// Returns true if promoting this replica would lose the writes of a healthy master, because the replica is
     /// disconnected from it. Returns false if the master has restarted with less data than the replica.
-    fn would_lose_writes(&self, master: &Master, replica: &Server) -> bool {
-        self.replaces_healthy_master(master) && has_lost_link(replica) && !is_ahead(&replica.info, &master.server.info)
+    fn would_lose_writes(&self, facts: &Facts, master: &Master, replica: &Server) -> bool {
+        self.replaces_healthy_master(facts, master)
+            && has_lost_link(replica)
+            && !is_ahead(&replica.info, &master.server.info)
     }
 
     /// Returns true if a healthy master has accepted FAILOVER TO, but has never stepped down. A master that has stepped
     /// down and was refused by the replica has a new replication id.
     fn has_waited_for_lagging_replica(&self, facts: &Facts, master: &Master) -> bool {
         let has_waited = |it: &Failover| it.is_handed_over && it.master_replid == master.server.info.replid;
-        // A master that answers is healthy, although the Pub/Sub connection that the handover has left idle is closed.
-        let server = &master.server;
-        let is_connected = self.instance_links.get(&server.instance_link).is_some_and(|link| link.commands.is_some());
-        let has_answered = server.info_at.is_some_and(|at| facts.now.since(at) <= REPLY_MS);
-        let is_healthy =
-            self.replaces_healthy_master(master) || is_connected && has_answered && server.role == Role::Master;
-        is_healthy && master.failover.as_ref().is_some_and(has_waited)
+        self.replaces_healthy_master(facts, master) && master.failover.as_ref().is_some_and(has_waited)
     }
 
     /// Returns true if the failover must hold an election among the servers. A healthy master hands over instead.
-    fn needs_election(&self, master: &Master) -> bool {
+    fn needs_election(&self, facts: &Facts, master: &Master) -> bool {
         let has_begun = master.failover.as_ref().is_some_and(|failover| !failover.may_hand_over);
-        has_begun || master.is_ack_group() && !self.replaces_healthy_master(master)
+        has_begun || master.is_ack_group() && !self.replaces_healthy_master(facts, master)
     }
 
     fn elect_candidate(&mut self, facts: &Facts, key: Key, failover: Failover) {
@@ -348,7 +353,7 @@ impl Sentinel {
 
     fn select_candidate(&mut self, facts: &Facts, key: Key, failover: Failover) {
         let (master, waited) = (&self.masters[&key], facts.now.since(failover.since));
-        let is_healthy = self.replaces_healthy_master(master);
+        let is_healthy = self.replaces_healthy_master(facts, master);
         let is_current = |server: &Server| server.info_at >= Some(failover.started);
         let is_awaited = |server: &Server| server.down_since.is_none() && self.is_up(server) && !is_current(server);
         let awaits_replica = master.replicas.values().any(|replica| is_awaited(&replica.server));
@@ -360,7 +365,7 @@ impl Sentinel {
         let is_in_group = |server: &Server| master.report_of(server).is_some_and(|it| it.offset.is_some());
         let accepts = |server: &Server| {
             (!is_healthy || is_current(server))
-                && !self.would_lose_writes(master, server)
+                && !self.would_lose_writes(facts, master, server)
                 && (!has_members || is_in_group(server) && server.info.is_link_up)
         };
         let replica = match self.select_among(facts, master, accepts) {
@@ -382,7 +387,8 @@ impl Sentinel {
         }
         self.emit(Level::Notice, "+failover-state-send-slaveof-noone", instance, "");
         self.announce_promotion(instance);
-        let state = if self.request_handover(key, replica) { State::HandOver } else { State::SendReplicaofNoOne };
+        let state =
+            if self.request_handover(facts, key, replica) { State::HandOver } else { State::SendReplicaofNoOne };
         if state == State::SendReplicaofNoOne && self.elect_instead_of_handover(facts, key) {
             return;
         }
@@ -392,9 +398,10 @@ impl Sentinel {
 
     /// Sends FAILOVER TO to a healthy master, asking it to hand over to this replica. Returns true if the request was
     /// sent.
-    fn request_handover(&mut self, key: Key, replica: Key) -> bool {
+    fn request_handover(&mut self, facts: &Facts, key: Key, replica: Key) -> bool {
         let master = &self.masters[&key];
-        let may_hand_over = |failover: &&Failover| failover.may_hand_over && self.replaces_healthy_master(master);
+        let may_hand_over =
+            |failover: &&Failover| failover.may_hand_over && self.replaces_healthy_master(facts, master);
         let Some(failover) = master.failover.as_ref().filter(may_hand_over) else {
             return false;
         };
@@ -491,7 +498,7 @@ impl Sentinel {
         }
         let master = &self.masters[&key];
         let selected = master.failover.as_ref().and_then(|failover| master.replicas.get(&failover.promoted?));
-        let is_disconnected = selected.is_some_and(|it| self.would_lose_writes(master, &it.server));
+        let is_disconnected = selected.is_some_and(|it| self.would_lose_writes(facts, master, &it.server));
         if is_disconnected || self.has_waited_for_lagging_replica(facts, master) {
             return self.abort_to_keep_writes(key, REPLICAS_LAG);
         }

@@ -379,7 +379,11 @@ fn manual_failover_of_an_only_sentinel_is_aborted_while_the_replicas_lag() {
         (1..3).for_each(|replica| world.servers[replica].is_lagging = true);
         world.run(1_000);
         failover(&mut world, 0);
-        world.run(10_000);
+        // A script repeats the command as soon as the sentinel accepts it.
+        for _ in 0..1_500 {
+            world.run(10);
+            world.apply(0, |core, facts| _ = core.failover(facts, NAME));
+        }
         assert!(world.advertised_master(0) == Some(0) && world.sentinels[0].has_logged("is aborted"));
     }
 }
