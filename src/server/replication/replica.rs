@@ -293,6 +293,7 @@ impl Server {
         self.update_master_node();
         let now = self.clock.steady();
         let Some(replica) = &mut self.replication.replica_state else { return };
+        self.replication.lease.file.retry();
         replica.link.tick(now);
         if let (Some(receiving), Some(progress)) = (&mut replica.receiving, replica.link.progress(now)) {
             receiving.log_progress(progress.total.max(0) as u64, self.clock.mono_us() / 1000);

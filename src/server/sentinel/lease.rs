@@ -59,7 +59,7 @@ pub struct LeaseState {
     expired: Option<ExpiredLease>,
     /// Whether this master needed a write lease from sentinels when the lease state was last logged.
     was_on: bool,
-    pub(super) file: LeaseFile,
+    pub(crate) file: LeaseFile,
 }
 
 /// The state of a master whose write lease, granted by the sentinels, has expired.

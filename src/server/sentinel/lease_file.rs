@@ -112,6 +112,15 @@ impl LeaseFile {
         }
     }
 
+    /// Repeats a failed write. A replica gets no FAILOVER LEASE command that would do so.
+    pub(crate) fn retry(&mut self) {
+        if (self.task.is_some() || self.has_failed)
+            && let Some((path, text)) = self.written.clone().filter(|(_, text)| !text.is_empty())
+        {
+            self.store(path, text);
+        }
+    }
+
     fn record_result(&mut self, path: &Path, result: io::Result<()>) {
         let had_failed = std::mem::replace(&mut self.has_failed, result.is_err());
         if let Some(error) = result.err().filter(|_| !had_failed) {

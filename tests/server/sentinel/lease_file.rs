@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 use crate::fixtures::disk::server_with_controlled_fsync;
-use crate::harness::{Server, TempDir, free_port, wait_until};
+use crate::harness::{Reply, Server, TempDir, free_port, wait_until};
 
 #[test]
 fn lease_file_is_replaced_only_after_the_fsync_of_its_next_version() {
@@ -25,4 +25,25 @@ fn lease_file_is_replaced_only_after_the_fsync_of_its_next_version() {
     assert_eq!(dir.read(&name), durable);
     fs::remove_file(dir.join("hang")).unwrap();
     wait_until("the next version is durable", || dir.read(&name).contains("After a restart"));
+}
+
+#[test]
+fn failed_fsync_of_the_lease_file_is_repeated_after_a_demotion() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_controlled_fsync(&tools) else { return };
+    let started = Server::on_port(TempDir::new(), Command::new(program).args(["--save", ""]), free_port());
+    let (server, master) = (started.unwrap_or_else(|(_, exited)| panic!("{}", exited.output)), Server::with_config(""));
+    let (dir, name) = (server.dir(), format!("sentinel-lease-{}", server.port));
+    dir.write("fail", "");
+    let offer = |time: &str| server.client().call(&["FAILOVER", "LEASE", "s1", "60000", time, "1", "-", "127.0.0.1:2"]);
+    // A grant repeats the server's time from an earlier reply.
+    let Reply::Int(time) = offer("0").list()[0] else { panic!("the reply has no time") };
+    offer(&time.to_string());
+    // The open file keeps its inode number from being used again.
+    let first = fs::File::open(dir.join(&name)).unwrap();
+    server.client().call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+    wait_until("the warning", || server.log().contains("Can't write"));
+    fs::remove_file(dir.join("fail")).unwrap();
+    wait_until("a new file", || first.metadata().unwrap().nlink() == 0);
+    assert!(dir.read(&name).contains("After a restart"));
 }
