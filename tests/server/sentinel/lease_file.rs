@@ -35,10 +35,13 @@ fn failed_fsync_of_the_lease_file_is_repeated_after_a_demotion() {
     let (server, master) = (started.unwrap_or_else(|(_, exited)| panic!("{}", exited.output)), Server::with_config(""));
     let (dir, name) = (server.dir(), format!("sentinel-lease-{}", server.port));
     dir.write("fail", "");
-    let offer = |time: &str| server.client().call(&["FAILOVER", "LEASE", "s1", "60000", time, "1", "-", "127.0.0.1:2"]);
-    // A grant repeats the server's time from an earlier reply.
-    let Reply::Int(time) = offer("0").list()[0] else { panic!("the reply has no time") };
-    offer(&time.to_string());
+    for sentinel in ["s1", "s2"] {
+        let offer =
+            |time: &str| server.client().call(&["FAILOVER", "LEASE", sentinel, "60000", time, "3", "-", "127.0.0.1:2"]);
+        // A grant repeats the server's time from an earlier reply.
+        let Reply::Int(time) = offer("0").list()[0] else { panic!("the reply has no time") };
+        offer(&time.to_string());
+    }
     // The open file keeps its inode number from being used again.
     let first = fs::File::open(dir.join(&name)).unwrap();
     server.client().call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
