@@ -211,6 +211,7 @@ impl Cluster {
             cluster.log(Level::Warning, text);
         }
         cluster.storage.durable_epoch = cluster.current_epoch;
+        cluster.data.loaded_epoch = cluster.current_epoch;
         Ok(cluster)
     }
 

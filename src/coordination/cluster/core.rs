@@ -267,7 +267,7 @@ impl Cluster {
         if let Some(sender) = known.filter(|sender| *sender != MYSELF) {
             if self.shows_forgotten_promotion(sender, message) {
                 // The sender's next ping repeats the information.
-                if !self.can_compare_data(facts, message) {
+                if !self.may_repeat_promotion(facts, message) {
                     return;
                 }
                 self.repeat_promotion(facts, sender, message);

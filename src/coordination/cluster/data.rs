@@ -66,6 +66,8 @@ pub struct DataState {
     /// nodes.conf says that the position file is current. Servers that do not maintain that file drop this flag.
     pub(crate) has_position_file: bool,
     pub(crate) files: LoadedFiles,
+    /// The current epoch in nodes.conf at the start, which includes the epochs that a candidate has reserved.
+    pub(super) loaded_epoch: u64,
     /// Since when every other master has been responsive.
     pub(crate) masters_respond_since: Option<Millis>,
     /// This node's replication id, and the one before it.

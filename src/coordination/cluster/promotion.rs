@@ -75,11 +75,15 @@ impl Cluster {
         is_own_master && message.master == Some(me.id) && message.config_epoch > node.config_epoch
     }
 
-    /// Returns true if this node can compare its data with that of the sender. Neither may be loading its files. A
-    /// sender without a lease header, such as Redis, would not take over if it had the newer data.
-    pub(super) fn can_compare_data(&self, facts: &Facts, message: &Message) -> bool {
-        let Some(header) = message.lease_header else { return false };
-        !facts.is_loading && (header.has_synced || message.offset != UNKNOWN_OFFSET)
+    /// Returns true if a repeated promotion would not erase newer data of the sender. A Redstart node takes over if its
+    /// offset is higher, so neither node may be loading its files.
+    pub(super) fn may_repeat_promotion(&self, facts: &Facts, message: &Message) -> bool {
+        let is_safe = match message.lease_header {
+            Some(header) => header.has_synced || message.offset != UNKNOWN_OFFSET,
+            // Redis would not take over, so the files must be from the election. An earlier backup has a lower epoch.
+            None => self.data.loaded_epoch > message.config_epoch,
+        };
+        is_safe && !facts.is_loading
     }
 
     /// Repeats a forgotten promotion, because the shard would otherwise have no master.

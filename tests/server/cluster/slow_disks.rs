@@ -158,6 +158,24 @@ fn master_that_is_restored_from_its_time_as_a_replica_erases_no_redis_replica() 
 
 #[test]
 #[ignore = "slow"]
+fn winner_that_has_lost_its_role_in_a_power_failure_replaces_its_redis_master_again() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    let mut cluster = Cluster::form(vec![redis, binary(), binary(), binary()], 3);
+    let (key, before) = (cluster.tag_of(0), cluster[3].dir().read("nodes.conf"));
+    cluster[0].call_ok(&["SET", &key, "1"]);
+    cluster[3].call_ok(&["CLUSTER", "FAILOVER"]);
+    wait_until("the master follows the winner", || cluster[0].is_replica_of(&cluster[3]));
+    cluster[3].kill();
+    // A candidate stores the reservation of 50 epochs before it requests votes.
+    let (head, rest) = before.split_once("currentEpoch ").unwrap();
+    let (epoch, rest) = rest.split_once(' ').unwrap();
+    cluster[3].dir().write("nodes.conf", &format!("{head}currentEpoch {} {rest}", epoch.parse::<u64>().unwrap() + 50));
+    cluster[3].start();
+    wait_until("the winner serves the key", || cluster[3].call(&["GET", &key]) == bulk("1"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn copy_of_a_master_at_another_address_causes_no_failover() {
     let cluster = Cluster::form(vec![binary(); 6], 3);
     let (master, key) = (&cluster[0], cluster.tag_of(0));
