@@ -80,7 +80,8 @@ impl Cluster {
     pub(super) fn may_repeat_promotion(&self, facts: &Facts, message: &Message) -> bool {
         let is_safe = match message.lease_header {
             Some(header) => header.has_synced || message.offset != UNKNOWN_OFFSET,
-            // Redis would not take over, so the files must be from the election. An earlier backup has a lower epoch.
+            // Redis would not take over, so the files must be from the election. A backup from before the election
+            // has a lower epoch, until this node stores a later one.
             None => self.data.loaded_epoch > message.config_epoch,
         };
         is_safe && !facts.is_loading
