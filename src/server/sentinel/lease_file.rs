@@ -112,7 +112,7 @@ impl LeaseFile {
         }
     }
 
-    /// Repeats a failed write. A replica gets no FAILOVER LEASE command that would do so.
+    /// Repeats a write whose fsync has failed. A replica gets no FAILOVER LEASE command that would do so.
     pub(crate) fn retry(&mut self) {
         if (self.task.is_some() || self.has_failed)
             && let Some((path, text)) = self.written.clone().filter(|(_, text)| !text.is_empty())
