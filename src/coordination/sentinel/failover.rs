@@ -300,12 +300,19 @@ impl Sentinel {
         is_healthy && !server.info.is_loading && master.failover.as_ref().is_some_and(|failover| failover.is_forced)
     }
 
-    /// Returns true if promoting this replica would lose the writes of a healthy master, because the replica is
-    /// disconnected from it. Returns false if the master has restarted with less data than the replica.
+    /// Returns true if promoting this replica could lose the writes of a healthy master, because the replica is not
+    /// connected to it. Returns false if the master has restarted with less data than the replica.
     fn would_lose_writes(&self, facts: &Facts, master: &Master, replica: &Server) -> bool {
-        self.replaces_healthy_master(facts, master)
-            && has_lost_link(replica)
-            && !is_ahead(&replica.info, &master.server.info)
+        let is_disconnected = has_lost_link(replica) || self.follows_other_replica(master, replica);
+        self.replaces_healthy_master(facts, master) && is_disconnected && !is_ahead(&replica.info, &master.server.info)
+    }
+
+    /// Returns true if a replica replicates from another one, as it does if it has missed the last failover.
+    fn follows_other_replica(&self, master: &Master, replica: &Server) -> bool {
+        let Some((host, port)) = replica.upstream() else { return false };
+        let is_source =
+            |it: &Server| it.info.role == Some(Role::Replica) && self.matches_address(host, *port, &it.address);
+        master.replicas.values().any(|other| is_source(&other.server))
     }
 
     /// Returns true if a healthy master has accepted FAILOVER TO, but has never stepped down. A master that has stepped

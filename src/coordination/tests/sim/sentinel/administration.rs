@@ -369,6 +369,17 @@ fn manual_failover_is_aborted_while_the_replicas_lag() {
     }
 }
 
+#[test]
+fn manual_failover_does_not_promote_the_replica_of_a_lagging_replica() {
+    let mut world = group(0, LONG);
+    world.servers[1].is_lagging = true;
+    (world.servers[2].master, world.servers[2].priority) = (Some(1), 1);
+    world.run(1_000);
+    failover(&mut world, 0);
+    world.run(7_000);
+    assert!(world.advertised_master(0) == Some(0) && world.sentinels[0].has_logged("is aborted"));
+}
+
 /// Without the hellos of other sentinels, the Pub/Sub connection to the master is idle during the handover.
 #[test]
 fn manual_failover_of_an_only_sentinel_is_aborted_while_the_replicas_lag() {
