@@ -266,12 +266,14 @@ impl Cluster {
         // A former replica can also get slots by resharding. Only a master that stays silent counts as replaced.
         self.nodes[sender].successor = None;
         let (epoch, claim) = (message.config_epoch, message.slots.fingerprint() ^ message.config_epoch.rotate_left(32));
-        if self.nodes[sender].processed_claim != Some((claim, self.owners.version())) {
+        // Record the version from before the claim. A claim can end an import, and then applies to that slot too.
+        let inputs = Some((claim, self.owners.version()));
+        if self.nodes[sender].processed_claim != inputs {
             if is_master {
                 self.apply_claim(facts, sender, epoch, &message.slots);
             }
             if !self.correct_stale_claim(facts, via, sender, message) {
-                self.nodes[sender].processed_claim = Some((claim, self.owners.version()));
+                self.nodes[sender].processed_claim = inputs;
             }
         }
         let me = self.nodes.me();
@@ -432,6 +434,7 @@ impl Cluster {
         self.on_shard_master_changed(facts.now);
         self.owners.migrating.clear();
         self.owners.importing.clear();
+        self.owners.bump_version();
         for slot in self.owners.slots_of(MYSELF).iter() {
             self.owners.assign(&mut self.nodes, slot, None);
         }

@@ -719,6 +719,52 @@ fn late_message_does_not_claim_a_slot_that_has_moved() {
     assert_eq!(world.nodes[target].core.owners().of(slot), Some(MYSELF));
 }
 
+/// A master ignores other nodes' claims to a slot that it imports. As a replica, it must accept such a claim.
+#[test]
+fn importing_master_learns_the_owner_of_the_slot_when_it_loses_its_shard() {
+    let [target, source, replica] = [0, 2, 3];
+    let is_update: MessageFilter = |message| matches!(message.body, Body::Update { .. });
+    // Of two masters with the same epoch, the one with the smaller ID takes a new one.
+    let mut worlds = (1..).map(|seed| World::formed(3, 1, seed));
+    let mut world = worlds.find(|world| world.id(target) < world.id(replica)).unwrap();
+    let slot = Slot::new(SLOTS as u64 - 1).unwrap();
+    let (source_id, target_id) = (world.id(source), world.id(target));
+    world.apply(target, |core, facts| core.set_slot(facts, slot, SetSlotAction::Importing(source_id), false)).unwrap();
+    world.run(TIMEOUT);
+
+    // The replica takes over and continues the import. The old master finishes the import in the same epoch.
+    world.split(&[target]);
+    world.fail_over(replica, FailoverMode::Takeover).unwrap();
+    world.apply(target, |core, facts| core.set_slot(facts, slot, SetSlotAction::Node(target_id), false)).unwrap();
+    // The replica hears of the old master's claim last, and from that master itself.
+    world.cuts.clear();
+    world.hold_rules.extend((0..6).map(|from| (from, replica, is_update)));
+    world.hold_rules.push((target, replica, |_| true));
+    world.run(TIMEOUT / 2);
+    world.hold_rules.pop();
+    world.until("the old master replaces its successor", 5 * TIMEOUT, |w| {
+        !w.nodes[replica].core.nodes().me().is_master()
+    });
+    world.hold_rules.clear();
+    world.until("all nodes name the same owner", 5 * TIMEOUT, World::is_converged);
+}
+
+#[test]
+fn importing_master_learns_the_owner_of_the_slot_after_cluster_replicate() {
+    let [source, owner] = [2, 1];
+    let mut world = World::formed(3, 0, 1);
+    let importer = world.join_empty_master();
+    let slot = Slot::new(SLOTS as u64 - 1).unwrap();
+    let (source_id, owner_id) = (world.id(source), world.id(owner));
+    for (node, action) in [(importer, SetSlotAction::Importing(source_id)), (owner, SetSlotAction::Node(owner_id))] {
+        world.run(2 * TIMEOUT);
+        world.apply(node, |core, facts| core.set_slot(facts, slot, action, false)).unwrap();
+    }
+    world.run(3 * TIMEOUT);
+    world.apply(importer, |core, facts| core.replicate(facts, owner_id, false)).unwrap();
+    world.until("all nodes name the same owner", 5 * TIMEOUT, World::is_converged);
+}
+
 /// A Valkey master propagates CLUSTER SETSLOT, so that a promoted replica knows the open migrations.
 #[test]
 fn replica_applies_setslot_from_its_master() {
