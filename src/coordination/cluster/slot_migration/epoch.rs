@@ -11,7 +11,7 @@
 
 use redstart_base::millis::Millis;
 
-use super::{PING_INTERVAL_MS, State};
+use super::PING_INTERVAL_MS;
 use crate::cluster::core::{Cluster, Facts, Via};
 use crate::cluster::epoch::Ballot;
 use crate::cluster::wire::{Body, LeaseHeader, Message};
@@ -36,8 +36,7 @@ impl Cluster {
     /// Like `outranks`, but otherwise works towards a higher epoch. The caller repeats the call.
     pub(in crate::cluster) fn try_to_outrank(&mut self, facts: &Facts, other: Option<NodeId>) -> bool {
         // A new epoch would also renew this node's claim to slots whose handover is not settled.
-        let is_unsettled =
-            self.migrations.active.iter().any(|job| matches!(job.state, State::Granted | State::Claimed));
+        let is_unsettled = self.migrations.pausing().next().is_some();
         let outranks = self.outranks(facts, other);
         if !outranks && !is_unsettled {
             self.try_to_take_epoch(facts, 1);

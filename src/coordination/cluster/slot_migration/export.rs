@@ -97,7 +97,8 @@ impl Cluster {
                 jobs.advance(facts, at, State::Streaming, Step::Send(Signal::SnapshotEof));
             }
             State::WaitingToPause if settings.prevent_pause => job.since = facts.now,
-            State::WaitingToPause if has_caught_up => {
+            // An epoch that became durable during the handover would override the target's claim.
+            State::WaitingToPause if has_caught_up && self.pending_claim.is_none() => {
                 let text = format!(
                     "Pausing writes (remaining_repl_size is {}) to allow slot migration {} to hand over its slots.",
                     progress.unsent, job.name

@@ -246,6 +246,45 @@ fn slot_migration_source_resumes_at_once_after_a_manual_failover_of_the_target()
     heal(&mut driver);
 }
 
+/// Starts to move a tracked slot from `source` to `target`.
+fn start_export(driver: &mut Driver, index: usize, [source, target]: [usize; 2]) {
+    let (name, id) = (RunId::random(&mut driver.world.rng), driver.world.id(target));
+    let slots = [tracked_slot(index)].into_iter().collect();
+    driver.world.apply(source, |core, facts| core.start_export(facts, name, id, slots)).unwrap();
+}
+
+/// A source takes a new epoch for its own import. That epoch must not override the claim of its target.
+#[test]
+#[ignore = "slow"]
+fn slot_migrations_succeed_while_their_sources_import_other_slots() {
+    let chain = [[0, 1], [2, 0]].as_slice();
+    let swap = [[0, 1], [1, 0]].as_slice();
+    let cycle = [[0, 1], [2, 0], [1, 2]].as_slice();
+    for (seed, moves) in seeds(20).flat_map(|seed| [(seed, chain), (seed, swap), (seed, cycle)]) {
+        println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 scripts/test-sim sources_import --nocapture");
+        let mut driver = cluster(3, 1, false, seed);
+        driver.world.loss = 0;
+        // The last master has all tracked slots at first.
+        for (index, [source, _]) in moves.iter().enumerate().filter(|(_, [source, _])| *source != 2) {
+            start_export(&mut driver, index, [2, *source]);
+            heal(&mut driver);
+        }
+        // The first source needs a new epoch only if its own source has a higher one.
+        driver.world.apply(moves[1][0], |core, _| core.bump_epoch());
+        driver.run(TIMEOUT);
+        for (index, pair) in moves.iter().enumerate() {
+            start_export(&mut driver, index, *pair);
+            let ms = driver.world.rng.below(20) as i64;
+            driver.run(ms);
+        }
+        heal(&mut driver);
+        let mut jobs = driver.world.nodes.iter().flat_map(|node| node.core.migrations.jobs());
+        if jobs.any(|job| job.state != State::Finished(Outcome::Success)) {
+            driver.world.fail(&format!("one of the migrations {moves:?} has failed"));
+        }
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn slot_migration_cancelled_at_any_step_does_not_wait_for_the_grant_to_expire() {
