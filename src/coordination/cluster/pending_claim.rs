@@ -5,6 +5,7 @@
 //!
 //! Invariant: the master loses no slot to a claim below the pending epoch, because a restart would take that slot back.
 
+use redstart_base::millis::Millis;
 use redstart_base::slots::SlotSet;
 
 use super::core::{Cluster, Facts};
@@ -17,6 +18,7 @@ pub(super) struct PendingClaim {
     epoch: u64,
     sequence: Sequence,
     is_elected: bool,
+    pub since: Millis,
     /// The importing slots that their owner has handed over, and that this master takes with the epoch.
     pub imported: SlotSet,
 }
@@ -37,7 +39,8 @@ impl Cluster {
     pub(super) fn claim_epoch(&mut self, facts: &Facts, epoch: u64, is_elected: bool) {
         debug_assert!(self.pending_claim.is_none());
         let sequence = self.storage.request_sync();
-        self.pending_claim = Some(PendingClaim { epoch, sequence, is_elected, imported: SlotSet::default() });
+        self.pending_claim =
+            Some(PendingClaim { epoch, sequence, is_elected, since: facts.now, imported: SlotSet::default() });
         self.apply_durable_claim(facts);
     }
 

@@ -14,6 +14,9 @@ use crate::cluster::{MYSELF, NodeId, Peer, SlotSet};
 
 /// How long the source pauses writes while it waits for the target's request to take over.
 const PAUSE_MS: i64 = 5_000;
+/// How long the source delays the pause for the fsync of its own new epoch. The target must then take a higher epoch
+/// during the pause. On slower disks, that would pause writes for longer than a failed handover does.
+const EPOCH_WAIT_MS: i64 = 250;
 /// By how much the source raises the epoch to override a claim that it has not seen. That claim's epoch is unknown too.
 const EPOCH_MARGIN: u64 = 10;
 const UNPAUSED: &str = "Unpaused before migration completed";
@@ -82,6 +85,9 @@ impl Cluster {
         let (settings, job) = (jobs.settings, &mut jobs.active[at]);
         let has_caught_up = progress.unsent <= settings.max_unsent;
         let waited = facts.now.since(job.since);
+        // An epoch that became durable during the handover would override the target's claim.
+        let awaits_epoch =
+            self.pending_claim.as_ref().is_some_and(|claim| facts.now.since(claim.since) < EPOCH_WAIT_MS);
         match job.state {
             State::WaitingToSnapshot if progress.can_fork => {
                 jobs.advance(facts, at, State::Snapshotting, Step::Snapshot)
@@ -97,8 +103,7 @@ impl Cluster {
                 jobs.advance(facts, at, State::Streaming, Step::Send(Signal::SnapshotEof));
             }
             State::WaitingToPause if settings.prevent_pause => job.since = facts.now,
-            // An epoch that became durable during the handover would override the target's claim.
-            State::WaitingToPause if has_caught_up && self.pending_claim.is_none() => {
+            State::WaitingToPause if has_caught_up && !awaits_epoch => {
                 let text = format!(
                     "Pausing writes (remaining_repl_size is {}) to allow slot migration {} to hand over its slots.",
                     progress.unsent, job.name

@@ -285,6 +285,31 @@ fn slot_migrations_succeed_while_their_sources_import_other_slots() {
     }
 }
 
+/// The target would need seconds for a higher epoch, so the source lets the handover fail instead.
+#[test]
+#[ignore = "slow"]
+fn slot_migration_pauses_briefly_while_its_source_stores_an_epoch_on_a_slow_disk() {
+    let mut world = World::new(6, 1, 15_000);
+    world.form(3);
+    let mut driver = Driver::new(world);
+    start_export(&mut driver, 0, [2, 0]);
+    assert!(driver.run_until(5_000, Driver::is_idle));
+    driver.world.apply(2, |core, _| core.bump_epoch());
+    driver.run(15_000);
+
+    driver.world.disk_ms = 4_000;
+    driver.world.nodes[0].core.migrations.settings.prevent_pause = true;
+    start_export(&mut driver, 0, [0, 1]);
+    let export =
+        |driver: &Driver| driver.world.nodes[0].core.migrations.jobs().find(|job| job.is_export).cloned().unwrap();
+    assert!(driver.run_until(10_000, |driver| export(driver).state == State::WaitingToPause));
+    start_export(&mut driver, 1, [2, 0]);
+    assert!(driver.run_until(10_000, |driver| driver.world.nodes[0].core.pending_epoch().is_some()));
+    driver.world.nodes[0].core.migrations.settings.prevent_pause = false;
+    assert!(driver.run_until(30_000, Driver::is_idle));
+    assert!(export(&driver).pause_ms < 2_500, "the pause took {} ms", export(&driver).pause_ms);
+}
+
 #[test]
 #[ignore = "slow"]
 fn slot_migration_cancelled_at_any_step_does_not_wait_for_the_grant_to_expire() {
