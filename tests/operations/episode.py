@@ -201,8 +201,8 @@ class Episode:
             self.fail_on_slow_machines()
             return
         node = self._rng.choice([*replicas * 3, self._rng.choice(self._others([master]))])
-        # A replica of 0.6.0 never takes over on such a disk, whatever the other nodes run.
-        if node in replicas and node.programs != self._fleet.programs:
+        # A cluster replica of 0.6.0 never takes over on such a disk. Remove this case when upgrades start from 0.7.0.
+        if self._settings.promise.is_cluster and replicas == [node] and node.programs != self._fleet.programs:
             self.fail_on_slow_machines()
             return
         slow_disk = Fault(Kind.SLOW_FSYNC, [node], seconds=self._rng.choice((6, 11, 11)))
