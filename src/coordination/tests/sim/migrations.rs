@@ -285,10 +285,11 @@ fn slot_migrations_succeed_while_their_sources_import_other_slots() {
     }
 }
 
-/// The target would need seconds for a higher epoch, so the source lets the handover fail instead.
+/// The pause ends with the source's running fsync. If the source waited for that fsync, the target would need a whole
+/// fsync for a higher epoch during the pause.
 #[test]
 #[ignore = "slow"]
-fn slot_migration_pauses_briefly_while_its_source_stores_an_epoch_on_a_slow_disk() {
+fn slot_migration_pauses_for_less_than_one_fsync_while_its_source_stores_an_epoch() {
     let mut world = World::new(6, 1, 15_000);
     world.form(3);
     let mut driver = Driver::new(world);
@@ -307,7 +308,8 @@ fn slot_migration_pauses_briefly_while_its_source_stores_an_epoch_on_a_slow_disk
     assert!(driver.run_until(10_000, |driver| driver.world.nodes[0].core.pending_epoch().is_some()));
     driver.world.nodes[0].core.migrations.settings.prevent_pause = false;
     assert!(driver.run_until(30_000, Driver::is_idle));
-    assert!(export(&driver).pause_ms < 2_500, "the pause took {} ms", export(&driver).pause_ms);
+    let pause_ms = export(&driver).pause_ms;
+    assert!(pause_ms < driver.world.disk_ms, "the pause took {pause_ms} ms");
 }
 
 #[test]
