@@ -14,6 +14,7 @@ use crate::repl::group::{self, GroupId, Report};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Info {
     pub run_id: Option<String>,
+    pub uptime_ms: i64,
     pub role: Option<Role>,
     /// The host and port of each connected replica, as this server lists them.
     pub replicas: Vec<(String, u16)>,
@@ -60,6 +61,7 @@ impl Default for Info {
     fn default() -> Info {
         Info {
             run_id: None,
+            uptime_ms: 0,
             role: None,
             replicas: Vec::new(),
             master: None,
@@ -100,6 +102,7 @@ impl Info {
             let string = || String::from_utf8_lossy(value).into_owned();
             match name {
                 b"run_id" if value.len() >= 40 => info.run_id = Some(string()),
+                b"uptime_in_seconds" => info.uptime_ms = number().saturating_mul(1_000),
                 b"redis_mode" => info.is_cluster_node = value == b"cluster",
                 b"role" if value == b"master" => info.role = Some(Role::Master),
                 b"role" if value == b"slave" => info.role = Some(Role::Replica),

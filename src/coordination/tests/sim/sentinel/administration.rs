@@ -301,6 +301,26 @@ fn manual_failover_keeps_data_if_master_restarted_with_less_or_is_loading() {
     }
 }
 
+/// The replica's files have more keys than the master, as after deletions or an earlier failover.
+#[test]
+fn manual_failover_does_not_promote_a_restarted_replica_with_more_keys() {
+    for restores_offset in [false, true] {
+        let mut world = World::formed(2, 3, 1);
+        world.run(11 * DOWN_AFTER);
+        world.kill(1);
+        world.servers[1].restores_offset = restores_offset;
+        world.servers[1].writes.extend(1_000_000..1_010_000);
+        // The cut stands for a long full sync.
+        world.cuts.extend([(0, 1), (1, 0)]);
+        world.start(1);
+        world.run(1_500);
+        failover(&mut world, 0);
+        world.run(15_000);
+        assert_eq!((world.advertised_master(0), lost_writes(&world, 0)), (Some(0), 0));
+        assert!(world.sentinels[0].has_logged("is aborted: the master is healthy"));
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn handover_is_completed_when_its_sentinel_stops_or_is_reset() {
