@@ -19,7 +19,7 @@ use super::election::Outcome;
 use super::fail_point::FailPoint;
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Reconf, Replica, Role, Server};
 use super::instance_link::{InstanceLink, PendingRequest};
-use super::selection::{is_ahead, stale_after_ms};
+use super::selection::is_ahead;
 
 /// Before starting a leader election, a sentinel waits this long multiplied by its rank (its position in id order). The
 /// delay is longer than the spread of the times at which the sentinels reach ODOWN.
@@ -304,10 +304,10 @@ impl Sentinel {
     /// connected to it. Returns false if the master has restarted with less data than the replica.
     fn would_lose_writes(&self, facts: &Facts, master: &Master, replica: &Server) -> bool {
         let is_disconnected = has_lost_link(replica) || self.follows_other_replica(master, replica);
-        // The old files of a replica can also have more keys than a master that has lost nothing. Only a recent restart
-        // of the master counts, because a replica that was disconnected by an earlier one has stale data.
-        let has_restarted = master.server.info.uptime_ms <= stale_after_ms(master);
-        let has_lost_data = has_restarted && is_ahead(&replica.info, &master.server.info);
+        // A restart gives the master a new replication id. A replica that has synced with the current id has nothing
+        // that the master lost, even if it has more keys.
+        let has_synced = replica.info.synced_replid.as_ref() == Some(&master.server.info.replid);
+        let has_lost_data = !has_synced && is_ahead(&replica.info, &master.server.info);
         self.replaces_healthy_master(facts, master) && is_disconnected && !has_lost_data
     }
 

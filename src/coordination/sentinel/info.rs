@@ -14,7 +14,6 @@ use crate::repl::group::{self, GroupId, Report};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Info {
     pub run_id: Option<String>,
-    pub uptime_ms: i64,
     pub role: Option<Role>,
     /// The host and port of each connected replica, as this server lists them.
     pub replicas: Vec<(String, u16)>,
@@ -39,6 +38,8 @@ pub struct Info {
     /// True if an earlier INFO showed that the server had keys, and it has neither restarted nor changed its
     /// replication id since.
     pub had_keys: bool,
+    /// The replication id in the last INFO that showed a connected replica, even if the server has restarted since.
+    pub synced_replid: Option<String>,
     pub is_loading: bool,
     /// True if the replica has skipped a command from its master because it could not execute it.
     pub has_skipped: bool,
@@ -61,7 +62,6 @@ impl Default for Info {
     fn default() -> Info {
         Info {
             run_id: None,
-            uptime_ms: 0,
             role: None,
             replicas: Vec::new(),
             master: None,
@@ -77,6 +77,7 @@ impl Default for Info {
             is_cluster_node: false,
             keys: 0,
             had_keys: false,
+            synced_replid: None,
             is_loading: false,
             has_skipped: false,
             uses_lease: false,
@@ -102,7 +103,6 @@ impl Info {
             let string = || String::from_utf8_lossy(value).into_owned();
             match name {
                 b"run_id" if value.len() >= 40 => info.run_id = Some(string()),
-                b"uptime_in_seconds" => info.uptime_ms = number().saturating_mul(1_000),
                 b"redis_mode" => info.is_cluster_node = value == b"cluster",
                 b"role" if value == b"master" => info.role = Some(Role::Master),
                 b"role" if value == b"slave" => info.role = Some(Role::Replica),

@@ -29,6 +29,8 @@ impl Sentinel {
         let is_restarted = server.info.run_id.is_some() && server.info.run_id != info.run_id;
         let old = &server.info;
         info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.replid == old.replid;
+        let is_synced = info.is_link_up && is_replid_set(&info.replid);
+        info.synced_replid = if is_synced { Some(info.replid.clone()) } else { old.synced_replid.clone() };
         // Earlier releases do not report in which group they have switched `min-replicas-to-ack` off.
         if !is_restarted && info.ack_report.is_none() {
             info.ack_predecessor = info.ack_predecessor.or(server.group_id());

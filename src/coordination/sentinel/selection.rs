@@ -70,11 +70,6 @@ pub(super) fn is_ahead(replica: &Info, master: &Info) -> bool {
     lacks_data_of(master, replica) || !lacks_data_of(replica, master) && (has_higher_offset || has_more_keys)
 }
 
-/// Returns how long a replica can be disconnected from a running master and still be promoted.
-pub(super) fn stale_after_ms(master: &Master) -> i64 {
-    master.config.down_after.saturating_mul(10)
-}
-
 impl Sentinel {
     pub(super) fn is_up(&self, server: &Server) -> bool {
         self.instance_links.get(&server.instance_link).is_some_and(|link| link.is_up())
@@ -93,7 +88,7 @@ impl Sentinel {
         let demoted_at = (master.server.role == Role::Replica).then_some(master.server.role_since);
         let missed_since = master.server.down_since.into_iter().chain(demoted_at).min();
         let down_ms = missed_since.map_or(0, |since| facts.now.since(since));
-        let link_down_max = stale_after_ms(master).saturating_add(down_ms);
+        let link_down_max = master.config.down_after.saturating_mul(10).saturating_add(down_ms);
         // After a partition, a former master may become reachable before the current master does. Promote the former
         // master only after four ping periods of being connected: by then the current master has replied if it is
         // alive.

@@ -301,12 +301,11 @@ fn manual_failover_keeps_data_if_master_restarted_with_less_or_is_loading() {
     }
 }
 
-/// The replica's files have more keys than the master, as after deletions or an earlier failover.
+/// The replica's files have more keys than the master, as after deletions.
 #[test]
 fn manual_failover_does_not_promote_a_restarted_replica_with_more_keys() {
     for restores_offset in [false, true] {
         let mut world = World::formed(2, 3, 1);
-        world.run(11 * DOWN_AFTER);
         world.kill(1);
         world.servers[1].restores_offset = restores_offset;
         world.servers[1].writes.extend(1_000_000..1_010_000);
@@ -319,6 +318,23 @@ fn manual_failover_does_not_promote_a_restarted_replica_with_more_keys() {
         assert_eq!((world.advertised_master(0), lost_writes(&world, 0)), (Some(0), 0));
         assert!(world.sentinels[0].has_logged("is aborted: the master is healthy"));
     }
+}
+
+#[test]
+fn manual_failover_promotes_a_replica_that_returns_long_after_its_empty_master() {
+    let mut world = World::formed(2, 3, 1);
+    let kept = world.servers[1].writes.clone();
+    world.servers[0].is_persistent = false;
+    world.servers[1].writes.extend(1_000_000..1_010_000);
+    [0, 1].into_iter().for_each(|server| world.kill(server));
+    world.cuts.extend([(0, 1), (1, 0)]);
+    world.start(0);
+    world.run(20 * DOWN_AFTER);
+    world.start(1);
+    world.run(1_500);
+    failover(&mut world, 0);
+    world.until("a new master", 1_000, |world| world.advertised_master(0) == Some(1));
+    assert!(world.servers[1].writes.starts_with(&kept));
 }
 
 #[test]

@@ -37,7 +37,6 @@ pub struct Server {
     pub restores_offset: bool,
     pub writes: Vec<u64>,
     run_id: RunId,
-    started_at: i64,
     pub replid: RunId,
     replid2: RunId,
     /// Since when the replication link has been down. `None` while it is up.
@@ -85,7 +84,6 @@ impl Server {
             restores_offset: true,
             writes: Vec::new(),
             run_id: RunId::random(rng),
-            started_at: 0,
             replid: RunId::random(rng),
             replid2: RunId::ZERO,
             link_down_since: Some(0),
@@ -104,7 +102,6 @@ impl Server {
     /// Restarts the server from its persisted state. `clock` is the reading of its own clock.
     pub fn restart(&mut self, now: i64, clock: i64, rng: &mut Rng) {
         (self.is_up, self.master, self.failover) = (true, self.disk, None);
-        self.started_at = now;
         (self.run_id, self.link_down_since, self.has_synced) = (RunId::random(rng), Some(now), false);
         self.replid2 = match self.is_persistent && self.restores_offset {
             true if self.has_old_snapshot => RunId::random(rng),
@@ -171,8 +168,7 @@ impl Server {
     }
 
     pub fn info(&self, view: &View<'_>) -> String {
-        let uptime = (view.now - self.started_at) / 1_000;
-        let mut text = format!("# Server\r\nrun_id:{}\r\nuptime_in_seconds:{uptime}\r\n# Replication\r\n", self.run_id);
+        let mut text = format!("# Server\r\nrun_id:{}\r\n# Replication\r\n", self.run_id);
         let offset = if self.restores_offset || self.has_synced { self.writes.len() * 10 + 1 } else { 1 };
         text += &format!("loading:{}\r\n", u8::from(view.now < self.loads_until));
         if !self.writes.is_empty() {
