@@ -27,7 +27,7 @@
 //! ignored.
 
 use std::fmt;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 
 use redstart_base::crc64;
 
@@ -236,35 +236,38 @@ impl Checksums {
         Ok(Checksums { records, has_header: true })
     }
 
-    /// Returns true if the bytes after `damage` are still the ones that were checksummed, so that the corruption is
-    /// confined to one place. `rest` must read the AOF from `damage.from` on.
+    /// Returns true if `damage` means that bytes have changed in place. Returns false if another program has replaced
+    /// the file, removed a part of it, or truncated it and appended other data. `rest` must read the AOF from
+    /// `damage.from` on.
     ///
-    /// Returns false if no later range of bytes matches the record that covers it. In that case another program has
-    /// replaced the file, or has truncated it and appended other data.
-    pub fn matches_after(&self, damage: Damage, mut rest: impl Read) -> io::Result<bool> {
+    /// Such edits move the later commands. The bytes have therefore changed in place if a later range matches its
+    /// record, if the file has the recorded length, or if the file begins as recorded and every record still ends
+    /// where a command does.
+    pub fn is_corruption(&self, damage: Damage, rest: impl Read) -> io::Result<bool> {
+        let mut rest = BufReader::with_capacity(64 * 1024, rest);
         let mut before = Record { end: 0, crc: 0 };
-        let mut piece = vec![0; 64 * 1024];
+        let mut has_same_layout = damage.from > 0;
         for record in self.records.iter().flatten() {
             if record.end > damage.from {
-                let (mut sum, mut left) = (before.crc, record.end - before.end);
-                while left > 0 {
-                    let wanted = piece.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-                    match rest.read(&mut piece[..wanted]) {
-                        Ok(0) => return Ok(false),
-                        Ok(read) => (sum, left) = (crc64::update(sum, &piece[..read]), left - read as u64),
-                        Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                        Err(error) => return Err(error),
-                    }
-                }
+                let (is_first, length) = (before.end == damage.from, record.end - before.end);
+                let Some((sum, last)) = read_range(&mut rest, before.crc, length)? else {
+                    return Ok(has_same_layout && !is_first);
+                };
                 let difference = sum ^ record.crc;
-                let is_first = before.end == damage.from;
-                if difference == 0 || is_first && is_short_burst_error(difference, record.end - before.end) {
+                if difference == 0 || is_first && is_short_burst_error(difference, length) {
                     return Ok(true);
+                }
+                // A power failure can leave zeros at the end of the file, which count as a truncation.
+                match (last, rest.fill_buf()?.first()) {
+                    (0, None | Some(0)) => has_same_layout &= !is_first,
+                    (_, None) if record.end == self.end() => return Ok(true),
+                    (b'\n', None | Some(b'*' | b'#' | 0)) => {}
+                    _ => has_same_layout = false,
                 }
             }
             before = *record;
         }
-        Ok(false)
+        Ok(has_same_layout)
     }
 
     #[cfg(test)]
@@ -301,6 +304,21 @@ impl Checksums {
         let fits = |record: &Option<Record>| record.is_some_and(|record| record.end <= offset);
         let kept = self.records.iter().rposition(fits).map_or(0, |i| i + 1);
         ((kept + 1) * RECORD_BYTES) as u64
+    }
+}
+
+/// Continues the checksum `crc` over `length` bytes. Returns the result and the last byte, or `None` if the input ends.
+fn read_range(input: &mut impl BufRead, mut crc: u64, mut length: u64) -> io::Result<Option<(u64, u8)>> {
+    loop {
+        let buffered = input.fill_buf()?;
+        let piece = &buffered[..buffered.len().min(usize::try_from(length).unwrap_or(usize::MAX))];
+        let Some(&last) = piece.last() else { return Ok(None) };
+        let read = piece.len();
+        (crc, length) = (crc64::update(crc, piece), length - read as u64);
+        input.consume(read);
+        if length == 0 {
+            return Ok(Some((crc, last)));
+        }
     }
 }
 

@@ -96,7 +96,7 @@ pub fn inspect(path: &Path, file: &mut File) -> io::Result<ChecksumStatus> {
     let Some(damage) = damage else { return Ok(ChecksumStatus::Intact(verifier.coverage())) };
     // Decide, as the server does, whether the mismatch is corruption or data that another program wrote.
     file.seek(SeekFrom::Start(damage.from))?;
-    let is_foreign = !sums.matches_after(damage, file)?;
+    let is_foreign = !sums.is_corruption(damage, file)?;
     Ok(if is_foreign { ChecksumStatus::ForeignTail(damage.from) } else { ChecksumStatus::Damaged(damage) })
 }
 

@@ -281,8 +281,8 @@ impl Server {
                 Err(ReadError::Truncated(fault)) => break Some(fault),
                 Err(ReadError::Damaged(damage)) if is_externally_modified(path, stored.as_ref(), damage) => {
                     log::warn!(
-                        "{} does not match its checksums from byte {} on: another program has modified it, or \
-                         its end is corrupt. Loading it without checksum verification.",
+                        "{} does not match its checksums from byte {} on: another program has modified it. \
+                         Loading it without checksum verification.",
                         path.display(),
                         damage.from
                     );
@@ -359,16 +359,16 @@ fn unreadable(path: &Path, error: &io::Error) -> LoadAbort {
     LoadAbort::Unloadable(format!("{}: {}", path.display(), reason(error)))
 }
 
-/// Returns true if the file looks restored or edited rather than corrupted: none of the checksums after the damaged
-/// range `damage` matches. Modification times are not used, because copies do not preserve them reliably.
+/// Returns true if the file looks restored or edited rather than corrupted. Modification times are not used, because
+/// copies do not preserve them reliably.
 fn is_externally_modified(path: &Path, checksums: Option<&Checksums>, damage: Damage) -> bool {
-    let original_continues = || {
+    let is_corruption = || {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(damage.from))?;
-        checksums.map_or(Ok(true), |checksums| checksums.matches_after(damage, file))
+        checksums.map_or(Ok(true), |checksums| checksums.is_corruption(damage, file))
     };
     // If the file cannot be read, treat it as corrupted and not as edited.
-    !original_continues().unwrap_or(true)
+    !is_corruption().unwrap_or(true)
 }
 
 fn checksum_file_contents(path: &Path) -> io::Result<RunningChecksum> {

@@ -44,7 +44,7 @@ fn corruption_is_distinguished_from_external_modification() {
     let parsed = Checksums::parse(&checksums).unwrap();
     let is_corruption = |bytes: &[u8]| {
         let damage = verify(bytes, &checksums, 64).unwrap_err();
-        parsed.matches_after(damage, &bytes[damage.from as usize..]).unwrap()
+        parsed.is_corruption(damage, &bytes[damage.from as usize..]).unwrap()
     };
     // A flipped bit or four changed bytes at any position count as corruption, as do zeros followed by intact data.
     for at in 0..aof.len() - 4 {
@@ -64,6 +64,33 @@ fn corruption_is_distinguished_from_external_modification() {
         assert!(!is_corruption(&[&aof[..cut], &foreign].concat()), "{cut}");
     }
     assert!(!is_corruption(&[&aof[..60], &aof[61..], &foreign].concat()));
+}
+
+/// No later record confirms that the damage is confined to the last group.
+#[test]
+fn damage_in_the_last_group_is_corruption_unless_the_commands_have_moved() {
+    let command = |value: &str| format!("*2\r\n$4\r\nINCR\r\n${}\r\n{value}\r\n", value.len());
+    let (intact, damaged, longer) = (command("counter:1"), command("#########"), command("counter:123"));
+    let mut writer = ChecksumWriter::new(io::sink(), 1);
+    (0..3).for_each(|_| writer.write_all(intact.as_bytes()).unwrap());
+    let checksums = writer.finish().1;
+    let (zeros, garbage) = ("\0".repeat(intact.len()), "x".repeat(intact.len()));
+    for (name, groups, expected) in [
+        ("clean shutdown", vec![&intact, &intact, &damaged], true),
+        ("damaged line end", vec![&intact, &intact, &garbage], true),
+        ("writes without a record", vec![&intact, &intact, &damaged, &longer], true),
+        ("lost end", vec![&intact, &damaged], true),
+        ("zeros at the end", vec![&intact, &damaged, &zeros], true),
+        ("every group", vec![&damaged, &damaged, &damaged], true),
+        ("only zeros at the end", vec![&intact, &intact, &zeros], false),
+        ("truncated and appended to", vec![&intact, &intact, &longer, &intact], false),
+        ("replaced by a longer file", vec![&damaged, &damaged, &damaged, &damaged], false),
+    ] {
+        let bytes: Vec<u8> = groups.iter().flat_map(|group| group.bytes()).collect();
+        let damage = verify(&bytes, &checksums, 64).unwrap_err();
+        let found = Checksums::parse(&checksums).unwrap().is_corruption(damage, &bytes[damage.from as usize..]);
+        assert_eq!(found.unwrap(), expected, "{name}");
+    }
 }
 
 /// The range reported as corrupt is exactly the range of the checksum record that covers the flipped bit.
