@@ -20,6 +20,7 @@ pub mod cli;
 mod collector;
 pub(crate) mod connection;
 mod default_user;
+mod kept_copies;
 mod profile;
 mod recent_flush;
 mod replication_user;

@@ -33,9 +33,11 @@ fn record(name: &str, bytes: &[u8]) {
 /// Returns the names and contents of the snapshot and the AOF files in `dir`.
 fn data_files(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let names = fs::read_dir(dir.join("appendonlydir")).unwrap().map(|file| file.unwrap().file_name());
-    let names = names.map(|name| format!("appendonlydir/{}", name.display())).chain(["dump.rdb".to_owned()]);
+    let names = names
+        .map(|name| format!("appendonlydir/{}", name.display()))
+        .chain(["dump.rdb", ".dump.rdb.origin"].map(str::to_owned));
     names
-        .filter(|name| !name.ends_with(".lock"))
+        .filter(|name| !name.ends_with(".lock") && (!name.ends_with(".origin") || dir.join(name).exists()))
         .map(|name| (name.clone(), fs::read(dir.join(name)).unwrap()))
         .collect()
 }
@@ -109,7 +111,7 @@ fn snapshot_of_a_replica_with_its_own_writes_is_unchanged() {
 }
 
 #[test]
-fn snapshot_that_the_manifest_names_supersedes_the_aof() {
+fn snapshot_that_is_recorded_as_newer_supersedes_the_aof() {
     let config = "save \"\"\nappendonly yes\n";
     let server = Server::with_config(config);
     for line in ["SET key old", "CONFIG SET appendonly no", "SET key new", "SAVE"] {

@@ -108,6 +108,8 @@ pub struct Freshness {
     pub earlier: EarlierPositions,
     /// The loaded snapshot was saved at the same shutdown at which the AOF ended.
     pub snapshot_replaces_aof: bool,
+    /// The AOF has lost its end, or another program has changed or replaced it.
+    pub is_aof_edited: bool,
 
     /// The replication id and offset that a cluster node compares with those of other nodes. It may be an estimate.
     pub(crate) end: Option<(RunId, u64)>,
@@ -173,6 +175,7 @@ pub fn assess(evidence: &Evidence<'_>) -> Freshness {
         resume,
         earlier: shutdown_position.map(|_| record.earlier).unwrap_or_default(),
         snapshot_replaces_aof: source == DataSource::Snapshot && matches_shutdown && aof_matches,
+        is_aof_edited: is_edited,
         end: end.filter(|_| has_data),
         last_id: last.map(|last| last.replication_id),
         is_intact_aof,

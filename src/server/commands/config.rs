@@ -221,6 +221,7 @@ impl Server {
         }
         log::info!("CONFIG REWRITE executed with success.");
         self.persistence.aof_dir_saved(&self.config);
+        self.persistence.aof.set_configured(&self.config);
         Ok(())
     }
 

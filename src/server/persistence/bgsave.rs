@@ -22,8 +22,8 @@ use redstart_os::sys::clock;
 use redstart_os::sys::fork::ExitStatus;
 use redstart_os::sys::log::{Level, log_raw};
 
-use super::aof::PreviousRdb;
 use super::child::{ChildLabels, ChildPurpose, Reporter, describe_signal};
+use super::origin::SnapshotTarget;
 use super::rdb::Snapshot;
 use crate::Server;
 use crate::diagnostics::latency;
@@ -53,17 +53,13 @@ impl Server {
         };
         self.persistence.rdb_saves += 1;
         self.persistence.last_bgsave_try = super::monotonic_secs();
-        let replaces = self.persistence.aof.previous_rdb(&self.config);
-        match self.fork_child(&no_open_unit, CHILD_LABELS, save) {
+        let target = self.persistence.aof.snapshot_target(&self.config, self.exec.dirty > 0);
+        match self.fork_child(&no_open_unit, CHILD_LABELS, move |srv: &Server, reporter| save(srv, &target, reporter)) {
             Ok((pid, reports)) => {
                 log::info!("Background saving started by pid {pid}");
                 self.persistence.bgsave_scheduled = false;
                 let temp = self.identity.temp_file(&self.config, pid.as_raw() as u32);
-                self.register_child(
-                    pid,
-                    reports,
-                    ChildPurpose::Snapshot { temp, dirty_at_start: self.exec.dirty, replaces },
-                );
+                self.register_child(pid, reports, ChildPurpose::Snapshot { temp, dirty_at_start: self.exec.dirty });
                 Ok(())
             }
             Err(error) => {
@@ -76,16 +72,15 @@ impl Server {
         }
     }
 
-    pub(super) fn snapshot_ended(
-        &mut self,
-        status: ExitStatus,
-        (temp, dirty_at_start, replaces): (&Path, u64, Option<PreviousRdb>),
-        started: i64,
-    ) {
+    pub(super) fn snapshot_ended(&mut self, status: ExitStatus, temp: &Path, dirty_at_start: u64, started: i64) {
         let now = clock::wall_us() / 1_000_000;
         let state = &mut self.persistence;
         match status {
-            ExitStatus::Code(0) => {}
+            ExitStatus::Code(0) => {
+                log::info!("Background saving terminated with success");
+                self.exec.dirty = self.exec.dirty.saturating_sub(dirty_at_start);
+                state.record_save_success();
+            }
             ExitStatus::Code(_) | ExitStatus::Lost => {
                 log::warn!("Background saving error");
                 state.record_save_failure();
@@ -108,21 +103,8 @@ impl Server {
                 (clock::monotonic_ns() - began) / 1000,
             );
         }
-        let saved_changes = (status == ExitStatus::Code(0)).then_some(dirty_at_start);
-        match replaces {
-            Some(before) => self.record_snapshot_if_replaced(&before, started, saved_changes),
-            None => self.report_bgsave(saved_changes),
-        }
+        self.persistence.aof.list_kept_copies(&self.config);
         self.sync_child_done(status == ExitStatus::Code(0), Target::Disk);
-    }
-
-    /// Reports the success of a save, unless `saved_changes` is `None`. A restart must by now load its snapshot.
-    pub(super) fn report_bgsave(&mut self, saved_changes: Option<u64>) {
-        if let Some(changes) = saved_changes {
-            log::info!("Background saving terminated with success");
-            self.exec.dirty = self.exec.dirty.saturating_sub(changes);
-            self.persistence.record_save_success();
-        }
     }
 
     /// Starts a child for a diskless sync, which writes the dataset to `out`, framed by the EOF marker `mark`. The
@@ -180,9 +162,9 @@ impl Server {
 }
 
 /// Writes the snapshot in the child process. Returns the exit code.
-fn save(srv: &Server, mut reporter: Reporter) -> i32 {
+fn save(srv: &Server, target: &SnapshotTarget, mut reporter: Reporter) -> i32 {
     let temp = srv.identity.temp_file(&srv.config, std::process::id());
-    match Snapshot::in_child(srv).write(&temp, |keys| reporter.progress(keys)) {
+    match Snapshot::in_child(srv).write(&temp, target, |keys| reporter.progress(keys)) {
         Ok(()) => {
             log_raw(Level::Notice, "DB saved on disk");
             reporter.finish();

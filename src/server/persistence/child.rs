@@ -26,7 +26,7 @@ use redstart_os::sys::log::{Level, log_raw};
 use redstart_store::config::Config;
 use redstart_store::config::values::OomScoreAdj;
 
-use super::aof::{PreviousRdb, RewriteChild};
+use super::aof::RewriteChild;
 use crate::Server;
 use crate::cluster::slot_migration::export;
 use crate::config::OOM_CHILD;
@@ -45,12 +45,7 @@ const COW_DUTY_CYCLE: u64 = 100;
 pub enum ChildPurpose {
     /// BGSAVE. `dirty_at_start` is the number of unsaved changes at the fork. A successful save subtracts it from the
     /// dirty counter.
-    Snapshot {
-        temp: PathBuf,
-        dirty_at_start: u64,
-        /// The RDB file being replaced, if the new snapshot supersedes a disabled AOF.
-        replaces: Option<PreviousRdb>,
-    },
+    Snapshot { temp: PathBuf, dirty_at_start: u64 },
     /// A diskless full sync: the child writes the RDB for replicas to a pipe.
     Replicas,
     /// BGREWRITEAOF.
@@ -270,8 +265,8 @@ impl Server {
             status => status,
         };
         match child.purpose {
-            ChildPurpose::Snapshot { temp, dirty_at_start, replaces } => {
-                self.snapshot_ended(status, (&temp, dirty_at_start, replaces), started);
+            ChildPurpose::Snapshot { temp, dirty_at_start } => {
+                self.snapshot_ended(status, &temp, dirty_at_start, started);
             }
             ChildPurpose::Replicas => self.transfer_ended(status, started),
             ChildPurpose::Rewrite(rewrite) => self.rewrite_ended(status, rewrite, started),

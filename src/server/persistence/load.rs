@@ -6,7 +6,7 @@
 //! Invariants: a startup load either completes or fails. While `Persistence::loading` is set, no key expires and
 //! nothing is saved. It stays set if a shutdown interrupts the load.
 //!
-//! Counterpart in C Redis: `loadDataFromDisk`, `rdbLoadRioWithLoadingCtx`, `rdbLoadProgressCallback`.
+//! Counterpart in C Redis: `rdbLoadRioWithLoadingCtx`, `rdbLoadProgressCallback`.
 
 pub(crate) mod batch;
 mod strings;
@@ -24,7 +24,7 @@ use redstart_coordination::repl::group;
 use redstart_modules::state::LoadedState;
 use redstart_os::sys::alloc::prefault::Prefault;
 use redstart_os::sys::log::{REDACTED, hides_user_data, user_data};
-use redstart_os::sys::{alloc, clock, notify, preload, temp_files};
+use redstart_os::sys::{alloc, clock, notify, preload};
 use redstart_store::call::DbId;
 use redstart_store::call::effects::{PropagationBuffer, Targets};
 use redstart_store::config::Config;
@@ -35,7 +35,6 @@ use redstart_store::rdb::{
 use redstart_store::value::Value;
 
 use self::batch::Batch;
-use super::aof::AofLoadOutcome;
 use super::rdb::KeyDelay;
 use crate::Server;
 use crate::cluster::slot_records::{self, SlotRecords};
@@ -171,20 +170,6 @@ pub(super) struct Loader {
     serve_every: u64,
 }
 
-fn remove_leftovers(config: &Config) {
-    match temp_files::clear(&config.data_dir(), &config.dbfilename) {
-        Ok(cleared) => {
-            for path in cleared.removed {
-                log::info!("Removed {}, left behind by an interrupted save", path.display());
-            }
-            for path in cleared.kept {
-                log::info!("Kept {}: it looks temporary, but may be a backup. Remove it if unneeded.", path.display());
-            }
-        }
-        Err(error) => log::warn!("Failed to scan for leftover temporary files: {}", reason(&error)),
-    }
-}
-
 impl Persistence {
     fn report_load_stats(&mut self, loader: &Loader) {
         let (loaded, expired, empty) = (loader.loaded, loader.expired, loader.empty);
@@ -210,80 +195,8 @@ pub(crate) fn read_options(ks: &Keyspace, config: &Config, size: Option<u64>) ->
 }
 
 impl Server {
-    /// Removes temporary files of interrupted saves, and loads the AOF or the snapshot if there is one.
-    ///
-    /// On error, the details have been logged, and the returned message is the last log line before the process exits
-    /// with status 1. After `Ok`, `event_loop.exit` may be set, which means that a client or a signal interrupted the
-    /// load with a shutdown.
-    pub fn load_at_start(&mut self) -> Result<(), String> {
-        remove_leftovers(&self.config);
-        if self.config.appendonly {
-            self.persistence.aof.read_manifest(&self.bio, &self.config)?;
-            return self.load_aof_or_snapshot();
-        }
-        self.persistence.aof.read_unused_manifest(&self.bio, &self.config);
-        self.load_snapshot()?;
-        if self.event_loop.exit.is_none() {
-            self.restore_position();
-        }
-        Ok(())
-    }
-
-    /// Assesses the loaded files, and continues the replication stream from their position if it is known.
-    fn restore_position(&mut self) {
-        let freshness = self.persistence.assess_files(&self.bio, &self.config, self.ks.total_keys());
-        let Some(position) = freshness.resume else { return self.restore_repl_info(None) };
-        if self.persistence.source.is_aof() {
-            log::info!("The AOF ends at offset {} of the replication ID {}.", position.offset, position.id);
-            self.replication.backlog.activate();
-            self.expiry.postpone_after_restart(&self.clock);
-        }
-        self.restore_repl_info(Some(position));
-        if !self.persistence.source.is_aof() && self.persistence.aof.differs_from_stream {
-            self.replication.ids.mark_diverged(position.id);
-        }
-        self.replication.ids.set_third(freshness.earlier.previous);
-        if let Some(last_write) = freshness.earlier.last_write {
-            self.replication.backlog.set_lost_control_range(last_write..position.offset);
-        }
-    }
-
-    /// Loads and opens the AOF. If there is none, loads the snapshot and creates the AOF from it.
-    fn load_aof_or_snapshot(&mut self) -> Result<(), String> {
-        self.persistence.aof.find_single_file(&self.config)?;
-        let began = clock::monotonic_ns();
-        let outcome = self.load_append_only_files(true);
-        let checksums = match outcome.map_err(|error| self.persistence.aof.name_single_file(error))? {
-            AofLoadOutcome::Interrupted => return Ok(()),
-            AofLoadOutcome::Empty => None,
-            AofLoadOutcome::Loaded(checksums) => {
-                let seconds = (clock::monotonic_ns() - began) as f64 / 1e9;
-                log::info!("DB loaded from append only file: {seconds:.3} seconds");
-                checksums
-            }
-            AofLoadOutcome::NoFiles => {
-                let found = self.load_snapshot()?;
-                if self.event_loop.exit.is_some() {
-                    return Ok(());
-                }
-                if found {
-                    log::warn!(
-                        "appendonly is yes, but there is no append only file yet. Creating it from the \
-                         snapshot {}.",
-                        self.config.dbfilename
-                    );
-                    self.persistence.aof.aof_bootstrapped_from_rdb = true;
-                }
-                None
-            }
-        };
-        self.persistence.aof.adopt_single_file(&self.bio, &self.config)?;
-        self.restore_position();
-        self.open_aof(checksums)
-    }
-
     /// Loads the snapshot at startup. Returns false if there is none.
-    fn load_snapshot(&mut self) -> Result<bool, String> {
+    pub(super) fn load_snapshot(&mut self) -> Result<bool, String> {
         let began = clock::monotonic_ns();
         let path = self.config.snapshot_path();
         let replica = self.replication.is_replica();
@@ -537,7 +450,9 @@ impl Loader {
         loop {
             let dbs = self.temp_dbs.as_deref().unwrap_or(srv.ks.dbs());
             if self.modules.build(dbs, clock::monotonic_ns) {
-                self.modules.take_warnings().iter().for_each(|warning| log::warn!("{warning}"));
+                let warnings = self.modules.take_warnings();
+                warnings.iter().for_each(|warning| log::warn!("{warning}"));
+                srv.persistence.has_load_warnings |= !warnings.is_empty();
                 return Ok(());
             }
             let (task, amount) = self.modules.progress(dbs);

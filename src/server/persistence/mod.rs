@@ -1,8 +1,8 @@
 //! Persistence state and snapshot scheduling.
 //!
 //! Holds the state of saving and loading (`Persistence`), evaluates save points, and rejects writes after a failed
-//! snapshot. `rdb` writes a snapshot file, `child` manages the background process, `load` loads data at startup, and
-//! `sync` loads the dataset that a master sends.
+//! snapshot. `rdb` writes a snapshot file, `origin` identifies it, and `child` manages the background process. `start`
+//! chooses the file to load at startup, `load` loads RDB data, and `sync` loads the dataset that a master sends.
 //!
 //! Invariants: at most one child saves at a time, and while it runs the hash tables are modified as little as possible.
 //! A file under its final name is always complete. Nothing is saved during loading, because the dataset is incomplete.
@@ -13,10 +13,12 @@ pub mod aof;
 mod bgsave;
 mod child;
 pub(super) mod load;
+mod origin;
 mod rdb;
 mod release;
 mod shutdown_record;
 pub(crate) mod slot_snapshot;
+mod start;
 pub(crate) mod sync;
 
 pub use child::{ChildPurpose, SavingChild};
@@ -86,6 +88,8 @@ pub struct Persistence {
     pub async_loading: bool,
     pub aof: aof::Aof,
     pub source: DataSource,
+    /// True if a load has skipped or changed a module's state, such as a search index in an unknown format.
+    has_load_warnings: bool,
     /// What the start has found, without the records of a cluster node or a group.
     pub evidence: Evidence<'static>,
 }
@@ -115,6 +119,7 @@ impl Persistence {
             async_loading: false,
             aof: aof::Aof::default(),
             source: DataSource::Nothing,
+            has_load_warnings: false,
             evidence: Evidence::default(),
         }
     }
@@ -140,7 +145,7 @@ impl Persistence {
     fn bgsave_start(&self) -> Option<i64> {
         let saves =
             |child: &&SavingChild| matches!(child.purpose, ChildPurpose::Snapshot { .. } | ChildPurpose::Replicas);
-        self.child.as_ref().filter(saves).map(|child| child.started).or(self.aof.updating_save_start())
+        self.child.as_ref().filter(saves).map(|child| child.started)
     }
 
     /// Returns the Unix time at which the running AOF rewrite began.
@@ -203,6 +208,7 @@ impl Server {
         self.reap_child();
         self.update_disk_error_flag();
         self.aof_cron();
+        self.persistence.aof.kept_copies_cron(&self.bio, &self.config, self.clock.now().secs());
         if self.persistence.can_fork() {
             self.save_if_due();
         }

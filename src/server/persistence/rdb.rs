@@ -36,6 +36,7 @@ use redstart_store::value::module::AuxPosition;
 
 use super::aof::{self, Reclaimable, ReclaimingFile};
 use super::child::ChildPurpose;
+use super::origin::SnapshotTarget;
 use crate::Server;
 use crate::cluster::slot_records::origin_value;
 use crate::runtime::identity::Identity;
@@ -67,8 +68,6 @@ pub(super) struct Snapshot<'a> {
     origin: Option<String>,
     /// The databases whose FLUSHDB this snapshot undoes, if `--recover` writes it.
     pub flushed_dbs: Vec<u64>,
-    pub dir: PathBuf,
-    name: String,
     options: WriteOptions,
     saved_access: SavedAccess,
     /// `rdb-key-save-delay` in microseconds. A negative value `-n` sleeps one microsecond for one in `n` keys.
@@ -132,8 +131,6 @@ impl<'a> Snapshot<'a> {
             slot_records: if config.cluster_enabled { srv.replication.slot_records.aux_values() } else { Vec::new() },
             origin: origin_value(srv),
             flushed_dbs: Vec::new(),
-            dir: srv.config.data_dir(),
-            name: config.dbfilename.clone(),
             options: WriteOptions {
                 compress: config.rdbcompression,
                 checksum: config.rdbchecksum,
@@ -192,10 +189,10 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Writes the snapshot to `temp` and renames it. `progress` receives the number of keys written so far.
-    pub fn write(&self, temp: &Path, mut progress: impl FnMut(u64)) -> Result<(), SaveError> {
+    pub fn write(&self, temp: &Path, target: &SnapshotTarget, mut progress: impl FnMut(u64)) -> Result<(), SaveError> {
         let file = temp_files::create(temp, SNAPSHOT_MODE)
             .map_err(|error| SaveError::Open { temp: temp.to_owned(), error })?;
-        let written = self.write_and_rename(file, temp, &mut progress);
+        let written = self.write_and_rename(file, temp, target, &mut progress);
         if written.is_err() {
             // Remove the partial file. Ignore errors, because the save may have failed before creating it.
             let _ = std::fs::remove_file(temp);
@@ -203,19 +200,23 @@ impl<'a> Snapshot<'a> {
         written
     }
 
-    fn write_and_rename(&self, file: File, temp: &Path, progress: &mut dyn FnMut(u64)) -> Result<(), SaveError> {
+    fn write_and_rename(
+        &self,
+        file: File,
+        temp: &Path,
+        target: &SnapshotTarget,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<(), SaveError> {
         let step = |step| move |error| SaveError::Write { step, error };
         let file = self.write_items(file, false, progress).map_err(step("rdbSaveRio"))?;
         fsync::all(&file).map_err(step("fsync"))?;
-        let target = self.dir.join(&self.name);
         // Keep the file open until it is renamed, because another process may clean up a temporary file that is not
         // held open.
-        let renamed = files::rename_durable(temp, &target);
+        let renamed = target.install(temp);
         drop(file);
         renamed.map_err(|error| {
             if temp.exists() {
-                let temp = temp.to_owned();
-                SaveError::Move { temp, target, error }
+                SaveError::Move { temp: temp.to_owned(), target: target.path.clone(), error }
             } else {
                 SaveError::Write { step: "fsyncFileDir", error }
             }
@@ -483,18 +484,18 @@ impl Server {
         let _exempt = fsync::allow(Exemption::Command);
         self.persistence.aof.finish_history_removal(&self.bio);
         let temp = self.identity.temp_file(&self.config, std::process::id());
-        let previous = self.persistence.aof.previous_rdb(&self.config);
+        if self.persistence.aof.state() != aof::State::On {
+            // The update may install a base file, which changes how the snapshot relates to the AOF.
+            self.wait_for_aof_update();
+        }
+        let target = self.persistence.aof.snapshot_target(&self.config, self.exec.dirty > 0);
         signals::set_temp_file(Some(&temp));
         let saved = match self.persistence.loading {
             Some(_) => Err(SaveError::Loading),
-            None => Snapshot::of(self).write(&temp, |_| notify::extend_timeout()),
+            None => Snapshot::of(self).write(&temp, &target, |_| notify::extend_timeout()),
         };
         signals::set_temp_file(None);
-        let is_replaced = saved.is_ok() || previous.is_some_and(|previous| previous.is_replaced(&self.config));
-        if is_replaced && self.persistence.aof.state() != aof::State::On {
-            self.wait_for_aof_update();
-            self.persistence.aof.record_snapshot_in_manifest(&self.bio, &self.config);
-        }
+        self.persistence.aof.list_kept_copies(&self.config);
         if let Err(error) = saved {
             log::warn!("{error}");
             return Err(error.to_string());

@@ -19,7 +19,6 @@ use redstart_base::errors::reason;
 use redstart_coordination::repl::RdbReplInfo;
 use redstart_coordination::repl::freshness::{Evidence, Freshness, assess};
 use redstart_coordination::repl::shutdown_record::{EarlierPositions, Fingerprint, ShutdownRecord};
-use redstart_os::sys::bio::Bio;
 use redstart_os::sys::files;
 use redstart_store::aof::checksum::whole_file_crc;
 use redstart_store::config::Config;
@@ -105,6 +104,10 @@ impl Persistence {
         earlier: EarlierPositions,
         has_saved: bool,
     ) {
+        if has_saved && config.snapshot_path() == self.aof.configured_snapshot() {
+            // The snapshot has all data, so a start with `appendonly no` need not load the AOF.
+            self.aof.remove_marker(config);
+        }
         let position = position.filter(|_| !self.aof.differs_from_stream);
         let earlier = position.map(|_| earlier).unwrap_or_default();
         let has_aof = self.aof.has_whole_dataset(config);
@@ -127,7 +130,7 @@ impl Persistence {
     }
 
     /// Removes the record, gathers the evidence about the files that have just been loaded, and assesses it.
-    pub(super) fn assess_files(&mut self, bio: &Bio, config: &Config, keys: usize) -> Freshness {
+    pub(super) fn assess_files(&mut self, config: &Config, keys: usize) -> Freshness {
         let path = record_path(config);
         let record = match take_record(&path) {
             Ok(record) => Some(record),
@@ -152,9 +155,12 @@ impl Persistence {
         if record.is_some() && !freshness.matches_shutdown {
             log::info!("The loaded data is not that of the last shutdown, so {} is ignored.", path.display());
         }
-        if freshness.snapshot_replaces_aof && !config.appendonly {
-            self.aof.supersede_by_snapshot(bio, config);
-        }
         freshness
+    }
+
+    /// Returns true if the snapshot is the one that the last shutdown has saved. Call this after `assess_files`.
+    pub(super) fn is_final_snapshot(&self, config: &Config) -> bool {
+        let recorded = self.evidence.shutdown_record.and_then(|record| record.snapshot);
+        recorded.is_some() && recorded == fingerprint(config, &[config.snapshot_path()])
     }
 }

@@ -13,8 +13,8 @@
 //! file appendonly.aof.2.base.rdb seq 2 type b       base file: at most one, listed first
 //! file appendonly.aof.1.incr.aof seq 1 type h       obsolete file: to be deleted
 //! file appendonly.aof.2.incr.aof seq 2 type i       INCR files, replayed in this order
-//! #newer-snapshot 0123456789abcdef                  this snapshot supersedes the files
-//! #equal-snapshot 0123456789abcdef                  or, from Redstart 0.2.0: it holds the same data as the files
+//! #newer-snapshot 0123456789abcdef                  up to Redstart 0.7.0: this snapshot supersedes the files
+//! #equal-snapshot 0123456789abcdef                  Redstart 0.2.0: it holds the same data as the files
 //! ```
 
 mod recover;
@@ -246,6 +246,11 @@ impl Manifest {
 
     pub fn forget_snapshot(&mut self) {
         (self.newer_snapshot, self.is_snapshot_equal) = (None, false);
+    }
+
+    /// Returns the manifest for a copy of the files that a restart loads.
+    pub fn standalone(&self) -> Manifest {
+        Manifest { obsolete: Vec::new(), newer_snapshot: None, is_snapshot_equal: false, ..self.clone() }
     }
 
     /// Removes and returns the obsolete files.

@@ -12,6 +12,7 @@
 pub mod checksum;
 mod fault;
 pub mod journal;
+pub mod kept;
 pub mod manifest;
 mod reader;
 pub mod rewrite;

@@ -114,6 +114,7 @@ pub const GAUGES: &[Row] = &[
     ("redis_rdb_last_load_expired_keys", "rdb_last_load_keys_expired", "expired keys skipped in the last snapshot that was read"),
     ("redis_presync_copy_size_bytes", "presync_copy_size", "size of the files that are kept from before a full sync, or 0"),
     ("redis_presync_copy_timestamp_seconds", "presync_copy_time", "Unix time of the full sync that replaced the kept files, or 0"),
+    ("redis_kept_copies_size_bytes", "kept_copies_size", "size of the copies of data files that the server has not loaded, or 0"),
     ("redis_aof_enabled", "aof_enabled", "1 if the AOF is enabled"),
     ("redis_aof_current_size_bytes", "aof_current_size", "size of the AOF"),
     ("redis_aof_base_size_bytes", "aof_base_size", "size of the AOF after the last rewrite"),

@@ -289,6 +289,8 @@ fn disk(info: &Info, settings: &Settings) -> Vec<Verdict> {
         found.push(Verdict::new(Level::Warning, what, short_history::ADVICE));
     }
     found.extend(crate::recent_flush::describe(info).map(|(what, advice)| Verdict::new(Level::Note, what, advice)));
+    let kept = crate::kept_copies::describe(info);
+    found.extend(kept.into_iter().map(|(what, advice)| Verdict::new(Level::Note, what, advice)));
     if let Some(path) = info.text("presync_copy_path")
         && !info.is("presync_copy_keys_missing", "0")
     {

@@ -520,8 +520,7 @@ fn cancelled_bgsave_does_not_supersede_the_aof() {
     assert_eq!(server.client().call(&["EXISTS", "a", "b"]), Reply::Int(2));
 }
 
-/// Simulates Redis 7.0.15 appending to an AOF that Redstart has marked as older than the RDB file. Redis ignores that
-/// `#newer-snapshot` marker.
+/// Simulates Redis 7.0.15 appending to an AOF that Redstart has recorded as older than the RDB file.
 #[test]
 fn aof_appended_to_after_the_rdb_was_saved_takes_precedence() {
     let server = start(TempDir::new(), ON);
@@ -530,7 +529,7 @@ fn aof_appended_to_after_the_rdb_was_saved_takes_precedence() {
     client.call(&["CONFIG", "SET", "appendonly", "no"]);
     client.call(&["SAVE"]);
     let dir = kill(server);
-    assert!(dir.read(MANIFEST).contains("#newer-snapshot"));
+    assert!(dir.read(".dump.rdb.origin").contains("after-aof"));
     let grown = dir.join("appendonlydir/appendonly.aof.1.incr.aof");
     let mut bytes = fs::read(&grown).unwrap();
     bytes.extend(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$1\r\n2\r\n");

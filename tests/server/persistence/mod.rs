@@ -21,4 +21,5 @@ mod rdb;
 mod replaced_files;
 mod replay;
 mod slow_fsync;
+mod start_choice;
 mod undo;

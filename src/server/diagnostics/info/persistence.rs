@@ -104,6 +104,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
     out.numbers(&[("module_fork_in_progress", 0), ("module_fork_last_cow_size", 0)]);
     out.numbers(&[("slot_migration_fork_in_progress", srv.persistence.slot_snapshot_job().is_some() as u64)]);
     presync_copy(srv, out);
+    kept_copies(srv, out);
     append_only_growth(srv, out);
     if let Some(loading) = &status.loading {
         progress(loading, srv.clock.now().secs(), out);
@@ -138,6 +139,15 @@ fn presync_copy(srv: &Server, out: &mut InfoWriter) {
         let is_loaded = srv.persistence.loading.is_none();
         let are_missing = is_loaded && srv.persistence.aof.presync.are_keys_missing(&srv.ks, srv.clock.now());
         out.flag("presync_copy_keys_missing", are_missing);
+    }
+}
+
+fn kept_copies(srv: &Server, out: &mut InfoWriter) {
+    let copies = &srv.persistence.aof.kept.copies;
+    out.line("kept_copies_size", copies.iter().map(|copy| copy.bytes).sum::<u64>());
+    for (number, copy) in copies.iter().enumerate() {
+        let path = copy.path.to_string_lossy().replace(['\r', '\n'], "_");
+        out.line(format!("{}{number}", copy.kind.info_prefix()), path);
     }
 }
 

@@ -78,20 +78,6 @@ impl Aof {
         Ok(())
     }
 
-    /// Resolves the `#equal-snapshot` marker of Redstart 0.2.0, which says that the snapshot has the same data as the AOF.
-    /// With the AOF enabled, the marker is dropped in memory; the marker on disk becomes invalid as soon as the AOF
-    /// files grow. With the AOF disabled, snapshots saved from now on count as newer than the AOF.
-    fn resolve_equal_snapshot(&mut self, config: &Config) {
-        let mut manifest = self.journal.manifest().clone();
-        if manifest.is_snapshot_equal {
-            match config.appendonly {
-                true => manifest.forget_snapshot(),
-                false => manifest.is_snapshot_equal = false,
-            }
-            self.journal.set_manifest(manifest);
-        }
-    }
-
     /// Returns true if `manifest` lists only an empty base file. Earlier Redstart releases wrote the first base file
     /// under its final name, and left it empty if they were killed while writing it.
     fn has_only_empty_base(&self, manifest: &Manifest) -> bool {
@@ -190,18 +176,20 @@ impl Aof {
             })?,
         };
         self.journal.set_manifest(Manifest::parse(&text).map_err(|error| bad_manifest(&error))?);
-        self.detect_superseded(config);
-        self.resolve_equal_snapshot(config);
         Ok(())
     }
 
-    /// Reads the manifest at startup with `appendonly no`, where an error is not fatal.
-    pub(in crate::persistence) fn read_unused_manifest(&mut self, bio: &Bio, config: &Config) {
-        if let Err(error) = self.read_manifest(bio, config) {
-            log::warn!("{error}. Starting anyway, because appendonly is no.");
-            // Forget the AOF directory. Enabling the AOF later then reads the manifest again, instead of overwriting
-            // the files that could not be read.
-            self.dir = PathBuf::new();
+    /// Reads the manifest at startup. With `appendonly no`, an error is not fatal.
+    pub(in crate::persistence) fn read_manifest_at_start(&mut self, bio: &Bio, config: &Config) -> Result<(), String> {
+        match self.read_manifest(bio, config) {
+            Err(error) if !config.appendonly => {
+                log::warn!("{error}. Starting anyway, because appendonly is no.");
+                // Forget the AOF directory. Enabling the AOF later then reads the manifest again, instead of
+                // overwriting the files that could not be read.
+                self.dir = PathBuf::new();
+                Ok(())
+            }
+            read => read,
         }
     }
 

@@ -308,14 +308,6 @@ impl Aof {
         }
     }
 
-    /// Returns the manifest for a copy of the files that a restart loads.
-    pub(super) fn standalone_manifest(&self) -> Manifest {
-        let mut manifest = self.journal.manifest().clone();
-        manifest.take_obsolete();
-        manifest.forget_snapshot();
-        manifest
-    }
-
     /// Adds the AOF's files to the history at startup, because a newer snapshot replaces them.
     pub(super) fn keep_generation(&mut self, bio: &Bio, config: &Config, now: i64) {
         if let Some(new) = self.plan_generation(bio, config, now) {
@@ -330,7 +322,7 @@ impl Aof {
             return None;
         }
         self.list_history(bio, config);
-        let mut manifest = self.standalone_manifest();
+        let mut manifest = self.journal.manifest().standalone();
         if self.state() == State::On {
             // The last INCR file continues the new base file.
             manifest.incr.pop();

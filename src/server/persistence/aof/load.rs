@@ -31,9 +31,7 @@ use crate::Server;
 /// The outcome of loading the AOF.
 #[derive(Debug)]
 pub(in crate::persistence) enum AofLoadOutcome {
-    /// The manifest lists no files, or an RDB snapshot with newer data supersedes the listed files.
-    NoFiles,
-    /// All listed files are empty.
+    /// The manifest lists no files, or only empty ones.
     Empty,
     /// The AOF was loaded. Holds the checksum state of the last file.
     Loaded(Option<LoadedChecksums>),
@@ -152,22 +150,6 @@ impl Server {
     /// Loads the files in the manifest. On error, the details have already been logged.
     pub(in crate::persistence) fn load_append_only_files(&mut self, serve: bool) -> Result<AofLoadOutcome, String> {
         let manifest = self.persistence.aof.journal.manifest();
-        if manifest.base.is_none() && manifest.incr.is_empty() {
-            return Ok(AofLoadOutcome::NoFiles);
-        }
-        if self.config.appendonly
-            && !self.persistence.aof.is_on()
-            && self.persistence.aof.has_newer_snapshot(&self.config)
-        {
-            log::warn!(
-                "The AOF is stale: it was disabled, and {} was saved later. Loading that snapshot instead. \
-                 (To load the older AOF, remove the line '#newer-snapshot' from the manifest.)",
-                self.config.dbfilename
-            );
-            self.persistence.aof.keep_generation(&self.bio, &self.config, self.clock.now().secs());
-            self.persistence.aof.journal.mark_superseded();
-            return Ok(AofLoadOutcome::NoFiles);
-        }
         let has_base = manifest.base.is_some();
         let names: Vec<Vec<u8>> = manifest.to_load().map(|file| file.name.clone()).collect();
         let mut sizes = Vec::new();

@@ -4,10 +4,10 @@
 //! changes, `group_commit` does so on a background thread, `commit_delay` decides when to submit a batch, and
 //! `pending_acks` tracks replies that wait for an fsync. `incr_file` manages the current INCR file and its checksums,
 //! and `dir` the directory and the manifest. `rewrite` produces new base files, `switch` enables and disables the AOF,
-//! `load` loads it, and `superseded` detects snapshots that are newer than a disabled AOF. `history` keeps replaced
-//! files, from which `recover` rebuilds earlier data. `presync` keeps what a full sync replaces, and `side_files`
-//! places both. `reclaim` deletes them when a write finds the disk full. `update` replaces the manifest in the
-//! background. `readers` and `export` serve the AOF command.
+//! `load` loads it, and `lineage` tracks how the dataset relates to a disabled AOF. `history` keeps replaced files, from
+//! which `recover` rebuilds earlier data. `presync` keeps what a full sync replaces, `kept` keeps files that the server
+//! has not loaded, and `side_files` places all three. `reclaim` deletes them when a write finds the disk full. `update`
+//! replaces the manifest in the background. `readers` and `export` serve the AOF command.
 //!
 //! Invariants: every file in the manifest exists on disk. The reply to a write is sent only after `Server::flush_aof`
 //! has met the guarantee of `appendfsync`. Write commands are rejected while writes or fsyncs fail, and accepted again
@@ -23,6 +23,8 @@ pub(crate) mod export;
 mod group_commit;
 mod history;
 mod incr_file;
+pub(super) mod kept;
+mod lineage;
 mod load;
 mod pending_acks;
 mod presync;
@@ -34,17 +36,16 @@ mod replay;
 mod rewrite;
 mod side_files;
 mod single_file;
-mod superseded;
 mod switch;
 mod update;
 mod write;
 
-pub(super) use incr_file::checksum_path;
+pub(super) use incr_file::{LoadedChecksums, checksum_path};
 pub(super) use load::AofLoadOutcome;
 pub(crate) use presync::ReplacedData;
 pub(crate) use reclaim::{Reclaimable, ReclaimingFile};
 pub use rewrite::RewriteChild;
-pub use superseded::PreviousRdb;
+pub(super) use single_file::two_aofs_error;
 
 use std::path::PathBuf;
 
@@ -61,6 +62,7 @@ use redstart_store::call::ClientRef;
 use redstart_store::call::effects::{PropagationBuffer, Targets};
 use redstart_store::config::Config;
 
+use super::origin::AfterAof;
 use crate::exec::propagate::{Feed, Wrap};
 use incr_file::IncrFile;
 use pending_acks::PendingAcks;
@@ -78,8 +80,12 @@ pub struct Aof {
     synced_dir: Option<PathBuf>,
     /// True if a loaded file was shorter than its checksums, or did not match them.
     pub contradicts_checksums: bool,
-    /// True if the AOF files are stale: the dataset came from them, but later changes were not appended to them.
-    superseded: bool,
+    /// Set while the files on disk receive no writes, if their contents are known.
+    pub(super) after_aof: Option<AfterAof>,
+    configured: lineage::Configured,
+    /// An AOF that this server has not loaded, and that the current rewrite would replace.
+    to_keep: Option<kept::StoredAof>,
+    pub kept: kept::KeptCopies,
     /// True if the AOF may not give the same state as the replication stream, for example after a write to a replica. A
     /// restart must then lead to a full sync.
     pub differs_from_stream: bool,
@@ -277,7 +283,7 @@ impl Aof {
     /// Returns true if every change has been written to the AOF in the configured directory, and no fsync has failed.
     pub(super) fn has_whole_dataset(&self, config: &Config) -> bool {
         let is_healthy = self.state() == State::On && self.error().is_none() && !self.journal.needs_rewrite();
-        is_healthy && self.buffer_len() == 0 && self.dir == config.aof_dir()
+        is_healthy && self.buffer_len() == 0 && self.dir == config.aof_dir() && self.has_incr_in_place()
     }
 
     /// Returns the current INCR file with its buffered changes, if the AOF receives every write.

@@ -29,7 +29,7 @@ use redstart_store::rdb::{Item, ReadOptions, Reader};
 use super::super::rdb::create;
 use super::dir::file_name;
 use super::history::reserved_bytes;
-use super::reclaim::{MARGIN_DIVISOR, frees_space_on};
+use super::reclaim::{MARGIN_DIVISOR, frees_space_in};
 use super::side_files::{self, paths_in};
 use super::update::sync_path;
 use super::{Aof, State, checksum_path};
@@ -266,7 +266,7 @@ impl Presync {
 
     /// Removes the copy if that frees space on the full disk of `dir`. Returns true if it was removed.
     pub(super) fn remove_for_full_disk(&mut self, bio: &Bio, dir: &Path) -> bool {
-        let frees_space = dir.metadata().is_ok_and(|dir| self.paths().any(|path| frees_space_on(path, dir.dev())));
+        let frees_space = self.paths().any(|path| frees_space_in(path, dir));
         if frees_space && !self.remove_earlier(bio) {
             self.remove(bio, log::Level::Warn, "the disk is full");
         }
@@ -344,7 +344,8 @@ impl Aof {
         let is_aof = self.state() == State::On || config.save.is_empty();
         let (path, originals, manifest) = if is_aof {
             let path = side_files::path_for(&self.dir, &name(&config.appendfilename));
-            let manifest = (path.join(manifest_name(&config.appendfilename)), self.standalone_manifest().to_text());
+            let manifest =
+                (path.join(manifest_name(&config.appendfilename)), self.journal.manifest().standalone().to_text());
             (path, self.file_paths(), Some(manifest))
         } else {
             let snapshot = Some(config.snapshot_path()).filter(|path| snapshot_has_keys(path));

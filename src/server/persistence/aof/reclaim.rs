@@ -1,10 +1,11 @@
-//! Frees disk space for a write that would otherwise fail, by deleting the AOF history and then the pre-sync copy.
+//! Frees disk space for a write that would otherwise fail, by deleting the AOF history, then the pre-sync copy, and
+//! then the kept copies.
 //!
 //! Cron usually removes them before the disk is full. This module covers writes that fill it between two runs of cron.
 //!
 //! Counterpart in C Redis: none.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use redstart_os::sys::log::{Level, log_raw};
 use super::Aof;
 use super::history::reserved_bytes;
 use super::incr_file::AppendError;
-use super::side_files::{is_disk_full, paths_in};
+use super::side_files::{is_disk_full, paths_in, remove_now};
 
 /// The size of the pre-sync copy or of the newest generation, divided by this, stays free for new writes.
 pub(super) const MARGIN_DIVISOR: u64 = 8;
@@ -31,7 +32,7 @@ const APPEND_FREE_WAIT: Duration = Duration::from_secs(10);
 
 /// Returns true if deleting `path` frees space on the file system `device`. It frees none while its files
 /// have other hard links, as when the history and the pre-sync copy share them.
-pub(super) fn frees_space_on(path: &Path, device: u64) -> bool {
+fn frees_space_on(path: &Path, device: u64) -> bool {
     // On an overlay file system, files and directories report different devices.
     let is_dir_on_device = files::parent_dir(path).metadata().is_ok_and(|dir| dir.dev() == device);
     let data_files = paths_in(path).filter(|file| file.extension().is_none_or(|extension| extension != "manifest"));
@@ -41,7 +42,12 @@ pub(super) fn frees_space_on(path: &Path, device: u64) -> bool {
         .any(|file| file.is_file() && file.nlink() == 1 && (is_dir_on_device || file.dev() == device))
 }
 
-/// A generation of the history, or the pre-sync copy.
+/// Like `frees_space_on`, for the file system of `dir`.
+pub(super) fn frees_space_in(path: &Path, dir: &Path) -> bool {
+    dir.metadata().is_ok_and(|dir| frees_space_on(path, dir.dev()))
+}
+
+/// A generation of the history, the pre-sync copy, or a kept copy.
 #[derive(Clone, Debug)]
 pub(crate) struct Reclaimable {
     description: &'static str,
@@ -55,7 +61,7 @@ impl Reclaimable {
         if !frees_space_on(path, device) {
             return false;
         }
-        let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+        let removed = remove_now(path);
         if removed.is_ok() {
             log_raw(Level::Warning, &format!("Removed {description} {}, because the disk is full.", path.display()));
         }
@@ -68,7 +74,8 @@ impl Aof {
     pub(crate) fn reclaimable(&self) -> Vec<Reclaimable> {
         let entry = |description, path: &Path| Reclaimable { description, path: path.to_owned() };
         let history = self.history.paths().map(|path| entry("the AOF history", path));
-        history.chain(self.presync.paths().map(|path| entry("the pre-sync copy", path))).collect()
+        let presync = self.presync.paths().map(|path| entry("the pre-sync copy", path));
+        history.chain(presync).chain(self.kept.copies.iter().map(|copy| entry("the kept copy", &copy.path))).collect()
     }
 
     /// Waits until removed history has left the disk, if a snapshot or a base file may need its space. A child process
@@ -82,23 +89,25 @@ impl Aof {
         }
     }
 
-    /// Removes history, and then the pre-sync copy, while the disk of `dir` has no room even for a manifest.
+    /// Removes history, and then the copies, while the disk of `dir` has no room even for a manifest.
     pub(super) fn make_room_for_small_files(&mut self, bio: &Bio, dir: &Path) {
         while files::available_bytes(dir).is_some_and(|free| free < SMALL_FILES_BYTES) && self.free_space(bio, dir) {}
     }
 
-    /// Completes the removals that are under way, or else removes one generation or the pre-sync copy from the full disk
+    /// Completes the removals that are under way, or else removes one generation or one copy from the full disk
     /// of `dir`. Returns false if nothing is left to remove, or if the removal takes too long.
     fn free_space(&mut self, bio: &Bio, dir: &Path) -> bool {
-        let is_freeing = (self.history.is_recording || self.presync.is_freeing) && bio.pending(JobKind::Close) > 0;
+        let is_freeing = (self.history.is_recording || self.presync.is_freeing || self.kept.is_freeing)
+            && bio.pending(JobKind::Close) > 0;
         let has_removed = is_freeing
             || !self.is_outside(dir) && self.history.remove_oldest(bio, log::Level::Warn, "the disk is full")
-            || self.presync.remove_for_full_disk(bio, dir);
+            || self.presync.remove_for_full_disk(bio, dir)
+            || self.kept.remove_for_full_disk(bio, dir);
         let _exempt = fsync::allow(Exemption::FullDisk);
         has_removed && bio.drain_within(JobKind::Close, APPEND_FREE_WAIT)
     }
 
-    /// If appending `bytes` has failed for lack of space, removes history, and then the pre-sync copy, until the
+    /// If appending `bytes` has failed for lack of space, removes history, and then the copies, until the
     /// append succeeds. Another program can fill the disk between two runs of cron, and a quota does not show in the
     /// free space.
     pub(super) fn retry_append_without_history(

@@ -239,6 +239,7 @@ impl Server {
             self.persistence.aof.avoid_names_in_destination(&self.config);
         } else {
             self.persistence.aof.use_directory(&self.config, destination)?;
+            self.persistence.aof.check_replaced_files(&self.config);
         }
         self.persistence.aof.make_room_for_small_files(&self.bio, &self.persistence.aof.dir.clone());
         let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
@@ -453,7 +454,7 @@ impl Server {
         let ops = journal.prepare_base(files.filename, options, &mut files)?;
         let mut job = aof.new_job(config, ops);
         job.sync_first.extend(aof.presync.poll_sync(bio));
-        (job.base, job.generation) = (rewrite.temp.clone(), generation);
+        (job.base, job.generation, job.first_base) = (rewrite.temp.clone(), generation, aof.first_base(config));
         Ok(job)
     }
 
@@ -489,9 +490,8 @@ impl Server {
             let aof = &mut self.persistence.aof;
             aof.aof_current_size = base_size + aof.journal.current_incr().map_or(0, |incr| incr.size);
             aof.aof_base_size = aof.aof_current_size;
-        } else {
-            self.persistence.aof.superseded = true;
         }
+        self.persistence.aof.on_base_installed();
     }
 
     /// Runs from cron. Starts a scheduled rewrite, or an automatic one if the AOF has grown enough.

@@ -1,4 +1,4 @@
-//! Where the history and the pre-sync copy of an AOF are kept, and how they are created and removed.
+//! Where the history, the pre-sync copy and the kept copies of an AOF are placed, and how they are created and removed.
 //!
 //! They are beside the AOF directory, so that a backup of that directory does not include them. Hard links cannot leave
 //! a mount, so an AOF directory that is its own mount holds them itself, under hidden names that `cp DIR/*` skips.
@@ -75,6 +75,11 @@ pub(super) fn remove(bio: &Bio, path: &Path) {
     if let Ok(dir) = File::open(files::parent_dir(path)) {
         bio.submit(Job::CommitFreedSpace { dir });
     }
+}
+
+/// Like `remove`, but frees the blocks before it returns. Any thread or process may call this.
+pub(super) fn remove_now(path: &Path) -> io::Result<()> {
+    if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
 }
 
 pub(super) fn is_disk_full(error: &io::Error) -> bool {

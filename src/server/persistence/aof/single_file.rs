@@ -21,6 +21,8 @@ use redstart_store::aof::manifest::{self, Manifest};
 use redstart_store::config::Config;
 
 use super::Aof;
+use crate::persistence::origin;
+use crate::persistence::start::choice::{AofFacts, Layout};
 
 /// Number of bytes from each end of a file that go into its fingerprint.
 const FINGERPRINT_BYTES: u64 = 1 << 20;
@@ -84,9 +86,42 @@ fn add_to_seen_list(config: &Config, single: &SingleFile) {
     }
 }
 
+pub(in crate::persistence) fn two_aofs_error(config: &Config) -> String {
+    let (file, dir) = (config.data_dir().join(&config.appendfilename), config.aof_dir());
+    let (file, dir) = (file.display(), dir.display());
+    format!(
+        "There are two AOFs: {file}, as Redis writes it before 7.0, has changed since this server last used {dir}/{}. \
+         Neither was modified. To load {file}, move {dir} elsewhere. To load {dir}, move {file} elsewhere.",
+        manifest::manifest_name(&config.appendfilename)
+    )
+}
+
 impl Aof {
-    /// Selects the single file for loading if there is no other AOF. Fails if it is newer than the other AOF.
-    pub(in crate::persistence) fn find_single_file(&mut self, config: &Config) -> Result<(), String> {
+    /// Describes the AOF that a start with `appendonly yes` would load, if there is one.
+    pub(in crate::persistence) fn facts(&self, config: &Config) -> Option<AofFacts> {
+        let single = config.data_dir().join(&config.appendfilename);
+        let (layout, paths) = match self.has_own_files(config) {
+            false if single.is_file() => (Layout::SingleFile, vec![single]),
+            true if self.find_leftover(config).is_err() => (Layout::Conflicting, self.file_paths()),
+            _ => (Layout::Manifest, self.file_paths()),
+        };
+        let size = |path: &PathBuf| path.metadata().map_or(0, |file| file.len());
+        let base = paths.first()?;
+        Some(AofFacts {
+            layout,
+            fingerprint: origin::fingerprint(&paths),
+            bytes: paths.iter().map(size).sum(),
+            rdb_base_bytes: if base.extension().is_some_and(|it| it == "rdb") { size(base) } else { 0 },
+            is_enabled_by_command: self.is_enabled_by_command(config),
+        })
+    }
+
+    /// Selects the single file if `loads_aof` is set and there is no other AOF. Otherwise records it as a leftover.
+    pub(in crate::persistence) fn settle_single_file(
+        &mut self,
+        config: &Config,
+        loads_aof: bool,
+    ) -> Result<(), String> {
         let name = &config.appendfilename;
         let path = config.data_dir().join(name);
         if !path.is_file() {
@@ -97,11 +132,13 @@ impl Aof {
             log::warn!("Ignoring the old-style AOF {}, because {} has an AOF.", path.display(), self.dir.display());
             return Ok(());
         }
-        self.single_file = Some(SingleFile::read(&path).map_err(|error| {
-            format!("Fatal error: can't open the append log file {name} for reading: {}", reason(&error))
-        })?);
         let mut manifest = Manifest::default();
-        manifest.adopt_single_file(name);
+        if loads_aof {
+            self.single_file = Some(SingleFile::read(&path).map_err(|error| {
+                format!("Fatal error: can't open the append log file {name} for reading: {}", reason(&error))
+            })?);
+            manifest.adopt_single_file(name);
+        }
         self.journal.set_manifest(manifest);
         Ok(())
     }
@@ -158,16 +195,7 @@ impl Aof {
             Ok(adopted) if single.starts_with(&adopted) => is_new || is_later && adopted.predates(&self.dir),
             _ => is_new && is_later,
         };
-        if !has_newer_writes {
-            return Ok(Some(single));
-        }
-        let (file, dir) = (single.path.display(), self.dir.display());
-        Err(format!(
-            "There are two AOFs: {file}, as Redis writes it before 7.0, has changed since this server last used \
-             {dir}/{}. Neither was modified. To load {file}, move {dir} elsewhere. To load {dir}, move {file} \
-             elsewhere.",
-            manifest::manifest_name(&config.appendfilename)
-        ))
+        if has_newer_writes { Err(two_aofs_error(config)) } else { Ok(Some(single)) }
     }
 
     /// Returns the present location of a file of the manifest.

@@ -124,9 +124,8 @@ impl Server {
                 // As in Redis, a rewrite has ended when the command replies, so that BGSAVE can follow.
                 let _exempt = fsync::allow(Exemption::Command);
                 self.wait_for_aof_update();
-                let descends_from_aof = self.persistence.aof.state() == State::On || self.persistence.aof.superseded;
                 self.stop_aof();
-                self.persistence.aof.superseded = descends_from_aof;
+                self.persistence.aof.remove_marker(&self.config);
                 Ok(())
             }
         }
@@ -223,6 +222,7 @@ impl Server {
         self.persistence.aof.end_period(self.clock.now().secs());
         // Changes that cannot be written are dropped.
         self.flush_aof(true);
+        self.persistence.aof.on_closing();
         self.drop_aof();
         if self.config.appendonly {
             self.persistence.aof.pending_restart = PendingRestart::Needed;

@@ -4,7 +4,7 @@
 //! changes are appended to the current INCR file as usual.
 //!
 //! Invariants: at most one update runs. No persistence child is forked or reaped meanwhile, so an update counts as a
-//! part of the rewrite or the save that needs it. Code that must use the AOF's files at once calls
+//! part of the rewrite that needs it. Code that must use the AOF's files at once calls
 //! `Server::wait_for_aof_update` first.
 //!
 //! Counterpart in C Redis: `persistAofManifest`, which blocks the main thread.
@@ -28,6 +28,8 @@ use super::Aof;
 use super::dir::{file_name, infer_manifest};
 use super::history::NewGeneration;
 use super::incr_file::{checksum_path, remove_if_exists};
+use super::kept::StoredAof;
+use super::lineage::FirstBase;
 use super::rewrite::{RewriteChild, RewriteError};
 use crate::Server;
 
@@ -47,6 +49,9 @@ pub(super) struct UpdateJob {
     pub base: PathBuf,
     /// The files to link into the history before the manifest drops them.
     pub generation: Option<NewGeneration>,
+    /// The AOF of which to keep a copy first, and the server's port for the advice in the log.
+    to_keep: Option<(StoredAof, u16)>,
+    pub first_base: Option<FirstBase>,
 }
 
 #[derive(Debug, Default)]
@@ -80,8 +85,6 @@ pub(super) enum UpdatePurpose {
     BeginRewrite,
     /// Installs the base file that the child has written.
     EndRewrite(RewriteChild),
-    /// Records that a background save has superseded a disabled AOF. A successful save has stored this many changes.
-    RecordSnapshot(Option<u64>),
     /// Writes a manifest again that may not be durable.
     RetryManifest,
 }
@@ -90,7 +93,7 @@ pub(super) enum UpdatePurpose {
 pub(super) struct RunningUpdate {
     task: DiskTask<UpdateResult>,
     purpose: UpdatePurpose,
-    /// The Unix time in seconds at which the rewrite or the save began.
+    /// The Unix time in seconds at which the rewrite began.
     started: i64,
 }
 
@@ -108,6 +111,9 @@ impl UpdateJob {
         // These fsyncs run in parallel, because a replica waits for this update at the end of a full sync.
         let start = |path: PathBuf| DiskTask::start(move || sync_path(&path).map_err(io::Error::other));
         let tasks: Vec<DiskTask> = self.sync_first.iter().cloned().map(start).collect();
+        result
+            .warnings
+            .extend(self.to_keep.iter().flat_map(|(aof, port)| aof.keep("the server has not loaded it", *port)));
         result.generation = self.generation.as_ref().map(|new| (new.path.clone(), new.link(&self.dir, &self.filename)));
         result.warnings.extend(tasks.into_iter().filter_map(|task| Some(task.wait().err()?.to_string())));
         for op in &self.ops {
@@ -126,6 +132,9 @@ impl UpdateJob {
                 }
                 break;
             }
+        }
+        if result.outcome != UpdateOutcome::Unchanged {
+            result.warnings.extend(self.first_base.as_ref().and_then(|first| first.record().err()));
         }
         result
     }
@@ -233,17 +242,12 @@ impl Aof {
         matches!(update.purpose, UpdatePurpose::BeginRewrite | UpdatePurpose::EndRewrite(_)).then_some(update.started)
     }
 
-    /// Returns the Unix time at which a background save began, if it is waiting for an update.
-    pub(in crate::persistence) fn updating_save_start(&self) -> Option<i64> {
-        let update = self.update.as_ref()?;
-        matches!(update.purpose, UpdatePurpose::RecordSnapshot(_)).then_some(update.started)
-    }
-
     /// Returns the job for operations that the journal has prepared. Its result must be passed to `apply_update`.
     pub(super) fn new_job(&mut self, config: &Config, ops: Vec<FileOp>) -> UpdateJob {
         let sync_first = Vec::from_iter(self.take_unsynced_parent());
         let filename = config.appendfilename.clone();
-        UpdateJob { dir: self.dir.clone(), filename, ops, sync_first, base: PathBuf::new(), generation: None }
+        let (dir, to_keep) = (self.dir.clone(), self.to_keep.take().map(|aof| (aof, config.main_port())));
+        UpdateJob { dir, filename, ops, sync_first, base: PathBuf::new(), generation: None, to_keep, first_base: None }
     }
 
     /// Passes the result of an update to the journal, and removes the files that no manifest lists any more. Returns an
@@ -256,6 +260,9 @@ impl Aof {
     ) -> Result<(), RewriteError> {
         result.warnings.iter().for_each(|warning| log::warn!("{warning}"));
         self.presync.poll_sync(bio);
+        if !result.warnings.is_empty() {
+            self.list_kept_copies(config);
+        }
         if let Some((path, linked)) = result.generation {
             self.on_generation_linked(bio, config, path, linked);
         }
@@ -299,7 +306,7 @@ impl Aof {
 }
 
 impl Server {
-    /// Starts an update in the background. `started` is the Unix time at which its rewrite or save began.
+    /// Starts an update in the background. `started` is the Unix time at which its rewrite began.
     pub(super) fn start_aof_update(&mut self, job: UpdateJob, purpose: UpdatePurpose, started: i64) {
         let task = DiskTask::start(move || Ok(job.run()));
         self.persistence.aof.update = Some(RunningUpdate { task, purpose, started });
@@ -343,10 +350,6 @@ impl Server {
             UpdatePurpose::EndRewrite(rewrite) => {
                 let installed = self.apply_base(&rewrite, result, None);
                 self.end_rewrite(&rewrite, Some(installed), started);
-            }
-            UpdatePurpose::RecordSnapshot(saved_changes) => {
-                self.persistence.aof.on_snapshot_recorded(&self.bio, &self.config, result);
-                self.report_bgsave(saved_changes);
             }
             UpdatePurpose::RetryManifest => {
                 if self.persistence.aof.apply_update(&self.bio, &self.config, result).is_ok() {

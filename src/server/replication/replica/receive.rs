@@ -18,7 +18,7 @@ use redstart_coordination::repl::replica::transfer::Kind;
 use redstart_coordination::repl::replica::{LoadError, LoadFailure};
 use redstart_os::sys::bio::Bio;
 use redstart_os::sys::fsync::{self, Exemption};
-use redstart_os::sys::{files, temp_files};
+use redstart_os::sys::temp_files;
 use redstart_store::call::Effects;
 use redstart_store::config::Config;
 use redstart_store::config::values::ReplDisklessLoad;
@@ -96,8 +96,10 @@ impl Persistence {
         let no_persistence = config.save.is_empty() && !config.appendonly;
         if config.rdb_del_sync_files && no_persistence {
             log::info!("Removing the RDB file obtained from the master. This replica has persistence disabled");
-            let snapshot = config.snapshot_path();
-            for file in [path, &snapshot] {
+            let target = self.aof.unrelated_snapshot_target(config);
+            target.keep_if_foreign();
+            self.aof.list_kept_copies(config);
+            for file in [path, &target.path] {
                 // Ignore errors, because the file may not exist.
                 let _ = std::fs::remove_file(file);
             }
@@ -105,8 +107,14 @@ impl Persistence {
         }
         self.stop_save_child(bio);
         self.aof.presync.sync_snapshot_copy(bio);
-        let snapshot = config.snapshot_path();
-        if let Err(error) = &files::rename_durable(path, &snapshot) {
+        // An enabled AOF gets the same data next, so the sync need not wait for the fsync of a relation.
+        let target = match config.appendonly {
+            true => self.aof.unrelated_snapshot_target(config),
+            false => self.aof.snapshot_target(config, true),
+        };
+        let installed = target.install(path);
+        self.aof.list_kept_copies(config);
+        if let Err(error) = &installed {
             log::warn!(
                 "Failed trying to rename the temp DB into {} in MASTER <-> REPLICA synchronization: {}",
                 config.dbfilename,

@@ -110,6 +110,9 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
         if let Some((what, advice)) = bus_secret::not_required(&Info::parse(node_facts.info.as_bytes())) {
             notes.push(format!("{}: {what}; {advice}", node.addr));
         }
+        for (what, advice) in crate::kept_copies::describe(&Info::parse(node_facts.info.as_bytes())) {
+            notes.push(format!("{}: {what}; {advice}", node.addr));
+        }
         if let Some(path) = node_facts.info_field("presync_copy_path")
             && node_facts.info_field("presync_copy_keys_missing") != Some("0")
         {

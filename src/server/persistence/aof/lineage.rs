@@ -1,0 +1,198 @@
+//! How the dataset in memory relates to the AOF on disk, while that AOF does not receive every write.
+//!
+//! Each save stores this in the origin file (`origin`), so that a start can tell which file is newer. A rewrite uses it
+//! to recognize an AOF of which it must keep a copy (`kept`).
+//!
+//! Invariants: an AOF counts as this server's own only while its files have the fingerprint with which the server left
+//! or loaded them.
+//!
+//! Counterpart in C Redis: none.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use redstart_base::crc64;
+use redstart_base::errors::reason;
+use redstart_os::sys::bio::Bio;
+use redstart_os::sys::file_lock::{FileLock, LockError, LockMode};
+use redstart_os::sys::{files, fsync};
+use redstart_store::config::Config;
+
+use super::kept::StoredAof;
+use super::update::sync_path;
+use super::{Aof, State};
+use crate::persistence::origin::{self, AfterAof, Basis, Relation, SnapshotTarget, fingerprint, read_ends};
+
+/// The settings with which the server will start next: those of its own start, or of the last CONFIG REWRITE.
+#[derive(Debug, Default)]
+pub(super) struct Configured {
+    pub snapshot: PathBuf,
+    appendonly: bool,
+}
+
+/// What an update must record once it has installed the first base file of an enabled AOF.
+#[derive(Debug)]
+pub(super) struct FirstBase {
+    snapshot: PathBuf,
+    /// The marker to create, if only CONFIG SET has enabled the AOF.
+    marker: Option<PathBuf>,
+}
+
+impl FirstBase {
+    /// Returns a line for the log on failure.
+    pub fn record(&self) -> Result<(), String> {
+        let changed = origin::find(&self.snapshot).and_then(|_| origin::claim(&self.snapshot, Relation::InAof));
+        let Some(marker) = &self.marker else { return Ok(()) };
+        let created = File::create(marker).and_then(|_| changed.map_or(Ok(()), |file| fsync::data(&file)));
+        created.map_err(|error| format!("Can't create {}: {}", marker.display(), reason(&error)))?;
+        sync_path(files::parent_dir(marker))
+    }
+}
+
+impl Aof {
+    /// Records that the next start will use `config`.
+    pub(crate) fn set_configured(&mut self, config: &Config) {
+        self.configured = Configured { snapshot: config.snapshot_path(), appendonly: config.appendonly };
+        if config.appendonly {
+            self.remove_marker(config);
+        }
+    }
+
+    pub(in crate::persistence) fn configured_snapshot(&self) -> &Path {
+        &self.configured.snapshot
+    }
+
+    /// Returns the path of an empty file which says that only CONFIG SET has enabled the AOF. The name includes
+    /// `dbfilename`, because servers may share a directory.
+    fn marker_path(&self, config: &Config) -> PathBuf {
+        let snapshot = self.configured.snapshot.file_name().unwrap_or_default().display();
+        config.aof_dir().join(format!(".{}.{snapshot}.enabled", config.appendfilename))
+    }
+
+    /// Lets a start with `appendonly no` load the snapshot again.
+    pub(in crate::persistence) fn remove_marker(&self, config: &Config) {
+        // The file usually does not exist.
+        let _ = fs::remove_file(self.marker_path(config));
+    }
+
+    /// Returns true if only CONFIG SET has enabled the AOF on disk, and its server is no longer running.
+    pub(in crate::persistence) fn is_enabled_by_command(&self, config: &Config) -> bool {
+        let probe = || FileLock::probe(&self.dir.join(&config.appendfilename), LockMode::Exclusive);
+        self.marker_path(config).exists() && !matches!(probe(), Err(LockError::Held { .. }))
+    }
+
+    pub(super) fn first_base(&self, config: &Config) -> Option<FirstBase> {
+        let marker = (!self.configured.appendonly).then(|| self.marker_path(config));
+        (self.state() == State::WaitRewrite).then(|| FirstBase { snapshot: self.configured.snapshot.clone(), marker })
+    }
+
+    /// Returns false if another program has deleted or replaced the current INCR file.
+    pub(super) fn has_incr_in_place(&self) -> bool {
+        let Some(incr) = self.journal.current_incr() else { return false };
+        let open = incr.descriptor().and_then(|fd| File::from(fd).metadata());
+        // Without a free descriptor, assume the usual case.
+        incr.path.metadata().is_ok_and(|named| open.map_or(true, |open| open.ino() == named.ino()))
+    }
+
+    /// Describes a dataset that has all data of the present files, and later writes.
+    pub(in crate::persistence) fn after_present_files(&self) -> Option<AfterAof> {
+        fingerprint(&self.file_paths()).map(|aof| AfterAof { aof, basis: Basis::Aof, has_writes: true })
+    }
+
+    /// Records that the AOF stops receiving writes. Call this after its last write.
+    pub(super) fn on_closing(&mut self) {
+        if self.state() == State::On {
+            self.after_aof = if self.has_incr_in_place() { self.after_present_files() } else { None };
+        }
+    }
+
+    pub(super) fn on_base_installed(&mut self) {
+        self.after_aof = if self.state() == State::On { None } else { self.after_present_files() };
+    }
+
+    /// Records that a full sync has replaced the dataset.
+    pub fn on_dataset_replaced(&mut self) {
+        self.differs_from_stream = false;
+        if let Some(after) = &mut self.after_aof {
+            after.has_writes = true;
+            if after.basis == Basis::Nothing {
+                after.basis = Basis::OtherData;
+            }
+        }
+    }
+
+    /// Returns the target for a snapshot of the present dataset. `has_writes` is true if there are unsaved changes.
+    pub(crate) fn snapshot_target(&mut self, config: &Config, has_writes: bool) -> SnapshotTarget {
+        if let Some(after) = &mut self.after_aof {
+            after.has_writes |= has_writes;
+        }
+        let after = |after: Option<AfterAof>| after.map_or(Relation::Unrelated, Relation::AfterAof);
+        let relation = match self.state() {
+            State::Off | State::WaitRewrite => after(self.after_aof),
+            State::On if !self.has_incr_in_place() => Relation::Unrelated,
+            State::On if self.error().is_some() => after(self.after_present_files()),
+            State::On => Relation::InAof,
+        };
+        let is_after_aof = matches!(relation, Relation::AfterAof(_));
+        SnapshotTarget {
+            relation,
+            needs_fsync: is_after_aof || self.is_on() && !self.configured.appendonly,
+            aof_files: if is_after_aof { self.incr_files().collect() } else { Vec::new() },
+            ..self.unrelated_snapshot_target(config)
+        }
+    }
+
+    /// Returns the target for a snapshot that a start is not to prefer to the AOF.
+    pub(crate) fn unrelated_snapshot_target(&self, config: &Config) -> SnapshotTarget {
+        let (path, port) = (config.snapshot_path(), config.main_port());
+        let is_tracked = path == self.configured.snapshot && !config.dbfilename.is_empty();
+        SnapshotTarget { path, is_tracked, relation: Relation::Unrelated, needs_fsync: false, aof_files: vec![], port }
+    }
+
+    /// Prepares a rewrite within `dir`. If the AOF there is not this server's own, the next update keeps a copy of it.
+    pub(super) fn check_replaced_files(&mut self, config: &Config) {
+        self.to_keep = None;
+        let is_deleted = self.journal.current_incr().is_some_and(|incr| !incr.path.exists());
+        if self.has_incr_in_place() {
+            return;
+        }
+        let Some(stored) = StoredAof::read(&self.dir, &config.appendfilename) else { return };
+        let own = self.after_aof.filter(|after| after.basis == Basis::Aof).map(|after| after.aof);
+        let contents = stored.fingerprint();
+        if own.is_some() && own == contents || is_deleted && contents.is_none() {
+            return;
+        }
+        if self.is_open() {
+            self.avoid_names_in_destination(config);
+        } else {
+            self.journal.set_manifest(stored.manifest.clone());
+        }
+        self.to_keep = Some(stored);
+    }
+
+    /// Keeps a copy of the AOF at startup and marks its files as obsolete, because a newer snapshot has been loaded.
+    pub(in crate::persistence) fn retire_stale_files(&mut self, bio: &Bio, config: &Config, now: i64) {
+        if let Some(stored) =
+            StoredAof::read(&self.dir, &config.appendfilename).filter(|_| !self.file_paths().is_empty())
+        {
+            stored
+                .keep("a newer snapshot is loaded instead", config.main_port())
+                .iter()
+                .for_each(|it| log::warn!("{it}"));
+        }
+        self.keep_generation(bio, config, now);
+        self.journal.mark_superseded();
+    }
+
+    /// Returns true if the manifest has a line of an earlier release that describes this snapshot. The snapshot then has
+    /// all data of the AOF.
+    pub(in crate::persistence) fn manifest_names_snapshot(&self, snapshot: &Path) -> bool {
+        self.journal.manifest().newer_snapshot.is_some_and(|recorded| {
+            let aof_bytes: Option<u64> = self.file_paths().iter().map(|path| Some(path.metadata().ok()?.len())).sum();
+            read_ends(snapshot).ok().zip(aof_bytes).is_some_and(|((length, ends), aof_bytes)| {
+                crc64::update(0, &[&length.to_le_bytes(), &aof_bytes.to_le_bytes(), &ends[..]].concat()) == recorded
+            })
+        })
+    }
+}

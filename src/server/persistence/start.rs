@@ -1,0 +1,214 @@
+//! Loading the dataset at startup: gathers the facts about the data files, and acts on the decision of [`choice`].
+//!
+//! Invariants: the file that is not loaded stays unchanged until the other one has loaded.
+//!
+//! Counterpart in C Redis: `loadDataFromDisk`.
+
+pub(super) mod choice;
+
+use std::path::Path;
+
+use redstart_base::errors::reason;
+use redstart_coordination::repl::freshness::Freshness;
+use redstart_os::sys::{clock, temp_files};
+use redstart_store::config::Config;
+
+use self::choice::{Choice, Facts, SnapshotFacts};
+use super::DataSource;
+use super::aof::{Aof, AofLoadOutcome, LoadedChecksums, kept, two_aofs_error};
+use super::origin::{self, AfterAof, Basis, Relation};
+use crate::Server;
+
+fn remove_leftovers(config: &Config) {
+    match temp_files::clear(&config.data_dir(), &config.dbfilename) {
+        Ok(cleared) => {
+            for path in cleared.removed {
+                log::info!("Removed {}, left behind by an interrupted save", path.display());
+            }
+            for path in cleared.kept {
+                log::info!("Kept {}: it looks temporary, but may be a backup. Remove it if unneeded.", path.display());
+            }
+        }
+        Err(error) => log::warn!("Failed to scan for leftover temporary files: {}", reason(&error)),
+    }
+}
+
+/// Describes the data files. Call this after reading the manifest.
+fn gather_facts(aof: &Aof, config: &Config) -> Facts {
+    let (path, aof_facts) = (config.snapshot_path(), aof.facts(config));
+    let recorded = origin::find(&path).map(|entry| (entry.relation, entry.describes_copy(&path)));
+    let in_manifest = || {
+        let files = aof_facts?.fingerprint.filter(|_| aof.manifest_names_snapshot(&path))?;
+        Some((Relation::AfterAof(AfterAof { aof: files, basis: Basis::Aof, has_writes: true }), false))
+    };
+    let snapshot = match (path.metadata(), in_manifest().or(recorded)) {
+        (Err(_), _) => SnapshotFacts::Missing,
+        (Ok(_), None) => SnapshotFacts::Foreign,
+        (Ok(file), Some((relation, is_copy))) => SnapshotFacts::Own { relation, bytes: file.len(), is_copy },
+    };
+    Facts { appendonly: config.appendonly, aof: aof_facts, snapshot }
+}
+
+impl Server {
+    /// Removes temporary files of interrupted saves, and loads the AOF or the snapshot if there is one.
+    ///
+    /// On error, the details have been logged, and the returned message is the last log line before the process exits
+    /// with status 1. After `Ok`, `event_loop.exit` may be set, which means that a client or a signal interrupted the
+    /// load with a shutdown.
+    pub fn load_at_start(&mut self) -> Result<(), String> {
+        remove_leftovers(&self.config);
+        self.persistence.aof.set_configured(&self.config);
+        self.persistence.aof.read_manifest_at_start(&self.bio, &self.config)?;
+        self.persistence.aof.list_kept_copies(&self.config);
+        let facts = gather_facts(&self.persistence.aof, &self.config);
+        let choice = choice::choose(&facts);
+        let checksums = self.load_choice(choice)?;
+        if self.event_loop.exit.is_some() {
+            return Ok(());
+        }
+        if choice == Choice::NewerSnapshot {
+            self.persistence.aof.retire_stale_files(&self.bio, &self.config, self.clock.now().secs());
+        }
+        self.persistence.aof.adopt_single_file(&self.bio, &self.config)?;
+        let freshness = self.restore_position();
+        let snapshot = self.config.snapshot_path();
+        if self.persistence.source == DataSource::Snapshot && self.persistence.has_load_warnings {
+            kept::keep_snapshot(&snapshot, "the server may not have loaded all of it", self.config.main_port());
+        }
+        match choice {
+            Choice::Aof { keeps_snapshot } => self.settle_unloaded_snapshot(&snapshot, keeps_snapshot, &freshness),
+            _ if !self.config.appendonly => self.continue_without_aof(&snapshot, &facts, &freshness),
+            _ => {}
+        }
+        if self.config.appendonly {
+            self.open_aof(checksums)?;
+            if self.persistence.source == DataSource::Snapshot {
+                self.persistence.aof.aof_bootstrapped_from_rdb = true;
+                origin::claim(&snapshot, Relation::InAof);
+            }
+        }
+        self.persistence.aof.list_kept_copies(&self.config);
+        Ok(())
+    }
+
+    /// Loads the chosen file. Returns the checksum state of the last AOF file, if any.
+    fn load_choice(&mut self, choice: Choice) -> Result<Option<LoadedChecksums>, String> {
+        let (snapshot, aof_dir) = (self.config.dbfilename.clone(), self.config.appenddirname.clone());
+        if self.config.appendonly && choice != Choice::RefuseTwoAofs {
+            let loads_aof = matches!(choice, Choice::Aof { .. });
+            self.persistence.aof.settle_single_file(&self.config, loads_aof)?;
+        }
+        match choice {
+            Choice::RefuseTwoAofs => Err(two_aofs_error(&self.config)),
+            Choice::Snapshot => {
+                if self.load_snapshot()? && self.config.appendonly && self.event_loop.exit.is_none() {
+                    log::warn!(
+                        "appendonly is yes, but there is no append only file yet. Creating it from the snapshot \
+                         {snapshot}."
+                    );
+                }
+                Ok(None)
+            }
+            Choice::NewerSnapshot => {
+                log::warn!(
+                    "The AOF is stale: {snapshot} was saved after its last write. Loading that snapshot instead."
+                );
+                self.load_snapshot().map(|_| None)
+            }
+            Choice::Aof { .. } => self.load_aof(),
+            Choice::NewerAof => {
+                log::warn!(
+                    "appendonly is no, but CONFIG SET had enabled the AOF, which has the newest data. Loading it instead \
+                     of {snapshot}. The AOF is disabled from now on: set 'appendonly yes' in the configuration to keep \
+                     it enabled. To start from the snapshot, move {aof_dir} elsewhere."
+                );
+                self.load_aof()
+            }
+        }
+    }
+
+    fn load_aof(&mut self) -> Result<Option<LoadedChecksums>, String> {
+        let began = clock::monotonic_ns();
+        let outcome = self.load_append_only_files(true);
+        match outcome.map_err(|error| self.persistence.aof.name_single_file(error))? {
+            AofLoadOutcome::Interrupted | AofLoadOutcome::Empty => Ok(None),
+            AofLoadOutcome::Loaded(checksums) => {
+                let seconds = (clock::monotonic_ns() - began) as f64 / 1e9;
+                log::info!("DB loaded from append only file: {seconds:.3} seconds");
+                Ok(checksums)
+            }
+        }
+    }
+
+    /// Assesses the loaded files, and continues the replication stream from their position if it is known.
+    fn restore_position(&mut self) -> Freshness {
+        let freshness = self.persistence.assess_files(&self.config, self.ks.total_keys());
+        let Some(position) = freshness.resume else {
+            self.restore_repl_info(None);
+            return freshness;
+        };
+        if self.persistence.source.is_aof() {
+            log::info!("The AOF ends at offset {} of the replication ID {}.", position.offset, position.id);
+            self.replication.backlog.activate();
+            self.expiry.postpone_after_restart(&self.clock);
+        }
+        self.restore_repl_info(Some(position));
+        if !self.persistence.source.is_aof() && self.persistence.aof.differs_from_stream {
+            self.replication.ids.mark_diverged(position.id);
+        }
+        self.replication.ids.set_third(freshness.earlier.previous);
+        if let Some(last_write) = freshness.earlier.last_write {
+            self.replication.backlog.set_lost_control_range(last_write..position.offset);
+        }
+        freshness
+    }
+
+    /// Decides whether the next save may replace the snapshot, after the AOF has been loaded instead.
+    fn settle_unloaded_snapshot(&mut self, snapshot: &Path, may_have_other_data: bool, freshness: &Freshness) {
+        let is_aof_complete = self.persistence.source.is_aof() && !freshness.is_aof_edited;
+        if may_have_other_data && freshness.matches_shutdown && self.persistence.is_final_snapshot(&self.config) {
+            origin::claim(snapshot, Relation::InAof);
+        } else if (may_have_other_data || !is_aof_complete) && snapshot.exists() {
+            origin::disown(snapshot);
+            log::info!(
+                "{} is not loaded, because there is an AOF. It may have other data, so the next save keeps a copy of it. \
+                 To load it instead, stop the server with SHUTDOWN NOSAVE, and move {} elsewhere.",
+                self.config.dbfilename,
+                self.config.appenddirname
+            );
+        }
+    }
+
+    /// Records how the loaded data relates to the AOF on disk, which receives no writes from now on.
+    fn continue_without_aof(&mut self, snapshot: &Path, facts: &Facts, freshness: &Freshness) {
+        let (persistence, config) = (&mut self.persistence, &self.config);
+        if persistence.source.is_aof() {
+            // The load may have truncated the AOF, so the fingerprint in `facts` may be outdated.
+            persistence.aof.after_aof = persistence.aof.after_present_files();
+            kept::keep_snapshot(snapshot, "the AOF is loaded instead", config.main_port());
+            persistence.bgsave_scheduled = !config.save.is_empty();
+            return;
+        }
+        let relation = match facts.snapshot {
+            SnapshotFacts::Own { relation, .. } => relation,
+            _ => Relation::Unrelated,
+        };
+        origin::claim(snapshot, relation);
+        let Some(aof) = facts.aof else { return };
+        if aof.is_enabled_by_command {
+            persistence.aof.remove_marker(config);
+        }
+        let basis = match self.ks.total_keys() {
+            _ if freshness.snapshot_replaces_aof => Basis::Aof,
+            0 => Basis::Nothing,
+            _ => Basis::OtherData,
+        };
+        persistence.aof.after_aof = aof.fingerprint.map(|aof| match relation {
+            Relation::AfterAof(after) if after.aof == aof => after,
+            _ => AfterAof { aof, basis, has_writes: false },
+        });
+        if persistence.aof.after_aof.is_none_or(|after| after.basis != Basis::Aof) {
+            log::info!("The AOF in {} is not loaded, because appendonly is no. It is not deleted.", config.dir);
+        }
+    }
+}
