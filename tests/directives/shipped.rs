@@ -1,7 +1,7 @@
 //! Tests that the shipped `conf/redis.conf` matches the directive table.
 //!
-//! The active lines must give `Config::default()`, the commented-out lines must be valid and show the true defaults,
-//! and every parameter that is neither hidden nor obsolete must appear. The explanatory text is not checked.
+//! The active lines must give `Config::default()` with the AOF, the commented-out lines must be valid and show the true
+//! defaults, and every parameter that is neither hidden nor obsolete must appear. The explanatory text is not checked.
 //!
 //! Counterpart in C Redis: none; its shipped file and table are kept in sync by hand.
 
@@ -29,11 +29,12 @@ fn examples() -> impl Iterator<Item = &'static str> {
 }
 
 #[test]
-fn the_shipped_file_states_the_defaults() {
+fn shipped_file_states_the_defaults_and_enables_the_aof() {
     redstart_modules::register();
     let loaded = load(SHIPPED);
     assert_eq!(loaded.findings, []);
-    assert_eq!(loaded.config, Config::default());
+    assert!(!Config::default().appendonly, "a server without a file behaves like Redis");
+    assert_eq!(loaded.config, Config { appendonly: true, ..Config::default() });
 }
 
 /// Redis refuses a file with an unknown directive, which would block a rollback.
