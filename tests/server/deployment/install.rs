@@ -297,6 +297,23 @@ fn unit_is_copied_and_an_upgrade_names_a_linked_or_outdated_one() {
 }
 
 #[test]
+fn units_keep_the_server_running_after_an_oom_kill_of_its_child() {
+    let dir = TempDir::new();
+    std::os::unix::fs::symlink("/bin/sh", dir.join("redis-server")).unwrap();
+    install_from(dir.path(), dir.join("prefix").to_str().unwrap());
+    let installed = |name| dir.read(&format!("prefix/lib/systemd/system/{name}.service"));
+    // The units of the Debian package come from the template. The manual adapts the unit of Debian's Redis.
+    let template = include_str!("../../../packaging/redis.service");
+    let manual = include_str!("../../../docs/install.md");
+    for text in [&installed("redstart"), &installed("redstart-sentinel"), template, manual] {
+        let section = text.lines().map(str::trim).skip_while(|line| *line != "[Service]").skip(1);
+        let settings = section.take_while(|line| !line.starts_with('['));
+        let policies: Vec<_> = settings.filter_map(|line| line.strip_prefix("OOMPolicy=")).collect();
+        assert_eq!(policies, ["continue"], "{text}");
+    }
+}
+
+#[test]
 fn units_for_an_old_systemd_have_no_system_call_filter_and_no_timeouts() {
     for (version, is_old) in [("219", true), ("239 (239-82.el8)", false)] {
         let dir = TempDir::new();
