@@ -4,7 +4,7 @@
 //!
 //! Counterpart in C Redis: `tokenize.c`, `stopwords.c` and `stemmer.c` of RediSearch.
 
-use rust_stemmers::{Algorithm, Stemmer};
+use frostem::{Algorithm, Stemmer};
 
 /// The stop words of an index that has none of its own, in ascending order.
 #[rustfmt::skip]
@@ -87,22 +87,23 @@ pub(crate) struct Language(u8);
 const LANGUAGES: [(&str, Option<Algorithm>); 31] = [
     ("english", Some(Algorithm::English)),
     ("arabic", Some(Algorithm::Arabic)),
-    ("basque", None),
-    ("catalan", None),
+    ("basque", Some(Algorithm::Basque)),
+    ("catalan", Some(Algorithm::Catalan)),
     ("chinese", None),
     ("danish", Some(Algorithm::Danish)),
-    ("dutch", Some(Algorithm::Dutch)),
+    // RediSearch uses Snowball 2.1. Snowball 3 has given the name `Dutch` to a different algorithm.
+    ("dutch", Some(Algorithm::DutchPorter)),
     ("finnish", Some(Algorithm::Finnish)),
     ("french", Some(Algorithm::French)),
     ("german", Some(Algorithm::German)),
     ("greek", Some(Algorithm::Greek)),
-    ("hindi", None),
+    ("hindi", Some(Algorithm::Hindi)),
     ("hungarian", Some(Algorithm::Hungarian)),
     ("italian", Some(Algorithm::Italian)),
-    ("indonesian", None),
-    ("irish", None),
-    ("lithuanian", None),
-    ("nepali", None),
+    ("indonesian", Some(Algorithm::Indonesian)),
+    ("irish", Some(Algorithm::Irish)),
+    ("lithuanian", Some(Algorithm::Lithuanian)),
+    ("nepali", Some(Algorithm::Nepali)),
     ("norwegian", Some(Algorithm::Norwegian)),
     ("portuguese", Some(Algorithm::Portuguese)),
     ("romanian", Some(Algorithm::Romanian)),
@@ -111,9 +112,9 @@ const LANGUAGES: [(&str, Option<Algorithm>); 31] = [
     ("swedish", Some(Algorithm::Swedish)),
     ("tamil", Some(Algorithm::Tamil)),
     ("turkish", Some(Algorithm::Turkish)),
-    ("armenian", None),
-    ("serbian", None),
-    ("yiddish", None),
+    ("armenian", Some(Algorithm::Armenian)),
+    ("serbian", Some(Algorithm::Serbian)),
+    ("yiddish", Some(Algorithm::Yiddish)),
     ("tagalog", None),
     ("malay", None),
 ];
@@ -144,11 +145,9 @@ impl Language {
     /// Returns the stem of a lower-case word, preceded by [`STEM_MARK`], or `None` if the word cannot be stemmed.
     pub(super) fn marked_stem(self, word: &[u8]) -> Option<Vec<u8>> {
         let word = std::str::from_utf8(word).ok().filter(|word| (1..=MAX_STEMMED_BYTES).contains(&word.len()))?;
-        let algorithm = LANGUAGES[usize::from(self.0)].1?;
-        // The crate's Russian stemmer predates the Snowball rule that treats both letters alike.
-        let respelled = (algorithm == Algorithm::Russian && word.contains('ё')).then(|| word.replace('ё', "е"));
-        let stem = Stemmer::create(algorithm).stem(respelled.as_deref().unwrap_or(word));
-        Some([&[STEM_MARK], stem.as_bytes()].concat())
+        let stem = Stemmer::new(LANGUAGES[usize::from(self.0)].1?).stem(word);
+        // A stemmer can remove a whole word. An empty stem would match unrelated words and empty fields.
+        (!stem.is_empty()).then(|| [&[STEM_MARK], stem.as_bytes()].concat())
     }
 }
 

@@ -2,6 +2,7 @@
 //! background work. `model` compares the results of queries with a brute-force scan.
 
 mod hybrid;
+mod languages;
 mod model;
 mod options;
 mod permissions;
