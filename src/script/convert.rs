@@ -190,6 +190,9 @@ impl Writer<'_> {
     /// Writes the value on top of the stack, including nested values, and pops it. Open tables are tracked in a `Vec`
     /// because a script can nest them deeply enough to overflow the native stack.
     ///
+    /// Tables can share their elements, so a small value can have an endless reply. The conversion therefore ends when
+    /// the reply is full, and may then leave values on the stack.
+    ///
     /// # Safety
     /// The stack must not be empty, and `names` must belong to `state`.
     pub unsafe fn write(&mut self, state: *mut ffi::lua_State, names: &Names) {
@@ -198,7 +201,9 @@ impl Writer<'_> {
             let Some(mut open) = self.begin(state, names, INITIAL_SLOTS) else { return };
             let mut parents = Vec::new();
             loop {
-                if let Some(below) = open.push_next(state) {
+                if !self.reply.is_full()
+                    && let Some(below) = open.push_next(state)
+                {
                     if let Some(inner) = self.begin(state, names, open.used + below) {
                         parents.push(std::mem::replace(&mut open, inner));
                     }

@@ -39,8 +39,8 @@ pub struct ReplyBuf {
     /// Number of leading bytes that have already been written to the socket. Stored here so that the count stays with
     /// the buffer when the buffer is moved.
     pub sent: usize,
-    /// The output length at which the connection is closed and its output discarded. Appending beyond it still
-    /// succeeds, but a command with a very large reply should poll `ReplyBuf::is_full` and stop early.
+    /// The output length at which the connection is closed. A block-based buffer counts further output, but does not
+    /// store it. The limit must not be raised while the buffer is full.
     pub limit: usize,
 }
 
@@ -107,7 +107,8 @@ impl ReplyBuf {
         self.len() == 0
     }
 
-    /// Returns true if the output has reached `limit`. The connection will be closed, so further output is wasted.
+    /// Returns true if the output has reached `limit`. Only a loop that can take far longer than reading its data needs
+    /// to check this. It must not skip any write to the dataset.
     #[inline]
     pub fn is_full(&self) -> bool {
         self.len() >= self.limit

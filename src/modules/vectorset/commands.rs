@@ -349,9 +349,6 @@ fn reply_sample(set: &VectorSet, count: usize, rng: &mut Rng, reply: &mut ReplyB
     let mut moved = BTreeMap::new();
     reply.array(len);
     for position in 0..len {
-        if reply.is_full() {
-            break;
-        }
         let (chosen, displaced) = (position + rng.index(set.len() - position), moved.get(&position).copied());
         let slot = moved.insert(chosen, displaced.unwrap_or(position)).unwrap_or(chosen);
         reply.bulk(set.members.get(slot as u32).name());

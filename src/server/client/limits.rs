@@ -50,8 +50,8 @@ impl Client {
 
 impl Clients {
     /// Returns the amount of unsent output at which the client exceeds its hard output limit or `maxmemory-clients`. At
-    /// that point its pipeline stops and the running command abandons its reply. The truncated output is never sent,
-    /// because `Server::close_for_output_limit` closes the client.
+    /// that point its pipeline stops and the running command's reply stops growing. The truncated output is never
+    /// sent, because `Server::close_for_output_limit` closes the client.
     pub(crate) fn reply_limit(&self, config: &Config, client_index: ClientIndex) -> usize {
         let client = &self[client_index];
         let hard = config.client_output_buffer_limit[client.class().index()].hard;

@@ -295,11 +295,14 @@ impl Server {
             reply.raw(client.reply.bytes());
         }
         let full = reply.is_full();
+        // Messages are appended whole, and `after_output` applies the limits to them.
+        reply.limit = usize::MAX;
         client.reply = reply;
         client.executing = false;
         if full {
-            // A command may have stopped partway through its reply at the output limit, so close the client.
             self.close_for_output_limit(client_index);
+            // The output is incomplete. Free it now, or the next command would evict keys because of it.
+            self.clients[client_index].reply.swap_buffer(Vec::new());
         }
         self.after_output(client_index);
     }

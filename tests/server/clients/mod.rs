@@ -9,4 +9,5 @@ mod fairness;
 mod large_values;
 mod late_readers;
 mod management;
+mod output_limits;
 mod watch;

@@ -1,8 +1,12 @@
 //! Storage of a `ReplyBuf`: one growing buffer, or a list of blocks for a connection.
 //!
 //! Invariants: offsets count from the first byte written since the buffer was last empty, so freeing sent blocks does
-//! not change them. The string of a zero-copy reply is a block of its own. Only the last block has significant spare capacity, because all capacity counts against
-//! `maxmemory`.
+//! not change them. The string of a zero-copy reply is a block of its own. Only the last block has significant spare
+//! capacity, because all capacity counts against `maxmemory`.
+//!
+//! A list of blocks stops growing at `ReplyBuf::limit`: later output overwrites the last block. Offsets still count that
+//! output, so a command behaves as it does without a limit. All bytes before the limit are stored, so a truncation to
+//! such an offset restores a valid buffer.
 //!
 //! Counterpart in C Redis: the reply list of a client.
 
@@ -62,6 +66,8 @@ pub(super) struct FullBlocks {
     start: usize,
     capacity: usize,
     shared_len: usize,
+    /// The offset at which these blocks end, if the output after them is discarded because of `ReplyBuf::limit`.
+    discarded_from: Option<usize>,
 }
 
 impl FullBlocks {
@@ -104,6 +110,9 @@ impl ReplyBuf {
 
     /// Appends a string as a block of its own.
     pub(super) fn append_shared(&mut self, string: SharedBytes) {
+        if self.is_full() {
+            return self.discard(string.len());
+        }
         self.base += self.bytes.len() + string.len();
         let preceding = if self.bytes.len() < self.bytes.capacity() / 2 {
             // Copy the few bytes, so that the spare capacity stays available for the following replies.
@@ -130,11 +139,12 @@ impl ReplyBuf {
         self.bytes.get(self.sent.checked_sub(self.base)?..)
     }
 
-    /// Returns the bytes of an unsent range, one slice for each block.
+    /// Returns the stored bytes of an unsent range, one slice for each block.
     pub fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
         // Most ranges are near the end. Skip the full blocks if the range starts in the block being filled.
         let full = self.full.as_deref().filter(|_| range.start < self.base);
-        let blocks = full.into_iter().flat_map(|full| &full.blocks).map(Block::deref).chain([self.bytes.as_slice()]);
+        let last = self.discarded_from().is_none().then_some(self.bytes.as_slice());
+        let blocks = full.into_iter().flat_map(|full| &full.blocks).map(Block::deref).chain(last);
         let located = blocks.scan(full.map_or(self.base, |full| full.start), |next, block| {
             Some((std::mem::replace(next, *next + block.len()), block))
         });
@@ -161,6 +171,13 @@ impl ReplyBuf {
 
     /// Discards the unsent bytes from `len` on.
     pub fn truncate(&mut self, len: usize) {
+        if let Some(full) = &mut self.full
+            && let Some(end) = full.discarded_from
+        {
+            self.bytes.clear();
+            self.base = len.max(end);
+            full.discarded_from = (len > end).then_some(end);
+        }
         while len < self.base
             && let Some(full) = &mut self.full
             && let Some(block) = full.pop(VecDeque::pop_back)
@@ -211,7 +228,11 @@ impl ReplyBuf {
             return self.bytes[at..].rotate_right(len);
         }
         let full = self.full.as_mut().expect("an offset before the last block implies that full blocks exist");
-        let mut start = self.base;
+        let mut start = full.discarded_from.unwrap_or(self.base);
+        if at >= start {
+            return;
+        }
+        full.discarded_from = full.discarded_from.map(|end| end + len);
         let has_offset = |block: &&mut Block| {
             start -= block.len();
             start <= at
@@ -243,6 +264,9 @@ impl ReplyBuf {
             }
             return self.bytes.reserve(more + SLACK);
         }
+        if self.is_full() {
+            return self.discard(0);
+        }
         if len + more <= BLOCK {
             // Without slack, the CRLF after a long string would double the capacity.
             let needed = len + more + if more > SLACK { SLACK } else { 0 };
@@ -258,6 +282,9 @@ impl ReplyBuf {
     /// Appends bytes that exceed the last block's capacity. If a new block is needed, the current one is filled first.
     #[inline(never)]
     pub(super) fn append_growing(&mut self, mut bytes: &[u8]) {
+        if self.uses_blocks && self.len() + bytes.len() > self.limit {
+            return self.append_up_to_limit(bytes);
+        }
         if self.uses_blocks && self.bytes.len() + bytes.len() > BLOCK {
             let (first, rest) = bytes.split_at(self.bytes.capacity() - self.bytes.len());
             copy::append(&mut self.bytes, first);
@@ -265,6 +292,30 @@ impl ReplyBuf {
         }
         self.reserve(bytes.len());
         copy::append(&mut self.bytes, bytes);
+    }
+
+    #[cold]
+    fn append_up_to_limit(&mut self, bytes: &[u8]) {
+        let (stored, rest) = bytes.split_at(self.limit.saturating_sub(self.len()));
+        self.raw(stored);
+        self.discard(rest.len());
+    }
+
+    /// Makes an empty last block available to a full buffer, and counts `skipped` more bytes of output.
+    #[cold]
+    fn discard(&mut self, skipped: usize) {
+        let len = self.len();
+        let full = self.full.get_or_insert_default();
+        if full.discarded_from.is_none() {
+            full.discarded_from = Some(len);
+            full.push(Block::Owned(std::mem::replace(&mut self.bytes, Vec::with_capacity(BLOCK))));
+        }
+        self.bytes.clear();
+        self.base = len + skipped;
+    }
+
+    fn discarded_from(&self) -> Option<usize> {
+        self.full.as_ref()?.discarded_from
     }
 }
 
@@ -315,6 +366,34 @@ mod tests {
                     assert!(blocks.slices(range.clone()).collect::<Vec<_>>().concat() == plain.bytes()[range]);
                     buffers.iter_mut().for_each(|reply| reply.advance(count));
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn reply_beyond_the_limit_is_counted_but_not_stored() {
+        let mut source = vec![0; 3 * BLOCK];
+        Rng::new(1).fill(&mut source);
+        for seed in 0..300 {
+            let mut buffers = [ReplyBuf::in_blocks(Proto::Resp2), ReplyBuf::new(Proto::Resp2)];
+            let mut rng = Rng::new(seed);
+            let limit = 1 + rng.index(8 * BLOCK);
+            buffers.iter_mut().for_each(|reply| reply.limit = limit);
+            let mut starts = Vec::new();
+            for _ in 0..100 {
+                starts.push(buffers[0].len());
+                let seed = rng.next_u64();
+                buffers.iter_mut().for_each(|reply| write(reply, &mut Rng::new(seed), &source, 0));
+                if rng.below(20) == 0 {
+                    let len = starts.split_off(rng.index(starts.len()))[0];
+                    buffers.iter_mut().for_each(|reply| reply.truncate(len));
+                }
+                let [blocks, plain] = &buffers;
+                let stored = limit.min(plain.bytes().len());
+                assert_eq!(blocks.len(), plain.bytes().len());
+                assert!(blocks.since(0)[..stored] == plain.bytes()[..stored], "{seed}");
+                assert!(blocks.capacity() < 2 * limit + 5 * BLOCK, "{seed}");
+                assert!(blocks.shared_len() < limit + 20_000, "{seed}");
             }
         }
     }

@@ -126,19 +126,22 @@ pub(super) const MGET: DataCommand = Command::new(
 fn mget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let key_count = call.args.len() - 2;
     let path = Path::parse(call.arg(key_count + 1))?;
-    let mut texts = Vec::with_capacity(key_count);
+    call.reply.array(key_count);
     // The keys share one budget, to which each distinct key contributes once.
     let (mut budget, mut seen) = (Budget::for_document(0), HashSet::with_capacity(key_count));
     for key in call.args.from(1).take(key_count) {
-        texts.push(match ks.read_typed::<Document>(key, call) {
+        let text = match ks.read_typed::<Document>(key, call) {
             Ok(Some(root)) => {
                 budget.add_document(if seen.insert(key) { root.size() } else { 0 });
                 text_of_path(root, &path, Format::default(), &mut budget)?
             }
             _ => None,
-        });
+        };
+        match text {
+            Some(text) => call.reply.bulk(&text),
+            None => call.reply.null(),
+        }
     }
-    super::reply_each(call.reply, texts.into_iter(), |reply, text| reply.bulk(&text));
     Ok(())
 }
 

@@ -90,7 +90,7 @@ fn inner_query(args: Args<'_>) -> Result<(QueryHandler, Argv), CmdError> {
 fn profile(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let (run, argv) = inner_query(call.args)?;
     // An error must be the whole reply, so the results are collected before anything is written.
-    let mut results = ReplyBuf::new(call.reply.proto);
+    let mut results = ReplyBuf::in_blocks(call.reply.proto);
     (results.doubles, results.limit) = (call.reply.doubles, call.reply.limit);
     let (caller, now) = (call.caller, call.now);
     let mut inner = Call { args: Args::of(&argv), caller, now, woken_by: None, reply: &mut results, fx: call.fx };
@@ -105,11 +105,11 @@ fn profile(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     if reply.proto == Proto::Resp3 {
         reply.map(2);
         reply.status("Results");
-        reply.raw(results.bytes());
+        reply.raw(&results.since(0));
         reply.status("Profile");
     } else {
         reply.array(2);
-        reply.raw(results.bytes());
+        reply.raw(&results.since(0));
     }
     reply.map(2);
     reply.status("Shards");

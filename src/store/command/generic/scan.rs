@@ -64,7 +64,7 @@ fn reply_matching<'a>(call: &mut Call<'_>, pattern: &[u8], entries: impl Iterato
     let mut count = 0;
     // Nested iterators run faster through `for_each` than in a `for` loop.
     entries.for_each(|entry| {
-        if name_matches(pattern, entry.key()) && !entry.is_expired(now) && !call.reply.is_full() {
+        if name_matches(pattern, entry.key()) && !entry.is_expired(now) {
             call.reply.bulk(entry.key());
             count += 1;
         }

@@ -364,6 +364,8 @@ fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
             let found = pattern.look_up(ks, call, element, options.store.is_some(), &mut value);
             match options.store {
                 Some(_) => stored.push(End::Right, &value, &limits),
+                // Each pattern can copy a large value again for each element.
+                None if call.reply.is_full() => return Ok(()),
                 None if found => call.reply.bulk(&value),
                 None => call.reply.null(),
             }
