@@ -153,12 +153,16 @@ impl Server {
             };
             log::info!("Evicting client: {}", self.describe(client_index));
             self.stats.evicted_clients += 1;
-            self.kill_client(client_index);
-            // The client is freed only at the end of the event loop iteration. Release its buffers now, or the next
-            // command would evict keys because of the memory that they still use.
-            let client = &mut self.clients[client_index];
-            (client.input, client.partial, client.deferred) = (Vec::new(), None, None);
-            client.reply.swap_buffer(Vec::new());
+            self.kill_client_for_memory(client_index);
         }
+    }
+
+    /// Closes a client and frees its buffers. The client itself is freed only at the end of the event loop iteration, and
+    /// the next command must not evict keys because of those buffers.
+    pub(super) fn kill_client_for_memory(&mut self, client_index: ClientIndex) {
+        self.kill_client(client_index);
+        let client = &mut self.clients[client_index];
+        (client.input, client.partial, client.deferred) = (Vec::new(), None, None);
+        client.reply.swap_buffer(Vec::new());
     }
 }

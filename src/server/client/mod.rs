@@ -16,6 +16,7 @@ pub mod held_replies;
 mod input;
 mod limits;
 mod memory;
+mod messages;
 mod suspend;
 pub mod tracking;
 pub mod unread;
@@ -100,6 +101,8 @@ pub struct Client {
     /// Present while the pipeline is suspended because of unsent replies, and until it has caught up with its input.
     pub deferred: Option<Box<DeferredInput>>,
     pub reply: ReplyBuf,
+    /// The bytes that `Server::push_message` has appended since the output was last sent completely.
+    pub message_bytes: usize,
     /// True while one of this client's requests is running and its reply buffer has been moved out by `take_reply`. The
     /// client must not be read from, written to or freed during that time.
     pub executing: bool,
@@ -147,6 +150,7 @@ impl Client {
             partial: None,
             deferred: None,
             reply,
+            message_bytes: 0,
             executing: false,
             cached_addrs: None,
             transaction: None,
@@ -399,6 +403,7 @@ impl Server {
         let is_held = client.reply.sent == sendable && client.output_len() > 0;
         if client.output_len() == 0 {
             client.soft_limit_since_ms = 0;
+            client.message_bytes = 0;
             client.suspend_at = usize::MAX;
             self.exec.buffers.recycle(&mut client.reply);
             if client.flags.contains(Flags::CLOSE_AFTER_REPLY) {

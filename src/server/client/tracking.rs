@@ -309,31 +309,33 @@ impl Server {
                 self.notify_broken_redirect(client_ref, to.id)
             };
         };
-        match out.proto {
-            Proto::Resp3 => {
+        // A RESP2 connection can receive invalidation messages only while it is subscribed.
+        if out.proto == Proto::Resp2 && !listens {
+            return;
+        }
+        self.push_message(to, |out| {
+            if out.proto == Proto::Resp3 {
                 out.push(2);
                 out.bulk(b"invalidate");
-            }
-            Proto::Resp2 if listens => {
+            } else {
                 out.push(3);
                 out.bulk(b"message");
                 out.bulk(b"__redis__:invalidate");
             }
-            // A RESP2 connection can receive invalidation messages only while it is subscribed.
-            Proto::Resp2 => return,
-        }
-        out.raw(payload);
-        self.after_output(to.index);
+            out.raw(payload);
+        });
     }
 
     fn notify_broken_redirect(&mut self, client_ref: ClientRef, gone: ClientId) {
         let Some(client) = self.clients.find(client_ref) else { return };
         client.flags.insert(Flags::TRACKING_BROKEN);
-        let Some(out) = client.push_buffer().filter(|out| out.proto == Proto::Resp3) else { return };
-        out.push(2);
-        out.bulk(b"tracking-redir-broken");
-        out.int(gone.0 as i64);
-        self.after_output(client_ref.index);
+        if client.proto() == Proto::Resp3 {
+            self.push_message(client_ref, |out| {
+                out.push(2);
+                out.bulk(b"tracking-redir-broken");
+                out.int(gone.0 as i64);
+            });
+        }
     }
 
     /// Sets `SlowPathFlags::TRACKING` while the table exceeds `tracking-table-max-keys`, so that it is trimmed before

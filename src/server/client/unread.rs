@@ -2,12 +2,12 @@
 //!
 //! Unsent output counts toward `maxmemory` up to an allowance. A further quarter of `maxmemory` is exempt, and the rest
 //! evicts keys, as on Redis. The output *overflows* when it keeps the server that quarter above `maxmemory`. Growing
-//! pipelines are then suspended (`suspend`) for a grace period.
+//! pipelines are then suspended (`suspend`) for a grace period. Output that cannot be suspended is limited by `messages`.
 //!
-//! Invariants: the exempt output never exceeds the quarter, because a container would otherwise be killed. A client is
-//! closed only at the end of a grace period, if it is stalled and either its pipeline would produce more output or no
-//! key is left to evict. Replication links, slot imports and clients with CLIENT NO-EVICT are neither suspended nor
-//! closed, and their output is accounted as on Redis.
+//! Invariants: the exempt replies never exceed the quarter, because a container would otherwise be killed. A client is
+//! closed for its replies only at the end of a grace period, if it is stalled and either its pipeline would produce more
+//! output or no key is left to evict. Replication links, slot imports and clients with CLIENT NO-EVICT are neither
+//! suspended nor closed, and their output is accounted as on Redis.
 //!
 //! Counterpart in C Redis: none.
 
@@ -20,7 +20,7 @@ use redstart_store::call::ClientIndex;
 use redstart_store::config::Config;
 
 use super::clients::Clients;
-use super::{Client, Flags};
+use super::{Client, Flags, messages};
 use crate::Server;
 use crate::keys::evict;
 
@@ -28,7 +28,7 @@ use crate::keys::evict;
 const ALLOWANCE_SHARE: usize = 20;
 const ALLOWANCE_MIN: usize = 6 << 20;
 /// Output overflows when it keeps the server `1 / OVERFLOW_SHARE` of `maxmemory` above that limit.
-const OVERFLOW_SHARE: usize = 4;
+pub(super) const OVERFLOW_SHARE: usize = 4;
 /// How long an overflow may last, in milliseconds. This exceeds the usual pauses for garbage collection.
 const GRACE_MS: u64 = 10_000;
 /// A client is stalled if it has sent nothing and its socket has accepted nothing for this long. Socket buffers still
@@ -58,6 +58,8 @@ pub struct UnreadOutput {
     pub evicted_since: usize,
     allocated: usize,
     measured_ms: u64,
+    /// The value of `Exec::dirty` at the measurement.
+    dirty: u64,
     overflow: Overflow,
     /// When the writes to all full sockets were last retried. Clients are judged as of that time, so that a stall of
     /// the server itself does not count against them.
@@ -95,14 +97,14 @@ fn allowance(limit: usize) -> usize {
 }
 
 /// Returns the bytes by which used memory, including all unsent output, exceeds `limit`.
-fn bytes_above(srv: &Server, limit: usize) -> usize {
+pub(super) fn bytes_above(srv: &Server, limit: usize) -> usize {
     srv.used_memory().saturating_sub(srv.mem_not_counted_for_evict()).saturating_sub(limit)
 }
 
 impl Client {
-    /// Returns the memory that closing this client would free: its unsent output, and the input that waits after it.
-    fn unread_bytes(&self) -> usize {
-        if self.flags.intersects(EXEMPT) { 0 } else { self.reply.retained_bytes() + self.deferred_len() }
+    /// Returns the memory that closing this client would free: its output `reply`, and the input that waits after it.
+    fn unread_bytes(&self, reply: &ReplyBuf) -> usize {
+        if self.flags.intersects(EXEMPT) { 0 } else { reply.retained_bytes() + self.deferred_len() }
     }
 }
 
@@ -116,21 +118,33 @@ pub fn check(srv: &mut Server, running: Option<&ReplyBuf>) {
 
 /// Updates `UnreadOutput`. Returns the bytes of output that must be freed to end the overflow, or 0 if there is none.
 #[cold]
-fn measure(srv: &mut Server, running: Option<&ReplyBuf>) -> usize {
+pub fn measure(srv: &mut Server, running: Option<&ReplyBuf>) -> usize {
     let limit = memory_limit(&srv.config);
-    let tolerated = limit / OVERFLOW_SHARE;
     let now_ms = srv.clock.mono_us() / 1000;
-    let mut output = 0;
-    // Without evictable keys, writes are rejected as on Redis. An overflow continues if it has evicted the last one.
-    let applies = match srv.evict.unread.overflow {
+    // Without evictable keys, replies count as on Redis. An overflow continues if it has evicted the last key.
+    let evicts = match srv.evict.unread.overflow {
         Overflow::None => evict::has_evictable_keys(&srv.ks, &srv.config),
         _ => evict::active_policy(&srv.config).is_some(),
     };
-    if limit > 0 && srv.config.maxmemory_close_unread_clients && applies {
-        output += srv.clients.iter().map(|(_, client)| client.unread_bytes()).sum::<usize>();
-        output += running.map_or(0, ReplyBuf::retained_bytes);
+    // An allowance that cannot evict keys would reject writes.
+    let allowance = if evicts { allowance(limit) } else { 0 };
+    let (mut replies, mut messages) = (0, 0);
+    if limit > 0 && srv.config.maxmemory_close_unread_clients {
+        for (_, client) in srv.clients.iter() {
+            let reply = running.filter(|_| client.executing).unwrap_or(&client.reply);
+            if client.has_mostly_messages(reply) {
+                messages += client.unread_bytes(reply);
+            } else if evicts {
+                replies += client.unread_bytes(reply);
+            }
+        }
     }
-    let beyond_allowance = output.saturating_sub(allowance(limit));
+    if messages > allowance + limit / OVERFLOW_SHARE {
+        messages -= messages::close_lagging_clients(srv, messages, allowance, srv.exec.dirty != srv.evict.unread.dirty);
+    }
+    // Messages use up the quarter, but are exempt beyond it too.
+    let tolerated = (limit / OVERFLOW_SHARE).max(messages.saturating_sub(allowance));
+    let beyond_allowance = (replies + messages).saturating_sub(allowance);
     let above_limit = bytes_above(srv, limit);
     let excess = match srv.evict.unread.overflow {
         _ if above_limit == 0 || !evict::is_active(srv) => 0,
@@ -156,6 +170,7 @@ fn measure(srv: &mut Server, running: Option<&ReplyBuf>) -> usize {
     unread.evicted_since = 0;
     unread.allocated = alloc::used_memory();
     unread.measured_ms = now_ms;
+    unread.dirty = srv.exec.dirty;
     excess
 }
 
@@ -191,7 +206,7 @@ fn close_stalled_clients(srv: &mut Server, to_free: usize) -> usize {
     let can_evict = evict::has_evictable_keys(&srv.ks, &srv.config);
     let beyond_eviction = if can_evict { 0 } else { bytes_above(srv, limit).saturating_sub(limit / OVERFLOW_SHARE) };
     let mut by_size: BinaryHeap<(usize, ClientIndex)> =
-        srv.clients.iter().map(|(client_index, client)| (client.unread_bytes(), client_index)).collect();
+        srv.clients.iter().map(|(client_index, client)| (client.unread_bytes(&client.reply), client_index)).collect();
     let mut freed = 0;
     while freed < to_free
         && let Some((bytes, client_index)) = by_size.pop()
@@ -203,17 +218,22 @@ fn close_stalled_clients(srv: &mut Server, to_free: usize) -> usize {
             if !is_idle || !client.flags.contains(Flags::WRITE_BLOCKED) || !endangers_server {
                 break;
             }
-            log::warn!(
-                "Closing a client that does not read its {bytes} bytes of output fast enough. They keep the server \
-                 far above 'maxmemory'. 'maxmemory-close-unread-clients no' disables this. Client: {}",
-                srv.describe(client_index)
-            );
-            srv.stats.unread_output_disconnections += 1;
-            srv.kill_client(client_index);
+            close_client(srv, client_index, bytes);
         }
         freed += bytes;
     }
     freed
+}
+
+/// Closes a client because of its `bytes` of unread output.
+pub(super) fn close_client(srv: &mut Server, client_index: ClientIndex, bytes: usize) {
+    log::warn!(
+        "Closing a client that does not read its {bytes} bytes of output fast enough. They keep the server far above \
+         'maxmemory'. 'maxmemory-close-unread-clients no' disables this. Client: {}",
+        srv.describe(client_index)
+    );
+    srv.stats.unread_output_disconnections += 1;
+    srv.kill_client_for_memory(client_index);
 }
 
 #[cfg(test)]

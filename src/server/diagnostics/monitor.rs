@@ -57,13 +57,10 @@ impl Server {
             return;
         }
         let line = self.monitor_line(command, args, caller);
-        let no_output = Flags::CLOSE_ASAP | Flags::CLOSE_AFTER_REPLY | Flags::REPLY_OFF;
         for client_ref in self.diagnostics.monitors.clone() {
-            let Some(client) = self.clients.find(client_ref).filter(|c| !c.flags.intersects(no_output)) else {
-                continue;
-            };
-            client.reply.raw(&line);
-            self.after_output(client_ref.index);
+            if self.clients.find(client_ref).is_some_and(|client| !client.flags.contains(Flags::REPLY_OFF)) {
+                self.push_message(client_ref, |out| out.raw(&line));
+            }
         }
     }
 

@@ -28,7 +28,7 @@
 //!   `used_memory_vm_total`.
 //! * **Replication and AOF buffers.** They grow with the DELs that eviction itself generates
 //!   (`Server::mem_not_counted_for_evict`).
-//! * **Unsent replies beyond an allowance.** `client::unread` limits those.
+//! * **Unsent output beyond an allowance.** `client::unread` and `client::messages` limit it.
 //!
 //! Hash tables count in full. A table grows in 64 KiB segments, so memory can exceed the limit by that much until the
 //! next command.
@@ -331,6 +331,10 @@ impl Server {
         while freed < excess.saturating_sub(tolerated) as isize {
             let Some(gain) = self.evict_one(policy, &mut key, &mut fx) else {
                 self.drain_server_side(&mut fx);
+                if self.evict.unread.evicted_since > 0 {
+                    // Unread messages stop counting when the last evictable key is gone.
+                    unread::measure(self, None);
+                }
                 return if self.await_background(budget) { EvictResult::Fits } else { EvictResult::OutOfMemory };
             };
             freed += gain;

@@ -11,7 +11,6 @@ use redstart_store::call::{Class, Effects, KeyspaceEvent};
 use redstart_store::config::NotifyFlags;
 
 use crate::Server;
-use crate::client::Client;
 
 /// Maps the `notify-keyspace-events` flags to event classes.
 const CLASSES: [(NotifyFlags, Class); 16] = [
@@ -67,21 +66,21 @@ impl Server {
         let count = receivers.len();
         let payload = Payload::new(message, count);
         for (client_ref, pattern) in receivers {
-            let Some(out) = self.clients.find(client_ref).and_then(Client::push_buffer) else { continue };
-            match pattern {
-                None => {
-                    out.push(3);
-                    out.bulk(b"message");
+            self.push_message(client_ref, |out| {
+                match pattern {
+                    None => {
+                        out.push(3);
+                        out.bulk(b"message");
+                    }
+                    Some(pattern) => {
+                        out.push(4);
+                        out.bulk(b"pmessage");
+                        out.bulk(&pattern);
+                    }
                 }
-                Some(pattern) => {
-                    out.push(4);
-                    out.bulk(b"pmessage");
-                    out.bulk(&pattern);
-                }
-            }
-            out.bulk(channel);
-            payload.write(out);
-            self.after_output(client_ref.index);
+                out.bulk(channel);
+                payload.write(out);
+            });
         }
         count
     }
@@ -91,12 +90,12 @@ impl Server {
         let receivers = self.pubsub.shard_receivers(channel);
         let payload = Payload::new(message, receivers.len());
         for client_ref in &receivers {
-            let Some(out) = self.clients.find(*client_ref).and_then(Client::push_buffer) else { continue };
-            out.push(3);
-            out.bulk(b"smessage");
-            out.bulk(channel);
-            payload.write(out);
-            self.after_output(client_ref.index);
+            self.push_message(*client_ref, |out| {
+                out.push(3);
+                out.bulk(b"smessage");
+                out.bulk(channel);
+                payload.write(out);
+            });
         }
         self.charge_message(channel, message, receivers.len());
         receivers.len()

@@ -15,7 +15,7 @@ const TOLERATED_MEMORY: i64 = 130 << 20;
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Slows the monotonic clock down to a hundredth while the file named by `SLOW_CLOCK` exists.
-const SLOW_CLOCK: &str = r#"#include <stdlib.h>
+pub(super) const SLOW_CLOCK: &str = r#"#include <stdlib.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -307,20 +307,6 @@ fn unread_transaction_replies_beyond_the_quarter_evict_keys_and_close_no_client(
 }
 
 #[test]
-fn unread_messages_beyond_the_quarter_evict_keys_at_once() {
-    let (server, mut admin) = server_with_page("maxmemory 40mb\nmaxmemory-policy allkeys-lru\n", &[]);
-    admin.call(&["CONFIG", "SET", "maxmemory-eviction-tenacity", "100"]);
-    admin.call(&["DEBUG", "POPULATE", "38", "key", "1000000"]);
-    let _subscribers = clients_after_sending(&server, 2, &encode_request(&["SUBSCRIBE", "news"]));
-    let message = "m".repeat(1_000_000);
-    for _ in 0..30 {
-        assert_eq!(admin.call(&["PUBLISH", "news", &message]), Reply::Int(2));
-        let used = number(&mut admin, "used_memory");
-        assert!(used < 54 << 20, "{used}");
-    }
-}
-
-#[test]
 fn subscribers_of_every_kind_share_a_large_message() {
     const SUBSCRIBERS: usize = 10;
     let (server, mut admin) = server_with_page("", &[]);
@@ -357,19 +343,6 @@ fn info_counts_unread_shared_messages_once_as_client_memory() {
     wait_until("the message to be counted", || {
         (20 << 20..22 << 20).contains(&number(&mut admin, "mem_clients_normal"))
     });
-}
-
-#[test]
-#[ignore = "slow"]
-fn paused_subscribers_are_closed_when_no_key_is_left_to_evict() {
-    let (server, mut admin) = server_with_page("maxmemory 100mb\nmaxmemory-policy allkeys-lru\n", &[]);
-    admin.call(&["DEBUG", "POPULATE", "60", "key", "1000000"]);
-    let mut subscribers = clients_after_sending(&server, 10, &encode_request(&["SUBSCRIBE", "news"]));
-    subscribers.iter_mut().for_each(|subscriber| _ = subscriber.reply());
-    admin.call(&["EVAL", "for i = 1, 2500 do redis.call('PUBLISH', 'news', ARGV[1]) end", "0", &page()]);
-    assert_server_recovers_by_closing_clients(&server, &mut admin);
-    assert!(number(&mut admin, "evicted_keys") > 60);
-    assert!(number(&mut admin, "client_unread_output_disconnections") < 10);
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod conditional_exec;
 mod connection;
 mod exclusive_pause;
 mod fairness;
+mod lagging_subscribers;
 mod large_values;
 mod late_readers;
 mod management;

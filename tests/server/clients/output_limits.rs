@@ -18,7 +18,7 @@ fn fill(admin: &mut Client, command: &str) {
 }
 
 fn peak_rss(server: &Server) -> usize {
-    server.proc_status("VmHWM").trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
+    server.proc_status("VmHWM").parse::<usize>().unwrap() << 10
 }
 
 /// Checks that the requests close their connection, and take far less memory than their replies of 50 MB or more.

@@ -1,0 +1,171 @@
+//! Unread Pub/Sub messages, keyspace events, invalidations and MONITOR lines neither stop writes nor empty a cache.
+
+use super::late_readers::SLOW_CLOCK;
+use crate::harness::{Client, Reply, Server, TempDir, build_preload_library, bulk, status, wait_until};
+
+const MB: usize = 1 << 20;
+/// `maxmemory` with its tolerated quarter, and a margin for the latest messages.
+const TOLERATED_MEMORY: usize = 56 * MB;
+const SUBSCRIBE: &[&[&str]] = &[&["SUBSCRIBE", "news"]];
+const PUBLISH: &str = "'PUBLISH', 'news', text";
+
+/// Starts a server with a limit of 40 MB, and `keys` keys of 1 MB.
+fn start(config: &str, keys: usize, environment: &[(&str, &str)]) -> (Server, Client) {
+    let config = format!(
+        "save \"\"\nenable-debug-command yes\nmaxmemory 40mb\nclient-output-buffer-limit pubsub 0 0 0\n{config}\n"
+    );
+    let server = Server::try_start(TempDir::new(), &config, environment).ok().expect("the server starts");
+    let mut admin = server.client();
+    assert_eq!(admin.call(&["DEBUG", "POPULATE", &keys.to_string(), "key", "1000000"]), status("OK"));
+    (server, admin)
+}
+
+/// Returns `count` clients that have run `setup`.
+fn receivers(server: &Server, count: usize, setup: &[&[&str]]) -> Vec<Client> {
+    let connect = |_| {
+        let mut client = server.client();
+        assert!(!matches!(client.try_call(setup), None | Some(Reply::Error(_))));
+        client
+    };
+    (0..count).map(connect).collect()
+}
+
+/// Runs `command` `count` times in one script, with a string of `size` bytes in `text` and a counter in `i`.
+fn burst(admin: &mut Client, command: &str, count: usize, size: usize) {
+    let script = format!("local text = string.rep('m', {size}) for i = 1, {count} do redis.call({command}) end");
+    assert_eq!(admin.call(&["EVAL", &script, "0"]), Reply::Nil);
+}
+
+fn number(admin: &mut Client, field: &str) -> usize {
+    admin.info(field).parse().unwrap()
+}
+
+fn closed(admin: &mut Client) -> usize {
+    number(admin, "client_unread_output_disconnections")
+}
+
+/// Repeats a burst until `count` clients are closed. Checks that writes succeed and memory is bounded meanwhile.
+fn repeat_until_closed(admin: &mut Client, count: usize, mut burst: impl FnMut(&mut Client)) {
+    wait_until("clients to be closed", || {
+        burst(admin);
+        assert_eq!(admin.call(&["SET", "written", "v"]), status("OK"));
+        let used = number(admin, "used_memory");
+        assert!(used < TOLERATED_MEMORY, "{used}");
+        closed(admin) >= count
+    });
+}
+
+#[test]
+fn paused_subscribers_are_closed_under_every_policy() {
+    for policy in ["noeviction", "allkeys-lru", "volatile-lru"] {
+        // The subscribers share a large message, and each has a copy of a small one.
+        for (count, size) in [(1, MB), (50, 4000)] {
+            let (server, mut admin) = start(&format!("maxmemory-policy {policy}"), 10, &[]);
+            let _paused = receivers(&server, 8, SUBSCRIBE);
+            let mut reader = receivers(&server, 1, SUBSCRIBE).remove(0);
+            repeat_until_closed(&mut admin, 4, |admin| {
+                burst(admin, PUBLISH, count, size);
+                (0..count).for_each(|_| assert_eq!(reader.reply().list()[2].text().len(), size));
+            });
+            assert_eq!(number(&mut admin, "evicted_keys"), 0, "{policy} {size}");
+            assert!(server.log().contains("Closing a client that does not read its"));
+        }
+    }
+}
+
+#[test]
+fn paused_receivers_of_monitor_lines_events_and_invalidations_are_closed() {
+    let setups: [&[&[&str]]; 3] = [
+        &[&["MONITOR"]],
+        &[&["PSUBSCRIBE", "__keyevent@*"]],
+        &[&["HELLO", "3"], &["CLIENT", "TRACKING", "ON", "BCAST"]],
+    ];
+    for setup in setups {
+        let (server, mut admin) = start("notify-keyspace-events EA", 30, &[]);
+        let _paused = receivers(&server, 4, setup);
+        repeat_until_closed(&mut admin, 1, |admin| burst(admin, "'SET', text .. i, 'v'", 50, 4000));
+    }
+}
+
+#[test]
+fn one_large_burst_to_paused_subscribers_evicts_only_for_the_allowance() {
+    let (server, mut admin) = start("maxmemory-policy allkeys-lru\nmaxmemory-eviction-tenacity 100", 36, &[]);
+    let _paused = receivers(&server, 10, SUBSCRIBE);
+    burst(&mut admin, PUBLISH, 2500, 4000);
+    wait_until("memory to be near the limit", || number(&mut admin, "used_memory") < TOLERATED_MEMORY);
+    assert!(number(&mut admin, "evicted_keys") <= 7);
+    assert!((1..10).contains(&closed(&mut admin)));
+}
+
+#[test]
+fn unread_messages_within_the_quarter_close_no_subscriber_and_reject_no_write() {
+    // The messages take the second server above its limit.
+    for (keys, count) in [(0, 8000), (34, 2800)] {
+        let (server, mut admin) = start("", keys, &[]);
+        let mut subscriber = receivers(&server, 1, SUBSCRIBE).remove(0);
+        burst(&mut admin, PUBLISH, count, 4000);
+        // The subscriber's own command must not make its output count.
+        subscriber.send(&["PING"]);
+        subscriber.wait_until_read();
+        assert_eq!(admin.call(&["SET", "written", "v"]), status("OK"));
+        (0..count).for_each(|_| assert_eq!(subscriber.reply().list().len(), 3));
+        assert_eq!(subscriber.reply().list()[0], bulk("pong"));
+    }
+}
+
+#[test]
+fn burst_that_fits_into_the_sockets_closes_no_subscriber_and_evicts_no_key() {
+    for policy in ["noeviction", "allkeys-lru"] {
+        let (server, mut admin) = start(&format!("maxmemory-policy {policy}"), 28, &[]);
+        let mut subscribers = receivers(&server, 200, SUBSCRIBE);
+        // The SET runs while the server holds 40 MB of messages.
+        let script = "for i = 1, 50 do redis.call('PUBLISH', 'news', ARGV[1]) end";
+        let reply = admin.try_call(&[&["EVAL", script, "0", &"m".repeat(4000)], &["SET", "written", "v"]]);
+        assert_eq!(reply, Some(status("OK")));
+        subscribers.iter_mut().for_each(|subscriber| (0..50).for_each(|_| _ = subscriber.reply()));
+        assert_eq!((closed(&mut admin), number(&mut admin, "evicted_keys")), (0, 0), "{policy}");
+    }
+}
+
+#[test]
+fn server_without_writes_or_evictions_closes_a_subscriber_only_after_a_pause() {
+    let tools = TempDir::new();
+    let Some(library) = build_preload_library(&tools, SLOW_CLOCK) else { return };
+    let slow_clock = tools.join("slow-clock");
+    let environment = [("LD_PRELOAD", library.as_str()), ("SLOW_CLOCK", slow_clock.to_str().unwrap())];
+    let (server, mut admin) = start("", 0, &environment);
+    let _subscribers = receivers(&server, 8, SUBSCRIBE);
+    // To the server, the subscribers have read a moment ago.
+    std::fs::write(&slow_clock, "").unwrap();
+    (0..30).for_each(|_| burst(&mut admin, PUBLISH, 125, 4000));
+    assert!(number(&mut admin, "used_memory") > TOLERATED_MEMORY);
+    assert_eq!(closed(&mut admin), 0);
+    std::fs::remove_file(&slow_clock).unwrap();
+    wait_until("memory to be near the limit", || number(&mut admin, "used_memory") < TOLERATED_MEMORY);
+    assert!(closed(&mut admin) > 0);
+}
+
+#[test]
+fn unread_messages_count_as_on_redis_for_no_evict_clients_and_without_the_directive() {
+    let no_evict: &[&[&str]] = &[&["CLIENT", "NO-EVICT", "on"], SUBSCRIBE[0]];
+    for (config, setup) in [("", no_evict), ("maxmemory-close-unread-clients no", SUBSCRIBE)] {
+        let (server, mut admin) = start(config, 30, &[]);
+        let _paused = receivers(&server, 1, setup);
+        burst(&mut admin, PUBLISH, 8000, 4000);
+        assert!(matches!(admin.call(&["SET", "written", "v"]), Reply::Error(text) if text.starts_with("OOM")));
+        assert_eq!(closed(&mut admin), 0);
+    }
+}
+
+#[test]
+fn tracking_client_is_not_closed_as_a_subscriber_for_a_large_reply() {
+    let (server, mut admin) = start("maxmemory-policy volatile-lru", 0, &[]);
+    burst(&mut admin, "'RPUSH', 'list', text", 30, 1_000_000);
+    let mut client = receivers(&server, 1, &[&["HELLO", "3"], &["CLIENT", "TRACKING", "ON"]]).remove(0);
+    client.send(&["LRANGE", "list", "0", "-1"]);
+    client.wait_until_read();
+    admin.call(&["LPOP", "list"]);
+    admin.wait_server_ms(500);
+    assert_eq!(client.reply().list().len(), 30);
+    assert_eq!(closed(&mut admin), 0);
+}
