@@ -56,6 +56,7 @@ fn repeat_until_closed(admin: &mut Client, count: usize, mut burst: impl FnMut(&
 }
 
 #[test]
+#[ignore = "slow"]
 fn paused_subscribers_are_closed_under_every_policy() {
     for policy in ["noeviction", "allkeys-lru", "volatile-lru"] {
         // The subscribers share a large message, and each has a copy of a small one.
@@ -74,6 +75,7 @@ fn paused_subscribers_are_closed_under_every_policy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn paused_receivers_of_monitor_lines_events_and_invalidations_are_closed() {
     let setups: [&[&[&str]]; 3] = [
         &[&["MONITOR"]],

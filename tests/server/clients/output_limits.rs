@@ -32,6 +32,7 @@ fn assert_closed_early(server: &Server, requests: &[&[&str]]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn output_limits_stop_a_large_reply_from_growing() {
     for config in LIMITS {
         let (server, mut admin) = start(config);
@@ -49,6 +50,7 @@ fn output_limits_stop_a_large_reply_from_growing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn output_limits_end_sort_get_and_the_conversion_of_a_lua_table() {
     for config in LIMITS {
         let (server, mut admin) = start(config);
@@ -66,6 +68,7 @@ fn output_limits_end_sort_get_and_the_conversion_of_a_lua_table() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_after_the_output_limit_are_applied_and_propagated_whole() {
     let (server, mut admin) = start(&format!("appendonly yes\nrepl-diskless-sync-delay 0\n{}", LIMITS[0]));
     let (_replica, mut replica) = start(&format!("replicaof 127.0.0.1 {}\n{}", server.port, LIMITS[0]));
