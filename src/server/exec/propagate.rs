@@ -48,19 +48,16 @@ impl Feed {
     /// Passes to `out` the encoded commands in `ops` whose targets include `to`.
     #[inline(always)]
     pub fn write(&mut self, ops: &PropagationBuffer, wrap: Wrap, to: Targets, mut out: impl FnMut(&[u8])) {
-        let mut mine = ops.iter().filter(|op| op.to.has(to)).peekable();
-        let Some(first) = mine.peek() else { return };
-        let as_one = wrap == Wrap::IfMultiple && ops.len() > 1;
-        // Emit SELECT before MULTI so that it is not part of the transaction.
-        self.select(first.db, &mut out);
-        if as_one {
-            out(MULTI);
-        }
-        for op in mine {
+        let (as_one, mut is_open) = (wrap == Wrap::IfMultiple && ops.len() > 1, false);
+        for op in ops.iter().filter(|op| op.to.has(to)) {
+            // The first SELECT precedes MULTI, so that it is not part of the transaction.
             self.select(op.db, &mut out);
+            if as_one && !std::mem::replace(&mut is_open, true) {
+                out(MULTI);
+            }
             out(op.bytes);
         }
-        if as_one {
+        if is_open {
             out(EXEC);
         }
     }
