@@ -276,6 +276,12 @@ impl PropagationBuffer {
         self.marks.len()
     }
 
+    /// Returns true if a command goes to the AOF, other than the deletion of an expired key or field.
+    #[inline]
+    pub fn has_aof_write(&self) -> bool {
+        self.marks.iter().any(|mark| mark.to & Targets::FORCED.difference(Targets::REPLICAS) == Targets::AOF)
+    }
+
     /// Restricts the commands from index `from` on to the targets `to`, or drops them if it is `None`. Commands with
     /// `Targets::FORCED` are exempt.
     pub fn restrict(&mut self, from: usize, to: Option<Targets>) {
