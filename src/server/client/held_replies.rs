@@ -232,6 +232,18 @@ impl HeldReplies {
         (self.is_on, self.committed) = (false, None);
     }
 
+    /// Call before the client's unsent output from index `from` of its reply buffer on is rewritten. That output is
+    /// tagged again at the next write. Its old positions could lie beyond the new end, and so release later output early.
+    pub fn forget_output_from(&mut self, client: &Client, index: ClientIndex, from: usize) {
+        let (client_ref, from) = (client.reference(index), position(client, &client.reply, from));
+        self.holds.iter_mut().filter(|hold| hold.client == client_ref).for_each(|hold| hold.end = hold.end.min(from));
+        let progress = self.progress(client_ref);
+        progress.released = progress.released.min(from);
+        if progress.tagged != ALL_OUTPUT {
+            progress.tagged = progress.tagged.min(from);
+        }
+    }
+
     /// Like `switch_off`, but also forgets each client's positions and whether it has used the dataset.
     pub fn reset(&mut self, clients: &mut Clients) {
         self.switch_off(clients);

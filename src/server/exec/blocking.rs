@@ -348,9 +348,9 @@ impl Server {
         let mut reply = self.take_reply(client_index);
         let mut fx = Effects::default();
         self.exec.start_timing();
-        let start = reply.len();
-        self.call_or_rerun(blocked.command_id, blocked.args(), &caller, Some(key), &mut reply, &mut fx);
-        self.registry.count_changes(blocked.command_id, &caller, fx.dirty);
+        let (command_id, start) = (blocked.command_id, reply.len());
+        self.call_or_rerun(command_id, blocked.args(), &caller, Some(key), &mut reply, &mut fx);
+        self.registry.count_changes(command_id, &caller, fx.dirty);
         let wait = fx.block.take();
         let still_waits = wait.is_some();
         let retry_at = wait.and_then(|wait| wait.retry_at).map(|at| self.clock.to_steady(at));
@@ -360,8 +360,8 @@ impl Server {
             self.release_blocked(client_ref);
         }
         apply_reply_mode(self, client_index, start, &mut reply);
-        if self.exec.tracks_write_acks && !fx.ops.is_empty() {
-            self.register_write_ack(PendingAck { client: client_ref, start, end: reply.len() });
+        if !fx.ops.is_empty() {
+            self.register_write_ack(PendingAck { client: client_ref, command_id, start, end: reply.len() }, &fx);
         }
         self.restore_reply(client_index, reply);
         self.stats.flush_counts(&mut fx);

@@ -9,7 +9,6 @@ use redstart_base::resp::{Proto, ReplyBuf};
 use redstart_coordination::sentinel::HELLO_CHANNEL;
 use redstart_store::call::{Args, ClientIndex, CmdError, Effects};
 use redstart_store::command::spec::WRITE;
-use redstart_store::config::{AppendFsync, Config};
 
 use crate::Server;
 use crate::client::acl::context_of;
@@ -21,7 +20,7 @@ use crate::exec::checks::{self, CheckContext, SlowPathFlags};
 use crate::exec::prefetch::Prefetched;
 use crate::exec::registry::Registry;
 use crate::exec::registry::{CommandId, Unknown};
-use crate::persistence::aof::{Aof, PendingAck};
+use crate::persistence::aof::PendingAck;
 
 /// Runs, queues or rejects one request of the client at `client_index`.
 // The whole path from the batch to the handler is inlined, so that arguments stay in registers.
@@ -57,7 +56,7 @@ pub fn dispatch(
     }
     #[cfg(debug_assertions)]
     checks::assert_fast_path_passes(srv, client_index, command_id, args);
-    srv.run_unit(command_id, args, &caller, reply, fx);
+    srv.run_unit(command_id, args, &caller, false, reply, fx);
     srv.replication.replicate_empty_write(offset);
 }
 
@@ -150,7 +149,7 @@ fn dispatch_slow_path(
         let offset = is_in_group.then(|| CheckContext::new(srv, client_index, command_id, args).offset_if_write());
         // Restart the timer, so that the command's duration excludes the pre-execution checks.
         srv.exec.start_timing();
-        srv.run_unit(command_id, args, &caller, reply, fx);
+        srv.run_unit(command_id, args, &caller, true, reply, fx);
         srv.replication.replicate_empty_write(offset.flatten());
         srv.remember_keys(client_index, command_id, args);
     }
@@ -258,8 +257,6 @@ pub fn apply_reply_mode(srv: &mut Server, client_index: ClientIndex, before: usi
     let flags = &mut srv.clients[client_index].flags;
     if flags.intersects(Flags::REPLY_OFF | Flags::REPLY_SKIP) {
         reply.truncate(before);
-        let client_ref = srv.clients[client_index].reference(client_index);
-        srv.persistence.aof.discard_pending_acks(client_ref, before);
     }
     // A blocked command has not replied yet, so SKIP must stay set for its eventual reply.
     let flags = &mut srv.clients[client_index].flags;
@@ -361,13 +358,6 @@ impl Server {
     }
 }
 
-impl Aof {
-    /// Returns true if a write must be fsynced before its reply is sent (`appendfsync always`).
-    pub fn replies_need_fsync(&self, config: &Config) -> bool {
-        self.is_on() && config.appendfsync == AppendFsync::Always
-    }
-}
-
 impl Server {
     /// Does the work required before a command may run: deferred actions, eviction, and trimming of the CLIENT TRACKING
     /// table.
@@ -387,29 +377,37 @@ impl Server {
         }
     }
 
-    /// Records a reply that acknowledges a write, so that it can be held until the write is durable and this server is
-    /// known to still be the master.
-    pub fn register_write_ack(&mut self, ack: PendingAck) {
-        if self.persistence.aof.replies_need_fsync(&self.config) {
+    /// Records the reply to a command that has propagated something. The reply is sent only if the AOF can store the
+    /// write, and if this server is known to still be the master.
+    #[inline(always)]
+    pub fn register_write_ack(&mut self, ack: PendingAck, fx: &Effects) {
+        if self.persistence.aof.is_open() && fx.ops.has_aof_write() {
             self.persistence.aof.track_ack(ack);
         }
-        self.record_writer(ack.client);
+        if self.exec.tracks_write_acks {
+            self.record_writer(ack.client);
+        }
     }
 
-    /// Runs one client request as an execution unit: calls the handler and applies its effects.
+    /// Runs one client request as an execution unit: calls the handler and applies its effects. `may_skip_reply` is
+    /// false if CLIENT REPLY is known to be ON.
     #[inline(always)]
-    pub fn run_unit(
+    fn run_unit(
         &mut self,
         command_id: CommandId,
         args: Args<'_>,
         caller: &redstart_store::call::Caller,
+        may_skip_reply: bool,
         reply: &mut ReplyBuf,
         fx: &mut Effects,
     ) {
         let start = reply.len();
         self.call(command_id, args, caller, reply, fx);
-        if self.exec.tracks_write_acks && !fx.ops.is_empty() {
-            self.register_write_ack(PendingAck { client: caller.client, start, end: reply.len() });
+        if !fx.ops.is_empty() {
+            let is_skipped = may_skip_reply
+                && self.clients[caller.client.index].flags.intersects(Flags::REPLY_OFF | Flags::REPLY_SKIP);
+            let end = if is_skipped { start } else { reply.len() };
+            self.register_write_ack(PendingAck { client: caller.client, command_id, start, end }, fx);
         }
         self.finish_unit(command_id, args, caller, fx);
     }

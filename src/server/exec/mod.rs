@@ -59,8 +59,7 @@ pub struct Exec {
     /// Commands whose input or reply has at least this many bytes are reported to the command logs, even if they are
     /// fast.
     pub large_bytes: usize,
-    /// True if a reply to a write carries a guarantee: that the write is on disk (`appendfsync always`) or that this
-    /// server is still the master.
+    /// True if a reply to a write guarantees that this server is still the master.
     pub tracks_write_acks: bool,
     /// Cached value of `latency-tracking`.
     pub tracks_latency: bool,
@@ -389,9 +388,7 @@ impl Server {
     }
 
     pub fn must_track_write_acks(&self) -> bool {
-        self.persistence.aof.replies_need_fsync(&self.config)
-            || self.config.cluster_enabled
-            || self.replication.lease.is_on()
+        self.config.cluster_enabled || self.replication.lease.is_on()
     }
 
     pub fn needed_effects(&self) -> EffectMask {

@@ -388,7 +388,7 @@ impl Server {
     /// Writes all pending replies. The caller must ensure that the writes they acknowledge are as durable as required.
     pub fn write_replies(&mut self) {
         self.flush_cluster_config();
-        self.persistence.aof.release_replies(&mut self.clients);
+        self.release_aof_replies();
         self.write_scheduled_clients();
     }
 

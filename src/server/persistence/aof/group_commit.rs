@@ -6,7 +6,7 @@
 //! With `appendfsync always`, a batch is complete only once it is fsynced. With `everysec`, a batch is submitted only
 //! while an earlier fsync is running, so that the event loop does not block and killing the process loses no
 //! acknowledged write. If that write takes longer than `HOLD_NS`, replies are sent before it completes, as in Redis
-//! 7.0.
+//! 7.0, unless the disk is nearly full.
 //!
 //! Invariants: at most one batch is in progress, and nothing else writes to the file meanwhile. A reply is sent only
 //! after all earlier changes of all clients have completed. Replies produced before a batch was submitted are released
@@ -19,8 +19,8 @@ use std::io;
 use redstart_base::errors::reason;
 use redstart_os::sys::appender::{AppendRequest, AppendResult, Appender};
 use redstart_os::sys::bio::JobKind;
-use redstart_os::sys::clock;
 use redstart_os::sys::fsync::{self, Exemption};
+use redstart_os::sys::{clock, files};
 use redstart_store::config::AppendFsync;
 
 use super::commit_delay::CommitPacer;
@@ -39,8 +39,11 @@ const HOLD_NS: u64 = 10_000_000;
 /// the AOF buffer cannot grow without bound.
 const STUCK_NS: u64 = 2_000_000_000;
 
-/// Delay before retrying after the writer thread could not be started. Meanwhile the main thread writes, as in Redis
-/// 7.0.
+/// Replies precede a slow write only if the disk has at least this much room besides the unwritten changes. A file
+/// system can take longer than `HOLD_NS` to report that it is full.
+const EARLY_REPLY_FREE_BYTES: u64 = 16 << 20;
+
+/// Delay before retrying after the writer thread could not be started. Meanwhile the main thread writes.
 const RETRY_NS: u64 = 1_000_000_000;
 
 /// The state of AOF group commit: the batch that the writer thread is writing, and the replies that are held back.
@@ -136,20 +139,8 @@ impl Aof {
         (&mut self.group_commit.held, self.group_commit.submitted + 1)
     }
 
-    /// Releases all replies that are held for an AOF write. The caller guarantees that none of them has to wait for the
-    /// disk any longer.
-    pub(crate) fn release_replies(&mut self, clients: &mut Clients) {
-        if !self.pending_acks.is_empty() {
-            // Replies are still pending here only if this is called in the middle of an event loop iteration: at
-            // shutdown or during a busy script.
-            self.resolve_pending_acks(clients, false);
-        }
-        let group_commit = &mut self.group_commit;
-        if group_commit.held.is_on() {
-            group_commit.held.switch_off(clients);
-            // Skip the number that the released clients have waited for, so that they no longer count as waiting.
-            group_commit.submitted += 1;
-        }
+    fn is_disk_nearly_full(&self) -> bool {
+        files::available_bytes(&self.dir).is_some_and(|free| free < self.buffer_len() as u64 + EARLY_REPLY_FREE_BYTES)
     }
 
     fn retire_batch(&mut self, clients: &Clients, sync_ns: u64) {
@@ -159,10 +150,10 @@ impl Aof {
         if batch.sync {
             self.group_commit.pacer.on_batch_released(now, sync_ns, batch.clients, waiting);
         }
-        self.group_commit.completed = batch.number;
-        if self.disk.errno != 0 {
-            // The write or fsync failed, so track this batch's replies again, together with all later ones, as not yet
-            // durable.
+        if self.disk.errno == 0 {
+            self.group_commit.completed = batch.number;
+        } else {
+            // The write or fsync failed, so this batch's replies stay held and tracked, together with all later ones.
             self.pending_acks.put_back(batch.pending_acks);
         }
     }
@@ -181,6 +172,25 @@ impl Server {
     #[inline]
     pub(crate) fn flush_aof_before_sleep(&mut self) -> bool {
         if self.persistence.aof.is_idle() { false } else { self.submit_or_flush_aof() }
+    }
+
+    /// Releases all replies that are held for an AOF write. The caller guarantees that none of them has to wait for the
+    /// disk any longer.
+    pub(crate) fn release_aof_replies(&mut self) {
+        let aof = &mut self.persistence.aof;
+        if let Some(batch) = aof.group_commit.current.as_mut().filter(|batch| !batch.pending_acks.is_empty()) {
+            // The batch has timed out. Its replies are sent now, so a later failure must not replace their bytes.
+            aof.pending_acks.put_back(std::mem::take(&mut batch.pending_acks));
+        }
+        if !aof.pending_acks.is_empty() {
+            self.resolve_pending_acks();
+        }
+        let group_commit = &mut self.persistence.aof.group_commit;
+        if group_commit.held.is_on() {
+            group_commit.held.switch_off(&mut self.clients);
+            // Skip the number that the released clients have waited for, so that they no longer count as waiting.
+            group_commit.submitted += 1;
+        }
     }
 
     #[cold]
@@ -211,8 +221,8 @@ impl Server {
                 return true;
             }
         }
-        self.flush_aof(false);
-        self.persistence.aof.resolve_pending_acks(&mut self.clients, true);
+        self.flush_aof(true);
+        self.resolve_pending_acks();
         false
     }
 
@@ -288,7 +298,7 @@ impl Server {
             return self.persistence.aof.disable_group_commit(&io::Error::other("the thread has exited"), u64::MAX);
         }
         let (upto, began) = (aof.end_offset(), clock::monotonic_ns());
-        let pending_acks = aof.pending_acks.take(upto);
+        let pending_acks = std::mem::take(&mut aof.pending_acks);
         let number = aof.group_commit.submitted + 1;
         Some(WriteBatch { upto, bytes: len, number, clients: 0, pending_acks, began, sync, timed_out: false })
     }
@@ -325,16 +335,15 @@ impl Server {
         if batch.sync || age < HOLD_NS && !batch.timed_out {
             return false;
         }
-        if always || age >= STUCK_NS {
-            // Wait for the writer thread if `appendfsync` changed to `always` after the batch was submitted, or if
-            // changes have accumulated in memory for too long.
+        let is_first_timeout = !std::mem::replace(&mut batch.timed_out, true);
+        if always || age >= STUCK_NS || is_first_timeout && self.persistence.aof.is_disk_nearly_full() {
+            // Wait for the writer thread if `appendfsync` changed to `always` after the batch was submitted, if changes
+            // have accumulated in memory for too long, or if the write is likely to fail.
             if age >= STUCK_NS {
                 self.persistence.aof.report_slow_fsync();
             }
             self.wait_for_batch();
-            return true;
         }
-        batch.timed_out = true;
         true
     }
 

@@ -1,31 +1,62 @@
-//! Replies that acknowledge writes which are not fsynced yet (`appendfsync always`).
+//! Replies that acknowledge writes which the AOF has not stored yet.
 //!
-//! Tracks these replies, and replaces them with errors if the write or fsync fails.
+//! Tracks these replies, and replaces them with errors if the append fails or, with `appendfsync always`, the fsync.
+//! Tracking costs one push per write. Every other decision is made only after a failure.
 //!
-//! Invariants: a reply is tracked only if its execution unit appended to the AOF. Tracking ends with the event loop
-//! iteration in which its batch becomes durable, or when the AOF is disabled. A reply is replaced only just before
-//! replies are sent, because until then the client's reply buffer may be temporarily moved out and the disk may
-//! recover.
+//! Invariants: a reply is tracked only while it is unsent, because its byte range is not valid afterwards. A reply is
+//! replaced only just before replies are sent, because until then the client's reply buffer may be temporarily moved
+//! out and the disk may recover.
 //!
-//! Counterpart in C Redis: none. Redis exits on such a failure.
+//! Counterpart in C Redis: none. Redis exits on such a failure with `always`, and otherwise sends the replies.
 
+use nix::errno::Errno;
 use redstart_base::errors::reason;
+use redstart_base::resp::ReplyBuf;
 use redstart_store::aof::journal::AofOffset;
 use redstart_store::call::{ClientRef, CmdError};
+use redstart_store::command::spec::READONLY;
+use redstart_store::config::AppendFsync;
 
-use crate::client::Flags;
-use crate::client::clients::Clients;
+use crate::Server;
+use crate::exec::registry::CommandId;
 
-/// A reply in a client's buffer that must not be sent before its write is fsynced.
+/// Suffix for the MISCONF error that replaces the reply to a write that could not be persisted. Unlike a rejected
+/// command, that write was executed and must not be retried.
+const NOT_ON_DISK: &[u8] = b". The write was applied in memory but is not on disk yet. Do not retry it";
+
+/// The commands whose reply is the only copy of the data that they remove. An error in its place would destroy that
+/// data, whereas a lost append only makes the server deliver it again after a crash.
+const POPS: [&str; 17] = [
+    "lpop",
+    "rpop",
+    "lmpop",
+    "blpop",
+    "brpop",
+    "blmpop",
+    "spop",
+    "zpopmin",
+    "zpopmax",
+    "zmpop",
+    "bzpopmin",
+    "bzpopmax",
+    "bzmpop",
+    "getdel",
+    "hgetdel",
+    "xreadgroup",
+    "json.arrpop",
+];
+
+/// A reply in a client's buffer that must not be sent if its write cannot be stored.
 #[derive(Clone, Copy, Debug)]
 pub struct PendingAck {
     pub client: ClientRef,
+    pub command_id: CommandId,
     /// Byte range of the reply in the client's reply buffer.
     pub start: usize,
     pub end: usize,
 }
 
-/// The replies that wait for an fsync, in order, each with the AOF offset at which its command's changes start.
+/// The tracked replies, in order, each with the AOF offset at which its command's changes start.
 #[derive(Debug, Default)]
 pub(super) struct PendingAcks(Vec<(PendingAck, AofOffset)>);
 
@@ -38,90 +69,81 @@ impl PendingAcks {
         self.0.clear();
     }
 
-    /// Removes and returns all replies that wait for an fsync, for example to attach them to a write batch.
-    /// `end_offset` is the end of the AOF.
-    pub fn take(&mut self, end_offset: AofOffset) -> PendingAcks {
-        self.drop_empty(end_offset);
-        std::mem::take(self)
-    }
-
-    /// Puts the replies of a failed AOF write batch back in front of the later replies, whose writes are not durable
-    /// either.
+    /// Puts the replies of an AOF write batch back in front of the later replies.
     pub fn put_back(&mut self, mut earlier: PendingAcks) {
         earlier.0.append(&mut self.0);
         *self = earlier;
     }
-
-    /// Stops tracking the last reply if its command appended nothing to the AOF. An example is PUBLISH, which is
-    /// propagated only to replicas.
-    fn drop_empty(&mut self, end_offset: AofOffset) {
-        if self.0.last().is_some_and(|(_, offset)| *offset == end_offset) {
-            self.0.pop();
-        }
-    }
 }
 
 impl super::Aof {
-    /// Tracks a reply that must wait for an fsync. Call this before the changes that the reply acknowledges are fed to
-    /// the AOF.
+    /// Tracks the reply to a write. Call this before the changes that the reply acknowledges are fed to the AOF.
+    #[inline(always)]
     pub fn track_ack(&mut self, ack: PendingAck) {
-        // A blocked client, or one with replies turned off, has no reply to track.
-        if ack.start == ack.end {
-            return;
-        }
-        let end_offset = self.journal.end_offset();
-        self.pending_acks.drop_empty(end_offset);
-        self.pending_acks.0.push((ack, end_offset));
-    }
-
-    /// Stops tracking the client's replies from buffer offset `from` on. They are being discarded, and other replies
-    /// will take their place.
-    pub fn discard_pending_acks(&mut self, client: ClientRef, from: usize) {
-        let acks = &mut self.pending_acks.0;
-        // This client's entries may not be last: entries of other clients that its command unblocked may follow them.
-        while let Some(at) = acks.iter().rposition(|(ack, _)| ack.client == client)
-            && acks[at].0.start >= from
-        {
-            acks.remove(at);
-        }
-    }
-
-    /// Replaces each reply whose AOF write or fsync failed with an error, just before replies are sent. Pass false for
-    /// `all_buffers_present` if a running command may have taken its client's reply buffer. The replies of such a
-    /// client stay pending.
-    pub(super) fn resolve_pending_acks(&mut self, clients: &mut Clients, all_buffers_present: bool) {
-        let Some(errno) = self.disk_error() else {
-            return self.pending_acks.clear();
-        };
-        let end_offset = self.end_offset();
-        let acks = self.pending_acks.take(end_offset).0;
-        let refusal = CmdError::MisconfAof(reason(&errno.into()));
-        let line = [b"-".as_slice(), &refusal.message(), NOT_ON_DISK, b"\r\n"].concat();
-        let mut still_pending = Vec::new();
-        // Iterate backwards, so that replacing a reply does not shift the offsets of those not processed yet.
-        for (ack, offset) in acks.into_iter().rev() {
-            let durable = self.is_durable(AofOffset(offset.0 + 1));
-            let Some(client) = clients.find(ack.client).filter(|_| !durable) else { continue };
-            if client.flags.contains(Flags::CLOSE_ASAP) || ack.start < client.reply.sent {
-                continue;
-            }
-            if ack.end <= client.reply.len() {
-                let later = client.reply.split_off(ack.end);
-                client.reply.truncate(ack.start);
-                client.reply.raw(&line);
-                client.reply.raw(&later);
-            } else if !all_buffers_present {
-                still_pending.push((ack, offset));
-            }
-        }
-        still_pending.reverse();
-        self.pending_acks = PendingAcks(still_pending);
-        // The errors differ in length from the replies, so the positions of held output no longer apply. A position
-        // beyond the end of a client's output would release its later replies before their writes are on disk.
-        self.held_replies().0.reset(clients);
+        self.pending_acks.0.push((ack, self.journal.end_offset()));
     }
 }
 
-/// Suffix for the MISCONF error that replaces the reply to a write that could not be persisted. Unlike a rejected
-/// command, that write was executed and must not be retried.
-const NOT_ON_DISK: &[u8] = b". The write was applied in memory but is not on disk yet. Do not retry it";
+impl Server {
+    /// Ends the tracking of replies, just before they are sent. After a disk error, replaces them with errors.
+    pub(super) fn resolve_pending_acks(&mut self) {
+        match self.persistence.aof.disk_error() {
+            Some(errno) => self.fail_pending_acks(errno),
+            None => self.persistence.aof.pending_acks.clear(),
+        }
+    }
+
+    #[cold]
+    fn fail_pending_acks(&mut self, errno: Errno) {
+        let mut failed = Vec::new();
+        for (ack, offset) in std::mem::take(&mut self.persistence.aof.pending_acks).0 {
+            if !self.must_replace(&ack, offset) {
+                continue;
+            }
+            match self.clients.find(ack.client) {
+                // A running command has taken the reply buffer, so nothing is sent to this client yet.
+                Some(client) if client.executing => self.persistence.aof.pending_acks.0.push((ack, offset)),
+                // The replies of a broken connection are discarded without waiting for the disk.
+                Some(client) if !client.discards_replies() && ack.start >= client.reply.sent => {
+                    failed.extend((ack.end <= client.reply.len()).then_some(ack));
+                }
+                _ => {}
+            }
+        }
+        let refusal = CmdError::MisconfAof(reason(&errno.into()));
+        let line = [b"-".as_slice(), &refusal.message(), NOT_ON_DISK, b"\r\n"].concat();
+        failed.sort_by_key(|ack| (ack.client, ack.start));
+        for acks in failed.chunk_by(|a, b| a.client == b.client) {
+            let PendingAck { client: client_ref, start, .. } = acks[0];
+            let client = &mut self.clients[client_ref.index];
+            let (aof, replication) = (self.persistence.aof.held_replies().0, &mut self.replication);
+            for held in [aof, &mut replication.lease.held, &mut replication.group.held] {
+                held.forget_output_from(client, client_ref.index, start);
+            }
+            replace_replies(&mut client.reply, acks, &line);
+            self.clients.schedule_write(client_ref.index);
+        }
+    }
+
+    /// Returns true if a disk error affects the reply to a command whose changes start at `offset`.
+    fn must_replace(&self, ack: &PendingAck, offset: AofOffset) -> bool {
+        let spec = self.registry.entry(ack.command_id).spec;
+        // `always` promises that no reply at all describes a change that a crash could undo.
+        let keeps_reply = self.config.appendfsync != AppendFsync::Always && POPS.contains(&spec.name);
+        // A blocked client has no reply yet. PFCOUNT is a read, although it updates the value's cached count.
+        let acknowledges_write = ack.start < ack.end && !spec.flags.has(READONLY);
+        acknowledges_write && !keeps_reply && !self.persistence.aof.is_durable(AofOffset(offset.0 + 1))
+    }
+}
+
+/// Replaces each of the replies `acks`, which are in order, with `line`.
+fn replace_replies(reply: &mut ReplyBuf, acks: &[PendingAck], line: &[u8]) {
+    let first = acks[0].start;
+    let (old, mut copied) = (reply.split_off(first), 0);
+    for ack in acks {
+        reply.raw(&old[copied..ack.start - first]);
+        reply.raw(line);
+        copied = ack.end - first;
+    }
+    reply.raw(&old[copied..]);
+}

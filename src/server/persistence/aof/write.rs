@@ -4,9 +4,8 @@
 //! `appendfsync` requires. This module also handles disk errors and recovery. Writes here block the event loop;
 //! `group_commit` has the non-blocking path.
 //!
-//! Invariants: with `always`, a write is on disk before its reply is sent, or the reply is replaced with an error. With
-//! `everysec`, the fsync runs on a background thread, and a write that cannot use group commit is postponed for at most
-//! two seconds while that fsync runs.
+//! Invariants: a write is in the file before its reply is sent, and with `always` also on disk. Otherwise the reply is
+//! replaced with an error (`pending_acks`). With `everysec`, the fsync runs on a background thread.
 //!
 //! Counterpart in C Redis: `flushAppendOnlyFile`.
 
@@ -26,14 +25,12 @@ use crate::diagnostics::latency;
 
 /// Minimum number of seconds between log messages for the same error.
 const ERROR_LOG_EVERY: u64 = 30;
-/// Maximum number of seconds that a write is postponed while an fsync runs.
-const POSTPONE_SECONDS: u64 = 2;
 /// Maximum capacity of an AOF buffer that is kept for reuse after it has been written.
 pub(super) const MAX_REUSED_BUFFER: usize = 1 << 20;
 
 impl Server {
-    /// Writes the buffered changes to the AOF, and fsyncs them as `appendfsync` requires. With `force`, writes
-    /// immediately even if that means waiting for a background fsync or for the writer thread.
+    /// Writes the buffered changes to the AOF, and fsyncs them as `appendfsync` requires. Without `force`, leaves a
+    /// write that could wait for a background fsync or for the writer thread to the end of the event loop iteration.
     pub(crate) fn flush_aof(&mut self, force: bool) {
         if self.persistence.aof.group_commit.in_progress() {
             if !force {
@@ -55,13 +52,7 @@ impl Server {
         let now = self.clock.mono_secs();
         if !self.persistence.aof.journal.buffer().is_empty() {
             let everysec = self.config.appendfsync == AppendFsync::Everysec;
-            if everysec && syncing && !force {
-                if self.persistence.aof.postpone(now) {
-                    return;
-                }
-                self.persistence.aof.report_slow_fsync();
-            }
-            if !self.write_aof_buffer(syncing) {
+            if everysec && syncing && !force || !self.write_aof_buffer(syncing) {
                 return;
             }
         }
@@ -139,7 +130,6 @@ impl Server {
     /// false if the write failed.
     pub(super) fn on_aof_appended(&mut self, bytes: &[u8], appended: Result<(), AppendError>) -> bool {
         let aof = &mut self.persistence.aof;
-        aof.timestamps.postponed_since = None;
         let written = match &appended {
             Ok(()) => bytes.len(),
             Err(failed) => failed.kept,
@@ -250,7 +240,7 @@ impl Server {
         }
     }
 
-    /// Runs the periodic AOF work from cron: postponed writes, error recovery and rewrites.
+    /// Runs the periodic AOF work from cron: fsyncs, error recovery and rewrites.
     pub(crate) fn aof_cron(&mut self) {
         let has_lease = self.cluster.as_ref().is_none_or(|node| node.core.may_write(self.clock.mono_ms()));
         self.persistence.aof.check_contact(&self.replication, &self.config, &self.clock, has_lease);
@@ -268,7 +258,7 @@ impl Server {
         if let Some(incr) = self.persistence.aof.journal.current_incr_mut() {
             incr.flush_checksums();
         }
-        // Retry an AOF write that failed, or that was postponed because an fsync was running.
+        // Retry an AOF write that failed, or start an fsync that is due.
         let force = self.persistence.aof.disk.errno != 0;
         self.flush_aof(force);
         self.rewrite_after_failed_fsync();
@@ -295,12 +285,7 @@ impl Aof {
         self.is_fsync_requested |= self.group_commit.in_progress() || !self.nothing_to_flush();
     }
 
-    /// Returns true if the AOF write should still be postponed because a background fsync is running.
-    fn postpone(&mut self, now: u64) -> bool {
-        now.saturating_sub(*self.timestamps.postponed_since.get_or_insert(now)) < POSTPONE_SECONDS
-    }
-
-    /// Counts and logs a write that was postponed for the maximum time because of a slow fsync.
+    /// Counts and logs a write that a slow fsync has delayed for so long that the event loop waits for it.
     pub(super) fn report_slow_fsync(&mut self) {
         self.aof_delayed_fsync += 1;
         log::info!(
