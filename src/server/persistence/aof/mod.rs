@@ -2,7 +2,7 @@
 //!
 //! The state machine is `redstart_store::aof::journal`; the submodules here perform its I/O. `write` writes and fsyncs
 //! changes, `group_commit` does so on a background thread, `commit_delay` decides when to submit a batch, and
-//! `pending_acks` tracks replies that wait for an fsync. `incr_file` manages the current INCR file and its checksums,
+//! `pending_acks` tracks replies that wait for the disk. `incr_file` manages the current INCR file and its checksums,
 //! and `dir` the directory and the manifest. `rewrite` produces new base files, `switch` enables and disables the AOF,
 //! `load` loads it, and `superseded` detects snapshots that are newer than a disabled AOF. `history` keeps replaced
 //! files, from which `recover` rebuilds earlier data. `presync` keeps what a full sync replaces, and `side_files`
@@ -147,8 +147,6 @@ enum PendingRestart {
 #[derive(Debug, Default)]
 struct Timestamps {
     last_fsync: u64,
-    /// Since when the AOF write has been postponed because a background fsync is still running.
-    postponed_since: Option<u64>,
     /// The Unix time in seconds of the last timestamp annotation written to the AOF (`aof-timestamp-enabled`).
     annotated: i64,
 }
