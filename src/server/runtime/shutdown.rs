@@ -239,11 +239,13 @@ impl Server {
         }
     }
 
-    /// Writes the AOF base file now if the next start would not find one, because the AOF was just enabled or must move
-    /// to a new `dir`. The data would otherwise be lost.
-    fn write_initial_aof_if_needed(&mut self) -> Result<(), String> {
-        let has_base =
-            self.persistence.aof.state() != State::WaitRewrite && !self.persistence.aof.must_move(&self.config);
+    /// Writes the AOF base file now if the next start would not find one, because the AOF was just enabled, must move
+    /// to a new `dir`, or has been deleted. The data would otherwise be lost.
+    fn write_initial_aof_if_needed(&mut self, saving: ShutdownSave) -> Result<(), String> {
+        // An operator who deletes the AOF and then uses NOSAVE wants to discard the data.
+        let is_deleted = saving != ShutdownSave::No && self.prepare_to_replace_deleted_aof();
+        let aof = &self.persistence.aof;
+        let has_base = aof.state() != State::WaitRewrite && !aof.must_move(&self.config) && !is_deleted;
         if has_base || self.persistence.loading.is_some() {
             return Ok(());
         }
@@ -273,7 +275,7 @@ impl Server {
             log::warn!("There is a child rewriting the AOF. Killing it!");
         }
         self.kill_child();
-        if let Err(error) = self.write_initial_aof_if_needed() {
+        if let Err(error) = self.write_initial_aof_if_needed(options.saving) {
             fail_shutdown_unless_forced(
                 error,
                 ShutdownOptions { force: options.force || options.saving == ShutdownSave::No, ..options },
@@ -299,9 +301,10 @@ impl Server {
         }
         // The writes of an unfinished script are in memory and in the snapshot, but not in the AOF or the stream.
         let mut is_clean = self.persistence.loading.is_none() && !self.exec.has_flag(SlowPathFlags::BUSY);
+        // A restored AOF does not end at this server's replication offset.
+        is_clean &= !self.is_aof_replaced();
         if let Err(error) = self.finish_aof() {
-            // Exit although the final AOF write failed. The clients already have their replies, and staying up would
-            // not get their writes to disk.
+            // Exit although the final AOF write failed. The clients of those writes have received errors.
             log::warn!("{error}. Exiting anyway.");
             is_clean = false;
         }

@@ -207,6 +207,11 @@ impl IncrFile {
         }
     }
 
+    /// Returns the metadata of the open file, which `path` may no longer name.
+    pub fn metadata(&self) -> io::Result<std::fs::Metadata> {
+        self.file.metadata()
+    }
+
     /// Returns a duplicate descriptor for a background fsync.
     pub fn descriptor(&self) -> io::Result<OwnedFd> {
         Ok(self.file.try_clone()?.into())

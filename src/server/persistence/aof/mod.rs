@@ -18,6 +18,7 @@
 mod base;
 mod commit_delay;
 mod contact;
+mod deletion;
 mod dir;
 pub(crate) mod export;
 mod group_commit;
@@ -106,6 +107,7 @@ pub struct Aof {
     /// True if a WAITAOF needs an fsync that has not started yet.
     is_fsync_requested: bool,
     disk: DiskStatus,
+    deletion: deletion::DeletionWatch,
     pending_restart: PendingRestart,
     timestamps: Timestamps,
     pub rewrites: Rewrites,

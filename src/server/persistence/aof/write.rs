@@ -202,7 +202,7 @@ impl Server {
         }
     }
 
-    fn record_aof_error(&mut self, context: &str, error: &io::Error) {
+    pub(super) fn record_aof_error(&mut self, context: &str, error: &io::Error) {
         let now = self.clock.mono_secs();
         let aof = &mut self.persistence.aof;
         let errno = error.raw_os_error().unwrap_or(libc::EIO);
@@ -261,18 +261,19 @@ impl Server {
         // Retry an AOF write that failed, or start an fsync that is due.
         let force = self.persistence.aof.disk.errno != 0;
         self.flush_aof(force);
+        self.check_for_deleted_aof();
         self.rewrite_after_failed_fsync();
         self.rewrite_if_due();
     }
 
-    /// Starts a rewrite to recover from a failed fsync, as soon as one can run.
+    /// Starts a rewrite to recover from a failed fsync or a deletion, as soon as one can run.
     fn rewrite_after_failed_fsync(&mut self) {
         let now = self.clock.mono_secs();
         let aof = &self.persistence.aof;
         if !aof.journal.needs_rewrite() || !self.persistence.can_fork() || !aof.rewrites.backoff.retry_due(now) {
             return;
         }
-        log::info!("Rewriting the append only file, because an fsync failed and data on disk may be incomplete.");
+        log::info!("Rewriting the append only file, because the data on disk may be incomplete.");
         // `rewrite_aof` logs any error, and the next attempt is delayed.
         let _ = self.rewrite_aof();
     }
