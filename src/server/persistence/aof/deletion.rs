@@ -1,7 +1,7 @@
 //! Notices that files of the open AOF have been deleted, and writes the AOF again.
 //!
-//! Appends to a deleted file succeed, so cron looks the files up by name. A deletion counts as a failed fsync: writes are
-//! rejected until a rewrite has finished.
+//! Appends to a deleted file succeed, so cron looks the files up by name. As after a failed fsync, nothing counts as
+//! durable until a rewrite has finished.
 //!
 //! Invariants: an operator may delete the AOF, put a backup in its place and restart the server. The server therefore
 //! writes the AOF again only after a further write or at a shutdown, and never over or beside such a backup.
@@ -17,6 +17,7 @@ use std::time::Duration;
 use redstart_base::errors::reason;
 use redstart_os::sys::files;
 use redstart_store::aof::manifest::{self, Manifest};
+use redstart_store::config::AppendFsync;
 
 use super::incr_file::checksum_path;
 use super::{Aof, AofOffset, State};
@@ -133,7 +134,8 @@ impl Server {
                     );
                 }
                 let (noticed_at, has_later_write) = (self.clock.now().secs(), aof.is_newer_than_deletion());
-                aof.deletion.loss = Some(Loss { noticed_at, end_offset, has_later_write, is_replacement_logged: false });
+                aof.deletion.loss =
+                    Some(Loss { noticed_at, end_offset, has_later_write, is_replacement_logged: false });
             }
             (Files::Replaced(path), Some(loss)) => {
                 if !std::mem::replace(&mut loss.is_replacement_logged, true) {
@@ -146,12 +148,20 @@ impl Server {
             }
             (Files::Deleted(_), Some(loss)) => {
                 if (loss.has_later_write || end_offset > loss.end_offset) && !aof.is_being_restored() {
-                    self.restore_aof_dir();
-                    if self.persistence.aof.journal.on_sync_failed(end_offset) {
-                        self.record_aof_error("The AOF is incomplete", &io::Error::from_raw_os_error(libc::ENOENT));
-                    }
+                    self.require_rewrite_of_deleted_aof();
                 }
             }
+        }
+    }
+
+    fn require_rewrite_of_deleted_aof(&mut self) {
+        self.restore_aof_dir();
+        let aof = &mut self.persistence.aof;
+        // Otherwise keep serving during the rewrite, as when the AOF is enabled. MISCONF also fails PING, and a health
+        // check that restarts the server then would destroy the only copy of the data.
+        let rejects_writes = self.config.appendfsync == AppendFsync::Always || aof.rewrites.last_failed;
+        if aof.journal.on_sync_failed(aof.end_offset()) && rejects_writes {
+            self.record_aof_error("The AOF is incomplete", &io::Error::from_raw_os_error(libc::ENOENT));
         }
     }
 
@@ -180,7 +190,9 @@ impl Server {
         let locks = &mut self.event_loop.locks;
         if locks.extract_if(.., |lock| is_missing(lock.path())).count() > 0 {
             let file = Some(self.identity.config_file.as_path()).filter(|path| !path.as_os_str().is_empty());
-            if let Err(error) = startup::lock_data(&self.config, file, &self.persistence.aof_directories_in_use(), locks) {
+            if let Err(error) =
+                startup::lock_data(&self.config, file, &self.persistence.aof_directories_in_use(), locks)
+            {
                 log::warn!("{error}");
             }
         }
