@@ -59,6 +59,10 @@ impl SmallDisk {
         command
     }
 
+    pub fn fill(&self) {
+        self.run("! cat /dev/zero > filler 2> /dev/null");
+    }
+
     fn grow(&self) {
         let mut command = self.command(Path::new("mount"));
         command.args(["-o", "remount,size=8m"]).arg(&self.path);
@@ -70,6 +74,10 @@ impl SmallDisk {
     }
 
     pub fn start_with(&self, log: &Path, options: &[&str]) -> SmallDiskServer {
+        self.start_with_env(log, options, &[])
+    }
+
+    pub fn start_with_env(&self, log: &Path, options: &[&str], env: &[(&str, &str)]) -> SmallDiskServer {
         let port = free_port();
         let out = fs::File::options().create(true).append(true).open(log).unwrap();
         let mut command = self.command(&binary());
@@ -77,6 +85,7 @@ impl SmallDisk {
             .args(["--port", &port.to_string(), "--dir", self.path.to_str().unwrap()])
             .args(["--save", "", "--auto-aof-rewrite-percentage", "0"])
             .args(options)
+            .envs(env.iter().copied())
             .stdin(Stdio::null())
             .stderr(out.try_clone().unwrap())
             .stdout(out)
@@ -103,6 +112,12 @@ impl Drop for SmallDisk {
 pub struct SmallDiskServer {
     pub child: Child,
     pub port: u16,
+}
+
+impl SmallDiskServer {
+    pub fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.child.id() as i32), signal).unwrap();
+    }
 }
 
 impl Drop for SmallDiskServer {
@@ -157,7 +172,7 @@ const CHECKER: &str = env!("CARGO_BIN_EXE_redis-check-aof");
 
 #[test]
 fn full_disk_loses_no_acknowledged_write_and_service_resumes() {
-    for fsync in ["always", "everysec"] {
+    for fsync in ["always", "everysec", "no"] {
         let dir = TempDir::new();
         let Some(disk) = SmallDisk::new(dir.join("small")) else { return };
         let log = dir.join("log");
@@ -173,18 +188,12 @@ fn full_disk_loses_no_acknowledged_write_and_service_resumes() {
         }
         assert_eq!(client.info("aof_last_write_status"), "err");
         assert_eq!(ledger.lost(&mut client), 0, "reads must work while the disk is full");
-        let server = if fsync == "always" {
-            // Even a crash while the disk is full loses nothing, and the server restarts on the full disk.
-            kill(Pid::from_raw(server.child.id() as i32), Signal::SIGKILL).unwrap();
-            drop(server);
-            let server = disk.start(&log, fsync);
-            client = Client::connect(server.port);
-            assert_eq!(ledger.lost(&mut client), 0, "always, killed while the disk was full");
-            while ledger.set(&mut client, VALUE_BYTES) {}
-            server
-        } else {
-            server
-        };
+        // Even a crash while the disk is full loses nothing, and the server restarts on the full disk.
+        drop(server);
+        let server = disk.start(&log, fsync);
+        client = Client::connect(server.port);
+        assert_eq!(ledger.lost(&mut client), 0, "{fsync}, killed while the disk was full");
+        while ledger.set(&mut client, VALUE_BYTES) {}
         disk.grow();
         wait_until("service to resume", || ledger.set(&mut client, VALUE_BYTES));
         for _ in 0..20 {
@@ -369,7 +378,7 @@ fn a_full_disk_does_not_prevent_startup() {
         assert_eq!(Client::connect(server.port).call(&["SET", "before", "1"]), status("OK"));
         drop(server);
         disk.run(preparation);
-        disk.run("! cat /dev/zero > filler 2> /dev/null");
+        disk.fill();
         let server = disk.start(&log, "always");
         disk.run("rm filler");
         assert_eq!(Client::connect(server.port).call(&["SET", "after", "1"]), status("OK"), "{preparation}");

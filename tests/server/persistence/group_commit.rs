@@ -227,7 +227,7 @@ fn reply_waits_for_its_batch_after_an_error_has_replaced_a_long_reply() {
 }
 
 /// Outside the main thread, an fsync never ends and a write to a file takes `SLOW_WRITE_MS`.
-const STALLED_DISK: &str = r#"
+pub const STALLED_DISK: &str = r#"
 #define _GNU_SOURCE
 #include <stdlib.h>
 #include <sys/stat.h>
