@@ -22,6 +22,7 @@ static READY_DUE: AtomicBool = AtomicBool::new(false);
 
 /// Monotonic time at which systemd was last asked to extend its start or stop timeout.
 static EXTENDED_NS: AtomicU64 = AtomicU64::new(0);
+static MAY_EXTEND: AtomicBool = AtomicBool::new(true);
 
 /// The notification that extends systemd's start or stop timeout by 90 seconds. It is repeated as work progresses, so
 /// the period must cover the longest single step, such as the final fsync of a file.
@@ -71,10 +72,15 @@ pub fn retry_ready() {
     }
 }
 
+/// Sets whether `extend_timeout` has an effect.
+pub fn allow_extensions(is_allowed: bool) {
+    MAY_EXTEND.store(is_allowed, Relaxed);
+}
+
 /// Asks systemd to extend its timeout while a load or save makes progress. This is rate-limited, so it can be called at
 /// any frequency.
 pub fn extend_timeout() {
-    if !SUPERVISED.load(Relaxed) {
+    if !SUPERVISED.load(Relaxed) || !MAY_EXTEND.load(Relaxed) {
         return;
     }
     let now = clock::monotonic_ns();
