@@ -36,6 +36,8 @@ pub enum PausePurpose {
     /// The pause was requested with CLIENT PAUSE.
     Command,
     Shutdown,
+    /// A shutdown by a signal could not save the data, and is to be repeated.
+    FailedStop,
     Failover,
     /// This cluster node is waiting for a majority of the voting nodes to confirm that it is still a master.
     Majority,
@@ -50,9 +52,10 @@ pub enum PausePurpose {
 }
 
 impl PausePurpose {
-    const ALL: [PausePurpose; 7] = [
+    const ALL: [PausePurpose; 8] = [
         PausePurpose::Command,
         PausePurpose::Shutdown,
+        PausePurpose::FailedStop,
         PausePurpose::Failover,
         PausePurpose::Majority,
         PausePurpose::Lease,
@@ -64,7 +67,7 @@ impl PausePurpose {
     pub fn name(self) -> &'static str {
         match self {
             PausePurpose::Command => "client_pause",
-            PausePurpose::Shutdown => "shutdown_in_progress",
+            PausePurpose::Shutdown | PausePurpose::FailedStop => "shutdown_in_progress",
             PausePurpose::Failover | PausePurpose::Election => "failover_in_progress",
             PausePurpose::Majority => "cluster_majority",
             PausePurpose::Lease => "sentinel_lease",

@@ -69,8 +69,10 @@ pub struct EventLoop {
     pub exit: Option<i32>,
     /// When cron runs next, in monotonic microseconds.
     pub next_cron_us: u64,
-    /// The SIGTERM or SIGINT that requested a shutdown.
+    /// A SIGTERM or SIGINT that has not been handled yet.
     pub stop_signal: Option<nix::sys::signal::Signal>,
+    /// The shutdown by a signal, from its first attempt until the exit.
+    pub(super) signal_stop: Option<super::stop_signal::SignalStop>,
     /// A shutdown that is waiting for replicas to catch up.
     pub pending_shutdown: Option<super::shutdown::PendingShutdown>,
     /// Set by DEBUG PAUSE-CRON.

@@ -8,5 +8,6 @@ pub(crate) mod identity;
 mod invariants;
 pub(crate) mod links;
 pub(crate) mod shutdown;
+mod stop_signal;
 pub(crate) mod tls;
 pub mod version;

@@ -5,8 +5,8 @@
 //! pid file and Unix socket, and exits the event loop. A failed save keeps the server running unless the shutdown is
 //! forced; a failed final AOF write does not.
 //!
-//! A signal only requests the shutdown, and the timers of the same event loop iteration perform it. SHUTDOWN ABORT
-//! cancels it until then and during the wait for replicas.
+//! A signal only requests the shutdown. `stop_signal` performs it, and repeats it after a failed save. SHUTDOWN ABORT
+//! cancels a shutdown that is waiting for replicas or for its next attempt.
 //!
 //! Invariants: a client that sent SHUTDOWN is `BLOCKED` during the wait for replicas and gets a reply only on failure.
 //!
@@ -20,9 +20,8 @@ use redstart_base::millis::Millis;
 use redstart_coordination::repl::shutdown_record::EarlierPositions;
 use redstart_os::sys::clock::Clock;
 use redstart_os::sys::fsync::{self, Exemption};
-use redstart_os::sys::{crash, fork, notify, process, signals};
+use redstart_os::sys::{crash, notify, process, signals};
 use redstart_store::call::{ClientIndex, ClientRef};
-use redstart_store::config::ShutdownFlags;
 
 use crate::Server;
 use crate::cluster::shutdown_failover::{self, ShutdownFailover};
@@ -33,7 +32,6 @@ use crate::persistence::aof::State;
 use crate::replication::Replication;
 use crate::replication::master::log_line;
 use crate::runtime::event_loop::EventLoop;
-use nix::sys::signal::Signal;
 
 /// Whether the dataset is saved at shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -127,9 +125,10 @@ impl Replication {
 }
 
 impl EventLoop {
-    /// Returns the milliseconds left to wait for replicas, or `None` if no shutdown is pending.
+    /// Returns the milliseconds left to wait for replicas or for the next attempt, or `None` if no shutdown is pending.
     pub fn shutdown_in_ms(&self, clock: &Clock) -> Option<i64> {
-        self.pending_shutdown.as_ref().map(|pending| pending.deadline.since(clock.steady()))
+        let retry = || Some(self.signal_stop.as_ref()?.retry_time()?.since(clock.steady()).max(0));
+        self.pending_shutdown.as_ref().map(|pending| pending.deadline.since(clock.steady())).or_else(retry)
     }
 }
 
@@ -140,7 +139,10 @@ impl Server {
             options.saving = ShutdownSave::No;
         }
         if self.event_loop.pending_shutdown.is_none() {
-            signals::set_stopping(true);
+            // A signal sets this itself. A retry does not, so that a SIGINT which happens to meet it discards no data.
+            if requester.is_some() {
+                signals::set_stopping(true);
+            }
             log::warn!("User requested shutdown...");
             let wait_secs = i64::from(self.config.shutdown_timeout);
             let failover = options.failover.then(|| ShutdownFailover::start(self)).flatten();
@@ -173,6 +175,13 @@ impl Server {
         }
         let Some(pending) = &mut self.event_loop.pending_shutdown else { return Ok(()) };
         pending.by_signal |= requester.is_none();
+        if self.event_loop.signal_stop.as_ref().is_some_and(|stop| stop.has_failed) {
+            // SHUTDOWN NOSAVE and FORCE must also end the server while a retry waits for replicas.
+            pending.options.force |= options.force;
+            if options.saving == ShutdownSave::No {
+                pending.options.saving = ShutdownSave::No;
+            }
+        }
         if let Some(client_ref) = requester {
             pending.requesters.push(client_ref);
             self.clients.park(client_ref.index);
@@ -259,6 +268,32 @@ impl Server {
         self.write_first_base().inspect_err(|error| log::warn!("Error writing initial AOF, can't exit: {error}"))
     }
 
+    /// Writes the base file of the AOF and the final snapshot, as far as they are needed. Returns true if it has saved
+    /// a snapshot.
+    fn save_for_shutdown(&mut self, options: ShutdownOptions) -> Result<bool, String> {
+        if let Err(error) = self.write_initial_aof_if_needed(options.saving) {
+            fail_shutdown_unless_forced(
+                error,
+                ShutdownOptions { force: options.force || options.saving == ShutdownSave::No, ..options },
+            )?;
+        }
+        self.persistence.aof.record_leftover_at_exit(&self.config);
+        let save = match options.saving {
+            ShutdownSave::ByConfig => !self.config.save.is_empty(),
+            ShutdownSave::Yes => true,
+            ShutdownSave::No => false,
+        };
+        // Do not save while an RDB or AOF is being loaded, because only part of the dataset is in memory.
+        if !save || self.persistence.loading.is_some() {
+            return Ok(false);
+        }
+        log::info!("Saving the final RDB snapshot before exiting.");
+        crate::startup::notify_supervisor("STATUS=Saving the final RDB snapshot\n");
+        let Err(error) = self.save_now() else { return Ok(true) };
+        log::warn!("Error trying to save the DB, can't exit: {error}");
+        fail_shutdown_unless_forced(error, options).map(|()| false)
+    }
+
     /// Performs the final saves and sets the event loop's exit code. On error, the server keeps running.
     fn finish_shutdown(&mut self, options: ShutdownOptions, by_client: bool) -> Result<(), String> {
         let _exempt = fsync::allow(Exemption::Shutdown);
@@ -275,30 +310,7 @@ impl Server {
             log::warn!("There is a child rewriting the AOF. Killing it!");
         }
         self.kill_child();
-        if let Err(error) = self.write_initial_aof_if_needed(options.saving) {
-            fail_shutdown_unless_forced(
-                error,
-                ShutdownOptions { force: options.force || options.saving == ShutdownSave::No, ..options },
-            )?;
-        }
-        self.persistence.aof.record_leftover_at_exit(&self.config);
-        let save = match options.saving {
-            ShutdownSave::ByConfig => !self.config.save.is_empty(),
-            ShutdownSave::Yes => true,
-            ShutdownSave::No => false,
-        };
-        // Do not save while an RDB or AOF is being loaded, because only part of the dataset is in memory.
-        let save = save && self.persistence.loading.is_none();
-        let mut saved = save;
-        if save {
-            log::info!("Saving the final RDB snapshot before exiting.");
-            crate::startup::notify_supervisor("STATUS=Saving the final RDB snapshot\n");
-            if let Err(error) = self.save_now() {
-                log::warn!("Error trying to save the DB, can't exit: {error}");
-                fail_shutdown_unless_forced(error, options)?;
-                saved = false;
-            }
-        }
+        let saved = self.save_for_shutdown(options).inspect_err(|_| self.retry_signal_stop_later(begun))?;
         // The writes of an unfinished script are in memory and in the snapshot, but not in the AOF or the stream.
         let mut is_clean = self.persistence.loading.is_none() && !self.exec.has_flag(SlowPathFlags::BUSY);
         // A restored AOF does not end at this server's replication offset.
@@ -360,55 +372,15 @@ impl Server {
         redstart_os::sys::fork::exit_now(1)
     }
 
-    /// Handles the signals received since the last event loop iteration.
-    pub fn on_signals(&mut self) {
-        let pending = signals::take_pending();
-        if pending.child {
-            self.reap_child();
-            fork::reap_unknown_children(|pid| self.is_child(pid));
-        }
-        let Some(signal) = pending.terminate else { return };
-        self.event_loop.stop_signal = Some(signal);
-        match signal {
-            Signal::SIGINT => log::warn!("Received SIGINT scheduling shutdown..."),
-            _ => log::warn!("Received SIGTERM scheduling shutdown..."),
-        }
-    }
-
-    /// Performs a shutdown requested by a signal. Called in every event loop iteration.
-    pub fn handle_stop_signal(&mut self) {
-        let waits = self.event_loop.cron_paused || self.event_loop.exit.is_some();
-        let Some(signal) = self.event_loop.stop_signal.take_if(|_| !waits) else { return };
-        let (name, flags) = match signal {
-            Signal::SIGINT => ("SIGINT", self.config.shutdown_on_sigint),
-            _ => ("SIGTERM", self.config.shutdown_on_sigterm),
-        };
-        if self.shutdown(by_signal(flags), None).is_err() {
-            log::warn!(
-                "{name} received but errors trying to shut down the server, check the logs for more information"
-            );
-        }
-    }
-}
-
-impl Server {
     /// Implements SHUTDOWN ABORT. Returns false if no shutdown was pending.
     pub fn abort_shutdown(&mut self) -> bool {
-        let was_pending = self.event_loop.stop_signal.take().is_some() | self.event_loop.pending_shutdown.is_some();
+        let was_pending = self.cancel_signal_stop() | self.event_loop.pending_shutdown.is_some();
         if was_pending {
             self.cancel_pending_shutdown();
             signals::set_stopping(false);
             log::info!("Shutdown manually aborted.");
+            crate::startup::notify_supervisor("STATUS=Ready to accept connections\n");
         }
         was_pending
     }
-}
-
-fn by_signal(flags: ShutdownFlags) -> ShutdownOptions {
-    let saving = match (flags.save, flags.nosave) {
-        (true, _) => ShutdownSave::Yes,
-        (_, true) => ShutdownSave::No,
-        _ => ShutdownSave::ByConfig,
-    };
-    ShutdownOptions { saving, force: flags.force, now: flags.now, safe: flags.safe, failover: flags.failover }
 }

@@ -161,6 +161,16 @@ fn systemd_timeout_is_extended_while_loading_or_saving() {
 }
 
 #[test]
+fn systemd_timeout_is_not_extended_by_repeating_a_failed_save() {
+    let (server, socket) = supervised(TempDir::new(), "3600 1");
+    server.client().call(&["DEBUG", "POPULATE", "5000", "k", "1000"]);
+    std::fs::create_dir(server.dir.join("dump.rdb")).unwrap();
+    server.signal(nix::sys::signal::Signal::SIGTERM);
+    assert!(receive_until(&socket, "can't exit").contains("EXTEND_TIMEOUT_USEC="));
+    assert!(!receive_until(&socket, "can't exit").contains("EXTEND_TIMEOUT_USEC="));
+}
+
+#[test]
 fn requirepass_requires_auth() {
     let server = Server::with_config("requirepass johnny\n");
     let mut client = server.client();

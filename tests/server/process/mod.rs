@@ -5,5 +5,6 @@ mod name_service;
 mod setup;
 mod shutdown;
 mod shutdown_once;
+mod shutdown_retry;
 mod smoke;
 mod start;

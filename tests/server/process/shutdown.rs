@@ -54,7 +54,7 @@ fn shutdown_fails_on_save_error_unless_force_or_nosave() {
         assert_eq!(client.call(&["SHUTDOWN", "NOW"]), failed);
         server.signal(Signal::SIGTERM);
         let message = "Errors trying to shut down the server";
-        wait_until("the shutdown by signal has failed too", || server.log().matches(message).count() == 3);
+        wait_until("the shutdown by signal has failed too", || server.log().matches(message).count() >= 3);
         assert_eq!(client.call(&["PING"]), status("PONG"));
         client.send(if force { &["SHUTDOWN", "FORCE"] } else { &["SHUTDOWN", "NOSAVE"] });
         assert_eq!(client.read_until_closed(), b"");
