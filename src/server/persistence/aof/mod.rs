@@ -196,6 +196,7 @@ impl Aof {
     }
 
     /// Appends the propagated commands of an execution unit to the AOF buffer.
+    #[inline(always)]
     pub fn feed(&mut self, ops: &mut PropagationBuffer, wrap: Wrap, now: Millis, config: &Config) {
         let has_history = config.aof_history_seconds > 0;
         let mut annotate = (has_history || config.aof_timestamp_enabled) && self.timestamps.annotated != now.secs();
