@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use nix::sys::signal::Signal;
 use redstart_base::millis::Millis;
+use redstart_coordination::repl::master::PeerState;
 use redstart_os::sys::{files, fork, notify, signals};
 use redstart_store::config::{Config, ShutdownFlags};
 
@@ -168,11 +169,17 @@ impl Server {
         was_pending
     }
 
-    /// Pauses writes after a failed save if a kill would lose them. An AOF stores them or rejects them, and the writes of
-    /// a replica are on its master.
+    /// Returns true if new writes would survive a kill: in the AOF, on the master, or on a replica that is then promoted
+    /// automatically. A pause would only add an outage, because a paused master is not failed over.
+    fn writes_survive_kill(&self) -> bool {
+        let has_failover = self.cluster.is_some() || self.replication.lease.info_fields().is_some();
+        let has_replica = self.replication.replicas.iter().any(|replica| replica.state == PeerState::Online);
+        self.persistence.aof.is_loadable() || self.replication.is_replica() || has_failover && has_replica
+    }
+
     fn refresh_stop_pause(&mut self) {
         let has_failed = self.event_loop.signal_stop.as_ref().is_some_and(|stop| stop.has_failed);
-        let must_pause = has_failed && !self.replication.is_replica() && !self.persistence.aof.is_loadable();
+        let must_pause = has_failed && !self.writes_survive_kill();
         match (must_pause, self.pause.is_on_for(PausePurpose::FailedStop)) {
             (true, false) => self.pause_clients(PausePurpose::FailedStop, PauseScope::Writes, Millis(i64::MAX)),
             (false, true) => self.unpause_clients(PausePurpose::FailedStop),

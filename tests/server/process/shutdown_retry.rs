@@ -4,7 +4,8 @@ use std::fs;
 
 use nix::sys::signal::Signal;
 
-use crate::harness::{Client, Reply, Server, TempDir, bulk, error, status, wait_until};
+use crate::fixtures::nodes::Cluster;
+use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, error, status, wait_until};
 use crate::persistence::disk_errors::SmallDisk;
 
 const CONFIG: &str = "save 3600 1000000\nenable-protected-configs yes\nrepl-diskless-sync-delay 0\n";
@@ -119,6 +120,21 @@ fn failed_stop_lets_a_replica_follow_its_master_until_it_is_promoted() {
     wait_until("the write to arrive", || client.call(&["GET", "key"]) == bulk("1"));
     client.call(&["REPLICAOF", "NO", "ONE"]);
     start_paused_write(replica.port);
+}
+
+#[test]
+fn failed_stop_pauses_a_cluster_master_only_without_a_replica() {
+    let mut cluster = Cluster::form(vec![binary(); 2], 1);
+    cluster[0].call_ok(&["CONFIG", "SET", "appendonly", "no", "save", "3600 1000000"]);
+    wait_until("the sync", || cluster[0].client().info("slave0").contains("state=online"));
+    let snapshot = cluster[0].dir().join("dump.rdb");
+    let _ = fs::remove_file(&snapshot);
+    fs::create_dir(snapshot).unwrap();
+    cluster[0].signal(Signal::SIGTERM);
+    wait_until("the shutdown to fail", || cluster[0].log().contains(PENDING));
+    cluster[0].call_ok(&["SET", "key", "1"]);
+    cluster[1].kill();
+    wait_until("the pause", || cluster[0].client().info("paused_actions") == "write");
 }
 
 #[test]
