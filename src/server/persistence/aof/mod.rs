@@ -2,7 +2,7 @@
 //!
 //! The state machine is `redstart_store::aof::journal`; the submodules here perform its I/O. `write` writes and fsyncs
 //! changes, `group_commit` does so on a background thread, `commit_delay` decides when to submit a batch, and
-//! `pending_acks` tracks replies that wait for an fsync. `incr_file` manages the current INCR file and its checksums,
+//! `pending_acks` tracks replies that wait for the disk. `incr_file` manages the current INCR file and its checksums,
 //! and `dir` the directory and the manifest. `rewrite` produces new base files, `switch` enables and disables the AOF,
 //! `load` loads it, and `lineage` tracks how the dataset relates to a disabled AOF. `history` keeps replaced files, from
 //! which `recover` rebuilds earlier data. `presync` keeps what a full sync replaces, `kept` keeps files that the server
@@ -18,6 +18,7 @@
 mod base;
 mod commit_delay;
 mod contact;
+mod deletion;
 mod dir;
 pub(crate) mod export;
 mod group_commit;
@@ -112,6 +113,7 @@ pub struct Aof {
     /// True if a WAITAOF needs an fsync that has not started yet.
     is_fsync_requested: bool,
     disk: DiskStatus,
+    deletion: deletion::DeletionWatch,
     pending_restart: PendingRestart,
     timestamps: Timestamps,
     pub rewrites: Rewrites,
@@ -153,8 +155,6 @@ enum PendingRestart {
 #[derive(Debug, Default)]
 struct Timestamps {
     last_fsync: u64,
-    /// Since when the AOF write has been postponed because a background fsync is still running.
-    postponed_since: Option<u64>,
     /// The Unix time in seconds of the last timestamp annotation written to the AOF (`aof-timestamp-enabled`).
     annotated: i64,
 }
@@ -202,6 +202,7 @@ impl Aof {
     }
 
     /// Appends the propagated commands of an execution unit to the AOF buffer.
+    #[inline(always)]
     pub fn feed(&mut self, ops: &mut PropagationBuffer, wrap: Wrap, now: Millis, config: &Config) {
         let has_history = config.aof_history_seconds > 0;
         let mut annotate = (has_history || config.aof_timestamp_enabled) && self.timestamps.annotated != now.secs();
