@@ -88,7 +88,7 @@ impl Server {
     fn inspect_aof_files(&self) -> Files {
         let aof = &self.persistence.aof;
         let Some(incr) = aof.journal.current_incr().filter(|_| aof.state() == State::On) else { return Files::Intact };
-        if incr.path.metadata().is_ok_and(|named| incr.metadata().is_ok_and(|open| open.ino() != named.ino())) {
+        if incr.is_in_place() == Some(false) {
             return Files::Replaced(incr.path.clone());
         }
         let manifest = aof.dir.join(manifest::manifest_name(&self.config.appendfilename));

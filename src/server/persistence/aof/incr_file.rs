@@ -12,7 +12,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
@@ -215,6 +215,11 @@ impl IncrFile {
     /// Returns a duplicate descriptor for a background fsync.
     pub fn descriptor(&self) -> io::Result<OwnedFd> {
         Ok(self.file.try_clone()?.into())
+    }
+
+    /// Returns false if another file has taken this file's name, and `None` if no file has that name.
+    pub fn is_in_place(&self) -> Option<bool> {
+        Some(self.path.metadata().ok()?.ino() == self.metadata().ok()?.ino())
     }
 
     /// Returns a descriptor for the writer thread. Pass it to `return_writer_handle` when the batch completes.

@@ -9,7 +9,6 @@
 //! Counterpart in C Redis: none.
 
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use redstart_base::crc64;
@@ -84,15 +83,15 @@ impl Aof {
 
     pub(super) fn first_base(&self, config: &Config) -> Option<FirstBase> {
         let marker = (!self.configured.appendonly).then(|| self.marker_path(config));
-        (self.state() == State::WaitRewrite).then(|| FirstBase { snapshot: self.configured.snapshot.clone(), marker })
+        // A deletion of the AOF directory removes the marker too.
+        let is_needed =
+            self.state() == State::WaitRewrite || self.is_on() && marker.as_ref().is_some_and(|it| !it.exists());
+        is_needed.then(|| FirstBase { snapshot: self.configured.snapshot.clone(), marker })
     }
 
     /// Returns false if another program has deleted or replaced the current INCR file.
-    pub(super) fn has_incr_in_place(&self) -> bool {
-        let Some(incr) = self.journal.current_incr() else { return false };
-        let open = incr.descriptor().and_then(|fd| File::from(fd).metadata());
-        // Without a free descriptor, assume the usual case.
-        incr.path.metadata().is_ok_and(|named| open.map_or(true, |open| open.ino() == named.ino()))
+    fn has_incr_in_place(&self) -> bool {
+        self.journal.current_incr().is_some_and(|incr| incr.is_in_place() == Some(true))
     }
 
     /// Describes a dataset that has all data of the present files, and later writes.
@@ -153,7 +152,7 @@ impl Aof {
     /// Prepares a rewrite within `dir`. If the AOF there is not this server's own, the next update keeps a copy of it.
     pub(super) fn check_replaced_files(&mut self, config: &Config) {
         self.to_keep = None;
-        let is_deleted = self.journal.current_incr().is_some_and(|incr| !incr.path.exists());
+        let is_deleted = self.journal.current_incr().is_some_and(|incr| incr.is_in_place().is_none());
         if self.has_incr_in_place() {
             return;
         }

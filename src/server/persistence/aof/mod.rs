@@ -284,7 +284,7 @@ impl Aof {
     /// Returns true if every change has been written to the AOF in the configured directory, and no fsync has failed.
     pub(super) fn has_whole_dataset(&self, config: &Config) -> bool {
         let is_healthy = self.state() == State::On && self.error().is_none() && !self.journal.needs_rewrite();
-        is_healthy && self.buffer_len() == 0 && self.dir == config.aof_dir() && self.has_incr_in_place()
+        is_healthy && self.buffer_len() == 0 && self.dir == config.aof_dir()
     }
 
     /// Returns the current INCR file with its buffered changes, if the AOF receives every write.
