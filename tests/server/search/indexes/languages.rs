@@ -88,7 +88,7 @@ fn random_word(rng: &mut Rng, letters: &[char], affixes: &[&str]) -> String {
             _ => word.insert_str(0, affixes[rng.index(affixes.len())]),
         }
     }
-    if rng.below(10) == 0 { word.to_uppercase() } else { word }
+    if rng.below(10) == 0 { word.chars().flat_map(char::to_uppercase).collect() } else { word }
 }
 
 #[test]
