@@ -169,12 +169,11 @@ impl Server {
         was_pending
     }
 
-    /// Returns true if new writes would survive a kill: in the AOF, on the master, or on a replica that is then promoted
-    /// automatically. A pause would only add an outage, because a paused master is not failed over.
+    /// Returns true if new writes would survive a kill: in the AOF, on the master, or on a replica in a cluster. Outside a
+    /// cluster, the replicas of a master that restarts at once sync from its old files.
     fn writes_survive_kill(&self) -> bool {
-        let has_failover = self.cluster.is_some() || self.replication.lease.info_fields().is_some();
         let has_replica = self.replication.replicas.iter().any(|replica| replica.state == PeerState::Online);
-        self.persistence.aof.is_loadable() || self.replication.is_replica() || has_failover && has_replica
+        self.persistence.aof.is_loadable() || self.replication.is_replica() || self.cluster.is_some() && has_replica
     }
 
     fn refresh_stop_pause(&mut self) {
