@@ -173,6 +173,11 @@ impl LoadedState {
         self.search.progress(&dbs[INDEXED_DB.0 as usize])
     }
 
+    /// Returns true if the load has skipped or changed something, so that a save would not reproduce the file.
+    pub fn is_incomplete(&self) -> bool {
+        self.search.is_incomplete
+    }
+
     /// Returns the messages for the log that have accumulated.
     pub fn take_warnings(&mut self) -> Vec<String> {
         self.search.take_warnings()

@@ -35,7 +35,7 @@ fn data_files(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let names = fs::read_dir(dir.join("appendonlydir")).unwrap().map(|file| file.unwrap().file_name());
     let names = names
         .map(|name| format!("appendonlydir/{}", name.display()))
-        .chain(["dump.rdb", ".dump.rdb.origin"].map(str::to_owned));
+        .chain(["dump.rdb", "dump.rdb.origin"].map(str::to_owned));
     names
         .filter(|name| !name.ends_with(".lock") && (!name.ends_with(".origin") || dir.join(name).exists()))
         .map(|name| (name.clone(), fs::read(dir.join(name)).unwrap()))

@@ -53,7 +53,7 @@ impl Server {
         };
         self.persistence.rdb_saves += 1;
         self.persistence.last_bgsave_try = super::monotonic_secs();
-        let target = self.persistence.aof.snapshot_target(&self.config, self.exec.dirty > 0);
+        let target = self.persistence.aof.snapshot_target(&self.config, self.exec.dirty);
         match self.fork_child(&no_open_unit, CHILD_LABELS, move |srv: &Server, reporter| save(srv, &target, reporter)) {
             Ok((pid, reports)) => {
                 log::info!("Background saving started by pid {pid}");
@@ -79,6 +79,7 @@ impl Server {
             ExitStatus::Code(0) => {
                 log::info!("Background saving terminated with success");
                 self.exec.dirty = self.exec.dirty.saturating_sub(dirty_at_start);
+                state.aof.on_saved(dirty_at_start);
                 state.record_save_success();
             }
             ExitStatus::Code(_) | ExitStatus::Lost => {

@@ -450,9 +450,8 @@ impl Loader {
         loop {
             let dbs = self.temp_dbs.as_deref().unwrap_or(srv.ks.dbs());
             if self.modules.build(dbs, clock::monotonic_ns) {
-                let warnings = self.modules.take_warnings();
-                warnings.iter().for_each(|warning| log::warn!("{warning}"));
-                srv.persistence.has_load_warnings |= !warnings.is_empty();
+                self.modules.take_warnings().iter().for_each(|warning| log::warn!("{warning}"));
+                srv.persistence.is_load_incomplete |= self.modules.is_incomplete();
                 return Ok(());
             }
             let (task, amount) = self.modules.progress(dbs);

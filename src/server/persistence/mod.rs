@@ -89,7 +89,7 @@ pub struct Persistence {
     pub aof: aof::Aof,
     pub source: DataSource,
     /// True if a load has skipped or changed a module's state, such as a search index in an unknown format.
-    has_load_warnings: bool,
+    is_load_incomplete: bool,
     /// What the start has found, without the records of a cluster node or a group.
     pub evidence: Evidence<'static>,
 }
@@ -119,7 +119,7 @@ impl Persistence {
             async_loading: false,
             aof: aof::Aof::default(),
             source: DataSource::Nothing,
-            has_load_warnings: false,
+            is_load_incomplete: false,
             evidence: Evidence::default(),
         }
     }

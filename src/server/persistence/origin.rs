@@ -1,4 +1,4 @@
-//! The origin file, `.DBFILENAME.origin`: identifies the last snapshot that this server has written or loaded, and says
+//! The origin file, `DBFILENAME.origin`: identifies the last snapshot that this server has written or loaded, and says
 //! how that snapshot relates to the AOF.
 //!
 //! A save uses it to recognize a snapshot that it must not replace, and a start to decide which file is newer. It is not
@@ -10,9 +10,9 @@
 //! Counterpart in C Redis: none.
 //!
 //! ```text
-//! FINGERPRINT INODE MTIME in-aof
+//! FINGERPRINT INODE MTIME in-aof [INCR_SEQ INCR_BYTES]
 //! FINGERPRINT INODE MTIME unrelated
-//! FINGERPRINT INODE MTIME after-aof AOF_FINGERPRINT aof|other|nothing HAS_WRITES
+//! FINGERPRINT INODE MTIME after-aof AOF_FINGERPRINT MISSING_BYTES WRITES
 //! ```
 
 use std::fmt;
@@ -22,6 +22,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
+use redstart_coordination::repl::position::IncrSize;
 use redstart_os::sys::log::{Level, log_raw};
 use redstart_os::sys::{files, fsync};
 use sha1::{Digest, Sha1};
@@ -29,15 +30,15 @@ use sha1::{Digest, Sha1};
 use super::aof::kept;
 
 /// The file always has this length and is overwritten in place, so that an update needs no disk space.
-const FILE_BYTES: usize = 256;
+const FILE_BYTES: usize = 320;
 /// The start of an RDB file holds its creation time, and the end holds its checksum.
 const END_BYTES: u64 = 256;
 
 /// How a snapshot relates to the AOF of the same server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
-    /// The AOF has every write that the snapshot has.
-    InAof,
+    /// The AOF has every write that the snapshot has. Holds the end of the AOF at the time of the save, if it is known.
+    InAof(Option<IncrSize>),
     Unrelated,
     AfterAof(AfterAof),
 }
@@ -47,22 +48,17 @@ pub enum Relation {
 pub struct AfterAof {
     /// The fingerprint of that AOF.
     pub aof: u64,
-    pub basis: Basis,
-    /// True if a client or a master has changed the dataset since.
-    pub has_writes: bool,
+    /// How many bytes of that AOF the dataset may lack, because the server has loaded other data.
+    pub missing_bytes: u64,
+    /// The number of changes since then. A full sync sets it to the maximum, because it replaces all earlier data.
+    pub writes: u64,
 }
 
-/// The data with which the server continued.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Basis {
-    /// All data of the AOF.
-    Aof,
-    /// A snapshot or a full sync, which may lack writes of the AOF.
-    OtherData,
-    Nothing,
+impl AfterAof {
+    pub fn with_writes(self, more: u64) -> AfterAof {
+        AfterAof { writes: self.writes.saturating_add(more), ..self }
+    }
 }
-
-const BASIS_NAMES: [(Basis, &str); 3] = [(Basis::Aof, "aof"), (Basis::OtherData, "other"), (Basis::Nothing, "nothing")];
 
 /// Returns the length of a file, and the bytes at its start and at its end.
 pub(super) fn read_ends(path: &Path) -> io::Result<(u64, Vec<u8>)> {
@@ -114,12 +110,15 @@ impl Entry {
         let words: Vec<&str> = line.split_whitespace().collect();
         let ([fingerprint, inode, modified_ns], relation) = words.split_first_chunk()?;
         let relation = match *relation {
-            ["in-aof"] => Relation::InAof,
+            ["in-aof"] => Relation::InAof(None),
+            ["in-aof", seq, bytes] => {
+                Relation::InAof(Some(IncrSize { seq: seq.parse().ok()?, bytes: bytes.parse().ok()? }))
+            }
             ["unrelated"] => Relation::Unrelated,
-            ["after-aof", aof, basis, has_writes] => Relation::AfterAof(AfterAof {
+            ["after-aof", aof, missing_bytes, writes] => Relation::AfterAof(AfterAof {
                 aof: hex(aof)?,
-                basis: BASIS_NAMES.iter().find(|(_, name)| *name == basis)?.0,
-                has_writes: has_writes.parse().ok()?,
+                missing_bytes: missing_bytes.parse().ok()?,
+                writes: writes.parse().ok()?,
             }),
             _ => return None,
         };
@@ -132,17 +131,18 @@ impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x} {} {} ", self.fingerprint, self.inode, self.modified_ns)?;
         match self.relation {
-            Relation::InAof => f.write_str("in-aof"),
+            Relation::InAof(None) => f.write_str("in-aof"),
+            Relation::InAof(Some(IncrSize { seq, bytes })) => write!(f, "in-aof {seq} {bytes}"),
             Relation::Unrelated => f.write_str("unrelated"),
-            Relation::AfterAof(AfterAof { aof, basis, has_writes }) => {
-                write!(f, "after-aof {aof:016x} {} {has_writes}", BASIS_NAMES[basis as usize].1)
+            Relation::AfterAof(AfterAof { aof, missing_bytes, writes }) => {
+                write!(f, "after-aof {aof:016x} {missing_bytes} {writes}")
             }
         }
     }
 }
 
 fn origin_path(snapshot: &Path) -> PathBuf {
-    snapshot.with_file_name(format!(".{}.origin", snapshot.file_name().unwrap_or_default().display()))
+    files::with_suffix(snapshot, ".origin")
 }
 
 /// Returns the entry of the snapshot, or `None` if it is not the last one that this server has written or loaded.
@@ -231,18 +231,17 @@ mod tests {
 
     #[test]
     fn origin_entries_match_their_stored_format() {
-        let after = |basis, has_writes| Relation::AfterAof(AfterAof { aof: 0xab, basis, has_writes });
+        let after = |missing_bytes, writes| Relation::AfterAof(AfterAof { aof: 0xab, missing_bytes, writes });
         for (relation, text) in [
-            (Relation::InAof, "in-aof"),
+            (Relation::InAof(None), "in-aof"),
+            (Relation::InAof(Some(IncrSize { seq: 6, bytes: 78 })), "in-aof 6 78"),
             (Relation::Unrelated, "unrelated"),
-            (after(Basis::Aof, false), "after-aof 00000000000000ab aof false"),
-            (after(Basis::OtherData, true), "after-aof 00000000000000ab other true"),
-            (after(Basis::Nothing, false), "after-aof 00000000000000ab nothing false"),
+            (after(0, 9), "after-aof 00000000000000ab 0 9"),
+            (after(u64::MAX, u64::MAX), "after-aof 00000000000000ab 18446744073709551615 18446744073709551615"),
         ] {
             let entry = Entry { fingerprint: 0x12, inode: 3, modified_ns: 45, relation };
             let line = format!("0000000000000012 3 45 {text}");
             assert_eq!((entry.to_string(), Entry::parse(&line)), (line.clone(), Some(entry)));
-            assert!((0..line.len()).all(|end| Entry::parse(&line[..end]).is_none()));
             let longest = Entry { inode: u64::MAX, modified_ns: i128::from(i64::MIN) * 1_000_000_000, ..entry };
             assert!(2 * (longest.to_string().len() + 1) <= FILE_BYTES);
         }

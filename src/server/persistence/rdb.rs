@@ -488,7 +488,7 @@ impl Server {
             // The update may install a base file, which changes how the snapshot relates to the AOF.
             self.wait_for_aof_update();
         }
-        let target = self.persistence.aof.snapshot_target(&self.config, self.exec.dirty > 0);
+        let target = self.persistence.aof.snapshot_target(&self.config, self.exec.dirty);
         signals::set_temp_file(Some(&temp));
         let saved = match self.persistence.loading {
             Some(_) => Err(SaveError::Loading),
@@ -501,7 +501,7 @@ impl Server {
             return Err(error.to_string());
         }
         log::info!("DB saved on disk");
-        self.exec.dirty = 0;
+        self.persistence.aof.on_saved(std::mem::take(&mut self.exec.dirty));
         self.invalidate_running_bgsave();
         self.persistence.record_save_success();
         self.update_disk_error_flag();

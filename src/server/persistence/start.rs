@@ -12,12 +12,13 @@ use redstart_base::errors::reason;
 use redstart_coordination::repl::freshness::Freshness;
 use redstart_os::sys::{clock, temp_files};
 use redstart_store::config::Config;
+use redstart_store::config::fix::shell_word;
 
 use self::choice::{Choice, Facts, SnapshotFacts};
 use super::DataSource;
 use super::aof::{Aof, AofLoadOutcome, LoadedChecksums, kept, two_aofs_error};
-use super::origin::{self, AfterAof, Basis, Relation};
-use crate::Server;
+use super::origin::{self, AfterAof, Relation};
+use crate::{Server, startup};
 
 fn remove_leftovers(config: &Config) {
     match temp_files::clear(&config.data_dir(), &config.dbfilename) {
@@ -39,12 +40,12 @@ fn gather_facts(aof: &Aof, config: &Config) -> Facts {
     let recorded = origin::find(&path).map(|entry| (entry.relation, entry.describes_copy(&path)));
     let in_manifest = || {
         let files = aof_facts?.fingerprint.filter(|_| aof.manifest_names_snapshot(&path))?;
-        Some((Relation::AfterAof(AfterAof { aof: files, basis: Basis::Aof, has_writes: true }), false))
+        Some((Relation::AfterAof(AfterAof { aof: files, missing_bytes: 0, writes: 1 }), false))
     };
     let snapshot = match (path.metadata(), in_manifest().or(recorded)) {
         (Err(_), _) => SnapshotFacts::Missing,
         (Ok(_), None) => SnapshotFacts::Foreign,
-        (Ok(file), Some((relation, is_copy))) => SnapshotFacts::Own { relation, bytes: file.len(), is_copy },
+        (Ok(_), Some((relation, is_copy))) => SnapshotFacts::Own { relation, is_copy },
     };
     Facts { appendonly: config.appendonly, aof: aof_facts, snapshot }
 }
@@ -62,21 +63,23 @@ impl Server {
         self.persistence.aof.list_kept_copies(&self.config);
         let facts = gather_facts(&self.persistence.aof, &self.config);
         let choice = choice::choose(&facts);
+        if choice == Choice::NewerAof {
+            self.enable_aof_at_start()?;
+        }
         let checksums = self.load_choice(choice)?;
         if self.event_loop.exit.is_some() {
             return Ok(());
         }
-        if choice == Choice::NewerSnapshot {
-            self.persistence.aof.retire_stale_files(&self.bio, &self.config, self.clock.now().secs());
+        if matches!(choice, Choice::NewerSnapshot | Choice::RestoredSnapshot) {
+            self.persistence.aof.retire_files(&self.bio, &self.config, self.clock.now().secs());
         }
         self.persistence.aof.adopt_single_file(&self.bio, &self.config)?;
         let freshness = self.restore_position();
         let snapshot = self.config.snapshot_path();
-        if self.persistence.source == DataSource::Snapshot && self.persistence.has_load_warnings {
-            kept::keep_snapshot(&snapshot, "the server may not have loaded all of it", self.config.main_port());
-        }
         match choice {
             Choice::Aof { keeps_snapshot } => self.settle_unloaded_snapshot(&snapshot, keeps_snapshot, &freshness),
+            // The origin file must go on listing the snapshot, so the copy cannot wait for the next save.
+            Choice::NewerAof => kept::keep_snapshot(&snapshot, "the AOF is loaded instead", self.config.main_port()),
             _ if !self.config.appendonly => self.continue_without_aof(&snapshot, &facts, &freshness),
             _ => {}
         }
@@ -84,18 +87,33 @@ impl Server {
             self.open_aof(checksums)?;
             if self.persistence.source == DataSource::Snapshot {
                 self.persistence.aof.aof_bootstrapped_from_rdb = true;
-                origin::claim(&snapshot, Relation::InAof);
+                origin::claim(&snapshot, Relation::InAof(self.persistence.aof.current_incr_size()));
             }
+        }
+        if self.persistence.source == DataSource::Snapshot && self.persistence.is_load_incomplete {
+            origin::disown(&snapshot);
         }
         self.persistence.aof.list_kept_copies(&self.config);
         Ok(())
+    }
+
+    /// Repeats the CONFIG SET that had enabled the AOF. Otherwise every later start would load the same, stale AOF.
+    fn enable_aof_at_start(&mut self) -> Result<(), String> {
+        log::warn!(
+            "appendonly is no, but CONFIG SET had enabled the AOF, which has the newest data. Loading it instead of {}, \
+             and keeping it enabled. Put 'appendonly yes' into the configuration, or run CONFIG SET appendonly no.",
+            self.config.dbfilename
+        );
+        self.config.appendonly = true;
+        let file = Some(self.identity.config_file.as_path()).filter(|path| !path.as_os_str().is_empty());
+        startup::lock_data(&self.config, file, &[], &mut self.event_loop.locks)
     }
 
     /// Loads the chosen file. Returns the checksum state of the last AOF file, if any.
     fn load_choice(&mut self, choice: Choice) -> Result<Option<LoadedChecksums>, String> {
         let (snapshot, aof_dir) = (self.config.dbfilename.clone(), self.config.appenddirname.clone());
         if self.config.appendonly && choice != Choice::RefuseTwoAofs {
-            let loads_aof = matches!(choice, Choice::Aof { .. });
+            let loads_aof = matches!(choice, Choice::Aof { .. } | Choice::NewerAof);
             self.persistence.aof.settle_single_file(&self.config, loads_aof)?;
         }
         match choice {
@@ -115,15 +133,16 @@ impl Server {
                 );
                 self.load_snapshot().map(|_| None)
             }
-            Choice::Aof { .. } => self.load_aof(),
-            Choice::NewerAof => {
+            Choice::RestoredSnapshot => {
                 log::warn!(
-                    "appendonly is no, but CONFIG SET had enabled the AOF, which has the newest data. Loading it instead \
-                     of {snapshot}. The AOF is disabled from now on: set 'appendonly yes' in the configuration to keep \
-                     it enabled. To start from the snapshot, move {aof_dir} elsewhere."
+                    "The AOF has never held data, and {snapshot} is from another server. Loading that snapshot."
                 );
-                self.load_aof()
+                self.load_snapshot().map(|_| None)
             }
+            Choice::Aof { .. } => self.load_aof(),
+            Choice::NewerAof => self.load_aof().inspect_err(|_| {
+                log::warn!("To start from {snapshot} without the AOF's later writes, move {aof_dir} elsewhere.");
+            }),
         }
     }
 
@@ -167,47 +186,39 @@ impl Server {
     fn settle_unloaded_snapshot(&mut self, snapshot: &Path, may_have_other_data: bool, freshness: &Freshness) {
         let is_aof_complete = self.persistence.source.is_aof() && !freshness.is_aof_edited;
         if may_have_other_data && freshness.matches_shutdown && self.persistence.is_final_snapshot(&self.config) {
-            origin::claim(snapshot, Relation::InAof);
+            origin::claim(snapshot, Relation::InAof(None));
         } else if (may_have_other_data || !is_aof_complete) && snapshot.exists() {
             origin::disown(snapshot);
-            log::info!(
+            log::warn!(
                 "{} is not loaded, because there is an AOF. It may have other data, so the next save keeps a copy of it. \
-                 To load it instead, stop the server with SHUTDOWN NOSAVE, and move {} elsewhere.",
+                 To add its missing keys now, run: redis-cli -p {} --restore-from {}",
                 self.config.dbfilename,
-                self.config.appenddirname
+                self.config.main_port(),
+                shell_word(&snapshot.to_string_lossy())
             );
         }
     }
 
     /// Records how the loaded data relates to the AOF on disk, which receives no writes from now on.
     fn continue_without_aof(&mut self, snapshot: &Path, facts: &Facts, freshness: &Freshness) {
-        let (persistence, config) = (&mut self.persistence, &self.config);
-        if persistence.source.is_aof() {
-            // The load may have truncated the AOF, so the fingerprint in `facts` may be outdated.
-            persistence.aof.after_aof = persistence.aof.after_present_files();
-            kept::keep_snapshot(snapshot, "the AOF is loaded instead", config.main_port());
-            persistence.bgsave_scheduled = !config.save.is_empty();
-            return;
-        }
+        let (aof, config) = (&mut self.persistence.aof, &self.config);
         let relation = match facts.snapshot {
             SnapshotFacts::Own { relation, .. } => relation,
             _ => Relation::Unrelated,
         };
         origin::claim(snapshot, relation);
-        let Some(aof) = facts.aof else { return };
-        if aof.is_enabled_by_command {
-            persistence.aof.remove_marker(config);
+        let Some(files) = facts.aof else { return };
+        if files.is_enabled_by_command {
+            aof.remove_marker(config);
         }
-        let basis = match self.ks.total_keys() {
-            _ if freshness.snapshot_replaces_aof => Basis::Aof,
-            0 => Basis::Nothing,
-            _ => Basis::OtherData,
+        let (missing_bytes, writes) = match relation {
+            Relation::AfterAof(after) if Some(after.aof) == files.fingerprint => (after.missing_bytes, after.writes),
+            _ if freshness.snapshot_replaces_aof => (0, 0),
+            Relation::InAof(Some(end)) => (aof.bytes_after(end).unwrap_or(files.bytes), 0),
+            _ => (files.bytes, 0),
         };
-        persistence.aof.after_aof = aof.fingerprint.map(|aof| match relation {
-            Relation::AfterAof(after) if after.aof == aof => after,
-            _ => AfterAof { aof, basis, has_writes: false },
-        });
-        if persistence.aof.after_aof.is_none_or(|after| after.basis != Basis::Aof) {
+        aof.continue_after(config, files.fingerprint.map(|aof| AfterAof { aof, missing_bytes, writes }));
+        if missing_bytes > 0 {
             log::info!("The AOF in {} is not loaded, because appendonly is no. It is not deleted.", config.dir);
         }
     }

@@ -529,7 +529,7 @@ fn aof_appended_to_after_the_rdb_was_saved_takes_precedence() {
     client.call(&["CONFIG", "SET", "appendonly", "no"]);
     client.call(&["SAVE"]);
     let dir = kill(server);
-    assert!(dir.read(".dump.rdb.origin").contains("after-aof"));
+    assert!(dir.read("dump.rdb.origin").contains("after-aof"));
     let grown = dir.join("appendonlydir/appendonly.aof.1.incr.aof");
     let mut bytes = fs::read(&grown).unwrap();
     bytes.extend(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$1\r\n2\r\n");

@@ -200,7 +200,7 @@ fn waitaof_waits_until_the_manifest_of_a_new_aof_is_durable() {
 }
 
 #[test]
-fn bgsave_after_appendonly_no_ends_when_the_manifest_names_its_snapshot() {
+fn bgsave_after_appendonly_no_ends_when_a_start_would_load_its_snapshot() {
     let Some(mut scene) = Scene::new(true) else { return };
     assert_eq!(scene.client.call(DISABLE), status("OK"));
     scene.write();

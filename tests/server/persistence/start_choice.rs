@@ -207,12 +207,45 @@ fn full_sync_without_the_aof_outlasts_it() {
 
 #[test]
 fn stray_start_without_the_configuration_does_not_replace_the_aof() {
-    let many: String = (0..30).map(|_| ";INCR early").collect();
-    for (saves, stray) in [(";SAVE", "PING"), ("", "PING"), ("", "SET stray 1")] {
-        let dir = kill(run(TempDir::new(), YES, &format!("PING{many}{saves};SET late 1")));
+    let many: String = (0..30).map(|_| ";INCR late").collect();
+    for (saves, stray) in [(";SAVE", "PING"), (";SAVE", "SET stray 1"), ("", "PING"), ("", "SET stray 1")] {
+        let dir = kill(run(TempDir::new(), YES, &format!("SET early 1{saves}{many}")));
         let server = start(stop(run(dir, "", stray)), YES);
         assert_eq!(keys(&server), "early late", "{saves} {stray}");
         assert_eq!(keys_of_copy(&stop(server).join(KEPT_SNAPSHOT)).contains("stray"), stray != "PING");
+    }
+}
+
+#[test]
+fn look_at_a_backup_without_the_aof_does_not_replace_the_aof() {
+    let dir = backup("SET present 1;SET present 2;SET present 3");
+    restore_snapshot(&backup("SET restored 1"), &dir);
+    assert_eq!(keys(&start(stop(run(dir, NO, "SET stray 1")), YES)), "present");
+}
+
+#[test]
+fn snapshot_of_another_server_in_the_directory_does_not_replace_the_aof() {
+    const AOF_ONLY: &str = "save \"\"\nappendonly yes\n";
+    let first = run(TempDir::new(), AOF_ONLY, "SET own 1");
+    let config = format!("{NO}dir {}\n", first.dir().path().display());
+    stop(run(TempDir::new(), &config, "MSET a 1 b 1 c 1 d 1 e 1"));
+    assert_eq!(keys(&start(stop(first), AOF_ONLY)), "own");
+}
+
+#[test]
+fn snapshot_that_is_restored_on_a_new_installation_is_loaded() {
+    for settings in ["", "aof-history-seconds 60\n", "aof-use-rdb-preamble no\n"] {
+        let config = format!("{YES}{settings}");
+        let dir = stop(start(stop(start(TempDir::new(), &config)), &config));
+        restore_snapshot(&backup("SET restored 1"), &dir);
+        let server = start(kill(start(dir, &config)), &config);
+        assert_eq!(keys(&server), "restored", "{settings}");
+        // The AOF has held data now, so a seed no longer replaces it.
+        send(server.client(), "FLUSHALL;BGREWRITEAOF");
+        await_rewrite(&server);
+        let dir = stop(server);
+        restore_snapshot(&backup("SET seeded 1"), &dir);
+        assert_eq!(keys(&start(dir, &config)), "", "{settings}");
     }
 }
 
@@ -263,11 +296,14 @@ fn enabled_by_command(config: &str) -> Server {
 fn aof_that_only_config_set_has_enabled_is_loaded_after_a_crash() {
     const UNSAVED: &str = "save \"\"\n";
     let server = start(kill(start(kill(enabled_by_command(UNSAVED)), UNSAVED)), UNSAVED);
-    assert_eq!((keys(&server), server.client().info("aof_enabled")), ("early late".to_owned(), "0".to_owned()));
+    assert_eq!((keys(&server), server.client().info("aof_enabled")), ("early late".to_owned(), "1".to_owned()));
     assert_eq!(copies(server.dir()), [server.dir().join(KEPT_SNAPSHOT)]);
     assert_eq!(keys_of_copy(&server.dir().join(KEPT_SNAPSHOT)), "early");
-    send(server.client(), "SET last 1;SAVE");
-    assert_eq!(keys(&start(kill(server), UNSAVED)), "early last late");
+    send(server.client(), "DEL early;SET last 1");
+    let server = start(stop(server), UNSAVED);
+    assert_eq!(keys(&server), "last late");
+    send(server.client(), "CONFIG SET appendonly no");
+    assert_eq!(start(stop(server), UNSAVED).client().info("aof_enabled"), "0");
 }
 
 #[test]
@@ -282,6 +318,9 @@ fn appendonly_no_loads_the_snapshot_that_the_operator_has_chosen() {
     let dir = kill(enabled_by_command(NO));
     restore_snapshot(&dir, &dir);
     assert_eq!(keys(&start(dir, NO)), "early", "a backup of the last snapshot");
+    let dir = kill(enabled_by_command(NO));
+    fs::remove_file(dir.join(INCR)).unwrap();
+    assert_eq!(keys(&start(dir, NO)), "early", "a deleted AOF file");
     for command in ["CONFIG REWRITE", "CONFIG SET appendonly no"] {
         let server = enabled_by_command(NO);
         send(server.client(), command);

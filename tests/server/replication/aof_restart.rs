@@ -179,10 +179,13 @@ fn altered_aof_needs_a_full_sync() {
 }
 
 #[test]
-fn edit_that_keeps_the_length_and_the_checksum_file_needs_a_full_sync() {
+fn accepted_edit_that_keeps_the_length_needs_a_full_sync() {
     let (mut master, replica) = pair("");
     master.stop();
     master.edit_aof(|aof| *aof = str::from_utf8(aof).unwrap().replace("value-1", "changed").into_bytes());
+    let manifest = master.last_incr_file().with_file_name("appendonly.aof.manifest");
+    let mut accept = std::process::Command::new(crate::harness::program("redis-check-aof"));
+    assert!(accept.arg("--accept").arg(manifest).output().unwrap().status.success());
     master.start();
     assert_eq!(full_syncs(&master, &replica), 1);
     assert_eq!(replica.run("GET key"), bulk("changed"));

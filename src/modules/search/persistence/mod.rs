@@ -118,6 +118,8 @@ pub struct LoadedSearch {
     /// True if the aux fields that follow belong to the last of `graphs`.
     is_in_graph: bool,
     warnings: Vec<String>,
+    /// True if a definition was skipped or changed.
+    pub(crate) is_incomplete: bool,
 }
 
 impl LoadedSearch {
@@ -125,7 +127,9 @@ impl LoadedSearch {
     pub(crate) fn add_record(&mut self, record: Box<dyn Any + Send>) {
         match record.downcast::<Loaded>() {
             Ok(loaded) => {
+                let before = self.warnings.len();
                 self.warnings.extend(loaded.skipped.into_iter().chain(loaded.changed));
+                self.is_incomplete |= self.warnings.len() > before;
                 loaded.definitions.into_iter().for_each(|definition| self.add_index(definition));
             }
             Err(other) => other.downcast().into_iter().for_each(|loaded| self.search.dictionaries.merge(*loaded)),

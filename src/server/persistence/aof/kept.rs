@@ -191,14 +191,17 @@ impl Aof {
         self.kept.copies.sort_by_key(|copy| std::cmp::Reverse(copy.bytes));
     }
 
-    /// Runs from cron. Removes a copy if the copies are the reason that the disk has no room for another snapshot. Writes
-    /// that cannot free space themselves, such as that of nodes.conf or of a full sync, would otherwise fail.
+    /// Runs from cron. On a replica or a cluster node, removes a copy if the copies leave no room for another snapshot.
+    /// The writes of a full sync and of nodes.conf cannot free space themselves.
     pub(in crate::persistence) fn kept_copies_cron(&mut self, bio: &Bio, config: &Config, now: i64) {
         self.kept.is_freeing = self.kept.is_freeing && bio.pending(JobKind::Close) > 0;
         if self.kept.copies.is_empty() || std::mem::replace(&mut self.kept.checked, now) == now {
             return;
         }
         self.list_kept_copies(config);
+        if config.replicaof.is_none() && !config.cluster_enabled {
+            return;
+        }
         let dir = files::parent_dir(&self.configured.snapshot).to_owned();
         let needed = size_of(&self.configured.snapshot).unwrap_or(0) + SMALL_FILES_BYTES;
         let removable = self.kept.copies.iter().filter(|copy| frees_space_in(&copy.path, &dir));

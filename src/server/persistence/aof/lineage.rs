@@ -8,20 +8,26 @@
 //!
 //! Counterpart in C Redis: none.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use redstart_base::crc64;
 use redstart_base::errors::reason;
+use redstart_coordination::repl::position::IncrSize;
 use redstart_os::sys::bio::Bio;
-use redstart_os::sys::file_lock::{FileLock, LockError, LockMode};
+use redstart_os::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
 use redstart_os::sys::{files, fsync};
 use redstart_store::config::Config;
 
 use super::kept::StoredAof;
+use super::presync::snapshot_has_keys;
 use super::update::sync_path;
 use super::{Aof, State};
-use crate::persistence::origin::{self, AfterAof, Basis, Relation, SnapshotTarget, fingerprint, read_ends};
+use crate::persistence::origin::{self, AfterAof, Relation, SnapshotTarget, fingerprint, read_ends};
+use crate::persistence::rdb::create;
+
+/// A larger file is assumed to have data. The annotations of an idle server take a few bytes for each start.
+const UNUSED_FILE_BYTES: u64 = 64 << 10;
 
 /// The settings with which the server will start next: those of its own start, or of the last CONFIG REWRITE.
 #[derive(Debug, Default)]
@@ -41,9 +47,9 @@ pub(super) struct FirstBase {
 impl FirstBase {
     /// Returns a line for the log on failure.
     pub fn record(&self) -> Result<(), String> {
-        let changed = origin::find(&self.snapshot).and_then(|_| origin::claim(&self.snapshot, Relation::InAof));
+        let changed = origin::find(&self.snapshot).and_then(|_| origin::claim(&self.snapshot, Relation::InAof(None)));
         let Some(marker) = &self.marker else { return Ok(()) };
-        let created = File::create(marker).and_then(|_| changed.map_or(Ok(()), |file| fsync::data(&file)));
+        let created = create(marker).and_then(|_| changed.map_or(Ok(()), |file| fsync::data(&file)));
         created.map_err(|error| format!("Can't create {}: {}", marker.display(), reason(&error)))?;
         sync_path(files::parent_dir(marker))
     }
@@ -75,10 +81,39 @@ impl Aof {
         let _ = fs::remove_file(self.marker_path(config));
     }
 
-    /// Returns true if only CONFIG SET has enabled the AOF on disk, and its server is no longer running.
-    pub(in crate::persistence) fn is_enabled_by_command(&self, config: &Config) -> bool {
+    /// Returns true if the AOF belongs to another running server that shares the directory.
+    fn is_used_by_another_server(&self, config: &Config) -> bool {
         let probe = || FileLock::probe(&self.dir.join(&config.appendfilename), LockMode::Exclusive);
-        self.marker_path(config).exists() && !matches!(probe(), Err(LockError::Held { .. }))
+        // This server can still hold the lock after CONFIG SET has disabled its AOF.
+        let is_other = |holder: Option<&LockInfo>| holder.is_none_or(|it| it.pid as u32 != std::process::id());
+        !config.appendonly && matches!(probe(), Err(LockError::Held { holder, .. }) if is_other(holder.as_ref()))
+    }
+
+    /// Returns true if only CONFIG SET has enabled the AOF on disk, and its server is no longer running.
+    pub(super) fn is_enabled_by_command(&self, config: &Config) -> bool {
+        self.marker_path(config).exists() && !self.is_used_by_another_server(config)
+    }
+
+    /// Returns true if the AOF still has its first base file, and no file has keys or commands.
+    pub(super) fn has_never_held_data(&self) -> bool {
+        let has_no_data = |path: &PathBuf| match path.extension().is_some_and(|it| it == "rdb") {
+            true => !snapshot_has_keys(path),
+            false => fs::read_to_string(path).is_ok_and(|text| text.lines().all(|line| line.starts_with('#'))),
+        };
+        let is_small = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() <= UNUSED_FILE_BYTES);
+        let is_first = self.journal.manifest().base.as_ref().is_some_and(|base| base.seq == 1);
+        is_first && self.file_paths().iter().all(|path| is_small(path) && has_no_data(path))
+    }
+
+    /// Returns how many bytes the files have after `end`, or `None` if they do not include that position.
+    pub(in crate::persistence) fn bytes_after(&self, end: IncrSize) -> Option<u64> {
+        let later: Vec<IncrSize> = self.incr_sizes().into_iter().skip_while(|file| file.seq != end.seq).collect();
+        (later.first()?.bytes >= end.bytes).then(|| later.iter().map(|file| file.bytes).sum::<u64>() - end.bytes)
+    }
+
+    /// Records how the loaded data relates to the files, which receive no writes.
+    pub(in crate::persistence) fn continue_after(&mut self, config: &Config, after: Option<AfterAof>) {
+        self.after_aof = after.filter(|_| !self.is_used_by_another_server(config));
     }
 
     pub(super) fn first_base(&self, config: &Config) -> Option<FirstBase> {
@@ -95,8 +130,8 @@ impl Aof {
     }
 
     /// Describes a dataset that has all data of the present files, and later writes.
-    pub(in crate::persistence) fn after_present_files(&self) -> Option<AfterAof> {
-        fingerprint(&self.file_paths()).map(|aof| AfterAof { aof, basis: Basis::Aof, has_writes: true })
+    fn after_present_files(&self) -> Option<AfterAof> {
+        fingerprint(&self.file_paths()).map(|aof| AfterAof { aof, missing_bytes: 0, writes: 1 })
     }
 
     /// Records that the AOF stops receiving writes. Call this after its last write.
@@ -113,25 +148,24 @@ impl Aof {
     /// Records that a full sync has replaced the dataset.
     pub fn on_dataset_replaced(&mut self) {
         self.differs_from_stream = false;
-        if let Some(after) = &mut self.after_aof {
-            after.has_writes = true;
-            if after.basis == Basis::Nothing {
-                after.basis = Basis::OtherData;
-            }
-        }
+        self.on_saved(u64::MAX);
     }
 
-    /// Returns the target for a snapshot of the present dataset. `has_writes` is true if there are unsaved changes.
-    pub(crate) fn snapshot_target(&mut self, config: &Config, has_writes: bool) -> SnapshotTarget {
-        if let Some(after) = &mut self.after_aof {
-            after.has_writes |= has_writes;
-        }
+    /// Records that the dirty counter no longer includes this many changes.
+    pub(in crate::persistence) fn on_saved(&mut self, changes: u64) {
+        self.after_aof = self.after_aof.map(|after| after.with_writes(changes));
+    }
+
+    /// Returns the target for a snapshot of the present dataset, which has `unsaved` changes.
+    pub(crate) fn snapshot_target(&self, config: &Config, unsaved: u64) -> SnapshotTarget {
         let after = |after: Option<AfterAof>| after.map_or(Relation::Unrelated, Relation::AfterAof);
         let relation = match self.state() {
-            State::Off | State::WaitRewrite => after(self.after_aof),
+            State::Off | State::WaitRewrite => after(
+                self.after_aof.filter(|_| !self.is_used_by_another_server(config)).map(|it| it.with_writes(unsaved)),
+            ),
             State::On if !self.has_incr_in_place() => Relation::Unrelated,
             State::On if self.error().is_some() => after(self.after_present_files()),
-            State::On => Relation::InAof,
+            State::On => Relation::InAof(self.current_incr_size()),
         };
         let is_after_aof = matches!(relation, Relation::AfterAof(_));
         SnapshotTarget {
@@ -157,7 +191,7 @@ impl Aof {
             return;
         }
         let Some(stored) = StoredAof::read(&self.dir, &config.appendfilename) else { return };
-        let own = self.after_aof.filter(|after| after.basis == Basis::Aof).map(|after| after.aof);
+        let own = self.after_aof.filter(|after| after.missing_bytes == 0).map(|after| after.aof);
         let contents = stored.fingerprint();
         if own.is_some() && own == contents || is_deleted && contents.is_none() {
             return;
@@ -170,10 +204,10 @@ impl Aof {
         self.to_keep = Some(stored);
     }
 
-    /// Keeps a copy of the AOF at startup and marks its files as obsolete, because a newer snapshot has been loaded.
-    pub(in crate::persistence) fn retire_stale_files(&mut self, bio: &Bio, config: &Config, now: i64) {
-        if let Some(stored) =
-            StoredAof::read(&self.dir, &config.appendfilename).filter(|_| !self.file_paths().is_empty())
+    /// Marks the AOF's files as obsolete at startup, because a snapshot has been loaded instead. Keeps a copy of any data.
+    pub(in crate::persistence) fn retire_files(&mut self, bio: &Bio, config: &Config, now: i64) {
+        if let Some(stored) = StoredAof::read(&self.dir, &config.appendfilename)
+            .filter(|_| !self.file_paths().is_empty() && !self.has_never_held_data())
         {
             stored
                 .keep("a newer snapshot is loaded instead", config.main_port())

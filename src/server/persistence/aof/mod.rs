@@ -82,7 +82,7 @@ pub struct Aof {
     /// True if a loaded file was shorter than its checksums, or did not match them.
     pub contradicts_checksums: bool,
     /// Set while the files on disk receive no writes, if their contents are known.
-    pub(super) after_aof: Option<AfterAof>,
+    after_aof: Option<AfterAof>,
     configured: lineage::Configured,
     /// An AOF that this server has not loaded, and that the current rewrite would replace.
     to_keep: Option<kept::StoredAof>,

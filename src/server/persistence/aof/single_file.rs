@@ -105,13 +105,11 @@ impl Aof {
             true if self.find_leftover(config).is_err() => (Layout::Conflicting, self.file_paths()),
             _ => (Layout::Manifest, self.file_paths()),
         };
-        let size = |path: &PathBuf| path.metadata().map_or(0, |file| file.len());
-        let base = paths.first()?;
-        Some(AofFacts {
+        (!paths.is_empty()).then(|| AofFacts {
             layout,
             fingerprint: origin::fingerprint(&paths),
-            bytes: paths.iter().map(size).sum(),
-            rdb_base_bytes: if base.extension().is_some_and(|it| it == "rdb") { size(base) } else { 0 },
+            bytes: paths.iter().map(|path| path.metadata().map_or(0, |file| file.len())).sum(),
+            is_unused: layout == Layout::Manifest && self.has_never_held_data(),
             is_enabled_by_command: self.is_enabled_by_command(config),
         })
     }

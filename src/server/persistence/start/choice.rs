@@ -4,12 +4,15 @@
 //! else: by putting other files in place, or by turning the AOF off. File modification times do not decide which file is
 //! newer, because other programs change them.
 //!
-//! Invariants: a snapshot that this server has not written never takes precedence over an enabled AOF, and always takes
-//! precedence over a disabled one.
+//! Invariants: a snapshot that this server has not written never takes precedence over an enabled AOF that has held data,
+//! and always takes precedence over a disabled one.
 //!
 //! Counterpart in C Redis: `loadDataFromDisk`, which decides by `appendonly` alone.
 
-use crate::persistence::origin::{Basis, Relation};
+use crate::persistence::origin::{AfterAof, Relation};
+
+/// The typical size of a write in the AOF.
+const WRITE_BYTES: u64 = 100;
 
 /// What a start has found.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,8 +28,8 @@ pub struct AofFacts {
     /// `None` if a file cannot be read.
     pub fingerprint: Option<u64>,
     pub bytes: u64,
-    /// The size of the base file if it is in RDB format, and so comparable with that of a snapshot. Otherwise 0.
-    pub rdb_base_bytes: u64,
+    /// A server without data has created the AOF, and has written nothing to it.
+    pub is_unused: bool,
     /// CONFIG SET has enabled this AOF, and no command has disabled it or rewritten the configuration since.
     pub is_enabled_by_command: bool,
 }
@@ -50,7 +53,6 @@ pub enum SnapshotFacts {
     Foreign,
     Own {
         relation: Relation,
-        bytes: u64,
         /// The file has the contents of the last snapshot, but is a copy, such as a restored backup.
         is_copy: bool,
     },
@@ -62,46 +64,49 @@ pub enum Choice {
     Snapshot,
     /// Load the snapshot, keep a copy of the older AOF, and begin a new AOF.
     NewerSnapshot,
+    /// Load the snapshot, and replace the AOF, which has never held data.
+    RestoredSnapshot,
     /// Load the AOF and continue it. With `keeps_snapshot`, the snapshot may have data that the AOF lacks.
     Aof {
         keeps_snapshot: bool,
     },
-    /// Load the AOF although `appendonly` is no, and keep a copy of the older snapshot.
+    /// Load the AOF and continue it although `appendonly` is no, and keep a copy of the older snapshot.
     NewerAof,
     RefuseTwoAofs,
 }
 
 pub fn choose(facts: &Facts) -> Choice {
     let Some(aof) = &facts.aof else { return Choice::Snapshot };
-    let is_snapshot_newer = is_newer(&facts.snapshot, aof);
+    let after = match facts.snapshot {
+        SnapshotFacts::Own { relation: Relation::AfterAof(after), .. } if Some(after.aof) == aof.fingerprint => {
+            Some(after)
+        }
+        _ => None,
+    };
+    let is_snapshot_newer = after.is_some_and(outweighs_aof);
     if !facts.appendonly {
         let is_restored = matches!(facts.snapshot, SnapshotFacts::Foreign | SnapshotFacts::Own { is_copy: true, .. });
-        let is_aof_current = aof.is_enabled_by_command && aof.layout == Layout::Manifest && !is_snapshot_newer;
+        let is_aof_whole = aof.layout == Layout::Manifest && aof.fingerprint.is_some();
+        let is_aof_current = aof.is_enabled_by_command && is_aof_whole && !is_snapshot_newer;
         return if is_aof_current && !is_restored { Choice::NewerAof } else { Choice::Snapshot };
     }
     match facts.snapshot {
         _ if aof.layout == Layout::Conflicting => Choice::RefuseTwoAofs,
         _ if is_snapshot_newer => Choice::NewerSnapshot,
-        SnapshotFacts::Missing | SnapshotFacts::Own { relation: Relation::InAof, .. } => {
+        SnapshotFacts::Foreign if aof.is_unused => Choice::RestoredSnapshot,
+        SnapshotFacts::Missing | SnapshotFacts::Own { relation: Relation::InAof(_), .. } => {
             Choice::Aof { keeps_snapshot: false }
         }
-        _ => Choice::Aof { keeps_snapshot: true },
+        _ => Choice::Aof { keeps_snapshot: after.is_none_or(|after| after.writes > 0 || after.missing_bytes > 0) },
     }
 }
 
-/// Returns true if the snapshot was saved after the last write to `aof`, and should be loaded instead.
+/// Returns true if a snapshot that was saved after the AOF's last write should be loaded instead.
 ///
-/// If the dataset did not come from the AOF, each file may have writes that the other lacks. The snapshot then must have
-/// new writes, and at least half the data. Otherwise a start without the configuration file would replace the real data.
-fn is_newer(snapshot: &SnapshotFacts, aof: &AofFacts) -> bool {
-    let &SnapshotFacts::Own { relation: Relation::AfterAof(after), bytes, .. } = snapshot else { return false };
-    Some(after.aof) == aof.fingerprint
-        && match after.basis {
-            Basis::Aof => true,
-            // The size of the INCR files says little about the size of the dataset.
-            Basis::OtherData => after.has_writes && bytes >= aof.rdb_base_bytes / 2,
-            Basis::Nothing => after.has_writes && bytes >= aof.bytes / 2,
-        }
+/// If the dataset did not come from the AOF, each file may have writes that the other lacks. The file with more of them
+/// is loaded. Otherwise one write after a start without the configuration file would replace the real data.
+fn outweighs_aof(after: AfterAof) -> bool {
+    after.writes > 0 && after.writes.saturating_mul(WRITE_BYTES) >= after.missing_bytes
 }
 
 #[cfg(test)]
@@ -109,59 +114,60 @@ mod tests {
     use super::Choice::*;
     use super::SnapshotFacts::{Foreign, Missing, Own};
     use super::*;
-    use crate::persistence::origin::AfterAof;
 
     const AOF: AofFacts = AofFacts {
         layout: Layout::Manifest,
         fingerprint: Some(7),
         bytes: 10_000,
-        rdb_base_bytes: 1000,
+        is_unused: false,
         is_enabled_by_command: false,
     };
     const KEEPING: Choice = Aof { keeps_snapshot: true };
     const PLAIN: Choice = Aof { keeps_snapshot: false };
 
     fn own(relation: Relation) -> SnapshotFacts {
-        Own { relation, bytes: 1000, is_copy: false }
+        Own { relation, is_copy: false }
     }
 
-    fn after(basis: Basis, has_writes: bool, bytes: u64) -> SnapshotFacts {
-        Own { relation: Relation::AfterAof(AfterAof { aof: 7, basis, has_writes }), bytes, is_copy: false }
+    fn after(missing_bytes: u64, writes: u64) -> SnapshotFacts {
+        own(Relation::AfterAof(AfterAof { aof: 7, missing_bytes, writes }))
     }
 
     #[test]
     fn start_loads_the_newest_data_that_the_operator_has_not_replaced() {
         let by_command = AofFacts { is_enabled_by_command: true, ..AOF };
         let changed = AofFacts { fingerprint: Some(8), ..AOF };
-        let unreadable = AofFacts { fingerprint: None, ..AOF };
+        let incomplete = AofFacts { fingerprint: None, ..by_command };
+        let unused = AofFacts { is_unused: true, ..AOF };
         let single = AofFacts { layout: Layout::SingleFile, ..AOF };
         let two = AofFacts { layout: Layout::Conflicting, ..by_command };
-        let last_backup = Own { relation: Relation::InAof, bytes: 1000, is_copy: true };
-        let later = after(Basis::Aof, true, 10);
+        let (usual, later) = (own(Relation::InAof(None)), after(0, 1));
+        let last_backup = Own { relation: Relation::InAof(None), is_copy: true };
         // The last two columns are the choices with `appendonly yes` and `appendonly no`.
         let table = [
             ("new server", None, Missing, Snapshot, Snapshot),
             ("no AOF yet", None, Foreign, Snapshot, Snapshot),
             ("no snapshot", Some(AOF), Missing, PLAIN, Snapshot),
-            ("usual restart", Some(AOF), own(Relation::InAof), PLAIN, Snapshot),
+            ("usual restart", Some(AOF), usual, PLAIN, Snapshot),
             ("restored or seeded snapshot", Some(AOF), Foreign, KEEPING, Snapshot),
+            ("restore on a new installation", Some(unused), Foreign, RestoredSnapshot, Snapshot),
+            ("restart of a new installation", Some(unused), usual, PLAIN, Snapshot),
             ("restored AOF", Some(AOF), own(Relation::Unrelated), KEEPING, Snapshot),
-            ("AOF disabled, keys deleted", Some(AOF), later, NewerSnapshot, Snapshot),
+            ("AOF disabled, one write", Some(AOF), later, NewerSnapshot, Snapshot),
+            ("AOF disabled, no write", Some(AOF), after(0, 0), PLAIN, Snapshot),
             ("AOF changed after the save", Some(changed), later, KEEPING, Snapshot),
-            ("unreadable AOF", Some(unreadable), later, KEEPING, Snapshot),
-            ("kill, then writes without AOF", Some(AOF), after(Basis::OtherData, true, 500), NewerSnapshot, Snapshot),
-            ("stray start, no write", Some(AOF), after(Basis::OtherData, false, 1000), KEEPING, Snapshot),
-            ("stray start, tiny snapshot", Some(AOF), after(Basis::OtherData, true, 499), KEEPING, Snapshot),
-            ("stray start, no snapshot", Some(AOF), after(Basis::Nothing, true, 4999), KEEPING, Snapshot),
-            ("new dataset without AOF", Some(AOF), after(Basis::Nothing, true, 5000), NewerSnapshot, Snapshot),
-            ("CONFIG SET, crash", Some(by_command), own(Relation::InAof), PLAIN, NewerAof),
+            ("kill, many writes without AOF", Some(AOF), after(10_000, 100), NewerSnapshot, Snapshot),
+            ("kill, full sync without AOF", Some(AOF), after(10_000, u64::MAX), NewerSnapshot, Snapshot),
+            ("stray start, few writes", Some(AOF), after(10_000, 99), KEEPING, Snapshot),
+            ("stray start, no write", Some(AOF), after(1, 0), KEEPING, Snapshot),
+            ("CONFIG SET, crash", Some(by_command), usual, PLAIN, NewerAof),
             ("CONFIG SET, never saved", Some(by_command), Missing, PLAIN, NewerAof),
             ("CONFIG SET, restored snapshot", Some(by_command), Foreign, KEEPING, Snapshot),
             ("CONFIG SET, last backup restored", Some(by_command), last_backup, PLAIN, Snapshot),
-            ("CONFIG SET, crash, save", Some(by_command), later, NewerSnapshot, Snapshot),
+            ("CONFIG SET, failing AOF, save", Some(by_command), later, NewerSnapshot, Snapshot),
+            ("CONFIG SET, deleted AOF file", Some(incomplete), usual, PLAIN, Snapshot),
             ("AOF of Redis 6", Some(single), Foreign, KEEPING, Snapshot),
-            ("stale AOF of Redis 6", Some(single), after(Basis::OtherData, true, 10), KEEPING, Snapshot),
-            ("stale AOF of Redis 6", Some(single), after(Basis::OtherData, true, 500), NewerSnapshot, Snapshot),
+            ("stale AOF of Redis 6", Some(single), after(10_000, 100), NewerSnapshot, Snapshot),
             ("two AOFs", Some(two), later, RefuseTwoAofs, Snapshot),
             ("two AOFs", Some(two), Missing, RefuseTwoAofs, Snapshot),
         ];

@@ -94,7 +94,7 @@ impl GroupFile {
                 let files = persistence.aof.incr_files();
                 files.flat_map(|path| [aof_identity(&path, true), aof_identity(&path, false)]).collect()
             }
-            None if config.appendonly || persistence.source.is_aof() => Vec::new(),
+            None if config.appendonly => Vec::new(),
             None => vec![snapshot_identity(&config.snapshot_path())],
         };
         self.saved_data = value(&text, "data ").map(str::to_owned);

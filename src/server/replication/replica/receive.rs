@@ -110,7 +110,7 @@ impl Persistence {
         // An enabled AOF gets the same data next, so the sync need not wait for the fsync of a relation.
         let target = match config.appendonly {
             true => self.aof.unrelated_snapshot_target(config),
-            false => self.aof.snapshot_target(config, true),
+            false => self.aof.snapshot_target(config, 0),
         };
         let installed = target.install(path);
         self.aof.list_kept_copies(config);

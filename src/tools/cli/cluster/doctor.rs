@@ -98,30 +98,7 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     let mut notes = [missing_permissions(&mut nodes, &facts), crate::cli::clocks::notes(&mut nodes)].concat();
     notes.extend(nodes.iter().zip(&facts).filter_map(|(node, facts)| recent_flush::note(&node.addr, &facts.info)));
     for (node, node_facts) in nodes.iter().zip(&facts) {
-        if let Some(what) = node_facts.settings.default_user.and_then(DefaultUser::ignored_password) {
-            notes.push(format!("{}: {what}. Run {}", node.addr, default_user::ADVICE));
-        }
-        if let Some(what) = short_history::describe(&Info::parse(node_facts.info.as_bytes())) {
-            notes.push(format!("{}: {what}; {}", node.addr, short_history::ADVICE));
-        }
-        if let Some((what, advice)) = node_facts.settings.oversized_backlog() {
-            notes.push(format!("{}: {what}; {advice}", node.addr));
-        }
-        if let Some((what, advice)) = bus_secret::not_required(&Info::parse(node_facts.info.as_bytes())) {
-            notes.push(format!("{}: {what}; {advice}", node.addr));
-        }
-        for (what, advice) in crate::kept_copies::describe(&Info::parse(node_facts.info.as_bytes())) {
-            notes.push(format!("{}: {what}; {advice}", node.addr));
-        }
-        if let Some(path) = node_facts.info_field("presync_copy_path")
-            && node_facts.info_field("presync_copy_keys_missing") != Some("0")
-        {
-            notes.push(format!(
-                "{} keeps the data that a full sync replaced in {path}. If keys are missing, run the commands in \
-                 its log",
-                node.addr
-            ));
-        }
+        notes.extend(node_notes(node, node_facts));
         if node.myself.is_witness() && known.iter().any(|line| !line.slots.is_empty()) {
             notes.push(format!(
                 "{} is a master without slots (a witness). Spring Data Redis on Jedis fails on such a node, because \
@@ -148,6 +125,36 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
     notes.extend(uneven_slots(&cluster));
     notes.iter().for_each(|note| output::warn(format!("[NOTE] {note}")));
     Ok(i32::from(problems > 0))
+}
+
+/// Returns the notes about the settings and the files of one node.
+fn node_notes(node: &Node, node_facts: &Facts) -> Vec<String> {
+    let (info, mut notes) = (Info::parse(node_facts.info.as_bytes()), Vec::new());
+    if let Some(what) = node_facts.settings.default_user.and_then(DefaultUser::ignored_password) {
+        notes.push(format!("{}: {what}. Run {}", node.addr, default_user::ADVICE));
+    }
+    if let Some(what) = short_history::describe(&info) {
+        notes.push(format!("{}: {what}; {}", node.addr, short_history::ADVICE));
+    }
+    if let Some((what, advice)) = node_facts.settings.oversized_backlog() {
+        notes.push(format!("{}: {what}; {advice}", node.addr));
+    }
+    if let Some((what, advice)) = bus_secret::not_required(&info) {
+        notes.push(format!("{}: {what}; {advice}", node.addr));
+    }
+    for (what, advice) in crate::kept_copies::describe(&info) {
+        notes.push(format!("{}: {what}; {advice}", node.addr));
+    }
+    if let Some(path) = node_facts.info_field("presync_copy_path")
+        && node_facts.info_field("presync_copy_keys_missing") != Some("0")
+    {
+        notes.push(format!(
+            "{} keeps the data that a full sync replaced in {path}. If keys are missing, run the commands in \
+                 its log",
+            node.addr
+        ));
+    }
+    notes
 }
 
 /// Checks the replication users of all nodes on each node, since any node may become the replica of any other.
