@@ -51,6 +51,8 @@ pub struct Exec {
     pub slow_path_flags: SlowPathFlags,
     /// Number of changes to the dataset since the last successful save.
     pub dirty: u64,
+    /// Like `dirty`, but no save resets it.
+    pub total_changes: u64,
     /// Size in bytes of the client input being processed. It is an upper bound on the size of the current request.
     pub input_len: usize,
     /// Commands that take at least this many ticks are reported to the slow log and the other diagnostics. See
@@ -299,6 +301,7 @@ impl Server {
     pub fn finish_unit(&mut self, command_id: CommandId, args: Args<'_>, caller: &Caller, fx: &mut Effects) {
         if fx.dirty != 0 {
             self.exec.dirty += fx.dirty;
+            self.exec.total_changes += fx.dirty;
             self.registry.count_changes(command_id, caller, fx.dirty);
             fx.dirty = 0;
         }
@@ -348,6 +351,7 @@ impl Server {
             swapped,
         } = fx;
         self.subscribers.deliver(&mut self.ks);
+        self.exec.total_changes += *dirty;
         self.exec.dirty += std::mem::take(dirty);
         debug_assert!(block.is_none(), "only a client's command can block");
         self.propagate(ops, wrap);

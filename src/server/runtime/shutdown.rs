@@ -105,7 +105,7 @@ impl Persistence {
     fn reject_during_initial_aof(&self, options: ShutdownOptions) -> Result<(), String> {
         let aof = &self.aof;
         let ends = options.force || options.saving == ShutdownSave::No;
-        if ends || aof.state() != State::WaitRewrite || !self.aof_rewrite_in_progress() {
+        if ends || aof.has_lost_files() || aof.state() != State::WaitRewrite || !self.aof_rewrite_in_progress() {
             return Ok(());
         }
         log::warn!("Writing initial AOF, can't exit.");
@@ -125,6 +125,11 @@ impl Replication {
 }
 
 impl EventLoop {
+    /// Returns true if a shutdown by a signal is pending because its save has failed.
+    pub fn has_failed_stop(&self) -> bool {
+        self.signal_stop.as_ref().is_some_and(|stop| stop.has_failed)
+    }
+
     /// Returns the milliseconds left to wait for replicas or for the next attempt, or `None` if no shutdown is pending.
     pub fn shutdown_in_ms(&self, clock: &Clock) -> Option<i64> {
         let retry = || Some(self.signal_stop.as_ref()?.retry_time()?.since(clock.steady()).max(0));
@@ -173,9 +178,10 @@ impl Server {
                 failover,
             });
         }
+        let has_failed_stop = self.event_loop.has_failed_stop();
         let Some(pending) = &mut self.event_loop.pending_shutdown else { return Ok(()) };
         pending.by_signal |= requester.is_none();
-        if self.event_loop.signal_stop.as_ref().is_some_and(|stop| stop.has_failed) {
+        if has_failed_stop {
             // SHUTDOWN NOSAVE and FORCE must also end the server while a retry waits for replicas.
             pending.options.force |= options.force;
             if options.saving == ShutdownSave::No {
@@ -219,6 +225,9 @@ impl Server {
             return;
         }
         let (options, by_client) = (pending.options, !pending.requesters.is_empty() && !pending.by_signal);
+        if let Some(stop) = &mut self.event_loop.signal_stop {
+            stop.has_timed_out |= !may_wait;
+        }
         if self.finish_shutdown(options, by_client).is_err() {
             self.cancel_pending_shutdown();
         }
@@ -251,10 +260,14 @@ impl Server {
     /// Writes the AOF base file now if the next start would not find one, because the AOF was just enabled, must move
     /// to a new `dir`, or has been deleted. The data would otherwise be lost.
     fn write_initial_aof_if_needed(&mut self, saving: ShutdownSave) -> Result<(), String> {
-        // An operator who deletes the AOF and then uses NOSAVE wants to discard the data.
-        let is_deleted = saving != ShutdownSave::No && self.prepare_to_replace_deleted_aof();
+        if saving != ShutdownSave::No {
+            self.prepare_to_replace_deleted_aof();
+        } else if self.persistence.aof.has_lost_files() {
+            // An operator who deletes the AOF and then uses NOSAVE wants to discard the data.
+            return Ok(());
+        }
         let aof = &self.persistence.aof;
-        let has_base = aof.state() != State::WaitRewrite && !aof.must_move(&self.config) && !is_deleted;
+        let has_base = aof.state() != State::WaitRewrite && !aof.must_move(&self.config);
         if has_base || self.persistence.loading.is_some() {
             return Ok(());
         }
@@ -314,7 +327,7 @@ impl Server {
         // The writes of an unfinished script are in memory and in the snapshot, but not in the AOF or the stream.
         let mut is_clean = self.persistence.loading.is_none() && !self.exec.has_flag(SlowPathFlags::BUSY);
         // A restored AOF does not end at this server's replication offset.
-        is_clean &= !self.is_aof_replaced();
+        is_clean &= !self.is_aof_replaced() && !self.persistence.aof.has_lost_files();
         if let Err(error) = self.finish_aof() {
             // Exit although the final AOF write failed. The clients of those writes have received errors.
             log::warn!("{error}. Exiting anyway.");

@@ -31,6 +31,8 @@ pub struct SignalStop {
     /// `None` during an attempt.
     retry: Option<Retry>,
     pub(super) has_failed: bool,
+    /// True if a wait for replicas has timed out. Retries then do not wait, because each wait pauses writes.
+    pub(super) has_timed_out: bool,
 }
 
 /// When to repeat a shutdown whose save has failed.
@@ -102,14 +104,17 @@ impl Server {
         if self.event_loop.cron_paused || self.event_loop.exit.is_some() {
             return;
         }
+        let is_retry = self.event_loop.stop_signal.is_none();
         if let Some(signal) = self.event_loop.stop_signal.take().or_else(|| self.signal_to_retry()) {
-            let has_failed = self.event_loop.signal_stop.as_ref().is_some_and(|stop| stop.has_failed);
-            self.event_loop.signal_stop = Some(SignalStop { signal, retry: None, has_failed });
+            let has_failed = self.event_loop.has_failed_stop();
+            let has_timed_out = is_retry && self.event_loop.signal_stop.as_ref().is_some_and(|stop| stop.has_timed_out);
+            self.event_loop.signal_stop = Some(SignalStop { signal, retry: None, has_failed, has_timed_out });
             let flags = match signal {
                 Signal::SIGINT => self.config.shutdown_on_sigint,
                 _ => self.config.shutdown_on_sigterm,
             };
-            if self.shutdown(options_of(flags), None).is_err() && !has_failed {
+            let options = ShutdownOptions { now: flags.now || has_timed_out, ..options_of(flags) };
+            if self.shutdown(options, None).is_err() && !has_failed {
                 log::warn!(
                     "{signal} received but errors trying to shut down the server, check the logs for more information"
                 );
@@ -177,7 +182,7 @@ impl Server {
     }
 
     fn refresh_stop_pause(&mut self) {
-        let has_failed = self.event_loop.signal_stop.as_ref().is_some_and(|stop| stop.has_failed);
+        let has_failed = self.event_loop.has_failed_stop();
         let must_pause = has_failed && !self.writes_survive_kill();
         match (must_pause, self.pause.is_on_for(PausePurpose::FailedStop)) {
             (true, false) => self.pause_clients(PausePurpose::FailedStop, PauseScope::Writes, Millis(i64::MAX)),

@@ -181,6 +181,8 @@ pub struct Journal<F> {
     /// Log offset at which the base file of the running rewrite ends.
     rewrite_offset: Option<u64>,
     update: Option<Update<F>>,
+    /// True if another program has deleted or replaced files, so that a restart would not load this log.
+    has_lost_files: bool,
     /// Set after the outcome `NotSynced`. Holds the value that `base_end` takes after the next durable update.
     pending_dir_sync: Option<u64>,
     /// The next append must start with SELECT, because it may be the first command that is loaded from its file.
@@ -201,6 +203,7 @@ impl<F> Default for Journal<F> {
             sync_failed_upto: 0,
             rewrite_offset: None,
             update: None,
+            has_lost_files: false,
             pending_dir_sync: None,
             needs_select: true,
         }
@@ -247,7 +250,15 @@ impl<F> Journal<F> {
 
     /// Returns true if all changes up to `offset` would survive a restart, even after a power failure.
     pub fn is_durable(&self, offset: AofOffset) -> bool {
-        self.state == State::On && offset <= self.durable_offset()
+        self.state == State::On && !self.has_lost_files && offset <= self.durable_offset()
+    }
+
+    pub fn has_lost_files(&self) -> bool {
+        self.has_lost_files
+    }
+
+    pub fn set_lost_files(&mut self, are_lost: bool) {
+        self.has_lost_files = are_lost;
     }
 
     /// Returns the highest durable offset. Meaningful only in `State::On`.

@@ -5,7 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{Client, Reply, Server, TempDir, bulk, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, status, wait_until};
+use crate::persistence::disk_errors::SmallDisk;
 
 const CONFIG: &str = "save \"\"\nappendonly yes\n";
 const PARTS: [&str; 4] = [
@@ -128,6 +129,9 @@ fn backup_in_the_place_of_a_deleted_aof_survives_writes_and_shutdown() {
         assert!(copy.arg("-a").arg(source.dir.join(name)).arg(server.dir.path()).status().unwrap().success());
         assert_eq!(client.call(&["SET", "later", "1"]), status("OK"));
         wait_for_log(&server, "has taken the place of this server's AOF");
+        assert!(server.log().contains("run SHUTDOWN NOSAVE and start the server again"));
+        assert_eq!(client.info("aof_files_status"), "replaced");
+        assert_eq!(client.call(&["WAITAOF", "1", "0", "100"]).list()[0], Reply::Int(0));
         assert_eq!(server.stop(), Some(0));
         assert_eq!(keys_after_restart(server), ["backup"], "{name} after {command:?}");
     };
@@ -137,4 +141,83 @@ fn backup_in_the_place_of_a_deleted_aof_survives_writes_and_shutdown() {
             scope.spawn(move || restore(name, &command));
         }
     });
+}
+
+#[test]
+fn deleted_aof_is_written_again_beside_the_servers_own_snapshot() {
+    let (server, mut client) = start_with("before", CONFIG);
+    client.call(&["SAVE"]);
+    let (snapshot, saved) = (server.dir.join("dump.rdb"), client.call(&["LASTSAVE"]));
+    wait_until("a later change time", || {
+        fs::set_permissions(&snapshot, snapshot.metadata().unwrap().permissions()).unwrap();
+        matches!(saved, Reply::Int(at) if snapshot.metadata().unwrap().ctime() > at)
+    });
+    delete(&server, PARTS[0]);
+    client.call(&["SET", "later", "1"]);
+    wait_until("the new AOF", || server.dir.join(PARTS[3]).exists() && client.info("aof_files_status") == "ok");
+    assert_eq!(keys_after_restart(server), ["before", "later"]);
+}
+
+#[test]
+fn deleted_aof_leaves_the_snapshot_loadable_during_the_rewrite() {
+    for command in [&["SET", "later", "1"][..], &["BGREWRITEAOF"]] {
+        let (server, mut client) = start_with("before", CONFIG);
+        client.call(&["SAVE"]);
+        client.call(&["CONFIG", "SET", "rdb-key-save-delay", "600000000"]);
+        delete(&server, PARTS[0]);
+        client.call(command);
+        wait_for_log(&server, "rewriting started by pid");
+        assert_eq!(client.info("aof_files_status"), "deleted");
+        assert_eq!(keys_after_restart(server), ["before"], "{command:?}");
+    }
+}
+
+#[test]
+fn deleted_aof_frees_the_space_of_a_full_disk() {
+    let dir = TempDir::new();
+    let Some(disk) = SmallDisk::new(dir.join("small")) else { return };
+    let server = disk.start_with(&dir.join("log"), &["--appendonly", "yes", "--rdbcompression", "no"]);
+    let (mut client, value) = (Client::connect(server.port), "x".repeat(100_000));
+    while client.call(&["SET", "key", &value]) == status("OK") {}
+    disk.run("rm -r appendonlydir");
+    client.call(&["BGREWRITEAOF"]);
+    wait_until("writes to resume", || client.call(&["SET", "later", "1"]) == status("OK"));
+    assert_eq!(client.info("aof_files_status"), "ok");
+}
+
+#[test]
+fn deleted_aof_acknowledges_no_write_with_appendfsync_always() {
+    for next in ["PING", "BGREWRITEAOF"] {
+        let config = format!("{CONFIG}appendfsync always\nrdb-key-save-delay 600000000\n");
+        let (server, mut client) = start_with("before", &config);
+        delete(&server, PARTS[0]);
+        wait_for_log(&server, "has been deleted");
+        client.send_raw(&[encode_request(&["SET", "key", "1"]), encode_request(&[next])].concat());
+        assert!(client.reply().text().starts_with("MISCONF"), "{next}");
+    }
+}
+
+#[test]
+fn deleted_aof_stays_deleted_when_a_key_expires() {
+    let (server, mut client) = start_with("before", CONFIG);
+    client.call(&["SET", "expiring", "1", "PX", "3000"]);
+    client.wait_server_ms(1_500);
+    delete(&server, PARTS[0]);
+    wait_until("the expiry", || client.info("expired_keys") == "1");
+    client.wait_server_ms(2_500);
+    assert_eq!(client.info("aof_files_status"), "deleted");
+    assert!(!server.dir.join(PARTS[0]).exists());
+}
+
+#[test]
+fn aof_that_has_moved_with_dir_still_receives_writes() {
+    let (server, mut client) = start_with("before", CONFIG);
+    let other = TempDir::new();
+    fs::rename(server.dir.path(), other.join("moved")).unwrap();
+    client.call(&["SET", "moved", "1"]);
+    client.wait_server_ms(2_500);
+    assert_eq!(client.call(&["SET", "later", "1"]), status("OK"));
+    assert!(!server.dir.path().exists());
+    fs::rename(other.join("moved"), server.dir.path()).unwrap();
+    assert_eq!(keys_after_restart(server), ["before", "later", "moved"]);
 }

@@ -67,6 +67,33 @@ fn failed_append_replaces_the_replies_to_writes_and_no_others() {
 }
 
 #[test]
+fn failed_append_delivers_removed_data_and_counts_the_errors() {
+    let dir = TempDir::new();
+    let Some(disk) = SmallDisk::new(dir.join("small")) else { return };
+    let server = disk.start_with(&dir.join("log"), &["--appendonly", "yes"]);
+    let mut client = Client::connect(server.port);
+    client.call(&["RPUSH", "jobs", "a", "b"]);
+    client.call(&["SET", "key", "c"]);
+    disk.fill();
+    client.send_raw(&pipeline(&[
+        &["SET", "large", &large_value(), "GET"],
+        &["XADD", "stream", "*", "field", "value"],
+        &["INCRBYFLOAT", "number", "1.5"],
+        &["MULTI"],
+        &["LPOP", "jobs"],
+        &["EXEC"],
+        &["EVAL", "return redis.call('LPOP', 'jobs')", "0"],
+        &["GETSET", "key", "d"],
+        &["SET", "key", "e", "GET"],
+    ]));
+    (0..3).for_each(|_| assert_not_on_disk(client.reply()));
+    assert_eq!([client.reply(), client.reply()], [status("OK"), status("QUEUED")]);
+    assert_eq!(client.reply().list(), [bulk("a")]);
+    assert_eq!([client.reply(), client.reply(), client.reply()], [bulk("b"), bulk("c"), bulk("d")]);
+    assert_eq!([client.info("total_error_replies"), client.info("errorstat_MISCONF")], ["3", "count=3"]);
+}
+
+#[test]
 fn failed_append_is_not_acknowledged_during_the_first_rewrite() {
     let dir = TempDir::new();
     let Some(disk) = SmallDisk::new(dir.join("small")) else { return };

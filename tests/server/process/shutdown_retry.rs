@@ -165,3 +165,17 @@ fn failed_stop_ends_with_nosave_while_a_retry_waits_for_replicas() {
     replica.signal(Signal::SIGCONT);
     assert_eq!(master.wait(), Some(0));
 }
+
+#[test]
+fn failed_stop_waits_for_a_stalled_replica_only_once() {
+    let master = Server::with_config(&format!("{CONFIG}appendonly yes\nshutdown-timeout 1\n"));
+    let replica = Server::with_config(&format!("save \"\"\nreplicaof 127.0.0.1 {}\n", master.port));
+    let mut client = master.client();
+    wait_until("the sync", || client.info("slave0").contains("state=online"));
+    replica.signal(Signal::SIGSTOP);
+    client.call(&["SET", "key", "1"]);
+    fail_stop(&master, Signal::SIGTERM);
+    wait_until("the retry", || master.log().matches(PENDING).count() > 1);
+    assert_eq!(master.log().matches("Waiting for replicas").count(), 1);
+    assert_eq!([client.info("shutdown_save_failed"), client.info("paused_actions")], ["1", "none"]);
+}

@@ -168,6 +168,7 @@ fn append_only_growth(srv: &Server, out: &mut InfoWriter) {
         ("aof_bootstrapped_from_rdb", aof.aof_bootstrapped_from_rdb as u64),
         ("aof_history_size", aof.history.bytes()),
     ]);
+    out.line("aof_files_status", aof.files_status());
     let oldest_time = aof.history.oldest_time().filter(|_| srv.config.aof_history_seconds > 0);
     out.line("aof_history_oldest_time", oldest_time.unwrap_or(0));
     if srv.config.aof_history_seconds > 0 {

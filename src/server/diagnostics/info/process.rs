@@ -57,6 +57,7 @@ pub fn server(srv: &Server, out: &mut InfoWriter) {
     }
     if let Some(left) = srv.event_loop.shutdown_in_ms(&srv.clock) {
         out.line("shutdown_in_milliseconds", left);
+        out.flag("shutdown_save_failed", srv.event_loop.has_failed_stop());
     }
     listeners(srv, out);
 }

@@ -1,7 +1,8 @@
 //! Notices that files of the open AOF have been deleted, and writes the AOF again.
 //!
-//! Appends to a deleted file succeed, so cron looks the files up by name. As after a failed fsync, nothing counts as
-//! durable until a rewrite has finished.
+//! Appends to a deleted file succeed, so cron looks the files up by name. Nothing counts as durable while
+//! one is missing. The recovery closes the AOF and enables it again. That frees the space of the deleted files, and no
+//! manifest is written until the new base file is complete.
 //!
 //! Invariants: an operator may delete the AOF, put a backup in its place and restart the server. The server therefore
 //! writes the AOF again only after a further write or at a shutdown, and never over or beside such a backup.
@@ -14,13 +15,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::errno::Errno;
 use redstart_base::errors::reason;
+use redstart_os::sys::bio::JobKind;
 use redstart_os::sys::files;
 use redstart_store::aof::manifest::{self, Manifest};
 use redstart_store::config::AppendFsync;
 
 use super::incr_file::checksum_path;
-use super::{Aof, AofOffset, State};
+use super::{Aof, PendingRestart, State};
+use crate::persistence::origin;
 use crate::{Server, startup};
 
 /// The time between two checks, in microseconds. A deletion must outlast it, because a backup may be about to follow.
@@ -34,6 +38,8 @@ const RESTORE_SECONDS: i64 = 60;
 pub(super) struct DeletionWatch {
     /// The time of the next check, in monotonic microseconds.
     next_check_us: u64,
+    /// The value of `total_changes` at the last check. Expiries and evictions do not change it.
+    changes: u64,
     loss: Option<Loss>,
 }
 
@@ -42,10 +48,9 @@ pub(super) struct DeletionWatch {
 struct Loss {
     /// The Unix time in seconds.
     noticed_at: i64,
-    end_offset: AofOffset,
-    /// True if a write had already followed the deletion.
+    /// True if a write command has followed the deletion.
     has_later_write: bool,
-    is_replacement_logged: bool,
+    is_replaced: bool,
 }
 
 /// The state of the files that a restart would load.
@@ -65,7 +70,26 @@ fn is_missing(path: &Path) -> bool {
 impl Aof {
     /// Returns true if a restart would load every write that the AOF accepts, as far as the last check has shown.
     pub(crate) fn is_loadable(&self) -> bool {
-        self.state() == State::On && self.deletion.loss.is_none()
+        self.state() == State::On && !self.has_lost_files()
+    }
+
+    /// Returns true from the check that misses a file until the AOF has been written again.
+    pub(crate) fn has_lost_files(&self) -> bool {
+        self.journal.has_lost_files()
+    }
+
+    /// Returns the INFO field `aof_files_status`.
+    pub(crate) fn files_status(&self) -> &'static str {
+        match self.deletion.loss {
+            _ if !self.has_lost_files() => "ok",
+            Some(Loss { is_replaced: true, .. }) => "replaced",
+            _ => "deleted",
+        }
+    }
+
+    pub(super) fn forget_lost_files(&mut self) {
+        self.deletion.loss = None;
+        self.journal.set_lost_files(false);
     }
 
     /// Returns true if the INCR file has changed since the last removal from the AOF directory, or of that directory.
@@ -91,6 +115,10 @@ impl Server {
         if incr.is_in_place() == Some(false) {
             return Files::Replaced(incr.path.clone());
         }
+        if is_missing(files::parent_dir(&aof.dir)) && incr.metadata().is_ok_and(|file| file.nlink() > 0) {
+            // The files have moved with `dir`. No start succeeds until the configuration names their new place.
+            return Files::Intact;
+        }
         let manifest = aof.dir.join(manifest::manifest_name(&self.config.appendfilename));
         let Some(missing) = aof.file_paths().into_iter().chain([manifest.clone()]).find(|path| is_missing(path)) else {
             return Files::Intact;
@@ -106,23 +134,26 @@ impl Server {
         backup.map_or(Files::Deleted(missing), Files::Replaced)
     }
 
-    /// Returns true if `path` has appeared around the time of the deletion or later, and not through a save.
+    /// Returns true if `path` has appeared around the time of the deletion or later, and is not this server's snapshot.
     fn is_restored_file(&self, path: &Path) -> bool {
         let noticed_at = self.persistence.aof.deletion.loss.map_or(self.clock.now().secs(), |loss| loss.noticed_at);
         let since = self.persistence.rdb_last_save_time.max(noticed_at - RESTORE_SECONDS);
-        path.metadata().is_ok_and(|file| file.is_file() && file.ctime() > since)
+        path.metadata().is_ok_and(|file| file.is_file() && file.ctime() > since) && origin::find(path).is_none()
     }
 
     /// Runs from cron. Starts the recovery from a deletion once a write has followed it.
     pub(super) fn check_for_deleted_aof(&mut self) {
         let (aof, now_us) = (&self.persistence.aof, self.clock.mono_us());
-        if now_us < aof.deletion.next_check_us || aof.is_updating() || self.persistence.aof_rewrite_in_progress() {
+        let is_busy = aof.state() != State::On || aof.is_updating() || self.persistence.aof_rewrite_in_progress();
+        if is_busy || now_us < aof.deletion.next_check_us {
             return;
         }
         let files = self.inspect_aof_files();
         let aof = &mut self.persistence.aof;
         aof.deletion.next_check_us = now_us + CHECK_EVERY_US;
-        let end_offset = aof.end_offset();
+        aof.journal.set_lost_files(files != Files::Intact);
+        let has_write =
+            std::mem::replace(&mut aof.deletion.changes, self.exec.total_changes) != self.exec.total_changes;
         match (files, &mut aof.deletion.loss) {
             (Files::Intact, loss) => *loss = None,
             (files, None) => {
@@ -133,44 +164,71 @@ impl Server {
                         path.display()
                     );
                 }
-                let (noticed_at, has_later_write) = (self.clock.now().secs(), aof.is_newer_than_deletion());
-                aof.deletion.loss =
-                    Some(Loss { noticed_at, end_offset, has_later_write, is_replacement_logged: false });
+                let (noticed_at, has_later_write) =
+                    (self.clock.now().secs(), has_write && aof.is_newer_than_deletion());
+                aof.deletion.loss = Some(Loss { noticed_at, has_later_write, is_replaced: false });
             }
             (Files::Replaced(path), Some(loss)) => {
-                if !std::mem::replace(&mut loss.is_replacement_logged, true) {
+                loss.has_later_write |= has_write;
+                if !std::mem::replace(&mut loss.is_replaced, true) {
                     log::warn!(
-                        "{} has taken the place of this server's AOF. A restart loads it, without the data that is in \
-                         memory now. To keep that data instead, run BGREWRITEAOF.",
+                        "{} has taken the place of this server's AOF. To load it instead of the data that is in memory \
+                         now, run SHUTDOWN NOSAVE and start the server again. To keep that data, run BGREWRITEAOF.",
                         path.display()
                     );
                 }
             }
             (Files::Deleted(_), Some(loss)) => {
-                if (loss.has_later_write || end_offset > loss.end_offset) && !aof.is_being_restored() {
-                    self.require_rewrite_of_deleted_aof();
+                loss.has_later_write |= has_write;
+                loss.is_replaced = false;
+                if loss.has_later_write && !aof.is_being_restored() {
+                    self.close_lost_aof();
                 }
             }
         }
     }
 
-    fn require_rewrite_of_deleted_aof(&mut self) {
+    /// Closes the files that a restart would not load, and schedules the rewrite that enables the AOF again.
+    fn close_lost_aof(&mut self) {
+        log::info!("Closing the append only file to write it again, because a restart would not load it.");
         self.restore_aof_dir();
+        self.flush_aof(true);
         let aof = &mut self.persistence.aof;
         // Otherwise keep serving during the rewrite, as when the AOF is enabled. MISCONF also fails PING, and a health
         // check that restarts the server then would destroy the only copy of the data.
-        let rejects_writes = self.config.appendfsync == AppendFsync::Always || aof.rewrites.last_failed;
-        if aof.journal.on_sync_failed(aof.end_offset()) && rejects_writes {
-            self.record_aof_error("The AOF is incomplete", &io::Error::from_raw_os_error(libc::ENOENT));
+        let error = aof.disk_error().or((self.config.appendfsync == AppendFsync::Always).then_some(Errno::ENOENT));
+        let unsent = std::mem::take(&mut aof.pending_acks);
+        self.stop_aof();
+        self.await_first_base();
+        let aof = &mut self.persistence.aof;
+        aof.pending_acks.put_back(unsent);
+        aof.journal.set_lost_files(true);
+        aof.schedule_rewrite();
+        if let Some(errno) = error {
+            log::warn!("Write commands are rejected (MISCONF) until the AOF has been written again.");
+            aof.pending_restart = PendingRestart::Failed(errno);
+            self.update_disk_error_flag();
         }
     }
 
-    /// Returns true if a shutdown must write the AOF again, and prepares its directory for that.
-    pub(crate) fn prepare_to_replace_deleted_aof(&mut self) -> bool {
-        let Files::Deleted(path) = self.inspect_aof_files() else { return false };
+    /// Precedes each rewrite, whose first manifest would otherwise list files that are gone.
+    pub(super) fn prepare_to_rewrite_lost_aof(&mut self) {
+        if self.inspect_aof_files() != Files::Intact {
+            self.close_lost_aof();
+        } else if self.persistence.aof.has_lost_files() {
+            // An earlier attempt may have been unable to create the directory.
+            self.restore_aof_dir();
+        }
+    }
+
+    /// Closes a deleted AOF, so that the shutdown writes it again.
+    pub(crate) fn prepare_to_replace_deleted_aof(&mut self) {
+        let Files::Deleted(path) = self.inspect_aof_files() else { return };
         log::warn!("{} has been deleted. Writing the AOF again before exiting.", path.display());
-        self.restore_aof_dir();
-        true
+        self.wait_for_aof_update();
+        self.close_lost_aof();
+        // The new base file may need the space that the background thread frees by closing the deleted file.
+        self.bio.drain(JobKind::Fsync);
     }
 
     /// Returns true if a backup has taken the place of the AOF.
@@ -183,7 +241,7 @@ impl Server {
         let aof = &mut self.persistence.aof;
         if is_missing(&aof.dir) {
             aof.synced_dir = None;
-            if let Err(error) = fs::create_dir_all(&aof.dir) {
+            if let Err(error) = fs::create_dir(&aof.dir) {
                 return log::warn!("Can't create {}: {}", aof.dir.display(), reason(&error));
             }
         }

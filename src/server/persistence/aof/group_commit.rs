@@ -247,7 +247,7 @@ impl Server {
     fn should_submit_batch(&self) -> Option<bool> {
         let aof = &self.persistence.aof;
         let disabled = aof.group_commit.disabled_until > 0 && clock::monotonic_ns() < aof.group_commit.disabled_until;
-        let must_write_inline = aof.disk.errno != 0 || disabled || aof.flush_sleep_us > 0;
+        let must_write_inline = aof.disk.errno != 0 || aof.has_lost_files() || disabled || aof.flush_sleep_us > 0;
         if must_write_inline || aof.journal.buffer().is_empty() || aof.state() == State::Off {
             return None;
         }

@@ -14,7 +14,7 @@ use redstart_base::errors::reason;
 use redstart_base::resp::ReplyBuf;
 use redstart_store::aof::journal::AofOffset;
 use redstart_store::call::{ClientRef, CmdError};
-use redstart_store::command::spec::READONLY;
+use redstart_store::command::spec::{DENYOOM, READONLY, Spec};
 use redstart_store::config::AppendFsync;
 
 use crate::Server;
@@ -23,28 +23,6 @@ use crate::exec::registry::CommandId;
 /// Suffix for the MISCONF error that replaces the reply to a write that could not be persisted. Unlike a rejected
 /// command, that write was executed and must not be retried.
 const NOT_ON_DISK: &[u8] = b". The write was applied in memory but is not on disk yet. Do not retry it";
-
-/// The commands whose reply is the only copy of the data that they remove. An error in its place would destroy that
-/// data, whereas a lost append only makes the server deliver it again after a crash.
-const POPS: [&str; 17] = [
-    "lpop",
-    "rpop",
-    "lmpop",
-    "blpop",
-    "brpop",
-    "blmpop",
-    "spop",
-    "zpopmin",
-    "zpopmax",
-    "zmpop",
-    "bzpopmin",
-    "bzpopmax",
-    "bzmpop",
-    "getdel",
-    "hgetdel",
-    "xreadgroup",
-    "json.arrpop",
-];
 
 /// A reply in a client's buffer that must not be sent if its write cannot be stored.
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +65,11 @@ impl super::Aof {
 impl Server {
     /// Ends the tracking of replies, just before they are sent. After a disk error, replaces them with errors.
     pub(super) fn resolve_pending_acks(&mut self) {
-        match self.persistence.aof.disk_error() {
+        let aof = &self.persistence.aof;
+        let error = aof.error().filter(|_| aof.rejects_writes(self.replication.is_replica()));
+        // An fsync of a deleted file succeeds, but does not give what `always` promises.
+        let is_in_vain = aof.has_lost_files() && self.config.appendfsync == AppendFsync::Always;
+        match error.or(is_in_vain.then_some(Errno::ENOENT)) {
             Some(errno) => self.fail_pending_acks(errno),
             None => self.persistence.aof.pending_acks.clear(),
         }
@@ -105,13 +87,20 @@ impl Server {
                 Some(client) if client.executing => self.persistence.aof.pending_acks.0.push((ack, offset)),
                 // The replies of a broken connection are discarded without waiting for the disk.
                 Some(client) if !client.discards_replies() && ack.start >= client.reply.sent => {
-                    failed.extend((ack.end <= client.reply.len()).then_some(ack));
+                    let spec = self.registry.entry(ack.command_id).spec;
+                    // `always` promises that no reply at all describes a change that a crash could undo.
+                    let is_always = self.config.appendfsync == AppendFsync::Always;
+                    if ack.end <= client.reply.len() && (is_always || !may_hold_removed_data(spec, &client.reply, &ack))
+                    {
+                        failed.push(ack);
+                    }
                 }
                 _ => {}
             }
         }
         let refusal = CmdError::MisconfAof(reason(&errno.into()));
         let line = [b"-".as_slice(), &refusal.message(), NOT_ON_DISK, b"\r\n"].concat();
+        failed.iter().for_each(|_| self.stats.count_error(&refusal.message()));
         failed.sort_by_key(|ack| (ack.client, ack.start));
         for acks in failed.chunk_by(|a, b| a.client == b.client) {
             let PendingAck { client: client_ref, start, .. } = acks[0];
@@ -128,12 +117,23 @@ impl Server {
     /// Returns true if a disk error affects the reply to a command whose changes start at `offset`.
     fn must_replace(&self, ack: &PendingAck, offset: AofOffset) -> bool {
         let spec = self.registry.entry(ack.command_id).spec;
-        // `always` promises that no reply at all describes a change that a crash could undo.
-        let keeps_reply = self.config.appendfsync != AppendFsync::Always && POPS.contains(&spec.name);
         // A blocked client has no reply yet. PFCOUNT is a read, although it updates the value's cached count.
         let acknowledges_write = ack.start < ack.end && !spec.flags.has(READONLY);
-        acknowledges_write && !keeps_reply && !self.persistence.aof.is_durable(AofOffset(offset.0 + 1))
+        acknowledges_write && !self.persistence.aof.is_durable(AofOffset(offset.0 + 1))
     }
+}
+
+/// Returns true if a reply may be the only copy of data that its command has removed. An error in its place would destroy
+/// that data, whereas a lost append only makes the server deliver it again after a crash.
+fn may_hold_removed_data(spec: &Spec, reply: &ReplyBuf, ack: &PendingAck) -> bool {
+    // A command that adds data replies with what it has stored, such as the ID of XADD. Only these two return what they
+    // have overwritten.
+    if spec.flags.has(DENYOOM) && !matches!(spec.name, "set" | "getset") {
+        return false;
+    }
+    // Up to the first bulk string, each line starts with the type of a value.
+    let bytes = Vec::from_iter(reply.slices(ack.start..ack.end)).concat();
+    bytes.split(|&byte| byte == b'\n').any(|line| matches!(line, [b'$' | b'=', b'0'..=b'9', ..]))
 }
 
 /// Replaces each of the replies `acks`, which are in order, with `line`.

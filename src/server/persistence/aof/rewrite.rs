@@ -169,6 +169,7 @@ impl Server {
     }
 
     fn start_rewrite(&mut self, no_open_unit: &NoOpenUnit) -> Result<(), RewriteError> {
+        self.prepare_to_rewrite_lost_aof();
         if let Some(job) = self.prepare_rewrite()? {
             self.start_aof_update(job, UpdatePurpose::BeginRewrite, self.clock.now().secs());
             return Ok(());
@@ -287,8 +288,8 @@ impl Server {
         self.refresh_effect_mask();
     }
 
-    /// Records that the AOF could not be restarted after a full sync. A master then rejects writes, as after a failed
-    /// AOF write.
+    /// Records that the AOF could not be restarted after a full sync or a deletion. A master then rejects writes, as
+    /// after a failed AOF write.
     fn record_aof_restart_failure(&mut self, errno: Errno) {
         if self.persistence.aof.pending_restart == PendingRestart::NotNeeded {
             return;
@@ -297,8 +298,9 @@ impl Server {
         self.persistence.aof.pending_restart = PendingRestart::Failed(errno);
         if !already_logged {
             log::warn!(
-                "The append only file could not be created after the last full sync. Retrying; a master \
-                 rejects writes (MISCONF) until this succeeds."
+                "The append only file could not be created {}. Retrying; a master rejects writes (MISCONF) until \
+                 this succeeds.",
+                if self.persistence.aof.has_lost_files() { "again" } else { "after the last full sync" }
             );
         }
         self.update_disk_error_flag();
@@ -485,6 +487,7 @@ impl Server {
         self.persistence.aof.history.first_in_aof = self.persistence.aof.history.first_since_rewrite;
         if self.persistence.aof.state() == State::On {
             self.persistence.aof.pending_restart = PendingRestart::NotNeeded;
+            self.persistence.aof.forget_lost_files();
             self.update_disk_error_flag();
             let base_size = self.diagnostics.aof_file_size(&self.config, base).unwrap_or(0);
             let aof = &mut self.persistence.aof;

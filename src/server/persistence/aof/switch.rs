@@ -179,7 +179,7 @@ impl Server {
         }
     }
 
-    fn await_first_base(&mut self) {
+    pub(super) fn await_first_base(&mut self) {
         if self.persistence.aof_rewrite_in_progress() {
             log::warn!(
                 "AOF was enabled but there is already an AOF rewriting in background. Stopping background AOF and \
@@ -239,6 +239,7 @@ impl Server {
         journal.switch_off(&mut files);
         let aof = &mut self.persistence.aof;
         aof.pending_acks.clear();
+        aof.forget_lost_files();
         aof.pending_restart = PendingRestart::NotNeeded;
         aof.rewrites.scheduled = false;
         self.clear_aof_error();

@@ -266,7 +266,7 @@ impl Server {
         self.rewrite_if_due();
     }
 
-    /// Starts a rewrite to recover from a failed fsync or a deletion, as soon as one can run.
+    /// Starts a rewrite to recover from a failed fsync, as soon as one can run.
     fn rewrite_after_failed_fsync(&mut self) {
         let now = self.clock.mono_secs();
         let aof = &self.persistence.aof;
