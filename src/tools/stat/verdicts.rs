@@ -157,6 +157,14 @@ fn write_pause(pair: &SamplePair<'_>) -> Option<Verdict> {
     if info.text("master_failover_state").is_some_and(|state| state != "no-failover") {
         return Some(Verdict::critical("writes are paused by FAILOVER", "wait for the replica, or run FAILOVER ABORT"));
     }
+    if info.is("shutdown_save_failed", "1") {
+        let what = "a shutdown is pending because the server cannot save its data";
+        let remedy = "check the server's log and the disk (df -h); SHUTDOWN ABORT cancels the shutdown";
+        return Some(match info.is("paused_actions", "none") {
+            true => Verdict::new(Level::Error, what, remedy),
+            false => Verdict::critical(format!("{what}, and writes are paused"), remedy),
+        });
+    }
     if info.text("shutdown_in_milliseconds").is_some() {
         let remedy = "wait for the replicas, or run SHUTDOWN ABORT";
         return Some(Verdict::critical("writes are paused by a shutdown", remedy));
@@ -222,6 +230,15 @@ fn persistence(pair: &SamplePair<'_>) -> Vec<Verdict> {
     if info.is("aof_last_write_status", "err") {
         let what = "the append only file cannot be written, so writes are refused (MISCONF)";
         found.push(Verdict::critical(what, "check the server's log and the disk (df -h)"));
+    }
+    if info.is("aof_files_status", "deleted") {
+        let what = "the append only file has been deleted, so a crash would lose data";
+        found.push(Verdict::new(Level::Error, what, "run BGREWRITEAOF, unless a rewrite is in progress"));
+    }
+    if info.is("aof_files_status", "replaced") {
+        let what = "another file has taken the place of the append only file, so a crash would lose data";
+        let remedy = "run BGREWRITEAOF to keep the data in memory, or SHUTDOWN NOSAVE and a start to load that file";
+        found.push(Verdict::new(Level::Error, what, remedy));
     }
     if info.is("aof_last_bgrewrite_status", "err") {
         let remedy = "check the server's log and the disk (df -h), then run BGREWRITEAOF";
@@ -441,6 +458,7 @@ mod tests {
             ("ack_guarantee:1 ack_rejects_writes:0".to_owned(), Status::Ok),
             ("master_failover_state:waiting-for-sync".to_owned(), Status::Critical),
             ("shutdown_in_milliseconds:900".to_owned(), Status::Critical),
+            ("shutdown_save_failed:1 paused_actions:write".to_owned(), Status::Critical),
             ("paused_actions:write".to_owned(), Status::Critical),
             ("paused_actions:none".to_owned(), Status::Ok),
             ("role:master min_slaves_good_slaves:0".to_owned(), Status::Critical),
@@ -478,6 +496,8 @@ mod tests {
                 "the server is loading its data and refuses commands, 2m left",
             ),
             ("rdb_last_bgsave_status:err", Level::Error, "the last snapshot failed"),
+            ("aof_files_status:deleted", Level::Error, "the append only file has been deleted"),
+            ("aof_files_status:replaced", Level::Error, "another file has taken the place"),
             ("aof_last_write_status:err", Level::Error, "the append only file cannot be written"),
             (
                 "role:slave master_host:h master_port:7 master_link_status:down master_link_down_since_seconds:30",
