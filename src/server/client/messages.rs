@@ -1,11 +1,12 @@
 //! Output that a client has not requested: Pub/Sub messages, keyspace events, invalidations and MONITOR lines.
 //!
 //! Other clients cause this output, so suspending its receiver would not stop it. Beyond the allowance of `unread`, it
-//! never counts toward `maxmemory`. When it keeps the server a quarter above that limit, the lagging receivers with the
-//! most output are closed instead.
+//! never counts toward `maxmemory`. Lagging receivers are closed instead when it takes the server above a ceiling:
+//! `maxmemory` plus `headroom`, or less if the messages alone would then exceed `maxmemory`.
 //!
-//! Invariants: a client is closed only for output that its socket has had the chance to accept. A client that still
-//! reads is closed only where Redis would evict keys or reject writes.
+//! Invariants: a client is closed only above the ceiling, and only for output that its socket has had the chance to
+//! accept. Time decides in which order clients are closed, but never whether: a delay would leave memory unbounded, and
+//! TCP can make a slow reader look paused.
 //!
 //! Counterpart in C Redis: none.
 
@@ -19,10 +20,10 @@ use super::{Client, Flags, WRITE_MAX, unread};
 use crate::Server;
 use crate::keys::evict;
 
+/// The headroom of a server that does not evict keys is `1 / HEADROOM_SHARE` of `maxmemory`.
+const HEADROOM_SHARE: usize = 2;
 /// A client has paused if its socket is full and has accepted nothing for this long, in milliseconds.
-const PAUSE_MS: u64 = 250;
-/// A client lags if it has been sent this many bytes without catching up, even if its socket is not full.
-const LAG_BYTES: usize = 8 * WRITE_MAX;
+const PAUSE_MS: u64 = 500;
 
 impl Client {
     /// Returns true if most of `reply`, the client's reply buffer, consists of messages.
@@ -30,8 +31,9 @@ impl Client {
         self.message_bytes > reply.len() / 2
     }
 
-    fn lags_behind_messages(&self) -> bool {
-        let lags = self.flags.contains(Flags::WRITE_BLOCKED) || self.reply.sent >= LAG_BYTES;
+    /// Returns true if a write has left messages unsent, because the socket was full or they exceeded `WRITE_MAX`.
+    pub(super) fn lags_behind_messages(&self) -> bool {
+        let lags = self.flags.contains(Flags::WRITE_BLOCKED) || self.reply.sent >= WRITE_MAX;
         lags && !self.executing && !self.flags.intersects(unread::EXEMPT) && self.has_mostly_messages(&self.reply)
     }
 
@@ -50,29 +52,43 @@ impl Server {
         let start = out.len();
         write(out);
         client.message_bytes += client.reply.len() - start;
+        self.evict.unread.has_new_messages = true;
         self.after_output(client_ref.index);
     }
 }
 
-/// Closes lagging clients, the largest first, until their output is within `allowance` and the tolerated quarter, or the
-/// server is within that quarter. `total` is the memory of all unsent messages. Returns the bytes freed.
-pub(super) fn close_lagging_clients(srv: &mut Server, total: usize, allowance: usize, has_writes: bool) -> usize {
+/// Returns the bytes by which messages may take the server above `limit`. A cache gets less, because it is always full
+/// and its machine is sized for the quarter that replies may take.
+fn headroom(srv: &Server, limit: usize) -> usize {
+    let evicts = evict::is_active(srv) && evict::has_evictable_keys(&srv.ks, &srv.config);
+    limit / if evicts { unread::OVERFLOW_SHARE } else { HEADROOM_SHARE }
+}
+
+/// Closes lagging clients until the server is back at the ceiling, or their output is within `allowance` and the headroom.
+/// Paused clients go first, and then the largest. `total` is the memory of all unsent messages. Returns the bytes freed.
+pub(super) fn close_lagging_clients(srv: &mut Server, total: usize, allowance: usize) -> usize {
     let limit = unread::memory_limit(&srv.config);
-    let closes_readers = evict::is_active(srv) && (has_writes || evict::has_evictable_keys(&srv.ks, &srv.config));
-    let candidates = srv.clients.open().filter(|(_, client)| {
-        client.lags_behind_messages() && (closes_readers || client.has_paused(srv.event_loop.last_poll_ms))
-    });
-    let mut by_size: BinaryHeap<(usize, ClientIndex)> =
-        candidates.map(|(client_index, client)| (client.reply.retained_bytes(), client_index)).collect();
-    let lagging: usize = by_size.iter().map(|(bytes, _)| bytes).sum();
+    let headroom = headroom(srv, limit);
+    if total <= allowance + headroom {
+        return 0;
+    }
+    let poll_ms = srv.event_loop.last_poll_ms;
+    let candidates = srv.clients.open().filter(|(_, client)| client.lags_behind_messages());
+    let mut in_order: BinaryHeap<(bool, usize, ClientIndex)> = candidates
+        .map(|(client_index, client)| (client.has_paused(poll_ms), client.reply.retained_bytes(), client_index))
+        .collect();
+    let lagging: usize = in_order.iter().map(|(_, bytes, _)| bytes).sum();
     // A burst to other clients must not close these.
     let above_limit = unread::bytes_above(srv, limit).saturating_sub(total.saturating_sub(lagging));
-    let to_free = lagging.saturating_sub(allowance).min(above_limit).saturating_sub(limit / unread::OVERFLOW_SHARE);
+    let beyond_allowance = lagging.saturating_sub(allowance);
+    // Even on an empty server, messages get no more memory than the data may take.
+    let to_free =
+        beyond_allowance.min(above_limit).saturating_sub(headroom).max(beyond_allowance.saturating_sub(limit));
     // Ask the allocator, because a shared message is freed only with its last receiver.
     let before = alloc::used_memory();
     let freed = || before.saturating_sub(alloc::used_memory());
     while freed() < to_free
-        && let Some((bytes, client_index)) = by_size.pop()
+        && let Some((_, bytes, client_index)) = in_order.pop()
     {
         unread::close_client(srv, client_index, bytes);
     }

@@ -58,10 +58,10 @@ pub struct UnreadOutput {
     pub evicted_since: usize,
     allocated: usize,
     measured_ms: u64,
-    /// The value of `Exec::dirty` at the measurement.
-    dirty: u64,
+    /// Whether a message has been queued in this event loop iteration.
+    pub has_new_messages: bool,
     overflow: Overflow,
-    /// When the writes to all full sockets were last retried. Clients are judged as of that time, so that a stall of
+    /// When the writes to full sockets were last retried. Clients are judged as of that time, so that a stall of
     /// the server itself does not count against them.
     retried_ms: u64,
 }
@@ -139,9 +139,7 @@ pub fn measure(srv: &mut Server, running: Option<&ReplyBuf>) -> usize {
             }
         }
     }
-    if messages > allowance + limit / OVERFLOW_SHARE {
-        messages -= messages::close_lagging_clients(srv, messages, allowance, srv.exec.dirty != srv.evict.unread.dirty);
-    }
+    messages -= messages::close_lagging_clients(srv, messages, allowance);
     // Messages use up the quarter, but are exempt beyond it too.
     let tolerated = (limit / OVERFLOW_SHARE).max(messages.saturating_sub(allowance));
     let beyond_allowance = (replies + messages).saturating_sub(allowance);
@@ -170,14 +168,19 @@ pub fn measure(srv: &mut Server, running: Option<&ReplyBuf>) -> usize {
     unread.evicted_since = 0;
     unread.allocated = alloc::used_memory();
     unread.measured_ms = now_ms;
-    unread.dirty = srv.exec.dirty;
     excess
 }
 
-/// Ends an overflow that has outlasted the grace period. Called by cron.
+/// Tracks which clients still read, and ends an overflow that has outlasted the grace period. Called by cron.
 pub fn cron(srv: &mut Server) {
     if !srv.evict.unread.suspends_pipelines() {
-        return check(srv, None);
+        check(srv, None);
+        // A burst can reach the ceiling of `messages` at any moment, so the progress of its receivers must be known.
+        let is_enabled = srv.config.maxmemory > 0 && srv.config.maxmemory_close_unread_clients;
+        if is_enabled && srv.evict.unread.retried_ms + MEASUREMENT_MS <= srv.clock.mono_us() / 1000 {
+            retry_blocked_writes(srv, Client::lags_behind_messages);
+        }
+        return;
     }
     let excess = measure(srv, None);
     let Overflow::Grace { since_ms } = srv.evict.unread.overflow else { return };
@@ -185,14 +188,16 @@ pub fn cron(srv: &mut Server) {
     if is_grace_over && close_stalled_clients(srv, excess) < excess {
         srv.evict.unread.set_overflow(&mut srv.clients, Overflow::AfterGrace);
     }
-    retry_blocked_writes(&mut srv.clients);
-    srv.evict.unread.retried_ms = srv.clock.mono_us() / 1000;
+    retry_blocked_writes(srv, |_| true);
 }
 
 /// The kernel reports a socket as writable only when a third of its buffer is free. Only a write therefore shows
 /// whether a slow client still reads.
-fn retry_blocked_writes(clients: &mut Clients) {
-    let blocked = clients.iter().filter(|(_, client)| client.flags.contains(Flags::WRITE_BLOCKED));
+fn retry_blocked_writes(srv: &mut Server, is_selected: impl Fn(&Client) -> bool) {
+    srv.evict.unread.retried_ms = srv.clock.mono_us() / 1000;
+    let clients = &mut srv.clients;
+    let blocked =
+        clients.iter().filter(|(_, client)| client.flags.contains(Flags::WRITE_BLOCKED) && is_selected(client));
     for client_index in blocked.map(|(client_index, _)| client_index).collect::<Vec<_>>() {
         clients[client_index].flags.remove(Flags::WRITE_BLOCKED);
         clients.schedule_write(client_index);

@@ -243,9 +243,10 @@ impl Server {
     pub fn can_skip_eviction(&self) -> bool {
         let state = self.memory_state();
         let fits = state.allocated as u64 <= state.limit || state == self.evict.last_fit;
+        // A replica that does not evict must still limit unread messages.
+        let is_exempt = || is_left_to_master(&self.replication, &self.config) && !self.evict.unread.has_new_messages;
         // Only `perform_evictions` resets these two fields.
-        !self.evict.out_of_memory
-            && (fits && self.evict.exceeded_since_us.is_none() || is_left_to_master(&self.replication, &self.config))
+        !self.evict.out_of_memory && (fits && self.evict.exceeded_since_us.is_none() || is_exempt())
     }
 
     /// Evicts keys before a command if needed, and records whether the server is still out of memory. `reply` is
@@ -259,6 +260,10 @@ impl Server {
 
     /// Continues an eviction cycle that ran out of time. Called in every event loop iteration.
     pub fn continue_eviction(&mut self) {
+        // Messages also arise without a command, as from the cluster bus.
+        if std::mem::take(&mut self.evict.unread.has_new_messages) {
+            unread::check(self, None);
+        }
         if self.evict.running {
             self.evict.running = self.evict_within_time(None, Trigger::EventLoop) == EvictResult::Shrinking;
             if !self.evict.running {
@@ -276,10 +281,10 @@ impl Server {
     }
 
     fn evict_within_time(&mut self, reply: Option<&ReplyBuf>, trigger: Trigger) -> EvictResult {
+        unread::check(self, reply);
         if !is_active(self) {
             return EvictResult::Fits;
         }
-        unread::check(self, reply);
         let state = self.memory_state();
         let tolerated = if trigger == Trigger::Command { self.evict.deferred } else { 0 };
         let memory = match self.excess_memory() {

@@ -4,8 +4,10 @@ use super::late_readers::SLOW_CLOCK;
 use crate::harness::{Client, Reply, Server, TempDir, build_preload_library, bulk, status, wait_until};
 
 const MB: usize = 1 << 20;
-/// `maxmemory` with its tolerated quarter, and a margin for the latest messages.
-const TOLERATED_MEMORY: usize = 56 * MB;
+/// The ceiling of a server that evicts keys, 50 MB, and a margin for the latest messages.
+const CACHE_BOUND: usize = 56 * MB;
+/// The ceiling of any other server, 60 MB, and such a margin.
+const BOUND: usize = 64 * MB;
 const SUBSCRIBE: &[&[&str]] = &[&["SUBSCRIBE", "news"]];
 const PUBLISH: &str = "'PUBLISH', 'news', text";
 
@@ -45,12 +47,12 @@ fn closed(admin: &mut Client) -> usize {
 }
 
 /// Repeats a burst until `count` clients are closed. Checks that writes succeed and memory is bounded meanwhile.
-fn repeat_until_closed(admin: &mut Client, count: usize, mut burst: impl FnMut(&mut Client)) {
+fn repeat_until_closed(admin: &mut Client, count: usize, bound: usize, mut burst: impl FnMut(&mut Client)) {
     wait_until("clients to be closed", || {
         burst(admin);
         assert_eq!(admin.call(&["SET", "written", "v"]), status("OK"));
         let used = number(admin, "used_memory");
-        assert!(used < TOLERATED_MEMORY, "{used}");
+        assert!(used < bound, "{used}");
         closed(admin) >= count
     });
 }
@@ -64,7 +66,8 @@ fn paused_subscribers_are_closed_under_every_policy() {
             let (server, mut admin) = start(&format!("maxmemory-policy {policy}"), 10, &[]);
             let _paused = receivers(&server, 8, SUBSCRIBE);
             let mut reader = receivers(&server, 1, SUBSCRIBE).remove(0);
-            repeat_until_closed(&mut admin, 4, |admin| {
+            let bound = if policy == "allkeys-lru" { CACHE_BOUND } else { BOUND };
+            repeat_until_closed(&mut admin, 4, bound, |admin| {
                 burst(admin, PUBLISH, count, size);
                 (0..count).for_each(|_| assert_eq!(reader.reply().list()[2].text().len(), size));
             });
@@ -85,7 +88,7 @@ fn paused_receivers_of_monitor_lines_events_and_invalidations_are_closed() {
     for setup in setups {
         let (server, mut admin) = start("notify-keyspace-events EA", 30, &[]);
         let _paused = receivers(&server, 4, setup);
-        repeat_until_closed(&mut admin, 1, |admin| burst(admin, "'SET', text .. i, 'v'", 50, 4000));
+        repeat_until_closed(&mut admin, 1, BOUND, |admin| burst(admin, "'SET', text .. i, 'v'", 50, 4000));
     }
 }
 
@@ -94,7 +97,7 @@ fn one_large_burst_to_paused_subscribers_evicts_only_for_the_allowance() {
     let (server, mut admin) = start("maxmemory-policy allkeys-lru\nmaxmemory-eviction-tenacity 100", 36, &[]);
     let _paused = receivers(&server, 10, SUBSCRIBE);
     burst(&mut admin, PUBLISH, 2500, 4000);
-    wait_until("memory to be near the limit", || number(&mut admin, "used_memory") < TOLERATED_MEMORY);
+    wait_until("memory to be near the limit", || number(&mut admin, "used_memory") < CACHE_BOUND);
     assert!(number(&mut admin, "evicted_keys") <= 7);
     assert!((1..10).contains(&closed(&mut admin)));
 }
@@ -129,22 +132,97 @@ fn burst_that_fits_into_the_sockets_closes_no_subscriber_and_evicts_no_key() {
     }
 }
 
+/// Publishes until the server is between a quarter and a half above its limit.
+fn publish_beyond_the_quarter(admin: &mut Client, mut after_burst: impl FnMut(&mut Client)) -> usize {
+    let mut count = 0;
+    while number(admin, "used_memory") < 55 * MB {
+        burst(admin, PUBLISH, 50, 4000);
+        after_burst(admin);
+        count += 50;
+        assert_eq!(closed(admin), 0);
+    }
+    count
+}
+
+fn read_messages(subscribers: &mut [Client], count: usize) {
+    for subscriber in subscribers {
+        (0..count).for_each(|_| assert_eq!(subscriber.reply().list().len(), 3));
+    }
+}
+
 #[test]
-fn server_without_writes_or_evictions_closes_a_subscriber_only_after_a_pause() {
+fn slow_subscribers_below_the_ceiling_are_not_closed() {
+    let (server, mut admin) = start("", 30, &[]);
+    let mut subscribers = receivers(&server, 4, SUBSCRIBE);
+    let count = publish_beyond_the_quarter(&mut admin, |_| ());
+    // They read too little for their sockets to become writable.
+    for _ in 0..10 {
+        read_messages(&mut subscribers, 5);
+        admin.wait_server_ms(100);
+    }
+    assert_eq!(closed(&mut admin), 0);
+    read_messages(&mut subscribers, count - 50);
+}
+
+#[test]
+fn writes_close_no_subscriber_below_the_ceiling() {
+    let (server, mut admin) = start("", 30, &[]);
+    let mut subscribers = receivers(&server, 4, SUBSCRIBE);
+    let count = publish_beyond_the_quarter(&mut admin, |admin| {
+        assert_eq!(admin.call(&["SET", "written", "v"]), status("OK"));
+        admin.call(&["DEL", "written"]);
+    });
+    read_messages(&mut subscribers, count);
+}
+
+#[test]
+fn fast_publisher_cannot_exceed_the_ceiling_of_a_master_or_a_replica() {
     let tools = TempDir::new();
     let Some(library) = build_preload_library(&tools, SLOW_CLOCK) else { return };
     let slow_clock = tools.join("slow-clock");
     let environment = [("LD_PRELOAD", library.as_str()), ("SLOW_CLOCK", slow_clock.to_str().unwrap())];
-    let (server, mut admin) = start("", 0, &environment);
-    let _subscribers = receivers(&server, 8, SUBSCRIBE);
-    // To the server, the subscribers have read a moment ago.
-    std::fs::write(&slow_clock, "").unwrap();
-    (0..30).for_each(|_| burst(&mut admin, PUBLISH, 125, 4000));
-    assert!(number(&mut admin, "used_memory") > TOLERATED_MEMORY);
-    assert_eq!(closed(&mut admin), 0);
-    std::fs::remove_file(&slow_clock).unwrap();
-    wait_until("memory to be near the limit", || number(&mut admin, "used_memory") < TOLERATED_MEMORY);
-    assert!(closed(&mut admin) > 0);
+    let (master, _) = start("repl-diskless-sync-delay 0", 0, &[]);
+    for is_replica in [false, true] {
+        let (server, mut admin) = start("", 0, &environment);
+        if is_replica {
+            assert_eq!(admin.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]), status("OK"));
+            wait_until("the replica to sync", || admin.info("master_link_status") == "up");
+        }
+        let _paused = receivers(&server, 20, SUBSCRIBE);
+        // To the server, all messages arrive within a moment.
+        std::fs::write(&slow_clock, "").unwrap();
+        wait_until("subscribers to be closed", || {
+            (0..10).for_each(|_| burst(&mut admin, PUBLISH, 10, 4000));
+            let used = number(&mut admin, "used_memory");
+            assert!(used < BOUND, "{used} {is_replica}");
+            closed(&mut admin) >= 5
+        });
+        std::fs::remove_file(&slow_clock).unwrap();
+    }
+}
+
+#[test]
+fn messages_on_an_empty_server_take_no_more_than_maxmemory() {
+    let (server, mut admin) = start("", 0, &[]);
+    let _paused = receivers(&server, 8, SUBSCRIBE);
+    repeat_until_closed(&mut admin, 2, 48 * MB, |admin| burst(admin, PUBLISH, 50, 4000));
+}
+
+#[test]
+fn paused_subscriber_is_closed_before_a_larger_one_that_reads() {
+    let (server, mut admin) = start("", 10, &[]);
+    let _paused = receivers(&server, 1, &[&["SUBSCRIBE", "other"]]);
+    burst(&mut admin, "'PUBLISH', 'other', text", 4000, 4000);
+    wait_until("the subscriber to be idle", || {
+        let list = admin.call(&["CLIENT", "LIST", "TYPE", "pubsub"]);
+        !list.text().contains(" idle=0 ") && !list.text().contains(" idle=1 ")
+    });
+    let mut reader = receivers(&server, 1, SUBSCRIBE);
+    repeat_until_closed(&mut admin, 1, BOUND, |admin| {
+        burst(admin, PUBLISH, 400, 4000);
+        read_messages(&mut reader, 150);
+    });
+    assert_eq!(admin.call(&["PUBSUB", "CHANNELS"]).list(), [bulk("news")]);
 }
 
 #[test]

@@ -255,8 +255,8 @@ directives! {
         // A percentage is stored as a negative number; see `maxmemory_clients_bytes`.
         maxmemory_clients: i64 = 0 => number("maxmemory-clients", -100, i64::MAX, MemoryOrPercent);
         /// Lets [unread output](reference/memory.md#clients-that-read-late) exceed `maxmemory` by a quarter; beyond
-        /// that, closes the subscribers that lag most, suspends growing pipelines, and closes a stalled client if its
-        /// pipeline is suspended or no key is left to evict.
+        /// that, suspends growing pipelines, closes a stalled client if its pipeline is suspended or no key is left to
+        /// evict, and closes lagging subscribers (beyond a half if the server does not evict keys).
         maxmemory_close_unread_clients: bool = true => yes_no("maxmemory-close-unread-clients").origin(Redstart);
         /// [Compresses strings, small hashes and JSON documents](compression.md) in memory.
         value_compression: bool = false => yes_no("value-compression").origin(Redstart);
