@@ -13,7 +13,6 @@ class Row(Enum):
     NO_PERSISTENCE = "You stop a server that has neither save points nor an AOF"
     POWER_EVERYSEC = "The power fails with `appendfsync everysec`"
     POWER_DURING_REWRITE = "The power fails before a rewrite has fsynced the previous INCR file"
-    KILLED_DISK_FULL = "The server shuts down or is killed while the disk is full"
     FSYNC_FAILED = "An AOF fsync fails"
     REPLICA_CANNOT_WRITE = "A replica cannot write to its disk"
     BACKUP_RESTORED = "You restore a backup or an earlier point in time"

@@ -44,7 +44,7 @@ SENTINEL_FAILOVER_SECONDS = 10.0
 DEMOTION_SECONDS = 20.0
 
 DISK_ROWS = {
-    Kind.FULL_DISK: Row.KILLED_DISK_FULL,
+    Kind.FULL_DISK: Row.POWER_EVERYSEC,
     Kind.FAILING_FSYNC: Row.FSYNC_FAILED,
     Kind.SLOW_FSYNC: Row.POWER_EVERYSEC,
     Kind.HUNG_FSYNC: Row.POWER_EVERYSEC,
@@ -310,10 +310,10 @@ class Loss:
         # A frozen server does not fsync.
         kinds = [*DISK_KINDS, Kind.PAUSE]
         if ending.kind is Kind.STOP:
-            needed, kinds = 0.0, list(DISK_ERROR_KINDS)
+            needed, kinds = 0.0, [Kind.FAILING_FSYNC] if node is self._server else list(DISK_ERROR_KINDS)
         elif node is self._server and not loses_cache:
-            # A master passes a write to the kernel before it replies.
-            needed, kinds = 0.0, [Kind.FULL_DISK]
+            # A master acknowledges a write only after the kernel has accepted it.
+            needed, kinds = 0.0, []
         # The periods in which the write could not reach the disk, each with its start, its end and its row.
         obstacles = []
         for fault in self._history.faults_of(node, kinds, held_since - REPAIR_SECONDS, ending.time):
