@@ -186,22 +186,19 @@ impl Aof {
     /// Prepares a rewrite within `dir`. If the AOF there is not this server's own, the next update keeps a copy of it.
     pub(super) fn check_replaced_files(&mut self, config: &Config) {
         self.to_keep = None;
-        let is_deleted = self.journal.current_incr().is_some_and(|incr| incr.is_in_place().is_none());
-        if self.has_incr_in_place() {
+        // The server closes an open AOF before the rewrite, if its files are no longer in place.
+        if self.is_open() {
             return;
         }
         let Some(stored) = StoredAof::read(&self.dir, &config.appendfilename) else { return };
         let own = self.after_aof.filter(|after| after.missing_bytes == 0).map(|after| after.aof);
         let contents = stored.fingerprint();
-        if own.is_some() && own == contents || is_deleted && contents.is_none() {
-            return;
-        }
-        if self.is_open() {
-            self.avoid_names_in_destination(config);
-        } else {
+        let is_own_remainder =
+            self.has_lost_files() && contents.is_none() && stored.manifest == *self.journal.manifest();
+        if !(is_own_remainder || own.is_some() && own == contents) {
             self.journal.set_manifest(stored.manifest.clone());
+            self.to_keep = Some(stored);
         }
-        self.to_keep = Some(stored);
     }
 
     /// Marks the AOF's files as obsolete at startup, because a snapshot has been loaded instead. Keeps a copy of any data.

@@ -9,12 +9,15 @@
 //!
 //! Counterpart in C Redis: none. Redis exits on such a failure with `always`, and otherwise sends the replies.
 
+use std::ops::Range;
+
 use nix::errno::Errno;
 use redstart_base::errors::reason;
 use redstart_base::resp::ReplyBuf;
 use redstart_store::aof::journal::AofOffset;
-use redstart_store::call::{ClientRef, CmdError};
-use redstart_store::command::spec::{DENYOOM, READONLY, Spec};
+use redstart_store::aof::{Chunk, Reader};
+use redstart_store::call::{Args, ClientRef, CmdError};
+use redstart_store::command::spec::{DENYOOM, READONLY, Spec, WRITE};
 use redstart_store::config::AppendFsync;
 
 use crate::Server;
@@ -78,24 +81,22 @@ impl Server {
     #[cold]
     fn fail_pending_acks(&mut self, errno: Errno) {
         let mut failed = Vec::new();
-        for (ack, offset) in std::mem::take(&mut self.persistence.aof.pending_acks).0 {
+        let acks = std::mem::take(&mut self.persistence.aof.pending_acks).0;
+        for (at, &(ack, offset)) in acks.iter().enumerate() {
+            let Some(client) = self.clients.find(ack.client) else { continue };
+            // The replies of a broken connection are discarded without waiting for the disk.
+            let is_unsent =
+                !client.discards_replies() && ack.start >= client.reply.sent && ack.end <= client.reply.len();
+            let (is_executing, has_string) = (client.executing, is_unsent && has_string(&client.reply, &ack));
+            let end = acks.get(at + 1).map_or(self.persistence.aof.end_offset(), |next| next.1);
             if !self.must_replace(&ack, offset) {
                 continue;
             }
-            match self.clients.find(ack.client) {
+            if is_executing {
                 // A running command has taken the reply buffer, so nothing is sent to this client yet.
-                Some(client) if client.executing => self.persistence.aof.pending_acks.0.push((ack, offset)),
-                // The replies of a broken connection are discarded without waiting for the disk.
-                Some(client) if !client.discards_replies() && ack.start >= client.reply.sent => {
-                    let spec = self.registry.entry(ack.command_id).spec;
-                    // `always` promises that no reply at all describes a change that a crash could undo.
-                    let is_always = self.config.appendfsync == AppendFsync::Always;
-                    if ack.end <= client.reply.len() && (is_always || !may_hold_removed_data(spec, &client.reply, &ack))
-                    {
-                        failed.push(ack);
-                    }
-                }
-                _ => {}
+                self.persistence.aof.pending_acks.0.push((ack, offset));
+            } else if is_unsent && !(has_string && self.may_deliver_removed_data(&ack, offset..end)) {
+                failed.push(ack);
             }
         }
         let refusal = CmdError::MisconfAof(reason(&errno.into()));
@@ -121,16 +122,46 @@ impl Server {
         let acknowledges_write = ack.start < ack.end && !spec.flags.has(READONLY);
         acknowledges_write && !self.persistence.aof.is_durable(AofOffset(offset.0 + 1))
     }
+
+    /// Returns true if a string in a reply may be the only copy of data that its command has removed. An error in its place
+    /// would destroy that data, whereas a lost append only makes the server deliver it again after a crash.
+    fn may_deliver_removed_data(&self, ack: &PendingAck, changes: Range<AofOffset>) -> bool {
+        let spec = self.registry.entry(ack.command_id).spec;
+        match () {
+            // `always` promises that no reply at all describes a change that a crash could undo.
+            () if self.config.appendfsync == AppendFsync::Always => false,
+            () if spec.flags.has(WRITE) => removes_data(spec) || matches!(spec.name, "set" | "getset"),
+            () => self.unwritten_changes_remove_data(changes).unwrap_or(true),
+        }
+    }
+
+    /// Examines what a transaction or script has propagated. Returns `None` if the AOF buffer no longer holds it.
+    fn unwritten_changes_remove_data(&self, changes: Range<AofOffset>) -> Option<bool> {
+        let journal = &self.persistence.aof.journal;
+        let index = |offset: AofOffset| offset.0.checked_sub(journal.written_offset().0).map(|at| at as usize);
+        let mut reader = Reader::new(journal.buffer().get(index(changes.start)?..index(changes.end)?)?, 0);
+        loop {
+            match reader.next().ok()? {
+                Chunk::Commands(commands) => {
+                    let args = (0..commands.len()).map(|i| Args::new(commands.buf(), commands.spans(i)));
+                    let mut ids = args.map(|args| self.registry.lookup(args));
+                    if ids.any(|id| id.map_or(true, |id| removes_data(self.registry.entry(id).spec))) {
+                        return Some(true);
+                    }
+                }
+                Chunk::Annotation(_) => {}
+                Chunk::End => return Some(false),
+            }
+        }
+    }
 }
 
-/// Returns true if a reply may be the only copy of data that its command has removed. An error in its place would destroy
-/// that data, whereas a lost append only makes the server deliver it again after a crash.
-fn may_hold_removed_data(spec: &Spec, reply: &ReplyBuf, ack: &PendingAck) -> bool {
-    // A command that adds data replies with what it has stored, such as the ID of XADD. Only these two return what they
-    // have overwritten.
-    if spec.flags.has(DENYOOM) && !matches!(spec.name, "set" | "getset") {
-        return false;
-    }
+/// A write that is allowed above `maxmemory` removes data, unless it only sets a TTL.
+fn removes_data(spec: &Spec) -> bool {
+    spec.flags.has(WRITE) && !spec.flags.has(DENYOOM) && spec.name != "pexpireat"
+}
+
+fn has_string(reply: &ReplyBuf, ack: &PendingAck) -> bool {
     // Up to the first bulk string, each line starts with the type of a value.
     let bytes = Vec::from_iter(reply.slices(ack.start..ack.end)).concat();
     bytes.split(|&byte| byte == b'\n').any(|line| matches!(line, [b'$' | b'=', b'0'..=b'9', ..]))
