@@ -18,7 +18,7 @@ use redstart_base::ids::RunId;
 const LINE_BYTES: usize = 95;
 
 /// The sequence number and the length of an INCR file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub struct IncrSize {
     pub seq: i64,
     pub bytes: u64,

@@ -10,7 +10,7 @@
 //! Counterpart in C Redis: none.
 //!
 //! ```text
-//! FINGERPRINT INODE MTIME in-aof [INCR_SEQ INCR_BYTES]
+//! FINGERPRINT INODE MTIME in-aof [AOF_NAME_CRC INCR_SEQ INCR_BYTES]
 //! FINGERPRINT INODE MTIME unrelated
 //! FINGERPRINT INODE MTIME after-aof AOF_FINGERPRINT MISSING_BYTES WRITES
 //! ```
@@ -22,7 +22,6 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
-use redstart_coordination::repl::position::IncrSize;
 use redstart_os::sys::log::{Level, log_raw};
 use redstart_os::sys::{files, fsync};
 use sha1::{Digest, Sha1};
@@ -38,9 +37,18 @@ const END_BYTES: u64 = 256;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
     /// The AOF has every write that the snapshot has. Holds the end of the AOF at the time of the save, if it is known.
-    InAof(Option<IncrSize>),
+    InAof(Option<AofEnd>),
     Unrelated,
     AfterAof(AfterAof),
+}
+
+/// The sequence number and the length of an AOF's last INCR file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AofEnd {
+    /// A checksum of the AOF's name, because servers with different AOFs may share a snapshot.
+    pub name: u64,
+    pub seq: i64,
+    pub bytes: u64,
 }
 
 /// Describes a dataset that has continued while an AOF on disk has received no writes.
@@ -111,8 +119,8 @@ impl Entry {
         let ([fingerprint, inode, modified_ns], relation) = words.split_first_chunk()?;
         let relation = match *relation {
             ["in-aof"] => Relation::InAof(None),
-            ["in-aof", seq, bytes] => {
-                Relation::InAof(Some(IncrSize { seq: seq.parse().ok()?, bytes: bytes.parse().ok()? }))
+            ["in-aof", name, seq, bytes] => {
+                Relation::InAof(Some(AofEnd { name: hex(name)?, seq: seq.parse().ok()?, bytes: bytes.parse().ok()? }))
             }
             ["unrelated"] => Relation::Unrelated,
             ["after-aof", aof, missing_bytes, writes] => Relation::AfterAof(AfterAof {
@@ -132,7 +140,7 @@ impl fmt::Display for Entry {
         write!(f, "{:016x} {} {} ", self.fingerprint, self.inode, self.modified_ns)?;
         match self.relation {
             Relation::InAof(None) => f.write_str("in-aof"),
-            Relation::InAof(Some(IncrSize { seq, bytes })) => write!(f, "in-aof {seq} {bytes}"),
+            Relation::InAof(Some(AofEnd { name, seq, bytes })) => write!(f, "in-aof {name:016x} {seq} {bytes}"),
             Relation::Unrelated => f.write_str("unrelated"),
             Relation::AfterAof(AfterAof { aof, missing_bytes, writes }) => {
                 write!(f, "after-aof {aof:016x} {missing_bytes} {writes}")
@@ -234,7 +242,7 @@ mod tests {
         let after = |missing_bytes, writes| Relation::AfterAof(AfterAof { aof: 0xab, missing_bytes, writes });
         for (relation, text) in [
             (Relation::InAof(None), "in-aof"),
-            (Relation::InAof(Some(IncrSize { seq: 6, bytes: 78 })), "in-aof 6 78"),
+            (Relation::InAof(Some(AofEnd { name: 0xcd, seq: 6, bytes: 78 })), "in-aof 00000000000000cd 6 78"),
             (Relation::Unrelated, "unrelated"),
             (after(0, 9), "after-aof 00000000000000ab 0 9"),
             (after(u64::MAX, u64::MAX), "after-aof 00000000000000ab 18446744073709551615 18446744073709551615"),

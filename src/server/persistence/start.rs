@@ -42,10 +42,10 @@ fn gather_facts(aof: &Aof, config: &Config) -> Facts {
         let files = aof_facts?.fingerprint.filter(|_| aof.manifest_names_snapshot(&path))?;
         Some((Relation::AfterAof(AfterAof { aof: files, missing_bytes: 0, writes: 1 }), false))
     };
-    let snapshot = match (path.metadata(), in_manifest().or(recorded)) {
-        (Err(_), _) => SnapshotFacts::Missing,
-        (Ok(_), None) => SnapshotFacts::Foreign,
-        (Ok(_), Some((relation, is_copy))) => SnapshotFacts::Own { relation, is_copy },
+    let snapshot = match (path.metadata().map_or(0, |file| file.len()), in_manifest().or(recorded)) {
+        (0, _) => SnapshotFacts::Missing,
+        (_, None) => SnapshotFacts::Foreign,
+        (bytes, Some((relation, is_copy))) => SnapshotFacts::Own { relation, bytes, is_copy },
     };
     Facts { appendonly: config.appendonly, aof: aof_facts, snapshot }
 }
@@ -87,7 +87,7 @@ impl Server {
             self.open_aof(checksums)?;
             if self.persistence.source == DataSource::Snapshot {
                 self.persistence.aof.aof_bootstrapped_from_rdb = true;
-                origin::claim(&snapshot, Relation::InAof(self.persistence.aof.current_incr_size()));
+                origin::claim(&snapshot, Relation::InAof(self.persistence.aof.stored_end(&self.config)));
             }
         }
         if self.persistence.source == DataSource::Snapshot && self.persistence.is_load_incomplete {
@@ -134,9 +134,7 @@ impl Server {
                 self.load_snapshot().map(|_| None)
             }
             Choice::RestoredSnapshot => {
-                log::warn!(
-                    "The AOF has never held data, and {snapshot} is from another server. Loading that snapshot."
-                );
+                log::warn!("The AOF has never held data, and {snapshot} may have some. Loading that snapshot.");
                 self.load_snapshot().map(|_| None)
             }
             Choice::Aof { .. } => self.load_aof(),
@@ -214,7 +212,7 @@ impl Server {
         let (missing_bytes, writes) = match relation {
             Relation::AfterAof(after) if Some(after.aof) == files.fingerprint => (after.missing_bytes, after.writes),
             _ if freshness.snapshot_replaces_aof => (0, 0),
-            Relation::InAof(Some(end)) => (aof.bytes_after(end).unwrap_or(files.bytes), 0),
+            Relation::InAof(Some(end)) => (aof.bytes_after(config, end).unwrap_or(files.bytes), 0),
             _ => (files.bytes, 0),
         };
         aof.continue_after(config, files.fingerprint.map(|aof| AfterAof { aof, missing_bytes, writes }));

@@ -217,6 +217,46 @@ fn stray_start_without_the_configuration_does_not_replace_the_aof() {
 }
 
 #[test]
+fn busy_stray_start_does_not_replace_the_aof() {
+    let dir = kill(run(TempDir::new(), YES, &format!("SET present {}", "x".repeat(1000))));
+    let dir = stop(run(dir, "", &vec!["INCR hits"; 50].join(";")));
+    assert_eq!(keys(&start(dir, YES)), "present");
+}
+
+#[test]
+fn snapshot_that_is_restored_with_its_origin_file_is_kept() {
+    let (old, dir) = (backup("SET restored 1"), backup("SET present 1;SET present 2"));
+    restore_snapshot(&old, &dir);
+    fs::copy(old.join("dump.rdb.origin"), dir.join("dump.rdb.origin")).unwrap();
+    assert_eq!(keys_of_copy(&stop(start(dir, YES)).join(KEPT_SNAPSHOT)), "restored");
+}
+
+#[test]
+fn snapshot_beside_an_older_restored_aof_is_kept() {
+    let (dir, old) = (backup("SET early 1"), TempDir::new());
+    restore_aof(&dir.join("appendonlydir"), &old);
+    let dir = kill(run(dir, YES, "SET late 1;SAVE"));
+    restore_aof(&old.join("appendonlydir"), &dir);
+    assert_eq!(keys_of_copy(&stop(start(dir, YES)).join(KEPT_SNAPSHOT)), "early late");
+}
+
+#[test]
+fn restored_snapshot_does_not_replace_an_aof_with_an_index() {
+    let server = run(TempDir::new(), NO, "FT.CREATE index SCHEMA title TEXT;CONFIG SET appendonly yes");
+    await_rewrite(&server);
+    let dir = kill(server);
+    restore_snapshot(&backup("SET seeded 1"), &dir);
+    assert_eq!(start(dir, YES).client().call(&["FT._LIST"]).list().len(), 1);
+}
+
+#[test]
+fn empty_snapshot_file_does_not_prevent_a_start_from_an_unused_aof() {
+    let dir = stop(start(TempDir::new(), YES));
+    dir.write("dump.rdb", "");
+    assert_eq!(keys(&start(dir, YES)), "");
+}
+
+#[test]
 fn look_at_a_backup_without_the_aof_does_not_replace_the_aof() {
     let dir = backup("SET present 1;SET present 2;SET present 3");
     restore_snapshot(&backup("SET restored 1"), &dir);

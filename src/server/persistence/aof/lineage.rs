@@ -8,7 +8,7 @@
 //!
 //! Counterpart in C Redis: none.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use redstart_base::crc64;
@@ -18,12 +18,12 @@ use redstart_os::sys::bio::Bio;
 use redstart_os::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
 use redstart_os::sys::{files, fsync};
 use redstart_store::config::Config;
+use redstart_store::rdb::{Item, ReadOptions, Reader};
 
 use super::kept::StoredAof;
-use super::presync::snapshot_has_keys;
 use super::update::sync_path;
-use super::{Aof, State};
-use crate::persistence::origin::{self, AfterAof, Relation, SnapshotTarget, fingerprint, read_ends};
+use super::{Aof, State, checksum_path};
+use crate::persistence::origin::{self, AfterAof, AofEnd, Relation, SnapshotTarget, fingerprint, read_ends};
 use crate::persistence::rdb::create;
 
 /// A larger file is assumed to have data. The annotations of an idle server take a few bytes for each start.
@@ -53,6 +53,23 @@ impl FirstBase {
         created.map_err(|error| format!("Can't create {}: {}", marker.display(), reason(&error)))?;
         sync_path(files::parent_dir(marker))
     }
+}
+
+/// Returns true if an RDB file has no keys, functions or indexes.
+fn is_empty_snapshot(path: &Path) -> bool {
+    let Ok(file) = File::open(path) else { return false };
+    let mut reader = Reader::new(file, ReadOptions::default());
+    loop {
+        match reader.next_item() {
+            Ok(Item::Aux { .. }) => {}
+            item => return matches!(item, Ok(Item::Eof(_))),
+        }
+    }
+}
+
+fn aof_end(config: &Config, IncrSize { seq, bytes }: IncrSize) -> AofEnd {
+    let name = format!("{}/{}", config.appenddirname, config.appendfilename);
+    AofEnd { name: crc64::update(0, name.as_bytes()), seq, bytes }
 }
 
 impl Aof {
@@ -94,19 +111,27 @@ impl Aof {
         self.marker_path(config).exists() && !self.is_used_by_another_server(config)
     }
 
-    /// Returns true if the AOF still has its first base file, and no file has keys or commands.
+    /// Returns true if the AOF still has its first base file, and no file has data or commands.
     pub(super) fn has_never_held_data(&self) -> bool {
         let has_no_data = |path: &PathBuf| match path.extension().is_some_and(|it| it == "rdb") {
-            true => !snapshot_has_keys(path),
+            true => is_empty_snapshot(path),
             false => fs::read_to_string(path).is_ok_and(|text| text.lines().all(|line| line.starts_with('#'))),
         };
         let is_small = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() <= UNUSED_FILE_BYTES);
         let is_first = self.journal.manifest().base.as_ref().is_some_and(|base| base.seq == 1);
-        is_first && self.file_paths().iter().all(|path| is_small(path) && has_no_data(path))
+        // Beside an AOF of Redis, which has no checksum file, a foreign snapshot may be an older one of the same server.
+        let is_own = self.incr_files().all(|path| checksum_path(&path).exists());
+        is_first && is_own && self.file_paths().iter().all(|path| is_small(path) && has_no_data(path))
+    }
+
+    /// Returns the end of the files on disk.
+    pub(in crate::persistence) fn stored_end(&self, config: &Config) -> Option<AofEnd> {
+        self.incr_sizes().pop().map(|last| aof_end(config, last))
     }
 
     /// Returns how many bytes the files have after `end`, or `None` if they do not include that position.
-    pub(in crate::persistence) fn bytes_after(&self, end: IncrSize) -> Option<u64> {
+    pub(in crate::persistence) fn bytes_after(&self, config: &Config, end: AofEnd) -> Option<u64> {
+        self.stored_end(config).filter(|stored| stored.name == end.name)?;
         let later: Vec<IncrSize> = self.incr_sizes().into_iter().skip_while(|file| file.seq != end.seq).collect();
         (later.first()?.bytes >= end.bytes).then(|| later.iter().map(|file| file.bytes).sum::<u64>() - end.bytes)
     }
@@ -165,7 +190,7 @@ impl Aof {
             ),
             State::On if !self.has_incr_in_place() => Relation::Unrelated,
             State::On if self.error().is_some() => after(self.after_present_files()),
-            State::On => Relation::InAof(self.current_incr_size()),
+            State::On => Relation::InAof(self.current_incr_size().map(|last| aof_end(config, last))),
         };
         let is_after_aof = matches!(relation, Relation::AfterAof(_));
         SnapshotTarget {

@@ -176,7 +176,7 @@ struct CopySync {
 }
 
 /// Returns false if the snapshot is missing or has no keys. Reads only up to the first database.
-pub(super) fn snapshot_has_keys(path: &Path) -> bool {
+fn snapshot_has_keys(path: &Path) -> bool {
     let Some(file) = path.is_file().then(|| File::open(path).ok()).flatten() else { return false };
     let mut reader = Reader::new(file, ReadOptions::default());
     loop {

@@ -109,6 +109,7 @@ impl Aof {
             layout,
             fingerprint: origin::fingerprint(&paths),
             bytes: paths.iter().map(|path| path.metadata().map_or(0, |file| file.len())).sum(),
+            end: self.stored_end(config),
             is_unused: layout == Layout::Manifest && self.has_never_held_data(),
             is_enabled_by_command: self.is_enabled_by_command(config),
         })

@@ -9,7 +9,7 @@
 //!
 //! Counterpart in C Redis: `loadDataFromDisk`, which decides by `appendonly` alone.
 
-use crate::persistence::origin::{AfterAof, Relation};
+use crate::persistence::origin::{AfterAof, AofEnd, Relation};
 
 /// The typical size of a write in the AOF.
 const WRITE_BYTES: u64 = 100;
@@ -28,6 +28,7 @@ pub struct AofFacts {
     /// `None` if a file cannot be read.
     pub fingerprint: Option<u64>,
     pub bytes: u64,
+    pub end: Option<AofEnd>,
     /// A server without data has created the AOF, and has written nothing to it.
     pub is_unused: bool,
     /// CONFIG SET has enabled this AOF, and no command has disabled it or rewritten the configuration since.
@@ -47,12 +48,14 @@ pub enum Layout {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub enum SnapshotFacts {
+    /// There is no file, or an empty one.
     #[default]
     Missing,
     /// The file is not the last snapshot that this server has written or loaded.
     Foreign,
     Own {
         relation: Relation,
+        bytes: u64,
         /// The file has the contents of the last snapshot, but is a copy, such as a restored backup.
         is_copy: bool,
     },
@@ -77,36 +80,49 @@ pub enum Choice {
 
 pub fn choose(facts: &Facts) -> Choice {
     let Some(aof) = &facts.aof else { return Choice::Snapshot };
-    let after = match facts.snapshot {
-        SnapshotFacts::Own { relation: Relation::AfterAof(after), .. } if Some(after.aof) == aof.fingerprint => {
-            Some(after)
-        }
-        _ => None,
-    };
-    let is_snapshot_newer = after.is_some_and(outweighs_aof);
+    let is_snapshot_newer = matches!(facts.snapshot,
+        SnapshotFacts::Own { relation: Relation::AfterAof(after), bytes, .. } if outweighs_aof(after, bytes, aof));
     if !facts.appendonly {
         let is_restored = matches!(facts.snapshot, SnapshotFacts::Foreign | SnapshotFacts::Own { is_copy: true, .. });
         let is_aof_whole = aof.layout == Layout::Manifest && aof.fingerprint.is_some();
         let is_aof_current = aof.is_enabled_by_command && is_aof_whole && !is_snapshot_newer;
         return if is_aof_current && !is_restored { Choice::NewerAof } else { Choice::Snapshot };
     }
-    match facts.snapshot {
-        _ if aof.layout == Layout::Conflicting => Choice::RefuseTwoAofs,
-        _ if is_snapshot_newer => Choice::NewerSnapshot,
-        SnapshotFacts::Foreign if aof.is_unused => Choice::RestoredSnapshot,
-        SnapshotFacts::Missing | SnapshotFacts::Own { relation: Relation::InAof(_), .. } => {
-            Choice::Aof { keeps_snapshot: false }
-        }
-        _ => Choice::Aof { keeps_snapshot: after.is_none_or(|after| after.writes > 0 || after.missing_bytes > 0) },
+    let keeps_snapshot = may_have_other_data(&facts.snapshot, aof);
+    match () {
+        () if aof.layout == Layout::Conflicting => Choice::RefuseTwoAofs,
+        () if is_snapshot_newer => Choice::NewerSnapshot,
+        () if keeps_snapshot && aof.is_unused => Choice::RestoredSnapshot,
+        () => Choice::Aof { keeps_snapshot },
     }
 }
 
-/// Returns true if a snapshot that was saved after the AOF's last write should be loaded instead.
+/// Returns true if a snapshot of this size was saved after the last write to `aof`, and should be loaded instead.
 ///
-/// If the dataset did not come from the AOF, each file may have writes that the other lacks. The file with more of them
-/// is loaded. Otherwise one write after a start without the configuration file would replace the real data.
-fn outweighs_aof(after: AfterAof) -> bool {
-    after.writes > 0 && after.writes.saturating_mul(WRITE_BYTES) >= after.missing_bytes
+/// If the dataset did not come from the AOF, each file may have writes that the other lacks. The snapshot must then have
+/// more of them. If it has nothing of the AOF, it must also have half its size. Otherwise a start without the
+/// configuration file would replace the real data.
+fn outweighs_aof(after: AfterAof, bytes: u64, aof: &AofFacts) -> bool {
+    let has_more_writes = after.writes > 0 && after.writes.saturating_mul(WRITE_BYTES) >= after.missing_bytes;
+    let has_enough_data = after.missing_bytes < aof.bytes || bytes >= aof.bytes / 2 || after.writes == u64::MAX;
+    Some(after.aof) == aof.fingerprint && has_more_writes && has_enough_data
+}
+
+/// Returns true unless `aof` is known to have every write of the snapshot.
+fn may_have_other_data(snapshot: &SnapshotFacts, aof: &AofFacts) -> bool {
+    match *snapshot {
+        SnapshotFacts::Missing => false,
+        SnapshotFacts::Foreign | SnapshotFacts::Own { is_copy: true, .. } => true,
+        SnapshotFacts::Own { relation, .. } => match relation {
+            Relation::InAof(saved) => saved
+                .zip(aof.end)
+                .is_some_and(|(saved, end)| saved.name == end.name && (end.seq, end.bytes) < (saved.seq, saved.bytes)),
+            Relation::Unrelated => true,
+            Relation::AfterAof(after) => {
+                Some(after.aof) != aof.fingerprint || after.writes > 0 || after.missing_bytes > 0
+            }
+        },
+    }
 }
 
 #[cfg(test)]
@@ -115,10 +131,12 @@ mod tests {
     use super::SnapshotFacts::{Foreign, Missing, Own};
     use super::*;
 
+    const END: AofEnd = AofEnd { name: 1, seq: 2, bytes: 3 };
     const AOF: AofFacts = AofFacts {
         layout: Layout::Manifest,
         fingerprint: Some(7),
         bytes: 10_000,
+        end: Some(END),
         is_unused: false,
         is_enabled_by_command: false,
     };
@@ -126,7 +144,7 @@ mod tests {
     const PLAIN: Choice = Aof { keeps_snapshot: false };
 
     fn own(relation: Relation) -> SnapshotFacts {
-        Own { relation, is_copy: false }
+        Own { relation, bytes: 5000, is_copy: false }
     }
 
     fn after(missing_bytes: u64, writes: u64) -> SnapshotFacts {
@@ -142,7 +160,13 @@ mod tests {
         let single = AofFacts { layout: Layout::SingleFile, ..AOF };
         let two = AofFacts { layout: Layout::Conflicting, ..by_command };
         let (usual, later) = (own(Relation::InAof(None)), after(0, 1));
-        let last_backup = Own { relation: Relation::InAof(None), is_copy: true };
+        let last_backup = Own { relation: Relation::InAof(None), bytes: 5000, is_copy: true };
+        let saved_at = |end| own(Relation::InAof(Some(end)));
+        let small = |missing_bytes, writes| Own {
+            relation: Relation::AfterAof(AfterAof { aof: 7, missing_bytes, writes }),
+            bytes: 4999,
+            is_copy: false,
+        };
         // The last two columns are the choices with `appendonly yes` and `appendonly no`.
         let table = [
             ("new server", None, Missing, Snapshot, Snapshot),
@@ -153,17 +177,24 @@ mod tests {
             ("restore on a new installation", Some(unused), Foreign, RestoredSnapshot, Snapshot),
             ("restart of a new installation", Some(unused), usual, PLAIN, Snapshot),
             ("restored AOF", Some(AOF), own(Relation::Unrelated), KEEPING, Snapshot),
+            ("copied directory on a new installation", Some(unused), last_backup, RestoredSnapshot, Snapshot),
+            ("no write since the save", Some(AOF), saved_at(END), PLAIN, Snapshot),
+            ("shortened AOF", Some(AOF), saved_at(AofEnd { bytes: 4, ..END }), KEEPING, Snapshot),
+            ("older AOF", Some(AOF), saved_at(AofEnd { seq: 3, bytes: 0, ..END }), KEEPING, Snapshot),
+            ("shared snapshot", Some(AOF), saved_at(AofEnd { name: 9, seq: 3, ..END }), PLAIN, Snapshot),
+            ("busy stray start", Some(AOF), small(10_000, 1000), KEEPING, Snapshot),
+            ("kill, keys deleted without AOF", Some(AOF), small(9999, 1000), NewerSnapshot, Snapshot),
             ("AOF disabled, one write", Some(AOF), later, NewerSnapshot, Snapshot),
             ("AOF disabled, no write", Some(AOF), after(0, 0), PLAIN, Snapshot),
             ("AOF changed after the save", Some(changed), later, KEEPING, Snapshot),
             ("kill, many writes without AOF", Some(AOF), after(10_000, 100), NewerSnapshot, Snapshot),
-            ("kill, full sync without AOF", Some(AOF), after(10_000, u64::MAX), NewerSnapshot, Snapshot),
+            ("kill, full sync without AOF", Some(AOF), small(10_000, u64::MAX), NewerSnapshot, Snapshot),
             ("stray start, few writes", Some(AOF), after(10_000, 99), KEEPING, Snapshot),
             ("stray start, no write", Some(AOF), after(1, 0), KEEPING, Snapshot),
             ("CONFIG SET, crash", Some(by_command), usual, PLAIN, NewerAof),
             ("CONFIG SET, never saved", Some(by_command), Missing, PLAIN, NewerAof),
             ("CONFIG SET, restored snapshot", Some(by_command), Foreign, KEEPING, Snapshot),
-            ("CONFIG SET, last backup restored", Some(by_command), last_backup, PLAIN, Snapshot),
+            ("CONFIG SET, last backup restored", Some(by_command), last_backup, KEEPING, Snapshot),
             ("CONFIG SET, failing AOF, save", Some(by_command), later, NewerSnapshot, Snapshot),
             ("CONFIG SET, deleted AOF file", Some(incomplete), usual, PLAIN, Snapshot),
             ("AOF of Redis 6", Some(single), Foreign, KEEPING, Snapshot),
