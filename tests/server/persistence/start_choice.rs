@@ -313,6 +313,33 @@ fn rewrite_keeps_an_aof_that_is_restored_under_a_running_server() {
 }
 
 #[test]
+fn rewrite_keeps_an_aof_that_arrives_while_it_runs() {
+    let other = backup("SET restored 1");
+    let server =
+        run(TempDir::new(), &format!("{NO}rdb-key-save-delay 600000000\n"), "SET present 1;CONFIG SET appendonly yes");
+    for file in fs::read_dir(other.join("appendonlydir")).unwrap().map(Result::unwrap) {
+        fs::copy(file.path(), server.dir().join("appendonlydir").join(file.file_name())).unwrap();
+    }
+    assert_eq!(server.client().info("aof_rewrite_in_progress"), "1");
+    // The shutdown completes the first base file.
+    send(server.client(), "CONFIG SET rdb-key-save-delay 0");
+    assert_eq!(keys_of_copy(&stop(server).join(KEPT_AOF)), "restored");
+}
+
+#[test]
+fn copy_of_the_last_snapshot_in_place_of_a_deleted_aof_is_a_restore() {
+    let (server, saved) = (run(TempDir::new(), YES, "SET restored 1;SAVE;FLUSHDB"), TempDir::new());
+    fs::copy(server.dir().join("dump.rdb"), saved.join("dump.rdb")).unwrap();
+    let last_save = server.client().info("rdb_last_save_time").parse::<u64>().unwrap();
+    wait_until("a later second", || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() > last_save + 1);
+    restore_snapshot(&saved, server.dir());
+    fs::remove_dir_all(server.dir().join("appendonlydir")).unwrap();
+    send(server.client(), "SET later 1");
+    wait_until("the server to notice", || server.client().info("aof_files_status") == "replaced");
+    assert_eq!(keys(&start(kill(server), YES)), "restored");
+}
+
+#[test]
 fn snapshot_beside_a_shortened_aof_is_kept() {
     let dir = kill(run(TempDir::new(), YES, "SET first 1"));
     let length = fs::metadata(dir.join(INCR)).unwrap().len();
@@ -417,6 +444,9 @@ fn snapshot_that_is_saved_while_the_aof_fails_is_loaded() {
     client.call(&["SET", "large", &"x".repeat(2_000_000)]);
     wait_until("the append to fail", || client.info("aof_last_write_status") == "err");
     assert_eq!(client.call(&["SAVE"]), status("OK"));
+    // A kill could meet a retry of the append, and leave a changed AOF.
+    client.send(&["SHUTDOWN", "NOSAVE"]);
+    client.read_until_closed();
     drop(server);
     let server = start();
     assert_eq!(Client::connect(server.port).call(&["STRLEN", "large"]), Reply::Int(2_000_000));

@@ -134,11 +134,12 @@ impl Server {
         backup.map_or(Files::Deleted(missing), Files::Replaced)
     }
 
-    /// Returns true if `path` has appeared around the time of the deletion or later, and is not this server's snapshot.
+    /// Returns true if `path` has appeared around the time of the deletion or later, and is not the file of the last save.
     fn is_restored_file(&self, path: &Path) -> bool {
         let noticed_at = self.persistence.aof.deletion.loss.map_or(self.clock.now().secs(), |loss| loss.noticed_at);
         let since = self.persistence.rdb_last_save_time.max(noticed_at - RESTORE_SECONDS);
-        path.metadata().is_ok_and(|file| file.is_file() && file.ctime() > since) && origin::find(path).is_none()
+        let is_foreign = || origin::find(path).is_none_or(|entry| entry.describes_copy(path));
+        path.metadata().is_ok_and(|file| file.is_file() && file.ctime() > since) && is_foreign()
     }
 
     /// Runs from cron. Starts the recovery from a deletion once a write has followed it.

@@ -120,7 +120,7 @@ impl Aof {
         let is_small = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() <= UNUSED_FILE_BYTES);
         let is_first = self.journal.manifest().base.as_ref().is_some_and(|base| base.seq == 1);
         // Beside an AOF of Redis, which has no checksum file, a foreign snapshot may be an older one of the same server.
-        let is_own = self.incr_files().all(|path| checksum_path(&path).exists());
+        let is_own = self.file_paths().iter().any(|path| checksum_path(path).exists());
         is_first && is_own && self.file_paths().iter().all(|path| is_small(path) && has_no_data(path))
     }
 
@@ -208,22 +208,19 @@ impl Aof {
         SnapshotTarget { path, is_tracked, relation: Relation::Unrelated, needs_fsync: false, aof_files: vec![], port }
     }
 
-    /// Prepares a rewrite within `dir`. If the AOF there is not this server's own, the next update keeps a copy of it.
-    pub(super) fn check_replaced_files(&mut self, config: &Config) {
-        self.to_keep = None;
-        // The server closes an open AOF before the rewrite, if its files are no longer in place.
-        if self.is_open() {
-            return;
-        }
-        let Some(stored) = StoredAof::read(&self.dir, &config.appendfilename) else { return };
+    /// Precedes the first base file in `dir`. Returns the AOF there if it is not this server's own, and adopts its
+    /// manifest, so that the new files get other names. A backup can arrive at any time during the rewrite.
+    pub(super) fn take_over_foreign_files(&mut self, config: &Config) -> Option<StoredAof> {
+        let stored = StoredAof::read(&self.dir, &config.appendfilename)?;
         let own = self.after_aof.filter(|after| after.missing_bytes == 0).map(|after| after.aof);
         let contents = stored.fingerprint();
         let is_own_remainder =
             self.has_lost_files() && contents.is_none() && stored.manifest == *self.journal.manifest();
-        if !(is_own_remainder || own.is_some() && own == contents) {
-            self.journal.set_manifest(stored.manifest.clone());
-            self.to_keep = Some(stored);
+        if is_own_remainder || own.is_some() && own == contents {
+            return None;
         }
+        self.journal.set_manifest(stored.manifest.clone());
+        Some(stored)
     }
 
     /// Marks the AOF's files as obsolete at startup, because a snapshot has been loaded instead. Keeps a copy of any data.

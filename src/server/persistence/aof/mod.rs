@@ -84,8 +84,6 @@ pub struct Aof {
     /// Set while the files on disk receive no writes, if their contents are known.
     after_aof: Option<AfterAof>,
     configured: lineage::Configured,
-    /// An AOF that this server has not loaded, and that the current rewrite would replace.
-    to_keep: Option<kept::StoredAof>,
     pub kept: kept::KeptCopies,
     /// True if the AOF may not give the same state as the replication stream, for example after a write to a replica. A
     /// restart must then lead to a full sync.

@@ -17,7 +17,7 @@ use redstart_base::resp::ReplyBuf;
 use redstart_store::aof::journal::AofOffset;
 use redstart_store::aof::{Chunk, Reader};
 use redstart_store::call::{Args, ClientRef, CmdError};
-use redstart_store::command::spec::{DENYOOM, READONLY, Spec, WRITE};
+use redstart_store::command::spec::{DENYOOM, READONLY, WRITE};
 use redstart_store::config::AppendFsync;
 
 use crate::Server;
@@ -130,35 +130,35 @@ impl Server {
         match () {
             // `always` promises that no reply at all describes a change that a crash could undo.
             () if self.config.appendfsync == AppendFsync::Always => false,
-            () if spec.flags.has(WRITE) => removes_data(spec) || matches!(spec.name, "set" | "getset"),
+            // A command that is rejected above `maxmemory` adds data. Only these two also return what they overwrite.
+            () if spec.flags.has(WRITE) => !spec.flags.has(DENYOOM) || matches!(spec.name, "set" | "getset"),
             () => self.unwritten_changes_remove_data(changes).unwrap_or(true),
         }
     }
 
-    /// Examines what a transaction or script has propagated. Returns `None` if the AOF buffer no longer holds it.
+    /// Returns true if a transaction or script has popped an element, or has added nothing. Returns `None` if the AOF
+    /// buffer no longer holds its changes.
     fn unwritten_changes_remove_data(&self, changes: Range<AofOffset>) -> Option<bool> {
         let journal = &self.persistence.aof.journal;
         let index = |offset: AofOffset| offset.0.checked_sub(journal.written_offset().0).map(|at| at as usize);
         let mut reader = Reader::new(journal.buffer().get(index(changes.start)?..index(changes.end)?)?, 0);
+        let mut adds_data = false;
         loop {
-            match reader.next().ok()? {
-                Chunk::Commands(commands) => {
-                    let args = (0..commands.len()).map(|i| Args::new(commands.buf(), commands.spans(i)));
-                    let mut ids = args.map(|args| self.registry.lookup(args));
-                    if ids.any(|id| id.map_or(true, |id| removes_data(self.registry.entry(id).spec))) {
-                        return Some(true);
-                    }
+            let commands = match reader.next().ok()? {
+                Chunk::Commands(commands) => commands,
+                Chunk::Annotation(_) => continue,
+                Chunk::End => return Some(!adds_data),
+            };
+            for i in 0..commands.len() {
+                let id = self.registry.lookup(Args::new(commands.buf(), commands.spans(i))).ok()?;
+                let spec = self.registry.entry(id).spec;
+                if spec.name.contains("pop") {
+                    return Some(true);
                 }
-                Chunk::Annotation(_) => {}
-                Chunk::End => return Some(false),
+                adds_data |= spec.flags.has(DENYOOM);
             }
         }
     }
-}
-
-/// A write that is allowed above `maxmemory` removes data, unless it only sets a TTL.
-fn removes_data(spec: &Spec) -> bool {
-    spec.flags.has(WRITE) && !spec.flags.has(DENYOOM) && spec.name != "pexpireat"
 }
 
 fn has_string(reply: &ReplyBuf, ack: &PendingAck) -> bool {

@@ -240,7 +240,6 @@ impl Server {
             self.persistence.aof.avoid_names_in_destination(&self.config);
         } else {
             self.persistence.aof.use_directory(&self.config, destination)?;
-            self.persistence.aof.check_replaced_files(&self.config);
         }
         self.persistence.aof.make_room_for_small_files(&self.bio, &self.persistence.aof.dir.clone());
         let (journal, mut files) = self.persistence.aof.journal_and_dir(&self.bio, &self.config);
@@ -450,12 +449,15 @@ impl Server {
         if moves {
             aof.use_directory(config, destination)?;
         }
+        // An open AOF whose files are no longer in place has been closed before the rewrite.
+        let foreign = if moves || aof.state() == State::On { None } else { aof.take_over_foreign_files(config) };
         let generation = if moves { None } else { aof.plan_generation(bio, config, self.clock.now().secs()) };
         let options = BaseOptions { rdb: rewrite.rdb, moves, removes_obsolete: !config.aof_disable_auto_gc };
         let (journal, mut files) = aof.journal_and_dir(bio, config);
         let ops = journal.prepare_base(files.filename, options, &mut files)?;
         let mut job = aof.new_job(config, ops);
         job.sync_first.extend(aof.presync.poll_sync(bio));
+        job.to_keep = foreign.map(|aof| (aof, config.main_port()));
         (job.base, job.generation, job.first_base) = (rewrite.temp.clone(), generation, aof.first_base(config));
         Ok(job)
     }

@@ -50,7 +50,7 @@ pub(super) struct UpdateJob {
     /// The files to link into the history before the manifest drops them.
     pub generation: Option<NewGeneration>,
     /// The AOF of which to keep a copy first, and the server's port for the advice in the log.
-    to_keep: Option<(StoredAof, u16)>,
+    pub to_keep: Option<(StoredAof, u16)>,
     pub first_base: Option<FirstBase>,
 }
 
@@ -246,8 +246,17 @@ impl Aof {
     pub(super) fn new_job(&mut self, config: &Config, ops: Vec<FileOp>) -> UpdateJob {
         let sync_first = Vec::from_iter(self.take_unsynced_parent());
         let filename = config.appendfilename.clone();
-        let (dir, to_keep) = (self.dir.clone(), self.to_keep.take().map(|aof| (aof, config.main_port())));
-        UpdateJob { dir, filename, ops, sync_first, base: PathBuf::new(), generation: None, to_keep, first_base: None }
+        let dir = self.dir.clone();
+        UpdateJob {
+            dir,
+            filename,
+            ops,
+            sync_first,
+            base: PathBuf::new(),
+            generation: None,
+            to_keep: None,
+            first_base: None,
+        }
     }
 
     /// Passes the result of an update to the journal, and removes the files that no manifest lists any more. Returns an
