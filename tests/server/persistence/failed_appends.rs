@@ -94,25 +94,28 @@ fn failed_append_delivers_removed_data_and_counts_the_errors() {
 }
 
 #[test]
-fn failed_append_of_a_transaction_or_script_that_adds_data_is_not_acknowledged() {
+fn failed_append_of_a_transaction_or_script_that_removes_nothing_is_not_acknowledged() {
     let dir = TempDir::new();
     let Some(disk) = SmallDisk::new(dir.join("small")) else { return };
     let server = disk.start_with(&dir.join("log"), &["--appendonly", "yes"]);
     let mut client = Client::connect(server.port);
     client.call(&["RPUSH", "jobs", "a"]);
-    client.call(&["SET", "old", "1"]);
+    client.call(&["MSET", "old", "1", "token", "b"]);
+    client.call(&["SADD", "set", "c"]);
     disk.fill();
     client.send_raw(&pipeline(&[
         &["MULTI"],
         &["XADD", "stream", "*", "field", &large_value()],
-        &["DEL", "old"],
+        &["RENAME", "old", "new"],
         &["EXEC"],
         &["EVAL", "redis.call('SET', 'key', 'value'); return redis.call('GET', 'key')", "0"],
         &["EVAL", "redis.call('INCR', 'taken'); return redis.call('LPOP', 'jobs')", "0"],
+        &["EVAL", "redis.call('INCR', 'taken'); return redis.call('GETDEL', 'token')", "0"],
+        &["EVAL", "redis.call('INCR', 'taken'); return redis.call('SPOP', 'set')", "0"],
     ]));
     assert_eq!([(); 3].map(|()| client.reply()), ["OK", "QUEUED", "QUEUED"].map(status));
     (0..2).for_each(|_| assert_not_on_disk(client.reply()));
-    assert_eq!(client.reply(), bulk("a"));
+    assert_eq!([(); 3].map(|()| client.reply()), ["a", "b", "c"].map(bulk));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use redstart_base::resp::ReplyBuf;
 use redstart_store::aof::journal::AofOffset;
 use redstart_store::aof::{Chunk, Reader};
 use redstart_store::call::{Args, ClientRef, CmdError};
-use redstart_store::command::spec::{DENYOOM, READONLY, WRITE};
+use redstart_store::command::spec::{DENYOOM, READONLY, Spec, WRITE};
 use redstart_store::config::AppendFsync;
 
 use crate::Server;
@@ -136,29 +136,32 @@ impl Server {
         }
     }
 
-    /// Returns true if a transaction or script has popped an element, or has added nothing. Returns `None` if the AOF
-    /// buffer no longer holds its changes.
+    /// Returns true if a transaction or script has removed data. Returns `None` if the AOF buffer no longer holds its
+    /// changes. A pop can be propagated as any removal, such as SREM or DEL.
     fn unwritten_changes_remove_data(&self, changes: Range<AofOffset>) -> Option<bool> {
         let journal = &self.persistence.aof.journal;
         let index = |offset: AofOffset| offset.0.checked_sub(journal.written_offset().0).map(|at| at as usize);
         let mut reader = Reader::new(journal.buffer().get(index(changes.start)?..index(changes.end)?)?, 0);
-        let mut adds_data = false;
         loop {
             let commands = match reader.next().ok()? {
                 Chunk::Commands(commands) => commands,
                 Chunk::Annotation(_) => continue,
-                Chunk::End => return Some(!adds_data),
+                Chunk::End => return Some(false),
             };
             for i in 0..commands.len() {
                 let id = self.registry.lookup(Args::new(commands.buf(), commands.spans(i))).ok()?;
-                let spec = self.registry.entry(id).spec;
-                if spec.name.contains("pop") {
+                if removes_data(self.registry.entry(id).spec) {
                     return Some(true);
                 }
-                adds_data |= spec.flags.has(DENYOOM);
             }
         }
     }
+}
+
+/// Returns true for a write that is allowed above `maxmemory`, unless it only changes a key's name or TTL, or caps a stream.
+fn removes_data(spec: &Spec) -> bool {
+    let is_other = matches!(spec.name, "pexpireat" | "persist" | "rename" | "renamenx" | "move" | "xtrim");
+    spec.flags.has(WRITE) && !spec.flags.has(DENYOOM) && !is_other
 }
 
 fn has_string(reply: &ReplyBuf, ack: &PendingAck) -> bool {

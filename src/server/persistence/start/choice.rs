@@ -88,12 +88,22 @@ pub fn choose(facts: &Facts) -> Choice {
         let is_aof_current = aof.is_enabled_by_command && is_aof_whole && !is_snapshot_newer;
         return if is_aof_current && !is_restored { Choice::NewerAof } else { Choice::Snapshot };
     }
-    let keeps_snapshot = may_have_other_data(&facts.snapshot, aof);
     match () {
         () if aof.layout == Layout::Conflicting => Choice::RefuseTwoAofs,
         () if is_snapshot_newer => Choice::NewerSnapshot,
-        () if keeps_snapshot && aof.is_unused => Choice::RestoredSnapshot,
-        () => Choice::Aof { keeps_snapshot },
+        () if aof.is_unused && is_from_elsewhere(&facts.snapshot) => Choice::RestoredSnapshot,
+        () => Choice::Aof { keeps_snapshot: may_have_other_data(&facts.snapshot, aof) },
+    }
+}
+
+/// Returns true if the operator has evidently put the snapshot's data beside an unused AOF. A server that shares the
+/// directory has not, and neither has a server whose keys were deleted before it created the AOF.
+fn is_from_elsewhere(snapshot: &SnapshotFacts) -> bool {
+    match *snapshot {
+        SnapshotFacts::Missing | SnapshotFacts::Own { relation: Relation::InAof(None), .. } => false,
+        SnapshotFacts::Foreign => true,
+        SnapshotFacts::Own { relation: Relation::AfterAof(after), is_copy: false, .. } => after.missing_bytes > 0,
+        SnapshotFacts::Own { is_copy, .. } => is_copy,
     }
 }
 
@@ -161,6 +171,7 @@ mod tests {
         let two = AofFacts { layout: Layout::Conflicting, ..by_command };
         let (usual, later) = (own(Relation::InAof(None)), after(0, 1));
         let last_backup = Own { relation: Relation::InAof(None), bytes: 5000, is_copy: true };
+        let copied = Own { relation: Relation::Unrelated, bytes: 5000, is_copy: true };
         let saved_at = |end| own(Relation::InAof(Some(end)));
         let small = |missing_bytes, writes| Own {
             relation: Relation::AfterAof(AfterAof { aof: 7, missing_bytes, writes }),
@@ -177,7 +188,16 @@ mod tests {
             ("restore on a new installation", Some(unused), Foreign, RestoredSnapshot, Snapshot),
             ("restart of a new installation", Some(unused), usual, PLAIN, Snapshot),
             ("restored AOF", Some(AOF), own(Relation::Unrelated), KEEPING, Snapshot),
-            ("copied directory on a new installation", Some(unused), last_backup, RestoredSnapshot, Snapshot),
+            ("copied directory on a new installation", Some(unused), copied, RestoredSnapshot, Snapshot),
+            (
+                "restore with appendonly no on a new installation",
+                Some(unused),
+                after(88, 0),
+                RestoredSnapshot,
+                Snapshot,
+            ),
+            ("copied directory, AOF created after deletions", Some(unused), last_backup, KEEPING, Snapshot),
+            ("idle server, shared snapshot", Some(unused), own(Relation::Unrelated), KEEPING, Snapshot),
             ("no write since the save", Some(AOF), saved_at(END), PLAIN, Snapshot),
             ("shortened AOF", Some(AOF), saved_at(AofEnd { bytes: 4, ..END }), KEEPING, Snapshot),
             ("older AOF", Some(AOF), saved_at(AofEnd { seq: 3, bytes: 0, ..END }), KEEPING, Snapshot),
