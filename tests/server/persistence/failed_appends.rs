@@ -102,20 +102,23 @@ fn failed_append_of_a_transaction_or_script_that_removes_nothing_is_not_acknowle
     client.call(&["RPUSH", "jobs", "a"]);
     client.call(&["MSET", "old", "1", "token", "b"]);
     client.call(&["SADD", "set", "c"]);
+    client.call(&["XADD", "log", "1-1", "field", "d"]);
     disk.fill();
     client.send_raw(&pipeline(&[
         &["MULTI"],
         &["XADD", "stream", "*", "field", &large_value()],
         &["RENAME", "old", "new"],
+        &["HINCRBYFLOAT", "hash", "field", "1.5"],
         &["EXEC"],
         &["EVAL", "redis.call('SET', 'key', 'value'); return redis.call('GET', 'key')", "0"],
         &["EVAL", "redis.call('INCR', 'taken'); return redis.call('LPOP', 'jobs')", "0"],
         &["EVAL", "redis.call('INCR', 'taken'); return redis.call('GETDEL', 'token')", "0"],
         &["EVAL", "redis.call('INCR', 'taken'); return redis.call('SPOP', 'set')", "0"],
+        &["EVAL", "local r = redis.call('XRANGE', 'log', '-', '+'); redis.call('XTRIM', 'log', 'MAXLEN', 0); return r[1][2][2]", "0"],
     ]));
-    assert_eq!([(); 3].map(|()| client.reply()), ["OK", "QUEUED", "QUEUED"].map(status));
+    assert_eq!([(); 4].map(|()| client.reply()), ["OK", "QUEUED", "QUEUED", "QUEUED"].map(status));
     (0..2).for_each(|_| assert_not_on_disk(client.reply()));
-    assert_eq!([(); 3].map(|()| client.reply()), ["a", "b", "c"].map(bulk));
+    assert_eq!([(); 4].map(|()| client.reply()), ["a", "b", "c", "d"].map(bulk));
 }
 
 #[test]

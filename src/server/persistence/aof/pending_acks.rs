@@ -17,7 +17,7 @@ use redstart_base::resp::ReplyBuf;
 use redstart_store::aof::journal::AofOffset;
 use redstart_store::aof::{Chunk, Reader};
 use redstart_store::call::{Args, ClientRef, CmdError};
-use redstart_store::command::spec::{DENYOOM, READONLY, Spec, WRITE};
+use redstart_store::command::spec::{DENYOOM, READONLY, WRITE};
 use redstart_store::config::AppendFsync;
 
 use crate::Server;
@@ -148,20 +148,17 @@ impl Server {
                 Chunk::Annotation(_) => continue,
                 Chunk::End => return Some(false),
             };
-            for i in 0..commands.len() {
-                let id = self.registry.lookup(Args::new(commands.buf(), commands.spans(i))).ok()?;
-                if removes_data(self.registry.entry(id).spec) {
-                    return Some(true);
-                }
+            if (0..commands.len()).any(|i| removes_data(Args::new(commands.buf(), commands.spans(i)).get(0))) {
+                return Some(true);
             }
         }
     }
 }
 
-/// Returns true for a write that is allowed above `maxmemory`, unless it only changes a key's name or TTL, or caps a stream.
-fn removes_data(spec: &Spec) -> bool {
-    let is_other = matches!(spec.name, "pexpireat" | "persist" | "rename" | "renamenx" | "move" | "xtrim");
-    spec.flags.has(WRITE) && !spec.flags.has(DENYOOM) && !is_other
+/// Returns true for a propagated command that removes keys or elements, or that delivers the entries of a stream.
+fn removes_data(name: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+    ["pop", "del", "unlink", "flush", "rem", "trim", "xclaim", "xgroup"].iter().any(|part| name.contains(part))
 }
 
 fn has_string(reply: &ReplyBuf, ack: &PendingAck) -> bool {
