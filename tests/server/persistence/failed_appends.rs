@@ -102,6 +102,7 @@ fn failed_append_of_a_transaction_or_script_that_removes_nothing_is_not_acknowle
     client.call(&["RPUSH", "jobs", "a"]);
     client.call(&["MSET", "old", "1", "token", "b"]);
     client.call(&["SADD", "set", "c"]);
+    client.call(&["JSON.SET", "json", "$", r#"{"queue":[1]}"#]);
     client.call(&["XADD", "log", "1-1", "field", "d"]);
     disk.fill();
     client.send_raw(&pipeline(&[
@@ -109,16 +110,20 @@ fn failed_append_of_a_transaction_or_script_that_removes_nothing_is_not_acknowle
         &["XADD", "stream", "*", "field", &large_value()],
         &["RENAME", "old", "new"],
         &["HINCRBYFLOAT", "hash", "field", "1.5"],
+        &["XGROUP", "CREATE", "stream", "group", "0"],
+        &["RPOPLPUSH", "jobs", "jobs"],
         &["EXEC"],
         &["EVAL", "redis.call('SET', 'key', 'value'); return redis.call('GET', 'key')", "0"],
         &["EVAL", "redis.call('INCR', 'taken'); return redis.call('LPOP', 'jobs')", "0"],
         &["EVAL", "redis.call('INCR', 'taken'); return redis.call('GETDEL', 'token')", "0"],
         &["EVAL", "redis.call('INCR', 'taken'); return redis.call('SPOP', 'set')", "0"],
         &["EVAL", "local r = redis.call('XRANGE', 'log', '-', '+'); redis.call('XTRIM', 'log', 'MAXLEN', 0); return r[1][2][2]", "0"],
+        &["EVAL", "redis.call('JSON.CLEAR', 'json', '$.queue'); return 'e'", "0"],
     ]));
-    assert_eq!([(); 4].map(|()| client.reply()), ["OK", "QUEUED", "QUEUED", "QUEUED"].map(status));
+    assert_eq!(client.reply(), status("OK"));
+    (0..5).for_each(|_| assert_eq!(client.reply(), status("QUEUED")));
     (0..2).for_each(|_| assert_not_on_disk(client.reply()));
-    assert_eq!([(); 4].map(|()| client.reply()), ["a", "b", "c", "d"].map(bulk));
+    assert_eq!([(); 5].map(|()| client.reply()), ["a", "b", "c", "d", "e"].map(bulk));
 }
 
 #[test]

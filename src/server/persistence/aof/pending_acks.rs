@@ -148,7 +148,7 @@ impl Server {
                 Chunk::Annotation(_) => continue,
                 Chunk::End => return Some(false),
             };
-            if (0..commands.len()).any(|i| removes_data(Args::new(commands.buf(), commands.spans(i)).get(0))) {
+            if (0..commands.len()).any(|i| removes_data(Args::new(commands.buf(), commands.spans(i)))) {
                 return Some(true);
             }
         }
@@ -156,9 +156,15 @@ impl Server {
 }
 
 /// Returns true for a propagated command that removes keys or elements, or that delivers the entries of a stream.
-fn removes_data(name: &[u8]) -> bool {
-    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
-    ["pop", "del", "unlink", "flush", "rem", "trim", "xclaim", "xgroup"].iter().any(|part| name.contains(part))
+fn removes_data(args: Args<'_>) -> bool {
+    const PARTS: [&str; 9] = ["pop", "del", "unlink", "flush", "rem", "trim", "clear", "forget", "xclaim"];
+    match String::from_utf8_lossy(args.get(0)).to_ascii_lowercase().as_str() {
+        // The element stays in the destination list.
+        "rpoplpush" => false,
+        // XREADGROUP with NOACK is propagated as this command.
+        "xgroup" => args.is(1, "SETID"),
+        name => PARTS.iter().any(|part| name.contains(part)),
+    }
 }
 
 fn has_string(reply: &ReplyBuf, ack: &PendingAck) -> bool {
