@@ -119,11 +119,12 @@ fn failed_append_of_a_transaction_or_script_that_removes_nothing_is_not_acknowle
         &["EVAL", "redis.call('INCR', 'taken'); return redis.call('SPOP', 'set')", "0"],
         &["EVAL", "local r = redis.call('XRANGE', 'log', '-', '+'); redis.call('XTRIM', 'log', 'MAXLEN', 0); return r[1][2][2]", "0"],
         &["EVAL", "redis.call('JSON.CLEAR', 'json', '$.queue'); return 'e'", "0"],
+        &["EVAL", "redis.call('XGROUP', 'DESTROY', 'stream', 'group'); return 'f'", "0"],
     ]));
     assert_eq!(client.reply(), status("OK"));
     (0..5).for_each(|_| assert_eq!(client.reply(), status("QUEUED")));
     (0..2).for_each(|_| assert_not_on_disk(client.reply()));
-    assert_eq!([(); 5].map(|()| client.reply()), ["a", "b", "c", "d", "e"].map(bulk));
+    assert_eq!([(); 6].map(|()| client.reply()), ["a", "b", "c", "d", "e", "f"].map(bulk));
 }
 
 #[test]

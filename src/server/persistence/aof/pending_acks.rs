@@ -161,8 +161,8 @@ fn removes_data(args: Args<'_>) -> bool {
     match String::from_utf8_lossy(args.get(0)).to_ascii_lowercase().as_str() {
         // The element stays in the destination list.
         "rpoplpush" => false,
-        // XREADGROUP with NOACK is propagated as this command.
-        "xgroup" => args.is(1, "SETID"),
+        // This includes SETID, as which XREADGROUP with NOACK is propagated.
+        "xgroup" => !args.is(1, "CREATE") && !args.is(1, "CREATECONSUMER"),
         name => PARTS.iter().any(|part| name.contains(part)),
     }
 }
