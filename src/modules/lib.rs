@@ -23,6 +23,8 @@ pub(crate) mod timeseries;
 mod vector;
 pub mod vectorset;
 
+pub use search::catalog::MARKER as SEARCH_VERSION_MARKER;
+
 use redstart_store::command::spec::DataCommand;
 use redstart_store::config;
 use redstart_store::config::module::Module;

@@ -143,6 +143,9 @@ impl Fields<'_> {
         let is_selected = |name: &str| self.all("--command").any(|other| other.eq_ignore_ascii_case(name.as_bytes()));
         let recorded = match spec.undo {
             spec::Undo::RecordedAs(names) if !names.iter().copied().any(is_selected) => names.join(" or "),
+            spec::Undo::DropIndex if !spec.name.contains("._") && !is_selected("del") => {
+                "FT._DROPINDEXIFX, or with DD as DEL".to_owned()
+            }
             spec::Undo::Script => "the commands that the script runs".to_owned(),
             _ => return Ok(spec.name),
         };
@@ -162,6 +165,7 @@ impl Fields<'_> {
             presync_copy: self.path("presync_copy_path"),
             presync_time: self.number("presync_copy_time")?,
             attempt: self.number("attempt")?,
+            master_since: Some(self.number("aof_master_since")?).filter(|since| *since != 0),
             refuses_gaps: self.number("refuses_gaps")? != 0,
         })
     }

@@ -55,6 +55,8 @@ pub enum Undo {
     Flush { all_databases: bool },
     /// The command swaps the databases that its two arguments name.
     SwapDatabases,
+    /// The command drops the search index that its first argument names.
+    DropIndex,
 }
 
 impl Undo {

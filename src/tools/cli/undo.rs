@@ -112,6 +112,11 @@ impl<'a> Attempt<'a> {
                 attempt.problems.extend(coverage::check_clocks(options, shards, &period)?);
             }
         }
+        let summaries = || visited.shards.iter().map(|(shard, (_, summary))| (shard, summary));
+        attempt
+            .problems
+            .extend(summaries().filter_map(|(shard, summary)| coverage::check_arrival(options, shard, summary)));
+        attempt.problems.extend(coverage::check_later_flushes(options, summaries().map(|(_, summary)| summary)));
         let (first_shard, (_, first_summary)) = &visited.shards[0];
         if first_summary.period.is_some() {
             output::line(format!("The mistake: {} {}.", filter.describe(), first_summary.period_text));
@@ -161,13 +166,13 @@ impl<'a> Attempt<'a> {
         }
         let is_first_for_period = options.undo.values("--from").next().is_some()
             && self.affected.iter().all(|affected| !affected.summary.has_earlier_attempt);
-        if report.differing().count > 0 {
+        if report.has_changes() {
             confirm(options)?;
             // This comes first, so that it is also known after an interruption.
-            if self.affected[0].shard.has_history() {
+            if self.affected[0].shard.has_history() && report.differing().count > 0 {
                 output::line(format!("To revert this undo:\n    {} undo-{}", options.undo_command(), self.id));
             }
-            report = self.repair(options);
+            report = self.repair(options, report.differing().count > 0);
         } else if is_first_for_period && self.problems.is_empty() && report.problems(options).is_empty() {
             self.problems.push(NO_EFFECT.to_owned());
         }
@@ -183,8 +188,16 @@ impl<'a> Attempt<'a> {
             )));
         }
         let mut report = Report::default();
-        for Affected { shard, worker, plan, .. } in &mut self.affected {
+        for Affected { shard, worker, summary, plan } in &mut self.affected {
             shard.reconnect()?;
+            if !summary.definitions.commands.is_empty() {
+                summary
+                    .definitions
+                    .keep_only_missing(&mut Deployment::open_alone("master", &shard.master_options())?)?;
+            }
+            let describe =
+                |(class, name): &(Class, Vec<u8>)| format!("{} {}", class.name(), options.style.charset.quoted(name));
+            report.definitions.extend(summary.definitions.commands.keys().map(describe));
             *plan = Plan::read(options, shard, worker)?;
             report.extend(&plan.report);
         }
@@ -202,12 +215,13 @@ impl<'a> Attempt<'a> {
     }
 
     /// Repairs one shard after the other, and returns what is still wrong. A failure ends only that shard's repair.
-    fn repair(&mut self, options: &Options) -> Report {
+    fn repair(&mut self, options: &Options, changes_keys: bool) -> Report {
         let (mut remaining, mut written) = (Report::default(), 0);
         // Each worker ends as soon as its shard is repaired, which frees its memory.
         for affected in self.affected.drain(..) {
             let master = affected.shard.master.endpoint.clone();
-            match affected.repair(options, &mut written, &mut self.problems) {
+            let needs_mark = changes_keys && affected.plan.len() == 0;
+            match affected.repair(options, needs_mark.then_some(self.id), &mut written, &mut self.problems) {
                 Ok(plan) => remaining.extend(&plan.report),
                 Err(failure) => self.problems.push(format!(
                     "Error: {}\nThe undo is incomplete on {master}. The same command can be run again.",
@@ -222,9 +236,6 @@ impl<'a> Attempt<'a> {
 
 impl Affected<'_> {
     fn print_side_effects(&self, options: &Options) {
-        if !self.summary.definitions.commands.is_empty() && options.pattern.is_none() {
-            output::line("Missing search indexes and other definitions return with the keys.");
-        }
         if !options.undo.is_presync_copy() {
             let (each, total) = (MAX_PAUSE.as_secs(), MAX_TOTAL_PAUSE.as_secs());
             output::line(format!(
@@ -242,20 +253,26 @@ impl Affected<'_> {
     }
 
     /// Returns the keys that still differ, and adds the number of the others to `written`.
-    fn repair(mut self, options: &Options, written: &mut u64, problems: &mut Vec<String>) -> Result<Plan, Failure> {
+    /// `mark` is the number of the attempt, if it changes keys only on other shards.
+    fn repair(
+        mut self,
+        options: &Options,
+        mark: Option<u64>,
+        written: &mut u64,
+        problems: &mut Vec<String>,
+    ) -> Result<Plan, Failure> {
         self.shard.reconnect()?;
         // The definitions come first, so that the master indexes each key as it arrives.
         let definitions = &self.summary.definitions;
         if !definitions.commands.is_empty() {
             let server = self.shard.master_options();
             let mut target = Deployment::open_alone("master", &server)?;
-            if options.pattern.is_some() {
-                definitions.warn_of_missing(options, &mut target)?;
-            } else if definitions.restore_missing(options, &mut target)? > 0 {
+            if definitions.restore_missing(options, &mut target)? > 0 {
                 problems.push("The definitions that are listed as failed were not restored.".to_owned());
             }
         }
         let mut repair = Repair::new(options, &mut self.shard, &mut self.worker, self.plan.len())?;
+        mark.map_or(Ok(()), |id| repair.write_mark(id, &self.summary.marked_restore))?;
         let remaining = repair.run(self.plan);
         *written += repair.written;
         remaining

@@ -1,8 +1,11 @@
 //! `redis-cli --undo`. `scripts/check-undo` runs it on the production settings.
 
 mod cluster;
+mod definitions;
+mod late_replica;
 mod later_writes;
 mod marks;
+mod parts;
 mod random;
 
 use std::io::{self, Read, Write};
@@ -31,6 +34,14 @@ fn run_printed(server: &Server, output: &ProcessOutput) -> ProcessOutput {
     let prefix = format!("    redis-cli -p {} --undo ", server.port);
     let options = output.out.lines().find_map(|line| line.strip_prefix(&prefix)).expect(&output.out);
     undo(server, &format!("{} --yes", options.replace('\'', "")))
+}
+
+/// Runs the command on the line after the first one that has `text`, among the errors.
+fn run_advised(output: &ProcessOutput, text: &str) -> ProcessOutput {
+    let command = output.error.lines().skip_while(|line| !line.contains(text)).nth(1).expect(&output.error);
+    let mut cli = Command::new(program("redis-cli"));
+    cli.args(command.replace('\'', "").split_whitespace().skip(1)).arg("--yes");
+    RunningProcess::new(&mut cli, b"").wait_for_exit()
 }
 
 /// Returns the values of string keys, with `-` for a missing one.
@@ -85,6 +96,12 @@ impl Incident {
     fn undo(&self, from: u64, until: u64, options: &str) -> ProcessOutput {
         undo(self.tick(), &format!("--from {} --until {} {options}", START + from, START + until))
     }
+
+    /// Reverts the run that has printed `output`.
+    fn revert(&self, output: &ProcessOutput, options: &str) -> ProcessOutput {
+        let id = output.out.split_whitespace().rfind(|word| word.starts_with("undo-")).expect(&output.out);
+        undo(self.tick(), &format!("{id} {options} --yes"))
+    }
 }
 
 #[test]
@@ -120,101 +137,6 @@ fn undo_replaces_an_earlier_attempt_and_can_be_reverted() {
     assert_says(&run_printed(it.tick(), &second), 0, "nothing to undo");
     assert_says(&it.undo(20, 21, "--yes"), 0, "Keys repaired: 3.");
     assert_eq!(values(&it.server, "a b c"), "122 2 3");
-}
-
-#[test]
-fn undo_keeps_the_repair_of_another_mistake_and_stops_at_a_shared_key() {
-    let Some(it) = Incident::new(&["MSET a 1 b 2 c 3", "DEL a;INCR c", "DEL b;INCRBY c 10"]) else { return };
-    let other = it.undo(20, 21, "--yes");
-    assert_says(&it.undo(10, 11, "--yes"), 1, "an undo of other writes");
-    assert_says(&it.undo(10, 11, "--command DEL --yes"), 0, "Keys repaired: 1.");
-    assert_eq!(values(&it.server, "a b c"), "1 2 4");
-    assert_says(&run_printed(it.tick(), &other), 0, "Keys repaired: 2.");
-    assert_says(&it.undo(10, 11, "--yes"), 0, "Keys repaired: 1.");
-    assert_eq!(values(&it.server, "a b c"), "1 - 13");
-}
-
-#[test]
-fn undo_of_the_first_run_of_a_job_fails_after_the_undo_of_the_second() {
-    for second_run in ["SET a 1", "MSET a 1", "DEL a"] {
-        let Some(it) = Incident::new(&["SET a 100", "SET a 10", second_run]) else { return };
-        let second = it.undo(20, 21, "--yes");
-        assert_says(&it.undo(10, 11, "--yes"), 1, "select both mistakes in one command");
-        assert_says(&run_printed(it.tick(), &second), 0, "Keys repaired: 1.");
-        assert_says(&it.undo(20, 21, "--yes"), 0, "Keys repaired: 1.");
-        assert_says(&it.undo(10, 11, "--yes"), 1, "select both mistakes in one command");
-        assert_says(&it.undo(10, 21, "--yes"), 0, "Keys repaired: 1.");
-        assert_eq!(values(&it.server, "a"), "100");
-    }
-}
-
-#[test]
-fn undo_accepts_the_undo_of_a_later_mistake_on_a_key_that_was_corrected_in_between() {
-    let Some(it) = Incident::new(&["MSET a 1 b 1 c 1", "MSET a 0 b 0 c 0", "SET a 2;MSET b 2", "DEL a b"]) else {
-        return;
-    };
-    assert_says(&it.undo(30, 31, "--yes"), 0, "Keys repaired: 2.");
-    assert_says(&it.undo(10, 11, "--yes"), 0, "Keys repaired: 1.");
-    assert_eq!(values(&it.server, "a b c"), "2 2 1");
-}
-
-#[test]
-fn undo_accepts_the_undo_of_a_later_mistake_on_a_hash_that_was_corrected_in_between() {
-    for second_mistake in ["DEL h", "HSET h f 9", "FLUSHDB"] {
-        let steps = ["HSET h f 1;SELECT 1;SET c 1", "HSET h f 0;SELECT 1;SET c 0", "HSET h f 2", second_mistake];
-        let Some(it) = Incident::new(&steps) else { return };
-        assert_says(&it.undo(30, 31, "--yes"), 0, "Keys repaired: 1.");
-        assert_says(&it.undo(10, 11, "--yes"), 0, "Keys repaired: 1.");
-        assert_eq!(it.server.client().call(&["HGET", "h", "f"]), bulk("2"));
-    }
-}
-
-#[test]
-fn undo_fails_for_a_key_that_was_corrected_only_after_a_later_mistake_and_repairs_the_others() {
-    let steps = ["HSET h f 1 g 1;SET c 1", "HSET h f 0;SET c 0", "HDEL h g", "HSET h f 2"];
-    let Some(it) = Incident::new(&steps) else { return };
-    assert_says(&it.undo(20, 21, "--yes"), 0, "Keys repaired: 1.");
-    assert_says(&it.undo(10, 11, "--yes"), 1, "select both mistakes in one command");
-    assert_eq!(it.server.client().call(&["HMGET", "h", "f", "g"]).list(), [bulk("2"), bulk("1")]);
-    assert_eq!(values(&it.server, "c"), "1");
-}
-
-#[test]
-fn undo_fails_for_each_run_of_a_job_that_has_written_the_same_values_twice() {
-    for (job, keys) in [("MSET a 0 b 0", 2), ("HSET h f 0", 1), ("JSON.SET j $ 0", 1)] {
-        let Some(it) = Incident::new(&["MSET a 1 b 1;HSET h f 1;JSON.SET j $ 1", job, job]) else { return };
-        for second in [20, 10] {
-            assert_says(&it.undo(second, second + 1, "--yes"), 1, "select all parts of the mistake");
-        }
-        assert_says(&it.undo(10, 21, "--yes"), 0, &format!("Keys repaired: {keys}."));
-    }
-}
-
-#[test]
-fn undo_of_the_first_run_of_a_job_fails_if_the_undo_of_the_second_has_not_written_the_wrong_key() {
-    for (second_run, afterwards) in [("MSET a 0 c 0", "SET d 1"), ("SET a 5", "RENAME a e")] {
-        let Some(it) = Incident::new(&["MSET a 1 b 1 c 1", "MSET a 0 b 0", second_run, afterwards]) else { return };
-        assert_says(&it.undo(20, 21, "--yes"), 0, "Keys repaired: 1.");
-        assert_says(&it.undo(10, 11, "--yes"), 1, "select both mistakes in one command");
-        assert_says(&it.undo(10, 21, "--yes"), 0, "Keys repaired: 1.");
-    }
-}
-
-#[test]
-fn undo_of_a_flush_by_its_time_fails_if_a_later_flush_has_removed_the_keys() {
-    let Some(it) = Incident::new(&["SET a 1", "FLUSHALL", "SET b 1", "FLUSHALL"]) else { return };
-    assert_says(&it.undo(10, 11, "--command FLUSHALL --dry-run"), 1, "A later flush");
-}
-
-#[test]
-fn undo_of_an_earlier_mistake_fails_after_the_undo_of_a_flush() {
-    for mistake in ["SET a 0", "DEL a", "SET new 0", "FLUSHALL"] {
-        let Some(it) = Incident::new(&["SET a 1", mistake, "SET b 1", "FLUSHALL"]) else { return };
-        assert_says(&undo(it.tick(), "last-flush --yes"), 0, "Keys repaired");
-        assert_says(&it.undo(10, 11, "--yes"), 1, "select both mistakes in one command");
-        assert_says(&it.undo(10, 31, "--command SET --command DEL --command FLUSHALL --yes"), 0, "Keys repaired");
-        assert_eq!(values(&it.server, "a new"), "1 -");
-    }
 }
 
 #[test]
@@ -330,7 +252,7 @@ fn undo_of_flushes_restores_every_type_and_the_indexes() {
     send_to_both("XADD s 2-1 c d;BF.ADD seen b;SELECT 3;INCR count");
     send(server.client(), "SELECT 3;FLUSHDB");
     assert_says(&undo(&server, "last-flush --dry-run"), 0, "does not undo the earlier FLUSHALL");
-    assert_says(&undo(&server, "flush-1 --dry-run"), 1, "A later flush");
+    assert_says(&undo(&server, "flush-1 --dry-run"), 1, "--from flush-1 --until flush-2");
     assert_says(&undo(&server, "--from flush-1 --until last-flush --yes"), 0, r#"Restored the index "names""#);
     assert_eq!(server.client().call(&["DEBUG", "DIGEST"]), control.client().call(&["DEBUG", "DIGEST"]));
     assert_eq!(server.client().call(&["FT.SEARCH", "names", "@name:{Li}"]).list()[0], Reply::Int(1));

@@ -30,7 +30,7 @@ use crate::context::Context;
 pub(super) const AUX_FIELD: &[u8] = b"search-versions";
 /// A version reaches replicas and the AOF as `FT._ALIASDELIFX <MARKER><name and version>`. For RediSearch and for older
 /// releases that command has no effect. The marker alone discards all versions.
-const MARKER: &[u8] = b"redstart:search-version ";
+pub const MARKER: &[u8] = b"redstart:search-version ";
 /// The most dropped entries that are remembered.
 const MAX_DROPPED: usize = 1024;
 /// From this size in bytes, an entry is not hashed and sent again for each change of its words.

@@ -64,7 +64,7 @@ const DROP_INDEX: Spec = Spec {
     complexity: "O(1), or O(N) for N documents with DD.",
     summary: "Drops an index, and optionally deletes its documents.",
     syntax: "index:string [DD]",
-    undo: Undo::Repeat,
+    undo: Undo::DropIndex,
     ..SPEC
 };
 const DROP: Spec = Spec {

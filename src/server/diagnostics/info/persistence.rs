@@ -190,6 +190,9 @@ fn undo_fields(srv: &Server, out: &mut InfoWriter) {
         out.line("aof_current_file", path.to_string_lossy().replace(['\r', '\n'], "_"));
         out.line("aof_current_file_size", size.bytes);
     }
+    if let Some(time) = aof.master_since().filter(|_| !srv.replication.is_replica()) {
+        out.line("aof_master_since", time);
+    }
     if let Some(flush) = aof.history.last_flush() {
         out.line("aof_last_flush_time", flush.time);
         out.line("aof_last_flush_keys", flush.keys);

@@ -30,9 +30,12 @@ pub(super) struct Contact {
     unconfirmed_start: Option<(Millis, i64)>,
     /// The master from which this node has its data.
     pub master: Option<MasterAddr>,
+    /// The Unix time since which the AOF has only writes that this node ran as a master.
+    pub master_since: Option<i64>,
     checked_at: Option<Millis>,
     stall_ended_at: Option<Millis>,
     was_link_up: bool,
+    was_replica: bool,
 }
 
 impl Contact {
@@ -80,6 +83,9 @@ impl Contact {
 impl Aof {
     /// Runs from cron. `has_lease` is false for a cluster master that the other nodes are free to replace.
     pub(super) fn check_contact(&mut self, replication: &Replication, config: &Config, clock: &Clock, has_lease: bool) {
+        if std::mem::replace(&mut self.contact.was_replica, replication.is_replica()) {
+            self.contact.master_since = Some(clock.now().secs());
+        }
         if replication.is_replica() {
             self.annotate_absence(replication, config, clock);
         } else {
@@ -88,6 +94,10 @@ impl Aof {
             }
             self.contact.update_as_master(replication, clock, has_lease);
         }
+    }
+
+    pub(crate) fn master_since(&self) -> Option<i64> {
+        self.contact.master_since.filter(|_| !self.contact.was_replica)
     }
 
     /// Marks the end of the data that a full sync is about to replace.

@@ -231,6 +231,7 @@ impl Aof {
             return;
         }
         // The previous period has no end if the server was killed.
+        self.contact.master_since.get_or_insert(now);
         self.journal.append(|buffer| buffer.extend([GAP, format!("\r\n#TS:{now}\r\n").as_bytes()].concat()));
         self.timestamps.annotated = now;
         self.history.is_recording = true;

@@ -33,6 +33,18 @@ impl Definitions {
         Ok(())
     }
 
+    /// Forgets the definitions that the target has. Those that it refuses to list stay, so that their restore fails.
+    pub fn keep_only_missing(&mut self, target: &mut Deployment<'_>) -> Result<(), Failure> {
+        for (class, name) in self.commands.keys().cloned().collect::<Vec<_>>() {
+            match class.masters_without(&name, target) {
+                Ok(masters) if masters.is_empty() => _ = self.commands.remove(&(class, name)),
+                Ok(_) | Err(Failure::Fatal(_)) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+
     /// Creates the definitions that the target lacks. Returns the number of those that it refuses.
     pub fn restore_missing(&self, options: &Options, target: &mut Deployment<'_>) -> Result<u64, Failure> {
         let mut refused = 0;

@@ -1,4 +1,4 @@
-//! Finds the writes that `--cluster undo` may miss in a period, although it has read the files of every shard.
+//! Finds the writes that the undo may miss, although it has read the files of every shard.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use redstart_base::slots::SlotSet;
 use super::filter::Filter;
 use super::listing::Listing;
 use super::shard::Shard;
-use super::worker::{Summary, field};
+use super::worker::{LaterFlush, Summary, field};
 use crate::cli::clocks;
 use crate::cli::cluster::nodes::ranges;
 use crate::cli::deployment::Failure;
@@ -34,15 +34,18 @@ pub fn check_slots<'a>(shards: impl Iterator<Item = (&'a Shard<'a>, &'a Summary)
     })
 }
 
-/// Returns a problem if the clocks differ, and a selected write is within that difference of `period` but outside it.
+/// Returns a problem if the clocks may differ, and a selected write is within that difference of `period` but outside it.
 pub fn check_clocks(
     options: &Options,
     mut shards: Vec<&mut Shard<'_>>,
     period: &Range<u64>,
 ) -> Result<Option<String>, Failure> {
-    let clocks: Vec<_> =
-        shards.iter_mut().map(|shard| (shard.local_node().endpoint.to_string(), shard.clock)).collect();
-    let Some((what, seconds)) = clocks::difference(&clocks) else { return Ok(None) };
+    let mut clocks = Vec::new();
+    for shard in &mut shards {
+        shard.reconnect()?;
+        clocks.push((shard.local_endpoint().to_string(), shard.measure_clock()?));
+    }
+    let Some((what, seconds)) = clocks::possible_difference(&clocks) else { return Ok(None) };
     let (filter, mut listing) = (Filter::of(options), Listing::default());
     let near = [field("list-since", period.start.saturating_sub(seconds)), field("list-until", period.end + seconds)];
     for shard in shards {
@@ -59,4 +62,48 @@ pub fn check_clocks(
             filter.selection(&wider)
         )
     }))
+}
+
+/// Returns a problem if the node may have been a replica that received writes of the period only after its end.
+pub fn check_arrival(options: &Options, shard: &Shard<'_>, summary: &Summary) -> Option<String> {
+    let (period, filter) = (summary.period.as_ref().filter(|_| summary.may_be_late)?, Filter::of(options));
+    let mut text = format!(
+        "The selected writes continue after the period on {}. If that node was a replica then, they may have arrived \
+         late, and they are not undone. The node that was the master has the right times.",
+        shard.local_endpoint()
+    );
+    // `--cluster undo` has tried them already.
+    for endpoint in shard.other_nodes().iter().filter(|_| !options.undo.all_shards) {
+        text += &format!("\nTry {endpoint}:\n    {} {}", options.undo.command_for(endpoint), filter.selection(period));
+    }
+    if let Some(until) = summary.late_until {
+        let wider = filter.selection(&(period.start..until));
+        text += &format!(
+            "\nIf that node is lost, and those writes belong to the mistake:\n    {} {wider}",
+            options.undo_command()
+        );
+    }
+    Some(text)
+}
+
+/// Returns a problem if a flush that is not selected has removed keys that would return.
+pub fn check_later_flushes<'a>(options: &Options, summaries: impl Iterator<Item = &'a Summary>) -> Option<String> {
+    // Several shards report only Unix times, which have the same number of digits.
+    let LaterFlush { from, until, includes_mistake } =
+        summaries.filter_map(|summary| summary.later_flush.clone()).reduce(|a, b| LaterFlush {
+            from: a.from.min(b.from),
+            until: a.until.max(b.until),
+            includes_mistake: a.includes_mistake || b.includes_mistake,
+        })?;
+    let mut filter = Filter::of_flushes(options);
+    if from.starts_with("flush-") {
+        filter.commands.clear();
+    }
+    let advice = if includes_mistake { "undo both" } else { "undo it, and then repeat this command" };
+    Some(format!(
+        "A later flush has removed keys that would return. If it was a mistake too, {advice}:\n    {} --from {from} \
+         --until {until}{}",
+        options.undo_command(),
+        filter.options()
+    ))
 }

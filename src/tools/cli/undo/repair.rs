@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use redstart_base::num::parse_u64;
+use redstart_base::slots::Slot;
 
 use super::plan::{Change, Plan};
 use super::shard::Shard;
@@ -85,6 +86,20 @@ impl<'a, 'b> Repair<'a, 'b> {
             ));
         }
         Ok(plan)
+    }
+
+    /// Records the attempt in a shard where no key differs, because the undo of another part of the mistake must know it.
+    /// Only a RESTORE can carry the mark, so one transaction creates and deletes a key.
+    pub fn write_mark(&mut self, id: u64, marked_restore: &[Vec<u8>]) -> Result<(), Failure> {
+        let Some(node) = self.shard.cluster_master().filter(|node| !node.slots.is_empty()) else { return Ok(()) };
+        let mut names = (0..).map(|number: u64| format!("undo-{id}:{number}").into_bytes());
+        let name = names.find(|name| node.slots.has(Slot::of(name))).expect("the names reach every slot");
+        let restore = [b"RESTORE", &name[..]].into_iter().chain(marked_restore.iter().map(Vec::as_slice));
+        let master = &mut self.shard.master;
+        master.call(&[b"MULTI"])?;
+        master.call(&restore.collect::<Vec<_>>())?;
+        master.call(&[b"UNLINK", &name])?;
+        master.call(&[b"EXEC"]).map(drop)
     }
 
     fn finish_batch(&mut self) {

@@ -1,6 +1,6 @@
 //! `Report`: what the user learns about the keys of one or more shards, before and after the repair.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cli::cluster::output;
 use crate::cli::options::Options;
@@ -59,6 +59,8 @@ pub struct Report {
     pub kept: BTreeMap<String, Keys>,
     /// The keys that are partly wrong even after their repair, by the reason.
     pub inexact: BTreeMap<String, Keys>,
+    /// The classes and names of the missing search indexes and other definitions.
+    pub definitions: BTreeSet<String>,
 }
 
 impl Report {
@@ -80,6 +82,10 @@ impl Report {
         keys
     }
 
+    pub fn has_changes(&self) -> bool {
+        self.differing().count > 0 || !self.definitions.is_empty()
+    }
+
     /// Returns the part of the report that a repair does not change.
     pub fn only_remaining(self) -> Report {
         Report { kept: self.kept, inexact: self.inexact, ..Report::default() }
@@ -90,6 +96,7 @@ impl Report {
         output::line(format!("  Keys that return: {}", describe(&self.returning)));
         output::line(format!("  Keys that change: {}", describe(&self.changing)));
         output::line(format!("  Keys that go:     {}", describe(&self.going)));
+        self.definitions.iter().for_each(|definition| output::line(format!("  The {definition} returns.")));
         if self.deleted.count > 0 {
             output::line(format!("  Deleted later, so their old values do not return: {}", describe(&self.deleted)));
         }
@@ -103,7 +110,7 @@ impl Report {
             output::warn(format!("  Created again while missing: {}", describe(&self.recreated)));
             output::warn("    If their IDs were reused, the new writes overwrite the old contents.");
         }
-        if self.differing().count == 0 && self.kept.is_empty() && self.inexact.is_empty() {
+        if !self.has_changes() && self.kept.is_empty() && self.inexact.is_empty() {
             output::line("There is nothing to undo: each key would be the same without the selected writes.");
         } else {
             output::line(

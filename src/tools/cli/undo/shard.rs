@@ -2,6 +2,7 @@
 //!
 //! Invariants: a restart or a failover ends the undo. `Failure::Unsuitable` means that another node may succeed.
 
+use std::cmp;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,6 +20,7 @@ pub const NO_HISTORY: &str = "This node keeps no history, which needs appendonly
     AOF, run CONFIG SET aof-history-seconds 86400 at once: a flush since the last rewrite can then be undone.";
 
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(10);
+const CLOCK_READINGS: usize = 3;
 const INFO: [&[u8]; 4] = [b"INFO", b"server", b"persistence", b"replication"];
 
 /// The end of the local node's AOF, including the writes that are still in its buffer.
@@ -35,8 +37,7 @@ pub struct Shard<'a> {
     replica: Option<Node>,
     /// The local node's INFO at the start.
     pub info: Info,
-    pub clock: ClockOffset,
-    /// Whether the local node is unsuitable if it was down or out of contact during the period.
+    /// Whether the local node is unsuitable if it may have recorded writes of the period late.
     pub refuses_gaps: bool,
     /// The nodes of the cluster, if there is one.
     nodes: Vec<NodeInfo>,
@@ -78,15 +79,13 @@ fn master_endpoint(replica: &Node, info: &Info) -> Endpoint {
 impl<'a> Shard<'a> {
     pub fn open(options: &'a Options, endpoint: &Endpoint) -> Result<Shard<'a>, Failure> {
         let mut local = Node::open("server", &options.server, endpoint)?;
-        let sent_us = wall_us();
         let info = read_info(&mut local)?;
-        let clock = ClockOffset::new(sent_us, info.number("server_time_usec") as i64);
         let nodes = read_cluster_nodes(&mut local)?;
         if !info.is_replica() || options.undo.is_listing() {
-            return Ok(Shard { options, master: local, replica: None, info, clock, refuses_gaps: false, nodes });
+            return Ok(Shard { options, master: local, replica: None, info, refuses_gaps: false, nodes });
         }
         let master = Node::open("master", &options.server, &master_endpoint(&local, &info))?;
-        Ok(Shard { options, master, replica: Some(local), info, clock, refuses_gaps: false, nodes })
+        Ok(Shard { options, master, replica: Some(local), info, refuses_gaps: false, nodes })
     }
 
     /// Replaces the connections, which the servers may have closed as idle during the replay or the question.
@@ -99,6 +98,20 @@ impl<'a> Shard<'a> {
 
     pub fn local_node(&mut self) -> &mut Node {
         self.replica.as_mut().unwrap_or(&mut self.master)
+    }
+
+    pub fn local_endpoint(&self) -> &Endpoint {
+        &self.replica.as_ref().unwrap_or(&self.master).endpoint
+    }
+
+    /// Returns the most precise of several readings of the local node's clock.
+    pub fn measure_clock(&mut self) -> Result<ClockOffset, Failure> {
+        let mut read = || {
+            let sent_us = wall_us();
+            Ok(ClockOffset::new(sent_us, self.local_node().info("server")?.number("server_time_usec") as i64))
+        };
+        let first = read()?;
+        (1..CLOCK_READINGS).try_fold(first, |best, _| Ok(cmp::min_by_key(best, read()?, ClockOffset::uncertainty_ms)))
     }
 
     pub fn master_options(&self) -> Server {
@@ -166,20 +179,24 @@ impl<'a> Shard<'a> {
     }
 
     /// Adds the other nodes of the shard to a failure that concerns only this node.
-    pub fn with_other_nodes(&mut self, failure: Failure) -> Failure {
+    pub fn with_other_nodes(&self, failure: Failure) -> Failure {
         let Failure::Unsuitable(mut text) = failure else { return failure };
-        let others: Vec<Endpoint> = if let Some(master) = self.cluster_master() {
+        for endpoint in self.other_nodes() {
+            text += &format!("\nTry {endpoint}:\n    {}", self.options.undo.command_for(&endpoint));
+        }
+        Failure::Fatal(text)
+    }
+
+    /// Returns the nodes of the shard besides the local one, as far as that node knows them.
+    pub fn other_nodes(&self) -> Vec<Endpoint> {
+        if let Some(master) = self.cluster_master() {
             let members = self.nodes.iter().filter(|node| *node.master.as_ref().unwrap_or(&node.id) == master.id);
             members.filter(|node| !node.has("myself")).map(endpoint_of_node).collect()
         } else if self.replica.is_some() {
             vec![self.master.endpoint.clone()]
         } else {
             self.info.replicas().map(|replica| replica.endpoint).collect()
-        };
-        for endpoint in others {
-            text += &format!("\nTry {endpoint}:\n    {}", self.options.undo.command_for(&endpoint));
         }
-        Failure::Fatal(text)
     }
 
     /// Returns the masters of the cluster's other shards.

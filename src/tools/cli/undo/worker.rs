@@ -18,7 +18,7 @@ use redstart_store::rdb::{Item, ReadOptions, Reader};
 
 use super::relay::Relay;
 use super::shard::{AofEnd, Shard, is_on_this_machine};
-use crate::cli::definitions::Definitions;
+use crate::cli::definitions::{Class, Command as Words, Definitions};
 use crate::cli::deployment::{Failure, Node, bytes_of, text_of};
 use crate::cli::options::Options;
 use crate::connection::elements;
@@ -37,6 +37,15 @@ pub fn text_in(word: &[u8]) -> String {
     String::from_utf8_lossy(word).into_owned()
 }
 
+/// The selection that undoes a later flush, which has removed keys that would return.
+#[derive(Clone)]
+pub struct LaterFlush {
+    pub from: String,
+    pub until: String,
+    /// True if it has the flushes of this run too, so that it replaces this run.
+    pub includes_mistake: bool,
+}
+
 /// What the worker reports after its replay.
 #[derive(Default)]
 pub struct Summary {
@@ -52,7 +61,14 @@ pub struct Summary {
     pub free_disk: u64,
     /// The free memory of the node's machine after the replay.
     pub free_memory: u64,
-    /// The definitions from before a flush or a full sync.
+    /// True if the node may have received writes of the period late, as a replica.
+    pub may_be_late: bool,
+    /// The end of those writes, if they form a burst.
+    pub late_until: Option<u64>,
+    pub later_flush: Option<LaterFlush>,
+    /// The arguments after the key of a RESTORE that carries the mark of this attempt.
+    pub marked_restore: Words,
+    /// The definitions that the mistake has removed.
     pub definitions: Definitions,
     /// The selected seconds, if the mistake is a period.
     pub period: Option<Range<u64>>,
@@ -83,20 +99,37 @@ impl Summary {
                 self.imported_slots = SlotSet::from_bytes((*imported).try_into().ok()?);
                 self.owned_slots = SlotSet::from_bytes((*owned).try_into().ok()?);
             }
-            [b"definitions", snapshot] => {
-                let mut reader = Reader::new(*snapshot, ReadOptions::default());
-                loop {
-                    match reader.next_item() {
-                        Ok(Item::Function(code)) => self.definitions.add_library(code),
-                        Ok(Item::ModuleRecord { module, record }) => self.definitions.add_record(&module, &record),
-                        Ok(Item::Eof(_)) | Err(_) => break,
-                        Ok(_) => {}
-                    }
-                }
+            [b"late"] => self.may_be_late = true,
+            [b"late", until] => (self.may_be_late, self.late_until) = (true, Some(parse_u64(until)?)),
+            [kind @ (b"later-flush" | b"all-flushes"), from, until] => {
+                let includes_mistake = *kind == b"all-flushes";
+                self.later_flush = Some(LaterFlush { from: text_in(from), until: text_in(until), includes_mistake });
             }
+            [b"marked-restore", words @ ..] => self.marked_restore = words.iter().map(|word| word.to_vec()).collect(),
+            [b"definitions", snapshot, index @ ..] => {
+                let mut found = definitions_in(snapshot).commands;
+                found.retain(|key, _| index.iter().all(|name| *key == (Class::Index, name.to_vec())));
+                // The earliest definition stays, because a later one may have been created in its place.
+                found.append(&mut self.definitions.commands);
+                self.definitions.commands = found;
+            }
+            [b"dropped", index] => _ = self.definitions.commands.remove(&(Class::Index, index.to_vec())),
+            [b"flushed"] => self.definitions.commands.retain(|(class, _), _| *class != Class::Index),
             _ => return None,
         }
         Some(())
+    }
+}
+
+fn definitions_in(snapshot: &[u8]) -> Definitions {
+    let (mut reader, mut found) = (Reader::new(snapshot, ReadOptions::default()), Definitions::default());
+    loop {
+        match reader.next_item() {
+            Ok(Item::Function(code)) => found.add_library(code),
+            Ok(Item::ModuleRecord { module, record }) => found.add_record(&module, &record),
+            Ok(Item::Eof(_)) | Err(_) => return found,
+            Ok(_) => {}
+        }
     }
 }
 
@@ -126,7 +159,7 @@ impl Worker {
         let run_id = shard.info.text("run_id").to_owned();
         let node = shard.local_node();
         let relay = Relay::open(&options.server, node, run_id)?;
-        let mut info_fields = vec!["presync_copy_path", "presync_copy_time"];
+        let mut info_fields = vec!["presync_copy_path", "presync_copy_time", "aof_master_since"];
         let mut settings = String::new();
         if relay.is_none() {
             if !is_on_this_machine(node) {

@@ -111,12 +111,49 @@ fn cluster_undo_prefers_a_node_that_was_up_during_the_whole_period() {
     wait_until("the failover", || shop.0[0].is_replica_of(&shop.0[2]));
     shop.0.wait_until_healthy();
 
-    let note = "was down or out of contact during the period";
     let output = shop.undo(&period);
     assert_says(&output, 0, &format!("Reading the files of 127.0.0.1:{}", shop.0[0].port));
-    assert!(output.out.contains("Keys that return: 50") && !output.out.contains(note), "{}", output.out);
+    assert_says(&output, 0, "Keys that return: 50");
     shop.0[0].call_ok(&["CONFIG", "SET", "aof-history-seconds", "0"]);
-    assert_says(&shop.undo(&period), 0, note);
+    assert_says(&shop.undo(&period), 0, "Keys that return: 50");
+    send(shop.0[2].client(), &format!("SET {{{0}}} 1;DEL {{{0}}}", shop.0.tag_of(2)));
+    assert_says(&shop.undo(&period), 1, "they may have arrived late");
+}
+
+#[test]
+fn cluster_undo_of_a_second_part_knows_the_first_on_a_shard_where_that_has_changed_nothing() {
+    let shop = Shop::new();
+    let next_second = || {
+        shop.0[0].client().wait_server_ms(1000);
+        shop.0[0].call(&["TIME"]).list()[0].text()
+    };
+    let set = |master: usize, value| send(shop.0[master].client(), &format!("MSET{}", shop.orders(master, value)));
+    let first = next_second();
+    (0..2).for_each(|master| set(master, " lost"));
+    let second = next_second();
+    set(1, " void");
+    let end = next_second();
+    for (from, until) in [(&first, &second), (&second, &end)] {
+        assert_says(&shop.undo(&format!("--from {from} --until {until} --yes")), 0, "Keys repaired: 50.");
+    }
+    shop.assert_sizes([50, 50]);
+    assert_eq!(shop.0[1].call(&["GET", &format!("order:0:{{{}}}", shop.0.tag_of(1))]), bulk("open"));
+}
+
+#[test]
+fn cluster_undo_restores_an_index_that_was_dropped_with_its_documents() {
+    let shop = Shop::new();
+    send(shop.0[0].client(), "FT.CREATE items PREFIX 1 item: SCHEMA name TAG");
+    for master in 0..2 {
+        shop.send_in_own_second(master, &format!("HSET item:{{{}}} name lamp", shop.0.tag_of(master)));
+    }
+    shop.0[0].client().wait_server_ms(1000);
+    let now = || shop.0[0].call(&["TIME"]).list()[0].text();
+    let from = now();
+    send(shop.0[0].client(), "FT.DROPINDEX items DD");
+    shop.0[0].client().wait_server_ms(1000);
+    assert_says(&shop.undo(&format!("--from {from} --until {} --yes", now())), 0, "Restored the index");
+    assert_eq!(shop.0[1].call(&["FT.SEARCH", "items", "@name:{lamp}"]).list()[0], Reply::Int(2));
 }
 
 #[test]

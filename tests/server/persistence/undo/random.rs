@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 
 use redstart_base::rng::Rng;
 
-use super::{HISTORY, Incident, START, follow, rewrite, send};
-use crate::harness::{Client, Reply, Server, encode_request, wait_until};
+use super::{HISTORY, Incident, START, assert_says, follow, late_replica, rewrite, run_advised, send};
+use crate::harness::running::ProcessOutput;
+use crate::harness::{Client, Reply, Server, encode_request};
 
 /// `@NAME` is one of the keys of a type, `%` one of a few small numbers, and `#` a number that is never repeated.
 const WRITES: &str = "SET @str %;SET @str % EXAT 4000000000;SET @str % NX;SETNX @str %;MSET @str % @str %;\
@@ -96,8 +97,16 @@ fn write_to_both(generator: &mut Generator, server: &mut Client, control: &mut C
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Scenario {
     Plain,
-    /// A job writes wrong values twice, and its runs are undone separately, the later one first.
+    /// A job runs twice, with correct writes in between. Its runs are undone separately, in either order.
     TwoParts,
+    /// The same, but the undo of the later run is reverted for a pattern, because those writes were correct.
+    PartlyReverted,
+    /// The undo of a flush must refuse because of a later one, and name the command for both.
+    TwoFlushes,
+    /// `FT.DROPINDEX DD` removes the hashes and their index.
+    DroppedIndex,
+    /// A replica receives the second half of the mistake after the period. Its undo must name the master.
+    LateReplica,
     /// The server restarts during the mistake.
     Restart,
     /// The mistake sets TTLs, and clients write in the second in which those end.
@@ -109,38 +118,98 @@ enum Scenario {
 /// The seconds by which the master's clock is ahead in `Scenario::ExpiryWithOtherClock`.
 const CLOCK_LEAD: u64 = 3;
 
+impl Scenario {
+    fn mistake(self, seed: u64) -> String {
+        let expire_ms = |lead| (START + 18 + lead) * 1000 + 500;
+        match self {
+            Scenario::Plain | Scenario::Restart => ["FLUSHALL", "DEL @any", REMOVALS, WRITES][seed as usize % 4].into(),
+            Scenario::TwoParts => {
+                ["SET @str #;MSET @str # @text #;HSET @hash % #", WRITES][seed as usize / 2 % 2].into()
+            }
+            Scenario::PartlyReverted => "SET @str #;SET @text #;HSET @hash % #".into(),
+            Scenario::TwoFlushes => "FLUSHALL".into(),
+            Scenario::DroppedIndex => "FT.DROPINDEX hashes DD".into(),
+            Scenario::LateReplica => "DEL @any".into(),
+            Scenario::Expiry => format!("PEXPIREAT @any {}", expire_ms(0)),
+            Scenario::ExpiryWithOtherClock => format!("PEXPIREAT @any {}", expire_ms(CLOCK_LEAD)),
+        }
+    }
+
+    /// Runs the undo as its output advises. Returns the output of each run that must list the keys that stay wrong.
+    fn undo(self, it: &Incident, seed: u64) -> Vec<ProcessOutput> {
+        match self {
+            Scenario::TwoParts => {
+                let order = if seed.is_multiple_of(2) { [10, 15] } else { [15, 10] };
+                order.map(|second| it.undo(second, second + 1, "--yes")).into()
+            }
+            Scenario::PartlyReverted => {
+                let later = it.undo(15, 16, "--yes");
+                let revert = it.revert(&later, "--pattern str*");
+                vec![later, revert, it.undo(10, 11, "--yes")]
+            }
+            Scenario::TwoFlushes => {
+                let digest = || it.server.client().call(&["DEBUG", "DIGEST"]);
+                let options = format!("--from {} --until {} --yes", START + 10, START + 11);
+                let (before, first) =
+                    (it.tick().client().call(&["DEBUG", "DIGEST"]), super::undo(&it.server, &options));
+                assert_says(&first, 1, "A later flush");
+                assert_eq!(digest(), before);
+                vec![run_advised(&first, "A later flush")]
+            }
+            Scenario::DroppedIndex => vec![it.undo(10, 11, "--command DEL --pattern hash* --yes")],
+            Scenario::LateReplica => {
+                let options = format!("--from {} --until {} --command DEL --dry-run", START + 10, START + 16);
+                vec![run_advised(&super::undo(&it.server, &options), "Try 127.0.0.1")]
+            }
+            _ => vec![it.undo(10, 16, "--yes")],
+        }
+    }
+}
+
 /// Sends correct writes to the master and to `control`, and the mistake from second 10 to 15 only to the master.
-/// Returns the node to repair.
-fn run_incident(scenario: Scenario, seed: u64, generator: &mut Generator, control: &mut Client) -> Option<Incident> {
+/// Returns the node on which the undo runs, and its master if that is another node.
+fn run_incident(
+    scenario: Scenario,
+    seed: u64,
+    generator: &mut Generator,
+    control: &mut Client,
+) -> Option<(Incident, Option<Incident>)> {
     let mut it = Incident::new(&["SET ticks 0"])?;
     let mut master = None;
-    if scenario == Scenario::ExpiryWithOtherClock {
-        follow(&it.server, &master.insert(Incident::new(&["SET ticks 0"])?).server);
-        wait_until("the AOF", || it.server.client().call(&["INFO"]).text().contains("aof_current_file_size"));
+    if matches!(scenario, Scenario::ExpiryWithOtherClock | Scenario::LateReplica) {
+        late_replica::follow_with_history(&it, master.insert(Incident::new(&["SET ticks 0"])?));
     }
     // Returns a client of the master.
     let go_to = |it: &Incident, second| {
         if let Some(master) = &master {
             master.server.client().wait_until_replicas_have_read();
-            master.send_at(second + CLOCK_LEAD, "PING");
+            master.send_at(if scenario == Scenario::LateReplica { second } else { second + CLOCK_LEAD }, "PING");
         }
-        it.send_at(second, "PING");
+        it.send_at(if (scenario, second) == (Scenario::LateReplica, 15) { 17 } else { second }, "PING");
         master.as_ref().unwrap_or(it).server.client()
     };
-    let expire_ms = (START + 18 + master.as_ref().map_or(0, |_| CLOCK_LEAD)) * 1000 + 500;
-    let mistake = match scenario {
-        Scenario::Plain | Scenario::Restart => ["FLUSHALL", "DEL @any", REMOVALS, WRITES][seed as usize % 4].to_owned(),
-        Scenario::TwoParts => "SET @str #;MSET @str # @text #;HSET @hash % #".to_owned(),
-        Scenario::Expiry | Scenario::ExpiryWithOtherClock => format!("PEXPIREAT @any {expire_ms}"),
-    };
-    let mut server = go_to(&it, 0);
+    let (mistake, mut server) = (scenario.mistake(seed), go_to(&it, 0));
+    for client in [&mut server, &mut *control] {
+        call(client, "FT.CREATE hashes PREFIX 1 hash SCHEMA 1 TAG");
+    }
     (0..400).for_each(|_| write_to_both(generator, &mut server, control));
     for second in [10, 15] {
-        if (scenario, second) == (Scenario::Restart, 15) {
-            it = it.restart_at(13, HISTORY);
+        match (scenario, second) {
+            (Scenario::Restart, 15) => it = it.restart_at(13, HISTORY),
+            (Scenario::LateReplica, 15) => late_replica::interrupt(&it, 11, 14),
+            (Scenario::TwoParts | Scenario::PartlyReverted | Scenario::TwoFlushes, 15) => {
+                let mut server = go_to(&it, 12);
+                (0..30).for_each(|_| write_to_both(generator, &mut server, control));
+            }
+            _ => {}
         }
         let mut server = go_to(&it, second);
-        (0..20).for_each(|_| _ = call(&mut server, &generator.command(&mistake)));
+        for command in (0..20).map(|_| generator.command(&mistake)) {
+            call(&mut server, &command);
+            if (scenario, second) == (Scenario::PartlyReverted, 15) && command.starts_with("SET str") {
+                call(control, &command);
+            }
+        }
     }
     let mut server = go_to(&it, 18);
     for _ in 0..10 {
@@ -153,16 +222,19 @@ fn run_incident(scenario: Scenario, seed: u64, generator: &mut Generator, contro
     rewrite(it.server.client());
     (0..150).for_each(|_| write_to_both(generator, &mut server, control));
     go_to(&it, 21);
-    call(&mut it.server.client(), "REPLICAOF NO ONE");
-    Some(it)
+    if scenario != Scenario::LateReplica {
+        call(&mut it.server.client(), "REPLICAOF NO ONE");
+        master = None;
+    }
+    Some((it, master))
 }
 
 /// Returns the numbers of the keys that differ before and after the undo.
 fn check_seed(scenario: Scenario, seed: u64) -> Option<[usize; 2]> {
     let (control_server, mut generator) = (Server::with_config("enable-debug-command yes\n"), Generator::new(seed));
     let mut control = control_server.client();
-    let it = run_incident(scenario, seed, &mut generator, &mut control)?;
-    let mut server = it.server.client();
+    let (it, master) = run_incident(scenario, seed, &mut generator, &mut control)?;
+    let mut server = master.as_ref().unwrap_or(&it).server.client();
     let mut differing_keys = || {
         let reads = |key| [format!("DEBUG DIGEST-VALUE {key}"), format!("EXPIRETIME {key}")];
         let differs =
@@ -170,29 +242,18 @@ fn check_seed(scenario: Scenario, seed: u64) -> Option<[usize; 2]> {
         generator.keys.clone().into_iter().filter(differs).collect::<Vec<_>>()
     };
     let before = differing_keys();
-    let (mut output, mut earlier_errors) =
-        (it.undo(if scenario == Scenario::TwoParts { 15 } else { 10 }, 16, "--yes"), String::new());
-    if scenario == Scenario::TwoParts {
-        earlier_errors = std::mem::replace(&mut output, it.undo(10, 11, "--yes")).error;
-        if output.error.contains("select both mistakes in one command") {
-            (output, earlier_errors) = (it.undo(10, 16, "--yes"), String::new());
-        }
-    }
+    let outputs = scenario.undo(&it, seed);
     let after = differing_keys();
+    let text: String = outputs.iter().map(|output| format!("{}{}", output.out, output.error)).collect();
     for key in &after {
-        assert!(
-            [&output.error, &earlier_errors].iter().any(|error| error.contains(&format!("\"{key}\""))),
-            "seed {seed}: {key} differs\n{}{}",
-            output.out,
-            output.error
-        );
+        let is_listed = outputs.iter().any(|output| output.error.contains(&format!("\"{key}\"")));
+        assert!(is_listed, "seed {seed}: {key} differs\n{text}");
     }
-    assert_eq!(
-        output.code,
-        Some(i32::from(output.error.contains("repaired, because") || output.error.contains("A later "))),
-        "seed {seed}: {}",
-        output.error
-    );
+    for ProcessOutput { code, error, .. } in &outputs {
+        let has_problem = error.contains("repaired, because") || error.contains("A later ");
+        assert_eq!(*code, Some(i32::from(has_problem)), "seed {seed}: {text}");
+    }
+    assert_eq!(call(&mut server, "FT._LIST"), call(&mut control, "FT._LIST"), "seed {seed}: {text}");
     Some([before.len(), after.len()])
 }
 
@@ -216,6 +277,26 @@ fn undo_after_random_commands_lists_every_key_that_differs_from_a_control_server
 #[test]
 fn undo_after_random_commands_handles_a_mistake_in_two_parts() {
     check_seeds(Scenario::TwoParts, 4);
+}
+
+#[test]
+fn undo_after_random_commands_follows_a_revert_with_a_pattern() {
+    check_seeds(Scenario::PartlyReverted, 3);
+}
+
+#[test]
+fn undo_after_random_commands_names_the_command_for_two_flushes() {
+    check_seeds(Scenario::TwoFlushes, 2);
+}
+
+#[test]
+fn undo_after_random_commands_restores_a_dropped_index() {
+    check_seeds(Scenario::DroppedIndex, 3);
+}
+
+#[test]
+fn undo_after_random_commands_names_the_master_of_a_late_replica() {
+    check_seeds(Scenario::LateReplica, 2);
 }
 
 #[test]

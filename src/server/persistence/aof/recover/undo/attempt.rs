@@ -10,9 +10,17 @@ use redstart_base::{crc64, num};
 use redstart_store::call::Args;
 
 use super::super::units::ExecutionUnit;
+use super::Request;
+use super::request::matches;
 
 /// The number of arguments in `RESTORE key ttl payload`.
 const PLAIN_ARGS: usize = 4;
+/// Precedes the pattern in a description. The hashes of commands are smaller.
+const PATTERN_FOLLOWS: i64 = 1 << 31;
+/// Each number of a pattern has this many of its bytes, after a byte 1 that shows where they begin.
+const BYTES_PER_NUMBER: usize = 7;
+/// The name that stands for a full sync among the selected commands.
+pub(super) const SYNC: &str = "sync";
 
 pub(super) enum Mark {
     Description(Attempt),
@@ -34,8 +42,12 @@ impl Mark {
         let values = (first..args.len()).step_by(2).map(value_at).collect::<Option<Vec<i64>>>()?;
         match values[..] {
             [id, 0] => Some(Mark::Number(id)),
-            [id, reverts, from, until, ref commands @ .., 0] => {
-                Some(Mark::Description(Attempt { id, reverts, seconds: from..until, commands: commands.to_vec() }))
+            [id, reverts, from, until, ref rest @ .., 0] => {
+                let mut parts = rest.splitn(2, |value| *value == PATTERN_FOLLOWS);
+                let commands = parts.next()?.to_vec();
+                let bytes_of = |number: &i64| number.to_be_bytes().into_iter().skip_while(|byte| *byte == 0).skip(1);
+                let pattern = parts.next().map(|numbers| numbers.iter().flat_map(bytes_of).collect());
+                Some(Mark::Description(Attempt { id, reverts, seconds: from..until, commands, pattern }))
             }
             _ => None,
         }
@@ -45,8 +57,12 @@ impl Mark {
     pub fn arguments(&self) -> Vec<Vec<u8>> {
         let values = match self {
             Mark::Number(id) => vec![*id, 0],
-            Mark::Description(Attempt { id, reverts, seconds, commands }) => {
-                [&[*id, *reverts, seconds.start, seconds.end], &commands[..], &[0]].concat()
+            Mark::Description(Attempt { id, reverts, seconds, commands, pattern }) => {
+                let number_of = |bytes: &[u8]| bytes.iter().fold(1, |number, byte| number << 8 | i64::from(*byte));
+                let chunks = pattern.iter().flat_map(|pattern| pattern.chunks(BYTES_PER_NUMBER));
+                let numbers: Vec<i64> = chunks.map(number_of).collect();
+                [&[*id, *reverts, seconds.start, seconds.end], &commands[..], &[PATTERN_FOLLOWS], &numbers, &[0]]
+                    .concat()
             }
         };
         values.iter().flat_map(|value| [b"IDLETIME".to_vec(), value.to_string().into_bytes()]).collect()
@@ -63,6 +79,8 @@ pub(super) struct Attempt {
     pub seconds: Range<i64>,
     /// The hashes of the names of the mistaken commands, or none for all commands.
     commands: Vec<i64>,
+    /// `None` if it is unknown, as in the marks of 0.7.0.
+    pub pattern: Option<Vec<u8>>,
 }
 
 fn hash(name: &str) -> i64 {
@@ -70,20 +88,47 @@ fn hash(name: &str) -> i64 {
 }
 
 impl Attempt {
-    pub fn new(id: i64, seconds: Range<i64>, commands: &[&str]) -> Attempt {
-        Attempt { id, reverts: 0, seconds, commands: commands.iter().copied().map(hash).collect() }
+    pub fn new(request: &Request, seconds: Range<i64>, commands: &[&str]) -> Attempt {
+        let pattern = Some(request.filter.pattern.clone().unwrap_or(b"*".to_vec()));
+        Attempt {
+            id: request.attempt,
+            reverts: 0,
+            seconds,
+            commands: commands.iter().copied().map(hash).collect(),
+            pattern,
+        }
     }
 
-    /// Returns true if the attempt has selected this command in this second. Its pattern is unknown.
+    /// Returns an attempt of which only the number is known.
+    pub fn unknown(id: i64) -> Attempt {
+        Attempt { id, ..Attempt::default() }
+    }
+
+    pub fn is_for_sync(&self) -> bool {
+        self.commands == [hash(SYNC)]
+    }
+
+    /// Returns true if the key matches the pattern, or if that is unknown.
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        matches(self.pattern.as_deref(), key)
+    }
+
+    /// Returns true if the attempt has selected this command in this second.
     pub fn selects(&self, second: i64, name: &str) -> bool {
         let container = name.split_once('|').map_or(name, |(container, _)| container);
         let is_named = || self.commands.contains(&hash(name)) || self.commands.contains(&hash(container));
         self.seconds.contains(&second) && (self.commands.is_empty() || is_named())
     }
 
-    /// Returns the attempt `id`, which reverts this one.
-    pub fn reverted_by(self, id: i64) -> Attempt {
-        Attempt { id, reverts: self.id, ..self }
+    /// Returns the attempt of `request`, which reverts this one.
+    pub fn reverted_by(self, request: &Request) -> Attempt {
+        Attempt { reverts: self.id, commands: self.commands, ..Attempt::new(request, self.seconds, &[]) }
+    }
+
+    /// Returns true if this attempt reverts `earlier`, or an attempt for the same mistake that has preceded `earlier`.
+    pub fn takes_back(&self, earlier: &Attempt) -> bool {
+        let has_followed = (1..earlier.id).contains(&self.reverts) && earlier.reverts == 0;
+        self.reverts == earlier.id || has_followed && self.has_same_mistake(earlier)
     }
 
     /// Returns true if the two attempts differ at most in their patterns.

@@ -7,7 +7,7 @@ use std::ops::Range;
 /// A second is unusual if it has this many keys, and `BURST_FACTOR` times the median of the seconds before it.
 const MIN_BURST_KEYS: u64 = 20;
 const BURST_FACTOR: u64 = 5;
-const BASELINE_SECONDS: i64 = 60;
+pub(super) const BASELINE_SECONDS: i64 = 60;
 /// New traffic serves as a baseline once it has lasted this long.
 const MIN_STEADY_SECONDS: i64 = 3;
 /// Traffic that lasts longer than this is not listed.

@@ -63,6 +63,10 @@ impl Dataset {
         self.0.ks.dbs().get(db as usize).into_iter().flat_map(|keys| keys.entries.iter_by_address())
     }
 
+    pub fn keys(&self, db: u64) -> impl Iterator<Item = Key> {
+        self.entries(db).map(move |entry| Key { db, name: entry.key().into() })
+    }
+
     /// Removes the keys of a database whose names `keep` rejects.
     pub fn retain(&mut self, db: u64, keep: impl Fn(&[u8]) -> bool) {
         let (mut cursor, mut rejected) = (0, Vec::new());

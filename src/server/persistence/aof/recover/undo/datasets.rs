@@ -33,8 +33,8 @@ pub(super) struct Datasets {
     pub actual: Dataset,
     pub repaired: Dataset,
     pub tracked: BTreeMap<Key, Findings>,
-    /// The affected keys to which an earlier attempt has given their repaired values.
-    pub repaired_earlier: BTreeSet<Key>,
+    /// The keys that depend on this run's mistake, while others may diverge because of earlier attempts.
+    pub affected: Option<BTreeSet<Key>>,
     /// The keys that are partly wrong even in `repaired`, each with the reason.
     pub inexact: BTreeMap<Key, &'static str>,
     /// The number of keys and elements that later removals have found only in `repaired`.
@@ -47,7 +47,7 @@ impl Datasets {
             actual,
             repaired,
             tracked: BTreeMap::new(),
-            repaired_earlier: BTreeSet::new(),
+            affected: None,
             inexact: BTreeMap::new(),
             removed_again: 0,
         }
@@ -55,6 +55,23 @@ impl Datasets {
 
     pub fn has_diverged(&self, key: &Key) -> bool {
         self.tracked.contains_key(key) || self.repaired.get(key).is_some()
+    }
+
+    pub fn is_affected(&self, key: &Key) -> bool {
+        self.affected.as_ref().map_or_else(|| self.has_diverged(key), |affected| affected.contains(key))
+    }
+
+    pub fn affect<'k>(&mut self, keys: impl IntoIterator<Item = &'k Key>) {
+        if let Some(affected) = &mut self.affected {
+            affected.extend(keys.into_iter().cloned());
+        }
+    }
+
+    /// Lets the keys converge that only earlier attempts concern. This run leaves them as they are.
+    pub fn keep_only_affected(&mut self) {
+        if let Some(affected) = self.affected.take() {
+            self.retain(|db, name| affected.contains(&Key { db, name: name.into() }));
+        }
     }
 
     /// Returns true if only the mistake makes the key missing.
@@ -86,23 +103,30 @@ impl Datasets {
         self.repaired.remove(key);
     }
 
-    /// Returns true if the two values of the key differ at `now`. Otherwise the key converges.
-    pub fn compare(&mut self, key: &Key, now: Millis) -> bool {
-        let differs = self.has_diverged(key)
+    fn differs(&self, key: &Key, now: Millis) -> bool {
+        self.has_diverged(key)
             && match (self.actual.get_unexpired(key, now), self.repaired.get_unexpired(key, now)) {
                 (Some(a), Some(b)) => a.expires_at() != b.expires_at() || of_whole_value(a) != of_whole_value(b),
                 (actual, repaired) => actual.is_some() || repaired.is_some(),
-            };
+            }
+    }
+
+    /// Returns true if the two values of the key differ at `now`. Otherwise the key converges.
+    pub fn compare(&mut self, key: &Key, now: Millis) -> bool {
+        let differs = self.differs(key, now);
         if !differs {
             self.converge(key);
         }
         differs
     }
 
-    /// Like `compare`, for any key of the databases that `has_db` accepts.
-    pub fn compare_databases(&mut self, has_db: impl Fn(u64) -> bool, now: Millis) -> bool {
-        let tracked: Vec<Key> = self.tracked.keys().filter(|key| has_db(key.db)).cloned().collect();
-        tracked.iter().any(|key| self.compare(key, now)) || self.repaired.databases().into_iter().any(has_db)
+    /// Returns true if the undo would now write one of the keys that `accepts` selects, given the database and the name.
+    pub fn has_repair_among(&self, accepts: impl Fn(u64, &[u8]) -> bool, now: Millis) -> bool {
+        self.repaired.databases().into_iter().any(|db| {
+            let entries = self.repaired.entries(db).filter(|entry| accepts(db, entry.key()) && !entry.is_expired(now));
+            let mut keys = entries.map(|entry| Key { db, name: entry.key().into() });
+            keys.any(|key| self.is_affected(&key) && self.differs(&key, now))
+        })
     }
 
     /// Removes the repaired key, or these hash fields, if they expire before `time` by a TTL that the
@@ -126,7 +150,7 @@ impl Datasets {
             self.repaired.swap_with(&mut self.actual, db);
             return Ok(());
         }
-        let keys: Vec<Key> = self.actual.entries(db).map(|entry| Key { db, name: entry.key().into() }).collect();
+        let keys: Vec<Key> = self.actual.keys(db).collect();
         for key in keys {
             self.diverge(&key)?;
             self.actual.remove(&key);
@@ -141,7 +165,6 @@ impl Datasets {
             self.repaired.retain(db, |name| keep(db, name));
         }
         self.tracked.retain(|key, _| keep(key.db, &key.name));
-        self.repaired_earlier.retain(|key| keep(key.db, &key.name));
         self.inexact.retain(|key, _| keep(key.db, &key.name));
     }
 
@@ -153,7 +176,7 @@ impl Datasets {
             _ => key,
         };
         self.tracked = mem::take(&mut self.tracked).into_iter().map(|(key, found)| (swap(key), found)).collect();
-        self.repaired_earlier = mem::take(&mut self.repaired_earlier).into_iter().map(swap).collect();
+        self.affected = self.affected.take().map(|keys| keys.into_iter().map(swap).collect());
         self.inexact = mem::take(&mut self.inexact).into_iter().map(|(key, why)| (swap(key), why)).collect();
     }
 }

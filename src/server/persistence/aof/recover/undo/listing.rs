@@ -20,7 +20,7 @@ use super::{Progress, Request, Respond, Subject};
 use crate::exec::registry::Registry;
 
 /// A job that deletes in batches may wait this many seconds between them.
-const MAX_REMOVAL_PAUSE: i64 = 5;
+pub(super) const MAX_REMOVAL_PAUSE: i64 = 5;
 
 fn respond_with_event(respond: &mut Respond<'_>, kind: &str, time: i64, details: &[&[u8]]) {
     let (unix, text) = (time.to_string(), local_time(time).to_string());
@@ -48,7 +48,7 @@ pub fn list(config: &Config, registry: &Registry, request: &Request, respond: &m
 }
 
 /// Returns the command for which a write counts. Expiries and removals that found nothing are no mistakes.
-fn counted_spec(registry: &Registry, args: Args<'_>) -> Option<&'static Spec> {
+pub(super) fn counted_spec(registry: &Registry, args: Args<'_>) -> Option<&'static Spec> {
     let spec = Some(registry.entry(registry.lookup(args).ok()?).spec).filter(|spec| spec.arity_fits(args.len()))?;
     match mark_of(spec, args) {
         Some(RemovalMark::Expiry | RemovalMark::NothingFound) => None,

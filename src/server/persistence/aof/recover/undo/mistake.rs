@@ -12,17 +12,17 @@ use redstart_store::spec::{Spec, Undo};
 use super::super::scan::{AofFiles, Selection};
 use super::super::units::{ExecutionUnit, UnitReader};
 use super::super::{Point, describe_flush, local_time, print_line};
-use super::attempt::{Attempt, Mark};
+use super::attempt::{Attempt, Mark, SYNC};
 use super::{Filter, Request, Subject};
 use crate::exec::registry::Registry;
 
 pub(super) const FLUSHES: [&str; 2] = ["flushall", "flushdb"];
-pub(super) const SEVERAL_FLUSHES: &str = "--undo --from flush-NUMBER --until flush-NUMBER undoes several flushes.";
+const SEVERAL_FLUSHES: &str = "--undo --from flush-NUMBER --until flush-NUMBER undoes several flushes.";
 /// The time of an attempt comes from the clock of another node, which may be this far ahead.
 const MAX_CLOCK_DIFFERENCE: i64 = 3600;
 const EARLIER_FLUSH_SECONDS: i64 = 600;
 
-type Attempts = BTreeMap<i64, (Attempt, Position)>;
+type Found = BTreeMap<i64, (Attempt, Position)>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -46,7 +46,7 @@ pub(super) struct Mistake {
 impl Mistake {
     /// Returns the mistake of a full sync at the Unix time `time`.
     pub fn of_sync(request: &Request, time: i64, before: Position, after: Position) -> Mistake {
-        let attempt = Attempt::new(request.attempt, time..time + 1, &["sync"]);
+        let attempt = Attempt::new(request, time..time + 1, &[SYNC]);
         Mistake { kind: Kind::Sync(before), range: after..after, filter: request.filter.clone(), attempt }
     }
 
@@ -58,6 +58,11 @@ impl Mistake {
             Kind::Sync(_) | Kind::Revert => false,
         };
         is_selected && self.range.contains(&unit.position)
+    }
+
+    /// Returns true if this run replaces `other`, whose period or commands were wrong.
+    pub fn corrects(&self, other: &Attempt) -> bool {
+        self.kind == Kind::Period && self.attempt.has_same_mistake(other) && !self.attempt.has_same_selection(other)
     }
 
     /// Fails if `unit` lies in the period but has no time, so that `includes` would miss it.
@@ -114,7 +119,7 @@ impl AofFiles {
         // In its last second, the mistake may continue beyond the present end of the files.
         let end = period.position_at(seconds.end).filter(|end| *end < self.end());
         let end = end.unwrap_or(Position { generation: usize::MAX, ..start });
-        let attempt = Attempt::new(request.attempt, seconds, &request.filter.commands);
+        let attempt = Attempt::new(request, seconds, &request.filter.commands);
         Ok(Mistake { kind: Kind::Period, range: start..end, filter: request.filter.clone(), attempt })
     }
 
@@ -127,6 +132,13 @@ impl AofFiles {
         let is_ascending = periods.is_sorted_by(|earlier, later| earlier.last < later.first);
         let final_period = periods.last().filter(|period| is_ascending && last <= period.last)?;
         Some((periods[0].position_at(first)?, final_period))
+    }
+
+    /// Returns where another attempt's `seconds` begin, if the files have every write from there to the present.
+    pub(super) fn locate_selection(&mut self, config: &Config, seconds: &Range<i64>) -> Option<Position> {
+        self.scan_since(config, seconds.start);
+        let (start, _) = self.locate_period(seconds.start, seconds.end - 1)?;
+        self.cause_of_missing_writes(&(start..self.end()), None, Point::End).is_none().then_some(start)
     }
 
     /// Returns true if the node was down or out of contact between the start and the end of `seconds`.
@@ -154,7 +166,7 @@ impl AofFiles {
         if let Some(earlier) = flushes[..first_index].last() {
             print_line(format_args!("This does not undo the earlier {}. {SEVERAL_FLUSHES}", describe_flush(earlier)));
         }
-        let attempt = Attempt::new(request.attempt, first.time.unwrap_or(0)..last.time.unwrap_or(0) + 1, &FLUSHES);
+        let attempt = Attempt::new(request, first.time.unwrap_or(0)..last.time.unwrap_or(0) + 1, &FLUSHES);
         Ok(Mistake { kind: Kind::Flushes, range: first.position..last.end, filter: request.filter.clone(), attempt })
     }
 
@@ -168,13 +180,13 @@ impl AofFiles {
         Ok(Mistake::of_sync(request, sync.time, sync.position, Position { generation, file: 0, offset }))
     }
 
-    /// Returns the attempts after `start` by their numbers, each with the start of the file that has its first write.
-    pub(super) fn read_attempts(&self, registry: &Registry, start: Position) -> Result<Attempts, String> {
-        let mut attempts = Attempts::new();
+    /// Returns the attempts in `range` by their numbers, each with the start of the file that has its first write.
+    pub(super) fn read_attempts(&self, registry: &Registry, range: Range<Position>) -> Result<Found, String> {
+        let mut attempts = Found::new();
         if !self.scanned.values().any(|generation| generation.scanner.has_restore) {
             return Ok(attempts);
         }
-        UnitReader::new(registry, start).read::<String>(self, self.end(), &mut |unit| {
+        UnitReader::new(registry, range.start).read::<String>(self, range.end, &mut |unit| {
             if let Some(Mark::Description(attempt)) = Mark::of(unit) {
                 attempts.entry(attempt.id).or_insert((attempt, Position { offset: 0, ..unit.position }));
             }
@@ -191,12 +203,12 @@ impl AofFiles {
         id: i64,
     ) -> Result<Mistake, String> {
         self.scan_since(config, id / 1000 - MAX_CLOCK_DIFFERENCE);
-        let found = self.read_attempts(registry, Position::default())?.remove(&id);
+        let found = self.read_attempts(registry, Position::default()..self.end())?.remove(&id);
         // If the files cover the attempt's time and lack its writes, it has changed only other shards.
         let at_its_time = self.timeline.covered().find_map(|period| period.position_at(id / 1000));
-        let found = found.or(at_its_time.map(|position| (Attempt::new(id, 0..0, &[]), position)));
+        let found = found.or(at_its_time.map(|position| (Attempt::unknown(id), position)));
         let (attempt, start) = found.ok_or(format!("This node's files have no write of undo-{id}."))?;
-        let attempt = attempt.reverted_by(request.attempt);
+        let attempt = attempt.reverted_by(request);
         Ok(Mistake { kind: Kind::Revert, range: start..start, filter: request.filter.clone(), attempt })
     }
 }

@@ -1,6 +1,6 @@
 //! The part of `redis-cli --undo` that reads the files and computes the repaired keys (docs/internals/undo.md).
 //!
-//! `mistake` finds where the replay begins. `replay` applies the later writes to `datasets` by their `rules`, and `tail`
+//! `mistake` and `attempts` find where the replay begins. `replay` applies the later writes to `datasets` by their `rules`, and `tail`
 //! supplies those that arrive meanwhile. `plan` gives redis-cli the resulting commands, which `attempt` marks.
 //!
 //! Invariants: no file is written. A repaired value includes every write up to the `AofEnd` of its request.
@@ -8,9 +8,12 @@
 //! Counterpart in C Redis: none.
 
 mod attempt;
+mod attempts;
 mod bursts;
 mod dataset;
 mod datasets;
+mod definitions;
+mod lateness;
 mod listing;
 mod mistake;
 mod moves;
@@ -38,10 +41,13 @@ use super::{local_time, print_line};
 use crate::Server;
 use crate::exec::registry::Registry;
 use crate::persistence::DataSource;
+use attempts::Attempts;
 use dataset::Dataset;
 use datasets::Datasets;
+use lateness::Lateness;
 use mistake::{Kind, Mistake};
-use replay::Replay;
+use moves::SlotMoves;
+use replay::{FlushAt, Replay};
 use tail::Tail;
 
 /// Receives one row of a response to redis-cli.
@@ -104,9 +110,32 @@ pub struct Undo<'a> {
     tail: Option<Tail<'a>>,
 }
 
-const GAP: &str = "A node whose files were read was down or out of contact during the period. If it was a replica and has \
-    caught up only after --until, the undo misses the writes that arrived late. Then run --undo on another node of \
-    the shard, or select a later --until.";
+const GAP: &str = "This node was down or out of contact during the period.";
+const LATE_WRITES: &str = "This node may have received writes of the period only after its end.";
+
+/// Reports whether a replica may have recorded writes late. Fails instead if another node can be read.
+fn check_times(
+    aof: &AofFiles,
+    registry: &Registry,
+    request: &Request,
+    respond: &mut Respond<'_>,
+) -> Result<(), UndoError> {
+    let Subject::Period { from, until } = request.subject else { return Ok(()) };
+    if request.refuses_gaps && aof.has_gap(&(from..until)) {
+        return Err(UndoError::NotCovered(GAP.to_owned()));
+    }
+    // A master runs each write at once, and receives none of an earlier master.
+    if request.master_since.is_some_and(|since| since < until) {
+        return Ok(());
+    }
+    match lateness::check(aof, registry, &request.filter, &(from..until))? {
+        Lateness::None => {}
+        _ if request.refuses_gaps => return Err(UndoError::NotCovered(LATE_WRITES.to_owned())),
+        Lateness::AfterGap => respond(&[b"late"]),
+        Lateness::BurstUntil(end) => respond(&[b"late", end.to_string().as_bytes()]),
+    }
+    Ok(())
+}
 
 impl<'a> Undo<'a> {
     /// Replays the files to their present end. Both servers must be empty, and have no persistence of their own.
@@ -119,7 +148,7 @@ impl<'a> Undo<'a> {
     ) -> Result<Undo<'a>, UndoError> {
         let [actual, repaired] = servers.map(Dataset);
         let is_copy = request.subject == Subject::PresyncCopy;
-        let (aof, mistake) = if is_copy {
+        let (mut aof, mistake) = if is_copy {
             let path =
                 request.presync_copy.as_ref().ok_or(UndoError::NotCovered("This node has no pre-sync copy.".into()))?;
             let mut aof = request.source.open_presync_copy(path)?;
@@ -130,16 +159,13 @@ impl<'a> Undo<'a> {
         } else {
             let mut aof = request.source.open_aof(&request.end)?;
             let mistake = aof.find_mistake(&actual.0.config, registry, request).map_err(UndoError::NotCovered)?;
-            if matches!(request.subject, Subject::Period { .. }) && aof.has_gap(&mistake.attempt.seconds) {
-                if request.refuses_gaps {
-                    return Err(UndoError::NotCovered(GAP.to_owned()));
-                }
-                respond(&[b"note", GAP.as_bytes()]);
-            }
+            check_times(&aof, registry, request, respond)?;
             (aof, mistake)
         };
-        let start = mistake.range.start;
-        let mut replay = Replay::new(Datasets::new(actual, repaired), mistake, memory_limit);
+        let own_start = mistake.range.start;
+        let (attempts, start) =
+            Attempts::read(&mut aof, &actual.0.config, registry, mistake.attempt.clone(), own_start)?;
+        let mut replay = Replay::new(Datasets::new(actual, repaired), mistake, attempts, memory_limit);
         if !is_copy {
             load(&aof, start, &mut replay.data.actual, memory_limit)?;
         }
@@ -147,16 +173,25 @@ impl<'a> Undo<'a> {
             load(&aof, before, &mut replay.data.repaired, memory_limit)?;
             replay.compare_with_synced_data()?;
         }
-        let (mut reader, mut progress) = (UnitReader::new(registry, start), Progress::new());
+        let mut progress = Progress::new();
+        if start < own_start {
+            UnitReader::new(registry, start).read(&aof, own_start, &mut |unit| {
+                progress.show(unit);
+                replay.apply(unit)
+            })?;
+        }
+        replay.moves = SlotMoves::default();
         replay.moves.add_migrations(&replay.data.actual);
-        replay.attempts.extend(aof.read_attempts(registry, start)?.into_iter().map(|(id, (attempt, _))| (id, attempt)));
+        let mut reader = UnitReader::new(registry, own_start);
         reader.read(&aof, aof.end(), &mut |unit| {
             progress.show(unit);
             replay.mistake.check_time(unit).map_err(UndoError::NotCovered)?;
             replay.apply(unit).map_err(UndoError::Other)
         })?;
+        replay.finish();
         request.source.report_free_space(&aof, respond)?;
         summarize(&replay, respond);
+        replay.later_flush.into_iter().for_each(|later| report_later_flush(&aof, &replay, later, respond));
         for time in
             aof.timeline.flushes.iter().filter_map(|flush| flush.time).filter(|_| request.filter.has_only_flushes())
         {
@@ -170,9 +205,22 @@ impl<'a> Undo<'a> {
     }
 }
 
+/// Responds with the values of `--from` and `--until` that select a later flush, and the flushes of the mistake too.
+fn report_later_flush(aof: &AofFiles, replay: &Replay, later: FlushAt, respond: &mut Respond<'_>) {
+    let first = replay.own_flush.unwrap_or(later);
+    let number = |(_, at): FlushAt| aof.timeline.flushes.partition_point(|flush| flush.position <= at);
+    let [from, until] = match replay.mistake.kind {
+        Kind::Flushes => [first, later].map(|flush| format!("flush-{}", number(flush))),
+        _ => [first.0, later.0 + 1].map(|time| time.to_string()),
+    };
+    let kind: &[u8] = if replay.own_flush.is_some() { b"all-flushes" } else { b"later-flush" };
+    respond(&[kind, from.as_bytes(), until.as_bytes()]);
+}
+
 fn summarize(replay: &Replay, respond: &mut Respond<'_>) {
     replay.notes.iter().for_each(|(kind, text)| respond(&[kind.as_bytes(), text.as_bytes()]));
-    replay.definitions.iter().for_each(|snapshot| respond(&[b"definitions", snapshot]));
+    replay.definitions.report(respond);
+    plan::report_marked_restore(&replay.mistake.attempt, respond);
     if let Some((count, first)) = &replay.outside_pattern {
         let first = Charset::Utf8.quoted(&first.name);
         let note = format!(
@@ -195,7 +243,7 @@ fn summarize(replay: &Replay, respond: &mut Respond<'_>) {
         }
     }
     respond(&[b"slots", replay.moves.imported.as_bytes(), replay.moves.owned.as_bytes()]);
-    if replay.attempts.values().any(|other| replay.mistake.attempt.has_same_mistake(other)) {
+    if replay.attempts.others.values().any(|other| replay.mistake.attempt.has_same_mistake(other)) {
         respond(&[b"earlier-attempt"]);
     }
     if replay.has_match {

@@ -8,7 +8,7 @@ use redstart_base::slots::{Slot, SlotSet};
 use redstart_store::keyspace::EntryRef;
 use redstart_store::rdb::{self, View};
 
-use super::attempt::Mark;
+use super::attempt::{Attempt, Mark};
 use super::dataset::{Key, command_for, payload_of, restore_command};
 use super::{AofEnd, Respond, Undo};
 
@@ -172,7 +172,7 @@ impl Undo<'_> {
     ) -> Result<(), String> {
         self.catch_up(end)?;
         let (data, attempt) = (&self.replay.data, &self.replay.mistake.attempt);
-        let is_described = self.replay.attempts.contains_key(&attempt.id);
+        let is_described = self.replay.is_described;
         let mark = if is_described { Mark::Number(attempt.id) } else { Mark::Description(attempt.clone()) }.arguments();
         let keys = data.repaired.0.ks.dbs().get(db as usize).ok_or("There is no such database.")?;
         let (mut pipeline, mut count) = (Vec::new(), 0);
@@ -220,7 +220,7 @@ impl Undo<'_> {
             let entry = self.replay.data.repaired.get_unexpired(&key, now);
             // The mark needs a RESTORE in the AOF, and one whose TTL has just ended is propagated as a DEL.
             if commands.is_empty() && entry.is_none_or(|entry| entry.expires_at().is_some()) {
-                commands.push(restore_command(name, None, rdb::dump_payload(View::Str(b""), false)));
+                commands.push(restore_of_empty_string(name));
             }
             commands.push(entry.map_or_else(|| vec!["UNLINK".into(), name.clone()], command_for));
         }
@@ -230,6 +230,16 @@ impl Undo<'_> {
         commands.iter().for_each(|command| respond(&command.iter().map(Vec::as_slice).collect::<Vec<_>>()));
         Ok(())
     }
+}
+
+fn restore_of_empty_string(name: &[u8]) -> Vec<Vec<u8>> {
+    restore_command(name, None, rdb::dump_payload(View::Str(b""), false))
+}
+
+/// Responds with the arguments after the key of a RESTORE that serves only to record the attempt.
+pub(super) fn report_marked_restore(attempt: &Attempt, respond: &mut Respond<'_>) {
+    let words = [&restore_of_empty_string(b"")[2..], &Mark::Description(attempt.clone()).arguments()].concat();
+    respond(&[&b"marked-restore"[..]].into_iter().chain(words.iter().map(Vec::as_slice)).collect::<Vec<_>>());
 }
 
 fn encode_restore(pipeline: &mut Vec<u8>, entry: EntryRef<'_>, payload: &[u8], mark: &[Vec<u8>]) {

@@ -1,29 +1,27 @@
 //! Applies each write to the actual data, and to the repaired data unless it belongs to the mistake or to an undo.
 
+mod keyless;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use redstart_base::errors::reason;
 use redstart_base::millis::Millis;
-use redstart_base::num;
+use redstart_store::aof::timeline::Position;
 use redstart_store::call::Args;
-use redstart_store::keyspace::Keyspace;
 use redstart_store::spec::{Group, Undo};
 
 use super::super::units::ExecutionUnit;
 use super::attempt::{Attempt, Mark};
+use super::attempts::Attempts;
 use super::check_memory;
-use super::dataset::{Dataset, Key, count_in};
+use super::dataset::{Key, count_in};
 use super::datasets::{Datasets, Findings};
-use super::mistake::{Kind, Mistake, SEVERAL_FLUSHES};
+use super::definitions::LostDefinitions;
+use super::mistake::Mistake;
 use super::moves::SlotMoves;
 use super::write::{Write, srem_spec};
 use crate::cluster::slot_records;
-use crate::persistence::rdb::Snapshot;
 
 const OTHER_VALUE: &str = "the master had another value at the full sync";
-const UNDONE_WRITES: &str = "Another undo has selected later writes to affected keys, so wrong values may have stayed or \
-                             returned. Check them. If they are wrong, select both mistakes in one command, and use \
-                             --command and --pattern to exclude the correct writes of that period.";
 
 /// What one command of the mistake has removed, in keys or elements.
 #[derive(Default)]
@@ -35,6 +33,16 @@ pub(super) struct Removals {
     pub repeated_until: i64,
 }
 
+/// The attempts whose times and commands match a write. Their patterns decide for each key.
+struct Selectors {
+    has_own: bool,
+    /// The numbers of the recomputed attempts.
+    others: Vec<i64>,
+}
+
+/// The time and the position of a flush.
+pub(super) type FlushAt = (i64, Position);
+
 pub(super) struct Replay {
     pub data: Datasets,
     pub mistake: Mistake,
@@ -43,31 +51,39 @@ pub(super) struct Replay {
     time: Millis,
     /// True if the selection has matched a write that changed a key.
     pub has_match: bool,
-    /// The attempts since the start of the mistake, by their numbers. Those in the files are known before the replay.
-    pub attempts: BTreeMap<i64, Attempt>,
+    pub attempts: Attempts,
+    /// True once the AOF has the description of this attempt.
+    pub is_described: bool,
+    /// The first flush that belongs to the mistake.
+    pub own_flush: Option<FlushAt>,
+    /// The last of the other flushes that have removed keys which would return.
+    pub later_flush: Option<FlushAt>,
     pub removals: BTreeMap<&'static str, Removals>,
     /// The number of writes that the selected commands have made to keys outside the pattern, and the first such key.
     pub outside_pattern: Option<(u64, Key)>,
     /// Sentences for the preview, each after its kind: `note`, or `problem` if the undo stays incomplete.
     pub notes: BTreeSet<(&'static str, String)>,
-    /// Snapshots without keys, which have the search indexes and libraries from before a flush or a full sync.
-    pub definitions: Vec<Vec<u8>>,
+    pub definitions: LostDefinitions,
     pub moves: SlotMoves,
 }
 
 impl Replay {
-    pub fn new(data: Datasets, mistake: Mistake, memory_limit: u64) -> Replay {
+    pub fn new(mut data: Datasets, mistake: Mistake, attempts: Attempts, memory_limit: u64) -> Replay {
+        data.affected = (!attempts.others.is_empty()).then(BTreeSet::new);
         Replay {
             data,
             mistake,
             memory_limit,
             time: Millis(0),
             has_match: false,
-            attempts: BTreeMap::new(),
+            attempts,
+            is_described: false,
+            own_flush: None,
+            later_flush: None,
             removals: BTreeMap::new(),
             outside_pattern: None,
             notes: BTreeSet::new(),
-            definitions: Vec::new(),
+            definitions: LostDefinitions::default(),
             moves: SlotMoves::default(),
         }
     }
@@ -92,6 +108,19 @@ impl Replay {
         }
     }
 
+    /// Ends the replay of the scanned files. Later writes meet only the keys that this run repairs.
+    pub fn finish(&mut self) {
+        let affected = self.data.affected.iter().flatten().map(|key| &key.name[..]);
+        if let Some(id) = self.attempts.unknown_for(affected) {
+            let problem = format!(
+                "undo-{id} has undone other writes, which this node cannot replay: its history lacks them, or 0.7.0 has \
+                 run that undo. If both mistakes have written the same keys, check their values."
+            );
+            self.notes.insert(("problem", problem));
+        }
+        self.data.keep_only_affected();
+    }
+
     fn note(&mut self, text: impl Into<String>) {
         self.notes.insert(("note", text.into()));
     }
@@ -101,25 +130,22 @@ impl Replay {
     }
 
     fn apply_attempt(&mut self, mark: Mark, writes: &[Write<'_>]) -> Result<(), String> {
-        let id = match mark {
-            Mark::Description(attempt) => self.attempts.entry(attempt.id).or_insert(attempt).id,
-            Mark::Number(id) => id,
-        };
         let mut keys: Vec<&Key> = writes.iter().flat_map(|write| &write.keys).collect();
         keys.dedup();
+        let (Mark::Description(Attempt { id, .. }) | Mark::Number(id)) = mark;
         if id == self.mistake.attempt.id {
+            self.is_described = true;
             return self.apply_own_attempt(keys, writes);
         }
+        if let Mark::Description(attempt) = mark {
+            self.attempts.others.entry(id).or_insert(attempt);
+        }
         // Without a description, the attempt has begun before this mistake, so it concerns another one.
-        let attempt = self.attempts.get(&id).cloned().unwrap_or(Attempt::new(id, 0..0, &[]));
+        let attempt = self.attempts.others.get(&id).cloned().unwrap_or(Attempt::unknown(id));
         keys.iter().try_for_each(|key| self.prepare_for_attempt(&attempt, key))?;
         keys.retain(|key| self.data.has_diverged(key));
         self.run_in_actual(writes)?;
-        for key in keys {
-            if !self.data.compare(key, self.time) {
-                self.data.repaired_earlier.insert(key.clone());
-            }
-        }
+        keys.into_iter().for_each(|key| _ = self.data.compare(key, self.time));
         Ok(())
     }
 
@@ -143,21 +169,18 @@ impl Replay {
     /// Decides whether the value that another attempt writes to a key counts for the repaired data too.
     fn prepare_for_attempt(&mut self, other: &Attempt, key: &Key) -> Result<(), String> {
         let own = &self.mistake.attempt;
-        let is_reverted = other.id == own.reverts;
-        let is_same_mistake = own.has_same_mistake(other);
-        let was_repaired = is_same_mistake && self.data.repaired_earlier.contains(key);
-        if is_same_mistake && self.mistake.filter.has_key(&key.name) {
-            // An attempt with a wrong period has also changed keys that the mistake has not.
-            let is_corrected = self.mistake.kind == Kind::Period && !own.has_same_selection(other);
-            if is_reverted || is_corrected || was_repaired || self.data.has_diverged(key) {
-                self.data.diverge(key)?;
-            }
+        let is_same_mistake = own.has_same_mistake(other) && other.id >= own.reverts && own.has_key(&key.name);
+        let (is_reverted, is_corrected) = (other.id == own.reverts, self.mistake.corrects(other));
+        // An attempt with a wrong period has also changed keys that the mistake has not.
+        if is_same_mistake && (is_reverted || is_corrected || self.data.is_affected(key)) {
+            self.data.affect([key]);
+            self.data.diverge(key)?;
             self.has_match |= is_reverted;
             if is_corrected {
                 self.note(format!("This replaces the earlier attempt undo-{} for the selected keys.", other.id));
             }
-        } else if was_repaired && other.reverts != 0 {
-            self.data.diverge(key)?.replaced_by.retain(|id| *id != other.reverts);
+        } else if self.attempts.is_recomputed(other.id) {
+            self.data.diverge(key)?;
         } else if self.data.compare(key, self.time) {
             let replaced_by = &mut self.data.diverge(key)?.replaced_by;
             if replaced_by.pop_if(|id| *id != 0 && *id == other.reverts).is_none() {
@@ -167,36 +190,6 @@ impl Replay {
         Ok(())
     }
 
-    /// Reports a write that meets a wrong value and that the undo of another mistake has selected. That undo has treated
-    /// the wrong value as correct.
-    fn check_undone_write(&mut self, write: &Write<'_>) {
-        let has_undone = |other: &Attempt| {
-            other.selects(self.time.secs(), write.spec.name)
-                && !self.mistake.attempt.has_same_mistake(other)
-                && other.reverts == 0
-                && !self.is_reverted(other)
-        };
-        // One finding suffices, and each comparison reads two whole values.
-        if !self.attempts.values().any(has_undone) || self.notes.iter().any(|(_, text)| text == UNDONE_WRITES) {
-            return;
-        }
-        let meets_wrong_value = match write.spec.undo {
-            Undo::Flush { all_databases } => {
-                self.data.compare_databases(|db| all_databases || db == write.db, self.time)
-            }
-            _ => write.changed_keys().iter().any(|key| self.data.compare(key, self.time)),
-        };
-        if meets_wrong_value {
-            self.notes.insert(("problem", UNDONE_WRITES.to_owned()));
-        }
-    }
-
-    /// Returns true if a later attempt has reverted this one, and has not been reverted itself.
-    fn is_reverted(&self, attempt: &Attempt) -> bool {
-        let mut later = self.attempts.values().filter(|other| other.id > attempt.id);
-        later.any(|other| other.reverts == attempt.id && !self.is_reverted(other))
-    }
-
     fn apply_writes_of_client(&mut self, unit: &ExecutionUnit<'_>, writes: &[Write<'_>]) -> Result<(), String> {
         let (mut has_mistake, mut has_other_write) = (false, false);
         for write in writes {
@@ -204,10 +197,13 @@ impl Replay {
             let argv = write.as_srem(&self.data.actual);
             let srem = argv.as_ref().map(|argv| Write::new(srem_spec(), write.db, Args::of(argv)));
             let write = srem.as_ref().unwrap_or(write);
-            self.check_undone_write(write);
-            let is_left_out = self.apply_write(write, self.mistake.includes(unit, write.spec))?;
-            has_mistake |= is_left_out;
-            has_other_write |= !is_left_out && !write.keys.is_empty();
+            let selectors = Selectors {
+                has_own: self.mistake.includes(unit, write.spec),
+                others: unit.time.map_or(Vec::new(), |time| self.attempts.selecting(time, write.spec.name)),
+            };
+            let is_mistake = self.apply_write(write, &selectors, unit.position)?;
+            has_mistake |= is_mistake;
+            has_other_write |= !is_mistake && !write.keys.is_empty();
         }
         if has_mistake && has_other_write {
             self.note("The mistake is part of transactions or scripts. Their other writes stay.");
@@ -215,20 +211,55 @@ impl Replay {
         Ok(())
     }
 
-    /// `is_selected` is true if the time and the command are those of the mistake. Returns true if the write is left out.
-    fn apply_write(&mut self, write: &Write<'_>, is_selected: bool) -> Result<bool, String> {
+    /// Returns true if this run selects the write for the key.
+    fn is_own(&self, selectors: &Selectors, name: &[u8]) -> bool {
+        selectors.has_own && self.mistake.filter.has_key(name)
+    }
+
+    fn is_left_out(&self, selectors: &Selectors, name: &[u8]) -> bool {
+        self.is_own(selectors, name) || self.attempts.is_in_force(&selectors.others, name)
+    }
+
+    /// Returns true if this run reverts or corrects an attempt that has selected the write for the key.
+    fn is_taken_back(&self, selectors: &Selectors, name: &[u8]) -> bool {
+        let own = &self.mistake.attempt;
+        let mut others = selectors.others.iter().map(|id| &self.attempts.others[id]);
+        others.any(|other| (other.id == own.reverts || self.mistake.corrects(other)) && other.has_key(name))
+            && own.has_key(name)
+    }
+
+    /// Extends the affected keys by those whose values depend on this run through the write.
+    fn follow_affected_keys(&mut self, write: &Write<'_>, selectors: &Selectors) {
+        let is_changed = |key: &&Key| self.is_own(selectors, &key.name) || self.is_taken_back(selectors, &key.name);
+        let changed: Vec<&Key> = write.changed_keys().iter().filter(is_changed).collect();
+        self.has_match |= self.mistake.attempt.reverts != 0 && !changed.is_empty();
+        self.data.affect(changed);
+        if write.keys.len() > 1
+            && !write.has_independent_keys()
+            && write.keys.iter().any(|key| self.data.is_affected(key))
+        {
+            self.data.affect(write.changed_keys());
+        }
+    }
+
+    /// Returns true if the write belongs to this run's mistake.
+    fn apply_write(&mut self, write: &Write<'_>, selectors: &Selectors, at: Position) -> Result<bool, String> {
         let Write { db, args, .. } = *write;
         let end_of_second = self.time.plus(1000);
+        if self.data.affected.is_some() {
+            self.follow_affected_keys(write, selectors);
+        }
         match write.spec.undo {
             Undo::NoWrite if slot_records::is_marker(args) => {
                 slot_records::apply_marker(&mut self.data.actual.0, args.get(1));
                 self.moves.add_migrations(&self.data.actual);
             }
             Undo::Flush { all_databases } => {
-                self.apply_flush(|flushed| all_databases || flushed == db, is_selected)?;
-                return self.data.actual.run(db, args).map(|_| is_selected);
+                self.apply_flush(|flushed| all_databases || flushed == db, selectors, at)?;
+                return self.data.actual.run(db, args).map(|_| selectors.has_own);
             }
-            _ if write.keys.is_empty() => self.apply_without_keys(write, is_selected)?,
+            Undo::DropIndex => return self.apply_drop(write, selectors),
+            _ if write.keys.is_empty() => self.apply_without_keys(write, selectors.has_own)?,
             // The mistake may have set the TTL, so each dataset goes by its own.
             _ if write.is_expiry(&self.data.actual, end_of_second) => {
                 // The master's clock has passed the expire time, even if that of this node has not.
@@ -239,8 +270,8 @@ impl Replay {
                     self.data.repaired.run(db, args)?;
                 }
             }
-            _ if is_selected && write.changed_keys().iter().any(|key| self.mistake.filter.has_key(&key.name)) => {
-                return self.leave_out(write).map(|()| true);
+            _ if write.changed_keys().iter().any(|key| self.is_left_out(selectors, &key.name)) => {
+                return self.leave_out(write, selectors);
             }
             Undo::Restore { is_migration } if is_migration || write.has_option(4, "REPLACE") => {
                 let key = &write.keys[0];
@@ -251,7 +282,8 @@ impl Replay {
                 self.data.compare(key, self.time);
             }
             _ => {
-                write.changed_keys().iter().filter(|_| is_selected).for_each(|key| self.record_outside_pattern(key));
+                let selected = write.changed_keys().iter().filter(|_| selectors.has_own);
+                selected.for_each(|key| self.record_outside_pattern(key));
                 self.apply_correct_write(write, end_of_second)?;
             }
         }
@@ -277,20 +309,9 @@ impl Replay {
         Ok(())
     }
 
-    fn apply_without_keys(&mut self, write: &Write<'_>, is_selected: bool) -> Result<(), String> {
-        self.data.actual.run(write.db, write.args)?;
-        if write.spec.undo == Undo::SwapDatabases {
-            self.data.repaired.run(write.db, write.args)?;
-            let [first, second] = [1, 2].map(|at| num::parse_u64(write.args.get(at)).unwrap_or(0));
-            self.data.swap_databases(first, second);
-        }
-        if is_selected {
-            self.note(format!("{} names no key, so it is not undone.", write.spec.name.to_ascii_uppercase()));
-        }
-        Ok(())
-    }
-
-    fn leave_out(&mut self, write: &Write<'_>) -> Result<(), String> {
+    /// Runs a write only in the actual data. Returns true if it belongs to this run's mistake.
+    fn leave_out(&mut self, write: &Write<'_>, selectors: &Selectors) -> Result<bool, String> {
+        let is_mistake = write.changed_keys().iter().any(|key| self.is_own(selectors, &key.name));
         // Without the writes of a migration, the imported keys would be deleted.
         let is_migrating = !self.data.actual.0.replication.slot_records.aux_values_of_copies().is_empty();
         if is_migrating || write.spec.undo == (Undo::Restore { is_migration: true }) {
@@ -298,61 +319,42 @@ impl Replay {
         }
         let mut removed_outside_pattern = 0;
         for (index, key) in write.changed_keys().iter().enumerate() {
-            if write.has_independent_keys() && !self.mistake.filter.has_key(&key.name) {
-                removed_outside_pattern += i64::from(self.data.actual.get(key).is_some());
-                self.record_outside_pattern(key);
+            let is_outside = write.has_independent_keys() && !self.is_own(selectors, &key.name);
+            // A removal may have found nothing only because of another mistake.
+            self.has_match |= is_mistake && !is_outside && self.data.has_diverged(key);
+            removed_outside_pattern += i64::from(is_outside && self.data.actual.get(key).is_some());
+            if is_outside && !self.is_left_out(selectors, &key.name) {
+                if selectors.has_own {
+                    self.record_outside_pattern(key);
+                }
                 self.data.apply_to_repaired_key(write, index)?;
             } else {
                 self.data.diverge(key)?;
             }
         }
         let reply = self.data.actual.run(write.db, write.args)?;
-        if write.spec.undo.is_removal() {
+        if is_mistake && write.spec.undo.is_removal() {
             let removed = count_in(&reply) - removed_outside_pattern;
             self.removals.entry(write.spec.name).or_default().by_mistake += removed;
             self.has_match |= removed > 0;
         } else {
-            self.has_match = true;
+            self.has_match |= is_mistake;
         }
         write.changed_keys().iter().for_each(|key| self.data.untrack_if_deleted(key));
-        Ok(())
-    }
-
-    /// Applies a flush of some databases to the repaired data. If it is the mistake, the matching keys stay.
-    fn apply_flush(&mut self, is_flushed: impl Fn(u64) -> bool, is_mistake: bool) -> Result<(), String> {
-        if !is_mistake {
-            if self.data.repaired.databases().into_iter().any(&is_flushed) {
-                let is_flush = self.mistake.kind == Kind::Flushes || self.mistake.filter.has_only_flushes();
-                let kind = if is_flush { "problem" } else { "note" };
-                let text =
-                    format!("A later flush has removed affected keys, and they do not return. {SEVERAL_FLUSHES}");
-                self.notes.insert((kind, text));
-            }
-            self.data.retain(|db, _| !is_flushed(db));
-            return Ok(());
-        }
-        if is_flushed(0) {
-            self.definitions.push(definitions_of(&self.data.actual)?);
-        }
-        let filter = &self.mistake.filter;
-        for db in self.data.actual.databases().into_iter().filter(|db| is_flushed(*db)) {
-            self.has_match |= self.data.actual.entries(db).any(|entry| filter.has_key(entry.key()));
-            self.data.move_to_repaired(db)?;
-        }
-        if filter.pattern.is_some() {
-            self.data.retain(|db, name| !is_flushed(db) || filter.has_key(name));
-        }
-        Ok(())
+        Ok(is_mistake)
     }
 
     /// Begins with the data from before a full sync in `repaired`, and the master's data in `actual`.
     pub fn compare_with_synced_data(&mut self) -> Result<(), String> {
-        self.definitions.push(definitions_of(&self.data.repaired)?);
+        self.definitions.add_all(&self.data.repaired)?;
         self.note("Keys that were deleted on purpose before the full sync return too, and the master's keys stay.");
         self.data.retain(|_, name| self.mistake.filter.has_key(name));
         for db in self.data.repaired.databases() {
             self.has_match = true;
-            let keys = self.data.repaired.entries(db).map(|entry| Key { db, name: entry.key().into() });
+            if let Some(affected) = &mut self.data.affected {
+                affected.extend(self.data.repaired.keys(db));
+            }
+            let keys = self.data.repaired.keys(db);
             for key in keys.filter(|key| self.data.actual.get(key).is_some()).collect::<Vec<_>>() {
                 check_memory(self.memory_limit)?;
                 // The writes that have led to the master's value are not in this node's files.
@@ -362,11 +364,4 @@ impl Replay {
         }
         Ok(())
     }
-}
-
-fn definitions_of(data: &Dataset) -> Result<Vec<u8>, String> {
-    let no_keys = Keyspace::new(1, 0);
-    let mut snapshot = Snapshot::of(&data.0);
-    snapshot.ks = &no_keys;
-    snapshot.to_bytes().map_err(|error| reason(&error))
 }

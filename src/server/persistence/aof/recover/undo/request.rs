@@ -42,7 +42,9 @@ pub struct Request {
     pub presync_time: i64,
     /// The number of this attempt, which all shards share.
     pub attempt: i64,
-    /// Whether a period must not span a time in which the node was down or out of contact.
+    /// The Unix time since which the node has been a master without interruption, if that is known.
+    pub master_since: Option<i64>,
+    /// True if redis-cli can read another node instead of one whose times may be late.
     pub refuses_gaps: bool,
 }
 
@@ -64,6 +66,10 @@ impl Filter {
     }
 
     pub(super) fn has_key(&self, key: &[u8]) -> bool {
-        self.pattern.as_ref().is_none_or(|pattern| pattern == b"*" || glob::matches(pattern, key, Case::Sensitive))
+        matches(self.pattern.as_deref(), key)
     }
+}
+
+pub(super) fn matches(pattern: Option<&[u8]>, key: &[u8]) -> bool {
+    pattern.is_none_or(|pattern| pattern == b"*" || glob::matches(pattern, key, Case::Sensitive))
 }

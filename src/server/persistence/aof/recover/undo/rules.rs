@@ -139,7 +139,9 @@ impl Datasets {
             Undo::Repeat | Undo::DeleteKeys | Undo::NoWrite => self.repeat(write).map(drop),
             // An older master may propagate such a command unchanged.
             Undo::RecordedAs(_) => require_fit(self.repeat(write)?),
-            Undo::Script | Undo::Flush { .. } | Undo::SwapDatabases => unreachable!("`Replay` handles these"),
+            Undo::Script | Undo::Flush { .. } | Undo::SwapDatabases | Undo::DropIndex => {
+                unreachable!("`Replay` handles these")
+            }
         }
     }
 

@@ -1,0 +1,111 @@
+//! `Attempts`: this run of the undo and the earlier ones, which together decide which writes the replay leaves out.
+//!
+//! An earlier attempt has treated the writes of this mistake as correct, so its values cannot be used. The replay
+//! therefore *recomputes* it: the repaired data gets neither the writes that it has selected nor those that it has sent.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use redstart_store::aof::timeline::Position;
+use redstart_store::config::Config;
+
+use super::super::scan::AofFiles;
+use super::attempt::Attempt;
+use crate::exec::registry::Registry;
+
+pub(super) struct Attempts {
+    pub own: Attempt,
+    /// The other attempts whose writes the replay reads, by their numbers.
+    pub others: BTreeMap<i64, Attempt>,
+    recomputed: BTreeSet<i64>,
+}
+
+impl Attempts {
+    /// Finds the attempts after `start`. Returns them with the start of the earliest selection that is recomputed.
+    pub fn read(
+        aof: &mut AofFiles,
+        config: &Config,
+        registry: &Registry,
+        own: Attempt,
+        mut start: Position,
+    ) -> Result<(Attempts, Position), String> {
+        let mut attempts = Attempts { own, others: BTreeMap::new(), recomputed: BTreeSet::new() };
+        let mut end = aof.end();
+        // An earlier start may reveal further attempts, whose selections begin earlier still.
+        while start < end {
+            let found = aof.read_attempts(registry, start..end)?;
+            end = start;
+            let ids: Vec<i64> = found.keys().copied().collect();
+            attempts.others.extend(found.into_iter().map(|(id, (attempt, _))| (id, attempt)));
+            for id in ids {
+                let attempt = &attempts.others[&id];
+                if attempts.may_recompute(attempt)
+                    && let Some(position) = aof.locate_selection(config, &attempt.seconds)
+                {
+                    start = start.min(position);
+                    attempts.recomputed.insert(id);
+                }
+            }
+        }
+        // A revert is recomputed only together with the attempt that it reverts.
+        for revert in attempts.others.values().filter(|other| other.reverts != 0) {
+            if !attempts.recomputed.contains(&revert.reverts) {
+                attempts.recomputed.remove(&revert.id);
+            }
+        }
+        Ok((attempts, start))
+    }
+
+    fn may_recompute(&self, other: &Attempt) -> bool {
+        // A revert returns to the values that the earlier attempts for its mistake have sent, even if they were interrupted.
+        let reverted = self.others.get(&self.own.reverts).filter(|reverted| reverted.reverts == 0);
+        let precedes_reverted =
+            reverted.is_some_and(|reverted| other.id < reverted.id && other.has_same_mistake(reverted));
+        other.pattern.is_some() && !other.is_for_sync() && !precedes_reverted
+    }
+
+    pub fn is_recomputed(&self, id: i64) -> bool {
+        self.recomputed.contains(&id)
+    }
+
+    /// Returns the recomputed attempts that have selected this command in this second.
+    pub fn selecting(&self, second: i64, name: &str) -> Vec<i64> {
+        self.recomputed.iter().copied().filter(|id| self.others[id].selects(second, name)).collect()
+    }
+
+    /// Returns true if one of the attempts `ids` is in force for the key.
+    pub fn is_in_force(&self, ids: &[i64], key: &[u8]) -> bool {
+        !ids.is_empty() && self.in_force(key).iter().any(|attempt| ids.contains(&attempt.id))
+    }
+
+    /// Returns the attempts whose selections apply to the key, because no later one has reverted or replaced them.
+    fn in_force(&self, key: &[u8]) -> Vec<&Attempt> {
+        let (mut later, mut in_force) = (Vec::<&Attempt>::new(), Vec::new());
+        for attempt in self.others.values().chain([&self.own]).rev().filter(|attempt| self.covers(attempt, key)) {
+            if later.iter().any(|other| other.takes_back(attempt)) {
+                continue;
+            }
+            let is_replaced = later.iter().any(|other| other.reverts == 0 && other.has_same_mistake(attempt));
+            if attempt.reverts == 0 && !is_replaced {
+                in_force.push(attempt);
+            }
+            later.push(attempt);
+        }
+        in_force
+    }
+
+    /// Returns true if the key matches the pattern of the attempt, and that of the attempt that it reverts.
+    fn covers(&self, attempt: &Attempt, key: &[u8]) -> bool {
+        let reverted = self.others.get(&attempt.reverts).filter(|reverted| reverted.id < attempt.id);
+        attempt.has_key(key) && reverted.is_none_or(|reverted| self.covers(reverted, key))
+    }
+
+    /// Returns an attempt for another mistake that is in force for one of the keys, but cannot be recomputed.
+    pub fn unknown_for<'k>(&self, mut keys: impl Iterator<Item = &'k [u8]>) -> Option<i64> {
+        let is_unknown = |other: &&Attempt| {
+            !self.is_recomputed(other.id) && !other.is_for_sync() && !other.has_same_mistake(&self.own)
+        };
+        self.others.values().find(is_unknown)?;
+        keys.find_map(|key| self.in_force(key).into_iter().filter(|other| other.id != self.own.id).find(is_unknown))
+            .map(|other| other.id)
+    }
+}

@@ -1,0 +1,72 @@
+//! Finds out whether writes of the period may have reached this node only after its end.
+//!
+//! The AOF of a replica has the times at which the writes arrived, and does not show how far the replica was behind.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use redstart_store::aof::timeline::Position;
+use redstart_store::call::Args;
+use redstart_store::spec::extract_keys;
+
+use super::super::scan::AofFiles;
+use super::super::units::UnitReader;
+use super::Filter;
+use super::attempt::Mark;
+use super::bursts::{Activity, BASELINE_SECONDS};
+use super::listing::counted_spec;
+use crate::exec::registry::Registry;
+
+/// The default of `repl-timeout`. A longer stall breaks the link, which leaves a gap in the files.
+const MAX_STALL_SECONDS: i64 = 60;
+
+pub(super) enum Lateness {
+    None,
+    /// The node was out of contact during the period, and selected writes follow it.
+    AfterGap,
+    /// An unusual number of selected writes follows the period, up to this second.
+    BurstUntil(i64),
+}
+
+/// Without a gap, only a burst counts, because the application may send the selected commands all the time.
+pub(super) fn check(
+    aof: &AofFiles,
+    registry: &Registry,
+    filter: &Filter,
+    period: &Range<i64>,
+) -> Result<Lateness, String> {
+    let seconds = period.start - BASELINE_SECONDS..period.end + MAX_STALL_SECONDS;
+    let first_at = |second: i64| aof.timeline.timestamps.iter().find(|(time, _)| *time >= second);
+    let start = first_at(seconds.start).map_or(Position::default(), |(_, position)| *position);
+    let end = first_at(seconds.end).map_or(aof.end(), |(_, position)| *position);
+    let (mut commands, mut last) = (BTreeMap::<&str, Activity>::new(), 0);
+    UnitReader::new(registry, start).read::<String>(aof, end, &mut |unit| {
+        let Some(time) = unit.time.filter(|_| Mark::of(unit).is_none()) else { return Ok(()) };
+        for args in unit.commands.iter().map(|(_, argv)| Args::of(argv)) {
+            let Some(spec) = counted_spec(registry, args).filter(|spec| filter.has_command(spec.name)) else {
+                continue;
+            };
+            for key in
+                extract_keys(spec, args).into_iter().map(|(at, _)| args.get(at)).filter(|key| filter.has_key(key))
+            {
+                commands.entry(spec.name).or_default().add(key, time);
+                last = last.max(time);
+            }
+        }
+        Ok(())
+    })?;
+    let first_covered = aof.timeline.covered().next().map_or(period.start, |covered| covered.first);
+    let history = first_covered.max(seconds.start)..seconds.end;
+    let end_of_bursts = |activity: &Activity| {
+        let bursts: Vec<Range<i64>> = activity.bursts(&history, 0).into_iter().map(|burst| burst.seconds).collect();
+        // Unless the user has named the commands, those of the mistake are the ones that are unusual in the period.
+        let is_mistake = !filter.commands.is_empty()
+            || bursts.iter().any(|burst| burst.start < period.end && period.start < burst.end);
+        bursts.iter().map(|burst| burst.end).max().filter(|_| is_mistake)
+    };
+    Ok(match commands.values().filter_map(end_of_bursts).max() {
+        Some(end) if end > period.end => Lateness::BurstUntil(end),
+        _ if last >= period.end && aof.has_gap(period) => Lateness::AfterGap,
+        _ => Lateness::None,
+    })
+}

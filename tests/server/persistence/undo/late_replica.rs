@@ -1,0 +1,61 @@
+//! The undo on a node that has received writes of the period only after its end.
+
+use super::{Incident, assert_says, follow, run_advised, send};
+use crate::harness::{Reply, wait_until};
+
+pub fn follow_with_history(replica: &Incident, master: &Incident) {
+    follow(&replica.server, &master.server);
+    wait_until("the AOF", || replica.server.client().call(&["INFO"]).text().contains("aof_current_file_size"));
+}
+
+/// Keeps the replica from its master between two seconds. It then continues with a partial resync.
+pub fn interrupt(replica: &Incident, from: u64, until: u64) {
+    let has_logged = |text: &str| {
+        std::fs::read(replica.server.client().info("aof_current_file")).unwrap().ends_with(text.as_bytes())
+    };
+    replica.send_at(from, "CONFIG SET masterauth wrong;CLIENT KILL TYPE master");
+    wait_until("the gap", || has_logged("#GAP\r\n"));
+    replica.send_at(until, "PING");
+    replica.server.client().call(&["CONFIG", "SET", "masterauth", ""]);
+    wait_until("the end of the gap", || has_logged(&format!("#TS:{}\r\n", super::START + until)));
+}
+
+/// Returns a promoted replica that has received the first of `keys` deletions in second 10, and the others in second 17.
+fn promoted_after(keys: usize, has_gap: bool) -> Option<Incident> {
+    let (it, master) = (Incident::new(&["PING"])?, Incident::new(&["PING"])?);
+    follow_with_history(&it, &master);
+    let send_at = |second, commands: Vec<String>| {
+        it.send_at(second, "PING");
+        send(master.server.client(), &commands.join(";"));
+        master.server.client().wait_until_replicas_have_read();
+    };
+    send_at(1, (0..keys).map(|n| format!("SET key:{n} 1")).collect());
+    send_at(10, vec!["DEL key:0".to_owned()]);
+    if has_gap {
+        interrupt(&it, 11, 14);
+    }
+    send_at(17, (1..keys).map(|n| format!("DEL key:{n}")).collect());
+    it.send_at(20, "REPLICAOF NO ONE");
+    Some(it)
+}
+
+#[test]
+fn undo_on_a_promoted_replica_fails_if_a_burst_follows_the_period_and_names_a_wider_one() {
+    for has_gap in [false, true] {
+        let Some(it) = promoted_after(100, has_gap) else { return };
+        let output = it.undo(10, 16, "--command DEL --yes");
+        assert_says(&output, 1, "they may have arrived late");
+        it.tick();
+        assert_says(&run_advised(&output, "If that node is lost"), 0, "Keys repaired: 99.");
+        assert_eq!(it.server.client().call(&["KEYS", "key:*"]).list().len(), 100);
+    }
+}
+
+#[test]
+fn undo_on_a_promoted_replica_takes_few_later_writes_for_late_ones_only_after_a_gap() {
+    for has_gap in [false, true] {
+        let Some(it) = promoted_after(3, has_gap) else { return };
+        assert_says(&it.undo(10, 16, "--command DEL --yes"), i32::from(has_gap), "Keys repaired: 1.");
+        assert_eq!(it.server.client().call(&["EXISTS", "key:0"]), Reply::Int(1));
+    }
+}
