@@ -1,4 +1,4 @@
-//! Byte order marks, line ends and encodings of the files that operators edit: configuration, ACL and command files.
+//! Byte order marks, line ends and typography of the files that operators edit: configuration, ACL and command files.
 
 use std::borrow::Cow;
 
@@ -6,6 +6,24 @@ pub(crate) const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// The error for a file for which [`is_utf16`] returns true.
 pub const UTF16_ERROR: &str = "The file is encoded in UTF-16. Save it as UTF-8";
+
+/// The quotes that word processors and input methods put in place of `"` and `'`.
+pub const DOUBLE_QUOTES: [char; 4] = ['\u{201c}', '\u{201d}', '\u{201e}', '\u{ff02}'];
+pub const SINGLE_QUOTES: [char; 4] = ['\u{2018}', '\u{2019}', '\u{201a}', '\u{ff07}'];
+
+pub fn is_curly_quote(c: char) -> bool {
+    DOUBLE_QUOTES.contains(&c) || SINGLE_QUOTES.contains(&c)
+}
+
+/// Returns true for a no-break, full-width or zero-width space, and for a byte order mark.
+pub fn is_unusual_space(c: char) -> bool {
+    (c.is_whitespace() && !c.is_ascii()) || matches!(c, '\u{200b}' | '\u{feff}')
+}
+
+/// Returns true if the text begins with the byte order mark of UTF-8, or if [`is_utf16`] does.
+pub fn has_bom_or_is_utf16(text: &[u8]) -> bool {
+    text.starts_with(UTF8_BOM) || is_utf16(text)
+}
 
 /// Returns true if the text begins with the byte order mark of UTF-16, or with two ASCII characters in UTF-16.
 pub fn is_utf16(text: &[u8]) -> bool {

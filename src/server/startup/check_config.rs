@@ -75,6 +75,8 @@ pub fn check_config(argv: &[OsString], path: &Path, repair: bool, mode: Mode) ->
     findings.extend(check(&source.loaded, &facts));
     if finding::is_fatal(&findings) {
         users::name_wrong_words(&mut findings, &source.loaded.config, mode);
+    } else {
+        findings.extend(users::acl_file_warnings(&source.loaded.config));
     }
     findings.sort_by_key(|finding| finding.severity);
     findings.iter().for_each(print_line);

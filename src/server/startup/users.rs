@@ -5,9 +5,8 @@
 //!
 //! Counterpart in C Redis: `ACLAppendUserForLoading`.
 
-use redstart_base::text_file;
 use redstart_store::acl::user::merge_selectors;
-use redstart_store::acl::{Commands, RuleContext, RuleError, User};
+use redstart_store::acl::{Commands, RuleContext, RuleError, User, file_syntax};
 use redstart_store::config::parse::LoadedConfig;
 use redstart_store::config::{AclPubsubDefault, Config, Finding, Mode, Origin, RawDirective, Severity};
 
@@ -49,14 +48,21 @@ pub fn name_wrong_words(findings: &mut Vec<Finding>, config: &Config, mode: Mode
             config.user.iter().find(|line| line.origin.source == finding.source && line.origin.line == finding.line);
         finding.suggestion = line.and_then(|line| wrong_word(&line.words[1..], &commands, config));
     }
-    // Startup reports a file that cannot be read.
-    let text = std::fs::read(&config.aclfile).unwrap_or_default();
-    for (number, line) in (1..).zip(text_file::normalize(&text).split(|byte| *byte == b'\n')) {
-        let words: Vec<&[u8]> = line.trim_ascii().split(|byte| *byte == b' ').map(<[u8]>::trim_ascii).collect();
-        let [b"user", _, rules @ ..] = words.as_slice() else { continue };
-        let origin = Origin { source: config.aclfile.clone(), line: number, text: String::new() };
+    file_syntax::for_each_line(&acl_file(config), |line, words| {
+        let [b"user", _, rules @ ..] = words else { return };
+        let origin = Origin { source: config.aclfile.clone(), line, text: String::new() };
         findings.extend(wrong_word(rules, &commands, config).map(|text| Finding::new(Severity::Note, &origin, text)));
-    }
+    });
+}
+
+/// Returns the warnings that the server logs when it has loaded the ACL file.
+pub fn acl_file_warnings(config: &Config) -> Vec<Finding> {
+    file_syntax::warnings(&acl_file(config), &config.aclfile)
+}
+
+fn acl_file(config: &Config) -> Vec<u8> {
+    // Startup reports a file that cannot be read.
+    std::fs::read(&config.aclfile).unwrap_or_default()
 }
 
 fn commands(mode: Mode) -> Commands {

@@ -5,7 +5,7 @@
 //! connections, files and the clock, and extracts a request's keys and channels using the command table.
 //!
 //! Suggested reading order: `commands` (ids and categories), `selector` (one set of permissions), `describe`
-//! (formatting as rules), `user` (passwords and selectors), `users` (the registry), `log`.
+//! (formatting as rules), `user` (passwords and selectors), `users` (the registry), `file_syntax`, `log`.
 //!
 //! Invariants: rules are applied to a copy of the user, which the caller discards if a rule is rejected. The `default`
 //! user always exists. Passwords are only stored as SHA-256 hashes.
@@ -15,6 +15,7 @@
 pub(crate) mod commands;
 pub(crate) mod databases;
 mod describe;
+pub mod file_syntax;
 pub mod log;
 pub mod selector;
 pub mod user;

@@ -212,6 +212,7 @@ impl Selector {
             return match rule.split_at(1) {
                 (b"~" | b"%", _) => self.add_keys(rule),
                 (b"&", channel) => self.add_channel(channel),
+                (b"+" | b"-", name) if is_removed_command(name) => Ok(()),
                 (b"+" | b"-", _) => {
                     self.change_commands(commands, rule)?;
                     self.record_command_rule(rule);
@@ -429,6 +430,11 @@ impl Selector {
     pub fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|known| known.access.read && &*known.pattern == b"*")
     }
+}
+
+/// Returns true for the commands that Redis 6 writes into the rules of its files, and that later releases lack.
+fn is_removed_command(name: &[u8]) -> bool {
+    ["post", "host:", "stralgo"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }
 
 /// Parses the permission letters between `%` and `~`. Requires at least one letter and rejects duplicates.

@@ -267,6 +267,35 @@ fn acl_file_loads_atomically_and_reports_all_errors() {
 }
 
 #[test]
+fn acl_file_accepts_tabs_and_the_commands_of_redis_6() {
+    let commands = commands();
+    let read = |text: &str| read_file(text.as_bytes(), "f", RuleContext { commands: &commands, all_channels: false });
+    let clean = read("user a on >x ~k +get (+set ~j)").unwrap();
+    for text in ["user\ta\ton\t>x\t~k\t+get\t(+set\t~j)", "user \t a on >x\t ~k +post +get -host: (+set ~j) -stralgo"] {
+        assert_eq!(read(text).unwrap(), clean, "{text}");
+    }
+    assert_eq!(&*read("user  on").unwrap()[0].name, b"");
+}
+
+#[test]
+fn acl_file_names_typing_errors_and_keeps_passwords() {
+    let commands = commands();
+    let read = |text: &str| read_file(text.as_bytes(), "f", RuleContext { commands: &commands, all_channels: false });
+    for (password, cause) in
+        [("pw\t~*", "a tab"), ("pw\u{a0}", "invisible"), ("\u{201c}pw\u{201d}", "curly quotes"), ("\"pw\"", "quotes")]
+    {
+        let text = format!("# \u{201c}note\u{201d}\nuser a on >{password} +get\n");
+        assert!(read(&text).unwrap()[0].accepts(password.as_bytes()), "{text}");
+        let warnings = file_syntax::warnings(text.as_bytes(), "f");
+        assert!(matches!(&warnings[..], [it] if it.line == 2 && it.reason.contains(cause)), "{warnings:?}");
+    }
+    assert_eq!(file_syntax::warnings(b"user a on >it's#1\" ~* +get", "f"), []);
+    for (text, cause) in [("user\u{a0}a on", "f:1: an invisible character"), ("user a on # mine", "f:1: a comment")] {
+        assert!(String::from_utf8(read(text).unwrap_err()).unwrap().contains(cause), "{text}");
+    }
+}
+
+#[test]
 fn default_user_survives_replace_and_remove() {
     let commands = commands();
     let grammar = RuleContext { commands: &commands, all_channels: false };

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use redstart_base::text_file;
 
+use super::file_syntax::{for_each_line, typing_error};
 use super::has_spaces;
 use super::selector::RuleError;
 use super::user::{RuleContext, User, merge_selectors};
@@ -143,21 +144,15 @@ pub fn read_file(text: &[u8], name: &str, context: RuleContext<'_>) -> Result<Ve
     if text_file::is_utf16(text) {
         return Err(format!("{name}: {}. {NOTHING_CHANGED}", text_file::UTF16_ERROR).into_bytes());
     }
-    let text = text_file::normalize(text);
     let mut users = BTreeMap::new();
     let mut errors = Vec::new();
-    for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        let blank = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\r');
-        let start = line.iter().position(|byte| !blank(byte));
-        let end = line.iter().rposition(|byte| !blank(byte));
-        let (Some(start), Some(end)) = (start, end) else { continue };
-        // Skip comment lines, which Redis 8 allows in ACL files.
-        if line[start] == b'#' {
-            continue;
+    for_each_line(text, |number, words| {
+        let (location, before) = (format!("{name}:{number}"), errors.len());
+        read_line(words, &location, number, context, &mut users, &mut errors);
+        if let Some(cause) = typing_error(words).filter(|_| errors.len() > before) {
+            errors.extend_from_slice(format!("{location}: {cause}. ").as_bytes());
         }
-        let words: Vec<&[u8]> = line[start..=end].split(|byte| *byte == b' ').collect();
-        read_line(&words, &format!("{name}:{}", index + 1), index + 1, context, &mut users, &mut errors);
-    }
+    });
     if errors.is_empty() {
         return Ok(users.into_values().collect());
     }
@@ -168,7 +163,7 @@ pub fn read_file(text: &[u8], name: &str, context: RuleContext<'_>) -> Result<Ve
 fn read_line(
     words: &[&[u8]],
     location: &str,
-    number: usize,
+    number: u32,
     context: RuleContext<'_>,
     users: &mut BTreeMap<Box<[u8]>, User>,
     errors: &mut Vec<u8>,

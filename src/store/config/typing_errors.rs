@@ -7,6 +7,7 @@
 //! Counterpart in C Redis: none.
 
 use redstart_base::quote;
+use redstart_base::text_file::{DOUBLE_QUOTES, SINGLE_QUOTES, is_curly_quote, is_unusual_space};
 
 use super::repair::NON_TABLE_DIRECTIVES;
 use super::table::lookup;
@@ -30,17 +31,6 @@ pub(super) const RULES: [Rule; 5] = [
     Rule { advice: "use ASCII instead of full-width characters", rewrite: half_width_values },
     Rule { advice: "separate the host and the port with a space", rewrite: split_address },
 ];
-
-const DOUBLE_QUOTES: [char; 4] = ['\u{201c}', '\u{201d}', '\u{201e}', '\u{ff02}'];
-const SINGLE_QUOTES: [char; 4] = ['\u{2018}', '\u{2019}', '\u{201a}', '\u{ff07}'];
-
-fn is_curly_quote(c: char) -> bool {
-    DOUBLE_QUOTES.contains(&c) || SINGLE_QUOTES.contains(&c)
-}
-
-fn is_unusual_space(c: char) -> bool {
-    (c.is_whitespace() && !c.is_ascii()) || matches!(c, '\u{200b}' | '\u{feff}')
-}
 
 fn is_directive(name: &str) -> bool {
     lookup(name.as_bytes()).is_some() || NON_TABLE_DIRECTIVES.contains(&name)

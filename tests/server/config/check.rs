@@ -138,6 +138,16 @@ fn check_config_names_the_wrong_word_of_an_acl_rule() {
 }
 
 #[test]
+fn typing_error_in_a_valid_acl_file_is_named_by_the_check_and_in_the_log() {
+    let dir = TempDir::new();
+    let line =
+        format!("aclfile {}", dir.write("users.acl", "user default on nopass +@all\nuser app on >hunter2\u{a0}\n"));
+    for text in [check(&line).output, started(&line).log()] {
+        assert!(text.contains("users.acl:2: warning: an invisible character") && !text.contains("hunter2"), "{text}");
+    }
+}
+
+#[test]
 fn startup_errors_about_typing_errors_omit_passwords() {
     let dir = TempDir::new();
     let lines =

@@ -17,7 +17,7 @@ use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::log::user_data;
 use redstart_store::acl::user::merge_selectors;
 use redstart_store::acl::users::{DEFAULT, read_file};
-use redstart_store::acl::{User, UserId, has_spaces};
+use redstart_store::acl::{User, UserId, file_syntax, has_spaces};
 use redstart_store::call::{ClientIndex, CmdError};
 use redstart_store::config::Config;
 use redstart_store::config::check::{DefaultUser, ignored_password};
@@ -89,6 +89,7 @@ impl AclState {
             .map_err(|error| format!("Error loading ACLs, opening file '{name}': {}", reason(&error)).into_bytes())?;
         let grammar = self.grammar(config);
         let users = read_file(&text, &name, grammar)?;
+        file_syntax::warnings(&text, &name).iter().for_each(|warning| log::warn!("{warning}"));
         let fresh = User::default_user(grammar);
         text.split(|byte| byte.is_ascii_whitespace()).for_each(|rule| self.warn_of_first_args(rule));
         Ok(self.users.replace(users, fresh))
