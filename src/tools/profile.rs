@@ -2,8 +2,9 @@
 //!
 //! Neither is replicated, so a failover changes them if the replica has others than its master.
 //!
-//! Invariants: no finding contains a password, a hash or an ACL rule. What could not be compared is reported.
+//! Invariants: no finding contains a password, a hash or an ACL rule. What could not be compared is a failure.
 
+mod permissions;
 mod unsaved;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,7 @@ use redstart_store::metrics::info::Info;
 use super::cli::reply::Reply;
 use super::collector::Settings;
 use super::printable;
+use permissions::{CommandTable, Difference, Permissions};
 
 const SETTINGS: [&str; 8] = [
     "maxmemory-policy",
@@ -25,11 +27,13 @@ const SETTINGS: [&str; 8] = [
     "min-replicas-to-write",
 ];
 const SAVE_USERS: &str = "CONFIG REWRITE, or ACL SAVE with an aclfile";
+/// The number of commands that a finding names.
+const MAX_NAMED: usize = 3;
 
 pub struct Finding {
     pub what: String,
     pub advice: String,
-    /// True if a failover would break an application. Other findings are notes.
+    /// True if a failover or a restart would break an application, or if that is unknown. Other findings are notes.
     pub is_failure: bool,
 }
 
@@ -39,12 +43,11 @@ impl Finding {
     }
 }
 
-#[derive(PartialEq, Eq)]
 struct User {
     is_enabled: bool,
     /// The hashes, or `nopass`.
     passwords: BTreeSet<String>,
-    rules: Vec<String>,
+    permissions: Permissions,
 }
 
 type Users = BTreeMap<String, User>;
@@ -54,23 +57,13 @@ fn parse_user(line: &[u8]) -> Option<(String, User)> {
     let line = printable(line);
     let mut words = line.split(' ').skip(1).map(str::to_owned);
     let name = words.next()?;
-    let mut user = User { is_enabled: false, passwords: BTreeSet::new(), rules: Vec::new() };
-    for word in words {
-        match word.as_str() {
-            "on" => user.is_enabled = true,
-            "off" | "resetchannels" | "sanitize-payload" | "skip-sanitize-payload" => {}
-            _ if word == "nopass" || word.starts_with('#') => _ = user.passwords.insert(word),
-            _ => user.rules.push(word),
-        }
-    }
-    // The order of adjacent rules of one kind has no effect.
-    let kind = |rule: &str| rule.chars().next().map(|first| if first == '%' { '~' } else { first });
-    user.rules.chunk_by_mut(|a, b| kind(a) == kind(b)).for_each(<[String]>::sort);
-    Some((name, user))
+    let (passwords, rules): (Vec<_>, Vec<_>) = words.partition(|word| word == "nopass" || word.starts_with('#'));
+    let (is_enabled, permissions) = (rules.iter().any(|rule| rule == "on"), Permissions::parse(&rules)?);
+    Some((name, User { is_enabled, passwords: passwords.into_iter().collect(), permissions }))
 }
 
 pub struct Profile {
-    version: Option<String>,
+    commands: CommandTable,
     /// The values of `SETTINGS`. Empty if CONFIG GET fails.
     settings: BTreeMap<&'static str, String>,
     /// `None` if ACL LIST fails.
@@ -78,7 +71,7 @@ pub struct Profile {
     /// False before Redis 6.
     has_acl: bool,
     can_be_promoted: bool,
-    /// The notes about what a restart of this server would lose.
+    /// The findings about what a restart of this server would lose.
     pub unsaved: Vec<Finding>,
 }
 
@@ -88,14 +81,15 @@ impl Profile {
         let major = info.text("redis_version").and_then(|version| version.split('.').next()?.parse::<u32>().ok());
         let has_acl = major.is_none_or(|major| major >= 6);
         let list = has_acl.then(|| call(&["ACL", "LIST"]).ok()).flatten();
+        let commands = list.as_ref().and_then(|_| call(&["COMMAND"]).ok());
         let never_promoted =
             [("replica-priority", "0"), ("slave-priority", "0"), ("cluster-replica-no-failover", "yes")];
         // A cluster ignores the priority.
         let never_promoted = if info.is("cluster_enabled", "1") { &never_promoted[2..] } else { &never_promoted[..2] };
         let mut profile = Profile {
-            version: info.version(),
+            commands: commands.as_ref().map_or_else(CommandTable::built_in, CommandTable::parse),
             settings: SETTINGS.iter().filter_map(|name| Some((*name, settings.text(name)?.to_owned()))).collect(),
-            users: list.map(|list| list.elements().iter().filter_map(|line| parse_user(line.text()?)).collect()),
+            users: list.and_then(|list| list.elements().iter().map(|line| parse_user(line.text()?)).collect()),
             has_acl,
             can_be_promoted: !never_promoted.iter().any(|(name, value)| settings.is(name, value)),
             unsaved: Vec::new(),
@@ -116,22 +110,33 @@ impl Profile {
         let (Some(own_users), Some(master_users)) = (&self.users, &master.users) else {
             let what = format!("the users were not compared with those of the master {name}");
             let advice = "both servers must have ACL LIST, and the doctor needs +acl|list";
-            return Vec::from_iter((self.has_acl || master.has_acl).then(|| Finding::note(what, advice)));
+            let is_failure = [self, master].iter().any(|server| server.has_acl && server.users.is_none());
+            let finding = Finding { is_failure, ..Finding::note(what, advice) };
+            return Vec::from_iter((self.has_acl || master.has_acl).then_some(finding));
         };
         let mut found = Vec::new();
         for user in own_users.keys().chain(master_users.keys()).collect::<BTreeSet<_>>() {
             let [own, theirs] = [own_users, master_users].map(|users| users.get(user).filter(|it| it.is_enabled));
+            let Difference { by_rules, by_release } = own.zip(theirs).map_or_else(Difference::default, |(a, b)| {
+                Permissions::compare([(&a.permissions, &self.commands), (&b.permissions, &master.commands)])
+            });
             let (difference, is_failure) = match (own, theirs) {
-                (None, Some(_)) => ("is missing or disabled on this replica, but enabled on", true),
-                (Some(_), None) => ("is enabled on this replica, but missing or disabled on", false),
+                (None, Some(_)) => ("is missing or disabled on this replica, but enabled on".into(), true),
+                (Some(_), None) => ("is enabled on this replica, but missing or disabled on".into(), false),
                 (Some(own), Some(theirs)) if !own.accepts_passwords_of(theirs) => {
-                    ("rejects a login on this replica that succeeds on", true)
+                    ("rejects a login on this replica that succeeds on".into(), true)
                 }
-                // Releases print the same permissions in different ways.
-                (Some(own), Some(theirs)) if own.rules != theirs.rules => {
-                    ("has other ACL rules on this replica than on", self.version == master.version)
+                _ if !by_rules.is_empty() => (other_permissions(&by_rules), true),
+                _ if !by_release.is_empty() => {
+                    let what = format!("the user '{user}' {} the master {name}", other_permissions(&by_release));
+                    let advice = "the releases put these commands into other categories, so name them in the rules \
+                                  if the user needs them";
+                    found.push(Finding::note(what, advice));
+                    continue;
                 }
-                _ if own != theirs => ("accepts more passwords on this replica than on", false),
+                (Some(own), Some(theirs)) if own.passwords != theirs.passwords => {
+                    ("accepts more passwords on this replica than on".into(), false)
+                }
                 _ => continue,
             };
             let what = format!("the user '{user}' {difference} the master {name}");
@@ -148,7 +153,11 @@ impl Profile {
     fn compare_settings(&self, master: &Profile, name: &str) -> Vec<Finding> {
         if self.settings.is_empty() || master.settings.is_empty() {
             let what = format!("the settings were not compared with those of the master {name}");
-            return vec![Finding::note(what, "the doctor needs CONFIG GET on both servers")];
+            return vec![Finding {
+                what,
+                advice: "the doctor needs CONFIG GET on both servers".into(),
+                is_failure: true,
+            }];
         }
         let either_differs_from = |setting, value| {
             [self, master].iter().any(|server| server.settings.get(setting).is_some_and(|own| own != value))
@@ -178,6 +187,12 @@ impl User {
     }
 }
 
+fn other_permissions(commands: &[String]) -> String {
+    let named = commands[..commands.len().min(MAX_NAMED)].join(", ");
+    let more = if commands.len() > MAX_NAMED { " and more" } else { "" };
+    format!("has other permissions for {named}{more} on this replica than on")
+}
+
 /// Returns true if two values of a setting have about the same effect.
 fn is_similar(setting: &str, a: &str, b: &str) -> bool {
     match (setting, a.parse::<u64>(), b.parse::<u64>()) {
@@ -191,7 +206,9 @@ fn is_similar(setting: &str, a: &str, b: &str) -> bool {
 /// Returns true if `flags` of `notify-keyspace-events` enable all that `wanted` does.
 fn includes_events(flags: &str, wanted: &str) -> bool {
     let is_in_alias = |flag| flags.contains('A') && "g$lshzxetda".contains(flag);
-    !wanted.contains(['K', 'E']) || wanted.chars().all(|flag| flags.contains(flag) || is_in_alias(flag))
+    // Without one of these channels, a server publishes nothing.
+    !wanted.contains(['K', 'E', 'S', 'T', 'I', 'V'])
+        || wanted.chars().all(|flag| flags.contains(flag) || is_in_alias(flag))
 }
 
 /// Returns the problem and the advice if `min-replicas-to-ack` is on, and the AOF may lack acknowledged writes.

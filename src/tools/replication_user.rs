@@ -7,17 +7,11 @@ use std::collections::BTreeSet;
 
 use super::cli::reply::Reply;
 use super::collector::Settings;
+use super::profile::Finding;
 
 /// Each permission, with a request that needs it.
 const PERMISSIONS: [(&str, &[&str]); 3] =
     [("+replconf", &["REPLCONF"]), ("+psync", &["PSYNC", "?", "-1"]), ("+cluster|myid", &["CLUSTER", "MYID"])];
-
-pub struct Finding {
-    pub what: String,
-    pub advice: String,
-    /// False if the permissions could not be checked.
-    pub is_certain: bool,
-}
 
 /// Returns the user as which a node logs in to its master, or `None` if that is unknown.
 pub fn of(settings: &Settings) -> Option<&str> {
@@ -42,19 +36,22 @@ fn check_user(user: &str, call: &mut impl FnMut(&[&str]) -> Result<Reply, String
             Err(why) => {
                 let what = format!("the permissions of the replication user '{user}' cannot be checked: {why}");
                 let advice = "the user must exist on every node, and the doctor needs +acl|dryrun".to_owned();
-                return Some(Finding { what, advice, is_certain: false });
+                let lacks_dryrun = why.to_ascii_lowercase().starts_with("err unknown");
+                return Some(Finding { what, advice, is_failure: !lacks_dryrun });
             }
         }
     }
-    let result = match missing[..] {
+    let (result, is_failure) = match missing[..] {
         [] => return None,
-        ["+cluster|myid"] => "a Redstart replica cannot notice that an empty node has taken this node's address",
-        _ => "replication from this node fails",
+        ["+cluster|myid"] => {
+            ("a Redstart replica cannot notice that an empty node has taken this node's address", false)
+        }
+        _ => ("replication from this node fails", true),
     };
     let (list, quoted) = (missing.join(" "), missing.join("' '"));
     Some(Finding {
         what: format!("the replication user '{user}' lacks the ACL permission {list}, so {result}"),
         advice: format!("run ACL SETUSER {user} '{quoted}', then CONFIG REWRITE, or ACL SAVE with an aclfile"),
-        is_certain: true,
+        is_failure,
     })
 }

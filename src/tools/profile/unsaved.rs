@@ -1,7 +1,7 @@
 //! Finds the users and settings that a restart of a Redstart server would lose, by reading the server's files.
 //!
-//! Invariants: a server on another machine, or one whose files cannot be read, gets no finding. The findings are notes,
-//! because the server's command line is unknown and may set the same values.
+//! Invariants: a server on another machine, or one whose files cannot be read, gets no finding. A finding is only a
+//! note if the server's command line, which is unknown, may set the same value.
 
 use std::fs;
 use std::path::Path;
@@ -13,11 +13,11 @@ use redstart_store::config::parse::Include;
 use redstart_store::config::{AclPubsubDefault, Config, Loader, Mode, lookup, parse_lines};
 use redstart_store::metrics::info::Info;
 
-use super::{Finding, Profile, SAVE_USERS, Users, is_similar, parse_user};
+use super::{Finding, Permissions, Profile, SAVE_USERS, User, Users, is_similar, parse_user};
 use crate::cli::reply::Reply;
 use crate::collector::Settings;
 
-/// Returns the notes for a server, or `None` if it is unknown what a restart would load.
+/// Returns the findings for a server, or `None` if it is unknown what a restart would load.
 pub fn find(
     profile: &Profile,
     info: &Info,
@@ -39,7 +39,7 @@ pub fn find(
         return Some(names.map(|name| lost(format!("the user '{name}'"), advice)).collect());
     }
     // Without a change at run time, any difference from the files is deliberate.
-    if !has_run("config|set") && !has_run("acl|setuser") {
+    if !["config|set", "acl|setuser", "acl|deluser"].into_iter().any(has_run) {
         return None;
     }
     // A container or a tunnel can make a server appear local, although its paths mean other files here.
@@ -47,7 +47,8 @@ pub fn find(
     if cwd != Path::new(dir) || !is_local_client(call(&["CLIENT", "INFO"]).ok()?.text()?) {
         return None;
     }
-    let config = read_config(path, &cwd)?;
+    // The command line may name the ACL file.
+    let config = Config { aclfile: settings.text("aclfile")?.to_owned(), ..read_config(path, &cwd)? };
     let mut found = Vec::new();
     // `maxmemory` may be a percentage of the memory that is available to the server.
     for (name, value) in profile.settings.iter().filter(|(name, _)| **name != "maxmemory") {
@@ -56,12 +57,23 @@ pub fn find(
             found.push(lost(format!("{name} '{value}'"), "run CONFIG REWRITE"));
         }
     }
-    if let Some(saved) = read_users(&config, &cwd) {
-        for (name, _) in users.filter(|(name, user)| saved.get(*name) != Some(user)) {
-            found.push(lost(format!("the present definition of the user '{name}'"), &format!("run {SAVE_USERS}")));
-        }
+    let (Some(present), Some(saved)) = (&profile.users, read_users(&config, &cwd)) else { return Some(found) };
+    let advice = format!("run {SAVE_USERS}");
+    let failure = |what| Finding { what, advice: advice.clone(), is_failure: true };
+    for (name, _) in users.filter(|(name, user)| !saved.get(*name).is_some_and(|saved| is_same(profile, saved, user))) {
+        let what = format!("the present definition of the user '{name}'");
+        // With an ACL file, the command line cannot define users.
+        let is_certain = !config.aclfile.is_empty();
+        found.push(if is_certain { failure(format!("a restart would lose {what}")) } else { lost(what, &advice) });
     }
+    let deleted = saved.keys().filter(|name| has_run("acl|deluser") && !present.contains_key(*name));
+    found.extend(deleted.map(|name| failure(format!("a restart would bring back the deleted user '{name}'"))));
     Some(found)
+}
+
+fn is_same(profile: &Profile, a: &User, b: &User) -> bool {
+    let difference = Permissions::compare([a, b].map(|user| (&user.permissions, &profile.commands)));
+    a.is_enabled == b.is_enabled && a.passwords == b.passwords && difference.by_rules.is_empty()
 }
 
 /// Returns true if both ends of the connection that CLIENT INFO describes are on one machine.

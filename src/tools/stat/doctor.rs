@@ -3,9 +3,9 @@
 //! In addition to the findings that the table shows (`verdicts`), it checks for harmful settings, the consequences of a
 //! failure, and the kernel settings if the server is local. It changes nothing.
 //!
-//! Invariants: anything that could not be queried is reported and never counts as good. No password is shown. One line
-//! lists the areas without findings. The exit code is 0 if nothing is wrong, 1 if something is, and 2 if a server
-//! refuses clients or does not answer.
+//! Invariants: anything that could not be queried is an error, because the diagnosis is incomplete. No password is
+//! shown. One line lists the areas without findings. The exit code is 0 if nothing is wrong, 1 if something is, and 2 if
+//! a server refuses clients or does not answer.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -207,8 +207,8 @@ fn missing_permissions(member: &Member, info: &Info, replication_users: &BTreeSe
         let reply = call(&mut conn, words)?;
         reply.error().map(printable).map_or(Ok(reply), Err)
     });
-    let level = |is_certain| if is_certain { Level::Warning } else { Level::Note };
-    found.into_iter().map(|finding| Verdict::new(level(finding.is_certain), finding.what, finding.advice)).collect()
+    let level = |is_failure| if is_failure { Level::Error } else { Level::Warning };
+    found.into_iter().map(|finding| Verdict::new(level(finding.is_failure), finding.what, finding.advice)).collect()
 }
 
 /// Checks one server. Returns the problems found, and the names of the checked areas that have no problem.
@@ -225,7 +225,7 @@ fn diagnose_server(
     if let (Err(why), false) = (settings, is_sentinel) {
         let what = format!("the configuration cannot be read: {why}");
         found.push(Verdict::new(
-            Level::Note,
+            Level::Error,
             what,
             "allow this user to run CONFIG GET so that the configuration can be checked",
         ));
@@ -384,7 +384,7 @@ fn access(settings: &Settings, user: Option<DefaultUser>) -> Vec<Verdict> {
         Some(DefaultUser::ProtectedByAcl) => return found,
         Some(DefaultUser::Denied) => {
             let what = "it is unknown whether the default user needs a password";
-            found.push(Verdict::new(Level::Note, what, "run the doctor as a user that may run ACL GETUSER"));
+            found.push(Verdict::new(Level::Error, what, "run the doctor as a user that may run ACL GETUSER"));
         }
         _ => {}
     }

@@ -38,17 +38,18 @@ fn doctor_compares_a_replica_with_its_master() {
         (app, "", 1, "'app' is missing or disabled on this replica"),
         (app, "user app off >secret ~a ~b +get +set", 1, "'app' is missing or disabled on this replica"),
         (app, "user app on >other ~a ~b +get +set", 1, "'app' rejects a login"),
-        (app, "user app on >secret ~a +get +set", 1, "'app' has other ACL rules"),
+        (app, "user app on >secret ~a +get +set", 1, "'app' has other permissions for get, set on"),
         (app, "user app on >secret ~a ~b +get +set +del", 1, "ACL SETUSER with reset"),
         (app, "user app on >secret >other ~a ~b +get +set", 0, "'app' accepts more passwords"),
         (app, "replica-priority 0", 0, "'app' is missing"),
         ("", app, 0, "'app' is enabled on this replica"),
         ("maxmemory 1gb\nmaxmemory-policy allkeys-lru", "maxmemory 1gb", 1, "maxmemory-policy is 'noeviction' on"),
         ("notify-keyspace-events Ex", "", 1, "notify-keyspace-events is '' on"),
+        ("notify-keyspace-events Sh", "", 1, "notify-keyspace-events is '' on"),
         ("notify-keyspace-events Exa", "notify-keyspace-events AKE", 0, "notify-keyspace-events is 'AKE' on"),
         ("", "appendonly yes", 0, "appendonly is 'yes' on this replica"),
-        ("", "rename-command CONFIG \"\"", 0, "the settings were not compared"),
-        (app, "user default on nopass ~* &* +@all -acl|list", 0, "the users were not compared"),
+        ("", "rename-command CONFIG \"\"", 1, "the settings were not compared"),
+        (app, "user default on nopass ~* &* +@all -acl|list", 1, "the users were not compared"),
     ] {
         let (master, replica) = pair(on_master, on_replica);
         let (actual, report) = doctor(&[&master, &replica]);
@@ -61,8 +62,8 @@ fn doctor_compares_a_replica_with_its_master() {
 #[test]
 fn doctor_is_quiet_about_equivalent_users_and_settings() {
     let (master, replica) = pair(
-        "user app on >x >y ~a %R~b +get +set\nuser old off\nmaxmemory 1000mb",
-        "user app on >y >x %R~b ~a +set +get\nmaxmemory 1001mb\nappendfsync always",
+        "user app on >x >y ~a %R~b +@transaction -watch +get -keys +set\nuser old off\nmaxmemory 1000mb",
+        "user app on >y >x %R~b ~a +set +post +multi +exec -host: +discard +unwatch +get\nmaxmemory 1001mb\nappendfsync always",
     );
     send(&master, "CONFIG SET slowlog-max-len 5");
     let (code, report) = doctor(&[&master, &replica]);
@@ -113,11 +114,35 @@ fn doctor_names_what_a_restart_would_lose() {
         send(&server, "ACL SETUSER billing on >x +json.get");
         send(&server, "CONFIG SET notify-keyspace-events AKE");
         let (code, report) = doctor(&[&server]);
-        assert!(code == 0 && report.matches("a restart would lose").count() == 2, "{report}");
+        // Without an ACL file, the command line may define the user.
+        assert!(code == i32::from(save.is_some()) && report.matches("a restart would lose").count() == 2, "{report}");
         assert!(report.contains("user 'billing'") && report.contains("notify-keyspace-events 'AKE'"), "{report}");
         save.into_iter().chain(["CONFIG REWRITE"]).for_each(|request| send(&server, request));
         let (_, report) = doctor(&[&server]);
         assert!(!report.contains("a restart would lose"), "{report}");
+    }
+}
+
+#[test]
+fn doctor_fails_if_a_restart_would_bring_back_a_deleted_user() {
+    let dir = TempDir::new();
+    let users = dir.write("users.acl", "user former on >x\n");
+    for (lines, save) in [("user former on >x".to_owned(), "CONFIG REWRITE"), (format!("aclfile {users}"), "ACL SAVE")]
+    {
+        let server = Server::with_config(&format!("{BASE}{lines}\n"));
+        server.client().call(&["ACL", "DELUSER", "former"]);
+        let (code, report) = doctor(&[&server]);
+        assert!(code == 1 && report.contains("bring back the deleted user 'former'"), "{report}");
+        send(&server, save);
+        assert_eq!(doctor(&[&server]).0, 0);
+    }
+}
+
+#[test]
+fn doctor_fails_if_it_may_not_complete_a_check() {
+    for denied in ["-config|get", "-acl|getuser"] {
+        let server = Server::with_config(&format!("{BASE}user default on nopass ~* &* +@all {denied}\n"));
+        assert_eq!(doctor(&[&server]).0, 1, "{denied}");
     }
 }
 

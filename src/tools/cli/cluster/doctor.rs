@@ -19,7 +19,7 @@ use crate::cli::keys::field;
 use crate::cli::options::Options;
 use crate::collector::{self, Settings};
 use crate::default_user::{self, DefaultUser};
-use crate::profile::{self, Profile};
+use crate::profile::{self, Finding, Profile};
 use crate::{bus_secret, recent_flush, replication_user, short_history};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,6 +30,8 @@ struct Facts {
     state: String,
     settings: Settings,
     profile: Profile,
+    /// The findings about the permissions of the replication users on this node.
+    replication_users: Vec<Finding>,
 }
 
 impl Facts {
@@ -45,7 +47,7 @@ impl Facts {
             Err(text) => return Err(text),
         };
         let profile = Profile::query(&Info::parse(info.as_bytes()), &settings, |words| node.call(words));
-        Ok(Facts { info, state, settings, profile })
+        Ok(Facts { info, state, settings, profile, replication_users: Vec::new() })
     }
 
     /// Returns `cluster-databases`, which is 1 for a server without that directive, or `None` if it is unknown.
@@ -95,7 +97,8 @@ pub fn run(options: &Options, addr: &str) -> Result<i32, CliError> {
             Err(reason) => unreachable.push((line, reason)),
         }
     }
-    let mut notes = [missing_permissions(&mut nodes, &facts), crate::cli::clocks::notes(&mut nodes)].concat();
+    check_replication_users(&mut nodes, &mut facts);
+    let mut notes = crate::cli::clocks::notes(&mut nodes);
     notes.extend(nodes.iter().zip(&facts).filter_map(|(node, facts)| recent_flush::note(&node.addr, &facts.info)));
     for (node, node_facts) in nodes.iter().zip(&facts) {
         notes.extend(node_notes(node, node_facts));
@@ -158,14 +161,11 @@ fn node_notes(node: &Node, node_facts: &Facts) -> Vec<String> {
 }
 
 /// Checks the replication users of all nodes on each node, since any node may become the replica of any other.
-fn missing_permissions(nodes: &mut [Node], facts: &[Facts]) -> Vec<String> {
+fn check_replication_users(nodes: &mut [Node], facts: &mut [Facts]) {
     let users = facts.iter().filter_map(|facts| replication_user::of(&facts.settings)).collect();
-    let mut notes = Vec::new();
-    for node in nodes {
-        let found = replication_user::check(&users, |words| node.call(words));
-        notes.extend(found.into_iter().map(|finding| format!("{}: {}; {}", node.addr, finding.what, finding.advice)));
-    }
-    notes
+    let found: Vec<_> =
+        nodes.iter_mut().map(|node| replication_user::check(&users, |words| node.call(words))).collect();
+    facts.iter_mut().zip(found).for_each(|(facts, found)| facts.replication_users = found);
 }
 
 fn query_peer(options: &Options, addr: &str) -> Result<(Node, Facts), String> {
@@ -309,9 +309,9 @@ fn check_profile(
 ) {
     let master = node.myself.master.as_ref().and_then(|id| cluster.find(id));
     let differences = master.map(|at| facts.profile.compare_with_master(&all[at].profile, &cluster.nodes[at].addr));
-    for finding in differences.iter().flatten().chain(&facts.profile.unsaved) {
+    for finding in differences.iter().flatten().chain(&facts.profile.unsaved).chain(&facts.replication_users) {
         match finding.is_failure {
-            true => problems.push(format!("A failover would affect clients: {}; {}", finding.what, finding.advice)),
+            true => problems.push(format!("{}; {}", finding.what, finding.advice)),
             false => notes.push(format!("{}: {}; {}", node.addr, finding.what, finding.advice)),
         }
     }
@@ -358,7 +358,8 @@ fn check_secrets(cluster: &Cluster<'_>, all: &[Facts], problems: &mut Vec<String
     }
     if !unknown.is_empty() {
         let unknown = unknown.join(", ");
-        notes.push(format!("cluster-secret was not compared on {unknown}: run the doctor as a user with CONFIG GET"));
+        problems
+            .push(format!("cluster-secret was not compared on {unknown}: run the doctor as a user with CONFIG GET"));
     }
     match &groups[..] {
         [(secrets, _)] if secrets.contains(' ') => {

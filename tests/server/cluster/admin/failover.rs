@@ -225,6 +225,9 @@ fn replica_and_both_doctors_name_a_missing_cluster_myid_permission() {
     assert_eq!(name_it(), [true; 2]);
     cluster.running().for_each(|node| node.ok("ACL SETUSER copier +cluster|myid"));
     assert_eq!(name_it(), [false; 2]);
+    cluster.running().for_each(|node| node.ok("ACL SETUSER copier -psync"));
+    let (is_ok, report) = tool("redis-stat", &format!("doctor --cluster {}", cluster[0].address()));
+    assert!(!is_ok && report.contains("+psync"), "{report}");
 }
 
 #[test]
