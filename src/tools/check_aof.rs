@@ -83,6 +83,8 @@ struct Check<'o> {
     line: u64,
     /// The number of commands and RDB preambles, over all files, that the server would refuse to load.
     refused: u64,
+    /// The total size of the files before the one that is being checked.
+    earlier_bytes: u64,
     coverage: coverage::TimeCoverage,
 }
 
@@ -142,6 +144,7 @@ pub fn run(
         check_libraries,
         line: 1,
         refused: 0,
+        earlier_bytes: 0,
         coverage: Default::default(),
     };
     match check.check_input(file) {
@@ -165,7 +168,7 @@ impl Check<'_> {
         writeln!(self.out, "Start checking Old-Style AOF")?;
         let verdict = self.check_file(name, path, true, preamble)?;
         self.print_verdict("AOF", name, verdict)?;
-        Ok(self.finish_accept(path)?)
+        self.finish_accept(path)
     }
 
     fn check_multi_part(&mut self, manifest_path: &Path) -> Result<(), CheckError> {
@@ -212,19 +215,20 @@ impl Check<'_> {
     }
 
     /// Protects the result of `--truncate-to-timestamp` from a full sync, which deletes the files of the manifest.
-    fn keep_recovered_aof(&mut self, manifest_path: &Path, manifest: &Manifest) -> io::Result<()> {
+    fn keep_recovered_aof(&mut self, manifest_path: &Path, manifest: &Manifest) -> Result<(), CheckError> {
         writeln!(self.out, "If a replica has taken over, the server replaces this AOF with that replica's data.")?;
         match truncate::copy_aof(manifest_path, manifest) {
-            Ok(dir) => writeln!(
+            Ok(dir) => Ok(writeln!(
                 self.out,
                 "The recovered AOF is also kept in {0} until you delete it. To get its keys back without a restart:\n  \
                  redis-server --recover {0} --until end --output recovered.rdb\n  \
                  redis-cli --restore-from recovered.rdb",
                 dir.display()
-            ),
-            Err(error) => {
-                writeln!(self.out, "Cannot keep a copy: {}. Copy the AOF before you start the server.", reason(&error))
-            }
+            )?),
+            Err(error) => self.fail(format_args!(
+                "Cannot keep a copy: {}. Copy the AOF before you start the server.",
+                reason(&error)
+            )),
         }
     }
 
@@ -235,7 +239,7 @@ impl Check<'_> {
             return Ok(false);
         }
         writeln!(self.out, "The server rewrote this AOF during the check. Starting again.")?;
-        (self.line, self.refused) = (1, 0);
+        (self.line, self.refused, self.earlier_bytes) = (1, 0, 0);
         Ok(true)
     }
 

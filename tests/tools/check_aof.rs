@@ -98,6 +98,28 @@ fn fix_asks_truncates_and_saves_the_tail() {
 }
 
 #[test]
+fn fix_is_not_advised_if_it_would_discard_nearly_everything() {
+    let text = String::from_utf8(foo_bar()).unwrap();
+    for (converted, cause) in [(text.replace('\r', ""), "line ends"), (format!("\u{feff}{text}"), "byte order mark")] {
+        let dir = TempDir::with(&[("a.aof", converted.as_bytes())]);
+        for args in [&["a.aof"][..], &["--fix", "a.aof"]] {
+            let result = dir.run(CHECK_AOF, args, "y\n");
+            assert!(
+                result.code == Some(1) && result.out.contains(cause) && !result.out.contains("--fix"),
+                "{result:?}"
+            );
+            assert_eq!(dir.read("a.aof"), converted.as_bytes());
+        }
+    }
+    let damaged = format!("?{text}");
+    let dir =
+        TempDir::with(&[("a.manifest", MANIFEST), ("a.1.base.aof", &foo_bar()), ("a.1.incr.aof", damaged.as_bytes())]);
+    let alone = dir.run(CHECK_AOF, &["a.1.incr.aof"], "").out;
+    assert!(alone.contains("would keep only 0 of 67 bytes") && !alone.contains("--fix"), "{alone}");
+    assert!(dir.run(CHECK_AOF, &["a.manifest"], "").out.contains("Use the --fix option"));
+}
+
+#[test]
 fn rdb_preamble_is_checked() {
     let rdb = snapshot("strings.rdb");
     let bytes = [&rdb[..], &foo_bar()].concat();

@@ -15,6 +15,7 @@ pub mod journal;
 pub mod kept;
 pub mod manifest;
 mod reader;
+pub mod repair;
 pub mod rewrite;
 pub mod timeline;
 

@@ -11,6 +11,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use redstart_os::sys::file_lock::FileLock;
 use redstart_os::sys::fsync;
 use redstart_store::aof::checksum::{Coverage, Damage};
+use redstart_store::aof::repair;
 use redstart_store::aof::timeline::GAP;
 
 use super::checksums::{self, ChecksumStatus};
@@ -88,8 +90,10 @@ impl Check<'_> {
             )?;
         }
         if diff > 0 {
+            self.reject_converted_file(&aof, rdb.end)?;
             return self.report_or_fix(&mut aof, &scanned);
         }
+        self.earlier_bytes += aof.size;
         self.refused += scanned.refused;
         let verdict = self.finish_well_formed(&mut aof, &scanned)?;
         Ok(if rdb.is_loadable { verdict } else { Verdict::UnloadablePreamble })
@@ -317,8 +321,24 @@ impl Check<'_> {
         Ok(if has_checksums { Verdict::Accepted } else { Verdict::Valid })
     }
 
-    fn invalid<T>(&mut self, name: &str) -> Result<T, CheckError> {
-        self.fail(format_args!("AOF {name} is not valid. Use the --fix option to try fixing it."))
+    /// Fails if the file was converted as text, because a truncation would then discard intact commands.
+    fn reject_converted_file(&mut self, aof: &CheckedFile<'_>, begin: u64) -> Result<(), CheckError> {
+        let mut head = vec![0; repair::HEAD_BYTES.min(aof.size - begin) as usize];
+        if let Err(error) = aof.file.read_exact_at(&mut head, begin) {
+            return self.unreadable(&aof.name, &error);
+        }
+        let cause = repair::text_conversion(&head);
+        cause.map_or(Ok(()), |cause| self.fail(format_args!("AOF {} is not valid. {cause}", aof.name)))
+    }
+
+    fn excessive_loss(&self, aof: &CheckedFile<'_>, valid_up_to: u64) -> Option<String> {
+        repair::excessive_loss(self.earlier_bytes + valid_up_to, self.earlier_bytes + aof.size)
+    }
+
+    fn invalid<T>(&mut self, aof: &CheckedFile<'_>, valid_up_to: u64) -> Result<T, CheckError> {
+        let loss = self.excessive_loss(aof, valid_up_to);
+        let advice = loss.as_deref().unwrap_or("Use the --fix option to try fixing it.");
+        self.fail(format_args!("AOF {} is not valid. {advice}", aof.name))
     }
 
     /// Handles a file that is valid only up to `scanned.valid_up_to`: reports the error, or truncates the file with
@@ -326,7 +346,7 @@ impl Check<'_> {
     fn report_or_fix(&mut self, aof: &mut CheckedFile<'_>, scanned: &ScanResult) -> Result<Verdict, CheckError> {
         let (name, size, valid_up_to) = (aof.name.clone(), aof.size, scanned.valid_up_to);
         if self.mode != Mode::Fix {
-            return self.invalid(&name);
+            return self.invalid(aof, valid_up_to);
         }
         if !aof.last {
             return self.fail(format_args!("Failed to truncate AOF {name} because it is not the last file"));
@@ -340,6 +360,9 @@ impl Check<'_> {
         if scanned.lost > 0 {
             writeln!(self.out, "The removed data starts with {} readable commands", scanned.lost)?;
         }
+        if let Some(loss) = self.excessive_loss(aof, valid_up_to) {
+            writeln!(self.out, "Warning: {loss}")?;
+        }
         let save_tail = self.can_save_tail(aof, valid_up_to)?;
         self.confirm()?;
         self.shrink(aof, valid_up_to, save_tail, format_args!("Failed to truncate AOF {name}"))?;
@@ -347,7 +370,7 @@ impl Check<'_> {
     }
 
     fn truncate_to(&mut self, aof: &mut CheckedFile<'_>, at: u64, timestamp: i64) -> Result<Verdict, CheckError> {
-        let (name, path) = (aof.name.clone(), aof.path.display());
+        let path = aof.path.display();
         if at == 0 {
             return self.fail(format_args!("AOF {path} has nothing before timestamp {timestamp}, aborting..."));
         }
@@ -361,7 +384,7 @@ impl Check<'_> {
         }
         if aof.checksums.trusted_up_to() < at {
             self.print_damage(aof)?;
-            return self.invalid(&name);
+            return self.invalid(aof, aof.checksums.trusted_up_to());
         }
         self.require_coverage(aof, true)?;
         drop(self.lock(aof)?);
@@ -375,7 +398,7 @@ impl Check<'_> {
     }
 
     /// Completes `--accept`, also if the checksums already matched: the files may be an old copy.
-    pub(super) fn finish_accept(&mut self, part: &Path) -> io::Result<()> {
+    pub(super) fn finish_accept(&mut self, part: &Path) -> Result<(), CheckError> {
         let is_accepted = self.mode == Mode::Accept && self.refused == 0;
         if is_accepted && !truncate::position_files(part).is_empty() && truncate::lock_aof(part).is_ok() {
             self.remove_position_files(part)?;
@@ -383,19 +406,15 @@ impl Check<'_> {
         Ok(())
     }
 
-    fn remove_position_files(&mut self, part: &Path) -> io::Result<()> {
+    fn remove_position_files(&mut self, part: &Path) -> Result<(), CheckError> {
         for path in truncate::position_files(part) {
-            match truncate::remove_durably(&path) {
-                Ok(()) => writeln!(self.out, "Removed {}, so that a cluster master keeps this data", path.display())?,
-                Err(error) => {
-                    writeln!(
-                        self.out,
-                        "Cannot remove {}: {}. Stop the replicas first",
-                        path.display(),
-                        reason(&error)
-                    )?;
-                }
+            let shown = path.display();
+            if let Err(error) = truncate::remove_durably(&path) {
+                let error = reason(&error);
+                return self
+                    .fail(format_args!("Cannot remove {shown}: {error}. Remove it before you start the server"));
             }
+            writeln!(self.out, "Removed {shown}, so that a cluster master keeps this data")?;
         }
         Ok(())
     }

@@ -128,9 +128,23 @@ fn single_file_that_release_0_6_0_has_listed_with_the_checksum_zero_stays_a_left
 #[test]
 fn single_file_is_named_in_the_advice_for_its_repair() {
     let dir = TempDir::new();
-    dir.write(SINGLE, "not a command\r\n");
+    dir.write(SINGLE, "*2\r\n$3\r\nDEL\r\n$1\r\nk\r\nnot a command\r\n");
     let advice = format!("--fix {}", dir.join(SINGLE).display());
     assert_refused(dir, &advice);
+}
+
+#[test]
+fn aof_that_a_truncation_would_empty_gets_other_advice() {
+    let commands = "*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n".repeat(20);
+    for (text, advice) in [
+        (commands.replace('\r', ""), "The CRLF line ends of the file were converted"),
+        (format!("\u{feff}{commands}"), "byte order mark"),
+        (format!("?{commands}"), "would keep only 0 of 401 bytes"),
+    ] {
+        let dir = TempDir::new();
+        dir.write(SINGLE, &text);
+        assert_refused(dir, advice);
+    }
 }
 
 #[test]

@@ -17,7 +17,9 @@ use std::path::{Path, PathBuf};
 use redstart_base::errors::reason;
 use redstart_os::sys::log::user_data;
 use redstart_os::sys::{clock, files, fsync};
-use redstart_store::aof::{Checksums, Chunk, Coverage, Damage, Fault, ReadError, Reader, RunningChecksum, Verifier};
+use redstart_store::aof::{
+    Checksums, Chunk, Coverage, Damage, Fault, ReadError, Reader, RunningChecksum, Verifier, repair,
+};
 use redstart_store::config::Config;
 use redstart_store::rdb;
 
@@ -40,7 +42,7 @@ pub(in crate::persistence) enum AofLoadOutcome {
 }
 
 /// Number of bytes to log from the start of a corrupt range.
-const EXCERPT_BYTES: usize = 64;
+const EXCERPT_BYTES: u64 = 64;
 
 /// Reads the checksum file for `path`. Returns `None` if checksums are disabled, or the file is missing or
 /// unreadable.
@@ -124,10 +126,13 @@ fn truncate_aof_tail(config: &Config, part: &Part<'_>, path: &Path, valid: u64) 
         return Err(LoadAbort::Unloadable(text));
     }
     if !config.aof_load_truncated {
+        let fix = "You can: 1) Make a backup of your AOF file, then use ./redis-check-aof --fix <filename.manifest>. \
+                   2) Alternatively you can set the 'aof-load-truncated' configuration option to yes and restart the \
+                   server.";
+        let loss = repair::excessive_loss(part.before + valid, part.total);
+        let advice = loss.as_deref().unwrap_or(fix);
         return Err(LoadAbort::Unloadable(format!(
-            "Unexpected end of file reading the append only file {name}. You can: 1) Make a backup of your AOF \
-                 file, then use ./redis-check-aof --fix <filename.manifest>. 2) Alternatively you can set the \
-                 'aof-load-truncated' configuration option to yes and restart the server."
+            "Unexpected end of file reading the append only file {name}. {advice}"
         )));
     }
     log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
@@ -174,7 +179,7 @@ impl Server {
             // A failed write can leave a truncated INCR file followed only by empty ones. Treat it as the last file,
             // which may be truncated.
             let is_last = i + 1 == names.len() || !is_base && sizes[i + 1..].iter().all(|size| *size == 0);
-            let part = Part { name, is_base, is_last, before, serve };
+            let part = Part { name, is_base, is_last, before, total, serve };
             match self.load_aof_file(part) {
                 Ok(known) => checksums = known,
                 Err(LoadAbort::Exit) => return Ok(AofLoadOutcome::Interrupted),
@@ -273,7 +278,7 @@ impl Server {
                     reader = read_from(file, at);
                     modified_at = Some(damage.from);
                 }
-                Err(error) => return Err(LoadAbort::Unloadable(report(part, path, &error))),
+                Err(error) => return Err(LoadAbort::Unloadable(report(part, path, begin, &error))),
             }
         };
         let coverage = reader.verifier().map(Verifier::coverage);
@@ -317,6 +322,8 @@ struct Part<'a> {
     is_last: bool,
     /// Total size of the AOF files loaded before this one.
     before: u64,
+    /// Total size of all files of the AOF.
+    total: u64,
     /// Whether to serve clients during the load.
     serve: bool,
 }
@@ -366,19 +373,44 @@ fn checksum_file_contents(path: &Path) -> io::Result<RunningChecksum> {
 }
 
 /// Logs the details of a read error. Returns the final error message, which includes advice for the operator.
-fn report(part: &Part<'_>, path: &Path, error: &ReadError) -> String {
+fn report(part: &Part<'_>, path: &Path, begin: u64, error: &ReadError) -> String {
     let name = part.name.escape_ascii();
-    match error {
-        ReadError::Io(error) => format!("Unrecoverable error reading the append only file {name}: {}", reason(error)),
-        ReadError::Damaged(damage) => report_damage(path, *damage),
-        ReadError::Truncated(_) | ReadError::Format(_) => {
-            log::warn!("{error}");
-            format!(
-                "Bad file format reading the append only file {name}: make a backup of your AOF file, then use \
-                 ./redis-check-aof --fix <filename.manifest>"
-            )
+    let valid = match error {
+        ReadError::Io(error) => {
+            return format!("Unrecoverable error reading the append only file {name}: {}", reason(error));
         }
+        ReadError::Damaged(damage) => {
+            report_damage(path, *damage);
+            damage.from
+        }
+        ReadError::Truncated(fault) | ReadError::Format(fault) => {
+            log::warn!("{error}");
+            fault.offset
+        }
+    };
+    let bad_format = format!("Bad file format reading the append only file {name}");
+    if let Some(cause) = repair::text_conversion(&read_part(path, begin, repair::HEAD_BYTES).unwrap_or_default()) {
+        return format!("{bad_format}: {cause}");
     }
+    let loss = repair::excessive_loss(part.before + valid, part.total);
+    if !matches!(error, ReadError::Damaged(_)) {
+        let fix = "make a backup of your AOF file, then use ./redis-check-aof --fix <filename.manifest>";
+        return format!("{bad_format}: {}", loss.as_deref().unwrap_or(fix));
+    }
+    let fix = "Restore the file from a backup or a replica. 3) Make a backup, then run redis-check-aof --fix \
+               <filename.manifest>, which truncates the file where the damage starts.";
+    format!(
+        "You can: 1) If the file was edited or restored on purpose, run redis-check-aof --accept <filename.manifest>, \
+         which keeps it as it is. 2) {}",
+        loss.as_deref().unwrap_or(fix)
+    )
+}
+
+fn read_part(path: &Path, from: u64, len: u64) -> io::Result<Vec<u8>> {
+    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    file.seek(SeekFrom::Start(from))?;
+    file.take(len).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 fn report_short_file(path: &Path, written: u64, end: u64) {
@@ -389,20 +421,9 @@ fn report_short_file(path: &Path, written: u64, end: u64) {
     );
 }
 
-fn report_damage(path: &Path, damage: Damage) -> String {
+fn report_damage(path: &Path, damage: Damage) {
     log::warn!("The append only file {} is damaged: {damage}.", path.display());
-    let there = File::open(path).and_then(|mut file| {
-        file.seek(SeekFrom::Start(damage.from))?;
-        let mut bytes = Vec::new();
-        file.take(EXCERPT_BYTES as u64).read_to_end(&mut bytes)?;
-        Ok(bytes)
-    });
-    if let Ok(bytes) = there {
+    if let Ok(bytes) = read_part(path, damage.from, EXCERPT_BYTES) {
         log::warn!("Data at byte {}: {}", damage.from, user_data(bytes.escape_ascii()));
     }
-    "You can: 1) If the file was edited or restored on purpose, run redis-check-aof --accept \
-     <filename.manifest>, which keeps it as it is. 2) Restore the file from a backup or a replica. 3) Make a \
-     backup, then run redis-check-aof --fix <filename.manifest>, which truncates the file where the damage \
-     starts."
-        .to_owned()
 }
