@@ -458,3 +458,12 @@ fn json_commands_check_every_key_against_the_acl() {
         "#,
     );
 }
+
+#[test]
+fn json_error_names_a_byte_order_mark() {
+    let server = Server::with_config("");
+    for text in ["\u{feff}{}", "{\0}\0"] {
+        let reply = format!("{:?}", server.client().call(&["JSON.SET", "key", "$", text]));
+        assert!(reply.contains("byte order mark"), "{reply}");
+    }
+}

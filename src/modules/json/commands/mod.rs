@@ -16,6 +16,7 @@ mod scalar;
 mod set;
 
 use redstart_base::resp::ReplyBuf;
+use redstart_base::text_file;
 use redstart_store::call::{Call, Class, CmdError, CmdResult, Event};
 use redstart_store::command::spec::*;
 use redstart_store::keyspace::{Expire, Keyspace, MemoryBudget, NewValue, ValueGuard};
@@ -125,7 +126,14 @@ fn restore_emptied(ks: &mut Keyspace, key: &[u8], kind: ContainerKind, call: &mu
 
 #[inline]
 fn parse_value(text: &[u8], precision: Option<Precision>) -> Result<Parsed, CmdError> {
-    text::parse(text, precision).map_err(|error| CmdError::text(format!("ERR {error}")))
+    text::parse(text, precision).map_err(|error| {
+        // The mark is not skipped, because RedisJSON would reject the command in the AOF or the replication stream.
+        let cause = match text_file::has_bom_or_is_utf16(text) {
+            true => ": the text has a byte order mark or is UTF-16. Save it as UTF-8 without a byte order mark",
+            false => "",
+        };
+        CmdError::text(format!("ERR {error}{cause}"))
+    })
 }
 
 fn wrong_type(expected: &str, found: Json<'_>) -> CmdError {
