@@ -153,6 +153,22 @@ fn typed_ahead_and_pasted_lines_are_all_executed() {
 }
 
 #[test]
+fn prompt_explains_input_that_is_not_utf8_and_runs_none_of_it() {
+    let replies = [("get", "$3\r\nabc\r\n"), ("incr", ":7\r\n")];
+    let port = listen(Replies::from(replies.map(|(name, reply)| (name.into(), reply.into())))).to_string();
+    let dir = TempDir::new();
+    let (mut child, mut terminal) = start(&dir, &["-p", &port]);
+    terminal.read_until("> ");
+    // The line is longer than the line editor's read buffer.
+    terminal.pty.write_all(&[&b"incr \xbf\xe2"[..], &[b' '; 2000], b"incr rest\r"].concat()).unwrap();
+    terminal.read_until("The input is not UTF-8");
+    terminal.type_in("get key\rquit\r");
+    terminal.read_until("\"abc\"");
+    assert_eq!(child.wait().unwrap().code(), Some(0));
+    assert_eq!(dir.read(".rediscli_history"), b"get key\nquit\n");
+}
+
+#[test]
 fn faketty_shows_prompt_on_a_pipe() {
     let replies = [("get", "$3\r\nabc\r\n"), ("auth", "+OK\r\n")];
     let port = listen(Replies::from(replies.map(|(name, reply)| (name.into(), reply.into())))).to_string();

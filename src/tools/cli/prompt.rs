@@ -2,14 +2,18 @@
 //!
 //! The lines are executed in `lines.rs`.
 //!
-//! Invariants: no line that was typed ahead or pasted is lost.
+//! Invariants: no line that was typed ahead or pasted is lost, unless it follows bytes that are not UTF-8. The user
+//! is then told so.
 //!
 //! Counterpart in C Redis: `repl`, `linenoise.c`.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
 
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::termios::{FlushArg, tcflush};
 use redstart_base::errors::reason;
 use redstart_base::quote::split_args;
 use rustyline::completion::Completer;
@@ -26,6 +30,7 @@ use super::history::{self, History};
 use super::lines::{InputHelp, LineSource};
 use super::repl::Repl;
 use super::server_commands::{self, ServerCommand};
+use super::stdio::eprint_line;
 use super::{CliError, help};
 use crate::connection::Endpoint;
 
@@ -39,6 +44,21 @@ pub struct LineEditor {
 
 fn terminal_error(error: ReadlineError) -> CliError {
     CliError::new(format!("Terminal error: {error}"))
+}
+
+const NOT_UTF8: &str = "The input is not UTF-8, so this line and any input after it were not run. Set the terminal to \
+                        UTF-8, or write other bytes in double quotes, as in \"\\xbf\\xe2\".";
+
+/// Discards input until it pauses, so that the rest of an abandoned line or paste does not run as a command.
+fn discard_input() {
+    const PAUSE_MS: u16 = 200;
+    let stdin = io::stdin();
+    loop {
+        let has_more = poll(&mut [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)], PAUSE_MS) == Ok(1);
+        if tcflush(&stdin, FlushArg::TCIFLUSH).is_err() || !has_more {
+            return;
+        }
+    }
 }
 
 impl LineEditor {
@@ -77,6 +97,11 @@ impl LineSource for LineEditor {
                     first
                 }
                 Err(ReadlineError::Eof | ReadlineError::Interrupted) => return Ok(None),
+                Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                    discard_input();
+                    eprint_line(NOT_UTF8);
+                    String::new()
+                }
                 Err(error) => return Err(terminal_error(error)),
             },
         };
