@@ -112,13 +112,15 @@ fn backup_job_finds_the_files_without_config_get() {
     assert_eq!(saved(&output), ["dump.rdb", "nodes.conf", "redis.conf", "users.acl"]);
 
     fs::remove_file(users).unwrap();
-    let output = run_job(&dir, &server, "--password-file password --dir other");
+    let output = run_job(&dir, &server, "--password-file password --dir other --keep 1");
+    assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("the backup lacks users.acl"), "{output:?}");
     assert_eq!(saved(&output), ["dump.rdb", "nodes.conf", "redis.conf"]);
 
     let foreign = dir.write("foreign.conf", &format!("{:040} :0@0 myself,master - 0 0 0 connected\n", 1));
     dir.write("more.conf", &format!("cluster-config-file {foreign}\n"));
     let output = run_job(&dir, &server, "--password-file password --dir third");
+    assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("the file of another node"), "{output:?}");
     assert_eq!(saved(&output), ["dump.rdb", "redis.conf"]);
 }
