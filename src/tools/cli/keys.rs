@@ -1,6 +1,7 @@
 //! `--scan`, `--bigkeys`, `--memkeys` and `--hotkeys`, plus the keyspace scan that `--keystats` uses.
 //!
-//! Invariants: a key that is deleted or changes its type during the scan causes at most a warning.
+//! Invariants: a key that is deleted or changes its type during the scan causes at most a warning. Any other
+//! error ends the scan, because the result would be too low.
 //!
 //! Counterpart in C Redis: `scanMode`, `findBigKeys`, `findHotKeys`.
 
@@ -23,12 +24,14 @@ pub struct KeyScan<'a> {
     pub client: Client,
     options: &'a Options,
     pub cursor: Vec<u8>,
+    /// Whether the server has accepted READONLY. `None` until the first key is read.
+    is_readonly: Option<bool>,
 }
 
 impl<'a> KeyScan<'a> {
     pub fn start(options: &'a Options) -> Result<KeyScan<'a>, CliError> {
         let cursor = options.cursor.clone().unwrap_or_else(|| b"0".to_vec());
-        Ok(KeyScan { client: connect(options)?, options, cursor })
+        Ok(KeyScan { client: connect(options)?, options, cursor, is_readonly: None })
     }
 
     /// Returns the next batch of keys, which may be empty. The scan is complete when the cursor is 0 again.
@@ -72,20 +75,37 @@ impl<'a> KeyScan<'a> {
         self.cursor == b"0"
     }
 
-    /// Pipelines one command per key and returns the replies in the same order.
+    /// Pipelines one command per key and returns the replies in the same order. The reply is nil for a key that has
+    /// changed its type or moved to another node.
     pub fn call_for_each<'k>(
         &mut self,
         keys: impl Iterator<Item = &'k Vec<u8>> + Clone,
         command: impl Fn(usize) -> Vec<&'a [u8]>,
         extra_args: &[&[u8]],
     ) -> Result<Vec<Reply>, CliError> {
+        if self.is_readonly.is_none() {
+            // Without READONLY, a replica in a cluster redirects all keys to its master. Other servers reject it.
+            self.is_readonly = Some(self.client.call(&[b"READONLY"])?.error().is_none());
+        }
         let mut requests = Vec::new();
         for (index, key) in keys.clone().enumerate() {
             let words = [&command(index), [key.as_slice()].as_slice(), extra_args].concat();
             encode::request(&mut requests, words.into_iter());
         }
         self.client.send_bytes(&requests)?;
-        keys.map(|_| self.client.read().map_err(CliError::from)).collect()
+        keys.map(|key| self.read_reply(key)).collect()
+    }
+
+    fn read_reply(&mut self, key: &[u8]) -> Result<Reply, CliError> {
+        let reply = self.client.read()?;
+        match reply.error().and_then(|text| text.split(|byte| *byte == b' ').next()) {
+            None => Ok(reply),
+            Some(b"WRONGTYPE" | b"ASK") => Ok(Reply::Nil),
+            Some(b"MOVED") if self.is_readonly == Some(true) => Ok(Reply::Nil),
+            Some(_) => {
+                Err(reply_error(&format!("Error for the key {}", self.options.style.charset.quoted(key)), &reply))
+            }
+        }
     }
 
     pub fn total(&mut self) -> Result<u64, CliError> {
@@ -271,7 +291,6 @@ pub fn find_hot_keys(options: &Options) -> Result<i32, CliError> {
             let key = options.style.charset.quoted(key);
             let counter = match counter {
                 Reply::Int(counter) => counter,
-                Reply::Error(text) => return Err(CliError::new(format!("Error: {}", String::from_utf8_lossy(&text)))),
                 _ => {
                     eprint_line(format_args!("Warning: OBJECT freq on '{key}' failed (may have been deleted)"));
                     0

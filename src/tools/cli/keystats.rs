@@ -207,7 +207,7 @@ pub fn run(options: &Options, samples: Option<i64>) -> Result<i32, CliError> {
         let cursor = String::from_utf8_lossy(&scanner.cursor).into_owned();
         writeln!(out, "\nThe scan was interrupted. Resume it with --cursor {cursor}")?;
     }
-    Ok(0)
+    Ok(i32::from(is_interrupted))
 }
 
 #[cfg(test)]

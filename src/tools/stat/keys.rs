@@ -65,6 +65,7 @@ fn sample(server: &Server, options: &Options) -> Result<(u64, Vec<Key>), String>
         .filter_map(|(number, parts)| Some((number.to_owned(), part_number(parts, "keys")? as u64)))
         .collect();
     let total: u64 = databases.iter().map(|(_, keys)| keys).sum();
+    conn.allow_replica_reads(&now.info)?;
     // Keep the sampling from counting as key access. Servers before 7.2 do not support this.
     conn.call(&[b"CLIENT", b"NO-TOUCH", b"ON"])?;
     let is_lfu = now.info.text("maxmemory_policy").is_some_and(|policy| policy.contains("lfu"));
@@ -95,7 +96,7 @@ fn sample_key(conn: &mut Connection, on_disk: bool, is_lfu: bool) -> Result<Opti
         true => (number(&[b"OBJECT", b"FREQ"])?, None),
         false => (None, number(&[b"OBJECT", b"IDLETIME"])?),
     };
-    let kind = elements(&conn.call(&[b"TYPE", name])?).first().map(|element| match element {
+    let kind = elements(&conn.call_checked(&[b"TYPE", name])?).first().map(|element| match element {
         Element::Status(kind) => String::from_utf8_lossy(kind).into_owned(),
         _ => "?".to_owned(),
     });

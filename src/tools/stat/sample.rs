@@ -239,6 +239,16 @@ impl Connection {
         }
     }
 
+    /// Lets this connection read the keys of a cluster's replica. A master gets READONLY too, because a failover can
+    /// make it a replica.
+    pub fn allow_replica_reads(&mut self, info: &Info) -> Result<(), String> {
+        match (info.is("cluster_enabled", "1"), info.is("role", "slave")) {
+            (true, true) => self.call_checked(&[b"READONLY"]).map(drop),
+            (true, false) => self.call(&[b"READONLY"]).map(drop),
+            (false, _) => Ok(()),
+        }
+    }
+
     /// Closes the connection. The next command opens a new one.
     pub fn disconnect(&mut self) {
         self.session = None;

@@ -45,9 +45,7 @@ struct Scan {
 impl Scan {
     fn begin(conn: &mut Connection) -> Result<Scan, String> {
         let info = Info::parse(&string_reply(&conn.call(&[b"INFO"])?)?);
-        if info.is("cluster_enabled", "1") && info.is("role", "slave") {
-            conn.call_checked(&[b"READONLY"])?;
-        }
+        conn.allow_replica_reads(&info)?;
         Ok(Scan {
             databases: info.databases().map(|(number, _)| number.to_owned()).collect(),
             cursor: b"0".to_vec(),
