@@ -583,6 +583,80 @@ fn a_backup_has_the_data_of_each_master() {
 }
 
 #[test]
+fn a_backup_that_may_lack_keys_fails_and_leaves_the_earlier_one() {
+    let mut nodes = Nodes::redstart(3, 3);
+    let first = nodes.0[0].address();
+    let backup = nodes.0[0].dir.path().join("backup");
+    let files = |dir: &Path| -> std::collections::BTreeMap<_, _> {
+        let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        paths.filter_map(|path| Some((path.clone(), std::fs::read(path).ok()?))).collect()
+    };
+    std::fs::create_dir(&backup).unwrap();
+    // Only the first file is an outdated snapshot of this cluster.
+    for id in [nodes.0[1].id(), "0".repeat(40)] {
+        std::fs::write(backup.join(format!("redis-node-old-1-{id}.rdb")), "").unwrap();
+    }
+    nodes.run_ok(&["backup", &first, "backup"]);
+    let earlier = files(&backup);
+    assert!(earlier.len() == 5 && !backup.join("incomplete").exists(), "{:?}", earlier.keys());
+    nodes.call(&["set", "b", "1"]);
+
+    nodes.0[0].call(&["cluster", "setslot", "0", "migrating", &nodes.0[1].id()]);
+    nodes.assert_fails(&["backup", &first, "backup"], "are open or have moved");
+    nodes.0[0].call(&["cluster", "setslot", "0", "stable"]);
+    nodes.0[2].call(&["acl", "setuser", "default", "-sync"]);
+    nodes.assert_fails(&["backup", &first, "backup"], "NOPERM");
+    nodes.0[2].kill();
+    nodes.assert_fails(&["backup", &first, "backup"], "unreachable master");
+    assert!(files(&backup) == earlier);
+    assert_eq!(files(&backup.join("incomplete")).len(), 3);
+}
+
+#[test]
+fn info_call_and_set_timeout_fail_if_a_master_is_unreachable() {
+    let mut nodes = Nodes::redstart(3, 3);
+    let first = nodes.0[0].address();
+    nodes.run_ok(&["call", &first, "get", "b"]);
+    let strict = cli(&nodes.0[0].dir, &["-e", "--cluster", "call", &first, "get", "b"], "");
+    assert_eq!(strict.code, Some(1));
+    nodes.0[2].kill();
+    for args in [&["info", &first][..], &["call", &first, "ping"], &["set-timeout", &first, "9000"]] {
+        nodes.assert_fails(args, "unreachable");
+    }
+    nodes.run_ok(&["call", &first, "ping", "--cluster-only-replicas"]);
+}
+
+#[test]
+fn import_fails_if_it_leaves_keys_in_another_database() {
+    let (nodes, (source, from)) = (Nodes::redstart(3, 3), standalone_source());
+    source.dir.run(CLI, &["-a", "secret", "-p", &source.port, "-n", "1", "set", "other", "1"], "");
+    let import = ["import", &nodes.0[0].address(), "--cluster-from", &from, "--cluster-from-pass", "secret"];
+    nodes.assert_fails(&import, "Keys in other databases of the source: 1.");
+    assert_eq!(summary(&nodes), EXPECTED);
+}
+
+#[test]
+fn key_scans_read_a_replica_and_fail_on_errors() {
+    let nodes = Nodes::create_cluster(&[Path::new(SERVER); 2], 2, "1");
+    let replica = nodes.0.iter().find(|node| node.call(&["role"]).starts_with("slave")).unwrap();
+    replica.call(&["config", "set", "maxmemory-policy", "allkeys-lfu"]);
+    nodes.call(&["set", "large", "value"]);
+    wait_until("the copy", || replica.call(&["dbsize"]) == "1");
+    let scan = |mode| match mode {
+        "keys" => replica.dir.run(env!("CARGO_BIN_EXE_redis-stat"), &["keys", "-a", "pw", "-p", &replica.port], ""),
+        _ => cli(&replica.dir, &["-p", &replica.port, mode], ""),
+    };
+    let modes = ["--bigkeys", "--memkeys", "--keystats", "--hotkeys", "keys"];
+    for output in modes.map(scan) {
+        assert!(output.code == Some(0) && output.out.contains("\"large\""), "{output:?}");
+    }
+    for rules in [&["-readonly"][..], &["+@all", "-strlen", "-memory", "-object", "-dump"]] {
+        replica.call(&[&["acl", "setuser", "default"], rules].concat());
+        modes.map(scan).iter().for_each(|output| assert_ne!(output.code, Some(0), "{output:?}"));
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn cluster_doctor_reports_problems() {
     let nodes = Nodes::redstart(3, 3);

@@ -7,13 +7,14 @@
 //! where scripts depend on them.
 
 mod atomic_migration;
+mod backup;
 mod check;
 mod consistent_backup;
 mod create;
 mod databases;
 mod doctor;
 mod fix;
-mod import_backup;
+mod import;
 mod interrupt;
 mod members;
 mod migration;
@@ -132,7 +133,11 @@ pub fn run(options: &Options, words: &[Vec<u8>]) -> Result<i32, CliError> {
     match *name {
         "help" => print_text(HELP),
         "create" => create::run(options, args),
-        "info" => open(args)?.info().map(|()| 0),
+        "info" => {
+            let mut cluster = open(args)?;
+            cluster.info()?;
+            cluster.require_slot_owners().map(|()| 0)
+        }
         "check" | "fix" => {
             let mut cluster = open(args)?;
             cluster.info()?;
@@ -184,22 +189,31 @@ fn call(mut cluster: Cluster<'_>, command: &[Vec<u8>]) -> Result<i32, CliError> 
     let options = cluster.options;
     output::step(format!(">>> Calling {}", String::from_utf8_lossy(&command.join(b" ".as_slice()))));
     let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-    for node in &mut cluster.nodes {
-        let is_skipped = if node.is_master() { options.cluster.only_replicas } else { options.cluster.only_masters };
-        if is_skipped {
-            continue;
-        }
+    let is_selected = |is_master| !if is_master { options.cluster.only_replicas } else { options.cluster.only_masters };
+    let mut has_failed = false;
+    for node in cluster.nodes.iter_mut().filter(|node| is_selected(node.is_master())) {
         // Disable the reply timeout, because the command given to `--cluster call` may run for a long time.
         node.client.timeout = None;
         match node.client.call(&words) {
             Ok(reply) => {
                 let text = format::render(&reply, Output::Raw, true, &options.style);
                 output::line(format!("{}: {}", node.addr, String::from_utf8_lossy(&text)));
+                // Most commands get MOVED or READONLY from some nodes, so an error reply counts only with -e.
+                has_failed |= options.exit_on_error && reply.error().is_some();
             }
-            Err(_) => output::line(format!("{}: Failed!", node.addr)),
+            Err(_) => {
+                output::line(format!("{}: Failed!", node.addr));
+                // A SHUTDOWN that succeeds closes the connection.
+                has_failed |= !words[0].eq_ignore_ascii_case(b"SHUTDOWN");
+            }
         }
     }
-    Ok(0)
+    // A master that has lost its slots in a failover returns as a replica.
+    for line in cluster.absent_members().filter(|line| is_selected(!line.slots.is_empty())) {
+        output::line(format!("{}: Failed! The node is unreachable.", line.addr));
+        has_failed = true;
+    }
+    Ok(i32::from(has_failed))
 }
 
 fn set_timeout(mut cluster: Cluster<'_>, ms: i64) -> i32 {
@@ -218,6 +232,10 @@ fn set_timeout(mut cluster: Cluster<'_>, ms: i64) -> i32 {
                 failed += 1;
             }
         }
+    }
+    for line in cluster.absent_members() {
+        output::error(format!("ERR setting node-timeout for {}: The node is unreachable.", line.addr));
+        failed += 1;
     }
     output::step(format!(">>> New node timeout set. {succeeded} OK, {failed} ERR."));
     i32::from(failed > 0)

@@ -132,6 +132,17 @@ impl Cluster<'_> {
         open
     }
 
+    /// Fails if a slot is assigned to a master that cannot be reached.
+    pub(crate) fn require_slot_owners(&self) -> Result<(), CliError> {
+        let uncovered = self.uncovered();
+        match self.nodes.iter().flat_map(|node| &node.others).find(|line| line.slots.intersects(&uncovered)) {
+            Some(line) => {
+                Err(output::fatal(format!("[ERR] The keys of the unreachable master {} are missing.", line.addr)))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Returns the slots that no reachable node owns.
     pub(crate) fn uncovered(&self) -> SlotSet {
         Slot::all().filter(|slot| !self.nodes.iter().any(|node| node.myself.slots.has(*slot))).collect()

@@ -7,12 +7,12 @@
 //!
 //! Counterpart in C Redis: none.
 
-use std::fs;
 use std::io::{BufRead, Read};
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::import_backup::{open_snapshot_link, snapshot_path};
+use super::backup::{open_snapshot_link, snapshot_path};
 use super::nodes::Node;
 use super::output;
 use crate::cli::client::Client;
@@ -27,14 +27,8 @@ const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(1);
 const CHILD_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub fn fetch_snapshots(options: &Options, masters: &[&Node], dir: &str) -> Result<(), CliError> {
-    // Earlier files would remain after a failed transfer or a failover, and the directory would then mix two instants.
-    let mut files = fs::read_dir(dir).into_iter().flatten().flatten();
-    if files.any(|file| file.path().extension().is_some_and(|extension| extension == "rdb")) {
-        return Err(CliError::new(format!("Error: The directory '{dir}' already has snapshots. Choose another one.")));
-    }
-    let links = request_snapshots(options, masters)
-        .map_err(|error| CliError::new(format!("{}\nNo backup was created.", error.text)))?;
+pub fn fetch_snapshots(options: &Options, masters: &[&Node], dir: &Path) -> Result<(), CliError> {
+    let links = request_snapshots(options, masters)?;
     // A master closes a link that is not read for `repl-timeout`, so all links are read at the same time.
     thread::scope(|scope| {
         let mut threads = Vec::new();

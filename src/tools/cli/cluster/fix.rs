@@ -69,15 +69,15 @@ fn join_addrs(cluster: &Cluster<'_>, nodes: &[usize]) -> String {
 impl Cluster<'_> {
     /// Returns an error if a master is unreachable, unless the user has forced the repair despite unreachable masters.
     fn require_all_masters(&self, what: &str) -> Result<(), CliError> {
-        if self.unreachable_masters == 0 || self.options.cluster.fix_with_unreachable_masters {
+        let unreachable_masters = self.unreachable.iter().filter(|line| !line.has("slave")).count();
+        if unreachable_masters == 0 || self.options.cluster.fix_with_unreachable_masters {
             return Ok(());
         }
         output::warn(format!(
-            "*** Fixing {what} with {} unreachable masters is dangerous: their slots would be treated as \
+            "*** Fixing {what} with {unreachable_masters} unreachable masters is dangerous: their slots would be treated as \
              unowned and assigned to other nodes, without their keys. Bring those masters back first. If they \
              have been failed over or are permanently gone, use the --cluster-fix-with-unreachable-masters \
-             option.",
-            self.unreachable_masters
+             option."
         ));
         Err(CliError::new(""))
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use redstart_base::slots::Slot;
 
-use super::nodes::Node;
+use super::nodes::{Node, NodeInfo};
 use super::output;
 use crate::cli::CliError;
 use crate::cli::options::Options;
@@ -24,8 +24,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Cluster<'a> {
     pub options: &'a Options,
     pub nodes: Vec<Node>,
-    /// The number of masters that the first node knows but that are unreachable.
-    pub unreachable_masters: usize,
+    /// The nodes that the first node knows but that are unreachable.
+    pub unreachable: Vec<NodeInfo>,
     /// The number of problems that `check` has found.
     pub error_count: usize,
     /// Moved slots whose new owner (an index into `nodes`) has not been broadcast to all masters yet.
@@ -39,13 +39,13 @@ impl<'a> Cluster<'a> {
         let others = first.others.clone();
         let mut cluster = Cluster::new(options, vec![first]);
         for line in others {
-            let is_down = |line: &super::nodes::NodeInfo| line.has("noaddr") || line.has("fail");
+            let is_down = |line: &NodeInfo| line.has("noaddr") || line.has("fail");
             let found = if is_down(&line) { None } else { cluster.try_connect(&line.addr) };
             match found {
                 // A node whose address has changed may be listed twice for a while.
                 Some(node) if cluster.nodes.iter().any(|known| known.myself.id == node.myself.id) => {}
                 Some(node) => cluster.nodes.push(node),
-                None => cluster.unreachable_masters += usize::from(!line.has("slave")),
+                None => cluster.unreachable.push(line),
             }
         }
         for node in &cluster.nodes {
@@ -60,7 +60,7 @@ impl<'a> Cluster<'a> {
     }
 
     pub fn new(options: &'a Options, nodes: Vec<Node>) -> Cluster<'a> {
-        Cluster { options, nodes, unreachable_masters: 0, error_count: 0, unannounced: BTreeMap::new() }
+        Cluster { options, nodes, unreachable: Vec::new(), error_count: 0, unannounced: BTreeMap::new() }
     }
 
     fn try_connect(&self, addr: &str) -> Option<Node> {
@@ -72,6 +72,11 @@ impl<'a> Cluster<'a> {
                 }
             })
             .ok()
+    }
+
+    /// Returns the unreachable nodes, without leftover entries that have neither an address nor slots.
+    pub fn absent_members(&self) -> impl Iterator<Item = &NodeInfo> {
+        self.unreachable.iter().filter(|line| !line.slots.is_empty() || !(line.has("noaddr") || line.has("handshake")))
     }
 
     pub fn find(&self, id: &str) -> Option<usize> {
@@ -139,7 +144,7 @@ impl<'a> Cluster<'a> {
     fn report_broken_links(&self) {
         output::line("");
         for node in &self.nodes {
-            let is_broken = |line: &&super::nodes::NodeInfo| !line.is_linked || line.has("handshake");
+            let is_broken = |line: &&NodeInfo| !line.is_linked || line.has("handshake");
             for line in node.others.iter().filter(is_broken) {
                 let host = line.addr.rsplit_once(':').map_or(line.addr.as_str(), |(host, _)| host);
                 let (bus, from) = (line.bus_port, &node.addr);
