@@ -25,12 +25,14 @@ mod offsets;
 mod ownership;
 mod replicas;
 mod replication;
+mod risks;
 mod scan;
 mod sentinels;
 mod slot_ranges;
 mod spool;
 mod stream;
 mod target;
+mod unlisted;
 mod unverified;
 mod writers;
 
@@ -44,11 +46,13 @@ use super::cluster::output;
 use super::compare::{self, Follower};
 use super::deployment::{Failure, KnownNodes, Pair};
 use super::options::Options;
+use super::source_options::Risk;
 use budget::Budget;
 use checks::Plan;
 use cutover::Outcome;
 use method::Method;
 use replicas::ReplicaWatch;
+use risks::Risks;
 use unverified::Unverified;
 use writers::WriterWatch;
 
@@ -76,6 +80,9 @@ trait Copier: Follower {
     /// Fails if the target may hold anything other than the copy.
     fn check_target(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure>;
 
+    /// Returns false if the copy lacks any aliases and dictionaries that the source has.
+    fn knows_aliases(&self) -> bool;
+
     /// Makes the target a master, after the last `complete`. Fails if the copy cannot be trusted.
     fn finish(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
         self.check_target(pair)
@@ -91,11 +98,24 @@ struct VerifiedCopy<'a, 'b> {
     unverified: Unverified,
     budget: Budget,
     replicas: ReplicaWatch,
+    /// The risks that the user has accepted, with the option or at the prompt.
+    accepted: Vec<Risk>,
 }
 
 impl VerifiedCopy<'_, '_> {
     fn measure_pause(&mut self) -> Result<(), Failure> {
         self.budget.measure(self.options, self.pair, self.copier, &mut self.unverified)
+    }
+
+    /// Returns why the cutover must not begin, if there is a risk that the user has not accepted. The
+    /// replicas of the target count as they were at the last `ReplicaWatch::wait`.
+    fn check_risks(&mut self) -> Result<Option<String>, Failure> {
+        let mut risks = Risks::find(self.pair, self.plan.method, self.copier.knows_aliases())?;
+        risks.add_source_replicas(&mut self.pair.source)?;
+        if let Some(text) = self.replicas.describe_missing() {
+            risks.add(Risk::TargetReplicas, text);
+        }
+        Ok(risks.obstacle(&self.accepted))
     }
 }
 
@@ -180,14 +200,15 @@ fn migrate(
     }
     let unverified = compare_all(options, pair, copier, plan)?;
     let budget = Budget::new(options, pair)?;
-    let mut copy = VerifiedCopy { options, pair, copier, plan, unverified, budget, replicas };
+    let accepted = options.source.accepted.clone();
+    let mut copy = VerifiedCopy { options, pair, copier, plan, unverified, budget, replicas, accepted };
     if !options.source.may_cut_over() {
         return end_rehearsal(&mut copy);
     }
     // If a replica still lags after this, the cutover names it.
     copy.replicas.wait(copy.pair, copy.copier, REPLICA_SYNC_WAIT)?;
     if options.source.follow {
-        copy.replicas.warn_about_missing();
+        copy.check_risks()?.into_iter().for_each(output::warn);
         *following_since = Some(Instant::now());
         return follow::run(&mut copy);
     }
@@ -261,6 +282,11 @@ fn end_rehearsal(copy: &mut VerifiedCopy<'_, '_>) -> Result<(), Failure> {
         }
         (None, None) => output::line(copy.budget.describe()),
         (None, Some(obstacle)) => output::warn(obstacle),
+    }
+    // The copy may have disconnected the replicas for a moment.
+    copy.replicas.wait(copy.pair, copy.copier, replicas::RECONNECT_WAIT)?;
+    if let Some(obstacle) = copy.check_risks()? {
+        output::warn(format!("A cutover would be refused. {obstacle}"));
     }
     output::success(match copy.plan.method {
         Method::Replication => "The target is a replica of the source, and keeps following it.",

@@ -243,6 +243,9 @@ impl Options {
         if has_restore_option && !matches!(self.mode, Mode::Restore(_)) {
             return usage_error("Options --replace, --dry-run and --source-db require --restore-from.");
         }
+        if !self.source.accepted.is_empty() && !matches!(self.mode, Mode::Migrate | Mode::Restore(_)) {
+            return usage_error("Option --accept requires --migrate-from or --restore-from.");
+        }
         if self.source.strict && !matches!(self.mode, Mode::Restore(_)) {
             return usage_error("Option --strict requires --restore-from.");
         }

@@ -18,6 +18,7 @@ use super::cluster::output;
 use super::deployment::{Deployment, Failure};
 use super::options::Options;
 use super::progress::Progress;
+use super::source_options::Risk;
 use counts::Counts;
 use files::{Contents, Snapshot};
 use keys::KeyWriter;
@@ -48,6 +49,9 @@ pub fn run(options: &Options, names: &[Vec<u8>]) -> Result<i32, CliError> {
         }
         Ok(()) if options.source.strict && counts.unrepaired(options) > 0 => {
             Err(CliError::new("Error: The target still differs from the snapshots."))
+        }
+        Ok(()) if counts.kept > 0 && !options.source.dry_run && !options.source.accepted.contains(&Risk::KeptKeys) => {
+            Err(CliError::new("Error: The kept keys were not restored. If that is intended, add: --accept kept-keys"))
         }
         Ok(()) => Ok(0),
         Err(failure) if options.source.dry_run => Err(unchanged(failure)),
@@ -89,6 +93,10 @@ fn restore(
     // The definitions come first, so that the target indexes each key as it arrives.
     if options.pattern.is_none() && snapshots.iter().any(|snapshot| snapshot.restores_database(0)) {
         counts.failed += contents.definitions.restore_missing(options, target)?;
+        if contents.has_skipped_indexes && !options.source.accepted.contains(&Risk::Indexes) {
+            output::warn("failed: the search indexes of an unknown format. To go without them, add: --accept indexes");
+            counts.failed += 1;
+        }
     } else {
         contents.definitions.warn_of_missing(options, target)?;
     }

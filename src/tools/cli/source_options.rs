@@ -12,6 +12,50 @@ use super::CliError;
 use super::options::Options;
 use crate::connection::Server;
 
+/// A known loss or difference that makes a mode fail, unless `--accept` names it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Risk {
+    Durability,
+    Events,
+    EvictionPolicy,
+    Replicaof,
+    Aliases,
+    Indexes,
+    TargetReplicas,
+    SourceReplicas,
+    KeptKeys,
+}
+
+const RISK_NAMES: [(Risk, &str); 9] = [
+    (Risk::Durability, "durability"),
+    (Risk::Events, "events"),
+    (Risk::EvictionPolicy, "eviction-policy"),
+    (Risk::Replicaof, "replicaof"),
+    (Risk::Aliases, "aliases"),
+    (Risk::Indexes, "indexes"),
+    (Risk::TargetReplicas, "target-replicas"),
+    (Risk::SourceReplicas, "source-replicas"),
+    (Risk::KeptKeys, "kept-keys"),
+];
+
+impl Risk {
+    pub fn name(self) -> &'static str {
+        RISK_NAMES.iter().find(|(risk, _)| *risk == self).expect("each risk has a name").1
+    }
+
+    /// Parses the value of `--accept`.
+    pub fn parse_list(names: &[u8]) -> Result<Vec<Risk>, String> {
+        names.split(|byte| *byte == b',').map(Risk::parse).collect()
+    }
+
+    fn parse(name: &[u8]) -> Result<Risk, String> {
+        let found = RISK_NAMES.iter().find(|(_, known)| known.as_bytes() == name).map(|(risk, _)| *risk);
+        found.ok_or_else(|| {
+            format!("Invalid value for --accept. The names are: {}.", RISK_NAMES.map(|(_, name)| name).join(", "))
+        })
+    }
+}
+
 pub struct SourceOptions {
     pub server: Server,
     pub ask_password: bool,
@@ -26,9 +70,10 @@ pub struct SourceOptions {
     pub max_pause: Option<Duration>,
     pub no_psync: bool,
     pub allow_eviction: bool,
+    pub accepted: Vec<Risk>,
     pub replace: bool,
     pub dry_run: bool,
-    /// Whether a restore fails if it leaves keys that differ from the snapshots.
+    /// Whether a dry run of a restore fails if keys differ from the snapshots.
     pub strict: bool,
     /// The only database to restore.
     pub database: Option<u64>,
@@ -49,6 +94,7 @@ impl Default for SourceOptions {
             max_pause: None,
             no_psync: false,
             allow_eviction: false,
+            accepted: Vec::new(),
             replace: false,
             dry_run: false,
             strict: false,
@@ -92,6 +138,7 @@ impl SourceOptions {
         };
         match name {
             "--source-master" => self.master_name = Some(value.to_vec()),
+            "--accept" => self.accepted.extend(Risk::parse_list(value)?),
             "--max-differences" => self.max_differences = usize::try_from(at_least(1)?).unwrap_or(usize::MAX),
             "--max-pause" => {
                 let seconds = String::from_utf8_lossy(value).parse().ok().filter(|s| (0.001..=3600.0).contains(s));

@@ -258,12 +258,15 @@ fn cutover_is_refused_until_the_replica_of_the_target_has_the_copy() {
 
 #[test]
 #[ignore = "slow"]
-fn cutover_names_a_replica_of_the_target_that_is_gone() {
+fn cutover_is_refused_if_a_replica_of_the_target_is_gone() {
     let source = start();
     let mut target = Cluster::form(vec![binary(); 2], 1);
     target.0[1].kill();
     let output = migrate(target[0].port, source.port, &["--cutover"]);
-    assert_says(&output, 0, &format!("may lack the copy: 127.0.0.1:{}", target[1].port));
+    assert_says(&output, 1, &format!("may lack the copy: 127.0.0.1:{}", target[1].port));
+    assert_says(&output, 1, "add: --accept target-replicas\n");
+    assert_eq!(source.client().call(&["SET", "key", "1"]), status("OK"));
+    assert_says(&migrate(target[0].port, source.port, &["--cutover", "--accept", "target-replicas"]), 0, "is complete");
 }
 
 #[test]

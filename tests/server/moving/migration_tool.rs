@@ -72,7 +72,7 @@ fn cut_over_under_writes(target: u16, source: u16, writer: u16, reader: u16) -> 
     let mut client = Client::connect(writer);
     run(&mut client, "XADD @ 1-1 a b; XGROUP CREATE @ g 0; XREADGROUP GROUP g c STREAMS @ >", "{a}jobs");
     let writes = thread::spawn(|| write_until_rejected(client));
-    let output = migrate(target, source, &["--cutover"]);
+    let output = migrate(target, source, &["--cutover", "--accept", "aliases"]);
     assert_says(&output, 0, "The migration is complete");
     let ((counter, deliveries), mut client) = (writes.join().unwrap(), Client::connect(reader));
     assert_eq!(client.call(&["INCR", "{a}counter"]), Reply::Int(counter + 1));
@@ -126,7 +126,7 @@ fn migration_finds_the_master_of_a_sentinel_group_and_keeps_its_role() {
 fn migration_copies_indexall() {
     let (source, target) = (start(), start());
     run(&mut source.client(), "HSET d n 1; FT.CREATE i INDEXALL ENABLE SCHEMA n NUMERIC", "");
-    let output = migrate(target.port, source.port, &["--no-psync", "--cutover"]);
+    let output = migrate(target.port, source.port, &["--no-psync", "--cutover", "--accept", "aliases"]);
     assert_says(&output, 0, "The migration is complete");
     let info = target.client().call(&["FT.INFO", "i"]);
     assert!(info.list()[5].list().ends_with(&[status("indexes_all"), status("true")]), "{info:?}");
@@ -182,14 +182,18 @@ fn migration_warns_if_an_index_has_another_number_of_documents() {
 
     let (source, target) = (start(), start());
     run(&mut source.client(), "HSET a n 1; FT.CREATE i SKIPINITIALSCAN SCHEMA n NUMERIC; HSET b n 1", "");
-    let output = migrate(target.port, source.port, &["--no-psync", "--cutover"]);
+    let output = migrate(target.port, source.port, &["--no-psync", "--cutover", "--accept", "aliases"]);
     assert_says(&output, 0, "documents in the index \"i\" differs: 1 in the source, 2 in the target.");
 }
 
 #[test]
 fn migration_leaves_a_source_paused_that_allows_nothing_else() {
     let (source, target) = (start_source("-psync -config -replicaof"), start());
-    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "stay paused for 24 hours");
+    assert_says(
+        &migrate(target.port, source.port, &["--cutover", "--accept", "aliases"]),
+        0,
+        "stay paused for 24 hours",
+    );
     let mut writer = source.client();
     writer.send(&["SET", "late", "1"]);
     wait_until("the write to wait", || source.client().info("blocked_clients") == "1");
@@ -207,16 +211,19 @@ fn migration_names_settings_that_differ_or_are_unknown() {
     let policy = "maxmemory-policy is 'allkeys-lru' in the source and 'noeviction' in the target";
     run(&mut source.client(), settings, "");
     let output = migrate(target.port, source.port, &[]);
-    assert_says(&output, 0, "notify-keyspace-events is 'Ex' in the source and '' in the target");
+    assert_says(&output, 0, "Set its notify-keyspace-events to 'xE'.");
     assert_says(&output, 0, policy);
 
     run(&mut target.client(), settings, "");
     let output = migrate(target.port, source.port, &[]);
-    assert!(output.code == Some(0) && !output.out.contains(" in the source and "), "{output:?}");
+    assert!(
+        output.code == Some(0) && !output.out.contains("maxmemory-policy") && !output.out.contains("--accept"),
+        "{output:?}"
+    );
 
     run(&mut source.client(), "ACL SETUSER default -config", "");
     let output = migrate(start().port, source.port, &[]);
-    assert_says(&output, 0, "notify-keyspace-events is unknown in the source");
+    assert_says(&output, 0, "The source refuses CONFIG GET");
     assert_says(&output, 0, policy);
 }
 
@@ -273,7 +280,11 @@ impl Waiting {
 
     /// Returns when the migration has asked the user to stop the writers.
     fn between(target: u16, source: u16) -> Waiting {
-        let waiting = Waiting::spawn(&mut command(target, source, &["--cutover"]));
+        Waiting::accepting(target, source, "aliases")
+    }
+
+    fn accepting(target: u16, source: u16, risks: &str) -> Waiting {
+        let waiting = Waiting::spawn(&mut command(target, source, &["--cutover", "--accept", risks]));
         waiting.wait_for_question(1);
         waiting
     }
@@ -431,27 +442,27 @@ fn migration_keeps_ttls_if_the_clocks_differ() {
 fn cutover_keeps_the_source_a_master_if_following_the_target_could_empty_it() {
     for (on_source, on_target, text) in [
         ("", "CONFIG SET replica-announce-port 1", "The source does not follow the target"),
-        ("CONFIG SET appendonly yes", "", "A restart of the target will lose the data"),
+        ("CONFIG SET appendonly yes", "", "as durable as the source's"),
         ("CONFIG SET appendonly yes appendfsync always", "CONFIG SET appendonly yes", "as durable as the source's"),
     ] {
         let (source, target) = (start(), start());
         run(&mut source.client(), on_source, "");
         run(&mut target.client(), on_target, "");
-        let output = migrate(target.port, source.port, &["--cutover"]);
+        let output = migrate(target.port, source.port, &["--cutover", "--accept", "durability"]);
         ["Copying by replication", "NOREPLICAS", text].iter().for_each(|text| assert_says(&output, 0, text));
         assert_eq!(source.client().info("role"), "master");
     }
 }
 
 #[test]
-fn migration_refuses_a_writable_replica_and_warns_about_a_configured_one() {
+fn migration_refuses_a_writable_replica_and_a_configured_one() {
     let source = start();
     let target =
         Server::with_config(&format!("save \"\"\nreplica-read-only no\nreplicaof 127.0.0.1 {}\n", source.port));
     wait_until("the link to be up", || target.client().info("master_link_status") == "up");
     assert_says(&migrate(target.port, source.port, &["--cutover"]), 1, "writable replica");
     run(&mut target.client(), "CONFIG SET replica-read-only yes", "");
-    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "CONFIG REWRITE");
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 1, "--accept replicaof");
 }
 
 #[test]
@@ -534,7 +545,11 @@ fn source_follows_the_target_only_after_the_target_has_saved() {
 fn target_that_is_less_durable_than_the_source_saves_after_the_cutover() {
     let (source, target) = (start(), Server::with_config("save 3600 1\n"));
     run(&mut source.client(), "CONFIG SET appendonly yes; SET key 1", "");
-    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "as durable as the source's");
+    assert_says(
+        &migrate(target.port, source.port, &["--cutover", "--accept", "durability"]),
+        0,
+        "as durable as the source's",
+    );
     assert_eq!(source.client().info("role"), "master");
     wait_until("the snapshot", || target.client().info("rdb_changes_since_last_save") == "0");
 }
@@ -606,7 +621,7 @@ fn flush_of_one_master_deletes_only_the_keys_of_its_slots() {
         let commands = "CONFIG SET repl-diskless-sync-delay 0; ACL SETUSER default -client|pause; SET @ 1";
         run(&mut source[node].client(), commands, &source.tag_of(node));
     }
-    let waiting = Waiting::between(target.port, source[0].port);
+    let waiting = Waiting::accepting(target.port, source[0].port, "durability");
     let mut client = source[0].client();
     run(&mut client, "FLUSHALL", "");
     assert_says(&waiting.confirm(), 0, "The migration is complete");
@@ -650,7 +665,7 @@ fn migration_continues_after_the_loss_of_the_named_node() {
     for node in &source.0 {
         run(&mut node.client(), "CONFIG SET repl-diskless-sync-delay 0; ACL SETUSER default -client|pause", "");
     }
-    let waiting = Waiting::between(target.port, source[1].port);
+    let waiting = Waiting::accepting(target.port, source[1].port, "durability,source-replicas");
     source[1].client().try_call(&[&["SHUTDOWN", "NOSAVE", "NOW"]]);
     run(&mut source[0].client(), "CLIENT KILL TYPE normal", "");
     waiting.wait_for_question(2);
@@ -664,7 +679,7 @@ fn second_run_replaces_its_copy_without_flushall() {
     let target = Server::with_config("save \"\"\nrename-command FLUSHALL \"\"\n");
     assert_says(&migrate(target.port, source.port, &[]), 0, "Differences: 0.");
     run(&mut source.client(), "DEL key:0", "");
-    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "Differences: 0.");
+    assert_says(&migrate(target.port, source.port, &["--cutover", "--accept", "aliases"]), 0, "Differences: 0.");
 }
 
 #[test]
@@ -698,7 +713,11 @@ fn scan_dumps_neither_idle_databases_nor_each_change_of_a_large_key() {
 fn cutover_needs_a_target_that_can_save() {
     let (source, target) = (start_source("-psync"), Server::with_config("save 3600 1\n"));
     std::fs::create_dir(target.dir.join("dump.rdb")).unwrap();
-    assert_says(&migrate(target.port, source.port, &["--cutover"]), 1, "BGSAVE has not succeeded");
+    assert_says(
+        &migrate(target.port, source.port, &["--cutover", "--accept", "aliases"]),
+        1,
+        "BGSAVE has not succeeded",
+    );
     run(&mut source.client(), "SET later 1", "");
 }
 

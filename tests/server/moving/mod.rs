@@ -6,3 +6,4 @@ mod migrate;
 pub mod migration_tool;
 mod old_redis;
 mod restore_tool;
+mod risks;

@@ -148,7 +148,8 @@ fn wrong_ttl_is_corrected_by_the_comparison() {
 
 #[test]
 fn ttl_that_arrives_after_a_stall_is_corrected_while_following() {
-    let (source, target) = (Server::with_config("repl-diskless-sync-delay 0\nenable-debug-command yes\n"), start());
+    let (source, target) =
+        (Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\nenable-debug-command yes\n"), start());
     let (message, replacement) = disguise("PUBLISH", &["EXPIRE", "session", "20000"]);
     let following = follow(target.port, start_relay(source.port, vec![replacement], FENCE, |_| true), &[]);
     run(&mut source.client(), "MULTI; SET session 1 EX 10000; PUBLISH channel @; DEBUG SLEEP 1; EXEC", &message);

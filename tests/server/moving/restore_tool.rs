@@ -82,9 +82,10 @@ fn existing_keys_are_listed_and_replaced_only_on_request() {
     assert_eq!(size(&target), Reply::Int(2));
     assert_says(
         &restore(target.port, &dir, &[]),
-        0,
+        1,
         "kept: db 0 \"a\"\nIn the target: 1 missing, 1 equal, 1 different.",
     );
+    assert_says(&restore(target.port, &dir, &["--accept", "kept-keys"]), 0, "are NOT restored");
     assert_says(&restore(target.port, &dir, &["--strict"]), 1, "differ from the snapshot");
     assert_eq!(client.call(&["MGET", "a", "b", "c"]).list(), [bulk("new"), bulk("old"), bulk("new")]);
     assert_says(&restore(target.port, &dir, &["--replace"]), 0, "replaced: db 0 \"a\"");

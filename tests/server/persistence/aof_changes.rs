@@ -143,7 +143,7 @@ fn replay_after_a_flush_gives_the_digest_of_a_server_without_it() {
     send_to_both("MULTI;INCR count;HINCRBY user points 1;EXEC;XADD events 2-1 c d;SET new 1;INCR new");
     rewrite(server.client());
     let dir = TempDir::new();
-    assert_says(&shell(&dir, &server, &recipe("Restore the missing keys")), 0, "1 missing, 0 equal, 3 different");
+    assert_says(&shell(&dir, &server, &recipe("Restore the missing keys")), 1, "1 missing, 0 equal, 3 different");
     send_to_both("INCR idle");
     assert_says(&shell(&dir, &server, &recipe("Replay the later writes")), 0, "0 missing, 2 equal, 3 different");
     assert_eq!(server.client().call(&["DEBUG", "DIGEST"]), control.client().call(&["DEBUG", "DIGEST"]));

@@ -4,14 +4,14 @@
 //!
 //! Counterpart in C Redis: none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::durability::Durability;
 use super::feed::Feed;
 use super::fence::Fence;
 use super::method::{self, Method};
+use super::risks::{self, Risks};
 use super::sentinels::{self, Monitoring};
 use super::writers::WriterWatch;
 use super::{ownership, slot_ranges};
@@ -33,22 +33,11 @@ const CLOCK_TOLERANCE_MS: i64 = 500;
 const STABLE_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The directives on which an application relies without setting them, and what each decides.
-const APPLICATION_SETTINGS: [(&str, &str); 2] = [
-    ("notify-keyspace-events", "which keyspace events subscribers receive"),
-    ("maxmemory-policy", "whether a full server evicts keys or rejects writes"),
-];
-
-pub const REPLICAOF_WARNING: &str = "The target was a replica before this run. If its configuration file or command line has \
-    'replicaof', remove it at the cutover (CONFIG REWRITE does so for the file). Otherwise its next restart discards its \
-    writes.";
-
 /// What the first attempt found, before this program could have changed it.
 #[derive(Clone, Default)]
 pub struct Baseline {
     /// The `evicted_keys` of the source's masters, by run ID.
     evictions: BTreeMap<String, u64>,
-    pub was_target_replica: bool,
 }
 
 /// A host and a port, as arguments of REPLICAOF.
@@ -60,7 +49,7 @@ pub struct Plan {
     pub version: Version,
     /// The target's address, if the source could replicate it after the cutover.
     pub rollback_address: Option<Address>,
-    pub baseline: Baseline,
+    baseline: Baseline,
     allow_eviction: bool,
     /// Why the cutover cannot stop the source's writes, if it cannot.
     pub pause_obstacle: Option<&'static str>,
@@ -99,7 +88,7 @@ pub fn run(
     let (sources, targets) = (pair.source.infos("all")?, pair.target.infos("all")?);
     check_servers(pair, &sources, &targets)?;
     ownership::check_exclusive(&mut pair.target)?;
-    baseline.was_target_replica |= baseline.evictions.is_empty() && targets[0].is_replica();
+    let is_first_attempt = baseline.evictions.is_empty();
     for info in &sources {
         baseline.evictions.entry(info.text("run_id").to_owned()).or_insert(info.number("evicted_keys"));
     }
@@ -139,8 +128,16 @@ pub fn run(
         pause::check_not_paused(&mut pair.source)?;
     }
     name_omissions(pair, &plan, &sources)?;
-    name_differing_settings(pair, &sources, &targets)?;
-    name_risks(pair, &plan, &sources, &targets)?;
+    risks::name_unchecked_settings(pair)?;
+    name_limitations(pair, &plan, &sources, &targets);
+    // The cutover checks the risks again. This check only saves the user the time for the copy.
+    if options.source.may_cut_over()
+        && is_first_attempt
+        && let Some(obstacle) =
+            Risks::find(pair, plan.method, plan.method != Method::Scan)?.obstacle(&options.source.accepted)
+    {
+        return Err(Failure::Fatal(obstacle));
+    }
     if let Some(obstacle) = plan.pause_obstacle.filter(|_| options.source.may_cut_over()) {
         output::warn(format!("The cutover will ask you to stop the writers, because {obstacle}."));
     }
@@ -265,63 +262,7 @@ pub fn check_memory(pair: &mut Pair<'_>, plan: &Plan) -> Result<Option<String>, 
     Ok((evicted > 0).then_some(text))
 }
 
-/// Returns the distinct values of a directive on the masters, in quotes, or `None` if a master does not show it.
-fn read_setting(side: &mut Deployment<'_>, infos: &[Info], name: &str) -> Result<Option<String>, Failure> {
-    let mut values = BTreeSet::new();
-    for (node, info) in side.masters.iter_mut().zip(infos) {
-        // From Redis 3.2 on, INFO has the eviction policy, also for a user that may not run CONFIG.
-        let in_info = Some(info.text(&name.replace('-', "_")).to_owned()).filter(|value| !value.is_empty());
-        let Some(mut value) = node.config(name)?.or(in_info).map(String::into_bytes) else { return Ok(None) };
-        if name == "notify-keyspace-events" {
-            // Releases list the same flags in different orders.
-            value.sort_unstable();
-        }
-        values.insert(format!("'{}'", printable(&value)));
-    }
-    Ok(Some(Vec::from_iter(values).join(" or ")))
-}
-
-fn name_differing_settings(pair: &mut Pair<'_>, sources: &[Info], targets: &[Info]) -> Result<(), Failure> {
-    for (name, effect) in APPLICATION_SETTINGS {
-        let source = read_setting(&mut pair.source, sources, name)?;
-        let target = read_setting(&mut pair.target, targets, name)?;
-        if source.is_none() || source != target {
-            let [source, target] = [source, target].map(|value| value.unwrap_or_else(|| "unknown".to_owned()));
-            output::warn(format!(
-                "{name} is {source} in the source and {target} in the target. It decides {effect}. If the application \
-                 relies on that, give every server of the target the source's value."
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether the first master saves its data, or `None` if it does not show that.
-fn is_persistent(side: &mut Deployment<'_>, infos: &[Info]) -> Result<Option<bool>, Failure> {
-    if infos[0].number("aof_enabled") == 1 {
-        return Ok(Some(true));
-    }
-    Ok(side.masters[0].config("save")?.map(|points| !points.is_empty()))
-}
-
-fn name_risks(pair: &mut Pair<'_>, plan: &Plan, sources: &[Info], targets: &[Info]) -> Result<(), Failure> {
-    if is_persistent(&mut pair.source, sources)? != Some(false) {
-        match is_persistent(&mut pair.target, targets)? {
-            Some(true) => {
-                let source = Durability::read(&mut pair.source.masters[0])?;
-                if !Durability::read(&mut pair.target.masters[0])?.covers(&source) {
-                    output::warn(
-                        "A crash of the target may lose more writes than one of the source. Give the target the \
-                         source's 'appendonly', 'appendfsync' and 'save'.",
-                    );
-                }
-            }
-            Some(false) => output::warn(
-                "The target has neither 'save' nor 'appendonly'. A restart of the target will lose the data.",
-            ),
-            None => output::warn("The target does not show whether it saves its data. Check that before the cutover."),
-        }
-    }
+fn name_limitations(pair: &mut Pair<'_>, plan: &Plan, sources: &[Info], targets: &[Info]) {
     if plan.version < (6, 0) && plan.pause_obstacle.is_none() {
         output::warn(
             "The cutover will disconnect the source's clients and change its password, which also stops reads. In \
@@ -335,9 +276,6 @@ fn name_risks(pair: &mut Pair<'_>, plan: &Plan, sources: &[Info], targets: &[Inf
     {
         output::warn(advice);
     }
-    if plan.baseline.was_target_replica {
-        output::warn(REPLICAOF_WARNING);
-    }
     for (side, infos, unnoticed) in [
         ("source", sources, "SWAPDB, CLIENT UNPAUSE, or writers that you were asked to stop"),
         ("target", targets, "the writes of other clients"),
@@ -346,7 +284,6 @@ fn name_risks(pair: &mut Pair<'_>, plan: &Plan, sources: &[Info], targets: &[Inf
             output::warn(format!("The {side} hides INFO commandstats, so this program cannot detect {unnoticed}."));
         }
     }
-    Ok(())
 }
 
 /// Returns the server's Unix time in milliseconds.
@@ -467,7 +404,7 @@ fn name_omissions(pair: &mut Pair<'_>, plan: &Plan, sources: &[Info]) -> Result<
             output::warn(text);
         }
         if definitions.commands.keys().any(|(class, _)| *class == Class::Index) {
-            output::warn("Index aliases, dictionaries, and the options that FT.INFO does not show do not move.");
+            output::line("The options of an index that FT.INFO does not show do not move.");
         }
     }
     Ok(())

@@ -67,6 +67,9 @@ pub fn run(copy: &mut VerifiedCopy<'_, '_>) -> Result<Outcome, Failure> {
             return Ok(Outcome::Refused(shortage));
         }
     }
+    if let Some(obstacle) = copy.check_risks()? {
+        return Ok(Outcome::Refused(obstacle));
+    }
     output::step("Cutting over.");
     let plan = copy.plan;
     let mut cutover = Cutover {
@@ -97,10 +100,7 @@ pub fn run(copy: &mut VerifiedCopy<'_, '_>) -> Result<Outcome, Failure> {
             cutover.unverified_count
         ));
     }
-    copy.replicas.warn_about_missing();
-    if plan.baseline.was_target_replica {
-        output::warn(checks::REPLICAOF_WARNING);
-    }
+    copy.replicas.describe_missing().into_iter().for_each(output::warn);
     output::success(format!("The migration is complete. Point the clients at {}.", copy.pair.target.masters[0].name));
     Ok(Outcome::Complete)
 }

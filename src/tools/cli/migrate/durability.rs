@@ -41,6 +41,29 @@ impl Durability {
         !self.has_aof && self.save_points.as_ref().is_some_and(|points| !points.is_empty())
     }
 
+    /// Returns true if a crash is known to lose more here than in `source`.
+    pub fn is_known_to_be_below(&self, source: &Durability) -> bool {
+        let is_known = match (source.has_aof, self.has_aof) {
+            (true, true) => self.fsync.is_some() && source.fsync.is_some(),
+            (false, false) => self.save_points.is_some() && source.save_points.is_some(),
+            _ => true,
+        };
+        is_known && !self.covers(source)
+    }
+
+    /// Returns the directives that decide what a crash loses.
+    pub fn describe(&self) -> String {
+        match (self.has_aof, self.fsync, &self.save_points) {
+            (true, Some(fsync), _) => format!("appendonly yes, appendfsync {}", FSYNC_POLICIES[fsync]),
+            (true, None, _) => "appendonly yes".to_owned(),
+            (false, _, None) => "appendonly no".to_owned(),
+            (false, _, Some(points)) => {
+                let points: Vec<_> = points.iter().map(|(seconds, changes)| format!("{seconds} {changes}")).collect();
+                format!("appendonly no, save \"{}\"", points.join(" "))
+            }
+        }
+    }
+
     /// Returns true if a crash is known to lose no more here than in `source`.
     pub fn covers(&self, source: &Durability) -> bool {
         if source.has_aof {

@@ -18,6 +18,7 @@ use super::cutover::{self, Outcome, is_readable};
 use super::{VerifiedCopy, checks, replicas};
 use crate::cli::cluster::output;
 use crate::cli::deployment::{Failure, Kind};
+use crate::cli::source_options::Risk;
 
 const PROMPT: &str = "Following the source. Type 'cutover' to switch to the target, or press Ctrl-C to stop.";
 /// The columns of a terminal that are left for typing, before the status.
@@ -127,10 +128,22 @@ impl Following<'_, '_, '_> {
                 prompt();
             }
             match self.read_line()? {
-                Some(line) if line.trim_start_matches('\u{feff}').trim() == "cutover" => return Ok(()),
+                Some(line) if self.is_request(&line) => return Ok(()),
                 Some(_) => prompt(),
                 None => {}
             }
+        }
+    }
+
+    /// Returns true for the word `cutover`. `--accept` may follow it, so that accepting a risk needs no new copy.
+    fn is_request(&mut self, line: &str) -> bool {
+        match line.trim_start_matches('\u{feff}').split_whitespace().collect::<Vec<_>>()[..] {
+            ["cutover"] => true,
+            ["cutover", "--accept", names] => Risk::parse_list(names.as_bytes())
+                .map(|risks| self.copy.accepted.extend(risks))
+                .map_err(output::warn)
+                .is_ok(),
+            _ => false,
         }
     }
 

@@ -18,6 +18,7 @@ use super::intake::{self, Intake, SyncHeader};
 use super::offsets::{self, CommandTime, Timeline};
 use super::spawn;
 use super::spool::Spool;
+use crate::cli::definitions::{Command, Definitions};
 use crate::cli::deployment::{Deployment, Failure};
 use crate::cli::reply::Reply;
 
@@ -42,6 +43,8 @@ pub enum Event {
         argv: Argv,
         time: CommandTime,
     },
+    /// A command that creates a part of a search index or a dictionary of the snapshot.
+    Definition(Command),
     Warning(RdbWarning),
 }
 
@@ -185,17 +188,20 @@ fn decode_snapshot(input: &mut BufReader<&mut Decoder>, limit: Option<u64>) -> i
                 let argv = Argv::from_args(&[b"SCRIPT", b"LOAD", value]);
                 chunk.events.push(Event::Command { argv, time: CommandTime::now() });
             }
+            Item::ModuleRecord { module, record } => {
+                let mut definitions = Definitions::default();
+                definitions.add_record(&module, &record);
+                chunk.events.extend(definitions.commands.into_values().flatten().map(Event::Definition));
+            }
             Item::Eof(_) => break,
-            // Libraries and indexes are copied with commands.
+            // Libraries are copied with commands.
             _ => {}
         }
         if chunk.bytes >= CHUNK_BYTES {
             snapshot.input().get_mut().deliver(&mut chunk)?;
         }
     }
-    // The indexes are read with commands, so their format in the snapshot does not matter.
-    let warnings = snapshot.warnings().filter(|warning| *warning != RdbWarning::SearchIndexesSkipped);
-    chunk.events.extend(warnings.map(Event::Warning));
+    chunk.events.extend(snapshot.warnings().map(Event::Warning));
     chunk.events.push(Event::Select(0));
     snapshot.input().get_mut().deliver(&mut chunk)?;
     Ok(snapshot.into_parts().1)

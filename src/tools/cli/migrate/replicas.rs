@@ -19,7 +19,7 @@ const COMMAND_OVERHEAD: u64 = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A replica acknowledges once a second, so it is compared with an offset of its master that is at least this old.
 const ACK_DELAY: Duration = Duration::from_millis(1500);
-/// How long a replica may take to connect again, before the cutover goes on without it.
+/// How long a replica may take to connect again, before it counts as missing.
 pub const RECONNECT_WAIT: Duration = Duration::from_secs(10);
 /// How long the replicas may take for the writes so far, when the user asks for the cutover.
 const RECENT_WRITES_WAIT: Duration = Duration::from_secs(5);
@@ -255,13 +255,14 @@ impl ReplicaWatch {
         }
     }
 
-    pub fn warn_about_missing(&self) {
-        if !self.missing.is_empty() {
-            output::warn(format!(
-                "These replicas of the target are not connected, and may lack the copy: {}. Keep the source's data \
-                 until they have synced.",
+    /// Describes the replicas that were not connected at the last poll, if there were any.
+    pub fn describe_missing(&self) -> Option<String> {
+        (!self.missing.is_empty()).then(|| {
+            format!(
+                "These replicas of the target are not connected, and may lack the copy: {}. Let them sync before you \
+                 give up the source's data.",
                 join(&self.missing)
-            ));
-        }
+            )
+        })
     }
 }

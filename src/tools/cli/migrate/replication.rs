@@ -33,7 +33,12 @@ impl Replica {
         };
         let earlier_syncs = source.info("stats")?.number("sync_full");
         set_master_login(target, &pair.source.server.login)?;
-        target.call(&[b"REPLICAOF", host.as_bytes(), port.to_string().as_bytes()])?;
+        let info = target.info("replication")?;
+        let has_address = info.text("master_host") == host && info.number("master_port") == u64::from(port);
+        // A needless REPLICAOF would hide from a later run that the target was started as a replica.
+        if !has_address && info.text("master_link_status") != "up" {
+            target.call(&[b"REPLICAOF", host.as_bytes(), port.to_string().as_bytes()])?;
+        }
         let mut errors = 0;
         loop {
             let info = target.info("default")?;
@@ -97,6 +102,10 @@ impl Follower for Replica {
 }
 
 impl Copier for Replica {
+    fn knows_aliases(&self) -> bool {
+        true
+    }
+
     /// A read-only replica has no other writers, so it only needs to be following the source.
     fn check_target(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
         self.catch_up(pair)

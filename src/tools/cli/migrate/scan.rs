@@ -263,6 +263,10 @@ impl Follower for ScanCopy<'_> {
 }
 
 impl Copier for ScanCopy<'_> {
+    fn knows_aliases(&self) -> bool {
+        false
+    }
+
     fn complete(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
         copy_definitions(pair)?;
         self.copy_streams(pair)?;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use redstart_base::num;
 use redstart_server::commands::specs;
 use redstart_store::call::Args;
+use redstart_store::rdb::RdbWarning;
 use redstart_store::spec::{Spec, Table, extract_keys};
 use twox_hash::XxHash3_64;
 
@@ -19,6 +20,7 @@ use super::checks::Plan;
 use super::link::{Event, Link};
 use super::offsets::CommandTime;
 use super::target::{self, ClearedTarget};
+use super::unlisted::Unlisted;
 use super::writers::WriterWatch;
 use super::{Copier, slot_ranges};
 use crate::cli::cluster::output;
@@ -67,6 +69,9 @@ pub struct StreamCopy<'a> {
     script_keys: ScriptKeys,
     /// For each database, the keys whose TTL may be missing or wrong in the target.
     doubtful_ttls: BTreeMap<u64, Vec<Vec<u8>>>,
+    unlisted: Unlisted,
+    /// Whether a snapshot had indexes of an unknown format, whose aliases are therefore unknown.
+    has_skipped_indexes: bool,
     has_new_definitions: bool,
     has_script_errors: bool,
     has_corrected_ttls: bool,
@@ -87,6 +92,8 @@ impl<'a> StreamCopy<'a> {
             scripts: HashSet::new(),
             script_keys: ScriptKeys::default(),
             doubtful_ttls: BTreeMap::new(),
+            unlisted: Unlisted::default(),
+            has_skipped_indexes: false,
             // A change just before the snapshot is not in the stream.
             has_new_definitions: true,
             has_script_errors: false,
@@ -214,6 +221,15 @@ impl<'a> StreamCopy<'a> {
                 self.queue(pair, from, to, &args, Queued { name: "restore", key: name.clone() })
             }
             Event::Command { argv, time } => self.apply_command(pair, from, Args::of(&argv), time),
+            Event::Definition(command) => {
+                self.unlisted.record(&command[0], &command[1]);
+                Ok(())
+            }
+            // The indexes themselves are read with commands.
+            Event::Warning(RdbWarning::SearchIndexesSkipped) => {
+                self.has_skipped_indexes = true;
+                Ok(())
+            }
             Event::Warning(warning) => {
                 output::warn(warning);
                 Ok(())
@@ -263,6 +279,7 @@ impl<'a> StreamCopy<'a> {
             }
             name if is_about_definitions(name) => {
                 self.has_new_definitions = true;
+                self.unlisted.record(args.get(0), args.opt(1).unwrap_or_default());
                 if may_delete_documents(name, args) { Err(unsupported(args.get(0))) } else { Ok(()) }
             }
             _ => self.route(pair, from, spec, args, time),
@@ -410,6 +427,7 @@ impl Follower for StreamCopy<'_> {
         }
         if std::mem::take(&mut self.has_new_definitions) {
             target::copy_definitions(pair)?;
+            self.unlisted.copy(pair)?;
         }
         self.restore_ttls(pair)
     }
@@ -439,6 +457,10 @@ impl Follower for StreamCopy<'_> {
 }
 
 impl Copier for StreamCopy<'_> {
+    fn knows_aliases(&self) -> bool {
+        !self.has_skipped_indexes
+    }
+
     fn check_target(&mut self, pair: &mut Pair<'_>) -> Result<(), Failure> {
         self.target.check_untouched(&mut pair.target)
     }

@@ -35,6 +35,8 @@ pub struct Contents {
     /// The highest database with a key to restore.
     pub highest_db: u64,
     pub definitions: Definitions,
+    /// Whether a file has search indexes that this program cannot read.
+    pub has_skipped_indexes: bool,
     /// The name of each file, and the slots that its shard owned.
     shards: Vec<(String, SlotSet)>,
 }
@@ -94,6 +96,7 @@ impl Snapshot {
             }
             Ok(())
         })?;
+        contents.has_skipped_indexes |= warnings.contains(&RdbWarning::SearchIndexesSkipped);
         warnings.into_iter().for_each(output::warn);
         // A backup directory that is reused after a failover still has the former master's file.
         if let Some((other, _)) = contents.shards.iter().find(|(_, slots)| slots.intersects(&owned)) {

@@ -130,7 +130,7 @@ fn flushall_is_undone_after_a_rewrite_and_newer_writes_survive() {
         assert!(is_ok, "{output}");
         files += &format!(" {dir}/before.rdb");
     }
-    cli(&format!("-p {} --restore-from{files}", cluster[0].port));
+    cli(&format!("-p {} --restore-from{files} --accept kept-keys", cluster[0].port));
     for tag in ["{a}", "{b}"] {
         assert_eq!(cluster.routed(&format!("MGET {tag}1 {tag}2")).list(), [bulk("old"), bulk("new")]);
     }
