@@ -108,7 +108,7 @@ fn changes_span_rewrites_but_not_a_missing_generation() {
     assert_eq!(changes(&aof, &format!("--from {} --pipe", START + 15)).out.matches("INCR").count(), 2);
     let second = format!("appendonlydir.appendonly.aof.history/000002-{}-{}", START + 10, START + 20);
     fs::remove_dir_all(server.dir().join(&second)).unwrap();
-    assert_says(&changes(&aof, ""), 0, "the history has a gap");
+    assert_says(&changes(&aof, ""), 1, "the history has a gap");
     assert_says(&changes(&aof, "--pipe"), 1, "the history has a gap");
 }
 

@@ -44,7 +44,7 @@ impl AofFiles {
         // Standard output has only the writes.
         self.report = |line| _ = writeln!(io::stderr(), "{line}");
         let range = self.choose_range(config, options)?;
-        self.check_range(&range, options)?;
+        let incompleteness = self.check_range(&range, options)?;
         let mut printer = Printer::new(registry, options.format, options.pattern.as_deref());
         let printed = UnitReader::new(registry, range.start)
             .read(&self, range.end, &mut |unit| printer.print(unit.time, unit.commands).map_err(ChangesError::Output));
@@ -52,7 +52,7 @@ impl AofFiles {
             Ok(()) if self.is_damaged() && options.format != ChangesFormat::Resp => {
                 Err("The AOF is damaged, so only its intact parts were printed.".to_owned())
             }
-            Ok(()) => Ok(()),
+            Ok(()) => incompleteness.map_or(Ok(()), Err),
             Err(ChangesError::Input(message)) => Err(message),
             // A pager or `head` has seen enough.
             Err(ChangesError::Output(error))
@@ -102,14 +102,15 @@ impl AofFiles {
         Ok(position..position)
     }
 
-    /// Warns of what makes the range incomplete. For a replay, that is an error.
-    fn check_range(&self, range: &Range<Position>, options: &ChangesOptions) -> Result<(), String> {
+    /// Returns the error that follows the output of an incomplete range. A replay fails at once, because its output
+    /// would be applied.
+    fn check_range(&self, range: &Range<Position>, options: &ChangesOptions) -> Result<Option<String>, String> {
         let is_for_replay = options.format == ChangesFormat::Resp;
-        if let Some(cause) = self.cause_of_missing_writes(range, options.from, options.until) {
-            if is_for_replay {
-                return Err(format!("Writes of this range may be missing, because {cause}. Use another node's files."));
-            }
-            (self.report)(&format!("Warning: writes of this range may be missing, because {cause}."));
+        let incompleteness = self
+            .cause_of_missing_writes(range, options.from, options.until)
+            .map(|cause| format!("Writes of this range may be missing, because {cause}. Use another node's files."));
+        if is_for_replay && let Some(error) = incompleteness {
+            return Err(error);
         }
         if let Some(flush) = self.timeline.flushes.iter().find(|flush| is_for_replay && range.contains(&flush.position))
         {
@@ -119,7 +120,7 @@ impl AofFiles {
             }
             (self.report)(&format!("Warning: the output contains the {flush}."));
         }
-        Ok(())
+        Ok(incompleteness)
     }
 
     pub(super) fn cause_of_missing_writes(
