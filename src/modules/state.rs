@@ -97,6 +97,16 @@ impl State {
         self.search.pause()
     }
 
+    pub fn is_paused(&self) -> bool {
+        self.search.is_paused
+    }
+
+    /// Ends the effect of [`State::pause`].
+    pub fn resume(&mut self) {
+        self.search.retry_paused();
+        self.search.is_paused = false;
+    }
+
     /// Returns what the caller must free.
     pub fn take_garbage(&mut self) -> Vec<Garbage> {
         self.search.take_garbage()

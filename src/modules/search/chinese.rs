@@ -20,7 +20,7 @@ use jieba_rs::Jieba;
 
 pub(super) use self::simplified::simplified;
 pub(super) use self::unigrams::{Unigram, is_plain_unigram, unigrams};
-use super::text::{fold_case, is_word_byte};
+use super::text::{fold_case, is_escapable, is_word_byte};
 
 /// The most characters that are segmented at once. It bounds the memory for a text without punctuation.
 const MAX_RUN: usize = 1024;
@@ -88,7 +88,7 @@ fn first_character(text: &[u8]) -> Option<char> {
 fn first_unit(text: &[u8]) -> Option<(Unit, usize)> {
     Some(match *text {
         [] => return None,
-        [b'\\', byte, ..] if byte.is_ascii() => (Unit::Byte(byte), 2),
+        [b'\\', byte, ..] if is_escapable(byte) => (Unit::Byte(byte), 2),
         [byte, ..] if !is_word_byte(byte) => (Unit::Separator, 1),
         [byte, ..] if byte.is_ascii() => (Unit::Letter(byte.into()), 1),
         [byte, ..] => match first_character(text) {

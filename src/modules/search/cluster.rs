@@ -4,9 +4,8 @@
 //! fails the query.
 
 use redstart_base::codec::{Codec, codec};
-use redstart_base::millis::Millis;
 use redstart_base::slots::Slot;
-use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::call::{Args, Call, CmdError};
 use redstart_store::keyspace::Keyspace;
 use roaring::RoaringBitmap;
 
@@ -14,7 +13,7 @@ use super::INDEXED_DB;
 use super::catalog::IndexRef;
 use super::deadline::{Deadline, TIMEOUT};
 use super::index::Index;
-use super::query::{QueryOptions, Survey, Totals};
+use super::query::{QueryOptions, Survey, Totals, last_field};
 use crate::context::Context;
 use crate::shards::{Audience, MALFORMED, Role, RoundId};
 
@@ -96,17 +95,6 @@ impl Context<'_> {
         Ok(Some((T::decode(&task).ok_or(MALFORMED)?, portion)))
     }
 
-    /// On a master, fails if it lacks documents that the client has no reason to expect to be missing.
-    pub(super) fn require_indexed(&mut self, name: &[u8]) -> CmdResult {
-        match self.search.indexes.get(name).filter(|index| index.is_scanning()) {
-            Some(_) if self.search.is_paused => {
-                Err(CmdError::Fixed("OOM a master has stopped indexing its keys, because it has reached 'maxmemory'"))
-            }
-            Some(index) if index.is_catching_up => Err(self.not_ready("a master is still indexing its keys")),
-            _ => Ok(()),
-        }
-    }
-
     /// Runs the surveys that the query of `call` needs.
     pub(super) fn prepare_query<'a>(
         &mut self,
@@ -156,11 +144,12 @@ impl Context<'_> {
         &mut self,
         (task, portion): (QueryTask, Portion),
         text: &[u8],
-        now: Millis,
+        call: &mut Call<'_>,
         options: &mut QueryOptions<'_>,
     ) -> Result<Option<(&Index, &Keyspace, Deadline)>, CmdError> {
-        self.require_indexed(&portion.name)?;
         options.set_part(portion.foreign, task.totals);
+        self.require_indexed(&portion.name, call, options.timeout_ms, |schema| last_field(schema, text, options))?;
+        let now = call.now;
         let mut deadline = Deadline::after_ms(self.env.clock, options.timeout_ms);
         let Some(survey) = task.survey else {
             let (index, ks) = self.open(&portion.name, now, &mut deadline)?;

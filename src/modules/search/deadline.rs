@@ -8,8 +8,10 @@ use redstart_store::call::CmdError;
 
 use crate::context::Clock;
 
+/// The warning of a partial result. Clients recognize the errors by the same words.
 pub(super) const TIMEOUT_MESSAGE: &str = "Timeout limit was reached";
-pub(super) const TIMEOUT: CmdError = CmdError::Fixed(TIMEOUT_MESSAGE);
+pub(super) const TIMEOUT: CmdError =
+    CmdError::Fixed("Timeout limit was reached. Narrow the query, or raise TIMEOUT or 'search-timeout'");
 
 /// The length of one slice of background work. A slice ends with the document that exceeds this time, so the value
 /// leaves room below 2 ms.

@@ -18,6 +18,9 @@ use redstart_store::value::{Typed, ValueRef};
 use super::schema::{Definition, KeyType};
 use crate::json::{self, Budget, Json, JsonRef, Number, Path};
 
+/// The name under which a query returns the key of a document.
+pub(crate) const KEY: &[u8] = b"__key";
+
 #[derive(Clone, Copy)]
 pub(crate) enum Document<'a> {
     Hash(HashRef<'a>),
@@ -194,10 +197,13 @@ impl<'a> Document<'a> {
         Some(FieldValue::Bytes(Cow::Owned([b"[", &texts.join(&b',')[..], b"]"].concat())))
     }
 
-    /// Returns all fields of a hash with their values, or a JSON document as the single field `$`.
-    pub(crate) fn contents(self, dialect: u32) -> Vec<NamedValue<'a>> {
+    /// Returns the fields of a hash other than its metadata, or a JSON document as the single field `$`.
+    pub(crate) fn contents(self, definition: &Definition, dialect: u32) -> Vec<NamedValue<'a>> {
         match self {
-            Document::Hash(hash) => hash.iter().map(|(field, value)| (bytes_of(field), bytes_of(value))).collect(),
+            Document::Hash(hash) => {
+                let fields = hash.iter().map(|(field, value)| (bytes_of(field), bytes_of(value)));
+                fields.filter(|(field, _)| !definition.is_metadata(field)).collect()
+            }
             Document::Json(root) => {
                 let text = json::to_text(root);
                 let text = if dialect >= 3 { [b"[", &text[..], b"]"].concat() } else { text };

@@ -77,7 +77,7 @@ pub(crate) struct Search {
     /// True if an index may be scanning or there may be garbage.
     has_work: bool,
     /// True if the scans wait until the server is below `maxmemory`.
-    is_paused: bool,
+    pub(super) is_paused: bool,
     has_been_paused: bool,
     /// True if only the definitions are needed. The indexes stay empty, and their scans stay pending.
     pub(super) skips_indexing: bool,

@@ -32,6 +32,23 @@ pub(super) fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
+/// Returns true if a backslash escapes `byte`. Before any other byte, a backslash is an ordinary character.
+#[inline]
+pub(super) fn is_escapable(byte: u8) -> bool {
+    byte.is_ascii_punctuation() || byte.is_ascii_whitespace()
+}
+
+/// Iterates over the bytes of `text` without the backslashes that escape one, each with true if it was escaped.
+#[inline]
+pub(super) fn unescaped_bytes(text: &[u8]) -> impl Iterator<Item = (u8, bool)> {
+    let mut bytes = text.iter().copied().peekable();
+    std::iter::from_fn(move || {
+        let byte = bytes.next()?;
+        let escaped = if byte == b'\\' { bytes.next_if(|next| is_escapable(*next)) } else { None };
+        Some((escaped.unwrap_or(byte), escaped.is_some()))
+    })
+}
+
 /// Converts `text` to lower case. If it is not valid UTF-8, converts only its ASCII letters.
 pub(crate) fn fold_case(text: &mut Vec<u8>) {
     if !text.is_ascii()
@@ -58,13 +75,12 @@ pub(super) fn folded_start(text: &[u8], len: usize) -> Vec<u8> {
     }
 }
 
-/// Calls `visit` with each word of `text`, in lower case. A backslash makes the next byte part of the word.
+/// Calls `visit` with each word of `text`, in lower case. An escaped byte is part of the word.
 pub(super) fn for_each_word(text: &[u8], mut visit: impl FnMut(&[u8])) {
-    let (mut word, mut bytes) = (Vec::new(), text.iter().copied());
+    let (mut word, mut bytes) = (Vec::new(), unescaped_bytes(text));
     loop {
         match bytes.next() {
-            Some(b'\\') => word.extend(bytes.next()),
-            Some(byte) if is_word_byte(byte) => word.push(byte),
+            Some((byte, is_escaped)) if is_escaped || is_word_byte(byte) => word.push(byte),
             separator => {
                 if !word.is_empty() {
                     fold_case(&mut word);

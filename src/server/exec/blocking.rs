@@ -84,7 +84,7 @@ impl Client {
         self.blocked.as_ref().is_some_and(|blocked| blocked.wait_for == WaitFor::Disk)
     }
 
-    /// Returns true if the client has closed its side of the connection while it waits for other nodes.
+    /// Returns true if the client has closed its side of the connection while it waits for a result.
     pub fn has_deferred_eof(&self) -> bool {
         self.blocked.as_ref().is_some_and(|blocked| blocked.has_deferred_eof)
     }
@@ -353,6 +353,12 @@ impl Server {
         self.registry.count_changes(command_id, &caller, fx.dirty);
         let wait = fx.block.take();
         let still_waits = wait.is_some();
+        if let Some(wait) = wait.as_ref().filter(|wait| wait.wait_for != blocked.wait_for) {
+            // If slots have moved, a query can wait for other nodes instead of an index, or the reverse. Neither has keys.
+            self.blocking.forget(client_ref, &blocked);
+            (blocked.wait_for, blocked.retry_at) = (wait.wait_for, None);
+            blocked.deadline = wait.deadline.map(|at| self.clock.to_steady(at));
+        }
         let retry_at = wait.and_then(|wait| wait.retry_at).map(|at| self.clock.to_steady(at));
         self.blocking.set_retry_time(client_ref, &mut blocked, retry_at);
         self.clients[client_index].blocked = Some(blocked);
@@ -435,7 +441,9 @@ impl Server {
         if later.is_none() {
             let keys: Vec<Key> = blocked.keys.iter().map(|key| (blocked.db, key.clone())).collect();
             match blocked.wait_for {
-                WaitFor::Retry | WaitFor::Nodes | WaitFor::Disk => self.rerun_blocked(client_ref, b""),
+                WaitFor::Retry | WaitFor::Nodes | WaitFor::Disk | WaitFor::Background(_) => {
+                    self.rerun_blocked(client_ref, b"")
+                }
                 _ => keys.iter().for_each(|key| self.serve_blocked_client(client_ref, key)),
             }
             self.serve_blocked();
@@ -445,16 +453,19 @@ impl Server {
     /// Unblocks a client with the reply that matches `why`. Returns false if the client was not blocked.
     pub fn unblock(&mut self, client_ref: ClientRef, why: UnblockReason) -> bool {
         let Some(blocked) = self.release_blocked(client_ref) else { return self.end_ack_wait(client_ref, why) };
-        // A null would read as an empty result of the query.
-        let why =
-            if blocked.wait_for.is_result() && why == UnblockReason::Timeout { UnblockReason::Error } else { why };
-        self.reply_to_blocked(client_ref.index, |_, reply| match why {
-            UnblockReason::Timeout => reply.null_array(),
-            UnblockReason::Error => reply.error(UNBLOCKED),
-            UnblockReason::RoleChanged => reply.error(ROLE_CHANGED),
+        let error = match (why, blocked.wait_for) {
+            (UnblockReason::RoleChanged, _) => Some(ROLE_CHANGED),
+            (UnblockReason::Timeout, WaitFor::Background(error)) => Some(error.as_bytes()),
+            // A null would read as an empty result of a query.
+            (UnblockReason::Timeout, wait_for) if !wait_for.is_result() => None,
+            _ => Some(UNBLOCKED),
+        };
+        self.reply_to_blocked(client_ref.index, |_, reply| match error {
+            Some(error) => reply.error(error),
+            None => reply.null_array(),
         });
-        if why != UnblockReason::Timeout {
-            self.stats.count_error(UNBLOCKED);
+        if let Some(error) = error {
+            self.stats.count_error(error);
             self.registry.entry_mut(blocked.command_id).stats.failed += 1;
         }
         true

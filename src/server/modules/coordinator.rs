@@ -283,9 +283,14 @@ impl Coordinator {
 
     fn end_round(&mut self, network: &mut Network<'_>, client: ClientRef, phase: Phase) {
         if let Some(mut command) = self.remove(network, client) {
-            // Each repetition is work for the other masters, so the limit for execution applies.
-            if matches!(phase, Phase::Pausing(..)) && command.timeout_us > 0 {
-                command.retry_end_us.get_or_insert(network.now_us.saturating_add(command.timeout_us));
+            if matches!(phase, Phase::Pausing(..)) {
+                // Each repetition is work for the other masters, so the limit for execution applies.
+                let limit_us = (command.timeout_us > 0).then(|| network.now_us.saturating_add(command.timeout_us));
+                // A new admission renews the deadline, but must not prolong the repetitions.
+                let deadline_us = command.deadline_us.filter(|_| !command.is_write);
+                command.retry_end_us = command.retry_end_us.or(limit_us).or(deadline_us);
+                // Queries that wait for one index must not keep those of other indexes from being admitted.
+                self.admission.leave(client, network.now_us, network.node_timeout_us() / LATENCY_DIVISOR);
             }
             self.commands.insert(client, BlockedCommand { phase, ..command });
             self.ready.push_back(client);

@@ -164,6 +164,7 @@ pub fn run(srv: &mut Server, handler: ContextHandler, call: &mut Call<'_>) -> Cm
         call.block_on(BlockOn { retry_at, ..BlockOn::new(WaitFor::Nodes, [].into_iter(), None) });
         Ok(())
     };
+    resume_work(srv);
     let mut blocked = BlockedCommand::default();
     if let Some((coordinator, mut network)) = coordination(srv) {
         if call.woken_by.is_none() {
@@ -212,7 +213,8 @@ pub fn run(srv: &mut Server, handler: ContextHandler, call: &mut Call<'_>) -> Cm
     if let Some((coordinator, mut network)) = coordination(srv) {
         coordinator.finish(&mut network, client);
     }
-    result
+    // A handler that has blocked its caller may have used an error to return early.
+    if call.fx.block.is_some() { Ok(()) } else { result }
 }
 
 /// Runs a handler for another node, or for this node's coordinator, and applies its effects. A notice has no `command`.
@@ -225,6 +227,7 @@ fn run_internally(
     reply: &mut ReplyBuf,
 ) -> CmdResult {
     srv.clock.refresh();
+    resume_work(srv);
     let caller = Caller { db, origin: Origin::Internal, ..Caller::default() };
     let mut fx = Effects { mask: srv.exec.effect_mask, ..Effects::default() };
     let mut call = Call { args, caller: &caller, now: srv.clock.now(), woken_by: None, reply, fx: &mut fx };
@@ -260,9 +263,7 @@ pub fn work(srv: &mut Server) {
     free(&srv.bio, srv.subscribers.modules.take_garbage());
     if srv.subscribers.modules.needs_memory() {
         srv.perform_evictions(None);
-        let ignores_limit = srv.replication.is_replica() && srv.config.replica_ignore_maxmemory;
-        let can_make_room = evict::is_active(srv) && !srv.evict.out_of_memory;
-        if !ignores_limit && !can_make_room && srv.excess_memory().is_some() {
+        if lacks_memory(srv) {
             if srv.subscribers.modules.pause() {
                 log::warn!("Indexing for search is paused at 'maxmemory'. Raise the limit, or drop the index.");
             }
@@ -270,6 +271,19 @@ pub fn work(srv: &mut Server) {
         }
     }
     srv.subscribers.modules.work(&srv.ks, monotonic_ns);
+}
+
+fn lacks_memory(srv: &Server) -> bool {
+    let ignores_limit = srv.replication.is_replica() && srv.config.replica_ignore_maxmemory;
+    let can_make_room = evict::is_active(srv) && !srv.evict.out_of_memory;
+    !ignores_limit && !can_make_room && srv.excess_memory().is_some()
+}
+
+/// Ends a pause whose cause is gone, so that a query right after the remedy does not fail until the next cron.
+fn resume_work(srv: &mut Server) {
+    if srv.subscribers.modules.is_paused() && !lacks_memory(srv) {
+        srv.subscribers.modules.resume();
+    }
 }
 
 /// Runs the periodic tasks.

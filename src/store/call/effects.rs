@@ -126,12 +126,15 @@ pub enum WaitFor {
     Nodes,
     /// A thread that reads files. The command changes nothing.
     Disk,
+    /// Background work, which the command checks at `BlockOn::retry_at`. The command changes nothing, and fails with
+    /// this error at its timeout.
+    Background(&'static str),
 }
 
 impl WaitFor {
     /// Returns true if the command only collects a result when it runs again.
     pub fn is_result(self) -> bool {
-        matches!(self, WaitFor::Nodes | WaitFor::Disk)
+        matches!(self, WaitFor::Nodes | WaitFor::Disk | WaitFor::Background(_))
     }
 
     /// Returns the type name as TYPE reports it.
@@ -140,7 +143,7 @@ impl WaitFor {
             WaitFor::List => "list",
             WaitFor::Zset => "zset",
             WaitFor::Stream | WaitFor::Group => "stream",
-            WaitFor::Retry | WaitFor::Nodes | WaitFor::Disk => "none",
+            WaitFor::Retry | WaitFor::Nodes | WaitFor::Disk | WaitFor::Background(_) => "none",
         }
     }
 }
@@ -159,7 +162,8 @@ pub struct Touched {
 /// A request to block the caller on one or more keys.
 ///
 /// When a key holds the expected type, the command runs again with `Call::woken_by` set and considers only that key. If
-/// it blocks again, it keeps its position in the queue. On timeout the reply is a null array for every command.
+/// it blocks again, it keeps its position in the queue. On timeout the reply is a null array, or an error if
+/// [`WaitFor::is_result`].
 #[derive(Debug)]
 pub struct BlockOn {
     pub wait_for: WaitFor,

@@ -76,7 +76,7 @@ fn start_masters(owner: usize) -> [Master; 2] {
     for (at, Master { node, clients, bus }) in masters.iter_mut().enumerate() {
         node.dir().write("nodes.conf", &nodes_conf(at, [&addresses[0], &addresses[1]]));
         node.add_options(&format!("--cluster-announce-port {} --cluster-announce-bus-port {}", clients.port, bus.port));
-        node.add_options("--search-timeout 60000");
+        node.add_options("--search-timeout 60000 --search-max-prefix-expansions 200 --search-min-prefix 2");
         node.start();
     }
     for Master { node, .. } in &masters {

@@ -141,7 +141,7 @@ fn aggregate_stops_at_its_timeout() {
     let applies: String = (0..50).map(|i| format!(" APPLY split('a,a') AS k{i}")).collect();
     let keys: String = (0..50).map(|i| format!(" @k{i}")).collect();
     let reply = run(&mut client, &format!("FT.AGGREGATE shop * TIMEOUT 1{applies} GROUPBY 50{keys}"));
-    assert_eq!(reply, "error: Timeout limit was reached");
+    assert_eq!(reply, format!("error: {}", super::TIMEOUT));
 }
 
 #[test]

@@ -280,6 +280,13 @@ fn search_chinese_substrings_follow_fields_and_updates() {
     assert_eq!(results(client), [""; 5]);
 }
 
+#[test]
+fn search_chinese_operands_match_inside_words_however_many_there_are() {
+    let (_server, client) = &mut start_with(&[]);
+    client.call(&["HSET", "d:1", "t", "雨伞"]);
+    assert_eq!(found(client, &format!("{}伞", "笔|".repeat(100)), &[]), "1");
+}
+
 fn has_dictionary(client: &mut Client) -> bool {
     client.info("used_memory").parse::<u64>().unwrap() > 10_000_000
 }

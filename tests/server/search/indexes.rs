@@ -1,6 +1,7 @@
 //! Search indexes on a running server: consistency with the keyspace, persistence, replication, permissions and
 //! background work. `model` compares the results of queries with a brute-force scan.
 
+mod completeness;
 mod hybrid;
 mod languages;
 mod model;
@@ -8,6 +9,7 @@ mod options;
 mod permissions;
 mod redisearch;
 mod shortcuts;
+mod syntax;
 
 use std::process::Command;
 
@@ -302,12 +304,12 @@ fn search_rejects_excessive_queries_and_stops_at_the_timeout() {
         call(client, &format!("FT.SEARCH i {deepest} SCORER TFIDF DIALECT {dialect}"));
     }
     let slow = format!("-({})", ["%%%zzzzzzzz%%%"; 5000].join("|"));
-    let reply = call(client, &format!("HELLO 3; FT.SEARCH i {slow} TIMEOUT 1"));
+    let reply = call(client, &format!("CONFIG SET search-on-timeout return; HELLO 3; FT.SEARCH i {slow} TIMEOUT 1"));
     assert_eq!(
         reply.list()[7..],
         [Reply::Int(0), status("warning"), Reply::Array(vec![status("Timeout limit was reached")])]
     );
-    assert_eq!(call(client, "FT.SEARCH i word* LIMIT 0 0").list()[7], Reply::Int(200));
+    assert_eq!(call(client, "FT.SEARCH i word* LIMIT 0 0").list()[7], Reply::Int(2000));
 }
 
 #[test]

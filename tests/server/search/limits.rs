@@ -78,6 +78,7 @@ fn search_timeout_interrupts_the_work_within_one_document() {
     let phrase = format!("\"{}\"", "0 ".repeat(4000));
     // An optional operand is evaluated only for the score.
     let optional = format!("~{phrase}");
+    assert_eq!(client.call(&["CONFIG", "SET", "search-on-timeout", "return"]), status("OK"));
     let partial = run(client, "FT.SEARCH", &format!("-{phrase}"), "NOCONTENT TIMEOUT 100");
     assert_eq!(partial.list(), [Reply::Int(0)], "an interrupted phrase must not count as absent");
     assert_eq!(client.call(&["CONFIG", "SET", "search-on-timeout", "fail"]), status("OK"));
@@ -87,7 +88,7 @@ fn search_timeout_interrupts_the_work_within_one_document() {
         ("FT.SEARCH", &optional, "NOCONTENT SCORER BM25STD.NORM TIMEOUT 100"),
         ("FT.AGGREGATE", &optional, "ADDSCORES TIMEOUT 100"),
     ] {
-        assert_eq!(run(client, command, query, options), error("Timeout limit was reached"), "{command} {options}");
+        assert_eq!(run(client, command, query, options), error(crate::search::TIMEOUT), "{command} {options}");
     }
 }
 
@@ -114,7 +115,7 @@ fn search_synonyms_count_for_the_limits_of_explain() {
     let update = ["FT.SYNUPDATE", "i", "large"].into_iter().chain(words.iter().map(String::as_str));
     assert_eq!(client.call(&update.collect::<Vec<_>>()), status("OK"));
     assert_eq!(client.call(&["FT.SYNUPDATE", "i", "small", "x", "y"]), status("OK"));
-    assert_eq!(run(client, "FT.EXPLAIN", &"x ".repeat(5000), "TIMEOUT 10"), error("Timeout limit was reached"));
+    assert_eq!(run(client, "FT.EXPLAIN", &"x ".repeat(5000), "TIMEOUT 10"), error(crate::search::TIMEOUT));
 
     // The line of each synonym repeats the name of the field.
     let name = "f".repeat(100_000);

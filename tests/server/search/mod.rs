@@ -5,3 +5,5 @@ mod chinese;
 mod indexes;
 mod lifecycle;
 mod limits;
+
+const TIMEOUT: &str = "Timeout limit was reached. Narrow the query, or raise TIMEOUT or 'search-timeout'";

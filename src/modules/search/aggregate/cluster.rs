@@ -117,12 +117,12 @@ pub(super) fn start(
 /// Answers a step of FT.AGGREGATE.
 pub(super) fn answer(
     context: &mut Context<'_>,
-    call: &Call<'_>,
+    call: &mut Call<'_>,
     task: (QueryTask, Portion),
     (request, mut options): (Request<'_>, QueryOptions<'_>),
 ) -> CmdResult {
     let rng = &mut Rng::new(context.ks.rng.next_u64());
-    let Some((index, ks, mut deadline)) = context.begin_query(task, call.arg(2), call.now, &mut options)? else {
+    let Some((index, ks, mut deadline)) = context.begin_query(task, call.arg(2), call, &mut options)? else {
         return Ok(());
     };
     let Prepared { mut plan, matches } = Prepared::new(index, ks, call, (&request, &options), &mut deadline)?;

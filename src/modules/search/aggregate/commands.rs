@@ -135,13 +135,14 @@ pub(crate) fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>, profile:
     } else if let Some(index) = context.spread_index(call.arg(1))? {
         return aggregate_over_cluster(context, call, &index, (&request, &options), profile);
     }
+    let (name, text) = (call.arg(1), call.arg(2));
+    context.require_indexed(name, call, options.timeout_ms, |schema| query::last_field(schema, text, &options))?;
     let mut rng = Rng::new(context.ks.rng.next_u64());
     let clock = context.env.clock;
     let mut deadline = Deadline::after_ms(clock, options.timeout_ms);
-    let pause_warning = context.pause_warning(call.arg(1));
-    let (index, ks) = context.open(call.arg(1), call.now, &mut deadline)?;
+    let (index, ks) = context.open(name, call.now, &mut deadline)?;
     let Prepared { plan, matches } = Prepared::new(index, ks, call, (&request, &options), &mut deadline)?;
-    let (definition, warning) = (&index.definition, matches.is_truncated.then_some(TRUNCATED).or(pause_warning));
+    let (definition, warning) = (&index.definition, matches.is_truncated.then_some(TRUNCATED));
     profile.end_stage("Index", matches.docs.len());
 
     let (meter, loads) = (&mut Meter::new(deadline), plan.loads.clone());

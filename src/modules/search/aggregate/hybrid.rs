@@ -27,6 +27,7 @@ use super::{Row, Value, row_memory};
 use crate::context::{Context, ContextCommand};
 use crate::search::commands::{SPEC, best_matches};
 use crate::search::deadline::Deadline;
+use crate::search::query::last_field;
 use crate::search::schema::Definition;
 use crate::search::{INDEXED_DB, args};
 
@@ -73,8 +74,9 @@ fn hybrid(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     }
 
     let options = &request.options;
+    context.require_indexed(call.arg(1), call, options.timeout_ms, |schema| request.last_field(schema))?;
     let mut deadline = Deadline::after_ms(clock, options.timeout_ms);
-    let mut warnings = Vec::from_iter(context.pause_warning(call.arg(1)).map(str::to_owned));
+    let mut warnings = Vec::new();
     let (index, ks) = context.open(call.arg(1), call.now, &mut deadline)?;
     let text = best_matches(index, ks, request.text, options.clone(), request.window, call.now, &mut deadline)?;
     if deadline.has_passed() {
@@ -99,6 +101,14 @@ fn hybrid(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let load = |key: &[u8], meter: &mut Meter| loader.row(Row::new(), (key, None), |_| Value::Missing, meter);
     let rows = fused.rows(&request, meter, load)?;
     fused.reply(context, call, rows, start_ns, meter)
+}
+
+impl HybridRequest<'_> {
+    /// Returns the highest position in the schema of a field that one of the two searches needs.
+    fn last_field(&self, definition: &Definition) -> Result<usize, CmdError> {
+        let [text, filter] = [self.text, self.vector.filter].map(|text| last_field(definition, text, &self.options));
+        Ok(text?.max(filter?).max(self.vector.resolve_field(definition)?.0))
+    }
 }
 
 impl Fused {

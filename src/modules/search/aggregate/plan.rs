@@ -17,8 +17,8 @@ use super::reducers::Reducer;
 use super::request::{Arrange, Reduce, Request, Step, without_at};
 use super::sort::SortKey;
 use crate::search::args::shown;
+pub(super) use crate::search::document::KEY;
 
-pub(super) const KEY: &[u8] = b"__key";
 pub(super) const SCORE: &[u8] = b"__score";
 /// The rows that a SORTBY without MAX or LIMIT returns.
 const DEFAULT_SORTED_ROWS: usize = 10;

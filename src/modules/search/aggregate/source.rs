@@ -122,7 +122,7 @@ pub(super) struct Loader<'a> {
     loads: Vec<(usize, &'a Load, Option<FieldReader<'a>>)>,
     width: usize,
     db: &'a Db,
-    key_type: KeyType,
+    definition: &'a Definition,
     dialect: u32,
     now: Millis,
 }
@@ -141,7 +141,7 @@ impl<'a> Loader<'a> {
             }
             _ => (*slot, load, None),
         });
-        Loader { loads: loads.collect(), width, db, key_type: definition.key_type, dialect, now }
+        Loader { loads: loads.collect(), width, db, definition, dialect, now }
     }
 
     /// Fills `row` for a key. Returns `None` if the key no longer holds a document, which is impossible if the caller
@@ -157,7 +157,7 @@ impl<'a> Loader<'a> {
         let mut buf = ValueBuf::new();
         // The document is opened at most once, and borrows the buffer from then on.
         let mut unused_buf = Some(&mut buf);
-        let mut open = || Document::open(self.db, key, self.key_type, self.now, unused_buf.take()?);
+        let mut open = || Document::open(self.db, key, self.definition.key_type, self.now, unused_buf.take()?);
         let mut document = if record.is_some() { None } else { open() };
         if record.is_none() && document.is_none() {
             return Ok(None);
@@ -194,7 +194,7 @@ impl<'a> Loader<'a> {
             },
             (_, Some(reader)) => reader.convert(document.get_in_dialect(&reader.path, self.dialect)),
             (_, None) => {
-                let strings = document.contents(self.dialect).into_iter().flat_map(<[_; 2]>::from);
+                let strings = document.contents(self.definition, self.dialect).into_iter().flat_map(<[_; 2]>::from);
                 Value::Array(strings.map(|string| Value::String(string.into_owned())).collect())
             }
         }

@@ -39,12 +39,6 @@ impl Search {
         self.versions.known().collect()
     }
 
-    /// Returns the name of an entry's index, unless that index is scanning the existing keys.
-    fn idle_index(&self, name: &Name) -> Option<Vec<u8>> {
-        let Name::Index(name) = name else { return None };
-        self.indexes.get(name).is_none_or(|index| !index.is_scanning()).then(|| name.clone())
-    }
-
     /// Returns the periodic notice for another master, or `None` if this node has nothing to offer.
     pub(crate) fn notice(&mut self, has_slots: bool) -> Option<Vec<u8>> {
         // An empty node that joins may bring definitions of its own. They must not replace those of the cluster.
@@ -74,14 +68,7 @@ pub(crate) fn on_notice(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdRe
             let entries: Vec<Entry> = newer.map(entry).collect();
             if entries.is_empty() { Ok(()) } else { context.answer(&Notice::Entries(entries)) }
         }
-        Notice::Entries(entries) => {
-            let idle: Vec<_> = entries.iter().filter_map(|entry| context.search.idle_index(&entry.name)).collect();
-            store(context, call, entries)?;
-            for name in idle {
-                context.search.indexes.get_mut(&name).into_iter().for_each(|index| index.is_catching_up = true);
-            }
-            Ok(())
-        }
+        Notice::Entries(entries) => store(context, call, entries),
     }
 }
 

@@ -176,7 +176,6 @@ fn add(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
 /// FT.GET, and FT.MGET, which replies `AS_ARRAY`.
 fn get<const AS_ARRAY: bool>(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     let (definition, ks) = hash_index(context, call.arg(1))?;
-    let hidden = [definition.score_field.as_deref(), definition.language_field.as_deref(), definition.payload_source()];
     let keys = call.args.from(2);
     if AS_ARRAY {
         call.reply.array(keys.len());
@@ -189,7 +188,7 @@ fn get<const AS_ARRAY: bool>(context: &mut Context<'_>, call: &mut Call<'_>) -> 
             continue;
         };
         let pairs = hash.iter().map(|(field, value)| [bytes_of(field), bytes_of(value)]);
-        let strings: Vec<_> = pairs.filter(|[field, _]| !hidden.contains(&Some(&field[..]))).flatten().collect();
+        let strings: Vec<_> = pairs.filter(|[field, _]| !definition.is_metadata(field)).flatten().collect();
         call.reply.array(strings.len());
         strings.iter().for_each(|string| call.reply.bulk(string));
         if call.reply.is_full() {

@@ -58,12 +58,12 @@ fn list(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
 
 fn tag_values(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
     if let Some((_, Portion { name, foreign })) = context.task::<bool>()? {
-        context.require_indexed(&name)?;
         let tags = own_tags(context, call, &name, foreign)?;
         return context.answer(&tags);
     }
+    let timeout_ms = configured::integer(context.ks, &settings::TIMEOUT).into();
     let mut tags = match context.spread_index(call.arg(1))? {
-        Some(index) => context.ask_about::<_, Vec<Vec<u8>>>(&index, call.args, 0, || true)?.concat(),
+        Some(index) => context.ask_about::<_, Vec<Vec<u8>>>(&index, call.args, timeout_ms, || true)?.concat(),
         None => own_tags(context, call, call.arg(1), RoaringBitmap::new())?,
     };
     tags.sort();
@@ -76,12 +76,15 @@ fn tag_values(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
 /// Returns the tags of this server's documents, other than `foreign`.
 fn own_tags(
     context: &mut Context<'_>,
-    call: &Call<'_>,
+    call: &mut Call<'_>,
     name: &[u8],
     foreign: RoaringBitmap,
 ) -> Result<Vec<Vec<u8>>, CmdError> {
+    let (number, _) = context.index(name)?.definition.field(call.arg(2)).ok_or(CmdError::Fixed("No such field"))?;
+    let timeout_ms = configured::integer(context.ks, &settings::TIMEOUT).into();
+    context.require_indexed(name, call, timeout_ms, |_| Ok(number))?;
     let (index, _) = context.open(name, call.now, &mut { Deadline::NEVER })?;
-    let (number, field) = index.definition.field(call.arg(2)).ok_or(CmdError::Fixed("No such field"))?;
+    let field = &index.definition.fields[number];
     let (FieldKind::Tag { .. }, FieldContents::Terms(dictionary)) = (field.kind, &index.fields()[number].contents)
     else {
         return Err(CmdError::Fixed("Not a tag field"));

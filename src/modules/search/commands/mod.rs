@@ -15,7 +15,7 @@ mod search;
 mod stats;
 
 use redstart_base::millis::Millis;
-use redstart_store::call::{Call, CmdError, CmdResult};
+use redstart_store::call::{BlockOn, Call, CmdError, CmdResult, Origin, WaitFor};
 use redstart_store::command::spec::*;
 use redstart_store::keyspace::Keyspace;
 
@@ -24,6 +24,7 @@ pub(super) use self::search::best_matches;
 use super::args::{shown, unsupported};
 use super::deadline::Deadline;
 use super::index::Index;
+use super::schema::Definition;
 use super::{INDEXED_DB, aggregate, dictionaries};
 use crate::context::{Context, ContextCommand, KeyAccess};
 
@@ -44,6 +45,20 @@ const LISTS: &[&[ContextCommand]] = &[
 
 /// The defaults of a search command's specification.
 pub(super) const SPEC: Spec = Spec { group: Group::Module, acl: Categories::SEARCH, complexity: "O(1)", ..Spec::BASE };
+
+/// The time between two checks of a query that waits for a scan.
+const SCAN_CHECK_MS: i64 = 5;
+const SCAN_TIMEOUT: &str = "Timeout limit was reached while the existing keys are being indexed. Repeat the query when \
+                            FT.INFO shows 'indexing' 0, or raise TIMEOUT or 'search-timeout'";
+const MASTER_IS_SCANNING: &str = "a master is still indexing its keys. Repeat the query when FT.INFO shows 'indexing' 0, \
+                                  or raise TIMEOUT or 'search-timeout'";
+const CANNOT_WAIT_FOR_SCAN: CmdError = CmdError::Fixed(
+    "ERR the existing keys are still being indexed, and a transaction or script cannot wait for that. Repeat the query \
+     when FT.INFO shows 'indexing' 0",
+);
+const SCAN_IS_PAUSED: CmdError = CmdError::Fixed(
+    "OOM the index is incomplete, because indexing is paused at 'maxmemory'. Raise that limit, or delete keys",
+);
 
 pub(super) fn no_such_index(name: &[u8]) -> CmdError {
     CmdError::text(format!("{}: no such index", shown(name)))
@@ -68,12 +83,28 @@ impl Context<'_> {
         self.find(name)?.ok_or_else(|| no_such_index(name))
     }
 
-    /// Returns the warning for the queries of an index that has stopped indexing the existing keys.
-    pub(super) fn pause_warning(&self, name: &[u8]) -> Option<&'static str> {
-        let name = self.search.resolve(name).filter(|_| self.search.is_paused)?;
-        self.search.indexes[name]
-            .is_scanning()
-            .then_some("Index contains partial data: indexing is paused at maxmemory")
+    /// Fails while the index lacks existing keys that a query needs. `last_field` returns the highest position of a
+    /// field that the query searches. Where possible, the command then runs again until the scan or its time has ended.
+    pub(super) fn require_indexed(
+        &mut self,
+        name: &[u8],
+        call: &mut Call<'_>,
+        timeout_ms: u64,
+        last_field: impl FnOnce(&Definition) -> Result<usize, CmdError>,
+    ) -> CmdResult {
+        let index = self.index(name)?;
+        if !index.is_scanning() || index.is_complete_up_to(last_field(&index.definition)?) {
+            return Ok(());
+        } else if self.search.is_paused {
+            return Err(SCAN_IS_PAUSED);
+        } else if self.env.role.scope().is_some() {
+            return Err(self.not_ready(MASTER_IS_SCANNING));
+        } else if call.caller.origin == Origin::Client {
+            let deadline = (timeout_ms > 0).then(|| call.now.plus(timeout_ms.min(u32::MAX.into()) as i64));
+            let wait = BlockOn::new(WaitFor::Background(SCAN_TIMEOUT), [].into_iter(), deadline);
+            call.block_on(BlockOn { retry_at: Some(call.now.plus(SCAN_CHECK_MS)), ..wait });
+        }
+        Err(CANNOT_WAIT_FOR_SCAN)
     }
 
     /// Prepares an index for a query at the time `now`. Returns it with the keyspace, from which documents are read.

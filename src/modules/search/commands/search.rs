@@ -28,7 +28,7 @@ use crate::context::{Context, ContextCommand};
 use crate::search::INDEXED_DB;
 use crate::search::args::{self, shown};
 use crate::search::deadline::{Deadline, TIMEOUT, TIMEOUT_MESSAGE};
-use crate::search::document::{Document, FieldPath, FieldValue};
+use crate::search::document::{Document, FieldPath, FieldValue, KEY};
 use crate::search::index::Index;
 use crate::search::query::{self, Matches, QueryOptions, Ranking, TRUNCATED};
 use crate::search::schema::Field;
@@ -84,6 +84,7 @@ fn explain<const AS_LINES: bool>(context: &mut Context<'_>, call: &mut Call<'_>)
 enum Source<'a> {
     /// The distance at this position of [`Matches::distance_names`].
     Distance(usize),
+    Key,
     /// A value of the document, with its position and definition in the schema if it has them.
     Document(FieldPath<'a>, Option<(usize, &'a Field)>),
 }
@@ -108,10 +109,11 @@ pub(super) fn search(context: &mut Context<'_>, call: &mut Call<'_>, profile: &m
     } else if let Some(index) = context.spread_index(call.arg(1))? {
         return cluster::coordinate(context, call, (&index, &request), profile);
     }
-    let mut deadline = Deadline::after_ms(context.env.clock, request.options.timeout_ms);
-    let pause_warning = context.pause_warning(call.arg(1));
-    let (index, ks) = context.open(call.arg(1), call.now, &mut deadline)?;
-    let mut results = Results::find(index, ks, call.arg(2), &request, call.now, &mut deadline)?;
+    let (name, text, options) = (call.arg(1), call.arg(2), &request.options);
+    context.require_indexed(name, call, options.timeout_ms, |schema| query::last_field(schema, text, options))?;
+    let mut deadline = Deadline::after_ms(context.env.clock, options.timeout_ms);
+    let (index, ks) = context.open(name, call.now, &mut deadline)?;
+    let mut results = Results::find(index, ks, text, &request, call.now, &mut deadline)?;
     let total = results.matches.docs.len();
     profile.end_stage("Index", total);
     let hits = results.rank(&mut deadline);
@@ -119,7 +121,7 @@ pub(super) fn search(context: &mut Context<'_>, call: &mut Call<'_>, profile: &m
     let warning = match deadline.has_passed() {
         true if request.options.fails_on_timeout => return Err(TIMEOUT),
         true => Some(TIMEOUT_MESSAGE),
-        false => results.matches.is_truncated.then_some(TRUNCATED).or(pause_warning),
+        false => results.matches.is_truncated.then_some(TRUNCATED),
     };
     let page = hits.get(request.offset..).unwrap_or_default();
     request.write_reply(total, page, warning, call.reply, |hit, reply| results.write_hit(hit, reply));
@@ -164,7 +166,10 @@ impl<'a> Results<'a> {
 
     fn source(&self, name: &'a [u8]) -> Source<'a> {
         let definition = &self.index.definition;
-        let in_document = || Source::Document(FieldPath::resolve(definition, name), definition.field(name));
+        let in_document = || match definition.field(name) {
+            None if name == KEY => Source::Key,
+            field => Source::Document(FieldPath::resolve(definition, name), field),
+        };
         self.matches.distance_names().position(|known| known == name).map_or_else(in_document, Source::Distance)
     }
 
@@ -185,10 +190,11 @@ impl<'a> Results<'a> {
             });
         }
         let distances = self.matches.distance_names().enumerate();
+        let is_content = |name: &&[u8]| !self.index.definition.is_metadata(name);
         let mut columns: Vec<_> = match &request.returned {
             Some(returned) => returned.iter().map(|(field, name)| (Cow::Borrowed(*name), self.source(field))).collect(),
             None => (distances.map(|(number, name)| (Cow::Owned(name.to_vec()), Source::Distance(number))))
-                .chain(sort_by.map(|name| (Cow::Borrowed(name), self.source(name))))
+                .chain(sort_by.filter(is_content).map(|name| (Cow::Borrowed(name), self.source(name))))
                 .collect(),
         };
         // As in RediSearch, distances come first, and then the field of SORTBY.

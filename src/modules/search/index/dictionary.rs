@@ -204,6 +204,19 @@ impl Dictionary {
         self.search(text).1
     }
 
+    /// Returns a function like [`Dictionary::find`] for texts in ascending order. It needs no search for a text that is the
+    /// next term or sorts before it, so the expansions of a prefix take linear time in all fields.
+    pub(crate) fn ascending_finder(&self) -> impl FnMut(&[u8]) -> Option<TermId> {
+        let mut rest = None;
+        move |text| {
+            let terms = rest.get_or_insert_with(|| self.terms_from(text).peekable());
+            if terms.peek()?.0 < text {
+                *terms = self.terms_from(text).peekable();
+            }
+            terms.next_if(|(term, _)| *term == text).map(|(_, id)| id)
+        }
+    }
+
     /// Asks the CPU to load a term that is about to be changed.
     #[inline]
     pub(super) fn prefetch(&self, term: TermId) {

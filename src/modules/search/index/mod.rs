@@ -96,8 +96,8 @@ pub(crate) struct Index {
     pub uses: u64,
     /// True if FT.DROPINDEX has begun to delete the documents.
     pub is_being_dropped: bool,
-    /// True if the scan was started because this master had missed a change of the definition.
-    pub is_catching_up: bool,
+    /// During a scan, the number of leading fields that an earlier scan has completed.
+    scanned_fields: usize,
 }
 
 fn hash_of(key: &[u8]) -> u32 {
@@ -189,12 +189,15 @@ impl Index {
             failures: Failures::default(),
             uses: 0,
             is_being_dropped: false,
-            is_catching_up: false,
+            scanned_fields: 0,
         }
     }
 
     /// Replaces the definition with one that has additional fields at the end.
     pub(super) fn extend(&mut self, definition: Definition) {
+        if !self.is_scanning() {
+            self.scanned_fields = self.fields.len();
+        }
         self.fields.extend(definition.fields[self.fields.len()..].iter().map(FieldIndex::new));
         self.definition = definition;
     }
@@ -369,12 +372,16 @@ impl Index {
 
     /// Starts indexing the existing keys, from the beginning.
     pub(super) fn start_scan(&mut self) {
-        self.is_catching_up &= self.is_scanning();
         self.scan = Some(Scan::START);
     }
 
     pub(crate) fn is_scanning(&self) -> bool {
         self.scan.is_some()
+    }
+
+    /// Returns true if no scan has yet to add values to the field at position `number`, or to an earlier one.
+    pub(crate) fn is_complete_up_to(&self, number: usize) -> bool {
+        !self.is_scanning() || number < self.scanned_fields
     }
 
     /// Returns the approximate share of the existing keys that has been indexed. It is 1 only when the scan is complete.

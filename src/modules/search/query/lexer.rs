@@ -5,7 +5,7 @@
 //!
 //! Counterpart in C Redis: `lexer.rl` of RediSearch's two query parsers.
 
-use crate::search::text::is_word_byte;
+use crate::search::text::{is_word_byte, unescaped_bytes};
 
 /// Words and names in tokens still contain their backslashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,10 +14,11 @@ pub(super) enum Token<'a> {
     Word(&'a [u8]),
     /// `$name`
     Parameter(&'a [u8]),
-    /// A word or a parameter with `*` at its start, its end or both.
+    /// A word, a parameter or quoted text with `*` at its start, its end or both.
     Affix {
         text: &'a [u8],
         is_parameter: bool,
+        is_quoted: bool,
         open_start: bool,
         open_end: bool,
     },
@@ -37,7 +38,7 @@ pub(super) enum Token<'a> {
 pub(super) struct Lexer<'a> {
     text: &'a [u8],
     pub offset: usize,
-    /// True from dialect 2 on, which has single quotes and patterns.
+    /// True from dialect 2 on, which has single quotes, quoted affixes and patterns.
     is_modern: bool,
     /// The offset of the latest token, and the latest word or name. Error messages report them.
     pub token_start: usize,
@@ -57,9 +58,12 @@ struct Scanned<'a> {
 
 /// Removes the backslashes that escape the next byte.
 pub(super) fn unescape(text: &[u8]) -> Vec<u8> {
-    let mut bytes = text.iter().copied();
-    std::iter::from_fn(|| bytes.next().map(|byte| if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte }))
-        .collect()
+    unescaped_bytes(text).map(|(byte, _)| byte).collect()
+}
+
+/// Returns true if `text` has a backslash that escapes nothing. In a TEXT field, that separates words.
+pub(super) fn has_bare_backslash(text: &[u8]) -> bool {
+    unescaped_bytes(text).any(|byte| byte == (b'\\', false))
 }
 
 fn word_len(text: &[u8]) -> usize {
@@ -108,11 +112,23 @@ fn word_token(text: &[u8]) -> Option<(Token<'_>, usize)> {
     let (word, open_end) = (&text[start..start + len], text.get(start + len) == Some(&b'*'));
     let token = match is_parameter {
         _ if len == 0 => return None,
-        _ if open_start || open_end => Token::Affix { text: word, is_parameter, open_start, open_end },
+        _ if open_start || open_end => {
+            Token::Affix { text: word, is_parameter, is_quoted: false, open_start, open_end }
+        }
         true => Token::Parameter(word),
         false => Token::Word(word),
     };
     Some((token, start + len + usize::from(open_end)))
+}
+
+/// Returns the quoted text at the start of `text` with its length, if a `*` precedes or follows it.
+fn quoted_affix(text: &[u8]) -> Option<(Token<'_>, usize)> {
+    let open_start = text.starts_with(b"*");
+    let rest @ [b'"' | b'\'', ..] = &text[usize::from(open_start)..] else { return None };
+    let text = quoted(rest)?;
+    let open_end = rest.get(text.len() + 2) == Some(&b'*');
+    let token = Token::Affix { text, is_parameter: false, is_quoted: true, open_start, open_end };
+    (open_start || open_end).then_some((token, usize::from(open_start) + text.len() + 2 + usize::from(open_end)))
 }
 
 impl<'a> Lexer<'a> {
@@ -161,6 +177,10 @@ impl<'a> Lexer<'a> {
             && let Some(pattern) = quoted(&rest[1..])
         {
             return Some((Token::Pattern(pattern), pattern.len() + 3));
+        } else if self.is_modern
+            && let Some(affix) = quoted_affix(rest)
+        {
+            return Some(affix);
         }
         let string = || quoted(rest).map(|text| (Token::Quoted(text), text.len() + 2));
         word_token(rest).or_else(|| match *rest {

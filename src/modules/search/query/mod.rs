@@ -42,7 +42,7 @@ use self::plan::{Distances, Operator, Plan, Planner};
 use self::score::{Scorer, Scoring};
 use self::terms::Resolver;
 pub(crate) use self::tree::VectorLimit;
-use self::tree::{Kind, Proximity, Query};
+use self::tree::{FieldMask, Kind, Proximity, Query};
 pub(crate) use self::words::{OperandId, QueryWords, TextField};
 use super::args::shown;
 use super::deadline::Deadline;
@@ -92,6 +92,30 @@ fn parse(text: &[u8], definition: &Definition, options: &QueryOptions<'_>) -> Re
     }
     nodes.insert(0, root);
     Ok(Query { root: Kind::And(nodes, Proximity::default()).into(), knn })
+}
+
+/// Returns the highest position in the schema of a field that a query searches, or 0 if it searches none.
+pub(crate) fn last_field(definition: &Definition, text: &[u8], options: &QueryOptions<'_>) -> Result<usize, CmdError> {
+    let Query { root, knn } = parse(text, definition, options)?;
+    let (mut last, mut text_mask, mut nodes) = (knn.map_or(0, |knn| knn.field), FieldMask::MIN, vec![&root]);
+    while let Some(node) = nodes.pop() {
+        match &node.kind {
+            Kind::All | Kind::Nothing => {}
+            Kind::Text(mask, _) => text_mask |= mask,
+            Kind::Tag(number, _) | Kind::Numeric(number, _) | Kind::Geo(number, _) | Kind::Missing(number) => {
+                last = last.max(*number)
+            }
+            Kind::VectorRange(clause) => last = last.max(clause.field),
+            Kind::And(operands, _) | Kind::Or(operands) => nodes.extend(operands),
+            Kind::Not(operand) | Kind::Optional(operand) => nodes.push(operand),
+            Kind::Fallback(operand, substrings) => {
+                substrings.iter().for_each(|substring| text_mask |= substring.fields);
+                nodes.push(operand);
+            }
+        }
+    }
+    let text_fields = (0..definition.fields.len()).filter(|number| definition.fields[*number].is_text()).enumerate();
+    Ok(text_fields.filter(|(bit, _)| text_mask >> bit & 1 == 1).map(|(_, number)| number).fold(last, usize::max))
 }
 
 /// Returns the syntax tree of a query as text.

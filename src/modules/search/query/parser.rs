@@ -13,7 +13,7 @@ mod clauses;
 use redstart_store::call::CmdError;
 
 use super::QueryOptions;
-use super::lexer::{Lexer, Token, unescape};
+use super::lexer::{Lexer, Token, has_bare_backslash, unescape};
 use super::tree::{ALL_FIELDS, FieldMask, Kind, Node, Pattern, Proximity, Query};
 use crate::search::args::{is_keyword, shown, unsupported};
 use crate::search::schema::{Definition, Field, FieldOptions};
@@ -47,13 +47,11 @@ struct Parser<'a> {
     bytes: usize,
     /// The number of Chinese words whose synonyms have been looked up.
     synonym_lookups: usize,
-    substrings: usize,
 }
 
 pub(super) fn parse(text: &[u8], definition: &Definition, options: &QueryOptions<'_>) -> Result<Query, CmdError> {
     let lexer = Lexer::new(text, options.dialect);
-    let mut parser =
-        Parser { lexer, definition, options, depth: 0, operands: 0, bytes: 0, synonym_lookups: 0, substrings: 0 };
+    let mut parser = Parser { lexer, definition, options, depth: 0, operands: 0, bytes: 0, synonym_lookups: 0 };
     parser.count_bytes(text.len())?;
     let mask = options.in_fields.map_or(ALL_FIELDS, |names| {
         names.iter().fold(0, |mask, name| mask | definition.field(name).map_or(0, |(at, _)| mask_of(definition, at)))
@@ -78,6 +76,10 @@ fn combine(mut operands: Vec<Node>, kind: impl FnOnce(Vec<Node>) -> Kind) -> Opt
 fn phrase_of(mask: FieldMask, patterns: impl Iterator<Item = Pattern>) -> Option<Node> {
     let operands = patterns.map(|pattern| Kind::Text(mask, pattern).into()).collect();
     combine(operands, |operands| Kind::And(operands, Proximity::PHRASE))
+}
+
+fn open_word(text: Vec<u8>, open_start: bool, open_end: bool) -> Pattern {
+    if open_start || open_end { Pattern::Affix { text, open_start, open_end } } else { Pattern::Exact(text) }
 }
 
 impl<'a> Parser<'a> {
@@ -208,11 +210,14 @@ impl<'a> Parser<'a> {
             Token::Quoted(text) => self.phrase(text, mask),
             Token::Parameter(name) => {
                 let value = self.parameter(name)?;
-                self.word(value, folded(value), mask)
+                self.word(value, folded(&unescape(value)), mask)
             }
             token => {
                 let pattern = self.text_pattern(token)?;
-                let segmented = self.chinese_pattern(&pattern, mask)?;
+                let segmented = match self.chinese_pattern(&pattern, mask)? {
+                    None => self.open_phrase(token, mask)?,
+                    segmented => segmented,
+                };
                 let substring = self.affix_substring(&pattern, mask)?;
                 let node = combine([Kind::Text(mask, pattern).into()].into_iter().chain(segmented).collect(), Kind::Or);
                 Ok(chinese::with_fallback(node, Vec::from_iter(substring)))
@@ -239,7 +244,10 @@ impl<'a> Parser<'a> {
 
     /// Returns the operand for `word`, which the query spells as `text`.
     fn word(&mut self, text: &[u8], word: Vec<u8>, mask: FieldMask) -> Parsed {
-        if !text.is_empty() && self.is_chinese(text) {
+        if has_bare_backslash(text) {
+            // An operand with only stop words is left out, so a lone backslash would widen the query.
+            return Ok(self.phrase(text, mask)?.or(Some(Kind::Nothing.into())));
+        } else if !text.is_empty() && self.is_chinese(text) {
             return self.chinese_words(text, word, mask);
         }
         Ok(Some(Kind::Text(mask, Pattern::Word(word)).into()))
@@ -268,6 +276,23 @@ impl<'a> Parser<'a> {
         Ok(phrase_of(mask, words.into_iter().map(Pattern::Exact)))
     }
 
+    /// Returns a phrase whose outer words are open, if `token` is an affix that a document would split into words.
+    fn open_phrase(&mut self, token: Token<'a>, mask: FieldMask) -> Parsed {
+        let Token::Affix { text, is_parameter, is_quoted, open_start, open_end } = token else { return Ok(None) };
+        let text = if is_parameter { self.options.required_parameter(text)? } else { text };
+        let mut words = Vec::new();
+        if is_quoted || has_bare_backslash(text) {
+            text::for_each_word(text, |word| words.extend(self.count_operand().is_ok().then(|| word.to_vec())));
+            self.count_operand()?;
+        }
+        if words == [folded(&unescape(text))] {
+            return Ok(None);
+        }
+        let count = words.len();
+        let words = words.into_iter().enumerate().filter(|(_, word)| !self.definition.is_stop_word(word));
+        Ok(phrase_of(mask, words.map(|(at, word)| open_word(word, open_start && at == 0, open_end && at + 1 == count))))
+    }
+
     fn text_fields(&self, mask: FieldMask) -> impl Iterator<Item = &'a Field> {
         let fields = self.definition.fields.iter().filter(|field| field.is_text());
         fields.enumerate().filter(move |(bit, _)| mask >> bit & 1 == 1).map(|(_, field)| field)
@@ -280,7 +305,7 @@ impl<'a> Parser<'a> {
                 let distance = 1 + (1..MAX_EDIT_DISTANCE).take_while(|_| self.accept_symbol(b'%')).count();
                 let word = match self.lexer.advance() {
                     Token::Word(word) => folded(&unescape(word)),
-                    Token::Parameter(name) => folded(self.parameter(name)?),
+                    Token::Parameter(name) => folded(&unescape(self.parameter(name)?)),
                     _ => return Err(self.syntax_error()),
                 };
                 (0..distance).try_for_each(|_| self.expect(Token::Symbol(b'%')))?;
@@ -293,8 +318,8 @@ impl<'a> Parser<'a> {
     /// Converts an affix or a wildcard pattern. `normalize` applies the field's case folding.
     fn partial_pattern(&mut self, token: Token<'a>, normalize: fn(&[u8]) -> Vec<u8>) -> Result<Pattern, CmdError> {
         match token {
-            Token::Affix { text, is_parameter, open_start, open_end } => {
-                let text = if is_parameter { normalize(self.parameter(text)?) } else { normalize(&unescape(text)) };
+            Token::Affix { text, is_parameter, open_start, open_end, .. } => {
+                let text = normalize(&unescape(if is_parameter { self.parameter(text)? } else { text }));
                 Ok(Pattern::Affix { text, open_start, open_end })
             }
             Token::Pattern(text) => {

@@ -19,6 +19,7 @@ use super::{QueryOptions, make_plan, parse, run, select};
 use crate::search::deadline::Deadline;
 use crate::search::index::Index;
 use crate::search::schema::Definition;
+use crate::search::settings::NO_EXPANSION_LIMIT;
 
 /// A pattern with its fields, in encoded form, and the first words that match it.
 pub(super) type Expansion = (Vec<u8>, Vec<Vec<u8>>);
@@ -108,8 +109,10 @@ impl Survey {
     ) -> Result<Vec<Survey>, CmdError> {
         let query = parse(text, definition, options)?;
         let nearest = query.knn.and_then(|knn| if let VectorLimit::Count(k) = knn.limit { Some(k) } else { None });
+        // Without scores and without a limit, each master needs only its own words.
+        let shares_words = needs_scores || options.max_expansions < NO_EXPANSION_LIMIT as usize;
         let surveys = [
-            has_expanding_pattern(&query.root).then_some(Survey::Expansions),
+            (shares_words && has_expanding_pattern(&query.root)).then_some(Survey::Expansions),
             (needs_scores || nearest.is_some()).then_some(Survey::Counts { needs_scores, nearest }),
             (needs_scores && options.scorer == Scorer::Bm25Normalized).then_some(Survey::HighestScore),
         ];
@@ -198,7 +201,7 @@ impl Totals {
                     all.entry(pattern).or_default().extend(words);
                 }
                 for words in all.values_mut() {
-                    words.sort_unstable();
+                    words.sort();
                     words.dedup();
                     // One word beyond the limit shows that the limit was reached.
                     words.truncate(self.max_expansions.saturating_add(1));

@@ -3,7 +3,7 @@
 //! Each field has its own dictionary. A *word* is the text of a term, which several fields can share. As in RediSearch,
 //! scorers count a word in all TEXT fields, also if the query selects only some of them.
 //!
-//! Invariants: a pattern expands to the first words in byte order, so the result does not depend on the order of writes.
+//! Invariants: with a limit, a pattern expands to the first words in byte order, whatever the order of writes was.
 //!
 //! Counterpart in C Redis: `Query_EvalTokenNode`, `Query_EvalPrefixNode` and `DefaultExpander` of RediSearch.
 
@@ -23,7 +23,7 @@ use crate::search::index::{FieldContents, Index};
 use crate::search::schema::{Definition, Field, FieldOptions};
 use crate::search::text::{STEM_MARK, is_within_edit_distance};
 
-/// The most bytes of the terms that one query refers to. Each operand can stand for hundreds of terms in each field.
+/// The most bytes of the terms that one query refers to. Each operand can stand for all terms of each field.
 const MAX_MEMORY: usize = 128 << 20;
 
 /// Returns the steps that [`expand_word`] takes to find the synonyms of `word`, for which it reads all synonyms.
@@ -144,13 +144,14 @@ impl<'a, 'q> Resolver<'a, 'q> {
     ) -> Result<TermSet<'a>, CmdError> {
         let is_in_mask = |bit: usize| mask >> bit & 1 == 1;
         let expands = patterns.iter().any(|pattern| !matches!(pattern, Pattern::Word(_) | Pattern::Exact(_)));
-        let (mut words, mut exact) = (BTreeMap::new(), BTreeSet::<&Vec<u8>>::new());
+        let (mut words, mut exact) = (Vec::new(), BTreeSet::<&Vec<u8>>::new());
         for pattern in patterns {
+            let start = words.len();
             match pattern {
                 _ if self.deadline.charge(fields.len()) => break,
-                Pattern::Word(word) => words = self.expand_word(word),
+                Pattern::Word(word) => words.extend(self.expand_word(word)),
                 Pattern::Exact(word) => {
-                    words.insert(word.clone(), false);
+                    words.push((word.clone(), false));
                     exact.extend(expands.then_some(word));
                 }
                 _ => {
@@ -160,14 +161,21 @@ impl<'a, 'q> Resolver<'a, 'q> {
                     words.extend(found.into_iter().take(self.options.max_expansions).map(|word| (word, false)));
                 }
             }
+            self.hold(words[start..].iter().map(|(text, _)| size_of::<Word>() + text.len()).sum())?;
         }
-        self.hold(words.keys().map(|text| size_of::<Word>() + text.len()).sum())?;
+        // The words of one pattern are already distinct and in order.
+        if patterns.len() > 1 {
+            words.sort();
+            words.dedup();
+        }
         let mut cost = 1;
         for (bit, FieldTerms { field, dictionary, terms, .. }) in fields.iter_mut().enumerate() {
+            let mut find = dictionary.ascending_finder();
             for (word, (text, needs_stemming)) in words.iter().enumerate().take_while(|_| !self.deadline.tick()) {
+                let Some(id) = find(text) else { continue };
                 let is_selected = is_in_mask(bit) && !(*needs_stemming && field.has(FieldOptions::NO_STEM));
                 let step = field.frequency_step(text.first() == Some(&STEM_MARK));
-                terms.extend(dictionary.find(text).map(|id| Term { id, word, is_selected, step }));
+                terms.push(Term { id, word, is_selected, step });
             }
             if !terms.is_empty() {
                 terms.sort_unstable_by_key(|term| term.id);
@@ -178,7 +186,7 @@ impl<'a, 'q> Resolver<'a, 'q> {
         fields.retain(|field| !field.terms.is_empty());
         fields.shrink_to_fit();
         let is_expansion = |text: &Vec<u8>| expands && !exact.contains(text);
-        let words = words.into_keys().map(|text| Word { is_expansion: is_expansion(&text), text, documents: 0 });
+        let words = words.into_iter().map(|(text, _)| Word { is_expansion: is_expansion(&text), text, documents: 0 });
         Ok(TermSet { words: words.collect(), fields, cost })
     }
 
@@ -202,7 +210,7 @@ impl<'a, 'q> Resolver<'a, 'q> {
             return Vec::new();
         }
         let (matcher, limit) = (Matcher::new(pattern), self.options.max_expansions.min(usize::MAX - 1));
-        let mut words = BTreeSet::new();
+        let mut words = Vec::new();
         for field in fields {
             let is_stem = |text: &[u8]| field.field.is_text() && text.first() == Some(&STEM_MARK);
             let continues = |text: &&[u8]| !is_stem(text) && !self.deadline.charge(1 + text.len() / 64);
@@ -215,7 +223,15 @@ impl<'a, 'q> Resolver<'a, 'q> {
                 words.extend(terms.take_while(continues).filter(matches).take(limit + 1));
             }
         }
-        words.into_iter().take(limit + 1).map(<[u8]>::to_vec).collect()
+        if self.deadline.has_passed() {
+            return Vec::new();
+        }
+        if fields.len() > 1 {
+            // The words of each field are in order, and the stable sort only merges such runs.
+            words.sort();
+            words.dedup();
+        }
+        words.into_iter().take(limit + 1).take_while(|_| !self.deadline.tick()).map(<[u8]>::to_vec).collect()
     }
 }
 
@@ -295,18 +311,20 @@ impl<'a> TermSet<'a> {
 
     /// Sets the number of documents of each word, without those in `foreign`.
     pub(super) fn count_documents(&mut self, foreign: &RoaringBitmap, deadline: &mut Deadline) {
-        let mut lists = vec![Vec::<&Postings>::new(); self.words.len()];
+        let mut lists = Vec::new();
         for field in &self.fields {
-            field.terms.iter().for_each(|term| lists[term.word].push(field.dictionary.postings(term.id)));
+            lists.extend(field.terms.iter().map(|term| (term.word, field.dictionary.postings(term.id))));
         }
-        for (word, mut lists) in self.words.iter_mut().zip(lists) {
+        lists.sort_unstable_by_key(|(word, _)| *word);
+        for lists in lists.chunk_by_mut(|a, b| a.0 == b.0) {
             // The longest list is not copied. Only the documents that the others add to it are counted.
-            lists.sort_by_key(|postings| postings.len());
-            let Some(longest) = lists.pop() else { continue };
+            lists.sort_by_key(|(_, postings)| postings.len());
+            let Some((&(word, longest), lists)) = lists.split_last().filter(|_| !deadline.tick()) else { return };
+            let word = &mut self.words[word];
             word.documents = longest.len() as u64 - if foreign.is_empty() { 0 } else { longest.count_in(foreign) };
             if !lists.is_empty() && !deadline.charge(longest.len()) {
                 let mut others = RoaringBitmap::new();
-                lists.iter().for_each(|postings| postings.add_to(&mut others, None));
+                lists.iter().for_each(|(_, postings)| postings.add_to(&mut others, None));
                 others -= foreign;
                 word.documents += others.len() - longest.count_in(&others);
             }

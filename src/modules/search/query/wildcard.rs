@@ -1,8 +1,10 @@
-//! Matches terms against the wildcard pattern of `w'...'`, which has `*`, `?` and `\x`.
+//! Matches terms against the wildcard pattern of `w'...'`, which has `*`, `?` and escaped punctuation.
 //!
 //! Invariants: the time is at most the length of the pattern times that of the term.
 //!
 //! Counterpart in C Redis: `wildcard.c` of RediSearch.
+
+use crate::search::text::is_escapable;
 
 /// Returns true if `pattern` matches the whole term. As in RediSearch, `?` stands for a character in a TEXT field, and
 /// for a byte in a tag.
@@ -18,7 +20,8 @@ pub(super) fn matches(mut pattern: &[u8], mut term: &[u8], is_text: bool) -> boo
                 retry
             }
             [b'?', rest @ ..] => Some((rest, &term[first_len(term)..])),
-            [b'\\', literal, rest @ ..] | [literal, rest @ ..] => (literal == byte).then_some((rest, &term[1..])),
+            [b'\\', literal, rest @ ..] if is_escapable(*literal) => (literal == byte).then_some((rest, &term[1..])),
+            [literal, rest @ ..] => (literal == byte).then_some((rest, &term[1..])),
             [] => None,
         };
         if step.is_none() {

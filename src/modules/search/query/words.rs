@@ -104,7 +104,7 @@ impl QueryWords {
             _ => resolver.text(mask, pattern)?.words.into_iter().map(|word| (word.text, false)).collect(),
         };
         self.operands += 1;
-        for (word, needs_stemming) in words {
+        for (word, needs_stemming) in words.into_iter().take_while(|_| !resolver.deadline.tick()) {
             let scope = self.words.entry(word).or_insert(Scope::new(self.operands));
             *(if needs_stemming { &mut scope.stemmed_fields } else { &mut scope.fields }) |= mask;
         }

@@ -387,6 +387,13 @@ impl Definition {
         }
     }
 
+    /// Returns true if the hash field `name` holds a document's score, language or payload. A reply has such a field
+    /// only if the command names it.
+    pub(super) fn is_metadata(&self, name: &[u8]) -> bool {
+        let fields = [self.score_field.as_deref(), self.language_field.as_deref(), self.payload_source()];
+        self.key_type == KeyType::Hash && fields.contains(&Some(name))
+    }
+
     /// Gives the index NOSTEM in all its TEXT fields. This replaces a language whose name or number is unknown.
     pub(super) fn disable_stemming(&mut self) {
         let fields = self.fields.iter_mut().filter(|field| field.is_text());

@@ -108,6 +108,35 @@ fn master_that_was_down_or_joins_later_catches_up() {
 }
 
 #[test]
+fn query_waits_for_the_scan_of_every_master_and_expands_patterns_completely() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    fill(&cluster[0], "b", 300);
+    fill(&cluster[1], "a", 30_000);
+    cluster[0].ok(CREATE);
+    assert_eq!(cluster[0].run("FT.SEARCH i word* LIMIT 0 0"), total(30_300));
+    assert_eq!(cluster[0].run("FT.SEARCH i *ord* LIMIT 0 1").list()[0], Reply::Int(30_300));
+}
+
+#[test]
+fn queries_that_wait_for_a_scan_do_not_delay_those_of_other_indexes() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    cluster[0].ok("FT.CREATE other PREFIX 1 o: SCHEMA t TEXT");
+    let script = "for n = 1, 30000 do redis.call('HSET', 'd:{a}' .. n, 'v', redis.sha1hex(n)) end";
+    assert_eq!(cluster[1].call(&["EVAL", script, "0"]), Reply::Nil);
+    // The scan of this field takes minutes.
+    cluster[0].ok(&format!("{CREATE} v VECTOR HNSW 10 TYPE INT8 DIM 40 DISTANCE_METRIC L2 M 512 EF_CONSTRUCTION 4096"));
+    assert_error(&cluster[0].run("FT.AGGREGATE i * TIMEOUT 20"), "still indexing");
+
+    let mut waiters: Vec<Client> = (0..70).map(|_| cluster[0].client()).collect();
+    waiters.iter_mut().for_each(|client| client.send(&["FT.SEARCH", "i", "*"]));
+    cluster.wait("the queries wait", || cluster[0].client().info("blocked_clients") == "70");
+    assert_eq!(cluster[0].run("FT.SEARCH other * LIMIT 0 0"), total(0));
+    assert_eq!(cluster[0].client().info("blocked_clients"), "70");
+    cluster[0].ok("FT.DROPINDEX i");
+    waiters.iter_mut().for_each(|client| assert_error(&client.reply(), "no such index"));
+}
+
+#[test]
 fn promoted_replica_keeps_the_versions_of_its_master() {
     let mut cluster = form_with(2, 1, LONG_TIMEOUT, &format!("{OPTIONS} --appendonly yes"));
     cluster[1].ok(CREATE);

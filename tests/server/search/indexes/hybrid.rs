@@ -89,7 +89,7 @@ fn hybrid_timeout_gives_warnings_or_an_error() {
             "{reply:?}"
         );
         call(client, "CONFIG SET search-on-timeout fail");
-        assert_eq!(try_call(client, command), error("Timeout limit was reached"));
+        assert_eq!(try_call(client, command), error(crate::search::TIMEOUT));
     }
 }
 

@@ -23,18 +23,18 @@ fn search_config_set_changes_the_directive_if_the_user_may_run_config_set() {
 
 #[test]
 #[ignore = "slow"]
-fn search_on_timeout_fail_turns_partial_results_into_an_error() {
+fn search_timeout_is_an_error_unless_partial_results_are_configured() {
     let (_server, client) = &mut start("");
     call(client, CREATE);
     fill(client, 2000);
     let slow_query = format!("-({})", (0..20_000).map(|n| format!("*z{n}z*")).collect::<Vec<_>>().join("|"));
     let slow_steps = format!("LOAD 1 t{}", " APPLY upper(format('%s',lower(@t))) AS t".repeat(200));
     let search = format!("FT.SEARCH i {slow_query} TIMEOUT 1");
-    call(client, &format!("{search}; CONFIG SET search-on-timeout fail; FT.SEARCH i word1"));
     let profile = format!("FT.PROFILE i SEARCH QUERY {slow_query} TIMEOUT 1");
-    for command in [search, profile, format!("FT.AGGREGATE i * {slow_steps} TIMEOUT 10")] {
-        assert_eq!(try_call(client, &command), error("Timeout limit was reached"), "{}", &command[..12]);
+    for command in [search.clone(), profile, format!("FT.AGGREGATE i * {slow_steps} TIMEOUT 10")] {
+        assert_eq!(try_call(client, &command), error(crate::search::TIMEOUT), "{}", &command[..12]);
     }
+    call(client, &format!("CONFIG SET search-on-timeout return; {search}"));
 }
 
 /// Returns the field `t` of the only result.

@@ -10,6 +10,7 @@ use redstart_store::call::CmdError;
 use super::super::limits::{MAX_EXPRESSION_DEPTH, MAX_EXPRESSION_LEN};
 use super::{Expression, Function, Names, Node, Operator, Value};
 use crate::search::args::shown;
+use crate::search::text::is_escapable;
 
 /// The operators and their precedences. A spelling comes before those that are a prefix of it.
 const OPERATORS: &[(&str, Operator, u8)] = &[
@@ -160,7 +161,7 @@ impl<'a> Parser<'a> {
         loop {
             match self.source[self.offset..] {
                 [] => return Err(self.syntax_error()),
-                [b'\\', escaped, ..] if escaped.is_ascii_punctuation() || escaped.is_ascii_whitespace() => {
+                [b'\\', escaped, ..] if is_escapable(escaped) => {
                     bytes.push(escaped);
                     self.offset += 2;
                 }
@@ -175,12 +176,13 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Parses a name of letters, digits, underscores, non-ASCII bytes and bytes that a backslash escapes.
+    /// Parses a name of letters, digits, underscores, non-ASCII bytes, escaped bytes and other backslashes.
     fn name(&mut self) -> Result<Vec<u8>, CmdError> {
         let mut name = Vec::new();
         loop {
             let (byte, len) = match self.source[self.offset..] {
-                [b'\\', escaped, ..] => (escaped, 2),
+                [b'\\', escaped, ..] if is_escapable(escaped) => (escaped, 2),
+                [b'\\', _, ..] => (b'\\', 1),
                 [byte, ..] if byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii() => (byte, 1),
                 _ if name.is_empty() => return Err(self.syntax_error()),
                 _ => return Ok(name),

@@ -83,27 +83,26 @@ fn fetch_documents(
 /// Answers a step of FT.HYBRID.
 pub(super) fn answer(
     context: &mut Context<'_>,
-    call: &Call<'_>,
+    call: &mut Call<'_>,
     task: Task,
     portion: Portion,
-    request: HybridRequest<'_>,
+    mut request: HybridRequest<'_>,
 ) -> CmdResult {
-    let HybridRequest { text, vector, window, mut options, .. } = request;
+    let (text, filter, window) = (request.text, request.vector.filter, request.window);
     match task {
-        Task::SurveyText(task) => context.begin_query((task, portion), text, call.now, &mut options).map(drop),
-        Task::SurveyFilter(task) => {
-            context.begin_query((task, portion), vector.filter, call.now, &mut options).map(drop)
-        }
+        Task::SurveyText(task) => context.begin_query((task, portion), text, call, &mut request.options).map(drop),
+        Task::SurveyFilter(task) => context.begin_query((task, portion), filter, call, &mut request.options).map(drop),
         Task::Rank { text: text_totals, filter: filter_totals } => {
-            context.require_indexed(&portion.name)?;
-            let mut text_options = options.clone();
+            let mut text_options = request.options.clone();
             text_options.set_part(portion.foreign.clone(), text_totals);
-            options.set_part(portion.foreign, filter_totals);
+            request.options.set_part(portion.foreign, filter_totals);
+            let options = &request.options;
+            context.require_indexed(&portion.name, call, options.timeout_ms, |schema| request.last_field(schema))?;
             let deadline = &mut Deadline::after_ms(context.env.clock, options.timeout_ms);
             let (index, ks) = context.open(&portion.name, call.now, deadline)?;
             let rankings = Rankings {
                 text: best_matches(index, ks, text, text_options, window, call.now, deadline)?,
-                vector: vector.run(index, &options, window, call.now, deadline)?,
+                vector: request.vector.run(index, options, window, call.now, deadline)?,
             };
             if deadline.has_passed() { Err(TIMEOUT) } else { context.answer(&rankings) }
         }

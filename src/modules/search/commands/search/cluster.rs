@@ -144,8 +144,7 @@ pub(super) fn answer(
     mut request: Request<'_>,
 ) -> CmdResult {
     let needs_contents = task.0.needs_contents;
-    let Some((index, ks, mut deadline)) = context.begin_query(task, call.arg(2), call.now, &mut request.options)?
-    else {
+    let Some((index, ks, mut deadline)) = context.begin_query(task, call.arg(2), call, &mut request.options)? else {
         return Ok(());
     };
     let mut results = Results::find(index, ks, call.arg(2), &request, call.now, &mut deadline)?;

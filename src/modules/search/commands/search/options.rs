@@ -67,7 +67,10 @@ impl<'a> Request<'a> {
         } else if request.options.filters.len().max(request.returned.as_ref().map_or(0, Vec::len)) > MAX_LISTED_FIELDS {
             return Err(CmdError::text(format!("RETURN and FILTER are limited to {MAX_LISTED_FIELDS} fields")));
         }
-        request.count = request.count.min(limit - request.offset);
+        // Only a limit that the user has set shortens a page, because a client takes a short page for the last one.
+        if configured::is_changed(ks, &settings::MAX_SEARCH_RESULTS) {
+            request.count = request.count.min(limit - request.offset);
+        }
         Ok(request)
     }
 

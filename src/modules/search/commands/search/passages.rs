@@ -106,16 +106,19 @@ impl Passage<'_> {
 /// Iterates over the bytes that the words of [`text::for_each_word`] take in `text`.
 fn word_places(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
     let mut end = 0;
+    // The length of the word byte or the escaped byte at a position, if there is one.
+    let unit_len = |at: usize| match text[at..] {
+        [b'\\', byte, ..] if text::is_escapable(byte) => Some(2),
+        [byte, ..] if text::is_word_byte(byte) => Some(1),
+        _ => None,
+    };
     std::iter::from_fn(move || {
-        let start = end + text[end..].iter().position(|byte| *byte == b'\\' || text::is_word_byte(*byte))?;
+        let start = (end..text.len()).find(|at| unit_len(*at).is_some())?;
         end = start;
-        loop {
-            match text.get(end) {
-                Some(b'\\') => end = text.len().min(end + 2),
-                Some(byte) if text::is_word_byte(*byte) => end += 1,
-                _ => return Some(start..end),
-            }
+        while let Some(len) = unit_len(end) {
+            end += len;
         }
+        Some(start..end)
     })
 }
 
@@ -322,7 +325,7 @@ mod tests {
 
     #[test]
     fn search_word_places_are_those_of_the_indexed_words() {
-        let whole = "Up-hill, a\\-b \\\\ snake_case\nÄRGER\\".as_bytes();
+        let whole = "Up-hill, a\\-b \\\\ snake_case c\\d\nÄRGER\\".as_bytes();
         for text in (0..whole.len()).flat_map(|cut| [&whole[..cut], &whole[cut..]]) {
             let (mut indexed, mut placed) = (Vec::new(), Vec::new());
             text::for_each_word(text, |word| indexed.push(word.to_vec()));

@@ -76,10 +76,13 @@ impl<'a> Results<'a> {
         let (path, field) = match &self.sort_source {
             None => return self.matches.distance(0, doc).map(SortValue::Number),
             Some(Source::Distance(number)) => return self.matches.distance(*number, doc).map(SortValue::Number),
+            Some(Source::Key) => return Some(SortValue::Bytes(Cow::Borrowed(self.index.key(doc)))),
             Some(Source::Document(path, field)) => (path, *field),
         };
         let is_numeric = field.is_some_and(|(_, field)| field.kind == FieldKind::Numeric);
-        if let Some((number, _)) = field.filter(|(_, field)| is_numeric && !field.has(FieldOptions::NO_INDEX)) {
+        if let Some((number, _)) = field.filter(|(_, field)| is_numeric && !field.has(FieldOptions::NO_INDEX))
+            && self.index.is_complete_up_to(number)
+        {
             return self.index.record(doc).numbers(number).next().map(SortValue::Number);
         }
         if let Some(string) = self.sort_string(doc).filter(|string| string.is_complete) {
@@ -125,6 +128,9 @@ impl<'a> Results<'a> {
         };
         let Source::Document(_, Some((number, _))) = *source else { return None };
         let FieldContents::Numbers(ranges) = &index.fields()[number].contents else { return None };
+        if !index.is_complete_up_to(number) {
+            return None;
+        }
         // A JSON document is in the index once for each number of the field, and sorts by the first.
         let is_hash = index.definition.key_type == KeyType::Hash;
         let first_key = |doc| index.record(doc).numbers(number).next().map(number_key);

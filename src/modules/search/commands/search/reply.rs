@@ -27,13 +27,14 @@ impl<'a> Results<'a> {
             Source::Distance(number) => {
                 Some(Some(Cow::Owned(format_distance(self.matches.distance(*number, hit.doc)?))))
             }
+            Source::Key => Some(Some(Cow::Borrowed(self.index.key(hit.doc)))),
             Source::Document(path, _) => Some(document?.get_in_dialect(path, dialect)?.into_bytes()),
         };
         let mut fields: Fields<'_> =
             self.columns.iter().filter_map(|(name, source)| Some((Cow::Borrowed(&name[..]), value(source)?))).collect();
         if let (None, Some(document)) = (&self.request.returned, document) {
             let listed = fields.len();
-            for (name, value) in document.contents(dialect) {
+            for (name, value) in document.contents(&self.index.definition, dialect) {
                 if fields[..listed].iter().all(|(known, _)| *known != name) {
                     fields.push((name, Some(value)));
                 }

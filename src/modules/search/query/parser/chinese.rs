@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use redstart_store::call::CmdError;
 
-use super::{Parsed, Parser, combine, phrase_of};
+use super::{Parsed, Parser, combine, open_word, phrase_of};
 use crate::search::chinese;
 use crate::search::query::tree::{FieldMask, Kind, Node, Pattern, Substring};
 use crate::search::text::Language;
@@ -22,8 +22,6 @@ const WORD_WEIGHT: f64 = 1.0;
 const MAX_SYNONYM_WORDS: usize = 8;
 /// A look-up reads all synonyms of the index, and the timeout does not interrupt parsing.
 const MAX_SYNONYM_LOOKUPS: usize = 256;
-/// Each substring reads a whole field, and the timeout does not interrupt the scoring of one document.
-const MAX_SUBSTRINGS: usize = 64;
 
 /// Returns the operand that matches `node` or else one of the substrings.
 pub(super) fn with_fallback(node: Option<Node>, substrings: Vec<Substring>) -> Option<Node> {
@@ -104,12 +102,8 @@ impl Parser<'_> {
         Ok(combine(forms, Kind::Or))
     }
 
-    /// Returns the substring for `text`, or `None` if it has only stop words or the query has too many substrings.
+    /// Returns the substring for `text`, or `None` if it has only stop words.
     fn substring(&mut self, text: &[u8], fields: FieldMask, weight: f64) -> Result<Option<Substring>, CmdError> {
-        if self.substrings == MAX_SUBSTRINGS {
-            return Ok(None);
-        }
-        self.substrings += 1;
         let mut words = Vec::new();
         for (_, word) in chinese::words(text) {
             if !self.definition.is_stop_word(&word) || chinese::is_single_letter(&word) {
@@ -130,11 +124,12 @@ impl Parser<'_> {
     /// Returns the synonyms of `text` as substrings. If `text` is one word, omits those that its term is expanded to.
     fn synonyms(&mut self, text: &[u8], is_one_word: bool, mask: FieldMask) -> Result<Vec<Substring>, CmdError> {
         let (definition, mut substrings) = (self.definition, Vec::new());
-        if self.options.is_verbatim
-            || self.synonym_lookups == MAX_SYNONYM_LOOKUPS
-            || !definition.synonyms.contains_key(text)
-        {
+        if self.options.is_verbatim || !definition.synonyms.contains_key(text) {
             return Ok(substrings);
+        } else if self.synonym_lookups == MAX_SYNONYM_LOOKUPS {
+            return Err(CmdError::text(format!(
+                "More than {MAX_SYNONYM_LOOKUPS} words of the query have synonyms. Shorten it, or add VERBATIM"
+            )));
         }
         self.synonym_lookups += 1;
         for synonym in definition.synonyms_of(text) {
@@ -219,12 +214,9 @@ impl Parser<'_> {
             Pattern::Affix { ref text, open_start, open_end } if !text.is_ascii() && self.is_chinese(text) => {
                 let parts = self.chinese_parts(text)?;
                 let count = parts.len();
-                let patterns = parts.into_iter().enumerate().filter(|(_, part)| part != text).map(|(number, text)| {
-                    match (open_start && number == 0, open_end && number + 1 == count) {
-                        (false, false) => Pattern::Exact(text),
-                        (open_start, open_end) => Pattern::Affix { text, open_start, open_end },
-                    }
-                });
+                let parts = parts.into_iter().enumerate().filter(|(_, part)| part != text);
+                let patterns =
+                    parts.map(|(at, part)| open_word(part, open_start && at == 0, open_end && at + 1 == count));
                 phrase_of(mask, patterns)
             }
             _ => None,

@@ -205,7 +205,7 @@ impl<'a> Parser<'a> {
             words.push(match self.lexer.advance() {
                 Token::Word(word) => unescape(word),
                 Token::Quoted(text) if self.is_modern() || !text.is_empty() => unescape(text),
-                Token::Parameter(name) => unescape_punctuation(self.parameter(name)?),
+                Token::Parameter(name) => unescape(self.parameter(name)?),
                 token => return self.partial_pattern(token, normalize),
             });
         }
@@ -295,15 +295,4 @@ impl<'a> Parser<'a> {
         self.attributes()?.iter().flatten().try_for_each(|attribute| clause.set_option(attribute))?;
         Ok(clause)
     }
-}
-
-/// Removes each backslash before punctuation or a blank. RediSearch does this to the value of a parameter in a tag list.
-fn unescape_punctuation(text: &[u8]) -> Vec<u8> {
-    let mut bytes = text.iter().copied().peekable();
-    let is_special = |byte: &u8| byte.is_ascii_punctuation() || byte.is_ascii_whitespace();
-    std::iter::from_fn(|| {
-        let byte = bytes.next()?;
-        Some(if byte == b'\\' { bytes.next_if(is_special).unwrap_or(byte) } else { byte })
-    })
-    .collect()
 }
