@@ -2,7 +2,7 @@
 //!
 //! Neither is replicated, so a failover changes them if the replica has others than its master.
 //!
-//! Invariants: no finding contains a password, a hash or an ACL rule. What could not be compared is a failure.
+//! Invariants: no finding contains a password, a hash or an ACL rule. A denied comparison is a failure.
 
 mod permissions;
 mod unsaved;
@@ -70,6 +70,9 @@ pub struct Profile {
     users: Option<Users>,
     /// False before Redis 6.
     has_acl: bool,
+    /// Whether the doctor's user may not run CONFIG GET, and ACL LIST.
+    pub denies_config: bool,
+    denies_users: bool,
     can_be_promoted: bool,
     /// The findings about what a restart of this server would lose.
     pub unsaved: Vec<Finding>,
@@ -80,7 +83,11 @@ impl Profile {
     pub fn query(info: &Info, settings: &Settings, mut call: impl FnMut(&[&str]) -> Result<Reply, String>) -> Profile {
         let major = info.text("redis_version").and_then(|version| version.split('.').next()?.parse::<u32>().ok());
         let has_acl = major.is_none_or(|major| major >= 6);
-        let list = has_acl.then(|| call(&["ACL", "LIST"]).ok()).flatten();
+        let list = has_acl.then(|| call(&["ACL", "LIST"]));
+        let denies_users = matches!(&list, Some(Err(why)) if !is_missing_command(why));
+        let denies_config =
+            !settings.has("databases") && call(&["CONFIG", "GET", "save"]).is_err_and(|why| !is_missing_command(&why));
+        let list = list.and_then(Result::ok);
         let commands = list.as_ref().and_then(|_| call(&["COMMAND"]).ok());
         let never_promoted =
             [("replica-priority", "0"), ("slave-priority", "0"), ("cluster-replica-no-failover", "yes")];
@@ -91,6 +98,8 @@ impl Profile {
             settings: SETTINGS.iter().filter_map(|name| Some((*name, settings.text(name)?.to_owned()))).collect(),
             users: list.and_then(|list| list.elements().iter().map(|line| parse_user(line.text()?)).collect()),
             has_acl,
+            denies_config,
+            denies_users,
             can_be_promoted: !never_promoted.iter().any(|(name, value)| settings.is(name, value)),
             unsaved: Vec::new(),
         };
@@ -110,7 +119,7 @@ impl Profile {
         let (Some(own_users), Some(master_users)) = (&self.users, &master.users) else {
             let what = format!("the users were not compared with those of the master {name}");
             let advice = "both servers must have ACL LIST, and the doctor needs +acl|list";
-            let is_failure = [self, master].iter().any(|server| server.has_acl && server.users.is_none());
+            let is_failure = self.denies_users || master.denies_users;
             let finding = Finding { is_failure, ..Finding::note(what, advice) };
             return Vec::from_iter((self.has_acl || master.has_acl).then_some(finding));
         };
@@ -153,11 +162,8 @@ impl Profile {
     fn compare_settings(&self, master: &Profile, name: &str) -> Vec<Finding> {
         if self.settings.is_empty() || master.settings.is_empty() {
             let what = format!("the settings were not compared with those of the master {name}");
-            return vec![Finding {
-                what,
-                advice: "the doctor needs CONFIG GET on both servers".into(),
-                is_failure: true,
-            }];
+            let note = Finding::note(what, "the doctor needs CONFIG GET on both servers");
+            return vec![Finding { is_failure: self.denies_config || master.denies_config, ..note }];
         }
         let either_differs_from = |setting, value| {
             [self, master].iter().any(|server| server.settings.get(setting).is_some_and(|own| own != value))
@@ -187,6 +193,12 @@ impl User {
     }
 }
 
+/// Returns true for the error of a server that lacks or has renamed a command. No permission would let a check run there,
+/// so that is no failure.
+pub fn is_missing_command(error: &str) -> bool {
+    error.to_ascii_lowercase().starts_with("err unknown")
+}
+
 fn other_permissions(commands: &[String]) -> String {
     let named = commands[..commands.len().min(MAX_NAMED)].join(", ");
     let more = if commands.len() > MAX_NAMED { " and more" } else { "" };
@@ -204,11 +216,11 @@ fn is_similar(setting: &str, a: &str, b: &str) -> bool {
 }
 
 /// Returns true if `flags` of `notify-keyspace-events` enable all that `wanted` does.
-fn includes_events(flags: &str, wanted: &str) -> bool {
+pub fn includes_events(flags: &str, wanted: &str) -> bool {
+    const CHANNELS: [char; 6] = ['K', 'E', 'S', 'T', 'I', 'V'];
     let is_in_alias = |flag| flags.contains('A') && "g$lshzxetda".contains(flag);
-    // Without one of these channels, a server publishes nothing.
-    !wanted.contains(['K', 'E', 'S', 'T', 'I', 'V'])
-        || wanted.chars().all(|flag| flags.contains(flag) || is_in_alias(flag))
+    let sends_events = wanted.contains(CHANNELS) && wanted.contains(|flag| !CHANNELS.contains(&flag));
+    !sends_events || wanted.chars().all(|flag| flags.contains(flag) || is_in_alias(flag))
 }
 
 /// Returns the problem and the advice if `min-replicas-to-ack` is on, and the AOF may lack acknowledged writes.

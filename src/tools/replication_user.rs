@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::cli::reply::Reply;
 use super::collector::Settings;
-use super::profile::Finding;
+use super::profile::{Finding, is_missing_command};
 
 /// Each permission, with a request that needs it.
 const PERMISSIONS: [(&str, &[&str]); 3] =
@@ -36,8 +36,7 @@ fn check_user(user: &str, call: &mut impl FnMut(&[&str]) -> Result<Reply, String
             Err(why) => {
                 let what = format!("the permissions of the replication user '{user}' cannot be checked: {why}");
                 let advice = "the user must exist on every node, and the doctor needs +acl|dryrun".to_owned();
-                let lacks_dryrun = why.to_ascii_lowercase().starts_with("err unknown");
-                return Some(Finding { what, advice, is_failure: !lacks_dryrun });
+                return Some(Finding { what, advice, is_failure: !is_missing_command(&why) });
             }
         }
     }

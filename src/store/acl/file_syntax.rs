@@ -1,6 +1,6 @@
 //! The lines and words of an ACL file, and the mistakes that editors and web pages leave in them.
 //!
-//! Invariants: a password has exactly the bytes that Redis reads. No message contains text of a line, which may hold a
+//! Invariants: the password of a user who may run commands has exactly the bytes that Redis reads. No message contains text of a line, which may hold a
 //! password.
 //!
 //! Counterpart in C Redis: the splitting in `ACLLoadFromFile`, where only spaces separate words.
@@ -17,16 +17,25 @@ pub fn for_each_line(text: &[u8], mut visit: impl FnMut(u32, &[&[u8]])) {
         if line.first().is_none_or(|first| *first == b'#') {
             continue;
         }
-        let mut words = Vec::new();
-        for word in line.split(|byte| *byte == b' ') {
-            match word.trim_ascii() {
-                // A tab may belong to a password that is in use. An empty word may be the name of a user.
-                whole if word.is_empty() || matches!(whole, [b'>' | b'<', ..]) => words.push(whole),
-                other => words.extend(other.split(|byte| *byte == b'\t').filter(|part| !part.is_empty())),
-            }
-        }
+        let grants =
+            |word: &&[u8]| matches!(word, [b'+', ..] | [b'(', b'+', ..]) || word.eq_ignore_ascii_case(b"allcommands");
+        // A tab may belong to a password that is in use, unless that user could run no command.
+        let (words, other_words) = (words_of(line, true), words_of(line, false));
+        let words = if !words.iter().any(grants) && other_words.iter().any(grants) { other_words } else { words };
         visit(number, &words);
     }
+}
+
+fn words_of(line: &[u8], keeps_passwords: bool) -> Vec<&[u8]> {
+    let mut words = Vec::new();
+    for word in line.split(|byte| *byte == b' ') {
+        match word.trim_ascii() {
+            // An empty word may be the name of a user.
+            whole if word.is_empty() || keeps_passwords && matches!(whole, [b'>' | b'<', ..]) => words.push(whole),
+            other => words.extend(other.split(|byte| *byte == b'\t').filter(|part| !part.is_empty())),
+        }
+    }
+    words
 }
 
 /// Describes the first word of a line that probably does not mean what its author sees.

@@ -271,7 +271,11 @@ fn acl_file_accepts_tabs_and_the_commands_of_redis_6() {
     let commands = commands();
     let read = |text: &str| read_file(text.as_bytes(), "f", RuleContext { commands: &commands, all_channels: false });
     let clean = read("user a on >x ~k +get (+set ~j)").unwrap();
-    for text in ["user\ta\ton\t>x\t~k\t+get\t(+set\t~j)", "user \t a on >x\t ~k +post +get -host: (+set ~j) -stralgo"] {
+    for text in [
+        "user a on >x\t~k\t+get\t(+set\t~j)",
+        "user\ta\ton\t>x\t~k\t+get\t(+set\t~j)",
+        "user \t a on >x\t ~k +post +get -host: (+set ~j) -stralgo",
+    ] {
         assert_eq!(read(text).unwrap(), clean, "{text}");
     }
     assert_eq!(&*read("user  on").unwrap()[0].name, b"");

@@ -64,7 +64,7 @@ struct Selector {
 #[derive(Default)]
 pub struct Difference {
     pub by_rules: Vec<String>,
-    /// The servers put these commands into different categories, so they can differ although the rules are the same.
+    /// The servers put these commands into different categories, and the two sets of rules would agree on one of them.
     pub by_release: Vec<String>,
 }
 
@@ -85,13 +85,17 @@ impl Permissions {
         let mut difference = Difference::default();
         for name in names {
             let (Some(in_a), Some(in_b)) = (table_a.categories(name), table_b.categories(name)) else { continue };
-            let (a, b) = (a.allowing(name, table_a), b.allowing(name, table_b));
-            let has_channels = in_a.contains("@pubsub");
-            let includes = |wide: &[&Selector], narrow: &[&Selector]| {
-                narrow.iter().all(|narrow| wide.iter().any(|wide| wide.includes_scope(narrow, has_channels)))
+            let is_equal = |table_a, table_b| {
+                let (a, b) = (a.allowing(name, table_a), b.allowing(name, table_b));
+                let includes = |wide: &[&Selector], narrow: &[&Selector]| {
+                    let has_channels = in_a.contains("@pubsub");
+                    narrow.iter().all(|narrow| wide.iter().any(|wide| wide.includes_scope(narrow, has_channels)))
+                };
+                includes(&a, &b) && includes(&b, &a)
             };
-            if !includes(&a, &b) || !includes(&b, &a) {
-                let list = if in_a == in_b { &mut difference.by_rules } else { &mut difference.by_release };
+            if !is_equal(table_a, table_b) {
+                let is_by_release = in_a != in_b && (is_equal(table_a, table_a) || is_equal(table_b, table_b));
+                let list = if is_by_release { &mut difference.by_release } else { &mut difference.by_rules };
                 list.push(name.to_owned());
             }
         }
@@ -180,6 +184,7 @@ mod tests {
         let (old, new) = (CommandTable(old.map(row).into()), CommandTable(new.map(row).into()));
         let same = compare(("-@all +get +post +@keyspace +client|id", &old), ("-@all +@read +@slow +@keyspace", &new));
         assert_eq!((same.by_rules, same.by_release), (vec![], vec!["select".to_owned()]));
+        assert_eq!(compare(("+@all", &old), ("+@all -select", &new)).by_rules, ["select"]);
         assert_eq!(compare(("-@all +@read +client", &old), ("-@all +lcs", &new)).by_rules, ["client|id", "get"]);
     }
 }

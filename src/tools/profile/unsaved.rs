@@ -13,7 +13,7 @@ use redstart_store::config::parse::Include;
 use redstart_store::config::{AclPubsubDefault, Config, Loader, Mode, lookup, parse_lines};
 use redstart_store::metrics::info::Info;
 
-use super::{Finding, Permissions, Profile, SAVE_USERS, User, Users, is_similar, parse_user};
+use super::{Finding, Permissions, Profile, SAVE_USERS, User, Users, is_missing_command, is_similar, parse_user};
 use crate::cli::reply::Reply;
 use crate::collector::Settings;
 
@@ -44,11 +44,23 @@ pub fn find(
     }
     // A container or a tunnel can make a server appear local, although its paths mean other files here.
     let cwd = fs::read_link(format!("/proc/{}/cwd", info.text("process_id")?)).ok()?;
-    if cwd != Path::new(dir) || !is_local_client(call(&["CLIENT", "INFO"]).ok()?.text()?) {
+    if cwd != Path::new(dir) {
         return None;
     }
-    // The command line may name the ACL file.
-    let config = Config { aclfile: settings.text("aclfile")?.to_owned(), ..read_config(path, &cwd)? };
+    match call(&["CLIENT", "INFO"]) {
+        Ok(reply) if is_local_client(reply.text()?) => {}
+        Err(why) if !is_missing_command(&why) => {
+            let what = "it is unknown whether a restart would lose users or settings".to_owned();
+            return Some(vec![Finding { what, advice: "the doctor needs +client|info".to_owned(), is_failure: true }]);
+        }
+        _ => return None,
+    }
+    // The command line may have the settings that decide how the users are loaded.
+    let mut config = Config { aclfile: settings.text("aclfile")?.to_owned(), ..read_config(path, &cwd)? };
+    config.acl_pubsub_default = match settings.is("acl-pubsub-default", "allchannels") {
+        true => AclPubsubDefault::Allchannels,
+        false => AclPubsubDefault::Resetchannels,
+    };
     let mut found = Vec::new();
     // `maxmemory` may be a percentage of the memory that is available to the server.
     for (name, value) in profile.settings.iter().filter(|(name, _)| **name != "maxmemory") {

@@ -3,7 +3,7 @@
 //! In addition to the findings that the table shows (`verdicts`), it checks for harmful settings, the consequences of a
 //! failure, and the kernel settings if the server is local. It changes nothing.
 //!
-//! Invariants: anything that could not be queried is an error, because the diagnosis is incomplete. No password is
+//! Invariants: a query that is denied is an error, because the diagnosis is incomplete. No password is
 //! shown. One line lists the areas without findings. The exit code is 0 if nothing is wrong, 1 if something is, and 2 if
 //! a server refuses clients or does not answer.
 
@@ -224,11 +224,10 @@ fn diagnose_server(
     // A sentinel has no CONFIG command, data or snapshots.
     if let (Err(why), false) = (settings, is_sentinel) {
         let what = format!("the configuration cannot be read: {why}");
-        found.push(Verdict::new(
-            Level::Error,
-            what,
-            "allow this user to run CONFIG GET so that the configuration can be checked",
-        ));
+        found.push(match crate::profile::is_missing_command(why) {
+            true => Verdict::new(Level::Note, what, "check the settings in the configuration file"),
+            false => Verdict::new(Level::Error, what, "allow this user to run CONFIG GET"),
+        });
     }
     let (info, is_known, unknown) = (&pair.now.info, settings.is_ok(), Settings::default());
     let settings = settings.as_ref().unwrap_or(&unknown);

@@ -48,7 +48,8 @@ fn doctor_compares_a_replica_with_its_master() {
         ("notify-keyspace-events Sh", "", 1, "notify-keyspace-events is '' on"),
         ("notify-keyspace-events Exa", "notify-keyspace-events AKE", 0, "notify-keyspace-events is 'AKE' on"),
         ("", "appendonly yes", 0, "appendonly is 'yes' on this replica"),
-        ("", "rename-command CONFIG \"\"", 1, "the settings were not compared"),
+        ("", "rename-command CONFIG \"\"", 0, "the settings were not compared"),
+        ("", "user default on nopass ~* &* +@all -config|get", 1, "the settings were not compared"),
         (app, "user default on nopass ~* &* +@all -acl|list", 1, "the users were not compared"),
     ] {
         let (master, replica) = pair(on_master, on_replica);
@@ -140,8 +141,9 @@ fn doctor_fails_if_a_restart_would_bring_back_a_deleted_user() {
 
 #[test]
 fn doctor_fails_if_it_may_not_complete_a_check() {
-    for denied in ["-config|get", "-acl|getuser"] {
+    for denied in ["-config|get", "-acl|getuser", "-client|info"] {
         let server = Server::with_config(&format!("{BASE}user default on nopass ~* &* +@all {denied}\n"));
+        send(&server, "CONFIG SET hz 11");
         assert_eq!(doctor(&[&server]).0, 1, "{denied}");
     }
 }

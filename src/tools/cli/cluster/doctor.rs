@@ -358,8 +358,8 @@ fn check_secrets(cluster: &Cluster<'_>, all: &[Facts], problems: &mut Vec<String
     }
     if !unknown.is_empty() {
         let unknown = unknown.join(", ");
-        problems
-            .push(format!("cluster-secret was not compared on {unknown}: run the doctor as a user with CONFIG GET"));
+        let list = if all.iter().any(|facts| facts.profile.denies_config) { &mut *problems } else { &mut *notes };
+        list.push(format!("cluster-secret was not compared on {unknown}: the doctor needs CONFIG GET"));
     }
     match &groups[..] {
         [(secrets, _)] if secrets.contains(' ') => {

@@ -16,6 +16,7 @@ use crate::cli::definitions::{Class, Definitions};
 use crate::cli::deployment::{Deployment, Failure, Node, Pair};
 use crate::cli::source_options::Risk;
 use crate::printable;
+use crate::profile::includes_events;
 
 /// How long a replica of the source may take to answer.
 const REPLICA_WAIT: Duration = Duration::from_secs(5);
@@ -172,12 +173,4 @@ pub fn name_unchecked_settings(pair: &mut Pair<'_>) -> Result<(), Failure> {
         ));
     }
     Ok(())
-}
-
-/// Returns true if `flags` of `notify-keyspace-events` enable all that `wanted` does.
-fn includes_events(flags: &str, wanted: &str) -> bool {
-    const CHANNELS: [char; 6] = ['K', 'E', 'S', 'T', 'I', 'V'];
-    let is_in_alias = |flag| flags.contains('A') && "g$lshzxetda".contains(flag);
-    let sends_events = wanted.contains(CHANNELS) && wanted.contains(|flag| !CHANNELS.contains(&flag));
-    !sends_events || wanted.chars().all(|flag| flags.contains(flag) || is_in_alias(flag))
 }
