@@ -606,10 +606,22 @@ fn a_backup_that_may_lack_keys_fails_and_leaves_the_earlier_one() {
     nodes.0[0].call(&["cluster", "setslot", "0", "stable"]);
     nodes.0[2].call(&["acl", "setuser", "default", "-sync"]);
     nodes.assert_fails(&["backup", &first, "backup"], "NOPERM");
+    let dead = nodes.0[2].id();
     nodes.0[2].kill();
     nodes.assert_fails(&["backup", &first, "backup"], "unreachable master");
     assert!(files(&backup) == earlier);
     assert_eq!(files(&backup.join("incomplete")).len(), 3);
+
+    nodes.0[..2].iter().for_each(|node| assert_eq!(node.call(&["cluster", "forget", &dead]), "OK"));
+    nodes.assert_fails(&["backup", &first, "backup"], "slots of the earlier backup");
+    nodes.run_ok(&["backup", &first, "partial"]);
+    nodes.run_ok(&["backup", &first, "partial"]);
+    nodes.0[0].call(&["flushall"]);
+    assert_eq!(nodes.0[0].call(&["cluster", "reset"]), "OK");
+    for dir in ["backup", "new"] {
+        nodes.assert_fails(&["backup", &first, dir], "knows no master with slots");
+    }
+    assert!(files(&backup) == earlier);
 }
 
 #[test]

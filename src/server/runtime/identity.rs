@@ -13,6 +13,8 @@ use redstart_os::sys::clock::Clock;
 use redstart_os::sys::process::PidFile;
 use redstart_os::sys::temp_files::TempNames;
 
+use crate::startup::ConfigSources;
+
 pub struct Identity {
     pub run_id: RunId,
     pub started_mono_us: u64,
@@ -24,6 +26,7 @@ pub struct Identity {
     pub executable: String,
     /// The absolute path of the main configuration file; empty without one.
     pub config_file: PathBuf,
+    pub(crate) config_sources: ConfigSources,
     /// The data directory at startup; CONFIG SET may choose another one.
     pub initial_dir: PathBuf,
     /// The pid file, if this process created one.
@@ -51,6 +54,7 @@ impl Identity {
             temp_names: TempNames::default(),
             oom_score_before: None,
             config_file: config_file.unwrap_or_default(),
+            config_sources: ConfigSources::default(),
         }
     }
 }

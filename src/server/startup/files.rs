@@ -24,7 +24,7 @@ use redstart_store::config::parse::{self, Include, Loader, Mode};
 use redstart_store::config::{Config, Finding, Severity, finding, fix, repair};
 
 use super::open::{self, unix_socket_error};
-use super::{StartupConfig, StartupError, banner, users};
+use super::{ConfigSources, StartupConfig, StartupError, banner, users};
 use crate::runtime::version::REDIS_VERSION;
 use crate::sentinel;
 
@@ -47,20 +47,27 @@ pub fn load(line: &CommandLine, mode: Mode) -> Result<StartupConfig, StartupErro
     let mut loader = new_loader(mode)?;
     let mut file = None;
     let mut name = String::new();
+    let mut sources = ConfigSources { start_dir: std::env::current_dir().unwrap_or_default(), ..Default::default() };
     if let Some(path) = &line.file {
         name = String::from_utf8_lossy(path).into_owned();
         let path = Path::new(OsStr::from_bytes(path));
         let text = fs::read(path).map_err(|error| unreadable_config_error(&name, &error))?;
         file = to_absolute(path);
         parse::parse_lines(&text, &name, &mut loader, &mut read_include);
+        sources.file = file.clone().filter(|path| path.is_file());
+        if sources.file.is_none() {
+            sources.texts.push((parse::STDIN, text));
+        }
     }
     if line.stdin {
         let mut text = Vec::new();
         std::io::stdin().read_to_end(&mut text).map_err(|e| format!("Can't read standard input: {}", reason(&e)))?;
         parse::parse_lines(&text, parse::STDIN, &mut loader, &mut read_include);
+        sources.texts.push((parse::STDIN, text));
     }
     parse::parse_lines(&line.options, parse::ARGUMENTS, &mut loader, &mut read_include);
-    let source = finish_and_validate(loader, file, mode);
+    sources.texts.push((parse::ARGUMENTS, line.options.clone()));
+    let source = StartupConfig { sources, ..finish_and_validate(loader, file, mode) };
     if finding::is_fatal(&source.loaded.findings) {
         let mut parts = vec![finding::fatal_text(&source.loaded.findings, &name, REDIS_VERSION)];
         parts.extend(fix::hints(&source.loaded.findings, mode));
@@ -87,7 +94,7 @@ pub fn finish_and_validate(loader: Loader, file: Option<PathBuf>, mode: Mode) ->
         let origin = loaded.origin_of(name).cloned().unwrap_or_default();
         loaded.findings.push(Finding::new(Severity::Error, &origin, reason));
     }
-    StartupConfig { loaded, file, mode }
+    StartupConfig { loaded, file, mode, sources: ConfigSources::default() }
 }
 
 /// In sentinel mode, checks that there is a writable configuration file, where the sentinel persists its state and

@@ -13,6 +13,7 @@ mod conflicts;
 mod files;
 mod open;
 mod recover;
+mod restart;
 mod supervisor;
 mod undo;
 mod users;
@@ -39,6 +40,7 @@ pub(crate) use files::lock_data;
 #[cfg(test)]
 pub(crate) use open::build;
 pub(crate) use open::{mark_listener, open_on_each_address, open_tcp};
+pub(crate) use restart::{ConfigSources, RestartRole};
 pub(crate) use supervisor::notify_supervisor;
 
 /// Runs the server according to the command line and returns the exit code.
@@ -106,6 +108,7 @@ pub(crate) struct StartupConfig {
     /// The absolute path of the main configuration file, if there is one.
     pub file: Option<PathBuf>,
     pub mode: Mode,
+    pub sources: ConfigSources,
 }
 
 /// Runs the startup steps that have no externally visible effects. Both `--check-config` and a real start call this.
@@ -119,6 +122,7 @@ fn prepare(
     let clock = setup_process(&mut config)?;
     files::check_paths(&config)?;
     let mut srv = open::build(argv, config, source.file.clone(), clock, source.mode)?;
+    srv.identity.config_sources = source.sources.clone();
     srv.acl.load_users(&srv.config)?;
     Ok(srv)
 }

@@ -190,7 +190,7 @@ fn migration_warns_if_an_index_has_another_number_of_documents() {
 fn migration_leaves_a_source_paused_that_allows_nothing_else() {
     let (source, target) = (start_source("-psync -config -replicaof"), start());
     assert_says(
-        &migrate(target.port, source.port, &["--cutover", "--accept", "aliases"]),
+        &migrate(target.port, source.port, &["--cutover", "--accept", "aliases,durability"]),
         0,
         "stay paused for 24 hours",
     );
@@ -557,7 +557,11 @@ fn target_that_is_less_durable_than_the_source_saves_after_the_cutover() {
 #[test]
 fn source_that_hides_its_persistence_becomes_read_only_and_keeps_its_data() {
     let (source, target) = (start_source("-config"), start());
-    assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "a replica without a master");
+    assert_says(
+        &migrate(target.port, source.port, &["--cutover", "--accept", "durability"]),
+        0,
+        "a replica without a master",
+    );
     assert_eq!(source.client().info("master_port"), "0");
     assert!(matches!(source.client().call(&["SET", "late", "1"]), Reply::Error(_)));
 }

@@ -14,6 +14,19 @@ fn cutover_is_refused_until_each_risk_is_accepted_by_name() {
         ("CONFIG SET appendonly yes; ACL SETUSER default -config", "", "durability", "persistence: appendonly yes."),
         ("CONFIG SET notify-keyspace-events KEx", "CONFIG SET notify-keyspace-events KA", "events", "to 'xKE'"),
         ("", "CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru", "eviction-policy", "to noeviction"),
+        (
+            "CONFIG SET maxmemory-policy allkeys-lru",
+            "CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru",
+            "eviction-policy",
+            "to noeviction",
+        ),
+        (
+            "CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru",
+            "CONFIG SET maxmemory 1gb",
+            "eviction-policy",
+            "lru.",
+        ),
+        ("ACL SETUSER default -config", "", "durability", "would lose all data"),
         ("FT.CREATE i SCHEMA t TEXT; ACL SETUSER default -psync", "", "aliases", "PSYNC"),
     ] {
         let (source, target) = (start(), start());
@@ -34,6 +47,8 @@ fn cutover_is_refused_until_each_risk_is_accepted_by_name() {
 fn cutover_needs_no_option_if_the_target_does_more_or_the_source_hides_its_settings() {
     for (on_source, on_target) in [
         ("CONFIG SET notify-keyspace-events Ex", "CONFIG SET notify-keyspace-events KEA appendonly yes"),
+        ("CONFIG SET maxmemory-policy allkeys-lru", "CONFIG SET maxmemory 1gb"),
+        ("ACL SETUSER default -config", "CONFIG SET appendonly yes"),
         ("CONFIG SET notify-keyspace-events x maxmemory-policy allkeys-lru", ""),
         ("CONFIG SET appendonly yes; ACL SETUSER default -config", "CONFIG SET appendonly yes"),
     ] {
@@ -69,15 +84,36 @@ fn configured_replicaof_is_still_known_after_a_rehearsal() {
 }
 
 #[test]
-fn cutover_removes_the_replicaof_that_was_saved_after_a_rehearsal() {
+fn cutover_is_refused_until_replicaof_is_removed_from_the_files() {
     let (source, target) = (start(), start());
+    run(&mut source.client(), "SET key 1", "");
     let path = target.client().info("config_file");
-    let has_replicaof = || std::fs::read_to_string(&path).unwrap().contains("replicaof");
+    let (original, included) = (std::fs::read_to_string(&path).unwrap(), format!("{path}.included"));
+    let assert_refused = |file: &str| {
+        assert_says(&migrate(target.port, source.port, &["--cutover"]), 1, &format!("lines from {file} there"));
+    };
     assert_says(&migrate(target.port, source.port, &[]), 0, "keeps following");
     assert_eq!(target.client().call(&["CONFIG", "REWRITE"]), status("OK"));
-    assert!(has_replicaof());
+    assert_refused(&path);
+    std::fs::write(&path, format!("{original}\ninclude {included}\n")).unwrap();
+    assert_says(&migrate(target.port, source.port, &[]), 0, "was a replica before this run");
+    std::fs::write(&included, "slaveof 127.0.0.1 1\n").unwrap();
+    assert_refused(&included);
+
+    std::fs::write(&path, &original).unwrap();
+    assert_eq!(target.client().call(&["CONFIG", "RESETSTAT"]), status("OK"));
     assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "is complete");
-    assert!(!has_replicaof());
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), original);
+    assert!(!target.client().call(&["INFO", "everything"]).text().contains("restart_role"));
+}
+
+#[test]
+fn new_alias_needs_no_permission_to_remove_one() {
+    let (source, target) = (start(), Cluster::form(vec![binary()], 1));
+    run(&mut source.client(), "FT.CREATE i SCHEMA t TEXT; FT.ALIASADD a i", "");
+    run(&mut target[0].client(), "ACL SETUSER default -ft._aliasdelifx", "");
+    assert_says(&migrate(target[0].port, source.port, &["--cutover"]), 0, "is complete");
+    assert_eq!(target[0].call(&["FT.INFO", "a"]).list()[1].text(), "i");
 }
 
 #[test]

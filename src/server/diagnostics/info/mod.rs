@@ -24,6 +24,7 @@ use redstart_modules::state::State;
 use redstart_store::config::module::Module;
 
 use crate::Server;
+use crate::startup::RestartRole;
 
 struct Section {
     /// The section name that clients pass to INFO.
@@ -71,6 +72,15 @@ fn modules(_: &Server, out: &mut InfoWriter) {
     }
 }
 
+fn restart(srv: &Server, out: &mut InfoWriter) {
+    let (role, file) = match srv.identity.config_sources.restart_role() {
+        RestartRole::Master => ("master", None),
+        RestartRole::Replica(file) => ("slave", file),
+        RestartRole::Unknown => ("unknown", None),
+    };
+    out.lines(&[("restart_role", &role), ("restart_replicaof_file", &file.unwrap_or_default())]);
+}
+
 /// Returns the requested sections in table order, or the default sections if none is requested. Unknown names are
 /// ignored.
 pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
@@ -95,6 +105,11 @@ pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Cl
     if srv.sentinel.is_none() && (names("hotkeys") || (srv.diagnostics.hotkeys.is_some() && (all || default))) {
         out.section("Hotkeys");
         srv.diagnostics.hotkeys.iter().for_each(|session| session.write_info(&mut out));
+    }
+    // Only its name selects this section, because it reads files.
+    if srv.sentinel.is_none() && names("restart") {
+        out.section("Restart");
+        restart(srv, &mut out);
     }
     // Omit the `tls` section if no certificate is configured.
     if !srv.tls.certificates.is_empty() && (all || default || names("tls")) {

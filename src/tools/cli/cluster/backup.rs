@@ -1,7 +1,7 @@
 //! The `backup` subcommand, which fetches an RDB snapshot from each master and writes the layout to `nodes.json`.
 //!
 //! Invariants: all files are first written to the subdirectory `incomplete`. They replace the earlier backup only if
-//! they are known to hold the keys of all assigned slots.
+//! they are known to hold the keys of all assigned slots, and of all slots of that backup.
 //!
 //! Counterpart in C Redis: `clusterManagerCommandBackup`, which writes in place and only warns about missing masters.
 
@@ -11,6 +11,7 @@ use std::{fs, io};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use redstart_base::errors::reason;
+use redstart_base::slots::{SLOTS, Slot, SlotSet};
 use redstart_os::sys::files;
 
 use super::nodes::{Node, NodeInfo, OpenSlot, ranges};
@@ -79,7 +80,28 @@ impl Cluster<'_> {
             CliError::new(format!("Could not save nodes to: {}: {}", path.display(), reason(&error)))
         })?;
         self.require_slot_owners()?;
+        self.require_earlier_slots(dir)?;
         if self.options.cluster.consistent { Ok(()) } else { self.require_stable_slots() }
+    }
+
+    /// Fails if the node has left its cluster, or the cluster has lost slots that the backup in `dir` has.
+    fn require_earlier_slots(&self, dir: &Path) -> Result<(), CliError> {
+        let uncovered = self.uncovered();
+        if uncovered.len() == SLOTS {
+            let addr = &self.nodes[0].addr;
+            return Err(CliError::new(format!("[ERR] {addr} knows no master with slots. Name a node of the cluster.")));
+        }
+        let earlier = match fs::read(dir.join(LAYOUT_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            // A layout that cannot be read may have any slot.
+            text => text.ok().and_then(|text| slots_of_layout(&text)).unwrap_or_else(|| Slot::all().collect()),
+        };
+        if earlier.intersects(&uncovered) {
+            return Err(CliError::new(
+                "[ERR] No node has some slots of the earlier backup. Restore them, or choose another directory.",
+            ));
+        }
+        Ok(())
     }
 
     /// Fails if keys may have moved to a master whose snapshot was already taken.
@@ -154,6 +176,20 @@ pub fn snapshot_path(dir: &Path, node: &Node) -> Vec<u8> {
     let (host, port) = (&node.client.server.host, node.client.server.port);
     let path = dir.join(format!("{SNAPSHOT_PREFIX}{host}-{port}-{}.rdb", node.myself.id));
     path.into_os_string().into_encoded_bytes()
+}
+
+/// Returns the slots of all nodes in the text of a `nodes.json`.
+fn slots_of_layout(text: &[u8]) -> Option<SlotSet> {
+    let layout: serde_json::Value = serde_json::from_slice(text).ok()?;
+    let slot = |number: Option<&serde_json::Value>| Slot::new(number?.as_u64()?);
+    let mut slots = SlotSet::default();
+    for node in layout.as_array()? {
+        for range in node.get("slots")?.as_array()? {
+            let ends = range.as_array()?;
+            slots.insert_range(slot(ends.first())?, slot(ends.last())?);
+        }
+    }
+    Some(slots)
 }
 
 /// Formats a node as JSON. Its strings are IDs, addresses and flags, which need no escaping.

@@ -129,6 +129,9 @@ pub fn run(
     }
     name_omissions(pair, &plan, &sources)?;
     risks::name_unchecked_settings(pair)?;
+    if is_first_attempt {
+        risks::name_unknown_restart_role(&mut pair.target.masters[0])?;
+    }
     name_limitations(pair, &plan, &sources, &targets);
     // The cutover checks the risks again. This check only saves the user the time for the copy.
     if options.source.may_cut_over()

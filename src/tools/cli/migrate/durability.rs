@@ -41,6 +41,11 @@ impl Durability {
         !self.has_aof && self.save_points.as_ref().is_some_and(|points| !points.is_empty())
     }
 
+    /// Returns true if the server is known to have neither an AOF nor a save point.
+    pub fn saves_nothing(&self) -> bool {
+        !self.has_aof && self.save_points.as_ref().is_some_and(Vec::is_empty)
+    }
+
     /// Returns true if a crash is known to lose more here than in `source`.
     pub fn is_known_to_be_below(&self, source: &Durability) -> bool {
         let is_known = match (source.has_aof, self.has_aof) {

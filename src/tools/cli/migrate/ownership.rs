@@ -61,46 +61,18 @@ fn identities(info: &Info) -> impl Iterator<Item = &str> {
     ids.filter(|id| id.bytes().any(|digit| digit != b'0'))
 }
 
-/// Returns true if the server has run this command without an error. `info` must have the section `commandstats`.
-fn has_run(info: &Info, command: &str) -> bool {
-    let stats = info.text(&format!("cmdstat_{command}"));
-    let count = |name| stats.split(',').find_map(|pair| pair.strip_prefix(name)?.parse::<u64>().ok());
-    count("calls=") > count("failed_calls=")
-}
-
-/// Returns true if CONFIG REWRITE may have written the server's present role into its configuration file.
-pub fn has_rewritten_config(info: &Info) -> bool {
-    has_run(info, "config|rewrite")
-}
-
-fn replicaof_line(info: &Info) -> String {
-    format!("-- replicaof configured {}\n", info.text("run_id"))
-}
-
-/// Returns true if the configuration of a server of the target has a `replicaof` that the promotion does not remove. A
-/// rehearsal also leaves a replica, but with a command. If it promotes the server, the marker keeps this answer.
-pub fn restarts_as_replica(node: &mut Node) -> Result<bool, Failure> {
-    let info = node.info("all")?;
-    if !info.is_replica() {
-        return Ok(read_marker(node)?.is_some_and(|marker| marker.contains(&replicaof_line(&info))));
-    }
-    let was_started_as_replica = !has_run(&info, "replicaof") && !has_run(&info, "slaveof");
-    Ok(was_started_as_replica || (has_rewritten_config(&info) && !node.permits(&[b"CONFIG", b"REWRITE"])?))
-}
-
 /// Returns the code of the marker for a master of the target, whose INFO is `target`.
-pub fn marker(sources: &[Info], target: &Info, restarts_as_replica: bool) -> String {
+pub fn marker(sources: &[Info], target: &Info) -> String {
     let ids = sources.iter().flat_map(identities).collect::<Vec<_>>().join(" ");
     format!(
         "#!lua name={MARKER_LIBRARY}\n\
          -- redis-cli --migrate-from marks an unfinished copy with this library, and removes it at the cutover.\n\
          -- source {ids}\n\
          -- writes {}\n\
-         {}{}\
+         {}\
          redis.register_function('{MARKER_LIBRARY}', function() return 1 end)\n",
         write_digest(target),
-        changes_line(target).unwrap_or_default(),
-        if restarts_as_replica { replicaof_line(target) } else { String::new() }
+        changes_line(target).unwrap_or_default()
     )
 }
 

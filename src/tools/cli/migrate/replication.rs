@@ -33,12 +33,7 @@ impl Replica {
         };
         let earlier_syncs = source.info("stats")?.number("sync_full");
         set_master_login(target, &pair.source.server.login)?;
-        let info = target.info("replication")?;
-        let has_address = info.text("master_host") == host && info.number("master_port") == u64::from(port);
-        // A needless REPLICAOF would hide from a later run that the target was started as a replica.
-        if !has_address && info.text("master_link_status") != "up" {
-            target.call(&[b"REPLICAOF", host.as_bytes(), port.to_string().as_bytes()])?;
-        }
+        target.call(&[b"REPLICAOF", host.as_bytes(), port.to_string().as_bytes()])?;
         let mut errors = 0;
         loop {
             let info = target.info("default")?;

@@ -1,7 +1,7 @@
 //! What the target is known to lack. Each such `Risk` prevents the cutover, unless `--accept` names it.
 //!
 //! Invariants: no check changes a server. A setting that a side hides is only a warning, because managed services deny
-//! CONFIG.
+//! CONFIG. The exception is a target that saves nothing.
 //!
 //! Counterpart in C Redis: none.
 
@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use super::durability::Durability;
 use super::method::Method;
-use super::ownership;
 use crate::cli::cluster::output;
 use crate::cli::definitions::{Class, Definitions};
 use crate::cli::deployment::{Deployment, Failure, Node, Pair};
@@ -33,13 +32,7 @@ impl Risks {
         let sources = Settings::of_masters(&mut pair.source)?;
         for (target, node) in Settings::of_masters(&mut pair.target)?.iter().zip(&mut pair.target.masters) {
             sources.iter().for_each(|source| risks.compare(source, target, &node.name));
-            if ownership::restarts_as_replica(node)? {
-                risks.add(Risk::Replicaof, format!(
-                    "The next restart of {} would discard its writes, because its configuration file or command line \
-                     has 'replicaof'. Remove that setting and restart it.",
-                    node.name
-                ));
-            }
+            risks.add_replicaof(node)?;
         }
         let definitions = Definitions::union(&Definitions::of_masters(&mut pair.source)?);
         if !knows_aliases && definitions.commands.keys().any(|(class, _)| *class == Class::Index) {
@@ -58,16 +51,38 @@ impl Risks {
         Ok(risks)
     }
 
+    fn add_replicaof(&mut self, node: &mut Node) -> Result<(), Failure> {
+        let (info, name) = (node.info("restart")?, &node.name);
+        if info.text("restart_role") == "slave" {
+            let remedy = match info.text("restart_replicaof_file") {
+                "" => "Restart it without the 'replicaof' of its command line or standard input. Then run FLUSHALL \
+                       there, so that the next run can copy the data again."
+                    .to_owned(),
+                file => format!(
+                    "Remove the 'replicaof' or 'slaveof' lines from {} there. Do not restart it before the cutover.",
+                    printable(file.as_bytes())
+                ),
+            };
+            let text = format!("The next restart of {name} would make it a replica, and discard its writes. {remedy}");
+            self.add(Risk::Replicaof, text);
+        }
+        Ok(())
+    }
+
     fn compare(&mut self, source: &Settings, target: &Settings, name: &str) {
         if target.durability.is_known_to_be_below(&source.durability) {
             let (wanted, found) = (source.durability.describe(), target.durability.describe());
-            self.add(
-                Risk::Durability,
-                format!(
-                    "A crash of {name} ({found}) would lose more writes than one of the source. Give it the source's \
+            let text = format!(
+                "A crash of {name} ({found}) would lose more writes than one of the source. Give it the source's \
                  persistence: {wanted}."
-                ),
             );
+            self.add(Risk::Durability, text);
+        } else if target.durability.saves_nothing() && !source.durability.saves_nothing() {
+            let text = format!(
+                "A restart of {name} would lose all data, and the source does not show whether it saves snapshots. \
+                 Give the target 'appendonly yes' or a 'save' point."
+            );
+            self.add(Risk::Durability, text);
         }
         if let (Some(wanted), Some(found)) = (&source.events, &target.events)
             && !includes_events(found, wanted)
@@ -80,9 +95,9 @@ impl Risks {
                 ),
             );
         }
-        if let (Some(wanted), Some(found)) = (&source.policy, &target.policy)
+        if let (Some(wanted), Some(found)) = (source.effective_policy(), target.policy.as_deref())
             && wanted != found
-            && target.has_memory_limit
+            && target.has_memory_limit()
         {
             let (wanted, found) = (printable(wanted.as_bytes()), printable(found.as_bytes()));
             self.add(
@@ -132,7 +147,7 @@ struct Settings {
     durability: Durability,
     events: Option<String>,
     policy: Option<String>,
-    has_memory_limit: bool,
+    maxmemory: Option<u64>,
 }
 
 impl Settings {
@@ -148,9 +163,30 @@ impl Settings {
             durability: Durability::read(node)?,
             events: node.config("notify-keyspace-events")?,
             policy: node.config("maxmemory-policy")?.or(policy),
-            has_memory_limit: info.number("maxmemory") > 0,
+            maxmemory: node.config_number("maxmemory")?.or(info.text("maxmemory").parse().ok()),
         })
     }
+
+    fn has_memory_limit(&self) -> bool {
+        self.maxmemory.is_some_and(|bytes| bytes > 0)
+    }
+
+    /// A server without a limit evicts nothing, whatever its policy is.
+    fn effective_policy(&self) -> Option<&str> {
+        if self.maxmemory == Some(0) { Some("noeviction") } else { self.policy.as_deref() }
+    }
+}
+
+/// Warns about a target that is a replica, and cannot tell whether a restart would make it one again.
+pub fn name_unknown_restart_role(target: &mut Node) -> Result<(), Failure> {
+    let is_known = matches!(target.info("restart")?.text("restart_role"), "master" | "slave");
+    if !is_known && target.info("replication")?.is_replica() {
+        output::warn(
+            "The target was a replica before this run. If its configuration file or command line has 'replicaof', \
+             remove it at the cutover. Otherwise its next restart discards its writes.",
+        );
+    }
+    Ok(())
 }
 
 /// Warns about the settings that cannot be compared, and about an eviction policy that has no effect yet.
@@ -164,7 +200,7 @@ pub fn name_unchecked_settings(pair: &mut Pair<'_>) -> Result<(), Failure> {
             ));
         }
     }
-    if let (Some(wanted), Some(found), false) = (source.policy, target.policy, target.has_memory_limit)
+    if let (Some(wanted), Some(found), false) = (&source.policy, &target.policy, target.has_memory_limit())
         && wanted != found
     {
         let (wanted, found) = (printable(wanted.as_bytes()), printable(found.as_bytes()));

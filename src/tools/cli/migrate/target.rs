@@ -51,8 +51,7 @@ impl<'a> ClearedTarget<'a> {
                 return Err(other_writer(&node.name));
             }
             writers.record(&info);
-            let marker = ownership::marker(sources, &info, ownership::restarts_as_replica(node)?);
-            node.call(&[b"FUNCTION", b"LOAD", b"REPLACE", marker.as_bytes()])?;
+            node.call(&[b"FUNCTION", b"LOAD", b"REPLACE", ownership::marker(sources, &info).as_bytes()])?;
             infos.push(info);
         }
         writers.record_check(&infos);
@@ -99,8 +98,7 @@ pub fn promote(node: &mut Node, sources: &[Info]) -> Result<(), Failure> {
     if let Some(shortage) = replicas::find_shortage(node, &info)? {
         return Err(Failure::Transient(shortage));
     }
-    let restarts_as_replica = ownership::restarts_as_replica(node)?;
-    let marker = ownership::marker(sources, &info, restarts_as_replica);
+    let marker = ownership::marker(sources, &info);
     let load_marker: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", marker.as_bytes()];
     // Send both commands at once, because this program may be killed between two writes.
     node.queue(&[b"REPLICAOF", b"NO", b"ONE"]);
@@ -123,12 +121,7 @@ pub fn promote(node: &mut Node, sources: &[Info]) -> Result<(), Failure> {
             }
         };
     }
-    node.accept(b"FUNCTION", marked)?;
-    // A CONFIG REWRITE after a rehearsal has saved `replicaof`, so a restart would discard the target's writes.
-    if !restarts_as_replica && ownership::has_rewritten_config(&info) {
-        node.call(&[b"CONFIG", b"REWRITE"])?;
-    }
-    Ok(())
+    node.accept(b"FUNCTION", marked).map(drop)
 }
 
 /// Deletes keys of the target's master `at`, including expired ones. `only_db` limits that to one database, and

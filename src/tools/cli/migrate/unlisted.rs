@@ -33,8 +33,11 @@ impl Unlisted {
             let found = pair.source.masters.iter_mut().find_map(|node| index_of(node, alias).transpose());
             let index = found.transpose()?;
             for node in &mut pair.target.masters {
-                if index_of(node, alias)? != index {
-                    node.call(&[b"FT._ALIASDELIFX", alias])?;
+                let present = index_of(node, alias)?;
+                if present != index {
+                    if present.is_some() {
+                        node.call(&[b"FT._ALIASDELIFX", alias])?;
+                    }
                     // The target lacks an index that is newer than this copy. The stream then causes another one.
                     if let Some(index) = &index
                         && index_of(node, index)?.is_some()
