@@ -23,6 +23,8 @@ pub enum Class {
     Index,
     /// Found only in snapshots, because no command lists the dictionaries of a server.
     Dictionary,
+    /// Usually a part of its index. Only the undo separates it.
+    Alias,
 }
 
 impl Class {
@@ -31,6 +33,7 @@ impl Class {
             Class::Library => "library",
             Class::Index => "index",
             Class::Dictionary => "dictionary",
+            Class::Alias => "alias",
         }
     }
 }
@@ -142,7 +145,7 @@ fn may_have(node: &mut Node, class: Class) -> Result<bool, Failure> {
     let info = Info::parse(&reply);
     Ok(match class {
         Class::Library => info.version() >= (7, 0) && info.text("number_of_libraries") != "0",
-        Class::Index | Class::Dictionary => {
+        Class::Index | Class::Dictionary | Class::Alias => {
             ["search,", "ft,"].iter().any(|name| text_of(&reply).contains(&format!("module:name={name}")))
         }
     })

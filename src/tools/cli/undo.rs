@@ -38,8 +38,9 @@ use report::Report;
 use shard::Shard;
 use worker::{Summary, Worker, field};
 
-const NO_EFFECT: &str = "Nothing was changed: the selected writes have repeated earlier values, or their keys have since been \
-                         overwritten or have expired. If values are still wrong, select all parts of the mistake in one period.";
+const NO_EFFECT: &str = "No key was changed: the selected writes have repeated earlier values, or their keys have since been \
+                         overwritten or have expired. If the mistake has another part, undo that too. If the selection \
+                         was wrong, revert this undo.";
 
 /// A shard in which the selection has matched a write.
 struct Affected<'a> {
@@ -166,14 +167,17 @@ impl<'a> Attempt<'a> {
         }
         let is_first_for_period = options.undo.values("--from").next().is_some()
             && self.affected.iter().all(|affected| !affected.summary.has_earlier_attempt);
-        if report.has_changes() {
+        let has_no_effect = !report.has_changes() && self.problems.is_empty() && report.problems(options).is_empty();
+        let needs_mark = self.affected.iter().any(Affected::needs_mark);
+        if report.has_changes() || needs_mark {
             confirm(options)?;
             // This comes first, so that it is also known after an interruption.
-            if self.affected[0].shard.has_history() && report.differing().count > 0 {
+            if self.affected[0].shard.has_history() && (needs_mark || report.differing().count > 0) {
                 output::line(format!("To revert this undo:\n    {} undo-{}", options.undo_command(), self.id));
             }
-            report = self.repair(options, report.differing().count > 0);
-        } else if is_first_for_period && self.problems.is_empty() && report.problems(options).is_empty() {
+            report = self.repair(options);
+        }
+        if is_first_for_period && has_no_effect {
             self.problems.push(NO_EFFECT.to_owned());
         }
         self.problems.extend(report.problems(options));
@@ -206,6 +210,10 @@ impl<'a> Attempt<'a> {
         report.print_preview(options);
         if report.differing().count > 0 {
             self.affected[0].print_side_effects(options);
+        } else if self.affected.iter().any(Affected::needs_mark) {
+            output::line(
+                "The undo records this selection, so that a later undo of the same keys takes it into account.",
+            );
         }
         for Affected { shard, summary, plan, .. } in &mut self.affected {
             shard.reconnect()?;
@@ -215,13 +223,12 @@ impl<'a> Attempt<'a> {
     }
 
     /// Repairs one shard after the other, and returns what is still wrong. A failure ends only that shard's repair.
-    fn repair(&mut self, options: &Options, changes_keys: bool) -> Report {
+    fn repair(&mut self, options: &Options) -> Report {
         let (mut remaining, mut written) = (Report::default(), 0);
         // Each worker ends as soon as its shard is repaired, which frees its memory.
         for affected in self.affected.drain(..) {
             let master = affected.shard.master.endpoint.clone();
-            let needs_mark = changes_keys && affected.plan.len() == 0;
-            match affected.repair(options, needs_mark.then_some(self.id), &mut written, &mut self.problems) {
+            match affected.repair(options, self.id, &mut written, &mut self.problems) {
                 Ok(plan) => remaining.extend(&plan.report),
                 Err(failure) => self.problems.push(format!(
                     "Error: {}\nThe undo is incomplete on {master}. The same command can be run again.",
@@ -235,6 +242,11 @@ impl<'a> Attempt<'a> {
 }
 
 impl Affected<'_> {
+    /// Returns true if no repaired key would record the attempt in this shard.
+    fn needs_mark(&self) -> bool {
+        self.plan.len() == 0 && !self.summary.marked_restore.is_empty()
+    }
+
     fn print_side_effects(&self, options: &Options) {
         if !options.undo.is_presync_copy() {
             let (each, total) = (MAX_PAUSE.as_secs(), MAX_TOTAL_PAUSE.as_secs());
@@ -253,11 +265,10 @@ impl Affected<'_> {
     }
 
     /// Returns the keys that still differ, and adds the number of the others to `written`.
-    /// `mark` is the number of the attempt, if it changes keys only on other shards.
     fn repair(
         mut self,
         options: &Options,
-        mark: Option<u64>,
+        id: u64,
         written: &mut u64,
         problems: &mut Vec<String>,
     ) -> Result<Plan, Failure> {
@@ -271,8 +282,11 @@ impl Affected<'_> {
                 problems.push("The definitions that are listed as failed were not restored.".to_owned());
             }
         }
+        let needs_mark = self.needs_mark();
         let mut repair = Repair::new(options, &mut self.shard, &mut self.worker, self.plan.len())?;
-        mark.map_or(Ok(()), |id| repair.write_mark(id, &self.summary.marked_restore))?;
+        if needs_mark {
+            repair.write_mark(id, &self.summary.marked_restore)?;
+        }
         let remaining = repair.run(self.plan);
         *written += repair.written;
         remaining

@@ -397,7 +397,9 @@ fn name_omissions(pair: &mut Pair<'_>, plan: &Plan, sources: &[Info]) -> Result<
         for (class, error) in &definitions.unreadable {
             let (what, commands) = match class {
                 Class::Library => ("Function libraries", "FUNCTION LIST"),
-                Class::Index | Class::Dictionary => ("Search indexes", "FT._LIST, FT.INFO or FT.SYNDUMP"),
+                Class::Index | Class::Dictionary | Class::Alias => {
+                    ("Search indexes", "FT._LIST, FT.INFO or FT.SYNDUMP")
+                }
             };
             let text = format!("{what} cannot be copied, because the source refuses {commands}: {error}");
             let has_libraries = sources.iter().any(|info| info.number("number_of_libraries") > 0);

@@ -171,7 +171,7 @@ pub fn copy_definitions(pair: &mut Pair<'_>) -> Result<(), Failure> {
                 match class {
                     Class::Library => node.try_call(&[b"FUNCTION", b"DELETE", name])?,
                     Class::Index => node.try_call(&[b"FT.DROPINDEX", name])?,
-                    Class::Dictionary => continue,
+                    Class::Dictionary | Class::Alias => continue,
                 };
             }
         }

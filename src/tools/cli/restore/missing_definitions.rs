@@ -35,6 +35,10 @@ impl Definitions {
 
     /// Forgets the definitions that the target has. Those that it refuses to list stay, so that their restore fails.
     pub fn keep_only_missing(&mut self, target: &mut Deployment<'_>) -> Result<(), Failure> {
+        // An application may have created an index again without its alias, or have given the alias to another index.
+        let is_alias = |command: &mut Command| command[0] == b"FT._ALIASADDIFNX";
+        let aliases: Vec<Command> = self.commands.values_mut().flat_map(|all| all.extract_if(.., is_alias)).collect();
+        self.commands.extend(aliases.into_iter().map(|command| ((Class::Alias, command[1].clone()), vec![command])));
         for (class, name) in self.commands.keys().cloned().collect::<Vec<_>>() {
             match class.masters_without(&name, target) {
                 Ok(masters) if masters.is_empty() => _ = self.commands.remove(&(class, name)),
@@ -98,7 +102,7 @@ impl Class {
                 libraries.elements().iter().filter_map(|library| library.field("library_name")).any(is_name)
             }
             // Only FT.INFO finds an alias of this name.
-            Class::Index => {
+            Class::Index | Class::Alias => {
                 node.call(&[b"FT._LIST"])?.elements().iter().any(is_name)
                     || node.try_call(&[b"FT.INFO", name])?.error().is_none()
             }

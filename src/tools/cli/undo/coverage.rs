@@ -69,7 +69,8 @@ pub fn check_arrival(options: &Options, shard: &Shard<'_>, summary: &Summary) ->
     let (period, filter) = (summary.period.as_ref().filter(|_| summary.may_be_late)?, Filter::of(options));
     let mut text = format!(
         "The selected writes continue after the period on {}. If that node was a replica then, they may have arrived \
-         late, and they are not undone. The node that was the master has the right times.",
+         late, and they are not undone. The node that was the master has the right times. If they are correct \
+         writes, the undo is complete, and --pattern can exclude them.",
         shard.local_endpoint()
     );
     // `--cluster undo` has tried them already.

@@ -91,9 +91,13 @@ impl<'a, 'b> Repair<'a, 'b> {
     /// Records the attempt in a shard where no key differs, because the undo of another part of the mistake must know it.
     /// Only a RESTORE can carry the mark, so one transaction creates and deletes a key.
     pub fn write_mark(&mut self, id: u64, marked_restore: &[Vec<u8>]) -> Result<(), Failure> {
-        let Some(node) = self.shard.cluster_master().filter(|node| !node.slots.is_empty()) else { return Ok(()) };
+        let slots = self.shard.cluster_master().map(|node| &node.slots);
+        if slots.is_some_and(|slots| slots.is_empty()) {
+            return Ok(());
+        }
         let mut names = (0..).map(|number: u64| format!("undo-{id}:{number}").into_bytes());
-        let name = names.find(|name| node.slots.has(Slot::of(name))).expect("the names reach every slot");
+        let is_own = |name: &Vec<u8>| slots.is_none_or(|slots| slots.has(Slot::of(name)));
+        let name = names.find(is_own).expect("the names reach every slot");
         let restore = [b"RESTORE", &name[..]].into_iter().chain(marked_restore.iter().map(Vec::as_slice));
         let master = &mut self.shard.master;
         master.call(&[b"MULTI"])?;

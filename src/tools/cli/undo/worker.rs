@@ -66,7 +66,7 @@ pub struct Summary {
     /// The end of those writes, if they form a burst.
     pub late_until: Option<u64>,
     pub later_flush: Option<LaterFlush>,
-    /// The arguments after the key of a RESTORE that carries the mark of this attempt.
+    /// The arguments after the key of a RESTORE that carries the mark of this attempt. Empty if it needs no record.
     pub marked_restore: Words,
     /// The definitions that the mistake has removed.
     pub definitions: Definitions,

@@ -56,3 +56,10 @@ fn undo_fails_if_it_cannot_undo_a_selected_command_without_keys() {
         assert_says(&it.undo(10, 11, &format!("{options} --dry-run")), 0, "Keys that go:     1");
     }
 }
+
+#[test]
+fn undo_restores_the_alias_of_an_index_that_the_application_has_created_again() {
+    let Some(it) = Incident::new(&[SHOP, "FLUSHALL", "FT.CREATE items PREFIX 1 item: SCHEMA name TAG"]) else { return };
+    assert_says(&undo(it.tick(), "last-flush --yes"), 0, r#"Restored the alias "shop""#);
+    assert_eq!(it.server.client().call(&["FT.SEARCH", "shop", "@name:{lamp}"]).list()[0], Reply::Int(1));
+}

@@ -41,9 +41,9 @@ fn promoted_after(keys: usize, has_gap: bool) -> Option<Incident> {
 
 #[test]
 fn undo_on_a_promoted_replica_fails_if_a_burst_follows_the_period_and_names_a_wider_one() {
-    for has_gap in [false, true] {
+    for (has_gap, options) in [(false, "--command DEL"), (true, "--command DEL"), (false, "")] {
         let Some(it) = promoted_after(100, has_gap) else { return };
-        let output = it.undo(10, 16, "--command DEL --yes");
+        let output = it.undo(10, 16, &format!("{options} --yes"));
         assert_says(&output, 1, "they may have arrived late");
         it.tick();
         assert_says(&run_advised(&output, "If that node is lost"), 0, "Keys repaired: 99.");

@@ -1,6 +1,6 @@
 //! Several mistakes that write the same keys, and whose undos run separately.
 
-use super::{HISTORY, Incident, START, assert_says, rewrite, run_advised, send, undo, values};
+use super::{HISTORY, Incident, START, assert_says, late_replica, rewrite, run_advised, send, undo, values};
 use crate::harness::{Server, bulk};
 
 #[test]
@@ -23,7 +23,7 @@ fn undos_of_two_runs_of_a_job_are_right_in_either_order_and_keep_the_writes_betw
             let outputs = order.map(|second| it.undo(second, second + 1, "--yes"));
             if (second_run, order[0]) == ("FLUSHALL", 10) {
                 assert_says(&outputs[0], 1, "undo it, and then repeat this command");
-                assert_says(&it.undo(10, 11, "--yes"), 0, "Keys repaired: 2.");
+                assert_says(&outputs[1], 0, "Keys repaired");
             } else {
                 outputs.iter().for_each(|output| assert_says(output, 0, "Keys repaired"));
             }
@@ -94,14 +94,55 @@ fn undo_accepts_the_undo_of_a_later_mistake_on_a_hash_that_is_corrected_before_o
 }
 
 #[test]
-fn undo_fails_for_each_run_of_a_job_that_has_written_the_same_values_twice() {
+fn undo_of_one_run_of_a_job_fails_if_it_changes_nothing_and_counts_for_the_undo_of_the_other() {
     for (job, keys) in [("MSET a 0 b 0", 2), ("HSET h f 0", 1), ("JSON.SET j $ 0", 1)] {
-        let Some(it) = Incident::new(&["MSET a 1 b 1;HSET h f 1;JSON.SET j $ 1", job, job]) else { return };
-        for second in [20, 10] {
-            assert_says(&it.undo(second, second + 1, "--yes"), 1, "select all parts of the mistake");
+        for [first, second] in [[10, 20], [20, 10]] {
+            let Some(it) = Incident::new(&["MSET a 1 b 1;HSET h f 1;JSON.SET j $ 1", job, job]) else { return };
+            assert_says(&it.undo(first, first + 1, "--yes"), 1, "If the mistake has another part");
+            assert_says(&it.undo(second, second + 1, "--yes"), 0, &format!("Keys repaired: {keys}."));
+            assert_eq!(it.server.client().call(&["KEYS", "undo*"]).list(), []);
         }
-        assert_says(&it.undo(10, 21, "--yes"), 0, &format!("Keys repaired: {keys}."));
     }
+}
+
+#[test]
+fn revert_or_correction_that_changes_no_key_counts_for_a_later_undo() {
+    for is_revert in [true, false] {
+        let Some(it) = Incident::new(&["MSET a 100 b 100", "SET a 10", "SET b 10", "SET a 1"]) else { return };
+        let first = it.undo(10, 21, "--yes");
+        let second = if is_revert { it.revert(&first, "--pattern a") } else { it.undo(20, 21, "--yes") };
+        assert_says(&second, 0, "records this selection");
+        assert_says(&it.undo(30, 31, "--yes"), 0, "Keys repaired: 1.");
+        assert_eq!(values(&it.server, "a b"), "10 100");
+    }
+}
+
+#[test]
+fn advice_for_a_later_flush_keeps_the_other_writes_of_the_period_undone() {
+    let steps = ["SET a 1;SELECT 1;SET b 1", "SET a 0;FLUSHDB;SELECT 1;SET b 0", "FLUSHDB"];
+    let Some(it) = Incident::new(&steps) else { return };
+    let output = it.undo(10, 11, "--yes");
+    it.tick();
+    assert_says(&run_advised(&output, "A later flush"), 0, "Keys repaired: 1.");
+    assert_says(&it.undo(10, 11, "--yes"), 0, "nothing to undo");
+    assert_eq!(values(&it.server, "a"), "1");
+    assert_eq!(it.server.client().try_call(&[&["SELECT", "1"], &["GET", "b"]]), Some(bulk("1")));
+}
+
+#[test]
+fn undo_stops_if_another_attempt_has_selected_writes_that_have_other_times_on_this_node() {
+    let (Some(it), Some(master)) = (Incident::new(&["PING"]), Incident::new(&["PING"])) else { return };
+    late_replica::follow_with_history(&it, &master);
+    for (second, lag, commands) in [(1, 0, "HSET h f 1"), (10, 1, "FLUSHALL"), (20, 0, "HSET h g 0"), (30, 0, "PING")] {
+        it.send_at(second + lag, "PING");
+        master.send_at(second, commands);
+        master.server.client().wait_until_replicas_have_read();
+    }
+    assert_says(&undo(master.tick(), "last-flush --yes"), 0, "Keys repaired: 1.");
+    master.server.client().wait_until_replicas_have_read();
+    it.send_at(40, "REPLICAOF NO ONE");
+    assert_says(&it.undo(20, 21, "--yes"), 1, "an undo of other writes");
+    assert_eq!(it.server.client().call(&["HGET", "h", "f"]), bulk("1"));
 }
 
 #[test]
@@ -123,10 +164,14 @@ fn undo_of_a_flush_before_a_later_flush_changes_nothing_and_names_the_command_fo
         let steps = ["SET a 1;FT.CREATE i SCHEMA f TAG", "FLUSHALL", "SET b 1", "FLUSHALL"];
         let Some(it) = Incident::new(&steps) else { return };
         let output = undo(it.tick(), &format!("{selection} --yes"));
-        assert_says(&output, 1, "undo both");
+        assert_says(&output, 1, if selection == period { "undo it" } else { "undo both" });
         assert_eq!((values(&it.server, "a b"), it.server.client().call(&["FT._LIST"]).list().len()), ("- -".into(), 0));
-        assert_says(&run_advised(&output, "A later flush"), 0, "Restored the index");
-        assert_eq!(values(&it.server, "a b"), "1 1");
+        it.tick();
+        assert_says(&run_advised(&output, "A later flush"), 0, "Keys repaired: 2.");
+        if selection == period {
+            assert_says(&undo(it.tick(), &format!("{selection} --yes")), 0, "Restored the index");
+        }
+        assert_eq!((values(&it.server, "a b"), it.server.client().call(&["FT._LIST"]).list().len()), ("1 1".into(), 1));
     }
 }
 

@@ -149,11 +149,12 @@ impl Scenario {
             }
             Scenario::TwoFlushes => {
                 let digest = || it.server.client().call(&["DEBUG", "DIGEST"]);
-                let options = format!("--from {} --until {} --yes", START + 10, START + 11);
+                let options = format!("--from {} --until {} --command FLUSHALL --yes", START + 10, START + 11);
                 let (before, first) =
                     (it.tick().client().call(&["DEBUG", "DIGEST"]), super::undo(&it.server, &options));
                 assert_says(&first, 1, "A later flush");
                 assert_eq!(digest(), before);
+                it.tick();
                 vec![run_advised(&first, "A later flush")]
             }
             Scenario::DroppedIndex => vec![it.undo(10, 11, "--command DEL --pattern hash* --yes")],

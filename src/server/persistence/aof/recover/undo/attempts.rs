@@ -67,6 +67,15 @@ impl Attempts {
         self.recomputed.contains(&id)
     }
 
+    /// Returns true if the latest attempt for the same mistake equals this run, which therefore needs no record.
+    pub fn is_repetition(&self) -> bool {
+        let latest = self.others.values().rfind(|other| other.has_same_mistake(&self.own));
+        latest.is_some_and(|other| {
+            other.has_same_selection(&self.own)
+                && (other.reverts, &other.pattern) == (self.own.reverts, &self.own.pattern)
+        })
+    }
+
     /// Returns the recomputed attempts that have selected this command in this second.
     pub fn selecting(&self, second: i64, name: &str) -> Vec<i64> {
         self.recomputed.iter().copied().filter(|id| self.others[id].selects(second, name)).collect()

@@ -35,6 +35,8 @@ pub(super) struct Datasets {
     pub tracked: BTreeMap<Key, Findings>,
     /// The keys that depend on this run's mistake, while others may diverge because of earlier attempts.
     pub affected: Option<BTreeSet<Key>>,
+    /// The keys that depend on writes which recomputed attempts have selected, and which this run has not.
+    pub selected_by_others: BTreeSet<Key>,
     /// The keys that are partly wrong even in `repaired`, each with the reason.
     pub inexact: BTreeMap<Key, &'static str>,
     /// The number of keys and elements that later removals have found only in `repaired`.
@@ -48,6 +50,7 @@ impl Datasets {
             repaired,
             tracked: BTreeMap::new(),
             affected: None,
+            selected_by_others: BTreeSet::new(),
             inexact: BTreeMap::new(),
             removed_again: 0,
         }
@@ -69,6 +72,7 @@ impl Datasets {
 
     /// Lets the keys converge that only earlier attempts concern. This run leaves them as they are.
     pub fn keep_only_affected(&mut self) {
+        self.selected_by_others.clear();
         if let Some(affected) = self.affected.take() {
             self.retain(|db, name| affected.contains(&Key { db, name: name.into() }));
         }
@@ -177,6 +181,7 @@ impl Datasets {
         };
         self.tracked = mem::take(&mut self.tracked).into_iter().map(|(key, found)| (swap(key), found)).collect();
         self.affected = self.affected.take().map(|keys| keys.into_iter().map(swap).collect());
+        self.selected_by_others = mem::take(&mut self.selected_by_others).into_iter().map(swap).collect();
         self.inexact = mem::take(&mut self.inexact).into_iter().map(|(key, why)| (swap(key), why)).collect();
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The AOF of a replica has the times at which the writes arrived, and does not show how far the replica was behind.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use redstart_store::aof::timeline::Position;
@@ -40,6 +40,7 @@ pub(super) fn check(
     let start = first_at(seconds.start).map_or(Position::default(), |(_, position)| *position);
     let end = first_at(seconds.end).map_or(aof.end(), |(_, position)| *position);
     let (mut commands, mut last) = (BTreeMap::<&str, Activity>::new(), 0);
+    let mut in_period = BTreeSet::new();
     UnitReader::new(registry, start).read::<String>(aof, end, &mut |unit| {
         let Some(time) = unit.time.filter(|_| Mark::of(unit).is_none()) else { return Ok(()) };
         for args in unit.commands.iter().map(|(_, argv)| Args::of(argv)) {
@@ -51,20 +52,17 @@ pub(super) fn check(
             {
                 commands.entry(spec.name).or_default().add(key, time);
                 last = last.max(time);
+                in_period.extend(period.contains(&time).then_some(spec.name));
             }
         }
         Ok(())
     })?;
     let first_covered = aof.timeline.covered().next().map_or(period.start, |covered| covered.first);
     let history = first_covered.max(seconds.start)..seconds.end;
-    let end_of_bursts = |activity: &Activity| {
-        let bursts: Vec<Range<i64>> = activity.bursts(&history, 0).into_iter().map(|burst| burst.seconds).collect();
-        // Unless the user has named the commands, those of the mistake are the ones that are unusual in the period.
-        let is_mistake = !filter.commands.is_empty()
-            || bursts.iter().any(|burst| burst.start < period.end && period.start < burst.end);
-        bursts.iter().map(|burst| burst.end).max().filter(|_| is_mistake)
-    };
-    Ok(match commands.values().filter_map(end_of_bursts).max() {
+    // Unless the user has named the commands, those of the mistake are among the ones in the period.
+    commands.retain(|name, _| !filter.commands.is_empty() || in_period.contains(name));
+    let bursts = commands.values().flat_map(|activity| activity.bursts(&history, 0));
+    Ok(match bursts.map(|burst| burst.seconds.end).max() {
         Some(end) if end > period.end => Lateness::BurstUntil(end),
         _ if last >= period.end && aof.has_gap(period) => Lateness::AfterGap,
         _ => Lateness::None,

@@ -207,20 +207,25 @@ impl<'a> Undo<'a> {
 
 /// Responds with the values of `--from` and `--until` that select a later flush, and the flushes of the mistake too.
 fn report_later_flush(aof: &AofFiles, replay: &Replay, later: FlushAt, respond: &mut Respond<'_>) {
-    let first = replay.own_flush.unwrap_or(later);
+    // The selection of both flushes replaces this run, which is right only if that has selected nothing else.
+    let has_only_flushes = replay.mistake.kind == Kind::Flushes || replay.mistake.filter.has_only_flushes();
+    let own_flush = replay.own_flush.filter(|_| has_only_flushes);
+    let first = own_flush.unwrap_or(later);
     let number = |(_, at): FlushAt| aof.timeline.flushes.partition_point(|flush| flush.position <= at);
     let [from, until] = match replay.mistake.kind {
         Kind::Flushes => [first, later].map(|flush| format!("flush-{}", number(flush))),
         _ => [first.0, later.0 + 1].map(|time| time.to_string()),
     };
-    let kind: &[u8] = if replay.own_flush.is_some() { b"all-flushes" } else { b"later-flush" };
+    let kind: &[u8] = if own_flush.is_some() { b"all-flushes" } else { b"later-flush" };
     respond(&[kind, from.as_bytes(), until.as_bytes()]);
 }
 
 fn summarize(replay: &Replay, respond: &mut Respond<'_>) {
     replay.notes.iter().for_each(|(kind, text)| respond(&[kind.as_bytes(), text.as_bytes()]));
     replay.definitions.report(respond);
-    plan::report_marked_restore(&replay.mistake.attempt, respond);
+    if !replay.attempts.is_repetition() && !replay.mistake.attempt.is_for_sync() {
+        plan::report_marked_restore(&replay.mistake.attempt, respond);
+    }
     if let Some((count, first)) = &replay.outside_pattern {
         let first = Charset::Utf8.quoted(&first.name);
         let note = format!(

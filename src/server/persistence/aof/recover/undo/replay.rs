@@ -179,7 +179,8 @@ impl Replay {
             if is_corrected {
                 self.note(format!("This replaces the earlier attempt undo-{} for the selected keys.", other.id));
             }
-        } else if self.attempts.is_recomputed(other.id) {
+        } else if self.attempts.is_recomputed(other.id) && self.data.selected_by_others.contains(key) {
+            // Without the second condition, the attempt has read another node, whose times have selected other writes.
             self.data.diverge(key)?;
         } else if self.data.compare(key, self.time) {
             let replaced_by = &mut self.data.diverge(key)?.replaced_by;
@@ -228,17 +229,28 @@ impl Replay {
             && own.has_key(name)
     }
 
-    /// Extends the affected keys by those whose values depend on this run through the write.
-    fn follow_affected_keys(&mut self, write: &Write<'_>, selectors: &Selectors) {
-        let is_changed = |key: &&Key| self.is_own(selectors, &key.name) || self.is_taken_back(selectors, &key.name);
-        let changed: Vec<&Key> = write.changed_keys().iter().filter(is_changed).collect();
-        self.has_match |= self.mistake.attempt.reverts != 0 && !changed.is_empty();
-        self.data.affect(changed);
-        if write.keys.len() > 1
-            && !write.has_independent_keys()
-            && write.keys.iter().any(|key| self.data.is_affected(key))
-        {
-            self.data.affect(write.changed_keys());
+    /// Records which keys depend on this run, and which on the other attempts, through the write.
+    fn follow_dependencies(&mut self, write: &Write<'_>, selectors: &Selectors) {
+        write.changed_keys().iter().for_each(|key| self.record_selection(key, selectors));
+        if write.keys.len() > 1 && !write.has_independent_keys() {
+            if write.keys.iter().any(|key| self.data.is_affected(key)) {
+                self.data.affect(write.changed_keys());
+            }
+            if write.keys.iter().any(|key| self.data.selected_by_others.contains(key)) {
+                self.data.selected_by_others.extend(write.changed_keys().iter().cloned());
+            }
+        }
+    }
+
+    /// Records which attempts have selected a write to the key.
+    fn record_selection(&mut self, key: &Key, selectors: &Selectors) {
+        let (is_own, is_taken_back) = (self.is_own(selectors, &key.name), self.is_taken_back(selectors, &key.name));
+        if is_own || is_taken_back {
+            self.data.affect([key]);
+        }
+        self.has_match |= is_taken_back && self.mistake.attempt.reverts != 0;
+        if !is_own && selectors.others.iter().any(|id| self.attempts.others[id].has_key(&key.name)) {
+            self.data.selected_by_others.insert(key.clone());
         }
     }
 
@@ -247,7 +259,7 @@ impl Replay {
         let Write { db, args, .. } = *write;
         let end_of_second = self.time.plus(1000);
         if self.data.affected.is_some() {
-            self.follow_affected_keys(write, selectors);
+            self.follow_dependencies(write, selectors);
         }
         match write.spec.undo {
             Undo::NoWrite if slot_records::is_marker(args) => {

@@ -28,7 +28,7 @@ impl Replay {
         {
             self.later_flush = Some((self.time.secs(), at));
         }
-        self.affect_flushed_keys(&is_flushed, selectors);
+        self.record_flushed_keys(&is_flushed, selectors);
         let is_left_out = selectors.has_own || !selectors.others.is_empty();
         if is_flushed(INDEXED_DB) && selectors.has_own {
             self.definitions.add_all(&self.data.actual)?;
@@ -52,20 +52,22 @@ impl Replay {
         Ok(())
     }
 
-    /// Records the keys for which this run decides whether the flush counts.
-    fn affect_flushed_keys(&mut self, is_flushed: impl Fn(u64) -> bool, selectors: &Selectors) {
+    /// Records which attempts have selected the flush for each of its keys.
+    fn record_flushed_keys(&mut self, is_flushed: impl Fn(u64) -> bool, selectors: &Selectors) {
         if !selectors.has_own && selectors.others.is_empty() {
             return;
         }
-        let databases = [&self.data.actual, &self.data.repaired]
-            .into_iter()
-            .flat_map(|data| data.databases().into_iter().filter(|db| is_flushed(*db)).map(move |db| data.keys(db)));
-        let is_decided = |key: &Key| self.is_own(selectors, &key.name) || self.is_taken_back(selectors, &key.name);
-        // Without other attempts, the keys need no record, and one of them shows that the selection has matched.
-        let limit = if self.data.affected.is_some() { usize::MAX } else { 1 };
-        let keys: Vec<Key> = databases.flatten().filter(is_decided).take(limit).collect();
-        self.has_match |= !keys.is_empty();
-        self.data.affect(&keys);
+        let keys = || {
+            let datasets = [&self.data.actual, &self.data.repaired].into_iter();
+            datasets
+                .flat_map(|data| data.databases().into_iter().filter(|db| is_flushed(*db)).flat_map(|db| data.keys(db)))
+        };
+        let has_match = keys().any(|key| self.is_own(selectors, &key.name));
+        // Without other attempts, the keys need no record.
+        if self.data.affected.is_some() {
+            keys().collect::<Vec<Key>>().iter().for_each(|key| self.record_selection(key, selectors));
+        }
+        self.has_match |= has_match;
     }
 
     /// Returns true if the drop of a search index belongs to the mistake.
