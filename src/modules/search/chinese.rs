@@ -88,7 +88,10 @@ fn first_character(text: &[u8]) -> Option<char> {
 fn first_unit(text: &[u8]) -> Option<(Unit, usize)> {
     Some(match *text {
         [] => return None,
-        [b'\\', byte, ..] if is_escapable(byte) => (Unit::Byte(byte), 2),
+        // An escaped Chinese character would be left out of the segmentation.
+        [b'\\', byte, ..] if is_escapable(byte) && !first_character(&text[1..]).is_some_and(is_han) => {
+            (Unit::Byte(byte), 2)
+        }
         [byte, ..] if !is_word_byte(byte) => (Unit::Separator, 1),
         [byte, ..] if byte.is_ascii() => (Unit::Letter(byte.into()), 1),
         [byte, ..] => match first_character(text) {

@@ -32,10 +32,18 @@ pub(super) fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
-/// Returns true if a backslash escapes `byte`. Before any other byte, a backslash is an ordinary character.
+/// Returns true if a backslash escapes `byte`. Before any other byte, a backslash is an ordinary character. Non-ASCII
+/// letters can be escaped, because many programs escape everything outside `[A-Za-z0-9_]`.
 #[inline]
 pub(super) fn is_escapable(byte: u8) -> bool {
-    byte.is_ascii_punctuation() || byte.is_ascii_whitespace()
+    !byte.is_ascii_alphanumeric()
+}
+
+/// Returns true if a backslash escapes the start of `rest` in a value that programs pass as it is stored, such as a
+/// quoted tag. There, a backslash before a letter or digit of any script is an ordinary character.
+pub(super) fn is_escapable_in_value(rest: &[u8]) -> bool {
+    let first = rest[..rest.len().min(4)].utf8_chunks().next().and_then(|chunk| chunk.valid().chars().next());
+    first.is_some_and(|character| !character.is_alphanumeric())
 }
 
 /// Iterates over the bytes of `text` without the backslashes that escape one, each with true if it was escaped.
@@ -47,6 +55,12 @@ pub(super) fn unescaped_bytes(text: &[u8]) -> impl Iterator<Item = (u8, bool)> {
         let escaped = if byte == b'\\' { bytes.next_if(|next| is_escapable(*next)) } else { None };
         Some((escaped.unwrap_or(byte), escaped.is_some()))
     })
+}
+
+/// Returns for the start and for the end of `text` whether a word of [`for_each_word`] touches it.
+pub(super) fn ends_in_words(text: &[u8]) -> (bool, bool) {
+    let is_in_word = |(byte, is_escaped)| is_escaped || is_word_byte(byte);
+    (unescaped_bytes(text).next().is_some_and(is_in_word), unescaped_bytes(text).last().is_some_and(is_in_word))
 }
 
 /// Converts `text` to lower case. If it is not valid UTF-8, converts only its ASCII letters.

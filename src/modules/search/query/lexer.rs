@@ -5,7 +5,7 @@
 //!
 //! Counterpart in C Redis: `lexer.rl` of RediSearch's two query parsers.
 
-use crate::search::text::{is_word_byte, unescaped_bytes};
+use crate::search::text::{is_escapable_in_value, is_word_byte, unescaped_bytes};
 
 /// Words and names in tokens still contain their backslashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +59,22 @@ struct Scanned<'a> {
 /// Removes the backslashes that escape the next byte.
 pub(super) fn unescape(text: &[u8]) -> Vec<u8> {
     unescaped_bytes(text).map(|(byte, _)| byte).collect()
+}
+
+/// Like [`unescape`], for a quoted tag or the value of a parameter in a tag list.
+pub(super) fn unescape_value(mut text: &[u8]) -> Vec<u8> {
+    let mut value = Vec::with_capacity(text.len());
+    while let [first, rest @ ..] = text {
+        let at = usize::from(*first == b'\\' && is_escapable_in_value(rest));
+        value.push(text[at]);
+        text = &text[at + 1..];
+    }
+    value
+}
+
+/// Returns true if `text` has an escaped backslash.
+pub(super) fn has_escaped_backslash(text: &[u8]) -> bool {
+    unescaped_bytes(text).any(|byte| byte == (b'\\', true))
 }
 
 /// Returns true if `text` has a backslash that escapes nothing. In a TEXT field, that separates words.

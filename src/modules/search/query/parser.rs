@@ -13,11 +13,11 @@ mod clauses;
 use redstart_store::call::CmdError;
 
 use super::QueryOptions;
-use super::lexer::{Lexer, Token, has_bare_backslash, unescape};
+use super::lexer::{Lexer, Token, has_bare_backslash, has_escaped_backslash, unescape};
 use super::tree::{ALL_FIELDS, FieldMask, Kind, Node, Pattern, Proximity, Query};
 use crate::search::args::{is_keyword, shown, unsupported};
 use crate::search::schema::{Definition, Field, FieldOptions};
-use crate::search::text::{self, folded};
+use crate::search::text::{self, folded, is_word_byte, unescaped_bytes};
 
 /// The most parentheses and prefix operators that may enclose each other.
 pub(crate) const MAX_DEPTH: usize = 128;
@@ -78,8 +78,16 @@ fn phrase_of(mask: FieldMask, patterns: impl Iterator<Item = Pattern>) -> Option
     combine(operands, |operands| Kind::And(operands, Proximity::PHRASE))
 }
 
-fn open_word(text: Vec<u8>, open_start: bool, open_end: bool) -> Pattern {
-    if open_start || open_end { Pattern::Affix { text, open_start, open_end } } else { Pattern::Exact(text) }
+/// Returns the patterns for consecutive words, each given with true if it is a stop word. An open word is kept even then,
+/// because it stands for longer words.
+fn open_words(words: Vec<(Vec<u8>, bool)>, open_start: bool, open_end: bool) -> impl Iterator<Item = Pattern> {
+    let count = words.len();
+    words.into_iter().enumerate().filter_map(move |(at, (text, is_stop_word))| {
+        match (open_start && at == 0, open_end && at + 1 == count) {
+            (false, false) => (!is_stop_word).then_some(Pattern::Exact(text)),
+            (open_start, open_end) => Some(Pattern::Affix { text, open_start, open_end }),
+        }
+    })
 }
 
 impl<'a> Parser<'a> {
@@ -207,7 +215,10 @@ impl<'a> Parser<'a> {
                 self.missing().map(|kind| Some(kind.into()))
             }
             Token::Word(word) => self.words(word, mask),
-            Token::Quoted(text) => self.phrase(text, mask),
+            Token::Quoted(text) => {
+                let node = self.phrase(text, mask)?;
+                self.or_unescaped(node, text, |parser, text| parser.phrase(text, mask))
+            }
             Token::Parameter(name) => {
                 let value = self.parameter(name)?;
                 self.word(value, folded(&unescape(value)), mask)
@@ -215,7 +226,7 @@ impl<'a> Parser<'a> {
             token => {
                 let pattern = self.text_pattern(token)?;
                 let segmented = match self.chinese_pattern(&pattern, mask)? {
-                    None => self.open_phrase(token, mask)?,
+                    None => self.split_affix(token, mask)?,
                     segmented => segmented,
                 };
                 let substring = self.affix_substring(&pattern, mask)?;
@@ -244,13 +255,29 @@ impl<'a> Parser<'a> {
 
     /// Returns the operand for `word`, which the query spells as `text`.
     fn word(&mut self, text: &[u8], word: Vec<u8>, mask: FieldMask) -> Parsed {
-        if has_bare_backslash(text) {
+        let node = if has_bare_backslash(text) {
             // An operand with only stop words is left out, so a lone backslash would widen the query.
-            return Ok(self.phrase(text, mask)?.or(Some(Kind::Nothing.into())));
+            self.phrase(text, mask)?.or(Some(Kind::Nothing.into()))
         } else if !text.is_empty() && self.is_chinese(text) {
-            return self.chinese_words(text, word, mask);
+            self.chinese_words(text, word, mask)?
+        } else {
+            Some(Kind::Text(mask, Pattern::Word(word)).into())
+        };
+        self.or_unescaped(node, text, |parser, text| parser.phrase(text, mask))
+    }
+
+    /// Adds an alternative to `node`, the operand for `text`, if that has an escaped backslash. `node` finds the documents
+    /// that escape the backslash too, and `parse` returns the operand for those that do not.
+    fn or_unescaped(
+        &mut self,
+        node: Option<Node>,
+        text: &[u8],
+        parse: impl FnOnce(&mut Self, &[u8]) -> Parsed,
+    ) -> Parsed {
+        if !has_escaped_backslash(text) {
+            return Ok(node);
         }
-        Ok(Some(Kind::Text(mask, Pattern::Word(word)).into()))
+        Ok(combine(node.into_iter().chain(parse(self, &unescape(text))?).collect(), Kind::Or))
     }
 
     fn phrase(&mut self, text: &[u8], mask: FieldMask) -> Parsed {
@@ -277,20 +304,24 @@ impl<'a> Parser<'a> {
     }
 
     /// Returns a phrase whose outer words are open, if `token` is an affix that a document would split into words.
-    fn open_phrase(&mut self, token: Token<'a>, mask: FieldMask) -> Parsed {
+    fn split_affix(&mut self, token: Token<'a>, mask: FieldMask) -> Parsed {
         let Token::Affix { text, is_parameter, is_quoted, open_start, open_end } = token else { return Ok(None) };
         let text = if is_parameter { self.options.required_parameter(text)? } else { text };
+        let parse = |parser: &mut Self, text: &[u8]| parser.open_phrase(text, open_start, open_end, mask);
+        let is_one_word = unescaped_bytes(text).all(|(byte, is_escaped)| is_escaped || is_word_byte(byte));
+        let node = if is_quoted && !is_one_word || has_bare_backslash(text) { parse(self, text)? } else { None };
+        self.or_unescaped(node, text, parse)
+    }
+
+    /// Returns the phrase of the words of `text`. A word is open only if it touches an open end of the text.
+    fn open_phrase(&mut self, text: &[u8], open_start: bool, open_end: bool, mask: FieldMask) -> Parsed {
         let mut words = Vec::new();
-        if is_quoted || has_bare_backslash(text) {
-            text::for_each_word(text, |word| words.extend(self.count_operand().is_ok().then(|| word.to_vec())));
-            self.count_operand()?;
-        }
-        if words == [folded(&unescape(text))] {
-            return Ok(None);
-        }
-        let count = words.len();
-        let words = words.into_iter().enumerate().filter(|(_, word)| !self.definition.is_stop_word(word));
-        Ok(phrase_of(mask, words.map(|(at, word)| open_word(word, open_start && at == 0, open_end && at + 1 == count))))
+        text::for_each_word(text, |word| {
+            words.extend(self.count_operand().is_ok().then(|| (word.to_vec(), self.definition.is_stop_word(word))))
+        });
+        self.count_operand()?;
+        let (starts_in_word, ends_in_word) = text::ends_in_words(text);
+        Ok(phrase_of(mask, open_words(words, open_start && starts_in_word, open_end && ends_in_word)))
     }
 
     fn text_fields(&self, mask: FieldMask) -> impl Iterator<Item = &'a Field> {

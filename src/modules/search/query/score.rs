@@ -49,6 +49,11 @@ impl Scorer {
         ("HAMMING", Scorer::Hamming),
     ];
 
+    /// Returns true if a score depends on the words that the document matches.
+    pub(super) fn uses_terms(self) -> bool {
+        !matches!(self, Scorer::DocumentScore | Scorer::Hamming)
+    }
+
     fn is_standard_bm25(self) -> bool {
         matches!(self, Scorer::Bm25Standard | Scorer::Bm25Tanh | Scorer::Bm25Normalized)
     }
@@ -78,7 +83,7 @@ impl Scoring {
         record: &'a Record,
         matcher: &mut Matcher<'a>,
     ) -> f64 {
-        let uses_terms = !matches!(self.scorer, Scorer::DocumentScore | Scorer::Hamming);
+        let uses_terms = self.scorer.uses_terms();
         let sum = if uses_terms { self.sum(plan, true, doc, record, matcher).unwrap_or(0.0) } else { 0.0 };
         let score = self.finish(sum, record.statistics(), || matcher.penalty(plan, doc, record));
         // Extreme weights can overflow. Adding zero turns a negative zero into a positive one.

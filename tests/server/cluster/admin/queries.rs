@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use super::fixture::{LONG_TIMEOUT, form_from, form_with, is_error, node, slot_of};
 use crate::fixtures::nodes::{Cluster, DEFAULT_NODE_TIMEOUT, Node, copy_of};
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Client, Reply, binary, status, wait_until};
+use crate::harness::{Client, Reply, Server, binary, status, wait_until};
 
 pub const OPTIONS: &str = "--search-timeout 20000";
 pub const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT";
@@ -115,6 +115,44 @@ fn query_waits_for_the_scan_of_every_master_and_expands_patterns_completely() {
     cluster[0].ok(CREATE);
     assert_eq!(cluster[0].run("FT.SEARCH i word* LIMIT 0 0"), total(30_300));
     assert_eq!(cluster[0].run("FT.SEARCH i *ord* LIMIT 0 1").list()[0], Reply::Int(30_300));
+}
+
+#[test]
+fn hybrid_query_and_tag_values_wait_for_the_scan_of_another_master() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    fill(&cluster[1], "a", 5000);
+    for number in 0..10 {
+        cluster[1].run(&format!("HSET d:{{a}}{number}x t rare g tag{number} v {number}a"));
+    }
+    let create = format!("{CREATE} g TAG v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2");
+    cluster[0].ok(&create);
+    assert_eq!(names(&cluster[0], "FT.TAGVALS i g").len(), 10);
+    cluster[0].ok("FT.DROPINDEX i");
+    cluster[0].ok(&create);
+    let reply = cluster[0].run("FT.HYBRID i SEARCH rare VSIM @v $q PARAMS 2 q aa");
+    assert_eq!(reply.list()[1], Reply::Int(10), "{reply:?}");
+}
+
+#[test]
+fn masters_that_exchange_only_the_words_of_matches_give_the_scores_of_one_server() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    let server = Server::with_config("");
+    let single = &mut server.client();
+    let create = format!("{CREATE} g TAG n NUMERIC");
+    cluster[0].ok(&create);
+    call(single, &create);
+    for n in 0..60 {
+        let list = |name, count| (0..60).map(|at| format!("{name}{},", (n * 37 + at) % count)).collect::<String>();
+        let command = format!("HSET d:{n} t {}{} g {} n {n}", list("word", 2000), list("term", 700), list("tag", 1900));
+        assert_eq!(cluster.routed(&command), call(single, &command));
+    }
+    for pattern in ["word*", "@g:{tag*}", "-word1*", "~word1* term*", "(word1* | -@g:{tag1*})", "-(term* -word1*)"] {
+        for scorer in ["BM25STD", "BM25STD.NORM", "DOCSCORE"] {
+            let query = format!("{pattern} @n:[24 30]");
+            let command = ["FT.SEARCH", "i", &query, "SCORER", scorer, "WITHSCORES", "HIGHLIGHT", "DIALECT", "2"];
+            assert_eq!(cluster[0].call(&command), single.call(&command), "{query} {scorer}");
+        }
+    }
 }
 
 #[test]

@@ -70,6 +70,35 @@ fn search_waits_for_the_scan_and_keeps_the_order_of_a_pipeline() {
 }
 
 #[test]
+fn search_waits_for_the_scan_in_resp3() {
+    let (_server, client) = &mut start("");
+    fill(client, 5000);
+    call(client, "HELLO 3");
+    send_together(client, &[CREATE, "FT.SEARCH i word* LIMIT 0 0"]);
+    assert_eq!(client.reply(), status("OK"));
+    let waited = client.reply();
+    assert!(format!("{waited:?}").contains("Int(5000)"), "{waited:?}");
+    assert_eq!(waited, call(client, "FT.SEARCH i word* LIMIT 0 0"));
+}
+
+#[test]
+fn search_on_a_replica_waits_for_the_scan_while_replication_continues() {
+    let (server, master) = &mut start("");
+    fill(master, 30_000);
+    let (replica_server, replica) = &mut start(&format!("replicaof 127.0.0.1 {}\n", server.port));
+    wait_until("the replica is in sync", || replica.info("master_link_status") == "up");
+    call(master, &format!("{CREATE}; WAIT 1 0"));
+    assert_eq!(total(replica, "*"), Reply::Int(30_000));
+
+    call(master, &format!("FT.ALTER i SCHEMA ADD {SLOW_FIELD}; WAIT 1 0"));
+    let waiter = &mut replica_server.client();
+    waiter.send(&["FT.SEARCH", "i", "*=>[KNN 1 @v $q]", "PARAMS", "2", "q", "aaaaaaaa", "DIALECT", "2"]);
+    wait_until("the query waits", || replica.info("blocked_clients") == "1");
+    call(master, "FT.DROPINDEX i");
+    assert_error(&waiter.reply(), "no such index");
+}
+
+#[test]
 fn search_during_a_scan_fails_at_its_timeout_or_if_it_cannot_wait() {
     let (server, client) = &mut start("search-timeout 20\n");
     fill(client, 30_000);

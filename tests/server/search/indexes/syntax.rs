@@ -4,7 +4,7 @@ use super::{CREATE, call, found, start, try_call};
 use crate::harness::{Reply, bulk};
 
 #[test]
-fn search_backslash_escapes_only_punctuation_and_blanks() {
+fn search_backslash_before_an_ascii_letter_is_an_ordinary_character() {
     let (_server, client) = &mut start("");
     call(client, CREATE);
     call(client, r"HSET d:1 g SHOP\kim t SHOP\kim; HSET d:2 g SHOPkim t SHOPkim; HSET d:3 g a-b·c t wi\-fi");
@@ -21,6 +21,61 @@ fn search_backslash_escapes_only_punctuation_and_blanks() {
     }
     let reply = call(client, "FT.SEARCH i kim RETURN 1 t HIGHLIGHT TAGS [ ]");
     assert_eq!(reply.list()[2].list()[1], bulk(r"SHOP\[kim]"));
+}
+
+#[test]
+fn search_backslash_escapes_non_ascii_characters_except_letters_in_a_tag_value() {
+    let (_server, client) = &mut start("");
+    call(client, CREATE);
+    call(client, r"HSET d:1 g it’s t it\’s; HSET d:2 g Müller t Müller; HSET d:3 g M\üller; HSET d:4 t x\—y·\Öl");
+    for (expected, queries) in [
+        ("d:1", r#"@g:{it\’s} @g:{"it\’s"} @g:{$mark} @g:{it\’*} @g:{w'it\’?'} it\’s it’s $mark"#),
+        ("d:2", r#"@g:{M\üller} @g:{M\ü*} M\üller "M\üller" $name"#),
+        ("d:3", r#"@g:{"M\üller"} @g:{"M\ü"*} @g:{$name} @g:{$name*} @g:{M\\üller}"#),
+        ("d:4", r"x—y x\—y öl"),
+    ] {
+        for query in queries.split(' ') {
+            assert_eq!(found(client, &format!(r"{query} PARAMS 4 mark it\’s name M\üller")), expected, "{query}");
+        }
+    }
+    client.send_raw(b"*4\r\n$9\r\nFT.SEARCH\r\n$1\r\ni\r\n$14\r\n@g:{M\\\xc3\\\xbcller}\r\n$9\r\nNOCONTENT\r\n");
+    assert_eq!(client.reply().list(), [Reply::Int(1), bulk("d:2")]);
+    let reply = call(client, r"FT.AGGREGATE i * LOAD 1 g FILTER exists(@g)&&@g=='M\üller'");
+    assert_eq!(reply.list()[1].list()[1], bulk(r"M\üller"));
+}
+
+#[test]
+fn search_escaped_backslash_finds_a_text_that_escapes_it_or_not() {
+    let (_server, client) = &mut start("");
+    call(client, CREATE);
+    call(client, r"HSET d:1 t SHOP\kim; HSET d:2 t SHOP\\kim; HSET d:3 t SHOPkim; HSET d:4 t \\srv\share");
+    for query in [r"@t:SHOP\\kim", r#"@t:"SHOP\\kim""#, r"SHOP\\k*", r#"*"OP\\kim""#, "$name"] {
+        assert_eq!(found(client, &format!(r"{query} SCORER DOCSCORE PARAMS 2 name SHOP\\kim")), "d:1 d:2", "{query}");
+    }
+    assert_eq!(found(client, r"\\\\srv\\share"), "d:4");
+}
+
+#[test]
+fn search_star_opens_the_word_that_it_touches_even_a_stop_word() {
+    for (language, prefix) in [("english", ""), ("chinese", "北京·")] {
+        let (_server, client) = &mut start("");
+        call(client, &format!("FT.CREATE i LANGUAGE {language} SCHEMA t TEXT"));
+        for text in "red·anchor red·shoes redis cat·food dog·food the·theme c++ SHOP\\anna SHOP\\bob".split(' ') {
+            call(client, &format!("HSET {} t {prefix}{text}", text.replace('·', "-")));
+        }
+        for (query, expected) in [
+            (format!(r#""{prefix}red·an"*"#), "red-anchor"),
+            (format!(r#"*"{prefix}red·an"*"#), "red-anchor"),
+            (format!(r#""{prefix}the·the"*"#), "the-theme"),
+            (r#"*"at·food""#.to_owned(), "cat-food"),
+            (r"SHOP\an*".to_owned(), r"SHOP\anna"),
+            (r#""c++"*"#.to_owned(), "c++"),
+            (r#""red·"*"#.to_owned(), "red-anchor red-shoes"),
+            (r#"*"·ood""#.to_owned(), ""),
+        ] {
+            assert_eq!(found(client, &format!("{query} SCORER DOCSCORE")), expected, "{language} {query}");
+        }
+    }
 }
 
 #[test]

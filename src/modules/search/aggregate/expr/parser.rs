@@ -10,7 +10,7 @@ use redstart_store::call::CmdError;
 use super::super::limits::{MAX_EXPRESSION_DEPTH, MAX_EXPRESSION_LEN};
 use super::{Expression, Function, Names, Node, Operator, Value};
 use crate::search::args::shown;
-use crate::search::text::is_escapable;
+use crate::search::text::{is_escapable, is_escapable_in_value};
 
 /// The operators and their precedences. A spelling comes before those that are a prefix of it.
 const OPERATORS: &[(&str, Operator, u8)] = &[
@@ -155,13 +155,13 @@ impl<'a> Parser<'a> {
         Ok(Node::Literal(Value::Number(number)))
     }
 
-    /// Parses the rest of a string. A backslash escapes punctuation and whitespace, and otherwise stands for itself.
+    /// Parses the rest of a string. A backslash before a letter or digit stands for itself.
     fn string(&mut self, quote: u8) -> Parsed {
         let mut bytes = Vec::new();
         loop {
             match self.source[self.offset..] {
                 [] => return Err(self.syntax_error()),
-                [b'\\', escaped, ..] if is_escapable(escaped) => {
+                [b'\\', escaped, ..] if is_escapable_in_value(&self.source[self.offset + 1..]) => {
                     bytes.push(escaped);
                     self.offset += 2;
                 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use redstart_store::call::CmdError;
 
-use super::{Parsed, Parser, combine, open_word, phrase_of};
+use super::{Parsed, Parser, combine, open_words, phrase_of};
 use crate::search::chinese;
 use crate::search::query::tree::{FieldMask, Kind, Node, Pattern, Substring};
 use crate::search::text::Language;
@@ -157,13 +157,13 @@ impl Parser<'_> {
         Ok(synonyms)
     }
 
-    /// Returns the terms that `text` has at consecutive positions of a document.
-    fn chinese_parts(&mut self, text: &[u8]) -> Result<Vec<Vec<u8>>, CmdError> {
+    /// Returns the terms that `text` has at consecutive positions of a document, each with true if its word is a stop word.
+    fn chinese_parts(&mut self, text: &[u8]) -> Result<Vec<(Vec<u8>, bool)>, CmdError> {
         let mut parts = Vec::new();
         for (_, word) in chinese::words(text) {
             for part in chinese::parts(&word) {
                 self.count_operand()?;
-                parts.extend((!self.definition.is_stop_word(&word)).then_some(part));
+                parts.push((part, self.definition.is_stop_word(&word)));
             }
         }
         Ok(parts)
@@ -179,7 +179,8 @@ impl Parser<'_> {
                 Vec::from_iter(substring),
             ));
         }
-        let parts = self.chinese_parts(text)?;
+        let parts = self.chinese_parts(text)?.into_iter().filter(|(_, is_stop_word)| !is_stop_word);
+        let parts: Vec<_> = parts.map(|(part, _)| part).collect();
         let written = (!parts.is_empty() && parts != written).then_some(written);
         let forms = written.into_iter().chain([parts]);
         let phrases = forms.filter_map(|words| phrase_of(mask, words.into_iter().map(Pattern::Exact)));
@@ -197,7 +198,12 @@ impl Parser<'_> {
         if !self.is_chinese(text) || !chinese::has_han(text) || text.len() < self.options.min_affix {
             return Ok(None);
         }
-        let substring = self.substring(text, mask, PARTIAL_WEIGHT)?;
+        // The substring would omit an open stop word, which stands for longer words.
+        let omits_open_word = chinese::words(text).any(|(place, word)| {
+            let is_open = open_start && place.start == 0 || open_end && place.end == text.len();
+            is_open && self.definition.is_stop_word(&word) && !chinese::is_single_letter(&word)
+        });
+        let substring = if omits_open_word { None } else { self.substring(text, mask, PARTIAL_WEIGHT)? };
         Ok(substring.filter(|substring| open_start && open_end || substring.words.len() > 1))
     }
 
@@ -212,12 +218,12 @@ impl Parser<'_> {
             }
             Pattern::Wildcard(ref text) if self.is_chinese(text) => changed(text).map(Pattern::Wildcard).map(node),
             Pattern::Affix { ref text, open_start, open_end } if !text.is_ascii() && self.is_chinese(text) => {
-                let parts = self.chinese_parts(text)?;
-                let count = parts.len();
-                let parts = parts.into_iter().enumerate().filter(|(_, part)| part != text);
-                let patterns =
-                    parts.map(|(at, part)| open_word(part, open_start && at == 0, open_end && at + 1 == count));
-                phrase_of(mask, patterns)
+                let mut parts = self.chinese_parts(text)?;
+                parts.retain(|(part, _)| part != text);
+                let open_start = open_start && chinese::words(text).next().is_some_and(|(place, _)| place.start == 0);
+                let open_end =
+                    open_end && chinese::words(text).last().is_some_and(|(place, _)| place.end == text.len());
+                phrase_of(mask, open_words(parts, open_start, open_end))
             }
             _ => None,
         })

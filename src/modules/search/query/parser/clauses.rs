@@ -10,7 +10,7 @@ use redstart_store::call::CmdError;
 use super::{FieldName, Parser};
 use crate::search::args::{find_keyword, is_keyword, shown, unsupported};
 use crate::search::geo::Circle;
-use crate::search::query::lexer::{Token, unescape};
+use crate::search::query::lexer::{Token, unescape, unescape_value};
 use crate::search::query::tree::{Kind, Node, Pattern, VectorClause, VectorLimit};
 use crate::search::schema::{FieldKind, FieldOptions, VectorSpec};
 use crate::search::text::folded;
@@ -204,8 +204,12 @@ impl<'a> Parser<'a> {
             self.count_operand()?;
             words.push(match self.lexer.advance() {
                 Token::Word(word) => unescape(word),
-                Token::Quoted(text) if self.is_modern() || !text.is_empty() => unescape(text),
-                Token::Parameter(name) => unescape(self.parameter(name)?),
+                Token::Quoted(text) if self.is_modern() || !text.is_empty() => unescape_value(text),
+                Token::Parameter(name) => unescape_value(self.parameter(name)?),
+                Token::Affix { text, is_parameter, is_quoted, open_start, open_end } if is_parameter || is_quoted => {
+                    let text = normalize(&unescape_value(if is_parameter { self.parameter(text)? } else { text }));
+                    return Ok(Pattern::Affix { text, open_start, open_end });
+                }
                 token => return self.partial_pattern(token, normalize),
             });
         }
