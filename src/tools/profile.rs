@@ -70,6 +70,8 @@ pub struct Profile {
     users: Option<Users>,
     /// False before Redis 6.
     has_acl: bool,
+    /// True if ACL LIST prints the rules as they were given, as since Redis 7.2.
+    keeps_rules: bool,
     /// Whether the doctor's user may not run CONFIG GET, and ACL LIST.
     pub denies_config: bool,
     denies_users: bool,
@@ -81,8 +83,9 @@ pub struct Profile {
 impl Profile {
     /// Queries a server through `call`, which returns an error reply as `Err`.
     pub fn query(info: &Info, settings: &Settings, mut call: impl FnMut(&[&str]) -> Result<Reply, String>) -> Profile {
-        let major = info.text("redis_version").and_then(|version| version.split('.').next()?.parse::<u32>().ok());
-        let has_acl = major.is_none_or(|major| major >= 6);
+        let numbers = info.text("redis_version").unwrap_or_default().split('.').map_while(|part| part.parse().ok());
+        let version: Vec<u32> = numbers.collect();
+        let has_acl = version.is_empty() || version[0] >= 6;
         let list = has_acl.then(|| call(&["ACL", "LIST"]));
         let denies_users = matches!(&list, Some(Err(why)) if !is_missing_command(why));
         let denies_config =
@@ -98,6 +101,7 @@ impl Profile {
             settings: SETTINGS.iter().filter_map(|name| Some((*name, settings.text(name)?.to_owned()))).collect(),
             users: list.and_then(|list| list.elements().iter().map(|line| parse_user(line.text()?)).collect()),
             has_acl,
+            keeps_rules: version[..] >= [7, 2][..],
             denies_config,
             denies_users,
             can_be_promoted: !never_promoted.iter().any(|(name, value)| settings.is(name, value)),
@@ -127,7 +131,10 @@ impl Profile {
         for user in own_users.keys().chain(master_users.keys()).collect::<BTreeSet<_>>() {
             let [own, theirs] = [own_users, master_users].map(|users| users.get(user).filter(|it| it.is_enabled));
             let Difference { by_rules, by_release } = own.zip(theirs).map_or_else(Difference::default, |(a, b)| {
-                Permissions::compare([(&a.permissions, &self.commands), (&b.permissions, &master.commands)])
+                Permissions::compare(
+                    [(&a.permissions, &self.commands), (&b.permissions, &master.commands)],
+                    self.keeps_rules || master.keeps_rules,
+                )
             });
             let (difference, is_failure) = match (own, theirs) {
                 (None, Some(_)) => ("is missing or disabled on this replica, but enabled on".into(), true),

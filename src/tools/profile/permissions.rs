@@ -77,8 +77,12 @@ impl Permissions {
         Some(Permissions(additional.map(|inner| Selector::parse(inner.split(' '))).chain([root]).collect()))
     }
 
-    /// Compares two users on the commands that both of their servers have.
-    pub fn compare([(a, table_a), (b, table_b)]: [(&Permissions, &CommandTable); 2]) -> Difference {
+    /// Compares two users on the commands that both of their servers have. `has_original_text` is false if both servers
+    /// derive the printed rules from their own categories, so that the rules mean nothing with the other's table.
+    pub fn compare(
+        [(a, table_a), (b, table_b)]: [(&Permissions, &CommandTable); 2],
+        has_original_text: bool,
+    ) -> Difference {
         // A rule can also name a first argument, as in `+select|0`.
         let in_rules = a.0.iter().chain(&b.0).flat_map(|selector| &selector.commands).map(|rule| &rule[1..]);
         let names: BTreeSet<&str> = table_a.0.keys().chain(table_b.0.keys()).map(|it| &**it).chain(in_rules).collect();
@@ -94,7 +98,8 @@ impl Permissions {
                 includes(&a, &b) && includes(&b, &a)
             };
             if !is_equal(table_a, table_b) {
-                let is_by_release = in_a != in_b && (is_equal(table_a, table_a) || is_equal(table_b, table_b));
+                let is_by_release =
+                    in_a != in_b && (!has_original_text || is_equal(table_a, table_a) || is_equal(table_b, table_b));
                 let list = if is_by_release { &mut difference.by_release } else { &mut difference.by_rules };
                 list.push(name.to_owned());
             }
@@ -150,7 +155,7 @@ mod tests {
 
     fn compare(a: (&str, &CommandTable), b: (&str, &CommandTable)) -> Difference {
         let parse = |rules: &str| Permissions::parse(&rules.split(' ').map(str::to_owned).collect::<Vec<_>>()).unwrap();
-        Permissions::compare([(&parse(a.0), a.1), (&parse(b.0), b.1)])
+        Permissions::compare([(&parse(a.0), a.1), (&parse(b.0), b.1)], true)
     }
 
     #[test]
@@ -184,6 +189,9 @@ mod tests {
         let (old, new) = (CommandTable(old.map(row).into()), CommandTable(new.map(row).into()));
         let same = compare(("-@all +get +post +@keyspace +client|id", &old), ("-@all +@read +@slow +@keyspace", &new));
         assert_eq!((same.by_rules, same.by_release), (vec![], vec!["select".to_owned()]));
+        let [all, derived] = [&["+@all"][..], &["+@all", "-select"]]
+            .map(|rules| Permissions::parse(&rules.iter().map(|rule| rule.to_string()).collect::<Vec<_>>()).unwrap());
+        assert_eq!(Permissions::compare([(&all, &old), (&derived, &new)], false).by_release, ["select"]);
         assert_eq!(compare(("+@all", &old), ("+@all -select", &new)).by_rules, ["select"]);
         assert_eq!(compare(("-@all +@read +client", &old), ("-@all +lcs", &new)).by_rules, ["client|id", "get"]);
     }

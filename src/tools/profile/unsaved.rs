@@ -55,12 +55,8 @@ pub fn find(
         }
         _ => return None,
     }
-    // The command line may have the settings that decide how the users are loaded.
-    let mut config = Config { aclfile: settings.text("aclfile")?.to_owned(), ..read_config(path, &cwd)? };
-    config.acl_pubsub_default = match settings.is("acl-pubsub-default", "allchannels") {
-        true => AclPubsubDefault::Allchannels,
-        false => AclPubsubDefault::Resetchannels,
-    };
+    // The command line may name the ACL file.
+    let config = Config { aclfile: settings.text("aclfile")?.to_owned(), ..read_config(path, &cwd)? };
     let mut found = Vec::new();
     // `maxmemory` may be a percentage of the memory that is available to the server.
     for (name, value) in profile.settings.iter().filter(|(name, _)| **name != "maxmemory") {
@@ -69,10 +65,16 @@ pub fn find(
             found.push(lost(format!("{name} '{value}'"), "run CONFIG REWRITE"));
         }
     }
-    let (Some(present), Some(saved)) = (&profile.users, read_users(&config, &cwd)) else { return Some(found) };
+    // The present `acl-pubsub-default` may stem from the command line, so a restart uses it or that of the file.
+    let defaults =
+        [config.acl_pubsub_default == AclPubsubDefault::Allchannels, settings.is("acl-pubsub-default", "allchannels")];
+    let [saved, other] = defaults.map(|all_channels| read_users(&config, &cwd, all_channels));
+    let (Some(present), Some(saved), Some(other)) = (&profile.users, saved, other) else { return Some(found) };
+    let is_saved =
+        |name, user| [&saved, &other].iter().filter_map(|all| all.get(name)).any(|it| is_same(profile, it, user));
     let advice = format!("run {SAVE_USERS}");
     let failure = |what| Finding { what, advice: advice.clone(), is_failure: true };
-    for (name, _) in users.filter(|(name, user)| !saved.get(*name).is_some_and(|saved| is_same(profile, saved, user))) {
+    for (name, _) in users.filter(|(name, user)| !is_saved(*name, *user)) {
         let what = format!("the present definition of the user '{name}'");
         // With an ACL file, the command line cannot define users.
         let is_certain = !config.aclfile.is_empty();
@@ -84,7 +86,7 @@ pub fn find(
 }
 
 fn is_same(profile: &Profile, a: &User, b: &User) -> bool {
-    let difference = Permissions::compare([a, b].map(|user| (&user.permissions, &profile.commands)));
+    let difference = Permissions::compare([a, b].map(|user| (&user.permissions, &profile.commands)), true);
     a.is_enabled == b.is_enabled && a.passwords == b.passwords && difference.by_rules.is_empty()
 }
 
@@ -109,9 +111,8 @@ fn read_config(path: &str, cwd: &Path) -> Option<Config> {
 }
 
 /// Returns the users that the server would have after a restart.
-fn read_users(config: &Config, cwd: &Path) -> Option<Users> {
+fn read_users(config: &Config, cwd: &Path, all_channels: bool) -> Option<Users> {
     let commands = Commands::new(specs::all());
-    let all_channels = config.acl_pubsub_default == AclPubsubDefault::Allchannels;
     let context = RuleContext { commands: &commands, all_channels };
     let mut users = vec![acl::User::default_user(context)];
     if !config.aclfile.is_empty() {

@@ -140,6 +140,16 @@ fn doctor_fails_if_a_restart_would_bring_back_a_deleted_user() {
 }
 
 #[test]
+fn doctor_accepts_saved_users_after_a_change_of_the_default_for_channels() {
+    let dir = TempDir::new();
+    let users = dir.write("users.acl", "user app on >x ~* +@all\n");
+    let server = Server::with_config(&format!("{BASE}aclfile {users}\n"));
+    send(&server, "CONFIG SET acl-pubsub-default allchannels");
+    let (code, report) = doctor(&[&server]);
+    assert_eq!(code, 0, "{report}");
+}
+
+#[test]
 fn doctor_fails_if_it_may_not_complete_a_check() {
     for denied in ["-config|get", "-acl|getuser", "-client|info"] {
         let server = Server::with_config(&format!("{BASE}user default on nopass ~* &* +@all {denied}\n"));

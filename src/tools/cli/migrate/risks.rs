@@ -100,12 +100,13 @@ impl Risks {
             && target.has_memory_limit()
         {
             let (wanted, found) = (printable(wanted.as_bytes()), printable(found.as_bytes()));
+            let (behaviour, other_remedy) = match source.maxmemory {
+                Some(0) => ("evict keys, whereas the source has no maxmemory", ", or its maxmemory to 0"),
+                _ => ("not evict the same keys as the source", ""),
+            };
             self.add(
                 Risk::EvictionPolicy,
-                format!(
-                    "At its maxmemory, {name} ({found}) would not evict the same keys as the source. Set its \
-                 maxmemory-policy to {wanted}."
-                ),
+                format!("At its maxmemory, {name} ({found}) would {behaviour}. Set its maxmemory-policy to {wanted}{other_remedy}."),
             );
         }
     }
