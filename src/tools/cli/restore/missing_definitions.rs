@@ -13,6 +13,7 @@ use crate::cli::reply::Reply;
 
 /// A text index can take this many times the memory of its documents.
 const INDEX_MEMORY_FACTOR: u64 = 8;
+const ADD_ALIAS: &[u8] = b"FT._ALIASADDIFNX";
 
 impl Definitions {
     /// Names the definitions that the target lacks, for a restore that does not create them.
@@ -33,10 +34,15 @@ impl Definitions {
         Ok(())
     }
 
+    pub fn remove_index_or_alias(&mut self, name: &[u8]) {
+        self.commands.remove(&(Class::Index, name.to_vec()));
+        self.commands.values_mut().for_each(|all| all.retain(|command| command[0] != ADD_ALIAS || command[1] != name));
+    }
+
     /// Forgets the definitions that the target has. Those that it refuses to list stay, so that their restore fails.
     pub fn keep_only_missing(&mut self, target: &mut Deployment<'_>) -> Result<(), Failure> {
         // An application may have created an index again without its alias, or have given the alias to another index.
-        let is_alias = |command: &mut Command| command[0] == b"FT._ALIASADDIFNX";
+        let is_alias = |command: &mut Command| command[0] == ADD_ALIAS;
         let aliases: Vec<Command> = self.commands.values_mut().flat_map(|all| all.extract_if(.., is_alias)).collect();
         self.commands.extend(aliases.into_iter().map(|command| ((Class::Alias, command[1].clone()), vec![command])));
         for (class, name) in self.commands.keys().cloned().collect::<Vec<_>>() {

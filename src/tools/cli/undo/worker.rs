@@ -113,7 +113,7 @@ impl Summary {
                 found.append(&mut self.definitions.commands);
                 self.definitions.commands = found;
             }
-            [b"dropped", index] => _ = self.definitions.commands.remove(&(Class::Index, index.to_vec())),
+            [b"dropped", name] => self.definitions.remove_index_or_alias(name),
             [b"flushed"] => self.definitions.commands.retain(|(class, _), _| *class != Class::Index),
             _ => return None,
         }

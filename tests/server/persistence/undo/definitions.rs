@@ -63,3 +63,10 @@ fn undo_restores_the_alias_of_an_index_that_the_application_has_created_again() 
     assert_says(&undo(it.tick(), "last-flush --yes"), 0, r#"Restored the alias "shop""#);
     assert_eq!(it.server.client().call(&["FT.SEARCH", "shop", "@name:{lamp}"]).list()[0], Reply::Int(1));
 }
+
+#[test]
+fn undo_does_not_restore_an_alias_that_a_client_has_deleted_since() {
+    let Some(it) = Incident::new(&[SHOP, "FLUSHALL", SHOP, "FT.ALIASDEL shop"]) else { return };
+    assert_says(&undo(it.tick(), "last-flush --yes"), 0, "nothing to undo");
+    assert!(matches!(it.server.client().call(&["FT.INFO", "shop"]), Reply::Error(_)));
+}

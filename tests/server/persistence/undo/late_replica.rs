@@ -59,3 +59,11 @@ fn undo_on_a_promoted_replica_takes_few_later_writes_for_late_ones_only_after_a_
         assert_eq!(it.server.client().call(&["EXISTS", "key:0"]), Reply::Int(1));
     }
 }
+
+#[test]
+fn undo_on_a_restarted_master_ignores_a_later_burst_of_another_command() {
+    let each = |template: &str| (0..30).map(|n| template.replace('#', &n.to_string())).collect::<Vec<_>>().join(";");
+    let steps = [each("SET key:# 1"), each("DEL key:#") + ";SET other 1", each("SET cache:# 1")];
+    let Some(it) = Incident::new(&steps.each_ref().map(String::as_str)) else { return };
+    assert_says(&it.restart_at(30, super::HISTORY).undo(10, 11, "--yes"), 0, "Keys repaired: 31.");
+}

@@ -1,6 +1,7 @@
 //! Several mistakes that write the same keys, and whose undos run separately.
 
 use super::{HISTORY, Incident, START, assert_says, late_replica, rewrite, run_advised, send, undo, values};
+use crate::harness::running::ProcessOutput;
 use crate::harness::{Server, bulk};
 
 #[test]
@@ -129,19 +130,48 @@ fn advice_for_a_later_flush_keeps_the_other_writes_of_the_period_undone() {
     assert_eq!(it.server.client().try_call(&[&["SELECT", "1"], &["GET", "b"]]), Some(bulk("1")));
 }
 
-#[test]
-fn undo_stops_if_another_attempt_has_selected_writes_that_have_other_times_on_this_node() {
-    let (Some(it), Some(master)) = (Incident::new(&["PING"]), Incident::new(&["PING"])) else { return };
+/// Returns a promoted replica whose master has undone the second 10. The replica has recorded `late` only `lag` seconds later.
+fn after_failover(early: &str, late: &str, lag: u64) -> Option<(Incident, ProcessOutput)> {
+    let (it, master) = (Incident::new(&["PING"])?, Incident::new(&["PING"])?);
     late_replica::follow_with_history(&it, &master);
-    for (second, lag, commands) in [(1, 0, "HSET h f 1"), (10, 1, "FLUSHALL"), (20, 0, "HSET h g 0"), (30, 0, "PING")] {
+    for (second, lag, commands) in [(1, 0, "HSET h f 1"), (10, 0, early), (10, lag, late), (20, 0, "HSET h g 0")] {
         it.send_at(second + lag, "PING");
         master.send_at(second, commands);
         master.server.client().wait_until_replicas_have_read();
     }
-    assert_says(&undo(master.tick(), "last-flush --yes"), 0, "Keys repaired: 1.");
+    [&it, &master].into_iter().for_each(|node| node.send_at(30, "PING"));
+    let output = match late {
+        "FLUSHALL" => undo(master.tick(), "last-flush --yes"),
+        _ => master.undo(10, 11, "--yes"),
+    };
+    assert_says(&output, 0, "Keys repaired: 1.");
     master.server.client().wait_until_replicas_have_read();
     it.send_at(40, "REPLICAOF NO ONE");
-    assert_says(&it.undo(20, 21, "--yes"), 1, "an undo of other writes");
+    Some((it, output))
+}
+
+#[test]
+fn undo_after_a_failover_recomputes_another_attempt_only_if_the_same_writes_have_its_times() {
+    for (early, late) in [("PING", "FLUSHALL"), ("HSET h e 0", "DEL h")] {
+        for (lag, code, text) in [(0, 0, "Keys repaired: 1."), (1, 1, "an undo of other writes")] {
+            let Some((it, _)) = after_failover(early, late, lag) else { return };
+            assert_says(&it.undo(20, 21, "--yes"), code, text);
+            assert_eq!(it.server.client().call(&["HGET", "h", "f"]), bulk("1"));
+        }
+    }
+}
+
+#[test]
+fn undo_after_a_failover_recognizes_the_undo_of_the_same_flush_at_another_time() {
+    let Some((it, _)) = after_failover("PING", "FLUSHALL", 1) else { return };
+    assert_says(&undo(it.tick(), "last-flush --yes"), 0, "nothing to undo");
+}
+
+#[test]
+fn undo_after_a_failover_ignores_a_reverted_attempt_that_it_cannot_recompute() {
+    let Some((it, first)) = after_failover("PING", "FLUSHALL", 1) else { return };
+    assert_says(&it.revert(&first, ""), 0, "Keys repaired: 1.");
+    assert_says(&undo(it.tick(), "last-flush --yes"), 0, "Keys repaired: 1.");
     assert_eq!(it.server.client().call(&["HGET", "h", "f"]), bulk("1"));
 }
 

@@ -8,15 +8,19 @@ use std::ops::Range;
 
 use redstart_base::{crc64, num};
 use redstart_store::call::Args;
+use redstart_store::spec::{Undo, extract_keys};
 
 use super::super::units::ExecutionUnit;
 use super::Request;
+use super::lateness::MAX_STALL_SECONDS;
+use super::listing::counted_spec;
 use super::request::matches;
+use crate::exec::registry::Registry;
 
 /// The number of arguments in `RESTORE key ttl payload`.
 const PLAIN_ARGS: usize = 4;
-/// Precedes the pattern in a description. The hashes of commands are smaller.
-const PATTERN_FOLLOWS: i64 = 1 << 31;
+/// Precedes the checksum and the pattern in a description. The hashes of commands are smaller.
+const SEPARATOR: i64 = 1 << 31;
 /// Each number of a pattern has this many of its bytes, after a byte 1 that shows where they begin.
 const BYTES_PER_NUMBER: usize = 7;
 /// The name that stands for a full sync among the selected commands.
@@ -43,11 +47,13 @@ impl Mark {
         match values[..] {
             [id, 0] => Some(Mark::Number(id)),
             [id, reverts, from, until, ref rest @ .., 0] => {
-                let mut parts = rest.splitn(2, |value| *value == PATTERN_FOLLOWS);
+                let mut parts = rest.splitn(2, |value| *value == SEPARATOR);
                 let commands = parts.next()?.to_vec();
                 let bytes_of = |number: &i64| number.to_be_bytes().into_iter().skip_while(|byte| *byte == 0).skip(1);
-                let pattern = parts.next().map(|numbers| numbers.iter().flat_map(bytes_of).collect());
-                Some(Mark::Description(Attempt { id, reverts, seconds: from..until, commands, pattern }))
+                let (checksum, numbers) = parts.next().and_then(<[i64]>::split_first).unzip();
+                let pattern = numbers.map(|numbers| numbers.iter().flat_map(bytes_of).collect());
+                let checksum = checksum.copied().unwrap_or(0);
+                Some(Mark::Description(Attempt { id, reverts, seconds: from..until, commands, pattern, checksum }))
             }
             _ => None,
         }
@@ -57,11 +63,11 @@ impl Mark {
     pub fn arguments(&self) -> Vec<Vec<u8>> {
         let values = match self {
             Mark::Number(id) => vec![*id, 0],
-            Mark::Description(Attempt { id, reverts, seconds, commands, pattern }) => {
+            Mark::Description(Attempt { id, reverts, seconds, commands, pattern, checksum }) => {
                 let number_of = |bytes: &[u8]| bytes.iter().fold(1, |number, byte| number << 8 | i64::from(*byte));
                 let chunks = pattern.iter().flat_map(|pattern| pattern.chunks(BYTES_PER_NUMBER));
                 let numbers: Vec<i64> = chunks.map(number_of).collect();
-                [&[*id, *reverts, seconds.start, seconds.end], &commands[..], &[PATTERN_FOLLOWS], &numbers, &[0]]
+                [&[*id, *reverts, seconds.start, seconds.end], &commands[..], &[SEPARATOR, *checksum], &numbers, &[0]]
                     .concat()
             }
         };
@@ -81,6 +87,8 @@ pub(super) struct Attempt {
     commands: Vec<i64>,
     /// `None` if it is unknown, as in the marks of 0.7.0.
     pub pattern: Option<Vec<u8>>,
+    /// Identifies the selected writes. On another node, the same seconds may have others.
+    pub checksum: i64,
 }
 
 fn hash(name: &str) -> i64 {
@@ -90,13 +98,8 @@ fn hash(name: &str) -> i64 {
 impl Attempt {
     pub fn new(request: &Request, seconds: Range<i64>, commands: &[&str]) -> Attempt {
         let pattern = Some(request.filter.pattern.clone().unwrap_or(b"*".to_vec()));
-        Attempt {
-            id: request.attempt,
-            reverts: 0,
-            seconds,
-            commands: commands.iter().copied().map(hash).collect(),
-            pattern,
-        }
+        let commands = commands.iter().copied().map(hash).collect();
+        Attempt { id: request.attempt, reverts: 0, seconds, commands, pattern, checksum: 0 }
     }
 
     /// Returns an attempt of which only the number is known.
@@ -120,6 +123,22 @@ impl Attempt {
         self.seconds.contains(&second) && (self.commands.is_empty() || is_named())
     }
 
+    /// Returns `checksum` after adding the commands of `unit` that the attempt selects, each by its first argument.
+    pub fn extend_checksum(&self, checksum: i64, registry: &Registry, unit: &ExecutionUnit<'_>) -> i64 {
+        let Some(time) = unit.time.filter(|time| self.seconds.contains(time) && Mark::of(unit).is_none()) else {
+            return checksum;
+        };
+        let is_selected = |args: &Args<'_>| {
+            counted_spec(registry, *args).filter(|spec| self.selects(time, spec.name)).is_some_and(|spec| {
+                let has_key = extract_keys(spec, *args).iter().any(|(at, _)| self.has_key(args.get(*at)));
+                has_key || matches!(spec.undo, Undo::Flush { .. })
+            })
+        };
+        let add =
+            |checksum: i64, args: Args<'_>| (crc64::update(!checksum as u64, args.opt(1).unwrap_or(b"-")) >> 1) as i64;
+        unit.commands.iter().map(|(_, argv)| Args::of(argv)).filter(is_selected).fold(checksum, add)
+    }
+
     /// Returns the attempt of `request`, which reverts this one.
     pub fn reverted_by(self, request: &Request) -> Attempt {
         Attempt { reverts: self.id, commands: self.commands, ..Attempt::new(request, self.seconds, &[]) }
@@ -134,6 +153,12 @@ impl Attempt {
     /// Returns true if the two attempts differ at most in their patterns.
     pub fn has_same_selection(&self, other: &Attempt) -> bool {
         self.seconds == other.seconds && self.commands == other.commands
+    }
+
+    /// Returns true if `other` seems to have selected the same writes on a node that has them at slightly other times.
+    pub fn has_same_writes(&self, other: &Attempt) -> bool {
+        let is_near = (self.seconds.start - other.seconds.start).abs() <= MAX_STALL_SECONDS;
+        is_near && self.commands == other.commands && self.checksum == other.checksum
     }
 
     /// Returns true if both attempts have a second and a command in common.

@@ -4,11 +4,13 @@
 //! therefore *recomputes* it: the repaired data gets neither the writes that it has selected nor those that it has sent.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use redstart_store::aof::timeline::Position;
 use redstart_store::config::Config;
 
 use super::super::scan::AofFiles;
+use super::super::units::UnitReader;
 use super::attempt::Attempt;
 use crate::exec::registry::Registry;
 
@@ -39,17 +41,17 @@ impl Attempts {
             for id in ids {
                 let attempt = &attempts.others[&id];
                 if attempts.may_recompute(attempt)
-                    && let Some(position) = aof.locate_selection(config, &attempt.seconds)
+                    && let Some(range) = aof.locate_selection(config, &attempt.seconds)
+                    && checksum_in(aof, registry, attempt, &range)? == attempt.checksum
                 {
-                    start = start.min(position);
+                    start = start.min(range.start);
                     attempts.recomputed.insert(id);
                 }
             }
         }
-        // A revert is recomputed only together with the attempt that it reverts.
-        for revert in attempts.others.values().filter(|other| other.reverts != 0) {
-            if !attempts.recomputed.contains(&revert.reverts) {
-                attempts.recomputed.remove(&revert.id);
+        for other in attempts.others.values() {
+            if attempts.recomputed.contains(&other.reverts) {
+                attempts.recomputed.insert(other.id);
             }
         }
         Ok((attempts, start))
@@ -60,11 +62,21 @@ impl Attempts {
         let reverted = self.others.get(&self.own.reverts).filter(|reverted| reverted.reverts == 0);
         let precedes_reverted =
             reverted.is_some_and(|reverted| other.id < reverted.id && other.has_same_mistake(reverted));
-        other.pattern.is_some() && !other.is_for_sync() && !precedes_reverted
+        other.reverts == 0 && other.pattern.is_some() && !other.is_for_sync() && !precedes_reverted
     }
 
     pub fn is_recomputed(&self, id: i64) -> bool {
         self.recomputed.contains(&id)
+    }
+
+    /// Returns true if the writes of `other` to the key have been reverted, or are themselves that revert.
+    pub fn is_cancelled(&self, other: &Attempt, key: &[u8]) -> bool {
+        self.is_reverted(other, key) || self.others.get(&other.reverts).is_some_and(|it| self.is_reverted(it, key))
+    }
+
+    fn is_reverted(&self, attempt: &Attempt, key: &[u8]) -> bool {
+        let mut later = self.others.values().filter(|other| other.id > attempt.id);
+        later.any(|other| other.reverts == attempt.id && other.has_key(key) && !self.is_reverted(other, key))
     }
 
     /// Returns true if the latest attempt for the same mistake equals this run, which therefore needs no record.
@@ -109,12 +121,23 @@ impl Attempts {
     }
 
     /// Returns an attempt for another mistake that is in force for one of the keys, but cannot be recomputed.
-    pub fn unknown_for<'k>(&self, mut keys: impl Iterator<Item = &'k [u8]>) -> Option<i64> {
+    /// `own` is this run with its checksum, which is known only after the replay.
+    pub fn unknown_for<'k>(&self, own: &Attempt, mut keys: impl Iterator<Item = &'k [u8]>) -> Option<i64> {
         let is_unknown = |other: &&Attempt| {
-            !self.is_recomputed(other.id) && !other.is_for_sync() && !other.has_same_mistake(&self.own)
+            let is_for_same_mistake = own.has_same_mistake(other) || own.has_same_writes(other);
+            !self.is_recomputed(other.id) && !other.is_for_sync() && !is_for_same_mistake
         };
         self.others.values().find(is_unknown)?;
         keys.find_map(|key| self.in_force(key).into_iter().filter(|other| other.id != self.own.id).find(is_unknown))
             .map(|other| other.id)
     }
+}
+
+fn checksum_in(aof: &AofFiles, registry: &Registry, attempt: &Attempt, range: &Range<Position>) -> Result<i64, String> {
+    let mut checksum = 0;
+    UnitReader::new(registry, range.start).read::<String>(aof, range.end, &mut |unit| {
+        checksum = attempt.extend_checksum(checksum, registry, unit);
+        Ok(())
+    })?;
+    Ok(checksum)
 }

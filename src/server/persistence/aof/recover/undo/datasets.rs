@@ -19,8 +19,8 @@ use crate::commands::debug::digest::of_whole_value;
 pub(super) struct Findings {
     /// Why the repaired value must not be written.
     pub obstacle: Option<&'static str>,
-    /// The other attempts that have replaced the key. 0 stands for the RESTORE of another program.
-    pub replaced_by: Vec<i64>,
+    /// The other attempt that has replaced the key. 0 stands for the RESTORE of another program.
+    pub replaced_by: Option<i64>,
     /// True if a client has created the key while only the mistake made it missing.
     pub was_recreated: bool,
     /// True if a client has deleted the key after the mistake.
@@ -35,8 +35,6 @@ pub(super) struct Datasets {
     pub tracked: BTreeMap<Key, Findings>,
     /// The keys that depend on this run's mistake, while others may diverge because of earlier attempts.
     pub affected: Option<BTreeSet<Key>>,
-    /// The keys that depend on writes which recomputed attempts have selected, and which this run has not.
-    pub selected_by_others: BTreeSet<Key>,
     /// The keys that are partly wrong even in `repaired`, each with the reason.
     pub inexact: BTreeMap<Key, &'static str>,
     /// The number of keys and elements that later removals have found only in `repaired`.
@@ -50,7 +48,6 @@ impl Datasets {
             repaired,
             tracked: BTreeMap::new(),
             affected: None,
-            selected_by_others: BTreeSet::new(),
             inexact: BTreeMap::new(),
             removed_again: 0,
         }
@@ -72,7 +69,6 @@ impl Datasets {
 
     /// Lets the keys converge that only earlier attempts concern. This run leaves them as they are.
     pub fn keep_only_affected(&mut self) {
-        self.selected_by_others.clear();
         if let Some(affected) = self.affected.take() {
             self.retain(|db, name| affected.contains(&Key { db, name: name.into() }));
         }
@@ -181,7 +177,6 @@ impl Datasets {
         };
         self.tracked = mem::take(&mut self.tracked).into_iter().map(|(key, found)| (swap(key), found)).collect();
         self.affected = self.affected.take().map(|keys| keys.into_iter().map(swap).collect());
-        self.selected_by_others = mem::take(&mut self.selected_by_others).into_iter().map(swap).collect();
         self.inexact = mem::take(&mut self.inexact).into_iter().map(|(key, why)| (swap(key), why)).collect();
     }
 }

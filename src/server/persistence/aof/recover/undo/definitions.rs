@@ -17,8 +17,8 @@ enum Change {
         snapshot: Vec<u8>,
         name: Vec<u8>,
     },
-    /// A correct write has dropped this index, so it must not return.
-    IndexDropped {
+    /// A correct write has dropped this index or alias, so it must not return.
+    Dropped {
         name: Vec<u8>,
     },
     /// The same for all indexes.
@@ -39,8 +39,8 @@ impl LostDefinitions {
         Ok(())
     }
 
-    pub fn remove_index(&mut self, name: &[u8]) {
-        self.0.push(Change::IndexDropped { name: name.to_vec() });
+    pub fn remove(&mut self, name: &[u8]) {
+        self.0.push(Change::Dropped { name: name.to_vec() });
     }
 
     pub fn remove_all_indexes(&mut self) {
@@ -51,7 +51,7 @@ impl LostDefinitions {
         self.0.iter().for_each(|change| match change {
             Change::AllLost { snapshot } => respond(&[b"definitions", snapshot]),
             Change::IndexLost { snapshot, name } => respond(&[b"definitions", snapshot, name]),
-            Change::IndexDropped { name } => respond(&[b"dropped", name]),
+            Change::Dropped { name } => respond(&[b"dropped", name]),
             Change::Flushed => respond(&[b"flushed"]),
         });
     }

@@ -18,7 +18,7 @@ use super::listing::counted_spec;
 use crate::exec::registry::Registry;
 
 /// The default of `repl-timeout`. A longer stall breaks the link, which leaves a gap in the files.
-const MAX_STALL_SECONDS: i64 = 60;
+pub(super) const MAX_STALL_SECONDS: i64 = 60;
 
 pub(super) enum Lateness {
     None,
@@ -59,10 +59,16 @@ pub(super) fn check(
     })?;
     let first_covered = aof.timeline.covered().next().map_or(period.start, |covered| covered.first);
     let history = first_covered.max(seconds.start)..seconds.end;
-    // Unless the user has named the commands, those of the mistake are among the ones in the period.
-    commands.retain(|name, _| !filter.commands.is_empty() || in_period.contains(name));
-    let bursts = commands.values().flat_map(|activity| activity.bursts(&history, 0));
-    Ok(match bursts.map(|burst| burst.seconds.end).max() {
+    let bursts_of = |activity: &Activity| activity.bursts(&history, 0).into_iter().map(|burst| burst.seconds).collect();
+    let mut bursts: BTreeMap<&str, Vec<Range<i64>>> =
+        commands.iter().map(|(name, it)| (*name, bursts_of(it))).collect();
+    // Unless the user has named the commands, those of the mistake have a burst in the period, or at least a write.
+    if filter.commands.is_empty() {
+        let overlaps = |bursts: &[Range<i64>]| bursts.iter().any(|it| it.start < period.end && period.start < it.end);
+        let has_burst = bursts.values().any(|bursts| overlaps(bursts));
+        bursts.retain(|name, bursts| if has_burst { overlaps(bursts) } else { in_period.contains(name) });
+    }
+    Ok(match bursts.values().flatten().map(|burst| burst.end).max() {
         Some(end) if end > period.end => Lateness::BurstUntil(end),
         _ if last >= period.end && aof.has_gap(period) => Lateness::AfterGap,
         _ => Lateness::None,

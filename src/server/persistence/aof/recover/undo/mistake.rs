@@ -60,6 +60,12 @@ impl Mistake {
         is_selected && self.range.contains(&unit.position)
     }
 
+    pub fn add_to_checksum(&mut self, registry: &Registry, unit: &ExecutionUnit<'_>) {
+        if self.range.contains(&unit.position) {
+            self.attempt.checksum = self.attempt.extend_checksum(self.attempt.checksum, registry, unit);
+        }
+    }
+
     /// Returns true if this run replaces `other`, whose period or commands were wrong.
     pub fn corrects(&self, other: &Attempt) -> bool {
         self.kind == Kind::Period && self.attempt.has_same_mistake(other) && !self.attempt.has_same_selection(other)
@@ -134,11 +140,12 @@ impl AofFiles {
         Some((periods[0].position_at(first)?, final_period))
     }
 
-    /// Returns where another attempt's `seconds` begin, if the files have every write from there to the present.
-    pub(super) fn locate_selection(&mut self, config: &Config, seconds: &Range<i64>) -> Option<Position> {
+    /// Returns where another attempt's `seconds` lie, if the files have every write from their start to the present.
+    pub(super) fn locate_selection(&mut self, config: &Config, seconds: &Range<i64>) -> Option<Range<Position>> {
         self.scan_since(config, seconds.start);
-        let (start, _) = self.locate_period(seconds.start, seconds.end - 1)?;
-        self.cause_of_missing_writes(&(start..self.end()), None, Point::End).is_none().then_some(start)
+        let (start, period) = self.locate_period(seconds.start, seconds.end - 1)?;
+        let end = period.position_at(seconds.end).unwrap_or(self.end());
+        self.cause_of_missing_writes(&(start..self.end()), None, Point::End).is_none().then_some(start..end)
     }
 
     /// Returns true if the node was down or out of contact between the start and the end of `seconds`.

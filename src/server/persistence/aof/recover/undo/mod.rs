@@ -186,6 +186,7 @@ impl<'a> Undo<'a> {
         reader.read(&aof, aof.end(), &mut |unit| {
             progress.show(unit);
             replay.mistake.check_time(unit).map_err(UndoError::NotCovered)?;
+            replay.mistake.add_to_checksum(registry, unit);
             replay.apply(unit).map_err(UndoError::Other)
         })?;
         replay.finish();

@@ -49,7 +49,7 @@ impl Undo<'_> {
     fn obstacle(&mut self, key: &Key) -> Result<Option<&'static str>, String> {
         let data = &mut self.replay.data;
         let found = &data.tracked[key];
-        if let Some(&id) = found.replaced_by.last() {
+        if let Some(id) = found.replaced_by {
             if !self.replay.mistake.filter.has_key(&key.name) {
                 return Ok(Some("another undo or a RESTORE has replaced the key, which lies outside the pattern"));
             }

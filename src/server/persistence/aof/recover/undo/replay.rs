@@ -111,10 +111,10 @@ impl Replay {
     /// Ends the replay of the scanned files. Later writes meet only the keys that this run repairs.
     pub fn finish(&mut self) {
         let affected = self.data.affected.iter().flatten().map(|key| &key.name[..]);
-        if let Some(id) = self.attempts.unknown_for(affected) {
+        if let Some(id) = self.attempts.unknown_for(&self.mistake.attempt, affected) {
             let problem = format!(
-                "undo-{id} has undone other writes, which this node cannot replay: its history lacks them, or 0.7.0 has \
-                 run that undo. If both mistakes have written the same keys, check their values."
+                "undo-{id} has undone other writes, which this node cannot replay: its history lacks them or has them at \
+                 other times, or 0.7.0 has run that undo. If both mistakes have written the same keys, check their values."
             );
             self.notes.insert(("problem", problem));
         }
@@ -179,14 +179,10 @@ impl Replay {
             if is_corrected {
                 self.note(format!("This replaces the earlier attempt undo-{} for the selected keys.", other.id));
             }
-        } else if self.attempts.is_recomputed(other.id) && self.data.selected_by_others.contains(key) {
-            // Without the second condition, the attempt has read another node, whose times have selected other writes.
+        } else if self.attempts.is_recomputed(other.id) || self.attempts.is_cancelled(other, &key.name) {
             self.data.diverge(key)?;
         } else if self.data.compare(key, self.time) {
-            let replaced_by = &mut self.data.diverge(key)?.replaced_by;
-            if replaced_by.pop_if(|id| *id != 0 && *id == other.reverts).is_none() {
-                replaced_by.push(other.id);
-            }
+            self.data.diverge(key)?.replaced_by = Some(other.id);
         }
         Ok(())
     }
@@ -229,29 +225,22 @@ impl Replay {
             && own.has_key(name)
     }
 
-    /// Records which keys depend on this run, and which on the other attempts, through the write.
-    fn follow_dependencies(&mut self, write: &Write<'_>, selectors: &Selectors) {
+    /// Extends the affected keys by those whose values depend on this run through the write.
+    fn follow_affected_keys(&mut self, write: &Write<'_>, selectors: &Selectors) {
         write.changed_keys().iter().for_each(|key| self.record_selection(key, selectors));
-        if write.keys.len() > 1 && !write.has_independent_keys() {
-            if write.keys.iter().any(|key| self.data.is_affected(key)) {
-                self.data.affect(write.changed_keys());
-            }
-            if write.keys.iter().any(|key| self.data.selected_by_others.contains(key)) {
-                self.data.selected_by_others.extend(write.changed_keys().iter().cloned());
-            }
+        let combines_keys = write.keys.len() > 1 && !write.has_independent_keys();
+        if combines_keys && write.keys.iter().any(|key| self.data.is_affected(key)) {
+            self.data.affect(write.changed_keys());
         }
     }
 
-    /// Records which attempts have selected a write to the key.
+    /// Records the key as affected if this run decides whether a write to it counts.
     fn record_selection(&mut self, key: &Key, selectors: &Selectors) {
-        let (is_own, is_taken_back) = (self.is_own(selectors, &key.name), self.is_taken_back(selectors, &key.name));
-        if is_own || is_taken_back {
+        let is_taken_back = self.is_taken_back(selectors, &key.name);
+        if is_taken_back || self.is_own(selectors, &key.name) {
             self.data.affect([key]);
         }
         self.has_match |= is_taken_back && self.mistake.attempt.reverts != 0;
-        if !is_own && selectors.others.iter().any(|id| self.attempts.others[id].has_key(&key.name)) {
-            self.data.selected_by_others.insert(key.clone());
-        }
     }
 
     /// Returns true if the write belongs to this run's mistake.
@@ -259,7 +248,7 @@ impl Replay {
         let Write { db, args, .. } = *write;
         let end_of_second = self.time.plus(1000);
         if self.data.affected.is_some() {
-            self.follow_dependencies(write, selectors);
+            self.follow_affected_keys(write, selectors);
         }
         match write.spec.undo {
             Undo::NoWrite if slot_records::is_marker(args) => {
@@ -288,7 +277,7 @@ impl Replay {
             Undo::Restore { is_migration } if is_migration || write.has_option(4, "REPLACE") => {
                 let key = &write.keys[0];
                 if self.data.compare(key, self.time) {
-                    self.data.diverge(key)?.replaced_by.push(0);
+                    self.data.diverge(key)?.replaced_by = Some(0);
                 }
                 self.data.actual.run(db, args)?;
                 self.data.compare(key, self.time);

@@ -52,7 +52,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Records which attempts have selected the flush for each of its keys.
+    /// Records the keys for which this run decides whether the flush counts.
     fn record_flushed_keys(&mut self, is_flushed: impl Fn(u64) -> bool, selectors: &Selectors) {
         if !selectors.has_own && selectors.others.is_empty() {
             return;
@@ -78,7 +78,7 @@ impl Replay {
         if is_mistake {
             self.definitions.add_index(&self.data.actual, name)?;
         } else {
-            self.definitions.remove_index(name);
+            self.definitions.remove(name);
         }
         self.has_match |= is_mistake;
         self.data.actual.run(write.db, write.args).map(|_| is_mistake)
@@ -102,10 +102,17 @@ impl Replay {
             let [first, second] = [1, 2].map(|at| num::parse_u64(write.args.get(at)).unwrap_or(0));
             self.data.swap_databases(first, second);
         }
-        // A pattern selects only keys. Neither a new index nor the record of its version removes anything.
-        let is_harmless = write.spec.name.ends_with("._createifnx")
-            || write.args.opt(1).is_some_and(|argument| argument.starts_with(SEARCH_VERSION_MARKER));
-        if is_selected && self.mistake.filter.pattern.is_none() && !is_harmless {
+        let name = write.args.opt(1).unwrap_or_default();
+        // Neither a new index nor the record of its version removes anything.
+        if write.spec.name.ends_with("._createifnx") || name.starts_with(SEARCH_VERSION_MARKER) {
+            return Ok(());
+        }
+        // A pattern selects only keys.
+        let is_mistake = is_selected && self.mistake.filter.pattern.is_none();
+        if !is_mistake && write.spec.name.contains("aliasdel") {
+            self.definitions.remove(name);
+        }
+        if is_mistake {
             let name = write.spec.name.to_ascii_uppercase();
             let problem = format!("{name} names no key, so it is not undone. --command and --pattern can exclude it.");
             self.notes.insert(("problem", problem));
