@@ -215,24 +215,55 @@ impl<'a> Parser<'a> {
                 self.missing().map(|kind| Some(kind.into()))
             }
             Token::Word(word) => self.words(word, mask),
-            Token::Quoted(text) => {
-                let node = self.phrase(text, mask)?;
-                self.or_unescaped(node, text, |parser, text| parser.phrase(text, mask))
-            }
+            Token::Quoted(text) => self.quoted(text, mask),
             Token::Parameter(name) => {
                 let value = self.parameter(name)?;
                 self.word(value, folded(&unescape(value)), mask)
             }
             token => {
-                let pattern = self.text_pattern(token)?;
-                let segmented = match self.chinese_pattern(&pattern, mask)? {
-                    None => self.split_affix(token, mask)?,
-                    segmented => segmented,
-                };
-                let substring = self.affix_substring(&pattern, mask)?;
-                let node = combine([Kind::Text(mask, pattern).into()].into_iter().chain(segmented).collect(), Kind::Or);
-                Ok(chinese::with_fallback(node, Vec::from_iter(substring)))
+                let forms = [self.pattern_operand(token, mask)?, self.without_open_stop_words(token, mask)?];
+                Ok(combine(forms.into_iter().flatten().collect(), Kind::Or))
             }
+        }
+    }
+
+    fn quoted(&mut self, text: &[u8], mask: FieldMask) -> Parsed {
+        let node = self.phrase(text, mask)?;
+        self.or_unescaped(node, text, (false, false), |parser, text| parser.phrase(text, mask))
+    }
+
+    /// Parses the affix, fuzzy word or wildcard pattern that starts with `token`.
+    fn pattern_operand(&mut self, token: Token<'a>, mask: FieldMask) -> Parsed {
+        let pattern = self.text_pattern(token)?;
+        let segmented = match self.chinese_pattern(&pattern, mask)? {
+            None => self.split_affix(token, mask)?,
+            segmented => segmented,
+        };
+        let substring = self.affix_substring(&pattern, mask)?;
+        let node = combine([Kind::Text(mask, pattern).into()].into_iter().chain(segmented).collect(), Kind::Or);
+        Ok(chinese::with_fallback(node, Vec::from_iter(substring)))
+    }
+
+    /// If `token` is a quoted affix with a `*` at a stop word, returns its operand without that `*`. Stop words are not
+    /// indexed, so the affix itself finds only longer words there, and misses its own text.
+    fn without_open_stop_words(&mut self, token: Token<'a>, mask: FieldMask) -> Parsed {
+        let Token::Affix { text, is_quoted: true, open_start, open_end, .. } = token else { return Ok(None) };
+        let mut stops = Vec::new();
+        if self.is_chinese(text) {
+            stops.extend(crate::search::chinese::words(text).map(|(_, word)| self.definition.is_stop_word(&word)));
+        } else {
+            text::for_each_word(text, |word| stops.push(self.definition.is_stop_word(word)));
+        }
+        let (starts_in_word, ends_in_word) = text::ends_in_words(text);
+        let closes_start = open_start && starts_in_word && stops.first() == Some(&true);
+        let closes_end = open_end && ends_in_word && stops.last() == Some(&true);
+        match (open_start && !closes_start, open_end && !closes_end) {
+            _ if !closes_start && !closes_end || !stops.contains(&false) => Ok(None),
+            (false, false) => self.quoted(text, mask),
+            (open_start, open_end) => self.pattern_operand(
+                Token::Affix { text, is_parameter: false, is_quoted: true, open_start, open_end },
+                mask,
+            ),
         }
     }
 
@@ -263,21 +294,28 @@ impl<'a> Parser<'a> {
         } else {
             Some(Kind::Text(mask, Pattern::Word(word)).into())
         };
-        self.or_unescaped(node, text, |parser, text| parser.phrase(text, mask))
+        self.or_unescaped(node, text, (false, false), |parser, text| parser.phrase(text, mask))
     }
 
     /// Adds an alternative to `node`, the operand for `text`, if that has an escaped backslash. `node` finds the documents
-    /// that escape the backslash too, and `parse` returns the operand for those that do not.
+    /// that escape the backslash too, and `parse` returns the operand for those that do not. The alternative is omitted if it
+    /// has only one word or loses a stop word, because it would then find texts that have just a part of `text`.
     fn or_unescaped(
         &mut self,
         node: Option<Node>,
         text: &[u8],
+        (open_start, open_end): (bool, bool),
         parse: impl FnOnce(&mut Self, &[u8]) -> Parsed,
     ) -> Parsed {
         if !has_escaped_backslash(text) {
             return Ok(node);
         }
-        Ok(combine(node.into_iter().chain(parse(self, &unescape(text))?).collect(), Kind::Or))
+        let text = unescape(text);
+        let (count, patterns) = self.open_patterns(&text, open_start, open_end)?;
+        if count < 2 || patterns.len() < count {
+            return Ok(node);
+        }
+        Ok(combine(node.into_iter().chain(parse(self, &text)?).collect(), Kind::Or))
     }
 
     fn phrase(&mut self, text: &[u8], mask: FieldMask) -> Parsed {
@@ -307,21 +345,28 @@ impl<'a> Parser<'a> {
     fn split_affix(&mut self, token: Token<'a>, mask: FieldMask) -> Parsed {
         let Token::Affix { text, is_parameter, is_quoted, open_start, open_end } = token else { return Ok(None) };
         let text = if is_parameter { self.options.required_parameter(text)? } else { text };
-        let parse = |parser: &mut Self, text: &[u8]| parser.open_phrase(text, open_start, open_end, mask);
+        let parse = |parser: &mut Self, text: &[u8]| {
+            Ok(phrase_of(mask, parser.open_patterns(text, open_start, open_end)?.1.into_iter()))
+        };
         let is_one_word = unescaped_bytes(text).all(|(byte, is_escaped)| is_escaped || is_word_byte(byte));
         let node = if is_quoted && !is_one_word || has_bare_backslash(text) { parse(self, text)? } else { None };
-        self.or_unescaped(node, text, parse)
+        self.or_unescaped(node, text, (open_start, open_end), parse)
     }
 
-    /// Returns the phrase of the words of `text`. A word is open only if it touches an open end of the text.
-    fn open_phrase(&mut self, text: &[u8], open_start: bool, open_end: bool, mask: FieldMask) -> Parsed {
+    /// Returns the number of words in `text`, and their [`open_words`]. A word is open only if it touches an open end.
+    fn open_patterns(
+        &mut self,
+        text: &[u8],
+        open_start: bool,
+        open_end: bool,
+    ) -> Result<(usize, Vec<Pattern>), CmdError> {
         let mut words = Vec::new();
         text::for_each_word(text, |word| {
             words.extend(self.count_operand().is_ok().then(|| (word.to_vec(), self.definition.is_stop_word(word))))
         });
         self.count_operand()?;
         let (starts_in_word, ends_in_word) = text::ends_in_words(text);
-        Ok(phrase_of(mask, open_words(words, open_start && starts_in_word, open_end && ends_in_word)))
+        Ok((words.len(), open_words(words, open_start && starts_in_word, open_end && ends_in_word).collect()))
     }
 
     fn text_fields(&self, mask: FieldMask) -> impl Iterator<Item = &'a Field> {

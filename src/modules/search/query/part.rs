@@ -6,24 +6,20 @@
 //!
 //! Invariants: all masters have the same definition and expansions, so they plan the same words in the same order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use redstart_base::codec::codec;
 use redstart_base::millis::Millis;
 use redstart_store::call::CmdError;
 use roaring::RoaringBitmap;
 
-use super::plan::{Operator, Plan};
 use super::score::Scorer;
 use super::tree::{Kind, Node, Pattern, VectorLimit};
-use super::{Planned, QueryOptions, make_plan, parse, run, select};
+use super::{QueryOptions, make_plan, parse, run, select};
 use crate::search::deadline::Deadline;
 use crate::search::index::Index;
 use crate::search::schema::Definition;
 use crate::search::settings::NO_EXPANSION_LIMIT;
-
-/// Sending this many words of a pattern is cheaper than running the query to find those that it needs.
-const FEW_WORDS: usize = 200;
 
 /// A pattern with its fields, in encoded form, and the first words that match it.
 pub(super) type Expansion = (Vec<u8>, Vec<Vec<u8>>);
@@ -103,28 +99,6 @@ fn has_expanding_pattern(node: &Node) -> bool {
     }
 }
 
-/// Returns the words with which `plan` still selects `docs`, its matches, and gives them the same scores. These are the
-/// words that occur in a match, and all negated ones, because the other documents must stay excluded.
-fn needed_words<'p>(plan: &'p Plan<'_>, docs: &RoaringBitmap, deadline: &mut Deadline) -> BTreeSet<&'p [u8]> {
-    let (mut needed, mut plans) = (Vec::new(), vec![(plan, false)]);
-    while let Some((plan, is_negated)) = plans.pop() {
-        match &plan.operator {
-            Operator::Terms(terms) => {
-                let terms = terms.selected().take_while(|(_, postings)| !deadline.charge(postings.len()));
-                let terms = terms.filter(|(_, postings)| is_negated || postings.count_in(docs) > 0);
-                needed.extend(terms.map(|(word, _)| &word.text[..]));
-            }
-            Operator::And(operands, _) | Operator::Or(operands) => {
-                plans.extend(operands.iter().map(|operand| (operand, is_negated)))
-            }
-            Operator::Optional(operand) | Operator::Fallback(operand, _) => plans.push((operand, is_negated)),
-            Operator::Not(operand) => plans.push((operand, true)),
-            _ => {}
-        }
-    }
-    BTreeSet::from_iter(needed)
-}
-
 impl Survey {
     /// Returns the surveys that a query needs, in their order.
     pub(crate) fn needed_for(
@@ -159,15 +133,7 @@ impl Survey {
         match self {
             Survey::Expansions => {
                 let query = parse(text, &index.definition, options)?;
-                let Planned { plan, mut expansions, .. } = make_plan(index, &query, options, false, deadline)?;
-                let long: Vec<_> = expansions.iter_mut().filter(|(_, words)| words.len() > FEW_WORDS).collect();
-                // A limit selects among all words. In a query of one operand, each word has a matching document.
-                let has_limit = options.max_expansions < NO_EXPANSION_LIMIT as usize;
-                if !long.is_empty() && !has_limit && !matches!(plan.operator, Operator::Terms(_)) {
-                    let needed = needed_words(&plan, &plan.select(index, None, deadline), deadline);
-                    long.into_iter().for_each(|(_, words)| words.retain(|word| needed.contains(&word[..])));
-                }
-                answer.expansions = expansions;
+                answer.expansions = make_plan(index, &query, options, false, deadline)?.expansions;
             }
             Survey::Counts { needs_scores, nearest } => {
                 let query = parse(text, &index.definition, options)?;

@@ -134,7 +134,7 @@ fn hybrid_query_and_tag_values_wait_for_the_scan_of_another_master() {
 }
 
 #[test]
-fn masters_that_exchange_only_the_words_of_matches_give_the_scores_of_one_server() {
+fn patterns_of_many_words_give_the_scores_of_one_server() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     let server = Server::with_config("");
     let single = &mut server.client();
@@ -152,6 +152,36 @@ fn masters_that_exchange_only_the_words_of_matches_give_the_scores_of_one_server
             let command = ["FT.SEARCH", "i", &query, "SCORER", scorer, "WITHSCORES", "HIGHLIGHT", "DIALECT", "2"];
             assert_eq!(cluster[0].call(&command), single.call(&command), "{query} {scorer}");
         }
+    }
+}
+
+#[test]
+fn optional_pattern_of_many_words_still_restricts_the_order() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    cluster[0].ok(CREATE);
+    for n in 0..300 {
+        let text = if n % 10 == 0 { format!("red,word{n}") } else { format!("word{n},big,old,red") };
+        cluster[1].run(&format!("HSET d:{{a}}{n} t {text}"));
+    }
+    for proximity in [&["INORDER"][..], &["SLOP", "0"]] {
+        let reply = cluster[0].call(&[&["FT.SEARCH", "i", "red ~word*", "DIALECT", "2"], proximity].concat());
+        assert_eq!(reply.list()[0], Reply::Int(30), "{proximity:?}");
+    }
+}
+
+#[test]
+fn pattern_finds_a_document_that_changes_between_the_steps_of_the_query() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
+    cluster[0].ok(&format!("{CREATE} g TAG"));
+    fill(&cluster[1], "a", 300);
+    let (reader, writer) = (&mut cluster[0].client(), &mut cluster[1].client());
+    call(writer, "HSET d:{a} t word1 g mine");
+    for _ in 0..30 {
+        reader.send(&["FT.SEARCH", "i", "word* @g:{mine}", "NOCONTENT"]);
+        for n in 1..=30 {
+            call(writer, &format!("HSET d:{{a}} t word{n}"));
+        }
+        assert_eq!(reader.reply().list()[0], Reply::Int(1));
     }
 }
 

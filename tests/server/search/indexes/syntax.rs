@@ -56,6 +56,45 @@ fn search_escaped_backslash_finds_a_text_that_escapes_it_or_not() {
 }
 
 #[test]
+fn search_escaped_backslash_does_not_find_a_part_of_its_text() {
+    let (_server, client) = &mut start("");
+    call(client, CREATE);
+    call(client, r"HSET d:1 t CORP\\it; HSET d:2 t acme·corp; HSET d:3 t C\:\\a; HSET d:4 t vitamin·c");
+    call(client, r"HSET d:5 t SHOP\anna; HSET d:6 t acme·corp·news");
+    for (expected, queries) in [
+        ("d:1", r#"CORP\\it @t:"CORP\\it" $name CORP\\* "CORP\\"*"#),
+        ("d:3", r"C\:\\a"),
+        ("d:5", r"SHOP\\an*"),
+        ("", r"CORP\\ acme\\corp\\it"),
+    ] {
+        for query in queries.split(' ') {
+            assert_eq!(found(client, &format!(r"{query} PARAMS 2 name CORP\\it")), expected, "{query}");
+        }
+    }
+}
+
+#[test]
+fn search_quoted_affix_with_an_open_stop_word_finds_its_own_text() {
+    for (language, prefix) in [("english", ""), ("chinese", "北京·")] {
+        let (_server, client) = &mut start("");
+        call(client, &format!("FT.CREATE i LANGUAGE {language} SCHEMA t TEXT"));
+        for text in ["gone·with·the·wind", "gone·without", "state·of·the·art", "the·matrix", "theme"] {
+            call(client, &format!("HSET {} t {prefix}{text}", text.replace('·', "-")));
+        }
+        for (query, expected) in [
+            (format!(r#""{prefix}gone·with"*"#), "gone-with-the-wind gone-without"),
+            (format!(r#"*"{prefix}state·of·the"*"#), "state-of-the-art"),
+            (r#""state·of·the"*"#.to_owned(), "state-of-the-art"),
+            (r#"*"the·matrix""#.to_owned(), "the-matrix"),
+            (r#"*"the·matr"*"#.to_owned(), "the-matrix"),
+            (r#""the"*"#.to_owned(), "theme"),
+        ] {
+            assert_eq!(found(client, &format!("{query} SCORER DOCSCORE")), expected, "{language} {query}");
+        }
+    }
+}
+
+#[test]
 fn search_star_opens_the_word_that_it_touches_even_a_stop_word() {
     for (language, prefix) in [("english", ""), ("chinese", "北京·")] {
         let (_server, client) = &mut start("");
@@ -64,16 +103,21 @@ fn search_star_opens_the_word_that_it_touches_even_a_stop_word() {
             call(client, &format!("HSET {} t {prefix}{text}", text.replace('·', "-")));
         }
         for (query, expected) in [
-            (format!(r#""{prefix}red·an"*"#), "red-anchor"),
-            (format!(r#"*"{prefix}red·an"*"#), "red-anchor"),
-            (format!(r#""{prefix}the·the"*"#), "the-theme"),
-            (r#"*"at·food""#.to_owned(), "cat-food"),
+            (format!(r#""{prefix}red·an"*"#), "red-anchor red-shoes"),
+            (format!(r#"*"{prefix}red·anc"*"#), "red-anchor"),
+            (r#""the·the"*"#.to_owned(), "the-theme"),
+            (r#"*"at·food""#.to_owned(), "cat-food dog-food"),
             (r"SHOP\an*".to_owned(), r"SHOP\anna"),
             (r#""c++"*"#.to_owned(), "c++"),
             (r#""red·"*"#.to_owned(), "red-anchor red-shoes"),
             (r#"*"·ood""#.to_owned(), ""),
         ] {
             assert_eq!(found(client, &format!("{query} SCORER DOCSCORE")), expected, "{language} {query}");
+        }
+        // Only the best match has a longer word in place of the stop word.
+        for (query, best) in [(format!(r#"*"{prefix}red·an"*"#), "red-anchor"), (r#"*"at·food""#.into(), "cat-food")]
+        {
+            assert_eq!(found(client, &format!("{query} LIMIT 0 1")), best, "{language} {query}");
         }
     }
 }
