@@ -3,19 +3,14 @@
 Redstart includes the file itself. Redis and Valkey cannot, so they get those of its settings that Redis 7.0 has.
 """
 
-import atexit
 import os
-import re
 import subprocess
-import tempfile
 from functools import cache
 from pathlib import Path
 
 PATH = Path(__file__).resolve().parent.parent / "conf/production.conf"
 # Redis 7.0 lacks these directives, or the value that the file gives them.
 REDSTART_ONLY = ("aof-history-seconds", "aof-history-max-size", "metrics-port", "shutdown-on-sigterm")
-# The first release of Redstart that has all of them.
-FIRST_RELEASE = (0, 3)
 
 
 def settings() -> dict[str, str]:
@@ -27,26 +22,13 @@ def settings() -> dict[str, str]:
 @cache
 def is_readable_by(server: Path) -> bool:
     """Returns true if this redis-server can include the file."""
-    found = re.search(r"redstart\D*(\d+)\.(\d+)", subprocess.check_output([server, "--version"], text=True).lower())
-    return found is not None and (int(found[1]), int(found[2])) >= FIRST_RELEASE
-
-
-@cache
-def _file_for(server: Path) -> Path:
-    """Returns the file, or a copy without the history's size limit for Redstart 0.3.0, which rejects a percentage."""
-    report = subprocess.run([server, "--check-config", PATH], capture_output=True, text=True, check=False)
-    if "argument must be a memory value" not in report.stdout:
-        return PATH
-    with tempfile.NamedTemporaryFile("w", suffix="-production.conf", delete=False) as copy:
-        copy.write(re.sub(r"(?m)^aof-history-max-size .*", "", PATH.read_text()))
-    atexit.register(os.unlink, copy.name)
-    return Path(copy.name)
+    return "redstart" in subprocess.check_output([server, "--version"], text=True).lower()
 
 
 def directives(server: Path) -> dict[str, str]:
     """Returns the directives that give this redis-server the settings of the file, as far as it has them."""
     if is_readable_by(server):
-        return {"include": str(_file_for(server))}
+        return {"include": str(PATH)}
     shared = {name: value for name, value in settings().items() if name not in REDSTART_ONLY}
     if shared["maxmemory"].endswith("%"):
         memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")

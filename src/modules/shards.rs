@@ -39,10 +39,8 @@ pub trait Topology {
     /// Returns true if this node is a replica, or if another master can be asked.
     fn has_other_master(&self) -> bool;
     fn own_id(&self) -> RunId;
-    /// Returns the other reachable nodes that know the steps of revision 2.
-    fn revision_2_nodes(&self) -> Vec<RunId>;
-    /// Returns true if all reachable masters know the steps of revision 2.
-    fn has_revision_2(&self) -> bool;
+    /// Returns the other reachable nodes that take part in queries, including replicas.
+    fn query_nodes(&self) -> Vec<RunId>;
     /// Returns true if the client's library sends each change of a definition to several nodes.
     fn client_broadcasts(&self) -> bool;
     /// Fails if the cluster is down, because this node may then have missed changes.

@@ -201,10 +201,6 @@ class Episode:
             self.fail_on_slow_machines()
             return
         node = self._rng.choice([*replicas * 3, self._rng.choice(self._others([master]))])
-        # A cluster replica of 0.6.0 never takes over on such a disk. Remove this case when upgrades start from 0.7.0.
-        if self._settings.promise.is_cluster and replicas == [node] and node.programs != self._fleet.programs:
-            self.fail_on_slow_machines()
-            return
         slow_disk = Fault(Kind.SLOW_FSYNC, [node], seconds=self._rng.choice((6, 11, 11)))
         if self._rng.random() < 0.7:
             # Without a queue, an election must succeed while the disk is slow.

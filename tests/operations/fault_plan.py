@@ -137,7 +137,7 @@ def _standalone(rng: random.Random, setup: Setup, features: Features, old: Path 
     return Base(Scenario(setup, features, deploy, actions), 3.0)
 
 
-def _sentinel(seed: int, rng: random.Random, features: Features, profile: Profile, ours: Path, old: Path | None) -> Base:
+def _sentinel(seed: int, rng: random.Random, features: Features, profile: Profile, old: Path | None) -> Base:
     durability, has_fencing = profile.durability, profile.protection == "fencing" and not old
     settings = sentinel_config.Settings(
         replicas=2 if features.acks else profile.replicas if has_fencing else rng.choice((1, 2)),
@@ -146,7 +146,7 @@ def _sentinel(seed: int, rng: random.Random, features: Features, profile: Profil
         host_names=False,
         down_after=5,
         default_periods=True,
-        lease_programs=ours if has_fencing else None,
+        has_lease=has_fencing,
         deletes_sync_files=False,
         features=features,
     )
@@ -264,7 +264,7 @@ def plan(
     profile = Profile.of(setup, turn)
     features, durability = _draw_features(seed, rng, setup, profile), profile.durability
     if setup == "sentinel":
-        base = _sentinel(seed, rng, features, profile, programs, old_programs)
+        base = _sentinel(seed, rng, features, profile, old_programs)
     elif setup in ("single", "pair"):
         base = _standalone(rng, setup, features, old_programs)
     else:

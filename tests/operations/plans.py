@@ -62,10 +62,9 @@ def _full_plan(options: Options, seed: int) -> Scenario[Any]:
     if options.durable:
         return durable.plan_cluster(seed, options.upgrade_from)
     if options.mode == "sentinel":
-        lease_programs = options.ours if options.lease else None
         if options.upgrade_from:
-            return sentinel_upgrade.plan(seed, options.upgrade_from, lease_programs)
-        return sentinel_plan.plan(seed, seconds, lease_programs, only_maintenance=options.maintenance)
+            return sentinel_upgrade.plan(seed, options.upgrade_from, has_lease=options.lease)
+        return sentinel_plan.plan(seed, seconds, has_lease=options.lease, only_maintenance=options.maintenance)
     shapes = options.shape or list(SHAPES)
     if options.upgrade_from:
         return cluster_upgrade.plan(seed, shapes, options.upgrade_from)

@@ -177,7 +177,7 @@ def plan(name: str, seed: int) -> Scenario[Any]:
             host_names=False,
             down_after=TIMEOUT_SECONDS,
             default_periods=True,
-            lease_programs=None,
+            has_lease=False,
             deletes_sync_files=False,
             features=features,
             failover_timeout=sentinel_config.DEFAULT_FAILOVER_TIMEOUT,

@@ -41,7 +41,7 @@ def _has_former_sentinels(group: Group) -> bool:
 def _may_lose_lease(group: Group, down: Sequence[Node]) -> bool:
     """Returns true if, without these members, a master with a lease misses half of the sentinels."""
     remaining = len({*group.sentinels} - {*down})
-    return bool(group.settings.lease_programs) and 2 * remaining <= 1 + _known(group, "SENTINELS")
+    return group.settings.has_lease and 2 * remaining <= 1 + _known(group, "SENTINELS")
 
 
 def _may_be_fenced(group: Group, down: Sequence[Node]) -> bool:
@@ -221,7 +221,7 @@ def monitor_again(group: Group, sentinels: list[int], hold: bool) -> None:
     group.load.phase("MONITOR", Outage.RESTART if fenced else Outage.NONE)
     for sentinel in chosen:
         sentinel.command("SENTINEL", "MONITOR", MASTER_NAME, group.settings.host(master), master.address.port, QUORUM)
-        for name, value in group.settings.master_options(sentinel, master).items():
+        for name, value in group.settings.master_options(master).items():
             sentinel.command("SENTINEL", "SET", MASTER_NAME, name, value)
 
 

@@ -1,7 +1,6 @@
 """The settings of a Sentinel group, and the configuration files that a chart's start script generates from them."""
 
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Literal
 
 from . import simulator
@@ -31,8 +30,7 @@ class Settings:
     down_after: int
     # Without this, SENTINEL DEBUG shortens the periods of INFO and hello messages, so that a seed has more actions.
     default_periods: bool
-    # Sentinels that run the program in this directory use the lease.
-    lease_programs: Path | None
+    has_lease: bool
     # With this, a server without persistence comes back empty, not with the file of an earlier full sync.
     deletes_sync_files: bool
     features: Features
@@ -58,7 +56,7 @@ class Settings:
         # On the real clock, a stall of the machine must not cause 30 s of TILT mode.
         return [] if self.default_periods and simulator.is_active() else ["tilt-period", 1000, *periods]
 
-    def master_options(self, sentinel: Node, master: Node) -> dict[str, str | int]:
+    def master_options(self, master: Node) -> dict[str, str | int]:
         """Returns the options of the monitored master, for the file and for SENTINEL SET."""
         options: dict[str, str | int] = {
             "down-after-milliseconds": self.down_after * 1000,
@@ -66,7 +64,7 @@ class Settings:
         }
         if master.password:
             options["auth-pass"] = master.password
-        return options | ({"lease": "yes"} if sentinel.programs == self.lease_programs else {})
+        return options | ({"lease": "yes"} if self.has_lease else {})
 
     def server_file(self, server: Node, master: Node) -> list[str]:
         lines = [
@@ -87,5 +85,5 @@ class Settings:
         if self.host_names:
             lines += ["resolve-hostnames yes", "announce-hostnames yes", f"announce-ip {self.host(sentinel)}"]
         lines.append(f"monitor {MASTER_NAME} {self.host(master)} {master.address.port} {QUORUM}")
-        lines += [f"{name} {MASTER_NAME} {value}" for name, value in self.master_options(sentinel, master).items()]
+        lines += [f"{name} {MASTER_NAME} {value}" for name, value in self.master_options(master).items()]
         return [f"sentinel {line}" for line in lines]

@@ -3,7 +3,6 @@
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Concatenate, ParamSpec
 
 from . import sentinel_actions as actions
@@ -30,7 +29,7 @@ SENTINEL_COMEBACKS = (*COMEBACKS, Comeback(new_address=True))
 P = ParamSpec("P")
 
 
-def choose_settings(seed: int, rng: random.Random, lease_programs: Path | None) -> Settings:
+def choose_settings(seed: int, rng: random.Random, *, has_lease: bool) -> Settings:
     """Consecutive seeds go through all combinations of persistence, host names and periods."""
     default_periods = seed % 5 == 0
     return Settings(
@@ -41,7 +40,7 @@ def choose_settings(seed: int, rng: random.Random, lease_programs: Path | None) 
         # With 4 s, a needless wait for that time exceeds the limits of an outage.
         down_after=4 if default_periods else rng.choice((2, 2, 4)),
         default_periods=default_periods,
-        lease_programs=lease_programs,
+        has_lease=has_lease,
         deletes_sync_files=rng.random() < 0.5,
         features=draw_features(seed),
     )
@@ -256,10 +255,10 @@ class Planner:
             self._append("change password", (0, 1), maintenance.change_password, order=order)
 
 
-def plan(seed: int, seconds: float, lease_programs: Path | None, *, only_maintenance: bool) -> Scenario[Group]:
+def plan(seed: int, seconds: float, *, has_lease: bool, only_maintenance: bool) -> Scenario[Group]:
     """Returns actions for about that many seconds. A shorter plan is a prefix of a longer one."""
     rng = random.Random(seed)
-    settings = choose_settings(seed, rng, lease_programs)
+    settings = choose_settings(seed, rng, has_lease=has_lease)
     planner = Planner(rng, settings)
     while planner.seconds < seconds:
         (planner.extend_with_maintenance if only_maintenance else planner.extend)()

@@ -9,7 +9,6 @@ from .outages import Outage, sentinel_limits
 from .scenario import Action, Scenario
 from .sentinel import Comeback, Group
 from .sentinel_actions import lose_master
-from .sentinel_config import MASTER_NAME
 from .sentinel_plan import choose_settings
 
 MACHINES = 3
@@ -32,9 +31,6 @@ def upgrade_machine(group: Group, choice: int, *, hand_over: bool, master_last: 
         group.command_failover(group.sentinels[choice % MACHINES])
         group.await_successor(server)
     group.interrupt([sentinel, server], "stop")
-    if group.settings.lease_programs:
-        file = sentinel.config_file
-        file.write_text(f"{file.read_text()}sentinel lease {MASTER_NAME} yes\n")
     for node in (server, sentinel):
         node.programs = programs
         group.bring_back(node, Comeback())
@@ -42,9 +38,9 @@ def upgrade_machine(group: Group, choice: int, *, hand_over: bool, master_last: 
     group.hold()
 
 
-def plan(seed: int, old_programs: Path, lease_programs: Path | None) -> Scenario[Group]:
+def plan(seed: int, old_programs: Path, *, has_lease: bool) -> Scenario[Group]:
     rng = random.Random(seed)
-    settings = replace(choose_settings(seed, rng, lease_programs), replicas=MACHINES - 1, sentinels=MACHINES)
+    settings = replace(choose_settings(seed, rng, has_lease=has_lease), replicas=MACHINES - 1, sentinels=MACHINES)
     # A master that restarts without handing over has only its files.
     hand_over = not settings.keeps_data("stop") or rng.random() < 0.6
     master_last = rng.random() < 0.5

@@ -51,7 +51,7 @@ const TARGETS: [&str; 9] = [
     "redis-8.6",
     "redis-8.8",
     "valkey-9.1",
-    "redstart-0.1",
+    "redstart-0.7",
     "redis-7.4 --modules ReJSON,bf,search,timeseries",
     "redis-8.6 --modules ReJSON,bf,search,timeseries",
     "valkey-9.0 --modules json,bf,search",
@@ -70,16 +70,16 @@ fn target_verdict_depends_on_the_features_in_the_snapshot() {
         ("XADD k IDMP producer id * a b", "--yy-y-y-"),
         (&format!("XADD k * a b;XADD k * a {long}"), "yyy--yyyy"),
         (&format!("XADD k * {long} b"), "yyy--yyyy"),
-        ("ARSET k 0 a", "---y-----"),
-        ("VADD k VALUES 2 1 2 a", "--yy---y-"),
-        ("JSON.SET k $ 1", "------yyy"),
-        ("BF.ADD k a", "------yy-"),
-        ("TS.ADD k 1 1", "------yy-"),
-        ("TS.ADD k 1 nan", "-------y-"),
-        ("FT.CREATE k SCHEMA a TEXT", "------yy-"),
-        ("FT.CREATE k INDEXALL ENABLE SCHEMA a TEXT", "-------y-"),
-        ("FT.SUGADD k a 1", "------yy-"),
-        ("FT.DICTADD k a", "------yy-"),
+        ("ARSET k 0 a", "---y-y---"),
+        ("VADD k VALUES 2 1 2 a", "--yy-y-y-"),
+        ("JSON.SET k $ 1", "-----yyyy"),
+        ("BF.ADD k a", "-----yyy-"),
+        ("TS.ADD k 1 1", "-----yyy-"),
+        ("TS.ADD k 1 nan", "-----y-y-"),
+        ("FT.CREATE k SCHEMA a TEXT", "-----yyy-"),
+        ("FT.CREATE k INDEXALL ENABLE SCHEMA a TEXT", "-----y-y-"),
+        ("FT.SUGADD k a 1", "-----yyy-"),
+        ("FT.DICTADD k a", "-----yyy-"),
         (&library("server"), "----yy--y"),
     ] {
         let dir = saved(commands);
@@ -98,8 +98,8 @@ fn target_verdict_depends_on_the_features_in_the_snapshot() {
 
 #[test]
 fn target_must_know_the_language_of_each_index() {
-    let targets = ["redstart-0.6", "redis-8.6", "redis-8.8", "redis-8.10"];
-    for (language, verdicts) in [("hindi", "yyyy"), ("tagalog", "--yy"), ("malay", "---y")] {
+    let targets = ["redstart-0.7", "redis-8.6", "redis-8.8", "redis-8.10"];
+    for (language, verdicts) in [("hindi", "yyyy"), ("tagalog", "y-yy"), ("malay", "y--y")] {
         let dir = saved(&format!("_FT._CREATEIFNX k LANGUAGE {language} SCHEMA a TEXT"));
         for (target, verdict) in targets.iter().zip(verdicts.chars()) {
             let result = check(&dir, &format!("{target} --modules search"));
@@ -128,9 +128,7 @@ fn target_lists_few_names_unless_all_are_requested() {
 }
 
 #[test]
-fn target_checks_the_format_version_and_reports_discarded_state() {
-    let result = check(&saved("XADD k IDMP producer id * a b"), "redstart-0.1");
-    assert!(result.code == Some(0) && result.out.contains("but discards that state"), "{result:?}");
+fn target_checks_the_format_version() {
     for (header, target, code) in [
         ("REDIS0010", "redis-6.2", 1),
         ("REDIS0009", "redis-6.2", 0),
@@ -138,7 +136,7 @@ fn target_checks_the_format_version_and_reports_discarded_state() {
         ("REDIS0015", "redis-8.10", 0),
         ("REDIS0017", "redis-8.10", 1),
         ("REDIS0017", "redis-8.12", 0),
-        ("REDIS0017", "redstart-0.4", 1),
+        ("REDIS0017", "redstart-0.7", 1),
         ("VALKEY080", "redis-8.10", 1),
         ("VALKEY080", "valkey-8.1", 1),
         ("VALKEY080", "valkey-9.0", 0),

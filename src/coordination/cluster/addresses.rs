@@ -5,7 +5,7 @@
 //! Counterpart in C Redis: `nodeUpdateAddressIfNeeded`, `clusterUpdateMyselfIp`.
 
 use super::NodeId;
-use super::core::{Action, Cluster, Facts, Level, To, Via};
+use super::core::{Action, Cluster, Facts, Level, Via};
 use super::nodes::{Address, Flags, Host, Link, Node, Peer};
 use super::wire::Message;
 
@@ -50,22 +50,6 @@ impl Cluster {
     pub fn port_of(&self, address: &Address, is_tls: bool) -> u16 {
         let is_primary = is_tls == self.settings.is_tls && address.port != 0 || address.secondary_port == 0;
         if is_primary { address.port } else { address.secondary_port }
-    }
-
-    /// Removes the TLS port from a message on a non-TLS bus if a receiver may run Redstart 0.1.0 (protocol revision 1).
-    /// That version mistakes every secondary port for a non-TLS port. If `to` is an incoming link, `sender` is the node
-    /// at its other end.
-    pub(super) fn hide_tls_port(&self, message: &mut Message, to: &To, sender: Option<Peer>) {
-        let understands = |peer: &Peer| {
-            self.nodes.get(*peer).is_some_and(|node| node.data_received.is_some() && !node.is_revision_1())
-        };
-        let all_understand = || match to {
-            To::Peers(peers) => peers.iter().all(understands),
-            To::Incoming(_) => sender.as_ref().is_some_and(understands),
-        };
-        if !self.settings.is_tls && message.address.secondary_port != 0 && !all_understand() {
-            message.address.secondary_port = 0;
-        }
     }
 
     /// Starts a handshake with the node at this address. With an `id`, the node must have that id.

@@ -242,7 +242,7 @@ impl Cluster {
                 self.request_lease(facts);
             }
         }
-        if was_mine && to != MYSELF && self.nodes[to].is_revision_2() {
+        if was_mine && to != MYSELF && self.nodes[to].supports_extensions() {
             let (node, config_epoch) = (self.nodes[to].id, self.nodes[to].config_epoch);
             let handoff = Body::Update { node, config_epoch, slots: std::iter::once(slot).collect() };
             self.send(facts, To::Peers(vec![to]), handoff);

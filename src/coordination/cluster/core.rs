@@ -346,9 +346,9 @@ impl Cluster {
             self.current_epoch = message.current_epoch;
             self.save_later();
         }
+        self.store_lease_header(sender, message.lease_header);
         let node = &mut self.nodes[sender];
         node.data_received = Some(facts.now);
-        node.lease_header = message.lease_header;
         node.offset = message.offset;
         if message.is_paused {
             node.paused_at = Some(facts.now);
@@ -376,7 +376,7 @@ impl Cluster {
             self.nodes[sender].failover_requested_at = Some(facts.now);
             self.nodes[sender].has_unforced_request = message.body == Body::VoteRequest && !message.is_forced;
         }
-        if let (Body::VoteRequest | Body::Voters(ReconfigMsg::Prepare(_)), Some(header)) =
+        if let (Body::VoteRequest | Body::Voters(ReconfigMsg::Prepare), Some(header)) =
             (&message.body, message.lease_header)
         {
             self.nodes[sender].consent_request_time = header.request_time;
@@ -462,12 +462,12 @@ impl Cluster {
     /// Completes a handshake: the node gets its real id and becomes a cluster member.
     fn complete_handshake(&mut self, facts: &Facts, peer: Peer, message: &Message) {
         self.nodes.rename(peer, message.sender);
+        self.store_lease_header(peer, message.lease_header);
         let node = &mut self.nodes[peer];
         node.repeats_meet = node.flags.has(Flags::MEET);
         node.flags.set(Flags::HANDSHAKE.or(Flags::MEET), false);
         node.flags.set(message.flags.role(), true);
         node.data_received = Some(facts.now);
-        node.lease_header = message.lease_header;
         node.config_epoch = message.config_epoch;
         let text = format!(
             "Node {} at {}:{} has joined the cluster.",

@@ -50,12 +50,7 @@ impl Coverage {
 impl Node {
     /// Returns true if the node is known to run a server that does not take part in queries over the cluster.
     pub fn lacks_shard_queries(&self) -> bool {
-        self.data_received.is_some() && !self.lease_header.is_some_and(|header| header.has_shard_queries)
-    }
-
-    /// Returns true if the node takes part in queries, but only with the messages of their first revision.
-    pub fn has_query_revision_1(&self) -> bool {
-        self.lease_header.is_some_and(|header| header.has_shard_queries && !header.has_query_revision_2)
+        self.data_received.is_some() && !self.supports_extensions()
     }
 }
 
@@ -137,12 +132,6 @@ impl Cluster {
         self.query_nodes().filter(|node| node.is_master())
     }
 
-    /// Returns true if the node `id` has the first revision of queries, and so has a master with slots.
-    pub fn awaits_query_upgrade(&self, id: NodeId) -> bool {
-        self.nodes.find(id).is_some_and(|peer| self.nodes[peer].has_query_revision_1())
-            && self.nodes.slot_owners().any(|(_, node)| node.has_query_revision_1())
-    }
-
     /// Returns the master that puts the changes of search definitions in order: the available one with the lowest slot.
     pub fn query_leader(&self) -> NodeId {
         let mut owners = self.owners.ranges().map(|(.., owner)| owner);
@@ -151,8 +140,7 @@ impl Cluster {
 }
 
 fn is_available(node: &Node) -> bool {
-    let has_queries = node.lease_header.is_some_and(|header| header.has_shard_queries);
-    has_queries && Cluster::is_linked(node) && !node.is_failing() && !node.is_in_handshake()
+    node.supports_extensions() && Cluster::is_linked(node) && !node.is_failing() && !node.is_in_handshake()
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ impl Cluster {
         }
         let is_eligible = self.is_eligible(facts);
         if std::mem::replace(&mut self.data.announced_eligible, is_eligible) != is_eligible {
-            self.broadcast_pong(facts, |node| node.is_revision_2());
+            self.broadcast_pong(facts, |node| node.supports_extensions());
         }
         if facts.is_loading || self.may_have_old_data() {
             return;

@@ -413,8 +413,7 @@ impl Cluster {
     /// Returns true while this node deliberately sends nothing on the bus, so that it appears failed and is replaced.
     /// A master does so while it loads its data, as in Redis, unless it has continued without its group.
     pub(super) fn is_bus_suspended(&self, facts: &Facts) -> bool {
-        self.must_appear_failed()
-            || self.storage.has_timed_out()
+        self.storage.has_timed_out()
             || self.has_group_file_timed_out(facts)
             || facts.is_loading && self.nodes.me().is_master() && self.has_replicas() && !self.is_resuming_alone()
     }

@@ -82,7 +82,6 @@ impl Cluster {
         {
             self.omit_control_commands(facts, &mut message, Some(peer));
         }
-        self.hide_tls_port(&mut message, &to, None);
         self.push_action(Action::Send(to, message));
     }
 
@@ -130,7 +129,6 @@ impl Cluster {
         message.current_epoch = self.epoch_for_pong(sender);
         message.lease_header = header.or(message.lease_header);
         self.omit_control_commands(facts, &mut message, sender);
-        self.hide_tls_port(&mut message, &To::Incoming(link), sender);
         self.push_action(Action::Send(To::Incoming(link), message));
     }
 
@@ -364,7 +362,7 @@ impl Cluster {
             // The master's other replicas receive this message too, because they compute their election rank from the
             // replication offset in it.
             let master = self.nodes.me().master;
-            self.broadcast_pong(facts, |node| node.owns_slots() && node.is_revision_2() || node.master == master);
+            self.broadcast_pong(facts, |node| node.owns_slots() && node.supports_extensions() || node.master == master);
         }
     }
 

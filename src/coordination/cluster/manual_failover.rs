@@ -104,12 +104,6 @@ impl Cluster {
         if mode != FailoverMode::Takeover && !self.may_reach_quorum(facts) {
             return Err("Too few voters are reachable to win an election. Use CLUSTER FAILOVER TAKEOVER");
         }
-        if mode != FailoverMode::Takeover && self.older_voters_must_wait(facts) {
-            return Err(
-                "The voter set has just changed, and voters that run an older Redstart release cannot vote yet. \
-                 Try again after cluster-node-timeout",
-            );
-        }
         self.reset_manual_failover(facts);
         self.end_election();
         match mode {
@@ -200,7 +194,7 @@ impl Cluster {
         if let Some(master) = self.nodes.me().master.filter(|_| !self.is_bus_suspended(facts))
             && !self.reserve_epochs(facts)
         {
-            // A request for epoch 0 asks the master to keep waiting. Older releases refuse it, but wait too.
+            // A request for epoch 0 asks the master to keep waiting.
             let mut request = self.message(facts, Body::VoteRequest);
             (request.current_epoch, request.is_forced) = (0, true);
             self.push_action(Action::Send(To::Peers(vec![master]), request));

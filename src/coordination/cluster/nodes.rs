@@ -330,18 +330,8 @@ impl Node {
     }
 
     /// Returns true for a Redstart node, which supports Redstart's extensions of the bus protocol.
-    pub(crate) fn supports_extensions(&self) -> bool {
+    pub fn supports_extensions(&self) -> bool {
         self.lease_header.is_some()
-    }
-
-    /// Returns true for a node of Redstart 0.1.0.
-    pub(crate) fn is_revision_1(&self) -> bool {
-        self.supports_extensions() && !self.is_revision_2()
-    }
-
-    /// Returns true for a Redstart node newer than 0.1.0, which sets `LeaseHeader::is_revision_2`.
-    pub fn is_revision_2(&self) -> bool {
-        self.lease_header.is_some_and(|header| header.is_revision_2)
     }
 
     /// Returns the node's id, followed by its human-readable name if it has one.

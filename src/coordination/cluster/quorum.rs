@@ -61,13 +61,6 @@ impl Cluster {
         self.is_majority(may_vote) || self.settings.voters == Policy::Masters && self.is_master_majority(may_answer)
     }
 
-    /// Returns true if a manual failover cannot get a quorum yet. This happens if the set of voters has just changed
-    /// and the quorum needs voters that run Redstart 0.1.0, which refuse to vote for a while after such a change.
-    pub(super) fn older_voters_must_wait(&self, facts: &Facts) -> bool {
-        let votes_now = |peer: Peer| !self.nodes[peer].is_revision_1();
-        self.has_voter_config() && self.config_changed_recently(facts) && !self.is_majority(votes_now)
-    }
-
     fn ping_limit(&self) -> i64 {
         PING_LIMIT_MS.min(self.settings.node_timeout)
     }
@@ -76,8 +69,8 @@ impl Cluster {
     pub(super) fn is_candidate(&self, facts: &Facts, peer: Peer, node: &Node) -> bool {
         let is_eligible = match node.lease_header {
             _ if peer == MYSELF => self.election_blocker(facts, false).is_none(),
-            Some(stamp) if stamp.is_revision_2 => stamp.is_eligible,
-            _ => node.offset > 0 && !node.flags.has(Flags::NO_FAILOVER),
+            Some(header) => header.is_eligible,
+            None => node.offset > 0 && !node.flags.has(Flags::NO_FAILOVER),
         };
         is_eligible && self.is_responsive(facts, peer)
     }

@@ -16,7 +16,7 @@ use redstart_base::millis::Millis;
 use super::core::{Cluster, Facts, Level, To};
 use super::data::LoadedFiles;
 use super::nodes::{Flags, MYSELF, Node, Peer};
-use super::wire::{Body, LeaseHeader};
+use super::wire::Body;
 
 /// How long a restarted master waits for its replicas to respond. This equals the time for which a Redis master refuses
 /// writes after it starts.
@@ -76,38 +76,29 @@ impl Cluster {
         self.update_state(facts);
     }
 
-    /// Returns true if the replica chosen to take over runs Redstart 0.1.0 (protocol revision 1). Such a replica takes
-    /// over only if this master stops responding on the bus.
-    pub(super) fn must_appear_failed(&self) -> bool {
-        let successor = self.restart_check.and_then(|restart| self.nodes.get(restart.successor?));
-        successor.is_some_and(|node| !node.is_revision_2())
-    }
-
     pub(super) fn tick_restart_check(&mut self, facts: &Facts) {
         let Some(mut restart) = self.restart_check else { return };
-        let must_appear_failed = self.must_appear_failed();
         // Keep resetting the wait for a replica while no quorum responds: the cluster is down and no election can
         // succeed.
         let is_present = |peer| self.is_responsive(facts, peer) || self.nodes[peer].is_displaced();
-        if !restart.has_begun || !must_appear_failed && !self.is_majority(is_present) {
+        if !restart.has_begun || !self.is_majority(is_present) {
             restart.has_begun = true;
             restart.since = facts.now;
         }
         let replicas = || self.nodes.replicas_of(MYSELF);
         let all_respond = replicas().all(|(peer, _)| self.is_responsive(facts, peer));
-        let can_fail_over = self.is_majority(|peer| peer != MYSELF && self.is_responsive(facts, peer));
         let files = self.data.files;
         let has_last_history = |node: &Node| {
             node.lease_header.is_some_and(|header| header.history.is_none() || header.history == files.last_history)
         };
         let is_successor = |node: &Node| {
             restart.has_files_of_a_replica && has_only_its_files(node) && node.offset > restart.offset
-                || files.are_older_than(node, restart.offset) && can_take_over(node, can_fail_over)
+                || files.are_older_than(node, restart.offset) && can_take_over(node)
         };
         let best = replicas()
             .filter(|(_, node)| is_successor(node))
             .filter(|(peer, _)| self.is_responsive(facts, *peer))
-            .max_by_key(|(_, node)| (has_last_history(node), node.offset, node.is_revision_2()));
+            .max_by_key(|(_, node)| (has_last_history(node), node.offset));
         let is_useless = all_respond && best.is_none();
         if let Some((peer, node)) = best
             && restart.successor.is_none()
@@ -134,7 +125,6 @@ impl Cluster {
         };
         let limit = match restart.successor {
             None => DISCOVERY_MS,
-            Some(_) if must_appear_failed => ELECTION_MS + 2 * self.settings.node_timeout,
             Some(peer) if awaits_disk(peer) => SLOW_ELECTION_MS,
             Some(_) => ELECTION_MS,
         };
@@ -199,17 +189,15 @@ impl LoadedFiles {
     }
 }
 
-/// Returns true if this replica has data from the running cluster and can be asked to take over. `can_fail_over` is
-/// true if the other voters have a quorum without this master.
+/// Returns true if this replica has data from the running cluster and can be asked to take over.
 ///
 /// Redis and Valkey replicas are never chosen, because this node cannot know whether they would start an election. They
 /// behave as they would with a Redis master.
-fn can_take_over(replica: &Node, can_fail_over: bool) -> bool {
-    let is_able = |header: LeaseHeader| if header.is_revision_2 { header.has_synced } else { can_fail_over };
-    replica.lease_header.is_some_and(is_able) && !replica.flags.has(Flags::NO_FAILOVER)
+fn can_take_over(replica: &Node) -> bool {
+    replica.lease_header.is_some_and(|header| header.has_synced) && !replica.flags.has(Flags::NO_FAILOVER)
 }
 
 /// Returns true if this replica has not synchronized since it started or became a replica.
 fn has_only_its_files(replica: &Node) -> bool {
-    replica.lease_header.is_some_and(|header| header.is_revision_2 && !header.has_synced)
+    replica.lease_header.is_some_and(|header| !header.has_synced)
 }

@@ -26,7 +26,7 @@ use redstart_base::rng::Rng;
 use redstart_base::slots::SlotSet;
 
 use super::NodeId;
-use super::core::{Cluster, Facts, To};
+use super::core::{Cluster, Facts, Level, To};
 use super::nodes::{MYSELF, Peer};
 use super::storage::Sequence;
 use super::wire::{Body, LeaseHeader, Message, ReconfigMsg};
@@ -182,19 +182,31 @@ impl Cluster {
             is_granted: false,
             is_released: self.has_released_lease(),
             is_leased: self.may_write(facts.now),
-            is_revision_2: true,
+            is_too_old: false,
             is_eligible: self.is_eligible(facts),
             // Keys loaded from a file may be of any age, because a replica keeps the RDB of its last full sync even
             // with persistence disabled. An empty dataset counts, because it may be newer than the master's snapshot.
             has_synced: facts.data_age.is_some() && !facts.is_loading && !self.data.is_foreign,
             needs_new_epoch: false,
-            has_shard_queries: true,
-            has_query_revision_2: true,
             has_ack_group: self.settings.has_ack_group,
             has_slot_data: self.data.files.has_slot_data,
             is_empty: !facts.has_keys,
             history: self.data.history,
             previous_history: self.data.previous_history,
+        }
+    }
+
+    /// Stores the latest header of a node, and warns once if the node's release is too old.
+    pub(super) fn store_lease_header(&mut self, peer: Peer, header: Option<LeaseHeader>) {
+        let is_too_old = |header: Option<LeaseHeader>| header.is_some_and(|header| header.is_too_old);
+        let previous = std::mem::replace(&mut self.nodes[peer].lease_header, header);
+        if is_too_old(header) && !is_too_old(previous) {
+            let text = format!(
+                "Node {} runs a release of Redstart that is too old for this one, so failovers and queries may fail. \
+                 Upgrade that node.",
+                self.nodes[peer].display_name()
+            );
+            self.log(Level::Warning, text);
         }
     }
 
@@ -222,12 +234,12 @@ impl Cluster {
         reconfig: &ReconfigMsg,
     ) {
         match reconfig {
-            ReconfigMsg::Prepare(failing) => self.on_prepare(facts, sender, message, failing),
+            ReconfigMsg::Prepare => self.on_prepare(facts, sender, message),
             ReconfigMsg::Promise(state) => self.on_promise(facts, sender, message, state),
             ReconfigMsg::Accept(config, state) => {
                 self.on_accept(facts, sender, config, state);
                 // The first copies may only answer messages that this node sent with its old version. They are no new
-                // request, and a proposer of Redstart 0.4.0 would take the echo of their time as a refusal.
+                // request, so this node's PONGs must not report them as unanswered.
                 let is_repeated =
                     self.voters.stored_at.is_some_and(|at| facts.now.since(at) > self.settings.node_timeout / 4);
                 if let Some(header) = message.lease_header.filter(|_| is_repeated) {

@@ -56,11 +56,13 @@ const COMMITTED: u8 = 1;
 const GRANTED: u8 = 2;
 const RELEASED: u8 = 4;
 const LEASED: u8 = 8;
+/// Always set, like `SHARD_QUERIES` and `QUERY_REVISION_2`, because Redstart 0.7.0 requires the three bits. Without
+/// the last one, it would trust this node without a login.
 const REVISION_2: u8 = 16;
 const ELIGIBLE: u8 = 32;
 const HAS_SYNCED: u8 = 64;
 const NEEDS_NEW_EPOCH: u8 = 128;
-/// In the second flags byte, which older releases leave zero.
+/// This and the following flags are in the second flags byte.
 const SHARD_QUERIES: u8 = 1;
 const ACK_GROUP: u8 = 2;
 const SLOT_DATA: u8 = 4;
@@ -121,29 +123,22 @@ pub struct LeaseHeader {
     pub is_released: bool,
     /// The sender is a master that holds a write lease from the voters.
     pub(crate) is_leased: bool,
-    /// The sender runs revision 2 of Redstart's bus extensions. Such a node sets the fields below, falls back to a
-    /// majority of the masters if the voters have no quorum, takes over from a master that restarted empty, and accepts
-    /// a slot that its owner hands over. Redstart 0.1.0 (revision 1) leaves these bits zero and ignores them.
-    pub(crate) is_revision_2: bool,
+    /// The sender runs a release that cannot work with this one. Only a received header can have this.
+    pub(crate) is_too_old: bool,
     /// The sender is a replica that would stand for election if its master failed.
     pub(crate) is_eligible: bool,
-    /// The sender is a replica that has synchronized with its shard since it started. Older releases set this only if
-    /// the replica also has keys.
+    /// The sender is a replica that has synchronized with its shard since it started.
     pub(crate) has_synced: bool,
     /// In a reply: the sender has voted on the receiver's slots in a newer epoch. Under a voter configuration, it
     /// therefore refuses the receiver a write lease.
     pub needs_new_epoch: bool,
-    /// The sender takes part in search and time series queries over the cluster.
-    pub(crate) has_shard_queries: bool,
-    /// The sender also logs in on its query links, and understands the messages that revision 2 of them has added.
-    pub(crate) has_query_revision_2: bool,
     /// The sender has `min-replicas-to-ack` set.
     pub(crate) has_ack_group: bool,
     /// The sender has not lost the keys of an imported slot in a recent restart. See `moved_slots`.
     pub(crate) has_slot_data: bool,
-    /// The sender has no keys. Releases before 0.3.0 never set this.
+    /// The sender has no keys.
     pub(crate) is_empty: bool,
-    /// The replication id to which the sender's offset refers. Releases before 0.3.0 send none.
+    /// The replication id to which the sender's offset refers.
     pub(crate) history: Option<HistoryTag>,
     /// The replication id that the sender had before that one.
     pub(crate) previous_history: Option<HistoryTag>,
@@ -178,12 +173,10 @@ impl LeaseHeader {
             is_granted: bits & GRANTED != 0,
             is_released: bits & RELEASED != 0,
             is_leased: bits & LEASED != 0,
-            is_revision_2: bits & REVISION_2 != 0,
+            is_too_old: more_bits & QUERY_REVISION_2 == 0,
             is_eligible: bits & ELIGIBLE != 0,
             has_synced: bits & HAS_SYNCED != 0,
             needs_new_epoch: bits & NEEDS_NEW_EPOCH != 0,
-            has_shard_queries: more_bits & SHARD_QUERIES != 0,
-            has_query_revision_2: more_bits & QUERY_REVISION_2 != 0,
             has_ack_group: more_bits & ACK_GROUP != 0,
             has_slot_data: more_bits & SLOT_DATA != 0,
             is_empty: more_bits & EMPTY != 0,
@@ -199,7 +192,7 @@ impl LeaseHeader {
             (self.is_granted, GRANTED),
             (self.is_released, RELEASED),
             (self.is_leased, LEASED),
-            (self.is_revision_2, REVISION_2),
+            (true, REVISION_2),
             (self.is_eligible, ELIGIBLE),
             (self.has_synced, HAS_SYNCED),
             (self.needs_new_epoch, NEEDS_NEW_EPOCH),
@@ -211,8 +204,8 @@ impl LeaseHeader {
         out.extend(self.incarnation.to_be_bytes());
         put16(out, [checksum(&out[begin..])]);
         out.push(pack_flags(&[
-            (self.has_shard_queries, SHARD_QUERIES),
-            (self.has_query_revision_2, QUERY_REVISION_2),
+            (true, SHARD_QUERIES),
+            (true, QUERY_REVISION_2),
             (self.has_ack_group, ACK_GROUP),
             (self.has_slot_data, SLOT_DATA),
             (self.is_empty, EMPTY),

@@ -16,8 +16,8 @@ use super::core::{Address, Facts, Sentinel};
 use super::instance::{Key, Master};
 use crate::repl::group;
 
-/// The id of an acknowledgement group is stored as the new name of this command, which does not exist. Redis and earlier
-/// releases would refuse to start from a file with an unknown option.
+/// The id of an acknowledgement group is stored as the new name of this command, which does not exist. Redis and Valkey
+/// would refuse to start from a file with an unknown option.
 const GROUP_ID: &[u8] = b"ack-group-id";
 const GENERATION: &[u8] = b"ack-group-generation";
 

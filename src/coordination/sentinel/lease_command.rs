@@ -2,7 +2,7 @@
 //!
 //! This module only encodes and decodes. `lease` and `renewal` implement the protocol.
 //!
-//! Invariants: the encoding is that of release 0.1.0, whose servers and sentinels may be in the same group.
+//! Invariants: the encoding does not change, because servers and sentinels of the previous release may be in the group.
 //!
 //! Counterpart in C Redis: none.
 
@@ -13,7 +13,6 @@ const NEXT: &str = "next";
 const ON: &str = "on";
 const RESTARTED: &str = "back";
 /// A marker in the list of sentinel ids in the FAILOVER LEASE reply, meaning that the master holds the write lease.
-/// Redstart 0.1.0 ignores it as an unknown sentinel id.
 const HELD: &str = "held";
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -64,7 +64,7 @@ fn candidates(srv: &Server) -> Result<Vec<Candidate>, &'static str> {
     let mut found = Vec::new();
     for (replica, ..) in srv.replication.connected_replicas(&srv.clients).filter(|(peer, ..)| !peer.options.rdb_only) {
         // All replicas receive the request, and only those that have sent their node id understand it.
-        let id = replica.options.node_id.ok_or("a replica runs Redis or an older release, or is not a cluster node")?;
+        let id = replica.options.node_id.ok_or("a replica runs Redis or Valkey, or is not a cluster node")?;
         let is_ready = |peer: &Peer| nodes[*peer].master == Some(MYSELF) && replica.state == PeerState::Online;
         if let Some(peer) = nodes.find(id).filter(is_ready) {
             let is_preferred = !nodes[peer].flags.has(NodeFlags::NO_FAILOVER);

@@ -31,7 +31,7 @@ use crate::Server;
 use crate::exec::propagate::Wrap;
 
 /// A marker is the command `EXISTS "<MARKER>start <name> <ranges>"` or `EXISTS "<MARKER>finish <name> <outcome>
-/// <message>"`. Older servers reject CLUSTER SYNCSLOTS from a master or an AOF, but run EXISTS without any effect. No
+/// <message>"`. Redis may reject CLUSTER SYNCSLOTS from a master or an AOF, but runs EXISTS without any effect. No
 /// client can forge a marker, because EXISTS is never propagated otherwise.
 const MARKER: &str = "redstart:slot-migration ";
 /// The name of the record for the slots that the master has lost and whose keys it is deleting.

@@ -120,7 +120,7 @@ impl Coordinator {
             let Some(SentRequest { to, .. }) = self.requests.remove(&id) else { continue };
             if to == network.cluster.nodes().me().id {
                 self.queue.retain(|queued| (queued.link, queued.id) != (None, id));
-            } else if peers::find(network.cluster, to).is_some_and(|node| !node.has_query_revision_1()) {
+            } else {
                 _ = self.peers.send(network, to, &Message::Cancel(id));
             }
         }

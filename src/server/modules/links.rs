@@ -21,7 +21,7 @@ use crate::runtime::links::{Event, LinkId};
 const NOTICE_INTERVAL_US: u64 = 250_000;
 /// The length of a time slice. It ends with the step that exceeds this time.
 const SLICE_NS: u64 = 1_000_000;
-/// The most requests in the queue. Coordinators of the first revision do not limit their requests.
+/// The most requests in the queue. It bounds the memory that other nodes can use here.
 const MAX_QUEUED: usize = 16_384;
 
 pub(crate) fn on_link_event(srv: &mut Server, link: LinkId, event: Event) {

@@ -3,8 +3,8 @@
 //! The cluster bus port may be open to any host. A request therefore proves that its sender knows a password
 //! hash of its user. Like a client's connection, the link then stays logged in when the password changes.
 //!
-//! Invariants: a link without a login has only the permissions of a client without a password. The exceptions are
-//! clusters that use only certificates, and older nodes during an upgrade.
+//! Invariants: a link without a login has only the permissions of a client without a password. The exception is
+//! a cluster that uses only certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,11 +44,7 @@ impl Network<'_> {
     }
 
     /// Returns true if a node that has logged in as `logins` may read and change the state that the modules share.
-    fn trusts(&self, node: NodeId, logins: &BTreeSet<UserId>) -> bool {
-        if self.cluster.awaits_query_upgrade(node) {
-            // That release does not log in before it sends a notice, and its masters accept notices from any node.
-            return true;
-        }
+    fn trusts(&self, logins: &BTreeSet<UserId>) -> bool {
         let users = &self.acl.users;
         let usable = || users.iter().filter(|user| user.enabled && (user.nopass || !user.passwords.is_empty()));
         let is_proved = |user: &User| user.nopass || users.find(&user.name).is_some_and(|id| logins.contains(&id));
@@ -109,7 +105,7 @@ impl Logins {
             (Some(user), _) if user.nopass => true,
             // Only the sender has seen the client's certificate.
             (Some(user), Some(session)) if user.passwords.is_empty() => {
-                network.has_certificate_login() && network.trusts(session.node, &session.users)
+                network.has_certificate_login() && network.trusts(&session.users)
             }
             // Without proofs, the sender has stopped asking its clients for a password.
             (Some(_), Some(session)) => session.users.contains(id) && !request.proofs.is_empty(),
@@ -128,7 +124,7 @@ impl Logins {
     /// Returns true if the modules may act on a notice that has arrived on `link`.
     pub(super) fn accepts_notice(&mut self, network: &Network<'_>, link: LinkId, sender: NodeId) -> bool {
         let session = self.session(network, link, sender);
-        if (session.is_loopback || !network.is_protected()) && network.trusts(sender, &session.users) {
+        if (session.is_loopback || !network.is_protected()) && network.trusts(&session.users) {
             return true;
         }
         session.refused_notices += 1;
@@ -144,7 +140,7 @@ impl Logins {
     /// Returns true if `node` may be sent definitions and password proofs that it has not asked for.
     pub(super) fn is_member(&self, network: &Network<'_>, node: &Node) -> bool {
         node.owns_slots()
-            || network.trusts(node.id, &BTreeSet::new())
-            || self.0.values().any(|session| session.node == node.id && network.trusts(node.id, &session.users))
+            || network.trusts(&BTreeSet::new())
+            || self.0.values().any(|session| session.node == node.id && network.trusts(&session.users))
     }
 }

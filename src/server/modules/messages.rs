@@ -24,7 +24,7 @@ pub(super) enum Message {
     Reply(u64, Reply),
     /// A message from this node's modules to those of the receiver, outside any command.
     Notice(NodeId, Vec<u8>),
-    /// The request with this id no longer needs a reply. Since revision 2.
+    /// The request with this id no longer needs a reply.
     Cancel(u64),
 }
 codec!(enum Message { 0 => Request(id, request), 1 => Reply(id, reply), 2 => Notice(sender, bytes), 3 => Cancel(id) });

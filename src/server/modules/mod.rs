@@ -112,12 +112,8 @@ impl Topology for ClusterView<'_> {
         self.cluster.nodes().me().id
     }
 
-    fn revision_2_nodes(&self) -> Vec<NodeId> {
-        self.cluster.query_nodes().filter(|node| !node.has_query_revision_1()).map(|node| node.id).collect()
-    }
-
-    fn has_revision_2(&self) -> bool {
-        !self.cluster.query_peers().any(|node| node.has_query_revision_1())
+    fn query_nodes(&self) -> Vec<NodeId> {
+        self.cluster.query_nodes().map(|node| node.id).collect()
     }
 
     fn client_broadcasts(&self) -> bool {

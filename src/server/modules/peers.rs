@@ -68,7 +68,7 @@ pub(super) fn unreachable(cluster: &Cluster, id: NodeId) -> CmdError {
 pub(super) fn unsupported(node: &Node) -> CmdError {
     CmdError::text(format!(
         "ERR search and time series queries over a cluster are not supported by the master {}:{}, which runs another \
-         server or an older release of Redstart",
+         server",
         node.address.host, node.address.port
     ))
 }

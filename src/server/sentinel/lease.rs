@@ -14,10 +14,8 @@
 //!
 //! Counterpart in C Redis: none.
 
-use std::net::IpAddr;
-
 use redstart_base::millis::Millis;
-use redstart_coordination::repl::master::{Peer, PeerState};
+use redstart_coordination::repl::master::PeerState;
 use redstart_coordination::sentinel::lease_command::LeaseCommand;
 use redstart_coordination::sentinel::{Lease, hello_sender};
 use redstart_os::sys::clock::monotonic_ns;
@@ -190,15 +188,7 @@ impl Replication {
         let acked = self
             .connected_replicas(clients)
             .filter(|(peer, ..)| peer.state == PeerState::Online && peer.ack_offset >= offset);
-        // Match a replica by both its announced address and its IP address. Sentinels use the announced address, but
-        // Redstart 0.1.0 sentinels use the IP address if a hostname is announced.
-        let names = |(peer, host, port): (&Peer, String, i64)| {
-            let client = self.master.peer(peer.id).and_then(|peer| clients.get(peer.index));
-            let ip = client.and_then(|client| client.stream.peer()).filter(|_| host.parse::<IpAddr>().is_err());
-            let by_ip = ip.map(|address| format!("{}:{port}", address.ip().to_canonical()));
-            by_ip.into_iter().chain([format!("{host}:{port}")])
-        };
-        let acked: Vec<String> = acked.flat_map(names).collect();
+        let acked: Vec<String> = acked.map(|(_, host, port)| format!("{host}:{port}")).collect();
         candidates.iter().all(|candidate| acked.contains(candidate))
     }
 }

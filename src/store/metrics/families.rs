@@ -204,7 +204,7 @@ fn cluster(text: &mut Text<'_>) {
         Some(flag(source.cluster?.text("cluster_state")? == "ok"))
     });
     text.single("redis_cluster_failover_possible", Gauge, "1 if a failed master could be replaced now", |source| {
-        // The field of this name ignores masters that have no replicas. Redstart 0.3.0 does not count those.
+        // The field of this name ignores masters that have no replicas.
         let is_possible = source.cluster?.text("cluster_failover_possible")? == "1";
         let lacks_replicas =
             source.cluster?.number("cluster_masters_without_replicas").is_some_and(|count| count > 0.0);

@@ -12,8 +12,7 @@ pub const EXPIRING_VERSION: u32 = 12;
 pub const PRODUCERS_VERSION: u32 = 13;
 /// The version used for files and payloads with arrays, which Redis 8.8 introduced.
 pub const ARRAY_VERSION: u32 = 14;
-/// The version of Redis 8.10, which introduced template hashes. The batches of a slot migration carry it, and
-/// Redstart 0.4 and older read no later one.
+/// The version of Redis 8.10, which introduced template hashes. The batches of a slot migration carry it.
 pub const TEMPLATE_VERSION: u32 = 15;
 /// The version in the `VALKEY080` header, which Valkey 9.0 introduced.
 pub const VALKEY_VERSION: u32 = 80;

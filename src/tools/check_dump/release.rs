@@ -47,12 +47,6 @@ const RELEASES: &[(Product, Version, u32, u32)] = &[
     (Product::Valkey, (9, 0), 11, 80),
     (Product::Valkey, (9, 1), 11, 80),
     (Product::Valkey, (9, 2), 11, 81),
-    (Product::Redstart, (0, 1), 14, 80),
-    (Product::Redstart, (0, 2), 15, 81),
-    (Product::Redstart, (0, 3), 15, 81),
-    (Product::Redstart, (0, 4), 15, 81),
-    (Product::Redstart, (0, 5), 15, 81),
-    (Product::Redstart, (0, 6), 15, 81),
     (Product::Redstart, (0, 7), 15, 81),
 ];
 
@@ -142,10 +136,8 @@ impl Feature {
             Feature::IndexAll => {
                 ["Indexes with INDEXALL", "Redis 8.0 or later with the module search", "Create them without it"]
             }
-            Feature::Tagalog => {
-                ["Indexes in Tagalog", "Redstart 0.7 or later, or Redis 8.8 or later with search", DROP]
-            }
-            Feature::Malay => ["Indexes in Malay", "Redstart 0.7 or later, or Redis 8.10 or later with search", DROP],
+            Feature::Tagalog => ["Indexes in Tagalog", "Redstart, or Redis 8.8 or later with search", DROP],
+            Feature::Malay => ["Indexes in Malay", "Redstart, or Redis 8.10 or later with search", DROP],
             Feature::WordList => ["Word lists", SEARCH, "Remove their words with FT.DICTDEL"],
             Feature::ServerAlias => [
                 "Function libraries that use the name 'server' while they load",
@@ -159,15 +151,6 @@ impl Feature {
             ],
         }
     }
-}
-
-/// What a release does with a feature.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Support {
-    Loads,
-    /// The release loads the key, but discards the feature.
-    Discards,
-    Fails,
 }
 
 #[derive(Clone, Debug)]
@@ -212,24 +195,22 @@ impl Release {
         self.reads_format(81)
     }
 
-    pub fn support(&self, feature: Feature) -> Support {
+    pub fn loads(&self, feature: Feature) -> bool {
         let redis = |oldest: Version| self.product == Product::Redis && self.version >= oldest;
         let valkey = |oldest: Version| self.product == Product::Valkey && self.version >= oldest;
-        let redstart = |oldest: Version| self.product == Product::Redstart && self.version >= oldest;
         let has = |module| self.modules.contains(&module);
         // Valkey's modules for Bloom filters and search have formats of their own.
-        let loads = match feature {
-            Feature::Tagalog => redstart((0, 7)) || (redis((8, 8)) && has(Module::Search)),
-            Feature::Malay => redstart((0, 7)) || (redis((8, 10)) && has(Module::Search)),
-            _ if redstart((0, 2)) => true,
-            Feature::Producers if redstart((0, 1)) => return Support::Discards,
-            Feature::FieldTtls => redis((7, 4)) || redstart((0, 1)),
-            Feature::ValkeyFieldTtls => redis((7, 4)) || redstart((0, 1)) || valkey((9, 0)),
+        match feature {
+            _ if self.product == Product::Redstart => true,
+            Feature::Tagalog => redis((8, 8)) && has(Module::Search),
+            Feature::Malay => redis((8, 10)) && has(Module::Search),
+            Feature::FieldTtls => redis((7, 4)),
+            Feature::ValkeyFieldTtls => redis((7, 4)) || valkey((9, 0)),
             Feature::Producers => redis((8, 6)),
             Feature::AmbiguousLength => !redis((8, 8)) && !valkey((9, 1)),
             Feature::Array => redis((8, 8)),
             Feature::VectorSet => redis((8, 0)),
-            Feature::Json => self.product != Product::Redstart && has(Module::Json),
+            Feature::Json => has(Module::Json),
             Feature::Probabilistic => self.product == Product::Redis && has(Module::Bloom),
             Feature::TimeSeries => redis((7, 4)) && has(Module::TimeSeries),
             Feature::NanTimeSeries => redis((8, 6)) && has(Module::TimeSeries),
@@ -237,14 +218,13 @@ impl Release {
             Feature::IndexAll => redis((8, 0)) && has(Module::Search),
             Feature::ServerAlias => self.product != Product::Redis,
             Feature::OtherModule => false,
-        };
-        if loads { Support::Loads } else { Support::Fails }
+        }
     }
 
     /// Returns true if the release would load the feature with a module that the user has not named.
     pub fn lacks_only_a_module(&self, feature: Feature) -> bool {
         let modules = vec![Module::Json, Module::Bloom, Module::Search, Module::TimeSeries];
-        Release { modules, ..*self }.support(feature) != self.support(feature)
+        Release { modules, ..*self }.loads(feature) != self.loads(feature)
     }
 }
 

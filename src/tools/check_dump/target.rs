@@ -16,7 +16,7 @@ use redstart_store::rdb::{Item, ReadOptions, Reader, VALKEY_VERSION, View};
 use redstart_store::value::ValueRef;
 use redstart_store::value::module::AuxType;
 
-use super::release::{Feature, Release, Support};
+use super::release::{Feature, Release};
 use crate::LibraryCheck;
 use crate::library_name;
 
@@ -140,7 +140,7 @@ fn label(db: Option<u64>, name: &[u8], max_len: usize) -> String {
 
 impl Findings<'_> {
     fn add(&mut self, feature: Feature, db: Option<u64>, name: &[u8]) -> io::Result<()> {
-        if self.release.support(feature) == Support::Loads {
+        if self.release.loads(feature) {
             return Ok(());
         }
         let found = self.found.entry(feature).or_default();
@@ -166,12 +166,8 @@ impl Findings<'_> {
         }
         for (&feature, Found { count, listed }) in &found {
             let [what, needs, remedy] = feature.describe();
-            if release.support(feature) == Support::Discards {
-                writeln!(out, "[target] {what}: {count}. {release} loads these keys, but discards that state.")?;
-            } else {
-                can_load = false;
-                writeln!(out, "[target] {what}: {count}. Needed: {needs}. {remedy}.")?;
-            }
+            can_load = false;
+            writeln!(out, "[target] {what}: {count}. Needed: {needs}. {remedy}.")?;
             listed.iter().try_for_each(|name| writeln!(out, "[target]     {name}"))?;
             if !prints_all && *count > MAX_LISTED as u64 {
                 writeln!(out, "[target]     and {} more, which --keys lists", count - MAX_LISTED as u64)?;

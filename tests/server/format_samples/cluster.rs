@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 
 use redstart_store::aof::checksum::{Checksums, HEADER, RunningChecksum};
@@ -10,7 +12,7 @@ use redstart_store::rdb::{Item, ReadOptions, Reader};
 use super::tap::Tap;
 use super::{assert_matches_samples, copy_data_files, escape, record_data_files, run, samples, start_with_data_files};
 use crate::fixtures::nodes::Node;
-use crate::harness::{Reply, binary, bulk, wait_for, wait_until};
+use crate::harness::{Reply, TEST_TIMEOUT, binary, bulk, wait_for, wait_until};
 
 const INCR_FILE: &str = "appendonlydir/appendonly.aof.1.incr.aof";
 const DEFINITIONS: [&str; 4] = [
@@ -114,8 +116,6 @@ fn frames(mut stream: &[u8]) -> BTreeMap<u64, &[u8]> {
 #[test]
 fn queries_between_masters_are_unchanged() {
     const NOT_READY: u8 = 1;
-    /// The end of the request with which FT.CREATE first reads the definition. Release 0.2.0 is never sent it.
-    const READ_STEP: &str = "<0b><00*7><06><00><01><00*7>i<00*9>";
     let [coordinator, shard] = start_masters(1);
     run(&mut shard.node.client(), "TS.ADD {a}series 1000 1.5 LABELS l x");
     let mut client = coordinator.node.client();
@@ -128,9 +128,6 @@ fn queries_between_masters_are_unchanged() {
         let (replies, mut lines) = (frames(&replies), Vec::new());
         for (id, request) in frames(&requests[4..]) {
             let (request, reply) = (escape(request), *replies.get(&id)?);
-            if request.ends_with(READ_STEP) {
-                continue;
-            }
             // The answer to FT.INFO holds memory sizes, which may change.
             let shown = if request.contains("FT.INFO") { format!("{} bytes", reply.len()) } else { escape(reply) };
             // A master that was not ready, or had no time to delete all documents, gets the same request again.
@@ -140,6 +137,41 @@ fn queries_between_masters_are_unchanged() {
         Some(lines)
     });
     assert_matches_samples("queries.txt", &lines);
+}
+
+/// Where Redstart's part of a bus message header begins.
+const LEASE_HEADER: usize = 2216;
+
+/// Returns a PING of the first master, with the flags that Redstart 0.2.0 sends.
+fn ping_of_an_old_release() -> Vec<u8> {
+    let mut ping = vec![0; 2256];
+    ping[..12].copy_from_slice(b"RCmb\0\0\x08\xd0\0\x01\x1b\x58");
+    ping[40..80].fill(b'a');
+    ping[LEASE_HEADER..][..3].copy_from_slice(b"RS\x10");
+    let sum = crc16::State::<crc16::XMODEM>::calculate(&ping[LEASE_HEADER..][..23]).to_be_bytes();
+    ping[LEASE_HEADER + 23..][..3].copy_from_slice(&[sum[0], sum[1], 1]);
+    ping[2248..2252].copy_from_slice(b"Bh\0\x11");
+    ping
+}
+
+#[test]
+fn node_sends_the_bits_of_the_previous_release_and_warns_once_of_an_older_one() {
+    let mut node = Node::new(binary());
+    node.dir()
+        .write("nodes.conf", &nodes_conf(1, [":0@0", &format!("127.0.0.1:{}@{}", node.port, node.port + 10_000)]));
+    node.start();
+    let mut bus = TcpStream::connect(("127.0.0.1", node.port + 10_000)).unwrap();
+    bus.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    for _ in 0..3 {
+        bus.write_all(&ping_of_an_old_release()).unwrap();
+        let mut reply = vec![0; 8];
+        bus.read_exact(&mut reply).unwrap();
+        reply.resize(u32::from_be_bytes(*reply.last_chunk().unwrap()) as usize, 0);
+        bus.read_exact(&mut reply[8..]).unwrap();
+        assert_eq!([reply[LEASE_HEADER + 2] & 0x10, reply[LEASE_HEADER + 25] & 0x09], [0x10, 0x09]);
+    }
+    wait_until("the warning", || node.log().contains("too old"));
+    assert_eq!(node.log().matches("too old").count(), 1);
 }
 
 /// Returns the aux fields of the snapshot in `dir` that Redis does not write.

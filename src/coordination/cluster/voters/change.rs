@@ -116,9 +116,7 @@ impl Cluster {
     fn is_proposer(&self, facts: &Facts) -> bool {
         let version = |peer: Peer| match peer {
             MYSELF => Some(self.voters.config.version),
-            _ => {
-                self.nodes[peer].lease_header.filter(|header| header.is_revision_2).map(|header| header.config_version)
-            }
+            _ => self.nodes[peer].lease_header.map(|header| header.config_version),
         };
         let able = self.nodes.iter().filter(|(peer, _)| self.is_valid_voter(*peer) && self.is_responsive(facts, *peer));
         let first = able.min_by_key(|(peer, node)| (Reverse(version(*peer)), !node.owns_slots(), node.id));
@@ -207,7 +205,7 @@ impl Cluster {
         let epoch = change.ballot.epoch;
         let peers = self.linked_peers_except(&change.ballot.consents);
         let peers = peers.into_iter().filter(|peer| self.is_voting_member(*peer)).collect();
-        let mut prepare = self.message(facts, Body::Voters(ReconfigMsg::Prepare(Vec::new())));
+        let mut prepare = self.message(facts, Body::Voters(ReconfigMsg::Prepare));
         prepare.current_epoch = epoch;
         self.push_action(Action::Send(To::Peers(peers), prepare));
         self.check_promise_quorum(facts);
@@ -225,9 +223,8 @@ impl Cluster {
         self.linked_peers(|node| node.lease_header.is_some()).into_iter().filter(|peer| !done.contains(peer)).collect()
     }
 
-    /// Handles a Prepare message, the first phase of a change of the voter configuration. A proposer that runs Redstart
-    /// 0.1.0 lists in `failing` the unresponsive voters that it wants to remove.
-    pub(super) fn on_prepare(&mut self, facts: &Facts, from: Peer, message: &Message, failing: &[VoterId]) {
+    /// Handles a Prepare message, the first phase of a change of the voter configuration.
+    pub(super) fn on_prepare(&mut self, facts: &Facts, from: Peer, message: &Message) {
         let Some(version) = message.lease_header.map(|header| header.config_version) else { return };
         // This node may be a voter only in the proposer's configuration. If it must reject that one, it replies all the
         // same, because only a further change can give it the version of the other nodes.
@@ -235,10 +232,8 @@ impl Cluster {
         if self.is_bus_suspended(facts) || version < self.voters.config.version || !may_be_voter {
             return;
         }
-        let answers = |peer: Peer| self.is_responsive(facts, peer);
         let is_refused = self.epoch_refusal(message.current_epoch).is_some()
-            || self.no_vote_until.is_some_and(|until| facts.now < until)
-            || failing.iter().any(|voter| self.peer_of(voter).is_some_and(answers));
+            || self.no_vote_until.is_some_and(|until| facts.now < until);
         if !is_refused {
             self.last_vote_epoch = message.current_epoch;
             let to = self.nodes[from].id;

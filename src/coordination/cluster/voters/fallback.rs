@@ -99,7 +99,7 @@ impl Cluster {
     fn defers_to_voting_master(&self, facts: &Facts, config: &VoterConfig) -> bool {
         let votes = |peer: Peer| self.is_voter_in(config, peer);
         let decides =
-            |(peer, node): (Peer, &Node)| votes(peer) && node.is_revision_2() && self.is_responsive(facts, peer);
+            |(peer, node): (Peer, &Node)| votes(peer) && node.supports_extensions() && self.is_responsive(facts, peer);
         self.settings.voters != Policy::Masters && !votes(MYSELF) && self.nodes.slot_owners().any(decides)
     }
 
@@ -153,7 +153,7 @@ impl Cluster {
         self.check_fallback(facts);
         // Stop being a voter only if the masters are up. While one is down, this node's vote is needed to replace it.
         let is_live = |(peer, node): (Peer, &Node)| {
-            peer != MYSELF && node.is_revision_2() && Cluster::is_linked(node) && !node.is_failing()
+            peer != MYSELF && node.supports_extensions() && Cluster::is_linked(node) && !node.is_failing()
         };
         let has_live_masters = self.nodes.slot_owners().next().is_some() && self.nodes.slot_owners().all(is_live);
         let is_needed_for_writes =

@@ -78,8 +78,7 @@ impl Cluster {
                         members: set().ok_or_else(error)?,
                         next: set().ok_or_else(error)?,
                         ends: *state == b"ending",
-                        // `is_pinned` is stored in nodes.conf, because older releases would reject a new keyword in the
-                        // voter file.
+                        // `is_pinned` is stored in nodes.conf, not in the voter file.
                         is_pinned: self.voters.config.is_pinned,
                     };
                 }

@@ -115,17 +115,15 @@ impl Cluster {
     }
 
     /// Returns true if the voter configuration must stay until a voter fails or leaves. This applies if it was chosen
-    /// with CLUSTER VOTERS, or has voters that run Redstart 0.1.0. Those voters refuse manual failovers for a while
-    /// after each change, which would disturb a rolling upgrade.
+    /// with CLUSTER VOTERS.
     fn keeps_config(&self) -> bool {
         let is_present = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| !self.nodes[peer].is_failing());
         let is_not_seen_yet = |voter: &VoterId| {
             let node = self.nodes.find(voter.node).filter(|peer| *peer != MYSELF).map(|peer| &self.nodes[peer]);
             node.is_some_and(|node| node.data_received.is_none() && !node.is_failing())
         };
-        let is_older = |voter: &VoterId| self.peer_of(voter).is_some_and(|peer| self.nodes[peer].is_revision_1());
         self.has_voter_config()
-            && (self.voters.config.is_pinned || self.voters.config.all().any(is_older))
+            && self.voters.config.is_pinned
             && self.voters.config.all().all(|voter| is_present(voter) || is_not_seen_yet(voter))
     }
 

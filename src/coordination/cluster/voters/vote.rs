@@ -131,9 +131,8 @@ impl Cluster {
             return self.nodes[shard].slots > 0 && self.manual_failover.can_start_election();
         }
         if shard == MYSELF {
-            // As a last resort, this master starts an election if its write lease expired long ago. This is needed for
-            // voters that run Redstart 0.1.0, which do not say why they refuse a lease. Starting sooner would only
-            // delay the lease renewal if the disk is slow.
+            // As a last resort, this master starts an election if its write lease expired long ago. A voter can refuse
+            // a lease without asking for a new epoch. Starting sooner would only delay the renewal if the disk is slow.
             let expired_at = self.state.writable_until.unwrap_or(self.stall_detector.started);
             return facts.now.since(expired_at) > 3 * limit;
         }

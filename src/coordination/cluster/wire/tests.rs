@@ -47,7 +47,7 @@ fn version(rng: &mut Rng) -> ConfigVersion {
 fn lease_header(rng: &mut Rng) -> LeaseHeader {
     let mut coin = || rng.below(2) == 0;
     let (is_granted, is_released, is_leased) = (coin(), coin(), coin());
-    let (is_revision_2, is_eligible, has_synced, needs_new_epoch) = (coin(), coin(), coin(), coin());
+    let (is_eligible, has_synced, needs_new_epoch) = (coin(), coin(), coin());
     let (config_version, request_time, incarnation) = (version(rng), rng.next_u64(), rng.next_u64() as u32);
     LeaseHeader {
         config_version,
@@ -56,12 +56,10 @@ fn lease_header(rng: &mut Rng) -> LeaseHeader {
         is_granted,
         is_released,
         is_leased,
-        is_revision_2,
+        is_too_old: false,
         is_eligible,
         has_synced,
         needs_new_epoch,
-        has_shard_queries: rng.below(2) == 0,
-        has_query_revision_2: rng.below(2) == 0,
         has_ack_group: rng.below(2) == 0,
         has_slot_data: rng.below(2) == 0,
         is_empty: rng.below(2) == 0,
@@ -90,7 +88,7 @@ fn reconfig_message(rng: &mut Rng) -> ReconfigMsg {
     };
     let (now, next) = (voters(6), voters(4));
     match rng.below(4) {
-        0 => ReconfigMsg::Prepare(now),
+        0 => ReconfigMsg::Prepare,
         1 => ReconfigMsg::Promise(state),
         2 => ReconfigMsg::Accept(
             VoterConfig {

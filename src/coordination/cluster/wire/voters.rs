@@ -21,9 +21,8 @@ const PINNED: u8 = 4;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReconfigMsg {
-    /// Phase 1 of a change of the voter configuration, proposed in the sender's epoch. A sender that runs Redstart
-    /// 0.1.0 lists the voters that it considers failed and wants to remove.
-    Prepare(Vec<VoterId>),
+    /// Phase 1 of a change of the voter configuration, proposed in the sender's epoch.
+    Prepare,
     /// A voter's consent to a `Prepare`. It carries the slot owners and past votes that the proposer must pass to the
     /// new voters.
     Promise(VoterState),
@@ -52,7 +51,7 @@ pub(super) fn parse(fields: &mut Fields<'_>) -> Result<Option<ReconfigMsg>, Wire
         return Err(WireError::Length);
     }
     let message = match kind {
-        0 => ReconfigMsg::Prepare(parse_voters(&mut fields)?),
+        0 => parse_voters(&mut fields).map(|_| ReconfigMsg::Prepare)?,
         1 => ReconfigMsg::Promise(VoterState::parse(&mut fields)?),
         2 => ReconfigMsg::Accept(VoterConfig::parse(&mut fields)?, VoterState::parse(&mut fields)?),
         3 => ReconfigMsg::Accepted(ConfigVersion { epoch: fields.u64()?, is_committed: fields.array()? == &[1] }),
@@ -67,10 +66,8 @@ impl ReconfigMsg {
         let begin = out.len();
         out.extend([0; 4]);
         match self {
-            ReconfigMsg::Prepare(failing) => {
-                out.push(0);
-                put_voters(failing, out);
-            }
+            // Redstart 0.7.0 requires a list of voters after the kind. It is empty.
+            ReconfigMsg::Prepare => out.extend([0, 0, 0]),
             ReconfigMsg::Promise(state) => {
                 out.push(1);
                 state.put(out);

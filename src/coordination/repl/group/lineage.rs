@@ -1,7 +1,7 @@
 //! [`Lineage`]: which group a node belongs to, and which of that group's forced promotions its data comes from.
 //!
-//! Outside a cluster, the lineage is the whole attachment of a record: `id`, or `id;generation;term;offset`. Earlier
-//! releases read the id and forward the rest unchanged.
+//! Outside a cluster, the lineage is the whole attachment of a record: `id`, or `id;generation;term;-`. The
+//! fourth field is ignored. Stored records may have an offset there, and Redstart 0.7.0 requires the field.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,14 +20,12 @@ pub struct Lineage {
     pub generation: u64,
     /// The predecessor's term from which this generation has its data, if that is known.
     pub(crate) previous_term: Term,
-    /// An offset in that term, which only Redstart 0.4.0 sets and uses.
-    pub(crate) detached_at: Option<u64>,
 }
 
 impl Lineage {
     /// Returns the lineage of a new group.
     pub(crate) fn first(id: GroupId) -> Lineage {
-        Lineage { id, generation: 0, previous_term: Term::default(), detached_at: None }
+        Lineage { id, generation: 0, previous_term: Term::default() }
     }
 }
 
@@ -53,9 +51,8 @@ impl FromStr for GroupId {
 
 impl fmt::Display for Lineage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Lineage { id, generation, previous_term: term, detached_at } = self;
-        let offset = detached_at.map_or_else(|| "-".to_owned(), |offset| offset.to_string());
-        if *generation == 0 { write!(f, "{id}") } else { write!(f, "{id};{generation};{term};{offset}") }
+        let Lineage { id, generation, previous_term: term } = self;
+        if *generation == 0 { write!(f, "{id}") } else { write!(f, "{id};{generation};{term};-") }
     }
 }
 
@@ -65,14 +62,8 @@ impl FromStr for Lineage {
     fn from_str(text: &str) -> Result<Lineage, InvalidText> {
         match text.split(';').collect::<Vec<_>>()[..] {
             [id] => Ok(Lineage::first(id.parse()?)),
-            [id, generation, term, offset, ..] => {
-                let detached_at = if offset == "-" { None } else { Some(offset.parse()?) };
-                Ok(Lineage {
-                    id: id.parse()?,
-                    generation: generation.parse()?,
-                    previous_term: term.parse()?,
-                    detached_at,
-                })
+            [id, generation, term, _, ..] => {
+                Ok(Lineage { id: id.parse()?, generation: generation.parse()?, previous_term: term.parse()? })
             }
             _ => Err(InvalidText),
         }

@@ -19,8 +19,9 @@ impl From<ParseIntError> for InvalidText {
     }
 }
 
-/// The optional last words of a [`Hello`].
+/// An optional word at the end of a [`Hello`].
 const MAY_CHANGE_GROUP: &str = " may-change-group";
+/// The last word of every [`Hello`]. Without it, a master of Redstart 0.7.0 replies `+OFF` instead of `+LEAVE`.
 const KNOWS_LEAVE: &str = " knows-leave";
 
 /// A node's part in the term of its record.
@@ -75,8 +76,6 @@ pub struct Hello {
     pub report: Report,
     /// True if the replica may give up its data for this master, because an administrator has told it to or it has none.
     pub(crate) may_change_group: bool,
-    /// True if the replica understands the reply `+LEAVE`. Earlier releases get `+OFF`, which they accept from anyone.
-    pub knows_leave: bool,
 }
 
 /// An entry in the replication stream that states the master's term and the membership from there on.
@@ -117,14 +116,13 @@ impl Record {
             // No other node could compare its position with one in the term of a lone master.
             if !self.is_lone_master() {
                 lineage.previous_term = self.term;
-                lineage.detached_at = None;
             }
             record.attachment = lineage.to_string();
         }
         record
     }
 
-    /// Returns the id of the node's group. A master of an earlier release gives only a cluster shard an id.
+    /// Returns the id of the node's group. A record that Redstart 0.2.0 stored has one only in a cluster.
     pub fn group_id(&self) -> Option<GroupId> {
         self.attachment.split(';').next()?.parse().ok()
     }
@@ -245,7 +243,7 @@ impl fmt::Display for Hello {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.session, u8::from(self.is_eligible), self.report)?;
         f.write_str(if self.may_change_group { MAY_CHANGE_GROUP } else { "" })?;
-        f.write_str(if self.knows_leave { KNOWS_LEAVE } else { "" })
+        f.write_str(KNOWS_LEAVE)
     }
 }
 
@@ -254,9 +252,9 @@ impl FromStr for Hello {
 
     fn from_str(text: &str) -> Result<Hello, InvalidText> {
         let mut words = Words(text.split(' '));
-        let (may_change_group, knows_leave) = (text.contains(MAY_CHANGE_GROUP), text.contains(KNOWS_LEAVE));
+        let may_change_group = text.contains(MAY_CHANGE_GROUP);
         let (session, is_eligible) = (words.value()?, words.flag()?);
-        Ok(Hello { session, is_eligible, report: words.report()?, may_change_group, knows_leave })
+        Ok(Hello { session, is_eligible, report: words.report()?, may_change_group })
     }
 }
 

@@ -52,7 +52,7 @@ pub(super) fn forward(
 ) -> CmdResult {
     let mut nodes = match &context.env.role {
         Role::Shard(_) => return context.answer(&CursorAnswer::NotFound),
-        Role::Coordinator(cluster, _) if id != 0 && call.caller.origin == Origin::Client => cluster.revision_2_nodes(),
+        Role::Coordinator(cluster, _) if id != 0 && call.caller.origin == Origin::Client => cluster.query_nodes(),
         _ => return Err(not_found),
     };
     nodes.retain(|node| owner_hash(*node) == id % OWNER_HASHES);

@@ -73,8 +73,7 @@ enum Step {
     Store(Vec<Entry>),
     /// Each master deletes some of its documents, and answers whether none is left.
     DeleteDocuments(IndexRef),
-    /// The leader answers whether the command repeats one that it has just run. This and the following steps exist since
-    /// revision 2.
+    /// The leader answers whether the command repeats one that it has just run.
     IsRepeat,
     /// The leader runs the command, and answers with the reply and the transitions.
     Edit,
@@ -179,9 +178,9 @@ fn coordinate(context: &mut Context<'_>, call: &mut Call<'_>, subject: Subject, 
     }
     let can_wait = call.caller.origin == Origin::Client;
     // A change of words can be repeated without an error.
-    let may_repeat = can_wait && !subject.is_word_list() && cluster.client_broadcasts() && cluster.has_revision_2();
+    let may_repeat = can_wait && !subject.is_word_list() && cluster.client_broadcasts();
     let uses_leader = may_repeat || can_wait && cluster.has_other_master();
-    let is_edit = subject.is_word_list() && cluster.has_revision_2() && subject.is_large(context, call);
+    let is_edit = subject.is_word_list() && subject.is_large(context, call);
     // A later run without remembered values continues a deletion in slices on this node.
     let is_first = call.woken_by.is_none();
     let may_repeat = context.remember(|_| Ok(may_repeat && is_first))?;
@@ -189,7 +188,7 @@ fn coordinate(context: &mut Context<'_>, call: &mut Call<'_>, subject: Subject, 
     let is_edit = context.remember(|_| Ok(is_edit))?;
 
     if uses_leader && is_first && subject == Subject::NewIndex {
-        // The leader may have other rules for the user, or run a release that does not check the prefixes.
+        // The leader may have other rules for the user.
         check_forwarded_create(context, call)?;
     }
     if may_repeat && context.ask_one(call.args, Audience::Leader, || Step::IsRepeat)? {
@@ -217,8 +216,7 @@ fn run_on_leader(context: &mut Context<'_>, call: &Call<'_>, subject: Subject) -
     let mut entries = Vec::new();
     if let Some(name) = subject.created_name(call) {
         // The leader may not know of the last master's flush yet. It would then refuse an index that is about to disappear.
-        let may_ask = matches!(&context.env.role, Role::Coordinator(cluster, _) if cluster.has_revision_2());
-        if context.remember(|_| Ok(may_ask && subject == Subject::NewIndex))? {
+        if subject == Subject::NewIndex {
             let read = || Step::Read(name.clone());
             entries =
                 context.ask::<_, Vec<Entry>>(call.args, Audience::AvailableMasters, STORE_TIMEOUT_MS, read)?.concat();

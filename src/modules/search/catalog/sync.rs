@@ -123,7 +123,7 @@ fn replay(context: &mut Context<'_>, call: &mut Call<'_>, words: &Words) -> CmdR
     (command.run)(&mut Context { ks: context.ks, search: context.search, labels: context.labels, env }, &mut call)
 }
 
-/// Creates an index unless it exists. The AOF gets ordinary commands, which older releases know too.
+/// Creates an index unless it exists. The AOF gets ordinary commands, which Redis knows too.
 pub(crate) fn restore_index(context: &mut Context<'_>, call: &mut Call<'_>, definition: &Definition) -> CmdResult {
     if context.search.indexes.contains_key(&definition.name) {
         return Ok(());

@@ -150,7 +150,7 @@ fn matches((name, suite): &Named, selector: &str, adds: bool) -> bool {
         "ECDSA" | "AECDSA" => name.contains("ECDSA"),
         "ARSA" => name.contains("-RSA-"),
         // In OpenSSL, `AEAD` and `RSA` (RSA key exchange) select none of the supported suites. They still match in
-        // cipher list entries that add suites, because earlier Redstart releases accepted them there.
+        // cipher list entries that add suites, because a stored redis.conf of Redstart may have them there.
         "AEAD" => adds,
         "RSA" => adds && selector.contains('+') && name.contains("-RSA-"),
         _ => name.eq_ignore_ascii_case(alias),

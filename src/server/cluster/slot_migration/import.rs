@@ -95,7 +95,7 @@ pub(super) fn accept(srv: &mut Server, name: JobName) {
     let Some(core) = srv.cluster.as_ref().map(|node| &node.core) else { return };
     let Some(job) = core.migrations.find(name) else { return };
     let source = job.other.and_then(|id| core.nodes().find(id));
-    let is_redstart = source.is_some_and(|source| core.nodes()[source].is_revision_2());
+    let is_redstart = source.is_some_and(|source| core.nodes()[source].supports_extensions());
     let mut reply = format!("{}\r\n", if is_redstart { BATCHES_ACCEPTED } else { "+OK" }).into_bytes();
     // Redis' command copies the functions, and Valkey's does not. `rename-command` may have hidden FUNCTION.
     let takes_functions =

@@ -176,14 +176,13 @@ impl Replication {
 
     /// Returns the reply to REPLCONF ack-group. After `LEAVE`, the replica forgets its record.
     pub(crate) fn answer_hello(&self, hello: &Hello, address: &(String, i64), now: Millis) -> &'static str {
-        let leave = if hello.knows_leave { "LEAVE" } else { "OFF" };
         let Some(core) = &self.group.core else {
             let is_former_member =
                 self.group.predecessor().is_some_and(|id| hello.report.record.group_id() == Some(id));
-            return if is_former_member && !self.is_replica() { leave } else { "OFF" };
+            return if is_former_member && !self.is_replica() { "LEAVE" } else { "OFF" };
         };
         if self.must_leave(hello, address, now) {
-            return leave;
+            return "LEAVE";
         }
         // A replica without a promise accepts any status. This one tells it that it may not become a member soon.
         let has_group = !core.record().membership.is_empty();

@@ -35,7 +35,7 @@ pub fn write_digest(info: &Info) -> String {
     format!("{:016x}", XxHash3_64::oneshot(text.as_bytes()))
 }
 
-/// Returns the number of changes that ordinary clients have made on this server. Earlier releases do not show it.
+/// Returns the number of changes that ordinary clients have made on this server. Redis does not show it.
 pub fn client_changes(info: &Info) -> Option<u64> {
     info.text("total_client_changes").parse().ok()
 }
@@ -46,12 +46,9 @@ fn changes_line(info: &Info) -> Option<String> {
     Some(format!("-- changes {} {} {}\n", info.text("run_id"), info.replication_id(), client_changes(info)?))
 }
 
-/// Returns true if another client has written to a master between two readings of its INFO.
+/// Returns true if another client has written to a master between two readings of its INFO, or if that is unknown.
 pub fn has_other_writes(before: &Info, now: &Info) -> bool {
-    match client_changes(before) {
-        Some(changes) => client_changes(now) != Some(changes),
-        None => write_digest(now) != write_digest(before),
-    }
+    client_changes(before).is_none_or(|changes| client_changes(now) != Some(changes))
 }
 
 /// Returns the IDs by which a master is recognized. A failover or a restart changes the run ID, and the first replica

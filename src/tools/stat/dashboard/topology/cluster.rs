@@ -139,8 +139,7 @@ fn reason_for(address: &str, cluster_failover: &str) -> Option<String> {
     // The server writes an IPv6 address without brackets.
     let address = address.replace(['[', ']'], "");
     let prefix = without_info_separators(&format!("no failover is possible for {address}: "));
-    // Older releases leave the separators in the value.
-    without_info_separators(cluster_failover).strip_prefix(&prefix).map(str::to_owned)
+    cluster_failover.strip_prefix(&prefix).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -148,13 +147,8 @@ mod tests {
     use super::reason_for;
 
     #[test]
-    fn cluster_failover_is_read_with_and_without_separators() {
-        for (address, reported) in [
-            ("10.0.0.1:7000", "10.0.0.1:7000:"),
-            ("10.0.0.1:7000", "10.0.0.1 7000 -"),
-            ("[::1]:7000", "::1:7000:"),
-            ("[::1]:7000", "__1 7000 -"),
-        ] {
+    fn cluster_failover_is_matched_by_address() {
+        for (address, reported) in [("10.0.0.1:7000", "10.0.0.1 7000 -"), ("[::1]:7000", "__1 7000 -")] {
             let text = format!("no failover is possible for {reported} its replica is down");
             assert_eq!(reason_for(address, &text).as_deref(), Some("its replica is down"), "{text}");
             assert_eq!(reason_for("10.0.0.1:700", &text), None, "{text}");
