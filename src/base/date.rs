@@ -7,10 +7,8 @@
 use std::fmt;
 
 use jiff::civil::{Date, DateTime, Time};
-use jiff::tz::{Offset, TimeZone};
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use jiff::{Span, Timestamp};
-
-const SECONDS_PER_DAY: i64 = 86_400;
 
 /// The notations of a date, after its punctuation has become spaces.
 const DATE_FORMATS: [&str; 7] =
@@ -46,6 +44,8 @@ pub enum DateError {
     NeedsOffset,
     /// The zone is an abbreviation other than the local one. `CST`, for example, names three zones.
     UnknownZone,
+    /// The time has no offset, and the local zone is unknown.
+    NoLocalZone,
 }
 
 /// Returns the nearest time within the years -9999 to 9999.
@@ -71,9 +71,9 @@ impl fmt::Display for ZonedTime {
 }
 
 /// Parses a Unix time, `DURATION ago`, or `[DATE] TIME [ZONE]`. The date defaults to that of `now`, and the zone to the
-/// local one. `local` returns a zone that is correct at the given Unix time. A fraction of a second is dropped.
-pub fn parse(text: &str, now: i64, local: impl Fn(i64) -> TimeZone) -> Result<ZonedTime, DateError> {
-    let local_time = |unix| ZonedTime::new(unix, &local(unix));
+/// local one. A fraction of a second is dropped.
+pub fn parse(text: &str, now: i64, local: &TimeZone) -> Result<ZonedTime, DateError> {
+    let local_time = |unix| ZonedTime::new(unix, local);
     let text = text.trim().chars().map(to_half_width).collect::<String>().to_ascii_lowercase();
     if is_number(&text) {
         // A time in milliseconds is out of range.
@@ -82,7 +82,7 @@ pub fn parse(text: &str, now: i64, local: impl Fn(i64) -> TimeZone) -> Result<Zo
     }
     if text.ends_with(" ago") || text.ends_with('前') {
         let span: Span = translate(&text, &RELATIVE_WORDS).parse().map_err(|_| DateError::Invalid)?;
-        let time = timestamp(now).to_zoned_datetime(local(now)).checked_add(span).map_err(|_| DateError::Invalid)?;
+        let time = timestamp(now).to_zoned_datetime(local.clone()).checked_add(span).map_err(|_| DateError::Invalid)?;
         return Ok(local_time(time.timestamp().as_second()));
     }
     let parts = Parts::split(&text).ok_or(DateError::Invalid)?;
@@ -91,30 +91,31 @@ pub fn parse(text: &str, now: i64, local: impl Fn(i64) -> TimeZone) -> Result<Zo
     if !abbreviation.bytes().all(|byte| byte.is_ascii_alphabetic()) {
         return Err(DateError::Invalid);
     }
-    let zone = |unix| offset.map_or_else(|| local(unix), |offset| offset.to_time_zone());
+    let zone = offset.map_or_else(|| local.clone(), Offset::to_time_zone);
+    if zone.is_unknown() {
+        return Err(DateError::NoLocalZone);
+    }
     let date = match parts.date.as_str() {
-        "" => Some(zone(now).to_datetime(timestamp(now)).date()),
+        "" => Some(zone.to_datetime(timestamp(now)).date()),
         date => DATE_FORMATS.iter().find_map(|format| Date::strptime(format, date).ok()),
     };
     // This also rejects a year of two digits, which could be the day.
     let date = date.filter(|date| date.year() >= 1970).ok_or(DateError::Invalid)?;
     let time = TIME_FORMATS.iter().find_map(|format| Time::strptime(format, &parts.time).ok());
-    resolve(date.to_datetime(time.ok_or(DateError::Invalid)?), zone, abbreviation)
+    resolve(date.to_datetime(time.ok_or(DateError::Invalid)?), &zone, abbreviation)
 }
 
 /// Returns the only time at which the clocks of `zone` showed `datetime`, and `abbreviation` unless that is empty.
-fn resolve(datetime: DateTime, zone: impl Fn(i64) -> TimeZone, abbreviation: &str) -> Result<ZonedTime, DateError> {
-    let as_utc = Offset::UTC.to_timestamp(datetime).map_err(|_| DateError::Invalid)?.as_second();
-    let offset_at = |unix| zone(unix).to_offset(timestamp(unix));
-    // The offset may change around that time, so try those of the day before and the day after.
-    let offsets = [offset_at(as_utc - SECONDS_PER_DAY), offset_at(as_utc + SECONDS_PER_DAY)];
-    let mut times = offsets.map(|offset| ZonedTime { unix: as_utc - i64::from(offset.seconds()), offset }).to_vec();
-    times.dedup();
-    times.retain(|time| offset_at(time.unix) == time.offset);
-    if times.is_empty() {
-        return Err(DateError::NeedsOffset);
-    }
-    let is_named = |unix| zone(unix).to_offset_info(timestamp(unix)).abbreviation().eq_ignore_ascii_case(abbreviation);
+fn resolve(datetime: DateTime, zone: &TimeZone, abbreviation: &str) -> Result<ZonedTime, DateError> {
+    let offsets = match zone.to_ambiguous_timestamp(datetime).offset() {
+        AmbiguousOffset::Unambiguous { offset } => vec![offset],
+        AmbiguousOffset::Fold { before, after } => vec![before, after],
+        AmbiguousOffset::Gap { .. } => return Err(DateError::NeedsOffset),
+    };
+    let time_at = |offset: Offset| Some(ZonedTime { unix: offset.to_timestamp(datetime).ok()?.as_second(), offset });
+    let mut times: Vec<ZonedTime> =
+        offsets.into_iter().map(time_at).collect::<Option<_>>().ok_or(DateError::Invalid)?;
+    let is_named = |unix| zone.to_offset_info(timestamp(unix)).abbreviation().eq_ignore_ascii_case(abbreviation);
     times.retain(|time| abbreviation.is_empty() || is_named(time.unix));
     match times[..] {
         [] => Err(DateError::UnknownZone),
@@ -210,7 +211,7 @@ mod tests {
 
     /// Parses `text` five minutes after `NEW_YEAR`.
     fn parse_in(zone: &str, text: &str) -> Result<i64, DateError> {
-        parse(text, NEW_YEAR + 300, |_| TimeZone::posix(zone).unwrap()).map(|time| time.unix)
+        parse(text, NEW_YEAR + 300, &TimeZone::posix(zone).unwrap()).map(|time| time.unix)
     }
 
     #[test]
@@ -254,7 +255,7 @@ mod tests {
         for step in 0..3000 {
             let offset = Offset::from_seconds((step % 40 - 20) * 1800).unwrap();
             let time = ZonedTime { unix: NEW_YEAR + i64::from(step) * 80_021, offset };
-            assert_eq!(parse(&time.to_string(), 0, |_| TimeZone::UTC), Ok(time));
+            assert_eq!(parse(&time.to_string(), 0, &TimeZone::UTC), Ok(time));
         }
     }
 }

@@ -138,11 +138,14 @@ pub(super) fn parse_point(name: &str, text: &str) -> Result<Point, StartupError>
     match text {
         "last-flush" => Ok(Point::LastFlush),
         "end" => Ok(Point::End),
-        _ => match date::parse(text, clock::wall_us() / 1_000_000, local_zone) {
+        _ => match date::parse(text, clock::wall_us() / 1_000_000, &local_zone()) {
             Ok(time) => Ok(Point::Time { time, period: None }),
             Err(DateError::Invalid) => Err(format!("Invalid value for {name}: '{text}'\n\n{USAGE}")),
             Err(DateError::NeedsOffset) => {
                 Err(format!("Daylight saving time skips or repeats '{text}'. Add the UTC offset, such as +01:00."))
+            }
+            Err(DateError::NoLocalZone) => {
+                Err(format!("TZ names no known time zone. Add the UTC offset to '{text}', such as +08:00."))
             }
             Err(DateError::UnknownZone) => {
                 Err(format!("The zone in '{text}' is not this machine's. Replace it with its offset, such as +08:00."))

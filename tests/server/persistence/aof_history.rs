@@ -159,15 +159,22 @@ fn recover_stops_before_the_transaction_or_script_of_a_flush_in_a_plain_aof() {
 }
 
 #[test]
-fn recover_follows_daylight_saving_time_in_a_zone_that_only_libc_knows() {
+fn recover_follows_daylight_saving_time_and_does_not_guess_an_unknown_zone() {
     let dir = TempDir::new();
     // Noon in Central Europe, on 15 January and 15 July 2020. A period begins a second after its first timestamp.
     let aof = dir.write("old.aof", "#TS:1579085999\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n#TS:1594807200\r\n");
-    let recover = |args: &[&str]| {
+    let recover_in = |zone: &str, args: &[&str]| {
         let mut command = Command::new(binary());
-        command.current_dir(dir.path()).env("TZ", "CET-1CEST").args(["--recover", &aof]).args(args);
-        String::from_utf8(command.output().unwrap().stdout).unwrap()
+        let output =
+            command.current_dir(dir.path()).env("TZ", zone).args(["--recover", &aof]).args(args).output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
+    let recover = |args: &[&str]| recover_in("CET-1CEST,M3.5.0,M10.5.0/3", args);
+    for (time, expected) in [("2020-01-15 12:00", "TZ names no known"), ("2020-01-15 12:00+01:00", "time 1579086000)")]
+    {
+        let output = recover_in("No/Where", &["--until", time, "--output", "unknown"]);
+        assert!(output.contains(expected), "{output}");
+    }
     let periods = recover(&[]);
     assert!(periods.contains("2020-01-15 12:00:00 +01:00 to 2020-07-15 12:00:00 +02:00"), "{periods}");
     for (time, unix) in [("2020-01-15 12:00", "1579086000"), ("2020-07-15 12:00", "1594807200")] {

@@ -26,10 +26,9 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::Path;
 
-use jiff::tz::{Offset, TimeZone};
+use jiff::tz::TimeZone;
 use redstart_base::date::ZonedTime;
 use redstart_os::sys::clock;
-use redstart_os::sys::log::local_offset;
 use redstart_store::aof::timeline::{Flush, FlushScope, FullSync, Position, Timeline};
 use redstart_store::config::Config;
 use redstart_store::rdb::FLUSHED_DB_FIELD;
@@ -76,14 +75,14 @@ fn print_line(line: impl Display) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-/// Returns the local time zone. For a value of `TZ` that only the C library understands, that is its offset at `unix`.
-pub fn local_zone(unix: i64) -> TimeZone {
-    TimeZone::try_system()
-        .unwrap_or_else(|_| Offset::from_seconds(local_offset(unix) as i32).unwrap_or(Offset::UTC).to_time_zone())
+/// Returns the local time zone. It is unknown if `TZ` is invalid, and UTC on a machine that has none, such as a container.
+pub fn local_zone() -> TimeZone {
+    let is_set = std::env::var_os("TZ").is_some();
+    TimeZone::try_system().unwrap_or(if is_set { TimeZone::unknown() } else { TimeZone::UTC })
 }
 
 fn local_time(unix: i64) -> ZonedTime {
-    ZonedTime::new(unix, &local_zone(unix))
+    ZonedTime::new(unix, &local_zone())
 }
 
 fn describe_flush(flush: &Flush) -> String {
