@@ -5,6 +5,9 @@
 //! the end of the step, and the previous CRC is XORed into the first eight bytes. Longer inputs are first reduced by
 //! `folded` if the CPU supports carry-less multiplication.
 //!
+//! The crate `crc-fast` 1.9 is slower for the short inputs of AOF appends. On x86-64 it took 34 ns instead of 8 for 16
+//! bytes, and 83 ns instead of 55 for 100 bytes. It is faster for long ones: 0.3 µs instead of 1.3 for 16 KiB.
+//!
 //! Invariants: `update(update(0, a), b)` is the checksum of `a` followed by `b`. There is no initial or final
 //! inversion.
 //!

@@ -4,6 +4,9 @@
 //! nanoseconds only when they are queried, so commands do not pay for the conversion. Memory is allocated in pages of
 //! 128 buckets, one page per power of two, and few pages are used in practice.
 //!
+//! The crate `hdrhistogram` 7.6 records as fast, in about 3 ns, but allocates 24 KiB for each command instead of 1 KiB
+//! for each page in use.
+//!
 //! Invariants: each value below 256 has its own bucket. Above that, each power of two has 128 buckets, so the values in
 //! a bucket differ by less than 1%. The reported values equal those of an HDR histogram with range 1 to 10^9 and two
 //! significant digits, which is what Redis 7.0.15 reports.
