@@ -33,7 +33,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 pub const READY: &str = "Ready to accept connections";
@@ -92,11 +92,7 @@ pub struct TempDir(PathBuf);
 impl TempDir {
     #[allow(clippy::new_without_default, reason = "each call creates a new directory")]
     pub fn new() -> TempDir {
-        static COUNT: AtomicUsize = AtomicUsize::new(0);
-        let name = format!("redstart-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(name);
-        fs::create_dir(&path).unwrap();
-        TempDir(path)
+        TempDir(tempfile::Builder::new().prefix("redstart-").tempdir().unwrap().keep())
     }
 
     pub fn path(&self) -> &Path {

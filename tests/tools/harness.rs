@@ -4,7 +4,6 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub use crate::prerequisites::redis7_binary;
 
@@ -16,11 +15,7 @@ pub struct TempDir(PathBuf);
 
 impl TempDir {
     pub fn new() -> TempDir {
-        static COUNT: AtomicUsize = AtomicUsize::new(0);
-        let name = format!("redstart-tools-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(name);
-        fs::create_dir(&path).unwrap();
-        TempDir(path)
+        TempDir(tempfile::Builder::new().prefix("redstart-tools-").tempdir().unwrap().keep())
     }
 
     pub fn with(files: &[(&str, &[u8])]) -> TempDir {

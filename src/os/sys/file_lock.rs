@@ -293,19 +293,14 @@ mod tests {
     use crate::sys::fork::tests::{in_child, passed_in_own_process};
     use crate::sys::fork::{fork_child, kill_child, report_pipe, wait};
 
-    fn temp_dir(name: &str) -> PathBuf {
-        let dir = std::env::temp_dir().join(format!("redstart-lock-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
-        dir
-    }
-
     fn info(port: u16, config: &str) -> LockInfo {
         LockInfo { pid: std::process::id() as i32, port, config: config.to_string() }
     }
 
     #[test]
     fn second_lock_attempt_fails_and_reports_holder() {
-        let dir = temp_dir("held");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
         let first = info(6379, "/etc/redis/my redis.conf");
         let lock = FileLock::acquire(&dir.join("dump.rdb"), LockMode::Exclusive, &first).unwrap();
         let held = format!("/proc/self/fdinfo/{}", lock.guard.0.as_raw_fd());
@@ -326,14 +321,14 @@ mod tests {
 
         let neighbour = FileLock::acquire(&dir.join("dump-6380.rdb"), LockMode::Exclusive, &info(6380, "")).unwrap();
         drop((lock, neighbour));
-        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0, "no lock file must remain");
+        assert_eq!(std::fs::read_dir(dir).unwrap().count(), 0, "no lock file must remain");
         FileLock::acquire(&dir.join("dump.rdb"), LockMode::Exclusive, &first).unwrap();
-        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn shared_locks_coexist_and_block_exclusive_locks() {
-        let dir = temp_dir("shared");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
         let data = dir.join("dump.rdb");
         let mut first = FileLock::acquire(&data, LockMode::Shared, &info(1, "")).unwrap();
         let second = FileLock::acquire(&data, LockMode::Shared, &info(2, "")).unwrap();
@@ -346,7 +341,6 @@ mod tests {
         let path = first.path().to_owned();
         drop(first);
         assert!(!path.exists());
-        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
@@ -354,7 +348,8 @@ mod tests {
         if passed_in_own_process() {
             return;
         }
-        let dir = temp_dir("killed");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
         let data = dir.join("dump.rdb");
         let (mut grandchild, mut writer) = report_pipe().unwrap();
         let code = in_child(|| {
@@ -381,7 +376,6 @@ mod tests {
         };
         kill_child(saver);
         drop(lock);
-        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
@@ -389,13 +383,13 @@ mod tests {
         if passed_in_own_process() {
             return;
         }
-        let dir = temp_dir("child");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
         let data = dir.join("dump.rdb");
         let lock = FileLock::acquire(&data, LockMode::Exclusive, &info(6379, "")).unwrap();
         wait(fork_child(|| 0).unwrap());
         assert!(matches!(FileLock::acquire(&data, LockMode::Exclusive, &info(6380, "")), Err(LockError::Held { .. })));
         drop(lock);
-        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
@@ -403,7 +397,8 @@ mod tests {
         if passed_in_own_process() {
             return;
         }
-        let dir = temp_dir("race");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
         let (data, inside) = (dir.join("dump.rdb"), dir.join("inside"));
         let racers: Vec<_> = (0..4)
             .map(|_| {
@@ -428,7 +423,6 @@ mod tests {
         for racer in racers {
             assert_eq!(wait(racer), crate::sys::fork::ExitStatus::Code(0));
         }
-        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]

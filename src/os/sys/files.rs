@@ -239,12 +239,6 @@ mod tests {
     use super::*;
     use std::os::unix::fs::symlink;
 
-    fn temp_dir(name: &str) -> PathBuf {
-        let dir = std::env::temp_dir().join(format!("redstart-files-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
-        dir
-    }
-
     #[test]
     fn write_in_place_replaces_whole_contents() {
         let path = std::env::temp_dir().join(format!("redstart-in-place-{}", std::process::id()));
@@ -258,7 +252,8 @@ mod tests {
 
     #[test]
     fn create_new_private_sets_mode_and_rejects_existing_path() {
-        let dir = temp_dir("private");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
         let path = dir.join("a");
         let file = create_new_private(&path).unwrap();
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
@@ -266,12 +261,12 @@ mod tests {
         symlink(dir.join("target"), dir.join("link")).unwrap();
         assert!(create_new_private(&dir.join("link")).is_err());
         assert!(!dir.join("target").exists());
-        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn rename_durable_replaces_target_and_syncs_directory() {
-        let dir = temp_dir("rename");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
         std::fs::write(dir.join("old"), "old").unwrap();
         std::fs::write(dir.join("new"), "new").unwrap();
         let inode = std::fs::metadata(dir.join("new")).unwrap().ino();
@@ -281,12 +276,12 @@ mod tests {
         assert!(fsync_dir(&dir.join("old")).is_err(), "a file is not a directory");
         assert_eq!(parent_dir(Path::new("dump.rdb")), Path::new("."));
         assert_eq!(parent_dir(Path::new("/var/dump.rdb")), Path::new("/var"));
-        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn replace_file_keeps_metadata_and_rejects_special_files() {
-        let dir = temp_dir("replace");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
         let path = dir.join("a.conf");
         replace_file(&path, b"one", 0o640).unwrap();
         let link = dir.join("link");
@@ -305,7 +300,6 @@ mod tests {
         for other in [dir.join("directory"), PathBuf::from("/dev/null")] {
             assert_eq!(replace_file(&other, b"x", 0o600).unwrap_err().to_string(), "not a regular file");
         }
-        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 2, "no temporary file must remain");
-        std::fs::remove_dir_all(dir).unwrap();
+        assert_eq!(std::fs::read_dir(dir).unwrap().count(), 2, "no temporary file must remain");
     }
 }

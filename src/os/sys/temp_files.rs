@@ -182,25 +182,19 @@ mod tests {
     use super::*;
     use crate::sys::fork::{fork_child, kill_child, report_pipe, wait};
 
-    fn temp_dir(name: &str) -> PathBuf {
-        let dir = std::env::temp_dir().join(format!("redstart-temp-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
-        dir
-    }
-
     const RDB: (&str, &str) = ("temp-", ".rdb");
 
     #[test]
     fn only_one_server_gets_pid_only_names() {
-        let dir = temp_dir("names");
-        let first = TempNames::claim(&dir, 1111);
-        let second = TempNames::claim(&dir, 2222);
-        assert_eq!(first.path(&dir, RDB, 7), dir.join("temp-7.rdb"));
-        assert_eq!(second.path(&dir, RDB, 7), dir.join("temp-2222.7.rdb"));
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
+        let first = TempNames::claim(dir, 1111);
+        let second = TempNames::claim(dir, 2222);
+        assert_eq!(first.path(dir, RDB, 7), dir.join("temp-7.rdb"));
+        assert_eq!(second.path(dir, RDB, 7), dir.join("temp-2222.7.rdb"));
         assert_eq!(first.path(Path::new("/srv"), RDB, 7), Path::new("/srv/temp-1111.7.rdb"));
         drop(first);
-        assert_eq!(TempNames::claim(&dir, 3333).path(&dir, RDB, 7), dir.join("temp-7.rdb"));
-        std::fs::remove_dir_all(dir).unwrap();
+        assert_eq!(TempNames::claim(dir, 3333).path(dir, RDB, 7), dir.join("temp-7.rdb"));
     }
 
     #[test]
@@ -232,7 +226,8 @@ mod tests {
         if crate::sys::fork::tests::passed_in_own_process() {
             return;
         }
-        let dir = temp_dir("stale");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
         let dead = fork_child(|| 0).unwrap();
         wait(dead);
         let us = std::process::id();
@@ -248,7 +243,7 @@ mod tests {
             std::fs::write(dir.join(name), "REDIS0010 interrupted").unwrap();
         }
         std::fs::create_dir(dir.join(format!("temp-0.{dead}.rdb"))).unwrap();
-        let mut removed = clear(&dir, "dump.rdb").unwrap().removed;
+        let mut removed = clear(dir, "dump.rdb").unwrap().removed;
         kill_child(alive);
         wait(alive);
         removed.sort();
@@ -256,7 +251,6 @@ mod tests {
         expected.sort();
         assert_eq!(removed, expected);
         assert!(kept.iter().all(|name| dir.join(name).exists()));
-        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
@@ -264,7 +258,8 @@ mod tests {
         if crate::sys::fork::tests::passed_in_own_process() {
             return;
         }
-        let dir = temp_dir("held");
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
         let path = dir.join("temp-1.rdb");
         let (mut made, mut notify) = report_pipe().unwrap();
         let writing = fork_child(|| {
@@ -279,7 +274,7 @@ mod tests {
         }
         // As seen from another container, the pid in the name does not identify the writer, so only the lock protects
         // the file.
-        assert_eq!(clear(&dir, "dump.rdb").unwrap().removed, Vec::<PathBuf>::new());
+        assert_eq!(clear(dir, "dump.rdb").unwrap().removed, Vec::<PathBuf>::new());
         assert_eq!(create(&path, 0o644).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         assert!(path.exists());
         kill_child(writing);
@@ -289,6 +284,5 @@ mod tests {
             assert!(std::time::Instant::now() < end, "the file must be removed after its writer exits");
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
-        std::fs::remove_dir_all(dir).unwrap();
     }
 }
