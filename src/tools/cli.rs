@@ -8,7 +8,7 @@
 
 mod client;
 mod clocks;
-mod cluster;
+pub(super) mod cluster;
 mod compare;
 mod completion;
 mod debugger;

@@ -23,6 +23,7 @@ use nix::sys::socket::{SockaddrStorage, connect as connect_fd, setsockopt, socko
 use redstart_base::resp::encode;
 use redstart_base::resp::reader::{self, Element};
 use redstart_base::{errors, num};
+use redstart_os::net::http::percent_decode;
 use redstart_os::net::tls::Connector;
 use redstart_os::net::{Stream, connect};
 use redstart_os::sys::socket;
@@ -274,26 +275,6 @@ impl Server {
 fn port_of(text: &[u8]) -> Result<u16, String> {
     let port = num::parse_u64(text).and_then(|port| u16::try_from(port).ok());
     port.ok_or_else(|| "Invalid server port.".to_owned())
-}
-
-/// Decodes percent escapes, such as `%41` for `A`.
-fn percent_decode(text: &[u8]) -> Result<Vec<u8>, String> {
-    let (mut bytes, mut rest) = (Vec::new(), text);
-    while let [first, tail @ ..] = rest {
-        (bytes, rest) = match (first, tail) {
-            (b'%', [high, low, tail @ ..]) => {
-                let digit = |byte: u8| char::from(byte).to_digit(16).ok_or("Illegal character in URI encoding");
-                bytes.push((digit(*high)? << 4 | digit(*low)?) as u8);
-                (bytes, tail)
-            }
-            (b'%', _) => return Err("Incomplete URI encoding".to_owned()),
-            _ => {
-                bytes.push(*first);
-                (bytes, tail)
-            }
-        };
-    }
-    Ok(bytes)
 }
 
 /// A blocking connection to a server.

@@ -42,7 +42,7 @@ fn command_sequence_is_sent_in_order() {
     let server = Server::start();
     let mut client = server.client();
     let out = run_ok(server.port, "-n 700 -P 5 --json -- multi ; 5 incr a ; exec");
-    assert!(out.contains("\"test\":\"multi ; 5 incr a ; exec\",\"requests\":700,"), "{out}");
+    assert!(out.contains("\"test\":\"multi ; 5 incr a ; exec\"") && out.contains("\"requests\":700,"), "{out}");
     assert_eq!((client.call(&["GET", "a"]), calls(&mut client, "exec")), (bulk("500"), 100));
     // Each repetition of the command sequence gets a new value for `__rand_1st__`.
     run_ok(server.port, "-n 600 -r 1000 --sequential set key:__rand_1st__ x ; rpush list __rand_1st__ ; ping");

@@ -102,8 +102,9 @@ fn json_has_a_line_for_each_test() {
     let lines: Vec<&str> = out.lines().collect();
     assert_eq!(lines.len(), 2, "{out}");
     for (line, name) in lines.into_iter().zip(["PING_INLINE", "PING_MBULK"]) {
-        let begin = format!("{{\"test\":\"{name}\",\"requests\":500,\"seconds\":");
-        assert!(line.starts_with(&begin) && line.contains("\"p99.9\":") && line.ends_with("}}"), "{line}");
+        let object: serde_json::Value = line.parse().unwrap();
+        assert!(object["test"] == name && object["requests"] == 500, "{line}");
+        assert!(object["seconds"].is_f64() && object["latency_ms"]["p99.9"].is_f64(), "{line}");
     }
 }
 

@@ -63,10 +63,7 @@ fn page_events_and_metrics_are_served_only_for_allowed_hosts() {
     let mut events = open(port, "/events", "");
     // Rates appear from the second sample on.
     let text = read_until(&mut events, "\"commands_per_second\":");
-    assert!(
-        text.contains("Content-Type: text/event-stream\r\n") && text.contains("\r\n\r\ndata: [{\"time\":"),
-        "{text}"
-    );
+    assert!(text.contains("Content-Type: text/event-stream\r\n") && text.contains("\r\n\r\ndata: [{\""), "{text}");
     let metrics = get(port, "/metrics", "");
     assert!(metrics.contains(&format!("\nredis_up{{server=\"127.0.0.1:{}\"}} 1\n", server.port)), "{metrics}");
     assert!(metrics.contains("\nredis_commands_latencies_usec_bucket{server="), "{metrics}");

@@ -47,17 +47,28 @@ impl<'a> Request<'a> {
     /// Returns the percent-decoded value of a query parameter, or `None` if it is missing or malformed.
     pub fn parameter(&self, name: &str) -> Option<String> {
         let encoded = self.query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
-        let (mut rest, mut decoded) = (encoded.bytes(), Vec::new());
-        while let Some(byte) = rest.next() {
-            let mut digit = || char::from(rest.next()?).to_digit(16);
-            decoded.push(match byte {
-                b'%' => (digit()? * 16 + digit()?) as u8,
-                b'+' => b' ',
-                _ => byte,
-            });
-        }
-        String::from_utf8(decoded).ok()
+        String::from_utf8(percent_decode(encoded.replace('+', " ").as_bytes()).ok()?).ok()
     }
+}
+
+/// Decodes percent escapes, such as `%41` for `A`.
+pub fn percent_decode(text: &[u8]) -> Result<Vec<u8>, String> {
+    let (mut bytes, mut rest) = (Vec::new(), text);
+    while let [first, tail @ ..] = rest {
+        (bytes, rest) = match (first, tail) {
+            (b'%', [high, low, tail @ ..]) => {
+                let digit = |byte: u8| char::from(byte).to_digit(16).ok_or("Illegal character in URI encoding");
+                bytes.push((digit(*high)? << 4 | digit(*low)?) as u8);
+                (bytes, tail)
+            }
+            (b'%', _) => return Err("Incomplete URI encoding".to_owned()),
+            _ => {
+                bytes.push(*first);
+                (bytes, tail)
+            }
+        };
+    }
+    Ok(bytes)
 }
 
 /// Returns a response whose body is one line of plain text.

@@ -8,7 +8,7 @@
 
 use std::io::{self, Write};
 
-use redstart_base::quote;
+use serde_json::{Value, json};
 
 use super::latency::{CumulativeCount, Latencies};
 use super::load::Load;
@@ -91,11 +91,15 @@ pub fn print_result(
             writeln!(out)?;
         }
         Output::Json => {
-            let (requests, seconds) = (done.requests(), done.ns as f64 / 1e9);
-            write!(out, "{{\"test\":{},\"requests\":{requests},\"seconds\":{seconds:.6}", json(title))?;
-            write!(out, ",\"rps\":{:.2},\"latency_ms\":{{", done.per_second())?;
-            stats.iter().try_for_each(|(name, ms)| write!(out, "\"{name}\":{ms:.6},"))?;
-            writeln!(out, "\"p99.9\":{:.6}}}}}", percentile(99.9))?;
+            let latencies = stats.iter().copied().chain([("p99.9", percentile(99.9))]);
+            let object = json!({
+                "test": title,
+                "requests": done.requests(),
+                "seconds": rounded(done.ns as f64 / 1e9, 6),
+                "rps": rounded(done.per_second(), 2),
+                "latency_ms": latencies.map(|(name, ms)| (name, rounded(ms, 6))).collect::<Value>(),
+            });
+            writeln!(out, "{object}")?;
         }
         Output::Blocks => {
             print_setup(load, persistence, done, out)?;
@@ -176,11 +180,9 @@ fn print_distribution(latencies: &Latencies, out: &mut dyn Write) -> io::Result<
     writeln!(out)
 }
 
-/// Returns `text` as a quoted JSON string.
-pub fn json(text: &str) -> String {
-    let mut quoted = Vec::new();
-    quote::json(&mut quoted, text.as_bytes());
-    String::from_utf8(quoted).expect("only ASCII was added")
+/// Returns `value` as a JSON number with at most `digits` decimals, or `null` if it is not finite.
+pub fn rounded(value: f64, digits: usize) -> Value {
+    format!("{value:.digits$}").parse().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn json_strings_are_escaped() {
-        assert_eq!(json("a \"b\\\n"), "\"a \\\"b\\\\\\n\"");
+    fn json_numbers_are_rounded() {
+        assert_eq!([1.236, f64::INFINITY].map(|value| rounded(value, 2).to_string()), ["1.24", "null"]);
     }
 }

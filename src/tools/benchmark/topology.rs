@@ -9,9 +9,10 @@
 use std::io;
 
 use redstart_base::resp::reader::Element;
-use redstart_base::slots::{SLOTS, Slot};
+use redstart_base::slots::Slot;
 
 use super::load::{Load, Node};
+use crate::cli::cluster::nodes::NodeInfo;
 use crate::connection::{Endpoint, ResolvedAddr, Session, elements, reason};
 
 /// Which cluster nodes receive requests.
@@ -81,61 +82,38 @@ pub fn fetch_members(session: &mut Session, at: &Endpoint, selection: NodeSelect
 /// own IP address.
 fn parse_members(text: &str, own: &Endpoint) -> Result<Vec<Member>, String> {
     let (mut masters, mut replicas) = (Vec::<Member>::new(), Vec::new());
+    let own_host = if let Endpoint::Tcp { host, .. } = own { host } else { "127.0.0.1" };
     for line in text.lines() {
-        let fields: Vec<&str> = line.split(' ').collect();
-        let [id, address, flags, master, ..] = fields[..] else {
-            return Err("Invalid CLUSTER NODES reply: missing flags.".to_owned());
-        };
-        let has = |flag: &str| flags.split(',').any(|known| known == flag);
-        let is_replica = has("slave");
+        let node = NodeInfo::parse(line).ok_or("Invalid CLUSTER NODES reply.")?;
+        let is_replica = node.has("slave");
         // Skip failed replicas. Keep a failed master, so that the benchmark reports an error for its unavailable slots.
-        if is_replica && ["fail", "noaddr", "handshake"].into_iter().any(has) {
+        if is_replica && ["fail", "noaddr", "handshake"].into_iter().any(|flag| node.has(flag)) {
             continue;
         }
-        let place = parse_address(address, own).ok_or("Invalid CLUSTER NODES reply: missing addr.")?;
+        let place = node.endpoint(own_host).ok_or("Invalid CLUSTER NODES reply: missing addr.")?;
         if is_replica {
-            replicas.push((id, place, master));
+            replicas.push((node.id, place, node.master));
             continue;
         }
-        match find_tag(fields.get(8..).unwrap_or_default()) {
-            Some(tag) => masters.push(Member { id: id.to_owned(), address: place, tag, is_replica }),
+        match find_tag(&node) {
+            Some(tag) => masters.push(Member { id: node.id, address: place, tag, is_replica }),
             None => eprintln!("WARNING: Master node {place} has no slots, skipping..."),
         }
     }
-    let of_replica = |(id, address, master): (&str, Endpoint, &str)| {
-        let tag = masters.iter().find(|known| known.id == master)?.tag;
-        Some(Member { id: id.to_owned(), address, tag, is_replica: true })
+    let of_replica = |(id, address, master): (String, Endpoint, Option<String>)| {
+        let tag = masters.iter().find(|known| Some(&known.id) == master.as_ref())?.tag;
+        Some(Member { id, address, tag, is_replica: true })
     };
     let replicas: Vec<Member> = replicas.into_iter().filter_map(of_replica).collect();
     Ok([masters, replicas].concat())
 }
 
-fn parse_address(address: &str, own: &Endpoint) -> Option<Endpoint> {
-    let (host, port) = address.split(['@', ',']).next()?.rsplit_once(':')?;
-    let port = port.parse().ok()?;
-    let host = match own {
-        _ if !host.is_empty() => host,
-        Endpoint::Tcp { host, .. } => host,
-        Endpoint::Unix(_) => "127.0.0.1",
-    };
-    Some(Endpoint::Tcp { host: host.to_owned(), port })
-}
-
-/// Returns a hash tag, three characters in braces, whose slot is in one of `ranges`.
-fn find_tag(ranges: &[&str]) -> Option<[u8; 5]> {
+/// Returns a hash tag, three characters in braces, whose slot the node owns and is not migrating.
+fn find_tag(node: &NodeInfo) -> Option<[u8; 5]> {
     const LETTERS: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-    let mut own = vec![false; SLOTS];
-    for range in ranges.iter().filter(|range| !range.starts_with('[')) {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last): (usize, usize) = (first.parse().ok()?, last.parse().ok()?);
-        own.get_mut(first..=last)?.fill(true);
-    }
-    // `[93->-ID]` marks a migrating slot.
-    let migrating =
-        ranges.iter().filter_map(|range| range.strip_prefix('[')?.split_once("->-")?.0.parse::<usize>().ok());
-    migrating.for_each(|slot| own[slot % SLOTS] = false);
+    let is_stable = |slot| node.slots.has(slot) && node.migrating.iter().all(|open| open.slot != slot);
     let tags = LETTERS.iter().flat_map(|a| LETTERS.iter().flat_map(move |b| LETTERS.iter().map(move |c| [*a, *b, *c])));
-    tags.into_iter().find(|tag| own[Slot::of(tag).index()]).map(|[a, b, c]| [b'{', a, b, c, b'}'])
+    tags.into_iter().find(|tag| is_stable(Slot::of(tag))).map(|[a, b, c]| [b'{', a, b, c, b'}'])
 }
 
 /// Fetches the current topology and returns a new hash tag for each node of `load`.
@@ -188,6 +166,9 @@ mod tests {
 
     #[test]
     fn tag_is_found_for_single_slot_unless_migrating() {
+        let find_tag = |slots: &[&str]| {
+            find_tag(&NodeInfo::parse(&format!("aa :1@2 master - 0 0 1 connected {}", slots.join(" ")))?)
+        };
         for slot in ["0", "93", "16383"] {
             assert_eq!(Slot::of(&find_tag(&[slot]).unwrap()).to_string(), slot);
         }

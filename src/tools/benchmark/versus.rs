@@ -11,11 +11,12 @@ use std::fs;
 use std::io::{self, Write};
 
 use redstart_base::resp::reader::Element;
+use serde_json::json;
 
 use super::load::{Load, Node};
 use super::options::Output;
 use super::pool::{Job, WorkerPool, with_pool};
-use super::report::json;
+use super::report::rounded;
 use crate::connection::{Session, elements};
 
 /// The number of measured pairs of runs per test. A pair is one run against each of the two servers.
@@ -188,14 +189,18 @@ impl Comparison {
     }
 
     fn json(&self, title: &str, out: &mut dyn Write) -> io::Result<()> {
-        write!(out, "{{\"test\":{}", json(title))?;
+        let mut object = json!({ "test": title });
         for (name, of, digits) in [("rps", Some(&self.rates), 2), ("cpu_us", self.cpu.as_ref(), 3)] {
             let Some(MetricComparison { first, second, ratio }) = of else { continue };
-            write!(out, ",\"{name}\":{{\"a\":{first:.digits$},\"b\":{second:.digits$}")?;
-            write!(out, ",\"ratio\":{:.3},\"ratio_min\":{:.3}", ratio.median, ratio.min)?;
-            write!(out, ",\"ratio_max\":{:.3}}}", ratio.max)?;
+            object[name] = json!({
+                "a": rounded(*first, digits),
+                "b": rounded(*second, digits),
+                "ratio": rounded(ratio.median, 3),
+                "ratio_min": rounded(ratio.min, 3),
+                "ratio_max": rounded(ratio.max, 3),
+            });
         }
-        writeln!(out, "}}")
+        writeln!(out, "{object}")
     }
 }
 
@@ -239,8 +244,8 @@ mod tests {
         assert!(render(Output::Quiet, false).ends_with("          -          -\n"));
         let csv = "\"GET\",\"300.00\",\"200.00\",\"2.000\",\"1.000\",\"3.000\",\"1.000\",\"2.000\",\"0.500\",\"0.250\",\"0.750\"\n";
         assert_eq!(render(Output::Csv, true), csv);
-        let json = "{\"test\":\"GET\",\"rps\":{\"a\":300.00,\"b\":200.00,\"ratio\":2.000,\"ratio_min\":1.000,\"ratio_max\":3.000}}\n";
-        assert_eq!(render(Output::Json, false), json);
+        let rates = json!({ "a": 300.0, "b": 200.0, "ratio": 2.0, "ratio_min": 1.0, "ratio_max": 3.0 });
+        assert_eq!(render(Output::Json, false), format!("{}\n", json!({ "test": "GET", "rps": rates })));
     }
 
     #[test]

@@ -9,8 +9,8 @@ use std::io::{self, BufWriter, Write};
 use std::thread;
 use std::time::Duration;
 
-use redstart_base::num;
 use redstart_base::resp::encode;
+use redstart_store::metrics::info::Info;
 
 use super::client::Client;
 use super::format::Output;
@@ -318,6 +318,5 @@ pub fn find_hot_keys(options: &Options) -> Result<i32, CliError> {
 
 /// Returns the integer value of the field `name` in INFO output.
 pub fn field(info: &str, name: &str) -> Option<i64> {
-    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-    num::parse_i64(value.trim_end().as_bytes())
+    Info::parse(info.as_bytes()).text(name)?.parse().ok()
 }

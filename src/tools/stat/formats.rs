@@ -5,7 +5,7 @@
 //! Invariants: strings from a server are always quoted correctly. A metric that the server does not report is omitted
 //! from JSON and empty in CSV. `null` means that there was nothing to measure.
 
-use redstart_base::quote;
+use serde_json::{Value as Json, json};
 
 use super::fleet::Member;
 use super::metrics::{METRICS, Metric, Value};
@@ -44,48 +44,42 @@ fn plain(value: f64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-pub fn json_string(text: &str) -> String {
-    let mut quoted = Vec::new();
-    quote::json(&mut quoted, text.as_bytes());
-    String::from_utf8_lossy(&quoted).into_owned()
+/// Returns a JSON number with the digits of `plain`, so that a count stays an integer.
+fn number(value: f64) -> Json {
+    plain(value).parse().unwrap_or_default()
 }
 
 /// Returns the JSON object of a server. `seconds` is the Unix time of the sample.
 pub fn json(member: &Member, seconds: f64) -> String {
-    let mut text = format!("{{\"time\":{seconds:.3},\"server\":{}", json_string(&member.name));
-    text += &format!(",\"answers\":{}", member.current().is_some());
+    let time = (seconds * 1e3).round() / 1e3;
+    let mut object = json!({ "time": time, "server": member.name, "answers": member.current().is_some() });
     if let Some(pair) = pair(member) {
         let role = pair.now.info.text("role").map(str::to_owned);
         for (key, value) in [("version", pair.now.info.version()), ("role", role)] {
             if let Some(value) = value {
-                text += &format!(",\"{key}\":{}", json_string(&value));
+                object[key] = value.into();
             }
         }
         for metric in METRICS {
             match metric.of(&pair) {
-                Value::Known(value) => text += &format!(",\"{}\":{}", metric.key, plain(value)),
-                Value::Idle => text += &format!(",\"{}\":null", metric.key),
+                Value::Known(value) => object[metric.key] = number(value),
+                Value::Idle => object[metric.key] = Json::Null,
                 Value::Unknown => {}
             }
         }
     }
     // The slow log is fetched only when the web page is served. Otherwise this list is empty.
     let slow = member.current().map_or(&[][..], |now| &now.slow).iter().map(|slow| {
-        let (command, client) = (json_string(&slow.command), json_string(&slow.client));
-        format!(
-            "{{\"id\":{},\"time\":{},\"us\":{},\"command\":{command},\"client\":{client}}}",
-            slow.id, slow.unix_s, slow.us
-        )
+        json!({ "id": slow.id, "time": slow.unix_s, "us": slow.us, "command": slow.command, "client": slow.client })
     });
-    let slow: Vec<String> = slow.collect();
-    if !slow.is_empty() {
-        text += &format!(",\"slow\":[{}]", slow.join(","));
+    if slow.len() > 0 {
+        object["slow"] = slow.collect();
     }
     let verdicts = current_problems(member).into_iter().map(|verdict| {
-        let (what, remedy) = (json_string(&verdict.problem), json_string(&verdict.remedy));
-        format!("{{\"level\":\"{}\",\"what\":{what},\"remedy\":{remedy}}}", verdict.level.word().to_ascii_lowercase())
+        json!({ "level": verdict.level.word().to_ascii_lowercase(), "what": verdict.problem, "remedy": verdict.remedy })
     });
-    text + &format!(",\"wrong\":[{}]}}", verdicts.collect::<Vec<_>>().join(","))
+    object["wrong"] = verdicts.collect();
+    object.to_string()
 }
 
 #[cfg(test)]
@@ -93,9 +87,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_unscaled_and_strings_are_escaped() {
+    fn numbers_are_unscaled_and_counts_are_integers() {
         assert_eq!([0.0, 20.0, 0.000_264, 1.5, 1e15].map(plain), ["0", "20", "0.000264", "1.5", "1000000000000000"]);
-        assert_eq!(json_string("<img>\"\\\n\u{1}é"), "\"<img>\\\"\\\\\\n\\u0001é\"");
+        assert_eq!([20.0, 1.5, f64::NAN].map(|value| number(value).to_string()), ["20", "1.5", "null"]);
     }
 
     #[test]

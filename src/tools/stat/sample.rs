@@ -9,7 +9,6 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use redstart_base::resp::reader::Element;
-use redstart_base::slots::SLOTS;
 use redstart_store::metrics::Details;
 
 use super::durations::Durations;
@@ -17,6 +16,7 @@ use super::info::Info;
 use super::lag::{self, PendingOffsets};
 use super::printable::printable;
 use super::prometheus::details;
+use crate::cli::cluster::nodes::NodeInfo;
 use crate::connection::{Endpoint, Server, Session, elements, reason};
 
 /// The timeout for connecting and for each reply.
@@ -348,29 +348,12 @@ pub fn bulk_text(element: &Element<'_>) -> Option<String> {
 
 /// Parses a line of CLUSTER NODES. A node that reports no IP address gets the host of `queried`.
 fn parse_node(line: &str, queried: &Server) -> Option<Node> {
-    let fields: Vec<&str> = line.split(' ').collect();
-    let [id, address, flags, master, _, _, epoch, _, ranges @ ..] = &fields[..] else { return None };
-    let (host, port) = address.split(['@', ',']).next()?.rsplit_once(':')?;
-    let host = if host.is_empty() { &queried.host } else { host };
-    let address = Endpoint::Tcp { host: host.to_owned(), port: port.parse().ok()? };
-    // Slots that are being migrated have the form `[slot->-id]`, which does not parse as a range.
-    let range = |range: &&str| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last) = (first.parse::<u16>().ok()?, last.parse::<u16>().ok()?);
-        (first <= last).then_some((u32::from(first), u32::from(last)))
-    };
-    let ranges: Vec<(u32, u32)> = ranges.iter().filter_map(range).take(SLOTS).collect();
+    let node = NodeInfo::parse(line)?;
+    let ranges = node.slots.ranges().into_iter().map(|(first, last)| (first.index() as u32, last.index() as u32));
+    let ranges: Vec<(u32, u32)> = ranges.collect();
     let slots = ranges.iter().map(|(first, last)| last - first + 1).sum();
-    let master = (*master != "-").then(|| (*master).to_owned());
-    Some(Node {
-        id: (*id).to_owned(),
-        address,
-        flags: (*flags).to_owned(),
-        master,
-        epoch: epoch.parse().unwrap_or(0),
-        slots,
-        ranges,
-    })
+    let (address, flags) = (node.endpoint(&queried.host)?, node.flags.join(","));
+    Some(Node { id: node.id, address, flags, master: node.master, epoch: node.epoch, slots, ranges })
 }
 
 /// Parses the reply of SLOWLOG GET. Before Redis 4.0 the entries have no client.
@@ -405,7 +388,7 @@ mod tests {
     fn cluster_nodes_lines_of_all_versions_are_parsed() {
         let queried = Server::new(None);
         let read = |line: &str| parse_node(line, &queried);
-        let node = read("aa :7000@17000 myself,master - 0 0 1 connected 0-5460 7 [5->-bb]").unwrap();
+        let node = read("aa :7000@17000 myself,master - 0 0 1 connected 0-5460 7000 [5->-bb]").unwrap();
         assert_eq!(
             (node.address.to_string(), node.slots, node.master.as_deref()),
             ("127.0.0.1:7000".into(), 5462, None)

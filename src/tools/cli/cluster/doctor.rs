@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use redstart_coordination::repl::group::{DataRank, Outage, Report, Voter, choose, outage_without};
-use redstart_store::metrics::info::Info;
+use redstart_store::metrics::info::{Info, part};
 
 use super::nodes::{Node, NodeInfo, ranges};
 use super::topology::Cluster;
@@ -28,6 +28,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 struct Facts {
     info: String,
     state: String,
+    /// The fields of `info` and `state`.
+    fields: Info,
     settings: Settings,
     profile: Profile,
     /// The findings about the permissions of the replication users on this node.
@@ -46,8 +48,9 @@ impl Facts {
             Err(_) if node.client.is_open() => Settings::default(),
             Err(text) => return Err(text),
         };
-        let profile = Profile::query(&Info::parse(info.as_bytes()), &settings, |words| node.call(words));
-        Ok(Facts { info, state, settings, profile, replication_users: Vec::new() })
+        let fields = Info::parse(format!("{info}\n{state}").as_bytes());
+        let profile = Profile::query(&fields, &settings, |words| node.call(words));
+        Ok(Facts { info, state, fields, settings, profile, replication_users: Vec::new() })
     }
 
     /// Returns `cluster-databases`, which is 1 for a server without that directive, or `None` if it is unknown.
@@ -59,14 +62,12 @@ impl Facts {
     }
 
     fn info_field(&self, name: &str) -> Option<&str> {
-        let lines = self.info.lines().chain(self.state.lines());
-        lines.filter_map(|line| line.split_once(':')).find(|(found, _)| *found == name).map(|(_, value)| value)
+        self.fields.text(name)
     }
 
     /// Returns the number of keys in all databases.
     fn keys(&self) -> u64 {
-        let counts = self.info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
-        counts.filter_map(|(_, rest)| rest.split(',').next()?.parse::<u64>().ok()).sum()
+        self.fields.databases().filter_map(|(_, parts)| part(parts, "keys")?.parse::<u64>().ok()).sum()
     }
 
     fn version(&self) -> String {
@@ -257,7 +258,7 @@ fn node_problems(
         };
         problems.push(format!("This replica's link to its master is {status}{reason}"));
     }
-    if let Some((what, advice)) = bus_secret::mismatch(&Info::parse(node_facts.info.as_bytes())) {
+    if let Some((what, advice)) = bus_secret::mismatch(&node_facts.fields) {
         problems.push(format!("{what}: {advice}"));
     }
     problems.extend(missing_secret_problem(node_facts, all).map(str::to_owned));

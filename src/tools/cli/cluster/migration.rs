@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use redstart_base::quote;
 use redstart_base::resp::encode;
 use redstart_base::slots::Slot;
+use redstart_store::metrics::info::Info;
 
 use super::nodes::{Node, NodeInfo, no_error, split_addr};
 use super::output;
@@ -462,10 +463,9 @@ impl Node {
 
     /// Returns the replication offset, or `None` for a replica whose link is down.
     fn replication_offset(&mut self) -> Result<Option<u64>, String> {
-        let info = self.call_for_string(&["INFO", "replication"])?;
-        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
-        let offset = field("slave_repl_offset:").or(field("master_repl_offset:")).and_then(|text| text.parse().ok());
-        Ok(offset.filter(|_| field("master_link_status:") != Some("down")))
+        let info = Info::parse(self.call_for_string(&["INFO", "replication"])?.as_bytes());
+        let offset = info.text("slave_repl_offset").or(info.text("master_repl_offset"));
+        Ok(offset.and_then(|text| text.parse().ok()).filter(|_| !info.is("master_link_status", "down")))
     }
 
     pub fn set_slots(&mut self, slots: &[Slot], args: &[&str]) -> Result<(), String> {

@@ -14,7 +14,7 @@ use crate::cli::CliError;
 use crate::cli::client::Client;
 use crate::cli::options::Options;
 use crate::cli::reply::Reply;
-use crate::connection::ResolvedAddr;
+use crate::connection::{Endpoint, ResolvedAddr};
 
 /// The timeout of a request. If a node is blocked for this long, the cluster will already have failed it over.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -75,6 +75,13 @@ impl NodeInfo {
             migrating: open_slots("->-"),
             importing: open_slots("-<-"),
         })
+    }
+
+    /// Returns the client address. A node that does not know its own IP address gets `default_host`.
+    pub fn endpoint(&self, default_host: &str) -> Option<Endpoint> {
+        let (host, port) = self.addr.rsplit_once(':')?;
+        let host = if host.is_empty() { default_host } else { host };
+        Some(Endpoint::Tcp { host: host.to_owned(), port: port.parse().ok()? })
     }
 
     pub fn has(&self, flag: &str) -> bool {

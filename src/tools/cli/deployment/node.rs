@@ -6,11 +6,11 @@
 //!
 //! Counterpart in C Redis: none.
 
-use std::collections::BTreeMap;
 use std::io::{self, BufRead, ErrorKind};
 use std::time::{Duration, Instant};
 
 use redstart_base::resp::{encode, reader};
+use redstart_store::metrics::info::{self, part};
 
 use crate::cli::CliError;
 use crate::cli::client::ConnectionError;
@@ -319,13 +319,12 @@ pub struct ListedReplica {
     pub offset: Option<u64>,
 }
 
-pub struct Info(BTreeMap<String, String>);
+/// An INFO reply in which a missing field reads as empty or zero.
+pub struct Info(info::Info);
 
 impl Info {
     pub fn parse(reply: &Reply) -> Info {
-        let text = text_of(reply);
-        let fields = text.lines().filter_map(|line| line.split_once(':'));
-        Info(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        Info(info::Info::parse(text_of(reply).as_bytes()))
     }
 
     /// Returns the release of Redis whose commands the server has. Redstart can be configured to report an older one.
@@ -347,7 +346,7 @@ impl Info {
 
     /// Returns the value of a field, which is empty if the field is missing.
     pub fn text(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", String::as_str)
+        self.0.text(name).unwrap_or_default()
     }
 
     /// Returns the value of a numeric field, or 0 if the field is missing.
@@ -371,19 +370,19 @@ impl Info {
     pub fn replicas(&self) -> impl Iterator<Item = ListedReplica> {
         (0..self.number("connected_slaves")).filter_map(|at| {
             let line = self.text(&format!("slave{at}"));
-            let field = |name: &str| line.split(',').find_map(|pair| pair.strip_prefix(name)).unwrap_or_default();
-            let port = field("port=").parse().ok().filter(|port| *port != 0)?;
-            let offset = field("offset=").parse().ok().filter(|_| field("state=") == "online");
-            Some(ListedReplica { endpoint: Endpoint::Tcp { host: field("ip=").to_owned(), port }, offset })
+            let field = |name: &str| part(line, name).unwrap_or_default();
+            let port = field("port").parse().ok().filter(|port| *port != 0)?;
+            let offset = field("offset").parse().ok().filter(|_| field("state") == "online");
+            Some(ListedReplica { endpoint: Endpoint::Tcp { host: field("ip").to_owned(), port }, offset })
         })
     }
 
     /// For each field such as `db3:keys=5,expires=0` with the prefix `db`, returns the rest of the name and the first
     /// number, here `("3", 5)`.
     pub fn counts<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
-        self.0.iter().filter_map(move |(name, value)| {
-            Some((name.strip_prefix(prefix)?, value.split([',', '=']).nth(1)?.parse().ok()?))
-        })
+        self.0
+            .with_prefix(prefix)
+            .filter_map(|(name, value)| Some((name, value.split([',', '=']).nth(1)?.parse().ok()?)))
     }
 
     /// Returns each database that has keys, with the number of keys.
