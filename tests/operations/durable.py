@@ -278,7 +278,7 @@ def plan_group(seed: int, old_programs: Path | None) -> Scenario[Group]:
     rng, features = random.Random(f"durable {seed}"), _features(seed)
     servers = 1 + 2 * features.acks
     settings = replace(
-        sentinel_plan.choose_settings(seed, rng, None),
+        sentinel_plan.choose_settings(seed, rng, has_lease=False),
         replicas=servers - 1,
         sentinels=servers,
         persistence=rng.choice(("AOF", "AOF", "RDB")),
