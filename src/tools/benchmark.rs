@@ -88,8 +88,8 @@ fn run(mut options: Options, out: &mut dyn Write) -> Result<(), String> {
     }
     if !options.keepalive {
         eprintln!(
-            "WARNING: Keepalive disabled. You probably need 'echo 1 > /proc/sys/net/ipv4/tcp_tw_reuse' for Linux in order \
-             to use a lot of clients/requests"
+            "WARNING: Keepalive disabled. A long run can use up the local ports. 'sysctl net.ipv4.tcp_tw_reuse=1' \
+             lets Linux reuse them."
         );
     }
     // If the limit cannot be raised, the first connection that exceeds it reports the error.

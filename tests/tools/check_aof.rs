@@ -10,11 +10,26 @@ use crate::harness::{CHECK_AOF, ProcessOutput, TempDir, command, commands, redis
 const EXTRA_LINES: [&str; 4] =
     ["Warning: ", "The removed data was saved to ", "The removed data starts with ", "Checksums of AOF "];
 
+const TRUNCATE_BY_HAND: &str = "To truncate it, delete the files that follow it in the manifest, and their lines there. \
+                                Then run redis-check-aof again.\n";
+
 fn without_extra_lines(out: &str) -> String {
     // The prompt has no trailing newline, and the answer is not echoed.
     let out = out.replace("Continue? [y/N]: ", "Continue? [y/N]: \n");
     let lines = out.lines().filter(|line| !EXTRA_LINES.iter().any(|prefix| line.starts_with(prefix)));
     lines.map(|line| format!("{line}\n")).collect()
+}
+
+/// Replaces the messages of Redis's tool that ours words differently.
+fn in_our_words(out: &str) -> String {
+    let out = out
+        .replace("Use the --fix option to try fixing it.", "Run again with --fix to repair it.")
+        .replace("Expected to read string of", "Invalid string length:")
+        .replace(" bytes, which is not in the suitable range", "");
+    match out.split_once("If you insist, ") {
+        Some((before, _)) => format!("{before}{TRUNCATE_BY_HAND}"),
+        None => out,
+    }
 }
 
 /// Runs redis-check-aof. If Redis's tool is installed, runs it on copies of the files and asserts the same output and
@@ -26,7 +41,7 @@ fn check(files: &[(&str, &[u8])], args: &[&str], answer: &str) -> (TempDir, Proc
         let copy = TempDir::with(files);
         let theirs = copy.run(redis_tool, args, answer);
         let out = without_extra_lines(&result.out);
-        assert_eq!((result.code, out), (theirs.code, without_extra_lines(&theirs.out)), "{args:?}");
+        assert_eq!((result.code, out), (theirs.code, without_extra_lines(&in_our_words(&theirs.out))), "{args:?}");
         for (name, _) in files {
             assert_eq!(dir.read(name), copy.read(name), "{name} after {args:?}");
         }
@@ -65,12 +80,12 @@ fn damage_is_reported_as_in_redis() {
         (&multi, "Reached EOF before reading EXEC for MULTI\n"),
         (b"*1\r\n$4\r\nexec\r\n", "Unexpected EXEC in AOF a.aof\n"),
         (b"*1\r\n$5\r\nmulti\r\n*1\r\n$5\r\nMULTI\r\n", "Unexpected MULTI in AOF a.aof\n"),
-        (b"*1\r\n$-5\r\n", "Expected to read string of -5 bytes, which is not in the suitable range\n"),
+        (b"*1\r\n$-5\r\n", "Invalid string length: -5\n"),
     ] {
         let bytes = [&foo_bar()[..], tail].concat();
         let (dir, result) = check(&[("a.aof", &bytes)], &["a.aof"], "");
         assert!(result.out.contains(words) && result.out.contains(" ok_up_to=66, "), "{}", result.out);
-        assert!(result.out.ends_with("AOF a.aof is not valid. Use the --fix option to try fixing it.\n"));
+        assert!(result.out.ends_with("AOF a.aof is not valid. Run again with --fix to repair it.\n"));
         assert_eq!((result.code, dir.names()), (Some(1), vec!["a.aof".to_owned()]));
     }
 }
@@ -116,7 +131,7 @@ fn fix_is_not_advised_if_it_would_discard_nearly_everything() {
         TempDir::with(&[("a.manifest", MANIFEST), ("a.1.base.aof", &foo_bar()), ("a.1.incr.aof", damaged.as_bytes())]);
     let alone = dir.run(CHECK_AOF, &["a.1.incr.aof"], "").out;
     assert!(alone.contains("would keep only 0 of 67 bytes") && !alone.contains("--fix"), "{alone}");
-    assert!(dir.run(CHECK_AOF, &["a.manifest"], "").out.contains("Use the --fix option"));
+    assert!(dir.run(CHECK_AOF, &["a.manifest"], "").out.contains("Run again with --fix"));
 }
 
 #[test]
@@ -217,7 +232,7 @@ fn truncate_to_timestamp_stops_at_later_annotation() {
     }
     let files = [("a.manifest", MANIFEST), ("a.1.base.aof", &bytes[..]), ("a.1.incr.aof", &foo_bar())];
     let (dir, result) = check(&files, &["--truncate-to-timestamp", "1628217471", "a.manifest"], "");
-    assert!(result.out.contains("because it is not the last file.\nIf you insist, "), "{}", result.out);
+    assert!(result.out.contains("because it is not the last file.\nTo truncate it, "), "{}", result.out);
     assert_eq!((result.code, dir.read("a.1.base.aof")), (Some(1), bytes.clone()));
 }
 

@@ -45,7 +45,7 @@ fn flipped_bit_is_reported_with_range_and_command_and_fixed() {
     let listed_command = format!("  byte {}: set key:3 ...\n", ends[0]);
     assert!(result.out.contains(&range) && result.out.contains(&listed_command), "{}", result.out);
     assert!(result.out.contains(&format!(" ok_up_to={}, ok_up_to_line=13, ", ends[0])), "{}", result.out);
-    assert!(result.code == Some(1) && result.out.ends_with("Use the --fix option to try fixing it.\n"));
+    assert!(result.code == Some(1) && result.out.ends_with("Run again with --fix to repair it.\n"));
 
     assert_eq!(dir.run(CHECK_AOF, &["--fix", "a.aof"], "n").code, Some(1));
     assert_eq!(dir.read("a.aof"), bytes);

@@ -224,7 +224,7 @@ fn cluster_create_check_info_and_call() {
     let result = nodes.run_ok(&["check", "127.0.0.1", &nodes.0[2].port]);
     assert!(result.contains("[OK] All nodes agree about slots configuration."));
     nodes.assert_fails(&create, "is not empty");
-    nodes.assert_fails(&["check", "nowhere"], "you need to pass either a valid address");
+    nodes.assert_fails(&["check", "nowhere"], "give the node's address as HOST:PORT");
     nodes.assert_fails(&["reshard"], "Wrong number of arguments");
     nodes.wait_until_ok(3);
     assert_eq!(nodes.call(&["set", "foo", "bar"]), "OK");
@@ -303,7 +303,7 @@ fn moves_slots(nodes: &Nodes, method: &[&str]) {
         "is not known or not a master",
     );
     let own = ["reshard", &first, "--cluster-to", &ids[0], "--cluster-from", &ids[0], "--cluster-slots", "1"];
-    nodes.assert_fails(&own, "It is not possible to use the target node as source node.");
+    nodes.assert_fails(&own, "The target node cannot also be a source.");
     assert_eq!(summary(nodes), EXPECTED);
 
     nodes.run_ok(&["add-node", &nodes.0[3].address(), &first]);

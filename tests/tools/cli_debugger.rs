@@ -23,7 +23,13 @@ fn debug(program: &Path, (server, port): &(Server, String), options: &[&str], li
     server.dir.write("a.lua", SCRIPT);
     server.dir.write("bad.lua", b"return (");
     server.dir.run(CLI, &["-s", "s", "FLUSHALL"], "");
-    server.dir.run(program, &[&["-p", port], options].concat(), lines)
+    let mut result = server.dir.run(program, &[&["-p", port], options].concat(), lines);
+    // Each tool has its own words for the banner.
+    let banner = ["help    -- ", "restart -- ", "quit    -- "];
+    let is_in_banner = |line: &&str| banner.iter().any(|start| line.starts_with(start));
+    let out = result.out.replace("session started, please use:", "session started.");
+    result.out = out.split_inclusive('\n').filter(|line| !is_in_banner(line)).collect();
+    result
 }
 
 #[test]

@@ -133,10 +133,8 @@ impl Cluster {
         };
         // One node timeout is subtracted from the data age, because detecting the master's failure takes that long.
         let limit = self.settings.replica_ping_ms.saturating_add(timeout.saturating_mul(factor));
-        (factor > 0 && age - timeout.min(age) > limit).then_some(
-            "Disconnected from master for longer than allowed. Please check the 'cluster-replica-validity-factor' \
-             configuration option.",
-        )
+        (factor > 0 && age - timeout.min(age) > limit)
+            .then_some("The link to the master has been down for longer than 'cluster-replica-validity-factor' allows.")
     }
 
     /// Returns true for a replica that would stand for election if its master failed.

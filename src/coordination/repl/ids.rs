@@ -116,7 +116,7 @@ impl Ids {
         let second = Some(SecondId { id: self.id, offset, has_diverged: self.has_diverged });
         *self = Ids { second, ..Ids::new(new) };
         LogLine::warning(format!(
-            "Setting secondary replication ID to {}, valid up to offset: {}. New replication ID is {}",
+            "Setting secondary replication ID to {}, which ends at offset {}. The new ID is {}",
             self.second_id(),
             self.second_offset(),
             self.id
@@ -260,8 +260,8 @@ impl Decision {
     pub fn log(&self, request: &Request<'_>, replica: &str) -> Vec<LogLine> {
         match self {
             Decision::Continue { bytes, .. } => vec![LogLine::notice(format!(
-                "Partial resynchronization request from {replica} accepted. Sending {bytes} bytes of backlog starting \
-                 from offset {}.",
+                "Partial resynchronization request from {replica} accepted: it gets {bytes} bytes from the backlog, \
+                 beginning at offset {}.",
                 request.byte
             ))],
             Decision::FullResync(reason) => reason.log(replica),
@@ -286,19 +286,19 @@ impl FullResyncReason {
                 second_id
             ))],
             FullResyncReason::BeyondSecond { byte, limit } => vec![LogLine::notice(format!(
-                "{NOT_ACCEPTED} Requested offset for second ID was {byte}, but I can reply up to {limit}"
+                "{NOT_ACCEPTED} The replica asked for offset {byte} of the previous replication ID, which ends at \
+                 {limit}"
             ))],
             FullResyncReason::Diverged => {
                 vec![LogLine::notice(format!("{NOT_ACCEPTED} This server changed its data while it was a replica"))]
             }
             FullResyncReason::NotInBacklog { byte, ahead } => {
                 let mut lines = vec![LogLine::notice(format!(
-                    "Unable to partial resync with replica {replica} for lack of backlog (Replica request was: {byte})."
+                    "Unable to partial resync with replica {replica} for lack of backlog: it needs offset {byte}."
                 ))];
                 if *ahead {
                     lines.push(LogLine::warning(format!(
-                        "Warning: replica {replica} tried to PSYNC with an offset that is greater than the master \
-                         replication offset."
+                        "Replica {replica} asked for an offset that this master has not reached."
                     )));
                 }
                 lines

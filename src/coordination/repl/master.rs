@@ -315,7 +315,7 @@ impl Replicas {
         match child {
             Child::Disk => match self.join(id, ids, backlog) {
                 Some(joined) => (joined, vec![LogLine::notice("Waiting for end of BGSAVE for SYNC")]),
-                None => waits("Can't attach the replica to the current BGSAVE. Waiting for next BGSAVE for SYNC"),
+                None => waits("The replica cannot use the running snapshot, and waits for the next one"),
             },
             Child::Sockets => waits("Current BGSAVE has socket target. Waiting for next BGSAVE for SYNC"),
             Child::None | Child::Other => {
@@ -324,9 +324,7 @@ impl Replicas {
                     return waits("Delay next BGSAVE for diskless SYNC");
                 }
                 if child == Child::Other {
-                    return waits(
-                        "No BGSAVE in progress, but another BG operation is active. BGSAVE for replication delayed",
-                    );
+                    return waits("The snapshot for the replica will start when the running child process has ended");
                 }
                 let job = self.job(peer.rdb_filter(config), config);
                 let line = job.log();

@@ -651,8 +651,7 @@ impl MasterLink {
             State::Header { .. } | State::Transfer { .. } if timed_out => self.time_out(
                 now,
                 secs,
-                "Timeout receiving bulk data from MASTER... If the problem persists try to set the 'repl-timeout' \
-                 parameter in redis.conf to a larger value.",
+                "Timeout receiving bulk data from MASTER. Raise 'repl-timeout' if this happens again.",
             ),
             State::Online(_) if timed_out => self.time_out(now, secs, "MASTER timeout: no data nor PING received..."),
             State::Online(online) => {

@@ -166,7 +166,7 @@ fn replica_ahead_of_promoted_replica_needs_full_sync() {
     world.run(2_000);
     world.restart(0, Some(1));
     world.run_until_converged(1, "after the promotion");
-    assert!(world.nodes[1].log.iter().any(|line| line.contains("Requested offset for second ID was")));
+    assert!(world.nodes[1].log.iter().any(|line| line.contains("of the previous replication ID, which ends at")));
     assert_eq!(world.nodes[1].full, 2);
 }
 

@@ -13,8 +13,8 @@ use super::instance::{InstanceId, Key, Master};
 use super::settings::bad_value;
 
 const NO_MASTER: &str = "ERR No such master with that name";
-const DENIED: &str = "ERR Reconfiguration of scripts path is denied for security reasons. Check the \
-    deny-scripts-reconfig configuration directive in your Sentinel configuration";
+const DENIED: &str = "ERR Reconfiguration of scripts path is denied for security reasons. To allow it, start the \
+    sentinel with 'sentinel deny-scripts-reconfig no'.";
 
 impl Sentinel {
     fn master_key(&self, name: &str) -> Result<Key, Refusal> {

@@ -28,8 +28,8 @@ pub(super) enum DuplicatePolicy {
 }
 
 const DUPLICATE: CmdError = CmdError::Fixed(
-    "ERR TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode, or either current \
-     or new value is NaN and DUPLICATE_POLICY is MAX/MIN/SUM",
+    "ERR TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode, or to MIN, MAX or \
+     SUM while one of the values is NaN",
 );
 
 impl DuplicatePolicy {

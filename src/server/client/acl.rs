@@ -218,14 +218,11 @@ impl Server {
         self.log_denied(client_index, db, command_id, args, Context::Multi);
         let reason = match denied {
             Denied::Database(_) => "no permission to access the database",
-            Denied::Command => "no permission to execute the command or subcommand",
-            Denied::Key(_) => "no permission to touch the specified keys",
-            Denied::Channel(_) => "no permission to access one of the channels used as arguments",
+            Denied::Command => "no permission to run the command",
+            Denied::Key(_) => "no permission to use its keys",
+            Denied::Channel(_) => "no permission to use its channels",
         };
-        Err(CmdError::text(format!(
-            "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
-             command is no longer allowed for the following reason: {reason}"
-        )))
+        Err(CmdError::text(format!("NOPERM ACLs rules changed after this command was queued: {reason}")))
     }
 
     /// Checks a request that uses keys without naming them. One selector must both allow it and satisfy `covers`.

@@ -174,8 +174,8 @@ impl ConfigFile {
             Ok(lock) => Some(lock),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 return Err(format!(
-                    "Sorry, the cluster configuration file {shown} is already used by a different Redis Cluster node. \
-                     Please make sure that different nodes use different cluster configuration files."
+                    "The file {shown} is already used by a different Redis Cluster node. Give each node its own 'dir' \
+                     or 'cluster-config-file'."
                 ));
             }
             // Locking failed although the file exists. Some file systems do not support locks.

@@ -44,8 +44,8 @@ pub(super) fn check_databases(ks: &Keyspace) -> Result<(), String> {
         count => format!("0 to {}", count - 1),
     };
     Err(format!(
-        "You can't have keys in a DB different than DB {allowed} when in Cluster mode. DB {db} has keys: set \
-         'cluster-databases' to at least {} on all nodes. Exiting.",
+        "This cluster node supports only DB {allowed}. DB {db} has keys: set 'cluster-databases' to at least {} on \
+         all nodes. Exiting.",
         db + 1
     ))
 }

@@ -172,9 +172,7 @@ fn genpass(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         _ => return Err(unknown_or_misused(call)),
     };
     if !(1..=PASSWORD_BITS_MAX).contains(&bits) {
-        return Err(CmdError::Fixed(
-            "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
-        ));
+        return Err(CmdError::Fixed("ERR ACL GENPASS argument must be the number of bits, from 1 to 4096"));
     }
     let mut bytes = vec![0; (bits as usize).div_ceil(8)];
     random::fill(&mut bytes).map_err(|error| {

@@ -137,9 +137,8 @@ pub const HELLO: ServerCommand = command(
     },
 );
 
-const HELLO_NOAUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH \
-                        <user> <pass> option can be used to authenticate the client and select the RESP protocol \
-                        version at the same time";
+const HELLO_NOAUTH: &str = "NOAUTH HELLO must be called with the client already authenticated. Send AUTH first, or \
+    HELLO <proto> AUTH <user> <pass>.";
 
 fn hello(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let client_index = call.caller.client.index;

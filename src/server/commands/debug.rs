@@ -247,9 +247,8 @@ const SUBCOMMANDS: &[Subcommand] = &[
     ]),
 ];
 
-const NOT_ALLOWED: &str = "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run \
-                       it from a local connection, otherwise you need to set this option in the configuration file, \
-                       and then restart the server.";
+const NOT_ALLOWED: &str = "ERR DEBUG command not allowed. Restart the server with enable-debug-command set to \
+    \"yes\", or to \"local\" for local connections only.";
 
 /// Returns an error unless `enable-debug-command` allows this client to run DEBUG.
 pub fn allowed(srv: &Server, client_index: ClientIndex) -> CmdResult {
@@ -315,7 +314,7 @@ fn set_packed_threshold(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         Some(0) => NodeLimits::PLAIN_THRESHOLD,
         Some(size) => size as usize,
         None => {
-            return Err(CmdError::Fixed("ERR argument must be a memory value bigger than 1 and smaller than 4gb"));
+            return Err(CmdError::Fixed("ERR argument must be a memory value above 1 and below 4gb"));
         }
     };
     call.reply.ok();
@@ -457,7 +456,7 @@ fn protocol(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
         b"verbatim" => reply.verbatim("txt", b"This is a verbatim\nstring"),
         _ => {
             return Err(CmdError::Fixed(
-                "ERR Wrong protocol type name. Please use one of the following: \
+                "ERR Wrong protocol type name. The types are \
                  string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false",
             ));
         }

@@ -18,9 +18,8 @@ use crate::Server;
 
 pub const COMMANDS: &[ServerCommand] = &[MODULE, HELP, LIST, LOAD, LOADEX, UNLOAD];
 
-const NOT_ALLOWED: &str = "ERR MODULE command not allowed. If the enable-module-command option is set to \"local\", you can \
-                       run it from a local connection, otherwise you need to set this option in the configuration \
-                       file, and then restart the server.";
+const NOT_ALLOWED: &str = "ERR MODULE command not allowed. Restart the server with enable-module-command set to \
+    \"yes\", or to \"local\" for local connections only.";
 
 const fn command(run: ServerHandler, spec: Spec) -> ServerCommand {
     Command::new(run, Spec { group: Group::Server, ..spec })

@@ -74,8 +74,8 @@ fn bgsave(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     }
     if !srv.persistence.can_fork() {
         return Err(CmdError::Fixed(
-            "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to \
-             schedule a BGSAVE whenever possible.",
+            "ERR Another child process is active (AOF?): can't BGSAVE right now. BGSAVE SCHEDULE saves when that \
+             process has ended.",
         ));
     }
     srv.bgsave().map_err(|why| CmdError::text(format!("ERR {why}")))?;
@@ -120,9 +120,7 @@ fn bgrewriteaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Ok(());
     }
     srv.rewrite_aof().map_err(|_| {
-        CmdError::Fixed(
-            "ERR Can't execute an AOF background rewriting. Please check the server logs for more information.",
-        )
+        CmdError::Fixed("ERR Can't execute an AOF background rewriting. The server's log has the reason.")
     })?;
     call.reply.status("Background append only file rewriting started");
     srv.hold_rewrite_caller(call.caller);

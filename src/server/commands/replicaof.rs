@@ -85,10 +85,7 @@ fn replicaof(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let may_change_group = srv.between_units().is_some() || srv.ks.total_keys() == 0;
     srv.replication.on_master_chosen(&master, may_change_group);
     if !set_master(srv, master) {
-        log::info!(
-            "REPLICAOF would result into synchronization with the master we are already connected with. No operation \
-             performed."
-        );
+        log::info!("REPLICAOF changes nothing, because it names the current master.");
         call.reply.status("OK Already connected to specified master");
         return Ok(());
     }

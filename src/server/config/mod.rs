@@ -367,9 +367,8 @@ fn shrink_to_limit(srv: &mut Server) {
     let (limit, used) = (srv.config.maxmemory, srv.used_memory());
     if limit > 0 && limit < used as u64 {
         log::warn!(
-            "WARNING: the new maxmemory value set via CONFIG SET ({limit}) is smaller than the current memory usage \
-             ({used}). This will result in key eviction and/or the inability to accept new write commands depending on \
-             the maxmemory-policy."
+            "WARNING: the new maxmemory ({limit}) is below the used memory ({used}). The server will evict keys or \
+             refuse writes, as maxmemory-policy says."
         );
         srv.evict.restart();
     }

@@ -350,8 +350,8 @@ impl Server {
         if now_us >= self.stats.next_http_warning_us {
             self.stats.next_http_warning_us = now_us + HTTP_WARNING_US;
             log::warn!(
-                "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis: a \
-                 browser or a scraper speaks HTTP to this port. Connection aborted ({}).",
+                "Possible SECURITY ATTACK detected. A client sent an HTTP request (POST or Host:) to this port, as a \
+                 browser or a scraper does. Its connection was closed ({}).",
                 self.describe(client_index)
             );
         }

@@ -375,8 +375,8 @@ pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<Str
     match item {
         Item::SelectDb(id) => (*id >= databases as u64).then(|| {
             format!(
-                "FATAL: Data file was created with a Redis server configured to handle more than {databases} databases. \
-                 Raise 'databases', or 'cluster-databases' in cluster mode. Exiting"
+                "FATAL: The data file uses more than {databases} databases. Raise 'databases', or 'cluster-databases' \
+                 in cluster mode. Exiting"
             )
         }),
         Item::Unsupported { key, module, .. } => {
@@ -385,7 +385,7 @@ pub(super) fn unloadable_reason(item: &Item<'_>, databases: usize) -> Option<Str
         }
         Item::ModuleAux { module, is_optional: false } => {
             let name = module.escape_ascii();
-            Some(format!("The RDB file contains AUX module data I can't load: no matching module '{name}'"))
+            Some(format!("Cannot load the RDB file: it has auxiliary data of the unknown module '{name}'"))
         }
         _ => None,
     }

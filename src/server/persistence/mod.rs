@@ -321,7 +321,7 @@ impl Server {
         }
         self.reload(merge).map_err(|reason| {
             log::warn!("DEBUG RELOAD failed: {reason}");
-            CmdError::Fixed("ERR Error trying to load the RDB dump, check server logs.")
+            CmdError::Fixed("ERR Error trying to load the RDB dump. The server's log has the reason.")
         })?;
         log::warn!("DB reloaded by DEBUG RELOAD");
         Ok(())

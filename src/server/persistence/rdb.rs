@@ -428,7 +428,7 @@ impl fmt::Display for SaveError {
         match self {
             SaveError::Open { temp, error } => write!(
                 f,
-                "Failed opening the temp RDB file {} (in server root dir {}) for saving: {}",
+                "Failed opening the temp RDB file {} in the directory {}: {}",
                 name(temp),
                 files::parent_dir(temp).display(),
                 reason(error)
@@ -436,7 +436,7 @@ impl fmt::Display for SaveError {
             SaveError::Write { step, error } => write!(f, "Write error saving DB on disk({step}): {}", reason(error)),
             SaveError::Move { temp, target, error } => write!(
                 f,
-                "Error moving temp DB file {} on the final destination {} (in server root dir {}): {}",
+                "Error moving temp DB file {} to {} in the directory {}: {}",
                 name(temp),
                 name(target),
                 files::parent_dir(target).display(),

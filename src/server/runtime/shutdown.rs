@@ -79,7 +79,7 @@ fn fail_shutdown_unless_forced(error: String, options: ShutdownOptions) -> Resul
         log::warn!("Exiting anyway, as requested.");
         return Ok(());
     }
-    log::warn!("Errors trying to shut down the server. Check the logs for more information.");
+    log::warn!("Errors trying to shut down the server. The lines above give the reason.");
     signals::set_stopping(false);
     crate::startup::notify_supervisor("STATUS=Error trying to save the data, can't exit\n");
     Err(error)

@@ -116,7 +116,8 @@ impl Server {
             let options = ShutdownOptions { now: flags.now || has_timed_out, ..options_of(flags) };
             if self.shutdown(options, None).is_err() && !has_failed {
                 log::warn!(
-                    "{signal} received but errors trying to shut down the server, check the logs for more information"
+                    "{signal} received but errors trying to shut down the server, which keeps running. The lines \
+                     above give the reason."
                 );
             }
         }

@@ -110,8 +110,8 @@ impl TlsOptions {
         let verifies_peers = client_auth != ClientAuth::Off || config.tls_replication || config.tls_cluster;
         if verifies_peers && settings.ca_file.is_empty() && settings.ca_dir.is_empty() {
             return Err(
-                "Either tls-ca-cert-file or tls-ca-cert-dir must be specified when tls-cluster, tls-replication \
-                        or tls-auth-clients are enabled!"
+                "tls-cluster, tls-replication and tls-auth-clients need a CA certificate. Set tls-ca-cert-file or \
+                 tls-ca-cert-dir."
                     .to_owned(),
             );
         }

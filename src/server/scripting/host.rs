@@ -108,7 +108,7 @@ impl ScriptKind {
         match self {
             ScriptKind::Script => CmdError::Busy,
             ScriptKind::Function => CmdError::Fixed(
-                "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.",
+                "BUSY Redis is busy running a script. Wait, or stop it with FUNCTION KILL or SHUTDOWN NOSAVE.",
             ),
         }
     }
@@ -158,8 +158,8 @@ impl ScriptRunState {
         }
         if running.written {
             return Err(CmdError::Fixed(
-                "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait \
-                 the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
+                "UNKILLABLE Sorry the script already executed write commands against the dataset. Wait until it ends, \
+                 or use SHUTDOWN NOSAVE, which discards unsaved data.",
             ));
         }
         running.killed = true;
@@ -328,8 +328,8 @@ impl ScriptHost<'_> {
         let name = self.srv.functions.name_of_script(kind, self.command);
         let command = if kind == ScriptKind::Script { "SCRIPT KILL" } else { "FUNCTION KILL" };
         log::warn!(
-            "Slow script detected: still in execution after {ms} milliseconds. You can try killing the script using the \
-             {command} command. Script name is: {name}."
+            "Slow script detected: {name} has been running for {ms} milliseconds. {command} stops it unless it has \
+             written."
         );
         if let Some(running) = &mut self.srv.script_run.running {
             (running.name, running.command) = (name, self.command.to_argv());

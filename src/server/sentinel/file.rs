@@ -118,7 +118,7 @@ impl Server {
         match &written {
             Ok(()) => log::info!("Sentinel new configuration saved on disk"),
             Err(error) if !was_unsaved => log::warn!(
-                "WARNING: Sentinel was not able to save the new configuration on disk!!!: {}. {}",
+                "WARNING: Sentinel cannot save its configuration file: {}. {}",
                 reason(error),
                 match node.core.grants_leases() {
                     true =>

@@ -62,19 +62,15 @@ pub fn log_starting(config: &Config, source: &StartupConfig, clock: &Clock) {
     match source.file.is_some() || !source.loaded.origins.is_empty() {
         true => log::info!("Configuration loaded"),
         false => log::warn!(
-            "Warning: no config file specified, using the default config. In order to specify a config file use \
-             redis-server /path/to/redis.conf"
+            "Warning: no config file specified, so the defaults apply. To use a file, pass its path as the first \
+             argument."
         ),
     }
     if config.appendfsync != AppendFsync::Everysec && !config.appendonly {
         log::warn!("appendfsync is set but appendonly is no: appendfsync has no effect.");
     }
     if (1..SMALL_MAXMEMORY).contains(&config.maxmemory) {
-        log::warn!(
-            "WARNING: You specified a maxmemory value that is less than 1MB (current value is {} bytes). Are you sure \
-             this is what you really want?",
-            config.maxmemory
-        );
+        log::warn!("WARNING: maxmemory is only {} bytes, which is less than 1MB. Check its unit.", config.maxmemory);
     }
     if let Some((reason, advice)) = oversized_backlog(config.repl_backlog_size, config.maxmemory) {
         log::warn!("WARNING: {reason}; {advice}.");
@@ -126,8 +122,8 @@ pub fn warn_about_kernel_settings(srv: &Server) {
     let checks = kernel::kernel_checks();
     if checks.somaxconn.is_some_and(|max| max < config.tcp_backlog) && config.main_port() != 0 {
         log::warn!(
-            "WARNING: The TCP backlog setting of {} cannot be enforced because /proc/sys/net/core/somaxconn is set to \
-             the lower value of {}.",
+            "WARNING: The TCP backlog setting of {} exceeds the kernel's limit of {}. Raise net.core.somaxconn with \
+             sysctl.",
             config.tcp_backlog,
             checks.somaxconn.unwrap_or_default()
         );
@@ -138,16 +134,14 @@ pub fn warn_about_kernel_settings(srv: &Server) {
     }
     if checks.overcommit_memory.is_some_and(|mode| mode != 1) {
         log::warn!(
-            "WARNING Memory overcommit must be enabled! Without it, a background save may fail under low memory \
-             condition. To fix this issue add 'vm.overcommit_memory = 1' to /etc/sysctl.conf and then reboot or run \
-             the command 'sysctl vm.overcommit_memory=1' for this to take effect."
+            "WARNING Memory overcommit must be enabled! Otherwise the fork for a background save can fail when memory \
+             is short. Run 'sysctl vm.overcommit_memory=1', and put that setting into /etc/sysctl.conf."
         );
     }
     if checks.transparent_hugepages.as_deref() == Some("always") && !config.disable_thp {
         log::warn!(
-            "WARNING You have Transparent Huge Pages (THP) support enabled in your kernel. This will create latency \
-             and memory usage issues: set disable-thp yes, or 'madvise' in \
-             /sys/kernel/mm/transparent_hugepage/enabled."
+            "WARNING You have Transparent Huge Pages (THP) support enabled, which raises latency and memory use after \
+             a fork. Set disable-thp yes, or 'madvise' in /sys/kernel/mm/transparent_hugepage/enabled."
         );
     }
 }

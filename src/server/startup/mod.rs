@@ -225,7 +225,7 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
     srv.resume_lease();
     banner::log_ready(&srv.config);
     notify_supervisor(if srv.replication.is_replica() {
-        "STATUS=Ready to accept connections in read-only mode. Waiting for MASTER <-> REPLICA sync\nREADY=1\n"
+        "STATUS=Ready to accept connections as a replica, which has yet to sync with its master\nREADY=1\n"
     } else {
         "STATUS=Ready to accept connections\nREADY=1\n"
     });

@@ -93,18 +93,18 @@ impl RuleError {
             RuleError::UnknownCommand => "Unknown command or category name in ACL",
             RuleError::Syntax => "Syntax error",
             RuleError::AllKeys => {
-                "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any \
-                 effect. Try 'resetkeys' to start with an empty list of patterns"
+                "Adding a pattern after the * pattern is not valid ('allkeys' adds that pattern). Put 'resetkeys' \
+                 first, to start with an empty list of patterns"
             }
             RuleError::AllChannels => {
-                "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any \
-                 effect. Try 'resetchannels' to start with an empty list of channels"
+                "Adding a pattern after the * pattern is not valid ('allchannels' adds that pattern). Put \
+                 'resetchannels' first, to start with an empty list of channels"
             }
             RuleError::NoSuchPassword => "The password you are trying to remove from the user does not exist",
             RuleError::BadHash => {
                 "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
             }
-            RuleError::Duplicate => "Duplicate user found. A user can only be defined once in config files",
+            RuleError::Duplicate => "Duplicate user found. Merge its definitions into one line",
             RuleError::FirstArgOfSubcommand => "Allowing first-arg of a subcommand is not supported",
             RuleError::DatabaseOutOfRange => "The provided database ID is out of range",
         }

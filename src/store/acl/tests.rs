@@ -144,8 +144,8 @@ fn invalid_rules_return_redis_error_messages() {
     for rule in ["db=-1", "db=2147483648", "db=0,99999999999999999999"] {
         assert_eq!(rule_error(&[rule]), "The provided database ID is out of range", "{rule}");
     }
-    assert!(rule_error(&["~*", "~a"]).starts_with("Adding a pattern after the * pattern (or the 'allkeys' flag)"));
-    assert!(rule_error(&["&*", "&a"]).starts_with("Adding a pattern after the * pattern (or the 'allchannels' flag)"));
+    assert!(rule_error(&["~*", "~a"]).starts_with("Adding a pattern after the * pattern is not valid ('allkeys'"));
+    assert!(rule_error(&["&*", "&a"]).starts_with("Adding a pattern after the * pattern is not valid ('allchannels'"));
 }
 
 #[test]
@@ -260,8 +260,7 @@ fn acl_file_loads_atomically_and_reports_all_errors() {
             "f:2 should start with user keyword followed by the username. f:3: {all_keys}. f:4: Unmatched parenthesis \
              in selector definition.f:5: Error in applying operation '+no': Unknown command or category name in ACL. \
              f:5: Syntax error. WARNING: Duplicate user 'a' found on line 6. f:7 should start with user keyword \
-             followed by the username. WARNING: ACL errors detected, no change to the previously active ACL rules was \
-             performed"
+             followed by the username. WARNING: ACL errors detected, so all users keep their current rules"
         )
     );
 }

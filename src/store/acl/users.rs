@@ -136,8 +136,7 @@ impl Users {
 }
 
 /// Suffix of every error about an ACL file.
-const NOTHING_CHANGED: &str =
-    "WARNING: ACL errors detected, no change to the previously active ACL rules was performed";
+const NOTHING_CHANGED: &str = "WARNING: ACL errors detected, so all users keep their current rules";
 
 /// Parses a complete ACL file. On failure, returns the concatenated errors of all invalid lines.
 pub fn read_file(text: &[u8], name: &str, context: RuleContext<'_>) -> Result<Vec<User>, Vec<u8>> {

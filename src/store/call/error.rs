@@ -71,14 +71,15 @@ impl CmdError {
             CmdError::NoReplicas => "NOREPLICAS Not enough good replicas to write.",
             CmdError::MisconfRdb => {
                 "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. \
-                 Commands that may modify the data set are disabled, because this instance is configured to report \
-                 errors during writes if RDB snapshotting fails (stop-writes-on-bgsave-error option). Please check \
-                 the Redis logs for details about the RDB error."
+                 Writes are refused until a save succeeds (see stop-writes-on-bgsave-error). The server's log has the \
+                 reason."
             }
             CmdError::ExecAbort => "EXECABORT Transaction discarded because of previous errors.",
             CmdError::NestedMulti => "ERR MULTI calls can not be nested",
             CmdError::WrongPass => "WRONGPASS invalid username-password pair or user is disabled.",
-            CmdError::Busy => "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
+            CmdError::Busy => {
+                "BUSY Redis is busy running a script. Wait, or stop it with SCRIPT KILL or SHUTDOWN NOSAVE."
+            }
             CmdError::Fixed(text) => text,
             CmdError::NoPermission(reason) => return Cow::Owned([b"NOPERM ", &reason[..]].concat()),
             CmdError::Arity(name) => {

@@ -174,7 +174,7 @@ impl Options {
             "--fuzz" => self.is_fuzzing = true,
             "-x" => self.last_from_stdin = true,
             "-e" => {
-                eprintln!("WARNING: -e option has no effect. We now immediately exit on error to avoid false results.");
+                eprintln!("WARNING: -e option has no effect. An error reply always ends the benchmark.");
             }
             _ => return false,
         }

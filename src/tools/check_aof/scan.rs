@@ -204,7 +204,7 @@ impl<R: Read> Scan<R> {
     fn string(&mut self) -> Part<Vec<u8>> {
         let len = part!(self.number(b'$'));
         let Some(all) = u64::try_from(len).ok().filter(|len| *len <= i64::MAX as u64 - 2).map(|len| len + 2) else {
-            self.set_error(format!("Expected to read string of {len} bytes, which is not in the suitable range"));
+            self.set_error(format!("Invalid string length: {len}"));
             return Ok(Err(SyntaxError));
         };
         self.part_offset = self.at;
@@ -319,11 +319,7 @@ mod tests {
             (b"*1", 0, "0x               0: Expected \\r\\n, got: 0000"),
             (b"#TS:1", 0, "0x               0: Expected the annotation to end, got 5 bytes"),
             (b"*1x\r\n", 0, "0x               0: Expected \\r\\n, got: 780d"),
-            (
-                b"*1\r\n$-1\r\n",
-                0,
-                "0x               4: Expected to read string of -1 bytes, which is not in the suitable range",
-            ),
+            (b"*1\r\n$-1\r\n", 0, "0x               4: Invalid string length: -1"),
             (b"*1\r\n$5\r\nMULTI\r\n", 0, "0x               8: Reached EOF before reading EXEC for MULTI"),
             (b"*1\r\n$5\r\nMULTI\r\n*1\r\n", 0, "0x              13: Reached EOF before reading EXEC for MULTI"),
             (b"*1\r\n$5\r\nMULTI\r\n*1\r\n$5\r\nmulti\r\n", 0, "0x              17: Unexpected MULTI in AOF x.aof"),

@@ -337,7 +337,7 @@ impl Check<'_> {
 
     fn invalid<T>(&mut self, aof: &CheckedFile<'_>, valid_up_to: u64) -> Result<T, CheckError> {
         let loss = self.excessive_loss(aof, valid_up_to);
-        let advice = loss.as_deref().unwrap_or("Use the --fix option to try fixing it.");
+        let advice = loss.as_deref().unwrap_or("Run again with --fix to repair it.");
         self.fail(format_args!("AOF {} is not valid. {advice}", aof.name))
     }
 
@@ -378,8 +378,8 @@ impl Check<'_> {
         if !aof.last {
             writeln!(self.out, "{failed} to offset {at} because it is not the last file.")?;
             return self.fail(format_args!(
-                "If you insist, please delete all files after this file according to the manifest file and delete the \
-                 corresponding records in manifest file manually. Then re-run redis-check-aof."
+                "To truncate it, delete the files that follow it in the manifest, and their lines there. Then run \
+                 redis-check-aof again."
             ));
         }
         if aof.checksums.trusted_up_to() < at {

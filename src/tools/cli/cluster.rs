@@ -167,7 +167,7 @@ pub fn run(options: &Options, words: &[Vec<u8>]) -> Result<i32, CliError> {
         }
         "backup" => open(&args[..1])?.back_up(args[1]),
         "set-timeout" => match parse_int(args[1].as_bytes()) {
-            ..100 => Err(CliError::new("Setting a node timeout of less than 100 milliseconds is a bad idea.")),
+            ..100 => Err(CliError::new("The node timeout must be at least 100 milliseconds.")),
             ms => Ok(set_timeout(open(&args[..1])?, ms)),
         },
         _ => call(open(&args[..1])?, &words[2..]),
@@ -177,12 +177,9 @@ pub fn run(options: &Options, words: &[Vec<u8>]) -> Result<i32, CliError> {
 /// Returns `host:port` from one `host:port` argument or from separate host and port arguments.
 fn addr_from_args(words: &[&str]) -> Result<String, CliError> {
     let addr = if let [host, port, ..] = words { format!("{host}:{port}") } else { words.concat() };
-    nodes::split_addr(&addr).map(|(host, port)| format!("{host}:{port}")).ok_or_else(|| {
-        CliError::new(
-            "[ERR] Invalid arguments: you need to pass either a valid address (ie. 120.0.0.1:7000) or space separated IP \
-            and port (ie. 120.0.0.1 7000)",
-        )
-    })
+    nodes::split_addr(&addr)
+        .map(|(host, port)| format!("{host}:{port}"))
+        .ok_or_else(|| CliError::new("[ERR] Invalid arguments: give the node's address as HOST:PORT or as HOST PORT"))
 }
 
 fn call(mut cluster: Cluster<'_>, command: &[Vec<u8>]) -> Result<i32, CliError> {

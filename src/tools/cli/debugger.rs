@@ -21,10 +21,10 @@ use super::stdio::eprint_line;
 use super::{CliError, eval_command};
 
 const BANNER: &str = "\
-Lua debugging session started, please use:
-quit    -- End the session.
-restart -- Restart the script in debug mode again.
-help    -- Show Lua script debugging commands.
+Lua debugging session started.
+help    -- List the debugger's commands.
+restart -- Run the script again from its first line.
+quit    -- Leave the debugger.
 
 ";
 

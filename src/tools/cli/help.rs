@@ -16,11 +16,11 @@ use redstart_store::spec::{Categories, Group, Spec};
 const MAX_REPEATED_LEN: usize = 100;
 
 const GENERAL: &str = "\
-To get help about Redis commands type:
-      \"help @<group>\" to get a list of commands in <group>
-      \"help <command>\" for help on <command>
-      \"help <tab>\" to get a list of possible help topics
-      \"quit\" to exit
+To look up commands:
+      \"help @<group>\" lists the commands of a group
+      \"help <command>\" describes one command
+      \"help <tab>\" completes the name of a group or command
+      \"quit\" ends redis-cli
 
 To see what a key holds:
       \"peek <key>\" shows its type, its size and the start of its value
@@ -227,6 +227,6 @@ mod tests {
         assert!(text.contains("PFADD") && text.contains("PFMERGE") && !text.contains("group:"));
         assert!(help_for(&["@json"]).contains("JSON.SET") && !help_for(&["@bf"]).contains("CF.ADD"));
         assert!(help_for(&["@nothing"]).contains("The groups are: @array @bitmap @bloom "));
-        assert!(help_for(&[]).starts_with("redis-cli 7.0.15\nTo get help"));
+        assert!(help_for(&[]).starts_with("redis-cli 7.0.15\nTo look up commands"));
     }
 }

@@ -46,9 +46,7 @@ pub fn receive(client: &mut Client, name: &[u8]) -> Result<(), CliError> {
         PayloadEnd::Length(len) => {
             eprint_line(format_args!("SYNC sent to master, writing {len} bytes to '{display_name}'"))
         }
-        _ => eprint_line(format_args!(
-            "SYNC sent to master, writing bytes of bulk transfer until EOF marker to '{display_name}'"
-        )),
+        _ => eprint_line(format_args!("SYNC sent to master, writing a snapshot of unknown size to '{display_name}'")),
     }
     let len = if name == b"-" {
         let mut out = io::stdout().lock();

@@ -313,13 +313,16 @@ fn debug_requires_enable_debug_command() {
     let mut client = server.client();
     client.send(&["DEBUG", "SLEEP", "0"]);
     let refused = client.reply().text();
-    assert!(refused.starts_with("ERR DEBUG command not allowed. If the enable-debug-command"));
+    assert!(refused.starts_with("ERR DEBUG command not allowed. Restart the server with enable-debug-command"));
     // In a transaction, the command is rejected when it is queued, and the transaction is aborted.
     for forbidden in [&["DEBUG", "SLEEP", "0"][..], &["MODULE", "LOAD", "x.so"]] {
         let mut client = server.client();
         client.call(&["MULTI"]);
         client.send(forbidden);
-        assert!(client.reply().text().contains("command not allowed. If the enable-"), "{forbidden:?}");
+        assert!(
+            client.reply().text().contains("command not allowed. Restart the server with enable-"),
+            "{forbidden:?}"
+        );
         assert_eq!(client.call(&["SET", "k", "v"]), status("QUEUED"));
         assert_eq!(client.call(&["EXEC"]), error("EXECABORT Transaction discarded because of previous errors."));
         assert_eq!(client.call(&["EXISTS", "k"]), Reply::Int(0));
@@ -419,7 +422,10 @@ fn module_load_is_protected_and_fails_for_other_modules() {
     assert!(client.call(&["MODULE", "HELP"]).list().len() > 8);
     for request in [["MODULE", "LOAD", "/x.so"], ["MODULE", "LOADEX", "/x.so"], ["MODULE", "UNLOAD", "x"]] {
         let refused = client.call(&request).text();
-        assert!(refused.starts_with("ERR MODULE command not allowed. If the enable-module-command"), "{refused}");
+        assert!(
+            refused.starts_with("ERR MODULE command not allowed. Restart the server with enable-module-command"),
+            "{refused}"
+        );
     }
     let server = Server::with_config("enable-module-command local\n");
     let mut client = server.client();

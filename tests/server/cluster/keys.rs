@@ -236,7 +236,7 @@ fn enabling_cluster_mode_claims_the_slots_of_existing_keys() {
     let Err((_, exited)) = Server::try_start(standalone.into_dir(), &text, &[]) else {
         panic!("the node started despite keys in database 1")
     };
-    assert!(exited.output.contains("You can't have keys in a DB different than DB 0"), "{}", exited.output);
+    assert!(exited.output.contains("This cluster node supports only DB 0"), "{}", exited.output);
 }
 
 #[test]

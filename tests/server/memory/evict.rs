@@ -219,7 +219,7 @@ fn lowering_maxmemory_evicts_without_further_commands() {
     assert_eq!(listener.reply().list()[2].text(), "one");
     wait_until("both keys are gone", || client.call(&["DBSIZE"]) == Reply::Int(0));
     assert_eq!(client.info("evicted_keys"), "2");
-    assert!(server.log().contains("is smaller than the current memory usage"));
+    assert!(server.log().contains("is below the used memory"));
 }
 
 #[test]

@@ -228,7 +228,7 @@ fn script_flags_and_eval_ro_restrict_writes() {
 fn a_busy_script_can_be_killed_until_it_writes() {
     let server = Server::with_config("save \"\"\nbusy-reply-threshold 20\n");
     let (mut slow, mut other) = (server.client(), server.client());
-    let busy = error("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.");
+    let busy = error("BUSY Redis is busy running a script. Wait, or stop it with SCRIPT KILL or SHUTDOWN NOSAVE.");
     // The script is killed even though it catches errors with `pcall`.
     slow.send(&["EVAL", "while true do pcall(function() while true do end end) end", "0"]);
     wait_until("the script to be slow", || other.call(&["PING"]) == busy);
@@ -257,7 +257,7 @@ fn a_busy_script_can_be_killed_until_it_writes() {
 fn script_kill_interrupts_long_running_library_calls() {
     let server = Server::with_config("save \"\"\nbusy-reply-threshold 20\n");
     let (mut slow, mut other) = (server.client(), server.client());
-    let busy = error("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.");
+    let busy = error("BUSY Redis is busy running a script. Wait, or stop it with SCRIPT KILL or SHUTDOWN NOSAVE.");
     for script in [
         "return string.find(string.rep('a', 100), string.rep('a?', 100) .. string.rep('a', 101))",
         "return coroutine.wrap(function() return string.rep('a', 100000):gsub('.-.-.-b', '') end)()",

@@ -218,7 +218,7 @@ fn function_stats_and_kill_work_during_a_slow_function() {
     let (mut client, mut caller) = (server.client(), server.client());
     load(&mut client, "#!lua name=lib\nredis.register_function('spin', function() while true do end end)");
     caller.send(&["FCALL", "spin", "0"]);
-    let busy = "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
+    let busy = "BUSY Redis is busy running a script. Wait, or stop it with FUNCTION KILL or SHUTDOWN NOSAVE.";
     wait_until("other clients to get BUSY", || client.call(&["PING"]) == error(busy));
     let stats = client.call(&["FUNCTION", "STATS"]);
     let running = stats.list()[1].list();

@@ -173,9 +173,9 @@ fn exec_rechecks_permissions() {
     let server = Server::start();
     let mut admin = server.client();
     for (rule, reason) in [
-        ("-incr", "no permission to execute the command or subcommand"),
-        ("resetkeys", "no permission to touch the specified keys"),
-        ("resetchannels", "no permission to access one of the channels used as arguments"),
+        ("-incr", "no permission to run the command"),
+        ("resetkeys", "no permission to use its keys"),
+        ("resetchannels", "no permission to use its channels"),
     ] {
         ok(&mut admin, "ACL SETUSER w reset on nopass ~k +@all &c");
         let mut w = login(&server, "w", "x");
@@ -184,10 +184,7 @@ fn exec_rechecks_permissions() {
         assert_eq!(call(&mut w, "PUBLISH c x"), status("QUEUED"));
         ok(&mut admin, &format!("ACL SETUSER w {rule}"));
         let Reply::Array(replies) = call(&mut w, "EXEC") else { panic!("an array") };
-        let refused = error(&format!(
-            "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
-             command is no longer allowed for the following reason: {reason}"
-        ));
+        let refused = error(&format!("NOPERM ACLs rules changed after this command was queued: {reason}"));
         assert_eq!(replies.iter().filter(|reply| **reply == refused).count(), 1, "{rule}: {replies:?}");
         let entry = call(&mut admin, "ACL LOG 1").list()[0].clone();
         assert_eq!(entry.list()[5], bulk("multi"));
@@ -428,7 +425,7 @@ fn aclfile_is_saved_and_loaded_atomically() {
         &format!("ERR {path}:2 should start with user keyword followed by the username. "),
         &format!("{path}:3: Unmatched parenthesis in selector definition."),
         "WARNING: Duplicate user 'a' found on line 4. ",
-        "WARNING: ACL errors detected, no change to the previously active ACL rules was performed",
+        "WARNING: ACL errors detected, so all users keep their current rules",
     ] {
         assert!(text.contains(part), "{part} in {text}");
     }
@@ -478,10 +475,10 @@ fn acl_load_and_save_fail_without_an_aclfile() {
 fn startup_fails_on_invalid_user_definitions() {
     let cases = [
         ("user u on nonsense\n", "Error in user declaration 'u': Syntax error"),
-        ("user u on\nuser u off\n", "Error in user declaration 'u': Duplicate user found. A user can only be defined"),
+        ("user u on\nuser u off\n", "Error in user declaration 'u': Duplicate user found. Merge its definitions"),
         ("user u on +nosuch\n", "Error loading ACL rule '+nosuch' for the user named 'u': Unknown command or category"),
         ("user \"a b\" on\n", "Spaces not allowed in ACL usernames"),
-        ("user u on\naclfile x.acl\n", "please define either an ACL file or declare users directly in your redis.conf"),
+        ("user u on\naclfile x.acl\n", "has both 'user' lines and 'aclfile'"),
         ("aclfile missing.acl\n", "Aborting Redis startup because of ACL errors: Error loading ACLs, opening file"),
     ];
     for (text, reason) in cases {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::{SPIN, limit_memory, start_replica, wait_for_link, wait_for_offset_sync};
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
-const BUSY: &str = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
+const BUSY: &str = "BUSY Redis is busy running a script. Wait, or stop it with SCRIPT KILL or SHUTDOWN NOSAVE.";
 
 /// Lua function `hold()`, which busy-waits until a new client has connected since the script started.
 const HOLD: &str = "local function clients() return string.match(redis.call('INFO', 'clients'), 'connected_clients:%d+') end \

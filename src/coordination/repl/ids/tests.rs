@@ -49,9 +49,9 @@ fn psync_distinguishes_offset_ahead_from_too_old() {
     let request = Request { id: ids.id.as_bytes(), byte: 302 };
     let log = texts(decide(&request, &ids, &backlog).log(&request, "10.0.0.1:6380"));
     assert!(log.starts_with(
-        "Unable to partial resync with replica 10.0.0.1:6380 for lack of backlog (Replica request was: 302).\n"
+        "Unable to partial resync with replica 10.0.0.1:6380 for lack of backlog: it needs offset 302.\n"
     ));
-    assert!(log.ends_with("with an offset that is greater than the master replication offset.\n"), "{log}");
+    assert!(log.ends_with("asked for an offset that this master has not reached.\n"), "{log}");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn psync_accepts_the_second_id_up_to_the_promotion_offset() {
     let line = ids.shift(id(2), backlog.offset());
     assert_eq!(
         line.text,
-        format!("Setting secondary replication ID to {old}, valid up to offset: 301. New replication ID is {}", id(2))
+        format!("Setting secondary replication ID to {old}, which ends at offset 301. The new ID is {}", id(2))
     );
     backlog.append(&[b'y'; 50]);
     assert_eq!((ids.second_id(), ids.second_offset()), (old, 301));

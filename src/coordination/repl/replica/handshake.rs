@@ -271,7 +271,10 @@ impl MasterLink {
         } else if let Some(rest) = line.strip_prefix(b"+CONTINUE") {
             self.on_continue(now, rest);
         } else if [b"-NOMASTERLINK".as_slice(), b"-LOADING", b"-BUSY "].iter().any(|start| line.starts_with(start)) {
-            self.notice(format!("Master is currently unable to PSYNC but should be in the future: {}", quote(line)));
+            self.notice(format!(
+                "Master is currently unable to PSYNC, so this replica will try again: {}",
+                quote(line)
+            ));
             self.abort_handshake(now, cause_of(line), Retry::Delayed);
         } else {
             if line.starts_with(b"-ERR") {
@@ -343,8 +346,8 @@ impl MasterLink {
         let Some(kind) = Kind::parse(line) else {
             let text = quote(line);
             self.warning(format!(
-                "Bad protocol from MASTER, the first byte is not '$' (we received '{text}'), are you sure the host and \
-                 port are right?"
+                "Bad protocol from MASTER: expected the length of a snapshot, but got '{text}'. Check the address in \
+                 'replicaof'."
             ));
             return self.abort_handshake(now, Cause::NotRedis(text), Retry::Delayed);
         };

@@ -373,7 +373,7 @@ fn temporary_psync_error_keeps_the_resume_point() {
     ] {
         let mut probe = Probe::new(Some(resume(5)));
         probe.handshake().line(reply);
-        assert!(probe.logged("Master is currently unable to PSYNC but should be in the future"));
+        assert!(probe.logged("Master is currently unable to PSYNC, so this replica will try again"));
         assert!(probe.error().contains(cause), "{}", probe.error());
         assert_eq!(probe.link.resume(), Some(resume(5)), "the resume point stays valid");
     }

@@ -169,9 +169,7 @@ impl Node {
 
 fn missing_value(name: &[u8]) -> CmdError {
     let name = shown(name);
-    CmdError::text(format!(
-        "Could not find the value for a parameter name, consider using EXISTS if applicable for {name}"
-    ))
+    CmdError::text(format!("Could not find the value for a parameter name: {name}. Test for it with exists() first"))
 }
 
 impl Operator {

@@ -120,7 +120,7 @@ fn parse_group<'a>(args: &mut ArgCursor<'a, 'a>) -> Result<Step<'a>, CmdError> {
 
 fn parse_sort<'a>(args: &mut ArgCursor<'a, 'a>, step: &mut Arrange<'a>) -> Result<(), CmdError> {
     if !step.keys.is_empty() {
-        return Err(CmdError::Fixed("Multiple SORTBY steps are not allowed. Sort multiple fields in a single step"));
+        return Err(CmdError::Fixed("Multiple SORTBY steps are not allowed. List all fields in one SORTBY"));
     }
     for word in list(args, "SORTBY")? {
         match (word.strip_prefix(b"@"), SortKey::parse_direction(word), step.keys.last_mut()) {

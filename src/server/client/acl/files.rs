@@ -28,13 +28,11 @@ use crate::client::acl::AclState;
 /// Mode of a new ACL file. Owner-only, because the file contains password hashes.
 const NEW_FILE_MODE: u32 = 0o600;
 
-const ERR_USERS_AND_ACLFILE: &str = "Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is \
-                    invalid. This setup is very likely to lead to configuration errors and security holes, please \
-                    define either an ACL file or declare users directly in your redis.conf, but not both.";
+const ERR_USERS_AND_ACLFILE: &str =
+    "The configuration has both 'user' lines and 'aclfile'. Move the users into the ACL file, or remove 'aclfile'.";
 
-const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via \
-                       the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis \
-                       configuration file set) in order to store users in the Redis configuration.";
+const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. Set 'aclfile', or save the users \
+    with CONFIG REWRITE.";
 
 impl AclState {
     /// Logs a deprecation warning, as Redis 7.0 does, for rules that allow a command only with a specific first
@@ -42,8 +40,7 @@ impl AclState {
     pub fn warn_of_first_args(&self, rule: &[u8]) {
         for offender in self.commands.first_arg_rules(rule) {
             log::warn!(
-                "Deprecation warning: Allowing a first arg of an otherwise blocked command is a misuse of ACL and may \
-                 get disabled in the future (offender: +{})",
+                "The ACL rule +{} is deprecated, because it allows a command only with a certain first argument",
                 offender.escape_ascii()
             );
         }
@@ -72,10 +69,7 @@ impl AclState {
             })?;
         }
         if !user.enabled {
-            log::info!(
-                "The user '{shown}' is disabled (there is no 'on' modifier in the user description). Make sure this is \
-                 not a configuration error."
-            );
+            log::info!("The user '{shown}' is disabled. Add the rule 'on' if it should be able to log in.");
         }
         self.users.put(user);
         Ok(())
@@ -142,9 +136,7 @@ impl AclState {
         let _exempt = fsync::allow(Exemption::Command);
         rewrite_file(path, &text, mode).map_err(|error| {
             log::warn!("Saving the ACL file {} failed: {}", config.aclfile, reason(&error));
-            CmdError::Fixed(
-                "ERR There was an error trying to save the ACLs. Please check the server logs for more information",
-            )
+            CmdError::Fixed("ERR There was an error trying to save the ACLs. The server's log has the reason.")
         })
     }
 

@@ -40,8 +40,7 @@ const CHUNKS_PER_ITERATION: usize = 8;
 /// The maximum length of a reply or signal from the other node.
 const INPUT_MAX: usize = 16 << 10;
 
-const CONNECTION_LOST: &str =
-    "Connection lost to target. Check CLUSTER GETSLOTMIGRATIONS on the target node for more information.";
+const CONNECTION_LOST: &str = "Connection lost to target. Its CLUSTER GETSLOTMIGRATIONS may show the reason.";
 
 pub(super) struct Outgoing {
     name: JobName,

@@ -131,8 +131,7 @@ pub(super) fn close(srv: &mut Server, name: JobName) {
 /// Handles the end of a connection that has `Flags::IMPORT`.
 pub(crate) fn on_disconnect(srv: &mut Server, client_index: ClientIndex) {
     if let Some(name) = of_client(srv, client_index).map(|incoming| incoming.name) {
-        let message =
-            "Connection lost to source. Check CLUSTER GETSLOTMIGRATIONS on the source node for more information.";
+        let message = "Connection lost to source. Its CLUSTER GETSLOTMIGRATIONS may show the reason.";
         fail(srv, name, message);
     }
 }

@@ -92,15 +92,13 @@ fn check(client: &Client, parsed: &TrackingArgs<'_>) -> CmdResult {
     let error = if !bcast && !parsed.prefixes.is_empty() {
         "ERR PREFIX option requires BCAST mode to be enabled"
     } else if old.contains(ClientFlags::TRACKING) && old.contains(ClientFlags::TRACKING_BCAST) != bcast {
-        "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it \
-         with a different mode."
+        "ERR You can't switch BCAST mode on/off while tracking is on. Send CLIENT TRACKING OFF first."
     } else if bcast && (new.intersects(opt_in) || new.intersects(opt_out)) {
         "ERR OPTIN and OPTOUT are not compatible with BCAST"
     } else if new.intersects(opt_in) && new.intersects(opt_out) {
         "ERR You can't specify both OPTIN mode and OPTOUT mode"
     } else if new.intersects(opt_in) && old.intersects(opt_out) || new.intersects(opt_out) && old.intersects(opt_in) {
-        "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it \
-         with a different mode."
+        "ERR You can't switch OPTIN/OPTOUT mode while tracking is on. Send CLIENT TRACKING OFF first."
     } else if bcast {
         return check_prefixes(client, &parsed.prefixes);
     } else {

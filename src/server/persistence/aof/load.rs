@@ -126,17 +126,16 @@ fn truncate_aof_tail(config: &Config, part: &Part<'_>, path: &Path, valid: u64) 
         return Err(LoadAbort::Unloadable(text));
     }
     if !config.aof_load_truncated {
-        let fix = "You can: 1) Make a backup of your AOF file, then use ./redis-check-aof --fix <filename.manifest>. \
-                   2) Alternatively you can set the 'aof-load-truncated' configuration option to yes and restart the \
-                   server.";
+        let fix = "Back up the AOF and run redis-check-aof --fix <filename.manifest>, or start with \
+            'aof-load-truncated yes'.";
         let loss = repair::excessive_loss(part.before + valid, part.total);
         let advice = loss.as_deref().unwrap_or(fix);
         return Err(LoadAbort::Unloadable(format!(
             "Unexpected end of file reading the append only file {name}. {advice}"
         )));
     }
-    log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
-    log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
+    log::warn!("The AOF file {name} is incomplete at its end.");
+    log::warn!("Truncating the AOF {name} at offset {valid}.");
     match save_tail(path, valid) {
         Ok(Some(kept)) => log::warn!("The truncated AOF tail was saved to {}.", kept.display()),
         Ok(None) => {}
@@ -221,8 +220,8 @@ impl Server {
         if is_snapshot {
             let old_style = part.is_base && part.name == self.config.appendfilename.as_bytes();
             match old_style {
-                true => log::info!("Reading RDB preamble from AOF file..."),
-                false => log::info!("Reading RDB base file on AOF loading..."),
+                true => log::info!("Reading the RDB preamble of the AOF"),
+                false => log::info!("Reading the AOF's base file, which is an RDB file"),
             }
             begin = self.load_preamble(&path, file, part.serve).map_err(|stop| match stop {
                 LoadAbort::Exit => LoadAbort::Exit,
@@ -394,7 +393,7 @@ fn report(part: &Part<'_>, path: &Path, begin: u64, error: &ReadError) -> String
     }
     let loss = repair::excessive_loss(part.before + valid, part.total);
     if !matches!(error, ReadError::Damaged(_)) {
-        let fix = "make a backup of your AOF file, then use ./redis-check-aof --fix <filename.manifest>";
+        let fix = "back up the AOF, and then run redis-check-aof --fix <filename.manifest>";
         return format!("{bad_format}: {}", loss.as_deref().unwrap_or(fix));
     }
     let fix = "Restore the file from a backup or a replica. 3) Make a backup, then run redis-check-aof --fix \

@@ -113,7 +113,8 @@ impl Backoff {
         self.delay_minutes = (self.delay_minutes * 2).clamp(1, DELAY_MAX_MINUTES);
         self.until = Some(now + self.delay_minutes * 60);
         log::warn!(
-            "Background AOF rewrite has repeatedly failed and triggered the limit, will retry in {} minutes",
+            "Repeated failures of the AOF rewrite have triggered the limit on retries. The next attempt is in {} \
+             minutes",
             self.delay_minutes
         );
         true

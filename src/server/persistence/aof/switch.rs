@@ -181,10 +181,7 @@ impl Server {
 
     pub(super) fn await_first_base(&mut self) {
         if self.persistence.aof_rewrite_in_progress() {
-            log::warn!(
-                "AOF was enabled but there is already an AOF rewriting in background. Stopping background AOF and \
-                 starting a rewrite now."
-            );
+            log::warn!("Restarting the running AOF rewrite, because the AOF has been enabled.");
             // The AOF was off when the rewrite child forked, so the changes since then are in no file. Its result is
             // unusable.
             let _exempt = fsync::allow(Exemption::Command);
@@ -200,16 +197,15 @@ impl Server {
         }
         if !self.persistence.can_fork() || self.between_units().is_none() {
             log::warn!(
-                "AOF was enabled but there is already another background operation. An AOF background was scheduled \
-                 to start when possible."
+                "AOF background was scheduled: the rewrite that enables the AOF starts when the running child process \
+                 has ended."
             );
             self.persistence.aof.rewrites.scheduled = true;
             return Ok(());
         }
         self.rewrite_aof().map_err(|_| {
             log::warn!(
-                "Redis needs to enable the AOF but can't trigger a background AOF rewrite operation. Check the above \
-                 logs for more info about the error."
+                "Cannot enable the AOF, because its first rewrite did not start. The lines above give the reason."
             );
             "Unable to turn on AOF. Check server logs.".to_owned()
         })

@@ -99,11 +99,7 @@ impl Server {
     /// Handles WAIT.
     pub fn wait_for_replicas(&mut self, call: &mut Call<'_>) -> CmdResult {
         if self.replication.is_replica() {
-            return Err(CmdError::Fixed(
-                "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica \
-                 is configured to be writable (which is not the default) writes to replicas are just local and are \
-                 not propagated.",
-            ));
+            return Err(CmdError::Fixed("ERR WAIT cannot be used with replica instances. Send it to the master."));
         }
         let replicas = num::parse_i64(call.arg(1)).ok_or(NOT_AN_INTEGER)?;
         let deadline = timeout_millis(call.arg(2), self.clock.steady())?;
@@ -116,10 +112,7 @@ impl Server {
     /// Handles WAITAOF, which waits for fsyncs of this server's own AOF and of the replicas' AOFs.
     pub fn wait_for_disk(&mut self, call: &mut Call<'_>) -> CmdResult {
         if self.replication.is_replica() {
-            return Err(CmdError::Fixed(
-                "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just \
-                 local and are not propagated.",
-            ));
+            return Err(CmdError::Fixed("ERR WAITAOF cannot be used with replica instances. Send it to the master."));
         }
         let local = num::parse_i64(call.arg(1)).ok_or(NOT_AN_INTEGER)?;
         if !(0..=1).contains(&local) {

@@ -117,7 +117,7 @@ impl Server {
         self.replication.master.file_for_replicas = false;
         let path = self.config.snapshot_path();
         if path.exists() {
-            log::info!("Removing the RDB file used to feed replicas in a persistence-less instance");
+            log::info!("Deleting the RDB file that was saved for replicas, because persistence is off");
             self.bio.remove_in_background(&path);
         }
     }

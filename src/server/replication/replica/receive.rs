@@ -55,7 +55,7 @@ impl IncomingRdb {
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.file.write_all(bytes).map_err(|error| {
             let why = reason(&error);
-            format!("Write error or short write writing to the DB dump file needed for MASTER <-> REPLICA synchronization: {why}")
+            format!("Cannot write the master's snapshot to disk: {why}")
         })?;
         self.len += bytes.len() as u64;
         self.validator.on_grown(self.len);
@@ -95,7 +95,7 @@ impl Persistence {
     fn install_received_rdb(&mut self, bio: &Bio, config: &Config, path: &Path) {
         let no_persistence = config.save.is_empty() && !config.appendonly;
         if config.rdb_del_sync_files && no_persistence {
-            log::info!("Removing the RDB file obtained from the master. This replica has persistence disabled");
+            log::info!("Deleting the master's RDB file, because persistence is off");
             let target = self.aof.unrelated_snapshot_target(config);
             target.keep_if_foreign();
             self.aof.list_kept_copies(config);
@@ -116,7 +116,7 @@ impl Persistence {
         self.aof.list_kept_copies(config);
         if let Err(error) = &installed {
             log::warn!(
-                "Failed trying to rename the temp DB into {} in MASTER <-> REPLICA synchronization: {}",
+                "Failed trying to rename the temp DB into {} after a full sync: {}",
                 config.dbfilename,
                 reason(error)
             );

@@ -403,7 +403,7 @@ impl Server {
         let Some(replica) = &self.replication.replica_state else { return };
         let warned_recently = replica.disk_warning_at.is_some_and(|at| now.since(at) < DISK_WARNING_MS);
         if !warned_recently && self.check_writable(&[SlowPathFlags::DISK_ERROR]).is_err() {
-            log::warn!("Replica is applying a command even though it is unable to write to disk.");
+            log::warn!("This replica cannot write to its disk, but continues to apply the master's commands.");
             if let Some(replica) = &mut self.replication.replica_state {
                 replica.disk_warning_at = Some(now);
             }

@@ -153,9 +153,7 @@ fn parse(call: &Call<'_>, limit: u64) -> Result<Vec<Operation>, CmdError> {
 
 /// Parses a field type such as `i16` or `u8` into `(signed, width)`.
 fn encoding(arg: &[u8]) -> Result<(bool, u32), CmdError> {
-    let bad = CmdError::Fixed(
-        "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
-    );
+    let bad = CmdError::Fixed("ERR Invalid bitfield type. The types are i1 to i64, and u1 to u63.");
     let (signed, digits) = match arg.split_first() {
         Some((b'i', digits)) => (true, digits),
         Some((b'u', digits)) => (false, digits),

@@ -92,8 +92,8 @@ fn idle_time(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let Some(entry) = lookup_or_reply_null(ks, call) else { return Ok(()) };
     if clock.lfu {
         return Err(CmdError::Fixed(
-            "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between \
-             policies at runtime LRU and LFU data will take some time to adjust.",
+            "ERR An LFU maxmemory policy is selected, idle time not tracked. Use OBJECT FREQ, or change \
+             maxmemory-policy.",
         ));
     }
     call.reply.int(clock.idle_seconds(entry.access()) as i64);
@@ -115,8 +115,8 @@ fn frequency(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let Some(entry) = lookup_or_reply_null(ks, call) else { return Ok(()) };
     if !clock.lfu {
         return Err(CmdError::Fixed(
-            "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
-             switching between policies at runtime LRU and LFU data will take some time to adjust.",
+            "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Use OBJECT IDLETIME, or \
+             change maxmemory-policy.",
         ));
     }
     call.reply.int(clock.frequency(entry.access()) as i64);

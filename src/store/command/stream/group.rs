@@ -201,8 +201,7 @@ impl Options {
 }
 
 const NO_KEY: CmdError = CmdError::Fixed(
-    "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option \
-     to create an empty stream automatically.",
+    "ERR The XGROUP subcommand requires the key to exist. XGROUP CREATE with MKSTREAM creates a missing stream.",
 );
 
 fn existing<'k>(ks: &'k mut Keyspace, key: &'k [u8], call: &mut Call<'_>) -> Result<ValueGuard<'k, Stream>, CmdError> {

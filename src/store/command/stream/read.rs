@@ -331,9 +331,8 @@ fn starting_point(
         b"$" | b"+" if options.member.is_some() => {
             let id = char::from(id[0]);
             Err(CmdError::text(format!(
-                "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the history of this \
-                 consumer by specifying a proper ID, or use the > ID to get new messages. The {id} ID would just \
-                 return an empty result set."
+                "ERR The {id} ID is meaningless in the context of XREADGROUP: use > for new entries, or an explicit \
+                 ID for this consumer's pending entries."
             )))
         }
         b"$" => Ok(ReadFrom::After(stream.map_or(StreamId::MIN, |stream| stream.log().last_id()))),

@@ -44,9 +44,7 @@ impl Cluster<'_> {
             output::fatal(format!("[ERR] Could not move all files out of '{}': {}", staging.display(), reason(&error)))
         })?;
         if !is_healthy {
-            output::warn(
-                "*** Cluster seems to have some problems, please be aware of it if you're going to restore this backup.",
-            );
+            output::warn("*** The cluster check found problems, which this backup may contain too.");
         }
         output::success(format!("[OK] Backup created into: {dir}"));
         Ok(0)

@@ -25,9 +25,8 @@ pub fn run(options: &Options, addrs: &[&str]) -> Result<i32, CliError> {
     let masters = addrs.len() / (replicas + 1);
     if masters == 0 {
         return Err(output::fatal(format!(
-            "*** ERROR: Invalid configuration for cluster creation.\n\
-            *** This is not possible with {} nodes and {replicas} replicas per node.\n\
-            *** At least {} nodes are required.",
+            "*** ERROR: Invalid configuration for cluster creation.\n*** {} nodes are too few for a master with \
+             {replicas} replicas. At least {} nodes are required.",
             addrs.len(),
             replicas + 1
         )));

@@ -216,7 +216,7 @@ impl Cluster<'_> {
                 output::step(format!(">>> Case 1: Moving slot {slot} from {from} to {to}"));
             }
             SlotFix::Assign { owner, .. } if claims.owners.len() != 1 => {
-                output::step(">>> No single clear owner for the slot, selecting an owner by # of keys...");
+                output::step(">>> The slot has no single owner. Choosing the node with the most keys...");
                 output::warn(format!("*** Configuring {} as the slot owner", self.nodes[*owner].addr));
             }
             SlotFix::Assign { owner, .. } if importing.is_empty() && claims.holders(Some(*owner)).is_empty() => {

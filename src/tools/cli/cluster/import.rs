@@ -23,9 +23,8 @@ struct ImportSource {
 impl ImportSource {
     fn open(options: &Options, addr: &str) -> Result<ImportSource, CliError> {
         let cluster_options = &options.cluster;
-        let (host, port) = nodes::split_addr(addr).ok_or_else(|| {
-            CliError::new("[ERR] Invalid --cluster-from host. You need to pass a valid address (ie. 120.0.0.1:7000).")
-        })?;
+        let (host, port) = nodes::split_addr(addr)
+            .ok_or_else(|| CliError::new("[ERR] Invalid --cluster-from host. Give it as HOST:PORT."))?;
         let password = match cluster_options.asks_from_password {
             true => Some(ask_password("Please input import source node password: ")?),
             false => cluster_options.from_password.clone(),

@@ -21,8 +21,8 @@ pub fn require_empty_node(node: &mut Node) -> Result<(), CliError> {
         return Ok(());
     }
     Err(output::fatal(format!(
-        "[ERR] Node {} is not empty. Either the node already knows other nodes (check with CLUSTER NODES) or contains some \
-        key in database 0.",
+        "[ERR] Node {} is not empty. Either the node already knows other nodes (check with CLUSTER NODES) or contains \
+         some key in database 0.",
         node.addr
     )))
 }
@@ -88,14 +88,13 @@ impl Cluster<'_> {
             }
         };
         let addr = node.addr.clone();
-        output::step(format!(">>> Send FUNCTION LIST to {addr} to verify there is no functions in it"));
+        output::step(format!(">>> Checking that {addr} has no functions"));
         if !node.call_or_fail(&["FUNCTION", "LIST"])?.elements().is_empty() {
             return Err(output::fatal(
-                ">>> New node already contains functions and can not be added to the cluster. Use FUNCTION FLUSH and try \
-                again.",
+                ">>> New node already contains functions. Delete them with FUNCTION FLUSH before you add it.",
             ));
         }
-        output::step(format!(">>> Send FUNCTION RESTORE to {addr}"));
+        output::step(format!(">>> Copying the functions to {addr}"));
         node.call_or_fail(&[b"FUNCTION".as_slice(), b"RESTORE", &functions]).map(drop)
     }
 

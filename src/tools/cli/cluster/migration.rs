@@ -362,8 +362,8 @@ impl Cluster<'_> {
         if !different.is_empty() {
             let (source, target) = (&self.nodes[source].addr, &self.nodes[target].addr);
             output::error(format!(
-                "*** Found {} key(s) in both source node and target node having different values.\n    \
-                Source node: {source}\n    Target node: {target}\n    Keys(s):",
+                "*** {} key(s) have different values on the two nodes.\n    \
+                 Source: {source}\n    Target: {target}\n    Keys:",
                 different.len()
             ));
             different.iter().for_each(|key| output::error(format!("    - {}", display_key(key))));

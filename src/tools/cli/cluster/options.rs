@@ -134,9 +134,10 @@ impl ClusterOptions {
     /// Parses the `id=weight` arguments that follow `--cluster-weight`, and returns how many it consumed.
     pub fn parse_weights(&mut self, following: &[Vec<u8>]) -> Result<usize, String> {
         if !self.weights.is_empty() {
-            return Err("WARNING: you cannot use --cluster-weight more than once.\n\
-                You can set more weights by adding them as a space-separated list, ie:\n--cluster-weight n1=w n2=w"
-                .to_owned());
+            return Err(
+                "Give --cluster-weight only once, followed by all weights: --cluster-weight ID1=WEIGHT ID2=WEIGHT"
+                    .to_owned(),
+            );
         }
         let is_weight = |word: &&Vec<u8>| !word.starts_with(b"--") && word.contains(&b'=');
         self.weights =

@@ -108,7 +108,7 @@ impl Cluster<'_> {
             None => self.prompt_for_sources(target)?,
         };
         if sources.is_empty() {
-            return Err(CliError::new("*** No source nodes given, operation aborted."));
+            return Err(CliError::new("*** Resharding needs at least one source node."));
         }
         output::line(format!("\nReady to move {count} slots.\n  Source nodes:"));
         sources.iter().for_each(|at| self.show(&self.nodes[*at], "    "));
@@ -148,9 +148,9 @@ impl Cluster<'_> {
     }
 
     fn master(&self, id: &str) -> Result<usize, CliError> {
-        self.find(id).filter(|at| self.nodes[*at].is_master()).ok_or_else(|| {
-            output::fatal(format!("*** The specified node ({id}) is not known or not a master, please retry."))
-        })
+        self.find(id)
+            .filter(|at| self.nodes[*at].is_master())
+            .ok_or_else(|| output::fatal(format!("*** The node {id} is not known or not a master.")))
     }
 
     /// Looks up a source master of a reshard by its ID. If that master is also the target, prints an error and returns
@@ -158,7 +158,7 @@ impl Cluster<'_> {
     fn source(&self, id: &str, target: usize) -> Result<Option<usize>, CliError> {
         let source = self.master(id)?;
         if source == target {
-            output::error("*** It is not possible to use the target node as source node.");
+            output::error("*** The target node cannot also be a source.");
         }
         Ok(Some(source).filter(|source| *source != target))
     }
@@ -180,8 +180,8 @@ impl Cluster<'_> {
 
     fn prompt_for_sources(&self, target: usize) -> Result<Vec<usize>, CliError> {
         output::line(
-            "Please enter all the source node IDs.\n  Type 'all' to use all the nodes as source nodes for the hash slots.\n  \
-            Type 'done' once you entered all the source nodes IDs.",
+            "Please enter all the source node IDs, one per line, and then 'done'.\n  'all' takes slots from all other \
+             masters.",
         );
         let mut sources = Vec::new();
         loop {

@@ -68,7 +68,7 @@ fn expression_comparisons_convert_strings_to_numbers() {
 
 #[test]
 fn expression_with_missing_property_fails_unless_guarded() {
-    check_error("@x + 1", "consider using EXISTS");
+    check_error("@x + 1", "Test for it with exists()");
     check(&[("exists(@x) && @x > 1", "0"), ("!exists(@x) || @x", "1"), ("case(exists(@x), @x, @s)", "Hello")]);
 }
 

@@ -16,7 +16,7 @@ use crate::search::schema::{FieldKind, FieldOptions, VectorSpec};
 use crate::search::text::folded;
 
 pub(super) const NEEDS_INDEX_EMPTY: CmdError =
-    CmdError::Fixed("Use `INDEXEMPTY` in field creation in order to index and query for empty strings");
+    CmdError::Fixed("Use `INDEXEMPTY` in field creation to make empty strings searchable");
 
 /// The name and the value of an attribute.
 type Attribute<'a> = (&'a [u8], Vec<u8>);
