@@ -9,8 +9,10 @@ WORKDIR /source
 COPY . .
 # The commit that the server reports. The build context has no Git repository.
 ARG REDSTART_GIT_SHA1=00000000
-# The portable tarball has its programs in bin/ already.
-RUN if [ -e Cargo.toml ]; then cargo install --locked --path . --root /source && strip --strip-debug bin/*; fi
+# The portable tarball has its programs in bin/ and the file COPYRIGHT already.
+RUN if [ -e Cargo.toml ]; then \
+        cargo install --locked --path . --root /source && strip --strip-debug bin/* && scripts/copyright >COPYRIGHT; \
+    fi
 RUN BIN_DIR=bin scripts/install.sh --programs-only /built && \
     ln -s redis-server /built/bin/valkey-server && ln -s redis-cli /built/bin/valkey-cli
 
@@ -20,6 +22,7 @@ FROM $BASE
 RUN groupadd --system --gid 999 redis && useradd --system --uid 999 --gid redis --home-dir /data redis && \
     install -d -o redis -g 0 -m 775 /data
 COPY --from=build /built/bin/ /usr/local/bin/
+COPY --from=build /source/COPYRIGHT /usr/share/doc/redstart/copyright
 COPY packaging/docker-entrypoint.sh /usr/local/bin/
 # Network access to a container is controlled outside it. A variable also reaches commands that bypass the entrypoint.
 ENV REDSTART_PROTECTED_MODE_DEFAULT=no
