@@ -164,8 +164,8 @@ impl<'a> Shard<'a> {
             } else if local.replication_id() != stream && local.text("master_link_status") == "up" {
                 "From this machine, the address of the replica's master leads to another server."
             } else if needs_aof && size == 0 {
-                "This node reports no AOF with exactly the shard's writes. It may be syncing, have a disk error, be a \
-                 replica with writes of its own, or run an older release."
+                "This node reports no AOF with exactly the shard's writes. It may be syncing, have a disk error, or be \
+                 a replica with writes of its own."
             } else {
                 let path = local.text("aof_current_file").to_owned();
                 return Ok(AofEnd { path, size, now_ms: local.number("server_time_usec") / 1000 });
