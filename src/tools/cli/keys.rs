@@ -9,8 +9,8 @@ use std::io::{self, BufWriter, Write};
 use std::thread;
 use std::time::Duration;
 
-use redstart_base::num;
 use redstart_base::resp::encode;
+use redstart_store::metrics::info::Info;
 
 use super::client::Client;
 use super::format::Output;
@@ -246,7 +246,7 @@ fn print_summary(
 ) -> io::Result<()> {
     let average = key_bytes as f64 / sampled.max(1) as f64;
     writeln!(out, "\n-------- summary -------\n\nSampled {sampled} keys in the keyspace!")?;
-    writeln!(out, "Total key length in bytes is {key_bytes} (avg len {average:.2})\n")?;
+    writeln!(out, "Total key length: {key_bytes} bytes (avg len {average:.2})\n")?;
     for kind in kinds {
         if let Some((key, size)) = &kind.biggest {
             let unit = if memory { "bytes" } else { kind.unit };
@@ -318,6 +318,5 @@ pub fn find_hot_keys(options: &Options) -> Result<i32, CliError> {
 
 /// Returns the integer value of the field `name` in INFO output.
 pub fn field(info: &str, name: &str) -> Option<i64> {
-    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-    num::parse_i64(value.trim_end().as_bytes())
+    Info::parse(info.as_bytes()).text(name)?.parse().ok()
 }
