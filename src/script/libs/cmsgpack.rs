@@ -144,7 +144,7 @@ impl Packer {
         let (mut count, mut max_index, mut is_array) = (0usize, 0i64, true);
         // SAFETY: during iteration, one key and one value are above the table.
         unsafe {
-            ffi::luaL_checkstack_(state, 4, c"in function mp_encode_lua_table".as_ptr());
+            ffi::luaL_checkstack_(state, 4, c"no room to pack a table".as_ptr());
             ffi::lua_pushnil(state);
             while ffi::lua_next(state, -2) != 0 {
                 count += 1;
@@ -242,7 +242,7 @@ unsafe fn unpack_from(state: *mut ffi::lua_State, limit: i64, offset: i64) -> c_
         if all {
             return count;
         }
-        ffi::luaL_checkstack_(state, 1, c"in function mp_unpack_full".as_ptr());
+        ffi::luaL_checkstack_(state, 1, c"no room for the next offset".as_ptr());
         ffi::lua_pushinteger(state, if unpacker.at == bytes.len() { -1 } else { unpacker.at as i64 });
         ffi::lua_insert(state, 2);
         count + 1
@@ -331,7 +331,7 @@ impl<'a> Unpacker<'a> {
         // nesting depth, as it does in lua-cmsgpack.
         unsafe {
             ffi::lua_createtable(state, 0, 0);
-            ffi::luaL_checkstack_(state, 1, c"in function mp_decode_to_lua_array".as_ptr());
+            ffi::luaL_checkstack_(state, 1, c"arrays are nested too deeply".as_ptr());
             for index in 1..=len {
                 ffi::lua_pushinteger(state, index as i64);
                 self.value();
@@ -426,7 +426,7 @@ mod tests {
         assert_eq!(error("one('\\1', -1)"), at("Invalid request to unpack with offset of -1 and limit of 1."));
         assert_eq!(error("unpack_('\\129\\192\\1')"), "table index is nil");
         assert_eq!(error("unpack_('\\129\\202\\127\\192\\0\\0\\1')"), "table index is NaN");
-        let array = at("stack overflow (in function mp_decode_to_lua_array)");
+        let array = at("stack overflow (arrays are nested too deeply)");
         assert_eq!(error("unpack_(('\\145'):rep(9000))"), array);
         assert_eq!(error("unpack_(('\\145'):rep(3000))"), at("Missing bytes in input."));
         let many = at(&format!("stack overflow ({})", TOO_MANY.to_str().unwrap()));
