@@ -256,24 +256,15 @@ impl Field {
         }
     }
 
-    /// Returns the field's minimum or maximum if `value + increment` exceeds that limit.
-    ///
-    /// Quirk: setting a signed field to a value so low that `max - value` overflows counts as exceeding the maximum. A
-    /// negative value for an unsigned field is treated as a very large one.
+    /// Returns the limit at which SAT stops, or `None` if `value + increment` fits the field.
     fn exceeded_limit(self, value: i64, increment: i64) -> Option<i64> {
-        if !self.signed {
-            let max = self.mask() as i64;
-            if value < 0 || value > max || increment > max - value {
-                return Some(max);
-            }
-            return (increment < 0 && increment < -value).then_some(0);
-        }
-        let (max, min) = ((self.mask() >> 1) as i64, !((self.mask() >> 1) as i64));
-        let narrow = self.width < 64;
-        let (up, down) = (max.wrapping_sub(value), min.wrapping_sub(value));
-        if value > max || increment > up && (narrow || value >= 0 && increment > 0) {
-            return Some(max);
-        }
-        (value < min || increment < down && (narrow || value < 0 && increment < 0)).then_some(min)
+        let max = (self.mask() >> u32::from(self.signed)) as i64;
+        let min = if self.signed { -max - 1 } else { 0 };
+        // Redis treats some values of SET as too large although they are too small: any negative value for an unsigned
+        // field, and one that is 2^63 or more below the maximum of a signed field of fewer than 64 bits.
+        let counts_as_too_large =
+            if self.signed { self.width < 64 && max.checked_sub(value).is_none() } else { value < 0 };
+        let sum = i128::from(value) + i128::from(increment);
+        if counts_as_too_large || sum > i128::from(max) { Some(max) } else { (sum < i128::from(min)).then_some(min) }
     }
 }

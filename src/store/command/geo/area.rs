@@ -3,10 +3,10 @@
 //! An [`Area`] tests whether a point is inside a circle, box or polygon, computes the point's distance from the center,
 //! and lists the geohash cells to scan.
 //!
-//! Invariants: floating-point operations are done in the same order as in Redis 7.0, so distances match to the last
-//! digit. Cells are also listed in the same order, which determines the order of unsorted replies.
+//! Invariants: distances match those of Redis 7.0 to the last digit, so the order of floating-point operations matters.
+//! The choice and order of cells match too, because they determine unsorted replies and the result of `COUNT n ANY`.
 //!
-//! Counterpart in C Redis: `geohash_helper.c`, `geoWithinShape`.
+//! Counterpart in C Redis: the shapes and distances of the GEO commands.
 
 use super::hash::{Cell, FULL_STEP, GeoPoint, LATITUDE, LONGITUDE};
 
@@ -24,43 +24,54 @@ fn degrees(radians: f64) -> f64 {
     radians / DEGREE
 }
 
-/// Returns the distance in metres between two latitudes.
-fn latitude_distance(a: f64, b: f64) -> f64 {
-    EARTH_RADIUS * (radians(b) - radians(a)).abs()
-}
+/// The offsets (east, north) of a cell and its neighbours, in the order in which a search scans them.
+const SCAN_ORDER: [(i8, i8); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
-/// Returns the great-circle distance in metres between two points.
+/// Returns the great-circle distance in metres.
 pub(super) fn distance(a: GeoPoint, b: GeoPoint) -> f64 {
-    great_circle(sin_half_delta_lon(a, b), Parallel::of(a), Parallel::of(b))
+    Separation::between(a, b).distance()
 }
 
-/// Returns the sine of half the difference between the longitudes of two points.
-fn sin_half_delta_lon(a: GeoPoint, b: GeoPoint) -> f64 {
-    ((radians(b.longitude) - radians(a.longitude)) / 2.0).sin()
+/// Returns the distance in metres between two latitudes along a meridian.
+fn meridian_distance(a: GeoPoint, b: GeoPoint) -> f64 {
+    EARTH_RADIUS * (radians(b.latitude) - radians(a.latitude)).abs()
 }
 
-/// A latitude, with its cosine.
-#[derive(Clone, Copy)]
-struct Parallel {
-    latitude: f64,
-    cosine: f64,
+/// Two points, and the terms of the haversine formula that the width test of a box shares with the distance:
+///
+/// d = 2R asin(sqrt(sin²(Δφ/2) + cos φa cos φb sin²(Δλ/2))), for latitudes φ and longitudes λ.
+struct Separation {
+    a: GeoPoint,
+    b: GeoPoint,
+    /// sin(Δλ/2)
+    longitude_sine: f64,
+    /// cos φb
+    b_cosine: f64,
 }
 
-impl Parallel {
-    fn of(point: GeoPoint) -> Parallel {
-        Parallel { latitude: point.latitude, cosine: radians(point.latitude).cos() }
+impl Separation {
+    fn between(a: GeoPoint, b: GeoPoint) -> Separation {
+        let longitude_sine = ((radians(b.longitude) - radians(a.longitude)) / 2.0).sin();
+        Separation { a, b, longitude_sine, b_cosine: radians(b.latitude).cos() }
     }
-}
 
-/// Returns the haversine distance in metres between points on the parallels `a` and `b`. `v` is the
-/// `sin_half_delta_lon` of the two points.
-fn great_circle(v: f64, a: Parallel, b: Parallel) -> f64 {
-    if v == 0.0 {
-        return latitude_distance(a.latitude, b.latitude);
+    fn distance(&self) -> f64 {
+        if self.longitude_sine == 0.0 {
+            return meridian_distance(self.a, self.b);
+        }
+        let latitude_sine = ((radians(self.b.latitude) - radians(self.a.latitude)) / 2.0).sin();
+        self.haversine(latitude_sine, radians(self.a.latitude).cos())
     }
-    let u = ((radians(b.latitude) - radians(a.latitude)) / 2.0).sin();
-    let h = u * u + a.cosine * b.cosine * v * v;
-    2.0 * EARTH_RADIUS * h.sqrt().asin()
+
+    /// Returns the distance that remains if `a` is moved to the latitude of `b`.
+    fn east_west_distance(&self) -> f64 {
+        self.haversine(0.0, self.b_cosine)
+    }
+
+    fn haversine(&self, latitude_sine: f64, a_cosine: f64) -> f64 {
+        let longitude_term = a_cosine * self.b_cosine * self.longitude_sine * self.longitude_sine;
+        2.0 * EARTH_RADIUS * (latitude_sine * latitude_sine + longitude_term).sqrt().asin()
+    }
 }
 
 /// The shape of a search area. Lengths are in the unit that the command gives (m, km, ft or mi).
@@ -80,101 +91,62 @@ pub(super) struct Area {
 }
 
 impl Area {
-    /// Returns the point's distance from the center, or `None` if the point is outside the area. The distance between
-    /// antipodal points can be NaN; such a point is inside every circle.
+    /// Returns the distance in metres from the center to `point`, if the point is inside the area or on its edge.
     pub(crate) fn distance_within(&self, point: GeoPoint) -> Option<f64> {
-        match self.shape {
-            Shape::Polygon(ref polygon) => polygon.contains(point).then(|| distance(self.center, point)),
-            Shape::Circle { radius } => {
-                let found = distance(self.center, point);
-                if found > radius * self.unit { None } else { Some(found) }
-            }
+        // Rounding can make the distance to an antipode NaN. As in Redis, that exceeds no limit.
+        let exceeds = |metres: f64, limit: f64| metres > limit * self.unit;
+        match &self.shape {
+            Shape::Circle { radius } => Some(distance(self.center, point)).filter(|metres| !exceeds(*metres, *radius)),
             Shape::Box { width, height } => {
-                let (width, height) = (width * self.unit, height * self.unit);
-                if latitude_distance(point.latitude, self.center.latitude) > height / 2.0 {
+                if exceeds(meridian_distance(self.center, point), height / 2.0) {
                     return None;
                 }
-                // Measure the east-west distance to the center at the point's latitude, not at the center's.
-                let (v, parallel) = (sin_half_delta_lon(self.center, point), Parallel::of(point));
-                let beyond = great_circle(v, parallel, parallel) > width / 2.0;
-                (!beyond).then(|| great_circle(v, Parallel::of(self.center), parallel))
+                let separation = Separation::between(self.center, point);
+                (!exceeds(separation.east_west_distance(), width / 2.0)).then(|| separation.distance())
             }
+            Shape::Polygon(polygon) => polygon.contains(point).then(|| distance(self.center, point)),
         }
     }
 
-    /// Returns the geohash cells that cover the area: the center cell, followed by the neighbours that are needed.
-    ///
-    /// Quirk: for an area as large as the world, several neighbours can be the same cell. A repeated cell is skipped
-    /// only if it equals the previous cell in the list and is not the center cell. Any other repeated cell is scanned
-    /// again, so its points are found twice.
+    /// Returns the geohash cells to scan: the one at the center, and those of its neighbours that the area can reach.
     pub(crate) fn cells(&self) -> Vec<Cell> {
-        let (half_width, half_height) = match self.shape {
-            Shape::Circle { radius } => (radius, radius),
-            Shape::Box { width, height } => (width / 2.0, height / 2.0),
-            Shape::Polygon(ref polygon) => return polygon.cells(),
+        let (half_width, half_height, radius) = match &self.shape {
+            Shape::Circle { radius } => (*radius, *radius, *radius),
+            Shape::Box { width, height } => {
+                let (x, y) = (width / 2.0, height / 2.0);
+                (x, y, (x * x + y * y).sqrt())
+            }
+            Shape::Polygon(polygon) => return polygon.cells(),
         };
-        let bounds = self.bounds(half_width, half_height);
-        let mut step = self.step(half_width, half_height);
-        if step > 1 && bounds.extends_beyond(Cell::containing(self.center, step)) {
+        let extent = Bounds::around(self.center, half_width * self.unit, half_height * self.unit);
+        let mut step = nominal_step(radius * self.unit, self.center.latitude);
+        if step > 1 && extent.exceeds(&Bounds::of_neighbours(Cell::containing(self.center, step))) {
             step -= 1;
         }
         let center = Cell::containing(self.center, step);
         let (longitudes, latitudes) = center.spans();
-        let needed = |east: i8, north: i8| {
-            step < 2
-                || !(north < 0 && latitudes.min < bounds.south
-                    || north > 0 && latitudes.max > bounds.north
-                    || east < 0 && longitudes.min < bounds.west
-                    || east > 0 && longitudes.max > bounds.east)
+        let is_needless = |(east, north): (i8, i8)| {
+            (east > 0 && longitudes.max > extent.east)
+                || (east < 0 && longitudes.min < extent.west)
+                || (north > 0 && latitudes.max > extent.north)
+                || (north < 0 && latitudes.min < extent.south)
         };
-        let mut cells = vec![center];
-        for (east, north) in [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)] {
-            let cell = center.neighbour(east, north);
-            let is_duplicate = cells.len() > 1 && cells.last() == Some(&cell);
-            if needed(east, north) && !is_duplicate {
-                cells.push(cell);
-            }
-        }
+        let mut cells = Vec::with_capacity(SCAN_ORDER.len());
+        cells.push(center);
+        let offsets = SCAN_ORDER[1..].iter().filter(|offset| step == 1 || !is_needless(**offset));
+        cells.extend(offsets.map(|(east, north)| center.neighbour(*east, *north)));
+        // With only two cells on each axis, opposite neighbours are the same cell. They are adjacent in the list.
+        cells.dedup();
         cells
     }
+}
 
-    fn bounds(&self, half_width: f64, half_height: f64) -> Bounds {
-        let GeoPoint { longitude, latitude } = self.center;
-        let (width, height) = (self.unit * half_width, self.unit * half_height);
-        let north_south = degrees(height / EARTH_RADIUS);
-        // Compute the longitude range at the area's edge nearer to the pole, where a metre spans the most degrees. If
-        // the center is on the equator, use the northern edge.
-        let outer = if latitude < 0.0 { latitude - north_south } else { latitude + north_south };
-        let east_west = degrees(width / EARTH_RADIUS / radians(outer).cos());
-        Bounds {
-            west: longitude - east_west,
-            south: latitude - north_south,
-            east: longitude + east_west,
-            north: latitude + north_south,
-        }
-    }
-
-    /// Returns the geohash step (precision) whose cells are about as large as the area.
-    fn step(&self, half_width: f64, half_height: f64) -> u32 {
-        let mut range = self.unit
-            * match self.shape {
-                Shape::Box { .. } => (half_width * half_width + half_height * half_height).sqrt(),
-                _ => half_width,
-            };
-        if range == 0.0 {
-            return FULL_STEP;
-        }
-        let mut step = 1i32;
-        while range < MERCATOR_MAX {
-            range *= 2.0;
-            step += 1;
-        }
-        step -= 2;
-        // Geohash cells get narrower towards the poles, so use a lower precision (larger cells) there.
-        let latitude = self.center.latitude.abs();
-        step -= (latitude > 66.0) as i32 + (latitude > 80.0) as i32;
-        step.clamp(1, FULL_STEP as i32) as u32
-    }
+/// Returns the precision whose cells are about as large as a circle of `radius` metres at this latitude.
+fn nominal_step(radius: f64, latitude: f64) -> u32 {
+    // Cells get narrower towards the poles.
+    let polar_steps = u32::from(latitude.abs() > 66.0) + u32::from(latitude.abs() > 80.0);
+    let is_fine_enough = |step: &u32| radius * f64::from(1u32 << (step + 1 + polar_steps)) >= MERCATOR_MAX;
+    (1..FULL_STEP).find(is_fine_enough).unwrap_or(FULL_STEP)
 }
 
 /// A closed polygon with at least three vertices. Its edges are straight lines in longitude/latitude space and do not
@@ -235,7 +207,7 @@ impl Polygon {
         let center =
             Cell::containing(GeoPoint { longitude: (west + east) / 2.0, latitude: (south + north) / 2.0 }, step);
         let mut cells: Vec<Cell> = Vec::new();
-        for (x, y) in [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)] {
+        for (x, y) in SCAN_ORDER {
             let cell = center.neighbour(x, y);
             let (longitudes, latitudes) = cell.spans();
             let disjoint =
@@ -257,13 +229,25 @@ struct Bounds {
 }
 
 impl Bounds {
-    /// Returns true if `cell` and its neighbours do not cover this bounding box.
-    fn extends_beyond(&self, cell: Cell) -> bool {
-        let spans = |east, north| cell.neighbour(east, north).spans();
-        spans(0, 1).1.max < self.north
-            || spans(0, -1).1.min > self.south
-            || spans(1, 0).0.max < self.east
-            || spans(-1, 0).0.min > self.west
+    /// Returns the box that reaches the given metres to each side of `center`. It is neither clamped nor wrapped.
+    fn around(center: GeoPoint, half_width: f64, half_height: f64) -> Bounds {
+        let latitude_reach = degrees(half_height / EARTH_RADIUS);
+        let (south, north) = (center.latitude - latitude_reach, center.latitude + latitude_reach);
+        // A metre spans the most longitude on the edge that is nearer to a pole.
+        let polar_edge = if center.latitude < 0.0 { south } else { north };
+        let longitude_reach = degrees(half_width / EARTH_RADIUS / radians(polar_edge).cos());
+        Bounds { west: center.longitude - longitude_reach, south, east: center.longitude + longitude_reach, north }
+    }
+
+    /// Returns the far edges of the four cells that share a side with `cell`.
+    fn of_neighbours(cell: Cell) -> Bounds {
+        let longitudes = |east| cell.neighbour(east, 0).spans().0;
+        let latitudes = |north| cell.neighbour(0, north).spans().1;
+        Bounds { west: longitudes(-1).min, south: latitudes(-1).min, east: longitudes(1).max, north: latitudes(1).max }
+    }
+
+    fn exceeds(&self, other: &Bounds) -> bool {
+        self.west < other.west || self.south < other.south || self.east > other.east || self.north > other.north
     }
 }
 
