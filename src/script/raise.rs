@@ -1,8 +1,8 @@
 //! Rust functions that behave like Lua C functions when a script calls them.
 //!
-//! `function` wraps a Rust closure. Its errors are plain strings prefixed with the caller's position, or arbitrary Lua
-//! values, and the wrapper can accept any number of arguments. `LuaArgs` holds the arguments and `CallError` describes
-//! a failure. `native` is the equivalent wrapper for a Lua function.
+//! `function` wraps a Rust closure. It can raise any Lua value as its error, and can accept any number of arguments.
+//! `LuaArgs` holds the arguments and `CallError` describes a failure. `native` is the equivalent wrapper for a Lua
+//! function.
 //!
 //! mlua raises the error of a Rust function as userdata, and a wrapper written in Lua would lose the caller's position
 //! on a tail call. The wrapper is therefore a C closure (`enter`). Each value held by Rust uses one of about 8,000
@@ -10,7 +10,7 @@
 //!
 //! Invariants: `enter` owns nothing that needs dropping, because `lua_error` longjmps over it.
 //!
-//! Counterpart in C Redis: `luaL_error`, `luaL_argerror`, `luaL_checklstring`, `luaL_checknumber` of `lauxlib.c`.
+//! Counterpart in C Redis: `lua_error` and `luaL_argerror` of Lua's C API.
 #![allow(unsafe_code)]
 
 use std::os::raw::c_int;
@@ -29,10 +29,6 @@ const MAX_UNCOUNTED_BYTES: usize = 1024;
 /// The error of a Rust function that is called from Lua.
 #[derive(Debug)]
 pub enum CallError {
-    /// Like `luaL_error`: a message that gets prefixed with the caller's position.
-    Error(Vec<u8>),
-    /// Like `luaL_argerror`: the argument's index and a message.
-    Argument(usize, Vec<u8>),
     /// Like `lua_error`: a value that is raised unchanged.
     Raise(Value),
     /// An error from mlua.
@@ -42,30 +38,6 @@ pub enum CallError {
 impl From<mlua::Error> for CallError {
     fn from(error: mlua::Error) -> CallError {
         CallError::Engine(error)
-    }
-}
-
-/// Shorthand for `Err(CallError::Error(..))`.
-pub fn fail<T>(message: impl Into<Vec<u8>>) -> std::result::Result<T, CallError> {
-    Err(CallError::Error(message.into()))
-}
-
-/// Shorthand for `Err(CallError::Argument(..))`.
-pub fn bad_argument<T>(at: usize, message: impl Into<Vec<u8>>) -> std::result::Result<T, CallError> {
-    Err(CallError::Argument(at, message.into()))
-}
-
-/// Returns the Lua name of a value's type.
-pub fn type_name(value: &Value) -> &'static str {
-    match value {
-        Value::Nil => "nil",
-        Value::Boolean(_) => "boolean",
-        Value::Integer(_) | Value::Number(_) => "number",
-        Value::String(_) => "string",
-        Value::Table(_) => "table",
-        Value::Function(_) => "function",
-        Value::Thread(_) => "thread",
-        _ => "userdata",
     }
 }
 
@@ -93,42 +65,6 @@ impl LuaArgs<'_> {
         match &self.packed {
             Some(table) => table.raw_get(at),
             None => Ok(at.checked_sub(1).and_then(|i| self.direct.get(i)).cloned().unwrap_or(Value::Nil)),
-        }
-    }
-
-    /// Returns a type error for argument `at`, like `luaL_typerror`.
-    pub fn wrong_type<T>(&self, at: usize, expected: &str) -> std::result::Result<T, CallError> {
-        let got = if at > self.len { "no value" } else { type_name(&self.get(at)?) };
-        bad_argument(at, format!("{expected} expected, got {got}"))
-    }
-
-    /// Returns argument `at` as a number, converting a numeric string.
-    pub fn number(&self, at: usize) -> std::result::Result<f64, CallError> {
-        match self.get(at)? {
-            Value::Integer(i) => Ok(i as f64),
-            Value::Number(n) => Ok(n),
-            value @ Value::String(_) => match self.lua.coerce_number(value)? {
-                Some(n) => Ok(n),
-                None => self.wrong_type(at, "number"),
-            },
-            _ => self.wrong_type(at, "number"),
-        }
-    }
-
-    /// Returns argument `at` truncated to an integer, as a C cast does.
-    pub fn integer(&self, at: usize) -> std::result::Result<i64, CallError> {
-        self.number(at).map(truncate)
-    }
-
-    /// Returns argument `at` as a string, converting a number with Lua's formatting.
-    pub fn string(&self, at: usize) -> std::result::Result<mlua::String, CallError> {
-        match self.get(at)? {
-            Value::String(s) => Ok(s),
-            value @ (Value::Integer(_) | Value::Number(_)) => match self.lua.coerce_string(value)? {
-                Some(s) => Ok(s),
-                None => self.wrong_type(at, "string"),
-            },
-            _ => self.wrong_type(at, "string"),
         }
     }
 }
@@ -176,54 +112,13 @@ where
                 values.push_front(Value::Boolean(true));
                 Ok(values)
             }
-            Err(fail) => (false, error_value(lua, fail)?).into_lua_multi(lua),
+            Err(CallError::Raise(value)) => (false, value).into_lua_multi(lua),
+            Err(CallError::Engine(error)) => Err(error),
         }
     })?;
     let many = arg_count == ArgCount::Many;
     // SAFETY: the three values on the stack become the upvalues of the C closure, which is the only value left.
     unsafe { lua.exec_raw((inner, upvalue, many), |state| ffi::lua_pushcclosure(state, enter, 3)) }
-}
-
-/// Builds the Lua value to raise. Stack level 0 is the Rust function, 1 is the C closure around it, and 2 is its
-/// caller.
-fn error_value(lua: &Lua, fail: CallError) -> Result<Value> {
-    let text = match fail {
-        CallError::Raise(value) => return Ok(value),
-        CallError::Engine(error) => return Err(error),
-        CallError::Error(text) => [position(lua, 2).as_bytes(), &text].concat(),
-        CallError::Argument(at, text) => {
-            let mut message = (position(lua, 2) + &bad_argument_prefix(lua, at)).into_bytes();
-            message.extend_from_slice(&text);
-            message.push(b')');
-            message
-        }
-    };
-    Ok(Value::String(lua.create_string(text)?))
-}
-
-/// Like `luaL_where`: returns the source and line of the function at `level`, or an empty string.
-pub fn position(lua: &Lua, level: usize) -> String {
-    let found = lua.inspect_stack(level, |debug| {
-        let line = debug.current_line().filter(|line| *line > 0)?;
-        Some(format!("{}:{line}: ", debug.source().short_src.unwrap_or_default()))
-    });
-    found.flatten().unwrap_or_default()
-}
-
-/// Returns the start of a "bad argument" message, up to the parenthesis before the reason.
-fn bad_argument_prefix(lua: &Lua, at: usize) -> String {
-    let (name, method) = lua
-        .inspect_stack(1, |debug| {
-            let names = debug.names();
-            let name = names.name.map_or_else(|| "?".to_string(), |name| name.into_owned());
-            (name, names.name_what == Some("method"))
-        })
-        .unwrap_or_else(|| ("?".to_string(), false));
-    match (method, at) {
-        (true, 1) => format!("calling '{name}' on bad self ("),
-        (true, _) => format!("bad argument #{} to '{name}' (", at.wrapping_sub(1) as i64),
-        (false, _) => format!("bad argument #{at} to '{name}' ("),
-    }
 }
 
 /// Calls the function in the first upvalue. If that returns false, raises its second result as an error.
@@ -344,11 +239,6 @@ mod tests {
         lua.globals().set("echo", echo.unwrap()).unwrap();
         let own = function(&lua, ArgCount::Few, "bound", |args| Ok(MultiValue::from_iter([args.upvalue().clone()])));
         lua.globals().set("own", own.unwrap()).unwrap();
-        let bad = function(&lua, ArgCount::Few, Value::Nil, |args| {
-            args.number(1)?;
-            fail("not today")
-        });
-        lua.globals().set("bad", bad.unwrap()).unwrap();
         let table = function(&lua, ArgCount::Few, Value::Nil, |args| Err(CallError::Raise(args.get(1)?)));
         lua.globals().set("throw", table.unwrap()).unwrap();
         lua
@@ -356,22 +246,6 @@ mod tests {
 
     fn text(lua: &Lua, code: &str) -> String {
         lua.load(code).set_name("@script").eval::<String>().unwrap()
-    }
-
-    #[test]
-    fn errors_are_strings_with_the_position_of_the_caller() {
-        let lua = lua();
-        let wrapped = |body: &str| format!("local ok, e = pcall(function() {body} end) return type(e) .. ' ' .. e");
-        assert_eq!(text(&lua, &wrapped("return bad(1)")), "string script:1: not today");
-        assert_eq!(text(&lua, &wrapped("\n\nbad(1)")), "string script:3: not today");
-        let none = "string script:1: bad argument #1 to 'bad' (number expected, got no value)";
-        assert_eq!(text(&lua, &wrapped("return bad()")), none);
-        assert_eq!(
-            text(&lua, "local ok, e = pcall(bad, {}) return e"),
-            "bad argument #1 to '?' (number expected, got table)"
-        );
-        let method = "local t = {m = bad} local ok, e = pcall(function() t:m() end) return e";
-        assert_eq!(text(&lua, method), "script:1: calling 'm' on bad self (number expected, got table)");
     }
 
     #[test]

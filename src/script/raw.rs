@@ -11,6 +11,9 @@
 
 #![allow(unsafe_code)]
 
+use std::ffi::CStr;
+use std::fmt;
+use std::io::Write;
 use std::mem::MaybeUninit;
 use std::os::raw::{c_char, c_int};
 
@@ -55,22 +58,6 @@ pub fn new_userdata<T: Copy>(lua: &Lua, data: T) -> mlua::Result<AnyUserData> {
     const { assert!(align_of::<T>() <= 8) };
     // SAFETY: the userdata has the size of `T`, and Lua aligns it for all primitive types.
     unsafe { lua.exec_raw((), |state| ffi::lua_newuserdata(state, size_of::<T>()).cast::<T>().write(data)) }
-}
-
-/// Calls `f` with the data of a userdata created by `new_userdata`.
-///
-/// # Safety
-/// The userdata must have been created by `new_userdata` with the same `T`.
-pub unsafe fn with_userdata<T: Copy, R>(userdata: &AnyUserData, f: impl FnOnce(&mut T) -> R) -> R {
-    // SAFETY: a userdata does not move and lives as long as this handle. `f` works on a copy, so it cannot alias the
-    // original.
-    unsafe {
-        let data_ptr = userdata.to_pointer().cast::<T>().cast_mut();
-        let mut data = data_ptr.read();
-        let result = f(&mut data);
-        data_ptr.write(data);
-        result
-    }
 }
 
 /// Creates a Lua C closure. `upvalue` becomes its third upvalue; the first two are used by `StepBudget`.
@@ -219,6 +206,24 @@ impl StepBudget {
             unsafe { ffi::lua_error(self.state) };
         }
     }
+
+    /// Returns the first offset in `bytes` that `find` reports. `find` gets one chunk at a time, so that the search can
+    /// be aborted.
+    ///
+    /// # Safety
+    /// Same requirements as `spend_or_raise`.
+    #[inline]
+    pub unsafe fn search(self, bytes: &[u8], find: impl Fn(&[u8]) -> Option<usize>) -> Option<usize> {
+        for (index, chunk) in bytes.chunks(COPY_CHUNK_LEN).enumerate() {
+            let found = find(chunk);
+            // SAFETY: guaranteed by this function's safety contract.
+            unsafe { self.spend_or_raise(found.unwrap_or(chunk.len()) / BYTES_PER_STEP) };
+            if let Some(offset) = found {
+                return Some(index * COPY_CHUNK_LEN + offset);
+            }
+        }
+        None
+    }
 }
 
 /// Capacity of the inline storage of a `LuaBuffer`.
@@ -354,8 +359,10 @@ unsafe fn number_from_string(state: *mut ffi::lua_State, at: c_int) -> f64 {
 /// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
 /// values that need dropping.
 pub unsafe fn push_string(state: *mut ffi::lua_State, bytes: &[u8]) {
+    // Lua passes the pointer to `memcmp` even for no bytes, and that of an empty slice may be dangling.
+    let start = if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() };
     // SAFETY: Lua copies the bytes.
-    unsafe { ffi::lua_pushlstring(state, bytes.as_ptr().cast(), bytes.len()) };
+    unsafe { ffi::lua_pushlstring_(state, start, bytes.len()) };
 }
 
 /// Returns the bytes of the string at stack index `at`.
@@ -371,6 +378,15 @@ pub unsafe fn bytes_at<'a>(state: *mut ffi::lua_State, at: c_int) -> &'a [u8] {
     }
 }
 
+/// Returns the name of a Lua type.
+///
+/// # Safety
+/// `kind` must be a result of `lua_type`.
+pub unsafe fn type_name(state: *mut ffi::lua_State, kind: c_int) -> &'static str {
+    // SAFETY: the names are static C strings.
+    unsafe { CStr::from_ptr(ffi::lua_typename(state, kind)) }.to_str().unwrap_or_default()
+}
+
 /// Raises `message`, prefixed with the caller's position, like `luaL_error`.
 ///
 /// # Safety
@@ -384,4 +400,43 @@ pub unsafe fn raise_error(state: *mut ffi::lua_State, message: &[u8]) -> c_int {
         ffi::lua_concat(state, 2);
         ffi::lua_error(state)
     }
+}
+
+/// Capacity for a formatted error message. A longer one is cut.
+const MAX_MESSAGE_LEN: usize = 255;
+
+/// Formats a message without allocating, because a `String` would leak when the error is raised. Returns the bytes,
+/// followed by a NUL, and their length.
+fn format_message(message: fmt::Arguments<'_>) -> ([u8; MAX_MESSAGE_LEN + 1], usize) {
+    let mut text = [0; MAX_MESSAGE_LEN + 1];
+    let mut free = &mut text[..MAX_MESSAGE_LEN];
+    let _ = free.write_fmt(message);
+    let len = MAX_MESSAGE_LEN - free.len();
+    (text, len)
+}
+
+/// Like `raise_error`, for a short formatted message.
+///
+/// # Safety
+/// Same requirements as `raise_error`.
+#[cold]
+#[inline(never)]
+pub unsafe fn raise_formatted(state: *mut ffi::lua_State, message: fmt::Arguments<'_>) -> ! {
+    let (text, len) = format_message(message);
+    // SAFETY: guaranteed by this function's safety contract.
+    unsafe { raise_error(state, &text[..len]) };
+    unreachable!("a Lua error does not return")
+}
+
+/// Raises `bad argument #at to 'name' (reason)`.
+///
+/// # Safety
+/// Same requirements as `raise_error`.
+#[cold]
+#[inline(never)]
+pub unsafe fn raise_argument_error(state: *mut ffi::lua_State, at: c_int, reason: fmt::Arguments<'_>) -> ! {
+    let (text, _) = format_message(reason);
+    // SAFETY: the text ends with a NUL, and Lua copies it.
+    unsafe { ffi::luaL_argerror(state, at, text.as_ptr().cast()) };
+    unreachable!("a Lua error does not return")
 }

@@ -1,188 +1,214 @@
-//! The `cjson` library: JSON encoding and decoding of Lua values.
+//! The `cjson` library: its table and its settings.
 //!
-//! This file defines the library table and its settings. The encoder and decoder are in submodules.
+//! `encode.rs` writes JSON text and `decode.rs` reads it. Each library table has its own `Settings`, in a userdata that
+//! is the third upvalue of its functions.
 //!
-//! Invariants: each library table (from `open` or `cjson.new`) has its own settings, which are bound to all of its
-//! functions. As in Redis 7.0.15, the settings persist across scripts.
+//! Invariants: the rules for Lua C functions in `raw.rs` apply.
 //!
-//! Counterpart in C Redis: `deps/lua/src/lua_cjson.c` (2.1.0).
+//! Counterpart in C Redis: the Lua library `cjson` (2.1.0), whose results and error messages this module matches.
 
 #![allow(unsafe_code)]
 
 mod decode;
 mod encode;
+#[cfg(test)]
+mod tests;
+mod unescape;
 
 use std::ffi::CStr;
+use std::ops::RangeInclusive;
+use std::os::raw::c_int;
+use std::ptr::null;
 
-use mlua::{Function, Lua, MultiValue, Table, Value};
+use mlua::{Function, Lua, MultiValue, Table, Value, ffi};
 
-use super::super::raise::{CallError, CallResult, LuaArgs, bad_argument, fail};
-use super::super::raw::{closure, new_userdata, with_userdata};
-use super::{reply, single, table};
+use crate::raise::{ArgCount, function, truncate};
+use crate::raw::{CFunctionEntry, new_userdata, number, push_string, raise_argument_error, register_functions};
 
-/// The field of a metatable that makes `encode` write a table as an array, even if the table is empty.
-const ARRAY_MARKER: &CStr = c"__is_cjson_array";
-/// The registry key of the metatable that `decode` gives to arrays if `decode_array_with_array_mt` is on.
-const ARRAY_METATABLE: &CStr = c"cjson.array_metatable";
+/// Lua registry key of the metatable that marks a decoded table as an array.
+const ARRAY_METATABLE: &CStr = c"cjson array metatable";
+/// The field with which any other metatable marks a table as an array.
+const ARRAY_MARK: &CStr = c"__is_cjson_array";
 
-/// How NaN and infinity are encoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NonFiniteMode {
-    Reject,
-    Write,
+#[derive(Clone, Copy)]
+struct Settings {
+    /// An array is too sparse if its highest index exceeds both `sparse_safe_len` and this many times the number of its
+    /// elements. With 0, no array is.
+    sparse_ratio: i32,
+    sparse_safe_len: i32,
+    /// An array that is too sparse becomes an object, instead of an error.
+    sparse_as_object: bool,
+    encode_max_depth: i32,
+    decode_max_depth: i32,
+    precision: i32,
+    /// Has no effect, but scripts can set and read it.
+    keep_buffer: bool,
+    encode_non_finite: NonFinite,
+    /// Also accept the numbers that only `strtod` knows, such as `0x10`, `+1` and `nan`.
+    lenient_numbers: bool,
+    mark_arrays: bool,
+}
+
+const DEFAULTS: Settings = Settings {
+    sparse_ratio: 2,
+    sparse_safe_len: 10,
+    sparse_as_object: false,
+    encode_max_depth: 1000,
+    decode_max_depth: 1000,
+    precision: 14,
+    keep_buffer: true,
+    encode_non_finite: NonFinite::Refuse,
+    lenient_numbers: true,
+    mark_arrays: false,
+};
+
+/// What `encode` does with NaN and the infinities, which JSON cannot represent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NonFinite {
+    Refuse,
+    Print,
     Null,
 }
 
-/// Settings of one `cjson` library table.
-#[derive(Clone, Copy, Debug)]
-struct Settings {
-    convert_sparse: bool,
-    sparse_ratio: i64,
-    sparse_safe: i64,
-    encode_depth: i64,
-    decode_depth: i64,
-    precision: i64,
-    keep_buffer: bool,
-    encode_invalid: NonFiniteMode,
-    decode_invalid: bool,
-    marks_arrays: bool,
+/// One field of `Settings`, as an argument and result of a Lua function.
+enum Setting<'a> {
+    Switch(&'a mut bool),
+    Integer(&'a mut i32, RangeInclusive<i32>),
+    NonFinite(&'a mut NonFinite),
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
-            convert_sparse: false,
-            sparse_ratio: 2,
-            sparse_safe: 10,
-            encode_depth: 1000,
-            decode_depth: 1000,
-            precision: 14,
-            keep_buffer: true,
-            encode_invalid: NonFiniteMode::Reject,
-            decode_invalid: true,
-            marks_arrays: false,
+/// Defines a Lua C function that has one argument and one result for each of the listed `Setting`s.
+macro_rules! accessor {
+    (|$settings:ident| $fields:expr) => {{
+        unsafe extern "C-unwind" fn function(state: *mut ffi::lua_State) -> c_int {
+            // SAFETY: `open` registers this function, and no other function of the library runs during the call.
+            let $settings = unsafe { &mut *settings(state) };
+            let fields = &mut $fields;
+            // SAFETY: references and ranges need no dropping.
+            unsafe { access(state, fields) }
         }
-    }
+        function
+    }};
 }
 
+/// Creates a library table with the default settings.
 pub fn open(lua: &Lua) -> mlua::Result<Table> {
-    let entries: [super::FunctionEntry; 9] = [
-        ("encode_sparse_array", sparse_array),
-        ("encode_max_depth", |args| integer(args, 1, i64::from(i32::MAX), |s| &mut s.encode_depth)),
-        ("decode_max_depth", |args| integer(args, 1, i64::from(i32::MAX), |s| &mut s.decode_depth)),
-        ("encode_number_precision", |args| integer(args, 1, 14, |s| &mut s.precision)),
-        ("encode_keep_buffer", |args| switch(args, |s| &mut s.keep_buffer)),
-        ("encode_invalid_numbers", encode_invalid),
-        ("decode_invalid_numbers", |args| switch(args, |s| &mut s.decode_invalid)),
-        ("decode_array_with_array_mt", |args| switch(args, |s| &mut s.marks_arrays)),
-        ("new", |args| single(Value::Table(open(args.lua)?))),
+    use Setting::{Integer, Switch};
+    let entries: [CFunctionEntry; 10] = [
+        ("encode", encode::encode),
+        ("decode", decode::decode),
+        ("decode_array_with_array_mt", accessor!(|s| [Switch(&mut s.mark_arrays)])),
+        (
+            "encode_sparse_array",
+            accessor!(|s| [
+                Switch(&mut s.sparse_as_object),
+                Integer(&mut s.sparse_ratio, 0..=i32::MAX),
+                Integer(&mut s.sparse_safe_len, 0..=i32::MAX),
+            ]),
+        ),
+        ("encode_max_depth", accessor!(|s| [Integer(&mut s.encode_max_depth, 1..=i32::MAX)])),
+        ("decode_max_depth", accessor!(|s| [Integer(&mut s.decode_max_depth, 1..=i32::MAX)])),
+        ("encode_number_precision", accessor!(|s| [Integer(&mut s.precision, 1..=14)])),
+        ("encode_keep_buffer", accessor!(|s| [Switch(&mut s.keep_buffer)])),
+        ("encode_invalid_numbers", accessor!(|s| [Setting::NonFinite(&mut s.encode_non_finite)])),
+        ("decode_invalid_numbers", accessor!(|s| [Switch(&mut s.lenient_numbers)])),
     ];
-    let settings = Value::UserData(new_userdata(lua, Settings::default())?);
-    let table = table(lua, settings.clone(), &entries)?;
-    // SAFETY: `encode` and `decode` expect a `Settings` userdata as their third upvalue, and get one here.
-    let (encode, decode) =
-        unsafe { (closure(lua, encode::encode, settings.clone())?, closure(lua, decode::decode, settings)?) };
-    table.raw_set("encode", encode)?;
-    table.raw_set("decode", decode)?;
+    let table = lua.create_table()?;
+    let settings = Value::UserData(new_userdata(lua, DEFAULTS)?);
+    // SAFETY: these functions expect a `Settings` as their third upvalue.
+    unsafe { register_functions(lua, &table, &entries, &settings)? };
+    let new =
+        function(lua, ArgCount::Few, Value::Nil, |args| Ok(MultiValue::from_iter([Value::Table(open(args.lua)?)])));
+    table.raw_set("new", new?)?;
     table.raw_set("null", Value::NULL)?;
     table.raw_set("_NAME", "cjson")?;
     table.raw_set("_VERSION", "2.1.0")?;
     Ok(table)
 }
 
-/// Creates the metatable of decoded arrays. All scripts share it, so `protect` must return a read-only proxy of a table.
+/// Creates the metatable of decoded arrays. All scripts share it, so it is a read-only proxy made by `protect`.
 pub fn create_array_metatable(lua: &Lua, protect: &Function) -> mlua::Result<()> {
-    let metatable: Table = protect.call(lua.create_table_from([(ARRAY_MARKER, true)])?)?;
-    lua.set_named_registry_value(&ARRAY_METATABLE.to_string_lossy(), metatable)
+    let proxy: Table = protect.call(lua.create_table_from([(ARRAY_MARK, true)])?)?;
+    lua.set_named_registry_value(&ARRAY_METATABLE.to_string_lossy(), proxy)
 }
 
-fn with_settings<T>(
-    args: &LuaArgs<'_>,
-    act: impl FnOnce(&mut Settings) -> Result<T, CallError>,
-) -> Result<T, CallError> {
-    match args.upvalue() {
-        // SAFETY: the upvalue is the `Settings` userdata that `open` bound.
-        Value::UserData(userdata) => unsafe { with_userdata(userdata, act) },
-        _ => fail("cjson has lost its settings"),
-    }
+/// # Safety
+/// This function and those below must only be called from a function registered by `open`. A Lua error may longjmp over
+/// the caller, so the caller must not hold values that need dropping.
+unsafe fn settings(state: *mut ffi::lua_State) -> *mut Settings {
+    // SAFETY: guaranteed by this function's safety contract.
+    unsafe { ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast() }
 }
 
-fn check_max_args(args: &LuaArgs<'_>, max: usize) -> Result<(), CallError> {
-    if args.len() > max { bad_argument(max + 1, "found too many arguments") } else { Ok(()) }
-}
-
-/// Updates `setting` from argument `at` unless that is nil, and returns the resulting value.
-fn set_integer(args: &LuaArgs<'_>, at: usize, range: (i64, i64), setting: &mut i64) -> Result<Value, CallError> {
-    if !args.get(at)?.is_nil() {
-        let value = args.integer(at)? as i32 as i64;
-        if value < range.0 || value > range.1 {
-            return bad_argument(1, format!("expected integer between {} and {}", range.0, range.1));
+/// Checks that `encode` or `decode` has exactly one argument, and returns the settings for the call.
+unsafe fn begin_conversion(state: *mut ffi::lua_State) -> Settings {
+    // SAFETY: the caller meets the requirements of `settings`.
+    unsafe {
+        if ffi::lua_gettop(state) != 1 {
+            raise_argument_error(state, 1, format_args!("expected 1 argument"));
         }
-        *setting = value;
+        *settings(state)
     }
-    Ok(Value::Integer(*setting))
 }
 
-/// Returns the index of argument `at` in `options`, or `None` for nil. A boolean selects one of the first two options.
-fn choice(args: &LuaArgs<'_>, at: usize, options: &[&str]) -> Result<Option<usize>, CallError> {
-    match args.get(at)? {
-        Value::Nil => Ok(None),
-        Value::Boolean(on) => Ok(Some(usize::from(on))),
-        _ => {
-            let text = args.string(at)?;
-            match options.iter().position(|word| text.as_bytes() == word.as_bytes()) {
-                Some(found) => Ok(Some(found)),
-                None => bad_argument(at, [b"invalid option '", &text.as_bytes()[..], b"'"].concat()),
+/// Stores each argument that is not nil in its field, and pushes the values of all fields.
+unsafe fn access(state: *mut ffi::lua_State, fields: &mut [Setting<'_>]) -> c_int {
+    let count = fields.len() as c_int;
+    // SAFETY: the caller meets the requirements of `settings`. At most three results are pushed.
+    unsafe {
+        let given = ffi::lua_gettop(state);
+        if given > count {
+            raise_argument_error(state, count + 1, format_args!("found too many arguments"));
+        }
+        for (at, field) in (1..).zip(fields) {
+            if at <= given && ffi::lua_type(state, at) != ffi::LUA_TNIL {
+                field.store(state, at);
+            }
+            field.push(state);
+        }
+    }
+    count
+}
+
+/// The methods have the same requirements as `settings`.
+impl Setting<'_> {
+    unsafe fn store(&mut self, state: *mut ffi::lua_State, at: c_int) {
+        // SAFETY: the caller meets the requirements of `settings`, and each list of words ends with a null pointer.
+        unsafe {
+            // The index of the argument in `words`, where false counts as the first word and true as the second.
+            let choice = |words: &[_]| match ffi::lua_type(state, at) {
+                ffi::LUA_TBOOLEAN => ffi::lua_toboolean(state, at) as usize,
+                _ => ffi::luaL_checkoption(state, at, null(), words.as_ptr()) as usize,
+            };
+            let (off, on) = (c"off".as_ptr(), c"on".as_ptr());
+            match self {
+                Setting::Switch(field) => **field = choice(&[off, on, null()]) == 1,
+                Setting::NonFinite(field) => {
+                    let values = [NonFinite::Refuse, NonFinite::Print, NonFinite::Null];
+                    **field = values[choice(&[off, on, c"null".as_ptr(), null()])];
+                }
+                Setting::Integer(field, range) => {
+                    let value = truncate(number(state, at)) as i32;
+                    if !range.contains(&value) {
+                        // Redis names the first argument, whichever one is out of range.
+                        let (min, max) = (range.start(), range.end());
+                        raise_argument_error(state, 1, format_args!("expected integer between {min} and {max}"));
+                    }
+                    **field = value;
+                }
+            }
+        }
+    }
+
+    unsafe fn push(&self, state: *mut ffi::lua_State) {
+        // SAFETY: the caller meets the requirements of `settings`.
+        unsafe {
+            match self {
+                Setting::Switch(field) => ffi::lua_pushboolean(state, c_int::from(**field)),
+                Setting::Integer(field, _) => ffi::lua_pushnumber(state, f64::from(**field)),
+                Setting::NonFinite(NonFinite::Null) => push_string(state, b"null"),
+                Setting::NonFinite(field) => ffi::lua_pushboolean(state, c_int::from(**field == NonFinite::Print)),
             }
         }
     }
 }
-
-fn integer(args: &LuaArgs<'_>, min: i64, max: i64, setting: fn(&mut Settings) -> &mut i64) -> CallResult {
-    check_max_args(args, 1)?;
-    single(with_settings(args, |settings| set_integer(args, 1, (min, max), setting(settings)))?)
-}
-
-fn set_switch(args: &LuaArgs<'_>, at: usize, setting: &mut bool) -> Result<Value, CallError> {
-    if let Some(chosen) = choice(args, at, &["off", "on"])? {
-        *setting = chosen == 1;
-    }
-    Ok(Value::Boolean(*setting))
-}
-
-fn switch(args: &LuaArgs<'_>, setting: fn(&mut Settings) -> &mut bool) -> CallResult {
-    check_max_args(args, 1)?;
-    single(with_settings(args, |settings| set_switch(args, 1, setting(settings)))?)
-}
-
-fn sparse_array(args: &LuaArgs<'_>) -> CallResult {
-    check_max_args(args, 3)?;
-    let values = with_settings(args, |settings| {
-        let range = (0, i64::from(i32::MAX));
-        let convert = set_switch(args, 1, &mut settings.convert_sparse)?;
-        let ratio = set_integer(args, 2, range, &mut settings.sparse_ratio)?;
-        Ok([convert, ratio, set_integer(args, 3, range, &mut settings.sparse_safe)?])
-    })?;
-    Ok(MultiValue::from_iter(values))
-}
-
-fn encode_invalid(args: &LuaArgs<'_>) -> CallResult {
-    check_max_args(args, 1)?;
-    let now = with_settings(args, |settings| {
-        match choice(args, 1, &["off", "on", "null"])? {
-            Some(0) => settings.encode_invalid = NonFiniteMode::Reject,
-            Some(1) => settings.encode_invalid = NonFiniteMode::Write,
-            Some(_) => settings.encode_invalid = NonFiniteMode::Null,
-            None => {}
-        }
-        Ok(settings.encode_invalid)
-    })?;
-    match now {
-        NonFiniteMode::Reject => reply(args, false),
-        NonFiniteMode::Write => reply(args, true),
-        NonFiniteMode::Null => reply(args, "null"),
-    }
-}
-
-#[cfg(test)]
-mod tests;

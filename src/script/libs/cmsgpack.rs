@@ -6,7 +6,7 @@
 //! Invariants: the rules for Lua C functions in `raw.rs` apply. A declared length is never trusted beyond the available
 //! input.
 //!
-//! Counterpart in C Redis: `deps/lua/src/lua_cmsgpack.c` (0.4.0).
+//! Counterpart in C Redis: the Lua library `cmsgpack` (0.4.0), whose results and error messages this module matches.
 
 #![allow(unsafe_code)]
 
@@ -15,7 +15,9 @@ use std::os::raw::c_int;
 use mlua::{Lua, Table, Value, ffi};
 
 use super::MAX_OUTPUT_LEN;
-use crate::raw::{CFunctionEntry, LuaBuffer, StepBudget, bytes_at, raise_error, register_functions, string};
+use crate::raw::{
+    CFunctionEntry, LuaBuffer, StepBudget, bytes_at, raise_error, raise_formatted, register_functions, string,
+};
 
 const MAX_NESTING: usize = 16;
 
@@ -212,39 +214,40 @@ unsafe extern "C-unwind" fn unpack_limit(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// Decodes values from the first argument and pushes them. Unless `limit` and `offset` are both 0, which means all
-/// values, the results start with the next offset (-1 at the end of the input).
+/// Pushes the offset at which to continue, and up to `limit` values from `offset` of the first argument. If `limit` and
+/// `offset` are both 0, pushes all values and no offset.
 ///
 /// # Safety
-/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
-/// values that need dropping.
+/// Must only be called from a function registered by `open`. A Lua error may longjmp over the caller, so the caller
+/// must not hold values that need dropping.
 unsafe fn unpack_from(state: *mut ffi::lua_State, limit: i64, offset: i64) -> c_int {
-    // SAFETY: the input string stays on the stack, below the decoded values.
+    // SAFETY: the data stays on the stack, and `Unpacker::value` reserves a slot for each value.
     unsafe {
         let bytes = string(state, 1);
-        ffi::lua_settop(state, 1);
-        let len = bytes.len() as c_int;
+        // Redis prints 32 bits of each number, and the length of the data where its message says "limit".
+        let (start, len) = (offset as i32, bytes.len() as i32);
         if offset < 0 || limit < 0 {
-            let text = c"Invalid request to unpack with offset of %d and limit of %d.";
-            return ffi::luaL_error(state, text.as_ptr(), offset as c_int, len);
+            raise_formatted(
+                state,
+                format_args!("Invalid request to unpack with offset of {start} and limit of {len}."),
+            );
         }
-        if offset as u64 > bytes.len() as u64 {
-            let text = c"Start offset %d greater than input length %d.";
-            return ffi::luaL_error(state, text.as_ptr(), offset as c_int, len);
+        if offset as usize > bytes.len() {
+            raise_formatted(state, format_args!("Start offset {start} greater than input length {len}."));
         }
-        let all = limit == 0 && offset == 0;
+        let wants_all = limit == 0 && offset == 0;
         let mut unpacker = Unpacker { state, steps: StepBudget::of(state), bytes, at: offset as usize };
         let mut count = 0;
-        while unpacker.at < bytes.len() && (all || i64::from(count) < limit) {
+        while unpacker.at < bytes.len() && (wants_all || i64::from(count) < limit) {
             unpacker.value();
             count += 1;
         }
-        if all {
+        if wants_all {
             return count;
         }
         ffi::luaL_checkstack_(state, 1, c"no room for the next offset".as_ptr());
-        ffi::lua_pushinteger(state, if unpacker.at == bytes.len() { -1 } else { unpacker.at as i64 });
-        ffi::lua_insert(state, 2);
+        ffi::lua_pushinteger(state, if unpacker.at < bytes.len() { unpacker.at as i64 } else { -1 });
+        ffi::lua_insert(state, -count - 1);
         count + 1
     }
 }

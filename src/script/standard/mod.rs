@@ -5,11 +5,12 @@
 //!
 //! Invariants: the rules for Lua C functions in `raw.rs` apply.
 //!
-//! Counterpart in C Redis: `deps/lua/src/lstrlib.c`, `ltablib.c`.
+//! Counterpart in C Redis: Lua's `string` and `table` libraries.
 
 #![allow(unsafe_code)]
 
 mod pattern;
+mod sort;
 mod strings;
 mod tables;
 #[cfg(test)]
@@ -28,5 +29,7 @@ pub fn open(lua: &Lua, read_only: &Table) -> mlua::Result<()> {
         // SAFETY: these functions expect that table as their third upvalue.
         unsafe { raw::register_functions(lua, &library, entries, &read_only)? };
     }
-    Ok(())
+    let library: Table = lua.globals().raw_get("table")?;
+    // SAFETY: `sort` expects the function that it replaces as its third upvalue.
+    library.raw_set("sort", unsafe { raw::closure(lua, sort::sort, library.raw_get("sort")?)? })
 }

@@ -4,7 +4,7 @@
 //!
 //! Invariants: no value that needs dropping is alive where Lua can raise an error.
 //!
-//! Counterpart in C Redis: `deps/lua/src/lstrlib.c`.
+//! Counterpart in C Redis: Lua's `string` library (Lua 5.1 Reference Manual, section 5.4).
 
 use std::os::raw::c_int;
 
@@ -13,7 +13,11 @@ use mlua::ffi;
 
 use super::CFunctionEntry;
 use super::pattern::{Budget, Capture, Match, MatchError, Search};
-use crate::raw::{BYTES_PER_STEP, COPY_CHUNK_LEN, LuaBuffer, StepBudget, bytes_at, raise_error, string};
+use crate::libs::format_g;
+use crate::raw::{
+    BYTES_PER_STEP, COPY_CHUNK_LEN, LuaBuffer, StepBudget, bytes_at, push_string, raise_error, raise_formatted, string,
+    type_name,
+};
 
 pub const FUNCTIONS: &[CFunctionEntry] = &[
     ("find", find),
@@ -85,9 +89,9 @@ unsafe fn search(state: *mut ffi::lua_State, is_find: bool) -> c_int {
             Ok(true) if is_find => {
                 ffi::lua_pushinteger(state, found.start as i64 + 1);
                 ffi::lua_pushinteger(state, found.end as i64);
-                2 + push_captures(state, subject, &found, false)
+                2 + push_captures(state, subject, found.captures())
             }
-            Ok(true) => push_captures(state, subject, &found, true),
+            Ok(true) => push_results(state, subject, &found),
             Ok(false) => return_nil(state),
             Err(error) => raise(state, error),
         }
@@ -154,47 +158,48 @@ unsafe fn raise(state: *mut ffi::lua_State, error: MatchError) -> c_int {
     }
 }
 
-/// Pushes all captures and returns their number. If there are none and `push_whole_match` is true, pushes the whole
-/// match.
+const UNFINISHED_CAPTURE: MatchError = MatchError::Pattern("unfinished capture");
+
+fn whole_match(found: &Match) -> Capture {
+    Capture::Closed(found.start, found.end - found.start)
+}
+
+/// Returns the capture with a 0-based index. If the pattern has none, the whole match counts as the first.
+fn nth_capture(found: &Match, index: usize) -> Option<Capture> {
+    found.captures().get(index).copied().or_else(|| (index == 0).then(|| whole_match(found)))
+}
+
+/// Pushes the values of `captures` and returns their number.
 ///
 /// # Safety
-/// Must only be called from a Lua C function, with a match in `subject`. A Lua error may longjmp over the caller, so
-/// the caller must not hold values that need dropping.
-unsafe fn push_captures(state: *mut ffi::lua_State, subject: &[u8], found: &Match, push_whole_match: bool) -> c_int {
-    let count = found.captures().len().max(usize::from(push_whole_match)) as c_int;
-    // SAFETY: stack space is reserved before anything is pushed.
+/// Same requirements as `raise`. The caller must have used at most half of the slots that Lua gives to a C function.
+#[inline]
+unsafe fn push_captures(state: *mut ffi::lua_State, subject: &[u8], captures: &[Capture]) -> c_int {
+    let count = captures.len() as c_int;
+    // SAFETY: the slots are either guaranteed to the C function or reserved here.
     unsafe {
-        ffi::luaL_checkstack(state, count, c"too many captures".as_ptr());
-        for index in 0..count {
-            push_capture(state, subject, found, index as usize);
+        if count > ffi::LUA_MINSTACK / 2 {
+            ffi::luaL_checkstack_(state, count, c"too many captures".as_ptr());
+        }
+        for capture in captures {
+            match *capture {
+                Capture::Closed(start, len) => push_string(state, &subject[start..start + len]),
+                Capture::Position(at) => ffi::lua_pushinteger(state, at as i64 + 1),
+                Capture::Open(_) => return raise(state, UNFINISHED_CAPTURE),
+            }
         }
     }
     count
 }
 
-/// Pushes capture `index`. If the pattern has no captures, index 0 is the whole match.
+/// Pushes the captures, or the whole match if the pattern has none. Returns the number of values.
 ///
 /// # Safety
-/// Same requirements as `push_captures`, and one stack slot must be free.
-unsafe fn push_capture(state: *mut ffi::lua_State, subject: &[u8], found: &Match, index: usize) {
-    let push = |bytes: &[u8]| {
-        // SAFETY: Lua copies the bytes.
-        unsafe { ffi::lua_pushlstring(state, bytes.as_ptr().cast(), bytes.len()) };
-    };
-    match found.captures().get(index) {
-        None if index == 0 => push(&subject[found.start..found.end]),
-        Some(Capture::Closed(start, len)) => push(&subject[*start..start + len]),
-        // SAFETY: guaranteed by this function's safety contract.
-        Some(Capture::Position(at)) => unsafe { ffi::lua_pushinteger(state, *at as i64 + 1) },
-        Some(Capture::Open(_)) => {
-            // SAFETY: guaranteed by this function's safety contract.
-            unsafe { raise_error(state, b"unfinished capture") };
-        }
-        None => {
-            // SAFETY: guaranteed by this function's safety contract.
-            unsafe { raise_error(state, b"invalid capture index") };
-        }
-    }
+/// Same requirements as `push_captures`.
+unsafe fn push_results(state: *mut ffi::lua_State, subject: &[u8], found: &Match) -> c_int {
+    let whole = [whole_match(found)];
+    // SAFETY: guaranteed by this function's safety contract.
+    unsafe { push_captures(state, subject, if found.captures().is_empty() { &whole } else { found.captures() }) }
 }
 
 /// # Safety
@@ -231,7 +236,7 @@ unsafe extern "C-unwind" fn next_match(state: *mut ffi::lua_State) -> c_int {
                 let next_from = found.end + usize::from(found.end == found.start);
                 ffi::lua_pushinteger(state, next_from as i64);
                 ffi::lua_replace(state, next);
-                push_captures(state, subject, &found, true)
+                push_results(state, subject, &found)
             }
             Ok(false) => 0,
             Err(error) => raise(state, error),
@@ -281,35 +286,32 @@ unsafe extern "C-unwind" fn gsub(state: *mut ffi::lua_State) -> c_int {
     2
 }
 
-/// Appends the replacement for a match.
+/// Appends the replacement for a match. `kind` is the Lua type of the third argument of `gsub`.
 ///
 /// # Safety
-/// Same requirements as `push_captures`. The third Lua argument must have the type `kind`.
+/// Must only be called from `gsub`. A Lua error may longjmp over the caller, so the caller must not hold values that
+/// need dropping.
 unsafe fn replace(out: &mut LuaBuffer, kind: c_int, subject: &[u8], found: &Match) {
     let state = out.state;
-    // SAFETY: the replacement value stays on the stack, above the arguments and the buffer, until it has been appended.
+    // SAFETY: the call and the lookup each leave one value, which stays on the stack until it is appended.
     unsafe {
         match kind {
             ffi::LUA_TFUNCTION => {
                 ffi::lua_pushvalue(state, 3);
-                let arg_count = push_captures(state, subject, found, true);
-                ffi::lua_call(state, arg_count, 1);
+                ffi::lua_call(state, push_results(state, subject, found), 1);
             }
             ffi::LUA_TTABLE => {
-                push_capture(state, subject, found, 0);
-                ffi::lua_gettable(state, 3);
+                push_captures(state, subject, nth_capture(found, 0).as_slice());
+                ffi::lua_gettable_(state, 3);
             }
             _ => return expand_template(out, bytes_at(state, 3), subject, found),
         }
-        if ffi::lua_toboolean(state, -1) == 0 {
-            out.push(&subject[found.start..found.end]);
-        } else if ffi::lua_isstring(state, -1) == 0 {
-            let name = ffi::luaL_typename(state, -1);
-            ffi::luaL_error(state, c"invalid replacement value (a %s)".as_ptr(), name);
-        } else {
-            out.push(bytes_at(state, -1));
+        match ffi::lua_type(state, -1) {
+            ffi::LUA_TSTRING | ffi::LUA_TNUMBER => out.push(bytes_at(state, -1)),
+            _ if ffi::lua_toboolean(state, -1) == 0 => out.push(&subject[found.start..found.end]),
+            other => raise_formatted(state, format_args!("invalid replacement value (a {})", type_name(state, other))),
         }
-        ffi::lua_settop(state, -2);
+        ffi::lua_pop(state, 1);
     }
 }
 
@@ -322,17 +324,17 @@ unsafe fn expand_template(out: &mut LuaBuffer, mut template: &[u8], subject: &[u
         // A trailing `%` yields a NUL byte, because Lua's C implementation reads the string's terminator as the escaped
         // character.
         let code = template.get(mark + 1).copied().unwrap_or(0);
-        // SAFETY: the caller meets the requirements of `replace`. Each capture stays on the stack until it has been
-        // appended.
+        // SAFETY: the caller meets the requirements of `replace`.
         unsafe {
             out.push(&template[..mark]);
             match code {
                 b'0' => out.push(&subject[found.start..found.end]),
-                b'1'..=b'9' => {
-                    push_capture(out.state, subject, found, usize::from(code - b'1'));
-                    out.push(bytes_at(out.state, -1));
-                    ffi::lua_settop(out.state, -2);
-                }
+                b'1'..=b'9' => match nth_capture(found, usize::from(code - b'1')) {
+                    Some(Capture::Closed(start, len)) => out.push(&subject[start..start + len]),
+                    Some(Capture::Position(at)) => out.push(format_g((at + 1) as f64, 14, &mut [0; 32])),
+                    Some(Capture::Open(_)) => _ = raise(out.state, UNFINISHED_CAPTURE),
+                    None => _ = raise_error(out.state, b"invalid capture index"),
+                },
                 _ => out.push(&[code]),
             }
         }

@@ -161,6 +161,31 @@ fn table_sort_compares_in_the_same_order_as_stock_lua() {
     }
 }
 
+/// Covers the lists that Rust sorts, and those that it must leave to Lua.
+#[test]
+fn table_sort_in_the_default_order_matches_stock_lua() {
+    let (ours, plain) = states("");
+    for element in [
+        "n - 500.5",
+        "({1/0, -1/0, 0, 1e-320, -1e-320})[n % 5 + 1]",
+        "tostring(n)",
+        "('a\\0\\200'):sub(n % 4) .. ('\\0b'):rep(n % 3)",
+        "(n % 3 - 1) * 0",
+        "i == 2 and 0/0 or n",
+        "i == 3 and 'x' or n",
+        "setmetatable({n % 7, i}, mt)",
+    ] {
+        for (len, less) in [(0, "nil"), (1, "nil"), (2, "nil"), (50, "nil"), (9000, "nil"), (9, "rawequal")] {
+            let body = format!(
+                "local t, mt = {{}}, {{__lt = function(a, b) return a[1] < b[1] end}} \
+                 for i = 1, {len} do local n = i * 7919 % 1009 t[i] = {element} end table.sort(t, {less}) \
+                 for i, v in ipairs(t) do t[i] = type(v) == 'table' and v[2] or v end return table.concat(t, ',')"
+            );
+            assert_same(&ours, &plain, &body);
+        }
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn string_functions_work_across_chunk_boundaries() {
@@ -186,6 +211,10 @@ fn slow_string_and_table_functions_run_timeout_checks() {
         "local t = {} for i = 1, 300000 do t[i] = i end while true do table.insert(t, 1, 0) end",
         "local t = {} for i = 1, 300000 do t[i] = i end while true do table.remove(t, 1) t[#t + 1] = 1 end",
         "local t = {} for i = 1, 300000 do t[i] = i end while true do table.maxn(t) end",
+        "table.insert({}, -2^31, 0)",
+        "local t = {} for i = 1, 300000 do t[i] = -i end table.sort(t)",
+        "local t = {} for i = 1, 300000 do t[i] = i end table.sort(t, rawequal)",
+        "local s, t = string.rep('x', 10000000), {} for i = 1, 9000 do t[i] = s end table.sort(t)",
         "local s = string.rep('x', 10000000) while true do s:find('y', 1, true) end",
     ] {
         let (ours, _) = states("looks = (looks or 0) + 1 if looks == 3 then error('enough', 0) end");

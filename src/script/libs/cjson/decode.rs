@@ -1,350 +1,350 @@
-//! `cjson.decode`: parses JSON into Lua values.
+//! `cjson.decode`: builds a Lua value from JSON text.
 //!
-//! The parser is as lenient as lua-cjson: `0x10`, `010`, `inf` and `nan` are numbers while `decode_invalid_numbers` is
-//! on, and a NUL byte ends the input. Values are built directly on the Lua stack.
+//! The parser descends recursively and chooses by the next byte. Only after a syntax error does it work out what kind
+//! of item it has met.
 //!
-//! Invariants: the rules for Lua C functions in `raw.rs` apply.
+//! Invariants: the rules for Lua C functions in `raw.rs` apply. A table gets the layout that it would have if it had
+//! started empty and received its entries in the order of the text, because scripts see the layout through `pairs`.
 //!
-//! Counterpart in C Redis: `json_decode`, `json_next_token` of `lua_cjson.c`.
+//! Counterpart in C Redis: `cjson.decode`.
 
+use std::mem::MaybeUninit;
 use std::os::raw::c_int;
 
 use mlua::ffi;
 
-use super::super::number::leading_number;
-use super::{ARRAY_METATABLE, Settings};
-use crate::raw::{LuaBuffer, raise_error, string};
+use super::unescape::{self, Batch, Stop, WORD_LEN};
+use super::{ARRAY_METATABLE, Settings, begin_conversion};
+use crate::libs::number::leading_number;
+use crate::raw::{LuaBuffer, StepBudget, push_string, raise_formatted, string};
 
-/// Hard nesting limit, regardless of the settings. Each level uses two Lua stack slots and some native stack.
-const MAX_DEPTH: i64 = 3900;
-
-#[derive(Clone, Copy, PartialEq)]
-enum Token<'a> {
-    ObjectBegin,
-    ObjectEnd,
-    ArrayBegin,
-    ArrayEnd,
-    /// A string without escapes, borrowed from the input.
-    Plain(&'a [u8]),
-    /// A string that contained escapes. Its unescaped bytes are in `Reader::scratch`.
-    Unescaped,
-    Number(f64),
-    Boolean(bool),
-    Null,
-    Colon,
-    Comma,
-    End,
-    Error(&'static str),
-}
-
-impl Token<'_> {
-    fn name(self) -> &'static str {
-        match self {
-            Token::ObjectBegin => "T_OBJ_BEGIN",
-            Token::ObjectEnd => "T_OBJ_END",
-            Token::ArrayBegin => "T_ARR_BEGIN",
-            Token::ArrayEnd => "T_ARR_END",
-            Token::Plain(_) | Token::Unescaped => "T_STRING",
-            Token::Number(_) => "T_NUMBER",
-            Token::Boolean(_) => "T_BOOLEAN",
-            Token::Null => "T_NULL",
-            Token::Colon => "T_COLON",
-            Token::Comma => "T_COMMA",
-            Token::End => "T_END",
-            Token::Error(what) => what,
-        }
-    }
-}
+/// Bounds the recursion, whatever depth the settings allow.
+const MAX_DEPTH: i32 = 3900;
+/// Lua stack slots that one table needs: itself, a key, a value, and room for a buffer or to raise an error.
+const SLOTS_PER_TABLE: c_int = 6;
+/// The first elements of an array wait on the Lua stack, so that its table is allocated once instead of doubling from
+/// size 1. Deeper arrays leave the stack to the nesting.
+const MAX_WAITING: c_int = 16;
+const MAX_WAITING_DEPTH: i32 = 8;
+const STEPS_PER_VALUE: usize = 16;
+/// The Lua stack index of the array metatable, if arrays are marked.
+const METATABLE_SLOT: c_int = 2;
 
 /// # Safety
-/// Must only be called by Lua, as a closure bound to its settings.
+/// Must only be called by Lua, as a function registered by `open`.
 pub unsafe extern "C-unwind" fn decode(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the third upvalue is a `Settings` userdata. The input string stays on the stack while it is parsed.
+    // SAFETY: the text stays on the stack, and a `Parser` needs no dropping.
     unsafe {
-        if ffi::lua_gettop(state) != 1 {
-            return ffi::luaL_argerror(state, 1, c"expected 1 argument".as_ptr());
+        let (settings, steps) = (begin_conversion(state), StepBudget::of(state));
+        let text = string(state, 1);
+        if let [0, _, ..] | [_, 0, ..] = text {
+            raise_formatted(state, format_args!("JSON parser does not support UTF-16 or UTF-32"));
         }
-        let input = string(state, 1);
-        if input.len() >= 2 && (input[0] == 0 || input[1] == 0) {
-            return raise_error(state, b"JSON parser does not support UTF-16 or UTF-32");
+        // As in Redis, the text ends at a NUL.
+        let len = steps.search(text, |chunk| memchr::memchr(0, chunk)).unwrap_or(text.len());
+        if settings.mark_arrays {
+            ffi::lua_getfield_(state, ffi::LUA_REGISTRYINDEX, ARRAY_METATABLE.as_ptr());
         }
-        let settings = *ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast::<Settings>();
-        let mut reader = Reader { state, settings, input, at: 0, token_start: 0, scratch: LuaBuffer::new(state) };
-        let first = reader.next();
-        reader.value(first, 0);
-        match reader.next() {
-            Token::End => 1,
-            other => reader.raise_unexpected("the end", other),
+        let mut parser = Parser { state, steps, settings, len, rest: &text[..len] };
+        parser.value(0);
+        if parser.peek().is_some() {
+            parser.unexpected("the end");
         }
     }
+    1
 }
 
-struct Reader<'a> {
+/// The name that an error message gives to an item that does not fit.
+type Found = &'static str;
+
+struct Parser<'a> {
     state: *mut ffi::lua_State,
+    steps: StepBudget,
     settings: Settings,
-    input: &'a [u8],
-    at: usize,
-    /// Input offset at which the last token starts or, if that token is invalid, the offset of the error.
-    token_start: usize,
-    /// Unescaped bytes of the last string that contained escapes.
-    scratch: LuaBuffer,
+    /// The length of the whole text.
+    len: usize,
+    /// The unread text. After an error, it starts at the position to report.
+    rest: &'a [u8],
+}
+
+fn is_whitespace(byte: u8) -> bool {
+    matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
+}
+
+fn starts_with_inf_or_nan(text: &[u8]) -> bool {
+    text.get(..3).is_some_and(|word| word.eq_ignore_ascii_case(b"inf") || word.eq_ignore_ascii_case(b"nan"))
 }
 
 /// The unsafe methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
-impl<'a> Reader<'a> {
-    unsafe fn raise_unexpected(&self, expected: &str, found: Token<'_>) -> c_int {
-        let mut buf = [0; 128];
-        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
-        unsafe { raise_error(self.state, format_unexpected(&mut buf, expected, found.name(), self.token_start + 1)) }
-    }
-
-    /// Parses the value that starts with `token` and pushes it.
-    unsafe fn value(&mut self, token: Token<'a>, depth: i64) {
-        let state = self.state;
-        // SAFETY: one Lua stack slot is free: a C function starts with spare slots, and more are reserved for each
-        // nested table.
-        unsafe {
-            match token {
-                Token::Plain(_) | Token::Unescaped => self.push_string(token),
-                Token::Number(number) => ffi::lua_pushnumber(state, number),
-                Token::Boolean(on) => ffi::lua_pushboolean(state, c_int::from(on)),
-                Token::Null => ffi::lua_pushlightuserdata(state, std::ptr::null_mut()),
-                Token::ObjectBegin | Token::ArrayBegin => {
-                    let depth = depth + 1;
-                    if depth > self.settings.decode_depth.min(MAX_DEPTH) || ffi::lua_checkstack(state, 4) == 0 {
-                        let (depth, at) = (depth as c_int, self.at as c_int);
-                        let text = c"Found too many nested data structures (%d) at character %d";
-                        ffi::luaL_error(state, text.as_ptr(), depth, at);
-                    }
-                    ffi::lua_createtable(state, 0, 0);
-                    if token == Token::ObjectBegin { self.object(depth) } else { self.array(depth) }
-                }
-                other => _ = self.raise_unexpected("value", other),
+impl Parser<'_> {
+    /// Skips whitespace and returns the next byte.
+    #[inline(always)]
+    unsafe fn peek(&mut self) -> Option<u8> {
+        match *self.rest {
+            [byte, ..] if byte > b' ' => Some(byte),
+            [b' ', byte, ..] if byte > b' ' => {
+                self.advance(1);
+                Some(byte)
             }
+            // SAFETY: the caller holds nothing that needs dropping.
+            _ => unsafe { self.peek_after_whitespace() },
         }
     }
 
-    unsafe fn push_string(&mut self, token: Token<'a>) {
-        // SAFETY: one stack slot is free, and Lua copies the bytes.
-        unsafe {
-            match token {
-                Token::Plain(text) => _ = ffi::lua_pushlstring(self.state, text.as_ptr().cast(), text.len()),
-                _ => self.scratch.push_copy(),
-            }
-        }
+    #[inline(never)]
+    unsafe fn peek_after_whitespace(&mut self) -> Option<u8> {
+        // SAFETY: the caller holds nothing that needs dropping.
+        let end = unsafe { self.steps.search(self.rest, |chunk| chunk.iter().position(|byte| !is_whitespace(*byte))) };
+        self.advance(end.unwrap_or(self.rest.len()));
+        self.rest.first().copied()
     }
 
-    /// Parses an object's members into the table on top of the stack.
-    unsafe fn object(&mut self, depth: i64) {
-        // SAFETY: the table is directly below the key and value, which `lua_rawset` pops.
-        unsafe {
-            let mut token = self.next();
-            if token == Token::ObjectEnd {
-                return;
-            }
-            loop {
-                match token {
-                    Token::Plain(_) | Token::Unescaped => self.push_string(token),
-                    other => _ = self.raise_unexpected("object key string", other),
-                }
-                match self.next() {
-                    Token::Colon => {}
-                    other => _ = self.raise_unexpected("colon", other),
-                }
-                let first = self.next();
-                self.value(first, depth);
-                ffi::lua_rawset(self.state, -3);
-                match self.next() {
-                    Token::ObjectEnd => return,
-                    Token::Comma => token = self.next(),
-                    other => _ = self.raise_unexpected("comma or object end", other),
-                }
-            }
-        }
+    #[inline(always)]
+    fn advance(&mut self, len: usize) {
+        self.rest = &self.rest[len..];
     }
 
-    /// Parses an array's elements into the table on top of the stack.
-    unsafe fn array(&mut self, depth: i64) {
-        // SAFETY: the table is directly below its metatable or a value, which `lua_setmetatable` and `lua_rawseti` pop.
-        unsafe {
-            if self.settings.marks_arrays {
-                ffi::lua_getfield(self.state, ffi::LUA_REGISTRYINDEX, ARRAY_METATABLE.as_ptr());
-                ffi::lua_setmetatable(self.state, -2);
-            }
-            let mut token = self.next();
-            if token == Token::ArrayEnd {
-                return;
-            }
-            for index in 1.. {
-                self.value(token, depth);
-                ffi::lua_rawseti(self.state, -2, index);
-                match self.next() {
-                    Token::ArrayEnd => return,
-                    Token::Comma => token = self.next(),
-                    other => _ = self.raise_unexpected("comma or array end", other),
-                }
-            }
+    /// Consumes `mark` if it is the next item.
+    #[inline(always)]
+    unsafe fn accept(&mut self, mark: u8) -> bool {
+        // SAFETY: the caller holds nothing that needs dropping.
+        let is_next = unsafe { self.peek() } == Some(mark);
+        if is_next {
+            self.advance(1);
         }
+        is_next
     }
 
-    /// Returns the byte `ahead` positions after the cursor, or 0 past the end of the input.
+    /// Reads a value that is inside `depth` tables, and pushes it.
     #[inline]
-    fn peek(&self, ahead: usize) -> u8 {
-        self.input.get(self.at + ahead).copied().unwrap_or(0)
-    }
-
-    fn error(&mut self, what: &'static str) -> Token<'a> {
-        self.token_start = self.at;
-        Token::Error(what)
-    }
-
-    unsafe fn next(&mut self) -> Token<'a> {
-        while matches!(self.peek(0), b' ' | b'\t' | b'\n' | b'\r') {
-            self.at += 1;
+    unsafe fn value(&mut self, depth: i32) {
+        // SAFETY: the enclosing table has reserved the stack slots.
+        unsafe {
+            self.steps.spend_or_raise(STEPS_PER_VALUE);
+            match self.peek() {
+                Some(b'{') => self.object(depth + 1),
+                Some(b'[') => self.array(depth + 1),
+                _ => self.scalar().unwrap_or_else(|found| self.fail("value", found)),
+            }
         }
-        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
-        unsafe { self.scratch.steps.spend_or_raise(4 + (self.at - self.token_start) / 4) };
-        self.token_start = self.at;
-        let simple = match self.peek(0) {
-            0 => return Token::End,
-            b'{' => Token::ObjectBegin,
-            b'}' => Token::ObjectEnd,
-            b'[' => Token::ArrayBegin,
-            b']' => Token::ArrayEnd,
-            b':' => Token::Colon,
-            b',' => Token::Comma,
-            // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
-            b'"' => return unsafe { self.string() },
-            b'-' | b'0'..=b'9' => {
-                if !self.settings.decode_invalid && self.is_invalid_number() {
-                    return self.error("invalid number");
+    }
+
+    /// Consumes an opening bracket, and reserves `slots` on the Lua stack.
+    unsafe fn enter(&mut self, depth: i32, slots: c_int) {
+        // SAFETY: the caller holds nothing that needs dropping.
+        unsafe {
+            if depth > self.settings.decode_max_depth.min(MAX_DEPTH) || ffi::lua_checkstack(self.state, slots) == 0 {
+                let at = self.position();
+                raise_formatted(
+                    self.state,
+                    format_args!("Found too many nested data structures ({depth}) at character {at}"),
+                );
+            }
+        }
+        self.advance(1);
+    }
+
+    /// Consumes what follows an entry of a table. Returns true for a comma, and false for the bracket `close`.
+    #[inline(always)]
+    unsafe fn has_more(&mut self, close: u8, wanted: &str) -> bool {
+        // SAFETY: the caller holds nothing that needs dropping.
+        unsafe {
+            let next = self.peek();
+            if next != Some(b',') && next != Some(close) {
+                self.unexpected(wanted);
+            }
+            self.advance(1);
+            next == Some(b',')
+        }
+    }
+
+    unsafe fn object(&mut self, depth: i32) {
+        const KEY: &str = "object key string";
+        // SAFETY: `enter` reserves the slots, and `lua_rawset` pops the key and the value.
+        unsafe {
+            self.enter(depth, SLOTS_PER_TABLE);
+            ffi::lua_createtable(self.state, 0, 0);
+            let mut has_more = !self.accept(b'}');
+            while has_more {
+                if self.peek() != Some(b'"') {
+                    self.unexpected(KEY);
                 }
-                return self.number();
-            }
-            b'+' | b'i' | b'I' | b'N' | b'n' | b't' | b'f' => return self.word(),
-            _ => return self.error("invalid token"),
-        };
-        self.at += 1;
-        simple
-    }
-
-    fn word(&mut self) -> Token<'a> {
-        let words = [("true", Token::Boolean(true)), ("false", Token::Boolean(false)), ("null", Token::Null)];
-        for (word, token) in words {
-            if self.input[self.at..].starts_with(word.as_bytes()) {
-                self.at += word.len();
-                return token;
-            }
-        }
-        if self.settings.decode_invalid && self.is_invalid_number() {
-            return self.number();
-        }
-        self.error("invalid token")
-    }
-
-    /// Returns true if the input continues with a number that `strtod` accepts but JSON does not.
-    fn is_invalid_number(&self) -> bool {
-        if self.peek(0) == b'+' {
-            return true;
-        }
-        let rest = &self.input[self.at + usize::from(self.peek(0) == b'-')..];
-        let second = rest.get(1).copied().unwrap_or(0);
-        match rest.first() {
-            Some(b'0') => second | 0x20 == b'x' || second.is_ascii_digit(),
-            Some(byte) if *byte <= b'9' => false,
-            _ => rest.get(..3).is_some_and(|w| w.eq_ignore_ascii_case(b"inf") || w.eq_ignore_ascii_case(b"nan")),
-        }
-    }
-
-    fn number(&mut self) -> Token<'a> {
-        match leading_number(&self.input[self.at..]) {
-            Some((number, len)) => {
-                self.at += len;
-                Token::Number(number)
-            }
-            None => self.error("invalid number"),
-        }
-    }
-
-    unsafe fn string(&mut self) -> Token<'a> {
-        self.at += 1;
-        let mut escaped = false;
-        loop {
-            let rest = &self.input[self.at..];
-            let plain = memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len());
-            self.at += plain;
-            let end = self.peek(0);
-            if end == b'"' && !escaped {
-                self.at += 1;
-                return Token::Plain(&rest[..plain]);
-            }
-            if !escaped {
-                self.scratch.len = 0;
-                escaped = true;
-            }
-            // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
-            unsafe { self.scratch.push(&rest[..plain]) };
-            match end {
-                b'"' => {
-                    self.at += 1;
-                    return Token::Unescaped;
+                self.string().unwrap_or_else(|found| self.fail(KEY, found));
+                if !self.accept(b':') {
+                    self.unexpected("colon");
                 }
-                b'\\' => {
-                    let mut utf8 = [0; 4];
-                    match self.escape(&mut utf8) {
-                        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
-                        Ok(len) => unsafe { self.scratch.push(&utf8[..len]) },
-                        Err(what) => return self.error(what),
+                self.value(depth);
+                ffi::lua_rawset(self.state, -3);
+                has_more = self.has_more(b'}', "comma or object end");
+            }
+        }
+    }
+
+    unsafe fn array(&mut self, depth: i32) {
+        const SEPARATOR: &str = "comma or array end";
+        let state = self.state;
+        let max_waiting = if depth <= MAX_WAITING_DEPTH { MAX_WAITING } else { 0 };
+        // SAFETY: `enter` reserves the slots, and `lua_rawseti` pops each element. A text of at most 4 GiB has fewer
+        // than 2^31 elements.
+        unsafe {
+            self.enter(depth, SLOTS_PER_TABLE + max_waiting);
+            let mut has_more = !self.accept(b']');
+            let mut len = 0;
+            while has_more && len < max_waiting {
+                self.value(depth);
+                len += 1;
+                has_more = self.has_more(b']', SEPARATOR);
+            }
+            // A table that grows by appending has a power of two as its size.
+            ffi::lua_createtable(state, if len == 0 { 0 } else { (len as u32).next_power_of_two() as c_int }, 0);
+            ffi::lua_insert(state, -len - 1);
+            for index in (1..=len).rev() {
+                ffi::lua_rawseti_(state, -index - 1, index);
+            }
+            while has_more {
+                self.value(depth);
+                len += 1;
+                ffi::lua_rawseti_(state, -2, len);
+                has_more = self.has_more(b']', SEPARATOR);
+            }
+            if self.settings.mark_arrays {
+                ffi::lua_pushvalue(state, METATABLE_SLOT);
+                ffi::lua_setmetatable(state, -2);
+            }
+        }
+    }
+
+    /// Reads and pushes the string, number, boolean or null that starts at the next byte.
+    #[inline]
+    unsafe fn scalar(&mut self) -> Result<(), Found> {
+        let is_lenient = self.settings.lenient_numbers;
+        // SAFETY: the enclosing table has reserved the stack slots.
+        unsafe {
+            match self.rest {
+                [b'"', ..] => return self.string(),
+                [b'-' | b'0'..=b'9', ..] => return self.number(),
+                [b't', b'r', b'u', b'e', rest @ ..] => {
+                    ffi::lua_pushboolean(self.state, 1);
+                    self.rest = rest;
+                }
+                [b'f', b'a', b'l', b's', b'e', rest @ ..] => {
+                    ffi::lua_pushboolean(self.state, 0);
+                    self.rest = rest;
+                }
+                [b'n', b'u', b'l', b'l', rest @ ..] => {
+                    ffi::lua_pushlightuserdata(self.state, std::ptr::null_mut());
+                    self.rest = rest;
+                }
+                text if is_lenient && (text.starts_with(b"+") || starts_with_inf_or_nan(text)) => return self.number(),
+                [b'{', ..] => return Err("T_OBJ_BEGIN"),
+                [b'}', ..] => return Err("T_OBJ_END"),
+                [b'[', ..] => return Err("T_ARR_BEGIN"),
+                [b']', ..] => return Err("T_ARR_END"),
+                [b':', ..] => return Err("T_COLON"),
+                [b',', ..] => return Err("T_COMMA"),
+                [] => return Err("T_END"),
+                _ => return Err("invalid token"),
+            }
+        }
+        Ok(())
+    }
+
+    unsafe fn number(&mut self) -> Result<(), Found> {
+        const INVALID: Found = "invalid number";
+        if !self.settings.lenient_numbers {
+            let digits = self.rest.strip_prefix(b"-").unwrap_or(self.rest);
+            if matches!(digits, [b'0', b'x' | b'X' | b'0'..=b'9', ..]) || starts_with_inf_or_nan(digits) {
+                return Err(INVALID);
+            }
+        }
+        let (value, len) = leading_number(self.rest).ok_or(INVALID)?;
+        self.advance(len);
+        // SAFETY: the enclosing table has reserved the stack slots.
+        unsafe {
+            self.steps.spend_or_raise(len);
+            ffi::lua_pushnumber(self.state, value);
+        }
+        Ok(())
+    }
+
+    /// Reads and pushes the string whose opening quote is the next byte.
+    unsafe fn string(&mut self) -> Result<(), Found> {
+        self.advance(1);
+        let text = self.rest;
+        // Most strings end within two words, where a call of `memchr2` does not pay off.
+        let in_word = |at: usize| Some(at + unescape::find_special(*text.get(at..)?.first_chunk()?)?);
+        // SAFETY: the enclosing table has reserved the stack slots.
+        unsafe {
+            let special = in_word(0)
+                .or_else(|| in_word(WORD_LEN))
+                .or_else(|| self.steps.search(text, |chunk| memchr::memchr2(b'"', b'\\', chunk)));
+            match special {
+                Some(end) if text[end] == b'"' => {
+                    push_string(self.state, &text[..end]);
+                    self.advance(end + 1);
+                    Ok(())
+                }
+                _ => self.string_with_escapes(),
+            }
+        }
+    }
+
+    /// Not inlined, so that the batch is not a part of each recursive call's frame.
+    #[inline(never)]
+    unsafe fn string_with_escapes(&mut self) -> Result<(), Found> {
+        let mut batch: Batch = [MaybeUninit::uninit(); size_of::<Batch>()];
+        // SAFETY: the enclosing table has reserved the stack slots. The string takes the place of the buffer's slot.
+        unsafe {
+            let mut earlier = LuaBuffer::new(self.state);
+            loop {
+                let (bytes, rest, stop) = unescape::expand(self.rest, &mut batch);
+                self.rest = rest;
+                self.steps.spend_or_raise(bytes.len());
+                match stop {
+                    Stop::BatchFull => earlier.push(bytes),
+                    Stop::Quote if earlier.len == 0 => break push_string(self.state, bytes),
+                    Stop::Quote => {
+                        earlier.push(bytes);
+                        break earlier.push_copy();
                     }
+                    Stop::EndOfText => return Err("unexpected end of string"),
+                    Stop::BadEscape => return Err("invalid escape code"),
+                    Stop::BadUnicodeEscape => return Err("invalid unicode escape code"),
                 }
-                _ => return self.error("unexpected end of string"),
             }
+            ffi::lua_replace(self.state, -2);
+        }
+        self.advance(1);
+        Ok(())
+    }
+
+    /// Returns the 1-based position of the next byte.
+    fn position(&self) -> usize {
+        self.len - self.rest.len() + 1
+    }
+
+    /// Raises the error for the item at the next byte, which is not the `wanted` one.
+    #[cold]
+    unsafe fn unexpected(&mut self, wanted: &str) -> ! {
+        let item = self.rest;
+        // SAFETY: the enclosing table has reserved the stack slots.
+        unsafe {
+            self.scalar().unwrap_or_else(|found| self.fail(wanted, found));
+            self.rest = item;
+            let found = match ffi::lua_type(self.state, -1) {
+                ffi::LUA_TSTRING => "T_STRING",
+                ffi::LUA_TNUMBER => "T_NUMBER",
+                ffi::LUA_TBOOLEAN => "T_BOOLEAN",
+                _ => "T_NULL",
+            };
+            self.fail(wanted, found)
         }
     }
 
-    /// Decodes the escape sequence at the cursor into `utf8` and returns the decoded length.
-    fn escape(&mut self, utf8: &mut [u8; 4]) -> Result<usize, &'static str> {
-        utf8[0] = match self.peek(1) {
-            byte @ (b'"' | b'\\' | b'/') => byte,
-            b'b' => 8,
-            b't' => 9,
-            b'n' => 10,
-            b'f' => 12,
-            b'r' => 13,
-            b'u' => return self.unicode(utf8).ok_or("invalid unicode escape code"),
-            _ => return Err("invalid escape code"),
-        };
-        self.at += 2;
-        Ok(1)
+    #[cold]
+    unsafe fn fail(&self, wanted: &str, found: Found) -> ! {
+        let at = self.position();
+        // SAFETY: the caller holds nothing that needs dropping.
+        unsafe { raise_formatted(self.state, format_args!("Expected {wanted} but found {found} at character {at}")) }
     }
-
-    fn hex4(&self, ahead: usize) -> Option<u32> {
-        let digits = self.input.get(self.at + ahead..self.at + ahead + 4)?;
-        digits.iter().try_fold(0, |sum, digit| Some(sum * 16 + char::from(*digit).to_digit(16)?))
-    }
-
-    /// Decodes a `\uXXXX` escape or a surrogate pair into `utf8` and returns the decoded length.
-    fn unicode(&mut self, utf8: &mut [u8; 4]) -> Option<usize> {
-        let mut code = self.hex4(2)?;
-        let mut len = 6;
-        if code & 0xF800 == 0xD800 {
-            if code & 0x400 != 0 || self.peek(6) != b'\\' || self.peek(7) != b'u' {
-                return None;
-            }
-            let low = self.hex4(8).filter(|low| low & 0xFC00 == 0xDC00)?;
-            code = (((code & 0x3FF) << 10) | (low & 0x3FF)) + 0x10000;
-            len = 12;
-        }
-        self.at += len;
-        Some(char::from_u32(code)?.encode_utf8(utf8).len())
-    }
-}
-
-fn format_unexpected<'r>(buf: &'r mut [u8; 128], expected: &str, found: &str, at: usize) -> &'r [u8] {
-    use std::io::Write;
-    let mut rest = &mut buf[..];
-    // Cannot fail: the buffer fits the longest message with any offset.
-    let _ = write!(rest, "Expected {expected} but found {found} at character {at}");
-    let left = rest.len();
-    &buf[..128 - left]
 }

@@ -1,37 +1,71 @@
-//! `cjson.encode`: serializes Lua values as JSON.
+//! `cjson.encode`: writes a Lua value as JSON text.
 //!
-//! Decides whether a table is an array or an object, and rejects values that JSON cannot represent.
+//! Invariants: the rules for Lua C functions in `raw.rs` apply. Tables are read without metamethods. The depth and the
+//! length of the output are bounded, so a table that contains itself, or shares its subtables, ends in an error.
 //!
-//! Invariants: the rules for Lua C functions in `raw.rs` apply. Table keys are not modified during iteration: a numeric
-//! key is never converted to a string in place.
-//!
-//! Counterpart in C Redis: `json_encode`, `json_append_data` of `lua_cjson.c`.
+//! Counterpart in C Redis: `cjson.encode`.
 
-use std::os::raw::c_int;
+use std::os::raw::{c_int, c_void};
 
 use mlua::ffi;
 
-use super::super::MAX_OUTPUT_LEN;
-use super::super::number::format_g;
-use super::{ARRAY_MARKER, ARRAY_METATABLE, NonFiniteMode, Settings};
-use crate::raw::{COPY_CHUNK_LEN, LuaBuffer, bytes_at, raise_error};
+use super::{ARRAY_MARK, ARRAY_METATABLE, NonFinite, Settings, begin_conversion};
+use crate::libs::{MAX_OUTPUT_LEN, format_g};
+use crate::raw::{LuaBuffer, bytes_at, push_string, raise_formatted, type_name};
 
-/// Hard nesting limit, regardless of the settings. Each level uses some native stack.
-const MAX_DEPTH: i64 = 2500;
+/// Bounds the recursion, whatever depth the settings allow.
+const MAX_DEPTH: i32 = 2500;
+/// Lua stack slots that one table needs: a key, a value, and room to grow the buffer or to raise an error.
+const SLOTS_PER_TABLE: c_int = 5;
+const STEPS_PER_VALUE: usize = 8;
+
+/// Strings are examined in blocks of the size of a vector register.
+const BLOCK_LEN: usize = 16;
+/// Bytes of a string that are written between two checks of the time and of the output's length.
+const PIECE_LEN: usize = 64 * 1024;
+/// The space that `Encoder::escape` needs for one block: six bytes for each byte, and the rest of the last spelling.
+const BLOCK_ROOM: usize = 6 * BLOCK_LEN + 2;
+
+/// Uses no branches or tables, so that the compiler can test a whole block with vector instructions.
+const fn needs_escape(byte: u8) -> bool {
+    (byte < 0x20) | (byte == b'"') | (byte == b'\\') | (byte == b'/') | (byte == 0x7f)
+}
+
+/// How each byte is written in a JSON string. The last element of a spelling is its length.
+static SPELLINGS: [[u8; 8]; 256] = {
+    const HEX: &[u8; 16] = b"0123456789abcdef";
+    const fn short(letter: u8) -> [u8; 8] {
+        [b'\\', letter, 0, 0, 0, 0, 0, 2]
+    }
+    let mut table = [[0; 8]; 256];
+    let mut at = 0;
+    while at < table.len() {
+        table[at] = match at as u8 {
+            byte if !needs_escape(byte) => [byte, 0, 0, 0, 0, 0, 0, 1],
+            byte @ (b'"' | b'\\' | b'/') => short(byte),
+            0x08 => short(b'b'),
+            b'\t' => short(b't'),
+            b'\n' => short(b'n'),
+            0x0c => short(b'f'),
+            b'\r' => short(b'r'),
+            _ => [b'\\', b'u', b'0', b'0', HEX[at >> 4], HEX[at & 15], 0, 6],
+        };
+        at += 1;
+    }
+    table
+};
 
 /// # Safety
-/// Must only be called by Lua, as a closure bound to its settings.
+/// Must only be called by Lua, as a function registered by `open`.
 pub unsafe extern "C-unwind" fn encode(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the third upvalue is a `Settings` userdata, and the value to encode is the only argument.
+    // SAFETY: an `Encoder` needs no dropping.
     unsafe {
-        if ffi::lua_gettop(state) != 1 {
-            return ffi::luaL_argerror(state, 1, c"expected 1 argument".as_ptr());
-        }
-        let settings = *ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast::<Settings>();
-        let mut encoder = Encoder { state, settings, out: LuaBuffer::new(state) };
+        let settings = begin_conversion(state);
+        let mut encoder = Encoder { state, settings, array_metatable: None, out: LuaBuffer::new(state) };
         ffi::lua_pushvalue(state, 1);
         encoder.value(0);
-        encoder.out.finish();
+        encoder.check_len(0);
+        encoder.out.push_copy();
     }
     1
 }
@@ -39,172 +73,131 @@ pub unsafe extern "C-unwind" fn encode(state: *mut ffi::lua_State) -> c_int {
 struct Encoder {
     state: *mut ffi::lua_State,
     settings: Settings,
+    /// The address of the array metatable, once a table with a metatable has needed it.
+    array_metatable: Option<*const c_void>,
     out: LuaBuffer,
 }
 
-/// The unsafe methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
+/// The methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
 impl Encoder {
-    /// Encodes the value on top of the stack without popping it.
-    unsafe fn value(&mut self, depth: i64) {
+    /// Writes and pops the value on top of the Lua stack, which is inside `depth` tables.
+    unsafe fn value(&mut self, depth: i32) {
         let state = self.state;
-        // SAFETY: the stack holds a value, and space is reserved before a table is traversed.
+        // SAFETY: the value stays on the stack until it is written.
         unsafe {
-            self.out.steps.spend_or_raise(8);
-            if self.out.len > MAX_OUTPUT_LEN {
-                raise_error(state, b"Cannot serialise, the resulting JSON text is too long");
-            }
+            self.out.steps.spend_or_raise(STEPS_PER_VALUE);
+            self.check_len(0);
             match ffi::lua_type(state, -1) {
-                ffi::LUA_TNIL => self.out.push(b"null"),
+                ffi::LUA_TSTRING => self.string(bytes_at(state, -1)),
+                ffi::LUA_TNUMBER => self.number(ffi::lua_tonumber(state, -1)),
+                ffi::LUA_TTABLE => self.table(depth + 1),
                 ffi::LUA_TBOOLEAN if ffi::lua_toboolean(state, -1) != 0 => self.out.push(b"true"),
                 ffi::LUA_TBOOLEAN => self.out.push(b"false"),
-                ffi::LUA_TNUMBER => self.number(ffi::lua_tonumber(state, -1)),
-                ffi::LUA_TSTRING => self.string(bytes_at(state, -1)),
+                ffi::LUA_TNIL => self.out.push(b"null"),
                 ffi::LUA_TLIGHTUSERDATA if ffi::lua_touserdata(state, -1).is_null() => self.out.push(b"null"),
-                ffi::LUA_TTABLE => {
-                    let depth = depth + 1;
-                    if depth > self.settings.encode_depth.min(MAX_DEPTH) || ffi::lua_checkstack(state, 4) == 0 {
-                        raise_error(state, format_depth(depth, &mut [0; 64]));
-                    }
-                    match self.marked_array_length().or_else(|| self.array_length()) {
-                        Some(len) => self.array(len, depth),
-                        None => self.object(depth),
-                    }
-                }
-                _ => self.raise_unserializable(c"type not supported"),
+                kind => self.refuse(kind, "type not supported"),
             }
+            ffi::lua_pop(state, 1);
         }
     }
 
-    /// Raises an error saying that the value on top of the stack cannot be serialized.
-    unsafe fn raise_unserializable(&self, reason: &std::ffi::CStr) {
-        // SAFETY: both arguments are C strings, and Lua copies them.
-        unsafe {
-            let name = ffi::luaL_typename(self.state, -1);
-            ffi::luaL_error(self.state, c"Cannot serialise %s: %s".as_ptr(), name, reason.as_ptr());
-        }
-    }
-
-    unsafe fn number(&mut self, number: f64) {
-        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
-        unsafe {
-            match self.settings.encode_invalid {
-                NonFiniteMode::Reject if !number.is_finite() => self.raise_unserializable(c"must not be NaN or Inf"),
-                NonFiniteMode::Null if !number.is_finite() => self.out.push(b"null"),
-                NonFiniteMode::Write if number.is_nan() => self.out.push(b"nan"),
-                _ => self.out.push(format_g(number, self.settings.precision as usize, &mut [0; 32])),
-            }
-        }
-    }
-
-    unsafe fn string(&mut self, bytes: &[u8]) {
-        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised. The string stays on the stack.
-        unsafe {
-            self.out.push(b"\"");
-            for slice in bytes.chunks(COPY_CHUNK_LEN) {
-                self.escaped(slice);
-            }
-            self.out.push(b"\"");
-        }
-    }
-
-    unsafe fn escaped(&mut self, mut rest: &[u8]) {
-        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised. The string stays on the stack.
-        unsafe {
-            while let Some(plain) = rest.iter().position(|byte| ESCAPED[usize::from(*byte)] != 0) {
-                self.out.push(&rest[..plain]);
-                let byte = rest[plain];
-                match ESCAPED[usize::from(byte)] {
-                    b'u' => {
-                        let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
-                        self.out.push(&[b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 15)]);
-                    }
-                    letter => self.out.push(&[b'\\', letter]),
-                }
-                rest = &rest[plain + 1..];
-            }
-            self.out.push(rest);
-        }
-    }
-
-    /// Returns the length of the table on top of the stack if its metatable marks it as an array.
-    unsafe fn marked_array_length(&self) -> Option<i64> {
+    unsafe fn table(&mut self, depth: i32) {
         let state = self.state;
-        // SAFETY: three values are above the table at most, and the caller has reserved space for four.
+        // SAFETY: the stack slots are reserved before the table is read.
+        unsafe {
+            if depth > self.settings.encode_max_depth.min(MAX_DEPTH) || ffi::lua_checkstack(state, SLOTS_PER_TABLE) == 0
+            {
+                raise_formatted(state, format_args!("Cannot serialise, excessive nesting ({depth})"));
+            }
+            let len = if self.is_marked_as_array() { Some(ffi::lua_objlen(state, -1)) } else { self.len_by_keys() };
+            match len {
+                Some(len) => self.array(len, depth),
+                None => self.object(depth),
+            }
+        }
+    }
+
+    /// Returns true if the metatable of the table on top of the stack declares it an array.
+    unsafe fn is_marked_as_array(&mut self) -> bool {
+        let state = self.state;
+        // SAFETY: two slots are used and released. The registry keeps the array metatable alive.
         unsafe {
             if ffi::lua_getmetatable(state, -1) == 0 {
-                return None;
+                return false;
             }
-            ffi::lua_pushstring(state, ARRAY_MARKER.as_ptr());
-            ffi::lua_rawget(state, -2);
-            // The metatable of decoded arrays is an empty proxy, in which a raw lookup finds no marker.
-            ffi::lua_getfield(state, ffi::LUA_REGISTRYINDEX, ARRAY_METATABLE.as_ptr());
-            let is_marked = ffi::lua_toboolean(state, -2) != 0 || ffi::lua_rawequal(state, -1, -3) != 0;
-            ffi::lua_settop(state, -4);
-            is_marked.then(|| ffi::lua_rawlen(state, -1) as i64)
+            let shared = *self.array_metatable.get_or_insert_with(|| {
+                ffi::lua_getfield_(state, ffi::LUA_REGISTRYINDEX, ARRAY_METATABLE.as_ptr());
+                let address = ffi::lua_topointer(state, -1);
+                ffi::lua_pop(state, 1);
+                address
+            });
+            if ffi::lua_topointer(state, -1) == shared {
+                ffi::lua_pop(state, 1);
+                return true;
+            }
+            push_string(state, ARRAY_MARK.to_bytes());
+            ffi::lua_rawget_(state, -2);
+            let is_marked = ffi::lua_toboolean(state, -1) != 0;
+            ffi::lua_pop(state, 2);
+            is_marked
         }
     }
 
-    /// Returns the highest index of the table on top of the stack if all its keys are positive integers and it is not
-    /// too sparse. Returns `None` if the table must be encoded as an object.
-    unsafe fn array_length(&self) -> Option<i64> {
+    /// Returns the length of the table on top of the stack if its keys make it an array, and `None` for an object.
+    unsafe fn len_by_keys(&mut self) -> Option<usize> {
         let state = self.state;
-        let (mut max_index, mut items) = (0i64, 0i64);
+        let (mut count, mut highest) = (0.0, 0.0);
         // SAFETY: during iteration, one key and one value are above the table.
         unsafe {
             ffi::lua_pushnil(state);
             while ffi::lua_next(state, -2) != 0 {
-                let is_number = ffi::lua_type(state, -2) == ffi::LUA_TNUMBER;
-                let key = if is_number { ffi::lua_tonumber(state, -2) } else { 0.0 };
-                if key < 1.0 || key.floor() != key {
-                    ffi::lua_settop(state, -3);
+                count += 1.0;
+                let key = if ffi::lua_type(state, -2) == ffi::LUA_TNUMBER { ffi::lua_tonumber(state, -2) } else { 0.0 };
+                // As in Redis, a key beyond 32 bits, such as a time in milliseconds, makes the table an object.
+                if key < 1.0 || f64::from(key as i32) != key {
+                    ffi::lua_pop(state, 2);
                     return None;
                 }
-                max_index = max_index.max(key as i64);
-                items += 1;
-                ffi::lua_settop(state, -2);
-                self.out.steps.spend_or_raise(2);
-            }
-            let (ratio, safe) = (self.settings.sparse_ratio, self.settings.sparse_safe);
-            if ratio > 0 && max_index > items.saturating_mul(ratio) && max_index > safe {
-                if !self.settings.convert_sparse {
-                    self.raise_unserializable(c"excessively sparse array");
-                }
-                return None;
+                highest = key.max(highest);
+                ffi::lua_pop(state, 1);
+                self.out.steps.spend_or_raise(STEPS_PER_VALUE);
             }
         }
-        Some(max_index).filter(|max_index| *max_index > 0)
+        let ratio = f64::from(self.settings.sparse_ratio);
+        let is_sparse = ratio > 0.0 && highest > ratio * count && highest > f64::from(self.settings.sparse_safe_len);
+        if is_sparse && !self.settings.sparse_as_object {
+            // SAFETY: the caller holds nothing that needs dropping.
+            unsafe { self.refuse(ffi::LUA_TTABLE, "excessively sparse array") };
+        }
+        (count > 0.0 && !is_sparse).then_some(highest as usize)
     }
 
-    unsafe fn array(&mut self, len: i64, depth: i64) {
-        let state = self.state;
-        // SAFETY: one element at a time is above the table.
+    unsafe fn array(&mut self, len: usize, depth: i32) {
+        // SAFETY: `value` pops each element.
         unsafe {
+            // An element and its comma take two bytes or more. This check also keeps the indexes within `c_int`.
+            self.check_len(len.saturating_mul(2));
             self.out.push(b"[");
-            for index in 1..=len {
-                if index > 1 {
+            for index in 0..len as c_int {
+                if index > 0 {
                     self.out.push(b",");
                 }
-                // Lua's raw array access takes a C `int` index.
-                match c_int::try_from(index) {
-                    Ok(_) => _ = ffi::lua_rawgeti(state, -1, index),
-                    Err(_) => ffi::lua_pushnil(state),
-                }
+                ffi::lua_rawgeti_(self.state, -1, index + 1);
                 self.value(depth);
-                ffi::lua_settop(state, -2);
             }
             self.out.push(b"]");
         }
     }
 
-    unsafe fn object(&mut self, depth: i64) {
+    unsafe fn object(&mut self, depth: i32) {
         let state = self.state;
-        // SAFETY: during iteration, one key and one value are above the table.
+        // SAFETY: `value` pops each value, and the key stays unchanged for `lua_next`.
         unsafe {
             self.out.push(b"{");
+            let start = self.out.len;
             ffi::lua_pushnil(state);
-            let mut first = true;
             while ffi::lua_next(state, -2) != 0 {
-                if !std::mem::take(&mut first) {
+                if self.out.len > start {
                     self.out.push(b",");
                 }
                 match ffi::lua_type(state, -2) {
@@ -214,44 +207,103 @@ impl Encoder {
                         self.number(ffi::lua_tonumber(state, -2));
                         self.out.push(b"\"");
                     }
-                    _ => {
-                        ffi::lua_settop(state, -2);
-                        self.raise_unserializable(c"table key must be a number or string");
-                    }
+                    kind => self.refuse(kind, "table key must be a number or string"),
                 }
                 self.out.push(b":");
                 self.value(depth);
-                ffi::lua_settop(state, -2);
             }
             self.out.push(b"}");
         }
     }
-}
 
-fn format_depth(depth: i64, buf: &mut [u8; 64]) -> &[u8] {
-    use std::io::Write;
-    let mut rest = &mut buf[..];
-    // Cannot fail: the buffer fits the message with any depth.
-    let _ = write!(rest, "Cannot serialise, excessive nesting ({depth})");
-    let left = rest.len();
-    &buf[..64 - left]
-}
+    unsafe fn number(&mut self, value: f64) {
+        let mut digits = [0; 32];
+        // SAFETY: the caller holds nothing that needs dropping.
+        unsafe {
+            let text: &[u8] = match self.settings.encode_non_finite {
+                NonFinite::Refuse if !value.is_finite() => self.refuse(ffi::LUA_TNUMBER, "must not be NaN or Inf"),
+                NonFinite::Null if !value.is_finite() => b"null",
+                _ if value.is_nan() => b"nan",
+                _ => format_g(value, self.settings.precision as usize, &mut digits),
+            };
+            self.out.push(text);
+        }
+    }
 
-/// For each byte, the character that follows the backslash in its escape sequence, or 0 if it needs no escaping.
-const ESCAPED: [u8; 256] = {
-    let mut table = [0; 256];
-    let mut byte = 0;
-    while byte < 32 {
-        table[byte] = b'u';
-        byte += 1;
+    unsafe fn string(&mut self, text: &[u8]) {
+        // SAFETY: the caller holds nothing that needs dropping.
+        unsafe {
+            self.check_len(text.len());
+            // With this much space, a string with few escapes makes the buffer grow at most once.
+            self.out.reserve(text.len() + BLOCK_ROOM + 2);
+            self.out.push(b"\"");
+            if text.len() < BLOCK_LEN {
+                self.escape(text);
+            } else {
+                text.chunks(PIECE_LEN).for_each(|piece| self.piece(piece));
+            }
+            self.out.push(b"\"");
+        }
     }
-    table[127] = b'u';
-    let letters =
-        [(b'"', b'"'), (b'\\', b'\\'), (b'/', b'/'), (8, b'b'), (9, b't'), (10, b'n'), (12, b'f'), (13, b'r')];
-    let mut at = 0;
-    while at < letters.len() {
-        table[letters[at].0 as usize] = letters[at].1;
-        at += 1;
+
+    /// Writes a part of a string. Consecutive blocks without escapes are copied together.
+    unsafe fn piece(&mut self, piece: &[u8]) {
+        let (blocks, tail) = piece.as_chunks::<BLOCK_LEN>();
+        let mut written = 0;
+        // SAFETY: the caller holds nothing that needs dropping.
+        unsafe {
+            for (index, block) in blocks.iter().enumerate() {
+                if block.iter().fold(false, |any, byte| any | needs_escape(*byte)) {
+                    if written < index {
+                        self.out.push(blocks[written..index].as_flattened());
+                    }
+                    self.escape(block);
+                    written = index + 1;
+                }
+            }
+            self.out.push(blocks[written..].as_flattened());
+            self.escape(tail);
+            self.out.steps.spend_or_raise(piece.len() / 4);
+            self.check_len(0);
+        }
     }
-    table
-};
+
+    /// Writes at most one block. Each byte stores all eight bytes of its spelling and advances by the real length, so
+    /// the loop has no branch that depends on the text.
+    #[inline(always)]
+    unsafe fn escape(&mut self, block: &[u8]) {
+        debug_assert!(block.len() <= BLOCK_LEN);
+        // SAFETY: the last store starts at most `6 * (BLOCK_LEN - 1)` bytes in, so it ends within `BLOCK_ROOM`.
+        unsafe {
+            self.out.reserve(BLOCK_ROOM);
+            let (start, mut len) = (self.out.bytes(), self.out.len);
+            for byte in block {
+                let spelling = &SPELLINGS[usize::from(*byte)];
+                start.add(len).cast::<[u8; 8]>().write(*spelling);
+                len += usize::from(spelling[7]);
+            }
+            self.out.len = len;
+        }
+    }
+
+    /// Raises an error if the output, with `more` further bytes, is too long.
+    #[inline]
+    unsafe fn check_len(&self, more: usize) {
+        if self.out.len.saturating_add(more) > MAX_OUTPUT_LEN {
+            // SAFETY: the caller holds nothing that needs dropping.
+            unsafe {
+                raise_formatted(self.state, format_args!("Cannot serialise, the resulting JSON text is too long"))
+            };
+        }
+    }
+
+    /// Raises the error for a value of the Lua type `kind`.
+    #[cold]
+    unsafe fn refuse(&self, kind: c_int, reason: &str) -> ! {
+        // SAFETY: the caller holds nothing that needs dropping.
+        unsafe {
+            let name = type_name(self.state, kind);
+            raise_formatted(self.state, format_args!("Cannot serialise {name}: {reason}"))
+        }
+    }
+}

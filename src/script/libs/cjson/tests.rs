@@ -29,6 +29,7 @@ fn cjson_encode_matches_redis() {
         ("e(3.14159265358979)", "3.1415926535898"),
         ("e({[1.5]=1,a=2})", "{\"1.5\":1,\"a\":2}"),
         ("e({a=cjson.null,[3]=4,[2.5]=1})", "{\"a\":null,\"2.5\":1,\"3\":4}"),
+        ("e({[2^31]=1}), e({1,[2^40]=2})", "{\"2147483648\":1} {\"1\":1,\"1099511627776\":2}"),
         ("e({1,2,nil,4})", "[1,2,null,4]"),
         ("e({[0]=1}), e({[-1]=1})", "{\"0\":1} {\"-1\":1}"),
         ("e({1/1, 'a\"/\\\\\\b\\127\\200', true, false})", "[1,\"a\\\"\\/\\\\\\b\\u007f\u{fffd}\",true,false]"),
@@ -138,4 +139,43 @@ fn cjson_decode_rejects_malformed_input() {
     assert_eq!(error("cjson.decode({})"), "bad argument #1 to 'decode' (string expected, got table)");
     let off = "(function() cjson.decode_invalid_numbers(false) return d('[0x10]') end)()";
     assert_eq!(error(off), "Expected value but found invalid number at character 2");
+}
+
+/// Moves each kind of escape across the boundaries of words, blocks and batches.
+#[test]
+fn cjson_strings_round_trip_with_an_escape_at_any_offset() {
+    let code = r#"(function()
+        local spellings = {['\n'] = '\\n', ['"'] = '\\"', ['\\'] = '\\\\', ['\0'] = '\\u0000', ['\200'] = '\200'}
+        for _, base in ipairs({0, 500, 8170, 65520}) do
+            for offset = base, base + 34 do
+                local head, tail = ('a'):rep(offset), ('b'):rep(offset % 19)
+                for byte, spelling in pairs(spellings) do
+                    local text, json = head .. byte .. tail, '"' .. head .. spelling .. tail .. '"'
+                    assert(e(text) == json and d(json) == text, offset)
+                end
+                assert(d('"' .. head .. '\\uD834\\udd1e"') == head .. '\240\157\132\158', offset)
+            end
+        end
+        return d(e(('\1'):rep(20000))) == ('\1'):rep(20000)
+    end)()"#;
+    assert_eq!(eval(code), "true");
+}
+
+/// The length of a table with a hole depends on the size of its array part.
+#[test]
+fn cjson_decoded_arrays_have_the_layout_of_appended_ones() {
+    let code = "(function()
+        for len = 1, 40 do
+            for hole = 1, len do
+                local appended = {}
+                for i = 1, len do appended[i] = i end
+                local decoded = d(e(appended))
+                assert(e(decoded) == e(appended))
+                appended[hole], decoded[hole] = nil, nil
+                assert(#decoded == #appended, len)
+            end
+        end
+        return true
+    end)()";
+    assert_eq!(eval(code), "true");
 }

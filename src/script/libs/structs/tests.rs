@@ -102,6 +102,8 @@ fn struct_rejects_invalid_formats_and_arguments() {
         ("struct.unpack('b','abc',-1)", "bad argument #2 to 'unpack' (data string too short)"),
         ("struct.unpack('b','abc',2^40)", "bad argument #2 to 'unpack' (data string too short)"),
         ("struct.unpack(' ','abc',100)", "bad argument #2 to 'unpack' (data string too short)"),
+        ("struct.unpack('!99999999999','abc',100)", "bad argument #2 to 'unpack' (data string too short)"),
+        ("struct.unpack('!2147483648','abc')", "integral size overflow"),
         ("struct.unpack('s','abc')", "unfinished string in data"),
         (r"struct.unpack('c0','\2abc')", "format 'c0' needs a previous size"),
         (r"struct.unpack('bc0','\255abc')", "bad argument #2 to 'unpack' (data string too short)"),
