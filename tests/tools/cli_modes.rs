@@ -65,7 +65,7 @@ fn scan_bigkeys_memkeys_keystats_and_hotkeys_report_keys() {
     let text = server.call(&["--bigkeys"]);
     for line in [
         "Sampled 4 keys in the keyspace!",
-        "Total key length: 15 bytes (avg len 3.75)",
+        "Total key length in bytes is 15 (avg len 3.75)",
         "Biggest string found '\"three\"' has 3 bytes",
         "Biggest   list found '\"list\"' has 3 items",
         "3 strings with 6 bytes (75.00% of keys, avg size 2.00)",

@@ -315,7 +315,7 @@ impl Replicas {
         match child {
             Child::Disk => match self.join(id, ids, backlog) {
                 Some(joined) => (joined, vec![LogLine::notice("Waiting for end of BGSAVE for SYNC")]),
-                None => waits("The replica cannot use the running snapshot, and waits for the next one"),
+                None => waits("Can't attach the replica to the current BGSAVE, so it waits for the next one"),
             },
             Child::Sockets => waits("Current BGSAVE has socket target. Waiting for next BGSAVE for SYNC"),
             Child::None | Child::Other => {

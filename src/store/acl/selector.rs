@@ -94,11 +94,11 @@ impl RuleError {
             RuleError::Syntax => "Syntax error",
             RuleError::AllKeys => {
                 "Adding a pattern after the * pattern is not valid ('allkeys' adds that pattern). Put 'resetkeys' \
-                 first, to start with an empty list of patterns"
+                 before this pattern, to start with an empty list of patterns"
             }
             RuleError::AllChannels => {
                 "Adding a pattern after the * pattern is not valid ('allchannels' adds that pattern). Put \
-                 'resetchannels' first, to start with an empty list of channels"
+                 'resetchannels' before this pattern, to start with an empty list of channels"
             }
             RuleError::NoSuchPassword => "The password you are trying to remove from the user does not exist",
             RuleError::BadHash => {

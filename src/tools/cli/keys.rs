@@ -246,7 +246,7 @@ fn print_summary(
 ) -> io::Result<()> {
     let average = key_bytes as f64 / sampled.max(1) as f64;
     writeln!(out, "\n-------- summary -------\n\nSampled {sampled} keys in the keyspace!")?;
-    writeln!(out, "Total key length: {key_bytes} bytes (avg len {average:.2})\n")?;
+    writeln!(out, "Total key length in bytes is {key_bytes} (avg len {average:.2})\n")?;
     for kind in kinds {
         if let Some((key, size)) = &kind.biggest {
             let unit = if memory { "bytes" } else { kind.unit };

@@ -172,7 +172,10 @@ pub fn intrinsic(seconds: u64) -> Result<i32, CliError> {
     }
     let average_ns = (last - begun).as_nanos() as f64 / runs.max(1) as f64;
     let (average_us, times) = (average_ns / 1000.0, worst_ns as f64 / average_ns.max(1.0));
-    writeln!(out, "\n{runs} total runs (avg latency: {average_us:.4} microseconds, or {average_ns:.2} nanoseconds).")?;
-    writeln!(out, "The slowest run took {times:.0} times the average.")?;
+    writeln!(
+        out,
+        "\n{runs} total runs (avg latency: {average_us:.4} microseconds / {average_ns:.2} nanoseconds per run)."
+    )?;
+    writeln!(out, "Worst run took {times:.0}x longer than the average latency.")?;
     Ok(0)
 }

@@ -196,10 +196,7 @@ impl Server {
             return Ok(());
         }
         if !self.persistence.can_fork() || self.between_units().is_none() {
-            log::warn!(
-                "AOF background was scheduled: the rewrite that enables the AOF starts when the running child process \
-                 has ended."
-            );
+            log::warn!("AOF background was scheduled: the rewrite that enables the AOF starts as soon as possible.");
             self.persistence.aof.rewrites.scheduled = true;
             return Ok(());
         }

@@ -290,8 +290,8 @@ impl Aof {
     pub(super) fn report_slow_fsync(&mut self) {
         self.aof_delayed_fsync += 1;
         log::info!(
-            "Asynchronous AOF fsync is taking too long (disk is busy?). The next write does not wait for it, and may \
-             block the server."
+            "Asynchronous AOF fsync is taking too long (disk is busy?). The server blocks until the pending write \
+             has completed."
         );
     }
 
