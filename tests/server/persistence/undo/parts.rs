@@ -162,6 +162,26 @@ fn undo_after_a_failover_recomputes_another_attempt_only_if_the_same_writes_have
 }
 
 #[test]
+fn undo_after_a_failover_compares_whole_writes_but_not_the_positions_of_consumer_groups() {
+    let read = "XADD s 1-1 f v;XGROUP CREATE s g 0;XREADGROUP GROUP g c STREAMS s >";
+    for (lag, code, text) in [(0, 0, "Keys repaired: 1."), (1, 1, "an undo of other writes")] {
+        let (Some(it), Some(master)) = (Incident::new(&["PING"]), Incident::new(&["PING"])) else { return };
+        late_replica::follow_with_history(&it, &master);
+        let mistake = if lag == 0 { format!("DEL h;{read}") } else { "DEL h".to_owned() };
+        for (second, commands) in [(1, "PING"), (9, "HSET h f 1"), (10, &mistake), (20, "HSET h g 0"), (30, "PING")] {
+            it.send_at(second + lag, "PING");
+            master.send_at(second, commands);
+            master.server.client().wait_until_replicas_have_read();
+        }
+        assert_says(&master.undo(10, 11, "--yes"), 0, "Keys repaired");
+        master.server.client().wait_until_replicas_have_read();
+        it.send_at(40, "REPLICAOF NO ONE");
+        assert_says(&it.undo(20 + lag, 21 + lag, "--yes"), code, text);
+        assert_eq!(it.server.client().call(&["HGET", "h", "f"]), bulk("1"));
+    }
+}
+
+#[test]
 fn undo_after_a_failover_recognizes_the_undo_of_the_same_flush_at_another_time() {
     let Some((it, _)) = after_failover("PING", "FLUSHALL", 1) else { return };
     assert_says(&undo(it.tick(), "last-flush --yes"), 0, "nothing to undo");

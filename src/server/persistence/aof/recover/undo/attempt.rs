@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use redstart_base::{crc64, num};
 use redstart_store::call::Args;
-use redstart_store::spec::{Undo, extract_keys};
+use redstart_store::spec::{Spec, Undo, extract_keys};
 
 use super::super::units::ExecutionUnit;
 use super::Request;
@@ -123,20 +123,23 @@ impl Attempt {
         self.seconds.contains(&second) && (self.commands.is_empty() || is_named())
     }
 
-    /// Returns `checksum` after adding the commands of `unit` that the attempt selects, each by its first argument.
+    /// Returns `checksum` after adding the commands of `unit` that the attempt selects.
     pub fn extend_checksum(&self, checksum: i64, registry: &Registry, unit: &ExecutionUnit<'_>) -> i64 {
         let Some(time) = unit.time.filter(|time| self.seconds.contains(time) && Mark::of(unit).is_none()) else {
             return checksum;
         };
-        let is_selected = |args: &Args<'_>| {
-            counted_spec(registry, *args).filter(|spec| self.selects(time, spec.name)).is_some_and(|spec| {
-                let has_key = extract_keys(spec, *args).iter().any(|(at, _)| self.has_key(args.get(*at)));
-                has_key || matches!(spec.undo, Undo::Flush { .. })
-            })
-        };
-        let add =
-            |checksum: i64, args: Args<'_>| (crc64::update(!checksum as u64, args.opt(1).unwrap_or(b"-")) >> 1) as i64;
-        unit.commands.iter().map(|(_, argv)| Args::of(argv)).filter(is_selected).fold(checksum, add)
+        unit.commands.iter().fold(checksum, |checksum, (db, argv)| {
+            let args = Args::of(argv);
+            let is_selected = |spec: &&Spec| {
+                let has_key = || extract_keys(spec, args).iter().any(|(at, _)| self.has_key(args.get(*at)));
+                // A replica may record this command twice.
+                let is_comparable = spec.name != "xgroup|setid";
+                is_comparable && self.selects(time, spec.name) && (has_key() || matches!(spec.undo, Undo::Flush { .. }))
+            };
+            let Some(spec) = counted_spec(registry, args).filter(is_selected) else { return checksum };
+            let start = crc64::update(!checksum as u64 ^ db, spec.name.as_bytes());
+            (args.from(1).fold(start, crc64::update) >> 1) as i64
+        })
     }
 
     /// Returns the attempt of `request`, which reverts this one.

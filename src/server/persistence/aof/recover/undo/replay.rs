@@ -113,8 +113,8 @@ impl Replay {
         let affected = self.data.affected.iter().flatten().map(|key| &key.name[..]);
         if let Some(id) = self.attempts.unknown_for(&self.mistake.attempt, affected) {
             let problem = format!(
-                "undo-{id} has undone other writes, which this node cannot replay: its history lacks them or has them at \
-                 other times, or 0.7.0 has run that undo. If both mistakes have written the same keys, check their values."
+                "undo-{id} has undone other writes, which this node cannot replay: its history lacks them or has others \
+                 in those seconds, or 0.7.0 has run that undo. If both mistakes have written the same keys, check them."
             );
             self.notes.insert(("problem", problem));
         }
