@@ -205,7 +205,7 @@ impl LeaseHeader {
         put16(out, [checksum(&out[begin..])]);
         out.push(pack_flags(&[
             (true, SHARD_QUERIES),
-            (true, QUERY_REVISION_2),
+            (!self.is_too_old, QUERY_REVISION_2),
             (self.has_ack_group, ACK_GROUP),
             (self.has_slot_data, SLOT_DATA),
             (self.is_empty, EMPTY),

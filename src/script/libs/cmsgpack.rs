@@ -224,6 +224,7 @@ unsafe fn unpack_from(state: *mut ffi::lua_State, limit: i64, offset: i64) -> c_
     // SAFETY: the data stays on the stack, and `Unpacker::value` reserves a slot for each value.
     unsafe {
         let bytes = string(state, 1);
+        ffi::lua_settop(state, 1);
         // Redis prints 32 bits of each number, and the length of the data where its message says "limit".
         let (start, len) = (offset as i32, bytes.len() as i32);
         if offset < 0 || limit < 0 {

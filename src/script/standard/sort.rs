@@ -36,8 +36,9 @@ pub unsafe extern "C-unwind" fn sort(state: *mut ffi::lua_State) -> c_int {
         {
             return 0;
         }
-        // The instruction hook interrupts a comparison that is written in Lua.
-        if has_default_order || ffi::lua_iscfunction(state, 2) != 0 {
+        // The instruction hook interrupts a comparison that is written in Lua. A list without an order fails in the first
+        // pass, and a call of `counted_less` would hide the script's line from that error.
+        if has_default_order && may_have_order(state, len) || ffi::lua_iscfunction(state, 2) != 0 {
             ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
             ffi::lua_pushvalue(state, ffi::lua_upvalueindex(2));
             ffi::lua_pushvalue(state, 2);
@@ -46,6 +47,25 @@ pub unsafe extern "C-unwind" fn sort(state: *mut ffi::lua_State) -> c_int {
             ffi::lua_settop(state, 2);
         }
         ffi::lua_tocfunction(state, WRAPPED).map_or(0, |built_in| built_in(state))
+    }
+}
+
+/// Returns false if `<` must fail for two elements of the first argument, a list of `len` elements.
+///
+/// # Safety
+/// Must only be called from `sort`.
+unsafe fn may_have_order(state: *mut ffi::lua_State, len: c_int) -> bool {
+    // SAFETY: each element is popped, together with its metatable.
+    unsafe {
+        let (steps, first_type) = (StepBudget::of(state), ffi::lua_rawgeti(state, 1, 1));
+        ffi::lua_settop(state, 2);
+        (1..=len).all(|index| {
+            steps.spend_or_raise(STEPS_PER_COMPARISON);
+            let is_comparable = ffi::lua_rawgeti(state, 1, i64::from(index)) == first_type
+                && (matches!(first_type, ffi::LUA_TNUMBER | ffi::LUA_TSTRING) || ffi::lua_getmetatable(state, -1) != 0);
+            ffi::lua_settop(state, 2);
+            is_comparable
+        })
     }
 }
 
