@@ -38,7 +38,7 @@ pub unsafe extern "C-unwind" fn sort(state: *mut ffi::lua_State) -> c_int {
         }
         // The instruction hook interrupts a comparison that is written in Lua. A list without an order fails in the first
         // pass, and a call of `counted_less` would hide the script's line from that error.
-        if has_default_order && may_have_order(state, len) || ffi::lua_iscfunction(state, 2) != 0 {
+        if has_default_order && may_take_long(state, len) || ffi::lua_iscfunction(state, 2) != 0 {
             ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
             ffi::lua_pushvalue(state, ffi::lua_upvalueindex(2));
             ffi::lua_pushvalue(state, 2);
@@ -50,22 +50,27 @@ pub unsafe extern "C-unwind" fn sort(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// Returns false if `<` must fail for two elements of the first argument, a list of `len` elements.
+/// Returns false if `<` must fail for two elements of the first argument, a list of `len` elements, and if one pass over
+/// that list is short.
 ///
 /// # Safety
 /// Must only be called from `sort`.
-unsafe fn may_have_order(state: *mut ffi::lua_State, len: c_int) -> bool {
-    // SAFETY: each element is popped, together with its metatable.
+unsafe fn may_take_long(state: *mut ffi::lua_State, len: c_int) -> bool {
+    // SAFETY: each element is popped, together with its metamethod.
     unsafe {
         let (steps, first_type) = (StepBudget::of(state), ffi::lua_rawgeti(state, 1, 1));
-        ffi::lua_settop(state, 2);
-        (1..=len).all(|index| {
-            steps.spend_or_raise(STEPS_PER_COMPARISON);
-            let is_comparable = ffi::lua_rawgeti(state, 1, i64::from(index)) == first_type
-                && (matches!(first_type, ffi::LUA_TNUMBER | ffi::LUA_TSTRING) || ffi::lua_getmetatable(state, -1) != 0);
+        let (mut has_order, mut bytes) = (true, 0);
+        for index in 1..=len {
             ffi::lua_settop(state, 2);
-            is_comparable
-        })
+            steps.spend_or_raise(STEPS_PER_COMPARISON);
+            let own_type = ffi::lua_rawgeti(state, 1, i64::from(index));
+            bytes += if own_type == ffi::LUA_TSTRING { ffi::lua_objlen(state, -1) } else { 0 };
+            has_order &= own_type == first_type
+                && (matches!(own_type, ffi::LUA_TNUMBER | ffi::LUA_TSTRING)
+                    || ffi::luaL_getmetafield(state, -1, c"__lt".as_ptr()) != ffi::LUA_TNIL);
+        }
+        ffi::lua_settop(state, 2);
+        has_order || bytes > MAX_STRING_BYTES
     }
 }
 

@@ -215,6 +215,7 @@ fn slow_string_and_table_functions_run_timeout_checks() {
         "local t = {} for i = 1, 300000 do t[i] = -i end table.sort(t)",
         "local t = {} for i = 1, 300000 do t[i] = i end table.sort(t, rawequal)",
         "local s, t = string.rep('x', 10000000), {} for i = 1, 9000 do t[i] = s end table.sort(t)",
+        "local s, t = string.rep('x', 10000000), {} for i = 1, 9000 do t[i] = s end t[8990], t[8991] = 1, 1 table.sort(t)",
         "local s = string.rep('x', 10000000) while true do s:find('y', 1, true) end",
     ] {
         let (ours, _) = states("looks = (looks or 0) + 1 if looks == 3 then error('enough', 0) end");

@@ -96,7 +96,7 @@ fn script_errors_include_sha_and_line_number() {
         ("return redis.call('NOSUCH')", "ERR Unknown Redis command called from script", 1),
         ("return foo", "ERR user_script:1: Script attempted to access nonexistent global variable 'foo'", 1),
         ("local t = {false, false}\ntable.sort(t)", "ERR attempt to compare two boolean values", 2),
-        ("table.sort({{}, {}})", "ERR attempt to compare two table values", 1),
+        ("table.sort({setmetatable({}, {}), setmetatable({}, {})})", "ERR attempt to compare two table values", 1),
         ("x = 1", "ERR user_script:1: Attempt to modify a readonly table", 1),
         ("redis.call = 1", "ERR user_script:1: Attempt to modify a readonly table", 1),
         ("string.upper = 1", "ERR user_script:1: Attempt to modify a readonly table", 1),
