@@ -440,7 +440,13 @@ class Cluster:
                     return f"{replica} is still writing its AOF"
                 if (fields.get("master_host"), fields.get("master_link_status")) != (shard.master.address.host, "up"):
                     return f"{replica} is not in sync with {shard.master}"
-        return None
+        return self._open_bus()
+
+    def _open_bus(self) -> str | None:
+        access = {node: node.fields("INFO", "cluster").get("cluster_bus_access") for node in self.nodes}
+        if not self.fleet.password or None in access.values():
+            return None
+        return next((f"the bus of {node} is {state}" for node, state in access.items() if state != "closed"), None)
 
     def close_reopened_slots(self, node: Node) -> None:
         _close_reopened_slots(node, self._reopenable_slots(node))

@@ -21,6 +21,8 @@ class Features:
     acks: int = 0
     # The settings of conf/production.conf.
     production_conf: bool = False
+    # With those settings, the cluster bus has a secret, instead of relying on the password.
+    cluster_secret: bool = False
     # Each client uses another database, and none uses database 0.
     databases: bool = False
     # These override all others, on every server but the sentinels.
@@ -45,4 +47,5 @@ def draw_features(seed: int) -> Features:
         idle_timeout=rng.choice((0, SHORT_IDLE_TIMEOUT, SHORT_IDLE_TIMEOUT, 300)),
         compression=rng.random() < 0.5,
         search=rng.random() < 0.6,
+        cluster_secret=rng.random() < 0.5,
     )

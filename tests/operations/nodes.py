@@ -122,8 +122,9 @@ class Node:
 
     @property
     def uses_cluster_secret(self) -> bool:
-        is_production = self._fleet.features.production_conf and not self.is_sentinel
-        return is_production and self._fleet.releases[self.programs].has_cluster_secret
+        features = self._fleet.features
+        is_wanted = features.production_conf and features.cluster_secret and not self.is_sentinel
+        return is_wanted and self._fleet.releases[self.programs].has_cluster_secret
 
     def write_config(self, directives: list[str]) -> None:
         """Writes a new configuration file with these directives and those of the seed's features."""

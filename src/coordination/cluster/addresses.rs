@@ -5,6 +5,7 @@
 //! Counterpart in C Redis: `nodeUpdateAddressIfNeeded`, `clusterUpdateMyselfIp`.
 
 use super::NodeId;
+use super::access::Trust;
 use super::core::{Action, Cluster, Facts, Level, Via};
 use super::nodes::{Address, Flags, Host, Link, Node, Peer};
 use super::wire::Message;
@@ -30,7 +31,7 @@ pub struct ClientTransport {
 }
 
 impl Node {
-    /// Returns true if the node has given its recorded address over a link that `cluster-secret` protects.
+    /// Returns true if the node has given its recorded address over a protected link.
     pub fn is_address_confirmed(&self) -> bool {
         self.confirmed_address == Some(self.address)
     }
@@ -168,6 +169,10 @@ impl Cluster {
         let before = std::mem::replace(&mut node.address, address);
         node.pending_address = None;
         node.flags.set(Flags::NO_ADDRESS, false);
+        let hosts_and_ports = [address, before].map(|it| (it.host, it.port, it.bus_port));
+        if node.trust == Trust::Inherited && hosts_and_ports[0] != hosts_and_ports[1] {
+            node.trust = Trust::None;
+        }
         if (address.host, address.port) != (before.host, before.port) {
             let text =
                 format!("Address updated for node {}, now {}:{}", node.display_name(), address.host, address.port);

@@ -332,6 +332,7 @@ impl Cluster {
         self.storage.reset();
         self.reserved_epochs = None;
         self.restart_check = None;
+        self.access.is_closed = false;
         let all: Vec<Peer> = self.nodes.iter().map(|(peer, _)| peer).filter(|peer| *peer != MYSELF).collect();
         all.into_iter().for_each(|peer| self.drop_node(peer));
         self.nodes.clear_blacklist();

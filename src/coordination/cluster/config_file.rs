@@ -21,6 +21,7 @@ use redstart_base::num;
 use redstart_base::slots::{Slot, SlotSet};
 
 use super::NodeId;
+use super::access::Trust;
 use super::addresses::ClientTransport;
 use super::core::{Cluster, Facts, Level, Settings};
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Peer};
@@ -137,8 +138,8 @@ impl Cluster {
         let pinned = if self.voters.config.is_pinned { " votersPinned 1" } else { "" };
         let voters_epoch = self.voter_config_epoch().map_or_else(String::new, |epoch| format!(" votersEpoch {epoch}"));
         let shard = self.nodes().me().shard.map_or_else(String::new, |id| format!(" shardId {id}"));
-        let voters = format!("{voters_epoch}{pinned}");
-        let vars = format!("vars currentEpoch {current} lastVoteEpoch {voted}{shard}{keys}{foreign}{aof}{voters}\n");
+        let rest = format!("{voters_epoch}{pinned}{}", self.access_vars());
+        let vars = format!("vars currentEpoch {current} lastVoteEpoch {voted}{shard}{keys}{foreign}{aof}{rest}\n");
         self.node_lines(facts, &slots, None) + &vars
     }
 
@@ -192,6 +193,11 @@ impl Cluster {
             cluster.load_node(node, now).map_err(|message| ParseError { line: *line, message })?;
             // As in Redis, repair an edited file whose current epoch is below a config epoch.
             cluster.current_epoch = cluster.current_epoch.max(node.config_epoch);
+        }
+        cluster.access.has_begun_pairing = vars.is_bus_closed.is_some();
+        cluster.access.is_closed = vars.is_bus_closed == Some(true);
+        for (_, node) in cluster.nodes.iter_mut() {
+            node.trust = vars.trust.get(&node.id).copied().unwrap_or_default();
         }
         let me = cluster.nodes.me_mut();
         me.shard = vars.shard.or(me.shard);
@@ -366,6 +372,8 @@ struct Vars {
     is_pinned: bool,
     voters_epoch: u64,
     shard: Option<NodeId>,
+    is_bus_closed: Option<bool>,
+    trust: BTreeMap<NodeId, Trust>,
 }
 
 fn parse_vars(words: &[&[u8]]) -> Result<Vars, String> {
@@ -383,7 +391,9 @@ fn parse_vars(words: &[&[u8]]) -> Result<Vars, String> {
             b"votersPinned" => vars.is_pinned = number? > 0,
             b"votersEpoch" => vars.voters_epoch = number?,
             b"shardId" => vars.shard = RunId::parse(value),
-            _ => {}
+            b"busClosed" => vars.is_bus_closed = Some(number? > 0),
+            // A damaged key is skipped, because the two nodes can pair again.
+            _ => vars.trust.extend(name.strip_prefix(b"busKey-").and_then(RunId::parse).zip(Trust::parse(value))),
         }
     }
     Ok(vars)

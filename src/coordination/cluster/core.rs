@@ -12,6 +12,7 @@ use redstart_base::rng::Rng;
 use redstart_base::slots::SlotSet;
 
 use super::NodeId;
+use super::access::AccessState;
 use super::ack_group::GroupState;
 use super::addresses::{ClientAddress, announced_address};
 use super::claims::Owners;
@@ -161,6 +162,7 @@ pub struct Cluster {
     pub(super) no_vote_until: Option<Millis>,
     pub(super) voters: Voters,
     pub(super) group: GroupState,
+    pub(super) access: AccessState,
     /// This node has learned its non-loopback IP address from an incoming connection since it started.
     pub(super) knows_own_host: bool,
     pub(super) storage: Storage,
@@ -196,6 +198,7 @@ impl Cluster {
             no_vote_until: None,
             voters: Voters::new(seed),
             group: GroupState::default(),
+            access: AccessState::default(),
             knows_own_host: false,
             storage: Storage::default(),
             reserved_epochs: None,
@@ -514,6 +517,7 @@ impl Cluster {
         self.tick_manual_failover(facts);
         self.tick_pending_claim(facts);
         self.tick_voters(facts);
+        self.tick_access(facts);
         if self.nodes.me().master.is_some() {
             if !self.has_voter_config() {
                 self.stand_for_election(facts);

@@ -9,6 +9,7 @@
 //!
 //! Counterpart in C Redis: `cluster.c`.
 
+pub mod access;
 pub mod ack_group;
 pub(crate) mod addresses;
 pub mod admin;

@@ -13,6 +13,7 @@ use std::fmt;
 use redstart_base::millis::Millis;
 
 use super::NodeId;
+use super::access::Trust;
 use super::addresses::ClientAddress;
 use super::voters::Grant;
 use super::wire::LeaseHeader;
@@ -235,8 +236,9 @@ pub struct Node {
     pub(crate) pending_address: Option<(Address, Millis)>,
     /// The last PONG from the recorded address said that the node has given up its write lease.
     pub(crate) has_replied_without_lease: bool,
-    /// The last address that the node itself has given over a link that `cluster-secret` protects.
+    /// The last address that the node itself has given over a protected link.
     pub(super) confirmed_address: Option<Address>,
+    pub trust: Trust,
 }
 
 impl Node {
@@ -290,6 +292,7 @@ impl Node {
             pending_address: None,
             has_replied_without_lease: false,
             confirmed_address: None,
+            trust: Trust::None,
         }
     }
 

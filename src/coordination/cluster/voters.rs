@@ -183,6 +183,7 @@ impl Cluster {
             is_released: self.has_released_lease(),
             is_leased: self.may_write(facts.now),
             is_too_old: false,
+            access: self.access(),
             is_eligible: self.is_eligible(facts),
             // Keys loaded from a file may be of any age, because a replica keeps the RDB of its last full sync even
             // with persistence disabled. An empty dataset counts, because it may be newer than the master's snapshot.

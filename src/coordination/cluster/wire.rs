@@ -25,6 +25,7 @@ use redstart_base::ids::RunId;
 use redstart_base::slots::{Slot, SlotSet};
 
 use super::NodeId;
+use super::access::Access;
 use super::addresses::ClientAddress;
 use super::nodes::{Address, Flags, Host};
 use super::voters::ConfigVersion;
@@ -68,6 +69,8 @@ const ACK_GROUP: u8 = 2;
 const SLOT_DATA: u8 = 4;
 const QUERY_REVISION_2: u8 = 8;
 const EMPTY: u8 = 16;
+/// The position of the two bits of `Access`.
+const ACCESS_SHIFT: u8 = 5;
 /// Valkey's extension types for `cluster-announce-client-*`. Redis 8 uses type 4 for a secret, so these are never sent
 /// to Redis.
 const CLIENT_IPV4: u16 = 4;
@@ -138,6 +141,7 @@ pub struct LeaseHeader {
     pub(crate) has_slot_data: bool,
     /// The sender has no keys.
     pub(crate) is_empty: bool,
+    pub(crate) access: Access,
     /// The replication id to which the sender's offset refers.
     pub(crate) history: Option<HistoryTag>,
     /// The replication id that the sender had before that one.
@@ -180,6 +184,7 @@ impl LeaseHeader {
             has_ack_group: more_bits & ACK_GROUP != 0,
             has_slot_data: more_bits & SLOT_DATA != 0,
             is_empty: more_bits & EMPTY != 0,
+            access: Access::from_bits(more_bits >> ACCESS_SHIFT),
             history,
             previous_history,
         })
@@ -209,6 +214,7 @@ impl LeaseHeader {
             (self.has_ack_group, ACK_GROUP),
             (self.has_slot_data, SLOT_DATA),
             (self.is_empty, EMPTY),
+            (true, (self.access as u8) << ACCESS_SHIFT),
         ]));
         put16(out, [self.history, self.previous_history].map(|tag| tag.map_or(0, |tag| tag.0.get())));
     }

@@ -12,6 +12,7 @@
 mod chain;
 mod ciphers;
 mod files;
+pub mod pairing;
 mod rsa_pss;
 mod secret;
 mod settings;
@@ -34,7 +35,7 @@ pub use chain::Chain;
 pub use files::{Certificate, Identity};
 /// The client side of a TLS session, for blocking connections.
 pub use rustls::ClientConnection;
-pub use secret::{SecretKeys, is_secret_mismatch};
+pub use secret::{PublicKey, SecretKeys, is_secret_mismatch, peer_key};
 pub use settings::{Acceptor, ClientAuth, Connector, Settings};
 
 use crate::net::stream::IoStatus;

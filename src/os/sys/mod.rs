@@ -37,6 +37,7 @@ pub mod procfs;
 pub mod random;
 pub mod signals;
 pub mod socket;
+pub(crate) mod spake2;
 pub(crate) mod stack_text;
 pub(crate) mod syslog;
 pub mod temp_files;

@@ -13,19 +13,19 @@ use aws_lc_sys as lc;
 
 /// A pointer to an AWS-LC object, with the function that releases it.
 #[derive(Debug)]
-struct Owned<T>(NonNull<T>, unsafe extern "C" fn(*mut T));
+pub(super) struct Owned<T>(NonNull<T>, unsafe extern "C" fn(*mut T));
 
 impl<T> Owned<T> {
     /// Takes ownership of `object`. Returns `None` if it is null, which is how AWS-LC reports a failure.
     ///
     /// # Safety
     /// `object` must be null or an owned reference that `free` releases.
-    unsafe fn new(object: *mut T, free: unsafe extern "C" fn(*mut T)) -> Option<Owned<T>> {
+    pub(super) unsafe fn new(object: *mut T, free: unsafe extern "C" fn(*mut T)) -> Option<Owned<T>> {
         clear_errors();
         NonNull::new(object).map(|object| Owned(object, free))
     }
 
-    fn get(&self) -> *mut T {
+    pub(super) fn get(&self) -> *mut T {
         self.0.as_ptr()
     }
 }

@@ -13,7 +13,8 @@ use redstart_base::errors::reason;
 use redstart_coordination::cluster::core::Level;
 use redstart_coordination::cluster::wire::Body;
 use redstart_coordination::cluster::{Action, Address, Cluster, Host, Message, Peer, To, Via, wire};
-use redstart_os::net::{Listener, tls};
+use redstart_os::net::Listener;
+use redstart_os::net::tls::{self, Connector, pairing};
 use redstart_store::config::{Config, MasterAddr};
 
 use crate::cluster::keys::slots_to_keep;
@@ -36,7 +37,7 @@ pub enum BusLink {
 
 /// Where an outgoing connection to a node goes.
 #[derive(Clone, Copy)]
-enum Destination {
+pub(super) enum Destination {
     Address(Address),
     Hostname,
     /// The host name, without replacing the node's outgoing link yet.
@@ -124,8 +125,11 @@ impl Server {
     }
 
     pub(crate) fn on_bus_link(&mut self, link: LinkId, end: BusLink, event: Event) {
+        if self.cluster.as_ref().is_some_and(|node| node.pairings.has(link)) {
+            return self.on_pairing_event(link, event);
+        }
         if let (Some(node), Event::Failed { error, .. } | Event::Closed(Some(error))) = (&mut self.cluster, &event)
-            && node.on_secret_error(end, error, self.clock.mono_us())
+            && node.on_secret_error(end, error, matches!(event, Event::Closed(_)), self.clock.mono_us())
         {
             return self.on_bus_link_change(link, end, false);
         }
@@ -182,15 +186,36 @@ impl Server {
         }
     }
 
+    /// Passes an incoming link on if it is for pairing or for queries, and closes it if it should have paired. Returns
+    /// false if it carries bus messages.
+    fn divert_incoming(&mut self, link: LinkId, end: BusLink) -> bool {
+        let (input, now_us) = (self.links.input(link), self.clock.mono_us());
+        let Some(node) = self.cluster.as_mut().filter(|_| input.len() >= pairing::SIGNATURE.len()) else { return true };
+        if input.starts_with(pairing::SIGNATURE) {
+            node.begin_pairing(&mut self.links, (link, end), None, now_us);
+            self.on_pairing_event(link, Event::Input(0));
+            return true;
+        }
+        if node.must_pair(&self.links, link) {
+            node.log_failed_handshake(end, secret::NOT_PAIRED, now_us);
+            self.links.close(&mut self.net, link);
+        } else if input.starts_with(modules::SIGNATURE) {
+            self.links.take(link, modules::SIGNATURE.len());
+            self.links.transfer(link, Owner::Modules);
+        } else {
+            return false;
+        }
+        self.on_bus_link_change(link, end, false);
+        true
+    }
+
     /// Processes all complete messages in the link's input buffer.
     fn read_bus(&mut self, link: LinkId, end: BusLink) {
         loop {
-            let input = self.links.input(link);
-            if matches!(end, BusLink::Incoming(_)) && input.starts_with(modules::SIGNATURE) {
-                self.links.take(link, modules::SIGNATURE.len());
-                self.links.transfer(link, Owner::Modules);
-                return self.on_bus_link_change(link, end, false);
+            if matches!(end, BusLink::Incoming(_)) && self.divert_incoming(link, end) {
+                return;
             }
+            let input = self.links.input(link);
             let message = match wire::length(input) {
                 Ok(Some(length)) if length <= MESSAGE_MAX && input.len() >= length => {
                     Message::parse(&input[..length]).map(|message| (message, length))
@@ -252,7 +277,6 @@ impl Server {
             );
             return true;
         }
-        node.received[message.body.kind().index()] += 1;
         let via = match end {
             BusLink::Outgoing(peer) => Via::Outgoing(peer),
             BusLink::Incoming(number) => match node.incoming.get_mut(&number) {
@@ -263,9 +287,21 @@ impl Server {
                 None => return false,
             },
         };
+        let key = node.key_of(&self.links, link);
+        if let Err(refusal) = node.core.admit(via, message, key.is_some()) {
+            node.log_refusal(end, refusal, self.clock.mono_us());
+            self.links.close(&mut self.net, link);
+            self.on_bus_link_change(link, end, false);
+            return false;
+        }
+        node.end_plain_links_if_closed(&mut self.links);
+        node.received[message.body.kind().index()] += 1;
         node.core.on_message(&facts, via, message);
-        node.confirm_sender(&mut self.links, link, via, message);
+        node.confirm_sender(key, via, message);
+        // The outgoing link may have been opened before the sender had a key.
+        let protected_sender = key.and_then(|_| node.core.nodes().find(message.sender));
         self.run_cluster_actions();
+        protected_sender.into_iter().for_each(|sender| self.replace_plain_link(sender));
         self.finish_revalidation();
         let Some(node) = &self.cluster else { return false };
         match end {
@@ -342,29 +378,53 @@ impl Server {
 
     fn connect_node(&mut self, peer: Peer, destination: Destination) {
         let Some(node) = &mut self.cluster else { return };
-        let is_probe = matches!(destination, Destination::HostnameProbe);
-        // Each lookup occupies a thread until the name service answers.
-        if is_probe && node.probes.is_looking_up(&self.links, peer) {
-            return;
+        if matches!(destination, Destination::HostnameProbe) {
+            // Each lookup occupies a thread until the name service answers.
+            if node.probes.is_looking_up(&self.links, peer) {
+                return;
+            }
+        } else if node.core.nodes().get(peer).is_some_and(|other| node.needs_pairing(other)) {
+            node.close_outgoing(&mut self.net, &mut self.links, peer);
+            return self.pair_with(peer, destination, true);
         }
-        let (host, port) = if let Destination::Address(address) = destination {
-            (address.host.to_string(), address.bus_port)
-        } else {
-            let Some(other) = node.core.nodes().get(peer) else { return };
-            (String::from_utf8_lossy(&other.hostname).into_owned(), other.address.bus_port)
-        };
-        let source = self.config.bind_source_addr.parse().ok();
-        let limit_us = Some(self.config.cluster_node_timeout.saturating_mul(1000));
-        let tls = node.secret.connector(&self.config, &self.tls, node.core.nodes().get(peer));
-        let to = Target { host: &host, port, source, limit_us, tls };
-        let owner = Owner::Bus(BusLink::Outgoing(peer));
-        let link = self.links.open(&mut self.net, owner, &to, self.clock.mono_us());
-        if is_probe {
+        self.link_to_node(peer, destination, false);
+    }
+
+    /// Opens the outgoing link to a node, or a probe. With `is_paired`, the node is known to accept this node's key.
+    pub(super) fn link_to_node(&mut self, peer: Peer, destination: Destination, is_paired: bool) {
+        let Some(node) = &self.cluster else { return };
+        let Some(other) = node.core.nodes().get(peer) else { return };
+        let tls = node.secret.connector(&self.config, &self.tls, other, is_paired);
+        let (Some(link), Some(node)) = (self.open_bus_link(peer, destination, tls), &mut self.cluster) else { return };
+        if matches!(destination, Destination::HostnameProbe) {
             node.probes.add(&mut self.net, &mut self.links, peer, link);
         } else {
             node.close_outgoing(&mut self.net, &mut self.links, peer);
             node.outgoing.insert(peer, link);
         }
+    }
+
+    /// Replaces a plain outgoing link with a protected one. Messages wait in the new link until it is up.
+    pub(super) fn replace_plain_link(&mut self, peer: Peer) {
+        let Some(node) = &self.cluster else { return };
+        let Some(other) = node.core.nodes().get(peer) else { return };
+        if let Some(&plain) = node.outgoing.get(&peer).filter(|link| secret::is_plain(&self.links, **link)) {
+            self.links.flush(plain);
+            self.link_to_node(peer, Destination::Address(other.address), true);
+        }
+    }
+
+    pub(super) fn open_bus_link(&mut self, peer: Peer, to: Destination, tls: Option<Connector>) -> Option<LinkId> {
+        let (host, port) = if let Destination::Address(address) = to {
+            (address.host.to_string(), address.bus_port)
+        } else {
+            let other = self.cluster.as_ref()?.core.nodes().get(peer)?;
+            (String::from_utf8_lossy(&other.hostname).into_owned(), other.address.bus_port)
+        };
+        let source = self.config.bind_source_addr.parse().ok();
+        let limit_us = Some(self.config.cluster_node_timeout.saturating_mul(1000));
+        let to = Target { host: &host, port, source, limit_us, tls: tls.as_ref() };
+        Some(self.links.open(&mut self.net, Owner::Bus(BusLink::Outgoing(peer)), &to, self.clock.mono_us()))
     }
 
     pub(super) fn send_message(&mut self, to: &To, message: &Message) {

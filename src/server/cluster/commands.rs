@@ -60,6 +60,10 @@ const SUBCOMMANDS: &[(&str, Subcommand)] = &[
         Ok(())
     }),
     ("nodes", info::nodes),
+    ("protect", |srv, call| {
+        srv.refresh_bus_access();
+        run_admin_command(srv, call, |core, _| core.protect()).map(|()| srv.refresh_bus_access())
+    }),
     ("replicas", info::replicas),
     ("replicate", replicate),
     ("reset", reset),
@@ -510,6 +514,8 @@ const HELP: &[&str] = &[
     "    Returns the id of this node's shard.",
     "NODES",
     "    Lists the nodes: <id> <ip:port@bus-port[,hostname]> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...",
+    "PROTECT",
+    "    Closes the cluster bus to hosts without the password, without waiting until the cluster is in use.",
     "REPLICATE (<node-id>|NO ONE)",
     "    Makes this node a replica of a master. NO ONE makes a replica an empty master.",
     "RESET [HARD|SOFT]",

@@ -166,6 +166,10 @@ impl ConfigFile {
         with_suffix(&self.path, ".position")
     }
 
+    pub fn key_path(&self) -> PathBuf {
+        with_suffix(&self.path, ".key")
+    }
+
     /// Locks and loads nodes.conf. Creates a new node if the file is missing or empty.
     pub fn open(config: &Config, seed: u64, facts: &Facts) -> Result<(ConfigFile, Cluster), String> {
         let (path, now) = (config.data_dir().join(&config.cluster_config_file), facts.now);

@@ -16,6 +16,7 @@ mod file;
 mod hostname_probes;
 mod info;
 mod keys;
+mod pairing;
 mod position;
 mod pubsub;
 mod route;
@@ -58,6 +59,7 @@ use super::startup;
 pub struct ClusterNode {
     pub core: Cluster,
     pub(crate) secret: secret::BusSecret,
+    pairings: pairing::Pairings,
     probes: hostname_probes::HostnameProbes,
     /// The outgoing bus links by peer. The next field holds the incoming links by id.
     outgoing: BTreeMap<Peer, LinkId>,
@@ -216,6 +218,7 @@ impl Server {
         self.cluster = Some(Box::new(ClusterNode {
             core,
             secret: secret::BusSecret::new(&self.config)?,
+            pairings: Default::default(),
             probes: Default::default(),
             outgoing: BTreeMap::new(),
             incoming: BTreeMap::new(),
@@ -242,6 +245,7 @@ impl Server {
             writers: Vec::new(),
             writes_leased_until: None,
         }));
+        self.refresh_bus_access();
         self.reset_slot_costs();
         bus_while_blocked::install_restore(&mut self.registry);
         self.exec.set_flag(SlowPathFlags::CLUSTER, true);
@@ -357,6 +361,7 @@ impl Server {
         let facts = self.cluster_facts();
         let mut settings = settings(&self.config);
         self.tick_cluster_save();
+        self.tick_pairings(now_us);
         if let Some(node) = &mut self.cluster {
             node.next_tick_us = now_us + TICK_US;
             node.limit_handshakes(&mut self.net, &mut self.links, now_us);
@@ -368,6 +373,7 @@ impl Server {
             }
             node.core.settings = settings;
             node.core.tick(&facts);
+            node.end_plain_links_if_closed(&mut self.links);
         }
         self.refresh_hide_expired();
         self.run_cluster_actions();
@@ -505,6 +511,7 @@ impl ClusterNode {
     }
 
     fn close_outgoing(&mut self, net: &mut Reactor, links: &mut super::runtime::links::Links, peer: Peer) {
+        self.pairings.cancel(net, links, peer);
         if let Some(link) = self.outgoing.remove(&peer) {
             links.close(net, link);
         }

@@ -1,7 +1,8 @@
-//! `cluster-secret`: which connections on the bus port use the secret, and which are refused.
+//! Protected links: which connections on the bus port use TLS with this node's key, and which are refused.
 //!
-//! Without protected mode, a node tries TLS first and falls back to a plain link, and it accepts both kinds. A node that
-//! gets a secret closes its plain links, so that its peers try TLS again. With `tls-cluster`, the secret is not used.
+//! The key comes from `cluster-secret`, or from a secret of the node's own if it pairs. While the bus is open, a node
+//! accepts both kinds of link. With `cluster-secret`, it tries TLS first and falls back to a plain link, and a node that
+//! gets a secret closes its other links, so that its peers try TLS again. With `tls-cluster`, no key is used.
 //!
 //! Invariants: in protected mode, every bus link and query link is TLS from its first byte. No link outlives the
 //! secret that its peer has presented.
@@ -10,17 +11,21 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
+use std::path::Path;
 
+use redstart_base::errors::reason;
+use redstart_base::ids::RunId;
+use redstart_coordination::cluster::access::{Access, BusKey, Refusal, Trust};
 use redstart_coordination::cluster::{Host, Message, Node, NodeId, Via};
-use redstart_os::net::Stream;
-use redstart_os::net::tls::{Acceptor, Connector, SecretKeys, is_secret_mismatch};
-use redstart_store::config::Config;
+use redstart_os::net::tls::{self, Acceptor, Connector, SecretKeys, is_secret_mismatch};
+use redstart_os::sys::{files, fsync, random};
+use redstart_store::config::{BusProtection, Config, MasterAddr};
 
 use super::bus::{host_of, master_address};
 use super::{BusLink, ClusterNode};
 use crate::Server;
 use crate::runtime::event_loop::Reactor;
-use crate::runtime::links::{LinkId, Links, Owner};
+use crate::runtime::links::{LinkId, Links, Owner, is_tls_refusal};
 use crate::runtime::tls::Tls;
 
 /// The limit on unfinished incoming handshakes, in addition to a bus link and a query link for each known node.
@@ -33,14 +38,24 @@ const MISMATCH_REPORT_US: u64 = 5_000_000;
 const WRONG_SECRET: &str =
     "the two nodes have a different cluster-secret. Each must accept the first secret of the other";
 const PEER_HAS_NO_SECRET: &str = "it does not use cluster-secret. If it is a node of this cluster, give it the secret";
+pub(super) const NOT_PAIRED: &str = "it has not proved the password. A Redstart node needs the same password. To admit \
+    Redis, Valkey or Redstart 0.7.0, set cluster-bus-port-protected-mode no on every node of this cluster";
+const OPEN_SENDER: &str = "its bus is open, and the bus of this cluster is closed. INFO cluster there shows why. To \
+    admit it anyway, set cluster-bus-port-protected-mode no on every node of this cluster";
 pub(super) const UNEXPECTED_TLS: &str = "it uses cluster-secret or tls-cluster, and this node uses neither";
 
 #[derive(Default)]
 pub(crate) struct BusSecret {
     keys: Option<SecretKeys>,
+    /// The keys come from `cluster-secret`.
+    is_configured: bool,
+    /// The keys come from `cluster-secret`, and protected mode is on.
+    is_required: bool,
+    /// The bus has closed, and its plain links have been ended.
+    is_closed: bool,
     /// The incoming links whose handshake may be unfinished, oldest first.
     handshakes: VecDeque<Handshake>,
-    /// The nodes that have rejected this node's secret. A TLS 1.3 client learns that only after it has connected, which
+    /// The nodes that have rejected this node's key. A TLS 1.3 client learns that only after it has connected, which
     /// is too late for the fallback in `Links`.
     rejected_by: BTreeSet<NodeId>,
     /// The peer and the time of the last handshake that failed because of a wrong secret.
@@ -59,22 +74,35 @@ struct Handshake {
 /// Returns the keys that the bus uses under `config`, if any.
 pub(crate) fn derive_keys(config: &Config) -> Result<Option<SecretKeys>, String> {
     let Some(own) = config.cluster_secret.first().filter(|_| !config.tls_cluster) else { return Ok(None) };
-    let mut keys = SecretKeys::derive(own, config.cluster_secret.get(1).map(String::as_str))
-        .map_err(|error| format!("Deriving a key from cluster-secret failed: {error}"))?;
-    keys.connector.is_optional = !config.cluster_bus_port_protected_mode;
-    Ok(Some(keys))
+    let keys = SecretKeys::derive(own, config.cluster_secret.get(1).map(String::as_str));
+    keys.map(Some).map_err(|error| format!("Deriving a key from cluster-secret failed: {error}"))
+}
+
+/// Reads the node's own secret, or creates it. A new secret only makes the node pair again.
+fn own_secret(path: &Path) -> io::Result<RunId> {
+    if let Some(secret) = std::fs::read(path).ok().and_then(|text| RunId::parse(text.trim_ascii())) {
+        return Ok(secret);
+    }
+    let mut bytes = [0; RunId::LEN / 2];
+    random::fill(&mut bytes)?;
+    let secret = RunId::from_bytes(&bytes);
+    // After the start, only the command that sets the first password leads here.
+    let _exemption = fsync::allow(fsync::Exemption::Command);
+    if let Err(error) = files::replace_file(path, format!("{secret}\n").as_bytes(), 0o600) {
+        log::warn!(
+            "Writing {} failed: {}. After a restart, this node needs the current password of the others.",
+            path.display(),
+            reason(&error)
+        );
+    }
+    Ok(secret)
 }
 
 fn bus_port_links(links: &Links) -> impl Iterator<Item = LinkId> {
     links.owned_by(|owner| matches!(owner, Owner::Bus(_) | Owner::Modules))
 }
 
-/// Returns the established bus links and query links that do not use TLS.
-pub(crate) fn plain_links(links: &Links) -> impl Iterator<Item = &Stream> {
-    bus_port_links(links).filter_map(|link| links.established(link)).filter(|stream| !stream.is_tls())
-}
-
-fn is_plain(links: &Links, link: LinkId) -> bool {
+pub(crate) fn is_plain(links: &Links, link: LinkId) -> bool {
     links.established(link).is_some_and(|stream| !stream.is_tls())
 }
 
@@ -84,55 +112,124 @@ fn is_protected(keys: Option<&SecretKeys>, links: &Links, link: LinkId) -> bool 
 
 impl BusSecret {
     pub(super) fn new(config: &Config) -> Result<BusSecret, String> {
-        Ok(BusSecret { keys: derive_keys(config)?, ..BusSecret::default() })
+        Ok(BusSecret::with(derive_keys(config)?, config))
+    }
+
+    fn with(keys: Option<SecretKeys>, config: &Config) -> BusSecret {
+        let is_configured = keys.is_some();
+        let is_required = is_configured && config.cluster_bus_port_protected_mode == BusProtection::Yes;
+        BusSecret { keys, is_configured, is_required, ..BusSecret::default() }
+    }
+
+    /// Derives keys from the node's own secret, unless it has keys.
+    pub(super) fn ensure_keys(&mut self, path: &Path) {
+        if self.keys.is_none() {
+            let secret = own_secret(path).expect("the kernel has supplied random bytes at startup");
+            self.keys = Some(SecretKeys::derive(secret.as_str(), None).expect("every seed gives an Ed25519 key"));
+        }
+    }
+
+    pub(super) fn own_key(&self) -> BusKey {
+        self.keys.as_ref().map(|keys| keys.own).unwrap_or_default()
+    }
+
+    /// Replaces the paired keys that new links may present.
+    pub(super) fn accept(&self, paired: impl Iterator<Item = BusKey>) {
+        if let Some(keys) = self.keys.as_ref().filter(|_| !self.is_required) {
+            keys.set_paired(paired.collect());
+        }
     }
 
     pub(crate) fn is_used(&self) -> bool {
-        self.keys.is_some()
+        self.is_configured
     }
 
     pub(crate) fn is_required(&self) -> bool {
-        self.keys.as_ref().is_some_and(|keys| !keys.connector.is_optional)
+        self.is_required
+    }
+
+    pub(super) fn is_rejected_by(&self, node: &Node) -> bool {
+        self.rejected_by.contains(&node.id)
     }
 
     /// Returns the acceptor that every incoming connection must pass, in protected mode.
     pub(super) fn required_acceptor(&self) -> Option<&Acceptor> {
-        self.keys.as_ref().filter(|_| self.is_required()).map(|keys| &keys.acceptor)
+        self.keys.as_ref().filter(|_| self.is_required).map(|keys| &keys.acceptor)
     }
 
-    /// Returns the connector for the bus port of a node, or `None` for a plain link.
-    pub(crate) fn connector<'a>(&'a self, config: &Config, tls: &'a Tls, to: Option<&Node>) -> Option<&'a Connector> {
-        let Some(keys) = &self.keys else { return tls.connector.as_ref().filter(|_| config.tls_cluster) };
-        let is_rejected = to.is_some_and(|node| self.rejected_by.contains(&node.id));
-        (self.is_required() || !is_rejected).then_some(&keys.connector)
+    /// Returns true if a link to `node` must not fall back to a plain one.
+    pub(crate) fn insists_on_tls(&self, node: &Node) -> bool {
+        !self.is_open() || node.key().is_some() && !self.is_rejected_by(node)
     }
 
-    /// Returns true if a password may be sent to the client port of `node`. Its address may come from nodes.conf, or
-    /// from the time before protected mode.
+    /// Returns the connector for the bus port of a node, or `None` for a plain link. With `is_paired`, the node is known
+    /// to accept this node's key.
+    pub(crate) fn connector(&self, config: &Config, tls: &Tls, to: &Node, is_paired: bool) -> Option<Connector> {
+        let Some(keys) = &self.keys else { return tls.connector.clone().filter(|_| config.tls_cluster) };
+        let mut connector = keys.connector.clone();
+        connector.is_optional = !is_paired && !self.insists_on_tls(to);
+        (!connector.is_optional || self.is_configured && !self.is_rejected_by(to)).then_some(connector)
+    }
+
+    /// Returns true if `masterauth` may be sent to the client port of `node`. Its address may come from nodes.conf, or
+    /// from the time when the bus was open.
     pub(super) fn trusts_address_of(&self, node: &Node) -> bool {
-        !self.is_required() || node.is_address_confirmed()
+        self.is_open() || node.is_address_confirmed()
     }
 
-    /// Switches to new keys, and closes the links that they do not protect.
-    pub(crate) fn replace_keys(&mut self, links: &mut Links, keys: Option<SecretKeys>) {
-        if self.keys.is_none() && keys.is_none() {
+    fn is_open(&self) -> bool {
+        !self.is_required && !self.is_closed
+    }
+
+    /// Switches to the keys of a changed configuration, and closes the links that they do not protect.
+    pub(crate) fn replace_keys(&mut self, links: &mut Links, keys: Option<SecretKeys>, config: &Config) {
+        if !self.is_configured && keys.is_none() && !config.tls_cluster {
             return;
         }
-        let outdated: Vec<_> =
-            bus_port_links(links).filter(|link| !is_protected(keys.as_ref(), links, *link)).collect();
-        outdated.into_iter().for_each(|link| links.abort(link));
-        *self = BusSecret { keys, ..BusSecret::default() };
-    }
-
-    /// Returns the host with a wrong secret, while it keeps trying or has fallen back to a plain link.
-    pub(crate) fn mismatched_host(&self, links: &Links, now_us: u64) -> Option<Host> {
-        let (host, at_us) = self.mismatch?;
-        let has_plain_link = plain_links(links).any(|stream| host_of(stream.peer()) == host);
-        (has_plain_link || now_us < at_us + MISMATCH_REPORT_US).then_some(host)
+        // The peers must see that this node presents the secret's key now.
+        let kept = keys.as_ref().filter(|_| self.is_configured);
+        let outdated: Vec<_> = bus_port_links(links).filter(|link| !is_protected(kept, links, *link)).collect();
+        if self.keys.is_some() || keys.is_some() {
+            outdated.into_iter().for_each(|link| links.abort(link));
+        }
+        *self = BusSecret::with(keys, config);
     }
 }
 
 impl ClusterNode {
+    /// Returns the established bus links and query links that do not use TLS.
+    pub(crate) fn plain_links<'a>(&'a self, links: &'a Links) -> impl Iterator<Item = LinkId> + 'a {
+        bus_port_links(links).filter(|link| is_plain(links, *link) && !self.pairings.has(*link))
+    }
+
+    /// Returns the host with a wrong secret, while it keeps trying or has fallen back to a plain link.
+    pub(crate) fn mismatched_host(&self, links: &Links, now_us: u64) -> Option<Host> {
+        let (host, at_us) = self.secret.mismatch?;
+        let mut streams = self.plain_links(links).filter_map(|link| links.established(link));
+        (streams.any(|stream| host_of(stream.peer()) == host) || now_us < at_us + MISMATCH_REPORT_US).then_some(host)
+    }
+
+    pub(super) fn end_plain_links_if_closed(&mut self, links: &mut Links) {
+        let is_closed = self.pairs() && self.core.access() == Access::Closed;
+        if !std::mem::replace(&mut self.secret.is_closed, is_closed) && is_closed {
+            self.plain_links(links).collect::<Vec<_>>().into_iter().for_each(|link| links.abort(link));
+        }
+    }
+
+    /// Returns true if an incoming link may only pair.
+    pub(super) fn must_pair(&self, links: &Links, link: LinkId) -> bool {
+        self.secret.is_closed && is_plain(links, link)
+    }
+
+    /// Returns true if this node may send `requirepass` to the client port of `node`.
+    pub(super) fn may_send_requirepass(&self, node: &Node) -> bool {
+        !self.pairs() || node.is_address_confirmed() || node.trust == Trust::Inherited
+    }
+
+    pub(super) fn handshake_timeout_us(&self) -> u64 {
+        self.core.settings.node_timeout.unsigned_abs().max(MIN_HANDSHAKE_TIMEOUT_MS).saturating_mul(1000)
+    }
+
     /// Returns an error that names a node from which protected mode with `keys` would separate this one.
     pub(crate) fn check_links_are_protected(&self, links: &Links, keys: &SecretKeys) -> Result<(), String> {
         let nodes = self.core.nodes();
@@ -168,49 +265,61 @@ impl ClusterNode {
     /// a node out.
     pub(super) fn limit_handshakes(&mut self, net: &mut Reactor, links: &mut Links, now_us: u64) {
         let limit = SPARE_HANDSHAKES + 2 * self.core.nodes().len();
-        let timeout_ms = self.core.settings.node_timeout.unsigned_abs().max(MIN_HANDSHAKE_TIMEOUT_MS);
-        let handshakes = &mut self.secret.handshakes;
-        handshakes.retain(|it| self.incoming.contains_key(&it.number) && links.established(it.link).is_none());
+        let (timeout_us, mut handshakes) = (self.handshake_timeout_us(), std::mem::take(&mut self.secret.handshakes));
+        let is_unfinished = |link| links.established(link).is_none() || self.must_pair(links, link);
+        handshakes.retain(|it| self.incoming.contains_key(&it.number) && is_unfinished(it.link));
         while let Some(oldest) = handshakes.front()
-            && (handshakes.len() > limit || now_us.saturating_sub(oldest.began_us) / 1000 > timeout_ms)
+            && (handshakes.len() > limit || now_us.saturating_sub(oldest.began_us) > timeout_us)
         {
             links.close(net, oldest.link);
             self.incoming.remove(&oldest.number);
+            self.pairings.forget(oldest.link);
             handshakes.pop_front();
         }
+        self.secret.handshakes = handshakes;
     }
 
-    /// Records what a message proves about its sender, if the secret protects its link.
-    pub(super) fn confirm_sender(&mut self, links: &mut Links, link: LinkId, via: Via, message: &Message) {
-        if !is_protected(self.secret.keys.as_ref(), links, link) {
-            return;
-        }
+    /// Returns the key that protects a link.
+    pub(super) fn key_of(&self, links: &Links, link: LinkId) -> Option<BusKey> {
+        links.established(link).filter(|_| self.secret.keys.is_some()).and_then(tls::peer_key)
+    }
+
+    pub(super) fn log_refusal(&mut self, end: BusLink, refusal: Refusal, now_us: u64) {
+        self.log_failed_handshake(end, if refusal == Refusal::OpenSender { OPEN_SENDER } else { NOT_PAIRED }, now_us);
+    }
+
+    /// Records what a message proves about its sender. `key` protects its link.
+    pub(super) fn confirm_sender(&mut self, key: Option<BusKey>, via: Via, message: &Message) {
         let Some(sender) = self.core.nodes().find(message.sender) else { return };
-        self.core.confirm_address(sender, via, message);
-        self.secret.rejected_by.remove(&message.sender);
-        // The outgoing link may have fallen back just before the sender got the secret.
-        if let Some(&outgoing) = self.outgoing.get(&sender).filter(|link| is_plain(links, **link)) {
-            links.abort(outgoing);
+        self.core.record_key(sender, message, key);
+        if key.is_some() {
+            self.core.confirm_address(sender, via, message);
+            self.secret.rejected_by.remove(&message.sender);
         }
     }
 
-    /// Handles the error that has ended a link. Returns true if the secret is its cause.
-    pub(super) fn on_secret_error(&mut self, end: BusLink, error: &io::Error, now_us: u64) -> bool {
-        if !self.secret.is_used() || error.kind() != io::ErrorKind::InvalidData {
+    /// Handles the error that has ended a link. Returns true if a key is its cause.
+    pub(super) fn on_secret_error(&mut self, end: BusLink, error: &io::Error, was_up: bool, now_us: u64) -> bool {
+        if self.secret.keys.is_none() {
             return false;
         }
-        if !is_secret_mismatch(error) {
-            self.log_failed_handshake(end, PEER_HAS_NO_SECRET, now_us);
-            return true;
-        }
-        self.log_failed_handshake(end, WRONG_SECRET, now_us);
-        self.secret.mismatch = Some((self.remote_host(end), now_us));
-        if let BusLink::Outgoing(peer) = end {
+        let is_mismatch = is_secret_mismatch(error);
+        if let BusLink::Outgoing(peer) = end
+            && (is_mismatch || !was_up && is_tls_refusal(error))
+        {
             let nodes = self.core.nodes();
             self.secret.rejected_by.retain(|id| nodes.find(*id).is_some());
             self.secret.rejected_by.extend(nodes.get(peer).map(|node| node.id));
         }
-        true
+        let is_invalid = error.kind() == io::ErrorKind::InvalidData;
+        // A node that pairs logs the result of that instead.
+        if is_invalid && self.secret.is_configured && !self.pairs() {
+            self.log_failed_handshake(end, if is_mismatch { WRONG_SECRET } else { PEER_HAS_NO_SECRET }, now_us);
+            if is_mismatch {
+                self.secret.mismatch = Some((self.remote_host(end), now_us));
+            }
+        }
+        is_invalid
     }
 
     pub(super) fn log_failed_handshake(&mut self, end: BusLink, reason: &'static str, now_us: u64) {
@@ -232,11 +341,18 @@ impl ClusterNode {
 }
 
 impl Server {
-    /// Returns true if this replica may send its password to a master at this address.
-    pub(crate) fn trusts_master_address(&self, host: &str, port: u16) -> bool {
-        let Some(own) = self.cluster.as_ref().filter(|own| own.secret.is_required()) else { return true };
-        let confirmed = own.core.nodes().iter().filter(|(_, node)| node.is_address_confirmed());
-        let mut addresses = confirmed.map(|(_, node)| master_address(&self.config, &own.core, &node.address));
-        addresses.any(|address| address.host == host && address.port == port)
+    /// Returns `None` if this replica must wait until the master at this address has confirmed it. Otherwise returns
+    /// whether it may send `requirepass` there.
+    pub(crate) fn trust_in_master(&self, host: &str, port: u16) -> Option<bool> {
+        let Some(own) = &self.cluster else { return Some(false) };
+        let is_there = |address: MasterAddr| address.host == host && address.port == port;
+        let nodes = || {
+            let all = own.core.nodes().iter().map(|(_, node)| node);
+            all.filter(|node| is_there(master_address(&self.config, &own.core, &node.address)))
+        };
+        let may_send = !own.pairs() || nodes().any(|node| own.may_send_requirepass(node));
+        let awaits_key = !may_send && self.config.masterauth.is_empty() && nodes().any(|node| node.key().is_some());
+        let is_confirmed = own.secret.is_open() || nodes().any(Node::is_address_confirmed);
+        (is_confirmed && !awaits_key).then_some(may_send)
     }
 }

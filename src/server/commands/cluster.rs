@@ -59,6 +59,7 @@ pub const COMMANDS: &[ServerCommand] = &[
     SLOTS,
     SYNCSLOTS,
     VOTERS,
+    PROTECT,
     TRIMSLOTS,
 ];
 
@@ -519,6 +520,15 @@ pub const TRIMSLOTS: ServerCommand = Command::new(
         ..Spec::BASE
     },
 );
+
+/// CLUSTER PROTECT, a subcommand that only Redstart has.
+pub const PROTECT: ServerCommand = subcommand(Spec {
+    name: "cluster|protect",
+    arity: 2,
+    complexity: "O(N) for N known nodes.",
+    summary: "Closes the cluster bus to hosts without the password, before the cluster is in use.",
+    ..CHANGE_SPEC
+});
 
 /// CLUSTER VOTERS, a subcommand that only Redstart has.
 pub const VOTERS: ServerCommand = subcommand(Spec {

@@ -222,6 +222,10 @@ const APPLY_RULES: &[Rule<ApplyFn>] = &[
     on_change(&["appendfsync"], Server::refresh_effect_mask),
     rule(&["metrics-port", "metrics-bind", "maxclients"], metrics::reserve_descriptors),
     rule(&["requirepass"], set_default_password),
+    on_change(
+        &["requirepass", "cluster-bus-port-protected-mode", "cluster-secret", "tls-cluster"],
+        Server::refresh_bus_access,
+    ),
     on_change(&["proc-title-template", "port", "tls-port", "bind"], set_title),
 ];
 

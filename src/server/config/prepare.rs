@@ -20,7 +20,7 @@ use redstart_coordination::cluster::Cluster;
 use redstart_os::net::{Listener, SuspendedListeners};
 use redstart_os::sys::{alloc, collate, fork, process};
 use redstart_store::config::check::require_protected_bus;
-use redstart_store::config::{Config, OomScoreAdj};
+use redstart_store::config::{BusProtection, Config, OomScoreAdj};
 
 use crate::cluster::secret;
 use crate::diagnostics::metrics;
@@ -65,14 +65,14 @@ pub fn protected_bus(srv: &Server, new_config: &mut Config) -> Result<PreparedCh
     require_protected_bus(new_config)?;
     let keys = secret::derive_keys(new_config)?;
     if let (Some(node), Some(keys)) = (&srv.cluster, &keys)
-        && new_config.cluster_bus_port_protected_mode
-        && !srv.config.cluster_bus_port_protected_mode
+        && new_config.cluster_bus_port_protected_mode == BusProtection::Yes
+        && !node.secret.is_required()
     {
         node.check_links_are_protected(&srv.links, keys)?;
     }
     Ok(PreparedChange::new(move |srv| {
         if let Some(node) = &mut srv.cluster {
-            node.secret.replace_keys(&mut srv.links, keys);
+            node.secret.replace_keys(&mut srv.links, keys, &srv.config);
         }
     }))
 }

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_coordination::cluster::access::Trust;
 use redstart_coordination::cluster::{Node, NodeId};
 use redstart_modules::context::{KeyAccess, Permissions};
 use redstart_modules::state::State;
@@ -17,7 +18,8 @@ use redstart_store::config::TlsAuthClientsUser;
 
 use super::CallerPermissions;
 use super::messages::Request;
-use super::peers::Network;
+use super::peers::{Network, find};
+use crate::cluster::secret::is_plain;
 use crate::runtime::links::LinkId;
 
 /// The first notices of a link can precede its logins, so only this refusal is logged.
@@ -75,7 +77,10 @@ impl Logins {
     pub(super) fn record(&mut self, network: &Network<'_>, link: LinkId, request: &Request) {
         let (users, session) = (&network.acl.users, self.session(network, link, request.sender));
         let salt = network.cluster.nodes().me().id;
-        if let Some(id) = users.find(&request.command.user)
+        // Whoever has seen a proof can repeat it, so a plain link counts only for a node that has never paired.
+        let is_inherited = find(network.cluster, request.sender).is_some_and(|node| node.trust == Trust::Inherited);
+        if (!network.pairs || is_inherited || !is_plain(network.links, link))
+            && let Some(id) = users.find(&request.command.user)
             && !session.users.contains(&id)
             && users.get(id).is_some_and(|user| !user.nopass && user.accepts_proofs(salt.as_bytes(), &request.proofs))
         {

@@ -148,8 +148,8 @@ impl ChangeSubscribers {
 /// Returns the coordinator with what it needs of the server, if this is a cluster node.
 fn coordination(srv: &mut Server) -> Option<(&mut Coordinator, Network<'_>)> {
     let Server { cluster, acl, links, net, config, tls, clock, coordinator, .. } = srv;
-    let (cluster, secret) = cluster.as_ref().map(|node| (&node.core, &node.secret))?;
-    Some((coordinator, Network { cluster, acl, links, net, config, tls, secret, now_us: clock.mono_us() }))
+    let (cluster, secret, pairs) = cluster.as_ref().map(|node| (&node.core, &node.secret, node.pairs()))?;
+    Some((coordinator, Network { cluster, acl, links, net, config, tls, secret, pairs, now_us: clock.mono_us() }))
 }
 
 /// Runs a command that needs the state. In a cluster, this may block the client until other nodes have answered.

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use redstart_coordination::cluster::access::Trust;
 use redstart_coordination::cluster::coverage::Assignment;
 use redstart_coordination::cluster::{Cluster, Host, Node, NodeId};
 use redstart_store::call::CmdError;
@@ -15,7 +16,7 @@ use redstart_store::config::Config;
 use super::logins::Logins;
 use super::messages::{Command, Message, PING_ID, Request, SIGNATURE};
 use crate::client::acl::AclState;
-use crate::cluster::secret::BusSecret;
+use crate::cluster::secret::{BusSecret, is_plain};
 use crate::runtime::event_loop::Reactor;
 use crate::runtime::links::{LinkId, Links, Owner, Target};
 use crate::runtime::tls::Tls;
@@ -35,6 +36,8 @@ pub(super) struct Network<'a> {
     pub config: &'a Config,
     pub tls: &'a Tls,
     pub secret: &'a BusSecret,
+    /// This node pairs, so it exchanges password proofs only with the nodes that it trusts.
+    pub pairs: bool,
     pub now_us: u64,
 }
 
@@ -82,6 +85,12 @@ impl Peers {
         if node.lacks_shard_queries() {
             return Err(unsupported(node));
         }
+        if network.pairs && node.trust != Trust::Inherited && !network.secret.insists_on_tls(node) {
+            return Err(CmdError::text(format!(
+                "NOPERM The command needs the node {}, which has not proved the password on the cluster bus",
+                describe(cluster, to)
+            )));
+        }
         Ok(self.links.entry(to).or_insert_with(|| network.connect(node)).id)
     }
 
@@ -111,8 +120,10 @@ impl Peers {
     pub(super) fn check_links(&mut self, network: &mut Network<'_>, logins: &Logins) -> Vec<NodeId> {
         let mut closed = Vec::new();
         self.links.retain(|id, link| {
-            let is_current =
-                |node: &&Node| !node.is_failing() && link.address == (node.address.host, node.address.bus_port);
+            let is_current = |node: &&Node| {
+                let has_got_key = network.secret.insists_on_tls(node) && is_plain(network.links, link.id);
+                !node.is_failing() && !has_got_key && link.address == (node.address.host, node.address.bus_port)
+            };
             match find(network.cluster, *id).filter(is_current) {
                 Some(node) if link.silence_us <= network.node_timeout_us() => {
                     if network.now_us >= link.next_ping_us {
@@ -167,12 +178,13 @@ impl Network<'_> {
     }
 
     fn connect(&mut self, node: &Node) -> PeerLink {
+        let tls = self.secret.connector(self.config, self.tls, node, false);
         let target = Target {
             host: node.address.host.as_str(),
             port: node.address.bus_port,
             source: self.config.bind_source_addr.parse().ok(),
             limit_us: Some(self.node_timeout_us()),
-            tls: self.secret.connector(self.config, self.tls, Some(node)),
+            tls: tls.as_ref(),
         };
         let id = self.links.open(self.net, Owner::Modules, &target, self.now_us);
         self.links.send(id, SIGNATURE);

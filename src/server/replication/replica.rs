@@ -98,7 +98,7 @@ fn link_settings(config: &Config) -> Settings {
     Settings {
         user: given(config.masteruser.as_bytes()),
         password: given(&config.masterauth),
-        fallback_password: given(&config.requirepass).filter(|_| config.cluster_enabled),
+        fallback_password: given(&config.requirepass),
         listening_port: match config.replica_announce_port {
             0 if config.tls_replication && config.tls_port != 0 => config.tls_port,
             0 => config.port,

@@ -179,14 +179,14 @@ struct ConnectPlan {
 }
 
 impl ConnectPlan {
-    /// Returns true if TLS is optional, and `error` shows that the peer was reached but the handshake failed.
     fn may_retry_without_tls(&self, error: &io::Error) -> bool {
-        self.tls.as_ref().is_some_and(|tls| tls.is_optional)
-            && matches!(
-                error.kind(),
-                io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::InvalidData
-            )
+        self.tls.as_ref().is_some_and(|tls| tls.is_optional) && is_tls_refusal(error)
     }
+}
+
+/// Returns true if the error of a connection attempt shows that the peer was reached but the handshake failed.
+pub fn is_tls_refusal(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::InvalidData)
 }
 
 impl Default for Links {
@@ -647,7 +647,7 @@ impl Links {
     }
 
     /// Writes up to `WRITE_SIZE` bytes, and queues the link again if the socket may accept more.
-    fn flush(&mut self, id: LinkId) {
+    pub fn flush(&mut self, id: LinkId) {
         if let Some(link) = self.find(id) {
             link.flush();
             if link.writable {

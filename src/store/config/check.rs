@@ -56,7 +56,10 @@ pub fn ignored_password(config: &Config, user: DefaultUser) -> Option<(String, &
 /// Returns an error if `cluster-bus-port-protected-mode` demands an authenticated cluster bus, and the bus is not.
 pub fn require_protected_bus(config: &Config) -> Result<(), &'static str> {
     let can_authenticate = config.tls_cluster || !config.cluster_secret.is_empty();
-    if config.cluster_enabled && config.cluster_bus_port_protected_mode && !can_authenticate {
+    if config.cluster_enabled
+        && config.cluster_bus_port_protected_mode == super::BusProtection::Yes
+        && !can_authenticate
+    {
         return Err(
             "cluster-bus-port-protected-mode is enabled but tls-cluster is disabled and cluster-secret is not set, so \
              every host that reaches the cluster bus port could join the cluster",

@@ -253,6 +253,8 @@ fn lines(directive: &Directive, config: &Config, default: &Config) -> Vec<Line> 
     let is_default = directive.get(config) == directive.get(default);
     let one = |value: &[u8]| vec![Line { text: [directive.name.as_bytes(), b" ", value].concat(), force: !is_default }];
     match directive.kind {
+        // Redis does not know the default value.
+        Kind::Choice { .. } if is_default && directive.name == "cluster-bus-port-protected-mode" => Vec::new(),
         Kind::YesNo { .. } | Kind::Choice { .. } | Kind::Module(_) => one(&directive.get(config)),
         Kind::Number { get, format, .. } => one(number_text(get(config), format).as_bytes()),
         Kind::Text { .. } | Kind::Bytes { .. } | Kind::ModuleText(_) => {

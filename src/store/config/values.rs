@@ -161,6 +161,16 @@ pub enum TlsAuthClients {
 }
 choice!(TlsAuthClients: "no" => No, "yes" => Yes, "optional" => Optional);
 
+/// `cluster-bus-port-protected-mode`: whether the cluster bus refuses plain links.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BusProtection {
+    No,
+    Yes,
+    /// Once all nodes have proved the password.
+    Auto,
+}
+choice!(BusProtection: "no" => No, "yes" => Yes, "auto" => Auto);
+
 /// `tls-auth-clients-user`: which certificate field is used to authenticate a client as an ACL user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsAuthClientsUser {

@@ -398,7 +398,7 @@ fn access(settings: &Settings, user: Option<DefaultUser>) -> Vec<Verdict> {
 }
 
 fn bus_access(info: &Info) -> Vec<Verdict> {
-    let found = bus_secret::mismatch(info).into_iter().chain(bus_secret::not_required(info));
+    let found = bus_secret::mismatch(info).into_iter().chain(bus_secret::open_bus(info));
     found.map(|(what, remedy)| Verdict::new(Level::Warning, what, remedy)).collect()
 }
 

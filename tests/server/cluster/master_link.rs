@@ -82,10 +82,12 @@ fn replication_works_for_a_user_without_cluster_myid() {
 #[test]
 fn a_node_without_masterauth_tries_its_own_requirepass() {
     let port = cluster_ports(2);
-    let (master, replica) = (start(port, &["--requirepass", PASSWORD]), start(port + 1, &[]));
+    let (master, replica) = (start(port, &[]), start(port + 1, &[]));
     let (mut admin, mut client) = (master.client(), replica.client());
-    ok(&mut admin, &["AUTH", PASSWORD]);
     replicate(&mut client, &mut admin);
+    wait_for_link(&mut client);
+    ok(&mut admin, &["CONFIG", "SET", "requirepass", PASSWORD]);
+    admin.call(&["CLIENT", "KILL", "TYPE", "replica"]);
     wait_for_error(&mut client, "asks for a password - set masterauth");
     ok(&mut client, &["CONFIG", "SET", "requirepass", "another-secret"]);
     wait_for_error(&mut client, "rejects this node's requirepass");

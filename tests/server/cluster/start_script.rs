@@ -94,6 +94,11 @@ fn start_cluster_script_supports_start_status_stop_and_clean() {
     assert_eq!(fs::metadata(configuration).unwrap().mode() & 0o777, 0o600);
     let mut client = Client::connect(cluster.first);
     assert_eq!(client.call(&["AUTH", PASSWORD]), status("OK"));
+    let stranger = crate::harness::Server::cluster_nodes(1).remove(0);
+    assert_eq!(stranger.client().call(&["CLUSTER", "MEET", "127.0.0.1", &port]), status("OK"));
+    let log = cluster.file(cluster.first, "redis.log");
+    wait_until("the refusal", || cluster.dir.read(&log).contains("it has not proved the password"));
+    assert!(client.call(&["CLUSTER", "INFO"]).text().contains("cluster_known_nodes:4"));
 
     // Starting a cluster that is already running changes nothing.
     let before = cluster.pids();

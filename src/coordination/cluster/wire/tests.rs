@@ -50,6 +50,7 @@ fn lease_header(rng: &mut Rng) -> LeaseHeader {
     let (is_eligible, has_synced, needs_new_epoch) = (coin(), coin(), coin());
     let (config_version, request_time, incarnation) = (version(rng), rng.next_u64(), rng.next_u64() as u32);
     LeaseHeader {
+        access: Access::from_bits(rng.next_u64() as u8),
         config_version,
         request_time,
         incarnation,

@@ -1,13 +1,14 @@
 //! `SecretKeys`: mutual TLS 1.3 between peers that share a secret and have no certificates.
 //!
 //! Each side derives an Ed25519 key from the secret, presents it as a raw public key (RFC 7250), and accepts only the
-//! keys of its own secrets.
+//! keys of its own secrets, and those of the peers with which it has paired.
 //!
 //! Invariants: sessions are never resumed, so every connection proves a current key. The derivation is part of the
 //! wire format.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
@@ -28,10 +29,17 @@ use crate::net::Stream;
 const HKDF_INFO: &[u8] = b"redstart cluster-secret ed25519 v1";
 /// The PKCS #8 encoding of an Ed25519 private key, up to its 32-byte seed (RFC 8410).
 const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+/// The encoding of an Ed25519 public key, up to the key itself (RFC 8410).
+const SPKI_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 /// The error for an unknown key. rustls reports it to the peer as the alert `AccessDenied`.
 const UNKNOWN_KEY: Error = Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
 
+/// An Ed25519 public key.
+pub type PublicKey = [u8; 32];
+
 pub struct SecretKeys {
+    /// The key that this side presents.
+    pub own: PublicKey,
     pub acceptor: Acceptor,
     pub connector: Connector,
     pinned: Arc<PinnedKeys>,
@@ -46,7 +54,9 @@ impl SecretKeys {
         if let Some(other) = other {
             keys.extend(derive_key(other)?.cert);
         }
-        let pinned = Arc::new(PinnedKeys { keys, algorithms: provider.signature_verification_algorithms });
+        let algorithms = provider.signature_verification_algorithms;
+        let pinned = Arc::new(PinnedKeys { keys, paired: Mutex::default(), algorithms });
+        let public = raw_key(&own.cert[0]).expect("the key is an Ed25519 key");
 
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
@@ -64,13 +74,27 @@ impl SecretKeys {
 
         let name = ServerName::from(std::net::Ipv4Addr::UNSPECIFIED);
         let connector = Connector { config: Arc::new(client), name, is_optional: false };
-        Ok(SecretKeys { acceptor: Acceptor(Arc::new(server)), connector, pinned })
+        Ok(SecretKeys { own: public, acceptor: Acceptor(Arc::new(server)), connector, pinned })
     }
 
     /// Returns true if the peer of `stream` has proved that it knows one of the secrets.
     pub fn protects(&self, stream: &Stream) -> bool {
-        stream.peer_identity().is_some_and(|key| self.pinned.check(key).is_ok())
+        stream.peer_identity().is_some_and(|key| self.pinned.belongs_to_secret(key))
     }
+
+    /// Replaces the keys that new connections accept in addition to those of the secrets.
+    pub fn set_paired(&self, keys: BTreeSet<PublicKey>) {
+        *self.pinned.paired() = keys;
+    }
+}
+
+/// Returns the key that the peer of `stream` has presented.
+pub fn peer_key(stream: &Stream) -> Option<PublicKey> {
+    raw_key(stream.peer_identity()?)
+}
+
+fn raw_key(encoded: &[u8]) -> Option<PublicKey> {
+    encoded.strip_prefix(SPKI_PREFIX)?.try_into().ok()
 }
 
 /// Returns true if a connection has failed because one side does not accept the secret of the other.
@@ -92,12 +116,22 @@ fn derive_key(secret: &str) -> Result<CertifiedKey, Error> {
 #[derive(Debug)]
 struct PinnedKeys {
     keys: Vec<CertificateDer<'static>>,
+    paired: Mutex<BTreeSet<PublicKey>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl PinnedKeys {
+    fn paired(&self) -> MutexGuard<'_, BTreeSet<PublicKey>> {
+        self.paired.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn belongs_to_secret(&self, key: &[u8]) -> bool {
+        self.keys.iter().any(|pinned| pinned.as_ref() == key)
+    }
+
     fn check(&self, key: &[u8]) -> Result<(), Error> {
-        if self.keys.iter().any(|pinned| pinned.as_ref() == key) { Ok(()) } else { Err(UNKNOWN_KEY) }
+        let is_paired = || raw_key(key).is_some_and(|key| self.paired().contains(&key));
+        if self.belongs_to_secret(key) || is_paired() { Ok(()) } else { Err(UNKNOWN_KEY) }
     }
 }
 

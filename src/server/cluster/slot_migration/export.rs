@@ -176,7 +176,7 @@ pub(super) fn connect(srv: &mut Server, name: JobName, peer: Peer) {
             [Some(b"AUTH".as_slice()), user, Some(&config.masterauth)].into_iter().flatten().collect();
         encode::request(&mut bytes, words.into_iter());
         expected.push_back(Expected::Auth);
-    } else if !config.requirepass.is_empty() {
+    } else if !config.requirepass.is_empty() && node.may_send_requirepass(other) {
         encode::request(&mut bytes, [b"AUTH".as_slice(), &config.requirepass].into_iter());
         expected.push_back(Expected::FallbackAuth);
     }

@@ -7,7 +7,6 @@
 
 use super::InfoWriter;
 use crate::Server;
-use crate::cluster::secret::plain_links;
 
 pub fn write(srv: &Server, out: &mut InfoWriter) {
     let replication = &srv.replication;
@@ -53,10 +52,14 @@ pub fn cluster(srv: &Server, out: &mut InfoWriter) {
         let (fault, failover) = node.status_texts(&srv.cluster_facts());
         out.sentence("cluster_fault", &fault);
         out.sentence("cluster_failover", &failover);
+        out.line("cluster_bus_access", node.core.access().name());
+        if let Some(reason) = node.core.why_open().filter(|_| node.pairs()) {
+            out.sentence("cluster_bus_open_reason", &reason);
+        }
         out.flag("cluster_bus_secret_used", node.secret.is_used());
         out.flag("cluster_bus_secret_required", node.secret.is_required());
-        out.line("cluster_bus_plain_links", plain_links(&srv.links).count() as u64);
-        if let Some(host) = node.secret.mismatched_host(&srv.links, srv.clock.mono_us()) {
+        out.line("cluster_bus_plain_links", node.plain_links(&srv.links).count() as u64);
+        if let Some(host) = node.mismatched_host(&srv.links, srv.clock.mono_us()) {
             out.line("cluster_bus_secret_mismatch", host.as_str());
         }
     }

@@ -46,13 +46,14 @@ impl Replication {
 
 impl Server {
     pub(super) fn connect_to_master(&mut self, address: &Address) {
-        let is_trusted = self.trusts_master_address(&address.host, address.port);
-        let settings = link_settings(&self.config);
+        let may_send_requirepass = self.trust_in_master(&address.host, address.port);
+        let mut settings = link_settings(&self.config);
+        settings.fallback_password.take_if(|_| may_send_requirepass != Some(true));
         let hello = self.replication.group_hello(&self.config, &mut self.ks.rng);
         let Some(replica) = &mut self.replication.replica_state else { return };
         (replica.link.settings, replica.link.group_hello) = (settings, hello);
         replica.link.has_keys = self.ks.total_keys() > 0;
-        if !is_trusted {
+        if may_send_requirepass.is_none() {
             log::info!("Waiting for the master at {address} to confirm its address on the protected cluster bus.");
             replica.link_state = LinkState::Unconfirmed;
             return;
@@ -78,7 +79,7 @@ impl Server {
         let address = replica.link.address();
         if matches!(replica.link_state, LinkState::Unconfirmed)
             && self.between_units().is_some()
-            && self.trusts_master_address(&address.host, address.port)
+            && self.trust_in_master(&address.host, address.port).is_some()
         {
             self.connect_to_master(&address.clone());
         }

@@ -524,8 +524,10 @@ directives! {
         cluster_secret: Vec<String> = Vec::new()
             => custom("cluster-secret", special::CLUSTER_SECRET)
                 .flags(Flags::MULTI_ARG).flags(Flags::SENSITIVE).origin(Redstart);
-        /// Refuses plain links on the cluster bus, which then needs `cluster-secret` or `tls-cluster`.
-        cluster_bus_port_protected_mode: bool = false => yes_no("cluster-bus-port-protected-mode").origin(Redis8);
+        /// Refuses plain links on the cluster bus always (`yes`, which needs `cluster-secret` or `tls-cluster`), never
+        /// (`no`), or [once all nodes have proved the password](cluster-secret.md) (`auto`).
+        cluster_bus_port_protected_mode: BusProtection = BusProtection::Auto
+            => choice("cluster-bus-port-protected-mode").origin(Redis8);
         /// The address that the node announces to nodes and clients, for example behind NAT.
         cluster_announce_ip: String = String::new() => text("cluster-announce-ip");
         /// The host name that the node announces.

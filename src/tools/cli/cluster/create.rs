@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use redstart_base::slots::{SLOTS, Slot, SlotSet};
 
+use redstart_store::metrics::info::Info;
+
 use super::members::require_empty_node;
 use super::nodes::Node;
 use super::output;
@@ -138,7 +140,28 @@ impl Cluster<'_> {
         Ok(())
     }
 
+    /// Closes the bus of each node if all can prove a password. Otherwise any host could join until they close it
+    /// themselves.
+    fn close_bus(&mut self) -> Result<(), CliError> {
+        let can_close = |node: &mut Node| {
+            let info = Info::parse(node.call_for_string(&["INFO", "cluster"]).unwrap_or_default().as_bytes());
+            matches!(info.text("cluster_bus_access"), Some("ready" | "closed"))
+        };
+        if !self.nodes.iter_mut().all(can_close) {
+            // A host may have joined while the question waited for its answer.
+            return self.nodes.iter_mut().try_for_each(require_empty_node);
+        }
+        for node in &mut self.nodes {
+            match node.call_for_string(&["CLUSTER", "PROTECT"]) {
+                Err(text) if !text.contains("NOPERM") => return Err(node.fatal_error(&text)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     fn join(&mut self) -> Result<(), CliError> {
+        self.close_bus()?;
         for node in self.nodes.iter_mut().filter(|node| !node.myself.slots.is_empty()) {
             let slots = node.myself.slots.iter().map(|slot| slot.to_string());
             let words: Vec<String> = ["CLUSTER", "ADDSLOTS"].map(str::to_owned).into_iter().chain(slots).collect();

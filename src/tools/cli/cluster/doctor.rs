@@ -143,9 +143,6 @@ fn node_notes(node: &Node, node_facts: &Facts) -> Vec<String> {
     if let Some((what, advice)) = node_facts.settings.oversized_backlog() {
         notes.push(format!("{}: {what}; {advice}", node.addr));
     }
-    if let Some((what, advice)) = bus_secret::not_required(&info) {
-        notes.push(format!("{}: {what}; {advice}", node.addr));
-    }
     for (what, advice) in crate::kept_copies::describe(&info) {
         notes.push(format!("{}: {what}; {advice}", node.addr));
     }
@@ -533,6 +530,11 @@ fn check_cluster(
         problems.push("The nodes disagree about slot ownership".to_owned());
     }
     check_secrets(cluster, facts, &mut problems, notes);
+    // One open node opens the whole bus.
+    notes.extend(cluster.nodes.iter().zip(facts).find_map(|(node, facts)| {
+        let (what, advice) = bus_secret::open_bus(&Info::parse(facts.info.as_bytes()))?;
+        Some(format!("{}: {what}; {advice}", node.addr))
+    }));
     let power_cut = facts.iter().find_map(|facts| profile::power_cut_warning(&facts.settings));
     notes.extend(power_cut.map(|(what, advice)| format!("Durable writes: {what}; {advice}")));
     let mut versions = BTreeMap::<String, Vec<&str>>::new();

@@ -4,6 +4,7 @@
 //! loaded machine causes no failover and a server that waits for the timeout fails the test.
 
 mod addresses;
+mod bus_access;
 mod databases;
 mod failover;
 pub mod fixture;

@@ -118,6 +118,10 @@ fn queries_continue_while_the_password_changes_node_by_node() {
     cluster[0].ok(CREATE);
     cluster.wait_replicated(0, 2);
     let mut clients = set_password(&cluster);
+    for client in &mut clients {
+        wait_until("the bus to close", || client.info("cluster_bus_access") == "closed");
+    }
+    wait_until("the new links to log in", || clients.iter_mut().all(|client| call(client, COUNT) == total(2)));
     for at in 0..=clients.len() {
         clients.iter_mut().for_each(|client| assert_eq!(call(client, COUNT), total(2)));
         if let Some(client) = clients.get_mut(at) {
@@ -128,7 +132,7 @@ fn queries_continue_while_the_password_changes_node_by_node() {
 
 #[test]
 fn node_exchanges_definitions_only_once_it_has_the_password() {
-    let cluster = form_with(1, 0, LONG_TIMEOUT, OPTIONS);
+    let cluster = form_with(1, 0, LONG_TIMEOUT, &format!("{OPTIONS} --cluster-bus-port-protected-mode no"));
     cluster[0].ok(CREATE);
     let master = &mut set_password(&cluster).remove(0);
     let mut guest = node(LONG_TIMEOUT);
