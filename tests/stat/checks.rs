@@ -222,6 +222,12 @@ fn doctor_reports_requirepass_without_effect() {
         (">old >new", "/old", None),
     ] {
         let server = server_with(&format!("bind 127.0.0.1\nrequirepass new\nuser default on ~* &* +@all {rules}"));
+        if rules == "nopass" {
+            // Only a command can open the default user of a server with `requirepass`.
+            let mut client = server.client();
+            client.call(&["AUTH", "new"]);
+            client.call(&["ACL", "SETUSER", "default", "nopass"]);
+        }
         let report = run(&format!("doctor 127.0.0.1:{}{login} 0.1", server.port)).out;
         let report = report.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
         assert!(finding.map_or(!report.contains("requirepass"), |text| report.contains(text)), "{report}");

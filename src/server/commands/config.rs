@@ -4,19 +4,12 @@
 //!
 //! Counterpart in C Redis: the commands of `config.c`.
 
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-
 use redstart_base::errors::reason;
 use redstart_os::net::stream::is_loopback;
-use redstart_os::sys::files::rewrite_file;
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::call::{Call, ClientIndex, CmdError, CmdResult};
 use redstart_store::command::spec::*;
-use redstart_store::config::{
-    Change, ErrorReplyText, SetContext, command, get_many, lookup, newer, rewrite, set_many, set_one,
-};
+use redstart_store::config::{Change, ErrorReplyText, SetContext, command, get_many, lookup, newer, set_many, set_one};
 
 use super::{ServerCommand, ServerHandler};
 use crate::Server;
@@ -123,6 +116,10 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         if let Some(warning) = newer::find(name).and_then(|later| later.warning(value)) {
             log::warn!("CONFIG SET: {warning}");
         }
+        // An unchanged value is not applied, but ACL SETUSER may have opened the default user since it was set.
+        if name.eq_ignore_ascii_case(b"requirepass") {
+            srv.acl.users.default_user_mut().apply_requirepass(value, &[]);
+        }
     }
     call.reply.ok();
     Ok(())
@@ -194,9 +191,6 @@ fn help(_: &mut Server, call: &mut Call<'_>) -> CmdResult {
     Ok(())
 }
 
-/// Permission bits of a configuration file that CONFIG REWRITE creates. An existing file keeps its permissions.
-const NEW_FILE_MODE: u32 = 0o644;
-
 impl Clients {
     /// Returns true if the client is connected over a Unix socket or the loopback interface.
     pub fn is_local(&self, client_index: ClientIndex) -> bool {
@@ -223,32 +217,5 @@ impl Server {
         self.persistence.aof_dir_saved(&self.config);
         self.persistence.aof.set_configured(&self.config);
         Ok(())
-    }
-
-    /// Returns the new contents of the configuration file, given its `old` contents.
-    pub fn rewritten_config(&self, old: &[u8], all: bool) -> Vec<u8> {
-        match &self.sentinel {
-            Some(node) => rewrite::rewrite_sentinel(
-                old,
-                &self.config,
-                &self.acl.user_lines(&self.config),
-                &node.core.config_lines(),
-            ),
-            None => rewrite::rewrite(old, &self.config, &self.acl.user_lines(&self.config), all),
-        }
-    }
-
-    /// Replaces the configuration file at `path` with its rewritten contents.
-    pub fn replace_config(&self, path: &Path, all: bool) -> io::Result<()> {
-        match std::fs::read(path) {
-            Ok(old) => {
-                let mode = std::fs::metadata(path).map_or(NEW_FILE_MODE, |file| file.permissions().mode() & 0o7777);
-                rewrite_file(path, &self.rewritten_config(&old, all), mode)
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                rewrite_file(path, &self.rewritten_config(b"", all), NEW_FILE_MODE)
-            }
-            Err(error) => Err(error),
-        }
     }
 }

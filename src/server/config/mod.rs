@@ -7,6 +7,7 @@
 //!
 //! Counterpart in C Redis: the `apply` functions of `config.c`.
 
+pub(crate) mod file;
 mod prepare;
 
 use std::path::{Path, PathBuf};

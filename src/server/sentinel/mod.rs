@@ -121,20 +121,15 @@ impl Server {
     }
 
     /// Starts monitoring the masters. Called at startup.
-    pub fn start_sentinel(&mut self) -> Result<(), String> {
-        let requires_password = self.requires_password();
+    pub fn start_sentinel(&mut self) {
         if let Some(node) = &mut self.sentinel {
-            if !node.core.settings.discovery && !requires_password {
-                return Err(NEEDS_PASSWORD.to_owned());
-            }
             node.update_settings(&self.config);
         }
         // Persist the sentinel's id before other sentinels learn it.
         self.save_sentinel();
-        let Some(node) = &mut self.sentinel else { return Ok(()) };
+        let Some(node) = &mut self.sentinel else { return };
         node.core.start();
         self.run_sentinel_actions();
-        Ok(())
     }
 
     /// Ends the batch and runs the sentinel's periodic timer if it is due. Called in every event loop iteration, before

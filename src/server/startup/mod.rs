@@ -201,7 +201,8 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
     banner::warn_about_kernel_settings(srv);
     banner::log_mode(srv);
     if srv.sentinel.is_some() {
-        return start_sentinel(srv);
+        start_sentinel(srv);
+        return Ok(());
     }
     notify_supervisor("STATUS=Loading the data set\n");
     if let Some(daemon) = daemon {
@@ -237,12 +238,11 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
 }
 
 /// Finishes startup for a sentinel, which has no dataset to load.
-fn start_sentinel(srv: &mut Server) -> Result<(), StartupError> {
-    srv.start_sentinel()?;
+fn start_sentinel(srv: &mut Server) {
+    srv.start_sentinel();
     set_cpu_affinity(&srv.config);
     banner::log_ready(&srv.config);
     notify_supervisor("STATUS=Ready to accept connections\nREADY=1\n");
-    Ok(())
 }
 
 /// Applies `server_cpulist` to the main thread. This is the last startup step, so that the background thread, which has

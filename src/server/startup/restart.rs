@@ -1,11 +1,11 @@
-//! `ConfigSources`, which tells whether a restart with the same command line would make the server a replica.
+//! `ConfigSources`, which tells what configuration a restart with the same command line would load.
 //!
 //! Counterpart in C Redis: none.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use redstart_store::config::parse::{self, Include, Mode};
+use redstart_store::config::parse::{self, Include, LoadedConfig, Mode};
 
 use super::files;
 
@@ -29,9 +29,10 @@ pub enum RestartRole {
 }
 
 impl ConfigSources {
-    /// Reads the configuration files as they are now.
-    pub fn restart_role(&self) -> RestartRole {
-        let Ok(mut loader) = files::new_loader(Mode::Server) else { return RestartRole::Unknown };
+    /// Loads the configuration with `text` as the main file, and the included files as they are now. Also returns
+    /// whether all of those could be read.
+    pub fn reload(&self, text: &[u8], mode: Mode) -> Option<(LoadedConfig, bool)> {
+        let mut loader = files::new_loader(mode).ok()?;
         let mut is_complete = true;
         let mut read = |include: Include<'_>| {
             let dir = self.start_dir.join(include.dir);
@@ -42,12 +43,21 @@ impl ConfigSources {
             is_complete &= texts.is_ok();
             texts
         };
-        if let Some(path) = &self.file {
-            let Some(Ok(text)) = path.is_file().then(|| fs::read(path)) else { return RestartRole::Unknown };
-            parse::parse_lines(&text, &path.to_string_lossy(), &mut loader, &mut read);
-        }
+        let name = self.file.as_deref().map(Path::to_string_lossy).unwrap_or_default();
+        parse::parse_lines(text, &name, &mut loader, &mut read);
         self.texts.iter().for_each(|(name, text)| parse::parse_lines(text, name, &mut loader, &mut read));
-        let loaded = loader.finish();
+        Some((loader.finish(), is_complete))
+    }
+
+    /// Reads the configuration files as they are now.
+    pub fn restart_role(&self) -> RestartRole {
+        let text = match &self.file {
+            Some(path) => path.is_file().then(|| fs::read(path).ok()).flatten(),
+            None => Some(Vec::new()),
+        };
+        let Some((loaded, is_complete)) = text.and_then(|text| self.reload(&text, Mode::Server)) else {
+            return RestartRole::Unknown;
+        };
         match loaded.origin_of("replicaof").filter(|_| loaded.config.replicaof.is_some()) {
             Some(origin) if [parse::ARGUMENTS, parse::STDIN].contains(&&*origin.source) => RestartRole::Replica(None),
             Some(origin) => RestartRole::Replica(Some(origin.source.clone())),

@@ -5,7 +5,8 @@
 //! connections, files and the clock, and extracts a request's keys and channels using the command table.
 //!
 //! Suggested reading order: `commands` (ids and categories), `selector` (one set of permissions), `describe`
-//! (formatting as rules), `user` (passwords and selectors), `users` (the registry), `file_syntax`, `log`.
+//! (formatting as rules), `user` (passwords and selectors), `users` (the registry), `requirepass`, `file_syntax`,
+//! `log`.
 //!
 //! Invariants: rules are applied to a copy of the user, which the caller discards if a rule is rejected. The `default`
 //! user always exists. Passwords are only stored as SHA-256 hashes.
@@ -17,6 +18,7 @@ pub(crate) mod databases;
 mod describe;
 pub mod file_syntax;
 pub mod log;
+mod requirepass;
 pub mod selector;
 pub mod user;
 pub mod users;

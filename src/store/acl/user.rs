@@ -229,7 +229,7 @@ impl User {
     }
 }
 
-fn hash(password: &[u8]) -> Hash {
+pub(super) fn hash(password: &[u8]) -> Hash {
     let mut digits = [0; HASH_LEN];
     for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(Sha256::digest(password)) {
         *pair = [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[digit as usize]);

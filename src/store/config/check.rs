@@ -34,13 +34,8 @@ pub fn ignored_password(config: &Config, user: DefaultUser) -> Option<(String, &
     }
     let line = config.user.iter().rfind(|line| line.words[0] == b"default");
     let (result, advice) = match user {
-        DefaultUser::Requirepass => return None,
+        DefaultUser::Requirepass | DefaultUser::NoPassword => return None,
         DefaultUser::Disabled => ("the default user is disabled", "remove requirepass, or enable that user"),
-        DefaultUser::NoPassword if line.is_none() => (
-            "clients need no password",
-            "append >PASSWORD to that file's 'user default' line, or add 'user default on >PASSWORD ~* &* +@all'",
-        ),
-        DefaultUser::NoPassword => ("clients need no password", "replace nopass in that line with >PASSWORD"),
         DefaultUser::OtherPassword => (
             "the default user does not accept this password",
             "append 'resetpass >PASSWORD' to the 'user default' line, or remove requirepass if its password is outdated",

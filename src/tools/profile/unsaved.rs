@@ -76,8 +76,11 @@ pub fn find(
     let failure = |what| Finding { what, advice: advice.clone(), is_failure: true };
     for (name, _) in users.filter(|(name, user)| !is_saved(*name, *user)) {
         let what = format!("the present definition of the user '{name}'");
-        // With an ACL file, the command line cannot define users.
-        let is_certain = !config.aclfile.is_empty();
+        // With an ACL file, the command line cannot define users. It can only give `requirepass` to an open default user.
+        let may_get_password = name == "default"
+            && settings.has("requirepass")
+            && saved.get(name).is_some_and(|user| user.passwords.contains("nopass"));
+        let is_certain = !config.aclfile.is_empty() && !may_get_password;
         found.push(if is_certain { failure(format!("a restart would lose {what}")) } else { lost(what, &advice) });
     }
     let deleted = saved.keys().filter(|name| has_run("acl|deluser") && !present.contains_key(*name));
@@ -117,13 +120,16 @@ fn read_users(config: &Config, cwd: &Path, all_channels: bool) -> Option<Users> 
     let mut users = vec![acl::User::default_user(context)];
     if !config.aclfile.is_empty() {
         users.extend(acl::users::read_file(&fs::read(cwd.join(&config.aclfile)).ok()?, "", context).ok()?);
-    } else if !config.requirepass.is_empty() {
-        users[0].set_only_password(&config.requirepass);
     }
+    let is_default = |user: &acl::User| *user.name == *acl::users::DEFAULT;
+    users.iter_mut().filter(|user| is_default(user)).for_each(|user| user.apply_requirepass(&config.requirepass, &[]));
     for line in &config.user {
         let (name, rules) = line.words.split_first()?;
         let mut user = acl::User::new(name, context);
         merge_selectors(rules).ok()?.iter().try_for_each(|rule| user.apply(context, rule)).ok()?;
+        if is_default(&user) {
+            user.apply_requirepass(&config.requirepass, rules);
+        }
         users.push(user);
     }
     let describe = |user: &acl::User| {

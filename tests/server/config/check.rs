@@ -170,24 +170,18 @@ fn check_config_fixes_the_file_although_its_output_is_closed() {
 const IGNORED: &str = "requirepass has no effect";
 
 #[test]
-fn requirepass_edited_after_config_rewrite_is_reported() {
-    for (old, result) in [("", "clients need no password"), ("old", "does not accept this password")] {
-        let server = started("");
-        let mut client = server.client();
-        client.call(&["CONFIG", "SET", "requirepass", old]);
-        assert_eq!(client.call(&["CONFIG", "REWRITE"]), status("OK"));
-        let file = server.dir.read("redis.conf");
-        let user = file.lines().find(|line| line.starts_with("user default")).unwrap();
-        let edited = format!("{user}\nrequirepass new\n");
-        let checked = check(&edited);
-        assert_result(&checked, 0, "new.conf:3 overrides it");
-        for text in [checked.output, started(&edited).log()] {
-            assert!(text.contains(IGNORED) && text.contains(result) && !text.contains("easy to guess"), "{text}");
-        }
-        let repaired = started(&format!("{user} resetpass >new\nrequirepass new\n"));
-        assert_eq!(repaired.client().call(&["AUTH", "new"]), status("OK"));
-        assert!(!repaired.log().contains(IGNORED));
+fn requirepass_that_another_password_overrides_is_reported() {
+    let user = "user default on >old ~* &* +@all";
+    let edited = format!("{user}\nrequirepass new\n");
+    let checked = check(&edited);
+    assert_result(&checked, 0, "new.conf:3 overrides it");
+    for text in [checked.output, started(&edited).log()] {
+        assert!(text.contains("does not accept this password") && !text.contains("easy to guess"), "{text}");
     }
+    let repaired = started(&format!("{user} resetpass >new\nrequirepass new\n"));
+    assert_eq!(repaired.client().call(&["AUTH", "new"]), status("OK"));
+    assert!(!repaired.log().contains(IGNORED));
+    assert!(!check("user default on nopass ~* &* +@all\nrequirepass new").output.contains(IGNORED));
 }
 
 #[test]
@@ -197,15 +191,12 @@ fn requirepass_that_an_acl_file_overrides_is_reported() {
     let config = format!("requirepass secret\naclfile {}\n", dir.join("users.acl").display());
     let server = started(&config);
     assert!(!server.log().contains(IGNORED) && !check(&config).output.contains(IGNORED));
-    dir.write("users.acl", "user app on >other\n");
+    dir.write("users.acl", "user default on >other ~* &* +@all\n");
     let mut client = server.client();
     client.call(&["AUTH", "secret"]);
     assert_eq!(client.call(&["ACL", "LOAD"]), status("OK"));
     for text in [server.log(), started(&config).log(), check(&config).output] {
-        assert!(
-            text.contains("users.acl overrides it: clients need no password") && !text.contains("secret"),
-            "{text}"
-        );
+        assert!(text.contains("users.acl overrides it") && !text.contains("secret"), "{text}");
     }
 }
 
@@ -216,6 +207,6 @@ fn check_config_judges_the_resulting_default_user() {
     assert!(!check(&format!("{open} >secret")).output.contains("warning"));
     assert_result(&check("requirepass secret\nuser default off"), 0, "the default user is disabled");
     let dir = TempDir::new();
-    let file = dir.write("sentinel.conf", &format!("port {}\nrequirepass x\nuser default on nopass\n", free_port()));
+    let file = dir.write("sentinel.conf", &format!("port {}\nrequirepass x\nuser default on >y\n", free_port()));
     assert_result(&run(&dir, &["--check-config", &file, "--sentinel"]), 0, IGNORED);
 }

@@ -5,3 +5,4 @@ mod check;
 mod commands;
 mod compat_version;
 mod errors;
+mod password;

@@ -391,7 +391,7 @@ fn slowlog_redacts_passwords() {
 
 #[test]
 fn config_rewrite_persists_users() {
-    let server = Server::with_config("user default on nopass ~* &* +@all\nuser u on >x ~a +get\nuser v on +@all\n");
+    let server = Server::with_config("user default on nopass ~* +@all\nuser u on >x ~a +get\nuser v on +@all\n");
     let mut admin = server.client();
     assert_eq!(users(&mut admin).len(), 3);
     ok(&mut admin, "ACL SETUSER u -get +set");

@@ -1,11 +1,11 @@
 //! Loading and saving ACL users: `user` directives and `aclfile`.
 //!
-//! Covers loading at startup, ACL LOAD, ACL SAVE and the `user` lines written by CONFIG REWRITE.
+//! Covers loading at startup, ACL LOAD and ACL SAVE.
 //!
 //! Invariants: an ACL file is loaded and replaced atomically. Users are defined either in the configuration or in an
 //! ACL file, never in both.
 //!
-//! Counterpart in C Redis: `ACLLoadUsersAtStartup`, `ACLLoadFromFile`, `ACLSaveToFile`, `rewriteConfigUserOption`.
+//! Counterpart in C Redis: `ACLLoadUsersAtStartup`, `ACLLoadFromFile`, `ACLSaveToFile`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
@@ -68,6 +68,9 @@ impl AclState {
                 format!("Error loading ACL rule '{rule}' for the user named '{shown}': {}", error.message())
             })?;
         }
+        if name == DEFAULT {
+            user.apply_requirepass(&config.requirepass, &rules);
+        }
         if !user.enabled {
             log::info!("The user '{shown}' is disabled. Add the rule 'on' if it should be able to log in.");
         }
@@ -86,7 +89,9 @@ impl AclState {
         file_syntax::warnings(&text, &name).iter().for_each(|warning| log::warn!("{warning}"));
         let fresh = User::default_user(grammar);
         text.split(|byte| byte.is_ascii_whitespace()).for_each(|rule| self.warn_of_first_args(rule));
-        Ok(self.users.replace(users, fresh))
+        let before = self.users.replace(users, fresh);
+        self.users.default_user_mut().apply_requirepass(&config.requirepass, &[]);
+        Ok(before)
     }
 
     /// Loads the users at startup, before any client can connect.
@@ -118,7 +123,7 @@ impl AclState {
         }
     }
 
-    /// Logs a warning if the loaded users override `requirepass`.
+    /// Logs a warning if the loaded default user is disabled, or has other passwords than `requirepass`.
     pub fn warn_of_ignored_password(&self, config: &Config) {
         if let Some((reason, advice)) = ignored_password(config, self.default_user_state(config)) {
             log::warn!("WARNING: {reason} ({advice})");
@@ -138,15 +143,6 @@ impl AclState {
             log::warn!("Saving the ACL file {} failed: {}", config.aclfile, reason(&error));
             CmdError::Fixed("ERR There was an error trying to save the ACLs. The server's log has the reason.")
         })
-    }
-
-    /// Returns the `user` lines for CONFIG REWRITE: one per user, or none if an ACL file is configured.
-    pub fn user_lines(&self, config: &Config) -> Vec<Vec<u8>> {
-        if !config.aclfile.is_empty() {
-            return Vec::new();
-        }
-        let text = self.users.to_text();
-        text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).map(<[u8]>::to_vec).collect()
     }
 }
 

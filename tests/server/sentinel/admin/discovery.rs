@@ -87,7 +87,7 @@ fn discovery_no_lets_added_sentinels_join_and_agree_on_a_failover() {
 
 #[test]
 fn discovery_no_needs_a_password() {
-    for lines in ["sentinel discovery no\n", &format!("{SETTINGS}user default on nopass ~* &* +@all\n")] {
+    for lines in ["sentinel discovery no\n", "sentinel discovery no\nuser default on >pw ~* &* +@all\n"] {
         let dir = TempDir::new();
         let file = dir.write("sentinel.conf", &format!("bind 127.0.0.1\nport {}\n{lines}", free_port()));
         let exited = run(&dir, &[&file, "--sentinel"]);

@@ -1,0 +1,90 @@
+//! Writes the running configuration and the users to the configuration file, for CONFIG REWRITE and for a sentinel.
+//!
+//! Invariants: the written file does not rely on `requirepass` overriding `nopass`, so Redis demands the password too.
+//!
+//! Counterpart in C Redis: `rewriteConfig`, `rewriteConfigUserOption`.
+
+use std::borrow::Cow;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use redstart_os::sys::files::rewrite_file;
+use redstart_store::acl::User;
+use redstart_store::acl::users::DEFAULT;
+use redstart_store::config::{Config, Mode, rewrite};
+
+use crate::Server;
+
+/// Permission bits of a configuration file that CONFIG REWRITE creates.
+const NEW_FILE_MODE: u32 = 0o644;
+
+/// How the `user default` line is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DefaultLine {
+    Omitted,
+    /// An edited `requirepass` replaces its copy in the line.
+    FollowsRequirepass,
+    OverridesRequirepass,
+}
+
+impl Server {
+    /// Rewrites the file at `path`, or creates it. If `all` is true, parameters at their defaults are written too.
+    pub fn replace_config(&self, path: &Path, all: bool) -> io::Result<()> {
+        let old = match std::fs::read(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            read => read?,
+        };
+        rewrite_file(path, &self.rewritten_config(&old, all), NEW_FILE_MODE)
+    }
+
+    /// Returns the new contents of the configuration file, given its `old` contents.
+    pub fn rewritten_config(&self, old: &[u8], all: bool) -> Vec<u8> {
+        let mode = if self.sentinel.is_some() { Mode::Sentinel } else { Mode::Server };
+        let mut config = Cow::Borrowed(&self.config);
+        // After `ACL SETUSER default nopass`, a saved `requirepass` would bring the password back. A sentinel keeps the
+        // line, because it logs in to the other sentinels with that password.
+        if mode == Mode::Server && self.acl.allows_anonymous() && !config.requirepass.is_empty() {
+            config.to_mut().requirepass.clear();
+        }
+        let text_with = |default_line| {
+            let users = self.user_lines(&config, default_line);
+            match &self.sentinel {
+                Some(node) => rewrite::rewrite_sentinel(old, &config, &users, &node.core.config_lines()),
+                None => rewrite::rewrite(old, &config, &users, all),
+            }
+        };
+        let text = text_with(DefaultLine::Omitted);
+        match self.needed_default_line(&text, &config, mode) {
+            DefaultLine::Omitted => text,
+            default_line => text_with(default_line),
+        }
+    }
+
+    /// Returns the line that `text`, which has none, needs so that a restart restores the default user.
+    fn needed_default_line(&self, text: &[u8], config: &Config, mode: Mode) -> DefaultLine {
+        // If the password still is the one from an included file, a later edit of that file is newer.
+        let is_included = config.included.get("requirepass") == Some(&config.requirepass);
+        let next = match self.identity.config_sources.reload(text, mode) {
+            Some((next, true)) if is_included || next.config.requirepass == config.requirepass => next.config,
+            // The command line may still have a password that CONFIG SET has replaced.
+            _ => return DefaultLine::OverridesRequirepass,
+        };
+        let is_defined_elsewhere = next.user.iter().any(|line| line.words[0] == DEFAULT);
+        let is_implied = self.acl.users.default_user().is_implied_by(&config.requirepass, self.acl.grammar(config));
+        if is_implied && !is_defined_elsewhere { DefaultLine::Omitted } else { DefaultLine::FollowsRequirepass }
+    }
+
+    /// Returns the `user` lines, or none if an ACL file holds the users.
+    fn user_lines(&self, config: &Config, default_line: DefaultLine) -> Vec<Vec<u8>> {
+        let is_written = |user: &&User| *user.name != *DEFAULT || default_line != DefaultLine::Omitted;
+        let describe = |user: &User| {
+            let mut line = Vec::new();
+            user.describe(&mut line);
+            if *user.name == *DEFAULT && default_line == DefaultLine::FollowsRequirepass {
+                user.mark_requirepass(&config.requirepass, &mut line);
+            }
+            line
+        };
+        self.acl.users.iter().filter(|_| config.aclfile.is_empty()).filter(is_written).map(describe).collect()
+    }
+}

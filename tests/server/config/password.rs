@@ -1,0 +1,162 @@
+//! `requirepass` together with rewritten files, included files, the command line and ACL files.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::harness::{Client, Server, TempDir, binary, free_port, redis7_binary, status};
+
+/// The passwords that the tests use. The empty one stands for a client that does not log in.
+const PASSWORDS: [&str; 4] = ["", "old", "new", "extra"];
+
+fn start_program(program: &Path, dir: TempDir, args: &[&str]) -> Server {
+    let mut command = Command::new(program);
+    command.arg(dir.join("redis.conf")).args(args).args(["--bind", "127.0.0.1"]);
+    Server::on_port(dir, &mut command, free_port()).unwrap_or_else(|(_, exited)| panic!("{}", exited.output))
+}
+
+fn start(text: &str, args: &[&str]) -> Server {
+    let dir = TempDir::new();
+    dir.write("redis.conf", text);
+    start_program(&binary(), dir, args)
+}
+
+fn restart(server: Server, args: &[&str]) -> Server {
+    start_program(&binary(), server.into_dir(), args)
+}
+
+/// Replaces the `requirepass` line of the server's file, as an operator does. An empty password removes the line.
+fn edit(server: &Server, password: &str) {
+    let text = server.dir.read("redis.conf");
+    let others: String = text.split_inclusive('\n').filter(|line| !line.starts_with("requirepass")).collect();
+    let line = if password.is_empty() { String::new() } else { format!("requirepass {password}\n") };
+    server.dir.write("redis.conf", &(line + &others));
+}
+
+fn login(server: &Server, password: &str) -> Option<Client> {
+    let mut client = server.client();
+    let reply = if password.is_empty() { client.call(&["PING"]) } else { client.call(&["AUTH", password]) };
+    [status("OK"), status("PONG")].contains(&reply).then_some(client)
+}
+
+fn accepted(server: &Server) -> Vec<&'static str> {
+    PASSWORDS.into_iter().filter(|password| login(server, password).is_some()).collect()
+}
+
+#[track_caller]
+fn run(server: &Server, password: &str, requests: &[&str]) {
+    let mut client = login(server, password).unwrap();
+    for request in requests {
+        assert_eq!(client.call(&request.split(' ').collect::<Vec<_>>()), status("OK"), "{request}");
+    }
+}
+
+#[test]
+fn requirepass_can_be_added_changed_and_removed_after_a_rewrite() {
+    for (args, save) in [(&[][..], "CONFIG REWRITE"), (&["--sentinel"], "SENTINEL FLUSHCONFIG")] {
+        let (mut server, mut current) = (start("", args), "");
+        for next in ["old", "new", ""] {
+            run(&server, current, &[save]);
+            edit(&server, next);
+            (server, current) = (restart(server, args), next);
+            assert_eq!(accepted(&server), [next], "{save}");
+        }
+    }
+}
+
+#[test]
+fn requirepass_applies_to_the_default_user_that_other_releases_have_written() {
+    for rules in ["~* &* +@all", "sanitize-payload ~* &* +@all", "sanitize-payload ~* &* alldbs +@all"] {
+        for password in ["nopass", ">old"] {
+            let server = start(&format!("requirepass old\nuser default on {password} {rules}\n"), &[]);
+            assert_eq!(accepted(&server), ["old"]);
+            run(&server, "old", &["CONFIG REWRITE"]);
+            assert!(!server.dir.read("redis.conf").contains("user default"), "{rules}");
+        }
+    }
+}
+
+#[test]
+fn edited_requirepass_keeps_the_rules_and_other_passwords_of_the_default_user() {
+    let server = start("requirepass old\n", &[]);
+    run(&server, "old", &["ACL SETUSER default -flushall (+get ~a) >extra", "CONFIG REWRITE"]);
+    edit(&server, "new");
+    let server = restart(server, &[]);
+    assert_eq!(accepted(&server), ["new", "extra"]);
+    assert!(login(&server, "new").unwrap().call(&["FLUSHALL"]).text().starts_with("NOPERM"));
+    // The line shows a password, so it must not turn into an open user.
+    run(&server, "new", &["ACL SETUSER default <extra", "CONFIG REWRITE"]);
+    edit(&server, "");
+    assert_eq!(accepted(&restart(server, &[])), ["new"]);
+}
+
+#[test]
+fn revoked_requirepass_does_not_return_at_a_restart() {
+    let server = start("requirepass old\n", &[]);
+    run(&server, "old", &["ACL SETUSER default >new <old", "CONFIG REWRITE"]);
+    assert_eq!(accepted(&restart(server, &[])), ["new"]);
+
+    let args = ["--requirepass", "old"];
+    let server = start("", &args);
+    run(&server, "old", &["CONFIG SET requirepass new", "CONFIG REWRITE"]);
+    assert_eq!(accepted(&restart(server, &args)), ["new"]);
+}
+
+#[test]
+fn requirepass_on_the_command_line_can_be_changed_after_a_rewrite() {
+    let server = start("", &["--requirepass", "old"]);
+    run(&server, "old", &["CONFIG REWRITE"]);
+    assert_eq!(accepted(&restart(server, &["--requirepass", "new"])), ["new"]);
+}
+
+#[test]
+fn included_requirepass_is_not_copied_and_can_be_edited() {
+    let private = TempDir::new();
+    let server = start(&format!("include {}\n", private.write("private.conf", "requirepass old\n")), &[]);
+    run(&server, "old", &["CONFIG REWRITE"]);
+    private.write("private.conf", "requirepass new\n");
+    run(&server, "old", &["CONFIG REWRITE"]);
+    let text = server.dir.read("redis.conf");
+    assert!(!text.contains("requirepass") && !text.contains("user default"), "{text}");
+    let server = restart(server, &[]);
+    assert_eq!(accepted(&server), ["new"]);
+    run(&server, "new", &["CONFIG SET requirepass extra", "CONFIG REWRITE"]);
+    assert_eq!(accepted(&restart(server, &[])), ["extra"]);
+}
+
+#[test]
+fn config_rewrite_overrides_an_included_default_user() {
+    let common = TempDir::new();
+    let server = start(&format!("include {}\n", common.write("common.conf", "user default on >old ~* &* +@all")), &[]);
+    run(&server, "old", &["CONFIG SET requirepass new", "CONFIG REWRITE"]);
+    assert_eq!(accepted(&restart(server, &[])), ["new"]);
+}
+
+#[test]
+fn acl_setuser_nopass_lasts_until_requirepass_is_set_again() {
+    let server = start("requirepass old\n", &[]);
+    run(&server, "old", &["ACL SETUSER default nopass", "CONFIG SET requirepass old"]);
+    assert_eq!(accepted(&server), ["old"]);
+    run(&server, "old", &["ACL SETUSER default nopass", "CONFIG REWRITE"]);
+    assert_eq!(accepted(&restart(server, &[])), [""]);
+}
+
+#[test]
+fn acl_file_without_a_default_password_keeps_requirepass() {
+    let dir = TempDir::new();
+    for text in ["user app on >extra\n", "user default on nopass ~* &* +@all\n"] {
+        let server = start(&format!("requirepass old\naclfile {}\n", dir.write("users.acl", text)), &[]);
+        assert_eq!(accepted(&server), ["old"]);
+        run(&server, "old", &["ACL LOAD"]);
+        assert_eq!(accepted(&server), ["old"]);
+    }
+}
+
+#[test]
+fn redis_demands_the_password_from_a_rewritten_file() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    for rules in ["", "-flushall"] {
+        let server = start(&format!("requirepass old\nuser default on nopass ~* &* +@all {rules}\n"), &[]);
+        run(&server, "old", &["CONFIG REWRITE"]);
+        assert_eq!(accepted(&start_program(&redis, server.into_dir(), &[])), ["old"], "{rules}");
+    }
+}
