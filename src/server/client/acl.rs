@@ -12,6 +12,7 @@
 
 mod files;
 
+use redstart_coordination::sentinel::HELLO_CHANNEL;
 use redstart_store::acl::log::{Context, Denial, Reason};
 use redstart_store::acl::selector::Selector;
 use redstart_store::acl::user::allows_subscriptions;
@@ -20,7 +21,7 @@ use redstart_store::acl::{
     Users,
 };
 use redstart_store::call::{Args, ClientIndex, CmdError, DbId};
-use redstart_store::command::spec::{Spec, extract_keys};
+use redstart_store::command::spec::{PUBSUB, Spec, extract_keys};
 use redstart_store::config::{AclPubsubDefault, Config};
 use redstart_store::keyspace::Keyspace;
 
@@ -29,6 +30,10 @@ use crate::client::clients::Clients;
 use crate::client::{Client, Flags};
 use crate::commands::client::denied_client_info;
 use crate::exec::registry::{CommandId, Registry};
+
+/// A hello can make the sentinels replace a master, so only a user that may run one of these commands may publish it.
+/// The first two replace a master directly. The last exists only on a sentinel, where every other sentinel needs it.
+const FAILOVER_COMMANDS: [&str; 3] = ["slaveof", "replicaof", "sentinel|is-master-down-by-addr"];
 
 pub struct AclState {
     pub commands: Commands,
@@ -90,7 +95,8 @@ impl AclState {
     #[inline(never)]
     pub fn allows_quickly(&self, user: Option<UserId>, command_id: CommandId, spec: &Spec, args: Args<'_>) -> bool {
         let Some(user) = user.and_then(|user| self.users.get(user)) else { return false };
-        user.selectors.iter().any(|selector| selector.allows_quickly(CmdId(command_id.0), spec, args))
+        !is_hello(spec, args)
+            && user.selectors.iter().any(|selector| selector.allows_quickly(CmdId(command_id.0), spec, args))
     }
 
     /// Checks whether `user` may run the request. The pre-execution checks, EXEC, scripts, unblocked commands and
@@ -105,8 +111,24 @@ impl AclState {
     ) -> Result<(), Denied> {
         let Some(user) = user else { return Ok(()) };
         let user = self.users.get(user).ok_or(Denied::Command)?;
-        user.check(&self.commands, &registry.acl_request(user, dbs, command_id, args))
+        user.check(&self.commands, &registry.acl_request(user, dbs, command_id, args))?;
+        if is_hello(registry.entry(command_id).spec, args) && !self.may_publish_hellos(user) {
+            return Err(Denied::Channel(1));
+        }
+        Ok(())
     }
+
+    #[cold]
+    fn may_publish_hellos(&self, user: &User) -> bool {
+        let mut commands = FAILOVER_COMMANDS.iter().filter_map(|name| self.commands.find(name.as_bytes()));
+        commands.any(|id| user.selectors.iter().any(|selector| selector.allows_command(id)))
+    }
+}
+
+/// Returns true if the request publishes a hello message of the sentinels.
+#[inline]
+fn is_hello(spec: &Spec, args: Args<'_>) -> bool {
+    spec.flags.has(PUBSUB) && args.opt(1) == Some(HELLO_CHANNEL) && spec.name == "publish"
 }
 
 /// Returns the context for checking a request that runs in the database `selected`.

@@ -385,6 +385,11 @@ impl Selector {
             && (self.all_keys || !spec.flags.has(MOVABLEKEYS) && spec.keys.iter().all(allows_keys))
     }
 
+    /// Returns true if the command is allowed with any first argument.
+    pub fn allows_command(&self, id: CmdId) -> bool {
+        self.allowed.has(id)
+    }
+
     /// Checks that the command is allowed, ignoring its keys and channels. Commands that can run before authentication
     /// (`NO_AUTH`) are allowed for every user.
     fn check_command(&self, commands: &Commands, request: &Request<'_>) -> Result<(), Denied> {
