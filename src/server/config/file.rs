@@ -5,18 +5,44 @@
 //! Counterpart in C Redis: `rewriteConfig`, `rewriteConfigUserOption`.
 
 use std::borrow::Cow;
+use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use redstart_base::errors::reason;
 use redstart_os::sys::files::rewrite_file;
 use redstart_store::acl::User;
 use redstart_store::acl::users::DEFAULT;
+use redstart_store::config::secrets::adds_secret;
 use redstart_store::config::{Config, Mode, rewrite};
 
 use crate::Server;
 
 /// Permission bits of a configuration file that CONFIG REWRITE creates.
 const NEW_FILE_MODE: u32 = 0o644;
+
+/// The permission bits of users outside a file's owner and group.
+const OTHERS: u32 = 0o007;
+
+/// Like `rewrite_file`, but other users lose access to the file if `new` adds a secret to its `old` contents.
+pub fn rewrite_with_secrets(path: &Path, old: &[u8], new: &[u8], mode: u32) -> io::Result<()> {
+    if !adds_secret(old, new) {
+        return rewrite_file(path, new, mode);
+    }
+    let make_private = || match fs::metadata(path)? {
+        file if !file.is_file() || file.mode() & OTHERS == 0 => Ok(()),
+        file => fs::set_permissions(path, Permissions::from_mode(file.mode() & !OTHERS)),
+    };
+    // Only the owner may change the mode. The server may own only the file that replaces this one, so it tries twice.
+    let _ = make_private();
+    rewrite_file(path, new, mode & !OTHERS)?;
+    if let Err(error) = make_private() {
+        let (path, reason) = (path.display(), reason(&error));
+        log::warn!("{path} now holds a secret, but its mode cannot be changed: {reason}. Run chmod o= on that file.");
+    }
+    Ok(())
+}
 
 /// How the `user default` line is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,11 +56,11 @@ enum DefaultLine {
 impl Server {
     /// Rewrites the file at `path`, or creates it. If `all` is true, parameters at their defaults are written too.
     pub fn replace_config(&self, path: &Path, all: bool) -> io::Result<()> {
-        let old = match std::fs::read(path) {
+        let old = match fs::read(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
-        rewrite_file(path, &self.rewritten_config(&old, all), NEW_FILE_MODE)
+        rewrite_with_secrets(path, &old, &self.rewritten_config(&old, all), NEW_FILE_MODE)
     }
 
     /// Returns the new contents of the configuration file, given its `old` contents.

@@ -27,6 +27,7 @@ pub mod obsolete;
 pub mod parse;
 pub mod repair;
 pub mod rewrite;
+pub mod secrets;
 pub mod table;
 mod trailing_comment;
 mod typing_errors;

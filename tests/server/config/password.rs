@@ -1,5 +1,8 @@
-//! `requirepass` together with rewritten files, included files, the command line and ACL files.
+//! `requirepass` together with rewritten files, included files, the command line and ACL files, and the modes of
+//! files that receive a secret.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -158,5 +161,52 @@ fn redis_demands_the_password_from_a_rewritten_file() {
         let server = start(&format!("requirepass old\nuser default on nopass ~* &* +@all {rules}\n"), &[]);
         run(&server, "old", &["CONFIG REWRITE"]);
         assert_eq!(accepted(&start_program(&redis, server.into_dir(), &[])), ["old"], "{rules}");
+    }
+}
+
+/// Makes `file` readable for all users, runs the requests, and returns the file's mode.
+fn mode_after(server: &Server, file: &Path, requests: &[&str]) -> u32 {
+    fs::set_permissions(file, Permissions::from_mode(0o664)).unwrap();
+    run(server, "old", requests);
+    file.metadata().unwrap().permissions().mode() & 0o777
+}
+
+#[test]
+fn config_rewrite_that_adds_a_secret_removes_access_for_others() {
+    let server = start("", &["--requirepass", "old"]);
+    let file = server.dir.join("redis.conf");
+    assert_eq!(mode_after(&server, &file, &["CONFIG REWRITE"]), 0o660);
+    for (change, mode) in [
+        ("CONFIG SET timeout 5", 0o664),
+        ("CONFIG SET masterauth new", 0o660),
+        ("ACL SETUSER app on >extra", 0o660),
+        ("ACL SETUSER app +get", 0o664),
+    ] {
+        assert_eq!(mode_after(&server, &file, &[change, "CONFIG REWRITE"]), mode, "{change}");
+    }
+    fs::remove_file(&file).unwrap();
+    run(&server, "old", &["CONFIG REWRITE"]);
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o007, 0);
+}
+
+#[test]
+fn sentinel_that_saves_a_new_secret_removes_access_for_others() {
+    let sentinel = start("requirepass old\nsentinel monitor main 127.0.0.1 1 2\n", &["--sentinel"]);
+    for (change, mode) in [
+        ("SENTINEL SET main quorum 3", 0o664),
+        ("SENTINEL SET main auth-pass new", 0o660),
+        ("SENTINEL CONFIG SET sentinel-pass extra", 0o660),
+    ] {
+        assert_eq!(mode_after(&sentinel, &sentinel.dir.join("redis.conf"), &[change]), mode, "{change}");
+    }
+}
+
+#[test]
+fn acl_save_that_adds_a_password_removes_access_for_others() {
+    let dir = TempDir::new();
+    let server = start(&format!("requirepass old\naclfile {}\n", dir.write("users.acl", "user app on ~it's\n")), &[]);
+    for (change, mode) in [("+get", 0o660), ("+set", 0o664), (">extra", 0o660)] {
+        let requests = [&format!("ACL SETUSER app {change}"), "ACL SAVE"];
+        assert_eq!(mode_after(&server, &dir.join("users.acl"), &requests), mode, "{change}");
     }
 }

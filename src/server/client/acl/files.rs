@@ -8,11 +8,9 @@
 //! Counterpart in C Redis: `ACLLoadUsersAtStartup`, `ACLLoadFromFile`, `ACLSaveToFile`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use redstart_base::errors::reason;
-use redstart_os::sys::files::rewrite_file;
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::log::user_data;
 use redstart_store::acl::user::merge_selectors;
@@ -24,6 +22,7 @@ use redstart_store::config::check::{DefaultUser, ignored_password};
 
 use crate::Server;
 use crate::client::acl::AclState;
+use crate::config::file::rewrite_with_secrets;
 
 /// Mode of a new ACL file. Owner-only, because the file contains password hashes.
 const NEW_FILE_MODE: u32 = 0o600;
@@ -136,10 +135,9 @@ impl AclState {
             return Err(CmdError::Fixed(NO_FILE));
         }
         let path = Path::new(&config.aclfile);
-        let mode = std::fs::metadata(path).map_or(NEW_FILE_MODE, |file| file.permissions().mode() & 0o7777);
-        let text = self.users.to_text();
+        let old = path.is_file().then(|| std::fs::read(path).ok()).flatten().unwrap_or_default();
         let _exempt = fsync::allow(Exemption::Command);
-        rewrite_file(path, &text, mode).map_err(|error| {
+        rewrite_with_secrets(path, &old, &self.users.to_text(), NEW_FILE_MODE).map_err(|error| {
             log::warn!("Saving the ACL file {} failed: {}", config.aclfile, reason(&error));
             CmdError::Fixed("ERR There was an error trying to save the ACLs. The server's log has the reason.")
         })
