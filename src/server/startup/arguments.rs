@@ -13,6 +13,7 @@ use redstart_base::num;
 use redstart_store::config::Mode;
 use redstart_store::config::arguments::{CommandLine, command_line};
 
+use super::container::with_container_settings;
 use crate::runtime::version;
 
 pub enum StartupMode {
@@ -58,7 +59,8 @@ pub fn parse(argv: &[OsString]) -> StartupMode {
         [b"--test-memory", rest @ ..] => test_memory(rest),
         [b"--recover", ..] => StartupMode::Recover,
         [b"--check-system"] => StartupMode::CheckSystem,
-        _ => StartupMode::Serve(command_line(&args), mode),
+        _ if is_sentinel => StartupMode::Serve(command_line(&args), mode),
+        _ => StartupMode::Serve(command_line(&with_container_settings(&args)), mode),
     }
 }
 

@@ -10,6 +10,7 @@ mod arguments;
 mod banner;
 mod check_config;
 mod conflicts;
+mod container;
 mod files;
 mod open;
 mod recover;

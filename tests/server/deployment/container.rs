@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::harness::{Server, TempDir, binary, skip_missing, status};
+use crate::harness::{Server, TempDir, binary, free_port, skip_missing, status};
 
 const PROTECTED_MODE_DEFAULT: &str = "REDSTART_PROTECTED_MODE_DEFAULT";
 
@@ -22,14 +22,14 @@ fn on_path(dir: &TempDir, name: &str, script: &str) -> String {
 }
 
 /// Returns the command that the entry point runs, with a `|` after each word. `args` are separated by spaces.
-fn entrypoint_command(args: &str, redis_args: &str) -> String {
+fn entrypoint_command(args: &str) -> String {
     let dir = TempDir::new();
     let path = on_path(&dir, "id", "#!/bin/sh\necho 1000\n");
     for name in ["redis-server", "valkey-server", "redis-sentinel", "redis-cli"] {
         on_path(&dir, name, &format!("#!/bin/sh\nprintf '%s|' {name} \"$@\"\n"));
     }
     let mut command = Command::new(entrypoint());
-    command.args(args.split_whitespace()).env("PATH", path).env("REDIS_ARGS", redis_args).current_dir(dir.path());
+    command.args(args.split_whitespace()).env("PATH", path).current_dir(dir.path());
     String::from_utf8(command.output().unwrap().stdout).unwrap()
 }
 
@@ -43,44 +43,57 @@ fn entrypoint_passes_arguments_to_the_server_or_runs_a_command() {
         ("redis-server --port 1 -", "redis-server|--port|1|-|"),
         ("redis-cli -p 7000", "redis-cli|-p|7000|"),
     ] {
-        assert_eq!(entrypoint_command(args, ""), expected, "{args}");
+        assert_eq!(entrypoint_command(args), expected, "{args}");
     }
 }
 
+/// Starts the server without the entry point, with the Dockerfile's variables and then `env`. The file `a.conf` has the
+/// password `file`.
+fn start_in_image(args: &str, env: &[(&str, &str)]) -> Server {
+    let (dir, mut command) = (TempDir::new(), Command::new(binary()));
+    dir.write("a.conf", "requirepass file\ndir .\n");
+    let variables = include_str!("../../../Dockerfile").lines().filter_map(|line| line.strip_prefix("ENV "));
+    command.envs(variables.filter_map(|variable| variable.split_once('='))).envs(env.iter().copied());
+    command.args(args.split_whitespace()).args(["--bind", "127.0.0.1"]).current_dir(dir.path());
+    Server::on_port(dir, &mut command, free_port()).unwrap_or_else(|(_, exited)| panic!("{}", exited.output))
+}
+
+fn accepts(server: &Server, password: &str) -> bool {
+    server.client().call(&["AUTH", password]) == status("OK")
+}
+
 #[test]
-fn entrypoint_puts_redis_args_between_the_file_and_the_options() {
-    for (args, expected) in [
-        ("", "redis-server|--requirepass|x|"),
-        ("bin/redis-server", "redis-server|--requirepass|x|"),
-        ("valkey-server settings", "valkey-server|settings|--requirepass|x|"),
-        ("a.conf --port 1", "redis-server|a.conf|--requirepass|x|--port|1|"),
-        ("--port 1 -", "redis-server|--requirepass|x|--port|1|-|"),
-        ("- --port 1", "redis-server|-|--requirepass|x|--port|1|"),
+fn server_in_the_image_puts_redis_args_between_the_file_and_the_options() {
+    for (args, redis_args, password) in [
+        ("", "--requirepass env", "env"),
+        ("a.conf", "--requirepass env", "env"),
+        ("a.conf --requirepass option", "--requirepass env", "option"),
+        ("", "a.conf --timeout 5", "file"),
+        ("", " --timeout 5\n--requirepass\t$(id);`id`*'\"\\ ", "$(id);`id`*'\"\\"),
+        ("--rename-command keys k --requirepass env", "--rename-command keys k --requirepass env", "env"),
     ] {
-        assert_eq!(entrypoint_command(args, "--requirepass x"), expected, "{args}");
+        assert!(accepts(&start_in_image(args, &[("REDIS_ARGS", redis_args)]), password), "{args}: {redis_args}");
     }
 }
 
 #[test]
-fn entrypoint_gives_redis_args_only_to_a_data_server() {
-    for args in [
-        "redis-server --check-config a.conf",
-        "redis-server --check-system",
-        "redis-server --recover appendonlydir",
-        "redis-server --test-memory 1",
-        "redis-server --version",
-        "redis-server a.conf --sentinel",
-        "redis-sentinel a.conf",
-        "redis-cli ping",
-    ] {
-        assert_eq!(entrypoint_command(args, "--requirepass x"), args.replace(' ', "|") + "|");
-    }
+fn redis_args_apply_only_to_a_data_server_in_the_image() {
+    let redis_args = ("REDIS_ARGS", "--requirepass env");
+    assert!(accepts(&start_in_image("a.conf --sentinel", &[redis_args]), "file"));
+    let on_host = [redis_args, ("REDIS_DATA_DIR", "/nonexistent"), ("REDSTART_CONTAINER", "")];
+    assert!(accepts(&start_in_image("a.conf", &on_host), "file"));
 }
 
 #[test]
-fn entrypoint_does_not_interpret_redis_args() {
-    let command = entrypoint_command("", " --bind *\n--requirepass\t$(id);`id`$PATH'\"\\ ");
-    assert_eq!(command, "redis-server|--bind|*|--requirepass|$(id);`id`$PATH'\"\\|");
+fn server_in_the_image_keeps_its_data_in_redis_data_dir() {
+    let volume = TempDir::new();
+    for args in ["", "a.conf"] {
+        let server = start_in_image(args, &[("REDIS_DATA_DIR", volume.path().to_str().unwrap())]);
+        let mut client = server.client();
+        client.call(&["AUTH", "file"]);
+        assert_eq!(client.call(&["SAVE"]), status("OK"));
+        std::fs::remove_file(volume.join("dump.rdb")).unwrap();
+    }
 }
 
 /// Starts a server with the Dockerfile's default for protected mode.
