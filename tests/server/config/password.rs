@@ -6,7 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{Client, Server, TempDir, binary, free_port, redis7_binary, status};
+use crate::harness::prerequisites::redis7_binary;
+use crate::harness::{Client, Server, TempDir, binary, free_port, status};
 
 /// The passwords that the tests use. The empty one stands for a client that does not log in.
 const PASSWORDS: [&str; 4] = ["", "old", "new", "extra"];
