@@ -25,6 +25,7 @@ use std::path::Path;
 
 use redstart_base::millis::Millis;
 use redstart_os::sys::clock;
+use redstart_os::sys::data_files::FileAccess;
 use redstart_store::rdb::{
     self, CheckEvent, CheckFailure, CheckNote, CheckStats, Checksum, KeyInfo, RdbErrorKind, ReadOptions,
 };
@@ -172,7 +173,7 @@ The exit code is 0 if the file is intact and the server (or the target) can load
 
 /// Creates the output file. Fails if the path exists, so that a snapshot is never overwritten by mistake.
 fn create(path: &Path) -> io::Result<BufWriter<File>> {
-    File::options().write(true).create_new(true).open(path).map(BufWriter::new)
+    FileAccess::NEW.create_new(path).map(BufWriter::new)
 }
 
 fn contains(text: &[u8], part: &[u8]) -> bool {

@@ -211,7 +211,7 @@ fn write_in_place(path: &Path, text: &[u8]) -> io::Result<()> {
 
 /// Gives `file` the owner and group in `before` if possible. Without root privileges, the current user remains the
 /// owner.
-fn copy_ownership(before: &Metadata, file: &File) -> io::Result<()> {
+pub(super) fn copy_ownership(before: &Metadata, file: &File) -> io::Result<()> {
     let ours = file.metadata()?;
     // A seccomp filter may kill the process for calling `fchown`, even if the call would only fail.
     if (ours.uid(), ours.gid()) != (before.uid(), before.gid()) && !kernel::has_seccomp_filter() {

@@ -22,7 +22,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Write};
 use std::mem::ManuallyDrop;
 use std::os::fd::FromRawFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, AtomicPtr, AtomicU8, Ordering::Relaxed};
 
@@ -335,16 +335,24 @@ fn open_current(adding: u64) -> Option<Output> {
     let file = open_append(path).ok()?;
     // Only the parent rotates, so that parent and child do not both rename the file.
     if settings.max_size > 0 && ROLE.load(Relaxed) != Role::Child as u8 {
-        let size = file.metadata().map_or(0, |meta| meta.len());
+        let (size, mode) = file.metadata().map_or((0, FILE_MODE), |meta| (meta.len(), meta.mode() & 0o666));
         if size > 0 && size + adding > settings.max_size && std::fs::rename(path, &settings.rotated).is_ok() {
-            return open_append(path).ok().map(Output::File);
+            return open_with_mode(path, mode).ok().map(Output::File);
         }
     }
     Some(Output::File(file))
 }
 
-fn open_append(path: &std::path::Path) -> io::Result<File> {
-    OpenOptions::new().append(true).create(true).mode(0o644).open(path)
+/// A new log is closed to other users, because messages and crash reports can quote keys and values.
+const FILE_MODE: u32 = 0o640;
+
+/// Opens or creates a log file.
+pub fn open_append(path: &std::path::Path) -> io::Result<File> {
+    open_with_mode(path, FILE_MODE)
+}
+
+fn open_with_mode(path: &std::path::Path, mode: u32) -> io::Result<File> {
+    OpenOptions::new().append(true).create(true).mode(mode).open(path)
 }
 
 /// Whether to refresh the UTC offset, which takes a glibc lock, or to use the cached value.

@@ -18,6 +18,7 @@ pub mod clock;
 pub mod collate;
 pub mod crash;
 pub mod daemon;
+pub mod data_files;
 pub mod disk_task;
 pub mod file_lock;
 pub mod files;

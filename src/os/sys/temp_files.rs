@@ -15,8 +15,8 @@ use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
+use super::data_files::FileAccess;
 use super::file_lock::{FlockGuard, LockMode, has_name, lock, try_lock};
-use super::files::create_new;
 use super::lookup::BackgroundTask;
 
 /// The naming scheme for this process's temporary files.
@@ -49,14 +49,15 @@ impl TempNames {
 
 /// Creates and locks a temporary file, replacing any leftover of that name. Fails with `WouldBlock` if another process
 /// is writing that file.
-pub fn create(path: &Path, mode: u32) -> io::Result<File> {
-    let file = match create_new(path, mode) {
+pub fn create(path: &Path, access: impl Into<FileAccess>) -> io::Result<File> {
+    let access = access.into();
+    let file = match access.create_new(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             if open(path).is_ok_and(|left| is_held(&left)) {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
             std::fs::remove_file(path)?;
-            create_new(path, mode)?
+            access.create_new(path)?
         }
         other => other?,
     };

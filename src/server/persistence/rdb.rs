@@ -22,6 +22,7 @@ use redstart_coordination::repl::RdbReplInfo;
 use redstart_coordination::repl::group::GroupId;
 use redstart_coordination::repl::master::Filter;
 use redstart_modules::state::State;
+use redstart_os::sys::data_files::FileAccess;
 use redstart_os::sys::fork::PageReleaser;
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::{clock, files, notify, signals, temp_files};
@@ -169,10 +170,15 @@ impl<'a> Snapshot<'a> {
 
     /// Writes an AOF base file to `path`, in RDB format or, with `aof-use-rdb-preamble no`, as commands. The caller
     /// adds the file to the manifest later. On error the file is removed.
-    pub fn write_base(mut self, path: &Path, mut progress: impl FnMut(u64)) -> Result<(), SaveError> {
+    pub fn write_base(
+        mut self,
+        path: &Path,
+        access: FileAccess,
+        mut progress: impl FnMut(u64),
+    ) -> Result<(), SaveError> {
         self.sync_every = if self.sync_base { SYNC_EVERY } else { 0 };
         let open = |error| SaveError::Open { temp: path.to_owned(), error };
-        let file = temp_files::create(path, LOG_MODE).map_err(open)?;
+        let file = temp_files::create(path, access).map_err(open)?;
         let step = |step| move |error| SaveError::Write { step, error };
         let written = match self.base_format {
             BaseFormat::Snapshot => self.write_items(file, true, &mut progress).map_err(step("rdbSaveRio")),
@@ -190,7 +196,7 @@ impl<'a> Snapshot<'a> {
 
     /// Writes the snapshot to `temp` and renames it. `progress` receives the number of keys written so far.
     pub fn write(&self, temp: &Path, target: &SnapshotTarget, mut progress: impl FnMut(u64)) -> Result<(), SaveError> {
-        let file = temp_files::create(temp, SNAPSHOT_MODE)
+        let file = temp_files::create(temp, FileAccess::like(&target.path))
             .map_err(|error| SaveError::Open { temp: temp.to_owned(), error })?;
         let written = self.write_and_rename(file, temp, target, &mut progress);
         if written.is_err() {
@@ -333,17 +339,12 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-/// Permission bits of new data files. As in Redis 7.0, only the umask restricts them, because backup jobs often run as
-/// another user.
-const SNAPSHOT_MODE: u32 = 0o666;
-const LOG_MODE: u32 = 0o644;
-
 /// Creates a data file, replacing any leftover at `path`. A link at `path` is removed without affecting its target.
-pub(super) fn create(path: &Path) -> io::Result<File> {
-    match files::create_new(path, LOG_MODE) {
+pub(super) fn create(path: &Path, access: &FileAccess) -> io::Result<File> {
+    match access.create_new(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             std::fs::remove_file(path)?;
-            files::create_new(path, LOG_MODE)
+            access.create_new(path)
         }
         other => other,
     }

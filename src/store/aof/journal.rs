@@ -45,7 +45,8 @@ pub trait AofDir {
     type File;
 
     /// Creates an empty file for appending. An existing file of that name is not in any manifest and may be replaced.
-    fn create(&mut self, name: &[u8]) -> io::Result<Self::File>;
+    /// The new file gets the permissions of the files in `current`.
+    fn create(&mut self, name: &[u8], current: &Manifest) -> io::Result<Self::File>;
     /// Links or copies a file from another directory into this one. The new file is fsynced at least up to the same
     /// offset as the original. The caller may append to both files.
     fn link_or_copy(&mut self, file: &mut Self::File, name: &[u8]) -> io::Result<Self::File>;
@@ -423,7 +424,7 @@ impl<F> Journal<F> {
         }
         let mut manifest = self.manifest.clone();
         let name = &manifest.new_incr(filename).name;
-        let file = dir.create(name).map_err(failed(Step::Create, name))?;
+        let file = dir.create(name, &self.manifest).map_err(failed(Step::Create, name))?;
         Ok(Some(self.prepare(manifest, Vec::new(), ManifestChange::NewIncr(file))))
     }
 
@@ -580,7 +581,7 @@ impl<F> Journal<F> {
             State::WaitRewrite => {
                 self.discard_temp_incr(dir);
                 let name = temp_incr_name(filename).into_bytes();
-                let file = dir.create(&name).map_err(failed(Step::Create, &name))?;
+                let file = dir.create(&name, &self.manifest).map_err(failed(Step::Create, &name))?;
                 self.current = Some(IncrState::new(file, self.end_offset));
             }
             // The current INCR file is empty: it is new, or the previous one still has unwritten bytes. Everything

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
+use redstart_os::sys::data_files;
 use redstart_os::sys::file_lock::{FileLock, FlockGuard, LockError, LockInfo, LockMode};
 use redstart_os::sys::{clock, files, fsync};
 use redstart_store::aof::Manifest;
@@ -72,8 +73,7 @@ pub fn copy_aof(manifest_path: &Path, manifest: &Manifest) -> io::Result<PathBuf
     }
     let dir = manifest_path.with_extension(format!("recovered-{}", clock::wall_us() / 1000));
     std::fs::create_dir(&dir)?;
-    std::fs::copy(&last, dir.join(last_name))?;
-    fsync::all(&File::open(dir.join(last_name))?)?;
+    fsync::all(&data_files::copy(&last, &dir.join(last_name))?)?;
     // The files must be durable before the manifest lists them.
     for names in [names, Vec::from_iter(manifest_path.file_name())] {
         names.iter().try_for_each(|name| std::fs::hard_link(manifest_path.with_file_name(name), dir.join(name)))?;

@@ -12,6 +12,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
+use redstart_os::sys::data_files::FileAccess;
 use redstart_os::sys::{files, fsync};
 
 use super::client::Client;
@@ -27,19 +28,19 @@ pub fn run(options: &Options, name: &[u8], functions: bool) -> Result<i32, CliEr
     if functions && !transfer::send_replconf(&mut client, "rdb-filter-only", "functions")? {
         return Err(CliError::new("Failed requesting functions only RDB from server, aborting"));
     }
-    fetch(&mut client, name)?;
+    fetch(&mut client, name, None)?;
     Ok(0)
 }
 
 /// Sends SYNC and writes the snapshot to the file `name`, or to standard output for `-`. The connection cannot be
-/// reused afterwards.
-pub fn fetch(client: &mut Client, name: &[u8]) -> Result<(), CliError> {
+/// reused afterwards. The file gets the permissions of `predecessor`, by default those of the file that it replaces.
+pub fn fetch(client: &mut Client, name: &[u8], predecessor: Option<&Path>) -> Result<(), CliError> {
     client.send_bytes(b"SYNC\r\n")?;
-    receive(client, name)
+    receive(client, name, predecessor)
 }
 
 /// Like `fetch`, for a snapshot that has already been requested.
-pub fn receive(client: &mut Client, name: &[u8]) -> Result<(), CliError> {
+pub fn receive(client: &mut Client, name: &[u8], predecessor: Option<&Path>) -> Result<(), CliError> {
     let display_name = String::from_utf8_lossy(name).into_owned();
     let end = transfer::read_header(client)?;
     match &end {
@@ -56,7 +57,7 @@ pub fn receive(client: &mut Client, name: &[u8]) -> Result<(), CliError> {
     } else {
         let open_error =
             |error: io::Error| CliError::new(format!("Error opening '{display_name}': {}", reason(&error)));
-        let mut target = OutputFile::open(Path::new(&display_name)).map_err(open_error)?;
+        let mut target = OutputFile::open(Path::new(&display_name), predecessor).map_err(open_error)?;
         let len = transfer::copy(client, &end, |bytes| target.file.write_all(bytes))?;
         target
             .finish()
@@ -77,7 +78,7 @@ struct OutputFile {
 }
 
 impl OutputFile {
-    fn open(path: &Path) -> io::Result<OutputFile> {
+    fn open(path: &Path, predecessor: Option<&Path>) -> io::Result<OutputFile> {
         // Resolve symlinks, so that the link's target is replaced and not the link.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         if fs::metadata(&path).is_ok_and(|found| !found.is_file()) {
@@ -86,7 +87,7 @@ impl OutputFile {
         let mut part = path.clone().into_os_string();
         part.push(format!(".{}.part", std::process::id()));
         let part = PathBuf::from(part);
-        match files::create_new(&part, 0o644) {
+        match FileAccess::like(predecessor.unwrap_or(&path)).create_new(&part) {
             Err(error) if files::requires_in_place_write(&error) && path.exists() => {
                 Ok(OutputFile { file: overwrite(&path)?, names: None })
             }

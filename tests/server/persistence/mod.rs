@@ -18,6 +18,7 @@ mod failed_appends;
 mod foreign_snapshots;
 mod group_commit;
 mod loading;
+mod permissions;
 pub mod presync_copy;
 mod rdb;
 mod replaced_files;

@@ -325,7 +325,7 @@ fn bind_and_replicaof_use_all_addresses_of_a_hostname() {
 
 #[test]
 fn umask_determines_data_file_permissions() {
-    for (umask, snapshot, log) in [("022", 0o644, 0o644), ("007", 0o660, 0o640), ("077", 0o600, 0o600)] {
+    for (umask, expected) in [("022", 0o640), ("007", 0o660), ("077", 0o600), ("000", 0o660)] {
         let mut command = Command::new("sh");
         command.args(["-c", &format!("umask {umask}; exec \"$0\" \"$@\"")]).arg(binary());
         let server = start_server(TempDir::new(), command.args(["--appendonly", "yes"]));
@@ -334,11 +334,11 @@ fn umask_determines_data_file_permissions() {
         client.call(&["BGREWRITEAOF"]);
         wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "0");
         let mode = |path: &std::path::Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!(mode(&server.dir.join("dump.rdb")), snapshot, "{umask}");
+        assert_eq!(mode(&server.dir.join("dump.rdb")), expected, "{umask}");
         for entry in fs::read_dir(server.dir.join("appendonlydir")).unwrap() {
             let path = entry.unwrap().path();
             let is_lock = path.extension().is_some_and(|kind| kind == "lock");
-            assert!(is_lock || mode(&path) == log, "{umask}: {}: {:o}", path.display(), mode(&path));
+            assert!(is_lock || mode(&path) == expected, "{umask}: {}: {:o}", path.display(), mode(&path));
         }
     }
 }

@@ -171,7 +171,7 @@ fn log_file_has_mode_0644() {
         |o| o,
         |path| {
             log::info!("x");
-            assert_eq!(std::fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o644);
+            assert_eq!(std::fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o640);
         },
     );
 }

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
+use redstart_os::sys::data_files::FileAccess;
 use redstart_os::sys::fsync;
 use redstart_store::aof::ChecksumWriter;
 use redstart_store::aof::rewrite::Writer;
@@ -34,7 +35,7 @@ impl Snapshot<'_> {
             return Ok(self.put_commands(sink, progress)?.into_file());
         }
         let (sink, checksums) = self.put_commands(ChecksumWriter::new(sink, CHECKSUM_INTERVAL), progress)?.finish();
-        let mut checksum_file = create(&checksum_path(path))?;
+        let mut checksum_file = create(&checksum_path(path), &FileAccess::like(path))?;
         checksum_file.write_all(&checksums)?;
         fsync::all(&checksum_file)?;
         Ok(sink.into_file())

@@ -18,6 +18,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use redstart_base::errors::reason;
 use redstart_os::sys::bio::JobKind;
+use redstart_os::sys::data_files;
 use redstart_os::sys::files;
 use redstart_store::aof::manifest::{self, Manifest};
 use redstart_store::config::AppendFsync;
@@ -242,7 +243,7 @@ impl Server {
         let aof = &mut self.persistence.aof;
         if is_missing(&aof.dir) {
             aof.synced_dir = None;
-            if let Err(error) = fs::create_dir(&aof.dir) {
+            if let Err(error) = data_files::create_dir(&aof.dir) {
                 return log::warn!("Can't create {}: {}", aof.dir.display(), reason(&error));
             }
         }

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
 use redstart_os::sys::bio::{Bio, Job};
+use redstart_os::sys::data_files::{self, FileAccess};
 use redstart_os::sys::file_lock::FileLock;
 use redstart_os::sys::{clock, files, notify, temp_files};
 use redstart_store::aof::CHECKSUM_SUFFIX;
@@ -35,6 +36,12 @@ pub(super) fn file_name(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
+/// Returns the access for a file that succeeds those of `manifest`: that of the last one that exists.
+fn access_after(dir: &Path, manifest: &Manifest) -> FileAccess {
+    let existing = manifest.to_load().map(|file| dir.join(file_name(&file.name))).filter(|path| path.exists());
+    existing.last().map_or(FileAccess::NEW, |path| FileAccess::like(&path))
+}
+
 impl Aof {
     pub(super) fn file_path(&self, name: &[u8]) -> PathBuf {
         self.dir.join(file_name(name))
@@ -45,9 +52,14 @@ impl Aof {
         self.journal.manifest().to_load().map(|file| self.file_path(&file.name)).collect()
     }
 
+    /// Returns the access for a new base or INCR file.
+    pub(crate) fn next_file_access(&self) -> FileAccess {
+        access_after(&self.dir, self.journal.manifest())
+    }
+
     /// Creates `directory` if it is missing, and makes it the directory of the AOF files.
     pub(super) fn use_directory(&mut self, config: &Config, directory: PathBuf) -> Result<(), String> {
-        let made = match std::fs::create_dir(&directory) {
+        let made = match data_files::create_dir(&directory) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
             other => other.inspect(|()| self.synced_dir = None),
         };
@@ -261,7 +273,8 @@ impl Server {
         let name = manifest.new_base(&filename, self.config.aof_use_rdb_preamble).name.clone();
         log::info!("Creating AOF base file {} on server start", name.escape_ascii());
         let temp = self.persistence.aof.file_path(manifest::temp_base_name(&filename).as_bytes());
-        let written = Snapshot::of(self).write_base(&temp, |_| notify::extend_timeout());
+        let access = self.persistence.aof.next_file_access();
+        let written = Snapshot::of(self).write_base(&temp, access, |_| notify::extend_timeout());
         written.map_err(|error| error.to_string())?;
         self.persistence.aof.rename_base_now(&self.config, temp, name.clone())?;
         let size = self.diagnostics.aof_file_size(&self.config, &self.persistence.aof.file_path(&name)).unwrap_or(0);
@@ -307,8 +320,9 @@ pub(super) fn infer_manifest(dir: &Path, filename: &str) -> io::Result<Result<Ma
 impl AofDir for DiskDir<'_> {
     type File = IncrFile;
 
-    fn create(&mut self, name: &[u8]) -> io::Result<IncrFile> {
-        let incr = IncrFile::create(self.dir.join(file_name(name)), self.with_checksums)?;
+    fn create(&mut self, name: &[u8], current: &Manifest) -> io::Result<IncrFile> {
+        let access = access_after(self.dir, current);
+        let incr = IncrFile::create(self.dir.join(file_name(name)), &access, self.with_checksums)?;
         log::info!("Creating AOF incr file {} on background rewrite", name.escape_ascii());
         Ok(incr)
     }

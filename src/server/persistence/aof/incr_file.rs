@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
 use redstart_os::sys::appender::write_all_counted;
+use redstart_os::sys::data_files::{self, FileAccess};
 use redstart_os::sys::{files, fsync};
 use redstart_store::aof::CHECKSUM_SUFFIX;
 use redstart_store::aof::checksum::{HEADER, RECORD_BYTES, RunningChecksum};
@@ -74,14 +75,14 @@ pub(in crate::persistence) fn checksum_path(path: &Path) -> PathBuf {
 impl IncrFile {
     /// Creates an empty INCR file. An existing file of that name is a leftover that is not in any manifest, and is
     /// replaced.
-    pub fn create(path: PathBuf, with_checksums: bool) -> io::Result<IncrFile> {
-        let file = create(&path)?;
+    pub fn create(path: PathBuf, access: &FileAccess, with_checksums: bool) -> io::Result<IncrFile> {
+        let file = create(&path, access)?;
         let mut incr =
             IncrFile { file, path, size: 0, initial_size: 0, sync_requested: 0, checksums: None, writer_handle: None };
         // A checksum file left from an older file of this name would not match the new one.
         remove_if_exists(&checksum_path(&incr.path))?;
         if with_checksums {
-            let mut file = create(&checksum_path(&incr.path))?;
+            let mut file = create(&checksum_path(&incr.path), access)?;
             file.write_all(&HEADER)?;
             let size = HEADER.len() as u64;
             incr.checksums = Some(ChecksumFile { file, checksum: RunningChecksum::new(), pending: Vec::new(), size });
@@ -288,8 +289,7 @@ fn link_or_copy_file(file: &File, from: &Path, to: &Path) -> io::Result<File> {
         Ok(()) => file.try_clone(),
         // The target is on another file system, or the file system does not support hard links.
         Err(_) => {
-            let mut copy = create(to)?;
-            io::copy(&mut File::open(from)?, &mut copy)?;
+            let copy = data_files::copy(from, to)?;
             fsync::all(&copy)?;
             Ok(copy)
         }

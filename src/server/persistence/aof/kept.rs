@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use redstart_base::errors::reason;
 use redstart_base::progress::human;
 use redstart_os::sys::bio::{Bio, JobKind};
+use redstart_os::sys::data_files;
 use redstart_os::sys::files;
 use redstart_os::sys::log::{Level, log_raw};
 use redstart_store::aof::kept::{KeptKind, restore_advice};
@@ -138,7 +139,7 @@ impl StoredAof {
         for (original, copy) in self.paths_in(&self.dir).into_iter().zip(self.paths_in(slot)) {
             for (original, copy) in [(checksum_path(&original), checksum_path(&copy)), (original, copy)] {
                 if original.exists() && fs::hard_link(&original, &copy).is_err() {
-                    fs::copy(&original, &copy)?;
+                    data_files::copy(&original, &copy)?;
                     sync_path(&copy).map_err(io::Error::other)?;
                 }
             }

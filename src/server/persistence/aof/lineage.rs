@@ -15,6 +15,7 @@ use redstart_base::crc64;
 use redstart_base::errors::reason;
 use redstart_coordination::repl::position::IncrSize;
 use redstart_os::sys::bio::Bio;
+use redstart_os::sys::data_files::FileAccess;
 use redstart_os::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
 use redstart_os::sys::{files, fsync};
 use redstart_store::config::Config;
@@ -49,7 +50,8 @@ impl FirstBase {
     pub fn record(&self) -> Result<(), String> {
         let changed = origin::find(&self.snapshot).and_then(|_| origin::claim(&self.snapshot, Relation::InAof(None)));
         let Some(marker) = &self.marker else { return Ok(()) };
-        let created = create(marker).and_then(|_| changed.map_or(Ok(()), |file| fsync::data(&file)));
+        let created =
+            create(marker, &FileAccess::NO_DATA).and_then(|_| changed.map_or(Ok(()), |file| fsync::data(&file)));
         created.map_err(|error| format!("Can't create {}: {}", marker.display(), reason(&error)))?;
         sync_path(files::parent_dir(marker))
     }

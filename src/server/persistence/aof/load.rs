@@ -15,7 +15,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
-use redstart_os::sys::log::user_data;
+use redstart_os::sys::data_files::FileAccess;
 use redstart_os::sys::{clock, files, fsync};
 use redstart_store::aof::{
     Checksums, Chunk, Coverage, Damage, Fault, ReadError, Reader, RunningChecksum, Verifier, repair,
@@ -40,9 +40,6 @@ pub(in crate::persistence) enum AofLoadOutcome {
     /// A shutdown request interrupted the load.
     Interrupted,
 }
-
-/// Number of bytes to log from the start of a corrupt range.
-const EXCERPT_BYTES: u64 = 64;
 
 /// Reads the checksum file for `path`. Returns `None` if checksums are disabled, or the file is missing or
 /// unreadable.
@@ -337,7 +334,7 @@ fn save_tail(path: &Path, valid: u64) -> io::Result<Option<PathBuf>> {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".cut-{valid}-{}", clock::wall_us() / 1_000_000));
     let kept = PathBuf::from(name);
-    let mut out = create(&kept)?;
+    let mut out = create(&kept, &FileAccess::like(path))?;
     io::copy(&mut file, &mut out).and_then(|_| fsync::all(&out)).inspect_err(|_| _ = std::fs::remove_file(&kept))?;
     files::fsync_dir(files::parent_dir(&kept))?;
     Ok(Some(kept))
@@ -422,7 +419,4 @@ fn report_short_file(path: &Path, written: u64, end: u64) {
 
 fn report_damage(path: &Path, damage: Damage) {
     log::warn!("The append only file {} is damaged: {damage}.", path.display());
-    if let Ok(bytes) = read_part(path, damage.from, EXCERPT_BYTES) {
-        log::warn!("Data at byte {}: {}", damage.from, user_data(bytes.escape_ascii()));
-    }
 }

@@ -18,6 +18,7 @@ use redstart_base::errors::reason;
 use redstart_base::millis::Millis;
 use redstart_base::progress::human;
 use redstart_os::sys::bio::{Bio, JobKind};
+use redstart_os::sys::data_files::FileAccess;
 use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::files;
 use redstart_store::aof::manifest::{Manifest, manifest_name};
@@ -154,7 +155,7 @@ impl NewCopy {
     }
 
     fn write_manifest(&self) -> io::Result<()> {
-        self.manifest.iter().try_for_each(|(path, text)| create(path)?.write_all(text))
+        self.manifest.iter().try_for_each(|(path, text)| create(path, &FileAccess::NO_DATA)?.write_all(text))
     }
 
     /// Starts the fsyncs in the background, so that the load need not wait for them.

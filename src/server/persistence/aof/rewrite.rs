@@ -313,7 +313,8 @@ impl Server {
             && self.replication.replica_state.as_ref().is_some_and(|follow| follow.is_up());
         let rdb = self.config.aof_use_rdb_preamble;
         let write = |srv: &Server, base: &Path| {
-            Snapshot::of(srv).write_base(base, |_| notify::extend_timeout()).map_err(|error| error.to_string())
+            let access = srv.persistence.aof.next_file_access();
+            Snapshot::of(srv).write_base(base, access, |_| notify::extend_timeout()).map_err(|error| error.to_string())
         };
         match self.make_first_base(rdb, |_, job| job.run(), write) {
             Err(error) if master_has_data => {
@@ -530,7 +531,8 @@ impl Server {
 /// Writes the base file in the child process. Returns the exit code.
 fn write_base(srv: &Server, mut reporter: Reporter) -> i32 {
     let temp = srv.persistence.aof.temp_base(&srv.identity.temp_names, std::process::id());
-    match Snapshot::in_child(srv).write_base(&temp, |keys| reporter.progress(keys)) {
+    let access = srv.persistence.aof.next_file_access();
+    match Snapshot::in_child(srv).write_base(&temp, access, |keys| reporter.progress(keys)) {
         Ok(()) => {
             log_raw(Level::Notice, &format!("Successfully created the temporary AOF base file {}", temp.display()));
             reporter.finish();

@@ -48,7 +48,7 @@ impl Aof {
             None => {
                 let name = manifest.new_incr(&config.appendfilename).name.clone();
                 let path = self.file_path(&name);
-                (name, IncrFile::create(path, with_checksums))
+                (name, IncrFile::create(path, &self.next_file_access(), with_checksums))
             }
         };
         let failed = |error| format!("Can't open the append-only file {}: {}", name.escape_ascii(), reason(&error));

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use redstart_base::errors::reason;
 use redstart_os::sys::bio::Bio;
+use redstart_os::sys::data_files::FileAccess;
 use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::files;
 use redstart_os::sys::fsync::{self, Exemption};
@@ -203,7 +204,7 @@ fn rename_with_checksums(from: &Path, to: &Path) -> io::Result<()> {
 fn write_manifest(dir: &Path, filename: &str, text: &[u8]) -> Result<(), OpError> {
     let path = dir.join(manifest::manifest_name(filename));
     let temp = dir.join(manifest::temp_manifest_name(filename));
-    let mut file = create(&temp)?;
+    let mut file = create(&temp, &FileAccess::like(&path))?;
     file.write_all(text)?;
     fsync::all(&file)?;
     drop(file);

@@ -148,7 +148,7 @@ impl Disk {
 impl AofDir for Disk {
     type File = usize;
 
-    fn create(&mut self, name: &[u8]) -> io::Result<usize> {
+    fn create(&mut self, name: &[u8], _: &Manifest) -> io::Result<usize> {
         self.attempt()?;
         let file = self.add(Vec::new());
         self.names().insert(name.to_vec(), file);
@@ -486,7 +486,7 @@ impl Simulation {
 #[test]
 fn background_fsync_of_the_current_file_covers_the_closed_files() {
     let mut sim = Simulation::new(0);
-    sim.journal.open(sim.disk.create(b"first").unwrap());
+    sim.journal.open(sim.disk.create(b"first", &Manifest::default()).unwrap());
     sim.change();
     sim.begin_rewrite();
     sim.finish_update();
@@ -503,7 +503,7 @@ fn journal_recovers_acknowledged_changes_under_random_faults() {
     let (mut acknowledged, mut durable) = (0, 0);
     for seed in 0..seeds {
         let mut sim = Simulation::new(seed);
-        let file = sim.disk.create(b"first").unwrap();
+        let file = sim.disk.create(b"first", &Manifest::default()).unwrap();
         let mut manifest = Manifest::default();
         let name = manifest.new_incr(NAME).name.clone();
         sim.disk.names().insert(name, file);

@@ -5,14 +5,16 @@
 //!
 //! Counterpart in C Redis: `clusterManagerCommandBackup`, which writes in place and only warns about missing masters.
 
-use std::path::Path;
-use std::{fs, io};
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use redstart_base::errors::reason;
 use redstart_base::slots::{SLOTS, Slot, SlotSet};
-use redstart_os::sys::files;
+use redstart_os::sys::data_files::FileAccess;
+use redstart_os::sys::{files, fsync};
 
 use super::nodes::{Node, NodeInfo, OpenSlot, ranges};
 use super::topology::Cluster;
@@ -57,7 +59,8 @@ impl Cluster<'_> {
         if !self.options.cluster.consistent {
             for node in masters {
                 output::step(format!(">>> Node {} -> Saving RDB...", node.addr));
-                snapshot::fetch(&mut open_snapshot_link(node)?, &snapshot_path(staging, node))?;
+                let earlier = earlier_snapshot(dir, node)?;
+                snapshot::fetch(&mut open_snapshot_link(node)?, &snapshot_path(staging, node), earlier.as_deref())?;
             }
         } else if !is_healthy {
             return Err(CliError::new("[ERR] A consistent backup needs a cluster without these problems."));
@@ -74,9 +77,10 @@ impl Cluster<'_> {
         let described: Vec<String> = self.nodes.iter().map(|node| node_json(node, error_count)).collect();
         output::step(format!("Saving cluster configuration to: {}", dir.join(LAYOUT_FILE).display()));
         let (path, text) = (staging.join(LAYOUT_FILE), format!("[\n{}\n]", described.join(",\n")));
-        files::replace_file(&path, text.as_bytes(), 0o644).map_err(|error| {
-            CliError::new(format!("Could not save nodes to: {}: {}", path.display(), reason(&error)))
-        })?;
+        let file = FileAccess::like(&dir.join(LAYOUT_FILE)).create_new(&path);
+        file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| fsync::all(&file))).map_err(
+            |error| CliError::new(format!("Could not save nodes to: {}: {}", path.display(), reason(&error))),
+        )?;
         self.require_slot_owners()?;
         self.require_earlier_slots(dir)?;
         if self.options.cluster.consistent { Ok(()) } else { self.require_stable_slots() }
@@ -158,6 +162,13 @@ fn prepare_directory(dir: &Path, staging: &Path) -> Result<Option<Flock<fs::File
 
 fn names_in(dir: &Path) -> io::Result<Vec<String>> {
     fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+}
+
+/// Returns the snapshot in `dir` whose permissions the node's next one gets. After a failover, it is that of another node.
+fn earlier_snapshot(dir: &Path, node: &Node) -> io::Result<Option<PathBuf>> {
+    let own = format!("-{}.rdb", node.myself.id);
+    let snapshots = names_in(dir)?.into_iter().filter(|name| is_snapshot(name));
+    Ok(snapshots.max_by_key(|name| (name.ends_with(&own), name.clone())).map(|name| dir.join(name)))
 }
 
 fn is_snapshot(name: &str) -> bool {

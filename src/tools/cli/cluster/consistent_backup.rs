@@ -36,7 +36,8 @@ pub fn fetch_snapshots(options: &Options, masters: &[&Node], dir: &Path) -> Resu
             let path = snapshot_path(dir, node);
             let advice = format!("The snapshot of {} is missing. See the log of that node.", node.addr);
             threads.push(scope.spawn(move || {
-                snapshot::receive(&mut link, &path).map_err(|error| CliError::new(format!("{}\n{advice}", error.text)))
+                snapshot::receive(&mut link, &path, None)
+                    .map_err(|error| CliError::new(format!("{}\n{advice}", error.text)))
             }));
         }
         threads.into_iter().try_for_each(|thread| thread.join().expect("receiving a snapshot does not panic"))
