@@ -1,8 +1,9 @@
 //! redis-benchmark: generates load and measures a server's throughput and latency.
 
 use redstart_server::runtime::version::REDIS_VERSION;
+use redstart_tools::secret_arguments;
 
 fn main() {
-    let argv: Vec<_> = std::env::args_os().collect();
-    std::process::exit(redstart_tools::benchmark::main(&argv, REDIS_VERSION));
+    let argv = secret_arguments::take(secret_arguments::mask_client);
+    std::process::exit(redstart_tools::benchmark::main(argv, REDIS_VERSION));
 }

@@ -24,6 +24,7 @@ mod kept_copies;
 mod profile;
 mod recent_flush;
 mod replication_user;
+pub mod secret_arguments;
 mod short_history;
 pub mod stat;
 pub mod tls;

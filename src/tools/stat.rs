@@ -59,6 +59,8 @@ use verdicts::{Level, current_problems};
 use super::connection::Server;
 use super::printable;
 
+pub(crate) use options::takes_value;
+
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time limit for one round of sampling.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);

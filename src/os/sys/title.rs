@@ -3,7 +3,7 @@
 //! The title overwrites the memory in which the kernel placed the arguments and the environment.
 //!
 //! Invariants: `init` runs first in `main`, before any other thread exists, and moves the environment to the heap.
-//! After `set`, `std::env::args` returns the title, so the arguments must be copied beforehand.
+//! After `set` or `overwrite_args`, only `original_args` returns the arguments of the start.
 //!
 //! Counterpart in C Redis: `setproctitle.c`.
 
@@ -21,11 +21,11 @@ struct Area {
 }
 
 impl Area {
-    /// Returns true if this memory area starts with `args`. It does not under an emulator such as valgrind: the kernel
-    /// then reports the emulator's own arguments, which must not be overwritten.
-    fn starts_with_args(&self, args: &[OsString]) -> bool {
+    /// Returns true if this memory area starts with the arguments. It does not under an emulator such as valgrind: the
+    /// kernel then reports the emulator's own arguments, which must not be overwritten.
+    fn starts_with_args(&self) -> bool {
         let mut expected: Vec<u8> = Vec::new();
-        for arg in args {
+        for arg in std::env::args_os() {
             expected.extend_from_slice(arg.as_bytes());
             expected.push(0);
         }
@@ -34,15 +34,40 @@ impl Area {
         let shown = unsafe { std::slice::from_raw_parts(self.start as *const u8, self.len) };
         shown.starts_with(&expected)
     }
+
+    /// Overwrites the start of the area. `text` may reach the environment only after `init` has moved it.
+    fn write(&self, text: impl Iterator<Item = u8>) {
+        // SAFETY: the area is this process's stack memory above `main`, which stays valid and writable for the life of
+        // the process. No reference to the written part exists, and no other thread writes it. Atomic stores make
+        // concurrent reads by the kernel or `std::env::args` harmless.
+        let place = unsafe { std::slice::from_raw_parts(self.start as *const AtomicU8, self.len) };
+        for (place, byte) in place.iter().zip(text) {
+            place.store(byte, Relaxed);
+        }
+    }
 }
 
 static AREA: OnceLock<Area> = OnceLock::new();
 
+/// Returns the arguments with which the process was started.
+pub fn original_args() -> &'static [OsString] {
+    static ARGS: OnceLock<Vec<OsString>> = OnceLock::new();
+    ARGS.get_or_init(|| std::env::args_os().collect())
+}
+
+/// Shows `args` in the process list. Each must be as long as the original argument. Call this before `set`.
+pub fn overwrite_args(args: &[Vec<u8>]) {
+    assert!(args.iter().map(Vec::len).eq(original_args().iter().map(|arg| arg.len())));
+    if let Some(area) = find().filter(Area::starts_with_args) {
+        area.write(args.join(&0).into_iter());
+    }
+}
+
 /// Locates the argument area, moves the environment out of it, and returns a copy of the arguments. Call this first in
 /// `main`.
 pub fn init() -> Vec<OsString> {
-    let args: Vec<OsString> = std::env::args_os().collect();
-    if let (None, Some(area)) = (AREA.get(), find().filter(|area| area.starts_with_args(&args))) {
+    let args = original_args().to_vec();
+    if let (None, Some(area)) = (AREA.get(), find().filter(Area::starts_with_args)) {
         move_environment();
         // This cannot fail, because `AREA` was just found empty and there is only one thread.
         let _ = AREA.set(area);
@@ -53,14 +78,7 @@ pub fn init() -> Vec<OsString> {
 /// Sets the process title, truncating it if necessary. Returns false if `init` was not called or found no usable area.
 pub fn set(title: &str) -> bool {
     let Some(area) = AREA.get() else { return false };
-    // SAFETY: the area is this process's stack memory above `main`, which stays valid and writable for the life of the
-    // process. Nothing refers to it since `init` moved the environment, and no other thread writes it. Atomic stores
-    // make concurrent reads by the kernel or `std::env::args` harmless.
-    let place = unsafe { std::slice::from_raw_parts(area.start as *const AtomicU8, area.len) };
-    let text = title.bytes().take(area.len - 1).chain(std::iter::repeat(0));
-    for (place, byte) in place.iter().zip(text) {
-        place.store(byte, Relaxed);
-    }
+    area.write(title.bytes().take(area.len - 1).chain(std::iter::repeat(0)));
     true
 }
 

@@ -13,7 +13,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use redstart_base::quote::split_args;
-use redstart_store::config;
 
 use super::dotfile_path;
 
@@ -70,13 +69,7 @@ fn is_secret(line: &str) -> bool {
     if words.first().is_some_and(|word| word.parse::<i64>().is_ok()) {
         words.remove(0);
     }
-    match words.as_slice() {
-        ["auth", ..] | ["acl", "setuser" | "deluser", ..] => true,
-        ["config", rest @ ..] => rest.iter().any(|word| config::is_secret(word.as_bytes())),
-        ["sentinel", rest @ ..] => rest.iter().any(|word| word.ends_with("-pass") || word.ends_with("-user")),
-        ["hello" | "migrate", rest @ ..] => rest.iter().any(|word| matches!(*word, "auth" | "auth2")),
-        _ => false,
-    }
+    crate::secret_arguments::is_secret_command(&words)
 }
 
 #[cfg(test)]

@@ -306,7 +306,7 @@ impl Options {
     }
 }
 
-fn takes_value(name: &str) -> bool {
+pub(crate) fn takes_value(name: &str) -> bool {
     const NAMES: &str = "-h -p -s -a --auth --user -u --style --sentinel --check --listen --token-file";
     NAMES.split(' ').chain(tls::VALUE_OPTIONS).any(|known| known == name)
 }

@@ -38,7 +38,8 @@ fn add_earlier_backups(dir: &TempDir, port: u16) -> [String; 4] {
 fn run_job(dir: &TempDir, server: &Server, options: &str) -> Output {
     let mut command = Command::new(dir.join("redstart-backup"));
     command.env_clear().env("PATH", "/usr/bin:/bin").current_dir(dir.path()).args(["--dir", "my backups"]);
-    command.args(options.split(' ')).args(["--", "-p", &server.port.to_string()]).output().unwrap()
+    command.args(options.split(' ')).args((!options.contains("-- ")).then_some("--"));
+    command.args(["-p", &server.port.to_string()]).output().unwrap()
 }
 
 fn names_in(dir: &Path) -> Vec<String> {
@@ -143,5 +144,20 @@ fn backup_job_that_fails_says_why_and_changes_nothing() {
         let output = run_job(&dir, &server, options);
         assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
         assert_eq!(names_in(&dir.join("my backups")), earlier);
+    }
+}
+
+#[test]
+fn backup_job_hides_a_password_option_from_the_process_list() {
+    let server = Server::with_config(&format!("{CONFIG}user ann on >se@cret\\n ~* &* +@all\n"));
+    for login in ["-a secret", "-u redis://secret@127.0.0.1", "-u redis://ann:se%40cret\\n@127.0.0.1/0"] {
+        let dir = installation();
+        // The job runs each redis-cli under `timeout`.
+        let record = "#!/bin/sh\ncat /proc/$PPID/cmdline /proc/$$/cmdline >>shown\nshift 2\nexec \"$@\"\n";
+        dir.write_executable("timeout", record);
+        let output = run_job(&dir, &server, &format!("--keep 1 -- {login}"));
+        assert!(output.status.success(), "{output:?}");
+        let shown = dir.read("shown");
+        assert!(shown.contains("redstart-backup") && !shown.contains("cret"), "{shown}");
     }
 }

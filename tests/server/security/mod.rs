@@ -4,6 +4,7 @@ mod acl;
 mod arguments;
 mod guards;
 mod limits;
+mod process_list;
 pub mod tls;
 mod tls_setups;
 mod tracking;
