@@ -190,8 +190,7 @@ fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let (mut fleet, mut has_answered) = (fleet(options), false);
     fleet.poll(POLL_TIMEOUT);
     let mut dashboard = options.has_page().then(|| Dashboard::new(options, interval));
-    let mut web =
-        options.listen.as_ref().map(|listen| serve::start(listen, options.token_file.as_deref())).transpose()?;
+    let mut web = options.listen.as_ref().map(|listen| serve::start(listen, options)).transpose()?;
     serve::publish(&mut web, &mut dashboard, &fleet)?;
     let mut table = Table::new(screen(options), options.verbose, options.mode == Mode::Overview);
     // When serving HTTP without a terminal, the program runs as a service and the table is not printed.

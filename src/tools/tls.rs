@@ -60,6 +60,11 @@ impl Options {
         true
     }
 
+    /// Returns true if a client certificate is configured.
+    pub fn has_identity(&self) -> bool {
+        !self.identity.is_empty()
+    }
+
     /// If TLS is enabled, installs the connector that all later connections of this process use.
     pub fn install(&self) -> Result<(), String> {
         if let Some(connector) = self.build()? {

@@ -115,3 +115,17 @@ fn slow_browsers_do_not_block_others_and_connections_are_limited() {
         stream.read_to_string(&mut text).is_ok() && text.ends_with("</html>\n")
     }));
 }
+
+#[test]
+fn page_on_loopback_needs_the_token_if_the_server_needs_a_password() {
+    let server = Server::with_config("requirepass secret\n");
+    let running = start(&format!("127.0.0.1:{} 0.1 --server=127.0.0.1:0", server.port), &[("REDISCLI_AUTH", "secret")]);
+    wait_until("the whole address", || running.error().ends_with('\n'));
+    let port = port(&running);
+    for path in ["/state", "/events"] {
+        assert!(get(port, path, "").starts_with("HTTP/1.1 401 "), "{path}");
+    }
+    let header = format!("Authorization: Bearer {}\r\n", running.error().split_once('#').unwrap().1.trim());
+    assert!(get(port, "/state", &header).starts_with("HTTP/1.1 200 "));
+    wait_until("the metrics", || get(port, "/metrics", "").contains("redis_connected_clients"));
+}

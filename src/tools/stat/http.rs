@@ -4,7 +4,7 @@
 //!
 //! Invariants: a request with an unknown name in `Host` is rejected, which prevents DNS rebinding. An IP address is
 //! accepted because it cannot be rebound, and so is any request with the token, which a foreign page does not have. The
-//! page contains no data; data requires the token if there is one.
+//! page contains no data; its data requires the token if there is one.
 
 use std::net::IpAddr;
 
@@ -32,6 +32,8 @@ pub struct AccessPolicy {
     pub token: Option<String>,
     /// Whether the page, its state and the event stream are served in addition to the metrics.
     pub has_page: bool,
+    /// Whether the metrics, which contain no keys or values, are served without the token.
+    pub has_open_metrics: bool,
 }
 
 /// Parses and authorizes a request. Returns `None` if the head is incomplete. An `Err` holds the complete error
@@ -79,7 +81,8 @@ fn route(request: &Request<'_>, policy: &AccessPolicy) -> Result<Resource, (&'st
             ));
         }
     };
-    if has_token || policy.token.is_none() {
+    let is_open = policy.has_open_metrics && matches!(resource, Resource::Metrics | Resource::Scrape(_));
+    if has_token || policy.token.is_none() || is_open {
         Ok(resource)
     } else {
         Err(("401 Unauthorized", "the Authorization: Bearer TOKEN header is missing or wrong"))
@@ -137,7 +140,8 @@ mod tests {
 
     #[test]
     fn unknown_host_header_is_rejected() {
-        let policy = AccessPolicy { name: Some("db.local".to_owned()), token: None, has_page: true };
+        let policy =
+            AccessPolicy { name: Some("db.local".to_owned()), token: None, has_page: true, has_open_metrics: false };
         for host in ["127.0.0.1:63790", "localhost", "LOCALHOST:1", "[::1]:8", "10.0.0.1", "db.local:63790"] {
             assert_eq!(status(&format!("GET / HTTP/1.1\r\nHost: {host}"), &policy), "Page", "{host}");
         }
@@ -150,7 +154,8 @@ mod tests {
 
     #[test]
     fn data_requires_token_but_page_does_not() {
-        let policy = AccessPolicy { name: None, token: Some("s3cret".to_owned()), has_page: true };
+        let policy =
+            AccessPolicy { name: None, token: Some("s3cret".to_owned()), has_page: true, has_open_metrics: false };
         let get = |path: &str, more: &str| status(&format!("GET {path} HTTP/1.1\r\nHost: localhost{more}"), &policy);
         assert_eq!(get("/", ""), "Page");
         for (more, expected) in [

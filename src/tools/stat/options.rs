@@ -278,6 +278,13 @@ impl Options {
         Ok(())
     }
 
+    /// Returns true if a server admits this program by something that other local users may lack: a password, a client
+    /// certificate, or the permissions of a Unix socket.
+    pub fn has_credentials(&self) -> bool {
+        let mut servers = self.servers.iter().chain(self.sentinels.iter().flat_map(|all| &all.servers));
+        servers.any(|server| server.login.password.is_some() || server.tls.has_identity() || server.socket.is_some())
+    }
+
     /// Returns true if the web page is served.
     pub fn has_page(&self) -> bool {
         self.listen.as_ref().is_some_and(|listen| listen.page)

@@ -2,12 +2,13 @@
 //!
 //! Opens the port, reads or generates the access token, and prints the URL.
 //!
-//! Invariants: a token is required whenever other machines can connect. A generated token is printed once, to standard
-//! error. A token from a file is never printed.
+//! Invariants: a token is required whenever other machines can connect. The page's data also requires one if this
+//! program has credentials for a server. A generated token is printed once, to standard error. A token from a file is
+//! never printed.
 
 use std::fs;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 
 use redstart_base::errors::reason;
@@ -17,18 +18,18 @@ use redstart_os::sys::random;
 use super::dashboard::Dashboard;
 use super::fleet::Fleet;
 use super::http::AccessPolicy;
-use super::options::Listen;
+use super::options::{Listen, Options};
 use super::web::{Update, Web};
 use super::{ExitError, formats, prometheus};
 
 const TOKEN_MIN: usize = 16;
 
-pub fn start(listen: &Listen, token_file: Option<&Path>) -> Result<Web, ExitError> {
-    let token = token(listen.address.ip(), token_file)?;
-    let policy = AccessPolicy { name: listen.name.clone(), token: token.clone(), has_page: listen.page };
+pub fn start(listen: &Listen, options: &Options) -> Result<Web, ExitError> {
+    let policy = access_policy(listen, options)?;
+    let generated = policy.token.clone().filter(|_| options.token_file.is_none());
     let web = Web::start(listen, policy).map_err(|error| format!("{}: {}", listen.address, reason(&error)))?;
     let address = SocketAddr::new(listen.address.ip(), web.port);
-    match (listen.page, token.filter(|_| token_file.is_none())) {
+    match (listen.page, generated) {
         // The token goes in the URL fragment, which the browser does not send to the server.
         (true, Some(token)) => eprintln!("Serving http://{address}/#{token}"),
         (true, None) => eprintln!("Serving http://{address}/"),
@@ -51,16 +52,17 @@ pub fn publish(web: &mut Option<Web>, dashboard: &mut Option<Dashboard>, fleet: 
     }
 }
 
-/// Returns the HTTP access token from `file`. Without a file, generates a token, or returns `None` if `address` is a
-/// loopback address.
-fn token(address: IpAddr, file: Option<&Path>) -> Result<Option<String>, String> {
-    match file {
-        Some(path) => from_file(path).map(Some),
-        None if address.is_loopback() => Ok(None),
-        None => generate_token()
-            .map(Some)
-            .map_err(|error| format!("Cannot get random bytes for the token: {}", reason(&error))),
-    }
+fn access_policy(listen: &Listen, options: &Options) -> Result<AccessPolicy, String> {
+    let has_open_metrics = listen.address.ip().is_loopback() && options.token_file.is_none();
+    let has_private_page = listen.page && options.has_credentials();
+    let token = match &options.token_file {
+        Some(path) => Some(from_file(path)?),
+        None if has_open_metrics && !has_private_page => None,
+        None => Some(
+            generate_token().map_err(|error| format!("Cannot get random bytes for the token: {}", reason(&error)))?,
+        ),
+    };
+    Ok(AccessPolicy { name: listen.name.clone(), token, has_page: listen.page, has_open_metrics })
 }
 
 fn from_file(path: &Path) -> Result<String, String> {
@@ -86,11 +88,25 @@ fn generate_token() -> io::Result<String> {
 mod tests {
     use super::*;
 
+    fn policy_of(args: &str) -> AccessPolicy {
+        let options = Options::parse(&Vec::from_iter(args.split(' ').map(Vec::from)), None).unwrap();
+        access_policy(options.listen.as_ref().unwrap(), &options).unwrap()
+    }
+
     #[test]
     fn token_is_generated_unless_listening_on_loopback() {
-        let of = |address: &str| token(address.parse().unwrap(), None).unwrap();
-        assert_eq!(["127.0.0.1", "127.0.0.2", "::1"].map(of), [None, None, None]);
-        let generated = ["0.0.0.0", "::", "10.0.0.1"].map(of).map(|token| token.unwrap());
+        let of = |address: &str| policy_of(&format!("--server={address}:1")).token;
+        assert_eq!(["127.0.0.1", "127.0.0.2", "[::1]"].map(of), [None, None, None]);
+        let generated = ["0.0.0.0", "[::]", "10.0.0.1"].map(of).map(|token| token.unwrap());
         assert!(generated.iter().all(|token| token.len() == 32) && generated[0] != generated[1]);
+        assert!(!policy_of("--server=0.0.0.0:1").has_open_metrics);
+    }
+
+    #[test]
+    fn page_on_loopback_has_a_token_with_any_credentials() {
+        for login in ["-a pw", "one two/pw", "redis://:pw@one", "/run/socket", "--tls --cert c --key k"] {
+            assert!(policy_of(&format!("--server {login}")).token.is_some(), "{login}");
+            assert_eq!(policy_of(&format!("--listen=127.0.0.1:1 {login}")).token, None, "{login}");
+        }
     }
 }
