@@ -144,7 +144,7 @@ pub fn locale(_: &Server, new_config: &mut Config) -> Result<PreparedChange, Str
 /// Checks that the log file can be opened. This has no side effect, because the logger reopens the file for every line.
 pub fn log_file(_: &Server, new_config: &mut Config) -> Result<PreparedChange, String> {
     if !new_config.logfile.is_empty() {
-        let open = OpenOptions::new().append(true).create(true).mode(0o644).open(&new_config.logfile);
+        let open = redstart_os::sys::log::open_append(new_config.logfile.as_ref());
         open.map_err(|error| format!("Can't open the log file: {}", reason(&error)))?;
     }
     Ok(PreparedChange::new(|srv| {

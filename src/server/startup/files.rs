@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use redstart_base::errors::reason;
 use redstart_base::glob::{self, Case};
 use redstart_os::net::listener;
+use redstart_os::sys::data_files;
 use redstart_os::sys::file_lock::{FileLock, LockError, LockInfo, LockMode};
 use redstart_os::sys::files::{may_create, may_write};
 use redstart_os::sys::{kernel, process};
@@ -274,7 +275,7 @@ pub fn lock_data(
     for (dir, name, directive, hold) in files_to_lock(config) {
         if directive == "appendfilename" {
             // If the AOF directory cannot be created there is nothing to lock. Creating the AOF reports the error.
-            let _ = fs::create_dir(&dir);
+            let _ = data_files::create_dir(&dir);
             if !dir.is_dir() {
                 continue;
             }

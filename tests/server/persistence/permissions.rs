@@ -179,3 +179,26 @@ fn cluster_backup_keeps_the_modes_of_the_earlier_one() {
     back_up();
     assert_modes(dir.path(), 0o600);
 }
+
+#[test]
+fn new_aof_directory_is_closed_to_others() {
+    let server = start(TempDir::new(), "022", "--appendonly yes");
+    assert_eq!(mode(&server.dir().join("appendonlydir")), 0o750);
+}
+
+#[test]
+fn full_sync_closes_new_files_to_others_and_keeps_the_mode_of_old_ones() {
+    for wanted in [None, Some(0o600)] {
+        let (master, replica) = (start(TempDir::new(), "022", ""), start(TempDir::new(), "022", "--appendonly yes"));
+        let (snapshot, aof) = (replica.dir().join("dump.rdb"), replica.dir().join("appendonlydir"));
+        let mut client = replica.client();
+        if let Some(wanted) = wanted {
+            client.call(&["SAVE"]);
+            files_in(&aof).iter().chain([&snapshot]).for_each(|path| chmod(path, wanted));
+        }
+        client.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+        wait_until("the sync", || client.info("master_link_status") == "up");
+        assert_eq!(mode(&snapshot), wanted.unwrap_or(0o640));
+        assert_modes(&aof, wanted.unwrap_or(0o640));
+    }
+}

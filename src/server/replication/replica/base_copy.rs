@@ -9,10 +9,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use redstart_base::errors::reason;
+use redstart_os::sys::data_files::FileAccess;
 use redstart_os::sys::lookup::BackgroundTask;
 use redstart_os::sys::{fsync, temp_files};
-
-const FILE_MODE: u32 = 0o644;
 
 /// A temporary copy of a full sync's RDB file, which becomes the AOF base. A background thread writes and fsyncs it.
 /// Dropping this value unlinks the temporary path.
@@ -27,9 +26,9 @@ pub(super) struct BaseCopy {
 
 impl BaseCopy {
     /// Starts to copy `source` to `path`.
-    pub fn start(source: &Path, path: PathBuf) -> io::Result<BaseCopy> {
+    pub fn start(source: &Path, path: PathBuf, access: FileAccess) -> io::Result<BaseCopy> {
         let mut source = File::open(source)?;
-        let file = temp_files::create(&path, FILE_MODE)?;
+        let file = temp_files::create(&path, access)?;
         let thread = file.try_clone().and_then(|mut target| {
             BackgroundTask::spawn("base-copy", move || {
                 io::copy(&mut source, &mut target).and_then(|_| fsync::all(&target))

@@ -17,6 +17,7 @@ use redstart_base::progress::ProgressLog;
 use redstart_coordination::repl::replica::transfer::Kind;
 use redstart_coordination::repl::replica::{LoadError, LoadFailure};
 use redstart_os::sys::bio::Bio;
+use redstart_os::sys::data_files::FileAccess;
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::temp_files;
 use redstart_store::call::Effects;
@@ -38,9 +39,6 @@ use crate::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, Validat
 use crate::replication::Replication;
 use crate::runtime::links::Released;
 use crate::scripting::functions::Functions;
-
-/// Permission bits of the received RDB file, as in Redis 7.0.15. The umask restricts them further.
-const FILE_MODE: u32 = 0o644;
 
 /// An RDB that is being received into a temporary file.
 pub(super) struct IncomingRdb {
@@ -197,7 +195,7 @@ impl Server {
             ".rdb",
         );
         self.persistence.aof.finish_history_removal(&self.bio);
-        let file = temp_files::create(&path, FILE_MODE)?;
+        let file = temp_files::create(&path, FileAccess::like(&self.config.snapshot_path()))?;
         let file = ReclaimingFile { file, reclaimable: self.persistence.aof.reclaimable(), is_in_child: false };
         match start_validator(&path) {
             Ok(validator) => {
@@ -270,7 +268,8 @@ impl Server {
         // read as AOF commands.
         let suits_aof = self.config.appendonly && file.len == validated.len;
         let path = self.identity.temp_path(&self.config, "temp-rewriteaof-", std::process::id(), ".aof");
-        let copy = suits_aof.then(|| BaseCopy::start(&file.path, path).inspect_err(base_copy::log_failure));
+        let access = self.persistence.aof.next_file_access();
+        let copy = suits_aof.then(|| BaseCopy::start(&file.path, path, access).inspect_err(base_copy::log_failure));
         let mut copy = copy.and_then(Result::ok);
         // Redis loads a small dataset without serving clients, so they never get a LOADING error for it. To match that,
         // wait here until the RDB is copied to the AOF base, instead of serving clients meanwhile.
