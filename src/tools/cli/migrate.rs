@@ -110,7 +110,7 @@ impl VerifiedCopy<'_, '_> {
     /// Returns why the cutover must not begin, if there is a risk that the user has not accepted. The
     /// replicas of the target count as they were at the last `ReplicaWatch::wait`.
     fn check_risks(&mut self) -> Result<Option<String>, Failure> {
-        let mut risks = Risks::find(self.pair, self.plan.method, self.copier.knows_aliases())?;
+        let mut risks = Risks::find(self.pair, self.plan, self.copier.knows_aliases())?;
         risks.add_source_replicas(&mut self.pair.source)?;
         if let Some(text) = self.replicas.describe_missing() {
             risks.add(Risk::TargetReplicas, text);

@@ -96,7 +96,7 @@ fn cutover_is_refused_until_replicaof_is_removed_from_the_files() {
     assert_eq!(target.client().call(&["CONFIG", "REWRITE"]), status("OK"));
     assert_refused(&path);
     std::fs::write(&path, format!("{original}\ninclude {included}\n")).unwrap();
-    assert_says(&migrate(target.port, source.port, &[]), 0, "was a replica before this run");
+    assert_says(&migrate(target.port, source.port, &["--cutover"]), 1, "was a replica before this run");
     std::fs::write(&included, "slaveof 127.0.0.1 1\n").unwrap();
     assert_refused(&included);
 
@@ -105,6 +105,39 @@ fn cutover_is_refused_until_replicaof_is_removed_from_the_files() {
     assert_says(&migrate(target.port, source.port, &["--cutover"]), 0, "is complete");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), original);
     assert!(!target.client().call(&["INFO", "everything"]).text().contains("restart_role"));
+}
+
+#[test]
+fn cutover_is_refused_if_a_replica_cannot_tell_its_role_after_a_restart() {
+    for accepts in [false, true] {
+        let (source, target) = (start(), start());
+        let path = target.client().info("config_file");
+        let original = std::fs::read(&path).unwrap();
+        std::fs::remove_file(&path).unwrap();
+        assert_says(&migrate(target.port, source.port, &[]), 0, "keeps following");
+        assert_says(&migrate(target.port, source.port, &[]), 0, "add: --accept replicaof\n");
+        for mode in ["--cutover", "--follow"] {
+            let output = migrate(target.port, source.port, &[mode]);
+            for text in ["Let it read its configuration files", "add: --accept replicaof\n", "Nothing was changed"] {
+                assert_says(&output, 1, text);
+            }
+        }
+        let options = if accepts {
+            &["--cutover", "--accept", "replicaof"][..]
+        } else {
+            std::fs::write(&path, original).unwrap();
+            &["--cutover"]
+        };
+        assert_says(&migrate(target.port, source.port, options), 0, "is complete");
+    }
+}
+
+#[test]
+fn unknown_role_after_a_restart_is_no_risk_if_this_run_makes_the_target_a_replica() {
+    let (source, target) = (start(), start());
+    std::fs::remove_file(target.client().info("config_file")).unwrap();
+    let output = migrate(target.port, source.port, &["--cutover"]);
+    ["Copying by replication", "is complete"].iter().for_each(|text| assert_says(&output, 0, text));
 }
 
 #[test]

@@ -38,6 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Baseline {
     /// The `evicted_keys` of the source's masters, by run ID.
     evictions: BTreeMap<String, u64>,
+    is_target_replica: bool,
 }
 
 /// A host and a port, as arguments of REPLICAOF.
@@ -66,6 +67,11 @@ impl Plan {
         self.version < (7, 0)
     }
 
+    /// Returns true if the target was a replica before this run, which its configuration may have caused.
+    pub fn was_target_replica(&self) -> bool {
+        self.baseline.is_target_replica
+    }
+
     /// Returns true if the source has a pause that covers only writes and can be lifted.
     pub fn has_write_pause(&self) -> bool {
         self.version >= (6, 2)
@@ -89,6 +95,7 @@ pub fn run(
     check_servers(pair, &sources, &targets)?;
     ownership::check_exclusive(&mut pair.target)?;
     let is_first_attempt = baseline.evictions.is_empty();
+    baseline.is_target_replica |= is_first_attempt && targets[0].is_replica();
     for info in &sources {
         baseline.evictions.entry(info.text("run_id").to_owned()).or_insert(info.number("evicted_keys"));
     }
@@ -129,15 +136,12 @@ pub fn run(
     }
     name_omissions(pair, &plan, &sources)?;
     risks::name_unchecked_settings(pair)?;
-    if is_first_attempt {
-        risks::name_unknown_restart_role(&mut pair.target.masters[0])?;
-    }
     name_limitations(pair, &plan, &sources, &targets);
     // The cutover checks the risks again. This check only saves the user the time for the copy.
     if options.source.may_cut_over()
         && is_first_attempt
         && let Some(obstacle) =
-            Risks::find(pair, plan.method, plan.method != Method::Scan)?.obstacle(&options.source.accepted)
+            Risks::find(pair, &plan, plan.method != Method::Scan)?.obstacle(&options.source.accepted)
     {
         return Err(Failure::Fatal(obstacle));
     }

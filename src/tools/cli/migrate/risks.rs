@@ -1,13 +1,14 @@
 //! What the target is known to lack. Each such `Risk` prevents the cutover, unless `--accept` names it.
 //!
 //! Invariants: no check changes a server. A setting that a side hides is only a warning, because managed services deny
-//! CONFIG. The exception is a target that saves nothing.
+//! CONFIG. The exceptions are a target that saves nothing, and a replica that cannot tell its role after a restart.
 //!
 //! Counterpart in C Redis: none.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::checks::Plan;
 use super::durability::Durability;
 use super::method::Method;
 use crate::cli::cluster::output;
@@ -27,12 +28,12 @@ pub struct Risks(BTreeSet<(Risk, String)>);
 impl Risks {
     /// Compares the configuration and the definitions of both sides. `knows_aliases` says whether the copy includes the
     /// aliases of indexes.
-    pub fn find(pair: &mut Pair<'_>, method: Method, knows_aliases: bool) -> Result<Risks, Failure> {
+    pub fn find(pair: &mut Pair<'_>, plan: &Plan, knows_aliases: bool) -> Result<Risks, Failure> {
         let mut risks = Risks::default();
         let sources = Settings::of_masters(&mut pair.source)?;
         for (target, node) in Settings::of_masters(&mut pair.target)?.iter().zip(&mut pair.target.masters) {
             sources.iter().for_each(|source| risks.compare(source, target, &node.name));
-            risks.add_replicaof(node)?;
+            risks.add_replicaof(node, plan)?;
         }
         let definitions = Definitions::union(&Definitions::of_masters(&mut pair.source)?);
         if !knows_aliases && definitions.commands.keys().any(|(class, _)| *class == Class::Index) {
@@ -40,7 +41,7 @@ impl Risks {
                 lists them. Let this program use PSYNC, or be ready to create them after the cutover.";
             risks.add(Risk::Aliases, text.to_owned());
         }
-        if method != Method::Replication
+        if plan.method != Method::Replication
             && let Some(error) = definitions.unreadable.get(&Class::Index)
         {
             risks.add(Risk::Indexes, format!(
@@ -51,7 +52,7 @@ impl Risks {
         Ok(risks)
     }
 
-    fn add_replicaof(&mut self, node: &mut Node) -> Result<(), Failure> {
+    fn add_replicaof(&mut self, node: &mut Node, plan: &Plan) -> Result<(), Failure> {
         let (info, name) = (node.info("restart")?, &node.name);
         if info.text("restart_role") == "slave" {
             let remedy = match info.text("restart_replicaof_file") {
@@ -64,6 +65,14 @@ impl Risks {
                 ),
             };
             let text = format!("The next restart of {name} would make it a replica, and discard its writes. {remedy}");
+            self.add(Risk::Replicaof, text);
+        } else if info.text("restart_role") != "master" && plan.was_target_replica() {
+            let text = format!(
+                "{name} was a replica before this run, and cannot tell whether its next restart would make it one again \
+                 and discard its writes. Let it read its configuration files, or upgrade it if it lacks INFO restart. \
+                 Or make sure yourself that neither those files nor its command line have 'replicaof' or 'slaveof', \
+                 and accept this risk."
+            );
             self.add(Risk::Replicaof, text);
         }
         Ok(())
@@ -176,18 +185,6 @@ impl Settings {
     fn effective_policy(&self) -> Option<&str> {
         if self.maxmemory == Some(0) { Some("noeviction") } else { self.policy.as_deref() }
     }
-}
-
-/// Warns about a target that is a replica, and cannot tell whether a restart would make it one again.
-pub fn name_unknown_restart_role(target: &mut Node) -> Result<(), Failure> {
-    let is_known = matches!(target.info("restart")?.text("restart_role"), "master" | "slave");
-    if !is_known && target.info("replication")?.is_replica() {
-        output::warn(
-            "The target was a replica before this run. If its configuration file or command line has 'replicaof', \
-             remove it at the cutover. Otherwise its next restart discards its writes.",
-        );
-    }
-    Ok(())
 }
 
 /// Warns about the settings that cannot be compared, and about an eviction policy that has no effect yet.
