@@ -1,4 +1,4 @@
-//! `Attempts`: this run of the undo and the earlier ones, which together decide which writes the replay leaves out.
+//! `Attempts`: the earlier runs of the undo. With this run, `own`, they decide which writes the replay leaves out.
 //!
 //! An earlier attempt has treated the writes of this mistake as correct, so its values cannot be used. The replay
 //! therefore *recomputes* it: the repaired data gets neither the writes that it has selected nor those that it has sent.
@@ -15,7 +15,6 @@ use super::attempt::Attempt;
 use crate::exec::registry::Registry;
 
 pub(super) struct Attempts {
-    pub own: Attempt,
     /// The other attempts whose writes the replay reads, by their numbers.
     pub others: BTreeMap<i64, Attempt>,
     recomputed: BTreeSet<i64>,
@@ -27,10 +26,10 @@ impl Attempts {
         aof: &mut AofFiles,
         config: &Config,
         registry: &Registry,
-        own: Attempt,
+        own: &Attempt,
         mut start: Position,
     ) -> Result<(Attempts, Position), String> {
-        let mut attempts = Attempts { own, others: BTreeMap::new(), recomputed: BTreeSet::new() };
+        let mut attempts = Attempts { others: BTreeMap::new(), recomputed: BTreeSet::new() };
         let mut end = aof.end();
         // An earlier start may reveal further attempts, whose selections begin earlier still.
         while start < end {
@@ -40,7 +39,7 @@ impl Attempts {
             attempts.others.extend(found.into_iter().map(|(id, (attempt, _))| (id, attempt)));
             for id in ids {
                 let attempt = &attempts.others[&id];
-                if attempts.may_recompute(attempt)
+                if attempts.may_recompute(own, attempt)
                     && let Some(range) = aof.locate_selection(config, &attempt.seconds)
                     && checksum_in(aof, registry, attempt, &range)? == attempt.checksum
                 {
@@ -57,9 +56,9 @@ impl Attempts {
         Ok((attempts, start))
     }
 
-    fn may_recompute(&self, other: &Attempt) -> bool {
+    fn may_recompute(&self, own: &Attempt, other: &Attempt) -> bool {
         // A revert returns to the values that the earlier attempts for its mistake have sent, even if they were interrupted.
-        let reverted = self.others.get(&self.own.reverts).filter(|reverted| reverted.reverts == 0);
+        let reverted = self.others.get(&own.reverts).filter(|reverted| reverted.reverts == 0);
         let precedes_reverted =
             reverted.is_some_and(|reverted| other.id < reverted.id && other.has_same_mistake(reverted));
         other.reverts == 0 && other.pattern.is_some() && !other.is_for_sync() && !precedes_reverted
@@ -74,17 +73,17 @@ impl Attempts {
         self.is_reverted(other, key) || self.others.get(&other.reverts).is_some_and(|it| self.is_reverted(it, key))
     }
 
+    /// Unlike `Attempt::takes_back`, this counts only a revert that the AOF has, and that names `attempt` itself.
     fn is_reverted(&self, attempt: &Attempt, key: &[u8]) -> bool {
         let mut later = self.others.values().filter(|other| other.id > attempt.id);
         later.any(|other| other.reverts == attempt.id && other.has_key(key) && !self.is_reverted(other, key))
     }
 
     /// Returns true if the latest attempt for the same mistake equals this run, which therefore needs no record.
-    pub fn is_repetition(&self) -> bool {
-        let latest = self.others.values().rfind(|other| other.has_same_mistake(&self.own));
+    pub fn is_repetition(&self, own: &Attempt) -> bool {
+        let latest = self.others.values().rfind(|other| other.has_same_mistake(own));
         latest.is_some_and(|other| {
-            other.has_same_selection(&self.own)
-                && (other.reverts, &other.pattern) == (self.own.reverts, &self.own.pattern)
+            other.has_same_selection(own) && (other.reverts, &other.pattern) == (own.reverts, &own.pattern)
         })
     }
 
@@ -94,14 +93,14 @@ impl Attempts {
     }
 
     /// Returns true if one of the attempts `ids` is in force for the key.
-    pub fn is_in_force(&self, ids: &[i64], key: &[u8]) -> bool {
-        !ids.is_empty() && self.in_force(key).iter().any(|attempt| ids.contains(&attempt.id))
+    pub fn is_in_force(&self, own: &Attempt, ids: &[i64], key: &[u8]) -> bool {
+        !ids.is_empty() && self.in_force(own, key).iter().any(|attempt| ids.contains(&attempt.id))
     }
 
     /// Returns the attempts whose selections apply to the key, because no later one has reverted or replaced them.
-    fn in_force(&self, key: &[u8]) -> Vec<&Attempt> {
+    fn in_force<'a>(&'a self, own: &'a Attempt, key: &[u8]) -> Vec<&'a Attempt> {
         let (mut later, mut in_force) = (Vec::<&Attempt>::new(), Vec::new());
-        for attempt in self.others.values().chain([&self.own]).rev().filter(|attempt| self.covers(attempt, key)) {
+        for attempt in self.others.values().chain([own]).rev().filter(|attempt| self.covers(attempt, key)) {
             if later.iter().any(|other| other.takes_back(attempt)) {
                 continue;
             }
@@ -121,14 +120,14 @@ impl Attempts {
     }
 
     /// Returns an attempt for another mistake that is in force for one of the keys, but cannot be recomputed.
-    /// `own` is this run with its checksum, which is known only after the replay.
+    /// Call this after the replay, which computes the checksum of `own`.
     pub fn unknown_for<'k>(&self, own: &Attempt, mut keys: impl Iterator<Item = &'k [u8]>) -> Option<i64> {
         let is_unknown = |other: &&Attempt| {
             let is_for_same_mistake = own.has_same_mistake(other) || own.has_same_writes(other);
             !self.is_recomputed(other.id) && !other.is_for_sync() && !is_for_same_mistake
         };
         self.others.values().find(is_unknown)?;
-        keys.find_map(|key| self.in_force(key).into_iter().filter(|other| other.id != self.own.id).find(is_unknown))
+        keys.find_map(|key| self.in_force(own, key).into_iter().filter(|other| other.id != own.id).find(is_unknown))
             .map(|other| other.id)
     }
 }

@@ -7,14 +7,12 @@ use std::ops::Range;
 
 use redstart_store::aof::timeline::Position;
 use redstart_store::call::Args;
-use redstart_store::spec::extract_keys;
 
 use super::super::scan::AofFiles;
 use super::super::units::UnitReader;
 use super::Filter;
 use super::attempt::Mark;
 use super::bursts::{Activity, BASELINE_SECONDS};
-use super::listing::counted_spec;
 use crate::exec::registry::Registry;
 
 /// The default of `repl-timeout`. A longer stall breaks the link, which leaves a gap in the files.
@@ -43,13 +41,8 @@ pub(super) fn check(
     let mut in_period = BTreeSet::new();
     UnitReader::new(registry, start).read::<String>(aof, end, &mut |unit| {
         let Some(time) = unit.time.filter(|_| Mark::of(unit).is_none()) else { return Ok(()) };
-        for args in unit.commands.iter().map(|(_, argv)| Args::of(argv)) {
-            let Some(spec) = counted_spec(registry, args).filter(|spec| filter.has_command(spec.name)) else {
-                continue;
-            };
-            for key in
-                extract_keys(spec, args).into_iter().map(|(at, _)| args.get(at)).filter(|key| filter.has_key(key))
-            {
+        for (spec, keys) in unit.commands.iter().filter_map(|(_, argv)| filter.select(registry, Args::of(argv))) {
+            for key in keys {
                 commands.entry(spec.name).or_default().add(key, time);
                 last = last.max(time);
                 in_period.extend(period.contains(&time).then_some(spec.name));

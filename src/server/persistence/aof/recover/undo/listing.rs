@@ -16,7 +16,7 @@ use super::super::{describe_flush, local_time};
 use super::attempt::Mark;
 use super::bursts::Activity;
 use super::write::{mark_of, srem_spec};
-use super::{Progress, Request, Respond, Subject};
+use super::{Filter, Progress, Request, Respond, Subject};
 use crate::exec::registry::Registry;
 
 /// A job that deletes in batches may wait this many seconds between them.
@@ -57,6 +57,15 @@ pub(super) fn counted_spec(registry: &Registry, args: Args<'_>) -> Option<&'stat
     }
 }
 
+impl Filter {
+    /// Returns the command for which a write counts, if that is selected, and the selected keys of the write.
+    pub(super) fn select<'a>(&self, registry: &Registry, args: Args<'a>) -> Option<(&'static Spec, Vec<&'a [u8]>)> {
+        let spec = counted_spec(registry, args).filter(|spec| self.has_command(spec.name))?;
+        let keys = extract_keys(spec, args).into_iter().map(|(at, _)| args.get(at));
+        Some((spec, keys.filter(|key| self.has_key(key)).collect()))
+    }
+}
+
 /// Responds with the start of the history, the bursts, the last attempt, and those of `seconds` that have selected writes.
 fn list_writes(
     aof: &AofFiles,
@@ -75,16 +84,12 @@ fn list_writes(
             last_attempt = Some(attempt.id);
         }
         let Some(time) = unit.time.filter(|_| mark.is_none()) else { return Ok(()) };
-        for args in unit.commands.iter().map(|(_, argv)| Args::of(argv)) {
-            if let Some(spec) = counted_spec(registry, args).filter(|spec| filter.has_command(spec.name)) {
-                let (_, activity) = commands.entry(spec.name).or_insert((spec, Activity::default()));
-                let keys = extract_keys(spec, args).into_iter().map(|(at, _)| args.get(at));
-                let mut keys = keys.filter(|key| filter.has_key(key)).peekable();
-                if seconds.contains(&time) && (keys.peek().is_some() || matches!(spec.undo, Undo::Flush { .. })) {
-                    busy_seconds.insert(time);
-                }
-                keys.for_each(|key| activity.add(key, time));
+        for (spec, keys) in unit.commands.iter().filter_map(|(_, argv)| filter.select(registry, Args::of(argv))) {
+            let (_, activity) = commands.entry(spec.name).or_insert((spec, Activity::default()));
+            if seconds.contains(&time) && (!keys.is_empty() || matches!(spec.undo, Undo::Flush { .. })) {
+                busy_seconds.insert(time);
             }
+            keys.into_iter().for_each(|key| activity.add(key, time));
         }
         Ok(())
     })?;

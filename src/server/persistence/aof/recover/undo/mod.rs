@@ -163,8 +163,7 @@ impl<'a> Undo<'a> {
             (aof, mistake)
         };
         let own_start = mistake.range.start;
-        let (attempts, start) =
-            Attempts::read(&mut aof, &actual.0.config, registry, mistake.attempt.clone(), own_start)?;
+        let (attempts, start) = Attempts::read(&mut aof, &actual.0.config, registry, &mistake.attempt, own_start)?;
         let mut replay = Replay::new(Datasets::new(actual, repaired), mistake, attempts, memory_limit);
         if !is_copy {
             load(&aof, start, &mut replay.data.actual, memory_limit)?;
@@ -224,7 +223,7 @@ fn report_later_flush(aof: &AofFiles, replay: &Replay, later: FlushAt, respond: 
 fn summarize(replay: &Replay, respond: &mut Respond<'_>) {
     replay.notes.iter().for_each(|(kind, text)| respond(&[kind.as_bytes(), text.as_bytes()]));
     replay.definitions.report(respond);
-    if !replay.attempts.is_repetition() && !replay.mistake.attempt.is_for_sync() {
+    if !replay.attempts.is_repetition(&replay.mistake.attempt) && !replay.mistake.attempt.is_for_sync() {
         plan::report_marked_restore(&replay.mistake.attempt, respond);
     }
     if let Some((count, first)) = &replay.outside_pattern {

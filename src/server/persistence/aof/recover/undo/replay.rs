@@ -214,7 +214,7 @@ impl Replay {
     }
 
     fn is_left_out(&self, selectors: &Selectors, name: &[u8]) -> bool {
-        self.is_own(selectors, name) || self.attempts.is_in_force(&selectors.others, name)
+        self.is_own(selectors, name) || self.attempts.is_in_force(&self.mistake.attempt, &selectors.others, name)
     }
 
     /// Returns true if this run reverts or corrects an attempt that has selected the write for the key.

@@ -46,7 +46,7 @@ impl Replay {
             self.data.retain(|db, name| {
                 !is_flushed(db)
                     || selectors.has_own && filter.has_key(name)
-                    || attempts.is_in_force(&selectors.others, name)
+                    || attempts.is_in_force(&self.mistake.attempt, &selectors.others, name)
             });
         }
         Ok(())
