@@ -144,9 +144,10 @@ pub(super) fn parse_point(name: &str, text: &str) -> Result<Point, StartupError>
             Err(DateError::NeedsOffset) => {
                 Err(format!("Daylight saving time skips or repeats '{text}'. Add the UTC offset, such as +01:00."))
             }
-            Err(DateError::NoLocalZone) => {
-                Err(format!("TZ names no known time zone. Add the UTC offset to '{text}', such as +08:00."))
-            }
+            Err(DateError::NoLocalZone) => Err(format!(
+                "TZ names no known time zone. Add the UTC offset to '{text}', such as +08:00. Or set TZ to a name \
+                     such as Europe/Berlin, without the prefix 'posix/' or 'right/'."
+            )),
             Err(DateError::UnknownZone) => {
                 Err(format!("The zone in '{text}' is not this machine's. Replace it with its offset, such as +08:00."))
             }

@@ -175,6 +175,8 @@ fn recover_follows_daylight_saving_time_and_does_not_guess_an_unknown_zone() {
         let output = recover_in("No/Where", &["--until", time, "--output", "unknown"]);
         assert!(output.contains(expected), "{output}");
     }
+    let output = recover_in("posix/Europe/Berlin", &["--until", "2020-01-15 12:00", "--output", "prefixed"]);
+    assert!(output.contains("without the prefix 'posix/'"), "{output}");
     let periods = recover(&[]);
     assert!(periods.contains("2020-01-15 12:00:00 +01:00 to 2020-07-15 12:00:00 +02:00"), "{periods}");
     for (time, unix) in [("2020-01-15 12:00", "1579086000"), ("2020-07-15 12:00", "1594807200")] {
