@@ -65,6 +65,17 @@ fn can_ping(port: u16, name: &str) -> bool {
     tls_connect(port, name).and_then(|mut conn| call(&mut conn, &["PING"])).is_ok_and(|answer| answer == "+PONG")
 }
 
+/// OpenSSL refuses these lists, but a redis.conf that Redstart has accepted must still open.
+#[test]
+fn tls_starts_with_the_cipher_lists_of_stored_files() {
+    for list in ["AEAD", "ECDHE+RSA"] {
+        let port = free_port();
+        let server = Server::with_config(&format!("{}tls-ciphers {list}\n", tls_config(port)));
+        assert!(can_ping(port, "client"), "{list}");
+        assert!(!server.log().contains("unsupported"), "{}", server.log());
+    }
+}
+
 #[test]
 fn tls_accepts_only_trusted_client_certificates() {
     let port = free_port();
