@@ -31,10 +31,6 @@ impl Sentinel {
         info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.replid == old.replid;
         let is_synced = info.is_link_up && is_replid_set(&info.replid);
         info.synced_replid = if is_synced { Some(info.replid.clone()) } else { old.synced_replid.clone() };
-        // A server that has left its group may report no predecessor, so remember the group that it reported last.
-        if !is_restarted && info.ack_report.is_none() {
-            info.ack_predecessor = info.ack_predecessor.or(server.group_id());
-        }
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }
