@@ -238,11 +238,7 @@ impl Cluster {
             ReconfigMsg::Promise(state) => self.on_promise(facts, sender, message, state),
             ReconfigMsg::Accept(config, state) => {
                 self.on_accept(facts, sender, config, state);
-                // The first copies may only answer messages that this node sent with its old version. They are no new
-                // request, so this node's PONGs must not report them as unanswered.
-                let is_repeated =
-                    self.voters.stored_at.is_some_and(|at| facts.now.since(at) > self.settings.node_timeout / 4);
-                if let Some(header) = message.lease_header.filter(|_| is_repeated) {
+                if let Some(header) = message.lease_header {
                     self.nodes[sender].consent_request_time = header.request_time;
                 }
             }
