@@ -195,7 +195,7 @@ impl Cluster {
     /// and could override their real owner.
     pub(super) fn is_outdated(&self, facts: &Facts, sender: Peer, message: &Message) -> bool {
         let node = &self.nodes[sender];
-        // The larger epoch counts, because another server's current epoch may be lower than its config epoch.
+        // The larger epoch counts, because a voter's PONG has its durable epoch, which may be below the config epoch.
         if message.current_epoch.max(message.config_epoch) < node.config_epoch {
             return true;
         }

@@ -1,4 +1,4 @@
-//! Races between a failover and a master that takes a new config epoch without an election.
+//! Config epochs, and above all the races between a failover and a master that takes one without an election.
 //!
 //! The replica that wins must keep the slots. If the old master's epoch ended up higher, it would take them back, and
 //! the writes that the replica has acknowledged would be lost.
@@ -7,7 +7,9 @@ use redstart_base::ids::RunId;
 use redstart_coordination::cluster::manual_failover::FailoverMode;
 use redstart_coordination::cluster::slot_migration::State;
 use redstart_coordination::cluster::wire::Body;
+use redstart_coordination::cluster::{Slot, SlotSet, Via};
 
+use crate::message_filters::pong;
 use crate::scenarios::seeds;
 use crate::world::migration_driver::{Driver, tracked_slot};
 use crate::world::{MessageFilter, TIMEOUT, World};
@@ -118,4 +120,21 @@ fn replica_wins_with_the_epoch_of_its_latest_vote() {
     world.take_held();
     world.until("the replica wins", TIMEOUT, |w| w.writes(replica));
     assert!(config_epoch(&world, replica) > config_epoch(&world, 4));
+}
+
+/// The PONG of a voter has its durable epoch, which may be lower than the config epoch in the same message.
+#[test]
+fn pong_with_a_current_epoch_below_its_config_epoch_is_not_outdated() {
+    let mut world = World::formed(3, 0, 1);
+    world.hold_rules.push((0, 1, pong));
+    world.until("a PONG is held", TIMEOUT, |w| w.held_count() > 0);
+    let mut message = (*world.take_held()[0]).clone();
+    message.current_epoch = message.config_epoch - 1;
+    let slot = Slot::all().next().unwrap();
+    world.apply(1, |core, facts| {
+        let sender = core.nodes().find(message.sender).unwrap();
+        core.delete_slots(facts, &[slot].into_iter().collect()).unwrap();
+        core.on_message(facts, Via::Outgoing(sender), &message);
+        assert_eq!(core.owners().of(slot), Some(sender));
+    });
 }
