@@ -68,10 +68,10 @@ impl Risks {
             self.add(Risk::Replicaof, text);
         } else if info.text("restart_role") != "master" && plan.was_target_replica() {
             let text = format!(
-                "{name} was a replica before this run, and cannot tell whether its next restart would make it one again \
-                 and discard its writes. Let it read its configuration files, or upgrade it if it lacks INFO restart. \
-                 Or make sure yourself that neither those files nor its command line have 'replicaof' or 'slaveof', \
-                 and accept this risk."
+                "The next restart of {name} may discard its writes: it was a replica before this run, and cannot tell \
+                 its role after a restart. Let it read its configuration files, or upgrade it if it lacks INFO \
+                 restart. Or make sure yourself that neither those files nor its command line have 'replicaof' or \
+                 'slaveof', and accept this risk."
             );
             self.add(Risk::Replicaof, text);
         }
