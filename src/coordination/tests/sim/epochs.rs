@@ -7,7 +7,7 @@ use redstart_base::ids::RunId;
 use redstart_coordination::cluster::manual_failover::FailoverMode;
 use redstart_coordination::cluster::slot_migration::State;
 use redstart_coordination::cluster::wire::Body;
-use redstart_coordination::cluster::{Slot, SlotSet, Via};
+use redstart_coordination::cluster::{Slot, Via};
 
 use crate::message_filters::pong;
 use crate::scenarios::seeds;
