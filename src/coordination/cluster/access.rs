@@ -12,12 +12,14 @@ use std::fmt;
 use redstart_base::millis::Millis;
 
 use super::core::{Cluster, Facts, Level, Via};
-use super::nodes::{Flags, MYSELF, Node, Peer};
+use super::nodes::{MYSELF, Node, Peer};
 use super::wire::{Body, Message};
 
-/// How long a cluster is in use before it closes. Tools assign the slots first, and then send CLUSTER MEET to all
-/// nodes, of which the last may be a Redis node.
-const CLOSING_DELAY_MS: i64 = 1_000;
+/// How long a cluster that is in use waits before it closes. Tools assign the slots first, and then send CLUSTER MEET
+/// to all nodes, of which the last may be a Redis node.
+const IN_USE_DELAY_MS: i64 = 1_000;
+/// The same for an unused cluster, whose nodes a script may introduce one after another.
+const UNUSED_DELAY_MS: i64 = 5_000;
 
 /// An Ed25519 public key.
 pub type BusKey = [u8; 32];
@@ -75,7 +77,8 @@ impl AccessPolicy {
 pub enum Trust {
     #[default]
     None,
-    /// The node was a member at its present address before this one began to pair.
+    /// The node was a member at its present address before this one began to pair, or has paired there and then gone
+    /// back to a server that cannot.
     Inherited,
     Key(BusKey),
 }
@@ -151,18 +154,16 @@ impl Cluster {
         }
     }
 
-    /// Returns the other nodes that have joined. A node without slots whose address belongs to another is left out,
-    /// because replaced nodes are often never forgotten, and would keep the bus open for ever.
+    /// Returns the other nodes that have joined.
     fn members(&self) -> impl Iterator<Item = &Node> {
-        let is_gone = |node: &Node| node.flags.has(Flags::NO_ADDRESS) && node.slots == 0;
-        let others = self.nodes.iter().filter(|(peer, _)| *peer != MYSELF).map(|(_, node)| node);
-        others.filter(move |node| !node.is_in_handshake() && !is_gone(node))
+        self.nodes.iter().filter(|(peer, node)| *peer != MYSELF && !node.is_in_handshake()).map(|(_, node)| node)
     }
 
     /// Returns a member that needs plain links, or accepts them for a reason of its own.
     fn open_member(&self) -> Option<&Node> {
-        // A member that has sent nothing since this node started counts as open until it is known to be down.
-        let is_open = |node: &&Node| node.access().is_open() && !node.is_failing();
+        // The bus does not close before each member has answered, or is known to be down.
+        let is_awaited = |node: &Node| !node.is_failing() && (node.data_received.is_some() || !self.access.is_closed);
+        let is_open = |node: &&Node| node.access().is_open() && is_awaited(node);
         self.members().find(|node| node.key().is_none()).or_else(|| self.members().find(is_open))
     }
 
@@ -175,6 +176,7 @@ impl Cluster {
             AccessPolicy::Close => self.open_member()?,
         };
         let cause = match node.key() {
+            Some(_) if node.data_received.is_none() => "has not answered yet",
             Some(_) => "accepts plain links",
             None if node.is_failing() => "is down and has never proved the password",
             None if node.cannot_pair() => "runs Redis, Valkey or Redstart 0.7.0",
@@ -192,7 +194,7 @@ impl Cluster {
         self.access.policy = policy;
         if policy.pairs() && !std::mem::replace(&mut self.access.has_begun_pairing, true) {
             for (_, node) in self.nodes.iter_mut().filter(|(peer, node)| *peer != MYSELF && !node.is_in_handshake()) {
-                node.trust = Trust::Inherited;
+                (node.trust, node.has_moved) = (Trust::Inherited, false);
             }
             self.save_later();
         }
@@ -224,9 +226,11 @@ impl Cluster {
 
     pub(super) fn tick_access(&mut self, facts: &Facts) {
         let is_in_use = facts.has_keys || self.owners.unowned() == 0;
-        if self.access() != Access::Ready || !is_in_use || self.open_member().is_some() {
+        let delay_ms = if is_in_use { IN_USE_DELAY_MS } else { UNUSED_DELAY_MS };
+        let is_new = !is_in_use && self.members().next().is_none();
+        if self.access() != Access::Ready || is_new || self.open_member().is_some() {
             self.access.may_close_since = None;
-        } else if facts.now.since(*self.access.may_close_since.get_or_insert(facts.now)) >= CLOSING_DELAY_MS {
+        } else if facts.now.since(*self.access.may_close_since.get_or_insert(facts.now)) >= delay_ms {
             self.close_bus();
         }
     }
@@ -253,15 +257,16 @@ impl Cluster {
     }
 
     /// Records the key under which a member's message has arrived, after `Cluster::on_message`.
-    pub fn record_key(&mut self, sender: Peer, message: &Message, key: Option<BusKey>) {
+    pub fn record_key(&mut self, sender: Peer, via: Via, message: &Message, key: Option<BusKey>) {
         if message.body.ping_payload().is_none() || sender == MYSELF || self.nodes[sender].is_in_handshake() {
             return;
         }
         let node = &mut self.nodes[sender];
+        let is_rolled_back = matches!(via, Via::Outgoing(_)) && message.access() == Access::Unsupported;
         let trust = match key {
             Some(key) if self.access.policy.pairs() || node.key().is_some() => Trust::Key(key),
-            // The node has gone back to another server.
-            None if node.key().is_some() && message.access() == Access::Unsupported => Trust::None,
+            None if node.key().is_some() && is_rolled_back && node.has_moved => Trust::None,
+            None if node.key().is_some() && is_rolled_back => Trust::Inherited,
             _ => node.trust,
         };
         if std::mem::replace(&mut node.trust, trust) != trust {

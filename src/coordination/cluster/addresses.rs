@@ -160,7 +160,7 @@ impl Cluster {
             Via::Outgoing(_) => Host::default(),
         };
         if announced_address(seen, message) == node.address {
-            node.confirmed_address = Some(node.address);
+            (node.confirmed_address, node.has_moved) = (Some(node.address), false);
         }
     }
 
@@ -169,8 +169,8 @@ impl Cluster {
         let before = std::mem::replace(&mut node.address, address);
         node.pending_address = None;
         node.flags.set(Flags::NO_ADDRESS, false);
-        let hosts_and_ports = [address, before].map(|it| (it.host, it.port, it.bus_port));
-        if node.trust == Trust::Inherited && hosts_and_ports[0] != hosts_and_ports[1] {
+        node.has_moved |= (address.host, address.port, address.bus_port) != (before.host, before.port, before.bus_port);
+        if node.has_moved && node.trust == Trust::Inherited {
             node.trust = Trust::None;
         }
         if (address.host, address.port) != (before.host, before.port) {

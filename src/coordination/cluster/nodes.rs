@@ -238,6 +238,8 @@ pub struct Node {
     pub(crate) has_replied_without_lease: bool,
     /// The last address that the node itself has given over a protected link.
     pub(super) confirmed_address: Option<Address>,
+    /// The recorded address has changed since the start, and since the node last confirmed it.
+    pub(super) has_moved: bool,
     pub trust: Trust,
 }
 
@@ -292,6 +294,7 @@ impl Node {
             pending_address: None,
             has_replied_without_lease: false,
             confirmed_address: None,
+            has_moved: false,
             trust: Trust::None,
         }
     }

@@ -1,11 +1,14 @@
-//! Cryptographically secure random bytes from the kernel.
+//! Cryptographically secure random bytes, from the generator of AWS-LC.
+//!
+//! The crate `getrandom` is not used, because with a glibc before 2.25 it waits for `/dev/random`.
 //!
 //! Counterpart in C Redis: `getRandomBytes`.
 
 use std::io;
 
 pub fn fill(bytes: &mut [u8]) -> io::Result<()> {
-    getrandom::fill(bytes).map_err(io::Error::other)
+    let generator = rustls::crypto::aws_lc_rs::default_provider().secure_random;
+    generator.fill(bytes).map_err(|_| io::Error::other("the random generator has failed"))
 }
 
 #[cfg(test)]

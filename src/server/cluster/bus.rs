@@ -378,16 +378,18 @@ impl Server {
 
     fn connect_node(&mut self, peer: Peer, destination: Destination) {
         let Some(node) = &mut self.cluster else { return };
-        if matches!(destination, Destination::HostnameProbe) {
-            // Each lookup occupies a thread until the name service answers.
-            if node.probes.is_looking_up(&self.links, peer) {
-                return;
-            }
-        } else if node.core.nodes().get(peer).is_some_and(|other| node.needs_pairing(other)) {
-            node.close_outgoing(&mut self.net, &mut self.links, peer);
-            return self.pair_with(peer, destination, true);
+        let is_probe = matches!(destination, Destination::HostnameProbe);
+        // Each lookup occupies a thread until the name service answers.
+        if is_probe && (node.probes.is_looking_up(&self.links, peer) || node.pairings.is_probing(peer)) {
+            return;
         }
-        self.link_to_node(peer, destination, false);
+        if !node.core.nodes().get(peer).is_some_and(|other| node.needs_pairing(other)) {
+            return self.link_to_node(peer, destination, false);
+        }
+        if !is_probe {
+            node.close_outgoing(&mut self.net, &mut self.links, peer);
+        }
+        self.pair_with(peer, destination, true);
     }
 
     /// Opens the outgoing link to a node, or a probe. With `is_paired`, the node is known to accept this node's key.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use redstart_coordination::cluster::access::{Access, AccessPolicy, BusKey};
 use redstart_coordination::cluster::{Node, Peer};
 use redstart_os::net::tls::pairing::{Failure, MAX_PASSWORDS, Pairing};
-use redstart_store::acl::{Request, User, UserId};
+use redstart_store::acl::User;
 use redstart_store::config::BusProtection;
 
 use super::bus::Destination;
@@ -45,22 +45,31 @@ struct Running {
     began_us: u64,
 }
 
-/// Returns the passwords of the users that can add a node anyway, or none if such a user needs no password.
+impl Running {
+    fn is_probe(&self) -> bool {
+        matches!(self.destination, Some(Destination::HostnameProbe))
+    }
+}
+
+/// Returns the passwords of the users that may add a node, or else those of the default user. Returns none if a client
+/// may do that without logging in.
 fn administrator_passwords(acl: &AclState) -> Vec<Vec<u8>> {
     let command = acl.commands.find(b"cluster|meet").expect("renaming a command does not change its name in ACL rules");
-    let request = Request { command, first_arg: None, databases: vec![], keys: vec![], channels: vec![] };
-    let is_administrator = |user: &&User| user.enabled && user.check(&acl.commands, &request).is_ok();
+    let is_administrator = |user: &&User| user.enabled && user.selectors.iter().any(|it| it.allows_command(command));
+    let default = acl.users.default_user();
+    if default.nopass && is_administrator(&default) {
+        return Vec::new();
+    }
+    let administrators = std::iter::once(default).chain(acl.users.iter()).filter(is_administrator);
     let mut passwords = Vec::new();
-    for user in acl.users.get(UserId::DEFAULT).into_iter().chain(acl.users.iter()).filter(is_administrator) {
-        if user.nopass {
-            return Vec::new();
+    // The newest password of a user is the one that remains after a change.
+    for password in administrators.flat_map(|user| user.passwords.iter().rev()).map(|hash| hash.to_vec()) {
+        if passwords.len() < MAX_PASSWORDS && !passwords.contains(&password) {
+            passwords.push(password);
         }
-        // The newest password is the one that a node keeps after a change.
-        for password in user.passwords.iter().rev().map(|hash| hash.to_vec()) {
-            if passwords.len() < MAX_PASSWORDS && !passwords.contains(&password) {
-                passwords.push(password);
-            }
-        }
+    }
+    if passwords.is_empty() && default.enabled {
+        passwords.extend(default.passwords.iter().rev().map(|hash| hash.to_vec()));
     }
     passwords
 }
@@ -74,9 +83,14 @@ impl Pairings {
         self.running.remove(&link);
     }
 
+    pub(super) fn is_probing(&self, peer: Peer) -> bool {
+        self.running.values().any(|running| running.end == BusLink::Outgoing(peer) && running.is_probe())
+    }
+
+    /// Ends the pairing for the outgoing link to a node. A probe continues, because that link is replaced often.
     pub(super) fn cancel(&mut self, net: &mut Reactor, links: &mut Links, peer: Peer) {
         self.running.retain(|link, running| {
-            let is_cancelled = running.end == BusLink::Outgoing(peer);
+            let is_cancelled = running.end == BusLink::Outgoing(peer) && !running.is_probe();
             if is_cancelled {
                 links.close(net, *link);
             }
@@ -164,7 +178,6 @@ impl Server {
     pub(super) fn pair_with(&mut self, peer: Peer, destination: Destination, is_awaited: bool) {
         let Some(link) = self.open_bus_link(peer, destination, None) else { return };
         let Some(node) = &mut self.cluster else { return };
-        node.pairings.cancel(&mut self.net, &mut self.links, peer);
         let (link, destination) = ((link, BusLink::Outgoing(peer)), is_awaited.then_some(destination));
         node.begin_pairing(&mut self.links, link, destination, self.clock.mono_us());
     }
@@ -187,7 +200,7 @@ impl Server {
             },
             Event::Closed(_) => Err(Failure::Unsupported),
             Event::Failed { error, .. } => {
-                let running = node.pairings.running.remove(&link);
+                let running = node.pairings.running.remove(&link).filter(|running| !running.is_probe());
                 if let Some(Running { end: end @ BusLink::Outgoing(peer), destination: Some(_), .. }) = running {
                     node.outgoing.insert(peer, link);
                     self.on_bus_link(link, end, Event::Failed { was_attempted: true, error });

@@ -124,7 +124,7 @@ impl BusSecret {
     /// Derives keys from the node's own secret, unless it has keys.
     pub(super) fn ensure_keys(&mut self, path: &Path) {
         if self.keys.is_none() {
-            let secret = own_secret(path).expect("the kernel has supplied random bytes at startup");
+            let secret = own_secret(path).expect("AWS-LC aborts if it gets no random bytes");
             self.keys = Some(SecretKeys::derive(secret.as_str(), None).expect("every seed gives an Ed25519 key"));
         }
     }
@@ -223,7 +223,7 @@ impl ClusterNode {
 
     /// Returns true if this node may send `requirepass` to the client port of `node`.
     pub(super) fn may_send_requirepass(&self, node: &Node) -> bool {
-        !self.pairs() || node.is_address_confirmed() || node.trust == Trust::Inherited
+        self.core.settings.is_tls || node.is_address_confirmed() || node.trust == Trust::Inherited
     }
 
     pub(super) fn handshake_timeout_us(&self) -> u64 {
@@ -291,7 +291,7 @@ impl ClusterNode {
     /// Records what a message proves about its sender. `key` protects its link.
     pub(super) fn confirm_sender(&mut self, key: Option<BusKey>, via: Via, message: &Message) {
         let Some(sender) = self.core.nodes().find(message.sender) else { return };
-        self.core.record_key(sender, message, key);
+        self.core.record_key(sender, via, message, key);
         if key.is_some() {
             self.core.confirm_address(sender, via, message);
             self.secret.rejected_by.remove(&message.sender);
@@ -350,7 +350,7 @@ impl Server {
             let all = own.core.nodes().iter().map(|(_, node)| node);
             all.filter(|node| is_there(master_address(&self.config, &own.core, &node.address)))
         };
-        let may_send = !own.pairs() || nodes().any(|node| own.may_send_requirepass(node));
+        let may_send = nodes().any(|node| own.may_send_requirepass(node));
         let awaits_key = !may_send && self.config.masterauth.is_empty() && nodes().any(|node| node.key().is_some());
         let is_confirmed = own.secret.is_open() || nodes().any(Node::is_address_confirmed);
         (is_confirmed && !awaits_key).then_some(may_send)

@@ -87,6 +87,23 @@ fn bus_of_a_new_node_admits_no_redstart_node_without_the_password() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn bus_of_a_cluster_without_slots_closes_too() {
+    let cluster = Cluster(vec![started(member()), started(member())]);
+    meet(&cluster[0], &cluster[1]);
+    wait_until_closed(&cluster);
+}
+
+#[test]
+fn bus_closes_although_a_user_needs_no_password_or_none_is_an_administrator() {
+    for user in ["monitor on nopass +cluster", "default on >right ~* +@all -cluster|meet"] {
+        let node = started(member().with(&format!("--user {user}")));
+        node.ok("CLUSTER PROTECT");
+        assert_eq!(access(&node), "closed");
+    }
+}
+
+#[test]
 fn bus_is_closed_before_cluster_create_assigns_slots() {
     let cluster = Cluster((0..3).map(|_| started(member())).collect());
     let mut create = Command::new(binary().with_file_name("redis-cli"));
@@ -161,6 +178,25 @@ fn bus_admits_a_restored_node_a_lost_key_and_an_empty_node() {
     assert_eq!(access(&cluster[new]), "closed");
     cluster[new].ok("CLUSTER RESET HARD");
     assert_eq!(access(&cluster[new]), "ready");
+}
+
+#[test]
+#[ignore = "slow"]
+fn bus_pairs_by_host_name_after_a_restore_at_new_addresses() {
+    let named = |host| {
+        let mut node = node(SHORT_TIMEOUT).with_password("right").with("--cluster-announce-hostname localhost");
+        node.host = host;
+        node
+    };
+    let mut cluster = form_from(vec![named("127.0.0.4"), named("127.0.0.5")], 2);
+    wait_until_closed(&cluster);
+    for node in &mut cluster.0 {
+        node.stop();
+        node.host = "127.0.0.1";
+        std::fs::remove_file(node.dir().join("nodes.conf.key")).unwrap();
+    }
+    cluster.0.iter_mut().for_each(Node::start);
+    wait_until_linked(&cluster);
 }
 
 #[test]
@@ -242,6 +278,20 @@ fn bus_stays_open_for_redis_and_closes_after_it_has_left() {
     cluster[2].stop();
     cluster.running().for_each(|node| node.ok(&format!("CLUSTER FORGET {id}")));
     wait_until_closed(&cluster);
+}
+
+#[test]
+#[ignore = "slow"]
+fn bus_trusts_a_member_that_is_rolled_back_at_its_address() {
+    let Some(redis) = redis() else { return };
+    let mut cluster = closed_cluster(1, 1);
+    cluster[1].ok(&format!("CONFIG SET {MODE} no cluster-replica-no-failover yes"));
+    cluster[0].stop();
+    cluster[0].program = redis.program;
+    cluster[0].start();
+    // The replica has no `masterauth`.
+    cluster.wait("the replica is in sync", || cluster[0].text("INFO replication").contains("state=online"));
+    assert!(cluster[1].dir().read("nodes.conf").contains(" inherited"));
 }
 
 #[test]
