@@ -3,7 +3,7 @@
 //! A new file is closed to other users. A file that replaces, continues or copies another one takes over its owner,
 //! group and mode.
 //!
-//! Invariants: a file is never more open than its final form. Nobody gains access through a replacement.
+//! Invariants: a file is never more open than its final form. A private file stays private.
 //!
 //! Counterpart in C Redis: none. Only the umask restricts its files.
 
@@ -12,7 +12,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use super::files::{copy_ownership, create_new};
+use nix::unistd::geteuid;
+
+use super::files::{create_new, parent_dir, set_ownership};
 
 /// Who may read and write a file that is about to be created.
 #[derive(Clone, Debug)]
@@ -37,7 +39,8 @@ impl FileAccess {
 
     /// Returns the access of the regular file `predecessor`, or [`FileAccess::NEW`] if there is none.
     pub fn like(predecessor: &Path) -> FileAccess {
-        fs::metadata(predecessor).ok().filter(Metadata::is_file).map_or(FileAccess::NEW, FileAccess::Like)
+        let old = fs::metadata(predecessor).ok().filter(|old| old.is_file() && !may_be_planted(predecessor));
+        old.map_or(FileAccess::NEW, FileAccess::Like)
     }
 
     /// Creates a file. Fails if `path` exists, even as a symlink.
@@ -48,22 +51,30 @@ impl FileAccess {
         };
         // The owner must be able to reopen the file, also after the restore of a read-only backup. The umask still
         // applies to other users, because `cp` makes a restored file readable for them by accident.
-        let file = create_new(path, 0o600 | old.mode() & 0o006)?;
-        // Some volumes, such as SMB shares, refuse `chmod`. The file then stays closed to the group.
-        let _ = admit_group(&file, old);
+        let mode = 0o600 | old.mode() & 0o006;
+        let file = create_new(path, mode)?;
+        // A directory with the setgid bit chooses the group.
+        let group = fs::metadata(parent_dir(path)).ok().filter(|dir| dir.mode() & libc::S_ISGID != 0);
+        set_ownership((old.uid(), group.as_ref().unwrap_or(old).gid()), &file)?;
+        let new = file.metadata()?;
+        if new.gid() == old.gid() {
+            // Some volumes, such as SMB shares, refuse `chmod`. The file then stays closed to the group.
+            let _ = file.set_permissions(Permissions::from_mode(new.mode() & 0o606 | old.mode() & 0o060));
+        } else if old.mode() & 0o044 != 0 {
+            // The umask decides about another group, and only the creation of a file applies it.
+            fs::remove_file(path)?;
+            let file = create_new(path, mode | 0o040)?;
+            set_ownership((new.uid(), new.gid()), &file)?;
+            return Ok(file);
+        }
         Ok(file)
     }
 }
 
-fn admit_group(file: &File, old: &Metadata) -> io::Result<()> {
-    copy_ownership(old, file)?;
-    let new = file.metadata()?;
-    // If the group could not be kept, the members of the new one were "others" to the old file.
-    let group_bits = if new.gid() == old.gid() { old.mode() & 0o060 } else { (old.mode() & 0o004) << 3 };
-    if group_bits == new.mode() & 0o060 {
-        return Ok(());
-    }
-    file.set_permissions(Permissions::from_mode(new.mode() & 0o606 | group_bits))
+/// Returns true if any user could have put the file there, to become the owner of its replacement.
+fn may_be_planted(path: &Path) -> bool {
+    let (Ok(entry), Ok(dir)) = (fs::symlink_metadata(path), fs::metadata(parent_dir(path))) else { return true };
+    dir.mode() & 0o002 != 0 && ![geteuid().as_raw(), dir.uid()].contains(&entry.uid())
 }
 
 /// Copies a file to the new name `to`. Returns the copy, which is not fsynced yet.

@@ -6,7 +6,7 @@
 //!
 //! Counterpart in C Redis: `fsyncFileDir`, the open and rename in `rdbSave`.
 
-use std::fs::{File, Metadata, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
@@ -138,7 +138,7 @@ impl Replacement {
         let mut replacement = Replacement::create(&path, with_suffix(&path, &format!(".{}.tmp", std::process::id())))?;
         replacement.file.write_all(text)?;
         if let Some(before) = before {
-            copy_ownership(&before, &replacement.file)?;
+            set_ownership((before.uid(), before.gid()), &replacement.file)?;
         }
         let changed = replacement.file.set_permissions(std::fs::Permissions::from_mode(mode));
         if needs_mode {
@@ -209,15 +209,15 @@ fn write_in_place(path: &Path, text: &[u8]) -> io::Result<()> {
     fsync::all(&file)
 }
 
-/// Gives `file` the owner and group in `before` if possible. Without root privileges, the current user remains the
+/// Gives `file` this owner and group if possible. Without root privileges, the current user remains the
 /// owner.
-pub(super) fn copy_ownership(before: &Metadata, file: &File) -> io::Result<()> {
+pub(super) fn set_ownership((uid, gid): (u32, u32), file: &File) -> io::Result<()> {
     let ours = file.metadata()?;
     // A seccomp filter may kill the process for calling `fchown`, even if the call would only fail.
-    if (ours.uid(), ours.gid()) != (before.uid(), before.gid()) && !kernel::has_seccomp_filter() {
-        let given = fchown(file, Some(before.uid()), Some(before.gid()));
+    if (ours.uid(), ours.gid()) != (uid, gid) && !kernel::has_seccomp_filter() {
+        let given = fchown(file, Some(uid), Some(gid));
         // Changing only the group may still be permitted.
-        let _ = given.or_else(|_| fchown(file, None, Some(before.gid())));
+        let _ = given.or_else(|_| fchown(file, None, Some(gid)));
     }
     Ok(())
 }

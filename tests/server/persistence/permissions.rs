@@ -95,7 +95,7 @@ fn temporary_snapshot_is_as_private_as_the_final_one() {
 }
 
 #[test]
-fn save_keeps_the_group_or_admits_no_other() {
+fn save_keeps_the_group_if_it_can() {
     if !geteuid().is_root() {
         return skip_missing("root, to change the group of a file");
     }
@@ -105,8 +105,31 @@ fn save_keeps_the_group_or_admits_no_other() {
     chown(&path, None, Some(NOBODY)).unwrap();
     server.client().call(&["SAVE"]);
     // Under a seccomp filter, the server does not try to change the group.
-    let expected = if server.proc_status("Seccomp").trim() == "0" { (NOBODY, 0o640) } else { (0, 0o600) };
+    let expected = if server.proc_status("Seccomp").trim() == "0" { (NOBODY, 0o640) } else { (0, 0o640) };
     assert_eq!((path.metadata().unwrap().gid(), mode(&path)), expected);
+}
+
+#[test]
+fn save_admits_another_group_only_as_the_umask_and_the_directory_allow() {
+    if !geteuid().is_root() {
+        return skip_missing("root, to change the owner of a file");
+    }
+    // The umask, the directory's mode, and the new file's owner, group and mode.
+    for (umask, dir_mode, expected) in
+        [("022", 0o2770, (1, 2, 0o640)), ("077", 0o2770, (1, 2, 0o600)), ("077", 0o1777, (0, 0, 0o600))]
+    {
+        let dir = TempDir::new();
+        chown(dir.path(), None, Some(2)).unwrap();
+        chmod(dir.path(), dir_mode);
+        let server = start(dir, umask, "");
+        let path = PathBuf::from(server.dir().write("dump.rdb", ""));
+        chown(&path, Some(1), Some(1)).unwrap();
+        chmod(&path, 0o640);
+        assert_eq!(server.client().call(&["SAVE"]), status("OK"));
+        let saved = path.metadata().unwrap();
+        let owner = if server.proc_status("Seccomp").trim() == "0" { expected.0 } else { 0 };
+        assert_eq!((saved.uid(), saved.gid(), mode(&path)), (owner, expected.1, expected.2));
+    }
 }
 
 #[test]

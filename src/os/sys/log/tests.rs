@@ -161,7 +161,7 @@ fn a_full_file_is_rotated_but_not_by_a_child() {
 }
 
 #[test]
-fn log_file_has_mode_0644() {
+fn log_file_is_closed_to_others() {
     if passed_in_own_process() {
         return;
     }
