@@ -4,9 +4,8 @@
 //! existing line. Non-default parameters without a line are appended below a marker, and stale lines are blanked. The
 //! caller performs the I/O.
 //!
-//! Invariants: parsing the new text gives the same configuration, regardless of the values in included files, except
-//! that their secrets are not copied. Repeated rewrites converge. `include`, `rename-command` and `loadmodule` lines are
-//! unchanged.
+//! Invariants: parsing the new text gives the same configuration, regardless of the values in included files. Repeated
+//! rewrites converge. `include`, `rename-command` and `loadmodule` lines are unchanged.
 //!
 //! Counterpart in C Redis: the `rewriteConfig…` functions of `config.c`.
 
@@ -20,7 +19,7 @@ use super::directive::{Directive, Kind};
 use super::newer;
 use super::number::NumberFormat;
 use super::parse::DATASET_DIRECTIVES;
-use super::table::{is_secret, lookup, table};
+use super::table::{lookup, table};
 use super::values::ClientClass;
 
 /// The comment written above the first appended line.
@@ -68,11 +67,8 @@ fn rewrite_lines(old: &[u8], config: &Config, users: &[Vec<u8>], all: bool, skip
             }
             false => lines(directive, config, &default),
         };
-        // A copy would expose an included secret, and would override a later edit of the included file.
-        let is_included_secret = is_secret(directive.name.as_bytes())
-            && config.included.get(directive.name).is_some_and(|value| *value == directive.get(config));
         for line in lines {
-            text.put(directive.name, Line { force: line.force && !is_included_secret, ..line }, all);
+            text.put(directive.name, line, all);
         }
         text.blank_pending(directive.name);
     }
