@@ -26,7 +26,7 @@ COPY --from=build /source/COPYRIGHT /usr/share/doc/redstart/copyright
 COPY packaging/docker-entrypoint.sh /usr/local/bin/
 # Network access to a container is controlled outside it. A variable also reaches commands that bypass the entrypoint.
 ENV REDSTART_PROTECTED_MODE_DEFAULT=no
-# The server reads REDIS_ARGS, REDIS_DATA_DIR and /redis-stack.conf.
+# The server reads REDIS_ARGS and /redis-stack.conf.
 ENV REDSTART_CONTAINER=yes
 VOLUME /data
 WORKDIR /data

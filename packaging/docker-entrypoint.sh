@@ -15,6 +15,8 @@ case ${1##*/} in
 redis-server | valkey-server | redis-sentinel) ;;
 *) exec "$@" ;;
 esac
+# The server adds all of REDIS_ARGS to these arguments. Under another command, it skips the options that it is given.
+REDSTART_CONTAINER=entrypoint
 
 # Other users of the host must not have access to the data.
 [ "$(umask)" != 0022 ] || umask 0077
@@ -23,7 +25,7 @@ if [ "$(id -u)" = 0 ]; then
 	as_redis='setpriv --reuid redis --regid redis --init-groups'
 	if $as_redis true 2>/dev/null; then
 		# Files whose owner cannot be changed, for example on a read-only volume, are reported and left as they are.
-		find . ${REDIS_DATA_DIR:+"$REDIS_DATA_DIR/"} ! -user redis -exec chown --no-dereference redis {} + || true
+		find . ! -user redis -exec chown --no-dereference redis {} + || true
 		exec $as_redis "$@"
 	fi
 	echo "Running as root, because the container may not switch users. Start it with --user redis to avoid that." >&2

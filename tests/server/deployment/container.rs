@@ -71,6 +71,8 @@ fn server_in_the_image_puts_redis_args_between_the_file_and_the_options() {
         ("", "a.conf --timeout 5", "file"),
         ("", " --timeout 5\n--requirepass\t$(id);`id`*'\"\\ ", "$(id);`id`*'\"\\"),
         ("--rename-command keys k --requirepass env", "--rename-command keys k --requirepass env", "env"),
+        ("--save 60 1 --rename-command keys k", "--save \"60 1\" --requirepass env --rename-command keys 'k'", "env"),
+        ("a.conf --maxmemory 1gb", "a.conf --maxmemory $LIMIT", "file"),
     ] {
         assert!(accepts(&start_in_image(args, &[("REDIS_ARGS", redis_args)]), password), "{args}: {redis_args}");
     }
@@ -80,20 +82,25 @@ fn server_in_the_image_puts_redis_args_between_the_file_and_the_options() {
 fn redis_args_apply_only_to_a_data_server_in_the_image() {
     let redis_args = ("REDIS_ARGS", "--requirepass env");
     assert!(accepts(&start_in_image("a.conf --sentinel", &[redis_args]), "file"));
-    let on_host = [redis_args, ("REDIS_DATA_DIR", "/nonexistent"), ("REDSTART_CONTAINER", "")];
+    let on_host = [redis_args, ("REDSTART_CONTAINER", "")];
     assert!(accepts(&start_in_image("a.conf", &on_host), "file"));
 }
 
 #[test]
-fn server_in_the_image_keeps_its_data_in_redis_data_dir() {
+fn entrypoint_adds_redis_args_to_options_of_the_same_name() {
+    let (dir, mut command) = (TempDir::new(), Command::new(entrypoint()));
+    command.env("PATH", on_path(&dir, "id", "#!/bin/sh\necho 1000\n")).env("REDIS_ARGS", "--user a on");
+    command.arg(binary()).args(["--user", "b", "on", "--bind", "127.0.0.1"]).current_dir(dir.path());
+    let server = Server::on_port(dir, &mut command, free_port()).unwrap_or_else(|(_, end)| panic!("{}", end.output));
+    assert_eq!(server.client().call(&["ACL", "USERS"]).list().len(), 3);
+}
+
+#[test]
+fn redis_data_dir_does_not_move_the_data() {
     let volume = TempDir::new();
-    for args in ["", "a.conf"] {
-        let server = start_in_image(args, &[("REDIS_DATA_DIR", volume.path().to_str().unwrap())]);
-        let mut client = server.client();
-        client.call(&["AUTH", "file"]);
-        assert_eq!(client.call(&["SAVE"]), status("OK"));
-        std::fs::remove_file(volume.join("dump.rdb")).unwrap();
-    }
+    let server = start_in_image("", &[("REDIS_DATA_DIR", volume.path().to_str().unwrap())]);
+    assert_eq!(server.client().call(&["SAVE"]), status("OK"));
+    assert!(server.dir.join("dump.rdb").exists());
 }
 
 /// Starts a server with the Dockerfile's default for protected mode.
