@@ -72,11 +72,16 @@ impl Sentinel {
         let Some(link) = self.instance_link_of(instance).and_then(|key| self.instance_links.get_mut(&key)) else {
             return;
         };
+        let channel = format!("&{}", HELLO_CHANNEL.escape_ascii());
         let rule = match reply {
             Element::Error(text) if text.starts_with(b"NOPERM") => match command {
-                "publish" | "subscribe" if memchr::memmem::find(text, b" channel").is_some() => {
-                    format!("&{}", HELLO_CHANNEL.escape_ascii())
-                }
+                _ if memchr::memmem::find(text, b" channel").is_none() => format!("+{command}"),
+                // Redstart also denies the channel to a publisher that may not replace a master.
+                "publish" if link.denials.rules.get("subscribe") != Some(&channel) => match instance {
+                    InstanceId::Peer(..) => format!("{channel} or +sentinel|is-master-down-by-addr (add both)"),
+                    _ => format!("{channel} or +slaveof (add both)"),
+                },
+                "publish" | "subscribe" => channel,
                 _ => format!("+{command}"),
             },
             _ => {

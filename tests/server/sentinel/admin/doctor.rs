@@ -117,6 +117,14 @@ fn sentinel_failover_proceeds_with_the_permissions_of_redis() {
 }
 
 #[test]
+fn doctor_names_the_command_that_a_hello_needs() {
+    let (group, sentinel) = monitored_by_user("+@all allchannels -slaveof -replicaof");
+    wait_for_diagnosis(&sentinel, "lacks the ACL permission &__sentinel__:hello or +slaveof (add both) on");
+    set_rules(&group, "+slaveof");
+    wait_until("no missing permission", || !wait_for_diagnosis(&sentinel, "would succeed").contains("permission"));
+}
+
+#[test]
 fn doctor_names_any_permission_that_was_denied() {
     let (group, sentinel) = monitored_by_user("+@all resetchannels");
     wait_for_diagnosis(&sentinel, "lacks the ACL permission &__sentinel__:hello on");
