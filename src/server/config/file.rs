@@ -4,7 +4,6 @@
 //!
 //! Counterpart in C Redis: `rewriteConfig`, `rewriteConfigUserOption`.
 
-use std::borrow::Cow;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -14,7 +13,7 @@ use redstart_base::errors::reason;
 use redstart_os::sys::files::rewrite_file;
 use redstart_store::acl::User;
 use redstart_store::acl::users::DEFAULT;
-use redstart_store::config::secrets::adds_secret;
+use redstart_store::config::secrets::{adds_secret, clear_included};
 use redstart_store::config::{Config, Mode, rewrite};
 
 use crate::Server;
@@ -65,33 +64,47 @@ impl Server {
 
     /// Returns the new contents of the configuration file, given its `old` contents.
     pub fn rewritten_config(&self, old: &[u8], all: bool) -> Vec<u8> {
-        let mode = if self.sentinel.is_some() { Mode::Sentinel } else { Mode::Server };
-        let mut config = Cow::Borrowed(&self.config);
+        let mode = self.config_mode();
+        let mut config = self.config.clone();
         // After `ACL SETUSER default nopass`, a saved `requirepass` would bring the password back. A sentinel keeps the
         // line, because it logs in to the other sentinels with that password.
-        if mode == Mode::Server && self.acl.allows_anonymous() && !config.requirepass.is_empty() {
-            config.to_mut().requirepass.clear();
+        if mode == Mode::Server && self.acl.allows_anonymous() {
+            config.requirepass.clear();
         }
-        let text_with = |default_line| {
+        let text_with = |written: &Config, default_line| {
             let users = self.user_lines(&config, default_line);
             match &self.sentinel {
-                Some(node) => rewrite::rewrite_sentinel(old, &config, &users, &node.core.config_lines()),
-                None => rewrite::rewrite(old, &config, &users, all),
+                Some(node) => rewrite::rewrite_sentinel(old, written, &users, &node.core.config_lines()),
+                None => rewrite::rewrite(old, written, &users, all),
             }
         };
-        let text = text_with(DefaultLine::Omitted);
-        match self.needed_default_line(&text, &config, mode) {
+        // The new text is read, because its `dir` decides where a relative `include` leads.
+        let included = self.identity.config_sources.included_values(&text_with(&config, DefaultLine::Omitted), mode);
+        let mut written = config.clone();
+        clear_included(&mut written, &included);
+        let text = text_with(&written, DefaultLine::Omitted);
+        let saved_password = included.get("requirepass").filter(|_| written.requirepass != config.requirepass);
+        match self.needed_default_line(&text, &config, saved_password.unwrap_or(&config.requirepass)) {
             DefaultLine::Omitted => text,
-            default_line => text_with(default_line),
+            default_line => text_with(&written, default_line),
         }
     }
 
-    /// Returns the line that `text`, which has none, needs so that a restart restores the default user.
-    fn needed_default_line(&self, text: &[u8], config: &Config, mode: Mode) -> DefaultLine {
-        // If the password still is the one from an included file, a later edit of that file is newer.
-        let is_included = config.included.get("requirepass") == Some(&config.requirepass);
-        let next = match self.identity.config_sources.reload(text, mode) {
-            Some((next, true)) if is_included || next.config.requirepass == config.requirepass => next.config,
+    /// Returns true if a restart would load the running `requirepass`.
+    pub fn is_requirepass_saved(&self) -> bool {
+        let next = self.identity.config_sources.reload_files(self.config_mode());
+        matches!(next, Some((next, true)) if next.config.requirepass == self.config.requirepass)
+    }
+
+    fn config_mode(&self) -> Mode {
+        if self.sentinel.is_some() { Mode::Sentinel } else { Mode::Server }
+    }
+
+    /// Returns the line that `text`, which has none, needs so that a restart restores the default user. `saved_password`
+    /// is the `requirepass` of `text` and its included files.
+    fn needed_default_line(&self, text: &[u8], config: &Config, saved_password: &[u8]) -> DefaultLine {
+        let next = match self.identity.config_sources.reload(text, self.config_mode()) {
+            Some((next, true)) if next.config.requirepass == saved_password => next.config,
             // The command line may still have a password that CONFIG SET has replaced.
             _ => return DefaultLine::OverridesRequirepass,
         };

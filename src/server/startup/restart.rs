@@ -2,6 +2,7 @@
 //!
 //! Counterpart in C Redis: none.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -32,6 +33,15 @@ impl ConfigSources {
     /// Loads the configuration with `text` as the main file, and the included files as they are now. Also returns
     /// whether all of those could be read.
     pub fn reload(&self, text: &[u8], mode: Mode) -> Option<(LoadedConfig, bool)> {
+        self.load(text, mode, true)
+    }
+
+    /// Returns the values that the files included by `text` have now. A later start may lack the present command line.
+    pub fn included_values(&self, text: &[u8], mode: Mode) -> BTreeMap<&'static str, Vec<u8>> {
+        self.load(text, mode, false).map(|(loaded, _)| loaded.config.included).unwrap_or_default()
+    }
+
+    fn load(&self, text: &[u8], mode: Mode, with_command_line: bool) -> Option<(LoadedConfig, bool)> {
         let mut loader = files::new_loader(mode).ok()?;
         let mut is_complete = true;
         let mut read = |include: Include<'_>| {
@@ -45,19 +55,24 @@ impl ConfigSources {
         };
         let name = self.file.as_deref().map(Path::to_string_lossy).unwrap_or_default();
         parse::parse_lines(text, &name, &mut loader, &mut read);
-        self.texts.iter().for_each(|(name, text)| parse::parse_lines(text, name, &mut loader, &mut read));
+        if with_command_line {
+            self.texts.iter().for_each(|(name, text)| parse::parse_lines(text, name, &mut loader, &mut read));
+        }
         Some((loader.finish(), is_complete))
+    }
+
+    /// Like `reload`, with the main file as it is now.
+    pub fn reload_files(&self, mode: Mode) -> Option<(LoadedConfig, bool)> {
+        let text = match &self.file {
+            Some(path) => path.is_file().then(|| fs::read(path).ok())??,
+            None => Vec::new(),
+        };
+        self.reload(&text, mode)
     }
 
     /// Reads the configuration files as they are now.
     pub fn restart_role(&self) -> RestartRole {
-        let text = match &self.file {
-            Some(path) => path.is_file().then(|| fs::read(path).ok()).flatten(),
-            None => Some(Vec::new()),
-        };
-        let Some((loaded, is_complete)) = text.and_then(|text| self.reload(&text, Mode::Server)) else {
-            return RestartRole::Unknown;
-        };
+        let Some((loaded, is_complete)) = self.reload_files(Mode::Server) else { return RestartRole::Unknown };
         match loaded.origin_of("replicaof").filter(|_| loaded.config.replicaof.is_some()) {
             Some(origin) if [parse::ARGUMENTS, parse::STDIN].contains(&&*origin.source) => RestartRole::Replica(None),
             Some(origin) => RestartRole::Replica(Some(origin.source.clone())),

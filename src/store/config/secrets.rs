@@ -1,12 +1,31 @@
-//! Finds the passwords, password hashes and other secrets in the text of a configuration file or an ACL file.
+//! Finds the passwords, password hashes and other secrets in the text of a configuration file or an ACL file, and
+//! decides which of them a rewrite leaves to the included files.
 //!
 //! Counterpart in C Redis: none.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use redstart_base::quote;
 
-use super::table::is_secret;
+use super::Config;
+use super::table::{is_secret, lookup};
+
+/// Clears each secret of `config` that the included files supply, so that a rewrite removes it from the main file. A copy
+/// would expose it, and would override a later edit. `included` holds the values that those files have now.
+pub fn clear_included(config: &mut Config, included: &BTreeMap<&'static str, Vec<u8>>) {
+    for (&name, value) in included.iter().filter(|(name, _)| is_secret(name.as_bytes())) {
+        let Some(directive) = lookup(name.as_bytes()) else { continue };
+        let running = directive.get(config);
+        if running.is_empty() {
+            continue;
+        }
+        // If the server still has the included value from its start, the file's present value is the newer one.
+        let is_outdated = config.included.insert(name, value.clone()).as_ref() == Some(&running);
+        if (*value == running || is_outdated && !value.is_empty()) && directive.set(config, &[Vec::new()]).is_ok() {
+            config.included.remove(name);
+        }
+    }
+}
 
 /// Returns true if the text `new` has a secret that `old` lacks.
 pub fn adds_secret(old: &[u8], new: &[u8]) -> bool {

@@ -87,10 +87,27 @@ fn edited_requirepass_keeps_the_rules_and_other_passwords_of_the_default_user() 
     let server = restart(server, &[]);
     assert_eq!(accepted(&server), ["new", "extra"]);
     assert!(login(&server, "new").unwrap().call(&["FLUSHALL"]).text().starts_with("NOPERM"));
-    // The line shows a password, so it must not turn into an open user.
-    run(&server, "new", &["ACL SETUSER default <extra", "CONFIG REWRITE"]);
-    edit(&server, "");
-    assert_eq!(accepted(&restart(server, &[])), ["new"]);
+}
+
+#[test]
+fn removed_requirepass_takes_its_copy_with_it() {
+    for (rules, left) in [("-flushall", ""), (">extra", "extra")] {
+        let server = start("requirepass old\n", &[]);
+        run(&server, "old", &[&format!("ACL SETUSER default {rules}"), "CONFIG REWRITE"]);
+        edit(&server, "");
+        assert_eq!(accepted(&restart(server, &[])), [left]);
+    }
+}
+
+#[test]
+fn rewritten_file_keeps_a_password_from_the_command_line() {
+    let private = TempDir::new();
+    let included = private.write("private.conf", "requirepass old\n");
+    for args in [["--requirepass", "old"], ["--include", &included]] {
+        let server = start("", &args);
+        run(&server, "old", &["ACL SETUSER default -flushall", "CONFIG REWRITE"]);
+        assert_eq!(accepted(&restart(server, &[])), ["old"], "{args:?}");
+    }
 }
 
 #[test]
@@ -128,6 +145,36 @@ fn included_requirepass_is_not_copied_and_can_be_edited() {
 }
 
 #[test]
+fn config_rewrite_saves_the_secrets_that_the_included_files_have_lost() {
+    let private = TempDir::new();
+    for (file, text) in [("redis.conf", ""), ("private.conf", ""), ("private.conf", "requirepass ''\n")] {
+        let included = private.write("private.conf", "requirepass old\nmasterauth extra\n");
+        let server = start(&format!("requirepass new\ninclude {included}\n"), &[]);
+        (if file == "redis.conf" { &server.dir } else { &private }).write(file, text);
+        run(&server, "old", &["CONFIG REWRITE"]);
+        assert!(server.dir.read("redis.conf").contains("masterauth \"extra\""), "{file}: {text}");
+        assert_eq!(accepted(&restart(server, &[])), ["old"], "{file}: {text}");
+    }
+}
+
+#[test]
+fn config_rewrite_leaves_no_copy_of_a_secret_that_an_included_file_has_now() {
+    let private = TempDir::new();
+    for (before, after) in [("", ""), ("requirepass changeme\n", ""), ("", "requirepass old\nmasterauth old\n")] {
+        let included = private.write("private.conf", "requirepass old\nmasterauth old\n");
+        let server = start(&format!("{before}include {included}\n{after}"), &[]);
+        for password in ["old", "new"] {
+            private.write("private.conf", &format!("requirepass {password}\nmasterauth {password}\n"));
+            let change = format!("CONFIG SET requirepass {password} masterauth {password}");
+            run(&server, "old", &[&change, "CONFIG REWRITE"]);
+            let text = server.dir.read("redis.conf");
+            assert!(!["requirepass", "masterauth", "user default"].iter().any(|name| text.contains(name)), "{text}");
+        }
+        assert_eq!(accepted(&restart(server, &[])), ["new"]);
+    }
+}
+
+#[test]
 fn config_rewrite_overrides_an_included_default_user() {
     let common = TempDir::new();
     let server = start(&format!("include {}\n", common.write("common.conf", "user default on >old ~* &* +@all")), &[]);
@@ -153,6 +200,31 @@ fn acl_file_without_a_default_password_keeps_requirepass() {
         run(&server, "old", &["ACL LOAD"]);
         assert_eq!(accepted(&server), ["old"]);
     }
+}
+
+#[test]
+fn requirepass_can_be_changed_after_acl_save() {
+    let dir = TempDir::new();
+    let server = start(&format!("requirepass old\naclfile {}\n", dir.write("users.acl", "")), &[]);
+    run(&server, "old", &["ACL SAVE"]);
+    edit(&server, "new");
+    let server = restart(server, &[]);
+    assert_eq!(accepted(&server), ["new"]);
+    // The ACL file keeps the server closed without `requirepass`.
+    run(&server, "new", &["ACL SAVE"]);
+    edit(&server, "");
+    let server = restart(server, &[]);
+    assert_eq!(accepted(&server), ["new"]);
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    assert_eq!(accepted(&start_program(&redis, server.into_dir(), &[])), ["new"]);
+}
+
+#[test]
+fn acl_save_keeps_a_password_that_the_configuration_file_lacks() {
+    let dir = TempDir::new();
+    let server = start(&format!("requirepass old\naclfile {}\n", dir.write("users.acl", "")), &[]);
+    run(&server, "old", &["CONFIG SET requirepass new", "ACL SAVE"]);
+    assert_eq!(accepted(&restart(server, &[])), ["new"]);
 }
 
 #[test]
