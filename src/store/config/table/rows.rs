@@ -222,7 +222,7 @@ directives! {
 
     "Access control" {
         /// The password of the default user,
-        /// [unless ACL rules override it](security.md#when-requirepass-has-no-effect).
+        /// [unless ACL rules give it others](reference/security.md#requirepass-and-the-default-user).
         requirepass: Vec<u8> = Vec::new() => secret("requirepass");
         /// The file that defines the ACL users, instead of `user` lines.
         aclfile: String = String::new() => text("aclfile").immutable();
