@@ -6,7 +6,9 @@
 //! Invariants: every byte examined is charged to the caller's `Budget`, which can abort the search, so no pattern
 //! blocks the event loop. Backtracking uses an explicit stack, so no pattern overflows the native stack.
 //!
-//! Counterpart in C Redis: `match` and its helpers in `deps/lua/src/lstrlib.c`.
+//! Counterpart in C Redis: Lua's patterns (Lua 5.1 Reference Manual, section 5.4.1).
+
+use std::ops::Range;
 
 use crate::raw::BYTES_PER_STEP;
 
@@ -80,6 +82,12 @@ impl Match {
     pub fn captures(&self) -> &[Capture] {
         &self.captures[..self.level]
     }
+
+    /// Returns the offset from which to search for the next match. Matches do not overlap, and no two start at the same
+    /// offset.
+    pub fn resume_offset(&self) -> usize {
+        self.end.max(self.start + 1)
+    }
 }
 
 /// A subject string and the pattern to search for.
@@ -105,12 +113,42 @@ enum FirstByte {
 /// `Budget` and can be aborted.
 const LOOK_AHEAD: usize = 4096;
 
+/// The steps that a match attempt collects before it reports them to `Budget`.
+const STEPS_PER_CHARGE: usize = 1024;
+
 /// A pattern item that matches a single byte.
 enum Item<'a> {
     Any,
     Byte(u8),
     Class(u8),
-    Set(&'a [u8]),
+    Set(Set<'a>),
+}
+
+/// A set in brackets, such as `[^%d_]`.
+#[derive(Clone, Copy)]
+struct Set<'a> {
+    /// The text between the brackets, without a leading `^`.
+    members: &'a [u8],
+    is_complement: bool,
+}
+
+/// The unit in which a pattern is read. Elements are parsed when matching reaches them, because Lua reports no error
+/// for a malformed element that is never reached.
+enum Element<'a> {
+    /// A single-byte item. A quantifier may follow it.
+    Item(Item<'a>),
+    /// `(` or `()`, with the capture that it creates.
+    NewCapture(fn(usize) -> Capture),
+    /// `)`
+    EndOfCapture,
+    /// `%0` to `%9`, with the ASCII digit.
+    BackReference(u8),
+    /// `%bxy`, with x and y.
+    Balanced(u8, u8),
+    /// `%f[set]`
+    Frontier(Set<'a>),
+    /// `$` as the last byte of the pattern.
+    EndOfSubject,
 }
 
 impl<'a> Search<'a> {
@@ -160,54 +198,85 @@ impl<'a> Search<'a> {
         }
         Ok(false)
     }
+}
 
-    fn at(&self, pos: usize) -> u8 {
-        self.pattern.get(pos).copied().unwrap_or(0)
-    }
-
-    /// Returns the pattern position after the item that starts at `pos`.
+impl<'a> Element<'a> {
+    /// Returns the first element of `text` and its length.
     #[inline(always)]
-    fn item_end(&self, pos: usize) -> Result<usize, MatchError> {
-        match self.at(pos) {
-            b'%' if self.at(pos + 1) == 0 => Err(MatchError::Pattern("malformed pattern (ends with '%')")),
-            b'%' => Ok(pos + 2),
-            b'[' => {
-                let mut at = pos + 1 + usize::from(self.at(pos + 1) == b'^');
-                // A `]` at the start of a set is a literal member.
-                loop {
-                    match self.at(at) {
-                        0 => return Err(MatchError::Pattern("malformed pattern (missing ']')")),
-                        b'%' if self.at(at + 1) != 0 => at += 2,
-                        _ => at += 1,
-                    }
-                    if self.at(at) == b']' {
-                        return Ok(at + 1);
-                    }
+    fn parse(text: &'a [u8]) -> Result<(Element<'a>, usize), MatchError> {
+        Ok(match text {
+            [b'(', b')', ..] => (Element::NewCapture(Capture::Position), 2),
+            [b'(', ..] => (Element::NewCapture(Capture::Open), 1),
+            [b')', ..] => (Element::EndOfCapture, 1),
+            [b'$'] => (Element::EndOfSubject, 1),
+            [b'%', digit @ b'0'..=b'9', ..] => (Element::BackReference(*digit), 2),
+            [b'%', b'b', open, close, ..] => (Element::Balanced(*open, *close), 4),
+            [b'%', b'b', ..] => return Err(MatchError::Pattern("unbalanced pattern")),
+            [b'%', b'f', b'[', rest @ ..] => Set::parse(rest).map(|(set, len)| (Element::Frontier(set), 3 + len))?,
+            [b'%', b'f', ..] => return Err(MatchError::Pattern("missing '[' after '%f' in pattern")),
+            _ => Item::parse(text).map(|(item, len)| (Element::Item(item), len))?,
+        })
+    }
+}
+
+impl<'a> Set<'a> {
+    /// Parses the `text` after a `[`. Returns the set and the number of bytes up to and including its `]`.
+    #[inline(always)]
+    fn parse(text: &'a [u8]) -> Result<(Set<'a>, usize), MatchError> {
+        let is_complement = text.starts_with(b"^");
+        let body = &text[usize::from(is_complement)..];
+        // A set is never empty, so a `]` in the first place is a member.
+        let mut rest = body.strip_prefix(b"]").unwrap_or(body);
+        loop {
+            match rest {
+                [b']', after @ ..] => {
+                    let members = &body[..body.len() - rest.len()];
+                    return Ok((Set { members, is_complement }, text.len() - after.len()));
                 }
+                [b'%', _, after @ ..] | [_, after @ ..] => rest = after,
+                [] => return Err(MatchError::Pattern("malformed pattern (missing ']')")),
             }
-            _ => Ok(pos + 1),
         }
     }
 
     #[inline(always)]
-    fn item(&self, pos: usize, end: usize) -> Item<'a> {
-        match self.at(pos) {
-            b'.' => Item::Any,
-            b'%' => Item::Class(self.at(pos + 1)),
-            b'[' => Item::Set(&self.pattern[pos + 1..end - 1]),
-            byte => Item::Byte(byte),
+    fn contains(self, byte: u8) -> bool {
+        let mut rest = self.members;
+        loop {
+            let is_member;
+            (is_member, rest) = match rest {
+                [b'%', class, after @ ..] => (in_class(byte, *class), after),
+                [low, b'-', high, after @ ..] => ((*low..=*high).contains(&byte), after),
+                [member, after @ ..] => (*member == byte, after),
+                [] => return self.is_complement,
+            };
+            if is_member {
+                return !self.is_complement;
+            }
         }
     }
 }
 
-impl Item<'_> {
+impl<'a> Item<'a> {
+    /// Returns the item at the start of `text`, which is not empty, and its length.
+    #[inline(always)]
+    fn parse(text: &'a [u8]) -> Result<(Item<'a>, usize), MatchError> {
+        match text {
+            [b'.', ..] => Ok((Item::Any, 1)),
+            [b'[', rest @ ..] => Set::parse(rest).map(|(set, len)| (Item::Set(set), 1 + len)),
+            [b'%', class, ..] => Ok((Item::Class(*class), 2)),
+            [b'%'] => Err(MatchError::Pattern("malformed pattern (ends with '%')")),
+            _ => Ok((Item::Byte(text[0]), 1)),
+        }
+    }
+
     #[inline(always)]
     fn matches(&self, byte: u8) -> bool {
         match self {
             Item::Any => true,
             Item::Byte(expected) => *expected == byte,
             Item::Class(class) => in_class(byte, *class),
-            Item::Set(set) => in_set(byte, set),
+            Item::Set(set) => set.contains(byte),
         }
     }
 
@@ -221,7 +290,7 @@ impl Item<'_> {
                 Some((bit, wanted)) => bytes.iter().position(|byte| (CLASSES[usize::from(*byte)] & bit != 0) != wanted),
                 None => bytes.iter().position(|byte| byte != class),
             },
-            Item::Set(set) => bytes.iter().position(|byte| !in_set(*byte, set)),
+            Item::Set(set) => bytes.iter().position(|byte| !set.contains(*byte)),
         };
         first.unwrap_or(bytes.len())
     }
@@ -281,25 +350,19 @@ fn in_class(byte: u8, class: u8) -> bool {
     }
 }
 
-/// Returns true if `byte` is in `set`, which is the pattern text between the brackets.
-fn in_set(byte: u8, set: &[u8]) -> bool {
-    let (wanted, set) = match set.strip_prefix(b"^") {
-        Some(rest) => (false, rest),
-        None => (true, set),
-    };
-    let mut at = 0;
-    while let Some(expected) = set.get(at) {
-        let (fits, len) = match (expected, set.get(at + 1), set.get(at + 2)) {
-            (b'%', Some(class), _) => (in_class(byte, *class), 2),
-            (low, Some(b'-'), Some(high)) => (*low <= byte && byte <= *high, 3),
-            _ => (*expected == byte, 1),
-        };
-        if fits {
-            return wanted;
+/// Returns the length of the shortest prefix of `text` that starts with `open` and has as many `open` as `close`.
+fn balanced_len(text: &[u8], open: u8, close: u8, steps: &mut usize) -> Option<usize> {
+    let inside = text.strip_prefix(&[open])?;
+    let mut nested = 0usize;
+    let last = inside.iter().position(|byte| {
+        if *byte == close {
+            return nested.checked_sub(1).map(|outer| nested = outer).is_none();
         }
-        at += len;
-    }
-    !wanted
+        nested += usize::from(*byte == open);
+        false
+    });
+    *steps += last.unwrap_or(inside.len());
+    last.map(|last| last + 2)
 }
 
 /// One match attempt from a fixed offset in the subject.
@@ -333,88 +396,97 @@ impl Attempt<'_, '_> {
     fn run(mut self, start: usize, budget: &mut impl Budget) -> Result<Option<usize>, MatchError> {
         self.found.level = 0;
         let (mut at, mut pos) = (start, 0);
+        let mut steps = 0;
         loop {
             if pos >= self.search.pattern.len() {
-                return Ok(Some(at));
+                return charge(steps, budget).map(|()| Some(at));
             }
-            let mut steps = 1;
             let mut next = self.step(at, pos, &mut steps)?;
             while next.is_none() {
                 let Some(entry) = self.pop() else { return charge(steps, budget).map(|()| None) };
                 steps += 1;
                 next = self.backtrack(entry, &mut steps)?;
             }
-            charge(steps, budget)?;
+            if steps >= STEPS_PER_CHARGE {
+                charge(std::mem::take(&mut steps), budget)?;
+            }
             (at, pos) = next.unwrap_or_default();
         }
     }
 
-    /// Matches the pattern element at `pos` against the subject at `at`.
+    /// Matches the element at pattern position `pos` against the subject at offset `at`.
+    #[inline(always)]
     fn step(&mut self, at: usize, pos: usize, steps: &mut usize) -> Result<NextState, MatchError> {
-        let search = self.search;
-        match (search.at(pos), search.at(pos + 1)) {
-            (b'(', b')') => self.start_capture(Capture::Position(at)).map(|()| Some((at, pos + 2))),
-            (b'(', _) => self.start_capture(Capture::Open(at)).map(|()| Some((at, pos + 1))),
-            (b')', _) => {
-                let open = |capture: &Capture| matches!(capture, Capture::Open(_));
-                let Some(last) = self.found.captures().iter().rposition(open) else {
-                    return Err(MatchError::Pattern("invalid pattern capture"));
-                };
-                if let Capture::Open(start) = self.found.captures[last] {
-                    self.found.captures[last] = Capture::Closed(start, at - start);
-                }
-                self.push(Backtrack::Reopen(last));
-                Ok(Some((at, pos + 1)))
+        let subject = self.search.subject;
+        let (element, len) = Element::parse(&self.search.pattern[pos..])?;
+        *steps += len;
+        let matched_to = match element {
+            Element::Item(item) => return Ok(self.repeat(item, at, pos..pos + len, steps)),
+            Element::NewCapture(capture_at) => self.add_capture(capture_at(at)).map(|()| Some(at))?,
+            Element::EndOfCapture => self.close_capture(at).map(|()| Some(at))?,
+            Element::BackReference(digit) => self.back_reference(at, digit, steps)?,
+            Element::Balanced(open, close) => balanced_len(&subject[at..], open, close, steps).map(|len| at + len),
+            Element::Frontier(set) => {
+                let (before, after) = subject.split_at(at);
+                let is_inside = |byte: Option<&u8>| set.contains(byte.copied().unwrap_or(0));
+                (is_inside(after.first()) && !is_inside(before.last())).then_some(at)
             }
-            (b'%', b'b') => Ok(self.balance(at, pos + 2, steps)?.map(|end| (end, pos + 4))),
-            (b'%', b'f') => self.frontier(at, pos + 2),
-            (b'%', digit @ b'0'..=b'9') => Ok(self.back_reference(at, digit, steps)?.map(|end| (end, pos + 2))),
-            (b'$', 0) => Ok(Some((at, pos + 1)).filter(|_| at == search.subject.len())),
-            _ => self.repeat(at, pos, steps),
-        }
+            Element::EndOfSubject => (at == subject.len()).then_some(at),
+        };
+        Ok(matched_to.map(|at| (at, pos + len)))
     }
 
-    fn start_capture(&mut self, capture: Capture) -> Result<(), MatchError> {
-        let Some(slot) = self.found.captures.get_mut(self.found.level) else {
-            return Err(MatchError::Pattern("too many captures"));
-        };
-        *slot = capture;
+    #[inline(always)]
+    fn add_capture(&mut self, capture: Capture) -> Result<(), MatchError> {
+        *self.found.captures.get_mut(self.found.level).ok_or(MatchError::Pattern("too many captures"))? = capture;
         self.found.level += 1;
         self.push(Backtrack::DropCapture);
         Ok(())
     }
 
-    /// Matches a single-byte item with its optional quantifier.
-    fn repeat(&mut self, at: usize, pos: usize, steps: &mut usize) -> Result<NextState, MatchError> {
+    /// Ends the innermost open capture at offset `at`.
+    #[inline(always)]
+    fn close_capture(&mut self, at: usize) -> Result<(), MatchError> {
+        for (index, capture) in self.found.captures[..self.found.level].iter_mut().enumerate().rev() {
+            if let Capture::Open(start) = *capture {
+                *capture = Capture::Closed(start, at - start);
+                self.push(Backtrack::Reopen(index));
+                return Ok(());
+            }
+        }
+        Err(MatchError::Pattern("invalid pattern capture"))
+    }
+
+    /// Matches a single-byte item with its optional quantifier. `span` is the item's place in the pattern.
+    #[inline(always)]
+    fn repeat(&mut self, item: Item<'_>, at: usize, span: Range<usize>, steps: &mut usize) -> NextState {
         let search = self.search;
-        let end = search.item_end(pos)?;
-        *steps += end - pos;
-        let item = search.item(pos, end);
+        let Range { start: pos, end } = span;
         let fits = |at: usize| search.subject.get(at).is_some_and(|byte| item.matches(*byte));
-        let quantifier = search.at(end);
+        let quantifier = search.pattern.get(end).copied().unwrap_or(0);
         if let b'*' | b'+' = quantifier {
             let max = item.count_matches(&search.subject[at..]);
-            *steps += if let Item::Set(set) = item { max.saturating_mul(set.len()) } else { max };
+            *steps += if let Item::Set(set) = item { max.saturating_mul(set.members.len()) } else { max };
             let min = usize::from(quantifier == b'+');
             if max < min {
-                return Ok(None);
+                return None;
             }
             if max > min {
                 self.push(Backtrack::Fewer(at + min, max - min, end + 1));
             }
-            return Ok(Some((at + max, end + 1)));
+            return Some((at + max, end + 1));
         }
         match quantifier {
             b'?' if fits(at) => {
                 self.push(Backtrack::SkipOptional(at, end + 1));
-                Ok(Some((at + 1, end + 1)))
+                Some((at + 1, end + 1))
             }
-            b'?' => Ok(Some((at, end + 1))),
+            b'?' => Some((at, end + 1)),
             b'-' => {
                 self.push(Backtrack::More(at, pos));
-                Ok(Some((at, end + 1)))
+                Some((at, end + 1))
             }
-            _ => Ok(Some((at + 1, end)).filter(|_| fits(at))),
+            _ => fits(at).then_some((at + 1, end)),
         }
     }
 
@@ -450,11 +522,11 @@ impl Attempt<'_, '_> {
                 return Ok(Some((start + left - 1, pos)));
             }
             Backtrack::More(at, pos) => {
-                let end = self.search.item_end(pos)?;
-                let item = self.search.item(pos, end);
+                let (item, len) = Item::parse(&self.search.pattern[pos..])?;
+                *steps += len;
                 if self.search.subject.get(at).is_some_and(|byte| item.matches(*byte)) {
                     self.push(Backtrack::More(at + 1, pos));
-                    return Ok(Some((at + 1, end + 1)));
+                    return Ok(Some((at + 1, pos + len + 1)));
                 }
             }
             Backtrack::SkipOptional(at, pos) => return Ok(Some((at, pos))),
@@ -466,44 +538,6 @@ impl Attempt<'_, '_> {
             }
         }
         Ok(None)
-    }
-
-    /// Matches `%b`: a balanced span between an opening and a closing byte.
-    fn balance(&self, at: usize, pos: usize, steps: &mut usize) -> Result<Option<usize>, MatchError> {
-        let (open, close) = (self.search.at(pos), self.search.at(pos + 1));
-        if open == 0 || close == 0 {
-            return Err(MatchError::Pattern("unbalanced pattern"));
-        }
-        let subject = self.search.subject;
-        if subject.get(at) != Some(&open) {
-            return Ok(None);
-        }
-        let mut depth = 1usize;
-        for (ahead, byte) in subject[at + 1..].iter().enumerate() {
-            if *byte == close {
-                depth -= 1;
-                if depth == 0 {
-                    *steps += ahead;
-                    return Ok(Some(at + ahead + 2));
-                }
-            } else if *byte == open {
-                depth += 1;
-            }
-        }
-        *steps += subject.len() - at;
-        Ok(None)
-    }
-
-    /// Matches `%f`: the previous byte is not in the set and the current byte is.
-    fn frontier(&self, at: usize, pos: usize) -> Result<NextState, MatchError> {
-        if self.search.at(pos) != b'[' {
-            return Err(MatchError::Pattern("missing '[' after '%f' in pattern"));
-        }
-        let end = self.search.item_end(pos)?;
-        let set = &self.search.pattern[pos + 1..end - 1];
-        let byte = |at: Option<usize>| at.and_then(|at| self.search.subject.get(at)).copied().unwrap_or(0);
-        let crossed = !in_set(byte(at.checked_sub(1)), set) && in_set(byte(Some(at)), set);
-        Ok(crossed.then_some((at, end)))
     }
 
     /// Matches a back reference such as `%1`.

@@ -38,92 +38,169 @@ impl Budget for StepBudget {
     }
 }
 
-/// Special pattern characters. A pattern without any of them is searched for as a plain string.
-const SPECIAL: &[u8] = b"^$*+?.([%-";
+/// The work of calling Lua's API for one match, in the steps of `StepBudget`.
+const STEPS_PER_MATCH: usize = 8;
+
+/// The first two arguments of the functions that search.
+#[derive(Clone, Copy)]
+struct Query<'a> {
+    state: *mut ffi::lua_State,
+    steps: StepBudget,
+    subject: &'a [u8],
+    pattern: &'a [u8],
+}
+
+/// The unsafe methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
+impl<'a> Query<'a> {
+    /// Reads the subject and the pattern from two stack indices of a function that has the upvalues of `StepBudget`.
+    #[inline(always)]
+    unsafe fn read(state: *mut ffi::lua_State, subject: c_int, pattern: c_int) -> Query<'a> {
+        // SAFETY: arguments and upvalues stay alive during the call.
+        unsafe {
+            let (subject, pattern) = (string(state, subject), string(state, pattern));
+            let steps = StepBudget::of(state);
+            // Every search scans the pattern for its end.
+            steps.spend_or_raise(pattern.len());
+            Query { state, steps, subject, pattern }
+        }
+    }
+
+    /// Returns the offset in the subject that the optional third argument, `init`, selects.
+    #[inline(always)]
+    unsafe fn start_offset(&self) -> usize {
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
+        let init = unsafe { ffi::luaL_optinteger(self.state, 3, 1) };
+        let (distance, len) = (init.unsigned_abs() as usize, self.subject.len());
+        if init < 0 { len.saturating_sub(distance) } else { distance.saturating_sub(1).min(len) }
+    }
+
+    /// Returns true if the pattern has no special byte before its first NUL. `find` then searches for it as plain text.
+    fn is_plain_text(&self) -> bool {
+        let ends_scan =
+            |byte: &&u8| matches!(byte, 0 | b'$' | b'%' | b'(' | b'*' | b'+' | b'-' | b'.' | b'?' | b'[' | b'^');
+        self.pattern.iter().find(ends_scan).is_none_or(|byte| *byte == 0)
+    }
+
+    #[inline(always)]
+    fn search(&self, may_be_anchored: bool) -> Search<'a> {
+        Search::new(self.subject, self.pattern, may_be_anchored)
+    }
+
+    /// Like `Search::next`, but raises its error.
+    #[inline(always)]
+    unsafe fn next(mut self, search: &Search<'_>, from: usize, found: &mut Match) -> bool {
+        // SAFETY: the search has returned, so its backtracking stack is already dropped.
+        search.next(from, found, &mut self.steps).unwrap_or_else(|error| unsafe { raise(self.state, error) != 0 })
+    }
+
+    /// Pushes the positions of the first and last byte of a match, which count from 1. Returns the number of values.
+    unsafe fn push_positions(&self, start: usize, end: usize) -> c_int {
+        // SAFETY: Lua gives a C function more than two free slots.
+        unsafe {
+            ffi::lua_pushinteger(self.state, start as i64 + 1);
+            ffi::lua_pushinteger(self.state, end as i64);
+        }
+        2
+    }
+
+    /// Pushes the result of a search without a match. Returns the number of values.
+    unsafe fn push_no_match(&self) -> c_int {
+        // SAFETY: Lua gives a C function a free slot.
+        unsafe { ffi::lua_pushnil(self.state) };
+        1
+    }
+}
 
 /// # Safety
-/// Must only be called by Lua, like all functions in `FUNCTIONS`.
+/// Must only be called by Lua.
 unsafe extern "C-unwind" fn find(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: guaranteed by this function's safety contract.
-    unsafe { search(state, true) }
+    // SAFETY: no local needs dropping, and `from` is within the subject.
+    unsafe {
+        let query = Query::read(state, 1, 2);
+        let from = query.start_offset();
+        if ffi::lua_toboolean(state, 4) != 0 || query.is_plain_text() {
+            return match find_plain(&query.subject[from..], query.pattern, query.steps) {
+                Ok(Some(ahead)) => query.push_positions(from + ahead, from + ahead + query.pattern.len()),
+                Ok(None) => query.push_no_match(),
+                Err(error) => raise(state, error),
+            };
+        }
+        let mut found = Match::new();
+        if !query.next(&query.search(true), from, &mut found) {
+            return query.push_no_match();
+        }
+        query.push_positions(found.start, found.end) + push_captures(state, query.subject, found.captures())
+    }
 }
 
 /// # Safety
 /// Must only be called by Lua.
 unsafe extern "C-unwind" fn match_(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: guaranteed by this function's safety contract.
-    unsafe { search(state, false) }
-}
-
-/// Converts a 1-based Lua string position, which counts from the end if negative, to a byte offset clamped to `len`.
-fn offset(pos: i64, len: usize) -> usize {
-    let pos = if pos < 0 { pos.saturating_add(len as i64 + 1) } else { pos };
-    usize::try_from(pos.saturating_sub(1)).unwrap_or(0).min(len)
-}
-
-/// Implements `string.find` if `is_find` is true, and `string.match` otherwise.
-///
-/// # Safety
-/// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
-/// values that need dropping.
-unsafe fn search(state: *mut ffi::lua_State, is_find: bool) -> c_int {
-    // SAFETY: the arguments stay on the stack while their bytes are in use, and a search frees its allocations before
-    // it returns.
+    // SAFETY: no local needs dropping.
     unsafe {
-        let (subject, pattern) = (string(state, 1), string(state, 2));
-        let from = offset(ffi::luaL_optinteger(state, 3, 1), subject.len());
-        let is_plain = |pattern: &[u8]| !pattern.iter().take_while(|b| **b != 0).any(|b| SPECIAL.contains(b));
-        if is_find && (ffi::lua_toboolean(state, 4) != 0 || is_plain(pattern)) {
-            return match find_plain(&subject[from..], pattern, StepBudget::of(state)) {
-                Ok(Some(ahead)) => {
-                    ffi::lua_pushinteger(state, (from + ahead + 1) as i64);
-                    ffi::lua_pushinteger(state, (from + ahead + pattern.len()) as i64);
-                    2
-                }
-                Ok(None) => return_nil(state),
-                Err(error) => raise(state, error),
-            };
-        }
+        let query = Query::read(state, 1, 2);
         let mut found = Match::new();
-        match Search::new(subject, pattern, true).next(from, &mut found, &mut StepBudget::of(state)) {
-            Ok(true) if is_find => {
-                ffi::lua_pushinteger(state, found.start as i64 + 1);
-                ffi::lua_pushinteger(state, found.end as i64);
-                2 + push_captures(state, subject, found.captures())
-            }
-            Ok(true) => push_results(state, subject, &found),
-            Ok(false) => return_nil(state),
-            Err(error) => raise(state, error),
+        if query.next(&query.search(true), query.start_offset(), &mut found) {
+            push_results(state, query.subject, &found)
+        } else {
+            query.push_no_match()
         }
     }
 }
 
+/// The upvalues of the iterator that `gmatch` returns. The first two are those of `StepBudget`.
+const ITERATOR_SUBJECT: c_int = ffi::lua_upvalueindex(3);
+const ITERATOR_PATTERN: c_int = ffi::lua_upvalueindex(4);
+const ITERATOR_OFFSET: c_int = ffi::lua_upvalueindex(5);
+
 /// # Safety
-/// One stack slot must be free.
-unsafe fn return_nil(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: guaranteed by this function's safety contract.
-    unsafe { ffi::lua_pushnil(state) };
+/// Must only be called by Lua.
+unsafe extern "C-unwind" fn gmatch(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: the closure consumes the five values that are pushed here.
+    unsafe {
+        Query::read(state, 1, 2);
+        for index in [ffi::lua_upvalueindex(1), ffi::lua_upvalueindex(2), 1, 2] {
+            ffi::lua_pushvalue(state, index);
+        }
+        ffi::lua_pushinteger(state, 0);
+        ffi::lua_pushcclosure(state, next_match, 5);
+    }
     1
 }
 
-/// Subject length up to which building a substring searcher does not pay off.
+/// # Safety
+/// Must only be called by Lua, as the closure that `gmatch` creates.
+unsafe extern "C-unwind" fn next_match(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: no local needs dropping, and `gmatch` has set the upvalues.
+    unsafe {
+        let query = Query::read(state, ITERATOR_SUBJECT, ITERATOR_PATTERN);
+        let from = ffi::lua_tointeger_(state, ITERATOR_OFFSET) as usize;
+        let mut found = Match::new();
+        if !query.next(&query.search(false), from, &mut found) {
+            return 0;
+        }
+        ffi::lua_pushinteger(state, found.resume_offset() as i64);
+        ffi::lua_replace(state, ITERATOR_OFFSET);
+        push_results(state, query.subject, &found)
+    }
+}
+
+/// The longest subject for which building a `memmem` searcher takes longer than it saves.
 const SHORT_SUBJECT_LEN: usize = 200;
 
 /// Returns the offset of the first occurrence of `needle`. A long subject is searched in chunks so that the search can
 /// be aborted.
 fn find_plain(subject: &[u8], needle: &[u8], steps: StepBudget) -> Result<Option<usize>, MatchError> {
-    if let ([first, others @ ..], ..=SHORT_SUBJECT_LEN) = (needle, subject.len()) {
-        let mut at = 0;
-        while let Some(ahead) = memchr::memchr(*first, &subject[at..]) {
-            at += ahead + 1;
-            if subject[at..].starts_with(others) {
-                return Ok(Some(at - 1));
-            }
-        }
-        return Ok(None);
-    }
     if subject.len() <= COPY_CHUNK_LEN {
-        let found = memmem::find(subject, needle);
+        let found = match needle {
+            [only] => memchr::memchr(*only, subject),
+            [first, second, ..] if subject.len() <= SHORT_SUBJECT_LEN => {
+                // The second byte rules out most places without a call of `memcmp`.
+                let is_match = |at: &usize| subject.get(at + 1) == Some(second) && subject[*at..].starts_with(needle);
+                memchr::memchr_iter(*first, subject).find(is_match)
+            }
+            _ => memmem::find(subject, needle),
+        };
         let keep_running = steps.spend(found.unwrap_or(subject.len()) / BYTES_PER_STEP);
         return if keep_running { Ok(found) } else { Err(MatchError::Stopped) };
     }
@@ -202,109 +279,72 @@ unsafe fn push_results(state: *mut ffi::lua_State, subject: &[u8], found: &Match
     unsafe { push_captures(state, subject, if found.captures().is_empty() { &whole } else { found.captures() }) }
 }
 
-/// # Safety
-/// Must only be called by Lua.
-unsafe extern "C-unwind" fn gmatch(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the iterator closure gets the upvalues that it expects: the two that `StepBudget` uses, then the subject,
-    // the pattern and the next offset.
-    unsafe {
-        string(state, 1);
-        string(state, 2);
-        ffi::lua_settop(state, 2);
-        ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
-        ffi::lua_insert(state, 1);
-        ffi::lua_pushvalue(state, ffi::lua_upvalueindex(2));
-        ffi::lua_insert(state, 2);
-        ffi::lua_pushinteger(state, 0);
-        ffi::lua_pushcclosure(state, next_match, 5);
-    }
-    1
-}
-
-/// # Safety
-/// Must only be called by Lua, as the closure created by `gmatch`.
-unsafe extern "C-unwind" fn next_match(state: *mut ffi::lua_State) -> c_int {
-    let (subject, pattern, next) = (ffi::lua_upvalueindex(3), ffi::lua_upvalueindex(4), ffi::lua_upvalueindex(5));
-    // SAFETY: the upvalues have the layout that `gmatch` created.
-    unsafe {
-        let (subject, pattern) = (bytes_at(state, subject), bytes_at(state, pattern));
-        let from = ffi::lua_tointeger(state, next) as usize;
-        let mut found = Match::new();
-        match Search::new(subject, pattern, false).next(from, &mut found, &mut StepBudget::of(state)) {
-            Ok(true) => {
-                // Step past an empty match so that it is not found again.
-                let next_from = found.end + usize::from(found.end == found.start);
-                ffi::lua_pushinteger(state, next_from as i64);
-                ffi::lua_replace(state, next);
-                push_results(state, subject, &found)
-            }
-            Ok(false) => 0,
-            Err(error) => raise(state, error),
-        }
-    }
+/// The third argument of `gsub`.
+#[derive(Clone, Copy)]
+enum Replacement<'a> {
+    Template(&'a [u8]),
+    Function,
+    Table,
 }
 
 /// # Safety
 /// Must only be called by Lua.
 unsafe extern "C-unwind" fn gsub(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the arguments stay on the Lua stack while their bytes are in use. A pattern search frees its allocations
-    // before it returns, so nothing leaks if a replacement function raises an error.
+    // SAFETY: no local needs dropping, and the arguments stay on the stack below the buffer.
     unsafe {
-        let (subject, pattern) = (string(state, 1), string(state, 2));
-        let kind = ffi::lua_type(state, 3);
-        let max_count = ffi::luaL_optinteger(state, 4, subject.len() as i64 + 1) as c_int;
-        if !matches!(kind, ffi::LUA_TNUMBER | ffi::LUA_TSTRING | ffi::LUA_TFUNCTION | ffi::LUA_TTABLE) {
-            return ffi::luaL_argerror(state, 3, c"string/function/table expected".as_ptr());
-        }
-        let search = Search::new(subject, pattern, true);
+        let query = Query::read(state, 1, 2);
+        let limit = ffi::luaL_optinteger(state, 4, c_int::MAX.into()) as c_int;
+        let replacement = match ffi::lua_type(state, 3) {
+            ffi::LUA_TSTRING | ffi::LUA_TNUMBER => Replacement::Template(bytes_at(state, 3)),
+            ffi::LUA_TFUNCTION => Replacement::Function,
+            ffi::LUA_TTABLE => Replacement::Table,
+            _ => return ffi::luaL_argerror(state, 3, c"string/function/table expected".as_ptr()),
+        };
+        // A template is scanned for every match, even if it expands to nothing.
+        let cost = STEPS_PER_MATCH + if let Replacement::Template(template) = replacement { template.len() } else { 0 };
+        let search = query.search(true);
+        let limit = if search.anchored { limit.min(1) } else { limit };
+
         let mut out = LuaBuffer::new(state);
         let mut found = Match::new();
-        let (mut from, mut count) = (0, 0);
-        while count < max_count {
-            match search.next(from, &mut found, &mut StepBudget::of(state)) {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) => return raise(state, error),
-            }
+        let (mut count, mut from, mut copied_to) = (0, 0, 0);
+        while count < limit && query.next(&search, from, &mut found) {
+            query.steps.spend_or_raise(cost);
+            out.push(&query.subject[copied_to..found.start]);
+            replace(&mut out, replacement, query.subject, &found);
+            (from, copied_to) = (found.resume_offset(), found.end);
             count += 1;
-            out.push(&subject[from..found.start]);
-            replace(&mut out, kind, subject, &found);
-            from = found.end;
-            if found.end == found.start {
-                let Some(byte) = subject.get(from) else { break };
-                out.push(&[*byte]);
-                from += 1;
-            }
-            if search.anchored {
-                break;
-            }
         }
-        out.push(&subject[from..]);
-        out.finish();
-        ffi::lua_pushinteger(state, i64::from(count));
+        if count == 0 {
+            ffi::lua_pushvalue(state, 1);
+        } else {
+            out.push(&query.subject[copied_to..]);
+            out.push_copy();
+        }
+        ffi::lua_pushinteger(state, count.into());
     }
     2
 }
 
-/// Appends the replacement for a match. `kind` is the Lua type of the third argument of `gsub`.
+/// Appends the replacement for a match.
 ///
 /// # Safety
 /// Must only be called from `gsub`. A Lua error may longjmp over the caller, so the caller must not hold values that
 /// need dropping.
-unsafe fn replace(out: &mut LuaBuffer, kind: c_int, subject: &[u8], found: &Match) {
+unsafe fn replace(out: &mut LuaBuffer, replacement: Replacement<'_>, subject: &[u8], found: &Match) {
     let state = out.state;
     // SAFETY: the call and the lookup each leave one value, which stays on the stack until it is appended.
     unsafe {
-        match kind {
-            ffi::LUA_TFUNCTION => {
+        match replacement {
+            Replacement::Function => {
                 ffi::lua_pushvalue(state, 3);
                 ffi::lua_call(state, push_results(state, subject, found), 1);
             }
-            ffi::LUA_TTABLE => {
+            Replacement::Table => {
                 push_captures(state, subject, nth_capture(found, 0).as_slice());
                 ffi::lua_gettable_(state, 3);
             }
-            _ => return expand_template(out, bytes_at(state, 3), subject, found),
+            Replacement::Template(template) => return expand_template(out, template, subject, found),
         }
         match ffi::lua_type(state, -1) {
             ffi::LUA_TSTRING | ffi::LUA_TNUMBER => out.push(bytes_at(state, -1)),

@@ -145,6 +145,31 @@ fn argument_handling_matches_stock_lua() {
 }
 
 #[test]
+fn pattern_corner_cases_match_stock_lua() {
+    let (ours, plain) = states("");
+    let sets = ["[%a-z]+", "[]-a]+", "[^]-]+", "[a-]+", "[z-a]", "[%]]", "[!-%a]+", "[^]", "[a-%]", "[%%]"];
+    let others =
+        ["%baa", "%b()", "%b(", "%f[%z]", "%f[^%z]", "%fa", "a[", "q[", "a%", ")", "(a", "(a%1)", "$a", "a\\0("];
+    for pattern in sets.into_iter().chain(others) {
+        for function in ["find", "match"] {
+            assert_same(&ours, &plain, &format!("return ('a-z]((%)_)$a'):{function}('{pattern}')"));
+        }
+    }
+    for body in [
+        "return ('a'):find(('()'):rep(32))",
+        "return ('a'):find(('()'):rep(33))",
+        "return ('abc'):gsub('%w*', 'x')",
+        "return ('abc'):gsub('[', 'x', 0)",
+        "return ('abc'):gsub('.', 'x', 2^32 + 1)",
+        "return ('abc'):gsub('.', true, {})",
+        "return string.gsub(123, 4, 5)",
+        "local next = ('^a' .. 1):gmatch('^%a') collectgarbage() return next(), select('#', next()), next()",
+    ] {
+        assert_same(&ours, &plain, body);
+    }
+}
+
+#[test]
 fn table_sort_compares_in_the_same_order_as_stock_lua() {
     let (ours, plain) = states("");
     let mut random = Random(5);
@@ -206,6 +231,8 @@ fn slow_string_and_table_functions_run_timeout_checks() {
         "string.match(string.rep('a', 30000), '.-.-.-b')",
         "string.gsub(string.rep('a', 30000), '.*.*b', 'x')",
         "string.gmatch(string.rep('(', 1000000), '%b()')()",
+        "string.gsub(string.rep('a', 1000000), '', string.rep('%0', 100000))",
+        "string.find(string.rep('a', 100000), '^[' .. string.rep('b', 1000000) .. 'a]-c')",
         "string.rep('x', 2000000000)",
         "local t = {} for i = 1, 100 do t[i] = string.rep('x', 10000000) end table.concat(t)",
         "local t = {} for i = 1, 300000 do t[i] = i end while true do table.insert(t, 1, 0) end",
