@@ -189,67 +189,30 @@ fn exact_integer(n: f64) -> Option<i64> {
 /// # Safety
 /// Must only be called by Lua.
 unsafe extern "C-unwind" fn unpack(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: guaranteed by this function's safety contract.
-    unsafe { unpack_from(state, 0, 0) }
+    // SAFETY: no local needs dropping.
+    unsafe { Unpacker::of_first_argument(state).values(u64::MAX) }
 }
 
 /// # Safety
 /// Must only be called by Lua.
 unsafe extern "C-unwind" fn unpack_one(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: guaranteed by this function's safety contract.
+    // SAFETY: no local needs dropping.
     unsafe {
         let offset = ffi::luaL_optinteger(state, 2, 0);
-        unpack_from(state, 1, offset)
+        Unpacker::of_first_argument(state).page(offset, 1)
     }
 }
 
 /// # Safety
 /// Must only be called by Lua.
 unsafe extern "C-unwind" fn unpack_limit(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: guaranteed by this function's safety contract.
+    // SAFETY: no local needs dropping.
     unsafe {
-        let limit = ffi::luaL_checkinteger(state, 2);
-        let offset = ffi::luaL_optinteger(state, 3, 0);
-        unpack_from(state, limit, offset)
-    }
-}
-
-/// Pushes the offset at which to continue, and up to `limit` values from `offset` of the first argument. If `limit` and
-/// `offset` are both 0, pushes all values and no offset.
-///
-/// # Safety
-/// Must only be called from a function registered by `open`. A Lua error may longjmp over the caller, so the caller
-/// must not hold values that need dropping.
-unsafe fn unpack_from(state: *mut ffi::lua_State, limit: i64, offset: i64) -> c_int {
-    // SAFETY: the data stays on the stack, and `Unpacker::value` reserves a slot for each value.
-    unsafe {
-        let bytes = string(state, 1);
-        ffi::lua_settop(state, 1);
-        // Redis prints 32 bits of each number, and the length of the data where its message says "limit".
-        let (start, len) = (offset as i32, bytes.len() as i32);
-        if offset < 0 || limit < 0 {
-            raise_formatted(
-                state,
-                format_args!("Invalid request to unpack with offset of {start} and limit of {len}."),
-            );
+        match (ffi::luaL_checkinteger(state, 2), ffi::luaL_optinteger(state, 3, 0)) {
+            // As in Redis, this call returns every value and no offset.
+            (0, 0) => unpack(state),
+            (limit, offset) => Unpacker::of_first_argument(state).page(offset, limit),
         }
-        if offset as usize > bytes.len() {
-            raise_formatted(state, format_args!("Start offset {start} greater than input length {len}."));
-        }
-        let wants_all = limit == 0 && offset == 0;
-        let mut unpacker = Unpacker { state, steps: StepBudget::of(state), bytes, at: offset as usize };
-        let mut count = 0;
-        while unpacker.at < bytes.len() && (wants_all || i64::from(count) < limit) {
-            unpacker.value();
-            count += 1;
-        }
-        if wants_all {
-            return count;
-        }
-        ffi::luaL_checkstack_(state, 1, c"no room for the next offset".as_ptr());
-        ffi::lua_pushinteger(state, if unpacker.at < bytes.len() { unpacker.at as i64 } else { -1 });
-        ffi::lua_insert(state, -count - 1);
-        count + 1
     }
 }
 
@@ -264,6 +227,56 @@ struct Unpacker<'a> {
 
 /// The unsafe methods may raise a Lua error (longjmp), so callers must not hold values that need dropping.
 impl<'a> Unpacker<'a> {
+    /// Starts at the beginning of the first argument. Removes the other arguments, which leaves more room for results.
+    unsafe fn of_first_argument(state: *mut ffi::lua_State) -> Unpacker<'a> {
+        // SAFETY: the string stays on the stack, and the caller was created by `register_functions`.
+        unsafe {
+            let bytes = string(state, 1);
+            ffi::lua_settop(state, 1);
+            Unpacker { state, steps: StepBudget::of(state), bytes, at: 0 }
+        }
+    }
+
+    /// Pushes values until there are `limit` of them or the input ends. Returns their number.
+    unsafe fn values(&mut self, limit: u64) -> c_int {
+        let mut count = 0;
+        while count < limit && self.at < self.bytes.len() {
+            // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
+            unsafe { self.value() };
+            count += 1;
+        }
+        count as c_int
+    }
+
+    /// Pushes the offset at which to continue, or -1 at the end of the input, followed by at most `limit` values from
+    /// `offset`. Returns the number of results.
+    unsafe fn page(&mut self, offset: i64, limit: i64) -> c_int {
+        let (state, len) = (self.state, self.bytes.len());
+        // As in Redis, the messages show 32 bits of each number, and the first one calls the length "limit".
+        let (shown_offset, shown_len) = (offset as i32, len as i32);
+        // SAFETY: a stack slot is reserved for the offset, which is then moved below the values.
+        unsafe {
+            let (Ok(offset), Ok(limit)) = (usize::try_from(offset), u64::try_from(limit)) else {
+                raise_formatted(
+                    state,
+                    format_args!("Invalid request to unpack with offset of {shown_offset} and limit of {shown_len}."),
+                )
+            };
+            if offset > len {
+                raise_formatted(
+                    state,
+                    format_args!("Start offset {shown_offset} greater than input length {shown_len}."),
+                );
+            }
+            self.at = offset;
+            let results = self.values(limit) + 1;
+            ffi::luaL_checkstack_(state, 1, c"no room for the next offset".as_ptr());
+            ffi::lua_pushinteger(state, if self.at < len { self.at as i64 } else { -1 });
+            ffi::lua_insert(state, -results);
+            results
+        }
+    }
+
     unsafe fn take(&mut self, len: u64) -> &'a [u8] {
         let start = self.at;
         if len > (self.bytes.len() - start) as u64 {
@@ -330,26 +343,33 @@ impl<'a> Unpacker<'a> {
     }
 
     unsafe fn array(&mut self, len: u64) {
-        let state = self.state;
-        // SAFETY: a stack slot is reserved for the array index. Keeping the index on the stack halves the maximum
-        // nesting depth, as it does in lua-cmsgpack.
+        // SAFETY: a stack slot is reserved for each key.
         unsafe {
-            ffi::lua_createtable(state, 0, 0);
-            ffi::luaL_checkstack_(state, 1, c"arrays are nested too deeply".as_ptr());
-            for index in 1..=len {
-                ffi::lua_pushinteger(state, index as i64);
-                self.value();
-                ffi::lua_rawset(state, -3);
-            }
+            self.table(len, |this, index| {
+                // The slot stays free for the next key.
+                if index == 0 {
+                    ffi::luaL_checkstack_(this.state, 1, c"arrays are nested too deeply".as_ptr());
+                }
+                ffi::lua_pushinteger(this.state, index as i64 + 1);
+            });
         }
     }
 
     unsafe fn map(&mut self, len: u64) {
-        // SAFETY: `lua_rawset` pops the key and value. Lua itself raises the error for a nil or NaN key.
+        // SAFETY: the caller holds nothing that needs dropping if a Lua error is raised.
+        unsafe { self.table(len, |this, _| this.value()) };
+    }
+
+    /// Pushes a table of `len` decoded values. `push_key` pushes the key of the entry with a 0-based index.
+    ///
+    /// The table is not allocated in advance: `len` is not trusted, and the capacity would change the result of `#` for
+    /// an array that contains nil.
+    unsafe fn table(&mut self, len: u64, push_key: impl Fn(&mut Self, u64)) {
+        // SAFETY: one stack slot is free for the table, and each key and value is popped when it is stored.
         unsafe {
             ffi::lua_createtable(self.state, 0, 0);
-            for _ in 0..len {
-                self.value();
+            for index in 0..len {
+                push_key(self, index);
                 self.value();
                 ffi::lua_rawset(self.state, -3);
             }
@@ -415,6 +435,14 @@ mod tests {
         assert_eq!(eval("limit('\\1\\2\\3', 0, 1)"), "1");
         assert_eq!(eval("limit('\\1\\2\\3', 4294967297)"), "-1 1 2 3");
         assert_eq!(eval("one('\\1\\2\\3', 1.7)"), "2 2");
+    }
+
+    #[test]
+    fn cmsgpack_unpacks_nil_elements_and_repeated_keys() {
+        let code = "(function(t) return t[1], t[2], t[4], #t end)(unpack_('\\148\\1\\192\\192\\4'))";
+        assert_eq!(eval(code), "1 nil 4 1");
+        assert_eq!(eval("unpack_('\\130\\1\\2\\1\\3')[1]"), "3");
+        assert_eq!(eval("one('\\1\\193', nil, 'surplus')"), "1 1");
     }
 
     #[test]
