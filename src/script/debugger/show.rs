@@ -2,66 +2,74 @@
 //!
 //! Counterpart in C Redis: `ldbCatStackValueRec`, `ldbRedisProtocolToHuman`.
 
-use mlua::{Lua, Value};
+use mlua::{Lua, Table, Value};
 use redstart_base::num;
 use redstart_base::quote::repr;
 use redstart_base::resp::reader::{self, Element};
 
-/// Maximum table nesting depth that is printed.
+/// A value inside this many tables is not shown, which also ends cycles.
 const MAX_DEPTH: usize = 10;
 
-/// Appends a value in a notation close to Lua syntax.
+/// Appends a Lua value, without running metamethods.
 pub fn value(lua: &Lua, out: &mut Vec<u8>, shown: &Value) {
-    nested(lua, out, shown, 0);
+    ValueWriter { lua, out, depth: 0 }.value(shown);
 }
 
-fn nested(lua: &Lua, out: &mut Vec<u8>, shown: &Value, depth: usize) {
-    if depth == MAX_DEPTH {
-        return out.extend_from_slice(b"<max recursion level reached! Nested table?>");
+struct ValueWriter<'a> {
+    lua: &'a Lua,
+    out: &'a mut Vec<u8>,
+    /// The number of tables around the current value.
+    depth: usize,
+}
+
+impl ValueWriter<'_> {
+    fn text(&mut self, text: &str) {
+        self.out.extend_from_slice(text.as_bytes());
     }
-    let kind = match shown {
-        Value::Nil => return out.extend_from_slice(b"nil"),
-        Value::Boolean(yes) => return out.extend_from_slice(if *yes { b"true" } else { b"false" }),
-        Value::Integer(_) | Value::Number(_) => {
-            // Use Lua's own number formatting.
-            if let Ok(Some(text)) = lua.coerce_string(shown.clone()) {
-                out.extend_from_slice(&text.as_bytes());
+
+    fn value(&mut self, shown: &Value) {
+        match shown {
+            _ if self.depth == MAX_DEPTH => self.text("<max recursion level reached! Nested table?>"),
+            Value::Nil => self.text("nil"),
+            Value::Boolean(is_true) => self.text(&is_true.to_string()),
+            Value::Integer(_) | Value::Number(_) => {
+                if let Ok(Some(digits)) = self.lua.coerce_string(shown.clone()) {
+                    self.out.extend_from_slice(&digits.as_bytes());
+                }
             }
-            return;
+            Value::String(text) => repr(self.out, &text.as_bytes()),
+            Value::Table(table) => self.table(table),
+            Value::Function(_) => self.address("function", shown),
+            Value::Thread(_) => self.address("thread", shown),
+            Value::LightUserData(_) => self.address("light", shown),
+            _ => self.address("userdata", shown),
         }
-        Value::String(text) => return repr(out, &text.as_bytes()),
-        Value::Table(table) => return self::table(lua, out, table, depth),
-        Value::Function(_) => "function",
-        Value::Thread(_) => "thread",
-        Value::LightUserData(_) => "light",
-        _ => "userdata",
-    };
-    out.extend_from_slice(format!("\"{kind}@{:p}\"", shown.to_pointer()).as_bytes());
-}
-
-/// Appends a table as `{1; 2}` if iteration yields the keys 1, 2, ... in order, and as `{["key"]=value; ...}`
-/// otherwise.
-fn table(lua: &Lua, out: &mut Vec<u8>, table: &mlua::Table, depth: usize) {
-    let (mut as_list, mut as_map) = (vec![b'{'], vec![b'{']);
-    let mut is_list = true;
-    for (i, pair) in table.pairs::<Value, Value>().enumerate() {
-        let Ok((key, value)) = pair else { break };
-        let next = i as i64 + 1;
-        is_list &=
-            matches!(&key, Value::Integer(n) if *n == next) || matches!(&key, Value::Number(n) if *n == next as f64);
-        if i > 0 {
-            as_list.extend_from_slice(b"; ");
-            as_map.extend_from_slice(b"; ");
-        }
-        as_map.push(b'[');
-        nested(lua, &mut as_map, &key, depth + 1);
-        as_map.extend_from_slice(b"]=");
-        let before = as_map.len();
-        nested(lua, &mut as_map, &value, depth + 1);
-        as_list.extend_from_slice(&as_map[before..]);
     }
-    out.extend_from_slice(if is_list { &as_list } else { &as_map });
-    out.push(b'}');
+
+    fn address(&mut self, kind: &str, shown: &Value) {
+        self.text(&format!("\"{kind}@{:p}\"", shown.to_pointer()));
+    }
+
+    /// Appends the entries of a table. The keys are left out if they are 1, 2, 3 and so on.
+    fn table(&mut self, table: &Table) {
+        let entries = || table.pairs::<Value, Value>().map_while(Result::ok);
+        let is_list = entries().zip(1..).all(|((key, _), position)| key.as_integer() == Some(position));
+        self.text("{");
+        self.depth += 1;
+        for (index, (key, value)) in entries().enumerate() {
+            if index > 0 {
+                self.text("; ");
+            }
+            if !is_list {
+                self.text("[");
+                self.value(&key);
+                self.text("]=");
+            }
+            self.value(&value);
+        }
+        self.depth -= 1;
+        self.text("}");
+    }
 }
 
 /// Appends the first RESP reply in `reply` and returns the remaining bytes.
@@ -122,6 +130,48 @@ mod tests {
         let mut out = Vec::new();
         assert_eq!(reply(&mut out, text), b"");
         String::from_utf8(out).unwrap()
+    }
+
+    fn shown(code: &str) -> String {
+        let (lua, mut out) = (Lua::new(), Vec::new());
+        value(&lua, &mut out, &lua.load(code).eval().unwrap());
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn debugger_shows_scalars_lists_and_maps() {
+        assert_eq!(shown("nil"), "nil");
+        assert_eq!(
+            shown("{'a\\n', 2, 0.1, 2^53, true, false, {}}"),
+            r#"{"a\n"; 2; 0.1; 9.007199254741e+15; true; false; {}}"#
+        );
+        assert_eq!(shown("{1, x = 'y'}"), r#"{[1]=1; ["x"]="y"}"#);
+        assert_eq!(shown("{1, nil, 3}"), "{[1]=1; [3]=3}");
+        assert_eq!(shown("{[{7}] = 1}"), "{[{7}]=1}");
+        assert_eq!(shown("setmetatable({1}, {__index = error, __tostring = error, __pairs = error})"), "{1}");
+        assert_eq!(shown("local t = {} for i = 1, 20000 do t[i] = {} end return t").len(), 4 * 20_000);
+    }
+
+    #[test]
+    fn debugger_shows_the_address_of_opaque_values() {
+        for (code, kind) in
+            [("print", "function"), ("coroutine.create(function() end)", "thread"), ("newproxy()", "userdata")]
+        {
+            let text = shown(code);
+            assert!(text.starts_with(&format!("\"{kind}@0x")) && text.ends_with('"'), "{text}");
+        }
+        let mut out = Vec::new();
+        value(&Lua::new(), &mut out, &Value::NULL);
+        assert_eq!(out, b"\"light@0x0\"");
+    }
+
+    #[test]
+    fn debugger_stops_at_ten_nested_tables() {
+        let nested = |depth: usize, inner: &str| format!("{}{inner}{}", "{".repeat(depth), "}".repeat(depth));
+        let too_deep = nested(10, "<max recursion level reached! Nested table?>");
+        assert_eq!(shown(&nested(9, "1")), nested(9, "1"));
+        assert_eq!(shown(&nested(10, "1")), too_deep);
+        assert_eq!(shown("local t = {} t[1] = t return t"), too_deep);
     }
 
     #[test]
