@@ -6,6 +6,8 @@
 //!
 //! Counterpart in C Redis: `cliFormatReply` and the functions it calls.
 
+use std::slice::Chunks;
+
 use redstart_base::quote;
 
 use super::escape::Charset;
@@ -37,7 +39,10 @@ pub fn render(reply: &Reply, output: Output, verbatim: bool, style: &Style) -> V
     let mut out = Vec::new();
     match output {
         _ if verbatim => raw(&mut out, reply, &style.element),
-        Output::Standard => standard(&mut out, reply, "", style.charset),
+        Output::Standard => {
+            standard(&mut out, reply, 0, style.charset);
+            out.push(b'\n');
+        }
         Output::Raw => {
             raw(&mut out, reply, &style.element);
             out.extend_from_slice(&style.reply);
@@ -54,57 +59,61 @@ pub fn render(reply: &Reply, output: Output, verbatim: bool, style: &Style) -> V
     out
 }
 
-/// Formats a reply in the standard format. `prefix` indents every line except the first.
-fn standard(out: &mut Vec<u8>, reply: &Reply, prefix: &str, charset: Charset) {
-    let mut line = |kind: &str, text: &[u8]| {
-        out.extend_from_slice(kind.as_bytes());
-        out.extend_from_slice(text);
-        out.push(b'\n');
-    };
-    let (parts, separator, empty) = match reply {
-        Reply::Error(text) => return line("(error) ", text),
-        Reply::Status(text) | Reply::Verbatim(text) => return line("", text),
-        Reply::Int(value) => return line("(integer) ", value.to_string().as_bytes()),
-        Reply::Double(text) => return line("(double) ", text),
-        Reply::BigNumber(text) => return line("(big number) ", text),
-        Reply::Nil => return line("(nil)", b""),
-        Reply::Bool(value) => return line(if *value { "(true)" } else { "(false)" }, b""),
-        Reply::Bulk(text) => {
-            charset.quote(out, text);
-            return out.push(b'\n');
-        }
-        Reply::Array(parts) => (parts, ')', "(empty array)"),
-        Reply::Push(parts) => (parts, ')', "(empty push)"),
-        Reply::Set(parts) => (parts, '~', "(empty set)"),
-        Reply::Map(parts) => (parts, '#', "(empty hash)"),
-    };
-    if parts.is_empty() {
-        return line(empty, b"");
+/// Formats a reply for a terminal, without a final newline. Further entries of a collection start in `column`.
+fn standard(out: &mut Vec<u8>, reply: &Reply, column: usize, charset: Charset) {
+    let mut annotated = |kind: &str, text: &[u8]| out.extend([kind.as_bytes(), text].concat());
+    match reply {
+        Reply::Status(text) | Reply::Verbatim(text) => out.extend_from_slice(text),
+        Reply::Bulk(text) => charset.quote(out, text),
+        Reply::Int(value) => annotated("(integer) ", value.to_string().as_bytes()),
+        Reply::Double(text) => annotated("(double) ", text),
+        Reply::BigNumber(text) => annotated("(big number) ", text),
+        Reply::Error(text) => annotated("(error) ", text),
+        Reply::Nil => out.extend_from_slice(b"(nil)"),
+        Reply::Bool(_) => raw(out, reply, b""),
+        Reply::Array(_) => numbered_list(out, reply, ("array", ')'), column, charset),
+        Reply::Push(_) => numbered_list(out, reply, ("push", ')'), column, charset),
+        Reply::Set(_) => numbered_list(out, reply, ("set", '~'), column, charset),
+        Reply::Map(_) => numbered_list(out, reply, ("hash", '#'), column, charset),
     }
-    let entries = parts.chunks(if matches!(reply, Reply::Map(_)) { 2 } else { 1 });
-    let digits = entries.len().to_string().len();
-    let inner = format!("{prefix}{:1$}", "", digits + 2);
-    for (index, entry) in entries.enumerate() {
-        let before = if index == 0 { "" } else { prefix };
-        out.extend_from_slice(format!("{before}{:digits$}{separator} ", index + 1).as_bytes());
-        standard(out, &entry[0], &inner, charset);
-        if let Some(value) = entry.get(1) {
-            out.pop();
+}
+
+/// Formats the entries of a collection one below the other, each after its number and `mark`.
+fn numbered_list(out: &mut Vec<u8>, collection: &Reply, (name, mark): (&str, char), column: usize, charset: Charset) {
+    let entries = entries(collection);
+    let Some(width) = entries.len().checked_ilog10().map(|log| log as usize + 1) else {
+        return out.extend_from_slice(format!("(empty {name})").as_bytes());
+    };
+    let after_label = column + width + ") ".len();
+    for (number, entry) in (1usize..).zip(entries) {
+        if number > 1 {
+            new_line(out, column);
+        }
+        out.extend_from_slice(format!("{number:width$}{mark} ").as_bytes());
+        standard(out, &entry[0], after_label, charset);
+        if let [_, value] = entry {
             out.extend_from_slice(b" => ");
-            // A multi-line value starts on the line below its key.
-            if is_multiline(value) {
-                out.push(b'\n');
-                out.extend_from_slice(inner.as_bytes());
+            if has_several_entries(value) {
+                new_line(out, after_label);
             }
-            standard(out, value, &inner, charset);
+            standard(out, value, after_label, charset);
         }
     }
 }
 
-/// Returns true if `reply` has more than one entry at any nesting level.
-fn is_multiline(reply: &Reply) -> bool {
-    let (parts, one) = (reply.elements(), if matches!(reply, Reply::Map(_)) { 2 } else { 1 });
-    parts.len() > one || parts.iter().any(is_multiline)
+/// Returns the pairs of a map, or the single elements of another collection. A scalar has no entries.
+fn entries(reply: &Reply) -> Chunks<'_, Reply> {
+    reply.elements().chunks(if matches!(reply, Reply::Map(_)) { 2 } else { 1 })
+}
+
+/// Returns true if `reply` is, or contains, a collection with more than one entry.
+fn has_several_entries(reply: &Reply) -> bool {
+    entries(reply).len() > 1 || reply.elements().iter().any(has_several_entries)
+}
+
+fn new_line(out: &mut Vec<u8>, column: usize) {
+    out.push(b'\n');
+    out.resize(out.len() + column, b' ');
 }
 
 fn raw(out: &mut Vec<u8>, reply: &Reply, between: &[u8]) {
@@ -234,5 +243,29 @@ pub fn push(parts: Vec<Reply>, output: Output, style: &Style) -> Vec<u8> {
             [b"-> invalidate: ".as_slice(), if *keys == Reply::Nil { b"all keys" } else { &names }, b"\n"].concat()
         }
         _ => render(&Reply::Push(parts), output, false, style),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn standard_text(resp: &str) -> String {
+        let reply = Reply::parse(resp.replace(' ', "\r\n").as_bytes()).unwrap();
+        let style = Style { element: Vec::new(), reply: Vec::new(), charset: Charset::Utf8 };
+        String::from_utf8(render(&reply, Output::Standard, false, &style)).unwrap()
+    }
+
+    #[test]
+    fn standard_output_starts_a_map_value_with_several_entries_on_its_own_line() {
+        assert_eq!(standard_text("%1 +a %1 +b ~0 "), "1# a => 1# b => (empty set)\n");
+        assert_eq!(standard_text("%1 +a *1 ~2 +y +z "), "1# a => \n   1) 1~ y\n      2~ z\n");
+        assert_eq!(standard_text("%1 *2 +a +b _ "), "1# 1) a\n   2) b => (nil)\n");
+    }
+
+    #[test]
+    fn standard_output_aligns_the_numbers_of_entries() {
+        let text = standard_text(&format!("*10 {}*2 +a +b ", "#t ".repeat(9)));
+        assert!(text.starts_with(" 1) (true)\n") && text.ends_with(" 9) (true)\n10) 1) a\n    2) b\n"), "{text}");
     }
 }
